@@ -2,15 +2,19 @@
 
 use std::path::PathBuf;
 
-const PROTOS: [&str; 4] = [
+const PROTOS: [&str; 7] = [
     "alluvium/v1/ingest.proto",
     "alluvium/v1/query.proto",
     "alluvium/v1/admin.proto",
     "alluvium/peer/v1/peer.proto",
+    "opentelemetry/proto/collector/logs/v1/logs_service.proto",
+    "opentelemetry/proto/collector/metrics/v1/metrics_service.proto",
+    "opentelemetry/proto/collector/trace/v1/trace_service.proto",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=alluvium");
+    println!("cargo::rerun-if-changed=opentelemetry");
     let descriptors = protox::compile(PROTOS, ["."])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("alluvium.bin"), prost::Message::encode_to_vec(&descriptors))?;

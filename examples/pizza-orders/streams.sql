@@ -1,5 +1,5 @@
 -- Every pizza sold by one pizza place in 2015, one event each.
-CREATE STREAM sales (
+CREATE STREAM IF NOT EXISTS sales (
   order_id TEXT NOT NULL,
   sold_at TIMESTAMP NOT NULL,
   pizza TEXT NOT NULL,

@@ -1,15 +1,17 @@
 //! Who may come in, and what they may touch: the one place where doors ask.
 //!
-//! [`Guard`] says who a caller is: by certificate, by password, or by a token that was given out
-//! for a password. [`rules`] says what each call needs; [`Guard::rights`] what a caller has, as the
-//! catalogue says it at that moment. Statements are checked where they are bound, in
-//! `alluvium_query::access`. The decision itself is `alluvium_core::meta::access::decide`.
+//! [`Guard`] says who a caller is: by certificate, by password, by a token that was given out for a
+//! password, or by one that somebody else gave out ([`jwt`]). [`rules`] says what each call needs;
+//! [`Guard::rights`] what a caller has, as the catalogue says it at that moment. Statements are
+//! checked where they are bound, in `alluvium_query::access`. The decision itself is
+//! `alluvium_core::meta::access::decide`.
 //!
 //! Invariants: nothing that needs a rule is served without one; no password is logged, kept or
 //! compared in time that depends on it; a role that was dropped or may not log in any more is let
 //! in by nothing it had before.
 
 pub mod audit;
+pub mod jwt;
 mod kept;
 mod password;
 pub mod rules;
@@ -24,10 +26,15 @@ use alluvium_core::meta::access::{ADMIN, Role, Verifiers};
 use alluvium_query::access::{Caller, Rights, Secret};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared, WeakShared};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use self::kept::{Given, Kept, Tokens};
+use self::audit::Audit;
+use self::jwt::{Jwt, JwtError};
+use self::kept::{Given, Kept, Mark, Tokens};
+pub(crate) use self::password::{hmac, is_same, sha256};
 use crate::cluster::Cluster;
 use crate::tls::identity;
 
@@ -39,7 +46,14 @@ static CHECKS: Semaphore = Semaphore::const_new(2);
 /// keep nobody from changing one.
 static MAKES: Semaphore = Semaphore::const_new(1);
 
-/// Checks that one address may wait for: those behind it come from somebody who tries passwords.
+/// Whether a password is right.
+type Check = BoxFuture<'static, Result<bool, AuthError>>;
+
+/// How many passwords of each address are checked, or wait for it.
+type Waiting = Arc<Mutex<BTreeMap<Option<IpAddr>, usize>>>;
+
+/// Passwords of one address that may wait to be checked: those behind them come from somebody who
+/// tries them.
 const CHECKS_OF_ONE_MAX: usize = 16;
 
 /// A check that has waited this long behind others is given up.
@@ -97,6 +111,9 @@ pub enum AuthError {
     /// The token was not given out by this node, or is too old.
     #[error("the token is unknown here or too old; shake hands again")]
     Token,
+    /// A token of somebody else that is not good.
+    #[error("the token is not taken: {0}")]
+    Jwt(JwtError),
     /// A password over a connection that others can read.
     #[error("passwords are taken over TLS or from this machine only")]
     Readable,
@@ -110,18 +127,31 @@ pub enum AuthError {
 pub struct Guard {
     is_required: bool,
     cluster: Arc<Cluster>,
-    checking: Mutex<BTreeMap<Option<IpAddr>, usize>>,
+    audit: Audit,
+    jwt: Option<Arc<Jwt>>,
+    waiting: Waiting,
+    /// Checks that somebody waits for, by what they are of.
+    checks: Mutex<BTreeMap<Mark, WeakShared<Check>>>,
     kept: Kept,
     tokens: Tokens,
 }
 
 impl Guard {
-    /// In front of a node. `is_required`: whether callers have to say who they are.
-    pub fn new(is_required: bool, cluster: Arc<Cluster>) -> Guard {
+    /// In front of a node. `is_required`: whether callers have to say who they are. `jwt`: whose
+    /// tokens are taken beside this node's.
+    pub fn new(
+        is_required: bool,
+        cluster: Arc<Cluster>,
+        audit: Audit,
+        jwt: Option<Arc<Jwt>>,
+    ) -> Guard {
         Guard {
             is_required,
             cluster,
-            checking: Mutex::default(),
+            audit,
+            jwt,
+            waiting: Waiting::default(),
+            checks: Mutex::default(),
             kept: Kept::default(),
             tokens: Tokens::default(),
         }
@@ -130,6 +160,11 @@ impl Guard {
     /// Whether callers have to say who they are.
     pub fn is_required(&self) -> bool {
         self.is_required
+    }
+
+    /// Where it is noted what was done and refused.
+    pub fn audit(&self) -> &Audit {
+        &self.audit
     }
 
     /// What a caller may do now.
@@ -149,7 +184,7 @@ impl Guard {
         let admitted = self.look(authorization, origin).await;
         if let Err(error) = &admitted {
             let user = authorization.and_then(basic).map(|(user, _)| user);
-            audit::login_refused(user.as_deref().unwrap_or(""), origin, error);
+            self.audit.login_refused(user.as_deref().unwrap_or(""), origin, error);
         }
         admitted
     }
@@ -166,8 +201,13 @@ impl Guard {
         if !origin.is_private() {
             return Err(AuthError::Readable);
         }
-        if let Some(token) = authorization.strip_prefix("Bearer ") {
-            let Given { user, hash } = self.tokens.given(token.trim()).ok_or(AuthError::Token)?;
+        if let Some(token) = of_scheme(authorization, "Bearer") {
+            // Those of a node are one word.
+            if let Some(jwt) = self.jwt.as_ref().filter(|_| token.contains('.')) {
+                let user = jwt.user(token).map_err(AuthError::Jwt)?;
+                return self.user(&user).ok_or(AuthError::Jwt(JwtError::User));
+            }
+            let Given { user, hash } = self.tokens.given(token).ok_or(AuthError::Token)?;
             let is_same_user = self.hash_of(&user) == hash;
             return self.user(&user).filter(|_| is_same_user).ok_or(AuthError::Token);
         }
@@ -186,9 +226,7 @@ impl Guard {
         let known = verifiers.as_ref().map(|verifiers| verifiers.argon2.clone());
         let mark = self.kept.mark(user, &password, known.as_deref().unwrap_or_default());
         if known.is_none() || !self.kept.has(&mark) {
-            let _checking = self.checking(origin)?;
-            let check = move || password::is_right(&password, known.as_deref());
-            if !in_turn(&CHECKS, check).await? {
+            if !self.check(mark, password, known, origin)?.await? {
                 return Err(AuthError::Wrong);
             }
             self.kept.keep(mark);
@@ -196,16 +234,41 @@ impl Guard {
         self.user(user).ok_or(AuthError::Wrong)
     }
 
+    /// The check of a password, which is the same for all who wait for it: a client that makes a
+    /// hundred calls at once has one password, and does not try a hundred.
+    fn check(
+        &self,
+        mark: Mark,
+        password: Secret,
+        known: Option<String>,
+        origin: &Origin,
+    ) -> Result<Shared<Check>, AuthError> {
+        let mut checks = self.checks.lock();
+        if let Some(check) = checks.get(&mark).and_then(WeakShared::upgrade) {
+            return Ok(check);
+        }
+        let place = self.place(origin)?;
+        let check = async move {
+            let _place = place;
+            in_turn(&CHECKS, move || password::is_right(&password, known.as_deref())).await
+        };
+        let check = check.boxed().shared();
+        // Those that nobody waits for any more.
+        checks.retain(|_, check| check.upgrade().is_some());
+        checks.extend(check.downgrade().map(|check| (mark, check)));
+        Ok(check)
+    }
+
     /// A place among the checks of one address.
-    fn checking(&self, origin: &Origin) -> Result<Checking<'_>, AuthError> {
+    fn place(&self, origin: &Origin) -> Result<Place, AuthError> {
         let from = origin.remote.map(|remote| remote.ip());
-        let mut checking = self.checking.lock();
-        let count = checking.entry(from).or_default();
+        let mut waiting = self.waiting.lock();
+        let count = waiting.entry(from).or_default();
         if CHECKS_OF_ONE_MAX <= *count {
             return Err(AuthError::Busy);
         }
         *count += 1;
-        Ok(Checking { guard: self, from })
+        Ok(Place { waiting: self.waiting.clone(), from })
     }
 
     /// A token by which the caller is known for a while.
@@ -245,18 +308,18 @@ impl Guard {
 }
 
 /// A check that waits or is under way.
-struct Checking<'a> {
-    guard: &'a Guard,
+struct Place {
+    waiting: Waiting,
     from: Option<IpAddr>,
 }
 
-impl Drop for Checking<'_> {
+impl Drop for Place {
     fn drop(&mut self) {
-        let mut checking = self.guard.checking.lock();
-        let left = checking.get(&self.from).map_or(0, |count| count.saturating_sub(1));
+        let mut waiting = self.waiting.lock();
+        let left = waiting.get(&self.from).map_or(0, |count| count.saturating_sub(1));
         match left {
-            0 => drop(checking.remove(&self.from)),
-            _ => drop(checking.insert(self.from, left)),
+            0 => drop(waiting.remove(&self.from)),
+            _ => drop(waiting.insert(self.from, left)),
         }
     }
 }
@@ -281,13 +344,79 @@ async fn in_turn<T: Send + 'static>(
     done.await.map_err(|_| AuthError::Busy)
 }
 
+/// What is said in one way to say who one is; its name is the same in small letters.
+fn of_scheme<'a>(authorization: &'a str, scheme: &str) -> Option<&'a str> {
+    let (said, rest) = authorization.split_once(' ')?;
+    said.eq_ignore_ascii_case(scheme).then(|| rest.trim())
+}
+
 /// User and password of `Basic …`.
 fn basic(authorization: &str) -> Option<(String, Secret)> {
-    let (kind, coded) = authorization.split_once(' ')?;
-    if !kind.eq_ignore_ascii_case("basic") {
-        return None;
-    }
-    let text = String::from_utf8(BASE64.decode(coded.trim()).ok()?).ok()?;
+    let coded = of_scheme(authorization, "Basic")?;
+    let text = String::from_utf8(BASE64.decode(coded).ok()?).ok()?;
     let (user, password) = text.split_once(':')?;
     Some((user.to_owned(), Secret::new(password)))
+}
+
+#[cfg(test)]
+mod tests {
+    use alluvium_core::ids::{Index, NodeId};
+    use alluvium_core::meta::access::{AccessCommand, QuotaChanges};
+    use alluvium_core::meta::{Meta, MetaCommand};
+    use alluvium_core::replica::Machine;
+    use futures::future::join_all;
+
+    use super::*;
+    use crate::cluster::Known;
+
+    #[tokio::test]
+    async fn who_makes_many_calls_at_once_is_let_in_with_all_of_them() {
+        let (cluster, mut meta) = (Cluster::new(NodeId(1), 1, String::new()), Meta::default());
+        let verifiers = password::make(&Secret::new("pencil"));
+        let (name, quotas) = (ADMIN.to_owned(), QuotaChanges::new());
+        let alter = AccessCommand::AlterRole { name, login: Some(true), verifiers, quotas };
+        let outcome = meta.apply(Index(1), &MetaCommand::Access(alter).encode());
+        assert!(outcome.is_ok(), "{outcome:?}");
+        cluster.publish(Known { access: meta.access().clone(), ..Known::default() });
+        let guard = Guard::new(true, Arc::new(cluster), Audit::logged(NodeId(1)), None);
+        let origin = Origin::plain(Some("127.0.0.1:1".parse().unwrap()));
+        let admin = Caller::Role(ADMIN.into());
+        for (password, expected) in [("pencil", Ok(admin)), ("pen", Err(AuthError::Wrong))] {
+            let said = format!("Basic {}", BASE64.encode(format!("{ADMIN}:{password}")));
+            let calls = (0..10 * CHECKS_OF_ONE_MAX).map(|_| guard.admit(Some(&said), &origin));
+            for admitted in join_all(calls).await {
+                assert_eq!(admitted, expected, "{password}");
+            }
+        }
+        assert!(guard.waiting.lock().is_empty());
+    }
+
+    #[test]
+    fn ways_to_say_who_one_is_are_known_in_any_case() {
+        for said in ["Basic YW5uOmE6Yg==", "basic  YW5uOmE6Yg== "] {
+            let (user, password) = basic(said).unwrap();
+            assert_eq!((user.as_str(), password.expose()), ("ann", "a:b"), "{said}");
+        }
+        assert_eq!(of_scheme("bearer x.y.z", "Bearer"), Some("x.y.z"));
+        assert_eq!(of_scheme("Bearer", "Bearer"), None);
+        assert!(basic("Bearer YW5uOmE6Yg==").is_none());
+    }
+
+    #[test]
+    fn who_tries_many_passwords_at_once_waits_for_a_few() {
+        let cluster = Arc::new(Cluster::new(NodeId(1), 1, String::new()));
+        let guard = Guard::new(true, cluster, Audit::logged(NodeId(1)), None);
+        let origin = Origin::default();
+        let check = |password: usize| {
+            let password = Secret::new(password.to_string());
+            let mark = guard.kept.mark("ann", &password, "");
+            guard.check(mark, password, None, &origin)
+        };
+        let tried: Vec<_> = (0..CHECKS_OF_ONE_MAX).map(check).collect();
+        assert!(tried.iter().all(Result::is_ok));
+        assert_eq!(check(CHECKS_OF_ONE_MAX).err(), Some(AuthError::Busy));
+        assert!(check(0).is_ok(), "somebody waits for this one already");
+        drop(tried);
+        assert!(check(CHECKS_OF_ONE_MAX).is_ok());
+    }
 }

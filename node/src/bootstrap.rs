@@ -2,11 +2,17 @@
 //! order.
 
 mod actors;
+pub(crate) mod fetch;
 mod first;
 mod join;
+pub mod join_token;
+mod naming;
 mod presence;
+mod ready;
+pub(crate) mod seeds;
 mod servers;
 mod service;
+mod whereabouts;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,19 +23,19 @@ use std::time::Duration;
 
 use actix::System;
 use alluvium_core::ids::{GroupId, NodeId};
-use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::decide::Refused;
-use alluvium_core::time::Time;
+use alluvium_core::meta::access::{Privilege, Quota};
+use alluvium_core::meta::locality;
 use alluvium_query::Engine;
 use alluvium_query::access::Caller;
-use alluvium_store::{Clock, Store, StoreOptions, nice};
+use alluvium_store::{Store, StoreOptions, nice};
 use anyhow::Context;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
 
-use crate::access::{Guard, audit};
+use crate::access::Guard;
 use crate::actors::meta::MetaHandle;
-use crate::clock::{self, Stopwatch};
+use crate::clock::Stopwatch;
 use crate::cluster::Cluster;
 use crate::cluster::risk::{self, Reached, Risk};
 use crate::config::{Config, size};
@@ -38,16 +44,18 @@ use crate::grpc::peer::Peers;
 use crate::host::NodeDoor;
 use crate::ingest::{AppendError, Ingest};
 use crate::sql::producers::Producers;
-use crate::sql::run::Statements;
+use crate::sql::run::{Asker, Door, Place, RunError, Statements};
 use crate::streams::{ServedStream, Streams};
 use crate::telemetry::{MemberLabels, Metrics};
 use crate::tls::Tls;
+use crate::trace::export::Traces;
 use crate::views::Views;
 
 pub use servers::Doors;
 
-/// Calls under way get this long after the node was asked to stop.
-const DRAIN_MAX: Duration = Duration::from_secs(5);
+/// Calls under way get this long after the node was asked to stop. With all else that is waited for
+/// then it ends within 10 s, after which many would kill it.
+const DRAIN_MAX: Duration = Duration::from_secs(4);
 
 /// How often old segments are looked for: files go at most this long after their time.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
@@ -84,6 +92,8 @@ pub struct NodeIdentity {
     pub cluster: u128,
     /// The same as text.
     pub cluster_id: String,
+    /// What people call the cluster, where it has a name.
+    pub cluster_name: Option<String>,
 }
 
 /// A running node, as its front doors see it.
@@ -138,18 +148,24 @@ impl Node {
         self.engine.asked_by(caller.clone())
     }
 
+    /// A place for a statement among those that run, or why there is none.
+    pub fn admit(&self, sql: &str, door: Door, asker: &Asker) -> Result<Place, RunError> {
+        let queries_max = self.guard.rights(&asker.caller).quota(Quota::Queries);
+        self.statements.admit(sql, door, asker, queries_max)
+    }
+
     /// Whether a caller has a privilege on a stream or view. Before it is refused, the catalogue is
     /// asked: it may have been granted a moment ago elsewhere.
     pub async fn allowed(
         &self,
-        caller: &Caller,
+        by: &Asker,
         privilege: Privilege,
         table: &str,
     ) -> Result<(), Refused> {
-        if *caller == Caller::Everybody {
+        if by.caller == Caller::Everybody {
             return Ok(());
         }
-        let is_allowed = || self.guard.rights(caller).on_table(privilege, table);
+        let is_allowed = || self.guard.rights(&by.caller).on_table(privilege, table);
         let Err(refused) = is_allowed() else { return Ok(()) };
         if let Err(error) = self.meta.catch_up().await {
             tracing::debug!(%error, "the catalogue cannot be asked");
@@ -157,21 +173,29 @@ impl Node {
         }
         let refused = is_allowed();
         if let Err(refused) = &refused {
-            audit::table_refused(caller, table, &refused.to_string());
+            let action = privilege.to_string();
+            self.guard.audit().table_refused(by, &action, table, refused.to_string());
         }
         refused
     }
 
     /// Whether a caller may have groups of a view without SQL, or why not: where a policy hides
     /// rows, only SQL can tell which.
-    pub async fn allowed_whole(&self, caller: &Caller, view: &str) -> Result<(), String> {
-        let allowed = self.allowed(caller, Privilege::Select, view).await;
-        allowed.map_err(|refused| refused.to_string())?;
-        if self.guard.rights(caller).sees_all(view) {
+    pub async fn allowed_whole(&self, by: &Asker, view: &str) -> Result<(), String> {
+        // Who sees all of it may read it, too: mostly there is nothing more to ask.
+        if self.guard.rights(&by.caller).sees_all(view) {
             return Ok(());
         }
-        Err("permission denied: a policy hides rows of this view from you; ask for it by SQL"
-            .into())
+        let allowed = self.allowed(by, Privilege::Select, view).await;
+        allowed.map_err(|refused| refused.to_string())?;
+        if self.guard.rights(&by.caller).sees_all(view) {
+            return Ok(());
+        }
+        let refused =
+            "permission denied: a policy hides rows of this view from you; ask for it by SQL";
+        let action = Privilege::Select.to_string();
+        self.guard.audit().table_refused(by, &action, view, refused.into());
+        Err(refused.into())
     }
 
     /// Ends when a caller may not have a view any more that it follows.
@@ -198,11 +222,14 @@ impl Node {
     /// What stopping this node now would put at risk.
     pub async fn restart_risk(&self) -> Vec<Risk> {
         let mut held = self.cluster.held_here();
+        let known = self.cluster.known();
         for stream in self.streams.all().values() {
             for partition in &stream.partitions {
                 let Some(held) = held.iter_mut().find(|held| held.group == partition.group) else {
                     continue;
                 };
+                held.survive = partition.survive;
+                held.sites = locality::sites(partition.survive, &known.members);
                 let inspected = partition.inspect().await;
                 held.reached = inspected
                     .filter(|found| !found.progress.is_empty())
@@ -250,6 +277,7 @@ impl Node {
                     ));
                 }
             }
+            warnings.extend(stream.missing_site());
         }
         warnings
     }
@@ -267,6 +295,7 @@ impl Node {
         let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         let store = self.store.metrics();
         self.metrics.certificates(&self.tls.seconds_left());
+        self.metrics.doors(&self.tls);
         gauges.streams.set(signed(self.streams.all().len() as u64));
         gauges.tail_bytes.set(signed(store.tail_bytes.get()));
         gauges.memory_bytes.set(signed(self.memory_bytes()));
@@ -301,35 +330,28 @@ impl Node {
 #[error("{0}")]
 pub struct Expelled(String);
 
-/// The store's clock.
-#[derive(Debug)]
-struct NodeClock(Stopwatch);
-
-impl Clock for NodeClock {
-    fn now(&self) -> Time {
-        clock::now()
-    }
-
-    fn elapsed(&self) -> Duration {
-        self.0.elapsed()
-    }
-}
-
 /// Runs a node until it is told to stop by SIGTERM or SIGINT.
-pub fn run(config: Config) -> anyhow::Result<()> {
+pub fn run(config: Config, traces: Option<Traces>) -> anyhow::Result<()> {
     let started = Stopwatch::start();
     abort_on_panic();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let options = StoreOptions {
         log_memtable_bytes: config.memory.log_memtable_bytes(),
         flush_bytes_per_second: size::flush_bytes_per_second(cores),
-        ..StoreOptions::new(Arc::new(NodeClock(Stopwatch::start())))
+        ..StoreOptions::new(Arc::new(Stopwatch::start()))
     };
     let store = Arc::new(Store::open(&config.data_dir, options)?);
+    if let Some(path) = &config.ready_file {
+        ready::forget(path)?;
+    }
     remove_spilled(&config.data_dir.join(SPILL_DIR));
     let io = runtime("io", IO_THREADS, 0)?;
+    if let Some(join) = &config.join_token {
+        io.block_on(join_token::fetch(join, &config.name))?;
+    }
     let query = runtime("query", cores, nice::QUERY)?;
-    let served = System::new().block_on(serve(&config, store.clone(), &io, &query, started));
+    let served =
+        System::new().block_on(serve(&config, store.clone(), &io, &query, started, traces));
     query.shutdown_timeout(Duration::from_secs(1));
     io.shutdown_timeout(Duration::from_secs(1));
     if let Err(error) = store.close() {
@@ -387,6 +409,7 @@ async fn serve(
     io: &Runtime,
     query: &Runtime,
     started: Stopwatch,
+    traces: Option<Traces>,
 ) -> anyhow::Result<()> {
     // Before the state is read back: a taken address should be told at once.
     let tls = Tls::load(config.tls.clone()).context("read the certificates")?;
@@ -397,20 +420,21 @@ async fn serve(
     }
     let (stop, stopped) = watch::channel(false);
     io.spawn(tls.clone().watch());
-    let doors = Doors::new(config, addresses, tls);
+    let doors = Doors::new(config, addresses, tls, store.identity()?);
     let (mut servers, mut peers) = servers::start(&doors, listeners, io, &stopped);
     let running = async {
+        let doors = &doors;
         let starting =
-            actors::Starting { config, store, addresses, query, started, io, doors: &doors };
+            actors::Starting { config, store, addresses, query, started, traces, io, doors };
         let node = starting.start().await?;
         if let Some(path) = &config.ready_file {
-            write_ready_file(path, &addresses)?;
+            ready::write(path, &addresses)?;
         }
         say_ready(config, &node.node, started);
         anyhow::Ok(node)
     };
     tokio::pin!(running);
-    let mut signals = Box::pin(told_to_stop());
+    let mut signals = Box::pin(service::told_to_stop());
     let mut node: Option<actors::Started> = None;
     let expelled = loop {
         tokio::select! {
@@ -465,33 +489,4 @@ async fn drain(servers: &mut servers::Servers) {
     if tokio::time::timeout(DRAIN_MAX, ended).await.is_err() {
         tracing::warn!(waited = ?DRAIN_MAX, "calls under way are cut off");
     }
-}
-
-async fn told_to_stop() -> &'static str {
-    use tokio::signal::unix::{SignalKind, signal};
-    let terminate = signal(SignalKind::terminate());
-    let interrupt = signal(SignalKind::interrupt());
-    let (Ok(mut terminate), Ok(mut interrupt)) = (terminate, interrupt) else {
-        tracing::error!("signals cannot be received; the node can only be killed");
-        return std::future::pending().await;
-    };
-    tokio::select! {
-        _ = terminate.recv() => "SIGTERM",
-        _ = interrupt.recv() => "SIGINT",
-    }
-}
-
-/// Written beside and renamed, so that who waits for the file finds it whole.
-fn write_ready_file(path: &Path, addresses: &Addresses) -> anyhow::Result<()> {
-    let ready = serde_json::json!({
-        "client": addresses.client.to_string(),
-        "peer": addresses.peer.to_string(),
-        "http": addresses.http.to_string(),
-        "pg": addresses.pg.to_string(),
-    });
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(".new");
-    std::fs::write(&beside, format!("{ready}\n"))
-        .and_then(|()| std::fs::rename(&beside, path))
-        .with_context(|| format!("write the ready file {}", path.display()))
 }

@@ -7,15 +7,17 @@
 mod fetch;
 mod outbox;
 pub mod risk;
+pub mod survival;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::meta::access::Access;
-use alluvium_core::meta::placement::REPLICAS_MIN_TO_SURVIVE;
 use alluvium_core::meta::{Member, MemberState, Placement};
+use alluvium_core::replica::Sites;
+use alluvium_core::stream::Survive;
 use arc_swap::ArcSwap;
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockWriteGuard};
 use tokio::sync::watch;
 
 pub use fetch::{FetchError, FetchedCheckpoint, fetch};
@@ -41,10 +43,20 @@ pub struct Cluster {
     known: ArcSwap<Known>,
     owners: RwLock<BTreeMap<GroupId, NodeId>>,
     /// Where nodes say that they listen for nodes, until the catalogue knows.
-    heard: RwLock<BTreeMap<NodeId, String>>,
+    heard: RwLock<BTreeMap<NodeId, Heard>>,
     /// Nodes that say they are about to stop.
     stopping: RwLock<BTreeSet<NodeId>>,
     changed: watch::Sender<u64>,
+}
+
+/// Where a node listens for nodes, as this process heard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Heard {
+    addr: String,
+    /// Whether it said so itself, and not another node of it.
+    by_itself: bool,
+    /// What the catalogue had then. When it has something else, that is newer.
+    instead_of: Option<String>,
 }
 
 impl Cluster {
@@ -83,9 +95,26 @@ impl Cluster {
         self.changed.send_modify(|count| *count += 1);
     }
 
-    /// Somebody says who leads a group, or that nobody does as far as they know.
+    /// This node's own replica says who leads its group, or that nobody does as far as it knows.
     pub fn led_by(&self, group: GroupId, owner: Option<NodeId>) {
-        let mut owners = self.owners.write();
+        self.set_owner(group, owner, self.owners.write());
+    }
+
+    /// What another node said or did tells who leads a group, or that nobody does. It tells of a
+    /// moment ago: whether this node leads, only its own replica knows, and says it once.
+    pub fn seems_led_by(&self, group: GroupId, owner: Option<NodeId>) {
+        let owners = self.owners.write();
+        if owners.get(&group) != Some(&self.me) {
+            self.set_owner(group, owner.filter(|owner| *owner != self.me), owners);
+        }
+    }
+
+    fn set_owner(
+        &self,
+        group: GroupId,
+        owner: Option<NodeId>,
+        mut owners: RwLockWriteGuard<'_, BTreeMap<GroupId, NodeId>>,
+    ) {
         let before = match owner {
             Some(owner) => owners.insert(group, owner),
             None => owners.remove(&group),
@@ -106,11 +135,16 @@ impl Cluster {
         self.owners.read().values().filter(|owner| **owner == self.me).count() as u64
     }
 
-    /// How many partitions have fewer replicas than survive the loss of a node.
+    /// How many partitions the loss of one more node would stop, or has stopped already.
     pub fn partitions_at_risk(&self) -> u64 {
         let known = self.known.load();
-        let partitions = known.placements.iter().filter(|(group, _)| **group != GroupId::META);
-        let at_risk = partitions.filter(|(_, it)| it.replicas.len() < REPLICAS_MIN_TO_SURVIVE);
+        let is_alive = |node: &&NodeId| known.members.get(*node).is_some_and(|it| it.alive);
+        let at_risk = known.placements.iter().filter(|(group, placement)| {
+            let replicas = &placement.replicas;
+            // One more may go, and a majority must be left.
+            let is_safe = replicas.len() / 2 + 2 <= replicas.iter().filter(is_alive).count();
+            **group != GroupId::META && !is_safe
+        });
         at_risk.count() as u64
     }
 
@@ -124,13 +158,16 @@ impl Cluster {
         held.filter(|(group, _)| self.owner(**group).is_none()).count() as u64
     }
 
-    /// Groups with a replica here, as far as is known without asking their owners.
+    /// Groups with a replica here, as far as is known without asking their owners, and without a
+    /// look at what their streams shall survive.
     pub fn held_here(&self) -> Vec<risk::Held> {
         let known = self.known.load();
         let held = known.placements.iter().filter(|(_, it)| it.replicas.contains(&self.me));
         let held = held.map(|(group, placement)| risk::Held {
             group: *group,
             replicas: placement.replicas.clone(),
+            survive: Survive::Node,
+            sites: Sites::Any,
             reached: None,
         });
         held.collect()
@@ -183,24 +220,64 @@ impl Cluster {
         self.stopping.read().contains(&node)
     }
 
-    /// A node says where it listens for nodes.
+    /// A node says where it listens for nodes: the catalogue may not know it yet, or not know that
+    /// it has another address since it started again.
     pub fn heard_from(&self, node: NodeId, addr: &str) {
-        if self.known.load().members.contains_key(&node) || addr.is_empty() {
+        // Asked with each batch of messages: mostly nothing changes.
+        let is_same = |heard: &Heard| heard.addr == addr && heard.by_itself;
+        let is_old = self.heard.read().get(&node).is_some_and(is_same);
+        if !is_old || self.peer_addr(node).as_deref() != Some(addr) {
+            self.hear(node, addr, true);
+        }
+    }
+
+    /// Another node says where it heard this one. What that says here itself counts more.
+    pub fn heard_of(&self, node: NodeId, addr: &str) {
+        let is_news = |heard: &Heard| heard.addr != addr && !heard.by_itself;
+        if self.heard.read().get(&node).is_none_or(is_news) {
+            self.hear(node, addr, false);
+        }
+    }
+
+    fn hear(&self, node: NodeId, addr: &str, by_itself: bool) {
+        if addr.is_empty() || node == self.me {
             return;
         }
-        let before = self.heard.write().insert(node, addr.to_owned());
-        if before.as_deref() != Some(addr) {
+        let (before, known) = (self.peer_addr(node), self.known.load());
+        let instead_of = known.members.get(&node).map(|member| member.addresses.peer.clone());
+        let heard = Heard { addr: addr.to_owned(), by_itself, instead_of };
+        self.heard.write().insert(node, heard);
+        if self.peer_addr(node) != before {
             self.changed.send_modify(|count| *count += 1);
         }
     }
 
+    /// Nodes that said themselves where they listen for nodes, since this one started.
+    pub fn heard(&self) -> Vec<(NodeId, String)> {
+        let heard = self.heard.read();
+        let themselves = heard.iter().filter(|(_, heard)| heard.by_itself);
+        themselves.map(|(node, heard)| (*node, heard.addr.clone())).collect()
+    }
+
     /// Where a node listens for nodes.
     pub fn peer_addr(&self, node: NodeId) -> Option<String> {
-        match self.known.load().members.get(&node) {
-            Some(member) if member.state == MemberState::Removed => None,
-            Some(member) => Some(member.addresses.peer.clone()),
-            None => self.heard.read().get(&node).cloned(),
+        let known = self.known.load();
+        let member = known.members.get(&node);
+        if member.is_some_and(|member| member.state == MemberState::Removed) {
+            return None;
         }
+        let stored = member.map(|member| &member.addresses.peer);
+        match self.heard.read().get(&node) {
+            Some(heard) if heard.instead_of.as_ref() == stored => Some(heard.addr.clone()),
+            Some(_) | None => stored.cloned(),
+        }
+    }
+
+    /// Where a node listens for clients.
+    pub fn client_addr(&self, node: NodeId) -> Option<String> {
+        let known = self.known.load();
+        let member = known.members.get(&node).filter(|member| member.stands())?;
+        Some(member.addresses.client.clone())
     }
 
     /// The other nodes that can be reached.
@@ -259,9 +336,70 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
+    use alluvium_core::meta::Addresses;
+    use alluvium_core::time::Time;
     use futures::FutureExt;
 
     use super::*;
+
+    fn member(node: NodeId, alive: bool) -> Member {
+        Member {
+            node,
+            name: node.to_string(),
+            addresses: Addresses::default(),
+            locality: Vec::new(),
+            state: MemberState::Active,
+            alive,
+            changed_at: Time(0),
+            versions: (1, 1),
+            token: u128::from(node.0),
+        }
+    }
+
+    #[test]
+    fn a_partition_is_at_risk_too_while_one_of_its_nodes_is_away() {
+        let [one, three, five] = [1, 3, 5].map(|count| (1..=count).map(NodeId).collect::<Vec<_>>());
+        let placements = [vec![NodeId(1)], one, three, five].into_iter().zip(0..);
+        let placements =
+            placements.map(|(nodes, id)| (GroupId(id), Placement::new(nodes, NodeId(1))));
+        let placements: BTreeMap<_, _> = placements.collect();
+        let cluster = Cluster::new(NodeId(1), 1, String::new());
+        let at_risk = |away: &[u64]| {
+            let member = |id: u64| (NodeId(id), member(NodeId(id), !away.contains(&id)));
+            let members = (1..=5).map(member).collect();
+            let (placements, access) = (placements.clone(), Default::default());
+            cluster.publish(Known { members, placements, access });
+            cluster.partitions_at_risk()
+        };
+        assert_eq!(at_risk(&[]), 1, "the one with one replica");
+        assert_eq!(at_risk(&[4]), 1, "two of five may go");
+        assert_eq!(at_risk(&[3]), 2);
+        assert_eq!(at_risk(&[3, 4]), 3);
+    }
+
+    #[test]
+    fn a_node_is_where_it_says_until_the_catalogue_says_something_newer() {
+        let (cluster, other) = (Cluster::new(NodeId(1), 1, "here:1".into()), NodeId(2));
+        let stored = |addr: &str| {
+            let addresses = Addresses { peer: addr.into(), ..Addresses::default() };
+            let member = Member { addresses, ..member(other, true) };
+            cluster.publish(Known { members: [(other, member)].into(), ..Known::default() });
+        };
+        let is_at = |addr: &str| assert_eq!(cluster.peer_addr(other).as_deref(), Some(addr));
+        stored("old:1");
+        is_at("old:1");
+        cluster.heard_of(other, "rumour:1");
+        is_at("rumour:1");
+        cluster.heard_from(other, "new:1");
+        cluster.heard_of(other, "rumour:1");
+        is_at("new:1");
+        assert_eq!(cluster.heard(), [(other, "new:1".to_owned())]);
+        stored("newest:1");
+        is_at("newest:1");
+        // The catalogue here is still at what was before.
+        cluster.heard_from(other, "new:1");
+        is_at("new:1");
+    }
 
     #[test]
     fn who_asks_an_owner_is_interrupted_by_news_alone() {
@@ -277,5 +415,23 @@ mod tests {
         assert_eq!(asked.as_mut().now_or_never(), None, "the one that is asked owns it");
         cluster.led_by(group, Some(a));
         assert_eq!(asked.now_or_never(), Some(()));
+    }
+
+    #[test]
+    fn who_leads_is_not_told_otherwise_by_those_who_heard_it_late() {
+        let (group, [a, b, c]) = (GroupId(7), [1, 2, 3].map(NodeId));
+        let cluster = Cluster::new(a, 1, String::new());
+        cluster.seems_led_by(group, Some(b));
+        assert_eq!(cluster.owner(group), Some(b));
+        cluster.led_by(group, Some(a));
+        for late in [Some(b), None] {
+            cluster.seems_led_by(group, late);
+            assert_eq!(cluster.owner(group), Some(a), "an answer was under way meanwhile");
+        }
+        cluster.led_by(group, None);
+        cluster.seems_led_by(group, Some(a));
+        assert_eq!(cluster.owner(group), None, "it led until a moment ago");
+        cluster.seems_led_by(group, Some(c));
+        assert_eq!(cluster.owner(group), Some(c));
     }
 }

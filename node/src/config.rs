@@ -11,6 +11,7 @@ mod check;
 pub mod doors;
 pub mod environment;
 pub mod keys;
+pub mod seeds;
 pub mod size;
 #[cfg(test)]
 mod tests;
@@ -21,11 +22,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use alluvium_query::access::Secret;
 use config::{Environment, FileFormat, Source, Value, ValueKind};
 
 pub(crate) use self::check::split_addr;
 pub use self::environment::Variables;
+pub use self::seeds::Discovery;
 pub use self::size::Memory;
+use crate::access::jwt::JwtConfig;
 use crate::tls::TlsFiles;
 
 /// What a node runs with. Every value is present and checked.
@@ -35,6 +39,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// What people call this node.
     pub name: String,
+    /// What the cluster is called, where that was said.
+    pub cluster_name: Option<String>,
     /// Where clients speak gRPC to it. Port 0: a free one.
     pub listen: SocketAddr,
     /// Where other nodes speak to it.
@@ -48,26 +54,45 @@ pub struct Config {
     /// Where the nodes that form the cluster listen for nodes; none for a cluster of one that
     /// others may join.
     pub seeds: Vec<String>,
+    /// The same, of nodes that somebody has to be asked for.
+    pub discoveries: Vec<Discovery>,
     /// The files of certificates.
     pub tls: TlsFiles,
+    /// By what the node gets a certificate if it has none.
+    pub join_token: Option<JoinToken>,
     /// Keys of listeners that other machines can reach and that nothing encrypts, as was meant.
     pub insecure: Vec<&'static str>,
     /// The host by which others reach this node, where that is not the one it listens on.
     pub advertise: Option<String>,
     /// Whether callers have to say who they are.
     pub auth_required: bool,
+    /// Who else gives out tokens for users.
+    pub jwt: Option<JwtConfig>,
     /// The password of the first admin, where there is no user yet.
     pub admin_password_file: Option<PathBuf>,
+    /// Whether a node that was removed from its cluster joins again as a new one.
+    pub rejoin: bool,
     /// Written with the chosen addresses once the node answers, where that is asked for.
     pub ready_file: Option<PathBuf>,
     /// What is logged, and how.
     pub log: LogConfig,
+    /// Where traces go, where they are exported.
+    pub tracing: Option<TracingConfig>,
     /// How much memory goes to what.
     pub memory: Memory,
     /// Bytes of a partition's unsealed events that are sealed into a segment.
     pub segment_bytes: u64,
     /// Unsealed events older than this are sealed, however few.
     pub segment_age: Duration,
+}
+
+/// Lets a new machine fetch the certificate of its node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JoinToken {
+    /// The token, which is good once.
+    pub token: Secret,
+    /// Where the certificate goes, and what comes with it.
+    pub certs_dir: PathBuf,
 }
 
 /// What is logged, and how.
@@ -77,6 +102,17 @@ pub struct LogConfig {
     pub filter: String,
     /// One line of text or one JSON object each.
     pub format: LogFormat,
+}
+
+/// Where traces go, and how many.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TracingConfig {
+    /// Who takes them over gRPC: `http://HOST:PORT` or `https://HOST:PORT`.
+    pub otlp_endpoint: String,
+    /// How many of a million are exported, of those that begin at this node.
+    pub sampled_ppm: u32,
+    /// What they say that they are of.
+    pub service_name: String,
 }
 
 /// The form of a log line.
@@ -213,14 +249,17 @@ impl Given {
     }
 }
 
-/// The keys of the section `[tls]` are those that begin with `tls_`.
+/// Keys that may stand in a section: those of `[tls]` begin with `tls_`.
+const SECTIONS: [&str; 2] = ["tls", "tracing"];
+
+/// Brings keys out of their sections.
 fn unfold(map: config::Map<String, Value>) -> BTreeMap<String, Value> {
     let mut keys = BTreeMap::new();
     for (key, value) in map {
         match value.kind {
-            ValueKind::Table(section) if key == "tls" => {
+            ValueKind::Table(section) if SECTIONS.contains(&key.as_str()) => {
                 let section = section.into_iter();
-                keys.extend(section.map(|(key, value)| (format!("tls_{key}"), value)));
+                keys.extend(section.map(|(name, value)| (format!("{key}_{name}"), value)));
             }
             _ => {
                 keys.insert(key, value);

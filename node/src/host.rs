@@ -2,6 +2,7 @@
 
 pub mod cluster;
 mod door;
+mod elsewhere;
 mod parts;
 mod pin;
 mod queries;
@@ -10,7 +11,7 @@ mod views;
 use std::sync::Arc;
 use std::time::Duration;
 
-use alluvium_core::ids::Offset;
+use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::meta::access::{Access, AccessCommand, Verifiers};
 use alluvium_core::meta::{MetaCommand, MetaOutcome, TableKind};
 use alluvium_core::stream::{Frontier, Stream, StreamDefinition};
@@ -32,17 +33,20 @@ use crate::actors::meta::{ChangeError, MetaHandle};
 use crate::actors::partition::{Inspected, PartitionHandle, ReadError, Serving};
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::grpc::peer::Peers;
 use crate::ingest::{AppendError, ClientRows, Ingest, RETRY_AFTER};
 use crate::sql::run::Statements;
 use crate::streams::{ServedStream, Streams};
 use crate::views::Views;
 pub use door::NodeDoor;
 use pin::PinError;
+use queries::Killed;
 
 /// How often a stream is looked for anew whose partitions move while it is read, and the time
 /// between: a move ends within a second.
-const MOVED_TRIES_MAX: u32 = 50;
-const MOVED_WAIT: Duration = Duration::from_millis(50);
+pub const MOVED_TRIES_MAX: u32 = 50;
+/// See [`MOVED_TRIES_MAX`].
+pub const MOVED_WAIT: Duration = Duration::from_millis(50);
 
 /// See the module.
 #[derive(Debug)]
@@ -53,6 +57,7 @@ pub struct NodeHost {
     meta: Arc<MetaHandle>,
     store: Arc<Store>,
     cluster: Arc<Cluster>,
+    peers: Arc<Peers>,
     statements: Arc<Statements>,
 }
 
@@ -64,10 +69,11 @@ impl NodeHost {
         ingest: Arc<Ingest>,
         meta: Arc<MetaHandle>,
         store: Arc<Store>,
-        cluster: Arc<Cluster>,
+        peers: Arc<Peers>,
         statements: Arc<Statements>,
     ) -> NodeHost {
-        NodeHost { streams, views, ingest, meta, store, cluster, statements }
+        let cluster = peers.cluster().clone();
+        NodeHost { streams, views, ingest, meta, store, cluster, peers, statements }
     }
 
     fn served(&self, stream: &Stream) -> Result<Arc<ServedStream>, HostError> {
@@ -83,7 +89,9 @@ impl NodeHost {
             }
             ChangeError::NotLeader { .. }
             | ChangeError::Refused { .. }
+            | ChangeError::Removed
             | ChangeError::Lost
+            | ChangeError::NotSpokenYet(_)
             | ChangeError::NotStarted { .. }
             | ChangeError::Stopping => HostError::Unavailable { reason: error.to_string() },
         });
@@ -125,7 +133,11 @@ fn accepted(outcome: MetaOutcome) -> Result<MetaOutcome, HostError> {
         }
         MetaOutcome::JoinRefused { reason }
         | MetaOutcome::MemberRefused { reason, .. }
-        | MetaOutcome::VersionRefused { reason, .. } => invalid(reason),
+        | MetaOutcome::VersionRefused { reason, .. }
+        | MetaOutcome::GoalOutOfReach { reason } => invalid(reason),
+        MetaOutcome::ProducerSpent { name } => {
+            invalid(format!("producer \"{name}\" cannot be opened again; take another name"))
+        }
         MetaOutcome::MemberUnknown { node } => invalid(format!("{node} is no member")),
         MetaOutcome::MemberRemoved { node } => invalid(format!("{node} was removed")),
         done @ (MetaOutcome::StreamCreated(_)
@@ -157,6 +169,10 @@ impl RoleHost for NodeHost {
 
     async fn change_access(&self, command: AccessCommand) -> Result<(), HostError> {
         self.change(MetaCommand::Access(command)).await.map(|_| ())
+    }
+
+    async fn pace(&self, by: &Caller, byte_count: usize) {
+        self.ingest.pace(by, byte_count).await;
     }
 
     async fn verifiers(&self, password: Secret) -> Result<Verifiers, HostError> {
@@ -202,6 +218,17 @@ impl Host for NodeHost {
         }
     }
 
+    async fn pin_part(
+        &self,
+        stream: &Stream,
+        partition: PartitionNumber,
+        start: Offset,
+        end: Offset,
+    ) -> Result<PartitionPin, HostError> {
+        let served = self.served(stream)?;
+        pin::pin_part(&served, partition, (start, end)).await
+    }
+
     async fn create_stream(
         &self,
         definition: StreamDefinition,
@@ -222,7 +249,8 @@ impl Host for NodeHost {
     async fn append(&self, stream: &Stream, rows: RecordBatch) -> Result<Frontier, HostError> {
         let served = self.served(stream)?;
         let name = &served.stream.definition.name;
-        match self.ingest.append(name, None, ClientRows::Rows(rows)).await {
+        // Whoever inserts waited before.
+        match self.ingest.append(&Caller::Everybody, name, None, ClientRows::Rows(rows)).await {
             Ok(ack) => Ok(ack.frontier),
             Err(error) => Err(append_error(error)),
         }
@@ -253,9 +281,9 @@ impl Host for NodeHost {
                 let Some(inspected) = handle.inspect().await else {
                     continue;
                 };
-                for (id, state) in inspected.producers {
-                    found.push((id, handle.clone(), state));
-                }
+                // What nodes remember of their own forwarding concerns nobody else.
+                let opened = inspected.producers.into_iter().filter(|(id, _)| !id.is_node());
+                found.extend(opened.map(|(id, state)| (id, handle.clone(), state)));
             }
         }
         let names = self.meta.producer_names(found.iter().map(|(id, _, _)| *id).collect()).await;
@@ -331,8 +359,14 @@ impl Host for NodeHost {
         queries::rows(self.cluster.me(), &self.statements)
     }
 
-    fn kill_query(&self, id: &str, of: Option<&Caller>) -> Result<(), HostError> {
-        queries::kill(self.cluster.me(), &self.statements, id, of)
+    async fn kill_query(&self, id: &str, of: Option<&Caller>) -> Result<(), HostError> {
+        match queries::kill(self.cluster.me(), &self.statements, id, of)? {
+            Killed::Here => Ok(()),
+            Killed::Elsewhere { node, number } => {
+                let stopped = self.peers.stop_query(node, number, of).await;
+                queries::killed_there(id, node, stopped)
+            }
+        }
     }
 
     async fn quarantine_rows(&self) -> Result<Vec<QuarantineRow>, HostError> {
@@ -357,13 +391,15 @@ fn append_error(error: AppendError) -> HostError {
         AppendError::Invalid(_)
         | AppendError::Fenced { .. }
         | AppendError::OutOfSequence { .. } => HostError::Invalid { reason },
-        AppendError::Busy { .. } | AppendError::DiskFull => {
-            HostError::Busy { reason, retry_after: RETRY_AFTER }
-        }
+        AppendError::Busy { .. } => HostError::Busy { reason, retry_after: RETRY_AFTER },
+        AppendError::DiskFull => HostError::Full { reason },
+        AppendError::OverQuota { retry_after } => HostError::Busy { reason, retry_after },
+        // Statements have no stamp.
+        AppendError::Lost | AppendError::InDoubt => HostError::InDoubt { reason },
         AppendError::Damaged { .. }
         | AppendError::Refused { .. }
+        | AppendError::Suspended { .. }
         | AppendError::NotOwner { .. }
-        | AppendError::Lost
         | AppendError::Stopping => HostError::Unavailable { reason },
     }
 }
@@ -374,7 +410,10 @@ async fn partition_row(handle: &PartitionHandle) -> PartitionRow {
     let segments = view.as_ref().map(|view| &view.segments[..]).unwrap_or_default();
     let state = match (handle.damage(), &inspected) {
         (Some(reason), _) => format!("damaged: {reason}"),
-        (None, Some(inspected)) if inspected.owner.is_some() => "serving".into(),
+        (None, Some(inspected)) if inspected.owner.is_some() => {
+            let missing = inspected.missing.clone().or_else(|| handle.missing_site());
+            missing.map_or("serving".into(), |missing| format!("takes no events: {missing}"))
+        }
         (None, None) if matches!(handle.serving, Serving::Elsewhere) => "on other nodes".into(),
         (None, _) => "starting".into(),
     };

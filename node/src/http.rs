@@ -1,9 +1,9 @@
 //! HTTP: health and metrics, SQL, and events into streams.
 //!
-//! `/livez`, `/readyz`, `/restart-risk` and `/metrics` hold no data of streams. `/v1/` is for
-//! programs without another way in; `/v1/openapi.json` describes it. `/console/` are pages for
-//! people, which ask over `/v1/` like any other program. `origin` keeps pages of other sites away
-//! from both.
+//! `/livez`, `/readyz`, `/restart-risk`, `/metrics` and `/alerts` hold no data of streams.
+//! `/debug/actors` names them, for who operates the cluster. `/v1/` is for programs without another
+//! way in; `/v1/openapi.json` describes it. `/console/` are pages for people, which ask over `/v1/`
+//! like any other program. `origin` keeps pages of other sites away from these three.
 
 mod access;
 mod changes;
@@ -19,13 +19,15 @@ use std::sync::Arc;
 
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{StatusCode, header};
-use axum::middleware::{from_fn_with_state, map_request};
+use axum::middleware::from_fn_with_state;
 use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 
 use self::failure::Failure;
+pub use self::listen::serve;
 use crate::bootstrap::{Doors, Node};
+use crate::telemetry;
 
 /// The longest statement with its parameters.
 const QUESTION_BYTES_MAX: usize = 2 << 20;
@@ -41,6 +43,7 @@ pub fn router(doors: Arc<Doors>) -> Router {
     let sql = post(sql::sql).layer(DefaultBodyLimit::max(QUESTION_BYTES_MAX));
     let events = post(events::events).layer(DefaultBodyLimit::max(EVENTS_BYTES_MAX));
     let for_own_pages = Router::new()
+        .route("/debug/actors", get(actors))
         .route("/v1/sql", sql)
         .route("/v1/streams/{name}/events", events)
         .route("/v1/views/{name}/changes", get(changes::changes))
@@ -51,10 +54,10 @@ pub fn router(doors: Arc<Doors>) -> Router {
         .route("/readyz", get(readyz))
         .route("/restart-risk", get(restart_risk))
         .route("/metrics", get(metrics))
+        .route("/alerts", get(alerts))
         .route("/v1/openapi.json", get(openapi))
         .merge(for_own_pages)
         .layer(from_fn_with_state(doors.clone(), access::admit))
-        .layer(map_request(listen::show_caller))
         .with_state(doors)
 }
 
@@ -99,6 +102,17 @@ async fn metrics(State(doors): State<Arc<Doors>>) -> impl IntoResponse {
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     let text = doors.node().map(|node| node.metrics_text()).unwrap_or_default();
     ([(header::CONTENT_TYPE, kind)], text)
+}
+
+/// The rules that Prometheus warns by: those that fit this node's metrics.
+async fn alerts() -> impl IntoResponse {
+    ([(header::CONTENT_TYPE, "application/yaml")], telemetry::ALERTS)
+}
+
+/// What the actors of this node are at.
+async fn actors(State(doors): State<Arc<Doors>>) -> Result<Json<serde_json::Value>, Failure> {
+    let actors = node(&doors)?.metrics.actors().seen();
+    Ok(Json(serde_json::json!({ "actors": actors })))
 }
 
 async fn openapi() -> impl IntoResponse {

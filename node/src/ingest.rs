@@ -6,14 +6,20 @@
 //! sequences are dense in each partition and a gap is always a gap.
 
 mod forward;
+mod here;
 mod lane;
+mod parts;
+mod rates;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::ids::{Epoch, NodeId, Offset, PartitionNumber, Sequence};
-use alluvium_core::partition::{Part, PartOutcome, Stamp};
+use alluvium_core::partition::{PartOutcome, Stamp};
 use alluvium_core::stream::Frontier;
+use alluvium_query::access::Caller;
 use alluvium_store::Store;
 use alluvium_views::rows::{self, InvalidRows};
 use arrow::record_batch::RecordBatch;
@@ -21,11 +27,16 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 pub use self::forward::Forwarder;
+pub use self::here::HereError;
 pub use self::lane::Lane;
 use self::lane::{SMALL_BYTES_MAX, Small, SmallRows};
-use crate::actors::partition::{Append, Permit};
+use self::parts::{part_message, turn, with_empty_parts};
+use self::rates::Rates;
+use crate::actors::partition::Permit;
+use crate::cluster::Cluster;
 use crate::streams::{ServedStream, Streams};
 use crate::telemetry::Metrics;
+use crate::trace;
 
 /// Rows from which a batch is worth encoding before it reaches its partition: smaller ones are
 /// likely to be joined with their neighbours there, and encoded once together.
@@ -34,6 +45,9 @@ pub const ENCODE_EARLY_ROWS_MIN: usize = 256;
 /// What an append that found no room is told to wait before the next try: about two group commits
 /// of a busy disk.
 pub const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+/// How long a batch waits in turn for the quota of its sender: it takes memory that others need.
+const PACE_MAX: Duration = Duration::from_secs(10);
 
 /// One unit of the append budget. Appends take whole units, so that one semaphore serves 2 GiB.
 const UNIT_BYTES: usize = 1_024;
@@ -63,7 +77,8 @@ impl ClientRows {
 pub struct PartitionAck {
     /// Which partition.
     pub partition: PartitionNumber,
-    /// Offsets `[first, end)`; absent for a retry so old that only its sequence is remembered.
+    /// Offsets `[first, end)`; absent where so much followed the batch before it was acknowledged
+    /// that only its sequence is remembered.
     pub offsets: Option<(Offset, Offset)>,
     /// The partition held the batch already.
     pub duplicate: bool,
@@ -94,11 +109,17 @@ pub enum AppendError {
     /// The rows are not rows of this stream. Nothing was appended.
     #[error(transparent)]
     Invalid(#[from] InvalidRows),
-    /// Too much is waiting. Nothing was appended here; try the same batch again later.
+    /// Too much is waiting. Nothing was appended, or the batch has a stamp; try it again later.
     #[error("{reason}; try again in {} ms", RETRY_AFTER.as_millis())]
     Busy {
         /// What is full.
         reason: &'static str,
+    },
+    /// Its sender appends more than they may. Nothing was appended.
+    #[error("you append more than your quota allows; try again in {} ms", retry_after.as_millis())]
+    OverQuota {
+        /// When they may append again.
+        retry_after: Duration,
     },
     /// The disk has no room. Queries go on.
     #[error("the disk is full; free some space or drop a stream, then try again")]
@@ -142,15 +163,29 @@ pub enum AppendError {
         /// The owner, where somebody knows it.
         owner: Option<NodeId>,
     },
+    /// Too few zones or regions are reached for what must survive the loss of one. Nothing was
+    /// appended.
+    #[error("{reason}; try again")]
+    Suspended {
+        /// What is missing.
+        reason: String,
+    },
     /// The owner of the partition cannot take it. Nothing was appended.
     #[error("the owner of a partition refused: {reason}")]
     Refused {
         /// As it says.
         reason: String,
     },
-    /// Nobody knows whether the batch was appended: send it again with the same sequence.
+    /// Nobody knows whether the batch was appended, or some of its partitions have it and some not.
+    /// It has a stamp, by which a second try is recognised.
     #[error("the outcome is not known; send the batch again with the same sequence")]
     Lost,
+    /// The same of a batch without a stamp: a second try may append its events twice.
+    #[error(
+        "it is not known whether the events were appended, all or some of them; look before you \
+         send them again, or they may be there twice"
+    )]
+    InDoubt,
     /// The node is stopping.
     #[error("the node is stopping; try again")]
     Stopping,
@@ -168,6 +203,7 @@ pub struct Ingest {
     budget: Arc<Semaphore>,
     budget_units: usize,
     tail_bytes_max: u64,
+    rates: Rates,
 }
 
 /// Bytes that may wait for an answer, and bytes that may wait to be sealed.
@@ -189,6 +225,14 @@ pub struct PendingAppend {
     permit: Permit,
 }
 
+/// A batch that was checked and taken apart, and not handed over yet.
+#[derive(Debug)]
+struct Split {
+    stream: Arc<ServedStream>,
+    event_count: u64,
+    parts: Vec<(PartitionNumber, Option<RecordBatch>)>,
+}
+
 /// What one partition was handed of a batch.
 #[derive(Debug)]
 struct PendingPart {
@@ -204,27 +248,59 @@ impl Ingest {
         streams: Arc<Streams>,
         store: Arc<Store>,
         metrics: Arc<Metrics>,
+        cluster: Arc<Cluster>,
         limits: IngestLimits,
     ) -> Ingest {
         let budget_units = limits.pending_bytes_max.div_ceil(UNIT_BYTES).max(1);
         let budget = Arc::new(Semaphore::new(budget_units));
         let tail_bytes_max = limits.tail_bytes_max;
-        Ingest { streams, store, metrics, budget, budget_units, tail_bytes_max }
+        let rates = Rates::new(cluster);
+        Ingest { streams, store, metrics, budget, budget_units, tail_bytes_max, rates }
     }
 
-    /// Takes a place in the append budget at once, or says that there is none.
-    fn admit(&self, byte_count: usize) -> Result<OwnedSemaphorePermit, AppendError> {
+    /// The append budget.
+    pub fn pending_bytes_max(&self) -> usize {
+        self.budget_units * UNIT_BYTES
+    }
+
+    /// Takes a place in the append budget at once, or says that there is none, or none for them.
+    fn admit(&self, by: &Caller, byte_count: usize) -> Result<OwnedSemaphorePermit, AppendError> {
         self.check_room()?;
         let acquired = self.budget.clone().try_acquire_many_owned(self.units(byte_count));
-        acquired.map_err(|_| AppendError::Busy { reason: "too many appends are under way" })
+        let permit =
+            acquired.map_err(|_| AppendError::Busy { reason: "too many appends are under way" })?;
+        let taken = self.rates.take(by, byte_count);
+        taken.map_err(|retry_after| AppendError::OverQuota { retry_after })?;
+        Ok(permit)
     }
 
-    /// Waits for a place in the append budget: for callers that read no further meanwhile.
-    pub async fn admit_in_turn(&self, byte_count: usize) -> Result<Permit, AppendError> {
+    /// Refuses who is ahead of what they may append: for callers that can come again later, before
+    /// they wait in turn.
+    pub fn check_quota(&self, by: &Caller) -> Result<(), AppendError> {
+        self.rates.check(by).map_err(|retry_after| AppendError::OverQuota { retry_after })
+    }
+
+    /// Waits until a caller may append so much more.
+    pub async fn pace(&self, by: &Caller, byte_count: usize) {
+        self.rates.pace(by, byte_count).await;
+    }
+
+    /// Waits for a place in the append budget: for callers that read no further meanwhile. Who is
+    /// far ahead of their quota is refused after a while.
+    pub async fn admit_in_turn(
+        &self,
+        by: &Caller,
+        byte_count: usize,
+    ) -> Result<Permit, AppendError> {
         self.check_room()?;
+        if tokio::time::timeout(PACE_MAX, self.pace(by, byte_count)).await.is_err() {
+            let taken = self.rates.take(by, byte_count);
+            taken.map_err(|retry_after| AppendError::OverQuota { retry_after })?;
+        }
         let acquired = self.budget.clone().acquire_many_owned(self.units(byte_count)).await;
         let permit: OwnedSemaphorePermit = acquired.map_err(|_| AppendError::Stopping)?;
-        Ok(Arc::new(permit))
+        // Were it full by now, everybody who waits would still write to it.
+        if self.store.has_room() { Ok(Arc::new(permit)) } else { Err(AppendError::DiskFull) }
     }
 
     fn check_room(&self) -> Result<(), AppendError> {
@@ -248,12 +324,13 @@ impl Ingest {
     /// that come at the same time.
     pub async fn append(
         &self,
+        by: &Caller,
         name: &str,
         stamp: Option<Stamp>,
         rows: ClientRows,
     ) -> Result<AppendAck, AppendError> {
         let byte_count = rows.byte_count();
-        let permit = self.admit(byte_count)?;
+        let permit = self.admit(by, byte_count)?;
         let is_small = stamp.is_none() && byte_count <= SMALL_BYTES_MAX;
         let rows = match rows {
             ClientRows::Json(bytes) if is_small => SmallRows::Json(bytes),
@@ -265,8 +342,8 @@ impl Ingest {
         };
         let stream = self.stream(name)?;
         let (reply, answer) = oneshot::channel();
-        lane::join(&stream, &self.metrics, Small { rows, permit, reply });
-        answer.await.unwrap_or(Err(AppendError::Lost))
+        lane::join(&stream, &self.metrics, Small { rows, permit, reply, span: trace::current() });
+        answer.await.unwrap_or(Err(AppendError::InDoubt))
     }
 
     fn stream(&self, name: &str) -> Result<Arc<ServedStream>, AppendError> {
@@ -284,6 +361,18 @@ impl Ingest {
         permit: Permit,
     ) -> Result<PendingAppend, AppendError> {
         let stream = self.stream(name)?;
+        let turn = turn(&stream, stamp.as_ref());
+        self.split(stream, stamp.as_ref(), rows, turn)?.hand_over(stamp, permit)
+    }
+
+    /// `turn` chooses the partition where there is no key.
+    fn split(
+        &self,
+        stream: Arc<ServedStream>,
+        stamp: Option<&Stamp>,
+        rows: ClientRows,
+        turn: u32,
+    ) -> Result<Split, AppendError> {
         let definition = &stream.stream.definition;
         let batch = match rows {
             ClientRows::ArrowIpc(bytes) => {
@@ -296,50 +385,27 @@ impl Ingest {
         };
         let event_count = batch.num_rows() as u64;
         self.metrics.append_received(event_count, rows::own_bytes(&batch) as u64);
-        let split = rows::split(definition, &batch, stream.next_turn());
-        let mut parts = Vec::with_capacity(stream.partitions.len());
-        for (partition, rows) in with_empty_parts(split, &stream, stamp.as_ref()) {
+        let split = rows::split(definition, &batch, turn);
+        let parts = with_empty_parts(split, &stream, stamp);
+        Ok(Split { stream, event_count, parts })
+    }
+}
+
+impl Split {
+    fn hand_over(self, stamp: Option<Stamp>, permit: Permit) -> Result<PendingAppend, AppendError> {
+        let Split { stream, event_count, parts: split } = self;
+        let (batch, mut parts) = (trace::current(), Vec::with_capacity(split.len()));
+        for (partition, rows) in split {
             let handle = &stream.partitions[partition.0 as usize];
             let (reply, answer) = oneshot::channel();
             let kept = stamp.and_then(|_| rows.clone());
-            handle.append(part_message(stamp, rows, &permit, reply))?;
+            let span = trace::part(&batch, partition);
+            let handed_over = handle.append(part_message(stamp, rows, &permit, reply, span));
+            handed_over.map_err(|error| of_whole(error, stamp, !parts.is_empty()))?;
             parts.push(PendingPart { partition, rows: kept, answer });
         }
         Ok(PendingAppend { stream, stamp, event_count, parts, permit })
     }
-}
-
-/// A part for each partition that must see the batch.
-fn with_empty_parts(
-    split: Vec<(PartitionNumber, RecordBatch)>,
-    stream: &ServedStream,
-    stamp: Option<&Stamp>,
-) -> Vec<(PartitionNumber, Option<RecordBatch>)> {
-    let mut parts = Vec::with_capacity(stream.partitions.len());
-    if stamp.is_none() {
-        parts.extend(split.into_iter().map(|(number, rows)| (number, Some(rows))));
-        return parts;
-    }
-    let mut split = split.into_iter().peekable();
-    for (number, _) in stream.stream.partitions() {
-        let rows = split.next_if(|(next, _)| *next == number).map(|(_, rows)| rows);
-        parts.push((number, rows));
-    }
-    parts
-}
-
-fn part_message(
-    stamp: Option<Stamp>,
-    rows: Option<RecordBatch>,
-    permit: &Permit,
-    reply: PartReply,
-) -> Append {
-    let event_count = rows.as_ref().map_or(0, RecordBatch::num_rows);
-    let early = rows.as_ref().filter(|rows| ENCODE_EARLY_ROWS_MIN <= rows.num_rows());
-    let payload = early.map(rows::encode_payload);
-    let event_count = u32::try_from(event_count).expect("a batch holds fewer than 2^32 events");
-    let part = Part { producer: stamp, event_count };
-    Append { payload, ..Append::new(part, rows, permit.clone(), reply) }
 }
 
 impl PendingAppend {
@@ -359,13 +425,14 @@ impl PendingAppend {
             duplicate: !self.parts.is_empty(),
             event_count: self.event_count,
         };
-        let mut failure = None;
+        let (mut failure, mut may_stand) = (None, false);
         for PendingPart { partition, rows, answer } in self.parts {
             // A partition that stopped drops its callers: what became of the part is not known.
             let mut outcome = answer.await.unwrap_or(Err(AppendError::Lost));
             if follows && matches!(outcome, Ok(PartOutcome::OutOfSequence { .. })) {
                 let (reply, answer) = oneshot::channel();
-                let again = part_message(self.stamp, rows, &self.permit, reply);
+                let span = trace::part(&trace::current(), partition);
+                let again = part_message(self.stamp, rows, &self.permit, reply, span);
                 outcome = match self.stream.partitions[partition.0 as usize].append(again) {
                     Ok(()) => answer.await.unwrap_or(Err(AppendError::Lost)),
                     Err(error) => Err(error),
@@ -378,14 +445,16 @@ impl PendingAppend {
                         ack.frontier.0.insert(partition, end);
                     }
                     ack.partitions.push(part);
+                    may_stand = true;
                 }
                 Err(error) => {
+                    may_stand |= matches!(error, AppendError::Lost);
                     failure.get_or_insert(error);
                 }
             }
         }
         match failure {
-            Some(error) => Err(error),
+            Some(error) => Err(of_whole(error, self.stamp, may_stand)),
             None => Ok(ack),
         }
     }
@@ -394,6 +463,12 @@ impl PendingAppend {
     pub fn stamp(&self) -> Option<Stamp> {
         self.stamp
     }
+}
+
+/// What a part's failure says of the whole batch. "Try again" is said only where that appends
+/// nothing twice: where no part of it may stand, or a stamp tells a second try.
+fn of_whole(error: AppendError, stamp: Option<Stamp>, may_stand: bool) -> AppendError {
+    if may_stand && stamp.is_none() { AppendError::InDoubt } else { error }
 }
 
 fn part_ack(
@@ -407,8 +482,9 @@ fn part_ack(
         PartOutcome::Appended { first, end } => {
             Ok(PartitionAck { partition, offsets: Some((first, end)), duplicate: false })
         }
+        // Without a stamp it was this node that sent it twice, not the client.
         PartOutcome::Duplicate { offsets } => {
-            Ok(PartitionAck { partition, offsets, duplicate: true })
+            Ok(PartitionAck { partition, offsets, duplicate: stamp.is_some() })
         }
         PartOutcome::Fenced { current } => Err(AppendError::Fenced { found: epoch, current }),
         PartOutcome::OutOfSequence { expected } => {

@@ -28,8 +28,8 @@ fn main() -> ExitCode {
 fn start(config: alluvium::config::Config) -> ExitCode {
     // A variable that programs of all makers know.
     let plain = std::env::var_os("NO_COLOR").is_some();
-    alluvium::telemetry::start_logs(config.log.format, &config.log.filter, plain);
-    match alluvium::bootstrap::run(config) {
+    let traces = alluvium::telemetry::start(&config.log, config.tracing.as_ref(), plain);
+    match alluvium::bootstrap::run(config, traces) {
         Ok(()) => ExitCode::from(Exit::Done.code()),
         Err(error) => {
             complain(&format!("{error:#}"));

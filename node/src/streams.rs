@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use alluvium_core::ids::GroupId;
+use alluvium_core::ids::{GroupId, NodeId, Offset, PartitionNumber};
 use alluvium_core::stream::Stream;
 use alluvium_query::host::Catalogue;
 use arc_swap::ArcSwap;
@@ -41,10 +41,63 @@ impl ServedStream {
         ServedStream { stream, log_schema, scan_schema, partitions, lane, turn }
     }
 
+    /// Why it takes no events, as far as the catalogue knows.
+    pub fn missing_site(&self) -> Option<String> {
+        let missing = self.partitions.iter().find_map(|partition| partition.missing_site())?;
+        Some(format!("stream \"{}\" takes no events: {missing}", self.stream.definition.name))
+    }
+
+    /// Whether this node owns these partitions, as far as it knows; else who owns the first that it
+    /// does not.
+    pub fn check_owned_here(
+        &self,
+        partitions: impl IntoIterator<Item = PartitionNumber>,
+    ) -> Result<(), NotHere> {
+        for number in partitions {
+            let partition = &self.partitions[number.0 as usize];
+            let cluster = partition.peers.cluster();
+            let Some(owner) = partition.owner() else { return Err(NotHere::NoOwner) };
+            if owner != cluster.me() {
+                let stream = partition.stream.clone();
+                let addr = cluster.client_addr(owner).ok_or(NotHere::NoOwner)?;
+                return Err(NotHere::Elsewhere { stream, partition: number, owner, addr });
+            }
+        }
+        Ok(())
+    }
+
+    /// Where its partitions end, where this node holds all of them alone: everything acknowledged
+    /// before the call is before that.
+    pub fn ends_at_once(&self) -> Option<Vec<Offset>> {
+        self.partitions.iter().map(|partition| partition.end_at_once()).collect()
+    }
+
     /// Whose turn it is among the partitions of a stream without a key.
     pub fn next_turn(&self) -> u32 {
         self.turn.fetch_add(1, Ordering::Relaxed)
     }
+}
+
+/// Why a call that must not be passed on cannot be served.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotHere {
+    /// Another node owns something of what it needs.
+    #[error(
+        "partition {partition} of stream \"{stream}\" is owned by node {owner}; ask it at {addr}"
+    )]
+    Elsewhere {
+        /// Stream name.
+        stream: String,
+        /// The first such partition.
+        partition: PartitionNumber,
+        /// Its owner.
+        owner: NodeId,
+        /// Where that one listens for clients.
+        addr: String,
+    },
+    /// A partition has no owner that is known.
+    #[error("a partition has no owner that is known; try again")]
+    NoOwner,
 }
 
 /// Every stream of this node, by name.

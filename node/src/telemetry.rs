@@ -1,5 +1,7 @@
 //! Logs and metrics: their names in one place.
 
+mod actors;
+
 use std::fmt;
 use std::io::IsTerminal;
 use std::sync::atomic::AtomicU64;
@@ -11,24 +13,42 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Layer};
 
-use crate::config::LogFormat;
+pub use self::actors::{Activity, ActorKind, Roster};
+use crate::config::{LogConfig, LogFormat, TracingConfig};
+use crate::tls::Tls;
+use crate::trace::SPANS;
+use crate::trace::export::{self, Traces};
 
-/// Where logs go: standard error, so that standard output stays for answers.
+/// The rules that Prometheus warns by, of these metrics.
+pub const ALERTS: &str = include_str!("../../deploy/monitoring/alerts.yaml");
+
+/// Where logs go: standard error, so that standard output stays for answers. Traces are taken from
+/// now on, where they are exported.
 ///
 /// `plain`: without colours even on a terminal. What goes to a file or a journal is always plain.
-pub fn start_logs(format: LogFormat, filter: &str, plain: bool) {
+pub fn start(log: &LogConfig, tracing: Option<&TracingConfig>, plain: bool) -> Option<Traces> {
     // Who did what and was refused what is written whatever else is, unless the filter names it.
-    let filter = EnvFilter::try_new(format!("audit=info,{filter}"));
+    let filter = EnvFilter::try_new(format!("audit=info,{SPANS}=off,{}", log.filter));
     let filter = filter.unwrap_or_else(|_| EnvFilter::new("info"));
     let colours = !plain && std::io::stderr().is_terminal();
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours);
-    let builder = builder.with_writer(std::io::stderr);
-    match format {
-        LogFormat::Text => builder.with_target(false).init(),
-        LogFormat::Json => builder.json().init(),
-    }
+    let lines = tracing_subscriber::fmt::layer::<tracing_subscriber::Registry>().with_ansi(colours);
+    let lines = lines.with_writer(std::io::stderr);
+    let lines = match log.format {
+        LogFormat::Text => lines.with_target(false).boxed(),
+        LogFormat::Json => lines.json().boxed(),
+    };
+    let Some(tracing) = tracing else {
+        // The filter is that of all layers: what it leaves out is nowhere asked for again.
+        tracing_subscriber::registry().with(lines).with(filter).init();
+        return None;
+    };
+    let (spans, traces) = export::layer(tracing);
+    tracing_subscriber::registry().with(lines.with_filter(filter)).with(spans).init();
+    Some(traces)
 }
 
 /// What came of a call.
@@ -54,6 +74,22 @@ pub struct FileLabels {
     pub file: String,
 }
 
+/// Connections of one door.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct DoorLabels {
+    /// `client`, `peer`, `http` or `pg`.
+    pub door: &'static str,
+}
+
+/// Connections that one door ended.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct TurnedAwayLabels {
+    /// As in [`DoorLabels`].
+    pub door: &'static str,
+    /// `full`, `gave_way`, `handshake`, `slow` or `stalled`.
+    pub reason: &'static str,
+}
+
 /// Everything the node counts itself. The store's own figures are read from it when asked.
 pub struct Metrics {
     registry: Registry,
@@ -69,7 +105,11 @@ pub struct Metrics {
     seals_failed: Counter,
     events_folded: Counter,
     partitions_damaged: Gauge,
+    audit_lost: Counter,
+    /// See [`Traces::dropped`].
+    spans_dropped: Counter,
     gauges: Gauges,
+    actors: Roster,
 }
 
 /// Figures read from elsewhere just before they are shown.
@@ -77,6 +117,10 @@ pub struct Metrics {
 pub struct Gauges {
     /// Until certificates end, by file.
     pub certificate_seconds_left: Family<FileLabels, Gauge>,
+    /// Connections there are, by door.
+    pub connections: Family<DoorLabels, Gauge>,
+    /// Connections ended from this side since the start.
+    pub connections_turned_away: Family<TurnedAwayLabels, Gauge>,
     /// Streams served.
     pub streams: Gauge,
     /// Bytes of events not sealed yet.
@@ -113,13 +157,13 @@ impl fmt::Debug for Metrics {
 
 impl Default for Metrics {
     fn default() -> Metrics {
-        Metrics::new()
+        Metrics::new(Counter::default())
     }
 }
 
 impl Metrics {
-    /// All at zero.
-    pub fn new() -> Metrics {
+    /// All at zero, but for what [`Traces::dropped`] counts.
+    pub fn new(spans_dropped: Counter) -> Metrics {
         // From 0.1 ms to about 3 s: below is a lone append on a fast disk, above something is
         // wrong.
         let latencies = || Histogram::new(exponential_buckets(0.000_1, 2.0, 16));
@@ -138,7 +182,10 @@ impl Metrics {
             seals_failed: Counter::default(),
             events_folded: Counter::default(),
             partitions_damaged: Gauge::default(),
+            audit_lost: Counter::default(),
+            spans_dropped,
             gauges: Gauges::default(),
+            actors: Roster::default(),
         };
         metrics.register();
         metrics
@@ -183,6 +230,10 @@ impl Metrics {
         registry.register("view_events", "Events folded, counted for each view", folded);
         let damaged = self.partitions_damaged.clone();
         registry.register("partitions_damaged", "Partitions that failed their checks", damaged);
+        let lost = self.audit_lost.clone();
+        registry.register("audit_events_lost", "Events that the audit could not keep", lost);
+        let dropped = self.spans_dropped.clone();
+        registry.register("trace_spans_dropped", "Spans that were not exported", dropped);
         self.register_gauges();
     }
 
@@ -223,6 +274,9 @@ impl Metrics {
         let left = gauges.certificate_seconds_left.clone();
         let what = "Until a certificate ends";
         registry.register_with_unit("certificate_left", what, Unit::Seconds, left);
+        registry.register("connections", "Connections there are", gauges.connections.clone());
+        let what = "Connections that the node ended since the start, and why";
+        registry.register("connections_turned_away", what, gauges.connections_turned_away.clone());
         registry.register("ready", "1 while appends and queries are served", gauges.ready.clone());
         registry.register("nodes", "Members of the cluster", gauges.nodes.clone());
         let at_risk = gauges.partitions_at_risk.clone();
@@ -244,9 +298,27 @@ impl Metrics {
         }
     }
 
+    /// Who is at the doors, and who was turned away.
+    pub fn doors(&self, tls: &Tls) {
+        let signed = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
+        for (door, places) in tls.doors() {
+            let held = self.gauges.connections.get_or_create(&DoorLabels { door });
+            held.set(signed(places.held() as u64));
+            for (reason, count) in places.turned_away() {
+                let labels = TurnedAwayLabels { door, reason };
+                self.gauges.connections_turned_away.get_or_create(&labels).set(signed(count));
+            }
+        }
+    }
+
     /// The figures that are set just before they are shown.
     pub fn gauges(&self) -> &Gauges {
         &self.gauges
+    }
+
+    /// What the actors are at.
+    pub fn actors(&self) -> &Roster {
+        &self.actors
     }
 
     /// A batch came in.
@@ -285,6 +357,11 @@ impl Metrics {
     /// A tail could not be sealed.
     pub fn seal_failed(&self) {
         self.seals_failed.inc();
+    }
+
+    /// Something was done or refused that stands in the log alone.
+    pub fn audit_lost(&self, event_count: u64) {
+        self.audit_lost.inc_by(event_count);
     }
 
     /// A partition failed its checks at start.

@@ -3,6 +3,7 @@
 //! Published by the supervisor after each change of the catalogue. A part is a view in one
 //! partition: its actor folds, any number of readers look at it between two slices.
 
+mod memory;
 mod part;
 
 use std::collections::BTreeMap;
@@ -14,7 +15,10 @@ use alluvium_query::host::ViewCatalogue;
 use alluvium_query::views::CompiledView;
 use arc_swap::ArcSwap;
 
-pub use part::{Audited, Condition, PartStatus, StoredPart, ViewPart, ViewReadError, reason_of};
+pub use memory::{GroupMemory, Room};
+pub use part::{
+    Audited, Condition, PartStatus, StoredPart, Taken, ViewPart, ViewReadError, reason_of,
+};
 
 /// One life of a view.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! The wire: protobuf messages and gRPC services, and nothing else.
 //!
 //! [`v1`] is public and stable: fields are added, never changed. [`peer::v1`] is spoken between
-//! nodes.
+//! nodes. [`opentelemetry`] is what OpenTelemetry publishes, version 1.10.
 
 /// What clients speak.
 #[allow(missing_docs, clippy::all)]
@@ -15,6 +15,53 @@ pub mod peer {
     #[allow(missing_docs, clippy::all)]
     pub mod v1 {
         tonic::include_proto!("alluvium.peer.v1");
+    }
+}
+
+/// What applications export of themselves: logs, metrics and traces.
+#[allow(missing_docs, clippy::all)]
+pub mod opentelemetry {
+    pub mod common {
+        pub mod v1 {
+            tonic::include_proto!("opentelemetry.proto.common.v1");
+        }
+    }
+    pub mod resource {
+        pub mod v1 {
+            tonic::include_proto!("opentelemetry.proto.resource.v1");
+        }
+    }
+    pub mod logs {
+        pub mod v1 {
+            tonic::include_proto!("opentelemetry.proto.logs.v1");
+        }
+    }
+    pub mod metrics {
+        pub mod v1 {
+            tonic::include_proto!("opentelemetry.proto.metrics.v1");
+        }
+    }
+    pub mod trace {
+        pub mod v1 {
+            tonic::include_proto!("opentelemetry.proto.trace.v1");
+        }
+    }
+    pub mod collector {
+        pub mod logs {
+            pub mod v1 {
+                tonic::include_proto!("opentelemetry.proto.collector.logs.v1");
+            }
+        }
+        pub mod metrics {
+            pub mod v1 {
+                tonic::include_proto!("opentelemetry.proto.collector.metrics.v1");
+            }
+        }
+        pub mod trace {
+            pub mod v1 {
+                tonic::include_proto!("opentelemetry.proto.collector.trace.v1");
+            }
+        }
     }
 }
 

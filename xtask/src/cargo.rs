@@ -36,10 +36,18 @@ pub fn target_dir() -> Result<PathBuf> {
     Ok(cache.join("alluvium").join("target"))
 }
 
-/// A cargo that builds into [`target_dir`].
+/// A cargo that builds into [`target_dir`]. It is not told which package this program is of, as
+/// `cargo run` tells this program: build scripts that read such variables run again when they
+/// change, and with one of them everything that speaks TLS is compiled again.
 pub fn command(root: &Path) -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
+    for (name, _) in std::env::vars_os() {
+        let name = name.to_string_lossy();
+        if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(&*name);
+        }
+    }
     command.current_dir(root);
     if let Ok(dir) = target_dir() {
         command.env("CARGO_TARGET_DIR", dir);

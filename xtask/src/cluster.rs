@@ -16,7 +16,7 @@ pub fn sim(root: &Path, args: &[String]) -> Result<()> {
 
 /// Kills nodes, and cuts links between them, under load, and audits what they kept.
 pub fn chaos(root: &Path, args: &[String]) -> Result<()> {
-    if args.first().is_some_and(|what| what == "cluster") {
+    if args.first().is_some_and(|what| ["cluster", "clouds"].contains(&what.as_str())) {
         setup::try_network();
     }
     with_node(root, "chaos", args)

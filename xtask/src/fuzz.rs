@@ -18,14 +18,17 @@ use crate::cargo;
 use crate::test::{Counts, Program, build_tests};
 
 /// Kinds of input, and the targets that share the time of each.
-const KINDS: [(&str, &[&str]); 3] = [
-    ("wire", &["peer_message"]),
-    ("log entry", &["meta_command", "partition_command"]),
-    ("snapshot", &["checkpoint"]),
+const KINDS: [(&str, &[&str]); 6] = [
+    ("wire", &["peer_message", "append_request", "flight_data"]),
+    ("log entry", &["log_entry", "meta_command", "partition_command"]),
+    ("snapshot", &["checkpoint", "snapshot_offer"]),
+    ("segment footer", &["segment_footer"]),
+    ("SQL", &["statement"]),
+    ("PostgreSQL", &["pg_message"]),
 ];
 
 /// Packages with targets, as their crates are called.
-const CRATES: [&str; 1] = ["alluvium_core"];
+const CRATES: [&str; 4] = ["alluvium", "alluvium_core", "alluvium_query", "alluvium_store"];
 
 /// Targets that run beside each other: as many as the smallest machine has processors.
 const BESIDE: usize = 2;

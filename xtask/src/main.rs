@@ -13,6 +13,8 @@ mod fuzz;
 mod licences;
 mod metadata;
 mod peer;
+mod release;
+mod sbom;
 mod setup;
 mod test;
 mod tidy;
@@ -30,17 +32,22 @@ cargo xtask COMMAND
                                   everything CI checks, cheapest first
   tidy [--fix [FOLDER]]           the rules of this repository (part of test)
   licences                        licences and versions of what we use (part of test)
+  release [FOLDER]                the Debian package, an archive and the image, with checksums
+  sbom                            what the program is built of, as CycloneDX
   fuzz [--minutes N] [--only TARGET] [--guided]
                                   changed inputs for all that reads bytes or text (a minute each in test)
   sim [--cluster] [--seed N | --seeds A..B]   one simulated group, or a whole cluster, from a seed
   chaos node [--rounds N]         kill -9 under load, then audit
   chaos views [--events N]        the same, with views made over history meanwhile
   chaos cluster [--rounds N]      several nodes: kills, pauses and network splits, N of each
+  chaos clouds [--plain]          three clouds with 60 ms between them, of which one is cut off
+  chaos hostile [--seconds N]     a thousand connections that mean harm, beside a client
   bench [ARGUMENTS]               the figures of docs/BENCHMARKS.md
 ";
 
 /// The commands there are; documents may name no other.
-const COMMANDS: [&str; 8] = ["demo", "test", "tidy", "licences", "fuzz", "sim", "chaos", "bench"];
+const COMMANDS: [&str; 10] =
+    ["demo", "test", "tidy", "licences", "release", "sbom", "fuzz", "sim", "chaos", "bench"];
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -69,6 +76,8 @@ fn dispatch(args: &[String]) -> Result<()> {
         "test" => test::run(&root, rest),
         "tidy" => tidy::run(&root, rest),
         "licences" => licences::run(&root),
+        "release" => release::run(&root, rest),
+        "sbom" => sbom::run(&root),
         "fuzz" => fuzz::run(&root, rest),
         "sim" => cluster::sim(&root, rest),
         "chaos" => cluster::chaos(&root, rest),

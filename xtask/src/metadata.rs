@@ -31,7 +31,7 @@ pub struct Resolved {
 
 /// The packages of this workspace.
 pub fn workspace(root: &Path) -> Result<Vec<Package>> {
-    let metadata = metadata(root, &["--no-deps"])?;
+    let metadata = whole(root, &["--no-deps"])?;
     let mut packages = Vec::new();
     for package in array(&metadata, "packages")? {
         let manifest = Path::new(text(package, "manifest_path")?);
@@ -54,7 +54,7 @@ pub fn workspace(root: &Path) -> Result<Vec<Package>> {
 
 /// All packages of the lock file.
 pub fn resolved(root: &Path) -> Result<Vec<Resolved>> {
-    let metadata = metadata(root, &["--locked"])?;
+    let metadata = whole(root, &["--locked"])?;
     let mut packages = Vec::new();
     for package in array(&metadata, "packages")? {
         packages.push(Resolved {
@@ -66,7 +66,8 @@ pub fn resolved(root: &Path) -> Result<Vec<Resolved>> {
     Ok(packages)
 }
 
-fn metadata(root: &Path, more: &[&str]) -> Result<Value> {
+/// All that cargo prints.
+pub fn whole(root: &Path, more: &[&str]) -> Result<Value> {
     let output = cargo::command(root)
         .args(["metadata", "--format-version", "1"])
         .args(more)
@@ -78,7 +79,8 @@ fn metadata(root: &Path, more: &[&str]) -> Result<Value> {
     serde_json::from_slice(&output.stdout).context("read what cargo metadata printed")
 }
 
-fn array<'a>(value: &'a Value, key: &str) -> Result<&'a Vec<Value>> {
+/// A list in it.
+pub fn array<'a>(value: &'a Value, key: &str) -> Result<&'a Vec<Value>> {
     value[key].as_array().with_context(|| format!("cargo metadata has no {key}"))
 }
 

@@ -45,7 +45,7 @@ enum Weight {
     Heavy,
 }
 
-const STEPS: [Step; 17] = [
+const STEPS: [Step; 18] = [
     Step { name: "format", weight: Weight::Light, run: format },
     Step { name: "tidy", weight: Weight::Light, run: |r| nothing_counted(tidy::run(r, &[])) },
     Step { name: "licences", weight: Weight::Light, run: |r| nothing_counted(licences::run(r)) },
@@ -60,6 +60,7 @@ const STEPS: [Step; 17] = [
     Step { name: "views", weight: Weight::Heavy, run: |root| built(root, "alluvium-views") },
     Step { name: "store", weight: Weight::Heavy, run: |root| built(root, "alluvium-store") },
     Step { name: "query", weight: Weight::Heavy, run: |root| built(root, "alluvium-query") },
+    Step { name: "client", weight: Weight::Heavy, run: |root| built(root, "alluvium-client") },
     Step { name: "node", weight: Weight::Heavy, run: |root| built(root, "alluvium") },
     Step { name: "fuzz", weight: Weight::Heavy, run: fuzz::step },
     Step { name: "e2e", weight: Weight::Heavy, run: e2e },

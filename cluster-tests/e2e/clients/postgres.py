@@ -63,6 +63,9 @@ def values_and_types(conn):
             first, second = rows.fetchall()
             assert first == ROW, (binary, first)
             assert second == (2,) + (None,) * 10, (binary, second)
+            later = "SELECT TIMESTAMP '2024-03-02 02:00:00' - TIMESTAMP '2024-02-29 00:00:00'"
+            later = cur.execute(later).fetchone()
+            assert later == (datetime.timedelta(days=2, hours=2),), (binary, later)
 
 
 def parameters(conn):
@@ -87,6 +90,8 @@ def errors(conn):
     section("errors say what and where")
     error = fails("42P01", lambda: conn.execute("SELECT * FROM nowhere_at_all"))
     assert error.diag.statement_position == "15", error.diag.statement_position
+    error = fails("42P01", lambda: conn.execute("SELECT 1;\n  SELECT * FROM nowhere_at_all"))
+    assert error.diag.statement_position == "27", error.diag.statement_position
     error = fails("42703", lambda: conn.execute("SELECT nmae FROM clients_pg"))
     assert error.diag.statement_position == "8", error.diag.statement_position
     fails("42601", lambda: conn.execute("SELECT 1 +"))
@@ -132,6 +137,13 @@ def copying(conn):
         assert rows == [('a, "b"',), (None,), (None,)], rows
         rows = cur.execute("SELECT ratio, at FROM clients_pg WHERE id = 20000").fetchall()
         assert rows == [(0.125, ROW[7])], rows
+        with cur.copy("COPY clients_pg (id, tags) FROM STDIN") as copy:
+            copy.write_row((30_000, ROW[10]))
+        with cur.copy("COPY clients_pg (id, tags) FROM STDIN (FORMAT binary)") as copy:
+            copy.set_types(["int8", "text[]"])
+            copy.write_row((30_001, ROW[10]))
+        rows = cur.execute("SELECT tags FROM clients_pg WHERE id >= 30000").fetchall()
+        assert rows == [(ROW[10],), (ROW[10],)], rows
 
         def bad():
             with cur.copy("COPY clients_pg (id) FROM STDIN") as copy:
@@ -149,6 +161,11 @@ def cancelling(conn):
     begun = time.monotonic()
     fails("57014", lambda: conn.execute(long))
     assert time.monotonic() - begun < 20
+    timer.join()
+    # The node is busy sending when it is asked to stop.
+    timer = threading.Timer(0.2, conn.cancel)
+    timer.start()
+    fails("57014", lambda: conn.execute("SELECT i FROM generate_series(1, 10000000) AS t(i)"))
     timer.join()
     conn.execute("SET statement_timeout = 300")
     fails("57014", lambda: conn.execute(long))
@@ -185,8 +202,8 @@ def reflection(engine):
     with engine.connect() as conn:
         query = sqlalchemy.select(table.c.name).where(table.c.id == 1)
         assert conn.execute(query).scalar() == ROW[5]
-        conn.execute(sqlalchemy.insert(table).values(id=30_000, name="inserted"))
-        query = sqlalchemy.select(sqlalchemy.func.count()).where(table.c.id == 30_000)
+        conn.execute(sqlalchemy.insert(table).values(id=35_000, name="inserted"))
+        query = sqlalchemy.select(sqlalchemy.func.count()).where(table.c.id == 35_000)
         assert conn.execute(query).scalar() == 1
 
 

@@ -1,16 +1,17 @@
 //! Views made over history while events come in, under SIGKILL at random moments.
 //!
 //! The node takes in a part of the events, views are made over them while it takes in the rest, and
-//! it is killed again and again meanwhile. After every restart the counts of every view must add
-//! up, however far it is; now and then, and at the end, every view must be what its definition
-//! says.
+//! it is killed again and again meanwhile. Before every kill one more view is made over everything
+//! there is, and the kill comes while it is built: once it is there, it must be what its definition
+//! says. After every restart the counts of every view must add up, however far it is; now and then,
+//! and at the end, the other views are compared with their definitions too.
 //!
 //! As in [`crate::chaos`], a seed makes a run similar, not identical.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::task::JoinSet;
@@ -31,6 +32,9 @@ const NOTICE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A view that has not caught up with everything after this time hangs.
 const FOLD_WAIT_MAX: Duration = Duration::from_secs(600);
+
+/// How often a view that is built before a kill is looked at.
+const BUILD_POLL: Duration = Duration::from_millis(2);
 
 /// How often rows are allowed where there is a rate.
 const PACE: Duration = Duration::from_millis(10);
@@ -59,7 +63,9 @@ pub struct ViewChaosReport {
     pub kills: u32,
     /// Kills of a node that was still starting.
     pub start_kills: u32,
-    /// Kills after which some view was behind: in the middle of folding history.
+    /// Kills while a view was being built over history.
+    pub building: u32,
+    /// Kills after which some other view was behind.
     pub behind: u32,
     /// Most events that the views together were behind after a restart.
     pub behind_max: u64,
@@ -79,6 +85,8 @@ struct Run<'a> {
     options: &'a ViewChaosOptions,
     node: Node,
     views: Vec<ViewCase>,
+    /// What is being built while the node is killed.
+    late: Option<ViewCase>,
     shared: Arc<Shared>,
     rng: ChaCha8Rng,
     report: ViewChaosReport,
@@ -86,12 +94,15 @@ struct Run<'a> {
 
 /// Runs it all; stops early at the first restart after which something is wrong.
 pub async fn run(options: &ViewChaosOptions, say: &mut dyn FnMut(&str)) -> Result<ViewChaosReport> {
+    let ViewChaosOptions { events, history, kills, .. } = *options;
+    ensure!(history + 50 <= events, "{history} events of history leave none of {events}");
+    ensure!(0 < kills, "without a kill nothing is tried");
     let settings = NodeOptions::default().set("ALLUVIUM_SEGMENT_BYTES", options.segment_bytes);
     let node = Node::start(settings).await?;
     let shared = if options.rate.is_some() { Shared::paced() } else { Shared::new() };
     let rng = ChaCha8Rng::seed_from_u64(options.seed);
     let report = ViewChaosReport::default();
-    let mut run = Run { options, node, views: views(), shared, rng, report };
+    let mut run = Run { options, node, views: views(), late: None, shared, rng, report };
     let pacer = options.rate.map(|rate| tokio::spawn(pace(Arc::clone(&run.shared), rate)));
     let done = run.all(say).await;
     if let Some(pacer) = pacer {
@@ -210,6 +221,7 @@ impl Run<'_> {
             }
         }
         self.reach(moment).await?;
+        self.begin_view().await?;
         self.shared.set_killing(true);
         self.node.kill().await?;
         self.report.kills += 1;
@@ -217,6 +229,30 @@ impl Run<'_> {
         let mut back = ended.context("a client hangs on a dead node")?;
         back.sort_by_key(Producer::number);
         Ok(back)
+    }
+
+    /// Makes a view over everything there is, and waits until it has folded some of that.
+    async fn begin_view(&mut self) -> Result<()> {
+        let client = self.node.client().await?;
+        let model = &self.views[self.report.kills as usize % self.views.len()];
+        let view = ViewCase { name: format!("late_{}", self.report.kills), ..model.clone() };
+        client.query(&view.create()).await.context(view.create())?;
+        let share = self.rng.random_range(0..80);
+        let deadline = Instant::now() + FOLD_WAIT_MAX;
+        let mut poll = tokio::time::interval(BUILD_POLL);
+        loop {
+            poll.tick().await;
+            let progress = view.progress(&client).await?;
+            let passed: i64 = progress.iter().map(|part| part.next).sum();
+            let lag: i64 = progress.iter().map(|part| part.lag).sum();
+            if !progress.is_empty() && (passed + lag) * share <= passed * 100 {
+                self.report.building += u32::from(progress.iter().any(|p| p.state == "building"));
+                break;
+            }
+            ensure!(Instant::now() < deadline, "{} is not built: {progress:?}", view.name);
+        }
+        self.late = Some(view);
+        Ok(())
     }
 
     /// Waits until so many rows are acknowledged.
@@ -246,7 +282,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Counts always; everything else where the views are to be waited for.
+    /// Counts always, and the view that was being built; everything else where the other views are
+    /// to be waited for.
     async fn check(&mut self, compared: bool) -> Result<()> {
         let client = self.node.client().await?;
         let mut behind = 0;
@@ -257,6 +294,10 @@ impl Run<'_> {
         }
         self.report.behind += u32::from(0 < behind);
         self.report.behind_max = self.report.behind_max.max(behind);
+        if let Some(late) = self.late.take() {
+            self.report.violations.append(&mut late.check(&client, FOLD_WAIT_MAX).await?);
+            client.query(&format!("DROP MATERIALIZED VIEW {}", late.name)).await?;
+        }
         if !compared {
             return Ok(());
         }
@@ -299,17 +340,19 @@ impl Run<'_> {
 
 /// Names the columns of [`ViewChaosReport::result_line`].
 pub const RESULT_HEAD: &str = "\
-| date | events | events/s | kills under load | kills while starting | kills with views behind | \
-most behind | comparisons | groups of the largest view | slowest start | violations | seed | \
-minutes |\n|---|---|---|---|---|---|---|---|---|---|---|---|---|";
+| date | events | events/s | kills under load | kills while starting | \
+kills while a view is built | kills with others behind | most behind | \
+comparisons of all | groups of the largest view | slowest start | violations | seed | \
+minutes |\n|---|---|---|---|---|---|---|---|---|---|---|---|---|---|";
 
 impl ViewChaosReport {
     /// One row of the table in docs/BENCHMARKS.md.
     pub fn result_line(&self, options: &ViewChaosOptions, took: Duration) -> String {
-        let ViewChaosReport { kills, start_kills, behind, behind_max, comparisons, .. } = self;
+        let ViewChaosReport { kills, start_kills, building, behind, .. } = self;
+        let ViewChaosReport { behind_max, comparisons, .. } = self;
         format!(
-            "| {} | {} | {} | {kills} | {start_kills} | {behind} | {behind_max} | {comparisons} | \
-             {} | {} ms | {} | {} | {:.1} |",
+            "| {} | {} | {} | {kills} | {start_kills} | {building} | {behind} | {behind_max} | \
+             {comparisons} | {} | {} ms | {} | {} | {:.1} |",
             measure::today(),
             self.events,
             options.rate.map_or("any".into(), |rate| rate.to_string()),

@@ -5,6 +5,7 @@
 use std::future::Future;
 use std::io::Cursor;
 use std::net::IpAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use alluvium_proto::v1;
@@ -20,7 +21,7 @@ use arrow::ipc::writer::StreamWriter;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Status, Streaming};
 
 /// No call of these tests may hang: longer than any honest answer takes on a busy machine.
@@ -102,9 +103,30 @@ impl Client {
         Client::connect_with(address, &Reach::default()).await
     }
 
+    /// Connects to `HOST:PORT`, encrypted, with the certificate that `alluvium cert client USER`
+    /// has written into this directory.
+    pub async fn connect_as(address: &str, certificates: &Path, user: &str) -> Result<Client> {
+        let read = |name: String| {
+            let path = certificates.join(name);
+            std::fs::read(&path).with_context(|| format!("read {}", path.display()))
+        };
+        let (shown, key) =
+            (read(format!("client.{user}.crt"))?, read(format!("client.{user}.key"))?);
+        let tls = ClientTlsConfig::new()
+            .ca_certificate(Certificate::from_pem(read("ca.crt".into())?))
+            .identity(Identity::from_pem(shown, key))
+            .domain_name("localhost");
+        let endpoint = Endpoint::from_shared(format!("https://{address}"))?.tls_config(tls)?;
+        Client::over(endpoint, address, &Reach::default()).await
+    }
+
     /// Connects to `HOST:PORT` in this way.
     pub async fn connect_with(address: &str, reach: &Reach) -> Result<Client> {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))?
+        Client::over(Endpoint::from_shared(format!("http://{address}"))?, address, reach).await
+    }
+
+    async fn over(endpoint: Endpoint, address: &str, reach: &Reach) -> Result<Client> {
+        let endpoint = endpoint
             .connect_timeout(reach.connect_wait_max)
             .local_address(reach.from)
             .tcp_nodelay(true)

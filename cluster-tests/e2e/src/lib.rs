@@ -10,19 +10,23 @@
 //! compares, [`chaos`] puts these together under SIGKILL. [`views`] compares views with the stream
 //! they fold, [`chaos_views`] does so under SIGKILL, [`late`] sends events out of order.
 //! [`cluster`] is several processes that can be cut off from each other, [`history`] decides
-//! whether what their clients saw is linearizable, [`chaos_cluster`] puts these together.
+//! whether what their clients saw is linearizable, [`chaos_cluster`] puts these together;
+//! [`clouds`] puts the nodes far from each other.
 //! [`small_disk`] is a disk to fill up, [`slow_disk`] one that takes its time, [`false_clock`] a
-//! clock that can be set. [`events`] and [`measure`] serve the benchmarks.
+//! clock that can be set. [`hostile`] attacks a node from outside. [`events`] and [`measure`] serve
+//! the benchmarks.
 
 pub mod audit;
 pub mod chaos;
 pub mod chaos_cluster;
 pub mod chaos_views;
 pub mod client;
+pub mod clouds;
 pub mod cluster;
 pub mod events;
 pub mod false_clock;
 pub mod history;
+pub mod hostile;
 pub mod late;
 pub mod ledger;
 pub mod load;

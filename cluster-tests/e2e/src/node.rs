@@ -133,6 +133,12 @@ impl Node {
         self.options.settings = settings;
     }
 
+    /// Lets the next start listen there, with these words after `start`.
+    pub fn move_to(&mut self, place: Place, flags: Vec<String>) {
+        self.options.place = Some(place);
+        self.options.flags = flags;
+    }
+
     /// Starts the stopped node again on its directory and waits until it is ready.
     pub async fn restart(&mut self) -> Result<()> {
         self.launch()?;

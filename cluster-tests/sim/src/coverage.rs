@@ -110,6 +110,14 @@ pub enum Event {
     StaleReadRefused,
     /// Old events were forgotten.
     Retained,
+    /// A batch acknowledged that had to be in two zones.
+    AckedInTwoZones,
+    /// A batch refused because voters of one zone alone were reached.
+    ZoneMissing,
+    /// A group came to have voters in one zone alone.
+    VotersInOneZone,
+    /// A zone lost its power: all its nodes died at once.
+    ZoneLost,
     /// A node joined the cluster.
     NodeJoined,
     /// A node was told to give its partitions to other owners.
@@ -136,7 +144,7 @@ pub enum Event {
 
 impl Event {
     /// What happens to one group that moves.
-    pub const OF_GROUP: [Event; 51] = [
+    pub const OF_GROUP: [Event; 54] = [
         Event::LeaderElected,
         Event::Crash,
         Event::CrashAtWrite,
@@ -188,10 +196,13 @@ impl Event {
         Event::Flapping,
         Event::StaleReadRefused,
         Event::Retained,
+        Event::AckedInTwoZones,
+        Event::ZoneMissing,
+        Event::VotersInOneZone,
     ];
 
     /// What happens to a whole cluster.
-    pub const OF_CLUSTER: [Event; 60] = [
+    pub const OF_CLUSTER: [Event; 63] = [
         Event::LeaderElected,
         Event::Crash,
         Event::CrashAtWrite,
@@ -252,6 +263,9 @@ impl Event {
         Event::CatalogueInstalled,
         Event::FetchInterrupted,
         Event::RemovalWaited,
+        Event::AckedInTwoZones,
+        Event::ZoneMissing,
+        Event::ZoneLost,
     ];
 }
 

@@ -194,7 +194,10 @@ impl World {
         for (id, boot) in down {
             self.restart(id, boot)?;
         }
-        Ok(())
+        if self.are_in_two_zones(&self.placement.wanted.voters) {
+            return Ok(());
+        }
+        self.draw_placement()
     }
 
     /// Some node that is not lost.

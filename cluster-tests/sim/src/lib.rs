@@ -7,7 +7,7 @@
 //!
 //! Reading order: [`plan`] (what a seed draws), [`world`] (events in order), `shell` (what a node
 //! does with its replica), `checkpoints`, [`disk`], [`load`], [`placement`] (how the group moves),
-//! `faults`, `links`, [`oracle`] and [`quorum`] (the promises), [`mutant`] (being wrong on
+//! `faults`, `links`, [`oracle`], [`quorum`] and `zones` (the promises), [`mutant`] (being wrong on
 //! purpose),
 //! [`run`](mod@run).
 //!
@@ -42,6 +42,7 @@ pub mod trace;
 mod twist;
 pub mod violation;
 pub mod world;
+mod zones;
 
 pub use cluster::Twist;
 pub use coverage::Coverage;

@@ -14,10 +14,10 @@ One group that moves, or with --cluster a whole cluster.
 
 mutants: ack-before-sync vote-not-synced duplicate-not-recognised truncate-too-early
          learner-counted read-context-reused position-apart checkpoint-without-members
-         leave-joint-skipped removed-log-forgotten
+         leave-joint-skipped removed-log-forgotten majority-enough
 of a cluster: catalogue-alone-removes no-learners former-owner-believed owner-not-asked
          token-drawn-again nobody-plans moved-overlooked ack-before-sync
-         duplicate-not-recognised identity-reused";
+         duplicate-not-recognised identity-reused zones-untold";
 
 /// From so many seeds on, everything that can happen must have happened.
 const COVERAGE_SEEDS_MIN: u64 = 100;

@@ -28,11 +28,13 @@ pub enum Mutant {
     LeaveJointSkipped,
     /// A removed replica leaves its vote behind and forgets what it acknowledged.
     RemovedLogForgotten,
+    /// A majority is enough, whatever shall survive the loss of a zone.
+    MajorityEnough,
 }
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Mutant; 10] = [
+    pub const ALL: [Mutant; 11] = [
         Mutant::AckBeforeSync,
         Mutant::VoteNotSynced,
         Mutant::DuplicateNotRecognised,
@@ -43,6 +45,7 @@ impl Mutant {
         Mutant::CheckpointWithoutMembers,
         Mutant::LeaveJointSkipped,
         Mutant::RemovedLogForgotten,
+        Mutant::MajorityEnough,
     ];
 
     /// The name on the command line.
@@ -59,6 +62,7 @@ impl Mutant {
             Mutant::CheckpointWithoutMembers => "checkpoint-without-members",
             Mutant::LeaveJointSkipped => "leave-joint-skipped",
             Mutant::RemovedLogForgotten => "removed-log-forgotten",
+            Mutant::MajorityEnough => "majority-enough",
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use alluvium_core::ids::{GroupId, NodeId, RequestId, Term};
 use alluvium_core::replica::{
-    Fetch, Input, LogPosition, Machine as _, Members, Replica, ReplicaConfig, Role,
+    Fetch, Input, LogPosition, Machine as _, Members, Replica, ReplicaConfig, Role, Sites,
 };
 
 use bytes::Bytes;
@@ -43,6 +43,8 @@ pub enum Waiting {
 pub struct Node {
     /// Its name.
     pub id: NodeId,
+    /// The zone it stands in.
+    pub zone: u32,
     /// Whether it holds a replica, on its disk at least.
     pub hosts: bool,
     /// Lost with its disk, for good.
@@ -83,6 +85,7 @@ impl Node {
     pub fn new(id: NodeId, founders: Members, blank: Bytes, hosts: bool) -> Node {
         Node {
             id,
+            zone: 0,
             hosts,
             gone: false,
             lies: false,
@@ -106,11 +109,17 @@ impl Node {
     ///
     /// # Errors
     /// When the replica refuses it: it was written by a replica, so it must be accepted.
-    pub fn start(&mut self, seed: u64, retained_bytes_max: u64) -> Result<(), Violation> {
+    pub fn start(
+        &mut self,
+        seed: u64,
+        retained_bytes_max: u64,
+        sites: Sites,
+    ) -> Result<(), Violation> {
         let machine = Witnessed::restore(&self.disk.stored.state)
             .map_err(|error| Violation::panic(format!("{}: {error}", self.id)))?;
         let mut config = ReplicaConfig::new(GROUP, self.id, seed);
         config.retained_bytes_max = retained_bytes_max;
+        config.sites = sites;
         let replica = Replica::new(config, machine, self.disk.stored.restored())
             .map_err(|error| Violation::panic(format!("{}: {error}", self.id)))?;
         self.replica = Some(replica);

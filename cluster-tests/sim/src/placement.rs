@@ -38,13 +38,10 @@ impl World {
         if self.calm { Ok(()) } else { self.draw_placement() }
     }
 
-    fn draw_placement(&mut self) -> Result<(), Violation> {
-        let voter_count = *self.chance.pick(&[1, 3, 3, 3, 5]);
-        let mut rest: Vec<NodeId> = self.living();
-        let mut voters = Vec::new();
-        while voters.len() < voter_count && !rest.is_empty() {
-            let at = self.chance.between(0, rest.len() as u64);
-            voters.push(rest.remove(usize::try_from(at).expect("a small number")));
+    pub(crate) fn draw_placement(&mut self) -> Result<(), Violation> {
+        let (mut voters, mut rest) = self.draw_voters();
+        while self.calm && !self.are_in_two_zones(&voters) {
+            (voters, rest) = self.draw_voters();
         }
         let leader = *self.chance.pick(&voters);
         if self.chance.coin() {
@@ -62,6 +59,18 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Some voters, and who is not one.
+    fn draw_voters(&mut self) -> (Vec<NodeId>, Vec<NodeId>) {
+        let voter_count = *self.chance.pick(&[1, 3, 3, 3, 5]);
+        let mut rest: Vec<NodeId> = self.living();
+        let mut voters = Vec::new();
+        while voters.len() < voter_count && !rest.is_empty() {
+            let at = self.chance.between(0, rest.len() as u64);
+            voters.push(rest.remove(usize::try_from(at).expect("a small number")));
+        }
+        (voters, rest)
     }
 
     /// A node begins to hold a replica, unless it does.
@@ -172,8 +181,11 @@ impl World {
         node.stop();
         node.gone = true;
         let new = NodeId(self.nodes.len() as u64 + 1);
-        self.nodes.push(Node::new(new, self.founders.clone(), self.blank.clone(), false));
+        let zone = self.node(id).zone;
+        let empty = Node::new(new, self.founders.clone(), self.blank.clone(), false);
+        self.nodes.push(Node { zone, ..empty });
         self.set_clock(new);
+        self.tell_sites()?;
         self.draw_placement()
     }
 

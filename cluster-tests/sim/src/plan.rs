@@ -93,6 +93,9 @@ pub struct Plan {
     pub reopen_every: u64,
     /// Mean time between two reads.
     pub read_every: u64,
+    /// Zones the nodes stand in, when the group must survive the loss of one; else 0. Drawn apart:
+    /// see `zones`.
+    pub zones: u64,
 }
 
 impl Plan {
@@ -165,6 +168,7 @@ impl Plan {
             client_loss,
             reopen_every,
             read_every: chance.between(50 * MILLI, 500 * MILLI),
+            zones: 0,
         }
     }
 }

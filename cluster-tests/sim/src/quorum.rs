@@ -60,6 +60,9 @@ impl World {
         })?;
         self.trace.line(self.now, format_args!("{id} is the first in {now:?}"));
         self.coverage.count(Event::ConfigurationEntered);
+        if !self.are_in_two_zones(&now.voters) {
+            self.coverage.count(Event::VotersInOneZone);
+        }
         self.configurations.push((applied, now));
         Ok(())
     }

@@ -190,6 +190,7 @@ impl World {
                 }
             }
             if let Some(request) = one.request {
+                self.in_two_zones(id, at)?;
                 self.done(id, request, one.outcome)?;
             }
         }
@@ -203,6 +204,10 @@ impl World {
                 self.refused(id, *request, *owner)
             }
             Reply::Busy { request } => self.undone(id, *request),
+            Reply::Suspended { request } => {
+                self.coverage.count(Event::ZoneMissing);
+                self.undone(id, *request)
+            }
             Reply::Lost { request } => {
                 self.coverage.count(Event::ProposalLost);
                 self.undone(id, *request)
@@ -227,7 +232,8 @@ impl World {
                 | Mutant::PositionApart
                 | Mutant::CheckpointWithoutMembers
                 | Mutant::LeaveJointSkipped
-                | Mutant::RemovedLogForgotten,
+                | Mutant::RemovedLogForgotten
+                | Mutant::MajorityEnough,
             )
             | None => false,
         };

@@ -40,7 +40,8 @@ impl World {
                 | Mutant::PositionApart
                 | Mutant::CheckpointWithoutMembers
                 | Mutant::LeaveJointSkipped
-                | Mutant::RemovedLogForgotten,
+                | Mutant::RemovedLogForgotten
+                | Mutant::MajorityEnough,
             )
             | None => vec![envelope],
         }
@@ -76,7 +77,8 @@ impl World {
                 | Mutant::LearnerCounted
                 | Mutant::PositionApart
                 | Mutant::CheckpointWithoutMembers
-                | Mutant::RemovedLogForgotten,
+                | Mutant::RemovedLogForgotten
+                | Mutant::MajorityEnough,
             )
             | None => {}
         }

@@ -22,6 +22,7 @@ use crate::plan::{MILLI, Plan, SECOND};
 use crate::quorum::{Configuration, founded};
 use crate::trace::Trace;
 use crate::violation::Violation;
+use crate::zones;
 
 /// A unit of a replica's time.
 const TICK: u64 = 100 * MILLI;
@@ -143,13 +144,14 @@ impl World {
     /// When a fresh replica is refused.
     pub fn new(seed: u64, mutant: Option<Mutant>, keep_all: bool) -> Result<World, Violation> {
         let mut chance = Chance::new(seed);
-        let plan = Plan::draw(&mut chance);
+        let plan = Plan { zones: zones::draw(seed), ..Plan::draw(&mut chance) };
         let node_count = if plan.place_every == 0 { 3 } else { 5 };
         let founders = Members::of_voters((1..=3).map(NodeId));
         let blank = Witnessed::new(mutant == Some(Mutant::DuplicateNotRecognised)).checkpoint();
         let mut nodes: Vec<Node> = (1..=node_count)
             .map(|id| Node::new(NodeId(id), founders.clone(), blank.clone(), id <= 3))
             .collect();
+        nodes.iter_mut().for_each(|node| node.zone = zones::first(node.id, plan.zones));
         if plan.liar {
             let at = chance.between(0, node_count);
             nodes[usize::try_from(at).expect("a small number")].lies = true;
@@ -227,9 +229,9 @@ impl World {
     pub fn start(&mut self, id: NodeId) -> Result<(), Violation> {
         let seed = self.chance.seed();
         let first = self.chance.between(0, TICK);
-        let retained_bytes_max = self.plan.retained;
+        let (retained_bytes_max, sites) = (self.plan.retained, self.sites());
         let node = self.node(id);
-        node.start(seed, retained_bytes_max)?;
+        node.start(seed, retained_bytes_max, sites)?;
         let boot = node.boot;
         self.after(first, Happening::Tick(id, boot));
         let checkpoint = self.chance.around(self.plan.checkpoint_every);

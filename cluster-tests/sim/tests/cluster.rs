@@ -90,6 +90,11 @@ fn a_duplicate_that_counts_is_caught() {
 }
 
 #[test]
+fn zones_that_replicas_do_not_know_of_are_caught() {
+    caught(Twist::ZonesUntold, 40, &["AckedSurvivesSite"]);
+}
+
+#[test]
 fn an_identity_used_again_is_caught() {
     caught(Twist::IdentityReused, 20, &["ProgressNeverGoesBack", "OneVotePerTerm"]);
 }

@@ -94,6 +94,11 @@ fn a_joint_configuration_that_is_never_left_is_caught() {
 }
 
 #[test]
+fn a_majority_of_one_zone_that_acknowledges_is_caught() {
+    caught(Mutant::MajorityEnough, 20);
+}
+
+#[test]
 fn a_removed_log_that_is_forgotten_is_caught() {
     caught(Mutant::RemovedLogForgotten, 200);
 }

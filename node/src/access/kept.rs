@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 use super::password::hmac;
 use crate::clock::{self, Stopwatch};
 
-type Mark = [u8; KEY_BYTES];
+/// Stands for something that is not kept itself.
+pub(super) type Mark = [u8; KEY_BYTES];
 
 /// What marks are made under. Shown by nothing.
 struct Key([u8; KEY_BYTES]);

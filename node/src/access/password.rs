@@ -63,12 +63,12 @@ pub(super) fn client_key(password: &Secret, salt: &[u8], iterations: u32) -> [u8
 }
 
 /// SHA-256.
-pub(super) fn sha256(bytes: &[u8]) -> [u8; KEY_BYTES] {
+pub(crate) fn sha256(bytes: &[u8]) -> [u8; KEY_BYTES] {
     Sha256::digest(bytes).into()
 }
 
 /// HMAC-SHA-256, RFC 2104.
-pub(super) fn hmac(key: &[u8], message: &[u8]) -> [u8; KEY_BYTES] {
+pub(crate) fn hmac(key: &[u8], message: &[u8]) -> [u8; KEY_BYTES] {
     let mut block = [0; BLOCK_BYTES];
     match key.len() <= BLOCK_BYTES {
         true => block[..key.len()].copy_from_slice(key),
@@ -97,7 +97,7 @@ fn pbkdf2(password: &[u8], salt: &[u8], iterations: u32) -> [u8; KEY_BYTES] {
 }
 
 /// Whether two keys are the same, in time that does not depend on where they differ.
-pub(super) fn is_same(a: &[u8], b: &[u8]) -> bool {
+pub(crate) fn is_same(a: &[u8], b: &[u8]) -> bool {
     let differing = a.iter().zip(b).fold(0, |differing, (a, b)| differing | (a ^ b));
     a.len() == b.len() && std::hint::black_box(differing) == 0
 }

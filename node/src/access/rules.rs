@@ -11,16 +11,19 @@ pub enum Rule {
     User,
     /// SELECT on the view it names, and all of its rows.
     Select,
-    /// INSERT on the stream it names.
+    /// INSERT on the stream it names, or that what it brings goes into.
     Insert,
     /// What its statement needs, checked where that is bound.
     Statement,
     /// OPERATE on the cluster.
     Operate,
+    /// ADMIN on the cluster.
+    Admin,
 }
 
 /// Calls of gRPC, by their path.
 pub const CALLS: &[(&str, Rule)] = &[
+    ("/alluvium.v1.Admin/BackUp", Rule::Admin),
     ("/alluvium.v1.Admin/ChangeNode", Rule::Operate),
     ("/alluvium.v1.Admin/ListNodes", Rule::Operate),
     ("/alluvium.v1.Admin/Status", Rule::Operate),
@@ -43,6 +46,9 @@ pub const CALLS: &[(&str, Rule)] = &[
     ("/grpc.health.v1.Health/Check", Rule::Open),
     ("/grpc.health.v1.Health/Watch", Rule::Open),
     ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Rule::User),
+    ("/opentelemetry.proto.collector.logs.v1.LogsService/Export", Rule::Insert),
+    ("/opentelemetry.proto.collector.metrics.v1.MetricsService/Export", Rule::Insert),
+    ("/opentelemetry.proto.collector.trace.v1.TraceService/Export", Rule::Insert),
 ];
 
 /// Routes of HTTP: method, path as the router has it, rule.
@@ -51,6 +57,8 @@ pub const ROUTES: &[(&str, &str, Rule)] = &[
     ("GET", "/readyz", Rule::Open),
     ("GET", "/restart-risk", Rule::Open),
     ("GET", "/metrics", Rule::Open),
+    ("GET", "/alerts", Rule::Open),
+    ("GET", "/debug/actors", Rule::Operate),
     ("POST", "/v1/sql", Rule::Statement),
     ("POST", "/v1/streams/{name}/events", Rule::Insert),
     ("GET", "/v1/views/{name}/changes", Rule::Select),

@@ -11,6 +11,7 @@ use alluvium_core::replica::{
     Progress, Replica, Reply, Role, Status, Step, lets_go, next_step,
 };
 use alluvium_store::{LogWriter, SubmitError, WriteTask};
+use tracing::Span;
 
 use crate::cluster::{Cluster, Outbox};
 
@@ -29,6 +30,8 @@ pub struct ReplicaShell<M: Machine> {
     backlog: VecDeque<WriteTask>,
     /// See [`ReplicaShell::telling`].
     alone: Arc<AtomicBool>,
+    /// See [`ReplicaShell::follow`].
+    sync: Span,
 }
 
 /// What a step led to, for the actor to act on.
@@ -75,8 +78,8 @@ impl<M: Machine> ReplicaShell<M> {
     ) -> ReplicaShell<M> {
         let Ways { writer, outbox, cluster } = ways;
         let (notice, backlog) = (Arc::new(notice), VecDeque::new());
-        let alone = Arc::default();
-        ReplicaShell { group, replica, writer, outbox, cluster, notice, backlog, alone }
+        let (alone, sync) = (Arc::default(), Span::none());
+        ReplicaShell { group, replica, writer, outbox, cluster, notice, backlog, alone, sync }
     }
 
     /// Tells readers through `alone` that they need not ask: what this node has applied holds
@@ -95,8 +98,14 @@ impl<M: Machine> ReplicaShell<M> {
         }
     }
 
+    /// Lets a span end when what the next step writes is synced.
+    pub fn follow(&mut self, sync: Span) {
+        self.sync = sync;
+    }
+
     /// Hands one input to the core and carries out the effects.
     pub fn step(&mut self, input: Input) -> Stepped<M::Outcome> {
+        let sync = std::mem::replace(&mut self.sync, Span::none());
         let effects = self.replica.step(input);
         if !self.replica.answers_alone() {
             self.alone.store(false, Ordering::Release);
@@ -116,6 +125,7 @@ impl<M: Machine> ReplicaShell<M> {
             Some(writes) => {
                 let (notice, outbox) = (self.notice.clone(), self.outbox.clone());
                 let done = Box::new(move |sends: Vec<Envelope>, persisted: Persisted| {
+                    drop(sync);
                     notice(persisted);
                     outbox.send(sends);
                 });
@@ -158,6 +168,11 @@ impl<M: Machine> ReplicaShell<M> {
     /// Whether it leads its group.
     pub fn leads(&self) -> bool {
         self.replica.status().role == Role::Leader
+    }
+
+    /// Whether it leads and takes no commands, because it reaches too few sites.
+    pub fn is_suspended(&self) -> bool {
+        self.replica.is_suspended()
     }
 
     /// Whether its members are not being changed.

@@ -3,9 +3,11 @@
 //! Every node has one. Whoever leads takes changes, watches who is heard of, and plans; everybody
 //! applies, publishes and reconciles what runs here with what the catalogue says.
 
+mod again;
 mod handle;
 mod lead;
 mod messages;
+mod together;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,10 +26,11 @@ use super::supervisor::{Reconcile, Supervisor};
 use super::ticker::Tick;
 use crate::cluster::{Cluster, Known};
 use crate::grpc::peer::{Answered, Peers};
+use crate::telemetry::Activity;
 
 pub use handle::{MetaHandle, MetaLink};
 use lead::Leading;
-use messages::{AskIndex, Await, CheckpointWritten, Heard, Settle};
+use messages::{AskIndex, Await, CheckpointWritten, CopyCatalogue, Heard, Settle};
 pub use messages::{Change, ChangeError, Changed, Changer, NameProducers};
 
 /// Log bytes after which the catalogue is written down and its log let go.
@@ -56,6 +59,8 @@ pub struct MetaParts {
     pub inbox: Arc<Inbox>,
     /// Told once the streams of the catalogue are served.
     pub ready: oneshot::Sender<()>,
+    /// What it is at.
+    pub activity: Arc<Activity>,
 }
 
 /// How far this life has come.
@@ -97,6 +102,7 @@ pub struct MetaActor {
     /// The checkpoint that is being written.
     written: Option<Checkpoint>,
     leading: Leading,
+    activity: Arc<Activity>,
 }
 
 impl MetaActor {
@@ -108,7 +114,7 @@ impl MetaActor {
         + 'static,
         parts: MetaParts,
     ) -> MetaHandle {
-        let MetaParts { store, supervisor, cluster, peers, inbox, ready } = parts;
+        let MetaParts { store, supervisor, cluster, peers, inbox, ready, activity } = parts;
         let (known, others) = (cluster.clone(), peers.clone());
         let addr = MetaActor::create(|ctx| {
             ctx.set_mailbox_capacity(MAILBOX_MESSAGES_MAX);
@@ -134,6 +140,7 @@ impl MetaActor {
                 checkpoint_wanted: false,
                 written: None,
                 leading: Leading::default(),
+                activity,
             }
         });
         inbox.open(GroupId::META, addr.clone().recipient(), addr.clone().recipient());
@@ -146,6 +153,7 @@ impl MetaActor {
     }
 
     fn step(&mut self, input: Input, ctx: &mut Context<Self>) {
+        let _turn = self.activity.turn();
         let Stepped { applied, replies, fetch, checkpoint_wanted, installed } =
             self.shell.step(input);
         self.checkpoint_wanted |= checkpoint_wanted;
@@ -169,6 +177,8 @@ impl MetaActor {
         self.become_ready();
         self.settle();
         self.checkpoint_if_due(ctx);
+        let waiting = self.waiting.len() + self.awaited.len() + self.asked.len();
+        self.activity.waits((waiting + self.settling.len()) as u64);
     }
 
     /// Lets go on who waits for what is applied by now, once it is carried out.
@@ -232,7 +242,10 @@ impl MetaActor {
                 self.refuse(*request, &ChangeError::NotLeader { leader: *owner });
             }
             Reply::Lost { request } => self.refuse(*request, &ChangeError::Lost),
-            Reply::Busy { request } => self.refuse(*request, &ChangeError::Busy),
+            // The meta group asks for no sites.
+            Reply::Busy { request } | Reply::Suspended { request } => {
+                self.refuse(*request, &ChangeError::Busy);
+            }
             Reply::MembersChanged { .. } => {}
         }
     }
@@ -397,6 +410,13 @@ impl Handler<Change> for MetaActor {
     type Result = ();
 
     fn handle(&mut self, Change(command, caller): Change, ctx: &mut Self::Context) {
+        if self.shell.leads()
+            && let Err(refused) = self.shell.machine().check_spoken(&command)
+        {
+            // A caller that left needs no answer.
+            let _ = caller.send(Err(refused.into()));
+            return;
+        }
         let request = self.next_request();
         self.waiting.insert(request, caller);
         self.step(Input::Propose { request, command: command.encode() }, ctx);
@@ -451,6 +471,14 @@ impl Handler<NameProducers> for MetaActor {
             }
         }
         let _ = asker.send(names);
+    }
+}
+
+impl Handler<CopyCatalogue> for MetaActor {
+    type Result = ();
+
+    fn handle(&mut self, CopyCatalogue(asker): CopyCatalogue, _ctx: &mut Self::Context) {
+        let _ = asker.send(Ok(Box::new(self.shell.machine().clone())));
     }
 }
 

@@ -5,8 +5,11 @@ mod append;
 mod asking;
 mod handle;
 mod leave;
+mod near;
 mod place;
+mod recency;
 mod seal;
+mod suspension;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +29,9 @@ use tokio::sync::{oneshot, watch};
 pub use append::{Append, Origin, Permit};
 pub use handle::{LAG_MAX, PartitionHandle, Serving};
 pub use leave::LetGo;
-pub use seal::{SealLimits, Sealed};
+pub use near::Near;
+pub use recency::Recency;
+pub use seal::{Seal, SealLimits, Sealed};
 
 use crate::actors::effects::{ReplicaShell, Stepped};
 use crate::actors::inbox::{CutOff, Deliver, StepDown};
@@ -36,7 +41,7 @@ use crate::actors::ticker::Tick;
 use crate::clock;
 use crate::grpc::peer::Peers;
 use crate::ingest::Forwarder;
-use crate::telemetry::Metrics;
+use crate::telemetry::{Activity, ActorKind, Metrics};
 
 /// Messages one partition may have waiting: 256 callers with a few appends each and the node's own
 /// notices. Their bytes are bounded by the append budget.
@@ -103,6 +108,8 @@ pub struct Inspected {
     pub members: Members,
     /// How far the others are; empty unless this node is the owner.
     pub progress: Vec<Progress>,
+    /// What is missing, where this node is the owner and may acknowledge nothing.
+    pub missing: Option<String>,
     /// The last index of its log.
     pub last_index: Index,
     /// Producers with what is remembered of them.
@@ -182,12 +189,14 @@ pub struct PartitionActor {
     log: Arc<PartitionLog>,
     sealing: seal::Sealing,
     appends: append::Appends,
+    suspension: suspension::Suspension,
     fences: BTreeMap<RequestId, oneshot::Sender<Result<ProducerState, ReadError>>>,
     reads: BTreeMap<RequestId, Reader>,
     /// Reads whose index is known but not yet applied.
     ready: Vec<(Index, Reader)>,
     requests: u64,
     clocked_at: Time,
+    activity: Arc<Activity>,
     metrics: Arc<Metrics>,
 }
 
@@ -206,6 +215,8 @@ impl Actor for PartitionActor {
 impl PartitionActor {
     /// Not started yet.
     pub fn new(parts: PartitionParts) -> PartitionActor {
+        let serves = Some((parts.stream.definition.name.as_str(), parts.number));
+        let activity = parts.metrics.actors().join(ActorKind::Partition, serves);
         PartitionActor {
             advanced: parts.advanced,
             stream: parts.stream,
@@ -220,11 +231,13 @@ impl PartitionActor {
             log: parts.log,
             sealing: seal::Sealing::new(parts.segments, parts.store, parts.limits),
             appends: append::Appends::default(),
+            suspension: suspension::Suspension::default(),
             fences: BTreeMap::new(),
             reads: BTreeMap::new(),
             ready: Vec::new(),
             requests: 0,
             clocked_at: clock::now(),
+            activity,
             metrics: parts.metrics,
         }
     }
@@ -235,6 +248,7 @@ impl PartitionActor {
     }
 
     fn step(&mut self, input: Input, ctx: &mut Context<Self>) {
+        let _turn = self.activity.turn();
         let Stepped { applied, replies, fetch, checkpoint_wanted, installed } =
             self.shell.step(input);
         for applied in applied {
@@ -243,6 +257,7 @@ impl PartitionActor {
         for reply in replies {
             self.replied(reply);
         }
+        self.follow_appends();
         self.shell.tell();
         self.place.wanted |= checkpoint_wanted;
         if let Some(fetch) = fetch {
@@ -259,6 +274,8 @@ impl PartitionActor {
         self.answer_reads();
         self.propose_pending(ctx);
         self.seal_if_due(ctx);
+        let others = self.fences.len() + self.reads.len() + self.ready.len();
+        self.activity.waits((self.appends.count() + others) as u64);
     }
 
     fn applied(&mut self, applied: Applied<Outcome>) {
@@ -285,10 +302,15 @@ impl PartitionActor {
             }
             Reply::NotOwner { request, .. }
             | Reply::Busy { request }
+            | Reply::Suspended { request }
             | Reply::Lost { request }
             | Reply::MembersChanged { request } => {
                 let owner = self.shell.status().leader;
-                if let Some(reader) = self.reads.remove(&request) {
+                let suspended = matches!(reply, Reply::Suspended { .. });
+                if suspended && let Some(caller) = self.fences.remove(&request) {
+                    let reason = self.missing_sites();
+                    let _ = caller.send(Err(ReadError::NotServed { partition, reason }));
+                } else if let Some(reader) = self.reads.remove(&request) {
                     // A reader that left needs no answer.
                     let _ = reader.send(Err(ReadError::NoOwner { partition, owner }));
                 } else if let Some(caller) = self.fences.remove(&request) {
@@ -349,10 +371,12 @@ impl Handler<Tick> for PartitionActor {
     type Result = ();
 
     fn handle(&mut self, _tick: Tick, ctx: &mut Self::Context) {
+        let _turn = self.activity.turn();
         self.leave_when_due(ctx);
         if self.leaving.is_silent() {
             return;
         }
+        self.keep_sites(ctx);
         self.step(Input::Tick, ctx);
         self.keep_place(ctx);
         if self.shell.leads() {
@@ -366,7 +390,8 @@ impl Handler<Deliver> for PartitionActor {
     type Result = ();
 
     fn handle(&mut self, Deliver(envelope): Deliver, ctx: &mut Self::Context) {
-        if self.leaving.is_silent() {
+        // Events that find no room are as good as lost on the way: the owner sends them again.
+        if self.leaving.is_silent() || self.place.is_too_full_for(&envelope) {
             return;
         }
         self.step(Input::Message(envelope), ctx);
@@ -428,6 +453,7 @@ impl Handler<Inspect> for PartitionActor {
             owner: status.leader.map(|node| node.0),
             members: self.shell.members(),
             progress: self.shell.progress(),
+            missing: self.shell.is_suspended().then(|| self.missing_sites()),
             last_index: status.last_index,
             producers: producers.map(|(id, state)| (id, state.clone())).collect(),
         };

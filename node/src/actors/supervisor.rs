@@ -1,5 +1,7 @@
 //! Starts and stops partitions and views, so that what runs is what the catalogue says.
 
+mod beginning;
+mod removal;
 mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +13,7 @@ use actix::{
     Actor, ActorFutureExt, Addr, ArbiterHandle, AsyncContext, Context, Handler, Message, WrapFuture,
 };
 use alluvium_core::ids::{GroupId, NodeId, Offset, PartitionNumber};
+use alluvium_core::meta::locality::sites;
 use alluvium_core::partition::Partition;
 use alluvium_core::replica::{Machine, Members, Replica, ReplicaConfig};
 use alluvium_core::stream::Stream;
@@ -22,15 +25,16 @@ use super::effects::{ReplicaShell, Ways};
 use super::inbox::Inbox;
 use super::meta::{Changed, Changer, MetaLink};
 use super::partition::{
-    MAILBOX_MESSAGES_MAX, PartitionActor, PartitionHandle, PartitionParts, PersistedNotice,
-    SealLimits, Serving,
+    MAILBOX_MESSAGES_MAX, Near, PartitionActor, PartitionHandle, PartitionParts, PersistedNotice,
+    Recency, SealLimits, Serving,
 };
 use super::ticker::{Follow, Ticker};
 use crate::clock;
 use crate::grpc::peer::Peers;
 use crate::ingest::Forwarder;
 use crate::streams::{ServedStream, Streams};
-use crate::telemetry::Metrics;
+use crate::telemetry::{Activity, Metrics};
+use removal::Removal;
 
 pub use views::{CaughtUp, ELSEWHERE, RunningViews, StopViews, ViewThread};
 
@@ -84,6 +88,8 @@ pub struct Supervisor {
     pub own: Option<Addr<Supervisor>>,
     /// What is on this node's disk, whether the catalogue wants it here or not.
     pub held: Held,
+    /// What it is at.
+    pub activity: Arc<Activity>,
 }
 
 /// The groups of which this node has something on disk, and what was last asked for.
@@ -97,9 +103,14 @@ pub struct Held {
 }
 
 /// A group does without the replica of this node.
-#[derive(Clone, Copy, Debug, Message)]
+#[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct Released(pub GroupId);
+pub struct Released {
+    /// The group.
+    pub group: GroupId,
+    /// Tells the replica that it is removed. It may have taken part again: then it stays.
+    pub removes: oneshot::Sender<()>,
+}
 
 /// Why a partition was not started; the others are.
 #[derive(Debug, thiserror::Error)]
@@ -118,7 +129,7 @@ impl Actor for Supervisor {
     fn started(&mut self, ctx: &mut Self::Context) {
         self.own = Some(ctx.address());
         // A word of a part that has caught up may get lost on its way to the catalogue.
-        ctx.run_interval(TELL_AGAIN, |supervisor, _ctx| supervisor.tell_of_parts());
+        ctx.run_interval(TELL_AGAIN, |supervisor, _ctx| supervisor.tell_of_parts(|_| true));
     }
 }
 
@@ -126,6 +137,7 @@ impl Handler<Reconcile> for Supervisor {
     type Result = ();
 
     fn handle(&mut self, reconcile: Reconcile, ctx: &mut Self::Context) {
+        let turn = self.activity.turn();
         if reconcile.ready.is_some() {
             self.look_at_disk(&reconcile.streams);
         }
@@ -135,20 +147,27 @@ impl Handler<Reconcile> for Supervisor {
         let gone_views = self.views.take_gone(&reconcile.views);
         let left_parts = self.take_parts_of(&gone);
         gone.iter().for_each(|partition| partition.leave());
+        let removal = Removal {
+            store: self.store.clone(),
+            views: gone_views.iter().map(|(view, _)| *view).collect(),
+            parts: left_parts.iter().map(|(place, _)| *place).collect(),
+            groups: gone.iter().map(|partition| partition.group).collect(),
+        };
+        let (store, new) = (self.store.clone(), self.beginning(&reconcile.streams));
         let stop = async move {
             views::stop(gone_views.iter().flat_map(|(_, actors)| actors.values())).await;
             views::stop(left_parts.iter().map(|(_, actor)| actor)).await;
             for partition in &gone {
                 partition.stop().await;
             }
-            (gone, gone_views, left_parts)
+            removal.run().await;
+            beginning::make(store, new).await;
+            gone
         };
-        let done = stop.into_actor(self).map(move |stopped, supervisor, _ctx| {
-            let (gone, gone_views, left_parts) = stopped;
-            supervisor.remove_views(&gone_views);
-            supervisor.remove_parts(&left_parts);
-            supervisor.remove(&gone);
+        let done = stop.into_actor(self).map(move |gone, supervisor, _ctx| {
+            supervisor.forget(&gone);
             supervisor.serve(reconcile);
+            drop(turn);
         });
         // One change at a time: the next waits until the partitions of this one run.
         ctx.wait(done);
@@ -158,9 +177,9 @@ impl Handler<Reconcile> for Supervisor {
 impl Handler<Released> for Supervisor {
     type Result = ();
 
-    fn handle(&mut self, Released(group): Released, ctx: &mut Self::Context) {
+    fn handle(&mut self, Released { group, removes }: Released, ctx: &mut Self::Context) {
         // It may have come back: what the catalogue says by now counts.
-        if self.ways.cluster.hosts(group) {
+        if self.ways.cluster.hosts(group) || removes.send(()).is_err() {
             return;
         }
         self.held.released.insert(group);
@@ -194,14 +213,11 @@ impl Supervisor {
             && (self.held.groups.contains(&group) || self.ways.cluster.hosts(group))
     }
 
-    fn remove(&mut self, gone: &[Arc<PartitionHandle>]) {
+    fn forget(&mut self, gone: &[Arc<PartitionHandle>]) {
         for partition in gone {
             self.inbox.close(partition.group);
             // Whoever owns it, it is not this node.
             self.ways.cluster.led_by(partition.group, None);
-            if let Err(error) = self.store.remove_group(partition.group) {
-                tracing::error!(%error, group = %partition.group, "remove a partition");
-            }
             self.held.groups.remove(&partition.group);
             self.held.released.remove(&partition.group);
         }
@@ -282,7 +298,8 @@ impl Supervisor {
                 partitions.push(before.clone());
                 continue;
             }
-            let forwarder = Arc::new(Forwarder::start(group, self.peers.clone()));
+            let former = before.map(|before| &*before.forwarder);
+            let forwarder = Arc::new(Forwarder::start(group, self.peers.clone(), former));
             let serving = if hosts {
                 self.serve_partition(stream, number, group, &forwarder)
             } else {
@@ -292,10 +309,12 @@ impl Supervisor {
                 stream: stream.definition.name.clone(),
                 number,
                 group,
+                survive: stream.definition.survive,
                 serving,
                 forwarder,
                 peers: self.peers.clone(),
                 log_schema: log_schema.clone(),
+                recency: Recency::default(),
                 has_left: AtomicBool::new(false),
             }));
         }
@@ -338,7 +357,8 @@ impl Supervisor {
         let initial = self.initial(group);
         let (stored, machine) = load_group::<Partition>(&self.store, group, &initial)?;
         let start = machine.start();
-        let config = replica_config(group, self.ways.cluster.me());
+        let mut config = replica_config(group, self.ways.cluster.me());
+        config.sites = sites(stream.definition.survive, &self.ways.cluster.known().members);
         let replica = Replica::new(config, machine, stored.restored)?;
         let log_schema = alluvium_views::columns::log_schema(&stream.definition.schema);
         let schema = alluvium_views::columns::segment_schema(&log_schema);
@@ -368,11 +388,7 @@ impl Supervisor {
         };
         let addr =
             PartitionActor::start_in_arbiter(&self.arbiter, move |ctx| parts.into_actor(ctx));
-        let local = addr.downgrade();
-        forwarder.meet(move |part| match local.upgrade() {
-            Some(addr) => addr.try_send(part).map_err(actix::prelude::SendError::into_inner),
-            None => Err(part),
-        });
+        forwarder.meet(Near::new(&addr));
         self.inbox.open(group, addr.clone().recipient(), addr.clone().recipient());
         // Bounded by the number of partitions.
         self.ticker.do_send(Follow(addr.clone().recipient()));

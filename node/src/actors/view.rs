@@ -4,9 +4,13 @@
 //! on. Each slice is short (see [`pace`]), since all views share the threads of their arbiters,
 //! where reading files is allowed and nothing else runs.
 //!
+//! Where the log begins behind what the part has folded, because retention had taken events before
+//! this node got its replica, the part begins with what another node keeps of it (see [`history`]).
+//!
 //! A panic in a slice throws away the memory of this part alone. It is read back from its last
 //! checkpoint and folded event by event up to the one that panics; there it parks.
 
+mod history;
 mod pace;
 
 use std::sync::Arc;
@@ -17,7 +21,7 @@ use actix::{
     WrapFuture,
 };
 use alluvium_core::ids::{Offset, ViewId};
-use alluvium_store::{EventBatch, EventReader, PartitionLog};
+use alluvium_store::{EventBatch, EventReader, PartitionLog, StoreError};
 use alluvium_views::fold::FoldError;
 use arrow::datatypes::SchemaRef;
 use tokio::sync::{oneshot, watch};
@@ -27,12 +31,10 @@ use super::supervisor::{CaughtUp, Supervisor};
 use super::ticker::Tick;
 use crate::clock::Stopwatch;
 use crate::contain::contain;
-use crate::telemetry::Metrics;
-use crate::views::{Condition, ViewPart, reason_of};
-use pace::Pace;
-
-/// Ticks between two checkpoints: what a crash makes the view fold again.
-const CHECKPOINT_TICKS: u32 = 20;
+use crate::grpc::peer::Peers;
+use crate::telemetry::{Activity, ActorKind, Metrics};
+use crate::views::{Condition, Room, ViewPart, reason_of};
+use pace::{CHECKPOINT_TICKS, Pace, is_checkpoint_due};
 
 /// After a checkpoint that could not be written: time for someone to make room.
 const WRITE_AGAIN: Duration = Duration::from_secs(5);
@@ -55,10 +57,14 @@ pub struct StopView(pub oneshot::Sender<()>);
 pub struct ViewParts {
     /// Which life of the view.
     pub view: ViewId,
+    /// Whether it has caught up with the log once, in every partition.
+    pub is_built: bool,
     /// What it folds into.
     pub part: Arc<ViewPart>,
     /// What it reads.
     pub log: Arc<PartitionLog>,
+    /// The other nodes.
+    pub peers: Arc<Peers>,
     /// The columns it needs.
     pub columns: SchemaRef,
     /// Tells that events were added.
@@ -78,6 +84,8 @@ pub struct ViewActor {
     pace: Pace,
     /// A slice is on its way, so another need not be sent.
     scheduled: bool,
+    /// No memory is left before the checkpoint that is on its way is stored.
+    full: bool,
     parked: bool,
     /// Parked for a reason that may pass by itself.
     goes_on: bool,
@@ -85,8 +93,10 @@ pub struct ViewActor {
     careful_until: Option<Offset>,
     ticks: u32,
     checkpoint: Written,
+    history: history::History,
     /// Events the node had applied at the last tick, and whether there were new ones then.
     applied: (u64, bool),
+    activity: Arc<Activity>,
 }
 
 /// The checkpoint that is on its way into the database.
@@ -100,24 +110,32 @@ impl ViewActor {
     /// Not started yet.
     pub fn new(parts: ViewParts) -> ViewActor {
         let next = parts.part.status().next;
+        let serves = Some((parts.part.name(), parts.part.partition()));
+        let activity = parts.metrics.actors().join(ActorKind::View, serves);
+        // Views that began together take turns with their checkpoints.
+        let turn = parts.view.0 + u64::from(parts.part.partition().0);
+        let ticks = (turn % u64::from(CHECKPOINT_TICKS)) as u32;
         ViewActor {
             parts,
             reader: None,
             pace: Pace::default(),
             scheduled: false,
+            full: false,
             parked: false,
             goes_on: false,
             careful_until: None,
-            ticks: 0,
+            ticks,
             checkpoint: Written::Not { next },
+            history: history::History::default(),
             applied: (0, false),
+            activity,
         }
     }
 
     /// Takes a turn after everyone else on this thread has had theirs. A message to itself would be
     /// handled in the same turn.
     fn schedule(&mut self, ctx: &mut Context<Self>) {
-        if self.scheduled || self.parked {
+        if self.scheduled || self.parked || self.full {
             return;
         }
         self.scheduled = true;
@@ -131,23 +149,37 @@ impl ViewActor {
     }
 
     fn slice(&mut self, ctx: &mut Context<Self>) {
+        let _turn = self.activity.turn();
         let watch = Stopwatch::start();
         let rows_max = if self.careful_until.is_some() { 1 } else { self.pace.rows() };
         let Some(reader) = &mut self.reader else { return };
         let events = match reader.next(rows_max) {
             Ok(Some(events)) => events,
             Ok(None) => return self.caught_up(),
+            Err(StoreError::Gone { .. }) => return self.lacks_history(ctx),
             Err(error) => return self.park(error.to_string()),
         };
         match contain(|| self.parts.part.fold(&events)) {
-            Ok(Ok(())) => self.folded(&events, watch.elapsed(), ctx),
+            Ok(Ok(room)) => {
+                self.make_room(room, ctx);
+                self.folded(&events, watch.elapsed(), ctx);
+            }
             Ok(Err(error)) => self.failed(&error),
             Err(panic) => self.panicked(&events, panic, ctx),
         }
     }
 
+    /// Groups leave memory once what changed of them is stored.
+    fn make_room(&mut self, room: Room, ctx: &mut Context<Self>) {
+        if room != Room::Enough {
+            self.begin_checkpoint(ctx);
+        }
+        self.full = room == Room::None && self.checkpoint == Written::UnderWay;
+    }
+
     fn folded(&mut self, events: &EventBatch, elapsed: Duration, ctx: &mut Context<Self>) {
         let rows = events.rows.num_rows();
+        self.history.is_complete();
         self.parts.metrics.view_folded(rows as u64);
         if self.careful_until.is_some_and(|until| until <= self.parts.part.status().next) {
             self.careful_until = None;
@@ -188,6 +220,7 @@ impl ViewActor {
         if let Err(reason) = self.parts.part.reopen(start) {
             return self.park(reason);
         }
+        self.activity.restarted();
         let next = self.parts.part.status().next;
         self.checkpoint = Written::Not { next };
         self.read_from(next);
@@ -216,8 +249,11 @@ impl ViewActor {
 
     fn checkpoint_if_due(&mut self, ctx: &mut Context<Self>) {
         self.ticks += 1;
-        if CHECKPOINT_TICKS <= self.ticks {
+        let Written::Not { next } = self.checkpoint else { return };
+        let progress = self.parts.part.progress();
+        if is_checkpoint_due(self.ticks, progress.next.since(next), progress.dirty_groups) {
             self.ticks = 0;
+            self.parts.part.heed_share();
             self.begin_checkpoint(ctx);
         }
     }
@@ -227,23 +263,29 @@ impl ViewActor {
         if self.checkpoint == Written::UnderWay || self.checkpoint == (Written::Not { next }) {
             return;
         }
-        let checkpoint = match contain(|| self.parts.part.checkpoint()) {
-            Ok(Ok(checkpoint)) => checkpoint,
+        let taken = match contain(|| self.parts.part.checkpoint()) {
+            Ok(Ok(taken)) => taken,
             Ok(Err(error)) => return self.park(reason_of(&error)),
             Err(panic) => return self.park(format!("a panic while writing it down: {panic}")),
         };
         self.checkpoint = Written::UnderWay;
         let part = Arc::clone(&self.parts.part);
         // The database may wait for its own threads.
-        let written = tokio::task::spawn_blocking(move || part.write(&checkpoint));
-        let done = written.into_actor(self).map(move |written, actor, ctx| match written {
-            Ok(Ok(())) => {
-                actor.parts.part.checkpointed();
-                actor.checkpoint = Written::Not { next };
-                actor.hold();
+        let written = tokio::task::spawn_blocking(move || part.write(&taken).map(|()| taken));
+        let done = written.into_actor(self).map(move |written, actor, ctx| {
+            match written {
+                Ok(Ok(taken)) if actor.parts.part.checkpointed(&taken) => {
+                    actor.checkpoint = Written::Not { next };
+                    actor.hold();
+                }
+                // What was read back since has checkpoints of its own.
+                Ok(Ok(_)) => {}
+                Ok(Err(error)) => actor.not_written(&error.to_string(), ctx),
+                Err(error) => actor.not_written(&error.to_string(), ctx),
             }
-            Ok(Err(error)) => actor.not_written(&error.to_string(), ctx),
-            Err(error) => actor.not_written(&error.to_string(), ctx),
+            if std::mem::take(&mut actor.full) {
+                actor.schedule(ctx);
+            }
         });
         ctx.spawn(done);
     }
@@ -251,6 +293,9 @@ impl ViewActor {
     /// What is not in the database was counted as stored already, so memory is read back, once
     /// there is hope: most often the disk is full.
     fn not_written(&mut self, reason: &str, ctx: &mut Context<Self>) {
+        if self.history.is_awaited() {
+            return;
+        }
         self.park(format!(
             "its checkpoint could not be written: {reason}; it goes on by itself as soon as that \
              works"
@@ -265,16 +310,35 @@ impl ViewActor {
 
     fn resume(&mut self, ctx: &mut Context<Self>) {
         self.goes_on = false;
+        self.full = false;
         let start = self.parts.log.view().start;
         if let Err(reason) = self.parts.part.reopen(start) {
             return self.park(reason);
         }
+        self.activity.restarted();
         let next = self.parts.part.status().next;
         self.checkpoint = Written::Not { next };
         self.parked = false;
         self.parts.part.set_condition(Condition::Building);
         self.read_from(next);
         self.schedule(ctx);
+    }
+
+    fn end(&self, done: oneshot::Sender<()>, ctx: &mut Context<Self>) {
+        if !self.parked && self.checkpoint != Written::UnderWay {
+            let part = &self.parts.part;
+            let written = contain(|| part.checkpoint().map(|taken| part.write(&taken)));
+            if !matches!(written, Ok(Ok(Ok(())))) {
+                tracing::warn!(view = part.name(), "the next start folds some events again");
+            }
+        }
+        // What is stored may be removed next; a late checkpoint would look like all of it.
+        self.parts.part.close();
+        self.parts.part.set_condition(Condition::Stopped);
+        self.parts.log.release(self.parts.view);
+        ctx.stop();
+        // The asker may have left.
+        let _ = done.send(());
     }
 
     /// Retention keeps what a crash would make this part read again.
@@ -295,7 +359,11 @@ impl Actor for ViewActor {
     fn started(&mut self, ctx: &mut Self::Context) {
         let next = self.parts.part.status().next;
         self.parts.log.hold(self.parts.view, next);
-        self.read_from(next);
+        if self.begins_late(next) {
+            self.take_over(ctx);
+        } else {
+            self.read_from(next);
+        }
         ctx.add_stream(WatchStream::new(self.parts.advanced.clone()));
     }
 }
@@ -313,6 +381,9 @@ impl Handler<Tick> for ViewActor {
     type Result = ();
 
     fn handle(&mut self, _tick: Tick, ctx: &mut Self::Context) {
+        let _turn = self.activity.turn();
+        let next = self.parts.part.status().next;
+        self.activity.waits(self.parts.log.view().end.since(next));
         let applied = self.parts.metrics.events_applied();
         self.applied = (applied, applied != self.applied.0);
         if !self.parked {
@@ -325,7 +396,7 @@ impl Handler<Resume> for ViewActor {
     type Result = ();
 
     fn handle(&mut self, _resume: Resume, ctx: &mut Self::Context) {
-        if self.parked {
+        if self.parked && !self.history.is_awaited() {
             self.resume(ctx);
         }
     }
@@ -335,17 +406,9 @@ impl Handler<StopView> for ViewActor {
     type Result = ();
 
     fn handle(&mut self, StopView(done): StopView, ctx: &mut Self::Context) {
-        if !self.parked && self.checkpoint != Written::UnderWay {
-            let part = &self.parts.part;
-            let written = contain(|| part.checkpoint().map(|checkpoint| part.write(&checkpoint)));
-            if !matches!(written, Ok(Ok(Ok(())))) {
-                tracing::warn!(view = part.name(), "the next start folds some events again");
-            }
+        // Else as soon as nothing is taken in any more.
+        if let Some(done) = self.history.give_up(done) {
+            self.end(done, ctx);
         }
-        self.parts.part.set_condition(Condition::Stopped);
-        self.parts.log.release(self.parts.view);
-        ctx.stop();
-        // The asker may have left.
-        let _ = done.send(());
     }
 }

@@ -17,8 +17,13 @@ use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
 use super::servers::Doors;
-use super::{Addresses, Node, NodeIdentity, RETENTION_INTERVAL, SPILL_DIR, first, join, presence};
+use super::{
+    Addresses, Node, NodeIdentity, RETENTION_INTERVAL, SPILL_DIR, first, join, presence,
+    whereabouts,
+};
 use crate::access::Guard;
+use crate::access::audit::Audit;
+use crate::access::jwt::Jwt;
 use crate::actors::effects::{PersistedNotice, ReplicaShell, Ways};
 use crate::actors::inbox::Inbox;
 use crate::actors::meta::{MetaActor, MetaHandle, MetaLink, MetaParts};
@@ -30,16 +35,19 @@ use crate::actors::ticker::{Follow, Ticker};
 use crate::clock::{self, Stopwatch};
 use crate::cluster::{Cluster, Outbox};
 use crate::config::Config;
-use crate::grpc::peer::{PeerDoor, Peers, Snapshots, run_links};
+use crate::grpc::peer::{ErrandWorker, PeerDoor, Peers, Snapshots, run_links};
 use crate::host::{NodeDoor, NodeHost};
 use crate::ingest::{Ingest, IngestLimits};
-use crate::sql::run::Statements;
 use crate::streams::Streams;
-use crate::telemetry::Metrics;
-use crate::views::Views;
+use crate::telemetry::{ActorKind, Metrics};
+use crate::trace::export::Traces;
+use crate::views::{GroupMemory, Views};
 
 /// How long a node that stops tries to hand over what it owns: an election and some.
 const STEP_DOWN_MAX: Duration = Duration::from_secs(2);
+
+/// How long a node that stops waits for the events of its audit: many appends.
+const SETTLE_MAX: Duration = Duration::from_secs(1);
 
 /// What a node is started from.
 pub(super) struct Starting<'a> {
@@ -49,6 +57,7 @@ pub(super) struct Starting<'a> {
     pub query: &'a Runtime,
     pub io: &'a Runtime,
     pub started: Stopwatch,
+    pub traces: Option<Traces>,
     pub doors: &'a Arc<Doors>,
 }
 
@@ -72,8 +81,12 @@ impl Started {
         self.node.meta.step_down().await;
     }
 
-    /// Writes down where views stand, and ends what runs.
+    /// Writes down what was noted and where views stand, and ends what runs.
     pub async fn stop(self) -> anyhow::Result<()> {
+        let settled = self.node.guard.audit().settle();
+        if tokio::time::timeout(SETTLE_MAX, settled).await.is_err() {
+            tracing::warn!("the last events of the audit stand in the log alone");
+        }
         self.supervisor.send(StopViews).await.context("stop the views")?;
         for stream in self.node.streams.all().values() {
             for partition in &stream.partitions {
@@ -97,7 +110,7 @@ struct Parts {
 }
 
 impl Starting<'_> {
-    pub async fn start(self) -> anyhow::Result<Started> {
+    pub async fn start(mut self) -> anyhow::Result<Started> {
         let finding = join::Finding {
             config: self.config,
             store: &self.store,
@@ -109,6 +122,9 @@ impl Starting<'_> {
         let identity = finding.identity().await?;
         let (ready, is_ready) = oneshot::channel();
         let parts = self.start_parts(&identity, ready).await?;
+        if let Some((traces, config)) = self.traces.take().zip(self.config.tracing.clone()) {
+            self.io.spawn(traces.export(config, self.config.name.clone(), identity.clone()));
+        }
         let me = presence::Presence {
             cluster: parts.cluster.clone(),
             peers: parts.peers.clone(),
@@ -118,15 +134,38 @@ impl Starting<'_> {
             name: self.config.name.clone(),
             locality: self.config.locality.clone(),
             token: self.store.token(clock::random_wide())?,
+            rejoin: self.config.rejoin,
         };
         self.io.spawn(me.clone().announce());
         self.io.spawn(me.beat());
+        let (tls, io) = (self.doors.tls().clone(), self.io.handle().clone());
+        let finding = whereabouts::find(parts.cluster.clone(), tls, io, self.config.clone());
+        // Where the seeds were looked for before: discoveries stay on their thread.
+        tokio::task::spawn_local(finding);
         self.doors.waits_for("the catalogue; most members of the meta group must be reached");
         is_ready.await.context("start the streams of the catalogue")?;
-        let guard = Arc::new(Guard::new(self.config.auth_required, parts.cluster.clone()));
+        let is_required = self.config.auth_required;
+        let (audit, recorder) = match is_required {
+            true => {
+                first::ensure_audit(&parts.streams, &parts.meta).await?;
+                let (audit, recorder) = Audit::kept(identity.node_id, parts.metrics.clone());
+                (audit, Some(recorder))
+            }
+            false => (Audit::logged(identity.node_id), None),
+        };
+        let jwt = match self.config.jwt.clone().filter(|_| is_required) {
+            Some(config) => Some(Jwt::start(config, self.io.handle()).await),
+            None => None,
+        };
+        let guard = Arc::new(Guard::new(is_required, parts.cluster.clone(), audit, jwt));
         let file = self.config.admin_password_file.as_deref();
-        first::ensure(&guard, &parts.cluster, &parts.meta, file).await?;
-        self.finish(identity, parts, guard)
+        first::ensure(&guard, self.doors, &parts.cluster, &parts.meta, file).await?;
+        let io = self.io;
+        let started = self.finish(identity, parts, guard)?;
+        if let Some(recorder) = recorder {
+            io.spawn(recorder.run(started.node.ingest.clone()));
+        }
+        Ok(started)
     }
 
     async fn start_parts(
@@ -141,7 +180,8 @@ impl Starting<'_> {
         let (io, tls) = (self.io.handle().clone(), self.doors.tls().clone());
         let peers = Arc::new(Peers::new(cluster.clone(), io, tls));
         let (outbox, inbox) = (Arc::new(Outbox::default()), Arc::new(Inbox::default()));
-        let (metrics, streams) = (Arc::new(Metrics::new()), Arc::new(Streams::default()));
+        let dropped = self.traces.as_ref().map(Traces::dropped).unwrap_or_default();
+        let (metrics, streams) = (Arc::new(Metrics::new(dropped)), Arc::new(Streams::default()));
         let (views, link) = (Arc::new(Views::default()), MetaLink::default());
         let compiler = ViewCompiler::new(&engine_options(config))?;
         let arbiter = Arbiter::new();
@@ -160,9 +200,10 @@ impl Starting<'_> {
             ticker,
             streams: streams.clone(),
             metrics: metrics.clone(),
-            views: RunningViews::new(compiler.clone(), views.clone(), view_threads()),
+            views: running_views(config, &compiler, &views),
             own: None,
             held: Held::default(),
+            activity: metrics.actors().join(ActorKind::Supervisor, None),
         };
         let supervisor = supervisor.start();
         // The first node began the meta group alone, here or wherever the cluster began.
@@ -178,20 +219,20 @@ impl Starting<'_> {
             peers: peers.clone(),
             inbox: inbox.clone(),
             ready,
+            activity: metrics.actors().join(ActorKind::Meta, None),
         };
         let meta = Arc::new(MetaActor::start_with(build, parts));
         link.meet(&meta);
-        let ticks = Ticker::default().start();
+        let (ticks, cut_off) = (Ticker::default().start(), inbox.clone());
         ticks.send(Follow(meta.tick_recipient())).await.context("start the meta group's ticks")?;
-        let cut_off = inbox.clone();
         let unreachable = Arc::new(move |node| cut_off.cut_off(node));
         self.io.spawn(run_links(cluster.clone(), peers.clone(), outbox, unreachable));
-        let (known, open) = (cluster.clone(), streams.clone());
         self.doors.open_to_peers(PeerDoor {
-            cluster: known,
+            cluster: cluster.clone(),
+            cluster_name: identity.cluster_name.clone(),
             inbox,
             meta: meta.clone(),
-            streams: open,
+            streams: streams.clone(),
             views: views.clone(),
             snapshots: Arc::new(Snapshots::new(store.clone())),
         });
@@ -210,21 +251,25 @@ impl Starting<'_> {
             pending_bytes_max: usize::try_from(config.memory.append_bytes).unwrap_or(usize::MAX),
             tail_bytes_max: config.memory.tail_bytes,
         };
-        let ingest = Ingest::new(streams.clone(), store.clone(), metrics.clone(), limits);
+        let ingest =
+            Ingest::new(streams.clone(), store.clone(), metrics.clone(), cluster.clone(), limits);
         let ingest = Arc::new(ingest);
-        let statements: Arc<Statements> = Arc::default();
+        let statements = self.doors.standing().statements.clone();
         let host = NodeHost::new(
             streams.clone(),
             views.clone(),
             ingest.clone(),
             meta.clone(),
             store.clone(),
-            cluster.clone(),
+            peers.clone(),
             statements.clone(),
         );
         let door = Arc::new(NodeDoor::new(streams.clone(), views.clone(), compiler.clone()));
         let options = engine_options(config);
         let engine = Engine::with_compiler(Arc::new(host), compiler, options)?;
+        let runtime = self.query.handle().clone();
+        let worker = ErrandWorker::new(engine.clone(), runtime.clone());
+        self.doors.standing().worker.get_or_init(|| worker);
         let node = Arc::new(Node {
             name: config.name.clone(),
             identity,
@@ -237,7 +282,7 @@ impl Starting<'_> {
             engine,
             guard,
             door,
-            query_runtime: self.query.handle().clone(),
+            query_runtime: runtime,
             statements,
             producers: Arc::default(),
             metrics,
@@ -258,6 +303,11 @@ fn engine_options(config: &Config) -> EngineOptions {
         memory_bytes_max: usize::try_from(config.memory.query_bytes).unwrap_or(usize::MAX),
         ..EngineOptions::new(config.data_dir.join(SPILL_DIR))
     }
+}
+
+fn running_views(config: &Config, compiler: &ViewCompiler, served: &Arc<Views>) -> RunningViews {
+    let memory = GroupMemory::new(config.memory.group_bytes());
+    RunningViews::new(compiler.clone(), served.clone(), view_threads(), memory)
 }
 
 /// As many as there are cores: on a small machine, views of other partitions go on while one reads

@@ -33,6 +33,8 @@ pub(super) struct Presence {
     pub name: String,
     pub locality: Vec<(String, String)>,
     pub token: u128,
+    /// Whether the next start joins as a new node where this one was removed.
+    pub rejoin: bool,
 }
 
 impl Presence {
@@ -50,23 +52,40 @@ impl Presence {
                 at: clock::now(),
             };
             match self.meta.change(command).await {
-                Ok(MetaOutcome::MemberRemoved { node }) => {
-                    let reason = format!(
-                        "node {node} was removed from the cluster; start with an empty data \
-                         directory to join again"
-                    );
+                Ok(MetaOutcome::MemberRemoved { .. }) | Err(ChangeError::Removed) => {
+                    let (node, how) = (self.cluster.me(), self.join_again());
+                    let reason = format!("node {node} was removed from the cluster; {how}");
                     return self.doors.expel(reason);
                 }
                 Ok(MetaOutcome::MemberRefused { node, reason }) => {
                     return self.doors.expel(format!("the cluster refuses node {node}: {reason}"));
                 }
                 Ok(MetaOutcome::MemberUnknown { node }) => {
-                    return self.doors.expel(format!("the cluster knows no node {node}"));
+                    let reason = format!(
+                        "the cluster knows no node {node}: the data directory is of another one; \
+                         start with the seeds of that, or with an empty data directory"
+                    );
+                    return self.doors.expel(reason);
                 }
                 Ok(_) => return,
                 Err(ChangeError::Refused { reason }) => return self.doors.expel(reason),
                 // Nobody leads at the moment, or nobody knows what became of it.
                 Err(_) => tokio::time::sleep(BEAT).await,
+            }
+        }
+    }
+
+    /// Gives the data directory up where that is wanted; what to do to join again.
+    fn join_again(&self) -> &'static str {
+        let empty = "start with an empty data directory to join again";
+        if !self.rejoin {
+            return empty;
+        }
+        match self.store.mark_left() {
+            Ok(()) => "the next start joins as a new one",
+            Err(error) => {
+                tracing::error!(%error, "give up the data directory");
+                empty
             }
         }
     }
@@ -107,6 +126,7 @@ impl Presence {
             disk_used_bytes: total.saturating_sub(free),
             disk_total_bytes: total,
             groups_led: self.cluster.led_here(),
+            refuses_events: !self.store.has_room(),
         }
     }
 }

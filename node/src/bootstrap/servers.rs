@@ -3,9 +3,11 @@
 
 use std::future::Future;
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use alluvium_core::meta::Addresses as Advertised;
+use alluvium_store::Identity;
 use anyhow::Context;
 use arc_swap::ArcSwap;
 use tokio::net::TcpListener;
@@ -15,8 +17,7 @@ use tokio::task::JoinSet;
 
 use super::{Addresses, Node};
 use crate::config::Config;
-use crate::grpc::peer::{PeerDoor, Standing};
-use crate::tls::identity::Caller;
+use crate::grpc::peer::{Order, PeerDoor, Standing};
 use crate::tls::{Door, Gate, Tls};
 use crate::{clock, grpc, http, sql};
 
@@ -44,11 +45,22 @@ pub struct Doors {
 }
 
 impl Doors {
-    pub(super) fn new(config: &Config, addresses: Addresses, tls: Arc<Tls>) -> Arc<Doors> {
+    /// `kept` is who the data directory says that this is.
+    pub(super) fn new(
+        config: &Config,
+        addresses: Addresses,
+        tls: Arc<Tls>,
+        kept: Option<Identity>,
+    ) -> Arc<Doors> {
         let standing = Standing {
             process: clock::random_id(),
-            seed_hash: seed_hash(&config.seeds),
+            seed_hash: AtomicU64::default(),
+            cluster_name: config.cluster_name.clone(),
+            order: Order::default(),
+            identity: kept.map(OnceLock::from).unwrap_or_default(),
             door: OnceLock::new(),
+            worker: OnceLock::new(),
+            statements: Arc::default(),
         };
         Arc::new(Doors {
             advertised: advertised(config, addresses),
@@ -73,6 +85,12 @@ impl Doors {
 
     pub(super) fn standing(&self) -> &Arc<Standing> {
         &self.standing
+    }
+
+    /// Lets others know who this is, from now on.
+    pub(super) fn belongs_to(&self, identity: Identity) {
+        // Once in the life of a data directory.
+        let _ = self.standing.identity.set(identity);
     }
 
     /// Says what keeps the node from being ready.
@@ -118,15 +136,6 @@ impl Doors {
     }
 }
 
-/// The same for the same set of seeds on every machine and in every version: FNV-1a over the sorted
-/// list with a zero after each.
-fn seed_hash(seeds: &[String]) -> u64 {
-    let bytes = seeds.iter().flat_map(|seed| seed.bytes().chain([0]));
-    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    })
-}
-
 fn advertised(config: &Config, addresses: Addresses) -> Advertised {
     let reached = |addr: SocketAddr| match &config.advertise {
         Some(host) => format!("{host}:{}", addr.port()),
@@ -142,7 +151,7 @@ fn advertised(config: &Config, addresses: Addresses) -> Advertised {
 }
 
 /// What the machine calls itself.
-fn host_name() -> String {
+pub(super) fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = name.trim();
     if name.is_empty() { "localhost".into() } else { name.into() }
@@ -197,9 +206,12 @@ pub(super) fn start(
     servers.spawn_on(serve_clients(doors.clone(), client, stopped.clone()), io);
     let peers = grpc::server::serve_peers(doors.standing.clone(), peer, std::future::pending());
     to_the_end.spawn_on(async move { Ok(peers.await?) }, io);
-    let router = http::router(doors.clone()).into_make_service_with_connect_info::<Caller>();
-    let http = axum::serve(http, router).with_graceful_shutdown(until(stopped));
-    servers.spawn_on(async move { http.await.context("serve http") }, io);
+    let http = http::serve(http::router(doors.clone()), http, until(stopped));
+    let http = async move {
+        http.await;
+        Ok(())
+    };
+    servers.spawn_on(http, io);
     let pg = sql::pgwire::serve(doors.clone(), pg, until(stopped));
     servers.spawn_on(async move { pg.await.context("serve the PostgreSQL protocol") }, io);
     (servers, to_the_end)

@@ -1,5 +1,5 @@
-//! Tells whoever started the process as a service how it is (`sd_notify` of systemd). Where nobody
-//! wants to know, nothing happens.
+//! Tells whoever started the process as a service how it is (`sd_notify` of systemd), and is told
+//! by them to stop. Where nobody wants to know, nothing happens.
 
 use sd_notify::NotifyState;
 
@@ -11,6 +11,21 @@ pub(super) fn ready() {
 /// The node stops by itself or because it is told to.
 pub(super) fn stopping() {
     tell(NotifyState::Stopping);
+}
+
+/// Answers with the signal that says so.
+pub(super) async fn told_to_stop() -> &'static str {
+    use tokio::signal::unix::{SignalKind, signal};
+    let terminate = signal(SignalKind::terminate());
+    let interrupt = signal(SignalKind::interrupt());
+    let (Ok(mut terminate), Ok(mut interrupt)) = (terminate, interrupt) else {
+        tracing::error!("signals cannot be received; the node can only be killed");
+        return std::future::pending().await;
+    };
+    tokio::select! {
+        _ = terminate.recv() => "SIGTERM",
+        _ = interrupt.recv() => "SIGINT",
+    }
 }
 
 fn tell(state: NotifyState<'_>) {

@@ -1,21 +1,28 @@
 //! `alluvium cert`: makes the certificates of a cluster, shows them, takes them back.
 //!
-//! Works on files alone and speaks to no node: a node reads its files again when they change.
+//! Works on files alone and speaks to no node: a node reads its files again when they change. Only
+//! a join token is waited for, until a new machine has used it.
 
 use std::fs;
-use std::io::{ErrorKind, Write};
-use std::net::IpAddr;
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::Write;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets};
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::runtime::Runtime;
 
+use super::output::{Output, OutputArgs, print, print_json};
 use super::{CliError, say};
+use crate::bootstrap::join_token::{Invitation, hand_out};
 use crate::clock;
+use crate::config::size::parse_duration;
 use crate::tls::authority::{self, Authority, Made};
 use crate::tls::der::Certificate;
-use crate::tls::material;
+use crate::tls::{files, material};
 
 /// What may be typed after `cert`.
 #[derive(Clone, Debug, Args)]
@@ -48,8 +55,10 @@ pub enum CertCommand {
         #[arg(long)]
         force: bool,
     },
+    /// Print a join token, and wait until a new machine has fetched a node's certificate by it
+    Token(TokenArgs),
     /// Show whose certificates these are, and when they end
-    Show,
+    Show(OutputArgs),
     /// Take a certificate back: nodes that read crl.pem refuse it from then on
     Revoke {
         /// Its file
@@ -77,14 +86,41 @@ pub struct MakeNodeArgs {
     pub force: bool,
 }
 
+/// Whose certificate a new machine may fetch, where, and for how long.
+#[derive(Clone, Debug, Args)]
+pub struct TokenArgs {
+    /// The node's name, as its key `name` says
+    pub name: String,
+    /// A host name or address that others reach it by; localhost is always one
+    #[arg(long = "host", value_name = "HOST")]
+    pub hosts: Vec<String>,
+    /// The word for the cluster in the certificate
+    #[arg(long, value_name = "WORD", default_value = "alluvium")]
+    pub cluster: String,
+    /// Where the new machine asks; port 0 picks a free one
+    #[arg(long, value_name = "ADDR:PORT", default_value = "0.0.0.0:7403")]
+    pub listen: SocketAddr,
+    /// The host by which it reaches this machine [default: the address above, or the machine's
+    /// name]
+    #[arg(long, value_name = "HOST")]
+    pub advertise: Option<String>,
+    /// How long the token is good
+    #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = parse_duration)]
+    pub valid: Duration,
+    /// Replace the certificate that the node has had before
+    #[arg(long)]
+    pub force: bool,
+}
+
 /// Does it.
-pub fn run(args: &CertArgs) -> Result<(), CliError> {
+pub fn run(runtime: &Runtime, args: &CertArgs) -> Result<(), CliError> {
     let dir = &args.certs_dir;
     match &args.command {
         CertCommand::Ca { client } => make_authority(dir, *client),
         CertCommand::Node(node) => make_node(dir, node),
         CertCommand::Client { user, force } => make_client(dir, user, *force),
-        CertCommand::Show => show(dir),
+        CertCommand::Token(token) => runtime.block_on(invite(dir, token)),
+        CertCommand::Show(output) => show(dir, output.format),
         CertCommand::Revoke { certificate } => revoke(dir, certificate),
     }
 }
@@ -138,17 +174,49 @@ fn make_node(dir: &Path, args: &MakeNodeArgs) -> Result<(), CliError> {
     let authority = open_authority(dir, "ca")?;
     let out = args.out.as_deref().unwrap_or(dir);
     let there = out.join("node.crt");
+    let (hosts, addresses) = reached_by(&args.hosts, &there, args.force)?;
+    let made = authority.make_node(&args.cluster, &args.name, &hosts, &addresses);
+    write_pair(out, "node", &made.map_err(failed)?)?;
+    if out != dir {
+        for name in ["ca.crt", "client-ca.crt", "crl.pem"] {
+            let (from, to) = (dir.join(name), out.join(name));
+            if from.exists() && !is_kept(&from, &to) {
+                write(&to, &read_text(&from)?)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether a node's file stays as it is. It may trust another authority beside this one, while one
+/// takes the other's place; and a list of what was taken back is never replaced by a shorter one.
+fn is_kept(from: &Path, to: &Path) -> bool {
+    if from.extension().is_some_and(|extension| extension == "pem") {
+        return to.exists();
+    }
+    match (material::certificates(from), material::certificates(to)) {
+        (Ok(wanted), Ok(there)) => wanted.iter().all(|one| there.contains(one)),
+        (Ok(_) | Err(_), _) => false,
+    }
+}
+
+/// Host names and addresses for a certificate: these, or those of the one it replaces.
+fn reached_by(
+    named: &[String],
+    there: &Path,
+    force: bool,
+) -> Result<(Vec<String>, Vec<IpAddr>), CliError> {
     let (mut hosts, mut addresses) = (vec!["localhost".to_owned()], Vec::new());
     if there.exists() {
-        may_replace(&there, args.force)?;
-        if args.hosts.is_empty() {
-            let before = read_certificate(&there)?;
+        may_replace(there, force)?;
+        if named.is_empty() {
+            let before = read_certificate(there)?;
             hosts = before.hosts;
             addresses = before.addresses;
         }
     }
     addresses.extend(["127.0.0.1", "::1"].map(|it| it.parse::<IpAddr>().expect("addresses")));
-    for host in &args.hosts {
+    for host in named {
         match host.parse() {
             Ok(address) => addresses.push(address),
             Err(_) => hosts.push(host.clone()),
@@ -158,24 +226,55 @@ fn make_node(dir: &Path, args: &MakeNodeArgs) -> Result<(), CliError> {
     addresses.dedup();
     hosts.sort_unstable();
     hosts.dedup();
-    let made = authority.make_node(&args.cluster, &args.name, &hosts, &addresses);
-    write_pair(out, "node", &made.map_err(failed)?)?;
-    if out != dir {
-        for name in ["ca.crt", "client-ca.crt"] {
-            let from = dir.join(name);
-            if from.exists() {
-                write(&out.join(name), &read_text(&from)?)?;
-            }
-        }
+    Ok((hosts, addresses))
+}
+
+/// The certificate is kept here too: taking it back needs it.
+async fn invite(dir: &Path, args: &TokenArgs) -> Result<(), CliError> {
+    let name = &args.name;
+    check_file_name(name)?;
+    let authority = open_authority(dir, "ca")?;
+    let kept = dir.join(format!("node.{name}.crt"));
+    let (hosts, addresses) = reached_by(&args.hosts, &kept, args.force)?;
+    let beside = |file: &str| match dir.join(file) {
+        path if path.exists() => read_text(&path).map(Some),
+        _ => Ok(None),
+    };
+    let invitation = Invitation {
+        authority,
+        cluster: args.cluster.clone(),
+        name: name.clone(),
+        hosts,
+        addresses,
+        ca: read_text(&dir.join("ca.crt"))?,
+        client_ca: beside("client-ca.crt")?,
+        revoked: beside("crl.pem")?,
+    };
+    let listener = TcpListener::bind(args.listen).await;
+    let listener = listener.map_err(|error| failed(format!("{}: {error}", args.listen)))?;
+    let tell = |token: &str| {
+        say(&format!("for `alluvium start --name {name} --certs-dir DIR --join-token …`:"));
+        // Who cannot read it cannot use it either.
+        let _ = writeln!(std::io::stdout().lock(), "{token}");
+    };
+    let handed_out = hand_out(invitation, listener, args.advertise.as_deref(), args.valid, tell);
+    let handed_out = handed_out.await.map_err(|error| failed(format!("{error:#}")))?;
+    let issued = handed_out.ok_or_else(|| failed("nobody has used the join token in time"))?;
+    write(&kept, &issued.certificate)?;
+    say(&format!("{} has fetched its certificate: {}", issued.to.ip(), kept.display()));
+    Ok(())
+}
+
+fn check_file_name(name: &str) -> Result<(), CliError> {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "._-@".contains(c);
+    if name.is_empty() || name.starts_with('.') || !name.chars().all(plain) {
+        return Err(CliError::Usage(format!("\"{name}\" cannot be the name of a file")));
     }
     Ok(())
 }
 
 fn make_client(dir: &Path, user: &str, force: bool) -> Result<(), CliError> {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "._-@".contains(c);
-    if user.is_empty() || user.starts_with('.') || !user.chars().all(plain) {
-        return Err(CliError::Usage(format!("\"{user}\" cannot be the name of a file")));
-    }
+    check_file_name(user)?;
     // Who has a separate authority for clients means it.
     let has_own = dir.join("client-ca.crt").exists();
     let authority = open_authority(dir, if has_own { "client-ca" } else { "ca" })?;
@@ -205,22 +304,8 @@ fn write_pair(dir: &Path, stem: &str, made: &Made) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Written beside and renamed, so that nobody reads half of it; for its owner's eyes alone.
 fn write(path: &Path, text: &str) -> Result<(), CliError> {
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(".new");
-    let written = match fs::remove_file(&beside) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    };
-    let written = written.and_then(|()| {
-        let mut file =
-            fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&beside, path)
-    });
-    written.map_err(|error| failed(format!("write {}: {error}", path.display())))
+    files::write(path, text).map_err(|error| failed(format!("write {}: {error}", path.display())))
 }
 
 fn day(seconds: i64) -> String {
@@ -228,7 +313,7 @@ fn day(seconds: i64) -> String {
         .map_or_else(|_| "?".into(), |moment| moment.date().to_string())
 }
 
-fn show(dir: &Path) -> Result<(), CliError> {
+fn show(dir: &Path, output: Output) -> Result<(), CliError> {
     let listed =
         fs::read_dir(dir).map_err(|error| failed(format!("read {}: {error}", dir.display())))?;
     let mut paths: Vec<PathBuf> =
@@ -239,22 +324,30 @@ fn show(dir: &Path) -> Result<(), CliError> {
     let mut table = Table::new();
     table.load_style(presets::ASCII_MARKDOWN);
     table.set_header(["file", "of", "names", "number", "ends", "days left"]);
+    let mut rows = Vec::new();
     for path in &paths {
         let certificate = read_certificate(path)?;
         let mut names = certificate.uris.clone();
         names.extend(certificate.hosts.iter().cloned());
         names.extend(certificate.addresses.iter().map(IpAddr::to_string));
-        table.add_row([
-            path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
-            certificate.common_name.clone().unwrap_or_default(),
-            names.join(", "),
-            certificate.serial_text(),
-            day(certificate.ends),
-            ((certificate.ends - now).div_euclid(86_400)).to_string(),
-        ]);
+        let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let of = certificate.common_name.clone().unwrap_or_default();
+        let (number, ends) = (certificate.serial_text(), day(certificate.ends));
+        let days_left = (certificate.ends - now).div_euclid(86_400);
+        rows.push(json!({
+            "file": file,
+            "of": of,
+            "names": names,
+            "number": number,
+            "ends": ends,
+            "days_left": days_left,
+        }));
+        table.add_row([file, of, names.join(", "), number, ends, days_left.to_string()]);
     }
-    writeln!(std::io::stdout().lock(), "{table}")?;
-    Ok(())
+    match output {
+        Output::Table => print(&format!("{table}\n")),
+        Output::Json => print_json(&json!({ "certificates": rows })),
+    }
 }
 
 fn revoke(dir: &Path, path: &Path) -> Result<(), CliError> {

@@ -6,16 +6,19 @@ use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use nix::sys::resource::{Resource, getrlimit};
 use serde::Serialize;
 
 use super::CliError;
+use super::output::{Output, OutputArgs};
 use super::start::StartArgs;
+use crate::bootstrap::seeds;
 use crate::clock::Stopwatch;
-use crate::config::{Config, Variables};
+use crate::config::{Config, Discovery, Variables};
 
 /// Less free than this, and a node that takes events in at full speed is full within a minute.
 const FREE_BYTES_MIN: u64 = 10 << 30;
@@ -44,23 +47,14 @@ pub struct CheckArgs {
     /// The keys of the node
     #[command(flatten)]
     pub start: StartArgs,
-    /// How it is printed
-    #[arg(long, short = 'o', value_name = "FORMAT", default_value = "text")]
-    pub output: Output,
-}
-
-/// How it is printed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Output {
-    /// For people
-    Text,
-    /// One JSON object
-    Json,
+    /// How it is printed.
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 /// What was found about one thing.
 #[derive(Debug, Serialize)]
-struct Finding {
+pub(super) struct Finding {
     what: &'static str,
     verdict: Verdict,
     found: String,
@@ -79,26 +73,38 @@ enum Verdict {
 }
 
 /// Looks at everything; an error where a node would not start.
-pub fn run(args: &CheckArgs) -> Result<(), CliError> {
-    let config = args.start.load(&Variables::of_this_process());
+pub async fn run(args: &CheckArgs) -> Result<(), CliError> {
+    let variables = Variables::of_this_process();
+    let config = args.start.load(&variables);
     let config = config.map_err(|error| CliError::Usage(error.to_string()))?;
-    let mut findings = vec![files(), memory(&config)];
-    findings.extend(disk(&config.data_dir));
+    let mut findings = machine(&config);
     findings.extend(listeners(&config));
     findings.extend(config.seeds.iter().map(|seed| reach(seed)));
+    for discovery in &config.discoveries {
+        findings.push(found(discovery, seeds::find(discovery, &variables).await));
+    }
     let bad = findings.iter().filter(|finding| finding.verdict == Verdict::Bad).count();
-    let text = match args.output {
+    let text = match args.output.format {
         Output::Json => {
             let object = serde_json::json!({ "fit": bad == 0, "findings": findings });
             format!("{object}\n")
         }
-        Output::Text => findings.iter().map(line).collect(),
+        Output::Table => findings.iter().map(line).collect(),
     };
     std::io::stdout().lock().write_all(text.as_bytes())?;
     match bad {
         0 => Ok(()),
         _ => Err(CliError::Failed(format!("{bad} to mend before a node can start here"))),
     }
+}
+
+/// What is so whether a node runs here or not. A disk that does not answer is waited for.
+pub(super) fn machine(config: &Config) -> Vec<Finding> {
+    let mut findings = vec![files(), memory(config)];
+    let said = Command::new("timedatectl").args(["show", "--property=NTPSynchronized"]).output();
+    findings.extend(said.ok().and_then(|said| clock(&said.stdout)));
+    findings.extend(disk(&config.data_dir));
+    findings
 }
 
 fn line(finding: &Finding) -> String {
@@ -144,6 +150,20 @@ fn memory(config: &Config) -> Finding {
         return poor("memory", found, "give it more by memory_bytes: large questions will spill");
     }
     good("memory", found)
+}
+
+/// By what systemd says of the clock. Nothing where it says nothing: a container has the clock of
+/// its machine, which has to be asked there.
+fn clock(said: &[u8]) -> Option<Finding> {
+    match said.trim_ascii() {
+        b"NTPSynchronized=yes" => Some(good("clock", "set by a time server".into())),
+        b"NTPSynchronized=no" => Some(poor(
+            "clock",
+            "no time server sets it".into(),
+            "install chrony, or say timedatectl set-ntp true: retention goes by this clock",
+        )),
+        _ => None,
+    }
 }
 
 /// The nearest folder above that is there: the node makes the rest.
@@ -242,6 +262,24 @@ fn reach(seed: &str) -> Finding {
     }
 }
 
+/// What a discovery gives now. Whether those nodes answer shows when they are started.
+fn found(discovery: &Discovery, found: anyhow::Result<Vec<String>>) -> Finding {
+    let text = &discovery.text;
+    match found {
+        Ok(nodes) if nodes.is_empty() => poor(
+            "seeds",
+            format!("{text}: nobody"),
+            "fine before the others run; else see names and tags",
+        ),
+        Ok(nodes) => good("seeds", format!("{text}: {}", nodes.join(", "))),
+        Err(error) => poor(
+            "seeds",
+            format!("{text}: {error:#}"),
+            "a node waits until there is an answer; see who may ask, and the network",
+        ),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -253,6 +291,14 @@ mod tests {
         assert_eq!(listener("listen", addr).verdict, Verdict::Bad);
         drop(taken);
         assert_eq!(listener("listen", addr).verdict, Verdict::Good);
+    }
+
+    #[test]
+    fn a_clock_that_nobody_sets_is_told() {
+        let told = |said: &str| clock(said.as_bytes()).map(|finding| finding.verdict);
+        assert_eq!(told("NTPSynchronized=yes\n"), Some(Verdict::Good));
+        assert_eq!(told("NTPSynchronized=no\n"), Some(Verdict::Poor));
+        assert_eq!(told(""), None, "there is no systemd");
     }
 
     #[test]
@@ -268,5 +314,20 @@ mod tests {
         let gone = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         assert_eq!(reach(&gone.to_string()).verdict, Verdict::Poor);
         assert_eq!(reach("no-such-host.invalid:7401").verdict, Verdict::Poor);
+    }
+
+    #[test]
+    fn what_is_discovered_is_told() {
+        let flags = crate::config::Flags::from([("seeds", "dns:peers:7401".to_owned())]);
+        let config = crate::config::load(&flags, &Variables::default()).unwrap();
+        let told = |answer| {
+            let finding = found(&config.discoveries[0], answer);
+            (finding.verdict, finding.found)
+        };
+        let nodes = vec!["10.0.0.1:7401".to_owned(), "10.0.0.2:7401".to_owned()];
+        let all = "dns:peers:7401: 10.0.0.1:7401, 10.0.0.2:7401".to_owned();
+        assert_eq!(told(Ok(nodes)), (Verdict::Good, all));
+        assert_eq!(told(Ok(Vec::new())).0, Verdict::Poor);
+        assert!(told(Err(anyhow::anyhow!("no answer"))).1.ends_with(": no answer"));
     }
 }

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use alluvium_client::{Authorization, Client, ClientError, Tls, stays_here};
 use clap::Args;
 
 use super::CliError;
 use super::credentials::CredentialArgs;
-use crate::grpc::client::Client;
-use crate::tls::{ClientTls, Pair};
+use crate::tls::Pair;
 
 /// How clients find a node.
 #[derive(Clone, Debug, Args)]
@@ -38,22 +38,57 @@ pub struct ConnectArgs {
     pub credentials: CredentialArgs,
 }
 
+/// A node, and what it takes to be let in there.
+#[derive(Clone, Debug)]
+pub struct Contact {
+    /// `HOST:PORT`, as it was typed.
+    pub addr: String,
+    /// Who signed the certificates of the cluster; none where nothing is encrypted.
+    pub ca: Option<PathBuf>,
+    tls: Option<Tls>,
+    authorization: Authorization,
+}
+
+impl Contact {
+    /// Another node of the same cluster, which lets in by the same.
+    pub fn with_addr(&self, addr: &str) -> Contact {
+        Contact { addr: addr.to_owned(), ..self.clone() }
+    }
+
+    /// The header that says who asks at this address over HTTP, where it may be said there.
+    pub fn http_authorization(&self, addr: &str) -> Option<&str> {
+        self.authorization.header().filter(|_| self.ca.is_some() || stays_here(addr))
+    }
+
+    /// Connects to it.
+    pub async fn connect(&self) -> Result<Client, ClientError> {
+        Client::connect_with(&self.addr, self.tls.clone(), self.authorization.clone()).await
+    }
+}
+
 impl ConnectArgs {
     /// Connects to that node.
     pub async fn connect(&self) -> Result<Client, CliError> {
+        Ok(self.contact()?.connect().await?)
+    }
+
+    /// Reads the files and asks for the password: once, for however many nodes.
+    pub fn contact(&self) -> Result<Contact, CliError> {
         let (addr, is_https) = match self.addr.strip_prefix("https://") {
             Some(addr) => (addr.trim_end_matches('/'), true),
             None => (self.addr.as_str(), false),
         };
         let tls = self.tls(is_https)?;
         let authorization = self.credentials.authorization(addr, tls.is_some())?;
-        Ok(Client::connect_with(addr, tls, authorization).await?)
+        Ok(Contact { addr: addr.to_owned(), ca: self.ca(), tls, authorization })
     }
 
-    fn tls(&self, is_https: bool) -> Result<Option<ClientTls>, CliError> {
-        let dir = self.certs_dir.as_deref();
-        let ca = self.ca.clone().or_else(|| dir.map(|dir| dir.join("ca.crt")));
-        let Some(ca) = ca else {
+    fn ca(&self) -> Option<PathBuf> {
+        self.ca.clone().or_else(|| self.certs_dir.as_deref().map(|dir| dir.join("ca.crt")))
+    }
+
+    fn tls(&self, is_https: bool) -> Result<Option<Tls>, CliError> {
+        let Some(ca) = self.ca() else {
             if self.tls || is_https || self.cert.is_some() {
                 return Err(CliError::Usage(
                     "an encrypted connection needs to know whom to trust: --ca FILE, or \
@@ -67,14 +102,24 @@ impl ConnectArgs {
             (Some(certificate), Some(key)) => {
                 Some(Pair { certificate: certificate.clone(), key: key.clone() })
             }
-            (None, None) => dir.and_then(only_client),
+            (None, None) => self.certs_dir.as_deref().and_then(only_client),
             (Some(_), None) | (None, Some(_)) => {
                 return Err(CliError::Usage("--cert and --key go together".into()));
             }
         };
-        let tls = ClientTls::load(&ca, pair.as_ref());
-        tls.map(Some).map_err(|error| CliError::Failed(error.to_string()))
+        let tls = Tls::trusting(&read(&ca)?);
+        Ok(Some(match pair {
+            Some(pair) => tls.showing(&read(&pair.certificate)?, &read(&pair.key)?),
+            None => tls,
+        }))
     }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, CliError> {
+    std::fs::read(path).map_err(|error| {
+        let path = path.display();
+        CliError::Failed(format!("read {path}: {error}; `alluvium cert` makes certificates"))
+    })
 }
 
 /// The certificate of a user in a directory, if there is exactly one.

@@ -4,15 +4,14 @@
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use alluvium_client::{Authorization, stays_here};
 use alluvium_query::access::Secret;
 use clap::Args;
 
 use super::CliError;
-use crate::grpc::client::Authorization;
 
 /// The terminal of the person, whatever the streams of the process are.
 const TERMINAL: &str = "/dev/tty";
@@ -37,7 +36,7 @@ impl CredentialArgs {
         if user.contains(':') {
             return Err(CliError::Usage("the name of a user has no colon".into()));
         }
-        if !is_encrypted && !is_here(addr) {
+        if !is_encrypted && !stays_here(addr) {
             return Err(CliError::Usage(
                 "a password goes over an encrypted connection only: say --ca FILE, or --certs-dir \
                  DIR with ca.crt in it"
@@ -48,15 +47,8 @@ impl CredentialArgs {
             Some(file) => read(file)?,
             None => ask(user)?,
         };
-        Ok(Authorization::basic(user, &password))
+        Ok(Authorization::basic(user, password.expose()))
     }
-}
-
-/// Whether what is sent to an address stays on this machine.
-fn is_here(addr: &str) -> bool {
-    let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 fn read(file: &Path) -> Result<Secret, CliError> {

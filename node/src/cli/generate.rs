@@ -8,9 +8,7 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 
 use super::{Cli, CliError, ConnectArgs};
-
-/// The rules that Prometheus warns by.
-const ALERTS: &str = include_str!("../../../deploy/monitoring/alerts.yaml");
+use crate::telemetry::ALERTS;
 
 /// What Grafana shows.
 const DASHBOARD: &str = include_str!("../../../deploy/monitoring/grafana/alluvium.json");
@@ -20,6 +18,15 @@ const UNIT: &str = include_str!("../../../deploy/debian/alluvium.service");
 
 /// The file of keys that it installs, each with what it means.
 const CONFIG: &str = include_str!("../../../deploy/debian/alluvium.toml");
+
+/// How an inventory begins. A playbook writes the configuration anew, so it has to know what a
+/// cluster cannot tell.
+const INVENTORY: &str = "---
+# What the nodes were told beside this belongs here too, before a playbook is run: node_data_dir,
+# node_certs_dir, other ports. `ansible-doc -t role alluvium.cluster.node` has all of it.
+node:
+  hosts:
+";
 
 /// What may be typed after `generate`.
 #[derive(Clone, Debug, Args)]
@@ -46,6 +53,7 @@ pub enum What {
     /// Rules for Prometheus: what to be woken up for
     Alerts,
     /// A dashboard for Grafana
+    #[command(alias = "dashboards")]
     Dashboard,
     /// A unit for systemd
     Systemd,
@@ -70,8 +78,8 @@ pub async fn run(args: &GenerateArgs) -> Result<(), CliError> {
         What::Config => text.extend(CONFIG.bytes()),
         What::Inventory(connect) => {
             let nodes = connect.connect().await?.nodes().await?;
-            let nodes = nodes.iter().map(|node| (node.name.as_str(), node.client_addr.as_str()));
-            text.extend(inventory(nodes)?.bytes());
+            let nodes = nodes.iter().map(|node| [&node.name, &node.client_addr, &node.locality]);
+            text.extend(inventory(nodes.map(|words| words.map(String::as_str)))?.bytes());
         }
     }
     std::io::stdout().lock().write_all(&text)?;
@@ -84,17 +92,21 @@ fn manual(dir: &Path) -> Result<(), CliError> {
     clap_mangen::generate_to(Cli::command(), dir).map_err(named)
 }
 
-/// The group has the name that the playbooks know.
-fn inventory<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>) -> Result<String, CliError> {
-    let mut text = "---\nnode:\n  hosts:\n".to_owned();
-    for (name, addr) in nodes {
+/// Of each node its name, its address and where it stands. The group has the name that the
+/// playbooks know.
+fn inventory<'a>(nodes: impl Iterator<Item = [&'a str; 3]>) -> Result<String, CliError> {
+    let mut text = INVENTORY.to_owned();
+    for [name, addr, locality] in nodes {
         let split = crate::config::split_addr(addr);
         let (host, _port) =
             split.map_err(|reason| CliError::Failed(format!("{name}: {reason}")))?;
         let host = host.trim_matches(['[', ']']);
         // JSON's strings are YAML's, whatever is in them.
         let quoted = |text: &str| serde_json::Value::from(text).to_string();
-        text.push_str(&format!("    {}: {{ ansible_host: {} }}\n", quoted(name), quoted(host)));
+        let [name, host, locality] = [name, host, locality].map(quoted);
+        text.push_str(&format!(
+            "    {name}: {{ ansible_host: {host}, node_locality: {locality} }}\n"
+        ));
     }
     Ok(text)
 }
@@ -105,11 +117,13 @@ mod tests {
 
     #[test]
     fn an_inventory_names_every_node_and_its_host() {
-        let nodes = [("n1", "10.0.0.11:7400"), ("n2", "[fd00::2]:7400")];
+        let nodes = [["n1", "10.0.0.11:7400", "region=eu,zone=a"], ["n2", "[fd00::2]:7400", ""]];
         let text = inventory(nodes.into_iter()).unwrap();
-        let expected = "---\nnode:\n  hosts:\n    \"n1\": { ansible_host: \"10.0.0.11\" }\n    \
-                        \"n2\": { ansible_host: \"fd00::2\" }\n";
-        assert_eq!(text, expected);
+        let expected = r#"
+    "n1": { ansible_host: "10.0.0.11", node_locality: "region=eu,zone=a" }
+    "n2": { ansible_host: "fd00::2", node_locality: "" }
+"#;
+        assert_eq!(text, format!("{}{expected}", INVENTORY.trim_end()));
     }
 
     #[test]

@@ -1,15 +1,15 @@
 //! `alluvium status`: what a node has and how it fares.
 
-use std::io::Write;
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use alluvium_client::cluster::{NodeInfo, NodeStatus, StreamStatus};
+use clap::Args;
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use serde_json::json;
 
+use super::output::{Output, OutputArgs, print};
 use super::{CliError, ConnectArgs};
 use crate::config::size::format_bytes;
-use crate::grpc::client::{NodeInfo, NodeStatus, StreamStatus};
 
 /// What may be typed after `status`.
 #[derive(Clone, Debug, Args)]
@@ -17,29 +17,18 @@ pub struct StatusArgs {
     /// Which node.
     #[command(flatten)]
     pub connect: ConnectArgs,
-    /// For people, or for programs
-    #[arg(long, value_enum, default_value = "table")]
-    pub format: StatusFormat,
-}
-
-/// How the status is written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum StatusFormat {
-    /// For people.
-    Table,
-    /// One object.
-    Json,
+    /// How it is printed.
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 /// Asks and prints.
 pub async fn run(args: &StatusArgs) -> Result<(), CliError> {
     let status = args.connect.connect().await?.status().await?;
-    let text = match args.format {
-        StatusFormat::Table => overview(&status),
-        StatusFormat::Json => as_json(&status),
-    };
-    std::io::stdout().lock().write_all(text.as_bytes())?;
-    Ok(())
+    match args.output.format {
+        Output::Table => print(&overview(&status)),
+        Output::Json => print(&as_json(&status)),
+    }
 }
 
 fn overview(status: &NodeStatus) -> String {
@@ -79,7 +68,8 @@ fn survival(nodes: &[NodeInfo], at_risk: u64) -> String {
         (0..3, _) => format!("survives   no loss: {alive} nodes are alive, three are needed\n"),
         (_, 0) => "survives   the loss of any one node\n".into(),
         (_, at_risk) => format!(
-            "survives   the loss of any one node, but for {at_risk} partitions with too few replicas\n"
+            "survives   the loss of any one node, but for {at_risk} partitions with too few \
+             replicas alive\n"
         ),
     }
 }
@@ -105,7 +95,8 @@ fn streams_table(streams: &[StreamStatus]) -> String {
     format!("\n{table}\n")
 }
 
-fn node_json(node: &NodeInfo) -> serde_json::Value {
+/// A node as programs read it.
+pub(super) fn node_json(node: &NodeInfo) -> serde_json::Value {
     json!({
         "node_id": node.node_id,
         "name": node.name,
@@ -120,7 +111,8 @@ fn node_json(node: &NodeInfo) -> serde_json::Value {
     })
 }
 
-fn as_json(status: &NodeStatus) -> String {
+/// What programs read.
+pub(super) fn as_json(status: &NodeStatus) -> String {
     let streams = status.streams.iter().map(|stream| {
         json!({
             "name": stream.name,
@@ -164,7 +156,7 @@ pub(super) fn format_count(count: u64) -> String {
 }
 
 /// `3d 4h`, `4h 12m`, `12m 5s`, `5s`: the two largest units say enough.
-fn format_duration(duration: Duration) -> String {
+pub(super) fn format_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
     let (days, hours) = (seconds / 86_400, seconds / 3_600 % 24);
     let (minutes, rest) = (seconds / 60 % 60, seconds % 60);
@@ -240,6 +232,7 @@ warning    the disk is 91 % full
             replicas: 0,
             owned: 0,
             leads_meta: false,
+            keeps: String::new(),
         };
         let three = [node(true), node(true), node(true)];
         assert!(survival(&[node(true), node(true), node(false)], 0).contains("no loss"));

@@ -50,8 +50,7 @@ pub async fn fetch(
     if group == GroupId::META {
         return Ok(FetchedCheckpoint { checkpoint, staged: None });
     }
-    let (files, bytes) = (offer.segments.len(), offer.segments.iter().map(|s| s.file_bytes).sum());
-    let _: u64 = bytes;
+    let (files, bytes) = (offer.segments.len(), offer.file_bytes());
     tracing::info!(%group, from = %fetch.from, files, bytes, "fetches a checkpoint");
     let disk = store.clone();
     let mut staging = blocking(move || disk.stage(group, offer)).await??;

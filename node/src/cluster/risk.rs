@@ -7,7 +7,8 @@
 use std::collections::BTreeSet;
 
 use alluvium_core::ids::{GroupId, Index, NodeId};
-use alluvium_core::replica::Progress;
+use alluvium_core::replica::{Progress, Sites};
+use alluvium_core::stream::Survive;
 use serde::Serialize;
 
 /// Entries that a replica makes up for within a moment.
@@ -35,7 +36,14 @@ pub enum Reason {
         /// Replicas that must agree.
         needed: usize,
     },
-    /// Enough are alive, and too few of them have what this node, the owner, has.
+    /// Enough are alive, and all in one zone or region, where the group's events must be in two: it
+    /// would acknowledge nothing.
+    OneSite {
+        /// What the stream shall survive the loss of: `zone` or `region`.
+        survive: &'static str,
+    },
+    /// Enough are alive, and too few of them, or none in a second zone or region that must have it,
+    /// have what this node, the owner, has.
     Behind {
         /// Other replicas that are alive and nearly as far.
         close: usize,
@@ -61,6 +69,10 @@ pub struct Held {
     pub group: GroupId,
     /// Every replica, the node's own too.
     pub replicas: Vec<NodeId>,
+    /// What its events survive.
+    pub survive: Survive,
+    /// Where replicas must stand for that.
+    pub sites: Sites,
     /// How far they are, where the node owns the group.
     pub reached: Option<Reached>,
 }
@@ -70,27 +82,30 @@ pub fn of_stopping(me: NodeId, alive: &BTreeSet<NodeId>, held: &[Held]) -> Vec<R
     let risks = held.iter().filter_map(|held| {
         let others = held.replicas.iter().filter(|node| **node != me && alive.contains(node));
         let others: Vec<NodeId> = others.copied().collect();
-        let reason = reason(&others, held.replicas.len(), held.reached.as_ref())?;
-        Some(Risk { group_id: held.group.0, reason })
+        Some(Risk { group_id: held.group.0, reason: reason(held, &others)? })
     });
     risks.collect()
 }
 
-fn reason(alive: &[NodeId], replicas: usize, reached: Option<&Reached>) -> Option<Reason> {
-    if replicas == 1 {
+fn reason(held: &Held, alive: &[NodeId]) -> Option<Reason> {
+    if held.replicas.len() == 1 {
         return Some(Reason::OnlyReplica);
     }
-    let needed = replicas / 2 + 1;
+    let needed = held.replicas.len() / 2 + 1;
     if alive.len() < needed {
         return Some(Reason::NoQuorum { alive: alive.len(), needed });
     }
-    let reached = reached?;
+    if !held.sites.suffice(alive.iter().copied()) {
+        return Some(Reason::OneSite { survive: held.survive.name() });
+    }
+    let reached = held.reached.as_ref()?;
     let is_close = |node: &&NodeId| {
         let progress = reached.replicas.iter().find(|it| it.node == **node);
         progress.is_some_and(|it| it.active && reached.last.0 <= it.matched.0 + LAG_ENTRIES_MAX)
     };
-    let close = alive.iter().filter(is_close).count();
-    (close < needed).then_some(Reason::Behind { close, needed })
+    let close: Vec<NodeId> = alive.iter().filter(is_close).copied().collect();
+    let suffice = needed <= close.len() && held.sites.suffice(close.iter().copied());
+    (!suffice).then_some(Reason::Behind { close: close.len(), needed })
 }
 
 #[cfg(test)]
@@ -105,7 +120,8 @@ mod tests {
 
     fn held(group: u64, replicas: &[u64], reached: Option<Reached>) -> Held {
         let replicas = replicas.iter().copied().map(NodeId).collect();
-        Held { group: GroupId(group), replicas, reached }
+        let (survive, sites) = (Survive::Node, Sites::Any);
+        Held { group: GroupId(group), replicas, survive, sites, reached }
     }
 
     fn reached(last: u64, others: [(u64, u64, bool); 2]) -> Option<Reached> {
@@ -143,6 +159,25 @@ mod tests {
             let found = risks(&[1, 2, 3], held(5, &[1, 2, 3], reached(5_000, others)));
             assert_eq!(found, risk(5, Reason::Behind { close: 1, needed: 2 }));
         }
+    }
+
+    #[test]
+    fn a_majority_in_one_zone_is_not_enough_for_what_survives_a_zone() {
+        let of_zones = |zones: [u32; 3], reached: Option<Reached>| {
+            let sites = (1..).map(NodeId).zip(zones).collect();
+            let (survive, sites) = (Survive::Zone, Sites::Two(sites));
+            of_stopping(
+                ME,
+                &alive(&[1, 2, 3]),
+                &[Held { survive, sites, ..held(5, &[1, 2, 3], reached) }],
+            )
+        };
+        let risk = |reason| [Risk { group_id: 5, reason }];
+        assert_eq!(of_zones([1, 1, 2], None), [], "both zones have another replica");
+        assert_eq!(of_zones([1, 2, 3], None), []);
+        assert_eq!(of_zones([1, 2, 2], None), risk(Reason::OneSite { survive: "zone" }));
+        let reached = reached(5_000, [(2, 5_000, true), (3, 5_000, true)]);
+        assert_eq!(of_zones([1, 2, 3], reached), []);
     }
 
     #[test]

@@ -4,38 +4,51 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use alluvium_query::access::Secret;
 use config::{Value, ValueKind};
 
 use super::doors::{self, For, Listener};
+use super::seeds::parse_seeds;
 use super::size::{parse_bytes, parse_duration};
-use super::{Config, ConfigError, Given, LogConfig, LogFormat, Memory, Origin, keys};
+use super::{
+    Config, ConfigError, Given, JoinToken, LogConfig, LogFormat, Memory, Origin, TracingConfig,
+    keys,
+};
+use crate::access::jwt::{JwtConfig, KeysAt};
 use crate::tls::{Pair, TlsFiles};
 
 /// Checks everything that was said.
 pub(super) fn check(given: &Given) -> Result<Config, ConfigError> {
     let insecure = given.parse("insecure", parse_bool)?.unwrap_or(false);
     let listen = |key| given.listen(key);
+    let (seeds, discoveries) = given.parse("seeds", parse_seeds)?.unwrap_or_default();
     let mut config = Config {
         data_dir: given
             .parse("data_dir", parse_path)?
             .unwrap_or_else(|| default("data_dir").into()),
         name: given.parse("name", parse_name)?.unwrap_or_else(|| default("name").into()),
+        cluster_name: given.parse("cluster_name", parse_name)?,
         listen: listen("listen")?,
         peer_listen: listen("peer_listen")?,
         http_listen: listen("http_listen")?,
         pg_listen: listen("pg_listen")?,
         locality: given.parse("locality", parse_locality)?.unwrap_or_default(),
-        seeds: given.parse("seeds", parse_seeds)?.unwrap_or_default(),
+        seeds,
+        discoveries,
         tls: given.tls()?,
+        join_token: given.join_token()?,
         insecure: Vec::new(),
         advertise: given.parse("advertise", parse_host)?,
         auth_required: false,
+        jwt: given.jwt()?,
         admin_password_file: given.parse("admin_password_file", parse_path)?,
+        rejoin: given.parse("rejoin", parse_bool)?.unwrap_or(false),
         ready_file: given.parse("ready_file", parse_path)?,
         log: LogConfig {
             filter: given.parse("log", parse_filter)?.unwrap_or_else(|| default("log").into()),
             format: given.parse("log_format", parse_format)?.unwrap_or(LogFormat::Text),
         },
+        tracing: given.tracing()?,
         memory: match given.parse("memory_bytes", parse_memory)? {
             Some(memory) => memory,
             None => Memory::of_this_machine(),
@@ -125,11 +138,50 @@ impl Given {
         }
     }
 
+    /// Whose tokens are taken, where all is said that this needs.
+    fn jwt(&self) -> Result<Option<JwtConfig>, ConfigError> {
+        let issuer = self.parse("jwt_issuer", parse_text)?;
+        let audience = self.parse("jwt_audience", parse_text)?;
+        let keys = self.parse("jwt_keys", KeysAt::parse)?;
+        let user_claim = self.or_default("jwt_user_claim", parse_text)?;
+        let is_said = [
+            ("jwt_issuer", issuer.is_some()),
+            ("jwt_audience", audience.is_some()),
+            ("jwt_keys", keys.is_some()),
+        ];
+        let first = |wanted| is_said.iter().find(|(_, is_said)| *is_said == wanted);
+        if let (Some(&(there, _)), Some(&(missing, _))) = (first(true), first(false)) {
+            return Err(self.alone(there, missing));
+        }
+        let named = issuer.zip(audience).zip(keys);
+        Ok(named.map(|((issuer, audience), keys)| JwtConfig { issuer, audience, keys, user_claim }))
+    }
+
+    /// Where nobody is sent traces, the other keys may stand all the same: they change nothing.
+    fn tracing(&self) -> Result<Option<TracingConfig>, ConfigError> {
+        let sampled_ppm = self.or_default("tracing_sampling_ratio", parse_ratio)?;
+        let service_name = self.or_default("tracing_service_name", parse_text)?;
+        let endpoint = self.parse("tracing_otlp_endpoint", parse_endpoint)?;
+        Ok(endpoint.map(|otlp_endpoint| TracingConfig { otlp_endpoint, sampled_ppm, service_name }))
+    }
+
     /// One key says nothing without another.
     fn alone(&self, key: &'static str, other: &str) -> ConfigError {
         let (value, origin) = self.values.get(key).expect("the caller has seen it");
         let value = text_of(value).unwrap_or_default();
         refuse(key, origin, &value, format!("{} is missing, which it needs", origin.spell(other)))
+    }
+
+    /// Never repeated, not even where it is refused.
+    fn join_token(&self) -> Result<Option<JoinToken>, ConfigError> {
+        let token = self.parse("join_token", |text| Ok(Secret::new(text)))?;
+        let Some(token) = token else { return Ok(None) };
+        if let Some(certs_dir) = self.parse("certs_dir", parse_path)? {
+            return Ok(Some(JoinToken { token, certs_dir }));
+        }
+        let (_, origin) = self.values.get("join_token").expect("it was there above");
+        let reason = format!("{} is missing, which it needs", origin.spell("certs_dir"));
+        Err(refuse("join_token", origin, "…", reason))
     }
 
     fn check_doors(
@@ -183,7 +235,15 @@ fn refuse(key: &str, origin: &Origin, value: &str, reason: String) -> ConfigErro
         Origin::File(path) => format!("{}: {key}", path.display()),
         Origin::Default | Origin::Environment | Origin::Flag => origin.spell(key),
     };
-    ConfigError::Invalid { key: spelled, value: value.into(), reason }
+    ConfigError::Invalid { key: spelled, value: shown(value), reason }
+}
+
+/// A value as it may be repeated: before the host of an address may stand a password.
+fn shown(value: &str) -> String {
+    match (value.split_once("://"), value.rsplit_once('@')) {
+        (Some((scheme, _)), Some((_, host))) => format!("{scheme}://…@{host}"),
+        (Some(_), None) | (None, _) => value.to_owned(),
+    }
 }
 
 /// A scalar as text; a list as its items with commas between, which is how lists are written in
@@ -204,6 +264,10 @@ fn text_of(value: &Value) -> Option<String> {
         | ValueKind::Float(_)
         | ValueKind::String(_) => value.clone().into_string().ok(),
     }
+}
+
+fn parse_text(text: &str) -> Result<String, String> {
+    Ok(text.to_owned())
 }
 
 fn parse_path(text: &str) -> Result<PathBuf, String> {
@@ -257,6 +321,26 @@ fn parse_filter(text: &str) -> Result<String, String> {
     }
 }
 
+/// In millionths.
+fn parse_ratio(text: &str) -> Result<u32, String> {
+    match text.parse::<f64>() {
+        Ok(ratio) if (0.0..=1.0).contains(&ratio) => Ok((ratio * 1e6).round() as u32),
+        Ok(_) | Err(_) => Err("must be a number from 0 to 1".into()),
+    }
+}
+
+fn parse_endpoint(text: &str) -> Result<String, String> {
+    let address = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
+    match address.map(split_addr) {
+        // What stood before the host would stand in the log.
+        Some(Ok((host, _))) if !host.contains('@') => Ok(text.to_owned()),
+        Some(Ok(_) | Err(_)) | None => {
+            Err("must be http://HOST:PORT or https://HOST:PORT, such as http://127.0.0.1:4317"
+                .into())
+        }
+    }
+}
+
 fn parse_memory(text: &str) -> Result<Memory, String> {
     let total_bytes = parse_bytes(text)?;
     if total_bytes < Memory::TOTAL_BYTES_MIN {
@@ -300,18 +384,6 @@ fn parse_locality(text: &str) -> Result<Vec<(String, String)>, String> {
         tiers.push((key.to_owned(), value.to_owned()));
     }
     Ok(tiers)
-}
-
-/// Addresses of nodes, each once, in order: all nodes of a cluster hash the same list.
-fn parse_seeds(text: &str) -> Result<Vec<String>, String> {
-    let mut seeds = Vec::new();
-    for seed in text.split(',').map(str::trim) {
-        split_addr(seed).map_err(|reason| format!("\"{seed}\": {reason}"))?;
-        seeds.push(seed.to_owned());
-    }
-    seeds.sort();
-    seeds.dedup();
-    Ok(seeds)
 }
 
 /// A host without a port: each listener has its own.

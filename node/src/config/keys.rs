@@ -38,6 +38,14 @@ pub const KEYS: &[Key] = &[
         help: "What people call this node",
     },
     Key {
+        name: "cluster_name",
+        flag: "cluster-name",
+        value_name: Some("NAME"),
+        default: "",
+        help: "What people call the cluster: the node joins none of another name \
+               [default: none, whichever the seeds belong to]",
+    },
+    Key {
         name: "listen",
         flag: "listen",
         value_name: Some("HOST:PORT"),
@@ -70,7 +78,8 @@ pub const KEYS: &[Key] = &[
         flag: "seeds",
         value_name: Some("HOST:PORT,…"),
         default: "",
-        help: "Peer addresses of nodes of the cluster to join or to form \
+        help: "Peer addresses of nodes of the cluster to join or to form; or who knows \
+               them, such as dns:NAME:PORT or provider=aws tag_key=… tag_value=… \
                [default: none, a cluster of one that others may join]",
     },
     Key {
@@ -88,6 +97,14 @@ pub const KEYS: &[Key] = &[
         default: "",
         help: "Where this node stands, widest place first, such as region=eu,zone=a \
                [default: nowhere in particular]",
+    },
+    Key {
+        name: "rejoin",
+        flag: "rejoin",
+        value_name: None,
+        default: "false",
+        help: "Let a node that was removed from the cluster give up its data directory, so that \
+               its next start joins as a new one",
     },
     Key {
         name: "ready_file",
@@ -153,6 +170,14 @@ pub const KEYS: &[Key] = &[
         help: "Certificates that were taken back; it need not be there [default: none]",
     },
     Key {
+        name: "join_token",
+        flag: "join-token",
+        value_name: Some("TOKEN"),
+        default: "",
+        help: "From `alluvium cert token`: fetches the certificates for certs_dir when it has none \
+               [default: none]",
+    },
+    Key {
         name: "insecure",
         flag: "insecure",
         value_name: None,
@@ -176,6 +201,35 @@ pub const KEYS: &[Key] = &[
                and there is no user yet [default: none]",
     },
     Key {
+        name: "jwt_issuer",
+        flag: "jwt-issuer",
+        value_name: Some("ISSUER"),
+        default: "",
+        help: "Whose JSON Web Tokens say who callers are: what is in their claim iss \
+               [default: none]",
+    },
+    Key {
+        name: "jwt_audience",
+        flag: "jwt-audience",
+        value_name: Some("AUDIENCE"),
+        default: "",
+        help: "… what their claim aud must hold [default: none]",
+    },
+    Key {
+        name: "jwt_keys",
+        flag: "jwt-keys",
+        value_name: Some("FILE|URL"),
+        default: "",
+        help: "… where the issuer's keys are, as a JSON Web Key Set [default: none]",
+    },
+    Key {
+        name: "jwt_user_claim",
+        flag: "jwt-user-claim",
+        value_name: Some("CLAIM"),
+        default: "sub",
+        help: "… and which claim is the name of a user",
+    },
+    Key {
         name: "log",
         flag: "log",
         value_name: Some("FILTER"),
@@ -189,6 +243,28 @@ pub const KEYS: &[Key] = &[
         value_name: Some("text|json"),
         default: "text",
         help: "How a line of the log looks",
+    },
+    Key {
+        name: "tracing_otlp_endpoint",
+        flag: "tracing-otlp-endpoint",
+        value_name: Some("URL"),
+        default: "",
+        help: "Who is sent traces, by OpenTelemetry's protocol over gRPC, such as \
+               http://127.0.0.1:4317 [default: none, and nothing is traced]",
+    },
+    Key {
+        name: "tracing_sampling_ratio",
+        flag: "tracing-sampling-ratio",
+        value_name: Some("RATIO"),
+        default: "1",
+        help: "… which part of those that begin here: 0.01 is every hundredth",
+    },
+    Key {
+        name: "tracing_service_name",
+        flag: "tracing-service-name",
+        value_name: Some("NAME"),
+        default: "alluvium",
+        help: "… and what they say that they are of",
     },
     Key {
         name: "memory_bytes",

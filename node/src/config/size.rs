@@ -41,6 +41,11 @@ impl Memory {
         usize::try_from(bytes).expect("at most 256 MiB")
     }
 
+    /// What groups of views may take beside all this, of all views together: half as much again.
+    pub fn group_bytes(&self) -> usize {
+        usize::try_from(self.total_bytes / 2).unwrap_or(usize::MAX)
+    }
+
     /// A quarter of the machine's memory, or of what the container may use where that is less.
     pub fn of_this_machine() -> Memory {
         let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();

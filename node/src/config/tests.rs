@@ -42,7 +42,7 @@ fn with_nothing_said_a_node_listens_on_loopback() {
         ["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7432"]
     );
     assert_eq!(config.log.format, LogFormat::Text);
-    assert_eq!(config.ready_file, None);
+    assert_eq!((config.ready_file, config.tracing), (None, None));
     assert_eq!((config.segment_bytes, config.segment_age), (32 << 20, Duration::from_secs(300)));
     assert!(Memory::TOTAL_BYTES_MIN <= config.memory.total_bytes);
 }
@@ -70,24 +70,32 @@ fn the_file_may_be_named_by_a_variable() {
 
 #[test]
 fn every_key_of_the_list_is_taken_from_every_place() {
-    let file = "data_dir = 'd'\nname = 'n'\nlisten = 'localhost:0'\npeer_listen = '[::1]:0'\n\
+    let file = "data_dir = 'd'\nname = 'n'\ncluster_name = 'k'\n\
+                listen = 'localhost:0'\npeer_listen = '[::1]:0'\n\
                 http_listen = '0.0.0.0:0'\npg_listen = '127.0.0.1:0'\nseeds = ['b:2', 'a:1']\n\
-                advertise = 'h'\nlocality = ['region=eu', 'zone=a']\nready_file = 'r'\ninsecure = true\n\
-                certs_dir = 'c'\nauth = 'required'\nadmin_password_file = 'p'\n\
+                advertise = 'h'\nlocality = ['region=eu', 'zone=a']\nrejoin = true\n\
+                ready_file = 'r'\ninsecure = true\n\
+                certs_dir = 'c'\njoin_token = 't'\nauth = 'required'\nadmin_password_file = 'p'\n\
+                jwt_issuer = 'https://i'\njwt_audience = 'a'\njwt_keys = 'https://i/keys'\n\
+                jwt_user_claim = 'upn'\n\
                 log = 'warn,alluvium=debug'\nlog_format = 'json'\nmemory_bytes = 134217728\n\
                 segment_bytes = '1MB'\nsegment_age = '2s'\n\
                 [tls]\ncert = 'tc'\nkey = 'tk'\nclient_ca = 'ta'\npeer_cert = 'pc'\n\
-                peer_key = 'pk'\npeer_ca = 'pa'\ncrl = 'r.pem'\n";
+                peer_key = 'pk'\npeer_ca = 'pa'\ncrl = 'r.pem'\n\
+                [tracing]\notlp_endpoint = 'http://c:4317'\nsampling_ratio = 0.25\n\
+                service_name = 's'\n";
     let (_dir, config) = load_all(file, Variables::default(), Flags::new());
     let from_file = config.unwrap();
     assert_eq!(from_file.locality, [("region", "eu"), ("zone", "a")].map(owned));
     assert_eq!(from_file.memory, Memory::share(128 << 20));
     assert_eq!(from_file.log.format, LogFormat::Json);
     assert!(from_file.listen.ip().is_loopback());
+    assert_eq!(from_file.tracing.as_ref().map(|tracing| tracing.sampled_ppm), Some(250_000));
 
     let said = [
         ("data_dir", "d"),
         ("name", "n"),
+        ("cluster_name", "k"),
         ("listen", "localhost:0"),
         ("peer_listen", "[::1]:0"),
         ("http_listen", "0.0.0.0:0"),
@@ -95,9 +103,11 @@ fn every_key_of_the_list_is_taken_from_every_place() {
         ("seeds", "a:1,b:2"),
         ("advertise", "h"),
         ("locality", "region=eu,zone=a"),
+        ("rejoin", "true"),
         ("ready_file", "r"),
         ("insecure", "true"),
         ("certs_dir", "c"),
+        ("join_token", "t"),
         ("tls_cert", "tc"),
         ("tls_key", "tk"),
         ("tls_client_ca", "ta"),
@@ -107,8 +117,15 @@ fn every_key_of_the_list_is_taken_from_every_place() {
         ("tls_crl", "r.pem"),
         ("auth", "required"),
         ("admin_password_file", "p"),
+        ("jwt_issuer", "https://i"),
+        ("jwt_audience", "a"),
+        ("jwt_keys", "https://i/keys"),
+        ("jwt_user_claim", "upn"),
         ("log", "warn,alluvium=debug"),
         ("log_format", "json"),
+        ("tracing_otlp_endpoint", "http://c:4317"),
+        ("tracing_sampling_ratio", "0.25"),
+        ("tracing_service_name", "s"),
         ("memory_bytes", "128MB"),
         ("segment_bytes", "1MB"),
         ("segment_age", "2000ms"),
@@ -191,12 +208,20 @@ fn a_bad_value_is_refused_with_where_it_was_said() {
     assert!(listen("0.0.0.0:7400").contains("--insecure"));
     assert!(flag_refused("tls_cert", "c").contains("--tls-key is missing"));
     assert!(flag_refused("tls_peer_ca", "c").contains("--tls-peer-cert is missing"));
+    assert!(flag_refused("jwt_issuer", "i").contains("--jwt-audience is missing"));
+    assert!(flag_refused("jwt_keys", "http://i.example/keys").contains("https://"));
     assert!(flag_refused("memory_bytes", "1MB").contains("at least 64MB"));
     assert!(flag_refused("segment_bytes", "1KB").contains("64KB"));
     assert!(flag_refused("segment_age", "5").contains("a unit"));
     assert!(flag_refused("segment_age", "1ms").contains("100ms"));
     assert!(flag_refused("log_format", "xml").contains("text or json"));
     assert!(flag_refused("log", "alluvium=loud").contains("log filter"));
+    for endpoint in ["c:4317", "http://c", "http://c:4317/v1/traces", "ftp://c:4317"] {
+        assert!(flag_refused("tracing_otlp_endpoint", endpoint).contains("http://HOST:PORT"));
+    }
+    for ratio in ["1.5", "-0.1", "NaN", "10%"] {
+        assert!(flag_refused("tracing_sampling_ratio", ratio).contains("from 0 to 1"));
+    }
     assert!(flag_refused("locality", "eu").contains("KEY=VALUE"));
     assert!(flag_refused("locality", "zone=a,zone=b").contains("twice"));
     assert!(flag_refused("insecure", "perhaps").contains("true or false"));
@@ -215,6 +240,28 @@ fn seeds_are_read_in_any_order_and_checked() {
     let config = load(&flags([("seeds", "b:2, a:1,b:2")]), &Variables::default()).unwrap();
     assert_eq!(config.seeds, ["a:1", "b:2"]);
     assert!(flag_refused("advertise", "a:1").contains("without a port"));
+}
+
+#[test]
+fn a_join_token_is_never_repeated() {
+    let alone = flag_refused("join_token", "secret");
+    assert_eq!(alone, "--join-token = \"…\": --certs-dir is missing, which it needs");
+    let both = flags([("join_token", "secret"), ("certs_dir", "/c")]);
+    let config = load(&both, &Variables::default()).unwrap();
+    assert!(!format!("{config:?}").contains("secret"), "{config:?}");
+}
+
+#[test]
+fn passwords_in_addresses_are_refused_and_not_repeated() {
+    for (key, address) in [
+        ("tracing_otlp_endpoint", "http://ann:secret@c:4317"),
+        ("tracing_otlp_endpoint", "http://secret@c:4317"),
+        ("jwt_keys", "https://ann:secret@c:4317"),
+    ] {
+        let message = flag_refused(key, address);
+        assert!(message.contains("://…@c:4317\""), "{message}");
+        assert!(!message.contains("secret"), "{message}");
+    }
 }
 
 #[test]

@@ -7,10 +7,10 @@ use alluvium_core::meta::{MemberState, MetaCommand, MetaOutcome};
 use alluvium_proto::v1 as proto;
 use alluvium_proto::v1::admin_server::Admin;
 use alluvium_query::host::NodeRow;
-use tonic::{Request, Response, Status};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
 
-use super::{caller, status};
-use crate::access::audit;
+use super::{asker, backup, status};
 use crate::bootstrap::Node;
 use crate::clock;
 use crate::host::cluster;
@@ -31,6 +31,17 @@ impl AdminService {
 
 #[tonic::async_trait]
 impl Admin for AdminService {
+    type BackUpStream = ReceiverStream<Result<proto::BackUpResponse, Status>>;
+
+    async fn back_up(
+        &self,
+        request: Request<Streaming<proto::BackUpRequest>>,
+    ) -> Result<Response<Self::BackUpStream>, Status> {
+        self.node.guard.audit().backed_up(&asker(&request));
+        let parts = backup::give(self.node.clone(), request.into_inner());
+        Ok(Response::new(ReceiverStream::new(parts)))
+    }
+
     async fn status(
         &self,
         _request: Request<proto::StatusRequest>,
@@ -51,7 +62,7 @@ impl Admin for AdminService {
             memory_bytes: node.memory_bytes(),
             disk_bytes: node.store.disk_bytes(),
             warnings: node.warnings(),
-            nodes: cluster::node_rows(&node.cluster).into_iter().map(node_info).collect(),
+            nodes: node_infos(node),
             partitions_at_risk: node.cluster.partitions_at_risk(),
             insecure: node.insecure.iter().map(|key| (*key).to_owned()).collect(),
         }))
@@ -61,15 +72,14 @@ impl Admin for AdminService {
         &self,
         _request: Request<proto::ListNodesRequest>,
     ) -> Result<Response<proto::ListNodesResponse>, Status> {
-        let nodes = cluster::node_rows(&self.node.cluster).into_iter().map(node_info).collect();
-        Ok(Response::new(proto::ListNodesResponse { nodes }))
+        Ok(Response::new(proto::ListNodesResponse { nodes: node_infos(&self.node) }))
     }
 
     async fn change_node(
         &self,
         request: Request<proto::ChangeNodeRequest>,
     ) -> Result<Response<proto::ChangeNodeResponse>, Status> {
-        let caller = caller(&request);
+        let asker = asker(&request);
         let request = request.into_inner();
         let node = member_named(&self.node, &request.node)?;
         let state = match request.change() {
@@ -84,17 +94,23 @@ impl Admin for AdminService {
         let outcome = self.node.meta.change(command).await;
         match outcome.map_err(|error| status::change_status(&error))? {
             MetaOutcome::MemberChanged { .. } | MetaOutcome::NothingToDo => {
-                audit::member_changed(&caller, node, &state.to_string());
+                self.node.guard.audit().member_changed(&asker, node, &state.to_string());
             }
             MetaOutcome::MemberRefused { reason, .. } => {
                 return Err(Status::failed_precondition(reason));
             }
             other => return Err(Status::failed_precondition(format!("{other:?}"))),
         }
-        let rows = cluster::node_rows(&self.node.cluster);
-        let row = rows.into_iter().find(|row| row.node == node.0);
-        Ok(Response::new(proto::ChangeNodeResponse { node: row.map(node_info) }))
+        let node = node_infos(&self.node).into_iter().find(|info| info.node_id == node.0);
+        Ok(Response::new(proto::ChangeNodeResponse { node }))
     }
+}
+
+fn node_infos(node: &Node) -> Vec<proto::NodeInfo> {
+    let streams = node.streams.catalogue();
+    let keeps = |id| cluster::kept(&node.cluster.known(), &streams, NodeId(id)).unwrap_or_default();
+    let rows = cluster::node_rows(&node.cluster).into_iter();
+    rows.map(|row| proto::NodeInfo { keeps: keeps(row.node), ..node_info(row) }).collect()
 }
 
 fn node_info(row: NodeRow) -> proto::NodeInfo {
@@ -111,6 +127,7 @@ fn node_info(row: NodeRow) -> proto::NodeInfo {
         replicas: row.replicas,
         owned: row.owned,
         leads_meta: row.leads_meta,
+        keeps: String::new(),
     }
 }
 

@@ -1,8 +1,9 @@
 //! Wire forms to our own and back.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use alluvium_core::ids::{Epoch, Offset, PartitionNumber, ProducerId, Sequence, StreamId};
+use alluvium_core::ids::{Epoch, Offset, PartitionNumber, ProducerId, Sequence, StreamId, ViewId};
 use alluvium_core::partition::Stamp;
 use alluvium_core::stream::Frontier;
 use alluvium_proto::v1 as proto;
@@ -46,6 +47,9 @@ pub fn append_call(request: proto::AppendRequest) -> Result<AppendCall, Status> 
         sequence: Sequence(producer.sequence),
         position: producer.position,
     });
+    if stamp.is_some_and(|stamp| stamp.producer.is_node()) {
+        return Err(Status::invalid_argument("producer_id is not one that OpenProducer gives out"));
+    }
     Ok(AppendCall { stream: request.stream, stamp, rows, byte_count })
 }
 
@@ -68,7 +72,7 @@ pub fn append_response(stream: &str, ack: AppendAck) -> proto::AppendResponse {
 /// A frontier for the wire.
 pub fn frontier(stream: &str, frontier: &Frontier) -> proto::Frontier {
     let offsets = frontier.0.iter().map(|(partition, offset)| (partition.0, offset.0));
-    proto::Frontier { stream: stream.to_string(), offsets: offsets.collect() }
+    proto::Frontier { stream: stream.to_string(), offsets: offsets.collect(), view: None }
 }
 
 /// The streams there are, and which of them a caller knows.
@@ -89,6 +93,9 @@ pub fn freshness(
         None => return Ok(Freshness::Linearizable),
         Some(proto::query_request::Freshness::AtLeast(frontiers)) => (false, frontiers),
         Some(proto::query_request::Freshness::AsOf(frontiers)) => (true, frontiers),
+        Some(proto::query_request::Freshness::MaxStalenessMs(ms)) => {
+            return Ok(Freshness::MaxStaleness(Duration::from_millis(ms.into())));
+        }
     };
     let named = named(frontiers, known)?;
     Ok(if exact { Freshness::AsOf(named) } else { Freshness::AtLeast(named) })
@@ -144,6 +151,9 @@ pub fn lookup(request: proto::LookupRequest, known: &Known<'_>) -> Result<Lookup
         None | Some(Asked::AsItIs(false)) => Wait::For(Freshness::Linearizable),
         Some(Asked::AsItIs(true)) => Wait::Not,
         Some(Asked::AtLeast(frontiers)) => Wait::For(Freshness::AtLeast(named(frontiers, known)?)),
+        Some(Asked::MaxStalenessMs(ms)) => {
+            Wait::For(Freshness::MaxStaleness(Duration::from_millis(ms.into())))
+        }
     };
     let limit = match request.limit {
         0 => None,
@@ -178,7 +188,8 @@ pub fn subscribe(request: proto::SubscribeRequest) -> Subscribe {
             let offsets = frontier.offsets.into_iter();
             let offsets =
                 offsets.map(|(partition, offset)| (PartitionNumber(partition), Offset(offset)));
-            Begin::Frontier { stream: frontier.stream, frontier: Frontier(offsets.collect()) }
+            let (stream, view) = (frontier.stream, frontier.view.map(ViewId));
+            Begin::Frontier { stream, frontier: Frontier(offsets.collect()), view }
         }
     };
     Subscribe { view: request.view, condition: request.r#where, from }
@@ -189,10 +200,30 @@ pub fn subscribe_response(part: Subscribed) -> proto::SubscribeResponse {
     use proto::subscribe_response::Part;
     let part = match part {
         Subscribed::Schema(schema) => Part::Schema(schema),
-        Subscribed::Changes { batch, frontier: at } => {
-            let frontier = at.map(|(stream, at)| frontier(&stream, &at));
+        Subscribed::Changes { batch, frontier: at, view } => {
+            let of_view = |at: proto::Frontier| proto::Frontier { view: Some(view.0), ..at };
+            let frontier = at.map(|(stream, at)| of_view(frontier(&stream, &at)));
             Part::Changes(proto::Changes { batch, frontier })
         }
     };
     proto::SubscribeResponse { part: Some(part) }
+}
+
+#[cfg(test)]
+mod tests {
+    use alluvium_core::ids::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn no_client_sends_in_the_name_of_a_node() {
+        let call = |producer: ProducerId| {
+            let stamp = proto::ProducerStamp { producer_id: producer.0, ..Default::default() };
+            let rows = Some(proto::append_request::Rows::Json("{}".into()));
+            append_call(proto::AppendRequest { producer: Some(stamp), rows, ..Default::default() })
+        };
+        assert!(call(ProducerId(7)).is_ok());
+        let refused = call(ProducerId::of_node(NodeId(2), 0)).unwrap_err();
+        assert_eq!(refused.code(), tonic::Code::InvalidArgument);
+    }
 }

@@ -3,42 +3,41 @@
 //! Statements, prepared statements with parameters, what there is (`metadata`), and rows into
 //! streams (`put`). Statements go the way of every door ([`crate::sql::run`]).
 //!
-//! The node keeps nothing between two calls: a ticket is the statement itself, and a prepared
-//! statement's handle is its text with its values. So any node answers any of them, and a client
-//! that never closes a statement costs nothing.
+//! No call needs what another one left on the node: a ticket is the statement itself, and a
+//! prepared statement's handle is its text with its values. So any node answers any of them, and a
+//! client that never closes a statement costs nothing.
 
+mod encode;
+mod endpoints;
 mod metadata;
 mod put;
 mod values;
+
+#[cfg(test)]
+pub(super) use self::put::batches;
 
 use std::pin::Pin;
 use std::sync::Arc;
 
 use alluvium_core::schema::ColumnType;
-use alluvium_query::access::Caller;
 use alluvium_query::pg_catalog::{column_type_of, oid_of};
-use alluvium_query::{DescribedRows, Parameter};
+use alluvium_query::{Described, DescribedRows, Parameter};
 use alluvium_views::columns;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow::ipc::writer::IpcWriteOptions;
 use arrow::record_batch::RecordBatch;
-use arrow_flight::encode::FlightDataEncoderBuilder;
-use arrow_flight::error::FlightError;
-use arrow_flight::sql::{ProstMessageExt, TicketStatementQuery};
 use arrow_flight::{FlightData, FlightDescriptor, FlightEndpoint, FlightInfo, SchemaAsIpc, Ticket};
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt};
-use prost::Message;
 use serde_json::{Value, json};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
-use super::status;
+use self::encode::encoded;
+use super::status::run_status;
 use crate::bootstrap::Node;
-use crate::sql::run::{self, Asked, Asker, Door, RunError};
-
-/// Bytes of one message: below the 4 MiB that gRPC libraries take unless told otherwise.
-const MESSAGE_BYTES: usize = 2 << 20;
+use crate::sql::describe::describe;
+use crate::sql::run::{self, Asked, Asker, Door};
 
 /// See the module.
 #[derive(Clone, Debug)]
@@ -87,41 +86,31 @@ impl FlightSql {
     /// Where the answer of a statement is to be had.
     async fn info(
         &self,
-        caller: &Caller,
+        asker: &Asker,
         statement: Statement,
         descriptor: FlightDescriptor,
     ) -> Result<Response<FlightInfo>, Status> {
-        let schema = self.told(caller, &statement).await?;
-        let ticket = TicketStatementQuery { statement_handle: statement.to_handle() };
-        Ok(Response::new(flight_info(schema, ticket.as_any().encode_to_vec(), descriptor)?))
+        let described = self.describe(asker, &statement).await?;
+        let endpoints = self.endpoints(&statement, &described);
+        Ok(Response::new(info_of(told(&described), endpoints, descriptor)?))
     }
 
-    /// The columns of a statement's answer; none where they are told with the rows, since nothing
-    /// runs before rows are asked for.
-    async fn told(
-        &self,
-        caller: &Caller,
-        statement: &Statement,
-    ) -> Result<Option<SchemaRef>, Status> {
+    async fn describe(&self, asker: &Asker, statement: &Statement) -> Result<Described, Status> {
         let known: Vec<Option<ColumnType>> =
             statement.parameters.iter().map(|one| Some(one.column_type.clone())).collect();
-        let described = self.node.engine(caller).describe(&statement.sql, &known).await;
-        let described = described.map_err(|error| status::sql_status(&error))?;
-        Ok(match &described.rows {
-            DescribedRows::Of(schema) => Some(run::nullable(schema)),
-            DescribedRows::Some | DescribedRows::None => None,
-        })
+        let asked = Asked::new(&statement.sql, Door::Flight, asker.clone());
+        describe(&self.node, asked, known).await.map_err(|error| run_status(&error))
     }
 
     /// Runs a statement and sends its rows as they come.
     async fn rows(&self, asker: Asker, statement: Statement) -> Result<Response<Rows>, Status> {
-        let told = self.told(&asker.caller, &statement).await?;
+        let told = told(&self.describe(&asker, &statement).await?);
         let Statement { sql, parameters } = statement;
         let asked = Asked { parameters, told, ..Asked::new(sql, Door::Flight, asker) };
         let running = run::run(&self.node, asked).await.map_err(|error| run_status(&error))?;
         let batches = ReceiverStream::new(running.batches);
-        let batches = batches.map_err(|error| FlightError::Tonic(Box::new(run_status(&error))));
-        Ok(Response::new(encoded(running.schema, batches)))
+        let batches = batches.map_err(|error| run_status(&error));
+        Ok(Response::new(encoded(&running.schema, batches)))
     }
 
     /// Runs a statement for what it changes; says how many rows that were.
@@ -142,6 +131,15 @@ impl FlightSql {
     }
 }
 
+/// The columns of a statement's answer; none where they are told with the rows, since nothing runs
+/// before rows are asked for.
+fn told(described: &Described) -> Option<SchemaRef> {
+    match &described.rows {
+        DescribedRows::Of(schema) => Some(run::nullable(schema)),
+        DescribedRows::Some | DescribedRows::None => None,
+    }
+}
+
 /// An answer with one part, which any node gives.
 fn flight_info(
     schema: Option<SchemaRef>,
@@ -149,28 +147,26 @@ fn flight_info(
     descriptor: FlightDescriptor,
 ) -> Result<FlightInfo, Status> {
     let endpoint = FlightEndpoint::new().with_ticket(Ticket::new(ticket));
-    let info = FlightInfo::new().with_endpoint(endpoint).with_descriptor(descriptor);
+    info_of(schema, vec![endpoint], descriptor)
+}
+
+fn info_of(
+    schema: Option<SchemaRef>,
+    endpoints: Vec<FlightEndpoint>,
+    descriptor: FlightDescriptor,
+) -> Result<FlightInfo, Status> {
+    let info = FlightInfo { endpoint: endpoints, ..FlightInfo::new() };
+    let info = info.with_descriptor(descriptor);
     match schema {
         Some(schema) => info.try_with_schema(&schema).map_err(internal),
         None => Ok(info),
     }
 }
 
-fn encoded(
-    schema: SchemaRef,
-    batches: impl Stream<Item = Result<RecordBatch, FlightError>> + Send + 'static,
-) -> Rows {
-    let rows = FlightDataEncoderBuilder::new()
-        .with_schema(schema)
-        .with_max_flight_data_size(MESSAGE_BYTES)
-        .build(batches);
-    Box::pin(rows.map_err(Status::from))
-}
-
 /// Rows that are there already.
 fn one_batch(batch: RecordBatch) -> Response<Rows> {
     let schema = batch.schema();
-    Response::new(encoded(schema, futures::stream::iter([Ok(batch)])))
+    Response::new(encoded(&schema, futures::stream::iter([Ok(batch)])))
 }
 
 /// A schema in Arrow's own form.
@@ -191,16 +187,6 @@ fn parameter_schema(parameters: &[ColumnType]) -> Schema {
 
 fn internal(error: impl std::fmt::Display) -> Status {
     Status::internal(error.to_string())
-}
-
-/// A statement that was not answered.
-fn run_status(error: &RunError) -> Status {
-    match error {
-        RunError::Sql(error) => status::sql_status(error),
-        RunError::Deadline { .. } => Status::deadline_exceeded(error.to_string()),
-        RunError::Full => Status::resource_exhausted(error.to_string()),
-        RunError::Cancelled => Status::cancelled(error.to_string()),
-    }
 }
 
 #[cfg(test)]

@@ -23,17 +23,21 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
 use tonic::service::Routes;
+use tracing::{Instrument, Span};
 
+use super::arriving::Room;
 use super::ingest::IngestService;
 use super::query::QueryService;
 use super::{status, transport};
 use crate::access::rules::{self, Rule};
-use crate::access::{Guard, Origin, audit};
+use crate::access::{Guard, Origin};
+use crate::trace::{self, TRACEPARENT};
 
 /// See the module.
 #[derive(Clone)]
 pub(super) struct Front {
     guard: Arc<Guard>,
+    room: Room,
     ingest: IngestServer<IngestService>,
     query: QueryServer<QueryService>,
     others: Routes,
@@ -42,25 +46,43 @@ pub(super) struct Front {
 type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 impl Front {
-    /// In front of these services.
+    /// In front of these services, whose callers share the room for what they send.
     pub fn new(
         guard: Arc<Guard>,
+        room: Room,
         ingest: IngestServer<IngestService>,
         query: QueryServer<QueryService>,
         others: Routes,
     ) -> Front {
-        Front { guard, ingest, query, others: others.prepare() }
+        Front { guard, room, ingest, query, others: others.prepare() }
     }
 
     fn dispatch(&mut self, request: Request<Body>) -> Answer {
+        let span = traced(&request);
+        let request = request.map(|body| self.room.guard(body));
         let service = service_name(request.uri().path());
-        if service == IngestServer::<IngestService>::NAME {
+        let answer: Answer = if service == IngestServer::<IngestService>::NAME {
             self.ingest.call(request)
         } else if service == QueryServer::<QueryService>::NAME {
             self.query.call(request)
         } else {
             Box::pin(self.others.call(request))
+        };
+        if span.is_disabled() { answer } else { Box::pin(answer.instrument(span)) }
+    }
+}
+
+/// The calls that append or ask. Not among them is the one that appends many batches: each of these
+/// is a call by itself.
+fn traced(request: &Request<Body>) -> Span {
+    match request.uri().path() {
+        path @ ("/alluvium.v1.Ingest/Append"
+        | "/alluvium.v1.Query/Query"
+        | "/arrow.flight.protocol.FlightService/DoGet"
+        | "/arrow.flight.protocol.FlightService/DoPut") => {
+            trace::call(&path[1..], || request.headers().get(TRACEPARENT)?.to_str().ok())
         }
+        _ => Span::none(),
     }
 }
 
@@ -80,6 +102,7 @@ impl Service<Request<Body>> for Front {
             return refused(Status::unimplemented("there is no such call"));
         };
         if !self.guard.is_required() {
+            let_in(&request);
             request.extensions_mut().insert(Caller::Everybody);
             return self.dispatch(request);
         }
@@ -89,6 +112,7 @@ impl Service<Request<Body>> for Front {
             match admit(&front.guard, rule, &asked).await {
                 Ok(caller) => {
                     if let Some(caller) = caller {
+                        let_in(&request);
                         request.extensions_mut().insert(caller);
                     }
                     front.dispatch(request).await
@@ -120,18 +144,28 @@ impl Asked {
 
 /// Who calls, where the rule asks for it.
 async fn admit(guard: &Guard, rule: Rule, asked: &Asked) -> Result<Option<Caller>, Status> {
-    let needs_operate = match rule {
+    let privilege = match rule {
         Rule::Open => return Ok(None),
-        Rule::User | Rule::Select | Rule::Insert | Rule::Statement => false,
-        Rule::Operate => true,
+        Rule::User | Rule::Select | Rule::Insert | Rule::Statement => None,
+        Rule::Operate => Some(Privilege::Operate),
+        Rule::Admin => Some(Privilege::Admin),
     };
     let caller = guard.admit(asked.authorization.as_deref(), &asked.origin).await;
     let caller = caller.map_err(|error| status::auth_status(&error))?;
-    if needs_operate && let Err(error) = guard.rights(&caller).on_cluster(Privilege::Operate) {
-        audit::call_refused(&caller, &asked.origin, &asked.path, &error.to_string());
+    if let Some(privilege) = privilege
+        && let Err(error) = guard.rights(&caller).on_cluster(privilege)
+    {
+        guard.audit().call_refused(&caller, &asked.origin, &asked.path, error.to_string());
         return Err(status::refused_status(&error));
     }
     Ok(Some(caller))
+}
+
+/// Its connection keeps its place from now on.
+fn let_in(request: &Request<Body>) {
+    if let Some(connection) = transport::caller_of(request.extensions()) {
+        connection.let_in();
+    }
 }
 
 fn origin(request: &Request<Body>) -> Origin {
@@ -150,12 +184,70 @@ fn service_name(path: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use alluvium_core::ids::{Index, NodeId};
+    use alluvium_core::meta::access::{ADMIN, AccessCommand, Granted, OPERATOR, QuotaChanges};
+    use alluvium_core::meta::{Meta, MetaCommand};
+    use alluvium_core::replica::Machine;
     use arrow_flight::flight_service_server::FlightServiceServer;
     use prost::Message as _;
     use prost_types::FileDescriptorSet;
+    use tonic::Code;
 
     use super::*;
+    use crate::access::audit::Audit;
+    use crate::cluster::{Cluster, Known};
     use crate::grpc::flight::FlightSql;
+
+    /// Three users: one without any privilege, one who keeps the cluster running, and an admin.
+    fn guard() -> Guard {
+        let create = |name: &str| {
+            let (name, verifiers, quotas) = (name.to_owned(), None, QuotaChanges::new());
+            AccessCommand::CreateRole { name, login: true, verifiers, if_not_exists: false, quotas }
+        };
+        let granted = Granted::Roles([OPERATOR.to_owned()].into());
+        let (name, verifiers, quotas) = (ADMIN.to_owned(), None, QuotaChanges::new());
+        let commands = [
+            create("ann"),
+            create("ben"),
+            AccessCommand::Grant { granted, to: ["ben".to_owned()].into() },
+            AccessCommand::AlterRole { name, login: Some(true), verifiers, quotas },
+        ];
+        let mut meta = Meta::default();
+        for (index, command) in (1..).zip(commands) {
+            let outcome = meta.apply(Index(index), &MetaCommand::Access(command).encode());
+            assert!(outcome.is_ok(), "{outcome:?}");
+        }
+        let cluster = Cluster::new(NodeId(1), 1, String::new());
+        cluster.publish(Known { access: meta.access().clone(), ..Known::default() });
+        Guard::new(true, Arc::new(cluster), Audit::logged(NodeId(1)), None)
+    }
+
+    /// What is decided before a service sees the call: it decides about the stream or view.
+    #[tokio::test]
+    async fn calls_are_let_in_by_their_rules() {
+        let (guard, callers) = (guard(), [None, Some("ann"), Some("ben"), Some(ADMIN)]);
+        for (call, rule) in rules::CALLS {
+            let first_allowed = match rule {
+                Rule::Open => 0,
+                Rule::User | Rule::Select | Rule::Insert | Rule::Statement => 1,
+                Rule::Operate => 2,
+                Rule::Admin => 3,
+            };
+            for (place, caller) in callers.into_iter().enumerate() {
+                let certificate = caller.map(str::to_owned);
+                let origin = Origin { certificate, ..Origin::default() };
+                let asked = Asked { path: (*call).to_owned(), authorization: None, origin };
+                let refused = admit(&guard, *rule, &asked).await.err();
+                let expected = match caller {
+                    _ if first_allowed <= place => None,
+                    None => Some(Code::Unauthenticated),
+                    Some(_) => Some(Code::PermissionDenied),
+                };
+                let refused = refused.map(|status| status.code());
+                assert_eq!(refused, expected, "{call} as {caller:?}");
+            }
+        }
+    }
 
     /// Every call of every service that is served to clients, from their descriptors. Flight brings
     /// none: its calls are counted.

@@ -1,13 +1,17 @@
-//! The gRPC front door and its other side. The only folder that names tonic.
+//! The gRPC front door, and the links between nodes. The only folder here that names tonic.
 //!
 //! Wire types stop in [`convert`]; errors become codes in [`status`].
 
 pub mod admin;
-pub mod client;
+mod arriving;
+mod backup;
 pub mod convert;
 pub mod flight;
 mod front;
+#[cfg(test)]
+mod fuzz;
 pub mod ingest;
+pub mod otlp;
 pub mod peer;
 pub mod query;
 pub mod server;
@@ -19,6 +23,21 @@ use alluvium_query::access::Caller;
 use tonic::Request;
 
 use crate::sql::run::Asker;
+use crate::trace::TRACEPARENT;
+
+/// Metadata by which a client that finds the owners itself asks that its call is not passed on.
+pub const ONLY_HERE_HEADER: &str = "alluvium-only-here";
+
+/// Whether the call is to be served by this node or refused.
+fn is_only_here<T>(request: &Request<T>) -> bool {
+    let said = request.metadata().get(ONLY_HERE_HEADER);
+    said.and_then(|said| said.to_str().ok()).is_some_and(|said| said == "true")
+}
+
+/// The trace that a call says it is part of.
+fn traceparent<T>(request: &Request<T>) -> Option<&str> {
+    request.metadata().get(TRACEPARENT)?.to_str().ok()
+}
 
 /// Who calls, as the front door found out. A call that came around it is nobody's.
 fn caller<T>(request: &Request<T>) -> Caller {

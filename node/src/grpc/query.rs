@@ -7,20 +7,20 @@ use std::time::Duration;
 use alluvium_proto::v1 as proto;
 use alluvium_proto::v1::query_response::Part;
 use alluvium_proto::v1::query_server::Query;
-use alluvium_query::access::Caller;
 use alluvium_query::{Answer, wire};
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
+use tracing::Instrument;
 
 use super::convert::Known;
 use super::view::{self, ViewDoor};
-use super::{asker, caller, convert, status};
-use crate::access::audit;
+use super::{asker, convert, is_only_here, status};
 use crate::bootstrap::Node;
 use crate::clock::Stopwatch;
-use crate::sql::run::{Door, Place, RunError, TIMEOUT_MAX};
+use crate::sql::run::{Asker, Door, Place, RunError, TIMEOUT_MAX};
+use crate::trace;
 
 /// A lookup may wait this long for its view unless its caller asks for less: one that takes longer
 /// waits for a view that has far to go.
@@ -64,15 +64,14 @@ impl Query for QueryService {
         let known = Known { streams: &self.node.streams, rights: &rights };
         let freshness = convert::freshness(request.freshness, &known)?;
         let timeout = timeout(request.timeout_ms, TIMEOUT_MAX);
-        let place = self.node.statements.admit(&request.sql, Door::Grpc, &asker);
-        let place = place.map_err(|full| Status::resource_exhausted(full.to_string()))?;
+        let place = self.node.admit(&request.sql, Door::Grpc, &asker);
+        let place = place.map_err(|full| status::full_status(&full))?;
         let (parts, answer) = mpsc::channel(BATCHES_BUFFERED);
         let node = self.node.clone();
         // Queries have their own threads: a long one must not hold up appends.
         let run = async move {
             let watch = Stopwatch::start();
-            let (caller, sql) = (&asker.caller, &request.sql);
-            let running = run(&node, caller, sql, freshness, &parts, (&watch, &place));
+            let running = run(&node, &asker, &request.sql, freshness, &parts, (&watch, &place));
             let ended = tokio::select! {
                 biased;
                 // The caller left: what is still running is dropped.
@@ -86,11 +85,12 @@ impl Query for QueryService {
             drop(place);
             node.metrics.query_answered(ended.is_ok(), watch.elapsed());
             if let Err(status) = ended {
+                trace::statement_failed();
                 // A caller that left needs no answer.
                 let _ = parts.send(Err(status)).await;
             }
         };
-        self.node.query_runtime.spawn(run);
+        self.node.query_runtime.spawn(run.instrument(trace::statement(Door::Grpc.name())));
         Ok(Response::new(Box::pin(ReceiverStream::new(answer))))
     }
 
@@ -98,12 +98,15 @@ impl Query for QueryService {
         &self,
         request: Request<proto::LookupRequest>,
     ) -> Result<Response<proto::LookupResponse>, Status> {
-        let caller = caller(&request);
+        let (asker, is_only_here) = (asker(&request), is_only_here(&request));
         let request = request.into_inner();
-        check_view(&self.node, &caller, &request.view).await?;
+        check_view(&self.node, &asker, &request.view).await?;
         let (json_rows, timeout_ms) = (request.json_rows, request.timeout_ms);
         self.learn_view(&request.view).await?;
-        let rights = self.node.guard.rights(&caller);
+        if is_only_here {
+            self.check_owned_here(&request.view)?;
+        }
+        let rights = self.node.guard.rights(&asker.caller);
         let known = Known { streams: &self.node.streams, rights: &rights };
         let asked = convert::lookup(request, &known)?;
         let timeout = timeout(timeout_ms, LOOKUP_TIMEOUT_MAX);
@@ -122,9 +125,9 @@ impl Query for QueryService {
         &self,
         request: Request<proto::SubscribeRequest>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
-        let caller = caller(&request);
+        let asker = asker(&request);
         let request = request.into_inner();
-        check_view(&self.node, &caller, &request.view).await?;
+        check_view(&self.node, &asker, &request.view).await?;
         let asked = convert::subscribe(request);
         self.learn_view(&asked.view).await?;
         let (parts, answer) = mpsc::channel(BATCHES_BUFFERED);
@@ -135,12 +138,23 @@ impl Query for QueryService {
         });
         let answer = ReceiverStream::new(answer)
             .map(|part| part.map(convert::subscribe_response).map_err(status::door_status));
-        let answer = answer.take_until(async move { node.revoked(&caller, &view).await });
+        let answer = answer.take_until(async move { node.revoked(&asker.caller, &view).await });
         Ok(Response::new(Box::pin(answer)))
     }
 }
 
 impl QueryService {
+    /// Refuses a lookup whose view folds partitions that other nodes own.
+    fn check_owned_here(&self, view: &str) -> Result<(), Status> {
+        let folds = self.node.views.get(view).and_then(|it| it.current.view.definition.folds);
+        let streams = self.node.streams.all();
+        let stream = streams.values().find(|served| Some(served.stream.id) == folds);
+        // What folds nothing, or is gone, is refused where it is looked up.
+        let Some(stream) = stream else { return Ok(()) };
+        let all = stream.partitions.iter().map(|partition| partition.number);
+        stream.check_owned_here(all).map_err(|error| status::not_here_status(&error))
+    }
+
     /// A view that is not known here may have been made a moment ago elsewhere.
     async fn learn_view(&self, name: &str) -> Result<(), Status> {
         if self.node.views.get(name).is_some() {
@@ -150,8 +164,8 @@ impl QueryService {
     }
 }
 
-async fn check_view(node: &Node, caller: &Caller, view: &str) -> Result<(), Status> {
-    node.allowed_whole(caller, view).await.map_err(Status::permission_denied)
+async fn check_view(node: &Node, asker: &Asker, view: &str) -> Result<(), Status> {
+    node.allowed_whole(asker, view).await.map_err(Status::permission_denied)
 }
 
 /// How long a call may take, given what its caller asked for.
@@ -162,21 +176,32 @@ fn timeout(asked_ms: u32, max: Duration) -> Duration {
 
 async fn run(
     node: &Node,
-    caller: &Caller,
+    asker: &Asker,
     sql: &str,
     freshness: alluvium_query::host::Freshness,
     parts: &mpsc::Sender<Result<proto::QueryResponse, Status>>,
     (watch, place): (&Stopwatch, &Place),
 ) -> Result<(), Status> {
-    let answer = node.engine(caller).run(sql, freshness).await;
+    let planning = trace::planning();
+    let answer = node.engine(&asker.caller).run(sql, freshness).await;
+    drop(planning);
     let tag = answer.as_ref().map(|answer| answer.tag.as_str());
-    audit::statement(caller, Door::Grpc.name(), sql, tag);
+    node.guard.audit().statement(asker, Door::Grpc, sql, tag);
     let answer = answer.map_err(|error| status::sql_status(&error))?;
     let Answer { schema, mut batches, as_of, tag } = answer;
+    trace::statement_did(&tag);
+    let _executing = trace::executing();
     place.answers();
+    // Rows that are there at once go out together with the columns, not after them.
+    let mut begun = batches.next().now_or_never();
     send(parts, Part::Schema(wire::encode_schema(&schema))).await?;
     let mut row_count = 0;
-    while let Some(batch) = batches.next().await {
+    loop {
+        let next = match begun.take() {
+            Some(next) => next,
+            None => batches.next().await,
+        };
+        let Some(batch) = next else { break };
         let batch = batch.map_err(|error| status::sql_status(&error))?;
         row_count += batch.num_rows() as u64;
         place.gave(batch.num_rows());

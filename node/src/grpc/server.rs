@@ -4,18 +4,22 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use alluvium_proto::opentelemetry::collector;
 use alluvium_proto::peer::v1::peer_server::PeerServer;
 use alluvium_proto::v1::admin_server::AdminServer;
 use alluvium_proto::v1::ingest_server::IngestServer;
 use alluvium_proto::v1::query_server::QueryServer;
 use arrow_flight::flight_service_server::FlightServiceServer;
+use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
 use super::admin::AdminService;
+use super::arriving::Room;
 use super::flight::FlightSql;
 use super::front::Front;
 use super::ingest::IngestService;
+use super::otlp::OtlpService;
 use super::peer::{PEER_MESSAGE_BYTES_MAX, PeerService, Standing};
 use super::query::QueryService;
 use super::transport::incoming;
@@ -25,11 +29,30 @@ use crate::tls::Gate;
 /// The largest message a client may send: a batch of the largest size and its frame.
 pub const CLIENT_MESSAGE_BYTES_MAX: usize = 16 << 20;
 
+/// The largest message of an exporter of OpenTelemetry, compressed and not. Exporters send some
+/// hundred records at a time, and the collector takes no more either unless told otherwise. An
+/// empty record is two bytes on its way and more than a hundred times that in memory: what one call
+/// may take there is bounded by this alone.
+pub const EXPORT_MESSAGE_BYTES_MAX: usize = 4 << 20;
+
 /// Calls one connection may have open: the callers of a busy application server.
 const STREAMS_PER_CONNECTION_MAX: u32 = 1_024;
 
 /// HTTP/2 windows: large enough that a stream of 1 MiB batches never waits for a window update.
 const WINDOW_BYTES: u32 = 8 << 20;
+
+/// Calls of one node that are under way at once. A query of a stream with a thousand partitions
+/// makes as many, and one that had to wait for another to end could wait for itself. A query that
+/// has enough takes them all back at once, so as many may be taken back before anybody looked at
+/// them: fewer would end the connection, and with it the calls of other queries.
+const CALLS_PER_PEER_MAX: u32 = 1 << 16;
+
+/// The headers of one call in all. A token and a deadline are some hundred bytes.
+const HEADER_BYTES_MAX: u32 = 16 << 10;
+
+/// Calls of one connection that were taken back before anybody looked at them. More than a client
+/// takes back by chance are an attack, and end the connection.
+const RESETS_WAITING_MAX: usize = 20;
 
 /// Serves clients that come in at `gate` until `stop` is done.
 pub async fn serve_clients(
@@ -46,28 +69,50 @@ pub async fn serve_clients(
         .build_v1()
         .map_err(|error| ServeError { reason: error.to_string() })?;
     let guard = node.guard.clone();
+    // What arrives becomes appends under way: as much room for the one as for the other.
+    let room = Room::new(node.ingest.pending_bytes_max());
     let ingest = IngestServer::new(IngestService::new(node.clone()))
         .max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX);
     let query = QueryServer::new(QueryService::new(node.clone(), node.door.clone()));
     let flight = FlightServiceServer::new(FlightSql::new(node.clone()))
         .max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX);
-    let others = Routes::new(health_service)
+    let others = telemetry(&node, Routes::new(health_service))
         .add_service(reflection)
         .add_service(flight)
         .add_service(AdminServer::new(AdminService::new(node)));
     Server::builder()
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .http2_max_pending_accept_reset_streams(Some(RESETS_WAITING_MAX))
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
         .http2_keepalive_interval(Some(Duration::from_secs(20)))
         .http2_keepalive_timeout(Some(Duration::from_secs(10)))
         .serve_with_incoming_shutdown(
-            Front::new(guard, ingest, query, others),
+            Front::new(guard, room, ingest, query, others),
             incoming(gate),
             stop,
         )
         .await
         .map_err(|error| ServeError { reason: error.to_string() })
+}
+
+/// Takes in what OpenTelemetry exports, which its collector compresses unless told otherwise.
+fn telemetry(node: &Arc<Node>, routes: Routes) -> Routes {
+    use collector::logs::v1::logs_service_server::LogsServiceServer;
+    use collector::metrics::v1::metrics_service_server::MetricsServiceServer;
+    use collector::trace::v1::trace_service_server::TraceServiceServer;
+    let service = OtlpService::new(node.clone());
+    let logs = LogsServiceServer::new(service.clone())
+        .accept_compressed(CompressionEncoding::Gzip)
+        .max_decoding_message_size(EXPORT_MESSAGE_BYTES_MAX);
+    let metrics = MetricsServiceServer::new(service.clone())
+        .accept_compressed(CompressionEncoding::Gzip)
+        .max_decoding_message_size(EXPORT_MESSAGE_BYTES_MAX);
+    let traces = TraceServiceServer::new(service)
+        .accept_compressed(CompressionEncoding::Gzip)
+        .max_decoding_message_size(EXPORT_MESSAGE_BYTES_MAX);
+    routes.add_service(logs).add_service(metrics).add_service(traces)
 }
 
 /// Serves other nodes that come in at `gate` until `stop` is done.
@@ -81,6 +126,9 @@ pub async fn serve_peers(
         .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
     Server::builder()
+        .max_concurrent_streams(CALLS_PER_PEER_MAX)
+        .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .http2_max_pending_accept_reset_streams(Some(CALLS_PER_PEER_MAX as usize))
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(2 * WINDOW_BYTES)
         .http2_keepalive_interval(Some(Duration::from_secs(2)))

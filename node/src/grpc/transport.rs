@@ -14,7 +14,7 @@ use tonic::codegen::http::{Extensions, Uri};
 use tonic::transport::server::Connected;
 
 use crate::tls::identity::Caller;
-use crate::tls::{ClientTls, Conn, Gate, Tls};
+use crate::tls::{Conn, Gate, Tls};
 
 impl Connected for Conn {
     type ConnectInfo = Caller;
@@ -47,13 +47,13 @@ pub fn caller_of(extensions: &Extensions) -> Option<&Caller> {
     extensions.get::<Caller>()
 }
 
-/// How a connection to a node is made.
+/// How a connection to another node is made.
 #[derive(Clone, Debug)]
-pub(super) enum Dialer {
-    /// From another node; with its name where that is known.
-    Peer(Arc<Tls>, Option<String>),
-    /// From a command.
-    Command(ClientTls),
+pub(super) struct Dialer {
+    /// What it is encrypted with.
+    pub tls: Arc<Tls>,
+    /// The node's name, where that is known.
+    pub name: Option<String>,
 }
 
 impl Service<Uri> for Dialer {
@@ -69,11 +69,7 @@ impl Service<Uri> for Dialer {
         let dialer = self.clone();
         Box::pin(async move {
             let addr = uri.authority().map(ToString::to_string).unwrap_or_default();
-            let conn = match dialer {
-                Dialer::Peer(tls, name) => tls.connect_peer(&addr, name.as_deref()).await?,
-                Dialer::Command(tls) => tls.connect(&addr).await?,
-            };
-            Ok(TokioIo::new(conn))
+            Ok(TokioIo::new(dialer.tls.connect_peer(&addr, dialer.name.as_deref()).await?))
         })
     }
 }

@@ -18,8 +18,9 @@ use async_trait::async_trait;
 
 use self::gate::Gates;
 use super::parts::{self, Changed, Gathered, PartError, Place, Tries};
+use crate::clock::Moment;
 use crate::grpc::view::{DoorError, Finish, GroupsChanged, GroupsRead, ViewDoor, ViewGroups, Wait};
-use crate::streams::Streams;
+use crate::streams::{ServedStream, Streams};
 use crate::views::{ServedView, Views};
 
 /// So many groups are looked up at once without leaving the thread: that takes less time than to
@@ -44,6 +45,17 @@ impl Finish for Finishing {
     fn rows(&self, groups: &RecordBatch) -> Result<RecordBatch, EvaluateError> {
         self.0.finish_rows(groups).map_err(|error| EvaluateError(error.to_string()))
     }
+}
+
+/// How far an answer must go that may be a little old, where that is known of every partition.
+fn known_ends(served: &ServedStream, freshness: &Freshness) -> Option<Frontier> {
+    let Freshness::MaxStaleness(staleness) = freshness else { return None };
+    let now = Moment::now();
+    let known = served
+        .partitions
+        .iter()
+        .map(|partition| Some((partition.number, partition.recency.end_within(now, *staleness)?)));
+    known.collect::<Option<_>>().map(Frontier)
 }
 
 impl NodeDoor {
@@ -105,10 +117,13 @@ impl NodeDoor {
     async fn ends(&self, view: &ViewGroups, wait: &Wait) -> Result<Frontier, DoorError> {
         match wait {
             Wait::Not => Ok(Frontier::default()),
-            Wait::For(Freshness::Linearizable) => {
+            Wait::For(fresh @ (Freshness::Linearizable | Freshness::MaxStaleness(_))) => {
                 let name = &view.stream.definition.name;
                 let served = self.streams.get(name).filter(|s| s.stream.id == view.stream.id);
                 let served = served.ok_or_else(|| DoorError::Ended { view: view.name.clone() })?;
+                if let Some(known) = known_ends(&served, fresh) {
+                    return Ok(known);
+                }
                 let ends = self.gates.ends(&served).await;
                 ends.map_err(|reason| unavailable(&view.name, &reason))
             }

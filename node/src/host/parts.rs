@@ -95,20 +95,18 @@ impl Tries {
 pub(super) fn places(view: &ServedView, served: &ServedStream) -> Result<Vec<Place>, PartError> {
     let name = &view.view.definition.name;
     let found = served.partitions.iter().zip(&view.parts).map(|(handle, part)| match part {
-        Ok(part) if handle.is_here() => {
+        Ok(part) if handle.is_here() && part.is_whole() => {
             Ok(Place::Here { part: part.clone(), handle: handle.clone(), view: view.view.id })
         }
         Err(reason) if reason != ELSEWHERE => {
             let reason = format!("view \"{name}\": {reason}");
             Err(HostError::Unavailable { reason }.into())
         }
-        Ok(_) | Err(_) if !handle.is_here() => {
-            Ok(Place::There { handle: handle.clone(), view: view.view.id })
-        }
-        // The partition has come; its part is about to begin.
-        Ok(_) | Err(_) => {
+        Err(_) if handle.is_here() => {
+            // The partition has come; its part is about to begin.
             Err(PartError::Moved { reason: format!("view \"{name}\" is moving; try again") })
         }
+        Ok(_) | Err(_) => Ok(Place::There { handle: handle.clone(), view: view.view.id }),
     });
     let places = found.collect::<Result<Vec<_>, _>>()?;
     if places.len() == served.partitions.len() {
@@ -123,6 +121,11 @@ pub(super) async fn ends(
     served: &ServedStream,
     freshness: &Freshness,
 ) -> Result<Vec<Offset>, PartError> {
+    if matches!(freshness, Freshness::Linearizable)
+        && let Some(ends) = served.ends_at_once()
+    {
+        return Ok(ends);
+    }
     let ends = served.partitions.iter().map(|handle| end(served, handle, freshness));
     futures::future::try_join_all(ends).await
 }
@@ -133,7 +136,7 @@ async fn end(
     freshness: &Freshness,
 ) -> Result<Offset, PartError> {
     let stream: &Stream = &served.stream;
-    let past = asked_of(stream, handle.number, freshness);
+    let past = asked_of(stream, handle, freshness);
     if let Some(offset) = past.filter(|_| handle.is_here()) {
         let view = handle.read_soon(past).await.map_err(|error| of_read(served, &error))?;
         // What is asked of a replica that is behind, another node may have.
@@ -161,13 +164,40 @@ pub(super) async fn ask_there(
     let question = ViewQuestion { group, view, at_least, ask };
     let mut reason = "no node is known that holds it".to_owned();
     for node in nodes.into_iter().filter(|node| *node != cluster.me()) {
-        match peers.read_view(node, &question).await {
+        // In a box of its own: every part that is read has a place for this, and few ask.
+        match Box::pin(peers.read_view(node, &question)).await {
             Ok(found) => return Ok(found),
             Err(error) => reason = error.to_string(),
         }
     }
     let (stream, number) = (&handle.stream, handle.number);
     Err(PartError::Moved { reason: format!("partition {number} of \"{stream}\": {reason}") })
+}
+
+/// Waits until the part here has folded everything before `end`, or until another node answers that
+/// has: who cannot now may be able to in a moment, while a part that is being built takes long.
+async fn reach_anywhere(
+    part: &ViewPart,
+    handle: &PartitionHandle,
+    view: ViewId,
+    end: Offset,
+    ask: &ViewAsk,
+) -> Result<Option<RemoteView>, PartError> {
+    let here = part.reach(end);
+    tokio::pin!(here);
+    loop {
+        let there = async {
+            tokio::time::sleep(LAG_MAX).await;
+            ask_there(handle, view, end, ask.clone()).await
+        };
+        tokio::select! {
+            biased;
+            reached = &mut here => return Ok(reached.map(|()| None)?),
+            there = there => if let Ok(view) = there {
+                return Ok(Some(view));
+            }
+        }
+    }
 }
 
 impl Place {
@@ -183,21 +213,14 @@ impl Place {
     async fn fetch(self, end: Offset, ask: ViewAsk) -> Result<Fetched, PartError> {
         Ok(match self {
             Place::Here { part, handle, view } => {
-                let partition = handle.number;
                 // Others have the same groups; all else is about this very part.
-                let reached = match &ask {
-                    ViewAsk::Groups(_) => tokio::time::timeout(LAG_MAX, part.reach(end)).await.ok(),
-                    ViewAsk::Changed { .. } | ViewAsk::News { .. } | ViewAsk::Audit => {
-                        Some(part.reach(end).await)
+                if matches!(ask, ViewAsk::Groups(_)) {
+                    let there = reach_anywhere(&part, &handle, view, end, &ask).await?;
+                    if let Some(view) = there {
+                        return Ok(Fetched::There { partition: handle.number, view });
                     }
-                };
-                match reached {
-                    Some(reached) => reached?,
-                    // It is behind. Where nobody else can help, it is waited for.
-                    None => match ask_there(&handle, view, end, ask).await {
-                        Ok(view) => return Ok(Fetched::There { partition, view }),
-                        Err(_) => part.reach(end).await?,
-                    },
+                } else {
+                    part.reach(end).await?;
                 }
                 Fetched::Here(part)
             }
@@ -235,9 +258,15 @@ pub(super) async fn gather(
     keys: &Keys,
     short: bool,
 ) -> Result<Gathered, PartError> {
-    let ask = || ViewAsk::Groups(keys.clone());
-    let fetched = places.iter().zip(ends).map(|(place, end)| place.clone().fetch(*end, ask()));
-    let fetched = futures::future::try_join_all(fetched).await?;
+    let fetched = match at_once(places, ends) {
+        Some(fetched) => fetched,
+        None => {
+            let ask = || ViewAsk::Groups(keys.clone());
+            let fetched = places.iter().zip(ends);
+            let fetched = fetched.map(|(place, end)| place.clone().fetch(*end, ask()));
+            futures::future::try_join_all(fetched).await?
+        }
+    };
     if short {
         return merge(&fetched, groups, keys);
     }
@@ -245,6 +274,16 @@ pub(super) async fn gather(
     // Groups that left memory are read from files.
     let merged = tokio::task::spawn_blocking(move || merge(&fetched, groups, &keys)).await;
     merged.map_err(|error| HostError::Unavailable { reason: error.to_string() })?
+}
+
+/// The parts, where all of them are here and have folded enough. So it is with most lookups, and
+/// what could ask another node or wait takes longer to set up than they do.
+fn at_once(places: &[Place], ends: &[Offset]) -> Option<Vec<Fetched>> {
+    let fetched = places.iter().zip(ends).map(|(place, end)| match place {
+        Place::Here { part, .. } if part.has_reached(*end) => Some(Fetched::Here(part.clone())),
+        Place::Here { .. } | Place::There { .. } => None,
+    });
+    fetched.collect()
 }
 
 fn merge(fetched: &[Fetched], mut groups: Merge, keys: &Keys) -> Result<Gathered, PartError> {
@@ -367,8 +406,8 @@ fn audit_fetched(
     let mut groups = Merge::disjoint(definition).map_err(|error| invalid(error.to_string()))?;
     let mut found = match fetched {
         Fetched::Here(part) => {
-            let quarantined = part.quarantined().map_err(|error| unavailable(error.to_string()))?;
             let Audited { progress, digest, digest_read, damage } = part.audit(&mut groups);
+            let quarantined = part.quarantined(&progress).map_err(unavailable)?;
             ViewPartition {
                 partition: part.partition(),
                 start: progress.start,

@@ -1,5 +1,5 @@
 //! What a query reads of a stream: one cut of each partition, of this node's replica or, where it
-//! has none, of what the owner sends.
+//! has none, of those of other nodes.
 
 use std::sync::Arc;
 
@@ -11,8 +11,10 @@ use alluvium_query::host::{
 use alluvium_store::{PartitionView, Segment};
 use alluvium_views::{columns, rows};
 
+use super::elsewhere::ElsewherePartition;
 use super::read_error;
 use crate::actors::partition::{PartitionHandle, ReadError};
+use crate::clock::Moment;
 use crate::streams::ServedStream;
 
 /// Why a partition was not pinned.
@@ -66,7 +68,7 @@ pub(super) async fn pin(
     if !handle.is_here() {
         return pin_elsewhere(served, handle, freshness).await;
     }
-    let past = asked_of(&served.stream, handle.number, freshness);
+    let past = asked_of(&served.stream, handle, freshness);
     if let Some(view) = handle.read_soon(past).await? {
         return pin_here(served, handle, &view, freshness).await;
     }
@@ -80,8 +82,30 @@ pub(super) async fn pin(
     }
 }
 
-/// A partition that other nodes hold: its owner sends everything.
+/// A partition that other nodes hold: they read it. Nothing is held there meanwhile: its events
+/// never change, and if retention takes some of them, the query fails instead of missing them.
 async fn pin_elsewhere(
+    served: &ServedStream,
+    handle: &Arc<PartitionHandle>,
+    freshness: &Freshness,
+) -> Result<PartitionPin, PinError> {
+    let ends = handle.ends_elsewhere().await?;
+    if !ends.takes_errands {
+        return pin_sent(served, handle, freshness).await;
+    }
+    let end = cut_of(&served.stream, handle.number, (ends.start, ends.end), freshness)?;
+    Ok(PartitionPin {
+        partition: handle.number,
+        start: ends.start,
+        end,
+        segments: Vec::new(),
+        tail: Vec::new(),
+        elsewhere: Some(Arc::new(ElsewherePartition::new(handle.clone()))),
+    })
+}
+
+/// The same where the owner is of another version: it sends everything.
+async fn pin_sent(
     served: &ServedStream,
     handle: &PartitionHandle,
     freshness: &Freshness,
@@ -90,14 +114,36 @@ async fn pin_elsewhere(
     let cut = cut_of(&served.stream, handle.number, (sent.start, sent.end), freshness)?;
     let mut tail = Vec::with_capacity(sent.payloads.len());
     for (first, payload) in sent.payloads {
-        let rows = rows::decode_payload(payload, &served.scan_schema);
+        let rows = rows::decode_sent_payload(payload, &served.scan_schema);
         let rows = rows.map_err(|error| HostError::Unavailable { reason: error.to_string() })?;
         if first < cut {
             tail.push(TailPin { first, rows });
         }
     }
     let (partition, start) = (handle.number, sent.start);
-    Ok(PartitionPin { partition, start, end: cut, segments: Vec::new(), tail })
+    let (segments, elsewhere) = (Vec::new(), None);
+    Ok(PartitionPin { partition, start, end: cut, segments, tail, elsewhere })
+}
+
+/// The events in `[start, end)` of a partition of which this node has a replica, for another node.
+pub(super) async fn pin_part(
+    served: &ServedStream,
+    number: PartitionNumber,
+    (start, end): (Offset, Offset),
+) -> Result<PartitionPin, HostError> {
+    let handle = served.partitions.iter().find(|handle| handle.number == number);
+    let moved = ReadError::Moved { partition: number };
+    let handle = handle.ok_or_else(|| read_error(served, &moved))?;
+    let view = handle.read_past(end).await.map_err(|error| read_error(served, &error))?;
+    verify(served, handle, &view).await?;
+    if start < view.start || view.end < end {
+        let reason = format!(
+            "events [{start}, {end}) of partition {number} are not here: it holds [{}, {})",
+            view.start, view.end
+        );
+        return Err(HostError::Unavailable { reason });
+    }
+    Ok(PartitionPin { start, ..pin_of(served, handle, &view, end) })
 }
 
 /// A partition of which this node has a replica.
@@ -118,7 +164,7 @@ pub(super) async fn read_one(
     partition: &PartitionHandle,
     freshness: &Freshness,
 ) -> Result<Arc<PartitionView>, ReadError> {
-    match asked_of(stream, partition.number, freshness) {
+    match asked_of(stream, partition, freshness) {
         Some(offset) => partition.read_past(offset).await,
         None => partition.read().await,
     }
@@ -127,20 +173,23 @@ pub(super) async fn read_one(
 /// How far an answer must go in one partition, where the question says.
 pub(super) fn asked_of(
     stream: &Stream,
-    partition: PartitionNumber,
+    partition: &PartitionHandle,
     freshness: &Freshness,
 ) -> Option<Offset> {
     let frontiers = match freshness {
         Freshness::Linearizable => return None,
+        Freshness::MaxStaleness(staleness) => {
+            return partition.recency.end_within(Moment::now(), *staleness);
+        }
         Freshness::AtLeast(frontiers) | Freshness::AsOf(frontiers) => frontiers,
     };
     let named = frontiers.iter().find(|(id, _)| *id == stream.id);
     match (named, freshness) {
         (Some((_, frontier)), _) => {
-            Some(frontier.0.get(&partition).copied().unwrap_or(Offset::ZERO))
+            Some(frontier.0.get(&partition.number).copied().unwrap_or(Offset::ZERO))
         }
         (None, Freshness::AtLeast(_)) => Some(Offset::ZERO),
-        (None, Freshness::AsOf(_) | Freshness::Linearizable) => None,
+        (None, Freshness::AsOf(_) | Freshness::Linearizable | Freshness::MaxStaleness(_)) => None,
     }
 }
 
@@ -175,7 +224,7 @@ pub(super) fn cut_of(
         Some(frontier.0.get(&partition).copied())
     };
     let (exact, offset) = match freshness {
-        Freshness::Linearizable => return Ok(end),
+        Freshness::Linearizable | Freshness::MaxStaleness(_) => return Ok(end),
         Freshness::AtLeast(frontiers) => {
             (false, asked(frontiers).flatten().unwrap_or(Offset::ZERO))
         }
@@ -231,7 +280,8 @@ fn pin_of(
             .get_or_init(|| columns::to_scan(&batch.rows, handle.number, &served.scan_schema));
         tail.push(TailPin { first: batch.first, rows: scan.clone() });
     }
-    PartitionPin { partition: handle.number, start: view.start, end, segments, tail }
+    let (partition, start) = (handle.number, view.start);
+    PartitionPin { partition, start, end, segments, tail, elsewhere: None }
 }
 
 fn segment_pin(segment: &Arc<Segment>) -> SegmentPin {

@@ -1,12 +1,13 @@
 //! The queries of this node as SQL shows and stops them.
 //!
-//! A query is called by its node and a number there, `1-42`, so that asking the wrong node to stop
-//! it stops nothing else, and says which node to ask.
+//! A query is called by its node and a number there, `1-42`: so any node can be told to stop it,
+//! and passes the word on to the one that runs it.
 
 use alluvium_core::ids::NodeId;
 use alluvium_query::access::Caller;
 use alluvium_query::host::{HostError, QueryRow};
 
+use crate::grpc::peer::PeerError;
 use crate::sql::run::Statements;
 
 /// `system.queries`
@@ -26,13 +27,28 @@ pub fn rows(me: NodeId, statements: &Statements) -> Vec<QueryRow> {
     rows.collect()
 }
 
-/// `KILL QUERY`; where `of` is said, those of others are not there.
+/// What a node did about `KILL QUERY`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Killed {
+    /// The query ran here, and was told to stop.
+    Here,
+    /// Another node has to be told.
+    Elsewhere {
+        /// Which.
+        node: NodeId,
+        /// The query's number there.
+        number: u64,
+    },
+}
+
+/// `KILL QUERY`, as far as it concerns this node; where `of` is said, those of others are not
+/// there.
 pub fn kill(
     me: NodeId,
     statements: &Statements,
     id: &str,
     of: Option<&Caller>,
-) -> Result<(), HostError> {
+) -> Result<Killed, HostError> {
     let Some((node, number)) = parse(id) else {
         let reason = format!(
             "\"{id}\" is no id of a query: system.queries shows them, such as '{}-42'",
@@ -41,12 +57,32 @@ pub fn kill(
         return Err(HostError::Invalid { reason });
     };
     if node != me {
-        let reason = format!("query \"{id}\" runs on node {}: ask that node to stop it", node.0);
-        return Err(HostError::Invalid { reason });
+        return Ok(Killed::Elsewhere { node, number });
     }
     match statements.stop(number, of) {
-        true => Ok(()),
+        true => Ok(Killed::Here),
         false => Err(HostError::UnknownQuery { id: id.into() }),
+    }
+}
+
+/// What came of it on another node, which says whether the query was there.
+pub fn killed_there(
+    id: &str,
+    node: NodeId,
+    stopped: Result<bool, PeerError>,
+) -> Result<(), HostError> {
+    match stopped {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(HostError::UnknownQuery { id: id.into() }),
+        Err(PeerError::Unknown { .. }) => {
+            let reason = format!("query \"{id}\" would run on node {}, which is no member", node.0);
+            Err(HostError::Invalid { reason })
+        }
+        // Stopping it twice does no harm.
+        Err(error @ (PeerError::Unreachable { .. } | PeerError::Refused { .. })) => {
+            let reason = format!("query \"{id}\" may still run: {error}; try again");
+            Err(HostError::Unavailable { reason })
+        }
     }
 }
 
@@ -71,7 +107,7 @@ mod tests {
         let statements: Arc<Statements> = Arc::default();
         let me = NodeId(3);
         let by = asker(Caller::Everybody);
-        let place = statements.admit("SELECT 1", Door::Postgres, &by).unwrap();
+        let place = statements.admit("SELECT 1", Door::Postgres, &by, None).unwrap();
         place.answers();
         place.gave(2);
         let shown = rows(me, &statements);
@@ -89,15 +125,17 @@ mod tests {
         let statements: Arc<Statements> = Arc::default();
         let me = NodeId(3);
         let by = asker(Caller::Everybody);
-        let first = statements.admit("SELECT 1", Door::Grpc, &by).unwrap();
-        let _second = statements.admit("SELECT 2", Door::Http, &by).unwrap();
-        for id in ["4-1", "1", "x-1", "3-", ""] {
+        let first = statements.admit("SELECT 1", Door::Grpc, &by, None).unwrap();
+        let _second = statements.admit("SELECT 2", Door::Http, &by, None).unwrap();
+        for id in ["1", "x-1", "3-", ""] {
             assert!(
                 matches!(kill(me, &statements, id, None), Err(HostError::Invalid { .. })),
                 "{id}"
             );
         }
-        kill(me, &statements, " 3-1 ", None).unwrap();
+        let elsewhere = Killed::Elsewhere { node: NodeId(4), number: 1 };
+        assert_eq!(kill(me, &statements, "4-1", None).unwrap(), elsewhere);
+        assert_eq!(kill(me, &statements, " 3-1 ", None).unwrap(), Killed::Here);
         // Asked for before anybody waited, and not lost.
         first.stopped().await;
         let states: Vec<String> = rows(me, &statements).into_iter().map(|row| row.state).collect();
@@ -111,7 +149,7 @@ mod tests {
         let me = NodeId(3);
         let (ann, ben) = (Caller::Role("ann".into()), Caller::Role("ben".into()));
         let sql = "ALTER USER ann PASSWORD 'hunter2'";
-        let _place = statements.admit(sql, Door::Http, &asker(ann.clone())).unwrap();
+        let _place = statements.admit(sql, Door::Http, &asker(ann.clone()), None).unwrap();
         let shown = rows(me, &statements);
         assert!(shown[0].caller == ann && !shown[0].statement.contains("hunter2"), "{shown:?}");
         let unknown = kill(me, &statements, "3-1", Some(&ben));
@@ -119,5 +157,17 @@ mod tests {
         assert_eq!(rows(me, &statements)[0].state, Doing::Planning.name());
         kill(me, &statements, "3-1", Some(&ann)).unwrap();
         assert_eq!(rows(me, &statements)[0].state, Doing::Stopping.name());
+    }
+
+    #[test]
+    fn what_another_node_says_is_passed_on() {
+        let (node, peer) = (NodeId(4), "n4".to_owned());
+        let killed = |stopped| killed_there("4-1", node, stopped);
+        assert!(killed(Ok(true)).is_ok());
+        assert!(matches!(killed(Ok(false)), Err(HostError::UnknownQuery { .. })));
+        let unknown = killed(Err(PeerError::Unknown { node }));
+        assert!(matches!(unknown, Err(HostError::Invalid { .. })), "{unknown:?}");
+        let silent = killed(Err(PeerError::Unreachable { peer, reason: "gone".into() }));
+        assert!(matches!(silent, Err(HostError::Unavailable { .. })), "{silent:?}");
     }
 }

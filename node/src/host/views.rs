@@ -1,5 +1,6 @@
 //! Views as the SQL engine sees them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use alluvium_query::host::{
     Freshness, HostError, QuarantineRow, ViewChange, ViewPartition, ViewRead, ViewRow,
 };
 use alluvium_query::views::Maintained;
+use alluvium_store::QuarantinedEvent;
 use alluvium_views::fold::{Keys, Merge, Selection};
 
 use super::NodeHost;
@@ -25,7 +27,7 @@ const KEYS_AT_ONCE: usize = 100;
 /// Groups in memory that are read without leaving the thread: a tenth of a millisecond.
 const BYTES_AT_ONCE: usize = 256 << 10;
 
-/// Quarantined events shown of one view: the newest.
+/// Quarantined events shown of one view in one partition: the newest.
 const QUARANTINE_ROWS_MAX: usize = 1_000;
 
 impl NodeHost {
@@ -179,18 +181,41 @@ impl NodeHost {
         for (name, entry) in self.views.all().iter() {
             let stream = entry.current.compiled.as_ref().ok().and_then(|c| c.maintained.as_ref());
             let Some(stream) = stream.map(|m| m.stream.definition.name.clone()) else { continue };
-            let found = self.store.views().quarantine(entry.current.view.id, QUARANTINE_ROWS_MAX);
-            let found = found.map_err(unavailable)?;
-            rows.extend(found.into_iter().map(|row| QuarantineRow {
+            let found = self.quarantine_of(&entry.current)?;
+            rows.extend(found.into_iter().map(|(partition, event)| QuarantineRow {
                 view: name.clone(),
                 stream: stream.clone(),
-                partition: row.place.partition,
-                offset: row.event.offset,
-                reason: row.event.reason,
-                event: String::from_utf8_lossy(&row.event.event).into_owned(),
+                partition,
+                offset: event.offset,
+                reason: event.reason,
+                event: String::from_utf8_lossy(&event.event).into_owned(),
             }));
         }
         Ok(rows)
+    }
+
+    /// By partition and offset: of each partition the newest.
+    fn quarantine_of(
+        &self,
+        served: &ServedView,
+    ) -> Result<Vec<(PartitionNumber, QuarantinedEvent)>, HostError> {
+        let mut events: BTreeMap<PartitionNumber, BTreeMap<Offset, QuarantinedEvent>> =
+            BTreeMap::new();
+        // Memory first: what leaves it meanwhile is in the database then.
+        for part in served.running() {
+            let unstored = part.quarantined_unstored(QUARANTINE_ROWS_MAX).into_iter();
+            let here = events.entry(part.partition()).or_default();
+            here.extend(unstored.map(|event| (event.offset, event)));
+        }
+        let stored = self.store.views().quarantine(served.view.id, QUARANTINE_ROWS_MAX);
+        for row in stored.map_err(unavailable)? {
+            events.entry(row.place.partition).or_default().insert(row.event.offset, row.event);
+        }
+        let newest = events.into_iter().flat_map(|(partition, events)| {
+            let older = events.len().saturating_sub(QUARANTINE_ROWS_MAX);
+            events.into_values().skip(older).map(move |event| (partition, event))
+        });
+        Ok(newest.collect())
     }
 }
 
@@ -274,7 +299,7 @@ fn part_row(
     let waiting = view.as_ref().and_then(|view| view.appended_at(progress.next));
     let lag = waiting.map_or(Duration::ZERO, |since| clock::now().since(since));
     let (state, last_error) = match &status.condition {
-        Condition::Building => ("building".to_string(), None),
+        Condition::Building | Condition::TakingOver => ("building".to_string(), None),
         Condition::Serving => ("serving".to_string(), None),
         Condition::Stopped => ("stopped".to_string(), None),
         Condition::Parked { reason } => (format!("parked: {reason}"), Some(reason.clone())),

@@ -9,11 +9,11 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
 use alluvium_core::stream::Frontier;
 use alluvium_query::access::Caller;
 use alluvium_query::print::{Format, to_text};
-use alluvium_query::wire;
+use alluvium_query::{SqlError, wire};
 use axum::Extension;
 use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
@@ -48,7 +48,8 @@ pub struct Asked {
     /// A condition in SQL over the view's columns.
     #[serde(default, rename = "where")]
     condition: String,
-    /// `now`, `snapshot`, or a frontier: `rides=0:41230,1:41199`.
+    /// `now`, `snapshot`, or a frontier and the life of the view that told it:
+    /// `rides=0:41230,1:41199@17`.
     #[serde(default)]
     from: String,
 }
@@ -56,14 +57,19 @@ pub struct Asked {
 /// Follows a view until the client leaves.
 pub async fn changes(
     State(doors): State<Arc<Doors>>,
-    Extension(Asker { caller, .. }): Extension<Asker>,
+    Extension(asker): Extension<Asker>,
     Path(view): Path<String>,
     Query(asked): Query<Asked>,
 ) -> Result<Response, Failure> {
     let node = super::node(&doors)?;
-    let allowed = node.allowed_whole(&caller, &view).await;
+    let allowed = node.allowed_whole(&asker, &view).await;
     allowed.map_err(|reason| Failure::new(StatusCode::FORBIDDEN, "42501", reason))?;
     let from = begin(&asked.from)?;
+    if node.views.get(&view).is_none() {
+        // It may have been made a moment ago elsewhere.
+        let caught_up = node.engine(&asker.caller).host().catch_up().await;
+        caught_up.map_err(|error| Failure::of_run("", &SqlError::from(error).into()))?;
+    }
     let asked = Subscribe { view, condition: asked.condition, from };
     let (name, condition) = (asked.view.clone(), asked.condition.clone());
     let (parts, mut told) = mpsc::channel(PARTS_BUFFERED);
@@ -81,7 +87,7 @@ pub async fn changes(
     };
     let rest = ReceiverStream::new(told).map(move |part| event(part, &keys, &condition));
     let events = futures::stream::once(async move { begun }).chain(rest);
-    let events = events.take_until(over(node.clone(), caller, name));
+    let events = events.take_until(over(node.clone(), asker.caller, name));
     let events = Sse::new(events.map(Ok::<Event, Infallible>));
     let events = events.keep_alive(KeepAlive::new().interval(SILENCE_MAX));
     Ok(([(header::CACHE_CONTROL, "no-store")], events).into_response())
@@ -118,20 +124,24 @@ fn begin(from: &str) -> Result<Begin, Failure> {
 
 fn frontier_of(text: &str) -> Option<Begin> {
     let (stream, places) = text.split_once('=')?;
+    let (places, view) = match places.split_once('@') {
+        None => (places, None),
+        Some((places, view)) => (places, Some(ViewId(view.parse().ok()?))),
+    };
     let mut frontier = Frontier::default();
     for place in places.split(',') {
         let (partition, offset) = place.split_once(':')?;
         let partition = PartitionNumber(partition.parse().ok()?);
         frontier.0.insert(partition, Offset(offset.parse().ok()?));
     }
-    Some(Begin::Frontier { stream: stream.into(), frontier })
+    Some(Begin::Frontier { stream: stream.into(), frontier, view })
 }
 
 fn event(part: Result<Subscribed, DoorError>, keys: &[bool], condition: &str) -> Event {
     let named = match part {
         Ok(Subscribed::Schema(schema)) => columns(schema, keys).map(|said| ("columns", said)),
-        Ok(Subscribed::Changes { batch, frontier }) => {
-            rows(batch, frontier).map(|said| ("changes", said))
+        Ok(Subscribed::Changes { batch, frontier, view }) => {
+            rows(batch, frontier, view).map(|said| ("changes", said))
         }
         Err(error) => Err(Failure::of_door(condition, error)),
     };
@@ -152,7 +162,11 @@ fn columns(schema: Bytes, keys: &[bool]) -> Result<String, Failure> {
     Ok(json!({ "columns": columns }).to_string())
 }
 
-fn rows(batch: Bytes, frontier: Option<(String, Frontier)>) -> Result<String, Failure> {
+fn rows(
+    batch: Bytes,
+    frontier: Option<(String, Frontier)>,
+    view: ViewId,
+) -> Result<String, Failure> {
     let mut rows = String::new();
     if !batch.is_empty() {
         let (schema, batches) = wire::decode_batches(batch).map_err(Failure::internal)?;
@@ -160,7 +174,7 @@ fn rows(batch: Bytes, frontier: Option<(String, Frontier)>) -> Result<String, Fa
         // Numbers stand as they were written: read and written again, some would lose digits.
         rows = text.lines().collect::<Vec<_>>().join(",");
     }
-    Ok(format!("{{\"rows\":[{rows}],\"as_of\":{}}}", as_of(frontier)))
+    Ok(format!("{{\"rows\":[{rows}],\"as_of\":{},\"view\":{}}}", as_of(frontier), view.0))
 }
 
 /// The same form as in an answer to a statement; null where more of the same change follow.
@@ -184,9 +198,11 @@ mod tests {
         assert_eq!(begin("snapshot").unwrap(), Begin::Snapshot);
         let offsets = [(PartitionNumber(0), Offset(7)), (PartitionNumber(3), Offset(0))];
         let frontier = Frontier(offsets.into());
-        let expected = Begin::Frontier { stream: "rides".into(), frontier };
-        assert_eq!(begin("rides=0:7,3:0").unwrap(), expected);
-        for bad in ["then", "rides=", "rides=0", "rides=0:x", "rides=0:1,"] {
+        for (text, view) in [("rides=0:7,3:0", None), ("rides=0:7,3:0@17", Some(ViewId(17)))] {
+            let (stream, frontier) = ("rides".into(), frontier.clone());
+            assert_eq!(begin(text).unwrap(), Begin::Frontier { stream, frontier, view });
+        }
+        for bad in ["then", "rides=", "rides=0", "rides=0:x", "rides=0:1,", "rides=0:1@x"] {
             assert!(begin(bad).is_err(), "{bad}");
         }
     }

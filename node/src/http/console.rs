@@ -6,10 +6,11 @@
 //! Invariant: the pages run no script and load nothing but these files, whatever a stream, a view
 //! or an error holds: the policy below forbids the rest, and the scripts write text, never HTML.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::Path;
+use axum::extract::{Path, State};
 use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
@@ -24,6 +25,12 @@ const HTML: &str = "text/html; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";
 const JS: &str = "text/javascript; charset=utf-8";
 const SVG: &str = "image/svg+xml";
+
+/// Where the page says that others can read along, and what it says.
+const INSECURE_PLACE: &str = "<!-- insecure -->";
+const INSECURE: &str = "<p class=\"insecure\" role=\"note\">Not encrypted: other machines reach \
+                        this node, and anybody on the way can read along. The log of the node says \
+                        where.</p>";
 
 /// A file as it is served.
 struct File {
@@ -59,16 +66,33 @@ pub fn router() -> Router<Arc<Doors>> {
     Router::new()
         .route("/", get(|| async { Redirect::temporary("/console/") }))
         .route("/console", get(|| async { Redirect::temporary("/console/") }))
-        .route("/console/", get(|| async { serve("") }))
+        .route("/console/", get(page))
         .route("/console/{file}", get(|Path(name): Path<String>| async move { serve(&name) }))
 }
 
+async fn page(State(doors): State<Arc<Doors>>) -> Response {
+    let is_insecure = doors.node().is_some_and(|node| !node.insecure.is_empty());
+    answer(HTML, page_text(is_insecure))
+}
+
+fn page_text(is_insecure: bool) -> Cow<'static, str> {
+    let [page, ..] = &FILES;
+    match is_insecure {
+        true => page.text.replace(INSECURE_PLACE, INSECURE).into(),
+        false => page.text.into(),
+    }
+}
+
 fn serve(name: &str) -> Response {
-    let Some(file) = FILES.iter().find(|file| file.name == name) else {
-        return (StatusCode::NOT_FOUND, "there is no such page\n").into_response();
-    };
+    match FILES.iter().find(|file| file.name == name) {
+        Some(file) => answer(file.kind, file.text.into()),
+        None => (StatusCode::NOT_FOUND, "there is no such page\n").into_response(),
+    }
+}
+
+fn answer(kind: &'static str, text: Cow<'static, str>) -> Response {
     let headers = [
-        (header::CONTENT_TYPE, file.kind),
+        (header::CONTENT_TYPE, kind),
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
@@ -77,7 +101,7 @@ fn serve(name: &str) -> Response {
         // Another version of the program has other files under the same names.
         (header::CACHE_CONTROL, "no-cache"),
     ];
-    (headers, file.text).into_response()
+    (headers, text).into_response()
 }
 
 #[cfg(test)]
@@ -111,6 +135,11 @@ mod tests {
         assert!(
             page.matches("<script").count() == page.matches("<script type=\"module\" src=").count()
         );
+    }
+
+    #[test]
+    fn the_page_of_a_node_that_others_can_read_along_at_says_so() {
+        assert!(page_text(true).contains(INSECURE) && !page_text(false).contains(INSECURE));
     }
 
     #[test]

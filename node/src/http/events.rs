@@ -18,6 +18,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use serde_json::{Value, json};
 
 use super::failure::Failure;
+use super::listen::Whole;
 use super::sql::ARROW;
 use crate::bootstrap::{Doors, Node};
 use crate::ingest::{AppendAck, AppendError};
@@ -32,19 +33,24 @@ const SEQUENCE: &str = "alluvium-sequence";
 pub async fn events(
     State(doors): State<Arc<Doors>>,
     Path(name): Path<String>,
-    Extension(Asker { caller, .. }): Extension<Asker>,
+    Extension(asker): Extension<Asker>,
     headers: HeaderMap,
-    body: Bytes,
+    Whole(body): Whole,
 ) -> Result<axum::Json<Value>, Failure> {
     let node = super::node(&doors)?;
-    let allowed = node.allowed(&caller, Privilege::Insert, &name).await;
+    let allowed = node.allowed(&asker, Privilege::Insert, &name).await;
     allowed.map_err(|refused| Failure::new(StatusCode::FORBIDDEN, "42501", refused.to_string()))?;
     let served = node.stream(&name).await.map_err(|error| Failure::of_append(&error))?;
-    let batch = decode(node, &caller, &served, &headers, body)?;
+    node.ingest.check_quota(&asker.caller).map_err(|error| Failure::of_append(&error))?;
+    let batch = decode(node, &asker.caller, &served, &headers, body)?;
     let ack = match producer(&headers)? {
-        None => append(node, &name, None, batch).await.map_err(|e| Failure::of_append(&e))?,
+        None => {
+            let appended = append(node, &asker.caller, &name, None, batch).await;
+            appended.map_err(|error| Failure::of_append(&error))?
+        }
         Some((producer, sequence)) => {
-            let appended = node.producers.append(node, (producer, sequence), &name, batch).await;
+            let (by, batch_of) = (&asker.caller, (producer, sequence));
+            let appended = node.producers.append(node, by, batch_of, &name, batch).await;
             appended.map_err(|error| Failure::of_producer(&error))?
         }
     };

@@ -1,11 +1,14 @@
 //! What went wrong, as JSON: SQL's code, what it says, where in the statement, and when to try
 //! again.
 
+use std::time::Duration;
+
 use alluvium_query::{ErrorKind, SqlError};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
+use crate::access::AuthError;
 use crate::grpc::view::DoorError;
 use crate::ingest::{AppendError, RETRY_AFTER};
 use crate::sql::errors;
@@ -19,16 +22,31 @@ pub struct Failure {
     code: &'static str,
     message: String,
     place: Option<usize>,
-    can_retry: bool,
+    /// After what time the same may be tried again.
+    retry_after: Option<Duration>,
 }
 
 impl Failure {
     pub fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Failure {
-        Failure { status, code, message: message.into(), place: None, can_retry: false }
+        Failure { status, code, message: message.into(), place: None, retry_after: None }
     }
 
     pub fn internal(error: impl std::fmt::Display) -> Failure {
         Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "XX000", error.to_string())
+    }
+
+    /// Why somebody is not let in.
+    pub fn of_auth(error: &AuthError) -> Failure {
+        let (status, retry_after) = match error {
+            AuthError::Busy => (StatusCode::TOO_MANY_REQUESTS, Some(RETRY_AFTER)),
+            AuthError::Missing
+            | AuthError::Malformed
+            | AuthError::Wrong
+            | AuthError::Token
+            | AuthError::Jwt(_)
+            | AuthError::Readable => (StatusCode::UNAUTHORIZED, None),
+        };
+        Failure { retry_after, ..Failure::new(status, "28000", error.to_string()) }
     }
 
     /// Why a statement was not answered.
@@ -36,14 +54,19 @@ impl Failure {
         let status = match error {
             RunError::Sql(error) => status_of(error),
             RunError::Deadline { .. } => StatusCode::GATEWAY_TIMEOUT,
-            RunError::Full => StatusCode::TOO_MANY_REQUESTS,
+            RunError::Full | RunError::OverQuota { .. } => StatusCode::TOO_MANY_REQUESTS,
             RunError::Cancelled => StatusCode::CONFLICT,
         };
         let message = error.to_string();
         let place = errors::place(sql, &message);
-        let can_retry =
-            matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
-        Failure { place, can_retry, ..Failure::new(status, errors::sql_state(error), message) }
+        let retry_after = match error {
+            RunError::Full | RunError::OverQuota { .. } => Some(RETRY_AFTER),
+            RunError::Sql(SqlError::Unavailable { .. }) => Some(RETRY_AFTER),
+            // A query that takes more memory than it may takes as much the next time.
+            RunError::Sql(error) => error.retry_after(),
+            RunError::Deadline { .. } | RunError::Cancelled => None,
+        };
+        Failure { place, retry_after, ..Failure::new(status, errors::sql_state(error), message) }
     }
 
     /// Why a view is not followed, or not any more.
@@ -56,7 +79,7 @@ impl Failure {
                 (StatusCode::BAD_REQUEST, "22023")
             }
             DoorError::Forgotten { .. } => (StatusCode::GONE, "55000"),
-            DoorError::Ended { .. } => (StatusCode::CONFLICT, "55000"),
+            DoorError::Replaced { .. } | DoorError::Ended { .. } => (StatusCode::CONFLICT, "55000"),
             DoorError::TooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "54000"),
             DoorError::Condition(error) => {
                 return Failure::of_run(condition, &error.clone().into());
@@ -72,21 +95,28 @@ impl Failure {
 
     /// Why events were not appended.
     pub fn of_append(error: &AppendError) -> Failure {
-        let (status, code, can_retry) = match error {
-            AppendError::UnknownStream { .. } => (StatusCode::NOT_FOUND, "42P01", false),
-            AppendError::Invalid(_) => (StatusCode::BAD_REQUEST, "22023", false),
-            AppendError::Busy { .. } => (StatusCode::TOO_MANY_REQUESTS, "53400", true),
-            AppendError::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "53100", false),
-            AppendError::Damaged { .. } => (StatusCode::INTERNAL_SERVER_ERROR, "XX001", false),
-            AppendError::Refused { .. } => (StatusCode::INTERNAL_SERVER_ERROR, "XX000", false),
+        let soon = Some(RETRY_AFTER);
+        let (status, code, retry_after) = match error {
+            AppendError::UnknownStream { .. } => (StatusCode::NOT_FOUND, "42P01", None),
+            AppendError::Invalid(_) => (StatusCode::BAD_REQUEST, "22023", None),
+            AppendError::Busy { .. } => (StatusCode::TOO_MANY_REQUESTS, "53400", soon),
+            AppendError::OverQuota { retry_after } => {
+                (StatusCode::TOO_MANY_REQUESTS, "53400", Some(*retry_after))
+            }
+            AppendError::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "53100", None),
+            AppendError::Damaged { .. } => (StatusCode::INTERNAL_SERVER_ERROR, "XX001", None),
+            AppendError::Refused { .. } => (StatusCode::INTERNAL_SERVER_ERROR, "XX000", None),
+            // Not one of those that libraries send again.
+            AppendError::InDoubt => (StatusCode::INTERNAL_SERVER_ERROR, "40003", None),
             AppendError::Fenced { .. } | AppendError::OutOfSequence { .. } => {
-                (StatusCode::CONFLICT, "55000", false)
+                (StatusCode::CONFLICT, "55000", None)
             }
-            AppendError::NotOwner { .. } | AppendError::Lost | AppendError::Stopping => {
-                (StatusCode::SERVICE_UNAVAILABLE, "57P03", true)
-            }
+            AppendError::NotOwner { .. }
+            | AppendError::Suspended { .. }
+            | AppendError::Lost
+            | AppendError::Stopping => (StatusCode::SERVICE_UNAVAILABLE, "57P03", soon),
         };
-        Failure { can_retry, ..Failure::new(status, code, error.to_string()) }
+        Failure { retry_after, ..Failure::new(status, code, error.to_string()) }
     }
 
     /// Why a producer's events were not appended.
@@ -96,9 +126,13 @@ impl Failure {
             ProducerError::Name { reason } => {
                 Failure::new(StatusCode::BAD_REQUEST, "22023", reason.clone())
             }
+            ProducerError::Forgotten | ProducerError::Spent => {
+                Failure::new(StatusCode::CONFLICT, "55000", error.to_string())
+            }
             ProducerError::Change(_) | ProducerError::Unavailable { .. } => {
                 let status = StatusCode::SERVICE_UNAVAILABLE;
-                Failure { can_retry: true, ..Failure::new(status, "57P03", error.to_string()) }
+                let retry_after = Some(RETRY_AFTER);
+                Failure { retry_after, ..Failure::new(status, "57P03", error.to_string()) }
             }
         }
     }
@@ -109,8 +143,8 @@ impl Failure {
         if let Some(place) = self.place {
             error["position"] = json!(place);
         }
-        if self.can_retry {
-            error["retry_after_ms"] = json!(RETRY_AFTER.as_millis());
+        if let Some(wait) = self.retry_after {
+            error["retry_after_ms"] = json!(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX));
         }
         json!({ "error": error })
     }
@@ -127,7 +161,7 @@ fn status_of(error: &SqlError) -> StatusCode {
         ErrorKind::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
         ErrorKind::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         ErrorKind::Denied => StatusCode::FORBIDDEN,
-        ErrorKind::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+        ErrorKind::InDoubt | ErrorKind::Internal => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }
 
@@ -135,5 +169,39 @@ impl IntoResponse for Failure {
     fn into_response(self) -> Response {
         let kind = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
         (self.status, kind, format!("{}\n", self.document())).into_response()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_may_stand_already_is_not_to_be_sent_again() {
+        let reason = "3 rows stand".to_owned();
+        let failures = [
+            Failure::of_append(&AppendError::InDoubt),
+            Failure::of_run("", &SqlError::InDoubt { reason }.into()),
+        ];
+        for failure in failures {
+            let found = (failure.status, failure.code, failure.retry_after);
+            assert_eq!(found, (StatusCode::INTERNAL_SERVER_ERROR, "40003", None));
+        }
+    }
+
+    #[test]
+    fn only_what_may_pass_is_to_be_tried_again() {
+        let full = |retry_after| SqlError::ResourceExhausted { reason: "full".into(), retry_after };
+        let wait = Duration::from_secs(3);
+        let cases = [
+            (RunError::Full, Some(RETRY_AFTER)),
+            (SqlError::Unavailable { reason: "no owner".into() }.into(), Some(RETRY_AFTER)),
+            (full(Some(wait)).into(), Some(wait)),
+            (full(None).into(), None),
+            (RunError::Cancelled, None),
+        ];
+        for (error, expected) in cases {
+            assert_eq!(Failure::of_run("", &error).retry_after, expected, "{error}");
+        }
     }
 }

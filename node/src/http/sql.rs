@@ -5,8 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use alluvium_query::Parameter;
+use alluvium_core::schema::ColumnType;
 use alluvium_query::print::{Format, Printer};
+use alluvium_query::{Parameter, SqlError};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use axum::body::{Body, Bytes};
@@ -21,7 +22,9 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::failure::Failure;
 use super::ipc::StreamEncoder;
+use super::listen::Whole;
 use crate::bootstrap::{Doors, Node};
+use crate::sql::describe::describe;
 use crate::sql::run::{self, Asked, Asker, Door, RunError, Running, TIMEOUT_MAX};
 
 /// The longest JSON document. NDJSON, CSV and Arrow have no such limit.
@@ -87,7 +90,7 @@ pub async fn sql(
     State(doors): State<Arc<Doors>>,
     Extension(asker): Extension<Asker>,
     headers: HeaderMap,
-    body: Bytes,
+    Whole(body): Whole,
 ) -> Result<Response, Failure> {
     let node = super::node(&doors)?;
     let form = Form::of(&headers)?;
@@ -113,24 +116,41 @@ fn question(headers: &HeaderMap, body: &[u8]) -> Result<Question, Failure> {
 
 async fn ask(node: &Arc<Node>, asker: Asker, question: Question) -> Result<Running, RunError> {
     let Question { sql, parameters, timeout_ms } = question;
-    let mut values = Vec::with_capacity(parameters.len());
-    if !parameters.is_empty() {
-        let described = node.engine(&asker.caller).describe(&sql, &[]).await?;
-        for (column_type, value) in described.parameters.into_iter().zip(parameters) {
-            let text = match value {
-                Value::Null => None,
-                Value::String(text) => Some(text),
-                other => Some(other.to_string()),
-            };
-            values.push(Parameter { column_type, text });
-        }
-    }
     let timeout = match timeout_ms {
         0 => TIMEOUT_MAX,
         milliseconds => Duration::from_millis(milliseconds),
     };
-    let asked = Asked::new(sql, Door::Http, asker);
-    run::run(node, Asked { parameters: values, timeout, ..asked }).await
+    let asked = Asked { timeout, ..Asked::new(sql, Door::Http, asker) };
+    let mut values = Vec::with_capacity(parameters.len());
+    if !parameters.is_empty() {
+        let described = describe(node, asked.clone(), Vec::new()).await?;
+        let (given, taken) = (parameters.len(), described.parameters.len());
+        if given != taken {
+            let reason = format!("{given} values for {taken} parameters");
+            return Err(SqlError::InvalidArgument { reason }.into());
+        }
+        for (column_type, value) in described.parameters.into_iter().zip(parameters) {
+            let text = text_of(&column_type, value);
+            values.push(Parameter { column_type, text });
+        }
+    }
+    run::run(node, Asked { parameters: values, ..asked }).await
+}
+
+/// A value of a parameter as the engine reads it: a list in PostgreSQL's form.
+fn text_of(column_type: &ColumnType, value: Value) -> Option<String> {
+    match value {
+        Value::Null => None,
+        Value::String(text) => Some(text),
+        Value::Array(items) if matches!(column_type, ColumnType::List(_)) => {
+            let items = items.into_iter().map(|item| match text_of(&ColumnType::Text, item) {
+                None => "NULL".to_owned(),
+                Some(text) => format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")),
+            });
+            Some(format!("{{{}}}", items.collect::<Vec<_>>().join(",")))
+        }
+        other => Some(other.to_string()),
+    }
 }
 
 /// The whole answer as one document.
@@ -245,5 +265,19 @@ impl Writer {
             Writer::Arrow(encoder) => Ok(encoder.finish()),
             Writer::Text { .. } => Ok(Bytes::new()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_of_json_is_a_list_of_sql() {
+        let list = ColumnType::List(Box::new(ColumnType::Text));
+        let text = text_of(&list, json!(["a", null, 1, "b\"\\"])).unwrap();
+        assert_eq!(text, r#"{"a",NULL,"1","b\"\\"}"#);
+        assert_eq!(text_of(&ColumnType::Json, json!([1])).as_deref(), Some("[1]"));
+        assert_eq!(text_of(&list, Value::Null), None);
     }
 }

@@ -2,13 +2,16 @@
 //!
 //! One queue for each partition whose owner is, or was a moment ago, another node. A part that the
 //! owner refuses because it does not own the partition any more goes to the next owner, with all
-//! that follow it; one whose fate is not known goes again only where a producer's stamp makes that
-//! safe. So clients see ownership change as a delay.
+//! that follow it. One whose fate is not known goes again too: its producer's stamp makes that
+//! safe, or where it has none, one of this node ([`own`]). So clients see ownership change as a
+//! delay.
 //!
 //! Invariant: parts reach an owner in the order they were pushed, and each is answered once. What
 //! this node's own replica gave back after it lost its leadership is pushed behind what came in
 //! meanwhile; a batch that is judged too early for that is handed over again when those before it
 //! are acknowledged ([`PendingAppend::acknowledged`](super::PendingAppend::acknowledged)).
+
+mod own;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -17,13 +20,14 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use alluvium_core::ids::{GroupId, NodeId, ProducerId};
-use alluvium_core::partition::PartOutcome;
+use alluvium_core::ids::{Epoch, GroupId, NodeId, ProducerId};
+use alluvium_core::partition::{NO_LIFE, PartOutcome, ProducerState};
 use tokio::sync::mpsc;
 
+use self::own::{Own, Places};
 use super::AppendError;
-use crate::actors::partition::{Append, Origin};
-use crate::grpc::peer::{PartAnswers, PartSender, Peers};
+use crate::actors::partition::{Append, Near, Origin};
+use crate::grpc::peer::{Answered, PartAnswers, PartSender, Peers};
 
 /// How long a part looks for an owner before its caller is told that there is none: several
 /// elections.
@@ -35,19 +39,17 @@ const TRY_AGAIN: Duration = Duration::from_millis(100);
 /// After so long without a part the stream to the owner is let go.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
-/// Gives a part to this node's own replica, or gives it back.
-type Local = Box<dyn Fn(Append) -> Result<(), Append> + Send + Sync>;
-
 /// See the module. The near end.
 pub struct Forwarder {
     queue: mpsc::UnboundedSender<Append>,
     shared: Arc<Shared>,
+    places: Places,
 }
 
 struct Shared {
     group: GroupId,
     peers: Arc<Peers>,
-    local: OnceLock<Local>,
+    local: OnceLock<Near>,
     /// Parts taken and neither answered nor taken back.
     waiting: AtomicUsize,
 }
@@ -60,6 +62,7 @@ struct Sender {
     unsent: VecDeque<Append>,
     /// Whom to ask next among those that may own it.
     turn: usize,
+    own: Own,
 }
 
 /// What happens to a stream.
@@ -68,33 +71,52 @@ enum Event {
     Broken,
 }
 
+/// How parts go to an owner whose senders gave them no stamp.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stamps {
+    /// With one of this node.
+    Own,
+    /// As they are: the owner takes none at the moment, and may say why to each part.
+    Plain,
+}
+
+/// Why a life of this node did not begin.
+enum NotBegun {
+    /// Another node owns the partition.
+    Elsewhere,
+    /// The owner did not say yes.
+    Refused,
+}
+
 /// One stream to one node.
 struct Session {
     sender: PartSender,
     answers: PartAnswers,
     sent: VecDeque<Append>,
-    /// To be sent to another owner, in order.
+    /// To be sent on another stream, in order.
     again: VecDeque<Append>,
-    /// The node does not own the partition any more.
+    /// Nothing more is sent on this one: the partition has another owner, or sequences start anew.
     moved: bool,
 }
 
 impl Forwarder {
-    /// For one partition.
-    pub fn start(group: GroupId, peers: Arc<Peers>) -> Forwarder {
+    /// For one partition, beside the one that this node had for it `before`.
+    pub fn start(group: GroupId, peers: Arc<Peers>, before: Option<&Forwarder>) -> Forwarder {
         let (queue, received) = mpsc::unbounded_channel();
         let (local, waiting) = (OnceLock::new(), AtomicUsize::new(0));
+        let places = before.map(|before| before.places.clone()).unwrap_or_default();
+        let own = Own::new(peers.cluster().me(), places.clone());
         let shared = Arc::new(Shared { group, peers, local, waiting });
-        let sender =
-            Sender { shared: shared.clone(), queue: received, unsent: VecDeque::new(), turn: 0 };
+        let (unsent, turn) = (VecDeque::new(), 0);
+        let sender = Sender { shared: shared.clone(), queue: received, unsent, turn, own };
         shared.peers.io().spawn(sender.run());
-        Forwarder { queue, shared }
+        Forwarder { queue, shared, places }
     }
 
-    /// Says how this node's own replica takes parts, once there is one.
-    pub fn meet(&self, local: impl Fn(Append) -> Result<(), Append> + Send + Sync + 'static) {
+    /// Says where this node's own replica is, once there is one.
+    pub fn meet(&self, local: Near) {
         // One replica in the life of a forwarder.
-        let _ = self.shared.local.set(Box::new(local));
+        let _ = self.shared.local.set(local);
     }
 
     /// Takes a part; answered through its reply. Bounded by the append budget.
@@ -129,6 +151,35 @@ impl Shared {
         // A caller that left needs no answer.
         let _ = part.reply.send(outcome);
     }
+
+    /// A node that was taken for the owner is not, and may know who is.
+    fn not_owner(&self, node: NodeId, owner: Option<NodeId>) {
+        let cluster = self.peers.cluster();
+        if cluster.owner(self.group).is_none_or(|known| known == node) {
+            cluster.seems_led_by(self.group, owner.filter(|owner| *owner != node));
+        }
+    }
+
+    /// Begins a life of a producer at an owner: another node, or this one.
+    async fn fence(
+        &self,
+        owner: NodeId,
+        producer: ProducerId,
+        epoch: Epoch,
+    ) -> Result<ProducerState, NotBegun> {
+        if owner == self.peers.cluster().me() {
+            let local = self.local.get().ok_or(NotBegun::Elsewhere)?;
+            return local.fence(producer, epoch).await.ok_or(NotBegun::Elsewhere);
+        }
+        match self.peers.fence(owner, self.group, producer, epoch).await {
+            Ok(Answered::Here(known)) => Ok(known),
+            Ok(Answered::Elsewhere(next)) => {
+                self.not_owner(owner, next);
+                Err(NotBegun::Elsewhere)
+            }
+            Ok(Answered::NotServed(_)) | Err(_) => Err(NotBegun::Refused),
+        }
+    }
 }
 
 impl Sender {
@@ -159,13 +210,14 @@ impl Sender {
         if !cluster.known().placements.contains_key(&group) {
             // Its stream was dropped.
             for part in std::mem::take(&mut self.unsent) {
-                self.shared.answer(part, Err(AppendError::NotOwner { owner: None }));
+                self.give_up(part);
             }
             return true;
         }
         let owner = cluster.owner(group);
         if owner == Some(cluster.me()) {
-            return self.give_back();
+            let is_ready = !self.has_sent() || self.prepare(cluster.me()).await.is_some();
+            return is_ready && self.give_back();
         }
         let candidates = cluster.candidates(group);
         let Some(node) = owner.or_else(|| {
@@ -175,10 +227,13 @@ impl Sender {
             return false;
         };
         match self.shared.peers.append(node, group).await {
-            Ok((sender, answers)) => self.session(node, sender, answers).await,
+            Ok(stream) => match self.prepare(node).await {
+                Some(stamps) => self.session(node, stream, stamps).await,
+                None => false,
+            },
             Err(_) => {
                 if cluster.owner(group) == Some(node) {
-                    cluster.led_by(group, None);
+                    cluster.seems_led_by(group, None);
                 }
                 false
             }
@@ -189,7 +244,7 @@ impl Sender {
         let Some(local) = self.shared.local.get() else { return false };
         while let Some(mut part) = self.unsent.pop_front() {
             part.origin = Origin::Forwarder;
-            if let Err(part) = local(part) {
+            if let Err(part) = local.append(part) {
                 self.unsent.push_front(part);
                 return false;
             }
@@ -197,14 +252,69 @@ impl Sender {
         true
     }
 
-    async fn session(&mut self, node: NodeId, sender: PartSender, answers: PartAnswers) -> bool {
+    /// Whether it is not known what became of parts that this node stamped.
+    fn has_sent(&self) -> bool {
+        self.unsent.iter().any(|part| self.own.is_sent(&part.part))
+    }
+
+    /// Whether the next part needs a life of this node, and none has begun.
+    fn lacks_life(&self) -> bool {
+        self.unsent.front().is_some_and(|part| self.own.lacks_life(&part.part))
+    }
+
+    /// Begins a life of this node at an owner, where parts need one. None where nothing may go to
+    /// that node now.
+    async fn prepare(&mut self, owner: NodeId) -> Option<Stamps> {
+        if !self.unsent.iter().any(|part| self.own.lacks_life(&part.part)) {
+            return Some(Stamps::Own);
+        }
+        let (cluster, group) = (self.shared.peers.cluster().clone(), self.shared.group);
+        let begun = tokio::select! {
+            begun = self.begin(owner) => begun,
+            // It may stand still and say nothing.
+            () = cluster.owned_by_another(group, owner, Some(owner)) => Err(NotBegun::Elsewhere),
+        };
+        match begun {
+            Ok(()) => Some(Stamps::Own),
+            Err(NotBegun::Refused) if !self.has_sent() => Some(Stamps::Plain),
+            Err(NotBegun::Refused | NotBegun::Elsewhere) => None,
+        }
+    }
+
+    async fn begin(&mut self, owner: NodeId) -> Result<(), NotBegun> {
+        let producer = self.own.producer().ok_or(NotBegun::Refused)?;
+        let before = self.shared.fence(owner, producer, NO_LIFE).await?;
+        let epoch = self.own.next_life(before.epoch).ok_or(NotBegun::Refused)?;
+        let now = self.shared.fence(owner, producer, epoch).await?;
+        self.own.begin(&now);
+        for mut part in std::mem::take(&mut self.unsent) {
+            let sent = part.part.producer.filter(|_| self.own.is_sent(&part.part));
+            match sent.and_then(|stamp| own::outcome(&stamp, &before, &now)) {
+                Some(outcome) => self.shared.answer(part, outcome),
+                None => {
+                    part.part.producer = part.part.producer.filter(|_| sent.is_none());
+                    self.unsent.push_back(part);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn session(
+        &mut self,
+        node: NodeId,
+        (sender, answers): (PartSender, PartAnswers),
+        stamps: Stamps,
+    ) -> bool {
         let (sent, again) = (VecDeque::new(), VecDeque::new());
         let mut session = Session { sender, answers, sent, again, moved: false };
-        let mut answered = false;
+        // Whether somebody was answered, or more can be done at once.
+        let (mut answered, mut is_open) = (false, true);
         let cluster = self.shared.peers.cluster().clone();
         let moved_on = cluster.owned_by_another(self.shared.group, node, Some(node));
         tokio::pin!(moved_on);
-        while !session.moved || !session.sent.is_empty() {
+        // When nobody can push any more, what is here is still seen through.
+        while !session.moved && (is_open || !self.unsent.is_empty()) || !session.sent.is_empty() {
             let Session { sender, answers, sent, moved, .. } = &mut session;
             let event = tokio::select! {
                 biased;
@@ -213,19 +323,25 @@ impl Sender {
                     None => Event::Broken,
                 },
                 ready = sender.ready(), if !*moved && !self.unsent.is_empty() => match ready {
+                    // The next stream begins with one.
+                    Some(_) if stamps == Stamps::Own && self.lacks_life() => {
+                        *moved = true;
+                        answered = true;
+                        continue;
+                    }
                     Some(ready) => {
-                        let part = self.unsent.pop_front().expect("looked at above");
-                        ready.send(&part.part, part.payload());
+                        let mut part = self.unsent.pop_front().expect("looked at above");
+                        self.own.stamp(&mut part.part);
+                        ready.send(&part.part, part.payload(), &part.span);
                         sent.push_back(part);
                         continue;
                     }
                     None => Event::Broken,
                 },
-                next = self.queue.recv(), if !*moved => {
+                next = self.queue.recv(), if !*moved && is_open => {
                     match next {
                         Some(part) => self.unsent.push_back(part),
-                        // Nobody can push any more; what is here is still seen through.
-                        None => *moved = self.unsent.is_empty(),
+                        None => is_open = false,
                     }
                     continue;
                 }
@@ -234,7 +350,9 @@ impl Sender {
                 () = tokio::time::sleep(IDLE_MAX), if sent.is_empty() => return true,
             };
             match event {
-                Event::Answer(answer) => answered |= session.answered(&self.shared, node, answer),
+                Event::Answer(answer) => {
+                    answered |= session.answered(&self.shared, &mut self.own, node, answer);
+                }
                 Event::Broken => break,
             }
         }
@@ -242,7 +360,7 @@ impl Sender {
             // The stream broke: the node is gone or cannot be reached.
             let cluster = self.shared.peers.cluster();
             if cluster.owner(self.shared.group) == Some(node) {
-                cluster.led_by(self.shared.group, None);
+                cluster.seems_led_by(self.shared.group, None);
             }
         }
         self.recover(session);
@@ -253,6 +371,9 @@ impl Sender {
     fn recover(&mut self, session: Session) {
         let Session { sent, mut again, .. } = session;
         for part in sent {
+            if self.own.is_sent(&part.part) {
+                self.own.end();
+            }
             if part.part.producer.is_some() {
                 again.push_back(part);
             } else {
@@ -272,8 +393,14 @@ impl Sender {
         self.unsent = unsent;
         let late: VecDeque<Append> = late;
         for part in late {
-            self.shared.answer(part, Err(AppendError::NotOwner { owner: None }));
+            self.give_up(part);
         }
+    }
+
+    fn give_up(&self, part: Append) {
+        let is_sent = self.own.is_sent(&part.part);
+        let error = if is_sent { AppendError::Lost } else { AppendError::NotOwner { owner: None } };
+        self.shared.answer(part, Err(error));
     }
 }
 
@@ -282,23 +409,27 @@ impl Session {
     fn answered(
         &mut self,
         shared: &Shared,
+        own: &mut Own,
         node: NodeId,
-        answer: Result<PartOutcome, AppendError>,
+        mut answer: Result<PartOutcome, AppendError>,
     ) -> bool {
-        let part = self.sent.pop_front().expect("an answer is awaited only for what was sent");
-        let stamped = part.part.producer.map(|stamp| stamp.producer);
-        let goes_again = match &answer {
-            Err(AppendError::NotOwner { owner }) => {
-                let cluster = shared.peers.cluster();
-                if cluster.owner(shared.group).is_none_or(|known| known == node) {
-                    cluster.led_by(shared.group, owner.filter(|owner| *owner != node));
-                }
-                true
+        let mut part = self.sent.pop_front().expect("an answer is awaited only for what was sent");
+        if let Err(AppendError::NotOwner { owner }) = &answer {
+            shared.not_owner(node, *owner);
+        }
+        let goes_again = if own.is_sent(&part.part) {
+            // What follows one that was not appended has a sequence too high.
+            self.moved |= !matches!(answer, Ok(PartOutcome::Appended { .. }));
+            own.answered(&mut part.part, &mut answer)
+        } else {
+            let stamped = part.part.producer.map(|stamp| stamp.producer);
+            match &answer {
+                Err(AppendError::NotOwner { .. }) => true,
+                Err(AppendError::Lost) => stamped.is_some(),
+                // Only because an earlier one of its producer goes again.
+                Ok(PartOutcome::OutOfSequence { .. }) => self.waits_for(stamped),
+                Ok(_) | Err(_) => false,
             }
-            Err(AppendError::Lost) => stamped.is_some(),
-            // Only because an earlier one of its producer goes again.
-            Ok(PartOutcome::OutOfSequence { .. }) => self.waits_for(stamped),
-            Ok(_) | Err(_) => false,
         };
         if goes_again {
             self.moved = true;

@@ -19,11 +19,14 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tracing::Span;
 
-use super::{AppendAck, AppendError, PartitionAck, part_message};
+use super::parts::part_message;
+use super::{AppendAck, AppendError, PartitionAck, of_whole};
 use crate::actors::partition::Permit;
 use crate::streams::ServedStream;
 use crate::telemetry::Metrics;
+use crate::trace;
 
 /// Bytes up to which an append is small: larger ones cost more to read than to hand on.
 pub(super) const SMALL_BYTES_MAX: usize = 4 << 10;
@@ -31,9 +34,9 @@ pub(super) const SMALL_BYTES_MAX: usize = 4 << 10;
 /// Appends that leave together: with two megabytes of rows at most, a few milliseconds of work.
 const JOINED_APPENDS_MAX: usize = 512;
 
-/// Bytes that appends read one by one may take together, after unpacking. A few bytes can stand for
-/// very many; whoever comes after that tries again.
-const UNPACKED_BYTES_MAX: usize = 2 * rows::UNPACKED_BYTES_MAX;
+/// Bytes that appends which leave together may take after unpacking: as many as one batch, since
+/// they become one. A few bytes can stand for very many; whoever finds no room tries again.
+const UNPACKED_BYTES_MAX: usize = rows::UNPACKED_BYTES_MAX;
 
 /// See the module. One for each stream.
 #[derive(Debug, Default)]
@@ -53,6 +56,8 @@ pub(super) struct Small {
     pub rows: SmallRows,
     pub permit: OwnedSemaphorePermit,
     pub reply: Reply,
+    /// The call that it is.
+    pub span: Span,
 }
 
 /// Rows of a small append, as they were sent.
@@ -70,8 +75,8 @@ struct Sender {
     row_count: usize,
 }
 
-/// What came of the part of one partition.
-type Placed = Result<(Offset, Offset), AppendError>;
+/// What came of the part of one partition: its offsets, as far as they are still known.
+type Placed = Result<Option<(Offset, Offset)>, AppendError>;
 
 /// Takes what waits, again and again, until nothing does.
 struct Driver {
@@ -117,6 +122,7 @@ impl Driver {
     }
 
     async fn append(&self, taken: Vec<Small>) {
+        let batch = trace::gathered(taken.iter().map(|small| &small.span));
         let Some((rows, senders, permit)) = self.decode(taken) else {
             return;
         };
@@ -127,7 +133,8 @@ impl Driver {
         for (number, rows) in rows::deal(definition, &rows, &partitions) {
             let (reply, answer) = oneshot::channel();
             let handle = &self.stream.partitions[number.0 as usize];
-            let sent = handle.append(part_message(None, Some(rows), &permit, reply));
+            let span = trace::part(&batch, number);
+            let sent = handle.append(part_message(None, Some(rows), &permit, reply, span));
             answers.push((number, sent.map(|()| answer)));
         }
         let mut placed: Vec<Option<Placed>> = vec![None; self.stream.partitions.len()];
@@ -145,7 +152,7 @@ impl Driver {
     fn decode(&self, taken: Vec<Small>) -> Option<(RecordBatch, Vec<Sender>, Permit)> {
         let (mut json, mut ipc) = (Bodies::default(), Bodies::default());
         let mut permits: Option<OwnedSemaphorePermit> = None;
-        for Small { rows, permit, reply } in taken {
+        for Small { rows, permit, reply, span: _ } in taken {
             match &mut permits {
                 Some(permits) => permits.merge(permit),
                 None => permits = Some(permit),
@@ -159,21 +166,19 @@ impl Driver {
         }
         let schema = &self.stream.stream.definition.schema;
         let log = &self.stream.log_schema;
-        let mut batches = Vec::new();
-        let mut senders = Vec::new();
+        let mut good = Good::default();
         json.decode(
             |bodies| rows::decode_json_joined(schema, log, bodies),
             |body| rows::decode_json(schema, log, &body),
-            &mut batches,
-            &mut senders,
+            &mut good,
         );
         ipc.decode(
             |bodies| rows::decode_ipc_joined(schema, log, bodies),
             |body| rows::decode_ipc(schema, log, body),
-            &mut batches,
-            &mut senders,
+            &mut good,
         );
         let permit = Arc::new(permits?);
+        let Good { batches, senders, .. } = good;
         (!senders.is_empty()).then(|| (rows::concat(log, &batches), senders, permit))
     }
 }
@@ -195,37 +200,67 @@ struct Bodies {
     replies: Vec<Reply>,
 }
 
+/// What was read and leaves together.
+#[derive(Default)]
+struct Good {
+    batches: Vec<RecordBatch>,
+    senders: Vec<Sender>,
+    bytes: usize,
+}
+
+impl Good {
+    /// Takes a batch in, unless that would be too much: then there is no room for others either.
+    /// The first one always finds room.
+    fn take(&mut self, batch: RecordBatch) -> bool {
+        self.bytes += rows::own_bytes(&batch);
+        let has_room = self.batches.is_empty() || self.bytes <= UNPACKED_BYTES_MAX;
+        if has_room {
+            self.batches.push(batch);
+        }
+        has_room
+    }
+}
+
+fn refuse(reply: Reply) {
+    // A caller that left needs no answer.
+    let _ = reply.send(Err(AppendError::Busy { reason: "too much came at once" }));
+}
+
 impl Bodies {
     fn decode(
         self,
         joined: impl Fn(&[Bytes]) -> Option<(RecordBatch, Vec<usize>)>,
         alone: impl Fn(Bytes) -> Result<RecordBatch, InvalidRows>,
-        batches: &mut Vec<RecordBatch>,
-        senders: &mut Vec<Sender>,
+        good: &mut Good,
     ) {
         if self.bytes.is_empty() {
             return;
         }
         if let Some((batch, ends)) = joined(&self.bytes) {
+            if !good.take(batch) {
+                return self.replies.into_iter().for_each(refuse);
+            }
             let mut first = 0;
             for (reply, end) in self.replies.into_iter().zip(ends) {
-                senders.push(Sender { reply, row_count: end - first });
+                good.senders.push(Sender { reply, row_count: end - first });
                 first = end;
             }
-            batches.push(batch);
             return;
         }
-        let mut unpacked = 0;
         for (bytes, reply) in self.bytes.into_iter().zip(self.replies) {
-            if UNPACKED_BYTES_MAX < unpacked {
-                let _ = reply.send(Err(AppendError::Busy { reason: "too much came at once" }));
+            // What finds no room is not even unpacked.
+            if UNPACKED_BYTES_MAX <= good.bytes {
+                refuse(reply);
                 continue;
             }
             match alone(bytes) {
                 Ok(batch) => {
-                    unpacked += rows::own_bytes(&batch);
-                    senders.push(Sender { reply, row_count: batch.num_rows() });
-                    batches.push(batch);
+                    let row_count = batch.num_rows();
+                    if good.take(batch) {
+                        good.senders.push(Sender { reply, row_count });
+                    } else {
+                        refuse(reply);
+                    }
                 }
                 Err(invalid) => {
                     // A caller that left needs no answer.
@@ -236,13 +271,13 @@ impl Bodies {
     }
 }
 
-/// Where a part without a stamp was placed: only a stamp is ever refused or recognised.
+/// Where a part without a stamp was placed: only a stamp is ever refused. One that this node sent
+/// twice may be recognised.
 fn offsets(outcome: Result<PartOutcome, AppendError>) -> Placed {
     match outcome? {
-        PartOutcome::Appended { first, end } => Ok((first, end)),
-        PartOutcome::Duplicate { .. }
-        | PartOutcome::Fenced { .. }
-        | PartOutcome::OutOfSequence { .. } => Err(AppendError::Lost),
+        PartOutcome::Appended { first, end } => Ok(Some((first, end))),
+        PartOutcome::Duplicate { offsets } => Ok(offsets),
+        PartOutcome::Fenced { .. } | PartOutcome::OutOfSequence { .. } => Err(AppendError::Lost),
     }
 }
 
@@ -265,10 +300,17 @@ fn answer_all(
 fn ack(own: &[PartitionNumber], placed: &mut [Option<Placed>]) -> Result<AppendAck, AppendError> {
     let mut frontier = Frontier::default();
     let mut parts: Vec<PartitionAck> = Vec::with_capacity(1);
-    let mut failure = None;
+    let (mut failure, mut may_stand) = (None, false);
     for &partition in own {
         match placed[partition.0 as usize].as_mut() {
-            Some(Ok((next, _end))) => {
+            Some(Ok(None)) => {
+                may_stand = true;
+                if parts.iter().all(|part| part.partition != partition) {
+                    parts.push(PartitionAck { partition, offsets: None, duplicate: false });
+                }
+            }
+            Some(Ok(Some((next, _end)))) => {
+                may_stand = true;
                 let first = *next;
                 *next = first.advance(1);
                 match parts.iter_mut().find(|part| part.partition == partition) {
@@ -281,12 +323,15 @@ fn ack(own: &[PartitionNumber], placed: &mut [Option<Placed>]) -> Result<AppendA
                 }
                 frontier.0.insert(partition, *next);
             }
-            Some(Err(error)) => failure = Some(error.clone()),
-            None => failure = Some(AppendError::Lost),
+            Some(Err(error)) => {
+                may_stand |= matches!(error, AppendError::Lost);
+                failure = Some(error.clone());
+            }
+            None => failure = Some(AppendError::InDoubt),
         }
     }
     if let Some(failure) = failure {
-        return Err(failure);
+        return Err(of_whole(failure, None, may_stand));
     }
     parts.sort_unstable_by_key(|part| part.partition);
     Ok(AppendAck { frontier, partitions: parts, duplicate: false, event_count: own.len() as u64 })

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use alluvium_core::partition::Stamp;
+use alluvium_query::SqlError;
+use alluvium_query::access::Caller;
 use alluvium_views::rows;
 use arrow::record_batch::RecordBatch;
 
@@ -18,6 +20,7 @@ const WAIT_MAX: Duration = TIMEOUT_MAX;
 /// only with a stamp, by which a second try is recognised.
 pub async fn append(
     node: &Node,
+    by: &Caller,
     stream: &str,
     stamp: Option<Stamp>,
     batch: RecordBatch,
@@ -26,7 +29,7 @@ pub async fn append(
     let watch = Stopwatch::start();
     loop {
         let is_late = WAIT_MAX < watch.elapsed();
-        match node.ingest.admit_in_turn(byte_count).await {
+        match node.ingest.admit_in_turn(by, byte_count).await {
             Ok(permit) => {
                 let rows = ClientRows::Rows(batch.clone());
                 let appended = match node.ingest.submit(stream, stamp, rows, permit) {
@@ -39,10 +42,30 @@ pub async fn append(
                     return appended;
                 }
             }
-            Err(AppendError::Busy { .. }) if !is_late => {}
+            Err(AppendError::Busy { .. } | AppendError::OverQuota { .. }) if !is_late => {}
             Err(error) => return Err(error),
         }
         tokio::time::sleep(RETRY_AFTER).await;
+    }
+}
+
+/// The error of an append without a stamp, as a statement says it.
+pub fn sql_error(error: AppendError) -> SqlError {
+    let reason = error.to_string();
+    match error {
+        AppendError::UnknownStream { .. } => SqlError::NotFound { reason },
+        AppendError::Invalid(_) => SqlError::InvalidArgument { reason },
+        AppendError::Busy { .. } | AppendError::OverQuota { .. } | AppendError::DiskFull => {
+            SqlError::ResourceExhausted { reason, retry_after: None }
+        }
+        AppendError::Lost | AppendError::InDoubt => SqlError::InDoubt { reason },
+        AppendError::Damaged { .. }
+        | AppendError::Fenced { .. }
+        | AppendError::OutOfSequence { .. }
+        | AppendError::NotOwner { .. }
+        | AppendError::Refused { .. }
+        | AppendError::Suspended { .. }
+        | AppendError::Stopping => SqlError::Unavailable { reason },
     }
 }
 
@@ -54,11 +77,14 @@ fn is_passing(appended: &Result<AppendAck, AppendError>) -> bool {
         | Err(
             AppendError::UnknownStream { .. }
             | AppendError::Invalid(_)
+            | AppendError::OverQuota { .. }
             | AppendError::DiskFull
             | AppendError::Damaged { .. }
             | AppendError::Fenced { .. }
             | AppendError::OutOfSequence { .. }
             | AppendError::Refused { .. }
+            | AppendError::Suspended { .. }
+            | AppendError::InDoubt
             | AppendError::Stopping,
         ) => false,
     }

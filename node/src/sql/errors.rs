@@ -9,7 +9,7 @@ pub fn sql_state(error: &RunError) -> &'static str {
     match error {
         RunError::Sql(error) => of_sql(error),
         RunError::Deadline { .. } | RunError::Cancelled => "57014",
-        RunError::Full => "53400",
+        RunError::Full | RunError::OverQuota { .. } => "53400",
     }
 }
 
@@ -34,6 +34,8 @@ fn of_sql(error: &SqlError) -> &'static str {
         ErrorKind::OutOfRange => "22023",
         ErrorKind::Cancelled => "57014",
         ErrorKind::Denied => "42501",
+        // "Statement completion unknown".
+        ErrorKind::InDoubt => "40003",
         ErrorKind::Internal => "XX000",
     }
 }

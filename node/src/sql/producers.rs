@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use alluvium_core::ids::{Epoch, ProducerId, Sequence};
 use alluvium_core::meta::{MetaCommand, MetaOutcome, check_producer_name};
-use alluvium_core::partition::Stamp;
+use alluvium_core::partition::{NO_LIFE, ProducerState, Stamp, goes_on, is_half_forgotten};
+use alluvium_query::access::Caller;
 use arrow::record_batch::RecordBatch;
 use parking_lot::Mutex;
 
@@ -16,6 +17,7 @@ use super::append::append;
 use crate::actors::meta::ChangeError;
 use crate::bootstrap::Node;
 use crate::ingest::{AppendAck, AppendError};
+use crate::streams::ServedStream;
 
 /// Producers remembered here; past that, all are opened again when they are next seen.
 const KNOWN_MAX: usize = 10_000;
@@ -33,6 +35,8 @@ pub struct Life {
     pub epoch: Epoch,
     /// The first sequence that not every partition held when it was opened.
     pub next: Sequence,
+    /// The first sequence that none of them held.
+    pub end: Sequence,
 }
 
 /// Why a batch of a producer was not appended.
@@ -50,6 +54,15 @@ pub enum ProducerError {
     /// The catalogue could not be changed.
     #[error(transparent)]
     Change(#[from] ChangeError),
+    /// Some partitions would take its new batches for old ones.
+    #[error(
+        "the producer was idle for so long that some partitions have forgotten it, and others \
+         would take its new batches for old ones; open it under another name"
+    )]
+    Forgotten,
+    /// It has had every life there is.
+    #[error("the producer was opened as often as one can be; open it under another name")]
+    Spent,
     /// A partition did not answer.
     #[error("{reason}")]
     Unavailable {
@@ -63,16 +76,41 @@ pub async fn open(node: &Node, name: &str, stream: &str) -> Result<Life, Produce
     check_producer_name(name).map_err(|error| ProducerError::Name { reason: error.to_string() })?;
     let served = node.stream(stream).await?;
     let outcome = node.meta.change(MetaCommand::OpenProducer { name: name.to_owned() }).await?;
-    let MetaOutcome::ProducerOpened { id, epoch } = outcome else {
-        let reason = format!("opening a producer led to {outcome:?}");
-        return Err(ProducerError::Unavailable { reason });
+    let (id, epoch) = match outcome {
+        MetaOutcome::ProducerOpened { id, epoch } => (id, epoch),
+        MetaOutcome::ProducerSpent { .. } => return Err(ProducerError::Spent),
+        other => {
+            let reason = format!("opening a producer led to {other:?}");
+            return Err(ProducerError::Unavailable { reason });
+        }
     };
+    let states = fence(&served, id, epoch).await?;
+    let expected = goes_on(states.iter().map(|state| state.next));
+    let (next, end) = expected.ok_or(ProducerError::Forgotten)?;
+    Ok(Life { id, epoch, next, end })
+}
+
+/// Ends the former life of a producer in every partition of a stream; what they know of it comes
+/// back. Where only some have forgotten it, nothing changes: this is seen the next time too.
+pub async fn fence(
+    served: &ServedStream,
+    id: ProducerId,
+    epoch: Epoch,
+) -> Result<Vec<ProducerState>, ProducerError> {
+    if is_half_forgotten(&fence_all(served, id, NO_LIFE).await?) {
+        return Err(ProducerError::Forgotten);
+    }
+    fence_all(served, id, epoch).await
+}
+
+async fn fence_all(
+    served: &ServedStream,
+    id: ProducerId,
+    epoch: Epoch,
+) -> Result<Vec<ProducerState>, ProducerError> {
     let fences = served.partitions.iter().map(|partition| partition.fence(id, epoch));
     let states = futures::future::try_join_all(fences).await;
-    let states =
-        states.map_err(|error| ProducerError::Unavailable { reason: error.to_string() })?;
-    let next = states.iter().map(|state| state.next).min().unwrap_or_default();
-    Ok(Life { id, epoch, next })
+    states.map_err(|error| ProducerError::Unavailable { reason: error.to_string() })
 }
 
 impl Producers {
@@ -80,6 +118,7 @@ impl Producers {
     pub async fn append(
         &self,
         node: &Node,
+        by: &Caller,
         (name, sequence): (&str, Sequence),
         stream: &str,
         batch: RecordBatch,
@@ -93,7 +132,7 @@ impl Producers {
         let mut is_second = known.is_none();
         loop {
             let stamp = Stamp { producer: life.id, epoch: life.epoch, sequence, position: 0 };
-            match append(node, stream, Some(stamp), batch.clone()).await {
+            match append(node, by, stream, Some(stamp), batch.clone()).await {
                 Err(AppendError::Fenced { .. }) if !is_second => {
                     is_second = true;
                     life = self.open(node, &key).await?;

@@ -20,13 +20,14 @@ use alluvium_query::host::Freshness;
 use alluvium_query::{Answer, Parameter, SqlError};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tracing::Instrument;
 
-use crate::access::audit;
 use crate::bootstrap::Node;
 use crate::clock::{self, Stopwatch};
+use crate::trace;
 
 /// A statement may run this long unless its caller asks for less.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(600);
@@ -181,12 +182,13 @@ impl Default for Statements {
 }
 
 impl Statements {
-    /// Takes a place, or says that there is none.
+    /// Takes a place, or says that there is none; who asks has at most `queries_max`.
     pub fn admit(
         self: &Arc<Self>,
         sql: &str,
         door: Door,
         asker: &Asker,
+        queries_max: Option<u64>,
     ) -> Result<Place, RunError> {
         let permit = self.places.clone().try_acquire_owned().map_err(|_| RunError::Full)?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
@@ -205,7 +207,15 @@ impl Statements {
             doing: Mutex::new(Doing::Planning),
             stop: Notify::new(),
         });
-        self.running.lock().insert(id, shown.clone());
+        let mut running = self.running.lock();
+        if let Some(queries_max) = queries_max {
+            let theirs = running.values().filter(|one| one.asker.caller == asker.caller).count();
+            if queries_max <= theirs as u64 {
+                return Err(RunError::OverQuota { queries_max });
+            }
+        }
+        running.insert(id, shown.clone());
+        drop(running);
         Ok(Place { statements: self.clone(), id, shown, _permit: permit })
     }
 
@@ -244,13 +254,21 @@ pub enum RunError {
     /// Too many run already.
     #[error("{RUNNING_MAX} statements run at once, which is as many as a node takes; try again")]
     Full,
+    /// Its caller has as many as they may.
+    #[error(
+        "{queries_max} of your statements run on this node, as many as your quota allows; try again"
+    )]
+    OverQuota {
+        /// How many that is.
+        queries_max: u64,
+    },
     /// Somebody asked for it to be stopped.
     #[error("the statement was cancelled on request")]
     Cancelled,
 }
 
 /// A statement to be run.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Asked {
     /// Its text.
     pub sql: String,
@@ -307,12 +325,12 @@ type Parts = mpsc::Sender<Result<RecordBatch, RunError>>;
 
 /// Starts a statement; answers when its columns are known.
 pub async fn run(node: &Arc<Node>, asked: Asked) -> Result<Running, RunError> {
-    let place = node.statements.admit(&asked.sql, asked.door, &asked.asker)?;
+    let place = node.admit(&asked.sql, asked.door, &asked.asker)?;
     let (parts, batches) = mpsc::channel(BATCHES_BUFFERED);
     let (head, begun) = oneshot::channel();
     let running = node.clone();
-    // Statements have their own threads: a long one must not hold up appends.
-    node.query_runtime.spawn(async move {
+    let span = trace::statement(asked.door.name());
+    let run = async move {
         let watch = Stopwatch::start();
         let mut head = Some(head);
         let timeout = asked.timeout.min(TIMEOUT_MAX);
@@ -329,13 +347,16 @@ pub async fn run(node: &Arc<Node>, asked: Asked) -> Result<Running, RunError> {
         drop(place);
         running.metrics.query_answered(ended.is_ok(), watch.elapsed());
         if let Err(error) = ended {
+            trace::statement_failed();
             // A caller that left needs no answer.
             let _ = match head {
                 Some(head) => head.send(Err(error)).map_err(|_| ()),
                 None => parts.send(Err(error)).await.map_err(|_| ()),
             };
         }
-    });
+    };
+    // Statements have their own threads: a long one must not hold up appends.
+    node.query_runtime.spawn(run.instrument(span));
     let Head { schema, as_of, tag } = begun.await.unwrap_or(Err(RunError::Cancelled))?;
     Ok(Running { schema, as_of, tag, batches })
 }
@@ -347,18 +368,28 @@ async fn answer(
     head: &mut Option<oneshot::Sender<Result<Head, RunError>>>,
     parts: &Parts,
 ) -> Result<(), RunError> {
-    let caller = &asked.asker.caller;
-    let engine = node.engine(caller);
+    let engine = node.engine(&asked.asker.caller);
+    let planning = trace::planning();
     let answer = engine.run_with(&asked.sql, &asked.parameters, asked.freshness.clone()).await;
+    drop(planning);
     let tag = answer.as_ref().map(|answer| answer.tag.as_str());
-    audit::statement(caller, asked.door.name(), &asked.sql, tag);
+    node.guard.audit().statement(&asked.asker, asked.door, &asked.sql, tag);
     let Answer { schema, mut batches, as_of, tag } = answer?;
+    trace::statement_did(&tag);
+    let _executing = trace::executing();
     let schema = told(&schema, asked.told.as_ref())?;
     place.answers();
+    // Rows that are there at once go out together with the columns, not after them.
+    let mut begun = batches.next().now_or_never();
     if let Some(head) = head.take() {
         let _ = head.send(Ok(Head { schema: schema.clone(), as_of, tag }));
     }
-    while let Some(batch) = batches.next().await {
+    loop {
+        let next = match begun.take() {
+            Some(next) => next,
+            None => batches.next().await,
+        };
+        let Some(batch) = next else { break };
         let batch = as_told(batch?, &schema)?;
         place.gave(batch.num_rows());
         parts.send(Ok(batch)).await.map_err(|_| RunError::Cancelled)?;

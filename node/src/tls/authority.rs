@@ -5,17 +5,22 @@
 
 use std::net::IpAddr;
 
+use rcgen::string::Ia5String;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
-    RevokedCertParams, SanType, SerialNumber,
+    PKCS_ECDSA_P256_SHA256, PublicKeyData, RevokedCertParams, SanType, SerialNumber,
+    SignatureAlgorithm,
 };
 use time::{Duration, OffsetDateTime};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use tokio_rustls::rustls::pki_types::{
+    CertificateDer, CertificateRevocationListDer, PrivateKeyDer,
+};
 
 use super::der::{Certificate, RevocationList};
-use super::verify::node_uri;
+use super::verify::{INVITER_URI, node_uri};
+use crate::access::sha256;
 use crate::clock;
 
 /// How long an authority lasts. It is what everybody trusts, and so hard to replace.
@@ -34,6 +39,19 @@ pub struct Made {
     pub certificate: String,
     /// Its key.
     pub key: String,
+}
+
+/// The public half of a key that another machine has made and keeps.
+struct ShownKey<'a>(&'a [u8]);
+
+impl PublicKeyData for ShownKey<'_> {
+    fn der_bytes(&self) -> &[u8] {
+        self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &PKCS_ECDSA_P256_SHA256
+    }
 }
 
 /// Why nothing was made.
@@ -60,6 +78,7 @@ pub enum AuthorityError {
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     own: Certificate,
+    der: CertificateDer<'static>,
 }
 
 fn now() -> OffsetDateTime {
@@ -96,6 +115,39 @@ pub fn make_authority(purpose: &str) -> Result<Made, AuthorityError> {
     Ok(Made { certificate, key: key.serialize_pem() })
 }
 
+/// The SHA-256 of a certificate, by which an authority is known that nobody trusts yet.
+pub fn sum(certificate: &str) -> Option<[u8; 32]> {
+    let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
+    Some(sha256(&der))
+}
+
+/// Makes a key: its text, and the half that may be shown.
+pub fn make_key() -> Result<(String, Vec<u8>), AuthorityError> {
+    let key = KeyPair::generate()?;
+    Ok((key.serialize_pem(), key.public_key_raw().to_vec()))
+}
+
+fn text(name: &str) -> Result<Ia5String, AuthorityError> {
+    name.try_into().map_err(|_| AuthorityError::Name { name: name.to_owned() })
+}
+
+fn of_node(
+    cluster: &str,
+    name: &str,
+    hosts: &[String],
+    addresses: &[IpAddr],
+) -> Result<CertificateParams, AuthorityError> {
+    let mut params = params(name, CERTIFICATE_DAYS);
+    params.subject_alt_names.push(SanType::URI(text(&node_uri(cluster, name))?));
+    for host in hosts {
+        params.subject_alt_names.push(SanType::DnsName(text(host)?));
+    }
+    params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
+    params.extended_key_usages =
+        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    Ok(params)
+}
+
 impl Authority {
     /// From its files.
     pub fn read(certificate: &str, key: &str) -> Result<Authority, AuthorityError> {
@@ -114,7 +166,7 @@ impl Authority {
         if let Some(id) = &own.key_id {
             params.key_identifier_method = KeyIdMethod::PreSpecified(id.clone());
         }
-        Ok(Authority { issuer: Issuer::new(params, key), own })
+        Ok(Authority { issuer: Issuer::new(params, key), own, der })
     }
 
     /// Whether it signed this certificate.
@@ -130,18 +182,37 @@ impl Authority {
         hosts: &[String],
         addresses: &[IpAddr],
     ) -> Result<Made, AuthorityError> {
-        let mut params = params(name, CERTIFICATE_DAYS);
-        let text = |name: &str| {
-            name.try_into().map_err(|_| AuthorityError::Name { name: name.to_owned() })
-        };
-        params.subject_alt_names.push(SanType::URI(text(&node_uri(cluster, name))?));
-        for host in hosts {
-            params.subject_alt_names.push(SanType::DnsName(text(host)?));
+        self.sign(of_node(cluster, name, hosts, addresses)?)
+    }
+
+    /// The same for a key whose other half stays where it was made.
+    pub fn certify_node(
+        &self,
+        cluster: &str,
+        name: &str,
+        hosts: &[String],
+        addresses: &[IpAddr],
+        key: &[u8],
+    ) -> Result<String, AuthorityError> {
+        // A point of the curve P-256, not compressed.
+        if key.len() != 65 || key[0] != 4 {
+            return Err(AuthorityError::Unfit { reason: "the key shown is none of ours".into() });
         }
-        params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        self.sign(params)
+        let params = of_node(cluster, name, hosts, addresses)?;
+        Ok(self.certify(params, &ShownKey(key))?.pem())
+    }
+
+    /// What a new machine meets that has a join token: neither a node nor a user, and gone soon.
+    pub fn make_inviter(
+        &self,
+    ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), AuthorityError> {
+        let mut params = params("inviter", 1);
+        params.subject_alt_names.push(SanType::URI(text(INVITER_URI)?));
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        let key = KeyPair::generate()?;
+        let certificate = self.certify(params, &key)?;
+        let chain = vec![certificate.der().clone(), self.der.clone()];
+        Ok((chain, PrivateKeyDer::Pkcs8(key.serialize_der().into())))
     }
 
     /// Makes the certificate of a user.
@@ -151,18 +222,27 @@ impl Authority {
         self.sign(params)
     }
 
-    fn sign(&self, mut params: CertificateParams) -> Result<Made, AuthorityError> {
+    fn sign(&self, params: CertificateParams) -> Result<Made, AuthorityError> {
+        let key = KeyPair::generate()?;
+        let certificate = self.certify(params, &key)?.pem();
+        Ok(Made { certificate, key: key.serialize_pem() })
+    }
+
+    fn certify(
+        &self,
+        mut params: CertificateParams,
+        key: &impl PublicKeyData,
+    ) -> Result<rcgen::Certificate, AuthorityError> {
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate()?;
-        let certificate = params.signed_by(&key, &self.issuer)?;
+        let certificate = params.signed_by(key, &self.issuer)?;
         let read = Certificate::read(certificate.der());
         if !read.is_some_and(|read| self.has_signed(&read)) {
             let reason = "its name has more parts than `alluvium cert ca` gives".to_owned();
             return Err(AuthorityError::Unfit { reason });
         }
-        Ok(Made { certificate: certificate.pem(), key: key.serialize_pem() })
+        Ok(certificate)
     }
 
     /// The text of a file of revocation lists with one number more in this authority's list.

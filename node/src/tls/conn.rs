@@ -8,16 +8,19 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
-use super::gate::Place;
+use super::Door;
 use super::identity::Caller;
+use super::patience::{FIRST_WORDS_MAX, Patience, STALL_MAX};
+use super::places::Place;
 
 /// See the module. Reading ends once the certificate of the other end is revoked: what was
-/// accepted before may still be answered, nothing more is taken in.
+/// accepted before may still be answered, nothing more is taken in. It ends too when patience does.
 #[derive(Debug)]
 pub struct Conn {
     io: Io,
     caller: Caller,
     place: Option<Place>,
+    patience: Patience,
 }
 
 #[derive(Debug)]
@@ -29,12 +32,25 @@ enum Io {
 impl Conn {
     /// One that can be read and changed on the way.
     pub fn plain(stream: TcpStream, caller: Caller, place: Option<Place>) -> Conn {
-        Conn { io: Io::Plain(stream), caller, place }
+        Conn::new(Io::Plain(stream), caller, place)
     }
 
     /// One that cannot.
     pub fn tls(stream: TlsStream<TcpStream>, caller: Caller, place: Option<Place>) -> Conn {
-        Conn { io: Io::Tls(Box::new(stream)), caller, place }
+        Conn::new(Io::Tls(Box::new(stream)), caller, place)
+    }
+
+    fn new(io: Io, caller: Caller, place: Option<Place>) -> Conn {
+        let visitor = place.as_ref().map(|place| place.visitor().clone());
+        let patience = Patience::with(visitor.clone());
+        Conn { io, caller: caller.visits(visitor), place, patience }
+    }
+
+    /// The other end has to begin soon with what the protocol of this door begins with.
+    #[must_use]
+    pub fn awaits_first_words(mut self, door: Door) -> Conn {
+        self.patience.await_first_words(door, FIRST_WORDS_MAX);
+        self
     }
 
     /// Who is at its other end.
@@ -44,7 +60,7 @@ impl Conn {
 
     /// The socket below, where nothing encrypts it yet.
     pub fn into_plain(self) -> Option<(TcpStream, Caller, Option<Place>)> {
-        let Conn { io, caller, place } = self;
+        let Conn { io, caller, place, patience: _ } = self;
         match io {
             Io::Plain(stream) => Some((stream, caller, place)),
             Io::Tls(_) => None,
@@ -61,6 +77,15 @@ impl Conn {
             }
             Io::Tls(_) => Ok(None),
         }
+    }
+
+    /// What came of sending; an error where it has been waited for too long.
+    fn sent<T>(&mut self, cx: &mut Context<'_>, sent: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if sent.is_pending() {
+            return self.patience.poll_stall(cx, STALL_MAX).map(Err);
+        }
+        self.patience.moved();
+        sent
     }
 
     fn check(&self) -> io::Result<()> {
@@ -80,7 +105,7 @@ impl AsyncRead for Conn {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = match &mut self.io {
-            Io::Plain(stream) => return Pin::new(stream).poll_read(cx, buffer),
+            Io::Plain(stream) => Pin::new(stream).poll_read(cx, buffer),
             Io::Tls(stream) => Pin::new(stream).poll_read(cx, buffer),
         };
         // After reading: what came after the certificate was revoked is not handed on.
@@ -88,7 +113,13 @@ impl AsyncRead for Conn {
             buffer.set_filled(before);
             return Poll::Ready(Err(revoked));
         }
-        read
+        match read {
+            Poll::Ready(read) => {
+                self.patience.heard(buffer.filled().len() - before);
+                Poll::Ready(read)
+            }
+            Poll::Pending => self.patience.poll_silence(cx).map(Err),
+        }
     }
 }
 
@@ -98,10 +129,11 @@ impl AsyncWrite for Conn {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        match &mut self.io {
+        let sent = match &mut self.io {
             Io::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
             Io::Tls(stream) => Pin::new(stream).poll_write(cx, bytes),
-        }
+        };
+        self.sent(cx, sent)
     }
 
     fn poll_write_vectored(
@@ -109,10 +141,11 @@ impl AsyncWrite for Conn {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        match &mut self.io {
+        let sent = match &mut self.io {
             Io::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
             Io::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
-        }
+        };
+        self.sent(cx, sent)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -123,16 +156,19 @@ impl AsyncWrite for Conn {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.io {
-            Io::Plain(stream) => Pin::new(stream).poll_flush(cx),
+        let sent = match &mut self.io {
+            // Holds nothing back, so its answer says nothing about the other end.
+            Io::Plain(stream) => return Pin::new(stream).poll_flush(cx),
             Io::Tls(stream) => Pin::new(stream).poll_flush(cx),
-        }
+        };
+        self.sent(cx, sent)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.io {
+        let sent = match &mut self.io {
             Io::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
             Io::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
-        }
+        };
+        self.sent(cx, sent)
     }
 }

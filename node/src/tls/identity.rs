@@ -11,6 +11,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::places::{Reason, Visitor};
+
 /// The name of a user that a certificate proves: the common name of its subject.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CertifiedName(Arc<str>);
@@ -68,12 +70,33 @@ pub struct Caller {
     /// Whether what it says cannot be read or changed on the way.
     pub is_encrypted: bool,
     proof: Option<Arc<Proof>>,
+    /// None where this side made the connection.
+    visitor: Option<Arc<Visitor>>,
 }
 
 impl Caller {
     /// With what its certificate proves, where it showed one that was verified.
     pub fn new(remote: SocketAddr, is_encrypted: bool, proof: Option<Arc<Proof>>) -> Caller {
-        Caller { remote, is_encrypted, proof }
+        Caller { remote, is_encrypted, proof, visitor: None }
+    }
+
+    /// The same, with a place at a door.
+    pub(super) fn visits(self, visitor: Option<Arc<Visitor>>) -> Caller {
+        Caller { visitor, ..self }
+    }
+
+    /// A request of it was let in: its connection keeps its place from now on.
+    pub fn let_in(&self) {
+        if let Some(visitor) = &self.visitor {
+            visitor.let_in();
+        }
+    }
+
+    /// Counts that its connection is ended from this side.
+    pub fn turned_away(&self, reason: Reason) {
+        if let Some(visitor) = &self.visitor {
+            visitor.turned_away(reason);
+        }
     }
 
     /// The user that its certificate names. None without one, and once it is revoked.

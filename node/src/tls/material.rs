@@ -14,10 +14,10 @@ use tokio_rustls::rustls::pki_types::{
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::version::TLS13;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
+use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
 
 use super::der::{Certificate, RevocationList};
-use super::verify::AnyNode;
+use super::verify::{AnyNode, Inviter};
 
 /// Which files a node reads. All of them are read again when they change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -94,6 +94,12 @@ pub enum TlsError {
         /// What is wrong.
         reason: String,
     },
+    /// Whom to trust of those that are no nodes is up to the machine.
+    #[error(
+        "this machine trusts no authority; the package ca-certificates brings them, or SSL_CERT_FILE \
+         names some"
+    )]
+    NoRoots,
 }
 
 /// What connections are encrypted with.
@@ -145,6 +151,34 @@ impl Material {
         };
         Ok(Material { clients, peers, revoked: lists.revoked, ends })
     }
+}
+
+/// What new machines meet that have nothing but a join token. Fit for HTTP alone.
+pub fn for_invited(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<Material, Error> {
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .expect("the provider knows TLS 1.3")
+        .with_no_client_auth()
+        .with_single_cert(chain, key)?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    let config = Arc::new(config);
+    let clients = Some([config.clone(), config.clone(), config]);
+    Ok(Material { clients, peers: None, revoked: BTreeSet::new(), ends: Vec::new() })
+}
+
+/// How such a machine meets who hands out certificates for the authority with this sum.
+pub fn for_inviter(authority: [u8; 32]) -> Arc<ClientConfig> {
+    let mut config = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .expect("the provider knows TLS 1.3")
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(Inviter::of(authority)))
+        .with_no_client_auth();
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Arc::new(config)
 }
 
 /// Revocation lists, as they stand and as they are looked up.
@@ -282,18 +316,28 @@ fn for_peers(
     Ok((Arc::new(server), Arc::new(client)))
 }
 
-/// How a client of ours meets a node: it checks the node's certificate for the host it asked for.
-pub fn for_commands(ca: &Path, pair: Option<&Pair>) -> Result<Arc<ClientConfig>, TlsError> {
-    let builder = ClientConfig::builder_with_provider(provider())
+/// How a host on the web is met: as its name says, and vouched for by this authority or by one that
+/// the machine trusts.
+pub fn for_web(ca: Option<&Path>) -> Result<Arc<ClientConfig>, TlsError> {
+    let roots = match ca {
+        Some(ca) => authorities(ca)?,
+        None => Arc::new(trusted_here()?),
+    };
+    let mut config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("the provider knows TLS 1.2 and 1.3")
-        .with_root_certificates(authorities(ca)?);
-    let mut config = match pair {
-        Some(pair) => builder
-            .with_client_auth_cert(certificates(&pair.certificate)?, key(&pair.key)?)
-            .map_err(|error| unfit(&pair.certificate, error.to_string()))?,
-        None => builder.with_no_client_auth(),
-    };
-    config.alpn_protocols = vec![b"h2".to_vec()];
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
+}
+
+/// Whom this machine trusts, without those that cannot be read: they are of others' making.
+fn trusted_here() -> Result<RootCertStore, TlsError> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    if roots.is_empty() {
+        return Err(TlsError::NoRoots);
+    }
+    Ok(roots)
 }

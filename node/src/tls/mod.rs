@@ -1,8 +1,9 @@
 //! Certificates and encrypted connections: what every door and every link between nodes uses.
 //!
 //! [`Tls`] holds what the files say at this moment; [`material`] reads them, [`der`] and
-//! [`verify`] tell whose a certificate is, [`gate`] is where connections come in, [`conn`] is one
-//! of them, [`identity`] who is at its other end, and [`authority`] makes certificates.
+//! [`verify`] tell whose a certificate is, [`gate`] is where connections come in, [`places`] says
+//! how many, [`conn`] is one of them, [`patience`] what it may take its time with, [`identity`] who
+//! is at its other end, [`authority`] makes certificates, and [`files`] writes them.
 //!
 //! Files that change are read again. Files that cannot be used change nothing: the node goes on
 //! with what it has, and says so.
@@ -10,9 +11,12 @@
 pub mod authority;
 pub mod conn;
 pub mod der;
+pub mod files;
 pub mod gate;
 pub mod identity;
 pub mod material;
+mod patience;
+pub mod places;
 pub mod verify;
 
 use std::io;
@@ -25,17 +29,19 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, ServerConfig};
+use tokio_rustls::rustls::{ClientConfig, Error, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 pub use self::conn::Conn;
-pub use self::gate::{Gate, Place};
+pub use self::gate::Gate;
 pub use self::material::{Pair, TlsError, TlsFiles};
 
+use self::authority::{Authority, AuthorityError};
 use self::der::Certificate;
 use self::gate::HANDSHAKE_MAX;
 use self::identity::{Caller, Proof};
 use self::material::Material;
+use self::places::{Place, Places, Reason};
 use crate::clock;
 
 /// Between two looks at the files.
@@ -54,11 +60,35 @@ pub enum Door {
     Postgres,
 }
 
+impl Door {
+    /// All of them, in the order of their places.
+    const ALL: [Door; 4] = [Door::Clients, Door::Peers, Door::Http, Door::Postgres];
+
+    /// As metrics say it: the name of the address in the ready file.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Door::Clients => "client",
+            Door::Peers => "peer",
+            Door::Http => "http",
+            Door::Postgres => "pg",
+        }
+    }
+}
+
 /// A certificate that the other end of an open connection has shown.
 #[derive(Debug)]
 struct Shown {
     issuer_and_serial: (Vec<u8>, Vec<u8>),
     proof: Weak<Proof>,
+}
+
+/// The files as they were looked at last.
+#[derive(Debug)]
+struct Seen {
+    /// Their ages and lengths.
+    files: Vec<Option<(SystemTime, u64)>>,
+    /// Why they are not in use.
+    refused: Option<String>,
 }
 
 /// See the module.
@@ -67,13 +97,26 @@ pub struct Tls {
     files: TlsFiles,
     material: ArcSwap<Material>,
     shown: Mutex<Vec<Shown>>,
+    places: [Arc<Places>; Door::ALL.len()],
 }
 
 impl Tls {
     /// Reads the files.
     pub fn load(files: TlsFiles) -> Result<Arc<Tls>, TlsError> {
         let material = ArcSwap::from_pointee(Material::load(&files)?);
-        Ok(Arc::new(Tls { files, material, shown: Mutex::default() }))
+        Ok(Arc::new(Tls { files, material, shown: Mutex::default(), places: Default::default() }))
+    }
+
+    /// For whoever has a join token: shows a certificate made for this alone.
+    pub fn for_invited(authority: &Authority) -> Result<Arc<Tls>, AuthorityError> {
+        let (chain, key) = authority.make_inviter()?;
+        let unfit = |error: Error| AuthorityError::Unfit { reason: error.to_string() };
+        Ok(Arc::new(Tls {
+            files: TlsFiles::default(),
+            material: ArcSwap::from_pointee(material::for_invited(chain, key).map_err(unfit)?),
+            shown: Mutex::default(),
+            places: Default::default(),
+        }))
     }
 
     /// What a door encrypts with, if it does.
@@ -93,6 +136,16 @@ impl Tls {
         self.server(door).is_some()
     }
 
+    /// The connections that came in at a door.
+    fn places(&self, door: Door) -> &Arc<Places> {
+        &self.places[door as usize]
+    }
+
+    /// What is to be said of the connections of each door.
+    pub fn doors(&self) -> impl Iterator<Item = (&'static str, &Places)> {
+        Door::ALL.into_iter().map(|door| (door.as_str(), self.places(door).as_ref()))
+    }
+
     /// How many seconds each certificate has left, by file.
     pub fn seconds_left(&self) -> Vec<(String, i64)> {
         let now = clock::now().0 / 1_000_000;
@@ -110,12 +163,30 @@ impl Tls {
     ) -> io::Result<Conn> {
         let config = self.server(door).ok_or(io::ErrorKind::Unsupported)?;
         let handshake = TlsAcceptor::from(config).accept(stream);
-        let stream = tokio::time::timeout(HANDSHAKE_MAX, handshake).await??;
-        let caller = self.caller(remote, stream.get_ref().1.peer_certificates())?;
-        if door == Door::Peers && !caller.is_some_node() {
-            return Err(refused("the certificate is not that of a node".into()));
+        let gave_way = async {
+            match &place {
+                Some(place) => place.gave_way().await,
+                None => std::future::pending().await,
+            }
+        };
+        let made = tokio::select! {
+            made = tokio::time::timeout(HANDSHAKE_MAX, handshake) => made,
+            gave_way = gave_way => return Err(gave_way),
+        };
+        let accepted = made.map_err(io::Error::from).flatten().and_then(|stream| {
+            let caller = self.caller(remote, stream.get_ref().1.peer_certificates())?;
+            if door == Door::Peers && !caller.is_some_node() {
+                return Err(refused("the certificate is not that of a node".into()));
+            }
+            Ok((stream, caller))
+        });
+        if accepted.is_err()
+            && let Some(place) = &place
+        {
+            place.visitor().turned_away(Reason::Handshake);
         }
-        Ok(Conn::tls(TlsStream::Server(stream), caller, place))
+        let (stream, caller) = accepted?;
+        Ok(Conn::tls(TlsStream::Server(stream), caller, place).awaits_first_words(door))
     }
 
     /// Connects to another node, `name` where it is known who listens there.
@@ -204,29 +275,39 @@ impl Tls {
                 return tracing::error!(%error, "changed certificates are not looked for");
             }
         };
-        let mut seen = self.look();
+        let mut seen = Seen { files: self.look(), refused: None };
         loop {
             let is_told = tokio::select! {
                 _ = told.recv() => true,
                 () = tokio::time::sleep(LOOK_AGAIN) => false,
             };
-            let look = self.look();
-            if !is_told && look == seen {
-                continue;
-            }
-            seen = look;
-            match self.reload() {
-                Ok(()) => tracing::info!("certificates are read again"),
-                Err(error) => tracing::error!(
-                    %error, "changed certificates cannot be used; the ones before stay in use"
-                ),
-            }
+            self.look_again(&mut seen, is_told);
         }
+    }
+
+    /// Reads the files again where they have changed, and as long as they cannot be used: what was
+    /// wrong may pass without another change, such as that nobody here may read them yet.
+    fn look_again(&self, seen: &mut Seen, is_told: bool) {
+        let files = self.look();
+        if !is_told && files == seen.files && seen.refused.is_none() {
+            return;
+        }
+        seen.files = files;
+        let refused = self.reload().err().map(|error| error.to_string());
+        match &refused {
+            None => tracing::info!("certificates are read again"),
+            // Said once.
+            Some(_) if !is_told && seen.refused == refused => {}
+            Some(error) => tracing::error!(
+                %error, "changed certificates cannot be used; the ones before stay in use"
+            ),
+        }
+        seen.refused = refused;
     }
 
     /// Ages and lengths of the files.
     fn look(&self) -> Vec<Option<(SystemTime, u64)>> {
-        let look = |path: &std::path::Path| {
+        let look = |path: &Path| {
             let data = std::fs::metadata(path).ok()?;
             Some((data.modified().ok()?, data.len()))
         };
@@ -234,17 +315,23 @@ impl Tls {
     }
 }
 
-/// How a command of this program meets a node: encrypted, and sure of which host it is.
+/// How a server is met by who is no node: encrypted, and sure of which host it is.
 #[derive(Clone, Debug)]
 pub struct ClientTls(Arc<ClientConfig>);
 
 impl ClientTls {
-    /// Trusts who this authority signed; shows its own certificate where it has one.
-    pub fn load(ca: &Path, pair: Option<&Pair>) -> Result<ClientTls, TlsError> {
-        Ok(ClientTls(material::for_commands(ca, pair)?))
+    /// For hosts that are no nodes and speak HTTP: trusts whom this machine trusts, or this
+    /// authority alone.
+    pub fn web(ca: Option<&Path>) -> Result<ClientTls, TlsError> {
+        Ok(ClientTls(material::for_web(ca)?))
     }
 
-    /// Connects to a node.
+    /// For who hands out certificates of the authority whose own has this SHA-256.
+    pub fn invited(authority: [u8; 32]) -> ClientTls {
+        ClientTls(material::for_inviter(authority))
+    }
+
+    /// Connects to it.
     pub async fn connect(&self, addr: &str) -> io::Result<Conn> {
         let (stream, remote) = shake_hands(self.0.clone(), addr).await?;
         Ok(Conn::tls(stream, Caller::new(remote, true, None), None))
@@ -268,4 +355,39 @@ async fn shake_hands(
 
 fn refused(reason: String) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+
+    use super::authority::{Authority, make_authority};
+    use super::*;
+
+    #[test]
+    fn files_that_could_not_be_used_are_read_again_though_they_look_the_same() {
+        let dir = tempfile::tempdir().unwrap();
+        let made = make_authority("CA").unwrap();
+        let authority = Authority::read(&made.certificate, &made.key).unwrap();
+        let node = || authority.make_node("alluvium", "n1", &["localhost".into()], &[]).unwrap();
+        let [first, next] = [node(), node()];
+        let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
+        write("ca.crt", &made.certificate);
+        write("node.crt", &first.certificate);
+        write("node.key", &first.key);
+        let tls = Tls::load(TlsFiles::of_dir(dir.path())).unwrap();
+        let (before, mut seen) =
+            (tls.material.load_full(), Seen { files: tls.look(), refused: None });
+        write("node.key", &next.key);
+        write("node.crt", &"?".repeat(next.certificate.len()));
+        tls.look_again(&mut seen, true);
+        assert!(seen.refused.is_some() && Arc::ptr_eq(&before, &tls.material.load_full()));
+        let path = dir.path().join("node.crt");
+        let changed_at = fs::metadata(&path).unwrap().modified().unwrap();
+        write("node.crt", &next.certificate);
+        File::options().write(true).open(&path).unwrap().set_modified(changed_at).unwrap();
+        tls.look_again(&mut seen, false);
+        assert_eq!(seen.refused, None);
+        assert!(!Arc::ptr_eq(&before, &tls.material.load_full()));
+    }
 }

@@ -16,9 +16,13 @@ use tokio_rustls::rustls::{DigitallySignedStruct, Error, RootCertStore, Signatur
 use super::der::Certificate;
 use super::identity::{CertifiedName, Proof};
 use super::material::provider;
+use crate::access::sha256;
 
 /// How a certificate of a node begins to name it.
 const NODE_URI: &str = "alluvium://";
+
+/// Names who hands out a certificate for a join token. No node and no user has it.
+pub const INVITER_URI: &str = "alluvium://inviter";
 
 /// The URI that names a node.
 pub fn node_uri(cluster: &str, name: &str) -> String {
@@ -100,6 +104,68 @@ impl ServerCertVerifier for AnyNode {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// Takes who hands out certificates for the authority that a join token names, and nobody else: a
+/// node of the same authority could mean ill.
+#[derive(Debug)]
+pub struct Inviter {
+    /// The SHA-256 of the authority's certificate.
+    authority: [u8; 32],
+    signatures: AnyNode,
+}
+
+impl Inviter {
+    /// Of the authority with this sum.
+    pub fn of(authority: [u8; 32]) -> Inviter {
+        Inviter { authority, signatures: AnyNode::of(Arc::new(RootCertStore::empty())) }
+    }
+}
+
+impl ServerCertVerifier for Inviter {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let mut roots = RootCertStore::empty();
+        for authority in intermediates.iter().filter(|der| sha256(der) == self.authority) {
+            roots.add(authority.clone())?;
+        }
+        let signed = AnyNode::of(Arc::new(roots));
+        let verified =
+            signed.verify_server_cert(end_entity, &[], server_name, ocsp_response, now)?;
+        let read = Certificate::read(end_entity);
+        match read.is_some_and(|read| read.uris.iter().any(|uri| uri == INVITER_URI)) {
+            true => Ok(verified),
+            false => Err(Error::General("the certificate is not that of who invites".into())),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.signatures.verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.signatures.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.signatures.supported_verify_schemes()
     }
 }
 

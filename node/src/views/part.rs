@@ -1,25 +1,30 @@
 //! One view in one partition.
 //!
-//! Invariant: the state reflects exactly the events before `status().next`, and changes only while
-//! the lock is held for writing, a slice at a time.
+//! Invariants: the state reflects exactly the events before `status().next`, and changes only while
+//! the lock is held for writing, a slice at a time. What a state gave out is written only as long
+//! as it is the one in memory: after that, the database is what another one began from, or nothing.
+
+mod stored;
+#[cfg(test)]
+mod tests;
 
 use std::error::Error;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use alluvium_core::ids::{Offset, PartitionNumber};
-use alluvium_store::{
-    EventBatch, QuarantinedEvent, StoreError, ViewCheckpoint, ViewPlace, ViewStates,
-};
+use alluvium_store::{EventBatch, QuarantinedEvent, StoreError, ViewCheckpoint};
 use alluvium_views::fold::{
     Changes, Checkpoint, Definition, FoldError, KeyRange, Keys, Limits, Merge, Progress,
-    Quarantined, StoredError, StoredGroups, StoredProgress, ViewState, Visit, group_hash,
+    Quarantined, StoredGroups, StoredProgress, ViewState, group_hash,
 };
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-/// Groups of one part that stay in memory between two checkpoints.
-const RESIDENT_BYTES_MAX: usize = 256 << 20;
+pub use stored::StoredPart;
+
+use super::memory::{Room, Share};
 
 /// Where a part stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +47,8 @@ pub enum Condition {
         /// Why.
         reason: String,
     },
+    /// It takes over what another node has folded. Readers ask other nodes.
+    TakingOver,
     /// The view is gone, or the node is stopping.
     Stopped,
 }
@@ -54,15 +61,19 @@ pub struct ViewPart {
     state: RwLock<ViewState>,
     /// Held while the database is written, or looked at as a whole.
     writing: Mutex<()>,
+    /// How many states were thrown away: names the one in memory.
+    thrown_away: AtomicU64,
     stored: StoredPart,
+    memory: Share,
     status: watch::Sender<PartStatus>,
 }
 
-/// What of a part is in the database.
-#[derive(Clone, Debug)]
-pub struct StoredPart {
-    states: ViewStates,
-    place: ViewPlace,
+/// What is new since the last checkpoint.
+#[derive(Debug)]
+pub struct Taken {
+    checkpoint: Checkpoint,
+    /// The state that gave it out.
+    of: u64,
 }
 
 /// What a part has, for comparing it with the log.
@@ -111,43 +122,10 @@ pub enum ViewReadError {
     },
 }
 
-impl StoredPart {
-    /// Of one place of the database.
-    pub fn new(states: ViewStates, place: ViewPlace) -> StoredPart {
-        StoredPart { states, place }
-    }
-
-    /// Where it goes on after a crash at this moment: what retention must keep. `None` while it
-    /// would begin anew.
-    ///
-    /// # Errors
-    /// When the database cannot be read.
-    pub fn durable_next(&self) -> Result<Option<Offset>, StoreError> {
-        let row = self.states.durable_row(self.place)?;
-        // A row that cannot be read keeps everything: opening it says what is wrong.
-        Ok(row.map(|row| StoredProgress::of(&row).map_or(Offset::ZERO, |stored| stored.next)))
-    }
-}
-
-impl StoredGroups for StoredPart {
-    fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StoredError> {
-        self.states.get(self.place, keys).map_err(stored_error)
-    }
-
-    fn scan(&self, range: &KeyRange, visit: &mut Visit<'_>) -> Result<(), StoredError> {
-        let end = range.end.as_deref();
-        self.states.scan(self.place, &range.start, end, visit).map_err(stored_error)
-    }
-}
-
 /// An event as people read it: the columns that the view reads, as JSON.
 fn quarantined(found: &Quarantined) -> QuarantinedEvent {
     let event = alluvium_views::rows::to_json(&found.event);
     QuarantinedEvent { offset: found.offset, reason: found.reason.clone(), event }
-}
-
-fn stored_error(error: StoreError) -> StoredError {
-    StoredError(error.to_string())
 }
 
 impl ViewPart {
@@ -160,8 +138,9 @@ impl ViewPart {
         definition: &Arc<Definition>,
         stored: StoredPart,
         start: Offset,
+        memory: Share,
     ) -> Result<ViewPart, String> {
-        let state = open_state(definition, &stored, start)?;
+        let state = open_state(definition, &stored, start, &memory)?;
         let next = state.progress().next;
         let (status, _) = watch::channel(PartStatus { next, condition: Condition::Building });
         Ok(ViewPart {
@@ -169,21 +148,54 @@ impl ViewPart {
             definition: Arc::clone(definition),
             state: RwLock::new(state),
             writing: Mutex::new(()),
+            thrown_away: AtomicU64::new(0),
             stored,
+            memory,
             status,
         })
     }
 
-    /// Throws away what is in memory and goes on where the database has it.
+    /// Throws away what is in memory and goes on where the database has it. Blocks while that is
+    /// written.
     ///
     /// # Errors
     /// What is wrong with what is stored.
     pub fn reopen(&self, start: Offset) -> Result<(), String> {
-        let state = open_state(&self.definition, &self.stored, start)?;
+        self.close();
+        let state = open_state(&self.definition, &self.stored, start, &self.memory)?;
         let next = state.progress().next;
         *self.state.write() = state;
         self.status.send_modify(|status| status.next = next);
         Ok(())
+    }
+
+    /// Nothing that was given out is written from now on. Blocks while something is.
+    pub fn close(&self) {
+        let _writing = self.writing.lock();
+        self.thrown_away.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// What is in memory and stored gives way to what another node has: nobody reads it any more
+    /// when this returns. Ends with [`ViewPart::reopen`].
+    pub fn give_way(&self) {
+        self.set_condition(Condition::TakingOver);
+        drop(self.state.write());
+        self.close();
+    }
+
+    /// Whether there is something to read.
+    pub fn is_whole(&self) -> bool {
+        self.status.borrow().condition != Condition::TakingOver
+    }
+
+    fn check_whole(&self) -> Result<(), ViewReadError> {
+        let elsewhere = || ViewReadError::Stopped { view: self.name.clone() };
+        if self.is_whole() { Ok(()) } else { Err(elsewhere()) }
+    }
+
+    /// Whether the state that gave this out is the one in memory.
+    fn has(&self, of: u64) -> bool {
+        self.thrown_away.load(Ordering::Relaxed) == of
     }
 
     /// Which partition.
@@ -221,34 +233,49 @@ impl ViewPart {
         &self.stored
     }
 
-    /// Folds events; readers see them when this returns.
+    /// Folds events; readers see them when this returns. Says how much memory it has left.
     ///
     /// # Errors
     /// When it must be parked; what comes before the event that fails is folded.
-    pub fn fold(&self, events: &EventBatch) -> Result<(), FoldError> {
-        let (result, next) = {
+    pub fn fold(&self, events: &EventBatch) -> Result<Room, FoldError> {
+        let (result, progress) = {
             let mut state = self.state.write();
+            state.limit(limits(&self.memory));
             let result = state.fold(events.first, &events.rows, &self.stored);
-            (result, state.progress().next)
+            (result, state.progress())
         };
-        self.status.send_modify(|status| status.next = next);
-        result.map(|_| ())
+        self.status.send_modify(|status| status.next = progress.next);
+        result.map(|_| self.memory.room(progress.resident_bytes))
+    }
+
+    /// Keeps to its share of memory, which gets smaller when others join. Where events come,
+    /// folding them does so.
+    pub fn heed_share(&self) {
+        let taken = self.progress().resident_bytes;
+        if self.memory.room(taken) != Room::Enough {
+            self.state.write().shrink(limits(&self.memory));
+        }
     }
 
     /// What is new since the last checkpoint.
     ///
     /// # Errors
     /// When stored groups cannot be read.
-    pub fn checkpoint(&self) -> Result<Checkpoint, FoldError> {
-        self.state.write().checkpoint(&self.stored)
+    pub fn checkpoint(&self) -> Result<Taken, FoldError> {
+        let checkpoint = self.state.write().checkpoint(&self.stored)?;
+        Ok(Taken { checkpoint, of: self.thrown_away.load(Ordering::Relaxed) })
     }
 
-    /// Writes a checkpoint into the database. Blocks.
+    /// Writes a checkpoint into the database, unless its state was thrown away. Blocks.
     ///
     /// # Errors
     /// When the database refuses.
-    pub fn write(&self, checkpoint: &Checkpoint) -> Result<(), StoreError> {
+    pub fn write(&self, taken: &Taken) -> Result<(), StoreError> {
         let _writing = self.writing.lock();
+        if !self.has(taken.of) {
+            return Ok(());
+        }
+        let checkpoint = &taken.checkpoint;
         let quarantined: Vec<QuarantinedEvent> =
             checkpoint.quarantined.iter().map(quarantined).collect();
         let delete_ranges: Vec<(Vec<u8>, Option<Vec<u8>>)> =
@@ -265,9 +292,14 @@ impl ViewPart {
         )
     }
 
-    /// The checkpoint is in the database: what did not change since may leave memory.
-    pub fn checkpointed(&self) {
-        self.state.write().stored();
+    /// The checkpoint is in the database: what did not change since may leave memory. False where
+    /// its state was thrown away, and the one in memory knows nothing of it.
+    pub fn checkpointed(&self, taken: &Taken) -> bool {
+        let is_known = self.has(taken.of);
+        if is_known {
+            self.state.write().stored();
+        }
+        is_known
     }
 
     /// Changes whether it goes on.
@@ -279,15 +311,46 @@ impl ViewPart {
         });
     }
 
-    /// Offsets of the events it has set aside.
+    /// Events set aside that the database may not have yet: the newest, at most `max`.
+    pub fn quarantined_unstored(&self, max: usize) -> Vec<QuarantinedEvent> {
+        // As texts only when readers and the fold do not wait any more.
+        let newest: Vec<Quarantined> =
+            self.state.read().quarantined_unstored().rev().take(max).cloned().collect();
+        newest.iter().map(quarantined).collect()
+    }
+
+    /// Offsets of the events it had set aside when it was so far, in order.
     ///
     /// # Errors
-    /// When the database cannot be read.
-    pub fn quarantined(&self) -> Result<Vec<Offset>, StoreError> {
+    /// When the database cannot be read, or there were more than it keeps.
+    pub fn quarantined(&self, progress: &Progress) -> Result<Vec<Offset>, String> {
+        // Memory first: what leaves it meanwhile is in the database then.
+        let unstored: Vec<Offset> =
+            self.state.read().quarantined_unstored().map(|event| event.offset).collect();
         let StoredPart { states, place } = &self.stored;
-        let rows = states.quarantine(place.view, usize::MAX)?;
+        let rows = states.quarantine(place.view, usize::MAX).map_err(|error| error.to_string())?;
         let here = rows.into_iter().filter(|row| row.place == *place);
-        Ok(here.map(|row| row.event.offset).collect())
+        let all = here.map(|row| row.event.offset).chain(unstored);
+        let mut offsets: Vec<Offset> = all.filter(|offset| *offset < progress.next).collect();
+        offsets.sort_unstable();
+        offsets.dedup();
+        let count = progress.counts.quarantined;
+        if (offsets.len() as u64) < count {
+            return Err(format!(
+                "view \"{}\" has set {count} events of partition {} aside and keeps the newest {}, \
+                 so its groups cannot be compared with the events",
+                self.name,
+                self.partition(),
+                offsets.len()
+            ));
+        }
+        Ok(offsets)
+    }
+
+    /// Whether every event before `end` is folded and can be read.
+    pub fn has_reached(&self, end: Offset) -> bool {
+        let status = self.status.borrow();
+        end <= status.next && status.condition != Condition::TakingOver
     }
 
     /// Waits until every event before `end` is folded.
@@ -298,12 +361,12 @@ impl ViewPart {
         let mut status = self.status.subscribe();
         let reached = status.wait_for(|status| {
             end <= status.next
-                || matches!(status.condition, Condition::Parked { .. } | Condition::Stopped)
+                || !matches!(status.condition, Condition::Building | Condition::Serving)
         });
         let Ok(status) = reached.await else {
             return Err(ViewReadError::Stopped { view: self.name.clone() });
         };
-        if end <= status.next {
+        if end <= status.next && status.condition != Condition::TakingOver {
             return Ok(());
         }
         let view = self.name.clone();
@@ -314,9 +377,10 @@ impl ViewPart {
                 next: status.next,
                 reason: reason.clone(),
             }),
-            Condition::Building | Condition::Serving | Condition::Stopped => {
-                Err(ViewReadError::Stopped { view })
-            }
+            Condition::Building
+            | Condition::Serving
+            | Condition::TakingOver
+            | Condition::Stopped => Err(ViewReadError::Stopped { view }),
         }
     }
 
@@ -326,6 +390,7 @@ impl ViewPart {
     /// When stored groups cannot be read.
     pub fn read(&self, keys: &Keys, into: &mut Merge) -> Result<Offset, ViewReadError> {
         let state = self.state.read();
+        self.check_whole()?;
         state.read(keys, &self.stored, into).map_err(|error| self.damaged(&error))?;
         Ok(state.progress().next)
     }
@@ -341,6 +406,7 @@ impl ViewPart {
         into: &mut Merge,
     ) -> Result<Changes, ViewReadError> {
         let state = self.state.read();
+        self.check_whole()?;
         state.changed(since, max, &self.stored, into).map_err(|error| self.damaged(&error))
     }
 
@@ -396,13 +462,17 @@ pub fn reason_of(error: &FoldError) -> String {
     }
 }
 
+fn limits(memory: &Share) -> Limits {
+    Limits { resident_bytes_max: memory.bytes() }
+}
+
 fn open_state(
     definition: &Arc<Definition>,
     stored: &StoredPart,
     start: Offset,
+    memory: &Share,
 ) -> Result<ViewState, String> {
     let row = stored.states.row(stored.place).map_err(|error| error.to_string())?;
-    let limits = Limits { resident_bytes_max: RESIDENT_BYTES_MAX };
-    ViewState::open(Arc::clone(definition), start, row.as_deref(), limits)
+    ViewState::open(Arc::clone(definition), start, row.as_deref(), limits(memory))
         .map_err(|error| error.to_string())
 }

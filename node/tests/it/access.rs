@@ -8,38 +8,53 @@ use std::time::Duration;
 
 use super::node::{Node, alluvium, data_dir, text};
 
-const ADMIN_PASSWORD: &str = "a long sentence of the admin";
+/// Of the first admin.
+pub const ADMIN_PASSWORD: &str = "a long sentence of the admin";
 
 /// A node that is there, with the password of its first admin in a file.
-fn guarded(dir: &Path) -> Node {
+pub fn guarded(dir: &Path) -> Node {
+    guarded_with(dir, &[])
+}
+
+fn guarded_with(dir: &Path, flags: &[&str]) -> Node {
     let file = dir.with_extension("password");
     std::fs::write(&file, format!("{ADMIN_PASSWORD}\n")).expect("write the password");
     let file = file.to_str().expect("a path is text");
-    Node::start_with(dir, &["--auth", "required", "--admin-password-file", file])
+    let all = [&["--auth", "required", "--admin-password-file", file], flags].concat();
+    Node::start_with(dir, &all)
 }
 
 /// One request; its status and body.
 fn request(node: &Node, head: &str, user: Option<&str>, body: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(node.address("http")).expect("connect");
-    stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a time-out");
-    let authorization = user.map_or(String::new(), |user| {
-        let password = if user == "admin" { ADMIN_PASSWORD } else { user };
-        format!("authorization: Basic {}\r\n", base64(&format!("{user}:{password}")))
-    });
-    let length = body.len();
-    let text = format!(
-        "{head} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n{authorization}content-length: \
-         {length}\r\n\r\n{body}"
-    );
-    stream.write_all(text.as_bytes()).expect("ask");
     let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).expect("an answer");
+    ask(node, head, user, "*/*", body).read_to_end(&mut answer).expect("an answer");
     let answer = String::from_utf8_lossy(&answer).into_owned();
     let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok());
     (status.unwrap_or_else(|| panic!("no status in {answer:?}")), answer)
 }
 
-fn sql(node: &Node, user: Option<&str>, sql: &str) -> (u16, String) {
+/// The same, before anything is read of the answer.
+fn ask(node: &Node, head: &str, user: Option<&str>, accept: &str, body: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(node.address("http")).expect("connect");
+    stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a time-out");
+    let authorization = user.map_or(String::new(), |user| {
+        if user.starts_with("Bearer ") {
+            return format!("authorization: {user}\r\n");
+        }
+        let password = if user == "admin" { ADMIN_PASSWORD } else { user };
+        format!("authorization: Basic {}\r\n", base64(&format!("{user}:{password}")))
+    });
+    let length = body.len();
+    let text = format!(
+        "{head} HTTP/1.1\r\nhost: x\r\nconnection: close\r\naccept: {accept}\r\n{authorization}\
+         content-length: {length}\r\n\r\n{body}"
+    );
+    stream.write_all(text.as_bytes()).expect("ask");
+    stream
+}
+
+/// A statement over HTTP; its status and answer.
+pub fn sql(node: &Node, user: Option<&str>, sql: &str) -> (u16, String) {
     request(node, "POST /v1/sql", user, sql)
 }
 
@@ -77,30 +92,37 @@ fn furnish(node: &Node) {
     }
 }
 
+/// The rows of a table in the document, as text.
+fn table(header: &str) -> Vec<Vec<String>> {
+    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/SECURITY.md");
+    let document = std::fs::read_to_string(document).expect("the document");
+    let rows = document
+        .lines()
+        .skip_while(|line| *line != header)
+        .skip(2)
+        .take_while(|line| line.starts_with('|'));
+    let cells = |row: &str| -> Vec<String> {
+        let cells = row.trim_matches('|').split('|');
+        cells.map(|cell| cell.trim().trim_matches('`').to_owned()).collect()
+    };
+    rows.map(cells).collect()
+}
+
 #[test]
 fn everyone_may_do_what_the_document_says() {
     let (_dir, path) = data_dir();
     let node = guarded(&path);
     furnish(&node);
-    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/SECURITY.md");
-    let document = std::fs::read_to_string(document).expect("the document");
-    let header = "| statement | nobody | reader | writer | operator | admin |";
-    let rows: Vec<Vec<&str>> = document
-        .lines()
-        .skip_while(|line| *line != header)
-        .skip(2)
-        .take_while(|line| line.starts_with('|'))
-        .map(|line| line.trim_matches('|').split('|').map(str::trim).collect())
-        .collect();
+    let rows = table("| statement | nobody | reader | writer | operator | admin |");
     assert!(40 < rows.len(), "the table is there");
     let callers = [None, Some("reader"), Some("writer"), Some("operators_user"), Some("admin")];
     let mut wrong = Vec::new();
     // Admins last: what they may do changes what there is.
     for (place, caller) in callers.into_iter().enumerate() {
         for row in &rows {
-            let statement = row[0].trim_matches('`');
+            let statement = row[0].as_str();
             let (status, answer) = sql(&node, caller, statement);
-            let is_as_said = match (row[place + 1], caller) {
+            let is_as_said = match (row[place + 1].as_str(), caller) {
                 ("no", None) => status == 401,
                 ("no", Some(_)) => status == 403,
                 ("yes", Some("admin")) => status != 401 && status != 403,
@@ -115,6 +137,48 @@ fn everyone_may_do_what_the_document_says() {
             }
         }
     }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn every_route_lets_in_whom_the_document_says() {
+    let (_dir, path) = data_dir();
+    let node = guarded(&path);
+    furnish(&node);
+    let rows = table("| call | needs |");
+    let routes = rows.iter().filter(|row| row[0].contains(' '));
+    let mut wrong = Vec::new();
+    for route in routes.clone() {
+        let (head, needs) = (route[0].as_str(), route[1].as_str());
+        let (name, body) = match needs {
+            "Insert" => ("rides", "{\"id\": 3, \"km\": 1.0}\n"),
+            "Statement" => ("", "SELECT 1"),
+            _ => ("best", ""),
+        };
+        let head = head.replace("{name}", name).replace("{file}", "missing.css");
+        for caller in [None, Some("reader"), Some("writer"), Some("operators_user"), Some("admin")]
+        {
+            let is_allowed = match (needs, caller) {
+                ("Open", _) | (_, Some("admin")) | ("User" | "Statement", Some(_)) => true,
+                ("Select", Some(user)) => user == "reader",
+                ("Insert", Some(user)) => user == "writer",
+                ("Operate", Some(user)) => user == "operators_user",
+                (_, None) => false,
+                (other, _) => panic!("{other} in the table"),
+            };
+            // Some answers do not end.
+            let mut begun = [0; "HTTP/1.1 200".len()];
+            ask(&node, &head, caller, "*/*", body).read_exact(&mut begun).expect("an answer");
+            let refused = match caller {
+                None => b"401",
+                Some(_) => b"403",
+            };
+            if begun.ends_with(refused) == is_allowed {
+                wrong.push(format!("{head} as {caller:?}: {}", String::from_utf8_lossy(&begun)));
+            }
+        }
+    }
+    assert!(10 < routes.count(), "the table is there");
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
@@ -138,6 +202,24 @@ fn events_are_taken_from_who_may_append() {
     // Nobody comes in over gRPC without saying who they are either.
     let output = node.client(&["sql", "-e", "SELECT 1"]);
     assert!(!output.status.success(), "{}", text(&output.stdout));
+}
+
+#[test]
+fn actors_are_shown_to_who_operates_the_cluster() {
+    let (_dir, path) = data_dir();
+    let node = guarded(&path);
+    furnish(&node);
+    // Its actor has answered.
+    assert_eq!(sql(&node, Some("reader"), "SELECT * FROM best").0, 200);
+    let actors = |user| request(&node, "GET /debug/actors", user, "");
+    assert_eq!([actors(None).0, actors(Some("reader")).0], [401, 403]);
+    for user in ["operators_user", "admin"] {
+        let (status, answer) = actors(Some(user));
+        assert_eq!(status, 200, "{answer}");
+        for name in ["rides", "best"] {
+            assert!(answer.contains(&format!("\"name\":\"{name}\"")), "{answer}");
+        }
+    }
 }
 
 #[test]
@@ -176,6 +258,102 @@ fn passwords_policies_and_what_was_revoked() {
     assert_eq!(count("SELECT 1").0, 401);
     let (_, users) = sql(&node, Some("admin"), "SELECT * FROM system.users");
     assert!(!users.contains("argon2") && users.contains("operators_user"), "{users}");
+}
+
+#[test]
+fn what_was_done_and_refused_is_in_the_audit() {
+    let (_dir, path) = data_dir();
+    let node = guarded(&path);
+    furnish(&node);
+    assert_eq!(sql(&node, Some("reader"), "SELECT * FROM secret").0, 403);
+    let event = "{\"id\": 3, \"km\": 1.0}\n";
+    assert_eq!(request(&node, "POST /v1/streams/rides/events", Some("reader"), event).0, 403);
+    assert_eq!(sql(&node, Some("stranger"), "SELECT 1").0, 401);
+    // What waits to be kept is kept before the node ends.
+    assert_eq!(node.terminate(), Some(0));
+    let node = guarded(&path);
+    let question = "SELECT who, action, object, allowed FROM audit \
+                    WHERE happened_at <= now() AND (allowed OR reason <> '')";
+    let (status, audit) = sql(&node, Some("admin"), question);
+    assert_eq!(status, 200, "{audit}");
+    for said in [
+        r#""action":"FIRST ADMIN","object":"admin","allowed":true"#,
+        r#""who":"admin","action":"CREATE STREAM","object":null,"allowed":true"#,
+        r#""who":"admin","action":"GRANT","object":null,"allowed":true"#,
+        r#""who":"reader","action":"SELECT *","object":null,"allowed":false"#,
+        r#""who":"reader","action":"INSERT","object":"rides","allowed":false"#,
+        r#""who":"stranger","action":"LOGIN","object":null,"allowed":false"#,
+    ] {
+        assert!(audit.contains(said), "{said} is not in {audit}");
+    }
+    let clients = "SELECT count(*) AS c FROM audit WHERE client LIKE '127.0.0.1:%'";
+    let (_, clients) = sql(&node, Some("admin"), clients);
+    assert!(!clients.contains("\"c\":0"), "{clients}");
+}
+
+/// A token until 2100, and the key that signed it.
+#[test]
+fn a_token_of_somebody_else_is_for_a_user_who_is_there() {
+    let (_dir, path) = data_dir();
+    let keys = path.with_extension("keys");
+    let known = include_str!("../../src/access/jwt/rs256.json");
+    std::fs::write(&keys, known).expect("write the keys");
+    let known: serde_json::Value = serde_json::from_str(known).expect("it is JSON");
+    let token = format!("Bearer {}", known["token"].as_str().expect("a token"));
+    let keys = keys.to_str().expect("a path is text");
+    let issuer = ["--jwt-issuer", "https://issuer.example", "--jwt-keys", keys];
+    let node = guarded_with(&path, &[&issuer[..], &["--jwt-audience", "alluvium"]].concat());
+    let ask = |token: &str| sql(&node, Some(token), "SELECT 1").0;
+    assert_eq!(ask(&token), 401, "nobody has that name");
+    for (statement, expected) in [
+        ("CREATE USER ann", 200),
+        ("ALTER USER ann NOLOGIN", 401),
+        ("ALTER USER ann LOGIN", 200),
+        ("DROP USER ann", 401),
+    ] {
+        assert_eq!(sql(&node, Some("admin"), statement).0, 200, "{statement}");
+        assert_eq!(ask(&token), expected, "{statement}");
+    }
+    assert_eq!(sql(&node, Some("admin"), "CREATE USER ann").0, 200);
+    assert_eq!(sql(&node, Some(&token), "CREATE USER ben").0, 403);
+    assert_eq!(ask(&token[..token.len() - 8]), 401);
+}
+
+#[test]
+fn nobody_takes_more_than_their_quota() {
+    let (_dir, path) = data_dir();
+    let node = guarded(&path);
+    furnish(&node);
+    let admin = |statement: &str| {
+        let (status, answer) = sql(&node, Some("admin"), statement);
+        assert_eq!(status, 200, "{statement}: {answer}");
+    };
+    // Sorting reserves more than that before it begins.
+    let sorted = "SELECT id FROM rides ORDER BY km";
+    admin("ALTER USER reader SET (max_query_memory = '1 MB')");
+    let (status, answer) = sql(&node, Some("reader"), sorted);
+    assert!(status == 429 && answer.contains("1048576 bytes of memory"), "{answer}");
+    admin(sorted);
+    admin("ALTER USER reader SET (max_query_memory = none, max_queries = 1)");
+    assert_eq!(sql(&node, Some("reader"), sorted).0, 200);
+    // A statement whose rows nobody takes goes on.
+    let long = "SELECT value FROM generate_series(1, 1000000000000)";
+    let mut running = ask(&node, "POST /v1/sql", Some("reader"), "application/x-ndjson", long);
+    running.read_exact(&mut [0; 1]).expect("it runs");
+    let (status, answer) = sql(&node, Some("reader"), "SELECT 1");
+    assert!(status == 429 && answer.contains("retry_after_ms"), "{answer}");
+    admin("SELECT 1");
+    drop(running);
+    while sql(&node, Some("reader"), "SELECT 1").0 != 200 {}
+    // A byte a second: one event is worth many seconds.
+    admin("ALTER USER writer SET (max_append_bytes_per_second = 1)");
+    let append =
+        || request(&node, "POST /v1/streams/rides/events", Some("writer"), "{\"id\": 3}\n");
+    assert_eq!(append().0, 200);
+    let (status, answer) = append();
+    assert!(status == 429 && answer.contains("quota"), "{answer}");
+    admin("ALTER USER writer SET (max_append_bytes_per_second = none)");
+    assert_eq!(append().0, 200);
 }
 
 /// Each attempt is one line; `\n` stands for a line's end. None is answered, and none ends the

@@ -1,8 +1,9 @@
 //! Files into streams.
 
-use std::io::Write;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::process::Stdio;
 
-use crate::node::{Node, data_dir, text};
+use crate::node::{Node, alluvium, data_dir, text};
 
 fn lines(range: std::ops::Range<u32>) -> String {
     range.map(|n| format!("{{\"n\": {n}, \"name\": \"name-{}\"}}\n", n % 7)).collect()
@@ -38,6 +39,54 @@ fn a_named_producer_may_run_twice_and_nothing_doubles() {
 }
 
 #[test]
+fn another_input_under_an_old_name_is_refused_and_not_taken_for_a_retry() {
+    let (dir, data) = data_dir();
+    let node = Node::start(&data);
+    node.sql("CREATE STREAM s (n BIGINT NOT NULL, name TEXT) WITH (partitions = 3)");
+    let ingest = |name: &str, rows: &str, producer: &str| {
+        let file = dir.path().join(name);
+        std::fs::write(&file, rows).unwrap();
+        node.client(&["ingest", "s", file.to_str().unwrap(), "--producer", producer])
+    };
+    let count = "SELECT count(*) AS n, max(n) AS last FROM s";
+    assert!(ingest("monday.ndjson", &lines(0..100), "loader").status.success());
+    // As long as the first one, longer, and the same but for one row.
+    let changed = lines(0..100).replacen("name-3", "name-4", 1) + &lines(100..200);
+    for rows in [lines(100..200), lines(100..300), changed] {
+        let output = ingest("tuesday.ndjson", &rows, "loader");
+        assert_eq!(output.status.code(), Some(1), "{}", text(&output.stdout));
+        let said = text(&output.stderr);
+        assert!(said.contains("producer loader") && said.contains("another --producer"), "{said}");
+        assert_eq!(node.sql(count), "n,last\n100,99\n");
+    }
+    assert!(ingest("tuesday.ndjson", &lines(100..300), "tuesday").status.success());
+    assert_eq!(node.sql(count), "n,last\n300,299\n");
+}
+
+#[test]
+fn who_waits_for_a_node_is_told() {
+    let (dir, data) = data_dir();
+    let node = Node::start(&data);
+    node.sql("CREATE STREAM s (n BIGINT NOT NULL, name TEXT)");
+    let file = dir.path().join("events.ndjson");
+    std::fs::write(&file, lines(0..100_000)).unwrap();
+    let mut ingest = alluvium()
+        .args(["ingest", "s", file.to_str().unwrap(), "--addr", node.address("client")])
+        .args(["--batch-rows", "1", "--rate", "100"])
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut said = BufReader::new(ingest.stderr.take().unwrap()).lines().map_while(Result::ok);
+    let is_under_way = said.any(|line| line.contains("events/s"));
+    let waiting = format!("waiting for the node at {} since ", node.address("client"));
+    node.kill();
+    let is_told = said.any(|line| line.starts_with(&waiting));
+    ingest.kill().unwrap();
+    ingest.wait().unwrap();
+    assert!(is_under_way && is_told);
+}
+
+#[test]
 fn csv_is_read_from_standard_input_by_column_names() {
     let (_dir, data) = data_dir();
     let node = Node::start(&data);
@@ -46,6 +95,22 @@ fn csv_is_read_from_standard_input_by_column_names() {
         .client_with_input(&["ingest", "s", "-", "--file-format", "csv"], b"b,a\nx,1\n\"y,z\",2\n");
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert_eq!(node.sql("SELECT a, b, c FROM s ORDER BY a"), "a,b,c\n1,x,\n2,\"y,z\",\n");
+}
+
+#[test]
+fn standard_input_may_be_compressed() {
+    let (_dir, data) = data_dir();
+    let node = Node::start(&data);
+    node.sql("CREATE STREAM s (n BIGINT NOT NULL, name TEXT)");
+    let rows = lines(0..10);
+    let mut gz = flate2::read::GzEncoder::new(rows.as_bytes(), flate2::Compression::fast());
+    let mut packed = Vec::new();
+    gz.read_to_end(&mut packed).unwrap();
+    for input in [packed, zstd::stream::encode_all(lines(10..30).as_bytes(), 1).unwrap()] {
+        let output = node.client_with_input(&["ingest", "s", "-"], &input);
+        assert!(output.status.success(), "{}", text(&output.stderr));
+    }
+    assert_eq!(node.sql("SELECT count(*) AS n, sum(n) AS s FROM s"), "n,s\n30,435\n");
 }
 
 #[test]

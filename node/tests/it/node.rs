@@ -31,9 +31,20 @@ impl Node {
 
     /// The same with further flags.
     pub fn start_with(data_dir: &Path, flags: &[&str]) -> Node {
+        Node::start_at("127.0.0.1:0", data_dir, flags, &[])
+    }
+
+    /// The same where other nodes expect it, and with these variables.
+    pub fn start_at(
+        peer_listen: &str,
+        data_dir: &Path,
+        flags: &[&str],
+        variables: &[(&str, &str)],
+    ) -> Node {
         let ready_file = data_dir.with_extension("ready");
         let mut child = alluvium()
-            .args(["start", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"])
+            .envs(variables.iter().copied())
+            .args(["start", "--listen", "127.0.0.1:0", "--peer-listen", peer_listen])
             .args(["--http-listen", "127.0.0.1:0", "--pg-listen", "127.0.0.1:0"])
             .arg("--data-dir")
             .arg(data_dir)

@@ -1,6 +1,9 @@
 //! SQL through the command line.
 
-use crate::node::{Node, data_dir, text};
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+use crate::node::{Node, alluvium, data_dir, text};
 
 #[test]
 fn streams_are_created_filled_asked_and_dropped() {
@@ -57,16 +60,47 @@ fn errors_say_what_to_do_and_end_the_script() {
 }
 
 #[test]
+fn a_script_whose_node_goes_away_says_so() {
+    let (_dir, data) = data_dir();
+    let node = Node::start(&data);
+    let numbers = "generate_series(1, 100000)";
+    let long = format!(
+        "SELECT 1 AS a; SELECT count(*) FROM {numbers} a, {numbers} b, {numbers} c \
+         WHERE a.value + b.value < c.value"
+    );
+    let mut client = alluvium()
+        .env("ALLUVIUM_ADDR", node.address("client"))
+        .args(["sql", "--format", "csv", "-e", &long])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    // Kept open to the end: who closes it has seen enough, and then nothing has failed.
+    let mut answers = BufReader::new(client.stdout.take().unwrap());
+    let mut names = String::new();
+    answers.read_line(&mut names).unwrap();
+    assert_eq!(names, "a\n");
+    node.kill();
+    let output = client.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(3), "{}", text(&output.stderr));
+}
+
+#[test]
 fn json_is_one_array_of_objects_for_each_statement() {
     let (_dir, data) = data_dir();
     let node = Node::start(&data);
-    let sql = "SELECT 1 AS a, 'x' AS b, NULL AS c; SELECT 2.5 AS d WHERE false";
+    let sql = "SELECT 1 AS a, 'x' AS b, NULL AS c; SELECT 2.5 AS d WHERE false; \
+               CREATE STREAM s (a BIGINT)";
     let output = node.client(&["sql", "--format", "json", "-e", sql]);
     let answers =
         serde_json::Deserializer::from_slice(&output.stdout).into_iter::<serde_json::Value>();
     let answers: Vec<_> = answers.map(|answer| answer.unwrap()).collect();
     assert_eq!(
         answers,
-        [serde_json::json!([{"a": 1, "b": "x", "c": null}]), serde_json::json!([])]
+        [
+            serde_json::json!([{"a": 1, "b": "x", "c": null}]),
+            serde_json::json!([]),
+            serde_json::json!([])
+        ]
     );
 }

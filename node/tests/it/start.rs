@@ -1,7 +1,7 @@
 //! Starting and stopping.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 
 use crate::node::{Node, alluvium, data_dir, text};
 
@@ -18,6 +18,54 @@ fn the_ready_file_names_addresses_that_answer() {
 }
 
 #[test]
+fn programs_get_one_object_of_every_command() {
+    let (dir, data) = data_dir();
+    let node = Node::start(&data);
+    node.sql("CREATE STREAM s (a BIGINT) WITH (partitions = 2)");
+    let object = |args: &[&str]| -> serde_json::Value {
+        let output = node.client(&[args, &["-o", "json"]].concat());
+        assert!(output.status.success(), "{args:?}: {}", text(&output.stderr));
+        serde_json::from_slice(&output.stdout).unwrap()
+    };
+    let nodes = object(&["node", "list"]);
+    assert_eq!(nodes["nodes"][0]["state"], "active");
+    assert_eq!(object(&["node", "activate", "n1"])["nodes"][0]["node_id"], 1);
+    let located = object(&["node", "locate", "s"]);
+    assert_eq!(located["partitions"][1]["partition"], 1, "{located}");
+    assert_eq!(located["partitions"][1]["owner"], nodes["nodes"][0]["name"]);
+    assert_eq!(object(&["status"])["streams"][0]["name"], "s");
+    let seen = object(&["top"]);
+    assert_eq!(seen["nodes"][0]["name"], nodes["nodes"][0]["name"], "{seen}");
+    assert_eq!(seen["streams"][0]["partitions"], 2, "{seen}");
+    assert_eq!(seen["queries"], serde_json::json!([]), "its own are left out");
+    let certs = dir.path().join("certs");
+    let certs = ["--certs-dir", certs.to_str().unwrap()];
+    assert!(node.client(&[&["cert", "ca"][..], &certs].concat()).status.success());
+    let shown = object(&[&["cert", "show"][..], &certs].concat());
+    assert_eq!(shown["certificates"][0]["file"], "ca.crt");
+}
+
+#[test]
+fn the_ready_file_of_an_earlier_start_is_not_taken_for_this_ones() {
+    let (_dir, data) = data_dir();
+    let ready = data.with_extension("ready");
+    std::fs::write(&ready, "{\"client\":\"127.0.0.1:1\"}").unwrap();
+    // A start that never comes as far as to answer.
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let listen = taken.local_addr().unwrap().to_string();
+    let output = alluvium()
+        .args(["start", "--peer-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"])
+        .args(["--pg-listen", "127.0.0.1:0", "--listen", &listen, "--data-dir"])
+        .arg(&data)
+        .arg("--ready-file")
+        .arg(&ready)
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(1), "{}", text(&output.stderr));
+    assert!(!ready.exists());
+}
+
+#[test]
 fn health_and_metrics_are_served() {
     let (_dir, data) = data_dir();
     let node = Node::start(&data);
@@ -27,6 +75,7 @@ fn health_and_metrics_are_served() {
     let metrics = get(&node, "/metrics");
     assert!(metrics.contains("alluvium_events_applied_total 2"), "{metrics}");
     assert!(metrics.contains("alluvium_streams 1"), "{metrics}");
+    assert!(get(&node, "/alerts").contains("alert: AlluviumNodeDown"));
 }
 
 fn get(node: &Node, path: &str) -> String {
@@ -45,10 +94,13 @@ fn a_second_process_on_the_same_directory_is_refused() {
         .args(["start", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"])
         .args(["--http-listen", "127.0.0.1:0", "--pg-listen", "127.0.0.1:0", "--data-dir"])
         .arg(&data)
+        .arg("--ready-file")
+        .arg(data.with_extension("ready"))
         .output()
         .unwrap();
     assert!(!second.status.success());
     assert!(text(&second.stderr).contains("in use"), "{}", text(&second.stderr));
+    assert!(data.with_extension("ready").exists(), "the first one still answers there");
     assert_eq!(node.sql("SELECT 1 AS one"), "one\n1\n");
 }
 

@@ -82,7 +82,7 @@ fn http(node: &Node, config: &Arc<ClientConfig>) -> Encrypted {
 }
 
 /// Repeats until it is so.
-fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let started = Instant::now();
     while !is_so() {
         assert!(started.elapsed() < READ_AGAIN_MAX, "{what}");
@@ -275,6 +275,73 @@ fn says(data: &Path, certs: &Path, name: &str, seed: &str, words: &str) {
     let _ = child.kill();
     let _ = child.wait();
     assert!(is_said && log.contains(words) && !log.contains("took_ms"), "{log}");
+}
+
+#[test]
+fn a_new_machine_joins_by_a_token_that_is_good_once() {
+    let (dir, data) = data_dir();
+    let certs = certificates(dir.path(), "n1");
+    let first = start(&data, &certs, "n1");
+    let mut inviting = alluvium()
+        .args(["cert", "token", "n2", "--listen", "127.0.0.1:0", "--certs-dir"])
+        .arg(&certs)
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut token = String::new();
+    BufReader::new(inviting.stdout.take().unwrap()).read_line(&mut token).unwrap();
+    let own = dir.path().join("certs-n2");
+    let flags = ["--name", "n2", "--certs-dir", own.to_str().unwrap()];
+    let flags = [&flags[..], &["--seeds", first.address("peer")]].concat();
+    let join = [&flags[..], &["--join-token", token.trim()]].concat();
+    let second = Node::start_with(&dir.path().join("n2"), &join);
+    assert!(inviting.wait().unwrap().success());
+    let nodes = |node: &Node| {
+        let ca = certs.join("ca.crt");
+        let sql = "SELECT count(*) AS nodes FROM system.nodes";
+        let ask = ["sql", "--format", "csv", "--ca", ca.to_str().unwrap(), "-e", sql];
+        text(&node.client(&ask).stdout)
+    };
+    until("both are in one cluster", || nodes(&second) == "nodes\n2\n");
+    // A node that has its certificate asks for none, whatever it is started with.
+    assert_eq!(second.terminate(), Some(0));
+    drop(Node::start_with(&dir.path().join("n2"), &join));
+    let other = dir.path().join("certs-n3");
+    let late = alluvium()
+        .args(["start", "--name", "n2", "--join-token", token.trim(), "--certs-dir"])
+        .arg(&other)
+        .arg("--data-dir")
+        .arg(dir.path().join("n3"))
+        .output()
+        .unwrap();
+    let said = text(&late.stderr);
+    assert!(!late.status.success() && said.contains("a join token is good once"), "{said}");
+    assert!(!said.contains(token.trim()) && !other.exists(), "{said}");
+    // What taking it back needs is kept; the key is where it was made.
+    cert(&certs, &["revoke", certs.join("node.n2.crt").to_str().unwrap()]);
+    assert!(!certs.join("node.n2.key").exists());
+}
+
+#[test]
+fn a_node_with_files_of_its_own_keeps_whom_it_trusts() {
+    let (dir, _) = data_dir();
+    let [old, new, own] = ["old", "new", "n1"].map(|name| dir.path().join(name));
+    let read = |path: &Path| std::fs::read_to_string(path).unwrap();
+    let make = |authority: &Path| {
+        cert(authority, &["node", "n1", "--force", "--out", own.to_str().unwrap()]);
+    };
+    cert(&old, &["ca"]);
+    cert(&old, &["client", "ann"]);
+    cert(&old, &["revoke", old.join("client.ann.crt").to_str().unwrap()]);
+    make(&old);
+    // What was taken back before there was this node is nothing to it either.
+    assert_eq!(read(&own.join("crl.pem")), read(&old.join("crl.pem")));
+    // While one authority takes the place of another, nodes trust both.
+    cert(&new, &["ca"]);
+    let both = read(&old.join("ca.crt")) + &read(&new.join("ca.crt"));
+    std::fs::write(own.join("ca.crt"), &both).unwrap();
+    make(&new);
+    assert_eq!(read(&own.join("ca.crt")), both);
 }
 
 #[test]

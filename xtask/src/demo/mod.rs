@@ -9,9 +9,10 @@
 mod example;
 mod nodes;
 
-use std::io::IsTerminal;
+use std::io::{BufRead, BufReader, IsTerminal};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{ChildStderr, Command, Stdio};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -143,13 +144,20 @@ impl Demo {
             return check(&mut ingest, &what);
         };
         println!("\n{} (asked every second, while {rate} events a second come in)", live.asked);
-        ingest.args(["--quiet", "--rate", &rate]).stdin(Stdio::null());
+        ingest.args(["--rate", &rate]).stdin(Stdio::null()).stderr(Stdio::piped());
         let mut ingest = ingest.spawn().with_context(|| what.clone())?;
+        // A bar of its own would be drawn over the answers: it is shown between them.
+        let progress = lines(ingest.stderr.take().context("its error stream is piped")?);
         let mut shown = 0;
         loop {
             std::thread::sleep(LIVE_INTERVAL);
             let ended = ingest.try_wait().with_context(|| what.clone())?;
             self.sql(&live.sql)?;
+            let said: Vec<String> = match ended {
+                None => progress.try_iter().collect(),
+                Some(_) => progress.iter().collect(),
+            };
+            said.iter().for_each(|line| println!("{line}"));
             shown += 1;
             if shown == LIVE_BEFORE_KILL && ended.is_none() {
                 self.kill_an_owner(&stream, &live)?;
@@ -272,6 +280,15 @@ fn check(command: &mut Command, what: &str) -> Result<()> {
         bail!("{what}: {status}");
     }
     Ok(())
+}
+
+/// What a process says, line by line, until it ends.
+fn lines(said: ChildStderr) -> mpsc::Receiver<String> {
+    let (sender, receiver) = mpsc::channel();
+    let lines = BufReader::new(said).lines().map_while(Result::ok);
+    // Read whether anybody looks or not: a full pipe would stop the process.
+    std::thread::spawn(move || lines.for_each(|line| drop(sender.send(line))));
+    receiver
 }
 
 fn heading(text: &str) {

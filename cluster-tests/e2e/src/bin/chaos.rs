@@ -1,14 +1,19 @@
 //! `chaos node --rounds N`: kill -9 under load, restart, audit; `chaos views`: the same around
-//! views made over history; `chaos cluster --rounds N`: several nodes and faults of all kinds.
+//! views made over history; `chaos cluster --rounds N`: several nodes and faults of all kinds;
+//! `chaos clouds`: three clouds far from each other, one of which is cut off; `chaos hostile`: a
+//! thousand connections that mean harm.
 //! Prints one line a round and a result.
 #![allow(clippy::print_stdout, reason = "a program prints its result")]
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, Subcommand};
 use cluster_e2e::chaos::{self, ChaosOptions};
 use cluster_e2e::chaos_cluster::{self, ClusterChaosOptions, FAULTS, Fault};
 use cluster_e2e::chaos_views::{self, ViewChaosOptions};
+use cluster_e2e::clouds::{self, CloudsOptions};
+use cluster_e2e::hostile::{self, HostileOptions};
 use cluster_e2e::measure;
 
 #[derive(Parser)]
@@ -55,14 +60,38 @@ enum What {
         #[arg(long, default_value_t = 256 << 10)]
         segment_bytes: u64,
     },
+    /// Three clouds with 60 ms between them, of which one is cut off.
+    Clouds {
+        /// How long events are appended before that.
+        #[arg(long, default_value_t = 60)]
+        seconds: u64,
+        /// How long it is cut off.
+        #[arg(long, default_value_t = 20)]
+        cut_seconds: u64,
+        /// What configures the nodes as AWS, Azure and Ansible would.
+        #[arg(long, default_value = "deploy/test/clouds.sh")]
+        script: PathBuf,
+        /// Without it: nodes are told the first one and where they stand.
+        #[arg(long)]
+        plain: bool,
+    },
+    /// Connections that mean harm, beside a client that asks.
+    Hostile {
+        /// How many at a time.
+        #[arg(long, default_value_t = 1_000)]
+        connections: usize,
+        /// How long they attack.
+        #[arg(long, default_value_t = 60)]
+        seconds: u64,
+    },
     /// Views made over history while events come in, on a node that is killed.
     Views {
         /// Events in all.
         #[arg(long, default_value_t = 10_000_000)]
         events: u64,
-        /// Events before the views are made.
-        #[arg(long, default_value_t = 2_000_000)]
-        history: u64,
+        /// Events before the views are made. Without it: a fifth of all.
+        #[arg(long)]
+        history: Option<u64>,
         /// Events a second; 0: as fast as the node takes them.
         #[arg(long, default_value_t = 20_000)]
         rate: u64,
@@ -106,8 +135,28 @@ async fn main() -> anyhow::Result<()> {
                 println!("{}", report.tables(seed, begun.elapsed()));
             }
         }
+        What::Clouds { seconds, cut_seconds, script, plain } => {
+            let (steady, cut) = (Duration::from_secs(seconds), Duration::from_secs(cut_seconds));
+            let options = CloudsOptions { steady, cut, script: (!plain).then_some(script) };
+            let report = clouds::run(&options, &mut say).await?;
+            println!("\n{}\n\n{}", measure::machine(), report.table());
+            report.check()?;
+            report.check_latency()?;
+        }
+        What::Hostile { connections, seconds } => {
+            let attack = Duration::from_secs(seconds);
+            let options = HostileOptions { connections, attack, alone: attack / 4 };
+            let mut report = hostile::run(&options, &mut say).await?;
+            println!("\n{}", measure::machine());
+            println!("{}", hostile::RESULT_HEAD);
+            println!("{}", report.result_line(&options));
+            println!("\nended by the node: {:?}", report.turned_away);
+            report.check()?;
+            report.check_latency()?;
+        }
         What::Views { events, history, rate, kills, seed, segment_bytes } => {
             let (rate, seed) = ((0 < rate).then_some(rate), drawn(seed));
+            let history = history.unwrap_or(events / 5);
             let options = ViewChaosOptions { events, history, rate, kills, seed, segment_bytes };
             let report = chaos_views::run(&options, &mut say).await?;
             report.check()?;

@@ -1,7 +1,7 @@
 //! What is done to nodes and to the links between them.
 //!
 //! Links are cut by dropping packets silently, in the namespaces of the nodes concerned: nobody is
-//! told, as with a pulled cable. Delay and loss are the simulator's.
+//! told, as with a pulled cable. Delay is [`super::distance`]'s, loss the simulator's.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::Signal;
 
-use super::network::{Namespaces, Network, PEER_PORT, Side};
+use super::network::{Namespaces, Network, PEER_PORT, Side, stand_in};
 use super::{Cluster, READY_WAIT_MAX};
 use crate::measure;
 
@@ -133,7 +133,7 @@ impl Cluster {
         (0..self.nodes.len()).filter(move |other| *other != node)
     }
 
-    fn namespaces(&self) -> Result<&Namespaces> {
+    pub(super) fn namespaces(&self) -> Result<&Namespaces> {
         match &self.network {
             Network::Namespaces(net) => Ok(net),
             Network::Loopback => bail!("links on loopback cannot be cut"),
@@ -141,13 +141,14 @@ impl Cluster {
     }
 }
 
-/// Drops in this node's namespace what comes from these addresses.
+/// Drops in this node's namespace what comes from these addresses, near or far.
 fn drop_from(net: &Namespaces, node: usize, addresses: &[IpAddr]) -> Result<()> {
     if addresses.is_empty() {
         // An empty set is an error to nftables.
         return Ok(());
     }
-    let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+    let addresses = addresses.iter().flat_map(|&address| [address, stand_in(address)]);
+    let addresses: Vec<String> = addresses.map(|address| address.to_string()).collect();
     let from = addresses.join(", ");
     net.nft(node, &format!("{}add rule {TABLE} input ip saddr {{ {from} }} drop; ", table()))
 }

@@ -6,6 +6,7 @@
 //!
 //! Nodes are counted from 0 in the order in which they were added; node 0 is named `n1`.
 
+mod distance;
 mod faults;
 mod network;
 pub mod status;
@@ -15,6 +16,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use tokio::task::JoinSet;
 
 pub use self::network::{Network, Side};
 use crate::client::{Client, Reach};
@@ -40,6 +42,8 @@ pub struct Cluster {
     // What the cluster calls them; `None` until they have joined.
     ids: Vec<Option<u64>>,
     settings: Vec<(String, String)>,
+    // Between sites, where nodes stand far from each other.
+    relays: JoinSet<()>,
     network: Network,
     no_cuts: Option<String>,
 }
@@ -70,6 +74,7 @@ impl Cluster {
             places: Vec::new(),
             ids: Vec::new(),
             settings,
+            relays: JoinSet::new(),
             network,
             no_cuts,
         };
@@ -100,6 +105,25 @@ impl Cluster {
         Ok(())
     }
 
+    /// Starts all nodes that were prepared, at once, and waits until they are ready.
+    pub async fn join_all(&mut self) -> Result<()> {
+        for node in self.nodes.iter_mut().filter(|node| !node.is_running()) {
+            node.launch()?;
+        }
+        for node in 0..self.nodes.len() {
+            let name = self.name(node);
+            self.nodes[node].wait_ready().await.with_context(|| format!("start {name}"))?;
+            self.ids[node] = Some(self.client(node).await?.status().await?.node_id);
+        }
+        Ok(())
+    }
+
+    /// Lets a node that was prepared be started by this file, which names it and its seeds.
+    pub fn configure(&mut self, node: usize, file: &Path) {
+        let flags = vec!["--config".to_owned(), file.display().to_string()];
+        self.nodes[node].move_to(self.places[node].clone(), flags);
+    }
+
     /// Lets a node that was prepared be started with these variables too.
     pub fn set(&mut self, node: usize, settings: Vec<(String, String)>) {
         let settings = self.settings.iter().cloned().chain(settings).collect();
@@ -110,17 +134,9 @@ impl Cluster {
     pub fn prepare(&mut self, data_dir: Option<&Path>) -> Result<usize> {
         let place = self.network.add()?;
         let number = self.nodes.len();
-        let mut options = NodeOptions { settings: self.settings.clone(), ..NodeOptions::default() }
-            .place(place.clone())
-            .flag("--name")
-            .flag(self.name(number));
-        if place.namespace.is_some() {
-            // Tests carry no certificates.
-            options = options.flag("--insecure");
-        }
-        if let Some(first) = self.places.first() {
-            options = options.flag("--seeds").flag(&first.addresses.peer);
-        }
+        let (settings, flags) = (self.settings.clone(), self.flags(number, &place));
+        let mut options = NodeOptions { settings, flags, ..NodeOptions::default() };
+        options = options.place(place.clone());
         if let Some(dir) = data_dir {
             options = options.data_dir(dir);
         }
@@ -128,6 +144,31 @@ impl Cluster {
         self.places.push(place);
         self.ids.push(None);
         Ok(number)
+    }
+
+    /// What a node is told at its start: the first one is the seed of all others.
+    fn flags(&self, node: usize, place: &Place) -> Vec<String> {
+        let mut flags = vec!["--name".to_owned(), self.name(node)];
+        if place.namespace.is_some() {
+            // Tests carry no certificates.
+            flags.push("--insecure".to_owned());
+        }
+        if let Some(first) = self.places.first().filter(|_| node != 0) {
+            flags.extend(["--seeds".to_owned(), first.addresses.peer.clone()]);
+        }
+        flags
+    }
+
+    /// Gives all nodes other addresses for their next start, and the others the new one of the
+    /// first. None may run.
+    pub fn move_all(&mut self) -> Result<()> {
+        for node in 0..self.nodes.len() {
+            let place = self.network.add()?;
+            self.places[node] = place.clone();
+            let flags = self.flags(node, &place);
+            self.nodes[node].move_to(place, flags);
+        }
+        Ok(())
     }
 
     /// How many nodes there are, running or not.

@@ -29,6 +29,9 @@ const PG_PORT: u16 = 7_432;
 /// Nodes of one cluster; names and addresses have room for more.
 const NODES_MAX: usize = 50;
 
+/// From the address of a node to the one that stands for it between sites.
+const STAND_IN: u8 = 100;
+
 /// Clusters of one process, for the same reason.
 const RUNS_MAX: u32 = 100;
 
@@ -180,6 +183,13 @@ impl Namespaces {
         address(self.net, 10 + u8::try_from(node).expect("below NODES_MAX"))
     }
 
+    /// Gives the bridge the address that stands for a node: see [`super::distance`].
+    pub fn add_stand_in(&self, node: usize) -> Result<IpAddr> {
+        let address = stand_in(self.address(node));
+        ip(&["addr", "add", &format!("{address}/24"), "dev", &format!("{}b", self.base)])?;
+        Ok(address)
+    }
+
     /// The address that clients of this side speak from.
     pub fn client(&self, side: Side) -> IpAddr {
         match side {
@@ -210,6 +220,17 @@ impl Drop for Namespaces {
         if let Err(error) = ip(&["link", "del", &format!("{}b", self.base)]) {
             eprintln!("left behind: {error:#}");
         }
+    }
+}
+
+/// The address that a node far away sees in place of this one.
+pub fn stand_in(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(address) => {
+            let [a, b, net, host] = address.octets();
+            Ipv4Addr::new(a, b, net, host + STAND_IN).into()
+        }
+        IpAddr::V6(_) => address,
     }
 }
 

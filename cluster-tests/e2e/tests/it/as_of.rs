@@ -55,7 +55,7 @@ fn random_frontier(rng: &mut ChaCha8Rng, shared: &Shared) -> v1::Frontier {
     let reached = ledger.frontier().iter();
     let offsets =
         reached.map(|(&partition, &end)| (partition, rng.random_range(0..=end))).collect();
-    v1::Frontier { stream: STREAM.to_owned(), offsets }
+    v1::Frontier { stream: STREAM.to_owned(), offsets, view: None }
 }
 
 async fn ask(client: &Client, frontier: &v1::Frontier) -> Vec<String> {
@@ -153,7 +153,8 @@ async fn a_frontier_that_is_not_there_yet_is_refused_or_waited_for() {
     let (_node, client) = crate::node().await;
     client.query("CREATE STREAM asked (n BIGINT)").await.unwrap();
     client.query("INSERT INTO asked VALUES (1), (2)").await.unwrap();
-    let frontier = |end| v1::Frontier { stream: STREAM.into(), offsets: [(0, end)].into() };
+    let frontier =
+        |end| v1::Frontier { stream: STREAM.into(), offsets: [(0, end)].into(), view: None };
     let count = |end| client.query_as_of("SELECT count(*) FROM asked", frontier(end));
     for end in 0..=2 {
         assert_eq!(count(end).await.unwrap().single().unwrap(), i64::try_from(end).unwrap());

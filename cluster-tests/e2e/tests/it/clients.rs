@@ -1,5 +1,6 @@
 //! Real clients of other makers against a node: psycopg, SQLAlchemy, pandas, the ADBC driver for
-//! Flight SQL, pyarrow and psql. A browser on the console is run by hand (`clients/console.py`).
+//! Flight SQL, pyarrow, the exporters of OpenTelemetry and psql. A browser on the console is run by
+//! hand (`clients/console.py`).
 //!
 //! The programs are in `clients/`. Their Python is the one in `clients-venv` beside the folder of
 //! build results, which `cargo xtask test` makes; where it is missing, this is left out and said.
@@ -10,6 +11,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cluster_e2e::cluster::Cluster;
 use cluster_e2e::node::Addresses;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
@@ -18,7 +20,7 @@ use tokio::process::Command;
 use crate::{node, skip};
 
 /// A Python that has the packages in `clients/requirements.txt`.
-fn python() -> Option<PathBuf> {
+pub fn python() -> Option<PathBuf> {
     let program = std::env::current_exe().ok()?;
     // The cache, its folder of build results, `debug`, `deps`, this program.
     let python = program.ancestors().nth(4)?.join("clients-venv/bin/python");
@@ -78,9 +80,21 @@ async fn flight_sql() -> Result<()> {
     with_node(async |at| run("flight.py", &[&at.client]).await).await
 }
 
+/// The rows of a stream in a part for each node that owns some of them.
+#[tokio::test(flavor = "multi_thread")]
+async fn flight_sql_on_two_nodes() -> Result<()> {
+    let cluster = Cluster::start(2, &[]).await?;
+    run("endpoints.py", &[&cluster.addresses(0).client]).await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn http() -> Result<()> {
     with_node(async |at| run("web.py", &[&at.http]).await).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn opentelemetry() -> Result<()> {
+    with_node(async |at| run("otlp.py", &[&at.client, &at.http]).await).await
 }
 
 /// Debian's place for the driver (libpostgresql-jdbc-java).
@@ -100,6 +114,13 @@ async fn the_jdbc_driver() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_sql_corpus() -> Result<()> {
     with_node(async |at| run("corpus.py", &[&at.pg, &at.http, &at.client]).await).await
+}
+
+/// All 22, beside DuckDB, over tables that the generator made; `cargo xtask bench tpch` has larger
+/// ones.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_queries_of_tpc_h() -> Result<()> {
+    with_node(async |at| run("tpch.py", &[&at.client]).await).await
 }
 
 /// What people type into psql.

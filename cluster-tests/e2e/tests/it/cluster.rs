@@ -2,10 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use alluvium_proto::peer::v1::peer_client::PeerClient;
+use alluvium_proto::peer::v1::{Addressed, CatalogueIndexRequest, OpenSnapshotRequest};
 use cluster_e2e::chaos_cluster::{self, ClusterChaosOptions, ClusterReport, FAULTS, Fault};
 use cluster_e2e::client::Client;
 use cluster_e2e::cluster::{Cluster, Side, status};
 use cluster_e2e::node::{Node, NodeOptions};
+use tonic::Code;
+use tonic::transport::Endpoint;
 
 const SEED: u64 = 20_261_122;
 
@@ -137,6 +141,113 @@ async fn two_nodes_work_and_say_that_they_survive_no_loss() {
         let answer = client.query(&format!("SELECT count(*) FROM {stream}")).await.unwrap();
         assert_eq!(answer.single().unwrap(), 2, "{stream} asked of n{}", node + 1);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_is_made_while_a_node_is_away_survives_the_loss_of_another() {
+    let mut cluster = Cluster::start(3, &[]).await.unwrap();
+    cluster.kill(2).await.unwrap();
+    let client = cluster.client(0).await.unwrap();
+    let away = "SELECT count(*) FROM system.nodes WHERE NOT alive";
+    let is_missed = async || anyhow::Ok((client.query(away).await?.single()? == 1).then_some(()));
+    status::poll(WAIT_MAX, is_missed).await.unwrap();
+    client.query("CREATE STREAM s (n BIGINT) WITH (partitions = 1)").await.unwrap();
+    client.query("INSERT INTO s VALUES (1)").await.unwrap();
+    cluster.restart_dead().await.unwrap();
+    cluster.kill(1).await.unwrap();
+    let count = async || anyhow::Ok(Some(client.query("SELECT count(*) FROM s").await?.single()?));
+    assert_eq!(status::poll(WAIT_MAX, count).await.unwrap(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_all_come_back_at_new_addresses_find_each_other() {
+    let mut cluster = Cluster::start_on_loopback(3, &[]).await.unwrap();
+    let client = cluster.client(0).await.unwrap();
+    client.query("CREATE STREAM s (n BIGINT) WITH (partitions = 1)").await.unwrap();
+    client.query("INSERT INTO s VALUES (1)").await.unwrap();
+    // From when on no node has the catalogue or the stream to itself.
+    let is_spread = async || {
+        let said = status::get(&cluster.addresses(0).http, "/restart-risk").await?;
+        anyhow::Ok(said.starts_with("HTTP/1.1 200").then_some(()))
+    };
+    status::poll(WAIT_MAX, is_spread).await.unwrap();
+    for node in 0..3 {
+        cluster.kill(node).await.unwrap();
+    }
+    cluster.move_all().unwrap();
+    cluster.restart_dead().await.unwrap();
+    let client = cluster.client(2).await.unwrap();
+    client.query("INSERT INTO s VALUES (2)").await.unwrap();
+    let count = client.query("SELECT count(*) FROM s").await.unwrap();
+    assert_eq!(count.single().unwrap(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_drains_a_node_without_successors_is_told_what_is_missing() {
+    let cluster = Cluster::start(1, &[]).await.unwrap();
+    let refused = cluster.command(0, &["node", "drain", &cluster.name(0)]).await.unwrap_err();
+    let said = format!("{refused:#}");
+    assert!(said.contains("no other active node has a replica of the catalogue"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_asks_the_very_node_that_leaves_hears_that_it_has_left() {
+    let mut cluster = Cluster::start(2, &[("ALLUVIUM_REJOIN", "true")]).await.unwrap();
+    let name = cluster.name(1);
+    let said = cluster.command(1, &["node", "decommission", &name]).await.unwrap();
+    assert!(said.contains("has left the cluster"), "{said}");
+    // It was told to give its directory up, and so comes back as another node.
+    let status = cluster.node_mut(1).wait_end(WAIT_MAX).await.unwrap();
+    assert_eq!(status.code(), Some(4));
+    cluster.join(1).await.unwrap();
+    assert_ne!(cluster.client(1).await.unwrap().status().await.unwrap().node_id, 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_has_left_is_told_nothing_any_more() {
+    let cluster = Cluster::start_on_loopback(2, &[]).await.unwrap();
+    let stays = cluster.client(0).await.unwrap().status().await.unwrap();
+    let from = cluster.client(1).await.unwrap().status().await.unwrap().node_id;
+    let to = Some(Addressed { cluster_id: stays.cluster_id, from, to: stays.node_id });
+    let address = format!("http://{}", cluster.addresses(0).peer);
+    let channel = Endpoint::from_shared(address).unwrap().connect().await.unwrap();
+    let mut peer = PeerClient::new(channel);
+    // Of the catalogue, which every node has.
+    let snapshot = OpenSnapshotRequest { to: to.clone(), group: 0, whole: false };
+    peer.open_snapshot(snapshot.clone()).await.unwrap();
+    let name = cluster.name(1);
+    cluster.command(0, &["node", "decommission", &name]).await.unwrap();
+    let refused = peer.open_snapshot(snapshot).await.unwrap_err();
+    assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
+    let refused = peer.catalogue_index(CatalogueIndexRequest { to }).await.unwrap_err();
+    assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_is_taken_out_when_the_others_can_do_without_it() {
+    let mut cluster = Cluster::start(3, &[]).await.unwrap();
+    let [first, second] = [cluster.name(0), cluster.name(1)];
+    // It waits until every group has its replicas.
+    let said = cluster.command(0, &["node", "maintenance", &second]).await.unwrap();
+    assert!(said.contains("owns nothing any more"), "{said}");
+    // Whether this pod comes back nobody knows, so the node stays a member.
+    let stopping = ["node", "pre-stop", "--pod", "alluvium-1", "--grace", "0"];
+    cluster.command(1, &stopping).await.unwrap();
+    let listed = cluster.command(0, &["node", "list"]).await.unwrap();
+    assert!(listed.contains("draining") && !listed.contains("leaving"), "{listed}");
+    cluster.kill(2).await.unwrap();
+    status::poll(WAIT_MAX, async || {
+        let words = ["node", "maintenance", &first, "--wait", "0"];
+        match cluster.command(0, &words).await {
+            Err(refused) if refused.to_string().contains("the others cannot do without") => {
+                Ok(Some(()))
+            }
+            // It is not known yet that one is gone.
+            said => said.map(|_| None),
+        }
+    })
+    .await
+    .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

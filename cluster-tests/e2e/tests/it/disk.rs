@@ -7,7 +7,7 @@ use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use cluster_e2e::client::arrow_request;
 use cluster_e2e::node::{Node, NodeOptions};
 use cluster_e2e::small_disk::SmallDisk;
-use tonic::Code;
+use tonic::{Code, Status};
 
 /// Size of the file system: room for the databases' own files and a few hundred batches.
 const DISK_MIB: u64 = 160;
@@ -33,6 +33,12 @@ fn batch(number: i64) -> RecordBatch {
     RecordBatch::try_from_iter([("n", numbers), ("noise", texts)]).unwrap()
 }
 
+/// The disk is named as the reason, and the node goes on.
+fn assert_refused(node: &Node, status: &Status) {
+    let refused = status.code() == Code::ResourceExhausted && status.message().contains("disk");
+    assert!(refused, "{status:?}; the node's log:\n{}", node.log());
+}
+
 #[tokio::test]
 async fn a_full_disk_refuses_writes_and_goes_on_with_reads() {
     let disk = match SmallDisk::mount(DISK_MIB) {
@@ -56,8 +62,7 @@ async fn a_full_disk_refuses_writes_and_goes_on_with_reads() {
         match client.append(arrow_request("full", None, &batch(acked)).unwrap()).await {
             Ok(_) => (acked, refused) = (acked + 1, 0),
             Err(status) => {
-                assert_eq!(status.code(), Code::ResourceExhausted, "{acked} fit: {status:?}");
-                assert!(status.message().contains("disk"), "{status:?}");
+                assert_refused(&node, &status);
                 refused += 1;
                 poll.tick().await;
             }
@@ -74,7 +79,7 @@ async fn a_full_disk_refuses_writes_and_goes_on_with_reads() {
     {
         tries += 1;
         assert!(tries < 200, "still refused with room: {status:?}");
-        assert_eq!(status.code(), Code::ResourceExhausted, "{status:?}");
+        assert_refused(&node, &status);
         poll.tick().await;
     }
     acked += 1;

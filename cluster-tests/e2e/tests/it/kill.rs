@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use cluster_e2e::client::Client;
-use tonic::Code;
+use cluster_e2e::client::{Answer, Client};
+use cluster_e2e::cluster::Cluster;
+use tokio::task::JoinHandle;
+use tonic::{Code, Status};
 
 use crate::node;
 
@@ -26,6 +28,17 @@ async fn running(client: &Client, sql: &str) -> Result<String> {
     }
 }
 
+/// Fails unless the query ends because somebody asked for that.
+async fn check_cancelled(long: JoinHandle<Result<Answer, Status>>) -> Result<()> {
+    let ended = tokio::time::timeout(WAIT_MAX, long).await.context("the query ends")??;
+    let Err(status) = ended else { bail!("the query was answered") };
+    assert_eq!(
+        (status.code(), status.message()),
+        (Code::Cancelled, "the statement was cancelled on request")
+    );
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_query_is_killed_from_another_connection() -> Result<()> {
     let (node, client) = node().await;
@@ -36,15 +49,25 @@ async fn a_query_is_killed_from_another_connection() -> Result<()> {
     let other_node = client.query("KILL QUERY '99-1'").await;
     assert_eq!(other_node.err().map(|status| status.code()), Some(Code::InvalidArgument));
     client.query(&format!("KILL QUERY '{id}'")).await?;
-    let ended = tokio::time::timeout(WAIT_MAX, long).await.context("the query ends")??;
-    let Err(status) = ended else { bail!("the query was answered") };
-    assert_eq!(
-        (status.code(), status.message()),
-        (Code::Cancelled, "the statement was cancelled on request")
-    );
+    check_cancelled(long).await?;
     let left = client.query(&format!("SELECT * FROM system.queries WHERE id = '{id}'")).await?;
     assert_eq!(left.row_count(), 0, "what has ended is not listed");
     let again = client.query(&format!("KILL QUERY '{id}'")).await;
+    assert_eq!(again.err().map(|status| status.code()), Some(Code::NotFound));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn any_node_can_be_told_to_kill_a_query() -> Result<()> {
+    let cluster = Cluster::start(2, &[]).await?;
+    let (told, runs) = (cluster.client(0).await?, cluster.client(1).await?);
+    let asks = cluster.client(1).await?;
+    let long = tokio::spawn(async move { asks.query(LONG).await });
+    let id = tokio::time::timeout(WAIT_MAX, running(&runs, LONG)).await;
+    let id = id.context("the query is listed")??;
+    told.query(&format!("KILL QUERY '{id}'")).await?;
+    check_cancelled(long).await?;
+    let again = told.query(&format!("KILL QUERY '{id}'")).await;
     assert_eq!(again.err().map(|status| status.code()), Some(Code::NotFound));
     Ok(())
 }

@@ -6,17 +6,32 @@
 #![allow(clippy::print_stderr, reason = "tests print seeds and why they were skipped")]
 
 mod as_of;
+mod backup;
+mod backup_cloud;
 mod bad_input;
+mod begin;
+mod certificates;
 mod chaos;
+mod client_crate;
 mod clients;
+mod clouds;
 mod cluster;
 mod damage;
 mod disk;
+mod elsewhere;
+mod forwarded;
+mod hostile;
 mod kill;
+mod lost_worker;
+mod owners;
 mod producers;
 mod single;
 mod stop;
+mod survive;
+mod telemetry;
+mod traces;
 mod trouble;
+mod view_lives;
 mod views;
 mod views_without_sql;
 

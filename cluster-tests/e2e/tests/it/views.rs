@@ -3,13 +3,17 @@
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use cluster_e2e::chaos_views::{self, ViewChaosOptions};
 use cluster_e2e::client::{self, Client};
+use cluster_e2e::cluster::{Cluster, status};
 use cluster_e2e::late::{self, LateEvents};
 use cluster_e2e::node::{Node, NodeOptions};
 use cluster_e2e::views::ViewCase;
+use tonic::Code;
 
 /// A view that has not caught up after this time hangs.
 const FOLD_WAIT_MAX: Duration = Duration::from_secs(120);
@@ -30,7 +34,7 @@ async fn views_over_history_are_exact_through_5_kills() {
     // A run that hit nothing proves nothing.
     assert_eq!(report.kills, 5);
     assert!(options.events <= report.events, "{report:?}");
-    assert!(0 < report.behind, "no kill hit a view that was behind: {report:?}");
+    assert!(0 < report.building, "no kill hit a view that was being built: {report:?}");
     assert!(0 < report.comparisons, "{report:?}");
 }
 
@@ -161,4 +165,113 @@ async fn an_audit_names_a_flipped_byte_and_a_rebuild_heals_it() {
     );
     client.query("REBUILD VIEW by_id").await.unwrap();
     assert_eq!(view.check(&client, FOLD_WAIT_MAX).await.unwrap(), Vec::<String>::new());
+}
+
+/// Groups that need several times the memory that a small node gives to all views.
+const WIDE_GROUPS: i64 = 1_500_000;
+const WIDE_BATCH_ROWS: i64 = 50_000;
+
+/// What the view may take in its one partition on the smallest node: its share of 32 MB, as much
+/// again while a checkpoint is on its way, and room that tables take in advance when they grow.
+const WIDE_BYTES_MAX: i64 = 160 << 20;
+
+/// Between two tries of a batch that a small node has no room for.
+const ROOM_POLL: Duration = Duration::from_millis(50);
+
+/// Sends a batch until the node has room for it. What is refused so does not stand in part.
+async fn append_patiently(client: &Client, request: alluvium_proto::v1::AppendRequest) {
+    let deadline = Instant::now() + FOLD_WAIT_MAX;
+    let mut tries = tokio::time::interval(ROOM_POLL);
+    loop {
+        tries.tick().await;
+        match client.append(request.clone()).await {
+            Ok(_) => return,
+            Err(status) if status.code() == Code::ResourceExhausted => {
+                assert!(Instant::now() < deadline, "no room: {status}");
+            }
+            Err(status) => panic!("{status}"),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn groups_beyond_the_memory_of_views_stay_on_disk() {
+    let node = Node::start(NodeOptions::default().set("ALLUVIUM_MEMORY_BYTES", "64MB")).await;
+    let node = node.unwrap();
+    let client = node.client().await.unwrap();
+    client.query("CREATE STREAM wide (id BIGINT NOT NULL, v BIGINT)").await.unwrap();
+    for first in (0..WIDE_GROUPS).step_by(WIDE_BATCH_ROWS as usize) {
+        let ids = Int64Array::from_iter_values(first..first + WIDE_BATCH_ROWS);
+        let columns = [("id", Arc::new(ids.clone()) as ArrayRef), ("v", Arc::new(ids))];
+        let rows = RecordBatch::try_from_iter(columns).unwrap();
+        append_patiently(&client, client::arrow_request("wide", None, &rows).unwrap()).await;
+    }
+    let query = "SELECT id, count(*) AS n, sum(v) AS s, min(v) AS least, max(v) AS most, \
+                 avg(v) AS mean, stddev(v) AS spread FROM wide GROUP BY id";
+    let view = ViewCase::new("by_id", query);
+    client.query(&view.create()).await.unwrap();
+    let sql = "SELECT state_bytes, lag_events, groups FROM system.views WHERE view = 'by_id'";
+    let (mut most, deadline) = (0, Instant::now() + FOLD_WAIT_MAX);
+    loop {
+        let [bytes, lag, groups] = client.query(sql).await.unwrap().integer_rows().unwrap()[0];
+        most = most.max(bytes);
+        if lag == 0 && groups == WIDE_GROUPS {
+            break;
+        }
+        assert!(Instant::now() < deadline, "{groups} groups, {lag} events behind");
+    }
+    assert!(most <= WIDE_BYTES_MAX, "{most} bytes of groups were in memory");
+    let answer = client.query("SELECT count(*), CAST(sum(s) AS BIGINT) FROM by_id").await.unwrap();
+    let sum = WIDE_GROUPS * (WIDE_GROUPS - 1) / 2;
+    assert_eq!(answer.integer_rows().unwrap(), [[WIDE_GROUPS, sum]]);
+}
+
+/// What is not there by then is not coming.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_nodes_know_what_a_view_made_of_events_that_are_gone() {
+    let mut cluster = Cluster::start(1, &[("ALLUVIUM_SEGMENT_AGE", "1s")]).await.unwrap();
+    let client = cluster.client(0).await.unwrap();
+    for sql in [
+        "CREATE STREAM passing (k BIGINT NOT NULL) WITH (partitions = 1, retention = '1 second')",
+        "CREATE MATERIALIZED VIEW counted AS SELECT k, count(*) AS n FROM passing GROUP BY k",
+        "INSERT INTO passing VALUES (1), (2), (1)",
+    ] {
+        client.query(sql).await.unwrap();
+    }
+    let counted = async |node: usize, client: &Client| {
+        let answer = client.query("SELECT k, n FROM counted ORDER BY k").await?;
+        let found = answer.integer_rows::<2>()?;
+        anyhow::ensure!(found == [[1, 2], [2, 1]], "n{} says {found:?}", node + 1);
+        anyhow::Ok(())
+    };
+    counted(0, &client).await.unwrap();
+    // A stop writes down what the view has folded; until then retention keeps the events.
+    assert!(cluster.node_mut(0).terminate(WAIT_MAX).await.unwrap().success());
+    cluster.node_mut(0).restart().await.unwrap();
+    let client = cluster.client(0).await.unwrap();
+    status::poll(WAIT_MAX, async || {
+        let left = client.query("SELECT count(*) FROM passing").await?.single()?;
+        Ok((left == 0).then_some(()))
+    })
+    .await
+    .unwrap();
+
+    cluster.add(None).await.unwrap();
+    cluster.add(None).await.unwrap();
+    // Each of them alone knows it: asked about its own part, whoever else could answer.
+    for node in [1, 2] {
+        let client = cluster.client(node).await.unwrap();
+        status::poll(WAIT_MAX, async || {
+            let sql =
+                "SELECT folded FROM system.views WHERE view = 'counted' AND state = 'serving'";
+            let folded = client.query(sql).await?.integers(0)?;
+            anyhow::ensure!(folded == [3], "n{} has folded {folded:?}", node + 1);
+            Ok(Some(()))
+        })
+        .await
+        .unwrap();
+        counted(node, &client).await.unwrap();
+    }
 }

@@ -124,7 +124,7 @@ async fn what_cannot_be_looked_up_says_why() {
         assert!(message.contains(words), "{view} {keys}: {message}");
     }
     let offsets = [(0, 1_000_000)].into_iter().collect();
-    let frontier = v1::Frontier { stream: "paid".into(), offsets };
+    let frontier = v1::Frontier { stream: "paid".into(), offsets, view: None };
     let late = v1::LookupRequest { timeout_ms: 50, ..lookup("{}", at_least(frontier)) };
     let status = client.lookup(late).await.unwrap_err();
     assert_eq!(status.code(), Code::DeadlineExceeded, "{status:?}");

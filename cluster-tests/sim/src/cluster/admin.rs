@@ -1,7 +1,7 @@
 //! What people say to a cluster: begin, join, make a stream, drain, stay, leave.
 
 use alluvium_core::ids::{GroupId, NodeId};
-use alluvium_core::meta::{Locality, MemberState, MetaCommand};
+use alluvium_core::meta::{MemberState, MetaCommand};
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::StreamDefinition;
 
@@ -21,6 +21,7 @@ const NODES_MAX: usize = 6;
 #[derive(Debug, Default)]
 pub(super) struct Joiner {
     token: u128,
+    zone: u32,
     joined: bool,
     /// The node whose disk will lie, kept with the first directory.
     pub liar: Option<NodeId>,
@@ -29,16 +30,23 @@ pub(super) struct Joiner {
 impl Cluster {
     /// The first node begins the cluster.
     pub(super) fn found(&mut self) -> Result<(), Violation> {
-        self.joiners.push(Joiner { token: 1, joined: true, liar: None });
-        self.nodes.insert(NodeId(1), Node::new(NodeId(1), 1));
+        let zone = self.zone_of(0);
+        self.joiners.push(Joiner { token: 1, zone, joined: true, liar: None });
+        self.nodes.insert(NodeId(1), Node::new(NodeId(1), 1, zone));
         self.start(NodeId(1))
     }
 
     /// A fresh directory is going to ask for a place.
     pub(super) fn want_to_join(&mut self, later: u64) {
+        let zone = self.zone_of(self.joiners.len());
+        self.want_to_join_in(zone, later);
+    }
+
+    /// The same in this zone.
+    pub(super) fn want_to_join_in(&mut self, zone: u32, later: u64) {
         let place = self.joiners.len();
         let token = place as u128 + 1;
-        self.joiners.push(Joiner { token, joined: false, liar: None });
+        self.joiners.push(Joiner { token, zone, joined: false, liar: None });
         self.after(later, Happening::Join(place));
     }
 
@@ -51,7 +59,7 @@ impl Cluster {
         if self.twist == Some(Twist::TokenDrawnAgain) {
             self.joiners[place].token = u128::from(self.chance.seed());
         }
-        let token = self.joiners[place].token;
+        let Joiner { token, zone, .. } = self.joiners[place];
         let asked = self.some_node();
         let Some(node) = self.nodes.get(&asked).filter(|node| node.up) else { return Ok(()) };
         // From any member to the leader it knows.
@@ -67,7 +75,7 @@ impl Cluster {
             token,
             name: format!("d{place}"),
             addresses: addresses(),
-            locality: Locality::new(),
+            locality: self.locality(zone),
             versions: (1, 1),
             at,
         };
@@ -80,7 +88,7 @@ impl Cluster {
         if std::mem::replace(&mut joiner.joined, true) {
             return Ok(());
         }
-        let mut node = Node::new(id, joiner.token);
+        let mut node = Node::new(id, joiner.token, joiner.zone);
         node.lies = self.joiners[0].liar == Some(id);
         self.nodes.insert(id, node);
         self.trace.line(self.now, format_args!("directory {place} is {id}"));
@@ -113,6 +121,8 @@ impl Cluster {
             partitions: self.plan.streams[number],
             retention: None,
             replicas: 3,
+            survive: self.goal(number),
+            locality: Vec::new(),
         }
     }
 
@@ -164,10 +174,24 @@ impl Cluster {
                 self.want_to_join(0);
                 Ok(())
             }
-            1 if NODES_MIN < staying.len() => self.set_state(at, node, MemberState::Leaving),
+            1 if NODES_MIN < staying.len() && self.can_spare(&staying, node) => {
+                self.set_state(at, node, MemberState::Leaving)
+            }
             2 | 3 => self.set_state(at, node, MemberState::Draining),
             _ => self.set_state(at, node, MemberState::Active),
         }
+    }
+
+    /// Whether those that stay without a node stand in two zones, where that matters. The catalogue
+    /// that was looked at may not know yet that another one leaves.
+    fn can_spare(&self, staying: &[NodeId], node: NodeId) -> bool {
+        let leaves = |id: NodeId| {
+            let known = self.nodes.values().filter_map(Node::meta);
+            let mut states = known.filter_map(|meta| meta.member(id)).map(|member| member.state);
+            states.any(|state| matches!(state, MemberState::Leaving | MemberState::Removed))
+        };
+        let stay = staying.iter().copied().filter(|id| *id != node && !leaves(*id));
+        self.are_in_two_zones(stay)
     }
 
     /// A person says at one node what another is to do.

@@ -3,14 +3,12 @@
 //! place.
 
 use alluvium_core::ids::{GroupId, Index, NodeId};
-use alluvium_core::meta::{
-    Addresses, Locality, Meta, MetaCommand, MetaOutcome, NodeReport, Placement, plan,
-};
+use alluvium_core::meta::{Addresses, Meta, MetaCommand, MetaOutcome, NodeReport, Placement, plan};
 use alluvium_core::replica::{Goal, Input};
 use alluvium_core::time::Time;
 
 use super::network::Word;
-use super::node::{Asker, Change, Readiness, Waiting};
+use super::node::{Asker, Change, Node, Readiness, Waiting};
 use super::{BEAT, Cluster, Happening, Twist};
 use crate::plan::SECOND;
 use crate::violation::Violation;
@@ -64,18 +62,19 @@ impl Cluster {
             disk_used_bytes: if full { 100 } else { 10 },
             disk_total_bytes: 100,
             groups_led: groups_led as u64,
+            refuses_events: full,
         }
     }
 
     fn announce(&mut self, id: NodeId) -> Result<(), Violation> {
         let at = self.clock(id);
-        let token = self.node(id).token;
+        let Node { token, zone, .. } = *self.node(id);
         let command = MetaCommand::Announce {
             node: id,
             token,
             name: format!("n{id}"),
             addresses: addresses(),
-            locality: Locality::new(),
+            locality: self.locality(zone),
             versions: (1, 1),
             at,
         };

@@ -49,7 +49,7 @@ impl Cluster {
 
     /// A node dies, and what it did not sync goes with it. When its disk lied, that is too much: it
     /// must be replaced like one that is lost; or its process died alone, and nothing is lost.
-    fn crash(&mut self, id: NodeId) -> Result<(), Violation> {
+    pub(super) fn crash(&mut self, id: NodeId) -> Result<(), Violation> {
         if !self.node(id).up {
             return Ok(());
         }
@@ -151,15 +151,14 @@ impl Cluster {
         let reused = self.twist == Some(Twist::IdentityReused);
         let node = self.node(id);
         node.stop();
+        let Node { token, zone, boot, .. } = *node;
         if reused {
-            let token = node.token;
-            let boot = node.boot;
-            *node = Node { boot, ..Node::new(id, token) };
+            *node = Node { boot, ..Node::new(id, token, zone) };
             return self.start(id);
         }
         node.gone = true;
         let later = self.chance.between(0, 4 * SECOND);
-        self.want_to_join(later);
+        self.want_to_join_in(zone, later);
         Ok(())
     }
 

@@ -8,8 +8,8 @@
 //! Reading order: [`plan`] (what a seed draws), [`hosted`] (the machines), [`node`], [`disk`],
 //! `shell` (what a node does with a replica), `catalogue` (what it does with the catalogue),
 //! `place` (what an owner does about its group's place), `removal`, `serve` and `clients`,
-//! `admin`, `faults`, `network`, `checks` (what nobody alone can see), `rest` (when all is done),
-//! [`twist`] (being wrong on purpose).
+//! `admin`, `faults`, `zones`, `network`, `checks` (what nobody alone can see), `rest` (when all is
+//! done), [`twist`] (being wrong on purpose).
 
 mod admin;
 mod catalogue;
@@ -29,11 +29,13 @@ mod rest;
 mod serve;
 mod shell;
 pub mod twist;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use alluvium_core::ids::{GroupId, Index, NodeId};
 use alluvium_core::replica::Envelope;
+use alluvium_core::stream::Survive;
 
 use crate::agenda::Agenda;
 use crate::chance::Chance;
@@ -51,6 +53,7 @@ use node::Node;
 use plan::Plan;
 use reads::Reading;
 pub use twist::Twist;
+pub use zones::Acked;
 
 /// A unit of a replica's time.
 const TICK: u64 = 100 * MILLI;
@@ -132,6 +135,8 @@ pub enum Happening {
     Full,
     /// A node is lost with its disk.
     Lose,
+    /// A zone loses its power.
+    ZoneLost,
     /// Whoever looks after the cluster does so.
     Care,
     /// The faults end.
@@ -148,6 +153,10 @@ pub struct Group {
     pub told: usize,
     /// The furthest that a finished read has seen.
     pub read_end: u64,
+    /// What its events survive.
+    pub survive: Survive,
+    /// What it acknowledged last, where that must survive the loss of a zone.
+    pub acked: Option<Acked>,
 }
 
 /// A producer and the group it sends to.
@@ -200,7 +209,7 @@ impl Cluster {
     /// When a fresh replica is refused.
     pub fn new(seed: u64, twist: Option<Twist>, keep_all: bool) -> Result<Cluster, Violation> {
         let mut chance = Chance::new(seed);
-        let plan = Plan::draw(&mut chance);
+        let plan = zones::draw(seed, Plan::draw(&mut chance));
         let mut cluster = Cluster {
             now: 0,
             agenda: Agenda::default(),
@@ -253,6 +262,7 @@ impl Cluster {
             (self.plan.full_every, Happening::Full),
             (self.plan.administer_every, Happening::Administer),
             (self.plan.lose_every, Happening::Lose),
+            (self.plan.zones.lost_every, Happening::ZoneLost),
         ];
         for (every, what) in faults {
             self.sometime(every, what);
@@ -303,6 +313,7 @@ impl Cluster {
             Happening::Flap => self.flap(),
             Happening::Full => self.full(),
             Happening::Lose => self.lose(),
+            Happening::ZoneLost => self.lose_zone(),
             Happening::Care => self.care(),
             Happening::Calm => self.calm_down(),
         }

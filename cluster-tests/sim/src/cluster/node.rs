@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use alluvium_core::ids::{GroupId, Index, NodeId, RequestId};
 use alluvium_core::meta::{Meta, MetaCommand, NodeReport};
-use alluvium_core::replica::{Fetch, Replica, Role};
+use alluvium_core::replica::{Fetch, Replica, Role, Sites};
 
 use super::disk::Disk;
 use super::hosted::Hosted;
@@ -116,6 +116,8 @@ pub struct Slot {
     pub asks: u32,
     /// Whether it led at some time.
     pub has_led: bool,
+    /// What it was told last of where nodes stand.
+    pub sites: Sites,
 }
 
 /// A node.
@@ -124,6 +126,8 @@ pub struct Node {
     pub id: NodeId,
     /// Drawn by its directory.
     pub token: u128,
+    /// The zone it stands in.
+    pub zone: u32,
     /// Whether its process runs.
     pub up: bool,
     /// Lost with its disk, or removed from the cluster.
@@ -161,10 +165,11 @@ pub struct Node {
 impl Node {
     /// One that does not run yet.
     #[must_use]
-    pub fn new(id: NodeId, token: u128) -> Node {
+    pub fn new(id: NodeId, token: u128, zone: u32) -> Node {
         Node {
             id,
             token,
+            zone,
             up: false,
             gone: false,
             lies: false,

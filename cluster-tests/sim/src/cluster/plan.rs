@@ -96,6 +96,17 @@ pub struct Plan {
     pub reopen_every: u64,
     /// Mean time between two reads.
     pub read_every: u64,
+    /// Where nodes stand.
+    pub zones: Zones,
+}
+
+/// The zones of a run.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Zones {
+    /// How many there are; 0 where they do not matter.
+    pub count: u64,
+    /// Mean time between two that lose their power.
+    pub lost_every: u64,
 }
 
 impl Plan {
@@ -168,6 +179,7 @@ impl Plan {
             client_loss,
             reopen_every,
             read_every: chance.between(50 * MILLI, 300 * MILLI),
+            zones: Zones::default(),
         }
     }
 }

@@ -14,6 +14,7 @@ use alluvium_core::replica::{
 use super::faults::Write;
 use super::hosted::{Done, Hosted};
 use super::node::Slot;
+use super::zones::survive;
 use super::{Cluster, Group, Happening, TICK, Twist};
 use crate::coverage::Event;
 use crate::disk::{LogWrite, Op, Then};
@@ -49,8 +50,16 @@ impl Cluster {
         let overlooks = self.twist == Some(Twist::MovedOverlooked) && id.0.is_multiple_of(2);
         let (seed, number) = (self.chance.seed(), self.number());
         let configurations = founded(&initial);
-        let oracle = Oracle::default();
-        self.groups.entry(group).or_insert(Group { oracle, configurations, told: 0, read_end: 0 });
+        let sites = self.sites(id, group);
+        let survive = survive(self.node(id).meta(), group);
+        self.groups.entry(group).or_insert(Group {
+            oracle: Oracle::default(),
+            configurations,
+            told: 0,
+            read_end: 0,
+            survive,
+            acked: None,
+        });
         let retained_bytes_max = self.plan.retained;
         let node = self.node(id);
         let known = node.disk.groups.contains_key(&group);
@@ -64,6 +73,7 @@ impl Cluster {
         }
         let mut config = ReplicaConfig::new(group, id, seed);
         config.retained_bytes_max = retained_bytes_max;
+        config.sites = sites.clone();
         let replica =
             Replica::new(config, machine, stored.restored()).map_err(|error| refused(&error))?;
         let members = replica.members();
@@ -77,6 +87,7 @@ impl Cluster {
             told: 0,
             asks: 0,
             has_led: false,
+            sites,
         };
         node.slots.insert(group, slot);
         let shall = node.meta().and_then(|meta| meta.placement(group)).map(|it| it.leader);
@@ -115,6 +126,7 @@ impl Cluster {
                 self.ask_where(id)?;
                 self.lead(id)?;
             } else {
+                self.tell_sites(id, group)?;
                 self.keep_place(id, group)?;
                 self.consider_removal(id, group)?;
             }
@@ -255,6 +267,7 @@ impl Cluster {
                 }
             }
             if let Some(request) = one.request {
+                self.acknowledged(id, group, at)?;
                 self.done(id, group, request, one.outcome)?;
             }
         }
@@ -268,6 +281,10 @@ impl Cluster {
                 self.refused(id, group, *request, *owner)
             }
             Reply::Busy { request } => self.undone(id, group, *request),
+            Reply::Suspended { request } => {
+                self.coverage.count(Event::ZoneMissing);
+                self.undone(id, group, *request)
+            }
             Reply::Lost { request } => {
                 self.coverage.count(Event::ProposalLost);
                 self.undone(id, group, *request)

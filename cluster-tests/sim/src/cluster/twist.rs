@@ -25,11 +25,13 @@ pub enum Twist {
     DuplicateNotRecognised,
     /// A node with an empty disk takes the place of a lost one under the same name.
     IdentityReused,
+    /// Replicas are not told which zones nodes stand in.
+    ZonesUntold,
 }
 
 impl Twist {
     /// All of them.
-    pub const ALL: [Twist; 10] = [
+    pub const ALL: [Twist; 11] = [
         Twist::CatalogueAloneRemoves,
         Twist::NoLearners,
         Twist::FormerOwnerBelieved,
@@ -40,6 +42,7 @@ impl Twist {
         Twist::AckBeforeSync,
         Twist::DuplicateNotRecognised,
         Twist::IdentityReused,
+        Twist::ZonesUntold,
     ];
 
     /// The name on the command line.
@@ -56,6 +59,7 @@ impl Twist {
             Twist::AckBeforeSync => "ack-before-sync",
             Twist::DuplicateNotRecognised => "duplicate-not-recognised",
             Twist::IdentityReused => "identity-reused",
+            Twist::ZonesUntold => "zones-untold",
         }
     }
 

@@ -10,12 +10,14 @@ use bytes::Bytes;
 use cluster_fuzz::Target;
 
 use crate::ids::{Epoch, GroupId, Index, NodeId, Offset, ProducerId, Sequence, StreamId};
-use crate::meta::access::{AccessCommand, Granted, Object, Policy, Privilege, Verifiers};
+use crate::meta::access::{
+    AccessCommand, Granted, Object, Policy, Privilege, Quota, QuotaChanges, Verifiers,
+};
 use crate::meta::{Addresses, MemberState, Meta, MetaCommand};
 use crate::partition::{Append, Command, Part, Partition, Stamp};
 use crate::replica::Machine;
 use crate::schema::{Column, ColumnType, StreamSchema};
-use crate::stream::StreamDefinition;
+use crate::stream::{StreamDefinition, Survive};
 use crate::time::Time;
 use crate::view::{ViewDefinition, ViewOptions};
 
@@ -28,6 +30,8 @@ fn stream() -> StreamDefinition {
         partitions: 2,
         retention: Some(std::time::Duration::from_secs(60)),
         replicas: 1,
+        survive: Survive::Node,
+        locality: Vec::new(),
     }
 }
 
@@ -48,6 +52,7 @@ fn meta_commands() -> Vec<MetaCommand> {
         server_key: [2; 32],
         argon2: "$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$aGFzaA".into(),
     };
+    let quotas = QuotaChanges::from([(Quota::Queries, Some(4)), (Quota::QueryMemory, None)]);
     let (name, at) = (String::from("n2"), Time(1));
     let [client, peer, http, pg] = ["h:1", "h:2", "h:3", "h:4"].map(String::from);
     let addresses = Addresses { client, peer, http, pg };
@@ -83,6 +88,7 @@ fn meta_commands() -> Vec<MetaCommand> {
             login: true,
             verifiers: Some(verifiers),
             if_not_exists: false,
+            quotas,
         }),
         MetaCommand::Access(AccessCommand::Grant {
             granted: Granted::Privileges(BTreeSet::from([Privilege::Select]), orders),

@@ -59,6 +59,24 @@ impl GroupId {
     pub const META: GroupId = GroupId(0);
 }
 
+impl ProducerId {
+    /// Ids from here on are those of nodes; the meta group never gets so far.
+    const FIRST_OF_NODES: u64 = 1 << 63;
+
+    /// What a node calls itself in a partition that it forwards to, so that it can repeat what it
+    /// forwarded. `place` tells those apart that it has there at one time.
+    #[must_use]
+    pub fn of_node(node: NodeId, place: u8) -> ProducerId {
+        ProducerId(ProducerId::FIRST_OF_NODES | (node.0 << 8) | u64::from(place))
+    }
+
+    /// Whether it is a node, and nobody who was opened by name.
+    #[must_use]
+    pub fn is_node(self) -> bool {
+        ProducerId::FIRST_OF_NODES <= self.0
+    }
+}
+
 impl Index {
     /// The index after this one.
     #[must_use]

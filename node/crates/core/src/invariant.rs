@@ -36,6 +36,8 @@ pub enum Invariant {
     OffsetsDense,
     /// I17: replicas with the same applied index have the same state.
     ReplicasAgree,
+    /// What must survive the loss of a zone or region is synced in two before it is acknowledged.
+    AckedSurvivesSite,
     /// I18: a linearizable read sees everything acknowledged before it began.
     ReadsSeeAcked,
     /// What the catalogue says of where a group is was so, and never goes back to what was before.

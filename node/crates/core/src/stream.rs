@@ -10,6 +10,36 @@ use crate::time::Time;
 /// Partitions one stream may have.
 pub const PARTITIONS_MAX: u32 = 1_024;
 
+/// What may be lost at once without an acknowledged event: the survival goal of a stream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Survive {
+    /// One node.
+    #[default]
+    Node,
+    /// One zone.
+    Zone,
+    /// One region.
+    Region,
+}
+
+impl Survive {
+    /// The word of SQL, which is the key of the locality's tier too.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Survive::Node => "node",
+            Survive::Zone => "zone",
+            Survive::Region => "region",
+        }
+    }
+
+    /// The goal of that name.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Survive> {
+        [Survive::Node, Survive::Zone, Survive::Region].into_iter().find(|it| it.name() == name)
+    }
+}
+
 /// What `CREATE STREAM` says, checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamDefinition {
@@ -29,6 +59,11 @@ pub struct StreamDefinition {
     pub retention: Option<Duration>,
     /// How many nodes hold each partition.
     pub replicas: u32,
+    /// What may be lost at once. An event is acknowledged when it is in two of them.
+    pub survive: Survive,
+    /// Where the copies stay: only on nodes whose locality has all these tiers, of key and value.
+    /// Empty: on any.
+    pub locality: Vec<(String, String)>,
 }
 
 /// A stream as the catalogue knows it.

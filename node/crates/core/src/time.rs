@@ -18,6 +18,13 @@ impl Time {
         Time(self.0.saturating_sub(micros))
     }
 
+    /// This time and a duration.
+    #[must_use]
+    pub fn after(self, duration: std::time::Duration) -> Time {
+        let micros = i64::try_from(duration.as_micros()).unwrap_or(i64::MAX);
+        Time(self.0.saturating_add(micros))
+    }
+
     /// From `earlier` to this time; zero when `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Time) -> std::time::Duration {

@@ -40,6 +40,7 @@ def tables(example):
     """Name and DuckDB definition of each stream of an example."""
     text = re.sub(r"--[^\n]*", "", (example / "streams.sql").read_text())
     for statement in filter(str.strip, text.split(";")):
+        statement = statement.replace("IF NOT EXISTS ", "")
         match = re.match(r"\s*CREATE STREAM (\w+) \((.*?)\n\)[^)]*", statement, re.DOTALL)
         yield match[1], f"CREATE TABLE {match[1]} ({match[2]})"
 

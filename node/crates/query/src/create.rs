@@ -10,9 +10,9 @@
 
 use std::time::Duration;
 
-use alluvium_core::meta::check_name;
+use alluvium_core::meta::{Locality, check_locality, check_name};
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
-use alluvium_core::stream::{PARTITIONS_MAX, StreamDefinition};
+use alluvium_core::stream::{PARTITIONS_MAX, StreamDefinition, Survive};
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -28,7 +28,8 @@ const REPLICAS_MAX: u32 = 9;
 /// Copies of each partition unless the statement says otherwise: the fewest that survive a loss.
 const REPLICAS_DEFAULT: u32 = 3;
 
-const OPTIONS: [&str; 4] = ["event_time", "partitions", "retention", "replicas"];
+const OPTIONS: [&str; 6] =
+    ["event_time", "partitions", "retention", "replicas", "survive", "locality"];
 
 impl From<ParserError> for SqlError {
     fn from(error: ParserError) -> SqlError {
@@ -83,6 +84,8 @@ pub(crate) fn parse_create(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlE
         partitions: 1,
         retention: None,
         replicas: REPLICAS_DEFAULT,
+        survive: Survive::Node,
+        locality: Vec::new(),
     };
     for column in partition_by.unwrap_or_default() {
         let place = place(&definition.schema, &column)?;
@@ -284,6 +287,14 @@ fn set_option(definition: &mut StreamDefinition, key: &str, value: &str) -> Resu
         "partitions" => definition.partitions = whole(key, value, PARTITIONS_MAX)?,
         "replicas" => definition.replicas = whole(key, value, REPLICAS_MAX)?,
         "retention" => definition.retention = parse_length(key, value)?,
+        "survive" => {
+            definition.survive = Survive::from_name(value).ok_or_else(|| {
+                SqlError::invalid(format!(
+                    "survive must be 'node', 'zone' or 'region', not '{value}'"
+                ))
+            })?;
+        }
+        "locality" => definition.locality = parse_locality(value)?,
         _ => {
             let hint = nearest::hint(key, OPTIONS.into_iter());
             return Err(SqlError::invalid(format!(
@@ -293,6 +304,27 @@ fn set_option(definition: &mut StreamDefinition, key: &str, value: &str) -> Resu
         }
     }
     Ok(())
+}
+
+/// `'cloud=aws,region=eu-west-1'`, as nodes say it.
+fn parse_locality(text: &str) -> Result<Locality, SqlError> {
+    let tier = |tier: &str| {
+        let (key, value) = tier.trim().split_once('=')?;
+        Some((key.to_owned(), value.to_owned()))
+    };
+    let locality: Option<Locality> = text.split(',').map(tier).collect();
+    let locality = locality.ok_or_else(|| {
+        SqlError::invalid(format!("locality must be KEY=VALUE,…, as of a node, not '{text}'"))
+    })?;
+    check_locality(&locality).map_err(|error| SqlError::invalid(error.to_string()))?;
+    Ok(locality)
+}
+
+/// The text that [`parse_locality`] reads back; nothing where the stream may be anywhere.
+pub(crate) fn locality_text(definition: &StreamDefinition) -> Option<String> {
+    let tiers = definition.locality.iter().map(|(key, value)| format!("{key}={value}"));
+    let text = tiers.collect::<Vec<_>>().join(",");
+    (!text.is_empty()).then_some(text)
 }
 
 fn whole(key: &str, value: &str, max: u32) -> Result<u32, SqlError> {

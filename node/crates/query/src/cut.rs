@@ -12,7 +12,8 @@ use arrow::datatypes::SchemaRef;
 use datafusion::common::pruning::PruningStatistics;
 use datafusion::common::{Column, ScalarValue};
 
-use crate::host::{ColumnStatistics, PartitionPin, SegmentPin};
+use crate::errand::Order;
+use crate::host::{ColumnStatistics, Elsewhere, PartitionPin, SegmentPin};
 
 /// One segment, and which of its rows are read.
 #[derive(Clone, Debug)]
@@ -33,11 +34,22 @@ pub(crate) struct TailPart {
     pub(crate) rows: RecordBatch,
 }
 
+/// Events that another node reads.
+#[derive(Clone, Debug)]
+pub(crate) struct ElsewherePart {
+    pub(crate) partition: PartitionNumber,
+    pub(crate) first: Offset,
+    pub(crate) end: Offset,
+    pub(crate) events: Arc<dyn Elsewhere>,
+    pub(crate) order: Order,
+}
+
 /// See the module.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cut {
     pub(crate) segments: Vec<SegmentPart>,
     pub(crate) tails: Vec<TailPart>,
+    pub(crate) elsewhere: Vec<ElsewherePart>,
 }
 
 impl Cut {
@@ -45,6 +57,11 @@ impl Cut {
     pub(crate) fn of(pins: &[PartitionPin]) -> Cut {
         let mut cut = Cut::default();
         for pin in pins {
+            let (partition, first, end) = (pin.partition, pin.start, pin.end);
+            if let Some(events) = pin.elsewhere.as_ref().filter(|_| first < end) {
+                let (events, order) = (Arc::clone(events), Order::Any);
+                cut.elsewhere.push(ElsewherePart { partition, first, end, events, order });
+            }
             let mut sealed_end = pin.start;
             for segment in &pin.segments {
                 sealed_end = sealed_end.max(segment.end);
@@ -88,6 +105,12 @@ impl SegmentPart {
 
     pub(crate) fn column(&self, name: &str) -> Option<&ColumnStatistics> {
         self.segment.columns.iter().find(|column| column.name == name)
+    }
+}
+
+impl ElsewherePart {
+    pub(crate) fn row_count(&self) -> usize {
+        to_usize(self.end.since(self.first))
     }
 }
 
@@ -172,18 +195,29 @@ impl PruningStatistics for SegmentBounds<'_> {
     }
 }
 
-/// The bounds of tails: their place only; their values are in memory and filtered there.
-pub(crate) struct TailBounds<'a>(pub(crate) &'a [TailPart]);
+/// The place of rows and nothing else: of tails, whose values are in memory and filtered there, and
+/// of what another node reads.
+pub(crate) struct Places(Vec<(PartitionNumber, Offset, Offset)>);
 
-impl PruningStatistics for TailBounds<'_> {
+impl Places {
+    pub(crate) fn of_tails(parts: &[TailPart]) -> Places {
+        Places(parts.iter().map(|part| (part.partition, part.first, part.end)).collect())
+    }
+
+    pub(crate) fn elsewhere(parts: &[ElsewherePart]) -> Places {
+        Places(parts.iter().map(|part| (part.partition, part.first, part.end)).collect())
+    }
+}
+
+impl PruningStatistics for Places {
     fn min_values(&self, column: &Column) -> Option<ArrayRef> {
         match column.name() {
             "_partition" => {
-                let numbers = self.0.iter().map(|part| to_i32(part.partition));
+                let numbers = self.0.iter().map(|(partition, ..)| to_i32(*partition));
                 Some(Arc::new(Int32Array::from_iter_values(numbers)))
             }
             "_offset" => {
-                let firsts = self.0.iter().map(|part| to_i64(part.first));
+                let firsts = self.0.iter().map(|(_, first, _)| to_i64(*first));
                 Some(Arc::new(Int64Array::from_iter_values(firsts)))
             }
             _ => None,
@@ -193,7 +227,7 @@ impl PruningStatistics for TailBounds<'_> {
     fn max_values(&self, column: &Column) -> Option<ArrayRef> {
         match column.name() {
             "_offset" => {
-                let lasts = self.0.iter().map(|part| to_i64(part.end) - 1);
+                let lasts = self.0.iter().map(|(.., end)| to_i64(*end) - 1);
                 Some(Arc::new(Int64Array::from_iter_values(lasts)))
             }
             _ => self.min_values(column),
@@ -214,7 +248,7 @@ impl PruningStatistics for TailBounds<'_> {
     }
 
     fn row_counts(&self) -> Option<ArrayRef> {
-        let counts = self.0.iter().map(|part| part.end.since(part.first));
+        let counts = self.0.iter().map(|(_, first, end)| end.since(*first));
         Some(Arc::new(UInt64Array::from_iter_values(counts)))
     }
 

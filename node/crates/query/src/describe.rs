@@ -1,16 +1,23 @@
 //! What a statement takes and answers, without running it.
 //!
-//! Plans over tables that hold nothing: nothing is pinned, no view is read.
+//! Plans over tables that hold nothing: nothing is pinned, no view is read. Clients ask the same up
+//! to three times before they run a statement, and every time they run it again: what was said of a
+//! question is kept as its plan would be ([`crate::views::kept`]).
+
+use std::sync::Arc;
 
 use alluvium_core::schema::ColumnType;
 use alluvium_views::columns;
-use arrow::datatypes::SchemaRef;
-use datafusion::logical_expr::LogicalPlan;
+use arrow::datatypes::{Schema, SchemaRef};
+use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 
+use crate::apart;
 use crate::catalog::Tables;
-use crate::engine::{Statements, is_target};
+use crate::engine::{Engine, Statements, is_target};
 use crate::error::SqlError;
 use crate::hidden;
 use crate::output;
@@ -26,6 +33,9 @@ pub struct Described {
     pub parameters: Vec<ColumnType>,
     /// What comes out.
     pub rows: DescribedRows,
+    /// The stream of which each row is one event, where that is so: then the statement can be asked
+    /// for some partitions and for the others apart.
+    pub rows_of: Option<String>,
 }
 
 /// What comes out of a statement.
@@ -39,23 +49,68 @@ pub enum DescribedRows {
     None,
 }
 
+/// The part of an engine that is here.
+pub(crate) trait Describe {
+    fn describe<'a>(
+        &'a self,
+        sql: &'a str,
+        known: &'a [Option<ColumnType>],
+    ) -> BoxFuture<'a, Result<Described, SqlError>>;
+
+    fn described(&self, sql: &str, known: &[Option<ColumnType>]) -> Option<Described>;
+}
+
+impl Engine {
+    /// What a statement takes and answers. `known`: the types of parameters as far as they are
+    /// given.
+    pub fn describe<'a>(
+        &'a self,
+        sql: &'a str,
+        known: &'a [Option<ColumnType>],
+    ) -> BoxFuture<'a, Result<Described, SqlError>> {
+        self.inner.describe(sql, known)
+    }
+
+    /// The same at once, where it was asked before and nothing has changed since.
+    pub fn described(&self, sql: &str, known: &[Option<ColumnType>]) -> Option<Described> {
+        self.inner.described(sql, known)
+    }
+}
+
+impl Describe for Statements {
+    fn describe<'a>(
+        &'a self,
+        sql: &'a str,
+        known: &'a [Option<ColumnType>],
+    ) -> BoxFuture<'a, Result<Described, SqlError>> {
+        self.describe_known(sql, known).boxed()
+    }
+
+    fn described(&self, sql: &str, known: &[Option<ColumnType>]) -> Option<Described> {
+        self.described_before(sql, known)
+    }
+}
+
 impl Statements {
-    /// `known`: the types of parameters as far as the caller has said them.
     /// As a statement is run: once more when this node has heard of what there is.
-    pub(crate) async fn describe_known(
+    async fn describe_known(
         &self,
         sql: &str,
         known: &[Option<ColumnType>],
     ) -> Result<Described, SqlError> {
-        match self.describe_one(sql, known).await {
+        let over = self.over();
+        let described = match self.describe_one(sql, known).await {
             Err(SqlError::NotFound { .. } | SqlError::Denied { .. }) => {
                 self.host.catch_up().await?;
-                self.describe_one(sql, known).await
+                self.describe_one(sql, known).await?
             }
-            described => described,
-        }
+            described => described?,
+        };
+        self.keep_described(sql, known, over, &described);
+        Ok(described)
     }
 
+    /// `known`: the types of parameters as far as the caller has said them.
     async fn describe_one(
         &self,
         sql: &str,
@@ -68,10 +123,15 @@ impl Statements {
             .iter()
             .map(|column_type| Parameter { column_type: column_type.clone(), text: None })
             .collect();
+        let mut rows_of = None;
         let rows = match statement::parse(sql, Placeholders::Values(&nulls))? {
             Statement::Read(read) => {
+                let named = apart::named(&read.statement);
                 let plan = self.unread(read).await?;
-                DescribedRows::Of(output::plain_schema(&arrow_schema(plan.schema())))
+                let streams = self.host.catalogue();
+                let is_stream = |name: &String| streams.contains_key(name);
+                rows_of = named.filter(|name| is_stream(name) && apart::is_of_rows(&plan));
+                DescribedRows::Of(output::plain_schema(&self.columns_of(plan)))
             }
             Statement::Insert { .. }
             | Statement::CreateStream { .. }
@@ -83,7 +143,7 @@ impl Statements {
             Statement::View(statement) if statement.has_rows() => DescribedRows::Some,
             Statement::View(_) => DescribedRows::None,
         };
-        Ok(Described { parameters, rows })
+        Ok(Described { parameters, rows, rows_of })
     }
 
     /// What is not known is found by the planner, and text where it finds nothing.
@@ -125,6 +185,33 @@ impl Statements {
         Ok((0..count).map(|place| type_of(place).unwrap_or(ColumnType::Text)).collect())
     }
 
+    /// The columns that come out of a plan. Before its types are made to agree, a plan takes
+    /// `CASE WHEN late THEN 1 ELSE 2.5 END` for an integer, as which 2.5 would be sent as 2. After
+    /// that it does not see any more to how many digits `round(price, 2)` rounds.
+    fn columns_of(&self, plan: LogicalPlan) -> SchemaRef {
+        let written = arrow_schema(plan.schema());
+        let rounded: Vec<bool> = match &plan {
+            LogicalPlan::Projection(node) => node.expr.iter().map(is_rounded).collect(),
+            _ => Vec::new(),
+        };
+        let config = self.base.config_options();
+        let Ok(plan) = self.base.analyzer().execute_and_check(plan, config, |_, _| {}) else {
+            // What is wrong with it is said when it runs.
+            return written;
+        };
+        let agreed = arrow_schema(plan.schema());
+        let fields = agreed.fields().iter().enumerate().map(|(place, field)| {
+            let before = written.fields().get(place);
+            let before = before.filter(|_| rounded.get(place) == Some(&true));
+            let before = before.filter(|it| it.data_type().is_decimal());
+            match before.filter(|_| field.data_type().is_decimal()) {
+                Some(before) => Arc::clone(before),
+                None => Arc::clone(field),
+            }
+        });
+        Arc::new(Schema::new(fields.collect::<Vec<_>>()))
+    }
+
     /// The plan of a query over tables that hold nothing.
     async fn unread(&self, read: Read) -> Result<LogicalPlan, SqlError> {
         let Read { mut statement, names_hidden, .. } = read;
@@ -159,5 +246,13 @@ impl Statements {
         self.check_references(&references, &listed)?;
         let state = self.listing(&listed, shown, &references, tables)?;
         self.plan(&state, parsed).await
+    }
+}
+
+fn is_rounded(expr: &Expr) -> bool {
+    match expr {
+        Expr::Alias(alias) => is_rounded(&alias.expr),
+        Expr::ScalarFunction(call) => call.name() == "round",
+        _ => false,
     }
 }

@@ -30,12 +30,15 @@ pub(crate) struct CountDistinctInGroups {
     function: Arc<AggregateUDF>,
 }
 
+/// The function that the rule puts in.
+pub(crate) fn in_groups() -> Arc<AggregateUDF> {
+    let signature = Signature::any(1, Volatility::Immutable);
+    Arc::new(AggregateUDF::from(CountDistinct { signature }))
+}
+
 impl CountDistinctInGroups {
     pub(crate) fn new() -> CountDistinctInGroups {
-        let signature = Signature::any(1, Volatility::Immutable);
-        CountDistinctInGroups {
-            function: Arc::new(AggregateUDF::from(CountDistinct { signature })),
-        }
+        CountDistinctInGroups { function: in_groups() }
     }
 
     fn replaced(&self, expr: &Expr, schema: &dyn ExprSchema) -> Option<Expr> {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use alluvium_core::meta::access::Privilege;
-use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_views::columns;
 use arrow::array::RecordBatch;
@@ -13,6 +12,7 @@ use datafusion::datasource::MemTable;
 use datafusion::datasource::TableProvider;
 use datafusion::execution::SessionState;
 use datafusion::execution::context::SQLOptions;
+use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::sql::parser::Statement as Parsed;
@@ -20,26 +20,30 @@ use datafusion::sql::sqlparser::ast;
 use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
 
-use crate::access::{Caller, Rights};
+use crate::access::{Caller, Rights, Runtimes};
 pub use crate::answer::Answer;
 use crate::catalog::{CATALOGUE, PUBLIC, SYSTEM, TARGET, Tables};
 use crate::copy::CopyIn;
 use crate::cut::Cut;
-use crate::describe::Described;
+use crate::describe::{Describe, Described};
+use crate::errand::Serve;
 use crate::error::SqlError;
 use crate::hidden;
 use crate::host::{Catalogue, Freshness, Host, PartitionPin, ViewCatalogue};
 use crate::output;
 use crate::parameters::{Parameter, Placeholders};
+use crate::repeated;
+use crate::scalar;
 use crate::segments::Footers;
 use crate::session::{EngineError, EngineOptions};
+use crate::sets;
 use crate::statement::{self, Read, Statement};
 use crate::system;
 use crate::table::{Hidden, StreamTable};
 use crate::views::ViewCompiler;
 use crate::views::expand::{self, Named};
 use crate::views::groups::GroupsTable;
-use crate::views::kept::{Plans, Question};
+use crate::views::kept::{KeptPlan, Plans, Question};
 use crate::views::windowed;
 
 /// The SQL engine of a node. Cheap to clone and share: statements run beside each other.
@@ -47,22 +51,16 @@ use crate::views::windowed;
 /// Behind a trait object, so that crates that hold one do not compile DataFusion's types once more.
 #[derive(Clone, Debug)]
 pub struct Engine {
-    inner: Arc<dyn Run>,
+    pub(crate) inner: Arc<dyn Run>,
 }
 
-trait Run: Send + Sync + std::fmt::Debug {
+pub(crate) trait Run: Describe + Serve + Send + Sync + std::fmt::Debug {
     fn run<'a>(
         &'a self,
         sql: &'a str,
         parameters: &'a [Parameter],
         freshness: Freshness,
     ) -> BoxFuture<'a, Result<Answer, SqlError>>;
-
-    fn describe<'a>(
-        &'a self,
-        sql: &'a str,
-        known: &'a [Option<ColumnType>],
-    ) -> BoxFuture<'a, Result<Described, SqlError>>;
 
     fn copy_in(&self, sql: &str) -> Result<CopyIn, SqlError>;
 
@@ -79,8 +77,10 @@ pub(crate) struct Statements {
     pub(crate) base: Arc<SessionState>,
     pub(crate) compiler: ViewCompiler,
     pub(crate) footers: Arc<Footers>,
-    pub(crate) plans: Arc<Plans>,
-    sql_bytes_max: usize,
+    pub(crate) plans: Arc<Plans<KeptPlan>>,
+    pub(crate) descriptions: Arc<Plans<Described>>,
+    pub(crate) runtimes: Arc<Runtimes>,
+    pub(crate) sql_bytes_max: usize,
 }
 
 /// The streams and views of one statement, each pinned once.
@@ -99,6 +99,8 @@ pub(crate) struct Pinned {
 /// Where one statement is planned and run.
 pub(crate) struct Planning {
     pub(crate) state: SessionState,
+    /// Where it runs.
+    pub(crate) runtime: Arc<RuntimeEnv>,
     /// What is read of views: known when the statement is planned.
     pub(crate) groups: Vec<Arc<GroupsTable>>,
 }
@@ -123,6 +125,8 @@ impl Engine {
             compiler,
             footers: Arc::new(Footers::new(options.footer_bytes_max)),
             plans: Arc::default(),
+            descriptions: Arc::default(),
+            runtimes: Arc::default(),
             sql_bytes_max: options.sql_bytes_max,
         };
         Ok(Engine { inner: Arc::new(inner) })
@@ -154,16 +158,6 @@ impl Engine {
         self.inner.run(sql, parameters, freshness)
     }
 
-    /// What a statement takes and answers. `known`: the types of parameters as far as they are
-    /// given.
-    pub fn describe<'a>(
-        &'a self,
-        sql: &'a str,
-        known: &'a [Option<ColumnType>],
-    ) -> BoxFuture<'a, Result<Described, SqlError>> {
-        self.inner.describe(sql, known)
-    }
-
     /// Reads a `COPY … FROM STDIN`: where rows go and how they are written.
     pub fn copy_in(&self, sql: &str) -> Result<CopyIn, SqlError> {
         self.inner.copy_in(sql)
@@ -183,14 +177,6 @@ impl Run for Statements {
         freshness: Freshness,
     ) -> BoxFuture<'a, Result<Answer, SqlError>> {
         self.run_known(sql, parameters, freshness).boxed()
-    }
-
-    fn describe<'a>(
-        &'a self,
-        sql: &'a str,
-        known: &'a [Option<ColumnType>],
-    ) -> BoxFuture<'a, Result<Described, SqlError>> {
-        self.describe_known(sql, known).boxed()
     }
 
     fn copy_in(&self, sql: &str) -> Result<CopyIn, SqlError> {
@@ -276,7 +262,7 @@ impl Statements {
                 let rights = self.rights();
                 let is_operator = rights.on_cluster(Privilege::Operate).is_ok();
                 let of = Some(rights.caller()).filter(|_| !is_operator);
-                self.host.kill_query(&id, of)?;
+                self.host.kill_query(&id, of).await?;
                 Ok(Answer::done("KILL QUERY"))
             }
         }
@@ -421,7 +407,7 @@ impl Statements {
             let execution = &mut state.config_mut().options_mut().execution;
             execution.use_row_number_estimates_to_optimize_partitioning = true;
         }
-        Ok(Planning { state, groups })
+        Ok(Planning { state, runtime: self.runtime(), groups })
     }
 
     pub(crate) fn footers(&self) -> Arc<Footers> {
@@ -431,9 +417,11 @@ impl Statements {
     pub(crate) async fn plan(
         &self,
         state: &SessionState,
-        statement: Parsed,
+        mut statement: Parsed,
     ) -> Result<LogicalPlan, SqlError> {
+        repeated::rename(&mut statement);
         let plan = windowed::rewrite(state.statement_to_plan(statement).await?)?;
+        let plan = scalar::rewrite(sets::rewrite(plan)?)?;
         // The list of allowed statements decides already; this is the second lock on the same door.
         let read_only = SQLOptions::new()
             .with_allow_ddl(false)

@@ -35,6 +35,8 @@ pub enum ErrorKind {
     Cancelled,
     /// The caller may not.
     Denied,
+    /// Rows may have been appended, or some have: the same statement may append them twice.
+    InDoubt,
     /// A defect of the node.
     Internal,
 }
@@ -101,6 +103,12 @@ pub enum SqlError {
         /// What is not granted, to whom.
         reason: String,
     },
+    /// See [`ErrorKind::InDoubt`].
+    #[error("{reason}")]
+    InDoubt {
+        /// What stands, or may.
+        reason: String,
+    },
     /// See [`ErrorKind::Internal`].
     #[error("{reason}")]
     Internal {
@@ -123,6 +131,7 @@ impl SqlError {
             SqlError::OutOfRange { .. } => ErrorKind::OutOfRange,
             SqlError::Cancelled => ErrorKind::Cancelled,
             SqlError::Denied { .. } => ErrorKind::Denied,
+            SqlError::InDoubt { .. } => ErrorKind::InDoubt,
             SqlError::Internal { .. } => ErrorKind::Internal,
         }
     }
@@ -140,6 +149,7 @@ impl SqlError {
             | SqlError::OutOfRange { .. }
             | SqlError::Cancelled
             | SqlError::Denied { .. }
+            | SqlError::InDoubt { .. }
             | SqlError::Internal { .. } => None,
         }
     }
@@ -156,10 +166,33 @@ impl SqlError {
             | SqlError::Unavailable { reason }
             | SqlError::OutOfRange { reason }
             | SqlError::Denied { reason }
+            | SqlError::InDoubt { reason }
             | SqlError::Internal { reason } => reason.push_str(suffix),
             SqlError::Cancelled => {}
         }
         self
+    }
+
+    /// The same of a statement that had appended so many rows before. They stay, so what else could
+    /// be tried again must not be: that would append them twice.
+    #[must_use]
+    pub fn after_rows(self, row_count: u64) -> SqlError {
+        match self {
+            error if row_count == 0 => error,
+            SqlError::ResourceExhausted { reason, .. }
+            | SqlError::Unavailable { reason }
+            | SqlError::InDoubt { reason } => {
+                let (reason, _) = reason.split_once("; try again").unwrap_or((reason.as_str(), ""));
+                let reason = format!(
+                    "{row_count} rows are appended and stay, and the same statement would append \
+                     them again: {reason}"
+                );
+                SqlError::InDoubt { reason }
+            }
+            error => {
+                error.with_suffix(&format!(" ({row_count} rows before it are appended and stay)"))
+            }
+        }
     }
 
     pub(crate) fn syntax(reason: impl Into<String>) -> SqlError {
@@ -201,7 +234,9 @@ impl From<HostError> for SqlError {
             HostError::Busy { retry_after, .. } => {
                 SqlError::ResourceExhausted { reason, retry_after: Some(retry_after) }
             }
+            HostError::Full { .. } => SqlError::ResourceExhausted { reason, retry_after: None },
             HostError::Unavailable { .. } => SqlError::Unavailable { reason },
+            HostError::InDoubt { .. } => SqlError::InDoubt { reason },
             HostError::OutOfRange { .. } => SqlError::OutOfRange { reason },
         }
     }
@@ -369,5 +404,30 @@ fn plain(text: &str) -> String {
             first.to_lowercase().chain(letters).collect()
         }
         _ => joined,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_has_appended_rows_is_not_to_be_tried_again() {
+        let busy = SqlError::ResourceExhausted {
+            reason: "it is full; try again in 50 ms".into(),
+            retry_after: Some(Duration::from_millis(50)),
+        };
+        let invalid = SqlError::invalid("row 7 is wrong");
+        assert_eq!(busy.clone().after_rows(0).retry_after(), busy.retry_after());
+        let cases = [
+            (busy, ErrorKind::InDoubt, "append them again: it is full"),
+            (SqlError::Unavailable { reason: "gone".into() }, ErrorKind::InDoubt, "again: gone"),
+            (invalid, ErrorKind::InvalidArgument, "wrong (3 rows before it are appended and stay)"),
+        ];
+        for (error, kind, end) in cases {
+            let error = error.after_rows(3);
+            assert_eq!((error.kind(), error.retry_after()), (kind, None));
+            assert!(error.to_string().ends_with(end), "{error}");
+        }
     }
 }

@@ -279,11 +279,7 @@ fn leave_out(options: &mut WildcardAdditionalOptions, columns: &[Ident]) {
         left.push(except.first_element);
         left.extend(except.additional_elements);
     }
-    let excluded: Vec<&Ident> = match &options.opt_exclude {
-        Some(ExcludeSelectItem::Single(name)) => last_ident(name).into_iter().collect(),
-        Some(ExcludeSelectItem::Multiple(names)) => names.iter().filter_map(last_ident).collect(),
-        None => Vec::new(),
-    };
+    let excluded = excluded(options.opt_exclude.as_ref());
     for column in columns {
         let is_there = left
             .iter()
@@ -300,7 +296,25 @@ fn leave_out(options: &mut WildcardAdditionalOptions, columns: &[Ident]) {
     });
 }
 
-fn last_ident(name: &ObjectName) -> Option<&Ident> {
+/// Whether a wildcard leaves a column out.
+pub(crate) fn leaves_out(options: &WildcardAdditionalOptions, column: &str) -> bool {
+    let mut left = excluded(options.opt_exclude.as_ref());
+    if let Some(except) = &options.opt_except {
+        left.push(&except.first_element);
+        left.extend(&except.additional_elements);
+    }
+    left.into_iter().any(|name| folded(name) == column)
+}
+
+fn excluded(item: Option<&ExcludeSelectItem>) -> Vec<&Ident> {
+    match item {
+        Some(ExcludeSelectItem::Single(name)) => last_ident(name).into_iter().collect(),
+        Some(ExcludeSelectItem::Multiple(names)) => names.iter().filter_map(last_ident).collect(),
+        None => Vec::new(),
+    }
+}
+
+pub(crate) fn last_ident(name: &ObjectName) -> Option<&Ident> {
     name.0.last().and_then(|part| part.as_ident())
 }
 

@@ -1,5 +1,6 @@
 //! What the SQL engine asks of the node it runs in. Tests implement [`Host`] over plain vectors.
 
+mod elsewhere;
 mod rows;
 
 use std::path::PathBuf;
@@ -14,6 +15,7 @@ use alluvium_views::fold::Selection;
 use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
 
+pub use self::elsewhere::{Elsewhere, SentRows};
 pub use self::rows::{MoveRow, NodeRow, PartitionRow, ProducerRow, QueryRow, SegmentRow};
 use crate::access::Caller;
 use crate::access::host::RoleHost;
@@ -34,6 +36,9 @@ pub enum Freshness {
     AtLeast(Vec<(StreamId, Frontier)>),
     /// Exactly the events before these frontiers; streams not named are linearizable.
     AsOf(Vec<(StreamId, Frontier)>),
+    /// Everything acknowledged longer ago than this: what the node knows to be so without asking
+    /// others, where it does.
+    MaxStaleness(Duration),
 }
 
 /// The node, as the SQL engine sees it.
@@ -54,6 +59,16 @@ pub trait Host: RoleHost + std::fmt::Debug + 'static {
         stream: &Stream,
         freshness: &Freshness,
     ) -> Result<Vec<PartitionPin>, HostError>;
+
+    /// Pins the events in `[start, end)` of a partition that this node holds, once it has them: for
+    /// another node, which pinned them there.
+    async fn pin_part(
+        &self,
+        stream: &Stream,
+        partition: PartitionNumber,
+        start: Offset,
+        end: Offset,
+    ) -> Result<PartitionPin, HostError>;
 
     /// Adds a stream of `owner`; `if_not_exists` makes an existing one no error.
     async fn create_stream(
@@ -150,8 +165,8 @@ pub trait Host: RoleHost + std::fmt::Debug + 'static {
         Vec::new()
     }
 
-    /// Stops a query that runs on this node; where `of` is said, only one that this caller asks.
-    fn kill_query(&self, id: &str, of: Option<&Caller>) -> Result<(), HostError> {
+    /// Stops a query on whichever node it runs; where `of` is said, only one that this caller asks.
+    async fn kill_query(&self, id: &str, of: Option<&Caller>) -> Result<(), HostError> {
         let _ = of;
         Err(HostError::UnknownQuery { id: id.into() })
     }
@@ -280,6 +295,8 @@ pub struct PartitionPin {
     /// What is not sealed yet, in offset order. Columns: the stream's scan schema, hidden columns
     /// included (`alluvium_views::columns::scan_schema`).
     pub tail: Vec<TailPin>,
+    /// Who reads the events where this node does not: there are neither segments nor a tail then.
+    pub elsewhere: Option<Arc<dyn Elsewhere>>,
 }
 
 /// A sealed Parquet file: the columns of the log schema, then `_offset` and `_appended_at`, sorted
@@ -360,8 +377,8 @@ pub enum HostError {
         /// Names of the views.
         dependants: Vec<String>,
     },
-    /// No such query runs here.
-    #[error("query \"{id}\" does not run on this node; system.queries lists those that do")]
+    /// No such query runs.
+    #[error("query \"{id}\" does not run; system.queries of its node lists those that do")]
     UnknownQuery {
         /// As asked.
         id: String,
@@ -380,10 +397,22 @@ pub enum HostError {
         /// When to try again.
         retry_after: Duration,
     },
-    /// The node cannot serve this now: a damaged partition, a full disk, shutting down.
+    /// There is no room, and waiting makes none: a full disk.
+    #[error("{reason}")]
+    Full {
+        /// What is full.
+        reason: String,
+    },
+    /// The node cannot serve this now: a damaged partition, shutting down.
     #[error("{reason}")]
     Unavailable {
         /// What is wrong.
+        reason: String,
+    },
+    /// Rows may have been appended, all or some of them: the same call may append them twice.
+    #[error("{reason}")]
+    InDoubt {
+        /// What is not known.
         reason: String,
     },
     /// `as of` names events that retention has taken, or that do not exist yet.

@@ -67,7 +67,7 @@ impl Statements {
             frontier: Frontier::default(),
         };
         while let Some(batch) = batches.next().await {
-            let batch = batch.map_err(|error| appends.explain(error.into()))?;
+            let batch = batch.map_err(|error| SqlError::from(error).after_rows(appends.done))?;
             let batch = output::plain_batch(&plain, batch)?;
             appends.push(batch).await?;
         }
@@ -160,21 +160,13 @@ impl Appends<'_> {
             .map_err(|error| SqlError::internal(error.to_string()))?;
         let log = columns::log_schema(schema);
         let batch = rows::conform(&log, schema, batch)
-            .map_err(|error| self.explain(SqlError::invalid(error.to_string())))?;
+            .map_err(|error| SqlError::invalid(error.to_string()).after_rows(self.done))?;
         let count = batch.num_rows();
+        self.engine.host.pace(&self.engine.caller, rows::own_bytes(&batch)).await;
         let appended = self.engine.host.append(self.stream, batch).await;
-        let frontier = appended.map_err(|error| self.explain(error.into()))?;
+        let frontier = appended.map_err(|error| SqlError::from(error).after_rows(self.done))?;
         self.frontier.merge(&frontier);
         self.done += u64::try_from(count).expect("a usize has at most 64 bits");
         Ok(())
-    }
-
-    /// Adds what stands already, where something does.
-    fn explain(&self, error: SqlError) -> SqlError {
-        if self.done == 0 {
-            return error;
-        }
-        let suffix = format!(" ({} rows before it are appended and stay)", self.done);
-        error.with_suffix(&suffix)
     }
 }

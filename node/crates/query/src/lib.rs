@@ -11,8 +11,9 @@
 //!
 //! Reading order: [`host`] (what a node gives), `statement` and `create` (what may be said),
 //! `engine` (the way of a statement), `cut` and `table` (what is read), `segments` (how),
-//! `functions`, `distinct` and `early` (what we compute or plan in another way than DataFusion),
-//! `insert`, `copy`, `parameters` and `describe` (prepared statements), [`pg_catalog`] (what
+//! [`errand`] (what another node reads), `functions`, `distinct`, `early`, `sets` and `scalar`
+//! (what we compute or plan in another way than DataFusion), `insert`, `copy`, `parameters` and
+//! `describe` (prepared statements), `apart` (answers in several parts), [`pg_catalog`] (what
 //! clients of PostgreSQL look for), [`views`] (what is maintained and how it is read), [`print`]
 //! and [`wire`] (the forms of an answer), [`files`] (rows from files), [`access`] (who asks, and
 //! what they may touch).
@@ -20,6 +21,7 @@
 pub mod access;
 mod aggregates;
 mod answer;
+mod apart;
 mod bounded;
 mod breath;
 mod catalog;
@@ -31,30 +33,44 @@ mod dialect;
 mod distinct;
 mod early;
 mod engine;
+pub mod errand;
 mod error;
 pub mod files;
 mod functions;
+#[cfg(test)]
+mod fuzz;
 mod hidden;
 pub mod host;
 mod insert;
+mod intervals;
+#[cfg(test)]
+mod kinds;
 mod like;
 mod listing;
 mod literals;
+mod namesakes;
 mod nearest;
 mod output;
 mod parameters;
 pub mod pg_catalog;
 pub mod print;
+mod repeated;
+mod scalar;
 mod segments;
 mod session;
+mod sets;
 mod statement;
 mod system;
 mod table;
 pub mod testing;
 mod types;
+mod verdicts;
 pub mod views;
+mod whole;
 pub mod wire;
+pub mod written;
 
+pub use apart::Apart;
 pub use copy::{CopyIn, CopyRows};
 pub use describe::{Described, DescribedRows};
 pub use engine::{Answer, Engine};

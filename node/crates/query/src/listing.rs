@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use alluvium_views::columns;
 use datafusion::common::TableReference;
-use datafusion::execution::SessionState;
+use datafusion::execution::{FunctionRegistry, SessionState};
 
 use crate::catalog::{Catalog, OneCatalog, PG_CATALOG, Tables};
 use crate::cut::Cut;
 use crate::engine::{Pinned, Statements, in_memory};
 use crate::error::SqlError;
 use crate::host::Freshness;
+use crate::namesakes::Namesakes;
 use crate::pg_catalog;
 use crate::system;
 use crate::table::{Hidden, StreamTable, visible};
@@ -56,6 +57,8 @@ impl Statements {
         let mut state = SessionState::clone(&self.base);
         let catalog = Arc::new(Catalog::new(public, system, target, pg_catalog));
         state.register_catalog_list(Arc::new(OneCatalog(catalog)));
+        let registered = state.register_expr_planner(Arc::new(Namesakes::default()));
+        registered.expect("a state takes every planner");
         state.mark_start_execution();
         state
     }

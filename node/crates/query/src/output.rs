@@ -48,7 +48,8 @@ pub(crate) fn plain_schema(schema: &SchemaRef) -> SchemaRef {
     Arc::new(Schema::new_with_metadata(fields, schema.metadata().clone()))
 }
 
-/// A batch as it leaves, in the schema that [`plain_schema`] gave.
+/// A batch as it leaves, in the schema that [`plain_schema`] gave. Back in the schema that it had
+/// before, it is the batch that it was.
 pub(crate) fn plain_batch(schema: &SchemaRef, batch: RecordBatch) -> Result<RecordBatch, SqlError> {
     let columns = batch.columns().iter().zip(schema.fields());
     let columns = columns.map(|(column, field)| {

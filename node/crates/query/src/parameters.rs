@@ -5,6 +5,7 @@
 //! and the same lookups found. A value never becomes anything but one literal, whatever it holds.
 
 use alluvium_core::schema::ColumnType;
+use alluvium_views::rows::{self, BadArray};
 use datafusion::sql::sqlparser::ast::{Expr, Ident, SelectItem, SetExpr, Statement};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 
@@ -165,7 +166,7 @@ fn quoted(text: &str) -> String {
 }
 
 /// The narrowest NUMERIC that holds a number as it is written: a client says no precision.
-fn numeric_of(text: &str) -> ColumnType {
+pub(crate) fn numeric_of(text: &str) -> ColumnType {
     let digits = |part: &str| part.bytes().filter(u8::is_ascii_digit).count();
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let scale = digits(fraction).min(38);
@@ -183,38 +184,19 @@ fn bytes(text: &str) -> Result<String, SqlError> {
     Ok(format!("X'{hex}'"))
 }
 
-/// `{1,2,NULL,"a b"}`: one dimension, as clients send arrays.
 fn list(whole: &ColumnType, item: &ColumnType, text: &str) -> Result<String, SqlError> {
-    let invalid = || SqlError::invalid(format!("a {whole} parameter is written {{…,…}}"));
-    let inner = text.trim().strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
-    let inner = inner.ok_or_else(invalid)?;
-    let mut items = Vec::new();
-    let mut letters = inner.chars().peekable();
-    while letters.peek().is_some() {
-        let mut value = String::new();
-        let mut is_quoted = false;
-        while let Some(letter) = letters.next() {
-            match letter {
-                ',' => break,
-                '"' => {
-                    is_quoted = true;
-                    loop {
-                        match letters.next().ok_or_else(invalid)? {
-                            '"' => break,
-                            '\\' => value.push(letters.next().ok_or_else(invalid)?),
-                            other => value.push(other),
-                        }
-                    }
-                }
-                '\\' => value.push(letters.next().ok_or_else(invalid)?),
-                '{' => return Err(SqlError::unsupported("a parameter has one dimension")),
-                other => value.push(other),
-            }
-        }
-        let is_null = !is_quoted && value.eq_ignore_ascii_case("null");
-        items.push(literal(item, (!is_null).then_some(value.as_str()))?);
-    }
+    let items = array_items(text)?.into_iter();
+    let items = items.map(|value| literal(item, value.as_deref()));
+    let items = items.collect::<Result<Vec<String>, SqlError>>()?;
     Ok(format!("CAST(ARRAY[{}] AS {whole})", items.join(", ")))
+}
+
+/// The items of `{1,2,NULL,"a b"}`.
+pub(crate) fn array_items(text: &str) -> Result<Vec<Option<String>>, SqlError> {
+    rows::array_items(text).map_err(|bad| match bad {
+        BadArray::Malformed => SqlError::invalid(format!("{bad}, or use ARRAY[…]")),
+        BadArray::Nested => SqlError::unsupported(bad.to_string()),
+    })
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
 //! Answers as text: an aligned table, CSV, JSON, or one JSON object on each line.
 //!
 //! Numbers are numbers, times are ISO 8601, a null is an empty field in CSV, `null` in JSON and
-//! `NULL` in a table.
+//! `NULL` in a table. What CSV and JSON say can be appended again: [`values`].
+
+mod values;
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -11,7 +13,7 @@ use arrow::csv;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use arrow::json;
-use arrow::json::writer::{JsonArray, LineDelimited, WriterBuilder};
+use arrow::json::writer::{JsonArray, LineDelimited};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 
 /// How an answer is written.
@@ -66,9 +68,15 @@ impl Printer {
         self.row_count
     }
 
+    /// Rows that are not written yet: of a table, all there are.
+    pub fn kept(&self) -> &[RecordBatch] {
+        &self.kept
+    }
+
     /// Takes the next rows.
     pub fn batch(&mut self, batch: &RecordBatch, out: &mut dyn Write) -> io::Result<()> {
         self.row_count += u64::try_from(batch.num_rows()).expect("a usize has at most 64 bits");
+        let batch = &values::with_intervals(batch).map_err(io_error)?;
         match self.format {
             Format::Table | Format::Json => self.kept.push(batch.clone()),
             Format::Csv => {
@@ -137,7 +145,9 @@ fn table(schema: &SchemaRef, batches: &[RecordBatch]) -> Result<String, ArrowErr
         let mut column = vec![field.name().clone()];
         for batch in batches {
             let options = options("NULL");
-            let formatter = ArrayFormatter::try_new(batch.column(place).as_ref(), &options)?;
+            let array = batch.column(place);
+            let array = values::byte_texts(array).unwrap_or_else(|| Arc::clone(array));
+            let formatter = ArrayFormatter::try_new(array.as_ref(), &options)?;
             column.extend(
                 (0..batch.num_rows()).map(|row| shorten(&formatter.value(row).to_string())),
             );
@@ -191,7 +201,7 @@ fn write_json<F: json::writer::JsonFormat>(
     batches: &[&RecordBatch],
     out: &mut dyn Write,
 ) -> Result<(), ArrowError> {
-    let mut writer = WriterBuilder::new().with_explicit_nulls(true).build::<_, F>(out);
+    let mut writer = values::json().build::<_, F>(out);
     writer.write_batches(batches)?;
     writer.finish()
 }
@@ -202,23 +212,30 @@ fn write_csv(batch: &RecordBatch, header: bool, out: &mut dyn Write) -> Result<(
     writer.write(&flat)
 }
 
-/// CSV has no lists and structs: they are written as their text.
+/// CSV has no lists and structs: they are written as JSON.
 fn flatten(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     let mut fields = Vec::new();
     let mut columns: Vec<ArrayRef> = Vec::new();
     for (field, column) in batch.schema().fields().iter().zip(batch.columns()) {
-        if !field.data_type().is_nested() && !matches!(field.data_type(), DataType::Interval(_)) {
-            fields.push(Field::clone(field));
-            columns.push(Arc::clone(column));
-            continue;
-        }
-        let options = options("");
-        let formatter = ArrayFormatter::try_new(column.as_ref(), &options)?;
-        let texts = (0..column.len()).map(|row| {
-            if column.is_null(row) { None } else { Some(formatter.value(row).to_string()) }
-        });
-        columns.push(Arc::new(StringArray::from_iter(texts)));
-        fields.push(Field::new(field.name(), DataType::Utf8, true));
+        let flat = match field.data_type() {
+            DataType::Interval(_) => shown(column)?,
+            // Some maps have no form in JSON.
+            data_type if data_type.is_nested() => {
+                values::json_texts(field, column).or_else(|_| shown(column))?
+            }
+            _ => values::byte_texts(column).unwrap_or_else(|| Arc::clone(column)),
+        };
+        fields.push(Field::new(field.name(), flat.data_type().clone(), true));
+        columns.push(flat);
     }
     RecordBatch::try_new(Arc::new(Schema::new(fields)), columns)
+}
+
+/// Values as a table shows them.
+fn shown(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+    let options = options("");
+    let formatter = ArrayFormatter::try_new(column.as_ref(), &options)?;
+    let texts = (0..column.len())
+        .map(|row| if column.is_null(row) { None } else { Some(formatter.value(row).to_string()) });
+    Ok(Arc::new(StringArray::from_iter(texts)))
 }

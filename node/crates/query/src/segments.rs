@@ -10,7 +10,6 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -26,6 +25,8 @@ use parquet::arrow::arrow_reader::ArrowReaderOptions;
 use parquet::arrow::async_reader::AsyncFileReader;
 use parquet::errors::{ParquetError, Result as ParquetResult};
 use parquet::file::metadata::{PageIndexPolicy, ParquetMetaData, ParquetMetaDataReader};
+use rustix::buffer::spare_capacity;
+use rustix::io::{Errno, pread};
 
 use crate::host::SegmentPin;
 
@@ -159,10 +160,14 @@ struct SegmentReader {
 
 impl SegmentReader {
     fn read(&self, range: Range<u64>) -> ParquetResult<Bytes> {
-        let length = usize::try_from(range.end.saturating_sub(range.start))
-            .map_err(|error| ParquetError::General(error.to_string()))?;
-        let mut buffer = vec![0; length];
-        self.file.read_exact_at(&mut buffer, range.start).map_err(|error| {
+        // Where pages are, the file says: no room is made for bytes that it does not have.
+        let end = range.end.min(self.segment.file_bytes);
+        let length = end.checked_sub(range.start).filter(|_| end == range.end);
+        let length = length.and_then(|length| usize::try_from(length).ok()).ok_or_else(|| {
+            let path = self.segment.path.display();
+            ParquetError::General(format!("{path} has no bytes {}..{}", range.start, range.end))
+        })?;
+        let buffer = read_exact_at(&self.file, range.start, length).map_err(|error| {
             ParquetError::General(format!(
                 "bytes {}..{} of {}: {error}",
                 range.start,
@@ -173,6 +178,22 @@ impl SegmentReader {
         self.metrics.bytes_scanned.add(length);
         Ok(Bytes::from(buffer))
     }
+}
+
+/// Reads without writing zeroes first, which costs as much as a tenth of a short scan.
+fn read_exact_at(file: &File, offset: u64, length: usize) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(length);
+    while bytes.len() < length {
+        let at = offset + bytes.len() as u64;
+        // More than was asked for may have been allocated, and is read then.
+        match pread(file, spare_capacity(&mut bytes), at) {
+            Ok(0) => return Err(std::io::ErrorKind::UnexpectedEof.into()),
+            Ok(_) | Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    bytes.truncate(length);
+    Ok(bytes)
 }
 
 impl AsyncFileReader for SegmentReader {
@@ -197,5 +218,37 @@ impl AsyncFileReader for SegmentReader {
             ParquetError::General(format!("footer of {}: {error}", self.segment.path.display()))
         });
         async move { result }.boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use alluvium_core::ids::Offset;
+
+    use super::*;
+
+    #[test]
+    fn bytes_that_a_file_does_not_have_get_no_room() {
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(b"0123456789").unwrap();
+        let segment = SegmentPin {
+            path: "file".into(),
+            file_bytes: 10,
+            first: Offset(0),
+            end: Offset(1),
+            columns: Arc::default(),
+            guard: Arc::new(()),
+        };
+        let metrics = ParquetFileMetrics::new(0, "file", &ExecutionPlanMetricsSet::new());
+        let footers = Arc::new(Footers::new(0));
+        let reader = SegmentReader { metrics, footers, segment, file };
+        assert_eq!(&reader.read(2..5).unwrap()[..], b"234");
+        assert_eq!(reader.read(10..10).unwrap().len(), 0);
+        for range in [9..11, 3..u64::MAX, 11..11] {
+            let error = reader.read(range).unwrap_err();
+            assert!(error.to_string().contains("file has no bytes"), "{error}");
+        }
     }
 }

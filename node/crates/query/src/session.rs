@@ -1,7 +1,7 @@
 //! The engine underneath: its settings, functions and memory, set once for all statements.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use datafusion::execution::FunctionRegistry;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
@@ -23,12 +23,16 @@ use crate::breath::JoinsTakeBreath;
 use crate::catalog::{CATALOGUE, PUBLIC};
 use crate::distinct::CountDistinctInGroups;
 use crate::early::AggregateBeforeJoin;
+use crate::errand::{Functions, StepsGoToEvents};
 use crate::error::SqlError;
 use crate::functions;
+use crate::intervals;
 use crate::literals::Literals;
 use crate::pg_catalog;
 use crate::segments::store_url;
+use crate::verdicts::MatchTextsOnce;
 use crate::views::window;
+use crate::whole;
 
 /// What the engine may use.
 #[derive(Clone, Debug)]
@@ -89,12 +93,13 @@ pub(crate) fn base(options: &EngineOptions) -> Result<SessionState, EngineError>
         }
     }
     let runtime = runtime(options).map_err(EngineError::Start)?;
+    let known = Arc::default();
     let mut state = SessionStateBuilder::new()
         .with_config(config(options))
         .with_runtime_env(Arc::new(runtime))
         .with_default_features()
         .with_optimizer_rules(logical_rules())
-        .with_physical_optimizer_rules(physical_rules())
+        .with_physical_optimizer_rules(physical_rules(&known))
         .build();
     state
         .register_function_rewrite(Arc::new(Literals))
@@ -103,9 +108,12 @@ pub(crate) fn base(options: &EngineOptions) -> Result<SessionState, EngineError>
         .map_err(|error| EngineError::Start(error.into()))?;
     aggregates::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
     functions::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
+    intervals::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
+    whole::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
     bounded::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
     pg_catalog::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
     window::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
+    known.get_or_init(|| Functions::of(&state));
     Ok(state)
 }
 
@@ -119,13 +127,19 @@ fn logical_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
 }
 
 /// The engine's rules with ours between them: projections are part of joins by then, and filters
-/// that a join makes for its inputs have not been handed down yet. The last rule changes nothing
-/// but when a plan waits, and would hide joins from those before it.
-fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
+/// that a join makes for its inputs have not been handed down yet. The last two rules change how
+/// patterns are matched and when a plan waits, and would hide patterns and joins from those before.
+/// The first one needs a plan that none has changed yet: what it sends elsewhere goes through all
+/// of them there.
+fn physical_rules(
+    known: &Arc<OnceLock<Functions>>,
+) -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let mut rules = PhysicalOptimizer::new().rules;
     let place = rules.iter().position(|rule| rule.name() == EnsureCooperative::new().name());
     rules.insert(place.expect("the engine has this rule"), Arc::new(AggregateBeforeJoin));
+    rules.push(Arc::new(MatchTextsOnce));
     rules.push(Arc::new(JoinsTakeBreath));
+    rules.insert(0, Arc::new(StepsGoToEvents { functions: Arc::clone(known) }));
     rules
 }
 

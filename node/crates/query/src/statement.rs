@@ -94,7 +94,7 @@ pub(crate) fn parse(sql: &str, parameters: Placeholders<'_>) -> Result<Statement
         return Ok(Statement::Access(access::parse(sql, &words, tokens)?));
     }
     let has_parameters = 0 < parameters::count(&tokens)?;
-    let tokens = parameters.put_into(tokens)?;
+    let tokens = parameters.put_into(spell_table(&words, tokens))?;
     let mut statement = parse_words(&words, tokens)?;
     if let Statement::Read(Read { statement: Parsed::Statement(read), .. }) = &mut statement
         && has_parameters
@@ -102,6 +102,16 @@ pub(crate) fn parse(sql: &str, parameters: Placeholders<'_>) -> Result<Statement
         parameters::name_values(read);
     }
     Ok(statement)
+}
+
+/// `TABLE name` as every SQL has it: `SELECT * FROM name`. What follows the name stays.
+fn spell_table(words: &[&str], mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    if words.first() == Some(&"TABLE") {
+        let span = tokens[0].span;
+        let select = [Token::make_keyword("SELECT"), Token::Mul, Token::make_keyword("FROM")];
+        tokens.splice(..1, select.map(|token| TokenWithSpan::new(token, span)));
+    }
+    tokens
 }
 
 fn parse_words(words: &[&str], tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
@@ -177,14 +187,20 @@ pub fn is_unfinished(sql: &str) -> bool {
     }
 }
 
-fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, SqlError> {
+/// The words and signs of a statement.
+pub(crate) fn tokens(sql: &str) -> Result<Vec<Token>, SqlError> {
+    let tokens = tokenize(sql)?.into_iter().map(|token| token.token);
+    Ok(tokens.filter(|token| !is_separator(token)).collect())
+}
+
+pub(crate) fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, SqlError> {
     Tokenizer::new(&Sql, sql).tokenize_with_location().map_err(|error| {
         let message = error.message.replace("Unterminated", "unterminated");
         SqlError::syntax(format!("{message}{}", error.location))
     })
 }
 
-fn is_separator(token: &Token) -> bool {
+pub(crate) fn is_separator(token: &Token) -> bool {
     matches!(token, Token::Whitespace(_) | Token::SemiColon | Token::EOF)
 }
 

@@ -13,7 +13,7 @@ use arrow::array::{
 use arrow::datatypes::{Field, Schema, SchemaRef};
 
 use crate::access::{Caller, Rights, run as access};
-use crate::create::retention_text;
+use crate::create::{locality_text, retention_text};
 use crate::cut::{to_i32, to_i64};
 use crate::error::SqlError;
 use crate::host::{
@@ -157,6 +157,8 @@ fn streams(catalogue: &Catalogue, partitions: &[PartitionRow]) -> Result<RecordB
             text(definitions().map(|definition| retention_text(definition.retention))),
         )
         .add("replicas", small(definitions().map(|definition| definition.replicas)))
+        .add("survive", text(definitions().map(|definition| definition.survive.name().to_owned())))
+        .add("locality", maybe_text(definitions().map(locality_text)))
         .add("created_at", time(list.iter().map(|stream| Some(stream.created_at))))
         .build()
 }

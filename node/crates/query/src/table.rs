@@ -24,6 +24,7 @@ use datafusion::datasource::table_schema::TableSchema;
 use datafusion::error::Result;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown};
+use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
@@ -32,7 +33,8 @@ use parquet::arrow::arrow_reader::{RowSelection, RowSelector};
 
 use alluvium_core::schema::HIDDEN_COLUMNS;
 
-use crate::cut::{Cut, SegmentBounds, SegmentPart, TailBounds, TailPart, to_i32, to_i64};
+use crate::cut::{Cut, Places, SegmentBounds, SegmentPart, TailPart, to_i32, to_i64};
+use crate::errand::ElsewhereExec;
 use crate::segments::{Footers, Pinned, SegmentReaders, store_url};
 
 /// Rows of a tail from which it is read by more than one core.
@@ -74,13 +76,18 @@ impl StreamTable {
 
     /// Drops the parts in which no row can pass the filters.
     fn prune(&self, state: &dyn Session, filters: &[Expr]) -> Result<Cut> {
-        let mut cut = self.cut.clone();
         let Some(filter) = conjunction(filters.iter().cloned()) else {
-            return Ok(cut);
+            return Ok(self.cut.clone());
         };
         let schema = DFSchema::try_from(Arc::clone(&self.shown))?;
         let filter = state.create_physical_expr(filter, &schema)?;
-        let builder = PruningPredicateBuilder::new().with_file_schema(Arc::clone(&self.shown));
+        self.prune_by(filter, Arc::clone(&self.shown))
+    }
+
+    /// The same by an expression over columns of this schema.
+    fn prune_by(&self, filter: Arc<dyn PhysicalExpr>, schema: SchemaRef) -> Result<Cut> {
+        let mut cut = self.cut.clone();
+        let builder = PruningPredicateBuilder::new().with_file_schema(schema);
         let Ok(predicate) = builder.try_build(filter) else {
             // A filter that says nothing about bounds prunes nothing.
             return Ok(cut);
@@ -88,9 +95,51 @@ impl StreamTable {
         let bounds = SegmentBounds { parts: &cut.segments, schema: &self.scan };
         let kept = keep(&predicate, &bounds)?;
         cut.segments = select(cut.segments, &kept);
-        let kept = keep(&predicate, &TailBounds(&cut.tails))?;
+        let kept = keep(&predicate, &Places::of_tails(&cut.tails))?;
         cut.tails = select(cut.tails, &kept);
+        let kept = keep(&predicate, &Places::elsewhere(&cut.elsewhere))?;
+        cut.elsewhere = select(cut.elsewhere, &kept);
         Ok(cut)
+    }
+
+    /// All rows but some of which it is known that they do not pass, in the columns at `projection`
+    /// in the scan schema; `passes` is over these columns.
+    pub(crate) fn scan_where(
+        &self,
+        state: &dyn Session,
+        projection: &[usize],
+        passes: Option<(Arc<dyn PhysicalExpr>, SchemaRef)>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let cut = match passes {
+            Some((passes, schema)) => self.prune_by(passes, schema)?,
+            None => self.cut.clone(),
+        };
+        self.scan_cut(state, cut, projection, None)
+    }
+
+    fn scan_cut(
+        &self,
+        state: &dyn Session,
+        cut: Cut,
+        projection: &[usize],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let schema = Arc::new(self.shown.project(projection)?);
+        let mut inputs: Vec<Arc<dyn ExecutionPlan>> = Vec::new();
+        if !cut.segments.is_empty() {
+            inputs.push(self.scan_segments(state, cut.segments, projection, limit)?);
+        }
+        if !cut.tails.is_empty() {
+            inputs.push(self.scan_tails(state, cut.tails, projection, limit)?);
+        }
+        if !cut.elsewhere.is_empty() {
+            let schema = Arc::clone(&schema);
+            inputs.push(Arc::new(ElsewhereExec::new(&self.name, cut.elsewhere, schema, limit)));
+        }
+        if inputs.is_empty() {
+            return Ok(Arc::new(EmptyExec::new(schema)));
+        }
+        UnionExec::try_new(inputs)
     }
 
     fn scan_segments(
@@ -214,18 +263,7 @@ impl TableProvider for StreamTable {
         let all: Vec<usize> = (0..self.shown.fields().len()).collect();
         let projection = projection.unwrap_or(&all);
         let cut = self.prune(state, filters)?;
-        let mut inputs = Vec::new();
-        if !cut.segments.is_empty() {
-            inputs.push(self.scan_segments(state, cut.segments, projection, limit)?);
-        }
-        if !cut.tails.is_empty() {
-            inputs.push(self.scan_tails(state, cut.tails, projection, limit)?);
-        }
-        match (inputs.pop(), inputs.pop()) {
-            (None, _) => Ok(Arc::new(EmptyExec::new(Arc::new(self.shown.project(projection)?)))),
-            (Some(only), None) => Ok(only),
-            (Some(tail), Some(segments)) => UnionExec::try_new(vec![segments, tail]),
-        }
+        self.scan_cut(state, cut, projection, limit)
     }
 }
 

@@ -125,6 +125,7 @@ impl Types {
                 ColumnType::List(Box::new(item))
             }
             "STRUCT" | "ROW" => self.fields(parser)?,
+            "UUID" => return Err(SqlError::unsupported("there is no type UUID; use TEXT")),
             _ => {
                 let hint = nearest::hint(&name, NAMES.into_iter());
                 return Err(SqlError::invalid(format!(

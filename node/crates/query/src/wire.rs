@@ -30,6 +30,7 @@ pub fn encode_batch(batch: &RecordBatch) -> Bytes {
 }
 
 /// One batch in as many pieces as keep each at about `bytes_max`; a single row may be larger.
+/// Not for views: a part of them takes along what all of them point to.
 pub fn encode_batch_in_pieces(batch: &RecordBatch, bytes_max: usize) -> Vec<Bytes> {
     let rows = batch.num_rows();
     let encoded = encode_batch(batch);

@@ -17,7 +17,7 @@ use alluvium_core::replica::{
     ReplicaConfig,
 };
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
-use alluvium_core::stream::{Stream, StreamDefinition};
+use alluvium_core::stream::{Stream, StreamDefinition, Survive};
 use alluvium_core::time::Time;
 use alluvium_store::{Clock, CutTask, EventReader, PartitionLog, Store, StoreOptions, WriteTask};
 use arrow::array::{
@@ -366,6 +366,8 @@ fn stream(group: GroupId) -> Arc<Stream> {
             partitions: 1,
             retention: None,
             replicas: 1,
+            survive: Survive::Node,
+            locality: Vec::new(),
         },
         groups: vec![group],
         created_at: Time(0),

@@ -51,16 +51,15 @@ pub(crate) fn read(
     Ok(Bytes::from(state))
 }
 
-/// Deletes all checkpoints of a group but the one its row points to.
+/// Deletes all checkpoints of a group but the one its row points to. For segment threads.
 pub(crate) fn clear_former(shared: &Shared, group: GroupId) -> Result<(), StoreError> {
-    // An installation writes its checkpoint and the row that points to it under this lock.
-    let _manifest = shared.manifest.lock();
-    match shared.replica_row(group) {
+    // An installation writes its checkpoint and the row that points to it under the same lock.
+    shared.with_manifest(move |shared| match shared.replica_row(group) {
         Ok(row) => clear_but(shared, group, row.truncated.index),
         // Whoever removed the group clears the rest.
         Err(StoreError::UnknownGroup { .. }) => Ok(()),
         Err(error) => Err(error),
-    }
+    })
 }
 
 /// Deletes all checkpoints of a group but the one at `index` and those that are about to be

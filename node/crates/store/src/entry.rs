@@ -65,6 +65,17 @@ pub(crate) fn decode(group: GroupId, index: Index, value: &[u8]) -> Result<LogEn
     Ok(LogEntry { index, term, kind, context, data })
 }
 
+/// Gives a changed value the checksum that it needs.
+#[cfg(test)]
+pub(crate) fn mend(group: GroupId, index: Index, value: &mut [u8]) {
+    let Some((header, rest)) = value.split_first_chunk::<HEADER_BYTES>() else { return };
+    let term = Term(u64::from_le_bytes(header[6..14].try_into().expect("8 bytes")));
+    let context_bytes = u32::from_le_bytes(header[14..].try_into().expect("4 bytes")) as usize;
+    let Some((context, data)) = rest.split_at_checked(context_bytes) else { return };
+    let checksum = checksum(group, index, term, header[1], context, data);
+    value[2..6].copy_from_slice(&checksum.to_le_bytes());
+}
+
 fn checksum(
     group: GroupId,
     index: Index,

@@ -29,6 +29,18 @@ pub enum StoreError {
         /// What we write.
         known: &'static str,
     },
+    /// A backup is restored into an empty directory only.
+    #[error("{} is not empty; restore into a directory that is, or is not there", dir.display())]
+    NotEmpty {
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// A restore of the directory has not ended: something would be missing.
+    #[error("the restore of {} has not ended; run it again", dir.display())]
+    Unfinished {
+        /// The directory.
+        dir: PathBuf,
+    },
     /// A file operation failed.
     #[error("{action} {}: {source}", path.display())]
     Io {
@@ -154,6 +166,8 @@ impl StoreError {
             StoreError::Database { reason, .. } => reason.contains("No space left"),
             StoreError::InUse { .. }
             | StoreError::Format { .. }
+            | StoreError::NotEmpty { .. }
+            | StoreError::Unfinished { .. }
             | StoreError::Corrupt { .. }
             | StoreError::CorruptView { .. }
             | StoreError::Gone { .. }

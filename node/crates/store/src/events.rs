@@ -184,10 +184,10 @@ impl EventReader {
             StoreError::Rows { group: self.log.group(), action: "read the events", reason }
         })?);
         self.log.verify_segment(&segment)?;
-        let file = segment.open()?;
+        let mut file = segment.open()?;
         let skipped = usize::try_from(self.next.since(segment.first)).unwrap_or(usize::MAX);
         let options = ArrowReaderOptions::new().with_schema(read_schema(self.log.schema()));
-        let reader = ArrowReaderMetadata::load(&file, options)
+        let reader = ArrowReaderMetadata::try_new(segment.metadata(&mut file)?, options)
             .map_err(|error| error.to_string())
             .and_then(|metadata| {
                 let parquet = metadata.metadata();

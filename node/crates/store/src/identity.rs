@@ -23,6 +23,9 @@ pub struct Identity {
     pub node_id: NodeId,
     /// What people call the node.
     pub name: String,
+    /// What people call the cluster, where it has a name. Directories from before there were such
+    /// names have none.
+    pub cluster_name: Option<String>,
 }
 
 /// Writes the format of a new directory, or checks the one of an old directory.
@@ -81,9 +84,13 @@ pub(crate) fn write(dir: &Path, identity: &Identity) -> Result<(), StoreError> {
 }
 
 fn format(identity: &Identity) -> String {
-    let Identity { cluster_id, node_id, name } = identity;
+    let Identity { cluster_id, node_id, name, cluster_name } = identity;
     let name = name.escape_default();
-    let body = format!("cluster {cluster_id:032x}\nnode {}\nname {name}\n", node_id.0);
+    let mut body = format!("cluster {cluster_id:032x}\nnode {}\nname {name}\n", node_id.0);
+    if let Some(cluster_name) = cluster_name {
+        // Last: releases that know nothing of it read no further.
+        body.push_str(&format!("cluster-name {}\n", cluster_name.escape_default()));
+    }
     let checksum = crc32fast::hash(body.as_bytes());
     format!("{body}checksum {checksum:08x}\n")
 }
@@ -99,7 +106,11 @@ fn parse(text: &str) -> Option<Identity> {
     let cluster_id = u128::from_str_radix(lines.next()?.strip_prefix("cluster ")?, 16).ok()?;
     let node_id = NodeId(lines.next()?.strip_prefix("node ")?.parse().ok()?);
     let name = unescape(lines.next()?.strip_prefix("name ")?)?;
-    Some(Identity { cluster_id, node_id, name })
+    let cluster_name = match lines.next() {
+        Some(line) => Some(unescape(line.strip_prefix("cluster-name ")?)?),
+        None => None,
+    };
+    Some(Identity { cluster_id, node_id, name, cluster_name })
 }
 
 /// Undoes [`str::escape_default`].
@@ -132,11 +143,14 @@ mod tests {
 
     #[test]
     fn an_identity_is_read_back_and_damage_is_seen() {
-        let identity = Identity {
+        let named = Identity {
             cluster_id: 0x1234_5678_9abc_def0_0fed_cba9_8765_4321,
             node_id: NodeId(7),
             name: "köln \"1\"\n\\x".into(),
+            cluster_name: Some("prod-1".into()),
         };
+        assert_eq!(parse(&format(&named)).as_ref(), Some(&named));
+        let identity = Identity { cluster_name: None, ..named };
         let text = format(&identity);
         assert_eq!(parse(&text), Some(identity));
         assert_eq!(parse(&text.replace("node 7", "node 8")), None);

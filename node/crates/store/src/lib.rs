@@ -8,8 +8,9 @@
 //! Reading order: [`Store`] (opening, what is stored of a group), [`LogWriter`] (the one thread
 //! that syncs), [`PartitionLog`] (what readers see), [`EventReader`] (what views fold),
 //! [`ViewStates`] (what views keep), [`SegmentWriter`] and [`Segment`] (sealing, merging,
-//! retention), [`GroupSnapshot`] and [`Staging`] (segments from node to node), `databases` (every
-//! RocksDB setting), `keys` (one file for each key family), `removal` (how files go).
+//! retention), [`GroupSnapshot`] and [`Staging`] (segments from node to node), [`Restoring`] (a
+//! backup taken in), `databases` (every RocksDB setting), `keys` (one file for each key family),
+//! `removal` (how files go).
 //!
 //! Invariants: nothing is acknowledged before it is synced; an event is in the log or in a segment
 //! the manifest names, and in exactly one of them; a damaged entry, checkpoint or segment is named,
@@ -21,9 +22,12 @@ mod entry;
 mod error;
 mod events;
 mod files;
+#[cfg(test)]
+mod fuzz;
 mod identity;
 mod keys;
 mod leaving;
+mod left;
 mod lock;
 mod log_writer;
 mod metrics;
@@ -31,6 +35,7 @@ pub mod nice;
 mod options;
 mod partition_log;
 mod removal;
+mod restore;
 mod room;
 mod segment;
 mod shared;
@@ -46,6 +51,7 @@ pub use log_writer::{LogWriter, SubmitError, WriteTask};
 pub use metrics::{Counter, Histogram, Level, StoreMetrics};
 pub use options::{Clock, FatalHook, SealStep, StepHook, StoreOptions};
 pub use partition_log::{PartitionLog, PartitionView};
+pub use restore::Restoring;
 pub use segment::{
     ColumnStatistics, CutDone, CutTask, Segment, SegmentBusy, SegmentRows, SegmentWriter,
 };

@@ -73,6 +73,10 @@ pub(crate) struct LogWriterThread {
 
 enum Work {
     Task(Box<WriteTask>),
+    /// Drop this when everything before is done.
+    Reached {
+        before: SyncSender<()>,
+    },
     Stop,
 }
 
@@ -109,12 +113,23 @@ impl LogWriter {
             }
         }
     }
+
+    /// Waits until everything submitted before is written and told, or never will be.
+    pub(crate) fn wait(&self) {
+        let (before, reached) = sync_channel(0);
+        if self.sender.send(Work::Reached { before }).is_ok() {
+            // The other end is only ever dropped.
+            let _ = reached.recv();
+        }
+    }
 }
 
 fn refuse(refused: TrySendError<Work>) -> SubmitError {
     match refused {
         TrySendError::Full(Work::Task(task)) => SubmitError::Full(task),
-        TrySendError::Full(Work::Stop) | TrySendError::Disconnected(_) => SubmitError::Stopped,
+        TrySendError::Full(Work::Reached { .. } | Work::Stop) | TrySendError::Disconnected(_) => {
+            SubmitError::Stopped
+        }
     }
 }
 
@@ -128,7 +143,8 @@ impl LogWriterThread {
             .name("log-writer".into())
             .spawn(move || {
                 nice::set(nice::LOG_WRITER);
-                Loop { shared, receiver, queue, ends: Ends::default() }.run();
+                let (ends, reached) = (Ends::default(), Vec::new());
+                Loop { shared, receiver, queue, ends, reached }.run();
             })
             .map_err(StoreError::io("start the log writer for", &dir))?;
         Ok((LogWriterThread { sender, thread: Some(thread) }, writer))
@@ -156,6 +172,8 @@ struct Loop {
     receiver: Receiver<Work>,
     queue: Arc<Queue>,
     ends: Ends,
+    /// Who waits for the tasks at hand.
+    reached: Vec<SyncSender<()>>,
 }
 
 impl Loop {
@@ -176,6 +194,7 @@ impl Loop {
                 let (envelopes, persisted) = held.release(writes.into_durable());
                 done(envelopes, persisted);
             }
+            self.reached.clear();
             if stop {
                 return;
             }
@@ -192,6 +211,7 @@ impl Loop {
                     bytes += task.writes.size_bytes();
                     tasks.push(*task);
                 }
+                Work::Reached { before } => self.reached.push(before),
                 Work::Stop => return true,
             }
             if BATCH_BYTES_MAX <= bytes {

@@ -1,7 +1,11 @@
 //! Whether the disk has room for more.
 //!
 //! The reserve keeps what must go on when writes are refused: sealing, which ends in less space
-//! used because the log is truncated after it, and the databases' own files.
+//! used because the log is truncated after it, and the databases' own files. What memtables hold
+//! is kept free beside it: on a busy machine several of them wait for their flush.
+//!
+//! An owner refuses events as soon as the reserve is touched. A follower takes them until half of
+//! it is gone: what frees space stands behind them in the log.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,8 +23,8 @@ const RESERVE_PART: u64 = 20;
 /// How long an answer of the system is good for, at most.
 const CHECK_MICROS_MAX: u64 = 100_000;
 
-/// What is written in a microsecond by a fast disk: an answer is good for as long as half of the
-/// reserve lasts.
+/// What is written in a microsecond by a fast disk: an answer is good for as long as a quarter of
+/// the reserve lasts, half of what followers leave.
 const BYTES_A_MICRO: u64 = 1_000;
 
 /// Free space of the file system below a directory.
@@ -30,6 +34,7 @@ pub(crate) struct Room {
     clock: Arc<dyn Clock>,
     checked_at_micros: AtomicU64,
     enough: AtomicBool,
+    enough_to_follow: AtomicBool,
 }
 
 impl Room {
@@ -43,7 +48,9 @@ impl Room {
             reserve_bytes.unwrap_or_else(|| RESERVE_BYTES.min(space.total_bytes / RESERVE_PART));
         let checked_at_micros = AtomicU64::new(micros(&*clock));
         let enough = AtomicBool::new(reserve_bytes <= space.free_bytes);
-        Ok(Room { dir: dir.to_path_buf(), reserve_bytes, clock, checked_at_micros, enough })
+        let enough_to_follow = AtomicBool::new(reserve_bytes / 2 <= space.free_bytes);
+        let dir = dir.to_path_buf();
+        Ok(Room { dir, reserve_bytes, clock, checked_at_micros, enough, enough_to_follow })
     }
 
     /// What is kept free.
@@ -51,31 +58,31 @@ impl Room {
         self.reserve_bytes
     }
 
-    /// Whether more than the reserve is free, as of a moment ago.
-    pub(crate) fn is_enough(&self) -> bool {
-        let now = micros(&*self.clock);
-        let checked_at = self.checked_at_micros.load(Ordering::Relaxed);
-        let good_for = (self.reserve_bytes / 2 / BYTES_A_MICRO).min(CHECK_MICROS_MAX);
-        if checked_at.saturating_add(good_for) <= now {
-            self.checked_at_micros.store(now, Ordering::Relaxed);
-            self.check();
-        }
+    /// Whether more than the reserve is free, as of a moment ago. `owed_bytes`: what is in memory
+    /// and will be written whether there is room or not, such as memtables that wait for their
+    /// flush.
+    pub(crate) fn is_enough(&self, owed_bytes: u64) -> bool {
+        self.check_if_due(owed_bytes);
         self.enough.load(Ordering::Relaxed)
     }
 
+    /// Whether more than half of the reserve is free; otherwise as [`Room::is_enough`].
+    pub(crate) fn is_enough_to_follow(&self, owed_bytes: u64) -> bool {
+        self.check_if_due(owed_bytes);
+        self.enough_to_follow.load(Ordering::Relaxed)
+    }
+
     /// Whether `bytes` more would leave the reserve untouched, asked now.
-    pub(crate) fn is_enough_for(&self, bytes: u64) -> bool {
-        self.check();
-        match space(&self.dir) {
-            Ok(space) => self.reserve_bytes.saturating_add(bytes) <= space.free_bytes,
-            Err(_) => false,
-        }
+    pub(crate) fn is_enough_for(&self, bytes: u64, owed_bytes: u64) -> bool {
+        self.check(owed_bytes);
+        let kept = self.reserve_bytes.saturating_add(owed_bytes);
+        space(&self.dir).is_ok_and(|space| kept.saturating_add(bytes) <= space.free_bytes)
     }
 
     /// Whether a segment of `bytes` may be cut, asked now: cuts go on when writes are refused, but
-    /// leave what a flush of the log takes, which would be the end of all writes if it failed.
-    pub(crate) fn is_enough_to_cut(&self, bytes: u64, flush_bytes: u64) -> bool {
-        let left = flush_bytes.min(self.reserve_bytes / 2);
+    /// leave what flushes of the log take, which would be the end of all writes if one failed.
+    pub(crate) fn is_enough_to_cut(&self, bytes: u64, flush_bytes: u64, owed_bytes: u64) -> bool {
+        let left = flush_bytes.min(self.reserve_bytes / 2).max(owed_bytes);
         space(&self.dir).is_ok_and(|space| left.saturating_add(bytes) <= space.free_bytes)
     }
 
@@ -86,14 +93,33 @@ impl Room {
             .map_or((0, 0), |space| (space.free_bytes, space.free_bytes + space.used_bytes))
     }
 
-    fn check(&self) {
-        let enough = match space(&self.dir) {
-            Ok(space) => self.reserve_bytes <= space.free_bytes,
+    fn check_if_due(&self, owed_bytes: u64) {
+        let now = micros(&*self.clock);
+        let checked_at = self.checked_at_micros.load(Ordering::Relaxed);
+        let good_for = (self.reserve_bytes / 4 / BYTES_A_MICRO).min(CHECK_MICROS_MAX);
+        if checked_at.saturating_add(good_for) <= now {
+            self.checked_at_micros.store(now, Ordering::Relaxed);
+            self.check(owed_bytes);
+        }
+    }
+
+    fn check(&self, owed_bytes: u64) {
+        let free_bytes = match space(&self.dir) {
+            Ok(space) => Some(space.free_bytes),
             Err(error) => {
                 tracing::error!(%error, "cannot ask for free space; writes are refused");
-                false
+                None
             }
         };
+        let is_free = |bytes: u64| {
+            let kept = bytes.saturating_add(owed_bytes);
+            free_bytes.is_some_and(|free_bytes| kept <= free_bytes)
+        };
+        let enough_to_follow = is_free(self.reserve_bytes / 2);
+        if self.enough_to_follow.swap(enough_to_follow, Ordering::Relaxed) && !enough_to_follow {
+            tracing::warn!("disk full; events of other owners wait until there is room");
+        }
+        let enough = is_free(self.reserve_bytes);
         if self.enough.swap(enough, Ordering::Relaxed) != enough {
             if enough {
                 tracing::info!(reserve_bytes = self.reserve_bytes, "the disk has room again");
@@ -125,4 +151,46 @@ fn space(dir: &Path) -> Result<Space, StoreError> {
 
 fn micros(clock: &dyn Clock) -> u64 {
     u64::try_from(clock.elapsed().as_micros()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use alluvium_core::time::Time;
+
+    use super::*;
+
+    struct Still;
+
+    impl Clock for Still {
+        fn now(&self) -> Time {
+            Time(0)
+        }
+
+        fn elapsed(&self) -> Duration {
+            Duration::ZERO
+        }
+    }
+
+    #[test]
+    fn followers_go_on_for_longer_than_owners() {
+        let dir = tempfile::tempdir().unwrap();
+        let free_bytes = space(dir.path()).unwrap().free_bytes;
+        // Others use the disk too, but nobody writes or frees a quarter of it meanwhile.
+        let cases = [
+            (free_bytes / 2, (true, true)),
+            (free_bytes / 2 * 3, (false, true)),
+            (free_bytes * 3, (false, false)),
+        ];
+        for (reserve_bytes, expected) in cases {
+            let room = Room::new(dir.path(), Some(reserve_bytes), Arc::new(Still)).unwrap();
+            let found = || (room.is_enough(0), room.is_enough_to_follow(0));
+            assert_eq!(found(), expected, "at the beginning");
+            room.check(free_bytes * 2);
+            assert_eq!(found(), (false, false), "what is owed takes more than there is");
+            room.check(0);
+            assert_eq!(found(), expected, "there is room again");
+        }
+    }
 }

@@ -31,10 +31,11 @@ pub(crate) struct Shared {
     pub(crate) databases: Databases,
     pub(crate) metrics: Arc<StoreMetrics>,
     pub(crate) room: Room,
-    /// Held while replica rows and manifest rows are read, changed and written.
+    /// Held while replica rows and manifest rows are read, changed and written. The log writer may
+    /// wait for it: threads that give way to others take it by [`Shared::with_manifest`] only.
     pub(crate) manifest: Mutex<()>,
     /// The way to the manifest thread, as long as it runs.
-    pub(crate) manifest_thread: Mutex<Option<SyncSender<ManifestWrite>>>,
+    pub(crate) manifest_thread: Mutex<Option<SyncSender<ManifestWork>>>,
     /// Every partition log that is open, by group.
     pub(crate) logs: Mutex<BTreeMap<GroupId, Weak<PartitionLog>>>,
     /// Groups of which a snapshot is being taken in.
@@ -50,11 +51,8 @@ pub(crate) struct Shared {
     _lock: DirectoryLock,
 }
 
-/// A manifest batch on its way through the manifest thread.
-pub(crate) struct ManifestWrite {
-    pub(crate) batch: WriteBatch,
-    pub(crate) done: SyncSender<Result<(), StoreError>>,
-}
+/// What the manifest thread does for another one.
+pub(crate) type ManifestWork = Box<dyn FnOnce(&Shared) + Send>;
 
 impl Shared {
     pub(crate) fn open(dir: &Path, options: StoreOptions) -> Result<Shared, StoreError> {
@@ -115,9 +113,30 @@ impl Shared {
     /// writer: what the database holds after it is not known.
     pub(crate) fn write_manifest(&self, mut batch: WriteBatch) -> Result<(), StoreError> {
         self.add_counter(&mut batch);
-        self.write_in_turn(batch).inspect_err(|error| {
+        self.databases.write(batch, Sync::Yes).inspect_err(|error| {
             (self.options.on_fatal)(&error.to_string());
         })
+    }
+
+    /// Does something under the manifest lock, for a segment thread. These give way to all others:
+    /// did one of them hold the lock, the log writer would wait until nobody else wants the
+    /// processor. So another thread does it, while this one waits.
+    pub(crate) fn with_manifest<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Shared) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let Some(thread) = self.manifest_thread.lock().clone() else {
+            let _manifest = self.manifest.lock();
+            return work(self);
+        };
+        let (done, finished) = sync_channel(1);
+        let work = Box::new(move |shared: &Shared| {
+            let _manifest = shared.manifest.lock();
+            // Who asked waits for the answer, unless it panicked.
+            let _ = done.send(work(shared));
+        });
+        thread.send(work).map_err(|_| StoreError::Closing)?;
+        finished.recv().map_err(|_| StoreError::Closing)?
     }
 
     /// Adds to a batch which segment ids are not taken yet.
@@ -125,17 +144,6 @@ impl Shared {
         let next = SegmentId(self.next_segment.load(Ordering::Relaxed));
         let meta = self.databases.meta();
         batch.put_cf(meta, keys::counter::NEXT_SEGMENT, keys::counter::encode(next));
-    }
-
-    /// Writers of one database wait for each other: were a segment thread, which gives way to all
-    /// others, among them, the log writer would wait until nobody else wants the processor.
-    fn write_in_turn(&self, batch: WriteBatch) -> Result<(), StoreError> {
-        let Some(thread) = self.manifest_thread.lock().clone() else {
-            return self.databases.write(batch, Sync::Yes);
-        };
-        let (done, written) = sync_channel(1);
-        thread.send(ManifestWrite { batch, done }).map_err(|_| StoreError::Closing)?;
-        written.recv().map_err(|_| StoreError::Closing)?
     }
 
     /// Tells the test that watches that this place is reached.

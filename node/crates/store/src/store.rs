@@ -19,10 +19,12 @@ use crate::identity::{self, Identity};
 use crate::keys;
 use crate::keys::replica::ReplicaRow;
 use crate::leaving;
+use crate::left;
 use crate::log_writer::{LogWriter, LogWriterThread};
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::partition_log::PartitionLog;
+use crate::restore;
 use crate::segment::{Segment, SegmentThreads, SegmentWriter, manifest};
 use crate::shared::Shared;
 use crate::snapshot::take;
@@ -56,7 +58,8 @@ pub struct StoredGroup {
 }
 
 impl Store {
-    /// Opens a data directory, creating it if it is not there, and clears what a crash left over.
+    /// Opens a data directory, creating it if it is not there, and clears what a crash left over;
+    /// everything, where [`Store::mark_left`] said that it may go.
     ///
     /// # Errors
     /// [`StoreError::InUse`] while another process has it; anything else means that the directory
@@ -67,6 +70,7 @@ impl Store {
             let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
             files::sync_dir(parent.unwrap_or(Path::new(".")))?;
         }
+        left::clear(dir)?;
         let shared = Arc::new(Shared::open(dir, options)?);
         clear_leftovers(&shared)?;
         let (log_writer, writer) = LogWriterThread::start(Arc::clone(&shared))?;
@@ -86,9 +90,10 @@ impl Store {
     /// Who this directory is, once that is settled.
     ///
     /// # Errors
-    /// When the file cannot be read or is damaged.
+    /// When the file cannot be read or is damaged; [`StoreError::Unfinished`] after a restore that
+    /// did not end.
     pub fn identity(&self) -> Result<Option<Identity>, StoreError> {
-        identity::read(&self.shared.dir)
+        restore::identity(&self.shared.dir)
     }
 
     /// Settles who this directory is.
@@ -97,6 +102,15 @@ impl Store {
     /// When the file cannot be written.
     pub fn set_identity(&self, identity: &Identity) -> Result<(), StoreError> {
         identity::write(&self.shared.dir, identity)
+    }
+
+    /// Says that the node was removed from its cluster: the next one to open the directory finds it
+    /// empty.
+    ///
+    /// # Errors
+    /// When that cannot be written.
+    pub fn mark_left(&self) -> Result<(), StoreError> {
+        left::mark(&self.shared.dir)
     }
 
     /// The number drawn for this directory; one that has none yet takes `drawn` for ever.
@@ -122,21 +136,21 @@ impl Store {
         groups(&self.shared)
     }
 
-    /// Adds groups with nothing in them; those that are there already stay as they are. One that
-    /// was here before begins with the term and the vote it left with.
+    /// Adds groups with nothing in them and the members they begin with, with one write for all;
+    /// those that are there already stay as they are. One that was here before begins with the term
+    /// and the vote it left with.
     ///
     /// # Errors
     /// When the database cannot be read or written.
-    pub fn create_groups(&self, groups: &[GroupId], members: &Members) -> Result<(), StoreError> {
+    pub fn create_groups(&self, groups: &[(GroupId, Members)]) -> Result<(), StoreError> {
         let shared = &self.shared;
         let _manifest = shared.manifest.lock();
-        let row =
-            keys::replica::encode(&ReplicaRow { members: members.clone(), ..Default::default() });
         let mut batch = WriteBatch::default();
-        for &group in groups {
-            let key = keys::replica::key(group);
+        for (group, members) in groups {
+            let key = keys::replica::key(*group);
             if shared.databases.get_meta(&key)?.is_none() {
-                batch.put_cf(shared.databases.meta(), key, &row);
+                let row = ReplicaRow { members: members.clone(), ..Default::default() };
+                batch.put_cf(shared.databases.meta(), key, keys::replica::encode(&row));
             }
         }
         if batch.is_empty() { Ok(()) } else { shared.databases.write(batch, Sync::Yes) }
@@ -147,18 +161,19 @@ impl Store {
     /// # Errors
     /// When the database cannot be read or written.
     pub fn create_group(&self, group: GroupId, members: &Members) -> Result<(), StoreError> {
-        self.create_groups(&[group], members)
+        self.create_groups(&[(group, members.clone())])
     }
 
     /// Removes a group with everything stored of it but its term and vote: a replica that comes
     /// back later begins with them, so that it never votes twice in a term. Its replica must be
-    /// gone: nothing of the group may be with the log writer. Readers that pinned its segments keep
-    /// them until they are done.
+    /// gone; what it has left with the log writer is waited for, since it would be written after
+    /// the removal. Readers that pinned its segments keep them until they are done. Blocks.
     ///
     /// # Errors
     /// When the database cannot be read or written.
     pub fn remove_group(&self, group: GroupId) -> Result<(), StoreError> {
         let shared = &self.shared;
+        self.threads.writer.wait();
         let log = shared.logs.lock().remove(&group).and_then(|log| log.upgrade());
         {
             let _manifest = shared.manifest.lock();
@@ -206,7 +221,19 @@ impl Store {
     /// Whether writes may be taken: more than the reserve is free. Cheap; ask before each append.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.shared.room.is_enough()
+        self.shared.room.is_enough(self.owed_bytes())
+    }
+
+    /// Whether events of other owners may be taken, which goes on for a while when this node's own
+    /// are refused. Cheap; ask before each message that brings some.
+    #[must_use]
+    pub fn has_room_to_follow(&self) -> bool {
+        self.shared.room.is_enough_to_follow(self.owed_bytes())
+    }
+
+    /// What will be written whether there is room or not.
+    fn owed_bytes(&self) -> u64 {
+        self.shared.databases.memtable_bytes() + self.shared.metrics.queued_bytes.get()
     }
 
     /// Bytes of everything in the data directory.

@@ -13,7 +13,7 @@
 
 mod transfer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -219,7 +219,8 @@ impl ViewStates {
         }
     }
 
-    /// Quarantined events of a view, by partition and offset; at most `limit`.
+    /// Quarantined events of a view, by partition and offset: of each partition the newest, at most
+    /// `limit`.
     ///
     /// # Errors
     /// [`StoreError::CorruptView`] when one is not what was written.
@@ -227,13 +228,20 @@ impl ViewStates {
         let prefix = keys::view_prefix(view_quarantine::TAG, view);
         let mut rows = self.shared.databases.state_rows(&prefix, &keys::after_prefix(&prefix));
         let mut found = Vec::new();
-        while found.len() < limit {
-            let Some((key, value)) = rows.next()? else { break };
+        let mut newest: VecDeque<QuarantineRow> = VecDeque::new();
+        while let Some((key, value)) = rows.next()? {
             let Some((place, offset)) = view_quarantine::decode_key(key) else { continue };
             let event = view_quarantine::decode(offset, value)
                 .map_err(StoreError::malformed_view(place, QUARANTINE, &[]))?;
-            found.push(QuarantineRow { place, event });
+            if newest.back().is_some_and(|last| last.place != place) {
+                found.extend(newest.drain(..));
+            }
+            newest.push_back(QuarantineRow { place, event });
+            if limit < newest.len() {
+                newest.pop_front();
+            }
         }
+        found.extend(newest);
         Ok(found)
     }
 

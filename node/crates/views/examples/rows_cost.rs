@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
-use alluvium_core::stream::StreamDefinition;
+use alluvium_core::stream::{StreamDefinition, Survive};
 use alluvium_core::time::Time;
 use alluvium_views::{columns, rows};
 use arrow::ipc::writer::StreamWriter;
@@ -94,6 +94,8 @@ fn definition(schema: StreamSchema, partitions: u32) -> StreamDefinition {
         partitions,
         retention: None,
         replicas: 1,
+        survive: Survive::Node,
+        locality: Vec::new(),
     }
 }
 

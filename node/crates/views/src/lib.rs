@@ -3,7 +3,8 @@
 //! [`columns`] says which Arrow type each column of a stream has in the log, in segments and in
 //! scans; [`rows`] turns what clients send into batches of the log and cuts them to size;
 //! [`distinct`] counts the distinct values of groups in SQL; [`group`] tells groups apart;
-//! [`aggregate`] keeps what is computed for each; [`fold`] folds events into the groups of a view.
+//! [`aggregate`] keeps what is computed for each; [`fold`] folds events into the groups of a view;
+//! [`repeated`] remembers what was said of texts that come again.
 //!
 //! Everything here is a function of its arguments: no files, sockets, clocks or threads.
 
@@ -13,4 +14,5 @@ pub mod columns;
 pub mod distinct;
 pub mod fold;
 pub mod group;
+pub mod repeated;
 pub mod rows;

@@ -7,11 +7,13 @@ use std::time::Duration;
 use actix::prelude::SendError;
 use actix::{Addr, Handler, Message, Recipient};
 use alluvium_core::ids::{GroupId, Index, NodeId, ProducerId};
-use alluvium_core::meta::{MetaCommand, MetaOutcome, NodeReport};
+use alluvium_core::meta::{Meta, MetaCommand, MetaOutcome, NodeReport};
 use tokio::sync::oneshot;
 
+use super::again::{self, Meaning};
 use super::lead::{HeardOf, Tell};
-use super::messages::{AskIndex, Await, Settle};
+use super::messages::{AskIndex, Await, CopyCatalogue, Settle};
+use super::together::Together;
 use super::{Change, ChangeError, Changed, MetaActor, NameProducers};
 use crate::actors::inbox::StepDown;
 use crate::actors::ticker::Tick;
@@ -22,6 +24,9 @@ use crate::grpc::peer::{Answered, Fetched, PeerError, Peers};
 /// How long a change looks for a leader: several elections.
 const PATIENCE: Duration = Duration::from_secs(10);
 
+/// How long a question about the catalogue does: as long as one to a partition.
+const ASK_PATIENCE: Duration = Duration::from_secs(5);
+
 /// Between two tries, unless something changes before.
 const TRY_AGAIN: Duration = Duration::from_millis(50);
 
@@ -31,6 +36,7 @@ pub struct MetaHandle {
     addr: Addr<MetaActor>,
     cluster: Arc<Cluster>,
     peers: Arc<Peers>,
+    caught_up: Together,
 }
 
 /// The way of this node's own words to the catalogue, there before the catalogue is.
@@ -61,7 +67,7 @@ impl MetaHandle {
         cluster: Arc<Cluster>,
         peers: Arc<Peers>,
     ) -> MetaHandle {
-        MetaHandle { addr, cluster, peers }
+        MetaHandle { addr, cluster, peers, caught_up: Together::default() }
     }
 
     /// Proposes a change wherever the leader is, and waits until it is agreed, applied and carried
@@ -69,11 +75,12 @@ impl MetaHandle {
     pub async fn change(&self, command: MetaCommand) -> Result<MetaOutcome, ChangeError> {
         let watch = Stopwatch::start();
         let mut changes = self.cluster.changes();
+        let mut is_again = false;
         loop {
             changes.mark_unchanged();
             let leader = match self.change_here(command.clone()).await {
                 Err(ChangeError::NotLeader { leader }) => leader,
-                answer => return answer.map(|changed| changed.outcome),
+                answer => return self.outcome(&command, answer?, is_again).await,
             };
             let known = leader.or_else(|| self.cluster.owner(GroupId::META));
             let others =
@@ -81,14 +88,16 @@ impl MetaHandle {
             for node in others.into_iter().filter(|node| *node != self.cluster.me()) {
                 match self.peers.change(node, &command).await {
                     Ok(Fetched::Applied(index)) => {
-                        return self.applied_here(index).await.map(|changed| changed.outcome);
+                        let changed = self.applied_here(index).await?;
+                        return self.outcome(&command, changed, is_again).await;
                     }
                     Ok(Fetched::Failed(error)) => return Err(error),
                     Err(PeerError::Refused { reason, .. }) => {
                         return Err(ChangeError::Refused { reason });
                     }
-                    Ok(Fetched::Elsewhere(_))
-                    | Err(PeerError::Unreachable { .. } | PeerError::Unknown { .. }) => {}
+                    // It may have made the change all the same.
+                    Err(PeerError::Unreachable { .. }) => is_again = true,
+                    Ok(Fetched::Elsewhere(_)) | Err(PeerError::Unknown { .. }) => {}
                 }
             }
             if PATIENCE < watch.elapsed() {
@@ -96,6 +105,24 @@ impl MetaHandle {
             }
             // Its own end says nothing: time goes on either way.
             let _ = tokio::time::timeout(TRY_AGAIN, changes.changed()).await;
+        }
+    }
+
+    /// What became of a change; `is_again` where an earlier try may have made it.
+    async fn outcome(
+        &self,
+        command: &MetaCommand,
+        Changed { outcome, .. }: Changed,
+        is_again: bool,
+    ) -> Result<MetaOutcome, ChangeError> {
+        match again::meaning(&outcome) {
+            Meaning::MayBeGone if is_again => Err(ChangeError::Lost),
+            Meaning::MayBeMade if is_again => {
+                let (reply, answer) = oneshot::channel();
+                let meta = self.ask(CopyCatalogue(reply), answer).await?;
+                Ok(again::made(&meta, command).unwrap_or(outcome))
+            }
+            Meaning::AsItStands | Meaning::MayBeGone | Meaning::MayBeMade => Ok(outcome),
         }
     }
 
@@ -116,12 +143,13 @@ impl MetaHandle {
     }
 
     /// Waits until every change that was acknowledged before the call, anywhere, is applied and
-    /// carried out on this node.
+    /// carried out on this node. Who asks at the same time shares the answer.
     pub async fn catch_up(&self) -> Result<(), ChangeError> {
-        let index = match self.index_here().await {
-            Err(ChangeError::NotLeader { leader }) => self.index_of(leader).await?,
-            answer => answer?,
-        };
+        self.caught_up.ask(Box::pin(self.settle())).await
+    }
+
+    async fn settle(&self) -> Result<(), ChangeError> {
+        let index = self.index().await?;
         let (reply, settled) = oneshot::channel();
         match self.addr.try_send(Settle(index, reply)) {
             Ok(()) => {}
@@ -130,6 +158,34 @@ impl MetaHandle {
         }
         let settled = tokio::time::timeout(PATIENCE, settled).await;
         settled.map_err(|_| ChangeError::Busy)?.map_err(|_| ChangeError::Stopping)
+    }
+
+    /// The catalogue, with every change that was acknowledged before the call.
+    pub async fn catalogue(&self) -> Result<Box<Meta>, ChangeError> {
+        self.catch_up().await?;
+        let (reply, answer) = oneshot::channel();
+        self.ask(CopyCatalogue(reply), answer).await
+    }
+
+    /// Up to where everything acknowledged before the call is applied, by the word of whoever leads
+    /// or is about to.
+    async fn index(&self) -> Result<Index, ChangeError> {
+        let watch = Stopwatch::start();
+        let mut changes = self.cluster.changes();
+        loop {
+            changes.mark_unchanged();
+            let asked = match self.index_here().await {
+                // In a box of its own: every call of a client has a place for this, and few ask.
+                Err(ChangeError::NotLeader { leader }) => Box::pin(self.index_of(leader)).await,
+                answer => answer,
+            };
+            match asked {
+                Err(ChangeError::NotLeader { .. }) if watch.elapsed() < ASK_PATIENCE => {}
+                answer => return answer,
+            }
+            // Its own end says nothing: time goes on either way.
+            let _ = tokio::time::timeout(TRY_AGAIN, changes.changed()).await;
+        }
     }
 
     async fn index_of(&self, leader: Option<NodeId>) -> Result<Index, ChangeError> {

@@ -8,9 +8,10 @@ use actix::{ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture}
 use alluvium_core::ids::{GroupId, Index, NodeId};
 use alluvium_core::meta::{Member, MemberState, MetaCommand, NodeReport, plan};
 use alluvium_core::replica::{Fetch, Goal, Input};
+use alluvium_core::time::Time;
 
 use super::MetaActor;
-use crate::clock::{self, Stopwatch};
+use crate::clock::{Moment, Stopwatch};
 use crate::cluster::{self, FetchedCheckpoint};
 
 /// A node that was not heard of for so long counts as dead.
@@ -38,8 +39,8 @@ pub(super) struct HeardOf {
 /// What only a leader knows.
 #[derive(Debug, Default)]
 pub(super) struct Leading {
-    /// Whether this node led at the last look.
-    leads: bool,
+    /// When this node began to lead, if it did at the last look.
+    began: Option<Moment>,
     ticks: u32,
     heard: BTreeMap<NodeId, Stopwatch>,
     reports: BTreeMap<NodeId, NodeReport>,
@@ -50,6 +51,13 @@ impl Leading {
     pub fn look_soon(&mut self) {
         self.ticks = LOOK_TICKS;
     }
+
+    /// The time by which nodes are away for long. Who sets this machine's clock must not have their
+    /// replicas made elsewhere.
+    fn now(&self) -> Time {
+        let now = Moment::now();
+        self.began.map_or(now.wall, |began| now.wall_from(began))
+    }
 }
 
 impl MetaActor {
@@ -59,8 +67,8 @@ impl MetaActor {
             self.leading = Leading::default();
             return;
         }
-        if !self.leading.leads {
-            self.leading.leads = true;
+        if self.leading.began.is_none() {
+            self.leading.began = Some(Moment::now());
             // Nobody was heard of yet by this leader: everyone's silence begins now.
             let members = self.shell.machine().members().keys();
             self.leading.heard = members.map(|&node| (node, Stopwatch::start())).collect();
@@ -78,7 +86,7 @@ impl MetaActor {
 
     /// What is to be changed, now.
     fn looks(&mut self) -> Vec<MetaCommand> {
-        let at = clock::now();
+        let at = self.leading.now();
         let mut commands = Vec::new();
         for member in self.shell.machine().members().values().filter(|member| member.stands()) {
             let heard = self.leading.heard.entry(member.node).or_insert_with(Stopwatch::start);
@@ -126,6 +134,10 @@ impl MetaActor {
     /// Proposes a change for this node, here or at the leader. Nobody waits.
     fn tell(&mut self, command: MetaCommand, ctx: &mut Context<Self>) {
         if self.shell.leads() {
+            if let Err(refused) = self.shell.machine().check_spoken(&command) {
+                tracing::warn!(%refused, "a change of the catalogue is not made");
+                return;
+            }
             let request = self.next_request();
             return self.step(Input::Propose { request, command: command.encode() }, ctx);
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use actix::Message;
 use alluvium_core::ids::{Index, NodeId, ProducerId};
-use alluvium_core::meta::{MetaCommand, MetaOutcome};
+use alluvium_core::meta::{Meta, MetaCommand, MetaOutcome, NotSpokenYet};
 use alluvium_store::StoreError;
 use tokio::sync::oneshot;
 
@@ -50,6 +50,11 @@ pub struct Heard(pub Option<Index>);
 #[rtype(result = "()")]
 pub struct NameProducers(pub Vec<ProducerId>, pub oneshot::Sender<BTreeMap<ProducerId, String>>);
 
+/// Asks for the catalogue as this node has it.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct CopyCatalogue(pub oneshot::Sender<Result<Box<Meta>, ChangeError>>);
+
 /// Why the catalogue was not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
@@ -68,6 +73,9 @@ pub enum ChangeError {
         /// As they say.
         reason: String,
     },
+    /// It came from a node that was removed from the cluster.
+    #[error("this node was removed from the cluster")]
+    Removed,
     /// Too many changes wait, or the log is behind.
     #[error("too many changes of the catalogue are under way; try again")]
     Busy,
@@ -76,6 +84,9 @@ pub enum ChangeError {
         "the meta group has no settled leader; look whether the change was made, then try again"
     )]
     Lost,
+    /// Some member may not know such a change yet.
+    #[error(transparent)]
+    NotSpokenYet(#[from] NotSpokenYet),
     /// A partition could not be started.
     #[error("{reason}")]
     NotStarted {

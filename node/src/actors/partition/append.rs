@@ -2,6 +2,10 @@
 //!
 //! While a write is under way, small appends gather; when it ends they leave together as one entry.
 //! So a lone append waits for nobody, and many share one fsync without a timer.
+//!
+//! When another node is elected with entries under way, parts with a producer's stamp go to it at
+//! once, before later ones of their producers. Sending the others twice would append events twice:
+//! they wait until this replica sees in the log what became of them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,10 +18,12 @@ use alluvium_views::{columns, rows};
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
+use tracing::Span;
 
 use super::PartitionActor;
 use crate::clock::{self, Stopwatch};
 use crate::ingest::{AppendError, ENCODE_EARLY_ROWS_MIN, PartReply};
+use crate::trace;
 
 /// A place in the append budget; shared by the parts of one batch, free when all are answered.
 pub type Permit = Arc<OwnedSemaphorePermit>;
@@ -32,6 +38,8 @@ pub struct Append {
     pub rows: Option<RecordBatch>,
     /// The events encoded, when that was worth doing early.
     pub payload: Option<Bytes>,
+    /// How much memory the events take.
+    pub bytes: usize,
     /// Its place in the append budget.
     pub permit: Permit,
     /// The caller.
@@ -40,6 +48,8 @@ pub struct Append {
     pub origin: Origin,
     /// Since it is on its way.
     pub since: Stopwatch,
+    /// Ends when the caller is answered.
+    pub span: Span,
 }
 
 /// Where a part comes from, and so what becomes of it where this node is not the owner.
@@ -57,7 +67,9 @@ impl Append {
     /// From a client of this node.
     pub fn new(part: Part, rows: Option<RecordBatch>, permit: Permit, reply: PartReply) -> Append {
         let (origin, since) = (Origin::Client, Stopwatch::start());
-        Append { part, rows, payload: None, permit, reply, origin, since }
+        let bytes = rows.as_ref().map_or(0, rows::own_bytes);
+        let (payload, span) = (None, Span::none());
+        Append { part, rows, payload, bytes, permit, reply, origin, since, span }
     }
 
     /// From another node, in the form of the log. Small ones are joined with others, and so are
@@ -97,26 +109,71 @@ const ENTRIES_IN_FLIGHT_MAX: usize = 4;
 /// joining them does not hold up the partition.
 const JOINED_PARTS_MAX: usize = 512;
 
+/// Bytes joined into one entry. An entry goes to other nodes in one message, so it must not become
+/// much larger than the largest batch; few events may be large ones.
+const JOINED_BYTES_MAX: usize = 4 << 20;
+
 /// Appends between arrival and answer.
 #[derive(Debug, Default)]
 pub struct Appends {
     pending: VecDeque<Append>,
     in_flight: BTreeMap<RequestId, InFlight>,
+    /// Proposed before another node was elected; the log says what becomes of them.
+    followed: BTreeMap<RequestId, InFlight>,
 }
 
 #[derive(Debug)]
 struct InFlight {
     rows: Option<RecordBatch>,
-    parts: Vec<Append>,
+    /// In the order of the entry; none where a part has gone on to the next owner.
+    parts: Vec<Option<Append>>,
 }
 
 impl Appends {
+    /// All that are not answered.
+    pub(super) fn count(&self) -> usize {
+        let entries = self.in_flight.values().chain(self.followed.values());
+        let proposed = entries.map(|entry| entry.parts.iter().flatten().count());
+        self.pending.len() + proposed.sum::<usize>()
+    }
+
+    /// All that wait and were not proposed.
+    pub(super) fn take_pending(&mut self) -> VecDeque<Append> {
+        std::mem::take(&mut self.pending)
+    }
+
+    /// Whether somebody waits to see in the log what became of an append.
+    pub(super) fn is_followed(&self) -> bool {
+        !self.followed.is_empty()
+    }
+
+    /// This replica does not lead any more. Gives out what may be sent twice, in order; the rest
+    /// keeps its place in its entry.
+    fn follow(&mut self) -> Vec<Append> {
+        let mut stamped = Vec::new();
+        for (request, mut entry) in std::mem::take(&mut self.in_flight) {
+            for slot in &mut entry.parts {
+                stamped.extend(slot.take_if(|part| part.is_stamped()));
+            }
+            if entry.parts.iter().any(Option::is_some) {
+                self.followed.insert(request, entry);
+            }
+        }
+        stamped
+    }
+
+    fn take_proposed(&mut self, request: RequestId) -> Option<InFlight> {
+        self.in_flight.remove(&request).or_else(|| self.followed.remove(&request))
+    }
+
     /// The next entry's worth: one large append, or a run of small ones.
     fn take_entry(&mut self) -> Vec<Append> {
-        let mut taken = Vec::new();
+        let (mut taken, mut bytes) = (Vec::new(), 0);
         while let Some(next) = self.pending.front() {
             let large = next.payload.is_some();
-            if large && !taken.is_empty() || taken.len() == JOINED_PARTS_MAX {
+            bytes += next.bytes;
+            let is_full = taken.len() == JOINED_PARTS_MAX || JOINED_BYTES_MAX < bytes;
+            if (large || is_full) && !taken.is_empty() {
                 break;
             }
             taken.extend(self.pending.pop_front());
@@ -136,6 +193,12 @@ impl Handler<Append> for PartitionActor {
             Origin::Forwarder => self.forwarder.taken_back(),
             // It must not overtake those that are still on their way to another owner.
             Origin::Client if self.forwarder.is_busy() => return self.forwarder.push(append),
+            // The node that took it from a client has looked at its own disk alone.
+            Origin::Peer if self.shell.leads() && !self.place.has_room() => {
+                // A caller that left needs no answer.
+                let _ = append.reply.send(Err(AppendError::DiskFull));
+                return;
+            }
             Origin::Client | Origin::Peer => {}
         }
         self.appends.pending.push_back(append);
@@ -146,7 +209,8 @@ impl Handler<Append> for PartitionActor {
 impl PartitionActor {
     /// Proposes what waits, as far as the way to disk has room.
     pub(super) fn propose_pending(&mut self, ctx: &mut Context<Self>) {
-        if self.appends.pending.is_empty() {
+        let is_suspended = self.is_suspended();
+        if is_suspended || self.appends.pending.is_empty() {
             return;
         }
         if !self.shell.leads() {
@@ -187,13 +251,15 @@ impl PartitionActor {
         };
         let append = partition::Append { appended_at: clock::now(), parts, payload };
         let request = self.next_request();
-        self.appends.in_flight.insert(request, InFlight { rows, parts: taken });
+        self.shell.follow(trace::log_sync(taken.iter().map(|append| &append.span)));
+        let parts = taken.into_iter().map(Some).collect();
+        self.appends.in_flight.insert(request, InFlight { rows, parts });
         self.step(Input::Propose { request, command: Command::Append(append).encode() }, ctx);
     }
 
     /// An append was applied: its events join the tail, its callers are answered.
     pub(super) fn appended(&mut self, request: Option<RequestId>, appended: &Appended) {
-        let in_flight = request.and_then(|request| self.appends.in_flight.remove(&request));
+        let in_flight = request.and_then(|request| self.appends.take_proposed(request));
         let (rows, parts) = match in_flight {
             Some(InFlight { rows, parts }) => (rows, parts),
             None => (None, Vec::new()),
@@ -212,8 +278,10 @@ impl PartitionActor {
             self.advanced.send_replace(appended.end);
         }
         for (part, outcome) in parts.into_iter().zip(&appended.parts) {
-            // A caller that left needs no answer.
-            let _ = part.reply.send(Ok(*outcome));
+            if let Some(part) = part {
+                // A caller that left needs no answer.
+                let _ = part.reply.send(Ok(*outcome));
+            }
         }
     }
 
@@ -225,10 +293,10 @@ impl PartitionActor {
 
     /// An append will not be applied, or nobody knows.
     pub(super) fn append_refused(&mut self, request: RequestId, reply: &Reply) {
-        let Some(in_flight) = self.appends.in_flight.remove(&request) else {
+        let Some(in_flight) = self.appends.take_proposed(request) else {
             return;
         };
-        for part in in_flight.parts {
+        for part in in_flight.parts.into_iter().flatten() {
             match reply {
                 Reply::NotOwner { .. } => self.pass_on(part),
                 Reply::Busy { .. } => {
@@ -236,14 +304,34 @@ impl PartitionActor {
                     // A caller that left needs no answer, here and below.
                     let _ = part.reply.send(Err(AppendError::Busy { reason }));
                 }
+                Reply::Suspended { .. } => {
+                    let reason = self.missing_sites();
+                    let _ = part.reply.send(Err(AppendError::Suspended { reason }));
+                }
                 Reply::Lost { .. } | Reply::ReadReady { .. } | Reply::MembersChanged { .. } => {
-                    if part.is_stamped() && part.origin != Origin::Peer {
-                        self.forwarder.push(part);
-                    } else {
-                        let _ = part.reply.send(Err(AppendError::Lost));
-                    }
+                    self.lose(part);
                 }
             }
+        }
+    }
+
+    /// Where another node was elected, what may be sent twice goes on at once: called before
+    /// anything later is passed on.
+    pub(super) fn follow_appends(&mut self) {
+        if !self.shell.leads() {
+            for part in self.appends.follow() {
+                self.lose(part);
+            }
+        }
+    }
+
+    /// Nobody knows what becomes of a part: it is sent again where that does no harm.
+    fn lose(&self, part: Append) {
+        if part.is_stamped() && part.origin != Origin::Peer {
+            self.forwarder.push(part);
+        } else {
+            // A caller that left needs no answer.
+            let _ = part.reply.send(Err(AppendError::Lost));
         }
     }
 
@@ -260,17 +348,74 @@ impl PartitionActor {
 
     /// The replica leaves this node: what waits here goes to the owner.
     pub(super) fn pass_all_on(&mut self) {
-        for in_flight in std::mem::take(&mut self.appends.in_flight).into_values() {
-            for part in in_flight.parts {
-                if part.is_stamped() {
-                    self.pass_on(part);
-                } else {
-                    let _ = part.reply.send(Err(AppendError::Lost));
-                }
+        let followed = std::mem::take(&mut self.appends.followed).into_values();
+        let proposed = followed.chain(std::mem::take(&mut self.appends.in_flight).into_values());
+        for part in proposed.flat_map(|entry| entry.parts).flatten() {
+            if part.is_stamped() {
+                self.pass_on(part);
+            } else {
+                let _ = part.reply.send(Err(AppendError::Lost));
             }
         }
         for part in std::mem::take(&mut self.appends.pending) {
             self.pass_on(part);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alluvium_core::ids::{Epoch, ProducerId, Sequence};
+    use alluvium_core::partition::Stamp;
+    use arrow::array::StringArray;
+    use tokio::sync::{Semaphore, oneshot};
+
+    use super::*;
+
+    /// Few events of so many bytes together.
+    fn append(bytes: usize) -> Append {
+        let text = Arc::new(StringArray::from(vec!["x".repeat(bytes)]));
+        let rows = RecordBatch::try_from_iter([("text", text as _)]).unwrap();
+        let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+        let (reply, _) = oneshot::channel();
+        let part = Part { producer: None, event_count: 1 };
+        Append::new(part, Some(rows), Arc::new(permit), reply)
+    }
+
+    #[test]
+    fn few_large_events_are_not_joined_beyond_what_one_message_takes() {
+        let mut appends = Appends::default();
+        let third = JOINED_BYTES_MAX / 3;
+        let sizes = [10, 10, third, third, third, 2 * JOINED_BYTES_MAX, 10];
+        appends.pending.extend(sizes.map(append));
+        let taken: Vec<usize> =
+            std::iter::from_fn(|| Some(appends.take_entry().len()).filter(|count| 0 < *count))
+                .collect();
+        assert_eq!(taken, [4, 1, 1, 1], "one that is too large by itself goes alone");
+    }
+
+    #[test]
+    fn parts_with_a_stamp_go_on_in_order_and_the_others_keep_their_places() {
+        let stamped = |sequence| {
+            let sequence = Sequence(sequence);
+            let stamp = Stamp { producer: ProducerId(1), epoch: Epoch(1), sequence, position: 0 };
+            Append { part: Part { producer: Some(stamp), event_count: 1 }, ..append(1) }
+        };
+        let mut appends = Appends::default();
+        let entries = [vec![append(1), stamped(5), append(1)], vec![stamped(6), stamped(7)]];
+        for (request, parts) in (1..).map(RequestId).zip(entries) {
+            let parts = parts.into_iter().map(Some).collect();
+            appends.in_flight.insert(request, InFlight { rows: None, parts });
+        }
+        let gone = appends.follow();
+        let sequences: Vec<_> = gone.iter().filter_map(|it| it.part.producer).collect();
+        let sequences: Vec<u64> = sequences.iter().map(|stamp| stamp.sequence.0).collect();
+        assert_eq!(sequences, [5, 6, 7]);
+        assert_eq!(appends.count(), 2);
+        assert!(appends.is_followed() && appends.follow().is_empty());
+        let waiting = appends.take_proposed(RequestId(1)).expect("two wait for it");
+        let places: Vec<bool> = waiting.parts.iter().map(Option::is_some).collect();
+        assert_eq!(places, [true, false, true]);
+        assert!(appends.take_proposed(RequestId(2)).is_none(), "nobody waits for it");
     }
 }

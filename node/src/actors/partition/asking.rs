@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use alluvium_core::ids::{Epoch, NodeId, Offset, ProducerId};
+use alluvium_core::ids::{Epoch, NodeId, ProducerId};
 use alluvium_core::partition::ProducerState;
 use alluvium_store::PartitionView;
 
 use super::ReadError;
 use super::handle::{PATIENCE, PartitionHandle};
-use crate::clock::Stopwatch;
-use crate::grpc::peer::{Answered, PeerError, RemoteRows};
+use crate::clock::{Moment, Stopwatch};
+use crate::grpc::peer::{Answered, PeerError, RemoteEnds, RemoteRows, RemoteSnapshot};
 
 /// Between two tries, unless something changes before.
 const TRY_AGAIN: Duration = Duration::from_millis(50);
@@ -21,6 +21,7 @@ pub(super) enum Question {
     Frontier,
     Rows,
     Fence { producer: ProducerId, epoch: Epoch },
+    Seal,
 }
 
 #[derive(Debug)]
@@ -28,14 +29,31 @@ pub(super) enum Answer {
     /// Pinned here.
     View(Arc<PartitionView>),
     /// Where the owner's event log ends.
-    Frontier(Offset),
+    Frontier(RemoteEnds),
     Rows(RemoteRows),
     Fenced(ProducerState),
+    /// Everything is sealed: here, or where this is from.
+    Sealed(Option<Box<RemoteSnapshot>>),
 }
 
 impl PartitionHandle {
     /// Asks whoever owns the partition, until somebody answers or patience ends.
     pub(super) async fn ask_owner(&self, question: Question) -> Result<Answer, ReadError> {
+        let asked = Moment::now();
+        let answer = self.look_for_answer(question).await?;
+        let end = match &answer {
+            Answer::View(view) => Some(view.end),
+            Answer::Frontier(ends) => Some(ends.end),
+            Answer::Rows(rows) => Some(rows.end),
+            Answer::Fenced(_) | Answer::Sealed(_) => None,
+        };
+        if let Some(end) = end {
+            self.recency.heard(asked, end);
+        }
+        Ok(answer)
+    }
+
+    async fn look_for_answer(&self, question: Question) -> Result<Answer, ReadError> {
         let watch = Stopwatch::start();
         let cluster = self.peers.cluster();
         let mut changes = cluster.changes();
@@ -61,13 +79,14 @@ impl PartitionHandle {
             let others = named.map_or_else(|| cluster.candidates(self.group), |owner| vec![owner]);
             for node in others.into_iter().filter(|node| *node != cluster.me()) {
                 let answer = tokio::select! {
-                    answer = self.answer_there(node, question) => answer,
+                    // In a box of its own: every question has a place for this, and few leave.
+                    answer = Box::pin(self.answer_there(node, question)) => answer,
                     // One that stands still would keep the question for long.
                     () = cluster.owned_by_another(self.group, node, known) => break,
                 };
                 match answer {
                     Ok(Answered::Here(answer)) => {
-                        cluster.led_by(self.group, Some(node));
+                        cluster.seems_led_by(self.group, Some(node));
                         return Ok(answer);
                     }
                     Ok(Answered::Elsewhere(named)) => {
@@ -102,6 +121,7 @@ impl PartitionHandle {
             Question::Fence { producer, epoch } => {
                 self.fence_here(producer, epoch).await.map(Answer::Fenced)
             }
+            Question::Seal => self.seal_here().await.map(|()| Answer::Sealed(None)),
         }
     }
 
@@ -117,6 +137,10 @@ impl PartitionHandle {
             Question::Rows => self.peers.scan(node, self.group).await?.map(Answer::Rows),
             Question::Fence { producer, epoch } => {
                 self.peers.fence(node, self.group, producer, epoch).await?.map(Answer::Fenced)
+            }
+            Question::Seal => {
+                let snapshot = self.peers.whole_snapshot(node, self.group).await?;
+                snapshot.map(|snapshot| Answer::Sealed(Some(Box::new(snapshot))))
             }
         })
     }

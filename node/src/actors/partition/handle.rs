@@ -8,6 +8,7 @@ use actix::prelude::SendError;
 use actix::{Addr, Handler, Message};
 use alluvium_core::ids::{Epoch, GroupId, NodeId, Offset, PartitionNumber, ProducerId, Term};
 use alluvium_core::partition::{Part, ProducerState};
+use alluvium_core::stream::Survive;
 use alluvium_store::{PartitionLog, PartitionView};
 use alluvium_views::rows;
 use arrow::datatypes::SchemaRef;
@@ -17,10 +18,12 @@ use tokio::sync::{oneshot, watch};
 
 use super::asking::{Answer, Question};
 use super::{
-    Append, Fence, Inspect, Inspected, LetGo, Origin, PartitionActor, Read, ReadError, Stop,
+    Append, Fence, Inspect, Inspected, LetGo, Origin, PartitionActor, Read, ReadError, Recency,
+    Seal, Stop,
 };
 use crate::actors::inbox::StepDown;
-use crate::grpc::peer::{Peers, RemoteRows};
+use crate::clock::Moment;
+use crate::grpc::peer::{Peers, RemoteEnds, RemoteRows, RemoteSnapshot};
 use crate::ingest::{AppendError, Forwarder, PartReply};
 
 /// How long a question looks for the owner: an election and a half.
@@ -40,6 +43,8 @@ pub struct PartitionHandle {
     pub number: PartitionNumber,
     /// Its Raft group.
     pub group: GroupId,
+    /// What its events survive.
+    pub survive: Survive,
     /// Whether this node holds it, and can serve it.
     pub serving: Serving,
     /// Where parts for other owners wait.
@@ -48,6 +53,8 @@ pub struct PartitionHandle {
     pub peers: Arc<Peers>,
     /// Arrow form of its events in the log.
     pub log_schema: SchemaRef,
+    /// How old what this node shows of it may be.
+    pub recency: Recency,
     /// Its replica leaves this node; another handle takes the place of this one.
     pub has_left: AtomicBool,
 }
@@ -115,6 +122,11 @@ impl PartitionHandle {
         self.peers.cluster().owner(self.group)
     }
 
+    /// What of the sites that its events must be in is missing, as far as the catalogue knows.
+    pub fn missing_site(&self) -> Option<String> {
+        self.peers.cluster().missing_site(self.group, self.survive)
+    }
+
     /// Why the partition is not served, where its files failed their checks.
     pub fn damage(&self) -> Option<String> {
         match self.addr() {
@@ -175,12 +187,12 @@ impl PartitionHandle {
         }
     }
 
-    /// The events of a part that came in the form of the log.
+    /// The events of a part that another node sent in the form of the log.
     pub fn decode_part(&self, part: &Part, payload: &Bytes) -> Result<Option<RecordBatch>, String> {
         if part.event_count == 0 {
             return Ok(None);
         }
-        let rows = rows::decode_payload(payload.clone(), &self.log_schema)
+        let rows = rows::decode_sent_payload(payload.clone(), &self.log_schema)
             .map_err(|error| format!("the part cannot be read: {error}"))?;
         if rows.num_rows() as u64 != u64::from(part.event_count) {
             return Err(format!("{} events announced, {} sent", part.event_count, rows.num_rows()));
@@ -193,8 +205,10 @@ impl PartitionHandle {
     pub async fn read(&self) -> Result<Arc<PartitionView>, ReadError> {
         match self.ask_owner(Question::Frontier).await? {
             Answer::View(view) => Ok(view),
-            Answer::Frontier(end) => self.reach(end).await,
-            Answer::Rows(_) | Answer::Fenced(_) => unreachable!("a frontier was asked for"),
+            Answer::Frontier(ends) => self.reach(ends.end).await,
+            Answer::Rows(_) | Answer::Fenced(_) | Answer::Sealed(_) => {
+                unreachable!("a frontier was asked for")
+            }
         }
     }
 
@@ -202,9 +216,23 @@ impl PartitionHandle {
     pub async fn end(&self) -> Result<Offset, ReadError> {
         match self.ask_owner(Question::Frontier).await? {
             Answer::View(view) => Ok(view.end),
-            Answer::Frontier(end) => Ok(end),
-            Answer::Rows(_) | Answer::Fenced(_) => unreachable!("a frontier was asked for"),
+            Answer::Frontier(ends) => Ok(ends.end),
+            Answer::Rows(_) | Answer::Fenced(_) | Answer::Sealed(_) => {
+                unreachable!("a frontier was asked for")
+            }
         }
+    }
+
+    /// As [`PartitionHandle::end`], where this node holds the partition alone and asks nobody.
+    pub fn end_at_once(&self) -> Option<Offset> {
+        let Serving::Running { log, alone, .. } = &self.serving else { return None };
+        let asked = Moment::now();
+        if self.has_left() || !alone.load(Ordering::Acquire) || self.addr().is_err() {
+            return None;
+        }
+        let end = log.view().end;
+        self.recency.heard(asked, end);
+        Some(end)
     }
 
     /// A pinned view that holds everything before `offset`: of this node's replica as it is, if
@@ -237,11 +265,24 @@ impl PartitionHandle {
         }
         match self.ask_owner(Question::Frontier).await? {
             Answer::View(view) => Ok(Some(view)),
-            Answer::Frontier(end) => {
-                let reached = tokio::time::timeout(LAG_MAX, self.reach(end)).await;
+            Answer::Frontier(ends) => {
+                let reached = tokio::time::timeout(LAG_MAX, self.reach(ends.end)).await;
                 reached.map_or(Ok(None), |reached| reached.map(Some))
             }
-            Answer::Rows(_) | Answer::Fenced(_) => unreachable!("a frontier was asked for"),
+            Answer::Rows(_) | Answer::Fenced(_) | Answer::Sealed(_) => {
+                unreachable!("a frontier was asked for")
+            }
+        }
+    }
+
+    /// Where the event log of another node ends that owns the partition, and where it begins.
+    pub async fn ends_elsewhere(&self) -> Result<RemoteEnds, ReadError> {
+        match self.ask_owner(Question::Frontier).await? {
+            Answer::Frontier(ends) => Ok(ends),
+            // It has come to this node meanwhile: the caller asks again.
+            Answer::View(_) | Answer::Rows(_) | Answer::Fenced(_) | Answer::Sealed(_) => {
+                Err(ReadError::Moved { partition: self.number })
+            }
         }
     }
 
@@ -251,7 +292,7 @@ impl PartitionHandle {
         match self.ask_owner(Question::Rows).await? {
             Answer::Rows(rows) => Ok(rows),
             // It has come to this node meanwhile: the caller asks again.
-            Answer::View(_) | Answer::Frontier(_) | Answer::Fenced(_) => {
+            Answer::View(_) | Answer::Frontier(_) | Answer::Fenced(_) | Answer::Sealed(_) => {
                 Err(ReadError::Moved { partition: self.number })
             }
         }
@@ -300,10 +341,28 @@ impl PartitionHandle {
     ) -> Result<ProducerState, ReadError> {
         match self.ask_owner(Question::Fence { producer, epoch }).await? {
             Answer::Fenced(state) => Ok(state),
-            Answer::View(_) | Answer::Frontier(_) | Answer::Rows(_) => {
+            Answer::View(_) | Answer::Frontier(_) | Answer::Rows(_) | Answer::Sealed(_) => {
                 unreachable!("a fence was asked for")
             }
         }
+    }
+
+    /// Has the owner seal every event acknowledged before the call. Another node gives a snapshot
+    /// of what it has then; none where this node is the owner.
+    pub async fn seal(&self) -> Result<Option<Box<RemoteSnapshot>>, ReadError> {
+        match self.ask_owner(Question::Seal).await? {
+            Answer::Sealed(elsewhere) => Ok(elsewhere),
+            Answer::View(_) | Answer::Frontier(_) | Answer::Rows(_) | Answer::Fenced(_) => {
+                unreachable!("a seal was asked for")
+            }
+        }
+    }
+
+    /// Seals every event acknowledged before the call, where this node is the owner.
+    pub async fn seal_here(&self) -> Result<(), ReadError> {
+        self.read_here().await?;
+        let (reply, answer) = oneshot::channel();
+        self.ask(Seal(reply), answer).await
     }
 
     /// Begins a producer's new life, where this node is the owner.

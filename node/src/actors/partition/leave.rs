@@ -4,11 +4,16 @@
 //! does without this replica (see [`alluvium_core::replica::lets_go`]). Until then the replica
 //! takes part as before: it may be one of those that an acknowledged event is counted on. While it
 //! asks it is silent, so that nothing it says after the leader's answer can be counted.
+//!
+//! The supervisor, which removes it, may be busy for long. When the catalogue wants the replica
+//! back meanwhile, either it takes part again, and is not removed by that answer any more, or it is
+//! removed, and stays silent: whoever comes first decides.
 
 use actix::{AsyncContext, Context, Handler, Message};
 use alluvium_core::ids::{GroupId, NodeId, Term};
 use alluvium_core::replica::Goal;
 use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
 
 use super::PartitionActor;
 use crate::actors::supervisor::Released;
@@ -36,22 +41,70 @@ pub struct LetGo {
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub(super) struct Answer {
+    /// To which question.
+    number: u64,
     may_go: bool,
 }
 
 /// How far the end has come, and whom this replica has let go as leader.
 #[derive(Debug, Default)]
 pub(super) struct Leaving {
-    /// It has asked, and says nothing until there is an answer.
-    silent: bool,
+    silence: Silence,
+    /// How often it has asked.
+    asked: u64,
     ticks: u32,
     let_go: Vec<(NodeId, u32)>,
+}
+
+/// Why a replica takes no part, if it does not.
+#[derive(Debug, Default)]
+enum Silence {
+    #[default]
+    None,
+    /// It waits for an answer.
+    Asks,
+    /// It may go: whoever removes it says so here, unless this is closed before.
+    MayGo(oneshot::Receiver<()>),
+    /// It is being removed.
+    Goes,
 }
 
 impl Leaving {
     /// Whether the replica takes no part at the moment.
     pub fn is_silent(&self) -> bool {
-        self.silent
+        !matches!(self.silence, Silence::None)
+    }
+
+    /// Ends a silence that has lost its reason: the replica is wanted here, or nobody removes it.
+    fn speak_if_due(&mut self, is_wanted: bool) {
+        match &mut self.silence {
+            Silence::Asks if is_wanted => self.silence = Silence::None,
+            Silence::MayGo(removed) => {
+                if is_wanted {
+                    removed.close();
+                }
+                match removed.try_recv() {
+                    Ok(()) => self.silence = Silence::Goes,
+                    Err(TryRecvError::Closed) => self.silence = Silence::None,
+                    Err(TryRecvError::Empty) => {}
+                }
+            }
+            Silence::None | Silence::Asks | Silence::Goes => {}
+        }
+    }
+
+    /// Takes an answer. The replica is removed by who says so through what comes back.
+    fn answered(&mut self, answer: &Answer, is_wanted: bool) -> Option<oneshot::Sender<()>> {
+        if answer.number != self.asked || !matches!(self.silence, Silence::Asks) {
+            return None;
+        }
+        if !answer.may_go || is_wanted {
+            self.silence = Silence::None;
+            return None;
+        }
+        let (removes, removed) = oneshot::channel();
+        self.silence = Silence::MayGo(removed);
+        Some(removes)
     }
 
     /// Whether one of these was let go a moment ago.
@@ -71,16 +124,18 @@ impl PartitionActor {
     /// Called with each tick.
     pub(super) fn leave_when_due(&mut self, ctx: &mut Context<Self>) {
         self.leaving.tick();
-        if self.peers.cluster().hosts(self.group) {
-            // It came back while the answer was on its way.
-            self.leaving.silent = false;
+        let is_wanted = self.peers.cluster().hosts(self.group);
+        self.leaving.speak_if_due(is_wanted);
+        // Who is silent does not see what becomes of what it proposed.
+        let is_awaited = self.appends.is_followed() || !self.fences.is_empty();
+        let is_busy = self.leaving.is_silent() || 0 < self.leaving.ticks || is_awaited;
+        if is_wanted || is_busy || self.shell.leads() {
             return;
         }
-        if self.leaving.silent || self.shell.leads() || 0 < self.leaving.ticks {
-            return;
-        }
-        self.leaving.silent = true;
+        self.leaving.silence = Silence::Asks;
+        self.leaving.asked += 1;
         self.leaving.ticks = ASK_TICKS;
+        let number = self.leaving.asked;
         let (peers, group, term) = (self.peers.clone(), self.group, self.shell.status().term);
         let own = ctx.address();
         self.peers.io().spawn(async move {
@@ -95,7 +150,7 @@ impl PartitionActor {
                 }
             }
             // One question at a time.
-            own.do_send(Answer { may_go });
+            own.do_send(Answer { number, may_go });
         });
     }
 }
@@ -103,14 +158,13 @@ impl PartitionActor {
 impl Handler<Answer> for PartitionActor {
     type Result = ();
 
-    fn handle(&mut self, Answer { may_go }: Answer, _ctx: &mut Self::Context) {
-        if may_go && !self.peers.cluster().hosts(self.group) {
+    fn handle(&mut self, answer: Answer, _ctx: &mut Self::Context) {
+        let is_wanted = self.peers.cluster().hosts(self.group);
+        if let Some(removes) = self.leaving.answered(&answer, is_wanted) {
             let GroupId(group) = self.group;
             tracing::info!(group, "the group does without this replica");
-            // Once in the life of the replica; silent to its end.
-            self.released.do_send(Released(self.group));
-        } else {
-            self.leaving.silent = false;
+            // One at a time: not again before this one is taken or left.
+            self.released.do_send(Released { group: self.group, removes });
         }
     }
 }
@@ -125,5 +179,52 @@ impl Handler<LetGo> for PartitionActor {
         }
         // An asker that left asks again.
         let _ = reply.send(may_go);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One that was told that it may go, and the way to remove it.
+    fn let_go() -> (Leaving, oneshot::Sender<()>) {
+        let mut leaving = Leaving { silence: Silence::Asks, asked: 1, ..Leaving::default() };
+        let removes = leaving.answered(&Answer { number: 1, may_go: true }, false);
+        assert!(leaving.is_silent());
+        (leaving, removes.expect("it may go"))
+    }
+
+    #[test]
+    fn who_takes_part_again_is_not_removed_by_an_old_answer() {
+        let (mut leaving, removes) = let_go();
+        leaving.speak_if_due(false);
+        assert!(leaving.is_silent(), "the supervisor is busy");
+        leaving.speak_if_due(true);
+        assert!(!leaving.is_silent() && removes.send(()).is_err());
+    }
+
+    #[test]
+    fn who_is_being_removed_stays_silent() {
+        let (mut leaving, removes) = let_go();
+        removes.send(()).unwrap();
+        for is_wanted in [true, false, true] {
+            leaving.speak_if_due(is_wanted);
+            assert!(leaving.is_silent(), "what it said would be lost");
+        }
+    }
+
+    #[test]
+    fn who_is_not_removed_speaks_and_asks_again() {
+        let (mut leaving, removes) = let_go();
+        // The catalogue wanted the replica when the supervisor looked, and not a moment later.
+        drop(removes);
+        leaving.speak_if_due(false);
+        assert!(!leaving.is_silent());
+        leaving.silence = Silence::Asks;
+        leaving.asked = 2;
+        assert!(leaving.answered(&Answer { number: 1, may_go: true }, false).is_none());
+        assert!(leaving.is_silent(), "that was the answer to the question before");
+        assert!(leaving.answered(&Answer { number: 2, may_go: false }, false).is_none());
+        assert!(!leaving.is_silent());
     }
 }

@@ -9,9 +9,11 @@ use std::sync::Arc;
 use actix::{AsyncContext, Context, Handler, Message};
 use alluvium_core::ids::{Index, NodeId, Term};
 use alluvium_core::meta::{MetaCommand, Placement};
-use alluvium_core::replica::{Fetch, Goal, Input};
+use alluvium_core::partition::Command;
+use alluvium_core::replica::{Envelope, Fetch, Goal, Input};
 use alluvium_store::{Staged, Store};
 use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
 
 use super::PartitionActor;
 use crate::actors::meta::MetaLink;
@@ -23,7 +25,11 @@ const TELL_AGAIN_TICKS: u32 = 20;
 /// A checkpoint of the leader is here, or could not be had.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub(super) struct Fetched(Result<FetchedCheckpoint, FetchError>);
+pub(super) struct Fetched {
+    /// Which fetch.
+    number: u64,
+    result: Result<FetchedCheckpoint, FetchError>,
+}
 
 /// What a replica does about its partition's place and its own.
 #[derive(Debug)]
@@ -34,6 +40,11 @@ pub struct Place {
     pub(super) wanted: bool,
     /// Ticks until the catalogue is told again.
     told: u32,
+    /// How many fetches were begun. Of those but the last, nobody wants to know: what one of them
+    /// staged must not be taken for what is being installed.
+    fetches: u64,
+    /// The last fetch, until it has ended.
+    fetching: Option<UnderWay>,
     /// What was fetched for the checkpoint that is being installed.
     staged: Option<Staged>,
     /// Who waits until this replica does not lead any more.
@@ -42,7 +53,33 @@ pub struct Place {
 
 impl Place {
     pub(super) fn new(meta: MetaLink, files: Arc<Store>) -> Place {
-        Place { meta, files, wanted: false, told: 0, staged: None, stepping_down: Vec::new() }
+        let (fetches, fetching, staged, stepping_down) = (0, None, None, Vec::new());
+        Place { meta, files, wanted: false, told: 0, fetches, fetching, staged, stepping_down }
+    }
+
+    /// Whether this node's disk takes more events.
+    pub(super) fn has_room(&self) -> bool {
+        self.files.has_room()
+    }
+
+    /// Whether a message brings events for which this node's disk has no room. What frees space is
+    /// always taken.
+    pub(super) fn is_too_full_for(&self, envelope: &Envelope) -> bool {
+        let brings_events = || {
+            let commands = envelope.commands();
+            commands.iter().any(|it| matches!(Command::decode(it), Ok(Command::Append(_))))
+        };
+        !self.files.has_room_to_follow() && brings_events()
+    }
+}
+
+/// A task that ends when this is dropped.
+#[derive(Debug)]
+struct UnderWay(AbortHandle);
+
+impl Drop for UnderWay {
+    fn drop(&mut self) {
+        self.0.abort();
     }
 }
 
@@ -116,14 +153,19 @@ impl PartitionActor {
         }
     }
 
-    /// Begins to fetch what the log no longer has.
+    /// Begins to fetch what the log no longer has. A fetch from a former leader ends: it may be
+    /// slow for the same reason that it leads no more, and two would want the same files.
     pub(super) fn fetch(&mut self, asked: Fetch, ctx: &mut Context<Self>) {
+        drop(self.place.fetching.take());
         let own = ctx.address();
+        self.place.fetches += 1;
+        let number = self.place.fetches;
         let (store, peers, group) = (self.place.files.clone(), self.peers.clone(), self.group);
-        self.peers.io().spawn(async move {
-            // One fetch at a time.
-            own.do_send(Fetched(fetch(store, peers, group, asked).await));
+        let fetching = self.peers.io().spawn(async move {
+            // A fetch is asked for again only after an election, or when this one has ended.
+            own.do_send(Fetched { number, result: fetch(store, peers, group, asked).await });
         });
+        self.place.fetching = Some(UnderWay(fetching.abort_handle()));
     }
 
     /// A checkpoint of the leader is in place: readers see its segments.
@@ -144,7 +186,11 @@ impl PartitionActor {
 impl Handler<Fetched> for PartitionActor {
     type Result = ();
 
-    fn handle(&mut self, Fetched(result): Fetched, ctx: &mut Self::Context) {
+    fn handle(&mut self, Fetched { number, result }: Fetched, ctx: &mut Self::Context) {
+        if number != self.place.fetches {
+            return;
+        }
+        drop(self.place.fetching.take());
         match result {
             Ok(FetchedCheckpoint { checkpoint, staged }) => {
                 self.place.staged = staged;
@@ -155,5 +201,17 @@ impl Handler<Fetched> for PartitionActor {
                 self.step(Input::FetchFailed, ctx);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn what_is_under_way_ends_with_who_began_it() {
+        let task = tokio::spawn(std::future::pending::<()>());
+        drop(UnderWay(task.abort_handle()));
+        assert!(task.await.unwrap_err().is_cancelled());
     }
 }

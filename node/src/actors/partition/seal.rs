@@ -12,8 +12,9 @@ use alluvium_core::stream::Stream;
 use alluvium_core::time::Time;
 use alluvium_store::{CutTask, PartitionLog, SegmentBusy, SegmentWriter, StoreError, StoreMetrics};
 use arrow::datatypes::SchemaRef;
+use tokio::sync::oneshot;
 
-use super::PartitionActor;
+use super::{PartitionActor, ReadError};
 use crate::clock::{self, Stopwatch};
 
 /// When to seal.
@@ -46,6 +47,14 @@ const BUSY_WAIT: Duration = Duration::from_millis(200);
 #[rtype(result = "()")]
 pub struct Sealed(pub Result<Index, StoreError>);
 
+/// Seals every event applied so far; answered when checkpoint and segments hold them.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Seal(pub SealCaller);
+
+/// Who waits for that.
+type SealCaller = oneshot::Sender<Result<(), ReadError>>;
+
 /// What the partition knows about its sealing.
 #[derive(Debug)]
 pub struct Sealing {
@@ -54,6 +63,8 @@ pub struct Sealing {
     limits: SealLimits,
     log_schema: std::sync::OnceLock<SchemaRef>,
     state: State,
+    /// Who wants what is applied sealed, and came after the seal under way had begun.
+    asked: Vec<SealCaller>,
     retained: Stopwatch,
 }
 
@@ -68,6 +79,7 @@ enum State {
     /// This checkpoint and the events before it are being written.
     UnderWay {
         checkpoint: Checkpoint,
+        callers: Vec<SealCaller>,
     },
 }
 
@@ -78,8 +90,8 @@ impl Sealing {
         limits: SealLimits,
     ) -> Sealing {
         let (state, retained) = (State::Idle, Stopwatch::start());
-        let log_schema = std::sync::OnceLock::new();
-        Sealing { segments, store, limits, log_schema, state, retained }
+        let (log_schema, asked) = (std::sync::OnceLock::new(), Vec::new());
+        Sealing { segments, store, limits, log_schema, state, asked, retained }
     }
 
     pub(super) fn log_schema(&self, stream: &Stream) -> &SchemaRef {
@@ -105,7 +117,8 @@ impl PartitionActor {
             State::Resting { since, wait } if wait <= since.elapsed() => {}
             State::Resting { .. } | State::UnderWay { .. } => return,
         }
-        if !self.seal_is_due(now) && !self.place.wanted {
+        let is_asked = self.place.wanted || !self.sealing.asked.is_empty();
+        if !is_asked && !self.seal_is_due(now) {
             return;
         }
         let Some(checkpoint) = self.shell.checkpoint() else {
@@ -118,7 +131,10 @@ impl PartitionActor {
         let written = checkpoint.clone();
         let task = CutTask { log: self.log.clone(), checkpoint, end, done };
         self.sealing.state = match self.sealing.segments.cut(task) {
-            Ok(()) => State::UnderWay { checkpoint: written },
+            Ok(()) => {
+                let callers = std::mem::take(&mut self.sealing.asked);
+                State::UnderWay { checkpoint: written, callers }
+            }
             // The segment thread is behind; the tail keeps growing until the append budget says no.
             Err(SegmentBusy(_)) => resting(BUSY_WAIT),
         };
@@ -168,9 +184,9 @@ impl Handler<Sealed> for PartitionActor {
             Ok(through) => {
                 let before = std::mem::replace(&mut self.sealing.state, State::Idle);
                 self.step(Input::Truncate { through }, ctx);
-                if let State::UnderWay { checkpoint } = before
-                    && std::mem::take(&mut self.place.wanted)
-                {
+                let State::UnderWay { checkpoint, callers } = before else { return };
+                tell(callers, &Ok(()));
+                if std::mem::take(&mut self.place.wanted) {
                     self.step(Input::OfferCheckpoint { checkpoint }, ctx);
                 }
             }
@@ -178,8 +194,28 @@ impl Handler<Sealed> for PartitionActor {
                 let stream = &self.stream.definition.name;
                 tracing::error!(%stream, partition = %self.number, %error, "seal the tail");
                 self.metrics.seal_failed();
-                self.sealing.state = resting(FAILED_WAIT);
+                let before = std::mem::replace(&mut self.sealing.state, resting(FAILED_WAIT));
+                if let State::UnderWay { callers, .. } = before {
+                    let (partition, reason) = (self.number, format!("seal the tail: {error}"));
+                    tell(callers, &Err(ReadError::NotServed { partition, reason }));
+                }
             }
         }
+    }
+}
+
+fn tell(callers: Vec<SealCaller>, sealed: &Result<(), ReadError>) {
+    for caller in callers {
+        // Who left needs no answer.
+        let _ = caller.send(sealed.clone());
+    }
+}
+
+impl Handler<Seal> for PartitionActor {
+    type Result = ();
+
+    fn handle(&mut self, Seal(caller): Seal, ctx: &mut Self::Context) {
+        self.sealing.asked.push(caller);
+        self.seal_if_due(ctx);
     }
 }

@@ -18,7 +18,7 @@ use crate::actors::partition::{PartitionHandle, Serving};
 use crate::actors::ticker::{Follow, Ticker};
 use crate::actors::view::{MAILBOX_MESSAGES_MAX, Resume, StopView, ViewActor, ViewParts};
 use crate::streams::Streams;
-use crate::views::{Condition, ServedEntry, ServedView, StoredPart, ViewPart, Views};
+use crate::views::{Condition, GroupMemory, ServedEntry, ServedView, StoredPart, ViewPart, Views};
 
 /// A part of a view has read everything there was.
 #[derive(Clone, Copy, Debug, Message)]
@@ -54,6 +54,8 @@ pub struct RunningViews {
     pub served: Arc<Views>,
     /// Where they run; a part's thread goes by its partition's number.
     pub threads: Vec<ViewThread>,
+    /// What their groups may take.
+    pub memory: Arc<GroupMemory>,
     running: BTreeMap<ViewId, Actors>,
 }
 
@@ -63,8 +65,9 @@ impl RunningViews {
         compiler: ViewCompiler,
         served: Arc<Views>,
         threads: Vec<ViewThread>,
+        memory: Arc<GroupMemory>,
     ) -> RunningViews {
-        RunningViews { compiler, served, threads, running: BTreeMap::new() }
+        RunningViews { compiler, served, threads, memory, running: BTreeMap::new() }
     }
 
     /// Takes out the actors of lives that the catalogue has no more.
@@ -113,7 +116,6 @@ impl Supervisor {
             served.insert(name, ServedEntry { current, next, entry: entry.clone() });
         }
         self.views.served.publish(served);
-        self.tell_of_parts();
     }
 
     fn resume(&self, entry: &ServedEntry) {
@@ -172,15 +174,6 @@ impl Supervisor {
             }
         }
         taken
-    }
-
-    /// What is stored of parts whose partitions have left this node.
-    pub(super) fn remove_parts(&self, left: &[(ViewPlace, Addr<ViewActor>)]) {
-        for (place, _) in left {
-            if let Err(error) = self.store.views().remove_place(*place) {
-                tracing::error!(%error, view = %place.view, "remove a part of a view");
-            }
-        }
     }
 
     fn start_view(&mut self, view: &Arc<View>, views: &ViewCatalogue) -> ServedView {
@@ -248,11 +241,16 @@ impl Supervisor {
         let place = ViewPlace { view: view.id, partition: number };
         let stored = StoredPart::new(self.store.views(), place);
         let (name, definition) = (&view.definition.name, &maintained.definition);
-        let part = Arc::new(ViewPart::open(name, definition, stored, log.view().start)?);
+        let memory = self.views.memory.join();
+        let part = ViewPart::open(name, definition, stored, log.view().start, memory)?;
+        let part = Arc::new(part);
+        let is_built = |entry: &ViewEntry| entry.built && entry.current.id == view.id;
         let parts = ViewParts {
             view: view.id,
+            is_built: self.held.views.iter().any(is_built),
             part: part.clone(),
             log,
+            peers: self.peers.clone(),
             columns: maintained.columns.clone(),
             advanced,
             supervisor: self.own.clone().ok_or("the supervisor has not started")?,
@@ -266,14 +264,6 @@ impl Supervisor {
         // Bounded by the number of parts.
         thread.ticker.do_send(Follow(addr.clone().recipient()));
         Ok((part, addr))
-    }
-
-    pub(super) fn remove_views(&self, gone: &[(ViewId, Actors)]) {
-        for (view, _) in gone {
-            if let Err(error) = self.store.views().remove(*view) {
-                tracing::error!(%error, %view, "remove what is stored of a view");
-            }
-        }
     }
 
     /// State on disk that no view has: its view was dropped just before a crash.
@@ -296,10 +286,11 @@ impl Supervisor {
     }
 
     /// Tells the catalogue which parts have caught up, of the partitions that this node owns: when
-    /// all have, readers see the life.
-    pub(super) fn tell_of_parts(&self) {
+    /// all have, readers see the life. Never asked because the catalogue has changed: each word
+    /// changes it.
+    pub(super) fn tell_of_parts(&self, are_told: impl Fn(ViewId) -> bool) {
         for entry in self.views.served.all().values() {
-            for view in unbuilt(&entry.entry) {
+            for view in unbuilt(&entry.entry).filter(|view| are_told(view.id)) {
                 let Some(served) = self.views.served.life(view.id) else { continue };
                 for part in served.running() {
                     let serving = part.status().condition == Condition::Serving;
@@ -348,8 +339,8 @@ fn source(
 impl Handler<CaughtUp> for Supervisor {
     type Result = ();
 
-    fn handle(&mut self, CaughtUp(_view): CaughtUp, _ctx: &mut Context<Self>) {
-        self.tell_of_parts();
+    fn handle(&mut self, CaughtUp(view): CaughtUp, _ctx: &mut Context<Self>) {
+        self.tell_of_parts(|id| id == view);
     }
 }
 

@@ -2,17 +2,20 @@
 
 use std::collections::VecDeque;
 
-use alluvium_views::rows;
+use alluvium_client::appender::WINDOW_BATCHES;
+use alluvium_views::rows::{self, Checksum};
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 
 use super::input::{Input, RowSource};
 use crate::cli::CliError;
-use crate::grpc::client::appender::WINDOW_BATCHES;
 
 /// Bytes of a batch on the wire: half of what the node takes, since a batch may be joined with the
 /// names of its columns and those of its producer.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
+
+// Of a producer with more batches on their way, a partition would forget some that are retried.
+const _: () = assert!(WINDOW_BATCHES <= alluvium_core::partition::REMEMBERED_MAX);
 
 /// A batch, encoded.
 #[derive(Debug)]
@@ -34,6 +37,8 @@ pub struct Batches<S = Input> {
     read_rows: u64,
     /// Rows before the next batch.
     position: u64,
+    /// Of those rows.
+    checksum: Checksum,
     /// Where the next batch must end, because part of it is in the stream.
     next_end: Option<u64>,
     /// How many rows an earlier run put into a batch, and how many more batches to cut like that.
@@ -50,6 +55,7 @@ impl<S: RowSource> Batches<S> {
             read: VecDeque::new(),
             read_rows: 0,
             position: 0,
+            checksum: Checksum::default(),
             next_end: None,
             earlier: None,
         }
@@ -65,12 +71,18 @@ impl<S: RowSource> Batches<S> {
         self.position
     }
 
+    /// Of the rows up to there.
+    pub fn checksum(&self) -> &Checksum {
+        &self.checksum
+    }
+
     /// Passes over rows; says over how many, which is less only where the input ends before.
     pub fn skip(&mut self, rows: u64) -> Result<u64, CliError> {
         let mut left = rows;
         while left != 0 && self.read_up_to(1)? {
             let count = left.min(self.read_rows);
-            self.take(count);
+            let passed = self.take(count);
+            self.checksum.add(&passed);
             left -= count;
         }
         self.position += rows - left;
@@ -130,6 +142,7 @@ impl<S: RowSource> Batches<S> {
     fn cut(&mut self, batch: &RecordBatch, rows: Bytes) -> Cut {
         let event_count = row_count(batch);
         self.position += event_count;
+        self.checksum.add(batch);
         Cut { rows, event_count }
     }
 
@@ -272,13 +285,15 @@ mod tests {
     #[test]
     fn from_wherever_one_resumes_the_ends_are_the_same() {
         // 100 rows of 1,000 bytes: no batch of 10 fits into 4,096 bytes.
-        let whole = ends(&mut batches(&[64, 36], 10, 1_000));
+        let mut all = batches(&[64, 36], 10, 1_000);
+        let whole = ends(&mut all);
         assert!(whole.windows(2).all(|pair| pair[1] - pair[0] <= 3), "{whole:?}");
         for (place, &end) in whole.iter().enumerate() {
             let mut rest = batches(&[7; 15][..14], 10, 1_000);
             rest.source.sizes.push_back(2);
             assert_eq!(rest.skip(end).unwrap(), end);
             assert_eq!(ends(&mut rest), whole[place + 1..]);
+            assert_eq!(rest.checksum().value(), all.checksum().value());
         }
     }
 

@@ -4,10 +4,9 @@ use std::path::{Path, PathBuf};
 
 use alluvium_core::schema::{Column, HIDDEN_COLUMNS, StreamSchema};
 use alluvium_query::files::{self, Chunks, FileFormat};
-use alluvium_query::wire::decode_batches;
 use alluvium_views::columns;
+use arrow::datatypes::Schema;
 use arrow::record_batch::RecordBatch;
-use bytes::Bytes;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 
 use crate::cli::CliError;
@@ -70,11 +69,10 @@ pub fn check(paths: &[PathBuf]) -> Result<(), CliError> {
 }
 
 /// The columns of a stream, from the schema of `SELECT *` over it.
-pub fn stream_schema(bytes: Bytes) -> Result<StreamSchema, CliError> {
+pub fn stream_schema(schema: &Schema) -> Result<StreamSchema, CliError> {
     let garbled = |reason: String| {
         CliError::Failed(format!("the columns of the stream cannot be read: {reason}"))
     };
-    let (schema, _) = decode_batches(bytes).map_err(|error| garbled(error.to_string()))?;
     let mut found = Vec::new();
     for field in schema.fields() {
         if HIDDEN_COLUMNS.contains(&field.name().as_str()) {

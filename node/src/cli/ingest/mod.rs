@@ -1,9 +1,10 @@
 //! `alluvium ingest`: appends the rows of files to a stream, each exactly once.
 //!
 //! The input is one sequence of rows: the files in the order given. It is cut into batches; the
-//! position of a batch is the number of rows up to its end, and the node keeps it with the batch.
-//! With `--producer NAME` a later run asks for that position and goes on from there, so a run that
-//! was cut off is finished by running it again, and a finished one adds nothing.
+//! position of a batch is the number of rows up to its end with a checksum of them, and the node
+//! keeps it with the batch. With `--producer NAME` a later run asks for that position and goes on
+//! from there, so a run that was cut off is finished by running it again, and a finished one adds
+//! nothing. An input that begins with other rows is refused: none of its rows are in.
 //!
 //! Invariant: where a batch ends is a function of where it begins, of the rows and of
 //! `--batch-rows`, never of time or of the run: a batch that some partitions hold already is sent
@@ -11,23 +12,28 @@
 
 pub mod batches;
 pub mod input;
+pub mod position;
 pub mod progress;
+pub mod waiting;
 
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use alluvium_client::appender::{Ack, AppendFailed, Appender, Batch};
+use alluvium_client::{Client, Freshness, Part, Rows};
 use alluvium_core::schema::StreamSchema;
 use alluvium_query::files::FileFormat;
 use clap::Args;
 
 use self::batches::Batches;
 use self::input::Input;
+use self::position::Position;
 use self::progress::Progress;
+use self::waiting::Waiting;
 use super::status::format_count;
-use super::{CliError, ConnectArgs, freshness};
+use super::{CliError, ConnectArgs};
 use crate::clock::{self, Stopwatch};
-use crate::grpc::client::{Ack, Appender, Batch, Client, Freshness, Part, Producer};
 
 /// What may be typed after `ingest`.
 #[derive(Clone, Debug, Args)]
@@ -40,7 +46,8 @@ pub struct IngestArgs {
     /// NDJSON, CSV, Parquet or Arrow, also as .gz or .zst; - is standard input
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// Makes runs resumable: run again under the same name, and only what is missing is appended
+    /// Names this input, so that it can be run again: only rows behind those that are in are
+    /// appended. Another input needs another name, and is refused under this one
     #[arg(long, value_name = "NAME")]
     pub producer: Option<String>,
     /// Rows in a batch; keep it the same for all runs of one producer
@@ -71,19 +78,22 @@ pub async fn run(args: &IngestArgs) -> Result<(), CliError> {
     };
     let producer = client.open_producer(&name, &args.stream).await?;
     let input = Input::new(&args.files, args.file_format, schema);
+    let appender = Appender::new(&client, &args.stream, producer);
     let mut run = Run {
         progress: Progress::new(&args.stream, input.bytes_total(), args.quiet),
         batches: Batches::new(input, args.batch_rows),
-        appender: Appender::new(&client, &args.stream, producer),
+        waiting: Waiting::new(client.addr(), appender.trouble()),
+        appender,
+        partly_in: producer.next_position.map(Position::from_number),
         watch: Stopwatch::start(),
         rate: args.rate,
     };
-    run.resume(&name, producer)?;
+    run.resume(&name, Position::from_number(producer.position))?;
     let skipped = run.batches.position();
-    let appended = run.append_all(producer).await;
+    let appended = run.append_all(&name, producer.next_sequence).await;
     run.progress.end();
     appended?;
-    let summary = run.summary(&args.stream, skipped);
+    let summary = run.summary(skipped);
     writeln!(std::io::stdout().lock(), "{summary}")?;
     Ok(())
 }
@@ -95,11 +105,20 @@ async fn stream_schema(client: &Client, stream: &str) -> Result<StreamSchema, Cl
     let mut answer = client.query(&sql, &Freshness::Latest).await?;
     let mut schema = None;
     while let Some(part) = answer.next().await? {
-        if let Part::Schema(bytes) = part {
-            schema = Some(input::stream_schema(bytes)?);
+        if let Part::Schema(fields) = part {
+            schema = Some(input::stream_schema(&fields)?);
         }
     }
     schema.ok_or_else(|| CliError::Failed(format!("the node shows no columns of {stream}")))
+}
+
+/// Its first rows would be taken for those that are in, and be lost.
+fn another_input(name: &str, held: Position) -> CliError {
+    CliError::Failed(format!(
+        "this is not the input of the earlier runs of producer {name}: its first {} rows are not \
+         those that were appended. Nothing of it is appended; use another --producer for it",
+        format_count(held.rows)
+    ))
 }
 
 /// Why no more batches are sent.
@@ -112,6 +131,9 @@ struct Run {
     progress: Progress,
     batches: Batches,
     appender: Appender,
+    waiting: Waiting,
+    /// Where the next batch ends, if some partitions hold it.
+    partly_in: Option<Position>,
     watch: Stopwatch,
     /// Rows a second, where the user bounds them.
     rate: Option<u64>,
@@ -119,28 +141,39 @@ struct Run {
 
 impl Run {
     /// Passes over the rows that the stream holds already.
-    fn resume(&mut self, name: &str, producer: Producer) -> Result<(), CliError> {
-        let skipped = self.batches.skip(producer.position)?;
-        if skipped < producer.position {
+    fn resume(&mut self, name: &str, held: Position) -> Result<(), CliError> {
+        let skipped = self.batches.skip(held.rows)?;
+        if skipped < held.rows {
             return Err(CliError::Failed(format!(
                 "producer {name} has appended {} rows, but the input has only {}: it is not the \
                  input of the earlier runs; use another --producer for it",
-                format_count(producer.position),
+                format_count(held.rows),
                 format_count(skipped)
             )));
         }
+        if held.rows != 0 && !held.fits(self.position()?) {
+            return Err(another_input(name, held));
+        }
         self.progress.skip(skipped, self.batches.input().bytes_read());
-        if let Some(next_position) = producer.next_position {
-            self.batches.end_next_at(next_position);
+        if let Some(next) = self.partly_in {
+            self.batches.end_next_at(next.rows);
         }
         Ok(())
     }
 
-    async fn append_all(&mut self, producer: Producer) -> Result<(), CliError> {
-        let ended = self.send_all(producer).await?;
+    /// Behind the batch that was cut last.
+    fn position(&self) -> Result<Position, CliError> {
+        let position = Position::new(self.batches.position(), self.batches.checksum());
+        position.ok_or_else(|| {
+            CliError::Failed("one run appends less than 10^12 rows; divide the input".into())
+        })
+    }
+
+    async fn append_all(&mut self, name: &str, first: u64) -> Result<(), CliError> {
+        let ended = self.send_all(name, first).await?;
         // What was sent before a bad row was found is on its way all the same.
         loop {
-            let appended = self.appender.next_ack().await;
+            let appended = self.waiting.watch(&self.progress, self.appender.next_ack()).await;
             if !self.acked(appended)? {
                 break;
             }
@@ -155,8 +188,8 @@ impl Run {
     }
 
     /// Sends batches until the input ends. An error here is one of sending.
-    async fn send_all(&mut self, producer: Producer) -> Result<Ended, CliError> {
-        let mut sequence = producer.next_sequence;
+    async fn send_all(&mut self, name: &str, first: u64) -> Result<Ended, CliError> {
+        let mut sequence = first;
         let begin = self.batches.position();
         loop {
             self.wait_turn(self.batches.position() - begin).await;
@@ -165,16 +198,19 @@ impl Run {
                 Ok(None) => return Ok(Ended::AtTheEnd),
                 Err(error) => return Ok(Ended::AtABadRow(error)),
             };
-            let batch = Batch {
-                sequence,
-                position: self.batches.position(),
-                event_count: cut.event_count,
-                rows: cut.rows,
-            };
-            self.progress.sent(batch.position, self.batches.input().bytes_read());
-            let appended = self.appender.append(batch).await;
+            let position = self.position()?;
+            if let Some(held) = self.partly_in.take()
+                && !held.fits(position)
+            {
+                return Err(another_input(name, held));
+            }
+            let (number, event_count) = (position.to_number(), cut.event_count);
+            let batch = Batch { sequence, position: number, event_count };
+            self.progress.sent(position.rows, self.batches.input().bytes_read());
+            let append = self.appender.append(batch, Rows::ArrowIpc(cut.rows));
+            let appended = self.waiting.watch(&self.progress, append).await;
             self.acked(appended)?;
-            sequence = sequence.next();
+            sequence += 1;
         }
     }
 
@@ -186,10 +222,7 @@ impl Run {
     }
 
     /// Counts an ack; false where there was none.
-    fn acked(
-        &mut self,
-        appended: Result<Option<Ack>, crate::grpc::client::appender::AppendFailed>,
-    ) -> Result<bool, CliError> {
+    fn acked(&mut self, appended: Result<Option<Ack>, AppendFailed>) -> Result<bool, CliError> {
         match appended {
             Ok(Some(ack)) => {
                 self.progress.acked(&ack, self.watch.elapsed());
@@ -197,7 +230,7 @@ impl Run {
             }
             Ok(None) => Ok(false),
             Err(failed) => {
-                let end = failed.batch.position;
+                let end = Position::from_number(failed.batch.position).rows;
                 let first = end - failed.batch.event_count;
                 let rows = self.batches.input().place(first, end);
                 let acked = format_count(self.progress.tally().events);
@@ -209,7 +242,7 @@ impl Run {
         }
     }
 
-    fn summary(&self, stream: &str, skipped: u64) -> String {
+    fn summary(&self, skipped: u64) -> String {
         let tally = self.progress.tally();
         if tally.events == 0 && tally.duplicates == 0 {
             return match skipped {
@@ -227,7 +260,7 @@ impl Run {
         if earlier != 0 {
             text.push_str(&format!(", {} rows were in already", format_count(earlier)));
         }
-        text.push_str(&format!(", as of {}", freshness::format(stream, &tally.frontier)));
+        text.push_str(&format!(", as of {}", tally.frontier));
         text
     }
 }

@@ -6,19 +6,20 @@ use std::collections::VecDeque;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use alluvium_core::stream::Frontier;
+use alluvium_client::Frontier;
+use alluvium_client::appender::Ack;
 use indicatif::{ProgressBar, ProgressStyle};
 
+use super::position::Position;
 use crate::cli::say;
 use crate::cli::status::format_count;
 use crate::config::size::format_bytes;
-use crate::grpc::client::Ack;
 
 /// Between two lines where there is no terminal.
 const LINE_EVERY: Duration = Duration::from_secs(1);
 
 /// What the node acknowledged.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Tally {
     /// Events appended by this run.
     pub events: u64,
@@ -36,7 +37,7 @@ pub struct Progress {
     stream: String,
     bytes_total: Option<u64>,
     tally: Tally,
-    /// Position and bytes read of each batch on its way.
+    /// Rows up to the end of each batch on its way, and bytes read by then.
     sent: VecDeque<(u64, u64)>,
     /// Bytes that earlier runs brought in: they say nothing about this run's speed.
     skipped_bytes: u64,
@@ -48,6 +49,13 @@ enum Shown {
     Nothing,
     Bar(ProgressBar),
     Lines { last: Duration },
+}
+
+impl Tally {
+    /// Of nothing yet.
+    fn of(stream: &str) -> Tally {
+        Tally { events: 0, duplicates: 0, bytes: 0, frontier: Frontier::start_of(stream) }
+    }
 }
 
 impl Progress {
@@ -63,7 +71,7 @@ impl Progress {
         Progress {
             stream: stream.to_owned(),
             bytes_total,
-            tally: Tally::default(),
+            tally: Tally::of(stream),
             sent: VecDeque::new(),
             skipped_bytes: 0,
             shown,
@@ -94,9 +102,9 @@ impl Progress {
         }
     }
 
-    /// A batch up to this position went out; so much of the input was read by then.
-    pub fn sent(&mut self, position: u64, bytes_read: u64) {
-        self.sent.push_back((position, bytes_read));
+    /// A batch up to this row went out; so much of the input was read by then.
+    pub fn sent(&mut self, end: u64, bytes_read: u64) {
+        self.sent.push_back((end, bytes_read));
     }
 
     /// A batch is in.
@@ -107,14 +115,24 @@ impl Progress {
             self.tally.events += ack.batch.event_count;
         }
         self.tally.frontier.merge(&ack.frontier);
-        while let Some(&(position, bytes)) = self.sent.front() {
-            if ack.batch.position < position {
+        let rows = Position::from_number(ack.batch.position).rows;
+        while let Some(&(end, bytes)) = self.sent.front() {
+            if rows < end {
                 break;
             }
             self.tally.bytes = bytes;
             self.sent.pop_front();
         }
         self.show(elapsed);
+    }
+
+    /// A line of its own, for who watches.
+    pub fn say(&self, line: &str) {
+        match &self.shown {
+            Shown::Nothing => {}
+            Shown::Bar(bar) => bar.println(line),
+            Shown::Lines { .. } => say(line),
+        }
     }
 
     /// Takes the bar away.
@@ -147,7 +165,11 @@ impl Progress {
     }
 
     fn line(&self, events: &str, rate: &str, elapsed: Duration) -> String {
-        let mut line = format!("{}: {events} events, {rate} events/s", self.stream);
+        let mut line = format!("{}: ", self.stream);
+        if let Some(total) = self.bytes_total {
+            line.push_str(&drawn(self.tally.bytes, total));
+        }
+        line.push_str(&format!("{events} events, {rate} events/s"));
         line.push_str(&format!(", {}", format_bytes(self.tally.bytes)));
         if let Some(total) = self.bytes_total {
             line.push_str(&format!(" of {}", format_bytes(total)));
@@ -160,6 +182,13 @@ impl Progress {
         }
         line
     }
+}
+
+/// A bar as text.
+fn drawn(done: u64, total: u64) -> String {
+    let percent = u128::from(done) * 100 / u128::from(total.max(1));
+    let percent = usize::try_from(percent.min(100)).expect("100 fits");
+    format!("[{:20}] {percent:>3} %  ", "=".repeat(percent / 5))
 }
 
 fn bar(bytes_total: Option<u64>) -> ProgressBar {
@@ -176,16 +205,13 @@ fn bar(bytes_total: Option<u64>) -> ProgressBar {
 
 #[cfg(test)]
 mod tests {
-    use alluvium_core::ids::{Offset, PartitionNumber, Sequence};
-    use bytes::Bytes;
+    use alluvium_client::appender::Batch;
 
     use super::*;
-    use crate::grpc::client::Batch;
 
     fn ack(position: u64, event_count: u64, duplicate: bool, offset: u64) -> Ack {
-        let batch = Batch { sequence: Sequence(0), position, event_count, rows: Bytes::new() };
-        let mut frontier = Frontier::default();
-        frontier.0.insert(PartitionNumber(0), Offset(offset));
+        let batch = Batch { sequence: 0, position, event_count };
+        let frontier = format!("s=0:{offset}").parse().unwrap();
         Ack { batch, frontier, duplicate }
     }
 
@@ -200,8 +226,10 @@ mod tests {
         progress.acked(&ack(25, 10, false, 25), Duration::from_secs(2));
         let tally = progress.tally();
         assert_eq!((tally.events, tally.duplicates, tally.bytes), (10, 10, 500));
-        assert_eq!(tally.frontier.0[&PartitionNumber(0)], Offset(25));
+        assert_eq!(tally.frontier.to_string(), "s=0:25");
         let line = progress.line("10", "5", Duration::from_secs(2));
-        assert_eq!(line, "s: 10 events, 5 events/s, 500 B of 1000 B, 3 s to go");
+        let wanted = "s: [==========          ]  50 %  10 events, 5 events/s, 500 B of 1000 B, \
+                      3 s to go";
+        assert_eq!(line, wanted);
     }
 }

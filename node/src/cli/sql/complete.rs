@@ -60,6 +60,7 @@ const KEYWORDS: &[&str] = &[
     "LEFT",
     "LIKE",
     "LIMIT",
+    "MATERIALIZED",
     "MAX",
     "MIN",
     "NOT",
@@ -88,6 +89,7 @@ const KEYWORDS: &[&str] = &[
     "STRUCT",
     "SUBSCRIBE TO",
     "SUM",
+    "TABLE",
     "TEXT",
     "THEN",
     "TIMESTAMP",
@@ -97,27 +99,35 @@ const KEYWORDS: &[&str] = &[
     "USING",
     "VALUES",
     "VARCHAR",
+    "VIEW",
+    "VIEWS",
     "WHEN",
     "WHERE",
     "WITH",
 ];
 
 /// What a backslash may begin.
-pub(super) const COMMANDS: &[&str] = &["\\?", "\\d", "\\format", "\\q", "\\timing"];
+pub(super) const COMMANDS: &[&str] =
+    &["\\?", "\\chart", "\\d", "\\dv", "\\format", "\\pager", "\\q", "\\timing", "\\watch"];
 
-/// Names the node knows.
+/// What stands before the names of the node's own tables.
+const SYSTEM: &str = "system.";
+
+/// Names the node knows, each once.
 #[derive(Clone, Debug, Default)]
 pub struct Names {
-    /// Streams.
-    pub streams: Vec<String>,
-    /// Columns of all of them, each name once.
-    pub columns: Vec<String>,
+    /// Streams and views.
+    tables: Vec<String>,
+    /// Tables of the node itself, without their schema.
+    system: Vec<String>,
+    /// Columns of all of them.
+    columns: Vec<String>,
 }
 
 /// Sits beside the line editor.
 #[derive(Debug, Default, Helper, Highlighter, Hinter)]
 pub struct SqlHelper {
-    /// Replaced by the shell whenever streams may have changed.
+    /// Replaced by the shell whenever streams or views may have changed.
     pub names: Names,
 }
 
@@ -170,6 +180,16 @@ pub(super) fn is_farewell(trimmed: &str) -> bool {
 }
 
 impl Names {
+    /// Adds a column and the table it is of.
+    pub fn add(&mut self, schema: &str, table: &str, column: &str) {
+        let tables = if schema == "system" { &mut self.system } else { &mut self.tables };
+        for (names, name) in [(tables, table), (&mut self.columns, column)] {
+            if !names.iter().any(|known| known == name) {
+                names.push(name.to_owned());
+            }
+        }
+    }
+
     /// Where the word at the end of the line begins, and what it may become.
     fn candidates(&self, line: &str) -> (usize, Vec<String>) {
         if let Some(command) = line.strip_prefix('\\') {
@@ -178,13 +198,18 @@ impl Names {
         let start =
             line.rfind(|c: char| !is_word(c)).map_or(0, |at| at + last_char_bytes(line, at));
         let word = &line[start..];
+        let typed = word.to_lowercase();
+        let begins = |name: &&String| name.to_lowercase().starts_with(&typed);
+        if line[..start].to_lowercase().ends_with(SYSTEM) {
+            return (start, self.system.iter().filter(begins).cloned().collect());
+        }
         if word.is_empty() {
             return (start, Vec::new());
         }
-        let typed = word.to_lowercase();
         let mut found: Vec<String> = Vec::new();
-        for name in self.streams.iter().chain(&self.columns) {
-            if name.to_lowercase().starts_with(&typed) && !found.contains(name) {
+        let system = SYSTEM.to_owned();
+        for name in self.tables.iter().chain([&system]).chain(&self.columns).filter(begins) {
+            if !found.contains(name) {
                 found.push(name.clone());
             }
         }
@@ -204,7 +229,10 @@ impl Names {
             return (0, matching.map(|known| (*known).to_owned()).collect());
         };
         let known: Vec<String> = match name {
-            "d" => self.streams.clone(),
+            "d" => {
+                let system = self.system.iter().map(|table| format!("{SYSTEM}{table}"));
+                self.tables.iter().cloned().chain(system).collect()
+            }
             "format" => FORMATS.iter().map(|format| (*format).to_owned()).collect(),
             _ => Vec::new(),
         };
@@ -227,10 +255,12 @@ mod tests {
     use super::*;
 
     fn offered(line: &str) -> (usize, Vec<String>) {
-        let names = Names {
-            streams: vec!["flights".into(), "flows".into()],
-            columns: vec!["carrier".into(), "flight".into(), "Fl x".into()],
-        };
+        let mut names = Names::default();
+        for (table, column) in [("flights", "carrier"), ("flights", "flight"), ("flows", "Fl x")] {
+            names.add("public", table, column);
+        }
+        names.add("system", "partitions", "stream");
+        names.add("system", "producers", "stream");
         names.candidates(line)
     }
 
@@ -249,6 +279,9 @@ mod tests {
         check("SELECT a GR", 9, &["GROUP BY"]);
         check("select ", 7, &[]);
         check("select 'zz", 8, &[]);
+        check("select * from sys", 14, &["system."]);
+        check("select * from system.", 21, &["partitions", "producers"]);
+        check("select * from SYSTEM.pr", 21, &["producers"]);
     }
 
     #[test]
@@ -256,7 +289,8 @@ mod tests {
         check("\\f", 0, &["\\format"]);
         check("\\format n", 8, &["ndjson"]);
         check("\\d fli", 3, &["flights"]);
-        check("\\d ", 3, &["flights", "flows"]);
+        check("\\d ", 3, &["flights", "flows", "system.partitions", "system.producers"]);
+        check("\\d system.pa", 3, &["system.partitions"]);
         check("\\x y", 3, &[]);
     }
 

@@ -3,7 +3,9 @@
 //! With `-e` or `-f`, or with something piped in, statements run one after another and the first
 //! that fails ends the run. At a terminal without either, the shell opens.
 
+pub mod chart;
 pub mod complete;
+pub mod pager;
 pub mod print;
 pub mod script;
 pub mod shell;
@@ -34,7 +36,7 @@ pub struct SqlArgs {
     #[arg(short = 'f', long = "file", value_name = "FILE", conflicts_with = "execute")]
     pub files: Vec<PathBuf>,
     /// How answers are written; json is one array of objects for each statement
-    #[arg(long, default_value = "table", value_parser = formats())]
+    #[arg(long, short = 'o', default_value = "table", value_parser = formats())]
     pub format: Format,
     /// Go on after a statement that fails; the exit code still says that one did
     #[arg(long)]

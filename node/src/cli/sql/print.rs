@@ -7,13 +7,12 @@
 use std::io::Write;
 use std::time::Duration;
 
+use alluvium_client::{Answer, Part, Summary};
 use alluvium_query::print::{Format, Printer};
-use alluvium_query::wire::{CorruptBatches, decode_batches};
 
+use super::chart;
 use crate::cli::CliError;
-use crate::cli::freshness;
 use crate::cli::status::format_count;
-use crate::grpc::client::{Answer, Part, Summary};
 
 /// Rows of a table: more than anybody reads, and a few megabytes of text.
 pub const TABLE_ROWS_MAX: u64 = 10_000;
@@ -29,30 +28,53 @@ pub struct Printed {
     pub has_rows: bool,
 }
 
-/// Prints one answer to its end. A statement without rows prints its tag for people and nothing for
-/// programs.
+/// Prints one answer to its end. A statement without rows prints its tag for people, and for
+/// programs nothing but the empty array that each statement has in JSON.
 pub async fn print_answer(
     answer: &mut Answer,
     format: Format,
     out: &mut dyn Write,
 ) -> Result<Printed, CliError> {
+    let (printed, printer) = take(answer, format, out).await?;
+    finish(&printed, printer, format, out)?;
+    Ok(printed)
+}
+
+/// Prints one answer as bars on a screen that is so wide, or as a table where it has no two columns
+/// that make bars.
+pub async fn print_chart(
+    answer: &mut Answer,
+    screen_columns: usize,
+    out: &mut dyn Write,
+) -> Result<Printed, CliError> {
+    let (printed, printer) = take(answer, Format::Table, out).await?;
+    let rows = printer.as_ref().map(Printer::kept).unwrap_or_default();
+    match chart::draw(rows, screen_columns) {
+        Some(bars) => out.write_all(bars.as_bytes())?,
+        None => finish(&printed, printer, Format::Table, out)?,
+    }
+    Ok(printed)
+}
+
+/// Takes an answer to its end, and writes what need not wait for that.
+async fn take(
+    answer: &mut Answer,
+    format: Format,
+    out: &mut dyn Write,
+) -> Result<(Printed, Option<Printer>), CliError> {
     let mut printer = None;
     let mut summary = None;
     while let Some(part) = answer.next().await? {
         match part {
-            Part::Schema(bytes) => {
-                let (schema, _) = decode_batches(bytes).map_err(garbled)?;
+            Part::Schema(schema) => {
                 if !schema.fields().is_empty() {
                     printer = Some(Printer::new(format, schema));
                 }
             }
-            Part::Rows(bytes) => {
-                let (_, batches) = decode_batches(bytes).map_err(garbled)?;
+            Part::Rows(batch) => {
                 let Some(printer) = &mut printer else { continue };
-                for batch in batches {
-                    let room = room(format, printer.row_count());
-                    printer.batch(&batch.slice(0, batch.num_rows().min(room)), out)?;
-                }
+                let room = room(format, printer.row_count());
+                printer.batch(&batch.slice(0, batch.num_rows().min(room)), out)?;
             }
             Part::Summary(said) => summary = Some(said),
         }
@@ -60,16 +82,24 @@ pub async fn print_answer(
     let summary = summary.expect("an answer ends with a summary or an error");
     let shown = printer.as_ref().map_or(0, Printer::row_count);
     let has_rows = printer.is_some();
-    match printer {
-        Some(printer) => printer.finish(out)?,
-        None if format == Format::Table => writeln!(out, "{}", summary.tag)?,
-        None => {}
-    }
-    Ok(Printed { summary, shown, has_rows })
+    Ok((Printed { summary, shown, has_rows }, printer))
 }
 
-fn garbled(error: CorruptBatches) -> CliError {
-    CliError::Failed(format!("the node's rows cannot be read: {error}"))
+fn finish(
+    printed: &Printed,
+    printer: Option<Printer>,
+    format: Format,
+    out: &mut dyn Write,
+) -> Result<(), CliError> {
+    match printer {
+        Some(printer) => printer.finish(out)?,
+        None => match format {
+            Format::Table => writeln!(out, "{}", printed.summary.tag)?,
+            Format::Json => writeln!(out, "[]")?,
+            Format::Csv | Format::NdJson => {}
+        },
+    }
+    Ok(())
 }
 
 /// How many more rows may be printed.
@@ -89,8 +119,7 @@ pub fn note(printed: &Printed, elapsed: Duration) -> String {
         parts.push(format!("the first {shown} of {all} rows (--format csv writes all)"));
     }
     parts.push(format!("{:.1} ms", elapsed.as_secs_f64() * 1_000.0));
-    let as_of = summary.as_of.iter().map(|at| freshness::format(&at.stream, &at.frontier));
-    let as_of: Vec<String> = as_of.collect();
+    let as_of: Vec<String> = summary.as_of.iter().map(ToString::to_string).collect();
     if !as_of.is_empty() {
         parts.push(format!("as of {}", as_of.join(" ")));
     }
@@ -100,11 +129,9 @@ pub fn note(printed: &Printed, elapsed: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::grpc::client::StreamFrontier;
 
     fn summary(row_count: u64, as_of: &[&str]) -> Summary {
-        let as_of = as_of.iter().map(|text| freshness::parse(text).unwrap());
-        let as_of: Vec<StreamFrontier> = as_of.collect();
+        let as_of = as_of.iter().map(|text| text.parse().unwrap()).collect();
         Summary { as_of, row_count, elapsed: Duration::ZERO, tag: "SELECT".into() }
     }
 

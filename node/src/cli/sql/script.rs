@@ -2,15 +2,15 @@
 
 use std::io::Write;
 
+use alluvium_client::{Client, ClientError, Freshness, Retry};
 use alluvium_query::print::Format;
 use alluvium_query::split_statements;
 
 use super::SqlArgs;
 use super::print::{Printed, note, print_answer};
 use super::subscribe::{self, Subscribe};
-use crate::cli::{CliError, say};
+use crate::cli::{CliError, Exit, say};
 use crate::clock::Stopwatch;
-use crate::grpc::client::{Client, ClientError, Freshness, Retry};
 
 /// Statements with semicolons between them.
 #[derive(Clone, Debug)]
@@ -30,6 +30,7 @@ pub async fn run(
 ) -> Result<(), CliError> {
     let freshness = args.freshness.freshness();
     let mut failed = 0;
+    let mut exit = Exit::Failed;
     for script in scripts {
         for (line, sql) in script.statements()? {
             let watch = Stopwatch::start();
@@ -41,9 +42,13 @@ pub async fn run(
                         say(&note(&printed, watch.elapsed()));
                     }
                 }
-                Err(CliError::Client(error)) => {
+                Err(error @ CliError::Client(_)) => {
                     out.flush()?;
-                    let error = CliError::Failed(format!("{}{error}", script.place(line)));
+                    if error.exit() == Exit::NoNode {
+                        exit = Exit::NoNode;
+                    }
+                    let text = format!("{}{error}", script.place(line));
+                    let error = CliError::Script { text, exit };
                     if !args.keep_going {
                         return Err(error);
                     }
@@ -57,8 +62,8 @@ pub async fn run(
     out.flush()?;
     match failed {
         0 => Ok(()),
-        1 => Err(CliError::Failed("1 statement failed".into())),
-        _ => Err(CliError::Failed(format!("{failed} statements failed"))),
+        1 => Err(CliError::Script { text: "1 statement failed".into(), exit }),
+        _ => Err(CliError::Script { text: format!("{failed} statements failed"), exit }),
     }
 }
 

@@ -1,12 +1,13 @@
 //! The shell: a line editor around the statements.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use alluvium_client::{Client, ClientError, Freshness, Part};
 use alluvium_query::access::redacted;
 use alluvium_query::print::{Format, to_text};
 use alluvium_query::split_statements;
-use alluvium_query::wire::decode_batches;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
@@ -14,26 +15,38 @@ use tokio::runtime::Runtime;
 
 use super::SqlArgs;
 use super::complete::{Names, SqlHelper, is_farewell};
-use super::print::{Printed, note};
-use super::script;
+use super::print::{Printed, note, print_answer, print_chart};
+use super::subscribe::Subscribe;
+use super::{pager, script};
 use crate::cli::{CliError, say};
 use crate::clock::Stopwatch;
 use crate::config::Variables;
-use crate::grpc::client::{Client, ClientError, Freshness, Part};
 
 /// Lines of history that are kept.
 const HISTORY_MAX: usize = 10_000;
 
-/// Streams whose columns are offered for completion: fetching more would delay the prompt.
-const DESCRIBED_MAX: usize = 32;
+/// What is offered for completion: streams, views, the node's own tables, and their columns. More
+/// would delay the prompt.
+const NAMES: &str = "SELECT table_schema, table_name, column_name FROM information_schema.columns \
+                     ORDER BY table_schema, table_name, ordinal_position LIMIT 10000";
+
+/// What `\watch` rests between two answers, unless told otherwise.
+const WATCH_SECONDS: f64 = 2.0;
+
+/// The least it rests: nobody reads faster, and the node has others to serve.
+const WATCH_MIN: Duration = Duration::from_millis(100);
 
 const HELP: &str = "\
 statements end with a semicolon and may take several lines
 
   \\d            streams
-  \\d STREAM     columns of a stream
+  \\dv           views
+  \\d NAME       columns of a stream, a view or a table of system
+  \\chart        draw or do not draw tables of a name and a number as bars
   \\format F     table, csv, json or ndjson
+  \\pager        show or do not show long tables page by page (PAGER, or less)
   \\timing       say or do not say how long answers took and what they reflect
+  \\watch [S]    run the last statement again every S seconds (2), until Ctrl-C
   \\q            leave (so does Ctrl-D)
 
 Ctrl-C gives up the line, or the statement that is running.";
@@ -56,19 +69,18 @@ pub fn run(runtime: &Runtime, client: &Client, args: &SqlArgs) -> Result<(), Cli
         freshness: args.freshness.freshness(),
         format: args.format,
         timing: true,
+        is_paged: true,
+        is_drawn: false,
         editor: editor()?,
+        last: None,
+        history: Variables::of_this_process().history_file(),
     };
-    let history = Variables::of_this_process().history_file();
-    if let Some(file) = &history {
+    if let Some(file) = &shell.history {
         // The first time there is none.
         let _ = shell.editor.load_history(file);
     }
     shell.fetch_names();
-    let ended = shell.read_lines();
-    if let Some(file) = &history {
-        save_history(&mut shell.editor, file);
-    }
-    ended
+    shell.read_lines()
 }
 
 type LineEditor = Editor<SqlHelper, FileHistory>;
@@ -91,13 +103,18 @@ fn terminal(error: ReadlineError) -> CliError {
     CliError::Failed(format!("use this terminal: {error}"))
 }
 
-/// History is a convenience: where it cannot be kept, that is said and nothing else happens.
-fn save_history(editor: &mut LineEditor, file: &PathBuf) {
-    let made = file.parent().map_or(Ok(()), std::fs::create_dir_all);
-    let saved = made.map_err(ReadlineError::from).and_then(|()| editor.save_history(file));
-    if let Err(error) = saved {
-        say(&format!("the history was not kept in {}: {error}", file.display()));
+/// Adds an input to the history, and to its file at once: a shell may end at any time. Passwords
+/// are left out.
+fn keep(editor: &mut LineEditor, file: Option<&Path>, input: &str) -> Result<(), ReadlineError> {
+    // Only what a full history or a repeated line makes it refuse.
+    let _ = editor.add_history_entry(redacted(input).as_ref());
+    let Some(file) = file else {
+        return Ok(());
+    };
+    if let Some(folder) = file.parent() {
+        std::fs::create_dir_all(folder)?;
     }
+    editor.append_history(file)
 }
 
 struct Shell<'a> {
@@ -106,7 +123,15 @@ struct Shell<'a> {
     freshness: Freshness,
     format: Format,
     timing: bool,
+    /// Whether tables that are longer than the screen are shown page by page.
+    is_paged: bool,
+    /// Whether tables of two columns are drawn as bars, where they can be.
+    is_drawn: bool,
     editor: LineEditor,
+    /// The last statement that was typed.
+    last: Option<String>,
+    /// Where the history is kept, unless that failed.
+    history: Option<PathBuf>,
 }
 
 /// Whether there is a next line.
@@ -121,9 +146,7 @@ impl Shell<'_> {
             match self.editor.readline("alluvium> ") {
                 Ok(input) => {
                     if !input.trim().is_empty() {
-                        // Only what a full history or a repeated line makes it refuse.
-                        // Passwords are left out: the history is a file.
-                        let _ = self.editor.add_history_entry(redacted(input.trim()).as_ref());
+                        self.keep(input.trim());
                     }
                     match self.take(input.trim())? {
                         Next::Line => {}
@@ -137,6 +160,17 @@ impl Shell<'_> {
         }
     }
 
+    /// History is a convenience: where it cannot be kept, that is said once and nothing else
+    /// happens.
+    fn keep(&mut self, input: &str) {
+        let kept = keep(&mut self.editor, self.history.as_deref(), input);
+        if let Err(error) = kept
+            && let Some(file) = self.history.take()
+        {
+            say(&format!("the history is not kept in {}: {error}", file.display()));
+        }
+    }
+
     fn take(&mut self, input: &str) -> Result<Next, CliError> {
         if is_farewell(input) {
             return Ok(Next::Leave);
@@ -147,6 +181,7 @@ impl Shell<'_> {
         match split_statements(input) {
             Ok(statements) => {
                 for sql in statements {
+                    self.last = Some(sql.clone());
                     if !self.statement(&sql)? {
                         break;
                     }
@@ -166,12 +201,27 @@ impl Shell<'_> {
             ("d" | "dt", "") => {
                 self.statement("SHOW STREAMS")?;
             }
+            ("dv" | "dm", "") => {
+                self.statement("SHOW VIEWS")?;
+            }
             ("d", stream) => {
                 self.statement(&format!("DESCRIBE {stream}"))?;
             }
+            ("watch", seconds) => self.watch(seconds)?,
             ("timing", _) => {
                 self.timing = !self.timing;
                 say(if self.timing { "timing is on" } else { "timing is off" });
+            }
+            ("chart", _) => {
+                self.is_drawn = !self.is_drawn;
+                say(match self.is_drawn {
+                    true => "charts are on: two columns, the second of numbers, become bars",
+                    false => "charts are off",
+                });
+            }
+            ("pager", _) => {
+                self.is_paged = !self.is_paged;
+                say(if self.is_paged { "the pager is on" } else { "the pager is off" });
             }
             ("format", wanted) => match wanted.parse::<Format>() {
                 Ok(format) => self.format = format,
@@ -182,21 +232,54 @@ impl Shell<'_> {
         Ok(Next::Line)
     }
 
+    /// Runs the last statement again and again, until it fails or is given up.
+    fn watch(&mut self, seconds: &str) -> Result<(), CliError> {
+        let Some(sql) = self.last.clone() else {
+            say("there is no statement yet that could be run again");
+            return Ok(());
+        };
+        let Some(rest) = rest_of(seconds) else {
+            say(&format!("\"{seconds}\" is no number of seconds, at least 0.1"));
+            return Ok(());
+        };
+        // Nobody turns pages for the next answer to come.
+        let is_paged = std::mem::replace(&mut self.is_paged, false);
+        while self.statement(&sql)? {
+            let is_enough = self.runtime.block_on(async {
+                tokio::select! {
+                    biased;
+                    _ = tokio::signal::ctrl_c() => true,
+                    () = tokio::time::sleep(rest) => false,
+                }
+            });
+            if is_enough {
+                break;
+            }
+        }
+        self.is_paged = is_paged;
+        Ok(())
+    }
+
     /// Runs one statement; false when it failed or was given up. Only a broken output ends the
     /// shell.
     fn statement(&mut self, sql: &str) -> Result<bool, CliError> {
         let watch = Stopwatch::start();
+        let mut table = Vec::new();
+        let screen = self.editor.dimensions();
+        let screen_columns = screen.map_or(0, |(columns, _)| usize::from(columns));
         let running = async {
             tokio::select! {
                 biased;
                 _ = tokio::signal::ctrl_c() => Ok(None),
-                done = self.answer(sql) => done.map(Some),
+                done = self.answer(sql, screen_columns, &mut table) => done.map(Some),
             }
         };
         match self.runtime.block_on(running) {
             Ok(Some(printed)) => {
+                let elapsed = watch.elapsed();
+                self.show(&table)?;
                 if self.timing && self.format == Format::Table {
-                    say(&note(&printed, watch.elapsed()));
+                    say(&note(&printed, elapsed));
                 }
                 if !printed.has_rows {
                     self.fetch_names();
@@ -215,12 +298,38 @@ impl Shell<'_> {
         }
     }
 
-    async fn answer(&self, sql: &str) -> Result<Printed, CliError> {
+    /// Runs one statement. A table comes whole, to be shown when it is there; what may be endless
+    /// is written as it comes.
+    async fn answer(
+        &self,
+        sql: &str,
+        screen_columns: usize,
+        table: &mut Vec<u8>,
+    ) -> Result<Printed, CliError> {
+        let (client, freshness, format) = (self.client, &self.freshness, self.format);
+        if format == Format::Table && Subscribe::parse(sql).is_none() {
+            let mut answer = client.query(sql, freshness).await?;
+            return match self.is_drawn {
+                true => print_chart(&mut answer, screen_columns, table).await,
+                false => print_answer(&mut answer, format, table).await,
+            };
+        }
         let mut out = std::io::stdout().lock();
-        let printed =
-            script::answer(self.client, sql, &self.freshness, self.format, &mut out).await?;
+        let printed = script::answer(client, sql, freshness, format, &mut out).await?;
         out.flush()?;
         Ok(printed)
+    }
+
+    fn show(&mut self, table: &[u8]) -> Result<(), CliError> {
+        let screen = self.editor.dimensions().filter(|_| self.is_paged);
+        let is_long = screen.is_some_and(|(_, lines)| pager::is_long(table, lines.into()));
+        if is_long && pager::show(table) {
+            return Ok(());
+        }
+        let mut out = std::io::stdout().lock();
+        out.write_all(table)?;
+        out.flush()?;
+        Ok(())
     }
 
     /// Asks the node for names to complete. Without them the shell works as well.
@@ -234,48 +343,69 @@ impl Shell<'_> {
     }
 }
 
+/// How long `\watch` rests; none where that cannot be read.
+fn rest_of(seconds: &str) -> Option<Duration> {
+    let seconds = if seconds.is_empty() { WATCH_SECONDS } else { seconds.parse().ok()? };
+    Duration::try_from_secs_f64(seconds).ok().filter(|rest| WATCH_MIN <= *rest)
+}
+
 async fn names(client: &Client) -> Result<Names, ClientError> {
-    let streams = first_column(client, "SHOW STREAMS").await?;
-    let mut columns: Vec<String> = Vec::new();
-    for stream in streams.iter().take(DESCRIBED_MAX) {
-        for column in first_column(client, &format!("DESCRIBE \"{stream}\"")).await? {
-            if !columns.contains(&column) {
-                columns.push(column);
-            }
-        }
-    }
-    Ok(Names { streams, columns })
-}
-
-/// The first column of an answer, as text.
-async fn first_column(client: &Client, sql: &str) -> Result<Vec<String>, ClientError> {
-    let mut answer = client.query(sql, &Freshness::Latest).await?;
-    let mut values = Vec::new();
+    let mut answer = client.query(NAMES, &Freshness::Latest).await?;
+    let mut names = Names::default();
     while let Some(part) = answer.next().await? {
-        let Part::Rows(bytes) = part else { continue };
-        // Names that cannot be read are names that cannot be completed, no more.
-        let Ok((schema, batches)) = decode_batches(bytes) else { continue };
-        let lines = to_text(Format::NdJson, &schema, &batches).unwrap_or_default();
-        values.extend(lines.lines().filter_map(first_value));
+        let Part::Rows(rows) = part else { continue };
+        // Names that cannot be shown are names that cannot be completed, no more.
+        let lines = to_text(Format::NdJson, &rows.schema(), &[rows]).unwrap_or_default();
+        lines.lines().for_each(|line| add(line, &mut names));
     }
-    Ok(values)
+    Ok(names)
 }
 
-/// The first value of an object, if it is text.
-fn first_value(line: &str) -> Option<String> {
-    let object: serde_json::Value = serde_json::from_str(line).ok()?;
-    let first = object.as_object()?.values().next()?;
-    first.as_str().map(str::to_owned)
+/// Adds a row of [`NAMES`].
+fn add(line: &str, names: &mut Names) {
+    let row: serde_json::Value = serde_json::from_str(line).unwrap_or_default();
+    let [schema, table, column] =
+        ["table_schema", "table_name", "column_name"].map(|name| row[name].as_str());
+    if let (Some(schema), Some(table), Some(column)) = (schema, table, column) {
+        names.add(schema, table, column);
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::sql::complete::COMMANDS;
 
     #[test]
-    fn the_first_value_is_the_first_column() {
-        assert_eq!(first_value("{\"z\":\"flights\",\"a\":\"x\"}"), Some("flights".into()));
-        assert_eq!(first_value("{\"z\":1}"), None);
-        assert_eq!(first_value(""), None);
+    fn every_command_is_explained() {
+        for command in COMMANDS.iter().filter(|command| **command != "\\?") {
+            assert!(HELP.contains(&format!("\n  {command} ")), "{command}");
+        }
+    }
+
+    #[test]
+    fn watching_rests_as_long_as_it_is_told() {
+        assert_eq!(rest_of(""), Some(Duration::from_secs(2)));
+        assert_eq!(rest_of("0.5"), Some(Duration::from_millis(500)));
+        for odd in ["0", "-1", "NaN", "inf", "soon"] {
+            assert_eq!(rest_of(odd), None, "{odd}");
+        }
+    }
+
+    #[test]
+    fn history_is_in_its_file_before_the_shell_ends() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("alluvium").join("history");
+        let mut first = editor().unwrap();
+        keep(&mut first, Some(&file), "SELECT 1;").unwrap();
+        keep(&mut first, Some(&file), "ALTER USER ann PASSWORD 'hunter2';").unwrap();
+        let mut second = editor().unwrap();
+        second.load_history(&file).unwrap();
+        keep(&mut second, Some(&file), "SELECT 2;").unwrap();
+        keep(&mut first, Some(&file), "SELECT 3;").unwrap();
+        let kept = std::fs::read_to_string(&file).unwrap();
+        let kept: Vec<&str> = kept.lines().skip(1).collect();
+        let expected = ["SELECT 1;", "ALTER USER ann PASSWORD '…'", "SELECT 2;", "SELECT 3;"];
+        assert_eq!(kept, expected);
     }
 }

@@ -7,14 +7,12 @@
 use std::convert::Infallible;
 use std::io::Write;
 
+use alluvium_client::{Begin, Change, Client, Frontier};
 use alluvium_query::print::{Format, Printer, to_text};
-use alluvium_query::wire::{CorruptBatches, decode_batches};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 
-use crate::cli::freshness;
 use crate::cli::{CliError, say};
-use crate::grpc::client::{Begin, Change, Client};
 
 /// The statement, taken apart.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,7 +101,8 @@ fn begin(text: &str) -> Result<(&str, Begin), String> {
         return Ok((&before[..at], Begin::Snapshot));
     }
     if last.contains('=') || before[..at].trim().is_empty() {
-        return Ok((&before[..at], Begin::After(freshness::parse(last)?)));
+        let frontier = last.parse::<Frontier>().map_err(|error| error.to_string())?;
+        return Ok((&before[..at], Begin::After(frontier)));
     }
     Ok((text, Begin::Now))
 }
@@ -123,21 +122,13 @@ pub async fn run(
     let mut printing = None;
     loop {
         match changes.next().await? {
-            Change::Schema(bytes) => {
-                let (schema, _) = decode_batches(bytes).map_err(garbled)?;
-                printing = Some(Printing::new(format, schema));
-            }
+            Change::Schema(schema) => printing = Some(Printing::new(format, schema)),
             Change::Rows { rows, frontier } => {
-                let Some(printing) = &mut printing else { continue };
-                let has_rows = !rows.is_empty();
-                if has_rows {
-                    let (_, batches) = decode_batches(rows).map_err(garbled)?;
-                    printing.print(&batches, out)?;
-                    out.flush()?;
-                }
-                let at = frontier.filter(|_| has_rows && format == Format::Table);
-                if let Some(at) = at {
-                    say(&format!("as of {}", freshness::format(&at.stream, &at.frontier)));
+                let (Some(printing), Some(rows)) = (&mut printing, rows) else { continue };
+                printing.print(&rows, out)?;
+                out.flush()?;
+                if let Some(at) = frontier.filter(|_| format == Format::Table) {
+                    say(&format!("as of {at}"));
                 }
             }
         }
@@ -160,18 +151,14 @@ impl Printing {
         }
     }
 
-    fn print(&mut self, batches: &[RecordBatch], out: &mut dyn Write) -> std::io::Result<()> {
+    fn print(&mut self, rows: &RecordBatch, out: &mut dyn Write) -> std::io::Result<()> {
         match self {
             Printing::Each(format, schema) => {
-                out.write_all(to_text(*format, schema, batches)?.as_bytes())
+                out.write_all(to_text(*format, schema, std::slice::from_ref(rows))?.as_bytes())
             }
-            Printing::On(printer) => batches.iter().try_for_each(|batch| printer.batch(batch, out)),
+            Printing::On(printer) => printer.batch(rows, out),
         }
     }
-}
-
-fn garbled(error: CorruptBatches) -> CliError {
-    CliError::Failed(format!("the node's rows cannot be read: {error}"))
 }
 
 #[cfg(test)]
@@ -186,7 +173,7 @@ mod tests {
     #[test]
     fn statements_are_taken_apart() {
         let is = |view: &str, condition: &str, from| (view.into(), condition.into(), from);
-        let at = || Begin::After(freshness::parse("s=0:5,1:7").unwrap());
+        let at = || Begin::After("s=0:5,1:7".parse().unwrap());
         assert_eq!(read("SUBSCRIBE TO v"), is("v", "", Begin::Now));
         assert_eq!(read("subscribe to \"v\" from snapshot;"), is("v", "", Begin::Snapshot));
         assert_eq!(read("SUBSCRIBE TO Totals FROM s=0:5,1:7"), is("totals", "", at()));

@@ -25,6 +25,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{FlightSql, Rows, Statement, flight_info, internal, one_batch, run_status};
 use crate::grpc::{asker, caller};
+use crate::sql::describe::describe;
 use crate::sql::run::{self, Asked, Asker, Door};
 
 const CATALOGUE: &str = "alluvium";
@@ -112,7 +113,8 @@ type Handshakes = Pin<Box<dyn Stream<Item = Result<HandshakeResponse, Status>> +
 impl FlightSqlService for FlightSql {
     type FlightService = FlightSql;
 
-    /// Who gets here was let in. Who said a password is given a token to say instead.
+    /// Who gets here was let in. Who said a password is given a token to say instead. For a token
+    /// there is no other, which would last longer.
     async fn do_handshake(
         &self,
         request: Request<Streaming<HandshakeRequest>>,
@@ -120,7 +122,10 @@ impl FlightSqlService for FlightSql {
         let hello = HandshakeResponse { protocol_version: 0, payload: bytes::Bytes::new() };
         let mut response: Response<Handshakes> =
             Response::new(Box::pin(futures::stream::iter([Ok(hello)])));
-        if let Some(token) = self.node.guard.give_token(&caller(&request)) {
+        let said = request.metadata().get("authorization");
+        let is_by_token = said.is_some_and(|said| said.as_bytes().starts_with(b"Bearer "));
+        let token = self.node.guard.give_token(&caller(&request)).filter(|_| !is_by_token);
+        if let Some(token) = token {
             let bearer: MetadataValue<Ascii> =
                 format!("Bearer {token}").parse().map_err(internal)?;
             response.metadata_mut().insert("authorization", bearer);
@@ -134,7 +139,7 @@ impl FlightSqlService for FlightSql {
         request: Request<FlightDescriptor>,
     ) -> Result<Response<FlightInfo>, Status> {
         let statement = Statement { sql: query.query, parameters: Vec::new() };
-        self.info(&caller(&request), statement, request.into_inner()).await
+        self.info(&asker(&request), statement, request.into_inner()).await
     }
 
     async fn get_flight_info_prepared_statement(
@@ -143,7 +148,7 @@ impl FlightSqlService for FlightSql {
         request: Request<FlightDescriptor>,
     ) -> Result<Response<FlightInfo>, Status> {
         let statement = Statement::from_handle(&query.prepared_statement_handle)?;
-        self.info(&caller(&request), statement, request.into_inner()).await
+        self.info(&asker(&request), statement, request.into_inner()).await
     }
 
     async fn get_flight_info_catalogs(
@@ -290,7 +295,7 @@ impl FlightSqlService for FlightSql {
         command: CommandStatementIngest,
         request: Request<PeekableFlightDataStream>,
     ) -> Result<i64, Status> {
-        self.ingest(&caller(&request), command, request.into_inner()).await
+        self.ingest(&asker(&request), command, request.into_inner()).await
     }
 
     async fn do_put_prepared_statement_query(
@@ -333,9 +338,9 @@ impl FlightSqlService for FlightSql {
         query: ActionCreatePreparedStatementRequest,
         request: Request<Action>,
     ) -> Result<ActionCreatePreparedStatementResult, Status> {
-        let engine = self.node.engine(&caller(&request));
-        let described = engine.describe(&query.query, &[]).await;
-        let described = described.map_err(|error| crate::grpc::status::sql_status(&error))?;
+        let asked = Asked::new(&query.query, Door::Flight, asker(&request));
+        let described = describe(&self.node, asked, Vec::new()).await;
+        let described = described.map_err(|error| run_status(&error))?;
         let dataset_schema = match &described.rows {
             DescribedRows::Of(schema) => super::schema_bytes(&run::nullable(schema))?,
             DescribedRows::Some | DescribedRows::None => bytes::Bytes::new(),

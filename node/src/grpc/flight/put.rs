@@ -8,20 +8,21 @@ use alluvium_core::ids::Sequence;
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::partition::Stamp;
 use alluvium_query::Parameter;
-use alluvium_query::access::Caller;
 use alluvium_views::{columns, rows};
+use arrow_flight::FlightData;
 use arrow_flight::decode::FlightRecordBatchStream;
 use arrow_flight::error::FlightError;
 use arrow_flight::sql::server::PeekableFlightDataStream;
 use arrow_flight::sql::{CommandStatementIngest, TableExistsOption};
-use futures::{StreamExt, TryStreamExt};
+use futures::{Stream, StreamExt};
 use tonic::Status;
 
 use super::FlightSql;
 use crate::grpc::status;
 use crate::ingest::AppendError;
-use crate::sql::append::append;
+use crate::sql::append::{append, sql_error};
 use crate::sql::producers;
+use crate::sql::run::Asker;
 
 /// Rows of one append. Part of the promise to recognise a call that is sent again: a longer batch
 /// is cut in the same places each time.
@@ -34,8 +35,20 @@ const VALUE_ROWS_MAX: usize = 10_000;
 const PRODUCER: &str = "producer";
 const SEQUENCE: &str = "sequence";
 
-fn batches(stream: PeekableFlightDataStream) -> FlightRecordBatchStream {
-    let data = stream.map_err(|status| FlightError::Tonic(Box::new(status)));
+/// Decodes what a client sends, each message after it was checked: decoding believes the numbers in
+/// it, and what they ask for may be more memory than there is.
+pub(in crate::grpc) fn batches(
+    stream: impl Stream<Item = Result<FlightData, Status>> + Send + 'static,
+) -> FlightRecordBatchStream {
+    let mut messages = rows::LooseMessages::default();
+    let data = stream.map(move |data| {
+        let checked = data.and_then(|data| {
+            let checked = messages.check(&data.data_header, &data.data_body);
+            checked.map_err(|error| status::append_status(&AppendError::Invalid(error)))?;
+            Ok(data)
+        });
+        checked.map_err(|status| FlightError::Tonic(Box::new(status)))
+    });
     FlightRecordBatchStream::new_from_flight_data(data)
 }
 
@@ -66,7 +79,7 @@ impl FlightSql {
     /// Appends rows to a stream; says how many.
     pub(super) async fn ingest(
         &self,
-        caller: &Caller,
+        asker: &Asker,
         command: CommandStatementIngest,
         stream: PeekableFlightDataStream,
     ) -> Result<i64, Status> {
@@ -81,7 +94,7 @@ impl FlightSql {
                           with mode \"append\"";
             return Err(Status::unimplemented(reason));
         }
-        let allowed = self.node.allowed(caller, Privilege::Insert, name).await;
+        let allowed = self.node.allowed(asker, Privilege::Insert, name).await;
         allowed.map_err(|refused| status::refused_status(&refused))?;
         let served = self.node.stream(name).await;
         let served = served.map_err(|error| status::append_status(&error))?;
@@ -92,19 +105,23 @@ impl FlightSql {
         let mut count = 0;
         while let Some(batch) = batches.next().await {
             let batch = batch.map_err(Status::from)?;
+            // Asked for each batch, so that what was revoked ends.
+            let allowed = self.node.allowed(asker, Privilege::Insert, name).await;
+            allowed.map_err(|refused| status::refused_status(&refused))?;
             for first in (0..batch.num_rows()).step_by(APPEND_ROWS) {
                 let piece = batch.slice(first, APPEND_ROWS.min(batch.num_rows() - first));
                 let piece = rows::conform(&log, schema, piece)
                     .map_err(|error| status::append_status(&AppendError::Invalid(error)))?;
-                count += i64::try_from(piece.num_rows()).unwrap_or(i64::MAX);
-                let appended = append(&self.node, name, stamp, piece).await;
-                appended.map_err(|error| status::append_status(&error))?;
+                let row_count = piece.num_rows() as u64;
+                let appended = append(&self.node, &asker.caller, name, stamp, piece).await;
+                appended.map_err(|error| refused(error, stamp.as_ref(), count))?;
+                count += row_count;
                 if let Some(stamp) = &mut stamp {
                     stamp.sequence = Sequence(stamp.sequence.0 + 1);
                 }
             }
         }
-        Ok(count)
+        Ok(i64::try_from(count).unwrap_or(i64::MAX))
     }
 
     /// The first stamp of a call that names its producer.
@@ -119,12 +136,47 @@ impl FlightSql {
         let life = producers::open(&self.node, producer, stream).await;
         let life = life.map_err(|error| status::producer_status(&error))?;
         let sequence = match options.get(SEQUENCE) {
-            None => life.next,
+            None if life.next == life.end => life.next,
+            // Other rows under its sequence would be left out where it stands.
+            None => {
+                return Err(Status::failed_precondition(format!(
+                    "batch {next} of the producer stands in some partitions and not in others; \
+                     send it again with the option {SEQUENCE} = {next}",
+                    next = life.next
+                )));
+            }
             Some(text) => Sequence(text.parse().map_err(|_| {
                 Status::invalid_argument(format!("\"{text}\" is no sequence: it is a number"))
             })?),
         };
         let stamp = Stamp { producer: life.id, epoch: life.epoch, sequence, position: 0 };
         Ok(Some(stamp))
+    }
+}
+
+/// Why a call ends that had appended so many rows before. Without a producer nobody would recognise
+/// them, were it sent again.
+fn refused(error: AppendError, stamp: Option<&Stamp>, row_count: u64) -> Status {
+    if stamp.is_some() || row_count == 0 {
+        return status::append_status(&error);
+    }
+    status::sql_status(&sql_error(error).after_rows(row_count))
+}
+
+#[cfg(test)]
+mod tests {
+    use alluvium_core::ids::{Epoch, ProducerId};
+    use tonic::Code;
+
+    use super::*;
+
+    #[test]
+    fn only_a_producer_may_send_a_call_again_that_is_half_done() {
+        let busy = || AppendError::Busy { reason: "it is" };
+        let (producer, epoch, sequence) = (ProducerId(1), Epoch(1), Sequence(3));
+        let stamp = Stamp { producer, epoch, sequence, position: 0 };
+        assert_eq!(refused(busy(), None, 0).code(), Code::ResourceExhausted);
+        assert_eq!(refused(busy(), Some(&stamp), 5).code(), Code::ResourceExhausted);
+        assert_eq!(refused(busy(), None, 5).code(), Code::Unknown);
     }
 }

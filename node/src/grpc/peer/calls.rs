@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use alluvium_core::ids::{Epoch, GroupId, Index, NodeId, Offset, ProducerId, SegmentId, Term};
+use alluvium_core::ids::{Epoch, GroupId, Index, NodeId, ProducerId, SegmentId, Term};
 use alluvium_core::meta::{MetaCommand, NodeReport};
 use alluvium_core::partition::{Part, PartOutcome, ProducerState};
 use alluvium_core::replica::Checkpoint;
 use alluvium_proto::peer::v1 as proto;
 use alluvium_proto::peer::v1::peer_client::PeerClient;
 use alluvium_store::SnapshotOffer;
+use alluvium_views::rows;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -21,16 +22,21 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
+use tracing::Span;
 
 use super::convert::{self, Fetched, Greeting, Joining, Welcome};
+use super::errand::RemoteEnds;
 use super::scan::{self, RemoteRows};
+use super::standing::BEGIN_MAX;
 use crate::cluster::Cluster;
 use crate::grpc::transport::Dialer;
 use crate::ingest::AppendError;
 use crate::tls::Tls;
+use crate::trace;
 
-/// The largest message between nodes: a batch of the largest size, its entry and its frame.
-pub const PEER_MESSAGE_BYTES_MAX: usize = 32 << 20;
+/// The largest message between nodes: a batch that unpacks to the largest size, its entry and its
+/// frame, and what went into the message before it.
+pub const PEER_MESSAGE_BYTES_MAX: usize = rows::UNPACKED_BYTES_MAX + (8 << 20);
 
 /// A connection that is not there by then will not come.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
@@ -40,7 +46,7 @@ const CONNECT_MAX: Duration = Duration::from_secs(1);
 const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(2));
 
 /// How long one call may take.
-const CALL_MAX: Duration = Duration::from_secs(5);
+pub(super) const CALL_MAX: Duration = Duration::from_secs(5);
 
 /// Parts on their way on one stream before the sender waits for the network.
 const PARTS_IN_FLIGHT: usize = 16;
@@ -50,6 +56,20 @@ const PARTS_IN_FLIGHT: usize = 16;
 pub(super) enum Route {
     Link,
     Calls,
+    /// Rows of errands, which wait for whoever reads an answer: nothing else may wait with them.
+    Errands,
+}
+
+impl Route {
+    /// What may be on its way before the other side says that it has room: for one answer, and for
+    /// all of a connection. Answers that nobody reads must leave room for the others.
+    fn windows(self) -> (u32, u32) {
+        match self {
+            Route::Link | Route::Calls => (8 << 20, 16 << 20),
+            // The most that HTTP/2 can say.
+            Route::Errands => (1 << 20, (1 << 31) - 1),
+        }
+    }
 }
 
 /// An address, the name of the node that must be there, and what for.
@@ -153,7 +173,7 @@ impl Peers {
         if let Some(channel) = channels.get(&key) {
             return Ok(channel.clone());
         }
-        let channel = connect(&self.tls, &key.0, key.1.clone(), &self.io)?;
+        let channel = connect(&self.tls, &key.0, key.1.clone(), &self.io, route)?;
         channels.insert(key, channel.clone());
         Ok(channel)
     }
@@ -202,12 +222,12 @@ impl Peers {
         Ok(convert::catalogue_index_answer(answer))
     }
 
-    /// The offset after the last acknowledged event of each of these partitions.
+    /// The offset after the last acknowledged event of a partition, and what else its owner says.
     pub async fn frontier(
         &self,
         owner: NodeId,
         group: GroupId,
-    ) -> Result<Answered<Offset>, PeerError> {
+    ) -> Result<Answered<RemoteEnds>, PeerError> {
         let mut client = self.client(owner, Route::Calls)?;
         let request =
             proto::FrontierRequest { to: Some(self.addressed(owner)), groups: vec![group.0] };
@@ -270,7 +290,7 @@ impl Peers {
     ) -> Result<(u64, Checkpoint, SnapshotOffer), PeerError> {
         let mut client = self.client(node, Route::Calls)?;
         let to = Some(self.addressed(node));
-        let request = proto::OpenSnapshotRequest { to, group: group.0 };
+        let request = proto::OpenSnapshotRequest { to, group: group.0, whole: false };
         let answer = in_time(node, client.open_snapshot(request)).await?;
         convert::opened_snapshot(node, answer)
     }
@@ -339,11 +359,13 @@ pub struct PartPlace<'a> {
 }
 
 impl PartPlace<'_> {
-    /// Sends a part.
-    pub fn send(self, part: &Part, payload: Bytes) {
+    /// Sends a part, and of which trace it is.
+    pub fn send(self, part: &Part, payload: Bytes, span: &Span) {
         let PartSender { peers, owner, group, .. } = self.sender;
         let to = Some(peers.addressed(*owner));
-        self.place.send(convert::part_request(to, *group, part, payload));
+        let traceparent = trace::traceparent(span);
+        let request = convert::part_request(to, *group, part, payload);
+        self.place.send(proto::PartRequest { traceparent, ..request });
     }
 }
 
@@ -370,7 +392,7 @@ pub(crate) async fn hello(
     addr: &str,
     seed_hash: u64,
 ) -> Result<Greeting, PeerError> {
-    let mut client = client(connect(tls, addr, None, io)?);
+    let mut client = client(connect(tls, addr, None, io, Route::Calls)?);
     let answer = in_time(addr, client.hello(proto::HelloRequest { seed_hash })).await?;
     Ok(convert::greeting(answer))
 }
@@ -382,9 +404,16 @@ pub(crate) async fn join(
     addr: &str,
     joining: &Joining,
 ) -> Result<Welcome, PeerError> {
-    let mut client = client(connect(tls, addr, None, io)?);
+    let mut client = client(connect(tls, addr, None, io, Route::Calls)?);
     let answer = in_time(addr, client.join(convert::join_request(joining))).await?;
     convert::welcome(addr, answer)
+}
+
+/// Tells a node that waits for its seeds to begin the cluster; the id of that.
+pub(crate) async fn begin(tls: &Arc<Tls>, io: &Handle, addr: &str) -> Result<String, PeerError> {
+    let mut client = client(connect(tls, addr, None, io, Route::Calls)?);
+    let begun = client.begin(proto::BeginRequest::default());
+    Ok(in_time_of(BEGIN_MAX + CALL_MAX, addr, begun).await?.cluster_id)
 }
 
 fn client(channel: Channel) -> PeerClient<Channel> {
@@ -398,6 +427,7 @@ fn connect(
     addr: &str,
     name: Option<String>,
     io: &Handle,
+    route: Route,
 ) -> Result<Channel, PeerError> {
     let endpoint = Endpoint::from_shared(format!("http://{addr}"));
     let endpoint = endpoint.map_err(|error| PeerError::Unreachable {
@@ -405,28 +435,41 @@ fn connect(
         reason: format!("not an address: {error}"),
     })?;
     let (silence, patience) = KEEPALIVE;
+    let (answer_bytes, connection_bytes) = route.windows();
     let endpoint = endpoint
         .connect_timeout(CONNECT_MAX)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(silence)
         .keep_alive_timeout(patience)
         .keep_alive_while_idle(true)
-        .initial_stream_window_size(8 << 20)
-        .initial_connection_window_size(16 << 20);
+        .initial_stream_window_size(answer_bytes)
+        .initial_connection_window_size(connection_bytes)
+        // Answers that are given up while they come are counted as errors of the other side, for as
+        // long as the connection lives. They are none: a query with a LIMIT gives up many.
+        .http2_max_local_error_reset_streams(None::<usize>);
     // The connection's own task runs where it was made.
     let _on_io = io.enter();
-    Ok(endpoint.connect_with_connector_lazy(Dialer::Peer(tls.clone(), name)))
+    Ok(endpoint.connect_with_connector_lazy(Dialer { tls: tls.clone(), name }))
 }
 
 pub(super) async fn in_time<T>(
     peer: impl ToString,
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, PeerError> {
-    match tokio::time::timeout(CALL_MAX, call).await {
+    in_time_of(CALL_MAX, peer, call).await
+}
+
+/// The same for what takes longer than a call should.
+pub(super) async fn in_time_of<T>(
+    max: Duration,
+    peer: impl ToString,
+    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> Result<T, PeerError> {
+    match tokio::time::timeout(max, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(convert::peer_error(peer.to_string(), &status)),
         Err(_) => {
-            let reason = format!("no answer within {CALL_MAX:?}");
+            let reason = format!("no answer within {max:?}");
             Err(PeerError::Unreachable { peer: peer.to_string(), reason })
         }
     }

@@ -1,5 +1,7 @@
 //! Forms of the peer wire to our own and back.
 
+use std::sync::Arc;
+
 use alluvium_core::ids::{
     Epoch, GroupId, Index, NodeId, Offset, ProducerId, SegmentId, Sequence, Term,
 };
@@ -8,11 +10,13 @@ use alluvium_core::partition::{Part, PartOutcome, ProducerState, Remembered, Sta
 use alluvium_core::replica::{Checkpoint, LogPosition, Members};
 use alluvium_core::time::Time;
 use alluvium_proto::peer::v1 as proto;
-use alluvium_store::{GroupSnapshot, SegmentOffer, SnapshotOffer};
+use alluvium_query::errand;
+use alluvium_store::{GroupSnapshot, PartitionView, SegmentOffer, SnapshotOffer};
 use bytes::Bytes;
 use tonic::{Code, Status};
 
 use super::calls::{Answered, PeerError};
+use super::errand::RemoteEnds;
 use crate::actors::meta::ChangeError;
 use crate::actors::partition::ReadError;
 use crate::ingest::AppendError;
@@ -30,6 +34,8 @@ pub struct Joining {
     pub locality: Vec<(String, String)>,
     /// Oldest and newest cluster version it can live in.
     pub versions: (u32, u32),
+    /// What the cluster is called that it looks for, if it matters.
+    pub cluster_name: Option<String>,
 }
 
 /// What a node that asked to join is told.
@@ -41,6 +47,8 @@ pub enum Welcome {
         cluster_id: u128,
         /// Under which id.
         node: NodeId,
+        /// What people call the cluster, where it has a name.
+        cluster_name: Option<String>,
     },
     /// Somebody else decides.
     Ask {
@@ -50,14 +58,20 @@ pub enum Welcome {
 }
 
 /// Who listens at an address.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Greeting {
     /// Its cluster, if it belongs to one.
     pub cluster_id: Option<String>,
-    /// Of the seeds it was given.
+    /// Of the seeds that it knows.
     pub seed_hash: u64,
     /// Drawn by its process.
     pub process: u64,
+    /// What its cluster is called, or shall be, where that was said.
+    pub cluster_name: Option<String>,
+    /// Its id, and where it says that it listens for nodes, once it takes part in its cluster.
+    pub place: Option<(NodeId, String)>,
+    /// The same of others, as they told it.
+    pub heard: Vec<(NodeId, String)>,
 }
 
 /// What came of a change that another node proposed for this one.
@@ -91,7 +105,7 @@ pub(super) fn peer_error(peer: String, status: &Status) -> PeerError {
 }
 
 pub(super) fn join_request(joining: &Joining) -> proto::JoinRequest {
-    let Joining { token, name, addresses, locality, versions } = joining;
+    let Joining { token, name, addresses, locality, versions, cluster_name } = joining;
     let locality = locality
         .iter()
         .map(|(key, value)| proto::LocalityTier { key: key.clone(), value: value.clone() });
@@ -107,6 +121,7 @@ pub(super) fn join_request(joining: &Joining) -> proto::JoinRequest {
         locality: locality.collect(),
         version_min: versions.0,
         version_max: versions.1,
+        cluster_name: cluster_name.clone().unwrap_or_default(),
     }
 }
 
@@ -126,6 +141,7 @@ pub(super) fn joining(request: proto::JoinRequest) -> Result<Joining, Status> {
         },
         locality: locality.collect(),
         versions: (request.version_min, request.version_max),
+        cluster_name: said(request.cluster_name),
     })
 }
 
@@ -137,11 +153,9 @@ pub(super) fn welcome(addr: &str, answer: proto::JoinResponse) -> Result<Welcome
             cluster_id: u128::from_str_radix(&joined.cluster_id, 16)
                 .map_err(|_| refused("its cluster id is not one"))?,
             node: NodeId(joined.node_id),
+            cluster_name: said(joined.cluster_name),
         }),
-        Some(Answer::NotLeader(ask)) => {
-            let peer_addr = (!ask.peer_addr.is_empty()).then_some(ask.peer_addr);
-            Ok(Welcome::Ask { peer_addr })
-        }
+        Some(Answer::NotLeader(ask)) => Ok(Welcome::Ask { peer_addr: said(ask.peer_addr) }),
         None => Err(refused("its answer is empty")),
     }
 }
@@ -152,6 +166,7 @@ pub(super) fn change_answer(answer: proto::ChangeResponse) -> Fetched {
         Some(Answer::Index(index)) => Fetched::Applied(Index(index)),
         Some(Answer::NotLeader(ask)) => Fetched::Elsewhere(node_id(ask.node_id)),
         Some(Answer::Busy(_)) => Fetched::Failed(ChangeError::Busy),
+        Some(Answer::Removed(_)) => Fetched::Failed(ChangeError::Removed),
         Some(Answer::Lost(_)) | None => Fetched::Failed(ChangeError::Lost),
     }
 }
@@ -165,6 +180,10 @@ pub(super) fn change_response(
         Err(ChangeError::NotLeader { leader }) => Answer::NotLeader(elsewhere(leader)),
         Err(ChangeError::Busy) => Answer::Busy(ChangeError::Busy.to_string()),
         Err(error @ ChangeError::Lost) => Answer::Lost(error.to_string()),
+        Err(ChangeError::Removed) => Answer::Removed(true),
+        Err(ChangeError::NotSpokenYet(refused)) => {
+            return Err(Status::failed_precondition(refused.to_string()));
+        }
         Err(
             error @ (ChangeError::NotStarted { .. }
             | ChangeError::Refused { .. }
@@ -185,10 +204,15 @@ pub(super) fn catalogue_index_answer(answer: proto::CatalogueIndexResponse) -> A
     }
 }
 
-pub(super) fn frontier_answer(answer: proto::FrontierResponse) -> Answered<Offset> {
+pub(super) fn frontier_answer(answer: proto::FrontierResponse) -> Answered<RemoteEnds> {
     use proto::group_frontier::Answer;
-    match answer.groups.into_iter().next().and_then(|group| group.answer) {
-        Some(Answer::End(end)) => Answered::Here(Offset(end)),
+    let group = answer.groups.into_iter().next().unwrap_or_default();
+    match group.answer {
+        Some(Answer::End(end)) => Answered::Here(RemoteEnds {
+            start: Offset(group.start),
+            end: Offset(end),
+            takes_errands: group.errands == errand::form(),
+        }),
         Some(Answer::NotOwner(ask)) => Answered::Elsewhere(node_id(ask.node_id)),
         Some(Answer::NotServed(reason)) => Answered::NotServed(reason),
         None => Answered::Elsewhere(None),
@@ -200,17 +224,35 @@ pub(super) fn report(request: &proto::HeartbeatRequest) -> NodeReport {
         disk_used_bytes: request.disk_used_bytes,
         disk_total_bytes: request.disk_total_bytes,
         groups_led: request.groups_led,
+        refuses_events: request.refuses_events,
     }
 }
 
 pub(super) fn heartbeat(to: proto::Addressed, report: NodeReport) -> proto::HeartbeatRequest {
-    let NodeReport { disk_used_bytes, disk_total_bytes, groups_led } = report;
-    proto::HeartbeatRequest { to: Some(to), disk_used_bytes, disk_total_bytes, groups_led }
+    proto::HeartbeatRequest {
+        to: Some(to),
+        disk_used_bytes: report.disk_used_bytes,
+        disk_total_bytes: report.disk_total_bytes,
+        groups_led: report.groups_led,
+        refuses_events: report.refuses_events,
+    }
 }
 
 pub(super) fn greeting(answer: proto::HelloResponse) -> Greeting {
-    let cluster_id = (!answer.cluster_id.is_empty()).then_some(answer.cluster_id);
-    Greeting { cluster_id, seed_hash: answer.seed_hash, process: answer.process }
+    let heard = answer.heard.into_iter().map(|node| (NodeId(node.node_id), node.peer_addr));
+    Greeting {
+        cluster_id: said(answer.cluster_id),
+        seed_hash: answer.seed_hash,
+        process: answer.process,
+        cluster_name: said(answer.cluster_name),
+        place: node_id(answer.node_id).zip(said(answer.peer_addr)),
+        heard: heard.collect(),
+    }
+}
+
+/// On the wire, text that nobody said is empty.
+fn said(text: String) -> Option<String> {
+    (!text.is_empty()).then_some(text)
 }
 
 pub(super) fn snapshot(id: u64, snapshot: &GroupSnapshot) -> proto::Snapshot {
@@ -234,6 +276,7 @@ pub(super) fn snapshot(id: u64, snapshot: &GroupSnapshot) -> proto::Snapshot {
         start: offer.start.0,
         sealed_end: offer.sealed_end.0,
         segments: segments.collect(),
+        whole: false,
     }
 }
 
@@ -246,6 +289,7 @@ pub(super) fn opened_snapshot(
     let snapshot = match answer.answer {
         Some(Answer::Snapshot(snapshot)) => snapshot,
         Some(Answer::Refused(reason)) => return Err(refused(reason)),
+        Some(Answer::NotOwner(_)) => return Err(refused("another node owns the group".into())),
         None => return Err(refused("its answer is empty".into())),
     };
     let position = LogPosition { index: Index(snapshot.index), term: Term(snapshot.term) };
@@ -268,17 +312,23 @@ pub(super) fn opened_snapshot(
     Ok((snapshot.id, Checkpoint { position, members, state: snapshot.state }, offer))
 }
 
-pub(super) fn group_frontier(result: Result<Offset, ReadError>) -> proto::GroupFrontier {
+pub(super) fn group_frontier(
+    result: Result<Arc<PartitionView>, ReadError>,
+) -> proto::GroupFrontier {
     use proto::group_frontier::Answer;
+    let mut start = 0;
     let answer = match result {
-        Ok(end) => Answer::End(end.0),
+        Ok(view) => {
+            start = view.start.0;
+            Answer::End(view.end.0)
+        }
         Err(ReadError::NoOwner { owner, .. }) => Answer::NotOwner(elsewhere(owner)),
         Err(ReadError::Moved { .. }) => Answer::NotOwner(elsewhere(None)),
         Err(error @ (ReadError::Busy { .. } | ReadError::NotServed { .. })) => {
             Answer::NotServed(error.to_string())
         }
     };
-    proto::GroupFrontier { answer: Some(answer) }
+    proto::GroupFrontier { answer: Some(answer), start, errands: errand::form() }
 }
 
 pub(super) fn fence_answer(answer: proto::FenceResponse) -> Answered<ProducerState> {
@@ -344,7 +394,8 @@ pub(super) fn part_request(
         sequence: stamp.sequence.0,
         position: stamp.position,
     });
-    proto::PartRequest { to, group: group.0, stamp, event_count: part.event_count, payload }
+    let (group, event_count) = (group.0, part.event_count);
+    proto::PartRequest { to, group, stamp, event_count, payload, traceparent: None }
 }
 
 pub(super) fn part(request: &proto::PartRequest) -> Part {
@@ -380,6 +431,7 @@ pub(super) fn part_answer(answer: proto::PartResponse) -> Result<PartOutcome, Ap
         Some(Outcome::Damaged(reason) | Outcome::Malformed(reason)) => {
             Err(AppendError::Refused { reason })
         }
+        Some(Outcome::Suspended(reason)) => Err(AppendError::Suspended { reason }),
         Some(Outcome::Lost(_)) | None => Err(AppendError::Lost),
     }
 }
@@ -398,13 +450,15 @@ pub(super) fn part_response(result: Result<PartOutcome, AppendError>) -> proto::
         Err(error @ (AppendError::Busy { .. } | AppendError::Stopping)) => {
             Outcome::Busy(error.to_string())
         }
+        Err(AppendError::Suspended { reason }) => Outcome::Suspended(reason),
         Err(error @ AppendError::DiskFull) => Outcome::DiskFull(error.to_string()),
-        Err(error @ AppendError::Lost) => Outcome::Lost(error.to_string()),
+        Err(error @ (AppendError::Lost | AppendError::InDoubt)) => Outcome::Lost(error.to_string()),
         Err(
             error @ (AppendError::Damaged { .. }
             | AppendError::Refused { .. }
             | AppendError::UnknownStream { .. }
             | AppendError::Invalid(_)
+            | AppendError::OverQuota { .. }
             | AppendError::Fenced { .. }
             | AppendError::OutOfSequence { .. }),
         ) => Outcome::Damaged(error.to_string()),

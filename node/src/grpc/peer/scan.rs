@@ -1,4 +1,5 @@
-//! The events of a partition for a node that holds no replica of it.
+//! The events of a partition for a node of another version that holds no replica of it: between
+//! nodes of the same version go errands ([`super::errand`]).
 //!
 //! All of them go over the network, so this is for partitions that fit into memory; larger ones are
 //! asked of a node that holds them.

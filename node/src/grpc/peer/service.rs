@@ -4,7 +4,7 @@
 //! is refused before anything else is looked at.
 
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use alluvium_core::ids::{Epoch, GroupId, NodeId, ProducerId, SegmentId, Term};
 use alluvium_core::meta::{MetaCommand, MetaOutcome};
@@ -13,54 +13,25 @@ use alluvium_proto::peer::v1 as proto;
 use alluvium_proto::peer::v1::peer_server::Peer;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::snapshots::Snapshots;
-use super::{convert, scan, views};
-use crate::actors::inbox::Inbox;
-use crate::actors::meta::{ChangeError, MetaHandle};
-use crate::actors::partition::{Append, Origin};
+use super::snapshots::Purpose;
+use super::standing::{PeerDoor, Standing};
+use super::{convert, errand, export, queries, scan, sender, views};
+use crate::actors::meta::ChangeError;
+use crate::actors::partition::{Append, Origin, ReadError};
 use crate::clock;
-use crate::cluster::Cluster;
+use crate::grpc::traceparent;
 use crate::grpc::transport::caller;
 use crate::ingest::AppendError;
-use crate::streams::Streams;
 use crate::tls::identity::Caller;
-use crate::views::Views;
+use crate::trace;
 
 /// Parts of one stream that may wait for their answer.
 const PARTS_WAITING_MAX: usize = 64;
 
 /// Bytes of forwarded parts that one stream may have under way.
 const STREAM_BYTES_MAX: usize = 64 << 20;
-
-/// What a node shows to others once it belongs to a cluster.
-#[derive(Debug)]
-pub struct PeerDoor {
-    /// Who it is, and who the others are.
-    pub cluster: Arc<Cluster>,
-    /// Where Raft's messages go.
-    pub inbox: Arc<Inbox>,
-    /// The catalogue.
-    pub meta: Arc<MetaHandle>,
-    /// What it serves.
-    pub streams: Arc<Streams>,
-    /// The views it maintains.
-    pub views: Arc<Views>,
-    /// What it gives to replicas that are behind.
-    pub snapshots: Arc<Snapshots>,
-}
-
-/// What a node is to others by now.
-#[derive(Debug, Default)]
-pub struct Standing {
-    /// Drawn by this process.
-    pub process: u64,
-    /// Of the seeds it was given.
-    pub seed_hash: u64,
-    /// Open once the node belongs to a cluster.
-    pub door: OnceLock<PeerDoor>,
-}
 
 /// See the module.
 #[derive(Clone, Debug)]
@@ -79,59 +50,60 @@ impl PeerService {
         door.ok_or_else(|| Status::unavailable("this node does not belong to a cluster yet"))
     }
 
+    /// The door for a question, which is answered to members alone.
     fn addressed(
         &self,
         to: Option<&proto::Addressed>,
         caller: Option<&Caller>,
     ) -> Result<&PeerDoor, Status> {
+        let door = self.spoken_to(to, caller)?;
+        sender::check_known(&door.cluster, sender_of(to), caller)?;
+        Ok(door)
+    }
+
+    /// The door for what a node says, be it so new that its own word to the cluster is on the way.
+    fn spoken_to(
+        &self,
+        to: Option<&proto::Addressed>,
+        caller: Option<&Caller>,
+    ) -> Result<&PeerDoor, Status> {
+        let (door, from) = self.meant(to)?;
+        sender::check(&door.cluster, from, caller)?;
+        if let Some(caller) = caller {
+            caller.let_in();
+        }
+        Ok(door)
+    }
+
+    /// The door for a message that is meant for this node, and who it says it is from.
+    fn meant(&self, to: Option<&proto::Addressed>) -> Result<(&PeerDoor, NodeId), Status> {
         let door = self.door()?;
         let Some(to) = to else {
             return Err(Status::invalid_argument("the message is not addressed"));
         };
         if to.cluster_id != door.cluster.id() {
             return Err(Status::failed_precondition(format!(
-                "this node belongs to cluster {}, the message to cluster {}",
+                "this node belongs to cluster {}, the message to cluster {}; start its sender with \
+                 the seeds of its own cluster, or with an empty data directory",
                 door.cluster.id(),
                 to.cluster_id
             )));
         }
         if to.to != door.cluster.me().0 {
-            return Err(Status::failed_precondition(format!(
+            // Nodes that start again may get each other's addresses. Who is meant cannot be reached
+            // here: that says nothing against the sender.
+            return Err(Status::unavailable(format!(
                 "this is node {}, the message is for n{}",
                 door.cluster.me(),
                 to.to
             )));
         }
-        check_certificate(&door.cluster, NodeId(to.from), caller)?;
-        Ok(door)
+        Ok((door, NodeId(to.from)))
     }
 }
 
-/// A node that was removed must not speak any more; one that this node has not heard of yet may,
-/// since its own word may be on the way.
-fn check_sender(cluster: &Cluster, from: NodeId) -> Result<(), Status> {
-    let removed = cluster.known().members.contains_key(&from) && !cluster.is_member(from);
-    if removed || from == cluster.me() {
-        return Err(Status::permission_denied(format!("node {from} is no member")));
-    }
-    Ok(())
-}
-
-/// Where nodes prove who they are, a message must come from the node that it says it comes from. Of
-/// one that this node has not heard of yet, nothing is known but that it is a node.
-fn check_certificate(
-    cluster: &Cluster,
-    from: NodeId,
-    caller: Option<&Caller>,
-) -> Result<(), Status> {
-    let Some(caller) = caller.filter(|caller| caller.is_encrypted) else { return Ok(()) };
-    let known = cluster.known();
-    let name = known.members.get(&from).map(|member| member.name.as_str());
-    if caller.is_revoked() || name.is_some_and(|name| !caller.is_node(name)) {
-        let reason = format!("the certificate of the connection is not that of node {from}");
-        return Err(Status::permission_denied(reason));
-    }
-    Ok(())
+fn sender_of(to: Option<&proto::Addressed>) -> NodeId {
+    NodeId(to.map_or(0, |to| to.from))
 }
 
 type Answers<T> = Pin<Box<dyn futures::Stream<Item = Result<T, Status>> + Send>>;
@@ -142,15 +114,14 @@ impl Peer for PeerService {
         &self,
         _request: Request<proto::HelloRequest>,
     ) -> Result<Response<proto::HelloResponse>, Status> {
-        let Standing { process, seed_hash, door } = &*self.standing;
-        let cluster = door.get().map(|door| &door.cluster);
-        Ok(Response::new(proto::HelloResponse {
-            cluster_id: cluster.map(|cluster| cluster.id()).unwrap_or_default(),
-            node_id: cluster.map_or(0, |cluster| cluster.me().0),
-            seed_hash: *seed_hash,
-            version: env!("CARGO_PKG_VERSION").into(),
-            process: *process,
-        }))
+        Ok(Response::new(self.standing.greeting()))
+    }
+
+    async fn begin(
+        &self,
+        _request: Request<proto::BeginRequest>,
+    ) -> Result<Response<proto::BeginResponse>, Status> {
+        self.standing.begin().await.map(Response::new)
     }
 
     async fn join(
@@ -161,6 +132,7 @@ impl Peer for PeerService {
         let door = self.door()?;
         let caller = caller(&request).filter(|caller| caller.is_encrypted);
         let joining = convert::joining(request.into_inner())?;
+        door.check_name(joining.cluster_name.as_deref().unwrap_or_default())?;
         if caller.is_some_and(|caller| !caller.is_node(&joining.name)) {
             let reason = format!("the certificate is not that of a node named {}", joining.name);
             return Err(Status::failed_precondition(reason));
@@ -175,7 +147,9 @@ impl Peer for PeerService {
         };
         let answer = match door.meta.change(command).await {
             Ok(MetaOutcome::Joined { node }) => {
-                Answer::Joined(proto::Joined { cluster_id: door.cluster.id(), node_id: node.0 })
+                let cluster_name = door.cluster_name.clone().unwrap_or_default();
+                let (cluster_id, node_id) = (door.cluster.id(), node.0);
+                Answer::Joined(proto::Joined { cluster_id, node_id, cluster_name })
             }
             Ok(MetaOutcome::JoinRefused { reason }) => {
                 return Err(Status::failed_precondition(reason));
@@ -198,9 +172,9 @@ impl Peer for PeerService {
         let caller = caller(&request);
         let mut batches = request.into_inner();
         while let Some(batch) = batches.message().await? {
-            let door = self.addressed(batch.to.as_ref(), caller.as_ref())?;
-            let from = NodeId(batch.to.as_ref().map_or(0, |to| to.from));
-            check_sender(&door.cluster, from)?;
+            let door = self.spoken_to(batch.to.as_ref(), caller.as_ref())?;
+            let from = sender_of(batch.to.as_ref());
+            sender::check_other(&door.cluster, from)?;
             door.cluster.heard_from(from, &batch.from_addr);
             door.cluster.set_stopping(from, batch.stopping);
             for envelope in batch.envelopes {
@@ -221,8 +195,13 @@ impl Peer for PeerService {
     ) -> Result<Response<proto::ChangeResponse>, Status> {
         let caller = caller(&request);
         let request = request.into_inner();
-        let door = self.addressed(request.to.as_ref(), caller.as_ref())?;
-        check_sender(&door.cluster, NodeId(request.to.as_ref().map_or(0, |to| to.from)))?;
+        let (door, from) = self.meant(request.to.as_ref())?;
+        if sender::was_removed(&door.cluster, from, caller.as_ref())? {
+            // It is told so: it may want to join as a new node.
+            return Ok(Response::new(convert::change_response(Err(ChangeError::Removed))?));
+        }
+        let door = self.spoken_to(request.to.as_ref(), caller.as_ref())?;
+        sender::check_other(&door.cluster, from)?;
         let command = MetaCommand::decode(&request.command)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let result = door.meta.propose_here(command).await;
@@ -267,11 +246,8 @@ impl Peer for PeerService {
         let door = self.addressed(request.to.as_ref(), caller.as_ref())?;
         let frontiers = request.groups.into_iter().map(|group| async move {
             match door.streams.partition(GroupId(group)) {
-                Some(partition) => partition.read_here().await.map(|view| view.end),
-                None => Err(crate::actors::partition::ReadError::NoOwner {
-                    partition: Default::default(),
-                    owner: None,
-                }),
+                Some(partition) => partition.read_here().await,
+                None => Err(ReadError::NoOwner { partition: Default::default(), owner: None }),
             }
         });
         let frontiers = futures::future::join_all(frontiers).await;
@@ -298,6 +274,32 @@ impl Peer for PeerService {
         Ok(Response::new(Box::pin(ReceiverStream::new(parts))))
     }
 
+    type CarryOutStream = Answers<proto::CarryOutResponse>;
+
+    async fn carry_out(
+        &self,
+        request: Request<proto::CarryOutRequest>,
+    ) -> Result<Response<Self::CarryOutStream>, Status> {
+        let caller = caller(&request);
+        let span = trace::for_node("carry out an errand", traceparent(&request));
+        let request = request.into_inner();
+        let door = self.addressed(request.to.as_ref(), caller.as_ref())?;
+        let rows = errand::send(self.standing.worker.get(), door, request, span)?;
+        Ok(Response::new(Box::pin(ReceiverStream::new(rows))))
+    }
+
+    async fn stop_query(
+        &self,
+        request: Request<proto::StopQueryRequest>,
+    ) -> Result<Response<proto::StopQueryResponse>, Status> {
+        let caller = caller(&request);
+        let request = request.into_inner();
+        let door = self.addressed(request.to.as_ref(), caller.as_ref())?;
+        sender::check_other(&door.cluster, sender_of(request.to.as_ref()))?;
+        let was_there = queries::stop(&self.standing.statements, &request);
+        Ok(Response::new(proto::StopQueryResponse { was_there }))
+    }
+
     type ReadViewStream = Answers<proto::ReadViewResponse>;
 
     async fn read_view(
@@ -309,6 +311,19 @@ impl Peer for PeerService {
         let door = self.addressed(request.to.as_ref(), caller.as_ref())?;
         let parts = views::send(&door.streams, &door.views, request).await?;
         Ok(Response::new(Box::pin(ReceiverStream::new(parts))))
+    }
+
+    type ExportViewStream = Answers<proto::ViewRows>;
+
+    async fn export_view(
+        &self,
+        request: Request<proto::ExportViewRequest>,
+    ) -> Result<Response<Self::ExportViewStream>, Status> {
+        let caller = caller(&request);
+        let request = request.into_inner();
+        let door = self.addressed(request.to.as_ref(), caller.as_ref())?;
+        let chunks = export::send(&door.streams, &door.views, &request)?;
+        Ok(Response::new(Box::pin(ReceiverStream::new(chunks))))
     }
 
     async fn fence(
@@ -334,8 +349,8 @@ impl Peer for PeerService {
         let caller = caller(&request);
         let request = request.into_inner();
         let door = self.addressed(request.to.as_ref(), caller.as_ref())?;
-        let from = NodeId(request.to.as_ref().map_or(0, |to| to.from));
-        check_sender(&door.cluster, from)?;
+        let from = sender_of(request.to.as_ref());
+        sender::check_other(&door.cluster, from)?;
         let heard = door.meta.heard_of(from, convert::report(&request));
         Ok(Response::new(proto::HeartbeatResponse { heard }))
     }
@@ -347,8 +362,8 @@ impl Peer for PeerService {
         let caller = caller(&request);
         let request = request.into_inner();
         let door = self.addressed(request.to.as_ref(), caller.as_ref())?;
-        let asker = NodeId(request.to.as_ref().map_or(0, |to| to.from));
-        check_sender(&door.cluster, asker)?;
+        let asker = sender_of(request.to.as_ref());
+        sender::check_other(&door.cluster, asker)?;
         let may_go = match door.streams.partition(GroupId(request.group)) {
             Some(partition) => partition.let_go_here(asker, Term(request.term)).await,
             None => false,
@@ -364,11 +379,37 @@ impl Peer for PeerService {
         let caller = caller(&request);
         let request = request.into_inner();
         let door = self.addressed(request.to.as_ref(), caller.as_ref())?;
-        let answer = match door.snapshots.open(GroupId(request.group)).await {
-            Ok(snapshot) => Answer::Snapshot(snapshot),
-            Err(reason) => Answer::Refused(reason),
+        let (group, mut purpose) = (GroupId(request.group), Purpose::Replica);
+        let mut sealed = Ok(());
+        if request.whole {
+            purpose = Purpose::Backup;
+            sealed = match door.streams.partition(group) {
+                Some(partition) => partition.seal_here().await,
+                None => Err(ReadError::NoOwner { partition: Default::default(), owner: None }),
+            };
+        }
+        let answer = match sealed {
+            Ok(()) => match door.snapshots.open(group, purpose).await {
+                Ok(snapshot) => {
+                    Answer::Snapshot(proto::Snapshot { whole: request.whole, ..snapshot })
+                }
+                Err(reason) => Answer::Refused(reason),
+            },
+            Err(ReadError::NoOwner { owner, .. }) => Answer::NotOwner(convert::elsewhere(owner)),
+            Err(error) => Answer::Refused(error.to_string()),
         };
         Ok(Response::new(proto::OpenSnapshotResponse { answer: Some(answer) }))
+    }
+
+    async fn keep_snapshots(
+        &self,
+        request: Request<proto::KeepSnapshotsRequest>,
+    ) -> Result<Response<proto::KeepSnapshotsResponse>, Status> {
+        let caller = caller(&request);
+        let request = request.into_inner();
+        let door = self.addressed(request.to.as_ref(), caller.as_ref())?;
+        door.snapshots.keep(&request.snapshots, request.let_go);
+        Ok(Response::new(proto::KeepSnapshotsResponse {}))
     }
 
     type ReadSnapshotStream = Answers<proto::SnapshotChunk>;
@@ -423,6 +464,9 @@ fn hand_over(
     let refused = |reason: String| AppendError::Refused { reason };
     let door = match service.addressed(request.to.as_ref(), caller) {
         Ok(door) => door,
+        Err(status) if status.code() == Code::Unavailable => {
+            return Err((reply, AppendError::NotOwner { owner: None }));
+        }
         Err(status) => return Err((reply, refused(status.message().to_owned()))),
     };
     let Some(partition) = door.streams.partition(GroupId(request.group)) else {
@@ -433,7 +477,9 @@ fn hand_over(
         Ok(rows) => rows,
         Err(reason) => return Err((reply, refused(reason))),
     };
+    let span = trace::for_node("take a part", request.traceparent.as_deref());
     let append = Append::received(part, rows, request.payload, Arc::new(permit), reply);
+    let append = Append { span, ..append };
     debug_assert_eq!(append.origin, Origin::Peer);
     partition.append_here(append)
 }

@@ -116,7 +116,7 @@ pub(super) async fn send(
 ) -> Result<Parts, Status> {
     let (parts, received) = mpsc::channel(PARTS_IN_FLIGHT);
     let question = question(request)?;
-    match part_of(streams, views, &question) {
+    match part_of(streams, views, question.group, question.view) {
         Ok(part) => {
             tokio::spawn(async move {
                 if let Err(reason) = answer(part, question, &parts).await {
@@ -137,13 +137,15 @@ fn response(part: Part) -> proto::ReadViewResponse {
     proto::ReadViewResponse { part: Some(part) }
 }
 
-fn part_of(
+/// The part of a view that folds a partition here.
+pub(super) fn part_of(
     streams: &Streams,
     views: &Views,
-    question: &ViewQuestion,
+    group: GroupId,
+    view: ViewId,
 ) -> Result<Arc<ViewPart>, String> {
-    let partition = streams.partition(question.group).ok_or("its partition is not known here")?;
-    let served = views.life(question.view).ok_or("the view is not known here")?;
+    let partition = streams.partition(group).ok_or("its partition is not known here")?;
+    let served = views.life(view).ok_or("the view is not known here")?;
     let part = served.parts.get(partition.number.0 as usize).ok_or("it has no such part")?;
     part.clone()
 }
@@ -195,8 +197,8 @@ fn look(part: &ViewPart, ask: &ViewAsk) -> Result<(proto::ViewHead, Collected), 
             head.removed_from = changes.removed_from.0;
         }
         ViewAsk::Audit => {
-            let quarantined = part.quarantined().map_err(|error| error.to_string())?;
             let Audited { progress, digest, digest_read, damage } = part.audit(&mut groups);
+            let quarantined = part.quarantined(&progress)?;
             head.next = progress.next.0;
             head.watermark = progress.watermark;
             head.audit = Some(proto::ViewAudit {

@@ -129,6 +129,12 @@ pub enum DoorError {
         /// The view.
         view: String,
     },
+    /// The frontier is of a former life of the view, whose groups may be others.
+    #[error("view \"{view}\" was replaced or rebuilt since that frontier; begin FROM SNAPSHOT")]
+    Replaced {
+        /// The view.
+        view: String,
+    },
     /// It was dropped or replaced while it was followed.
     #[error("view \"{view}\" is not the one that was asked for any more; subscribe again")]
     Ended {

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use alluvium_core::ids::ViewId;
 use alluvium_core::stream::Frontier;
 use alluvium_query::host::Freshness;
 use alluvium_query::wire;
@@ -62,6 +63,8 @@ pub enum Begin {
         stream: String,
         /// The frontier.
         frontier: Frontier,
+        /// Which life of the view told it; none where the caller does not say.
+        view: Option<ViewId>,
     },
 }
 
@@ -76,6 +79,8 @@ pub enum Subscribed {
         batch: Bytes,
         /// The stream, and what was sent of it once this is; none before the last piece.
         frontier: Option<(String, Frontier)>,
+        /// Which life of the view they are of.
+        view: ViewId,
     },
 }
 
@@ -212,7 +217,11 @@ impl Subscription {
                 Ok(Start::At(read.frontier))
             }
             Begin::Snapshot => Ok(Start::With(door.read(&self.view, &latest, Keys::All).await?)),
-            Begin::Frontier { stream, frontier } => {
+            Begin::Frontier { stream, frontier, view } => {
+                // Nobody would tell the caller of groups that are not in this life of the view.
+                if view.is_some_and(|view| view != self.view.id) {
+                    return Err(DoorError::Replaced { view: self.view.name.clone() });
+                }
                 self.check(stream, frontier)?;
                 Ok(Start::At(frontier.clone()))
             }
@@ -296,12 +305,13 @@ impl Subscription {
         let mut pieces: Vec<Bytes> =
             rows.flat_map(|batch| wire::encode_batch_in_pieces(batch, PIECE_BYTES)).collect();
         let last = pieces.pop().unwrap_or_default();
+        let view = self.view.id;
         for batch in pieces {
-            self.send_one(Subscribed::Changes { batch, frontier: None }).await?;
+            self.send_one(Subscribed::Changes { batch, frontier: None, view }).await?;
         }
         let name = self.view.stream.definition.name.clone();
         let frontier = Some((name, frontier.clone()));
-        self.send_one(Subscribed::Changes { batch: last, frontier }).await
+        self.send_one(Subscribed::Changes { batch: last, frontier, view }).await
     }
 
     async fn send_one(&self, part: Subscribed) -> Result<(), Left> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
-use alluvium_core::stream::{Frontier, Stream, StreamDefinition};
+use alluvium_core::stream::{Frontier, Stream, StreamDefinition, Survive};
 use alluvium_core::time::Time;
 use alluvium_core::view::ViewOptions;
 use alluvium_query::host::{Freshness, HostError};
@@ -152,6 +152,8 @@ fn stream() -> Arc<Stream> {
             partitions: PARTITIONS,
             retention: None,
             replicas: 1,
+            survive: Survive::Node,
+            locality: Vec::new(),
         },
         groups: (1..=u64::from(PARTITIONS)).map(GroupId).collect(),
         created_at: Time(0),

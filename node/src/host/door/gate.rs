@@ -2,7 +2,7 @@
 //!
 //! Who asks must learn of everything acknowledged before, so an answer counts only for those who
 //! asked before it was looked for. While one question is on its way, those who come wait together
-//! for the next.
+//! for the next. Where this node holds a stream alone, nobody is asked and nobody waits.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -44,6 +44,10 @@ impl Gates {
     /// # Errors
     /// Why a partition does not say, in words.
     pub async fn ends(&self, stream: &Arc<ServedStream>) -> Result<Frontier, String> {
+        if let Some(ends) = stream.ends_at_once() {
+            let numbers = stream.partitions.iter().map(|partition| partition.number);
+            return Ok(Frontier(numbers.zip(ends).collect()));
+        }
         let gate = Arc::clone(self.gates.lock().entry(stream.stream.id).or_default());
         let ask = || {
             let stream = Arc::clone(stream);

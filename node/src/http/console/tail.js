@@ -15,6 +15,9 @@ const DRAW_MS = 120;
 
 const AGAIN_MS = 1500;
 
+// What the node says while it starts, or while a partition has no owner.
+const NOT_NOW = "57P03";
+
 export async function show(body, signal, begin) {
   fill(body, h("p", { class: "wait" }, "Asking the node …"));
   let names;
@@ -82,20 +85,22 @@ class Tail {
     const [view, where] = [this.view.value, this.where.value];
     let from = "snapshot";
     while (!mine.signal.aborted) {
+      let reason = "The connection broke";
       try {
         await follow(view, { where, from, signal: mine.signal }, (kind, said) =>
           this.told(kind, said));
       } catch (error) {
         if (mine.signal.aborted) return;
-        // Only a broken connection is taken up again: what the node refuses it refuses again.
-        if (error.code !== undefined) {
+        // What the node refuses it refuses again, unless it only cannot now.
+        if (error.code !== undefined && error.code !== NOT_NOW) {
           this.stop();
           fill(this.trouble, h("p", { class: "trouble" }, error.message));
           return;
         }
+        if (error.code === NOT_NOW) reason = error.message;
       }
-      fill(this.trouble, h("p", { class: "note" }, "The connection broke; taking it up again …"));
-      if (this.asOf) from = asOf(this.asOf);
+      fill(this.trouble, h("p", { class: "note" }, `${reason}; taking it up again …`));
+      if (this.asOf) from = `${asOf(this.asOf)}@${this.life}`;
       await new Promise((again) => setTimeout(again, AGAIN_MS));
     }
   }
@@ -122,7 +127,7 @@ class Tail {
         if (this.groups.size <= KEPT_MAX) break;
         this.groups.delete(oldest);
       }
-      if (said.as_of) this.asOf = said.as_of;
+      if (said.as_of) Object.assign(this, { asOf: said.as_of, life: said.view });
     }
     this.isOld = true;
   }

@@ -1,14 +1,16 @@
 //! `COPY … FROM STDIN`: rows from the client into a stream.
 
+use alluvium_core::meta::access::Privilege;
 use alluvium_core::stream::Stream;
 use alluvium_query::{CopyRows, SqlError};
 use arrow::record_batch::RecordBatch;
+use tracing::Instrument;
 
 use super::message::{Fault, Frontend};
 use super::session::{Session, Trouble};
-use crate::ingest::AppendError;
-use crate::sql::append::append;
+use crate::sql::append::{append, sql_error};
 use crate::sql::run::{Door, RunError};
+use crate::trace;
 
 impl Session {
     /// Takes rows until the client says that they are all; says how many they were. What is
@@ -20,8 +22,11 @@ impl Session {
             let caught_up = engine.host().catch_up().await.map_err(SqlError::from);
             copy = caught_up.and_then(|()| engine.copy_in(sql));
         }
-        let copy = copy.map_err(|error| self.fault(sql, &RunError::from(error)))?;
-        let place = self.node.statements.admit(sql, Door::Postgres, &self.asker());
+        let copy = copy.map_err(|error| {
+            self.node.guard.audit().statement(&self.asker(), Door::Postgres, sql, Err(&error));
+            self.fault(sql, &RunError::from(error))
+        })?;
+        let place = self.node.admit(sql, Door::Postgres, &self.asker());
         let place = place.map_err(|error| self.fault(sql, &error))?;
         self.wire.out.copy_in(copy.column_count(), copy.is_binary());
         self.wire.flush().await?;
@@ -31,12 +36,14 @@ impl Session {
         loop {
             let message = tokio::select! {
                 biased;
-                () = place.stopped() => {
-                    let mut fault = self.fault(sql, &RunError::Cancelled);
-                    fault.message.push_str(&stands(count));
-                    return Err(fault.into());
-                }
-                message = self.wire.next() => message?,
+                () = place.stopped() => None,
+                _ = self.cancelled.changed() => None,
+                message = self.wire.next() => Some(message?),
+            };
+            let Some(message) = message else {
+                let mut fault = self.fault(sql, &RunError::Cancelled);
+                fault.message.push_str(&stands(count));
+                return Err(fault.into());
             };
             let Some(message) = message else {
                 return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into());
@@ -60,10 +67,8 @@ impl Session {
                 Err(error) => Err(error),
             };
             if let Err(error) = appended {
-                let error = RunError::from(error);
-                let mut fault = self.fault(sql, &error);
-                fault.message.push_str(&stands(count));
-                return Err(fault.into());
+                let error = RunError::from(error.after_rows(count));
+                return Err(self.fault(sql, &error).into());
             }
             if is_over {
                 return Ok(format!("COPY {count}"));
@@ -78,32 +83,17 @@ impl Session {
         batches: Vec<RecordBatch>,
         count: &mut u64,
     ) -> Result<(), SqlError> {
+        let name = &stream.definition.name;
         for batch in batches {
             let rows = u64::try_from(batch.num_rows()).expect("a usize has at most 64 bits");
-            let appended = append(&self.node, &stream.definition.name, None, batch).await;
-            appended.map_err(append_error)?;
+            // Asked for each batch, so that what was revoked ends.
+            self.node.allowed(&self.asker(), Privilege::Insert, name).await?;
+            let appended = append(&self.node, &self.caller, name, None, batch);
+            let span = trace::call("PostgreSQL COPY", || None);
+            appended.instrument(span).await.map_err(sql_error)?;
             *count += rows;
         }
         Ok(())
-    }
-}
-
-/// An append's error as a statement says it.
-fn append_error(error: AppendError) -> SqlError {
-    let reason = error.to_string();
-    match error {
-        AppendError::UnknownStream { .. } => SqlError::NotFound { reason },
-        AppendError::Invalid(_) => SqlError::InvalidArgument { reason },
-        AppendError::Busy { .. } | AppendError::DiskFull => {
-            SqlError::ResourceExhausted { reason, retry_after: None }
-        }
-        AppendError::Damaged { .. }
-        | AppendError::Fenced { .. }
-        | AppendError::OutOfSequence { .. }
-        | AppendError::NotOwner { .. }
-        | AppendError::Refused { .. }
-        | AppendError::Lost
-        | AppendError::Stopping => SqlError::Unavailable { reason },
     }
 }
 

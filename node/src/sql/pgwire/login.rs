@@ -10,7 +10,7 @@ use super::message::{Fault, Frontend};
 use super::startup::Asked;
 use super::wire::Wire;
 use crate::access::scram::{self, Exchange, MECHANISM};
-use crate::access::{AuthError, Guard, Origin, audit};
+use crate::access::{AuthError, Guard, Origin};
 use crate::clock;
 
 /// Kinds of the message that asks for authentication.
@@ -34,7 +34,7 @@ pub async fn login(
     let user = asked.options.iter().find(|(name, _)| name == "user");
     let user = user.map(|(_, value)| value.as_str()).unwrap_or_default();
     let refused = |error: AuthError| {
-        audit::login_refused(user, origin, &error);
+        guard.audit().login_refused(user, origin, &error);
         Fault::fatal("28P01", format!("password authentication failed for user \"{user}\""))
     };
     if origin.certificate.as_deref() == Some(user)
@@ -81,7 +81,7 @@ async fn proof(wire: &mut Wire) -> io::Result<Option<Bytes>> {
 }
 
 /// The first message of the mechanism, in its frame: the mechanism's name and a length.
-fn client_first(mut frame: Bytes) -> Option<String> {
+pub(super) fn client_first(mut frame: Bytes) -> Option<String> {
     let end = frame.iter().position(|byte| *byte == 0)?;
     if frame.split_to(end) != MECHANISM.as_bytes() {
         return None;

@@ -13,6 +13,8 @@
 //! own dependencies that nothing else needs, and a catalogue with writes, files and no limits.
 
 mod copy;
+#[cfg(test)]
+mod fuzz;
 mod local;
 mod login;
 mod message;
@@ -29,7 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 
 use self::message::Fault;
 use self::session::Session;
@@ -38,32 +40,34 @@ use self::wire::Wire;
 use crate::access::Origin;
 use crate::bootstrap::Doors;
 use crate::clock;
+use crate::tls::places::Reason;
 use crate::tls::{Conn, Door, Gate};
 
-/// Connections of one node: each costs a task and some tens of kilobytes.
-pub const CONNECTIONS_MAX: usize = 500;
+/// Sessions of one node: each keeps its statements, and up to 16 MiB of a message.
+pub const SESSIONS_MAX: usize = 500;
 
 /// A client that does not say who it is for this long is let go.
 const STARTUP_MAX: Duration = Duration::from_secs(10);
 
 /// The connections there are, by what a request to cancel must say.
 #[derive(Debug, Default)]
-struct Keys(Mutex<BTreeMap<(i32, i32), Arc<Notify>>>);
+struct Keys(Mutex<BTreeMap<(i32, i32), watch::Sender<()>>>);
 
 impl Keys {
     /// Gives a key to a new connection.
-    fn give(&self) -> ((i32, i32), Arc<Notify>) {
+    fn give(&self) -> ((i32, i32), watch::Receiver<()>) {
         let [a, b, c, d, e, f, g, h] = clock::random_id().to_be_bytes();
         let key = (i32::from_be_bytes([a, b, c, d]), i32::from_be_bytes([e, f, g, h]));
-        let cancel = Arc::new(Notify::new());
-        self.0.lock().insert(key, cancel.clone());
-        (key, cancel)
+        let (cancel, cancelled) = watch::channel(());
+        self.0.lock().insert(key, cancel);
+        (key, cancelled)
     }
 
-    /// Stops what a connection runs now, if anything.
+    /// Stops what a connection runs now, if anything. Most of the time it is busy with rows and
+    /// looks later, so the request stays until then.
     fn cancel(&self, key: (i32, i32)) {
         if let Some(cancel) = self.0.lock().get(&key) {
-            cancel.notify_waiters();
+            cancel.send_replace(());
         }
     }
 }
@@ -75,7 +79,7 @@ pub async fn serve(
     stop: impl Future<Output = ()>,
 ) -> io::Result<()> {
     let keys = Arc::new(Keys::default());
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let sessions = Arc::new(Semaphore::new(SESSIONS_MAX));
     let (stopping, stopped) = watch::channel(false);
     tokio::pin!(stop);
     loop {
@@ -88,12 +92,11 @@ pub async fn serve(
             accepted = gate.accept() => {
                 // The runtime is being shut down.
                 let Some(conn) = accepted else { return Ok(()) };
-                let place = places.clone().try_acquire_owned().ok();
                 let client = Client {
                     doors: doors.clone(),
                     keys: keys.clone(),
                     stopped: stopped.clone(),
-                    place,
+                    sessions: sessions.clone(),
                 };
                 let served = client.serve(conn);
                 match doors.node() {
@@ -111,13 +114,14 @@ struct Client {
     doors: Arc<Doors>,
     keys: Arc<Keys>,
     stopped: watch::Receiver<bool>,
-    /// None where there are too many already.
-    place: Option<OwnedSemaphorePermit>,
+    /// Room for more of them.
+    sessions: Arc<Semaphore>,
 }
 
 impl Client {
     /// A connection that breaks has nobody left to be told.
     async fn serve(self, conn: Conn) {
+        let visitor = conn.caller().clone();
         let begun = startup::begin(Wire::new(conn), self.doors.tls());
         match tokio::time::timeout(STARTUP_MAX, begun).await {
             Ok(Ok(Begun::Session(wire, asked))) => {
@@ -125,26 +129,23 @@ impl Client {
             }
             // Clients ask to cancel in the clear whatever they do else; the key is secret.
             Ok(Ok(Begun::Cancel(key))) => self.keys.cancel(key),
-            Ok(Ok(Begun::Left) | Err(_)) | Err(_) => {}
+            Ok(Ok(Begun::Left) | Err(_)) => {}
+            Err(_) => visitor.turned_away(Reason::Slow),
         }
     }
 
     async fn session(self, mut wire: Wire, asked: startup::Asked) -> io::Result<()> {
-        let refused = match (self.doors.node(), &self.place) {
-            (_, None) => Fault::fatal(
-                "53300",
-                format!("there are {CONNECTIONS_MAX} connections already, as many as are taken"),
-            ),
-            (_, Some(_)) if !wire.is_encrypted() && self.doors.tls().encrypts(Door::Postgres) => {
+        let refused = match self.doors.node() {
+            _ if !wire.is_encrypted() && self.doors.tls().encrypts(Door::Postgres) => {
                 let reason = "this node takes encrypted connections only: say sslmode=require, \
                               or verify-full with sslrootcert";
                 Fault::fatal("28000", reason)
             }
-            (None, _) => {
+            None => {
                 let reason = self.doors.readiness().err().unwrap_or_default();
                 Fault::fatal("57P03", format!("the node is not ready: it {reason}"))
             }
-            (Some(node), Some(_)) => {
+            Some(node) => {
                 let origin = Origin::of(wire.caller());
                 let proved = login::login(&mut wire, &node.guard, &asked, &origin);
                 let caller = match tokio::time::timeout(STARTUP_MAX, proved).await {
@@ -154,17 +155,42 @@ impl Client {
                         return wire.flush().await;
                     }
                     Ok(Err(error)) => return Err(error),
-                    Err(_) => return Ok(()),
+                    Err(_) => {
+                        wire.caller().turned_away(Reason::Slow);
+                        return Ok(());
+                    }
                 };
-                let (key, cancel) = self.keys.give();
-                let session =
-                    Session::new(node.clone(), caller, wire, cancel, self.stopped.clone());
-                let ended = session.serve(asked, key).await;
-                self.keys.0.lock().remove(&key);
-                return ended;
+                wire.caller().let_in();
+                if let Ok(_room) = self.sessions.try_acquire() {
+                    let (key, cancelled) = self.keys.give();
+                    let session =
+                        Session::new(node.clone(), caller, wire, cancelled, self.stopped.clone());
+                    let ended = session.serve(asked, key).await;
+                    self.keys.0.lock().remove(&key);
+                    return ended;
+                }
+                let reason =
+                    format!("there are {SESSIONS_MAX} sessions already, the most there may be");
+                Fault::fatal("53300", reason)
             }
         };
         wire.out.error(&refused);
         wire.flush().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn who_is_busy_learns_later_that_it_was_cancelled() {
+        let keys = Keys::default();
+        let (key, mut cancelled) = keys.give();
+        let (_, others) = keys.give();
+        keys.cancel(key);
+        cancelled.changed().await.unwrap();
+        assert!(!cancelled.has_changed().unwrap(), "it is told once");
+        assert!(!others.has_changed().unwrap(), "nobody else is");
     }
 }

@@ -4,9 +4,10 @@ use std::fmt::{LowerExp, Write};
 
 use arrow::array::{Array, AsArray};
 use arrow::datatypes::{
-    DataType, Time32MillisecondType, Time32SecondType, Time64MicrosecondType, Time64NanosecondType,
-    TimeUnit, TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType,
-    TimestampSecondType,
+    DataType, DurationMicrosecondType, DurationMillisecondType, DurationNanosecondType,
+    DurationSecondType, Time32MillisecondType, Time32SecondType, Time64MicrosecondType,
+    Time64NanosecondType, TimeUnit, TimestampMicrosecondType, TimestampMillisecondType,
+    TimestampNanosecondType, TimestampSecondType,
 };
 use bytes::{BufMut, BytesMut};
 
@@ -47,6 +48,24 @@ pub fn timestamp(array: &dyn Array, row: usize) -> Option<i64> {
             Some(array.as_primitive::<TimestampNanosecondType>().value(row).div_euclid(1_000))
         }
     }
+}
+
+/// Days and microseconds from one time to another, as PostgreSQL divides them.
+pub fn difference(array: &dyn Array, row: usize) -> Option<(i32, i64)> {
+    let DataType::Duration(unit) = array.data_type() else {
+        return None;
+    };
+    let micros = match unit {
+        TimeUnit::Second => {
+            array.as_primitive::<DurationSecondType>().value(row).checked_mul(MICROS_PER_SECOND)?
+        }
+        TimeUnit::Millisecond => {
+            array.as_primitive::<DurationMillisecondType>().value(row).checked_mul(1_000)?
+        }
+        TimeUnit::Microsecond => array.as_primitive::<DurationMicrosecondType>().value(row),
+        TimeUnit::Nanosecond => array.as_primitive::<DurationNanosecondType>().value(row) / 1_000,
+    };
+    Some((i32::try_from(micros / MICROS_PER_DAY).ok()?, micros % MICROS_PER_DAY))
 }
 
 /// The shortest digits that give the same number; with an exponent where PostgreSQL has one.
@@ -158,6 +177,7 @@ mod tests {
     use super::*;
     use alluvium_core::schema::ColumnType;
     use alluvium_query::pg_catalog::values::text_of;
+    use arrow::array::{DurationMillisecondArray, DurationSecondArray};
 
     fn written(write: impl FnOnce(&mut BytesMut)) -> String {
         let mut out = BytesMut::new();
@@ -189,6 +209,16 @@ mod tests {
             "1 year 2 mons 1 day -00:01:00"
         );
         assert_eq!(written(|out| put_interval(out, 0, 0, 0)), "00:00:00");
+    }
+
+    #[test]
+    fn differences_are_days_and_a_time() {
+        let hours = |hours: i64| hours * 3_600_000;
+        let millis = DurationMillisecondArray::from(vec![hours(50), hours(-25), 1_500]);
+        let found = [0, 1, 2].map(|row| difference(&millis, row).unwrap());
+        assert_eq!(found, [(2, 7_200_000_000), (-1, -3_600_000_000), (0, 1_500_000)]);
+        let seconds = DurationSecondArray::from(vec![i64::MAX]);
+        assert_eq!(difference(&seconds, 0), None);
     }
 
     #[test]

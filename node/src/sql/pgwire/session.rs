@@ -14,7 +14,8 @@ use alluvium_query::{Parameter, split_statements};
 use arrow::array::StringArray;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
+use tracing::Instrument;
 
 use self::portals::{Portal, Prepared};
 use super::local::{self, Local, Settings};
@@ -25,6 +26,7 @@ use super::wire::Wire;
 use crate::bootstrap::Node;
 use crate::sql::errors;
 use crate::sql::run::{self, Asked, Asker, Door, RunError, Running, TIMEOUT_MAX};
+use crate::trace;
 
 /// See the module.
 pub struct Session {
@@ -37,7 +39,10 @@ pub struct Session {
     transaction: Transaction,
     /// After an error: everything up to the next Sync is passed over.
     is_skipping: bool,
-    cancel: Arc<Notify>,
+    /// Whether a message came since the client was told that it may ask.
+    is_asked: bool,
+    /// Changes when somebody asks for what runs to be cancelled.
+    pub(super) cancelled: watch::Receiver<()>,
     stopped: watch::Receiver<bool>,
 }
 
@@ -69,6 +74,18 @@ impl From<Fault> for Trouble {
     }
 }
 
+impl Trouble {
+    /// The same, where the statement stands behind other text of the client.
+    fn behind(mut self, text: &str) -> Trouble {
+        if let Trouble::Fault(fault) = &mut self
+            && let Some(place) = &mut fault.place
+        {
+            *place += text.chars().count();
+        }
+        self
+    }
+}
+
 /// An answer on its way.
 struct Open {
     running: Running,
@@ -83,7 +100,7 @@ impl Session {
         node: Arc<Node>,
         caller: Caller,
         wire: Wire,
-        cancel: Arc<Notify>,
+        cancelled: watch::Receiver<()>,
         stopped: watch::Receiver<bool>,
     ) -> Session {
         Session {
@@ -95,7 +112,8 @@ impl Session {
             portals: BTreeMap::new(),
             transaction: Transaction::None,
             is_skipping: false,
-            cancel,
+            is_asked: false,
+            cancelled,
             stopped,
         }
     }
@@ -160,10 +178,16 @@ impl Session {
             Transaction::Failed => b'E',
         };
         self.wire.out.ready(status);
+        self.is_asked = false;
         self.wire.flush().await
     }
 
     async fn answer(&mut self, message: Frontend) -> io::Result<()> {
+        if !self.is_asked {
+            // A request to cancel that came while nothing ran is not about what runs next.
+            self.cancelled.mark_unchanged();
+            self.is_asked = true;
+        }
         if self.is_skipping && !matches!(message, Frontend::Sync) {
             return Ok(());
         }
@@ -242,26 +266,32 @@ impl Session {
         if statements.is_empty() {
             self.wire.out.bare(b'I');
         }
+        let mut end = 0;
         for statement in statements {
-            let local = local::read(&statement);
-            self.check_transaction(local.as_ref())?;
-            if let Some(local) = local {
-                if let Local::Show { name } = &local {
-                    Columns::new(&shown_schema(name), &[])
-                        .map_err(odd)?
-                        .describe(&mut self.wire.out);
-                }
-                self.local(local, &statement).await?;
-                continue;
-            }
-            let mut open = self.open(&statement, Vec::new(), None).await?;
-            if let Some(columns) = self.columns(&open, &[])? {
-                columns.describe(&mut self.wire.out);
-                open.columns = Some(columns);
-            }
-            self.rows(&mut open, 0, &statement).await?;
-            self.complete(&open);
+            // Each is there as it was written, behind the one before.
+            let start = sql[end..].find(&statement).map_or(end, |at| end + at);
+            end = start + statement.len();
+            self.one(&statement).await.map_err(|trouble| trouble.behind(&sql[..start]))?;
         }
+        Ok(())
+    }
+
+    async fn one(&mut self, statement: &str) -> Result<(), Trouble> {
+        let local = local::read(statement);
+        self.check_transaction(local.as_ref())?;
+        if let Some(local) = local {
+            if let Local::Show { name } = &local {
+                Columns::new(&shown_schema(name), &[]).map_err(odd)?.describe(&mut self.wire.out);
+            }
+            return self.local(local, statement).await;
+        }
+        let mut open = self.open(statement, Vec::new(), None).await?;
+        if let Some(columns) = self.columns(&open, &[])? {
+            columns.describe(&mut self.wire.out);
+            open.columns = Some(columns);
+        }
+        self.rows(&mut open, 0, statement).await?;
+        self.complete(&open);
         Ok(())
     }
 
@@ -283,11 +313,12 @@ impl Session {
         let timeout = self.settings.statement_timeout().unwrap_or(TIMEOUT_MAX);
         let asked = Asked::new(sql, Door::Postgres, self.asker());
         let asked = Asked { parameters, timeout, told, ..asked };
-        let (node, cancel) = (self.node.clone(), self.cancel.clone());
+        // Its protocol has no word for the trace of a client.
+        let span = trace::call("PostgreSQL", || None);
         let running = tokio::select! {
             biased;
-            running = run::run(&node, asked) => running,
-            () = cancel.notified() => Err(RunError::Cancelled),
+            running = run::run(&self.node, asked).instrument(span) => running,
+            _ = self.cancelled.changed() => Err(RunError::Cancelled),
             gone = self.wire.gone() => return Err(gone.into()),
         };
         let running = running.map_err(|error| self.fault(sql, &error))?;
@@ -299,7 +330,6 @@ impl Session {
         // What only says how much was done has no rows to stop at.
         let max = if open.columns.is_some() { max } else { 0 };
         let mut sent = 0;
-        let cancel = self.cancel.clone();
         loop {
             if max != 0 && sent == max {
                 return Ok(false);
@@ -309,8 +339,9 @@ impl Session {
                 None => {
                     let next = tokio::select! {
                         biased;
+                        // First: where the client is slower than the engine, rows always wait.
+                        _ = self.cancelled.changed() => Some(Err(RunError::Cancelled)),
                         next = open.running.batches.recv() => next,
-                        () = cancel.notified() => Some(Err(RunError::Cancelled)),
                         gone = self.wire.gone() => return Err(gone.into()),
                     };
                     match next {

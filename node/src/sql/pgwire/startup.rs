@@ -78,7 +78,7 @@ pub async fn begin(mut wire: Wire, tls: &Tls) -> io::Result<Begun> {
 }
 
 /// Names and values, each ended by a zero.
-fn options(body: &[u8]) -> Vec<(String, String)> {
+pub(super) fn options(body: &[u8]) -> Vec<(String, String)> {
     let texts =
         body.split(|byte| *byte == 0).map(|text| String::from_utf8_lossy(text).into_owned());
     let texts: Vec<String> = texts.collect();

@@ -148,6 +148,10 @@ fn cell(array: &dyn Array, row: usize) -> Cell<'_> {
             (None, _) => other(array, row),
         },
         DataType::Interval(unit) => interval(array, *unit, row),
+        DataType::Duration(_) => match numbers::difference(array, row) {
+            Some((days, micros)) => Cell::Interval { months: 0, days, micros },
+            None => other(array, row),
+        },
         &DataType::Decimal128(precision, scale) => {
             let value: i128 = array.as_primitive::<Decimal128Type>().value(row);
             Cell::Numeric(Decimal128Type::format_decimal(value, precision, scale))

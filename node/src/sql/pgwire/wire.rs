@@ -13,11 +13,12 @@ use crate::tls::{Conn, Door, Tls};
 /// What waits to be sent is sent when it is this long.
 pub const OUTPUT_BYTES: usize = 64 << 10;
 
+/// Room for what is read at once: all messages of a lookup, many rows of a COPY. A buffer without
+/// room makes some for 64 bytes at a time.
+const READ_BYTES: usize = 8 << 10;
+
 /// What is read ahead while a statement runs.
 const AHEAD_BYTES_MAX: usize = 256 << 10;
-
-/// A client that takes nothing for this long while rows wait for it is let go.
-const STALL_MAX: Duration = Duration::from_secs(120);
 
 /// A message that has begun must end within this time.
 const MESSAGE_MAX: Duration = Duration::from_secs(120);
@@ -67,22 +68,28 @@ impl Wire {
 
     /// The same where a message has at most so many bytes.
     pub async fn next_within(&mut self, bytes_max: usize) -> io::Result<Option<Frontend>> {
+        // Between messages a client may be silent as long as it likes.
+        if self.input.is_empty() && self.read().await? == 0 {
+            return Ok(None);
+        }
+        tokio::time::timeout(MESSAGE_MAX, self.begun(bytes_max)).await?
+    }
+
+    /// The message whose first bytes are here.
+    async fn begun(&mut self, bytes_max: usize) -> io::Result<Option<Frontend>> {
         loop {
             let taken = message::take(&mut self.input, bytes_max)
                 .map_err(|broken| io::Error::new(io::ErrorKind::InvalidData, broken))?;
-            if let Some(message) = taken {
-                return Ok(Some(message));
-            }
-            // Between messages a client may be silent as long as it likes.
-            let count = if self.input.is_empty() {
-                self.stream.read_buf(&mut self.input).await?
-            } else {
-                tokio::time::timeout(MESSAGE_MAX, self.stream.read_buf(&mut self.input)).await??
-            };
-            if count == 0 {
-                return Ok(None);
+            if taken.is_some() || self.read().await? == 0 {
+                return Ok(taken);
             }
         }
+    }
+
+    /// Reads what is there, and says how much; 0 when the client has left.
+    async fn read(&mut self) -> io::Result<usize> {
+        self.input.reserve(READ_BYTES);
+        self.stream.read_buf(&mut self.input).await
     }
 
     /// Exactly so many bytes: before the first message there is no kind of message.
@@ -95,17 +102,11 @@ impl Wire {
         Ok(self.input.split_to(count))
     }
 
-    /// Sends what is written.
+    /// Sends what is written. The connection breaks by itself where the client takes nothing.
     pub async fn flush(&mut self) -> io::Result<()> {
-        while !self.out.bytes.is_empty() {
-            let written = self.stream.write_buf(&mut self.out.bytes);
-            let count = tokio::time::timeout(STALL_MAX, written).await??;
-            if count == 0 {
-                return Err(io::ErrorKind::WriteZero.into());
-            }
-        }
+        self.stream.write_all_buf(&mut self.out.bytes).await?;
         // What is encrypted may still wait for the socket.
-        tokio::time::timeout(STALL_MAX, self.stream.flush()).await?
+        self.stream.flush().await
     }
 
     /// Sends what is written if it is long.
@@ -122,7 +123,7 @@ impl Wire {
             if AHEAD_BYTES_MAX < self.input.len() {
                 return std::future::pending().await;
             }
-            match self.stream.read_buf(&mut self.input).await {
+            match self.read().await {
                 Ok(0) => return io::ErrorKind::UnexpectedEof.into(),
                 Ok(_) => {}
                 Err(error) => return error,

@@ -9,6 +9,7 @@ use cluster_e2e::client::Client;
 use cluster_e2e::events::{BLOCK_ROWS, Events, TextForm, lines};
 use cluster_e2e::measure::{self, Latencies};
 use cluster_e2e::node::{Node, NodeOptions};
+use nix::sys::signal::Signal;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -151,12 +152,20 @@ pub async fn at_half_load(options: &LatencyOptions) -> Result<()> {
         "p99.9 ms",
     ];
     let mut table = Table::new(title, &head);
+    // A virtual machine may hand freed memory and removed files back to its host, and its disk
+    // stands still for a tenth of a second meanwhile. So nodes that are done keep both.
+    let mut done_with = Vec::new();
     for &batch_rows in &options.batch_rows {
-        let most = probe(&fresh_node(options).await?, options, batch_rows).await?;
+        let probed = fresh_node(options).await?;
+        let most = probe(&probed, options, batch_rows).await?;
         // Another node: this one still seals and merges what the probe left.
+        probed.signal(Signal::SIGSTOP)?;
+        done_with.push(probed);
         let node = fresh_node(options).await?;
         let asked = options.rate.unwrap_or(most / 2.0);
         let (mut latencies, done) = open_loop(&node, options, batch_rows, asked).await?;
+        node.signal(Signal::SIGSTOP)?;
+        done_with.push(node);
         let [p50, p99, p999] = quantiles(&mut latencies);
         let rate = |rows: f64| rate(rows as u64, 1.0);
         table.row(vec![

@@ -1,4 +1,6 @@
-//! Lookups: one group of a view by its key, from callers that each wait for their answer.
+//! Lookups: one group of a view by its key, from callers that each wait for their answer. Beside
+//! Redis and PostgreSQL, which are given the same groups as they are; the program that reads them
+//! of PostgreSQL also reads them of the node, by the same protocol.
 
 use std::time::{Duration, Instant};
 
@@ -12,6 +14,8 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::task::JoinSet;
 
+use crate::postgres::{self, Server};
+use crate::redis::Redis;
 use crate::report::{Table, rate};
 
 /// Lookups of single groups.
@@ -32,6 +36,17 @@ pub struct LookupsOptions {
     /// Repetitions.
     #[arg(long, default_value_t = 3)]
     repeat: u32,
+    /// Only the node.
+    #[arg(long)]
+    no_peers: bool,
+}
+
+/// Somebody to compare lookups with.
+enum Peer {
+    /// Values by key.
+    Redis(Redis),
+    /// Rows by key.
+    Postgres(Server),
 }
 
 const SEED: u64 = 8;
@@ -42,23 +57,107 @@ const BATCH_ROWS: u64 = 10_000;
 /// `bench lookups`.
 pub async fn run(options: &LookupsOptions) -> Result<()> {
     let title = format!("Lookups of one group out of {}, as JSON", options.groups);
-    let head = ["what", "lookups/s", "p50 ms", "p99 ms", "p99.9 ms", "node CPU us each"];
+    let head = ["what", "lookups/s", "p50 ms", "p99 ms", "p99.9 ms", "server CPU us each"];
     let mut table = Table::new(title, &head);
     let node = Node::start(NodeOptions::default()).await?;
     fill(&node.client().await?, options.groups).await?;
+    let peers = if options.no_peers { Vec::new() } else { start_peers(options.groups).await };
     for repetition in 1..=options.repeat {
         for &callers in &options.callers {
             for (fresh, freshness) in
                 [("everything acknowledged", None), ("as it is", Some(Freshness::AsItIs(true)))]
             {
                 let cells = timed(&node, options, callers, freshness).await?;
-                let what = format!("{callers} callers, {fresh}, run {repetition}");
+                let what = format!("Alluvium, {callers} callers, {fresh}, run {repetition}");
+                table.row([vec![what], cells].concat());
+            }
+            for peer in &peers {
+                let cells = peer.timed(options, callers).await?;
+                let what = format!("{}, {callers} callers, run {repetition}", peer.what());
+                table.row([vec![what], cells].concat());
+            }
+            // pgbench comes with the server that it is compared with.
+            if peers.iter().any(|peer| matches!(peer, Peer::Postgres(_))) {
+                let cells = timed_by_pgbench(&node, options, callers).await?;
+                let what =
+                    format!("Alluvium, prepared, by pgbench, {callers} callers, run {repetition}");
                 table.row([vec![what], cells].concat());
             }
         }
     }
     table.print();
     Ok(())
+}
+
+async fn start_peers(groups: u64) -> Vec<Peer> {
+    let mut peers = Vec::new();
+    match Redis::start(groups).await {
+        Ok(redis) => peers.push(Peer::Redis(redis)),
+        Err(error) => eprintln!("  skipped Redis: {error:#}"),
+    }
+    match Server::with_groups(groups).await {
+        Ok(server) => peers.push(Peer::Postgres(server)),
+        Err(error) => eprintln!("  skipped PostgreSQL: {error:#}"),
+    }
+    peers
+}
+
+impl Peer {
+    fn what(&self) -> &'static str {
+        match self {
+            Peer::Redis(_) => "Redis GET of the same JSON",
+            Peer::Postgres(_) => "PostgreSQL, prepared, by pgbench",
+        }
+    }
+
+    /// The same keys from as many callers, each with a connection of its own.
+    async fn timed(&self, options: &LookupsOptions, callers: usize) -> Result<Vec<String>> {
+        let LookupsOptions { groups, seconds, .. } = *options;
+        let pid = match self {
+            Peer::Redis(redis) => redis.pid()?,
+            Peer::Postgres(server) => server.pid()?,
+        };
+        let cpu = measure::tree_cpu_seconds(pid);
+        let (latencies, speed) = match self {
+            Peer::Redis(redis) => {
+                let mut connections = Vec::new();
+                for _ in 0..callers {
+                    connections.push(redis.connect().await?);
+                }
+                let end = Instant::now() + Duration::from_secs(seconds);
+                let mut tasks = JoinSet::new();
+                for (caller, mut connection) in (0..).zip(connections) {
+                    let rng = ChaCha8Rng::seed_from_u64(SEED + caller);
+                    tasks.spawn(async move { connection.call(rng, groups, end).await });
+                }
+                let latencies = all(tasks).await?;
+                let speed = latencies.count() as f64 / seconds as f64;
+                (latencies, speed)
+            }
+            Peer::Postgres(server) => {
+                postgres::read(&server.address(), groups, callers, seconds).await?
+            }
+        };
+        let cpu = measure::tree_cpu_seconds(pid) - cpu;
+        Ok(cells(latencies, speed, cpu))
+    }
+}
+
+/// The latencies of all callers together.
+async fn all(mut tasks: JoinSet<Result<Latencies>>) -> Result<Latencies> {
+    let mut latencies = Latencies::default();
+    while let Some(done) = tasks.join_next().await {
+        latencies.append(done??);
+    }
+    Ok(latencies)
+}
+
+/// `speed` is in lookups a second, `cpu` in seconds for all of them.
+fn cells(mut latencies: Latencies, speed: f64, cpu: f64) -> Vec<String> {
+    let mut cells = vec![rate(speed as u64, 1.0)];
+    cells.extend([0.5, 0.99, 0.999].map(|share| format!("{:.3}", latencies.quantile_ms(share))));
+    cells.push(format!("{:.1}", cpu * 1e6 / latencies.count() as f64));
+    cells
 }
 
 async fn fill(client: &Client, groups: u64) -> Result<()> {
@@ -105,20 +204,22 @@ async fn timed(
         let rng = ChaCha8Rng::seed_from_u64(SEED + caller as u64);
         tasks.spawn(async move { call(&client, rng, groups, freshness, end).await });
     }
-    let mut latencies = Latencies::default();
-    while let Some(done) = tasks.join_next().await {
-        latencies.append(done??);
-    }
-    let wall = begun.elapsed().as_secs_f64();
-    let cpu = measure::cpu_seconds(pid)? - cpu;
-    let count = latencies.count() as u64;
-    Ok(vec![
-        rate(count, wall),
-        format!("{:.3}", latencies.quantile_ms(0.5)),
-        format!("{:.3}", latencies.quantile_ms(0.99)),
-        format!("{:.3}", latencies.quantile_ms(0.999)),
-        format!("{:.1}", cpu * 1e6 / count as f64),
-    ])
+    let latencies = all(tasks).await?;
+    let speed = latencies.count() as f64 / begun.elapsed().as_secs_f64();
+    Ok(cells(latencies, speed, measure::cpu_seconds(pid)? - cpu))
+}
+
+async fn timed_by_pgbench(
+    node: &Node,
+    options: &LookupsOptions,
+    callers: usize,
+) -> Result<Vec<String>> {
+    let pid = node.pid()?;
+    let cpu = measure::cpu_seconds(pid)?;
+    let LookupsOptions { groups, seconds, .. } = *options;
+    let (latencies, speed) =
+        postgres::read(&node.addresses()?.pg, groups, callers, seconds).await?;
+    Ok(cells(latencies, speed, measure::cpu_seconds(pid)? - cpu))
 }
 
 async fn call(

@@ -7,6 +7,12 @@
 
 mod answers;
 mod cluster;
+mod covered;
+mod doors;
+mod flink;
+mod folds;
+mod freshness;
+mod history;
 mod ingest;
 mod isolation;
 mod latency;
@@ -16,8 +22,10 @@ mod peers;
 mod postgres;
 mod queries;
 mod questions;
+mod redis;
 mod report;
 mod start;
+mod tpch;
 mod views;
 
 use clap::{Parser, Subcommand};
@@ -40,6 +48,10 @@ enum What {
     Latency(latency::LatencyOptions),
     /// 16 questions over sealed rows, beside DuckDB.
     Queries(queries::QueriesOptions),
+    /// The 16 questions over Flight SQL and PostgreSQL's protocol, beside gRPC.
+    Doors(doors::DoorsOptions),
+    /// The queries of TPC-H at one node and at three, beside DuckDB.
+    Tpch(tpch::TpchOptions),
     /// Groups of a view by their keys, one at a time.
     Lookups(lookups::LookupsOptions),
     /// Start until ready, over sealed rows.
@@ -75,6 +87,8 @@ async fn run(what: What) -> anyhow::Result<()> {
         What::Single(options) => latency::single(&options).await,
         What::Latency(options) => latency::at_half_load(&options).await,
         What::Queries(options) => queries::run(&options).await,
+        What::Doors(options) => doors::run(&options).await,
+        What::Tpch(options) => tpch::run(&options).await,
         What::Lookups(options) => lookups::run(&options).await,
         What::Start(options) => start::run(&options).await,
         What::Views(options) => views::run(&options).await,

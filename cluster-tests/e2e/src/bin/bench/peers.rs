@@ -48,19 +48,22 @@ impl Peer {
     pub async fn stop(self) {
         match self {
             Peer::Worker(worker) => worker.stop().await,
-            Peer::Postgres(postgres) => postgres.stop().await,
+            Peer::Postgres(postgres) => drop(postgres),
         }
     }
 }
 
-/// Where this package lies now, which need not be where it was compiled.
-fn package_dir() -> PathBuf {
-    std::env::var_os("CARGO_MANIFEST_DIR")
-        .map_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")), PathBuf::from)
+/// A program of `peers/`, where this package lies now, which need not be where it was compiled.
+pub fn path_of(program: &str) -> PathBuf {
+    let package = std::env::var_os("CARGO_MANIFEST_DIR")
+        .map_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")), PathBuf::from);
+    package.join("peers").join(program)
 }
 
 /// A Python process that answers each line with a line.
 pub struct Worker {
+    /// What engine it is, with its version.
+    pub name: String,
     child: Child,
     requests: ChildStdin,
     answers: Lines<BufReader<ChildStdout>>,
@@ -75,9 +78,8 @@ impl Worker {
         arguments: &[&str],
         scratch: tempfile::TempDir,
     ) -> Result<Worker> {
-        let path = package_dir().join("peers").join(script);
         let mut child = Command::new(python().await?)
-            .arg(path)
+            .arg(path_of(script))
             .args(arguments)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -85,8 +87,11 @@ impl Worker {
             .spawn()?;
         let requests = child.stdin.take().context("stdin is piped")?;
         let answers = BufReader::new(child.stdout.take().context("stdout is piped")?).lines();
-        let mut worker = Worker { child, requests, answers, _scratch: scratch };
-        worker.read().await.with_context(|| format!("start {script} {}", arguments[0]))?;
+        let name = String::new();
+        let mut worker = Worker { name, child, requests, answers, _scratch: scratch };
+        let ready = worker.read().await;
+        let ready = ready.with_context(|| format!("start {script} {}", arguments[0]))?;
+        ready["ready"].as_str().unwrap_or(script).clone_into(&mut worker.name);
         Ok(worker)
     }
 
@@ -145,6 +150,12 @@ pub async fn python_ingest(rows: u64) -> Result<Vec<Peer>> {
         let (batch_rows, asked) = (batch_rows.to_string(), asked.to_string());
         let arguments =
             [engine, &source.to_string_lossy(), &state.to_string_lossy(), &batch_rows, &asked];
+        if engine == "clickhouse"
+            && let Err(error) = have("chdb", "chdb").await
+        {
+            eprintln!("  skipped {engine}: {error:#}");
+            continue;
+        }
         match Worker::start("ingest_worker.py", &arguments, scratch).await {
             Ok(worker) => found.push(Peer::Worker(Box::new(worker))),
             Err(error) => eprintln!("  skipped {engine}: {error:#}"),
@@ -153,7 +164,8 @@ pub async fn python_ingest(rows: u64) -> Result<Vec<Peer>> {
     Ok(found)
 }
 
-fn write_arrow(rows: u64, path: &Path) -> Result<()> {
+/// The benchmark's events as an Arrow file.
+pub fn write_arrow(rows: u64, path: &Path) -> Result<()> {
     let events = Events::new(rows);
     let file = BufWriter::new(std::fs::File::create(path)?);
     let mut writer = arrow::ipc::writer::FileWriter::try_new(file, events.schema())?;
@@ -163,20 +175,43 @@ fn write_arrow(rows: u64, path: &Path) -> Result<()> {
     Ok(writer.finish()?)
 }
 
-/// A Python that has what the scripts need, made where it is missing.
+/// A Python that has what every script needs, made where it is missing.
 async fn python() -> Result<PathBuf> {
+    have("duckdb", "duckdb").await?;
+    have("pyarrow", "pyarrow").await
+}
+
+/// A Python of the benchmarks' own that has this module; its package is installed where it is
+/// missing.
+pub async fn have(module: &str, package: &str) -> Result<PathBuf> {
     let home = std::env::var_os("HOME").context("HOME is not set")?;
     let venv = Path::new(&home).join(".cache/alluvium/venv");
     let python = venv.join("bin/python");
     if !python.exists() {
         run(Command::new("python3").args(["-m", "venv"]).arg(&venv)).await?;
     }
-    let check = Command::new(&python).args(["-c", "import duckdb, pyarrow"]).output().await?;
+    // Not imported: some take seconds for it.
+    let find =
+        format!("import importlib.util as u, sys; sys.exit(u.find_spec('{module}') is None)");
+    let check = Command::new(&python).args(["-c", &find]).output().await?;
     if !check.status.success() {
-        let mut pip = Command::new(&python);
-        run(pip.args(["-m", "pip", "install", "--quiet", "duckdb", "pyarrow"])).await?;
+        install(&python, package).await?;
     }
     Ok(python)
+}
+
+/// The same for a package that brings a program of its name, and no module.
+pub async fn have_program(name: &str) -> Result<()> {
+    let python = python().await?;
+    if !python.with_file_name(name).exists() {
+        install(&python, name).await?;
+    }
+    Ok(())
+}
+
+async fn install(python: &Path, package: &str) -> Result<()> {
+    eprintln!("  installing {package} for Python …");
+    run(Command::new(python).args(["-m", "pip", "install", "--quiet", package])).await
 }
 
 /// Runs a helper to its end.

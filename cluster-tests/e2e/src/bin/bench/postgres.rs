@@ -1,13 +1,15 @@
-//! PostgreSQL in a temporary directory, fed by COPY from as many connections as the node has
-//! producers: one commit, and so one fsync, for each batch.
+//! PostgreSQL in a temporary directory. For ingest it is fed by COPY from as many connections as
+//! the node has producers: one commit, and so one fsync, for each batch. For lookups its own load
+//! program, pgbench, reads rows by their key.
 
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use cluster_e2e::events::{Events, TextForm, lines};
-use cluster_e2e::measure;
+use cluster_e2e::measure::{self, Latencies};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 use tokio::task::JoinSet;
@@ -18,36 +20,43 @@ const TABLE: &str = "DROP TABLE IF EXISTS events; CREATE TABLE events (ts TIMEST
      service VARCHAR, region VARCHAR, method VARCHAR, status SMALLINT, url VARCHAR, \
      user_id BIGINT, latency_ms DOUBLE PRECISION, bytes BIGINT)";
 
-/// A running server.
-pub struct Postgres {
+/// One row of an aggregate for each group, and what reads one of them.
+const GROUPS: &str = "CREATE TABLE by_id (id BIGINT PRIMARY KEY, events BIGINT, total BIGINT, \
+     most BIGINT); INSERT INTO by_id SELECT id, 1, id % 97, id % 97 FROM generate_series(0, ";
+const READ: &str = "SELECT id, events, total, most FROM by_id WHERE id = :id;";
+
+/// A running server, with Debian's defaults.
+pub struct Server {
     scratch: tempfile::TempDir,
+    port: u16,
+}
+
+/// A server that ingests.
+pub struct Postgres {
+    server: Server,
     rows: u64,
     connections: usize,
 }
 
-impl Postgres {
-    /// Makes a cluster and starts it, with Debian's defaults.
-    pub async fn start(rows: u64, connections: usize) -> Result<Postgres> {
+impl Server {
+    /// Makes a cluster and starts it, on loopback and on a socket in its folder.
+    async fn start() -> Result<Server> {
         let scratch = tempfile::Builder::new().prefix("alluvium-pg-").tempdir()?;
-        let postgres = Postgres { scratch, rows, connections };
+        let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+        let server = Server { scratch, port };
         if measure::is_root() {
             let owner = "postgres:postgres";
-            let dir = postgres.scratch.path();
+            let dir = server.scratch.path();
             peers::run(Command::new("chown").arg(owner).arg(dir)).await?;
         }
-        let data = postgres.data();
-        peers::run(
-            postgres
-                .server_tool("initdb")
-                .arg("-D")
-                .arg(&data)
-                .args(["--auth", "trust", "-U"])
-                .arg("peer"),
-        )
-        .await?;
-        let options = format!("-c listen_addresses='' -k {}", postgres.scratch.path().display());
-        let log = postgres.scratch.path().join("log");
-        let mut start = postgres.server_tool("pg_ctl");
+        let data = server.data();
+        let mut init = server.tool("initdb");
+        init.arg("-D").arg(&data).args(["--auth", "trust", "-U", "peer"]);
+        peers::run(&mut init).await?;
+        let folder = server.scratch.path().display();
+        let options = format!("-c listen_addresses=127.0.0.1 -p {port} -k {folder}");
+        let log = server.scratch.path().join("log");
+        let mut start = server.tool("pg_ctl");
         start.arg("-D").arg(&data).arg("-o").arg(options).arg("-l").arg(log).args(["-w", "start"]);
         // Its children inherit pipes and would keep them open: wait for the end, not for the
         // output.
@@ -55,7 +64,15 @@ impl Postgres {
         if !status.success() {
             bail!("pg_ctl start: {status}");
         }
-        Ok(postgres)
+        Ok(server)
+    }
+
+    /// Starts it with a table of so many groups.
+    pub async fn with_groups(groups: u64) -> Result<Server> {
+        let server = Server::start().await?;
+        let fill = format!("{GROUPS}{}) AS id", groups.saturating_sub(1));
+        peers::run(server.psql().args(["-c", &fill, "-c", "VACUUM ANALYZE by_id"])).await?;
+        Ok(server)
     }
 
     fn data(&self) -> PathBuf {
@@ -63,7 +80,7 @@ impl Postgres {
     }
 
     /// The server refuses to run as root.
-    fn server_tool(&self, name: &str) -> Command {
+    fn tool(&self, name: &str) -> Command {
         if !measure::is_root() {
             return Command::new(name);
         }
@@ -74,33 +91,59 @@ impl Postgres {
 
     fn psql(&self) -> Command {
         let mut command = Command::new("psql");
-        command
-            .args(["-q", "-X", "-v", "ON_ERROR_STOP=1", "-U", "peer", "-d", "postgres", "-h"])
-            .arg(self.scratch.path());
+        command.args(["-q", "-X", "-v", "ON_ERROR_STOP=1", "-U", "peer", "-d", "postgres"]);
+        command.args(["-p", &self.port.to_string(), "-h"]).arg(self.scratch.path());
         command
     }
 
-    fn server_pid(&self) -> Result<u32> {
+    /// Which process it is.
+    pub fn pid(&self) -> Result<u32> {
         let text = std::fs::read_to_string(self.data().join("postmaster.pid"))?;
         Ok(text.lines().next().context("a pid stands in the first line")?.parse()?)
     }
 
+    /// Where it listens.
+    pub fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.port)
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        if !self.data().join("postmaster.pid").exists() {
+            return;
+        }
+        let mut stop = self.tool("pg_ctl");
+        stop.arg("-D").arg(self.data()).args(["-m", "immediate", "-t", "30", "stop"]);
+        let stopped = stop.as_std_mut().output();
+        if !stopped.is_ok_and(|output| output.status.success()) {
+            eprintln!("  PostgreSQL did not stop");
+        }
+    }
+}
+
+impl Postgres {
+    /// Starts a server that will be given so many rows over so many connections.
+    pub async fn start(rows: u64, connections: usize) -> Result<Postgres> {
+        Ok(Postgres { server: Server::start().await?, rows, connections })
+    }
+
     /// Copies all rows into a fresh table.
     pub async fn ingest(&mut self) -> Result<Figures> {
-        peers::run(self.psql().args(["-c", TABLE])).await?;
+        peers::run(self.server.psql().args(["-c", TABLE])).await?;
         let events = Events::new(self.rows);
         let mut dealt = vec![Vec::new(); self.connections];
         for number in 0..events.blocks() {
             let batch = lines(&events.block(number), TextForm::Csv);
             dealt[number as usize % self.connections].push(batch);
         }
-        let (server, client) = (self.server_pid()?, std::process::id());
+        let (server, client) = (self.server.pid()?, std::process::id());
         let server_cpu = measure::tree_cpu_seconds(server);
         let client_cpu = measure::cpu_seconds(client)?;
         let begun = Instant::now();
         let mut tasks = JoinSet::new();
         for batches in dealt {
-            tasks.spawn(copy(self.psql(), batches));
+            tasks.spawn(copy(self.server.psql(), batches));
         }
         while let Some(done) = tasks.join_next().await {
             done??;
@@ -122,16 +165,45 @@ impl Postgres {
             cpu_seconds,
         })
     }
+}
 
-    /// Stops the server.
-    pub async fn stop(self) {
-        let mut stop = self.server_tool("pg_ctl");
-        stop.arg("-D").arg(self.data()).args(["-m", "immediate", "stop"]);
-        let stopped = tokio::time::timeout(Duration::from_secs(30), stop.output()).await;
-        if !matches!(stopped, Ok(Ok(output)) if output.status.success()) {
-            eprintln!("  PostgreSQL did not stop");
+/// Reads single groups by a prepared statement over TCP, from so many connections to whoever speaks
+/// PostgreSQL's protocol there. Says how many it read in a second once all were connected.
+pub async fn read(
+    address: &str,
+    groups: u64,
+    callers: usize,
+    seconds: u64,
+) -> Result<(Latencies, f64)> {
+    let (host, port) = address.rsplit_once(':').context("an address has a port")?;
+    let scratch = tempfile::tempdir()?;
+    let script = scratch.path().join("read.sql");
+    std::fs::write(&script, format!("\\set id random(0, {})\n{READ}\n", groups - 1))?;
+    let threads = callers.min(std::thread::available_parallelism()?.get());
+    let mut load = Command::new("pgbench");
+    load.args(["-n", "-M", "prepared", "-h", host, "-p", port, "-U", "peer", "-l", "-f"]);
+    load.arg(&script).arg("--log-prefix").arg(scratch.path().join("times"));
+    load.args(["-c", &callers.to_string(), "-j", &threads.to_string()]);
+    load.args(["-T", &seconds.to_string(), "postgres"]);
+    let output = load.output().await.context("start pgbench (Debian's postgresql)")?;
+    if !output.status.success() {
+        bail!("pgbench fails: {}", String::from_utf8_lossy(&output.stderr));
+    }
+    let printed = String::from_utf8(output.stdout)?;
+    let speed = printed.lines().find_map(|line| line.strip_prefix("tps = "));
+    let speed = speed.and_then(|rest| rest.split(' ').next()).context("pgbench says no tps")?;
+    let mut latencies = Latencies::default();
+    for entry in std::fs::read_dir(scratch.path())? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with("times") {
+            // Which client, its how many-th statement, and how many microseconds that took.
+            for line in std::fs::read_to_string(entry.path())?.lines() {
+                let time = line.split(' ').nth(2).context("a line has a time")?;
+                latencies.add(Duration::from_micros(time.parse()?));
+            }
         }
     }
+    Ok((latencies, speed.parse()?))
 }
 
 async fn copy(mut psql: Command, batches: Vec<Vec<String>>) -> Result<()> {

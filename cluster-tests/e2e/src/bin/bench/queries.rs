@@ -57,11 +57,13 @@ impl QueriesOptions {
     }
 }
 
-/// Everybody's times for one question, in seconds: us, DuckDB on Parquet, DuckDB's tables.
+/// Everybody's times for one question, in seconds: us over gRPC, and two others. Here those are
+/// DuckDB on Parquet and DuckDB's tables.
 #[derive(Default)]
-struct Times {
-    wall: [Vec<f64>; 3],
-    difference: Option<String>,
+pub struct Times {
+    pub wall: [Vec<f64>; 3],
+    /// The first answer that was not ours.
+    pub difference: Option<String>,
 }
 
 /// `bench queries`.
@@ -73,7 +75,8 @@ pub async fn run(options: &QueriesOptions) -> Result<()> {
     let cpu = measure::cpu_seconds(node.pid()?)?;
     for repetition in 0..options.reps {
         for (question, times) in QUESTIONS.iter().zip(&mut all) {
-            ask_all(&client, &mut peers, question, repetition, times).await?;
+            let peers = (&mut peers, Dialect::DuckDb);
+            ask_all(&client, peers, question, repetition, times).await?;
         }
         eprintln!("  repetition {repetition} done, load average {}", measure::load_average());
     }
@@ -152,9 +155,10 @@ fn write_parquet(
     Ok(())
 }
 
-async fn ask_all(
+/// Asks everybody, the others in their dialect, and compares their answers with ours.
+pub async fn ask_all(
     client: &Client,
-    peers: &mut [Worker; 2],
+    (peers, dialect): (&mut [Worker; 2], Dialect),
     question: &Question,
     repetition: usize,
     times: &mut Times,
@@ -166,7 +170,7 @@ async fn ask_all(
     let ours_rows = answers::rows(&answer)?;
     let mut walls = [ours, 0.0, 0.0];
     for (peer, wall) in peers.iter_mut().zip(&mut walls[1..]) {
-        let theirs = peer.ask(&json!({ "sql": question.sql(Dialect::DuckDb) })).await?;
+        let theirs = peer.ask(&json!({ "sql": question.sql(dialect) })).await?;
         *wall = theirs["seconds"].as_f64().context("no seconds")?;
         let rows: Vec<Vec<Value>> = serde_json::from_value(theirs["rows"].clone())?;
         if let Err(difference) = answers::compare(&ours_rows, &rows, question.approximate) {

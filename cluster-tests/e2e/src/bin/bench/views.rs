@@ -1,36 +1,35 @@
-//! Views: what they cost ingest, how fast they follow history, how fresh they are, and what they
-//! save a question.
+//! Views: what they cost ingest, how fresh they are, how fast they follow history, and what they
+//! save a question. What is measured apart from ingest has a file of its own each.
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
-use cluster_e2e::client::{self, Client};
-use cluster_e2e::events::{BLOCK_ROWS, Events};
-use cluster_e2e::measure::{self, Latencies};
+use anyhow::Result;
+use cluster_e2e::client::Client;
 use cluster_e2e::node::{Node, NodeOptions};
-use serde_json::json;
 
-use crate::isolation;
 use crate::load::{self, Loaded};
 use crate::queries::{self, QueriesOptions};
-use crate::questions::{Dialect, QUESTIONS};
 use crate::report::{Table, rate};
+use crate::{covered, folds, freshness, history, isolation};
 
 /// Views on a stream.
 #[derive(clap::Args)]
 pub struct ViewsOptions {
     /// Rows a run of ingest.
     #[arg(long, default_value_t = 3_000_000)]
-    rows: u64,
+    pub rows: u64,
     /// Rows of history that a view is built over.
     #[arg(long, default_value_t = 10_000_000)]
-    history: u64,
+    pub history: u64,
     /// Repetitions.
     #[arg(long, default_value_t = 3)]
-    repeat: u32,
-    /// Seconds of the freshness run.
+    pub repeat: u32,
+    /// Seconds of each run at a set rate.
     #[arg(long, default_value_t = 10)]
     pub seconds: u64,
+    /// Only these; without it, all.
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<Subject>,
     /// Only how fresh 17 views stay beside three that misbehave.
     #[arg(long)]
     isolation: bool,
@@ -59,14 +58,22 @@ pub const KEYS: [&str; 16] = [
     "url",
 ];
 
-/// What a view may be built beside, and how long that is waited for.
-const BUILD_WAIT_MAX: Duration = Duration::from_secs(300);
-
-/// How often a view is asked whether it is there yet.
-const BUILD_POLL: Duration = Duration::from_millis(5);
-
-/// Between two appends whose way into a view is measured.
-pub const FRESHNESS_GAP: Duration = Duration::from_millis(20);
+/// What is measured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Subject {
+    /// Ingest with more and more views.
+    Ingest,
+    /// How soon an event is in an answer.
+    Freshness,
+    /// One fold on one core.
+    Fold,
+    /// Views made over history.
+    History,
+    /// Questions that views answer.
+    Questions,
+    /// Acks while views are made over history.
+    Acks,
+}
 
 /// `bench views`.
 pub async fn run(options: &ViewsOptions) -> Result<()> {
@@ -74,12 +81,30 @@ pub async fn run(options: &ViewsOptions) -> Result<()> {
         isolation::run(options).await?.print();
         return Ok(());
     }
-    ingest(options).await?.print();
-    freshness(options).await?.print();
-    let sealed = QueriesOptions::sealed(options.history);
-    let node = queries::sealed_node(&sealed).await?;
-    replay(options, &node).await?.print();
-    questions(options, &node).await?.print();
+    let wanted = |subject| options.only.is_empty() || options.only.contains(&subject);
+    if wanted(Subject::Ingest) {
+        ingest(options).await?.print();
+    }
+    if wanted(Subject::Freshness) {
+        freshness::run(options).await?.print();
+    }
+    if wanted(Subject::Fold) {
+        folds::run().await?.print();
+    }
+    if ![Subject::History, Subject::Questions, Subject::Acks].into_iter().any(wanted) {
+        return Ok(());
+    }
+    let node = queries::sealed_node(&QueriesOptions::sealed(options.history)).await?;
+    if wanted(Subject::History) {
+        history::replay(options, &node).await?.print();
+    }
+    if wanted(Subject::Questions) {
+        covered::run(options, &node).await?.print();
+    }
+    // The last, because it adds events.
+    if wanted(Subject::Acks) {
+        history::acks(options, &node).await?.print();
+    }
     Ok(())
 }
 
@@ -143,236 +168,5 @@ fn ingest_row(views: usize, mut loaded: Loaded, share: f64, folded: Duration) ->
         format!("{:.1}", loaded.latencies.quantile_ms(0.99)),
         format!("{:.2}", folded.as_secs_f64()),
         format!("{:.2}", loaded.client_cpu + loaded.server_cpu),
-    ]
-}
-
-/// From an ack to the answer of a view that holds the batch, while half of what the node takes
-/// comes in beside.
-async fn freshness(options: &ViewsOptions) -> Result<Table> {
-    let head = ["load rows/s", "samples", "p50 ms", "p99 ms"];
-    let title = "From an ack to an answer of the view that holds it, over gRPC and SQL";
-    let mut table = Table::new(title, &head);
-    let node = Node::start(NodeOptions::default()).await?;
-    let client = node.client().await?;
-    client.query(&load::create_stream("events", 4)).await?;
-    client.query(&create_view("by_host", "events", "host")).await?;
-    let most = load::send(&node, "events", load::deal_arrow(options.rows, 8), 4).await?;
-    let most = most.rows as f64 / most.wall.as_secs_f64();
-    let background = tokio::spawn(background(node.client().await?, most / 2.0, options.seconds));
-    let block = Events::new(BLOCK_ROWS as u64).block(0);
-    let end = Instant::now() + Duration::from_secs(options.seconds);
-    let mut latencies = Latencies::default();
-    let mut row = 0;
-    while Instant::now() < end {
-        let one = block.slice(row % block.num_rows(), 1);
-        row += 1;
-        let ack = client.append(client::arrow_request("events", None, &one)?).await?;
-        let acked_at = Instant::now();
-        let frontier = ack.frontier.context("an ack has a frontier")?;
-        let sql = "SELECT n FROM by_host WHERE host = 'host-0001'";
-        client.query_at_least(sql, frontier).await?;
-        latencies.add(acked_at.elapsed());
-        tokio::time::sleep(FRESHNESS_GAP).await;
-    }
-    let sent = background.await??;
-    table.row(vec![
-        rate(sent, options.seconds as f64),
-        latencies.count().to_string(),
-        format!("{:.2}", latencies.quantile_ms(0.5)),
-        format!("{:.2}", latencies.quantile_ms(0.99)),
-    ]);
-    Ok(table)
-}
-
-/// Sends batches at a rate for some seconds, one at a time.
-pub async fn background(client: Client, rate: f64, seconds: u64) -> Result<u64> {
-    let block = Events::new(BLOCK_ROWS as u64).block(0).slice(0, 1_000);
-    let request = client::arrow_request("events", None, &block)?;
-    let gap = Duration::from_secs_f64(block.num_rows() as f64 / rate);
-    let mut clock = tokio::time::interval(gap);
-    let end = Instant::now() + Duration::from_secs(seconds);
-    let mut waiting = tokio::task::JoinSet::new();
-    let mut sent = 0;
-    while Instant::now() < end {
-        clock.tick().await;
-        let (client, request) = (client.clone(), request.clone());
-        waiting.spawn(async move { client.append(request).await });
-        sent += block.num_rows() as u64;
-        while 64 < waiting.len() {
-            waiting.join_next().await.context("some are waiting")???;
-        }
-    }
-    while let Some(done) = waiting.join_next().await {
-        done??;
-    }
-    Ok(sent)
-}
-
-/// A view built over sealed history, beside a one-shot aggregate of DuckDB's over the same rows.
-async fn replay(options: &ViewsOptions, node: &Node) -> Result<Table> {
-    let head = ["what", "seconds", "events/s"];
-    let mut table = Table::new(format!("A view over {} sealed rows", options.history), &head);
-    let client = node.client().await?;
-    let mut peer = queries::peer("parquet", options.history).await?;
-    for repetition in 1..=options.repeat {
-        for keys in ["host", "user_id"] {
-            let begun = Instant::now();
-            client.query(&create_view("built", "events", keys)).await?;
-            wait_built(&client, options.history).await?;
-            let seconds = begun.elapsed().as_secs_f64();
-            client.query("DROP MATERIALIZED VIEW built").await?;
-            let what = format!("Alluvium, by {keys}, run {repetition}");
-            table.row(vec![what, format!("{seconds:.2}"), rate(options.history, seconds)]);
-            let sql = format!(
-                "SELECT {keys}, count(*) AS n, sum(bytes) AS b, min(latency_ms) AS least, \
-                 max(latency_ms) AS most FROM events GROUP BY {keys} ORDER BY n LIMIT 1"
-            );
-            let answer = peer.ask(&json!({ "sql": sql })).await?;
-            let seconds = answer["seconds"].as_f64().context("no seconds")?;
-            let what = format!("DuckDB on Parquet, one shot, by {keys}, run {repetition}");
-            table.row(vec![what, format!("{seconds:.2}"), rate(options.history, seconds)]);
-        }
-    }
-    Ok(table)
-}
-
-async fn wait_built(client: &Client, events: u64) -> Result<()> {
-    let sql = "SELECT CAST(sum(folded) AS BIGINT) FROM system.views WHERE view = 'built'";
-    let end = Instant::now() + BUILD_WAIT_MAX;
-    while Instant::now() < end {
-        if client.query(sql).await?.single()? == events as i64 {
-            return Ok(());
-        }
-        tokio::time::sleep(BUILD_POLL).await;
-    }
-    anyhow::bail!("the view was not built within {BUILD_WAIT_MAX:?}")
-}
-
-/// Views that cover the questions which can be covered: name of the question, view, question over
-/// the view.
-const COVERED: [(&str, &str, &str); 12] = [
-    (
-        "scan and sum",
-        "SELECT count(*) AS n, sum(bytes) AS b, max(latency_ms) AS m FROM events",
-        "SELECT n, b, m FROM covered",
-    ),
-    (
-        "by minute",
-        "SELECT date_bin(INTERVAL '1 minute', ts) AS t, count(*) AS n, sum(bytes) AS b, \
-         avg(latency_ms) AS l FROM events GROUP BY date_bin(INTERVAL '1 minute', ts)",
-        "SELECT t, n, b, l FROM covered ORDER BY t",
-    ),
-    (
-        "5 minutes by service",
-        "SELECT date_bin(INTERVAL '5 minute', ts) AS t, service, count(*) AS n, sum(bytes) AS b \
-         FROM events GROUP BY date_bin(INTERVAL '5 minute', ts), service",
-        "SELECT t, service, n, b FROM covered ORDER BY t, service",
-    ),
-    (
-        "top 10 addresses",
-        "SELECT url, count(*) AS n, sum(bytes) AS b FROM events GROUP BY url",
-        "SELECT url, n, b FROM covered ORDER BY n DESC, url LIMIT 10",
-    ),
-    (
-        "approximate distinct users",
-        "SELECT service, approx_distinct(user_id) AS u FROM events GROUP BY service",
-        "SELECT service, u FROM covered ORDER BY service",
-    ),
-    (
-        "latency quantiles",
-        "SELECT service, approx_percentile_cont(0.5) WITHIN GROUP (ORDER BY latency_ms) AS p50, \
-         approx_percentile_cont(0.95) WITHIN GROUP (ORDER BY latency_ms) AS p95, \
-         approx_percentile_cont(0.99) WITHIN GROUP (ORDER BY latency_ms) AS p99 FROM events \
-         GROUP BY service",
-        "SELECT service, p50, p95, p99 FROM covered ORDER BY service",
-    ),
-    (
-        "errors of one hour by host",
-        "SELECT host, date_bin(INTERVAL '1 hour', ts) AS t, count(*) AS n, avg(latency_ms) AS l \
-         FROM events WHERE status >= 500 GROUP BY host, date_bin(INTERVAL '1 hour', ts)",
-        "SELECT host, n, l FROM covered WHERE t = TIMESTAMP '2026-11-01 06:00:00' \
-         ORDER BY n DESC, host LIMIT 20",
-    ),
-    (
-        "error rate by hour",
-        "SELECT date_bin(INTERVAL '1 hour', ts) AS t, service, \
-         sum(CASE WHEN status >= 500 THEN 1 ELSE 0 END) AS e, count(*) AS n FROM events \
-         GROUP BY date_bin(INTERVAL '1 hour', ts), service",
-        "SELECT t, service, e * 1.0 / n AS r FROM covered ORDER BY t, service",
-    ),
-    (
-        "1 M groups",
-        "SELECT user_id, count(*) AS n, sum(bytes) AS b FROM events GROUP BY user_id",
-        "SELECT user_id, n, b FROM covered ORDER BY n DESC, user_id LIMIT 10",
-    ),
-    (
-        "join with 2,000 hosts",
-        "SELECT host, count(*) AS n, sum(bytes) AS b FROM events GROUP BY host",
-        "SELECT h.team, h.dc, sum(e.n) AS n, sum(e.b) AS b FROM covered e \
-         JOIN hosts h ON e.host = h.host GROUP BY h.team, h.dc ORDER BY h.team, h.dc",
-    ),
-    (
-        "one host, one hour",
-        "SELECT host, date_bin(INTERVAL '1 minute', ts) AS t, count(*) AS n, max(latency_ms) AS m \
-         FROM events GROUP BY host, date_bin(INTERVAL '1 minute', ts)",
-        "SELECT t, n, m FROM covered WHERE host = 'host-0042' \
-         AND t >= TIMESTAMP '2026-11-01 12:00:00' AND t < TIMESTAMP '2026-11-01 13:00:00' \
-         ORDER BY t",
-    ),
-    (
-        "last seen by host",
-        "SELECT host, max(ts) AS last, count(*) AS n FROM events GROUP BY host",
-        "SELECT host, last, n FROM covered ORDER BY n DESC, host LIMIT 10",
-    ),
-];
-
-/// The questions that a view can cover, beside DuckDB's tables with the raw rows.
-async fn questions(options: &ViewsOptions, node: &Node) -> Result<Table> {
-    let head = ["question", "view ms", "raw rows ms", "DuckDB's tables ms", "view of DuckDB"];
-    let title = format!("12 questions over {} rows, answered by views; medians", options.history);
-    let mut table = Table::new(title, &head);
-    let client = node.client().await?;
-    let mut peer = queries::peer("tables", options.history).await?;
-    let (mut total, mut theirs_total) = (0.0, 0.0);
-    for (name, view, asked) in COVERED {
-        let question = QUESTIONS.iter().find(|question| question.name == name);
-        let question = question.with_context(|| format!("there is no question {name:?}"))?;
-        client.query(&format!("CREATE MATERIALIZED VIEW covered AS {view}")).await?;
-        let mut times = [Vec::new(), Vec::new(), Vec::new()];
-        for repetition in 0..=options.repeat {
-            let view_seconds = timed(&client, asked).await?;
-            let raw_seconds = timed(&client, &question.sql(Dialect::Alluvium)).await?;
-            let answer = peer.ask(&json!({ "sql": question.sql(Dialect::DuckDb) })).await?;
-            let peer_seconds = answer["seconds"].as_f64().context("no seconds")?;
-            // The first warms up, and waits until the view is built.
-            if repetition != 0 {
-                let seconds = [view_seconds, raw_seconds, peer_seconds];
-                times.iter_mut().zip(seconds).for_each(|(all, one)| all.push(one));
-            }
-        }
-        client.query("DROP MATERIALIZED VIEW covered").await?;
-        let [ours, raw, theirs] = [0, 1, 2].map(|who: usize| measure::median(&times[who]) * 1e3);
-        total += ours;
-        theirs_total += theirs;
-        table.row(question_row(name, ours, raw, theirs));
-    }
-    table.row(question_row("**total**", total, f64::NAN, theirs_total));
-    Ok(table)
-}
-
-async fn timed(client: &Client, sql: &str) -> Result<f64> {
-    let begun = Instant::now();
-    client.query(sql).await.with_context(|| sql.to_owned())?;
-    Ok(begun.elapsed().as_secs_f64())
-}
-
-fn question_row(name: &str, ours: f64, raw: f64, theirs: f64) -> Vec<String> {
-    let raw = if raw.is_nan() { String::new() } else { format!("{raw:.1}") };
-    vec![
-        name.to_owned(),
-        format!("{ours:.2}"),
-        raw,
-        format!("{theirs:.1}"),
-        format!("{:.3}", ours / theirs),
     ]
 }

@@ -13,7 +13,7 @@ use super::checkpoint;
 use super::command::MetaCommand;
 use super::members::{Introduction, Member, Members};
 use super::outcome::{MetaOutcome, TableKind};
-use super::placement::{Placement, Placements, Report};
+use super::placement::{Placement, Placements, Report, out_of_reach};
 use super::views::{CreateView, Views};
 use crate::ids::{Epoch, GroupId, Index, NodeId, ProducerId, StreamId};
 use crate::replica::{CorruptCheckpoint, CorruptCommand, Machine};
@@ -23,6 +23,15 @@ use crate::view::ViewEntry;
 
 pub(super) const FIRST_ID: u64 = 1;
 const FIRST_EPOCH: Epoch = Epoch(1);
+
+/// Ids that the former cluster may have given out after the backup was taken. Their producers may
+/// still be there: nobody else gets these ids, or batches of one would count as retries of another.
+const PRODUCER_IDS_SKIPPED: u64 = 1 << 32;
+
+/// Lives of a producer that the former cluster may have begun after the backup was taken: more than
+/// one each second for half a year. The last of them may still send, and whoever is opened in the
+/// new cluster has to end it.
+const EPOCHS_SKIPPED: u32 = 1 << 24;
 
 /// The catalogue, the members and the placement. The default is that of a cluster which just began:
 /// nothing in it, and the meta group on its first node.
@@ -157,6 +166,21 @@ impl Meta {
         self.streams.contains_key(name) || self.view(name).is_some()
     }
 
+    /// The same catalogue for a cluster that begins with a backup, on its first node alone: who the
+    /// nodes were, and where groups lived, is forgotten.
+    #[must_use]
+    pub fn begin_again(&self) -> Meta {
+        let members = Members { version: self.members.version, ..Members::default() };
+        let groups = self.streams.values().flat_map(|stream| stream.groups.iter().copied());
+        let placements = Placements::on_first_node(groups);
+        let next_producer = self.next_producer.saturating_add(PRODUCER_IDS_SKIPPED);
+        let mut producers = self.producers.clone();
+        for producer in producers.values_mut() {
+            producer.epoch = Epoch(producer.epoch.0.saturating_add(EPOCHS_SKIPPED));
+        }
+        Meta { next_producer, producers, members, placements, ..self.clone() }
+    }
+
     fn create_stream(
         &mut self,
         definition: StreamDefinition,
@@ -172,12 +196,14 @@ impl Meta {
             (true, false) => return MetaOutcome::StreamExists { name },
             (false, _) => {}
         }
+        if let Some(reason) = out_of_reach(&definition, &self.members) {
+            return MetaOutcome::GoalOutOfReach { reason };
+        }
         let id = StreamId(take(&mut self.next_stream));
         let groups =
             (0..definition.partitions).map(|_| GroupId(take(&mut self.next_group))).collect();
         let stream = Arc::new(Stream { id, definition, groups, created_at });
-        let replicas = stream.definition.replicas;
-        self.placements.create(&stream.groups, replicas, &self.members);
+        self.placements.create(&stream, &self.members);
         self.streams.insert(name, Arc::clone(&stream));
         MetaOutcome::StreamCreated(stream)
     }
@@ -202,7 +228,11 @@ impl Meta {
 
     fn open_producer(&mut self, name: String) -> MetaOutcome {
         if let Some(producer) = self.producers.get_mut(&name) {
-            let epoch = producer.epoch.0.checked_add(1).expect("nobody opens 2^32 times");
+            // Each restore skips many lives: a cluster that goes back to hundreds of restores in a
+            // row may have none left to give.
+            let Some(epoch) = producer.epoch.0.checked_add(1) else {
+                return MetaOutcome::ProducerSpent { name };
+            };
             producer.epoch = Epoch(epoch);
             return MetaOutcome::ProducerOpened { id: producer.id, epoch: producer.epoch };
         }

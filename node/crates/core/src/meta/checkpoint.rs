@@ -3,7 +3,7 @@
 //! Layout, in the forms of [`crate::codec`]:
 //!
 //! ```text
-//! version u8 = 5 | next stream id u64 | next group id u64 | next producer id u64
+//! version u8 = 6 to 8 | next stream id u64 | next group id u64 | next producer id u64
 //! stream count u32   | each, in name order: id u64 | created_at i64 | groups: list of u64
 //!                                           | definition
 //! producer count u32 | each, in name order: name text | id u64 | epoch u32
@@ -11,39 +11,54 @@
 //! members, as in [`super::member_form`]
 //! placements, as in [`super::placement`]
 //! access, as in `super::access`
+//! surviving count u32 | each stream that survives more than a node: id u64 | survive
+//! version 7: quotas, as in `super::access`
+//! version 8: count u32 | each stream with a locality: id u64 | locality
 //! ```
 //!
 //! Versions 1 and 2 were written when a cluster was one node: they end before the members, and
 //! version 1 before the views. Their groups are on the first node. Version 3 does not say as of
 //! when placements were reported. Version 4 ends before the access: it has the built-in roles
-//! alone.
+//! alone. Before version 6 every stream survived the loss of a node, and no more. Version 7 is
+//! written where somebody has a quota, and version 8 where a stream has a locality, so that nodes
+//! which know of neither read all others.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::access::{decode_access, encode_access};
+use super::access::{decode_access, decode_quotas, encode_access, encode_quotas};
 use super::catalogue::{Meta, Producer};
-use super::definition::{decode_definition, encode_definition};
-use super::member_form::{decode_members, encode_members};
+use super::definition::{decode_definition, decode_survive, encode_definition, encode_survive};
+use super::member_form::{decode_locality, decode_members, encode_locality, encode_members};
 use super::placement::{Placements, WithAsOf};
 use super::views::{Views, WithPartitions};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{Epoch, GroupId, ProducerId, StreamId};
-use crate::stream::Stream;
+use crate::stream::{Stream, Survive};
 use crate::time::Time;
 
-const VERSION: u8 = 5;
+const VERSION: u8 = 8;
+const VERSION_WITHOUT_LOCALITY: u8 = 7;
+const VERSION_WITHOUT_QUOTAS: u8 = 6;
 const VERSION_WITHOUT_VIEWS: u8 = 1;
 const VERSION_WITHOUT_MEMBERS: u8 = 2;
 const VERSION_WITHOUT_AS_OF: u8 = 3;
 const VERSION_WITHOUT_ACCESS: u8 = 4;
+const VERSION_WITHOUT_SURVIVE: u8 = 5;
 
 /// The bytes of a state.
 pub(super) fn encode(meta: &Meta) -> Bytes {
     let mut writer = Writer::new();
-    writer.u8(VERSION);
+    let has_quotas = meta.access.roles().values().any(|role| !role.quotas.is_empty());
+    let local = || meta.streams.values().filter(|it| !it.definition.locality.is_empty());
+    let has_local = local().next().is_some();
+    writer.u8(match (has_local, has_quotas) {
+        (true, _) => VERSION,
+        (false, true) => VERSION_WITHOUT_LOCALITY,
+        (false, false) => VERSION_WITHOUT_QUOTAS,
+    });
     writer.u64(meta.next_stream);
     writer.u64(meta.next_group);
     writer.u64(meta.next_producer);
@@ -67,6 +82,22 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
     encode_members(&mut writer, &meta.members);
     meta.placements.encode(&mut writer);
     encode_access(&mut writer, &meta.access);
+    let surviving = || meta.streams.values().filter(|it| it.definition.survive != Survive::Node);
+    writer.count(surviving().count());
+    for stream in surviving() {
+        writer.u64(stream.id.0);
+        encode_survive(&mut writer, stream.definition.survive);
+    }
+    if has_quotas || has_local {
+        encode_quotas(&mut writer, &meta.access);
+    }
+    if has_local {
+        writer.count(local().count());
+        for stream in local() {
+            writer.u64(stream.id.0);
+            encode_locality(&mut writer, &stream.definition.locality);
+        }
+    }
     writer.finish()
 }
 
@@ -108,10 +139,43 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
         let is_table = |name: &str| meta.is_table(name);
         meta.access = Arc::new(decode_access(&mut reader, &is_table)?);
     }
+    if VERSION_WITHOUT_SURVIVE < version {
+        decode_surviving(&mut reader, &mut meta)?;
+    }
+    if VERSION_WITHOUT_QUOTAS < version {
+        decode_quotas(&mut reader, Arc::make_mut(&mut meta.access))?;
+    }
+    if VERSION_WITHOUT_LOCALITY < version {
+        decode_local(&mut reader, &mut meta)?;
+    }
     reader.end()?;
     check_ids(&meta)?;
     meta.views.check(&meta.streams)?;
     Ok(meta)
+}
+
+fn decode_surviving(reader: &mut Reader<'_>, meta: &mut Meta) -> Result<(), Malformed> {
+    for _ in 0..reader.count(9)? {
+        let id = StreamId(reader.u64()?);
+        let survive = decode_survive(reader)?;
+        let Some(stream) = meta.streams.values_mut().find(|stream| stream.id == id) else {
+            return Err(Malformed::inconsistent(format!("{id} survives and is not there")));
+        };
+        Arc::make_mut(stream).definition.survive = survive;
+    }
+    Ok(())
+}
+
+fn decode_local(reader: &mut Reader<'_>, meta: &mut Meta) -> Result<(), Malformed> {
+    for _ in 0..reader.count(12)? {
+        let id = StreamId(reader.u64()?);
+        let locality = decode_locality(reader)?;
+        let Some(stream) = meta.streams.values_mut().find(|stream| stream.id == id) else {
+            return Err(Malformed::inconsistent(format!("{id} is local and is not there")));
+        };
+        Arc::make_mut(stream).definition.locality = locality;
+    }
+    Ok(())
 }
 
 fn decode_stream(reader: &mut Reader<'_>) -> Result<Stream, Malformed> {

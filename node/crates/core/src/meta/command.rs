@@ -24,6 +24,8 @@
 //! kind 18, moved as of:      group u64 | voters: nodes | as_of u64 | by u64
 //! kind 19, access:        command of roles, grants and policies, as in `access::form`
 //! kind 20, owned:         owner text | create stream or create view, as bytes
+//! kind 21, create stream that survives more than a node: survive | as kind 1
+//! kind 22, create stream with a locality: survive | locality | as kind 1
 //! ```
 //!
 //! Introduction, state and nodes are as in `member_form`.
@@ -31,7 +33,9 @@
 use bytes::Bytes;
 
 use super::access::{AccessCommand, decode_access_command, encode_access_command};
-use super::definition::{decode_definition, encode_definition};
+use super::definition::{
+    decode_beside, decode_definition, decode_survive, encode_beside, encode_definition,
+};
 use super::member_form::{
     decode_introduction, decode_nodes, decode_state, encode_introduction, encode_nodes,
     encode_state,
@@ -42,7 +46,7 @@ use super::view_form::{decode_view_definition, encode_view_definition};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{GroupId, Index, NodeId, PartitionNumber, ViewId};
 use crate::replica::CorruptCommand;
-use crate::stream::StreamDefinition;
+use crate::stream::{StreamDefinition, Survive};
 use crate::time::Time;
 use crate::view::ViewDefinition;
 
@@ -235,6 +239,8 @@ const KIND_RAISE_VERSION: u8 = 17;
 const KIND_MOVED: u8 = 18;
 const KIND_ACCESS: u8 = 19;
 const KIND_OWNED: u8 = 20;
+const KIND_CREATE_SURVIVING: u8 = 21;
+const KIND_CREATE_LOCAL: u8 = 22;
 
 impl MetaCommand {
     /// The bytes of this command.
@@ -243,13 +249,22 @@ impl MetaCommand {
         let mut writer = Writer::new();
         writer.u8(VERSION);
         writer.u8(self.kind());
+        if let MetaCommand::CreateStream { definition, .. } = self {
+            encode_beside(&mut writer, definition);
+        }
         self.encode_body(&mut writer);
         writer.finish()
     }
 
     fn kind(&self) -> u8 {
         match self {
-            MetaCommand::CreateStream { .. } => KIND_CREATE_STREAM,
+            MetaCommand::CreateStream { definition, .. } if !definition.locality.is_empty() => {
+                KIND_CREATE_LOCAL
+            }
+            MetaCommand::CreateStream { definition, .. } => match definition.survive {
+                Survive::Node => KIND_CREATE_STREAM,
+                Survive::Zone | Survive::Region => KIND_CREATE_SURVIVING,
+            },
             MetaCommand::DropStream { .. } => KIND_DROP_STREAM,
             MetaCommand::OpenProducer { .. } => KIND_OPEN_PRODUCER,
             MetaCommand::CreateView { .. } => KIND_CREATE_VIEW,
@@ -354,7 +369,9 @@ fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
     let at = reader.position();
     let kind = reader.u8()?;
     let command = match kind {
-        KIND_CREATE_STREAM..=KIND_CANCEL_VIEW => decode_of_tables(kind, &mut reader)?,
+        KIND_CREATE_STREAM..=KIND_CANCEL_VIEW | KIND_CREATE_SURVIVING..=KIND_CREATE_LOCAL => {
+            decode_of_tables(kind, &mut reader)?
+        }
         KIND_JOIN..=KIND_MOVED => decode_of_cluster(kind, &mut reader)?,
         KIND_ACCESS => MetaCommand::Access(decode_access_command(&mut reader)?),
         KIND_OWNED => decode_owned(&mut reader)?,
@@ -373,6 +390,7 @@ fn decode_owned(reader: &mut Reader<'_>) -> Result<MetaCommand, Malformed> {
     let bytes = reader.bytes()?;
     match bytes.get(1) {
         Some(&(KIND_CREATE_STREAM | KIND_CREATE_VIEW)) => {}
+        Some(&(KIND_CREATE_SURVIVING | KIND_CREATE_LOCAL)) => {}
         _ => return Err(Malformed::inconsistent("only streams and views have an owner")),
     }
     Ok(MetaCommand::Owned { owner, create: Box::new(decode(bytes)?) })
@@ -381,10 +399,16 @@ fn decode_owned(reader: &mut Reader<'_>) -> Result<MetaCommand, Malformed> {
 /// Reads what changes streams, producers and views.
 fn decode_of_tables(kind: u8, reader: &mut Reader<'_>) -> Result<MetaCommand, Malformed> {
     let command = match kind {
-        KIND_CREATE_STREAM => {
+        KIND_CREATE_STREAM | KIND_CREATE_SURVIVING | KIND_CREATE_LOCAL => {
+            let (survive, locality) = match kind {
+                KIND_CREATE_STREAM => (Survive::Node, Vec::new()),
+                KIND_CREATE_SURVIVING => (decode_survive(reader)?, Vec::new()),
+                _ => decode_beside(reader)?,
+            };
             let if_not_exists = reader.flag()?;
             let created_at = Time(reader.i64()?);
             let definition = decode_definition(reader)?;
+            let definition = StreamDefinition { survive, locality, ..definition };
             MetaCommand::CreateStream { definition, if_not_exists, created_at }
         }
         KIND_DROP_STREAM => {

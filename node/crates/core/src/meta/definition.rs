@@ -5,16 +5,19 @@
 //! ```text
 //! definition: name text | column list | partition_by: list of u32 | event_time: optional u32
 //!             | partitions u32 | retention in microseconds: optional u64 | replicas u32
+//! survive:    u8, 1 zone, 2 region; not in the definition: beside it where it is not a node
+//! locality:   as in `member_form`; beside the definition too, where there is one
 //! column:     name text | nullable flag | type
 //! type:       tag u8, then numeric: precision u8, scale u8; list: type; struct: column list
 //! ```
 
 use std::time::Duration;
 
+use super::member_form::{decode_locality, encode_locality};
 use super::names::check_name;
 use crate::codec::{Malformed, Reader, Writer};
 use crate::schema::{Column, ColumnType, StreamSchema};
-use crate::stream::{PARTITIONS_MAX, StreamDefinition};
+use crate::stream::{PARTITIONS_MAX, StreamDefinition, Survive};
 
 /// How deep lists and structs may stand in each other: deeper than anyone reads, shallow enough for
 /// every stack.
@@ -87,7 +90,46 @@ pub fn encode_definition(writer: &mut Writer, definition: &StreamDefinition) {
     writer.u32(definition.replicas);
 }
 
-/// Reads a definition and checks it.
+/// Writes what a command has beside the definition: what the stream survives, where that is more
+/// than a node or the stream has a locality, which comes next.
+pub(super) fn encode_beside(writer: &mut Writer, definition: &StreamDefinition) {
+    let StreamDefinition { survive, locality, .. } = definition;
+    if *survive != Survive::Node || !locality.is_empty() {
+        encode_survive(writer, *survive);
+    }
+    if !locality.is_empty() {
+        encode_locality(writer, locality);
+    }
+}
+
+/// Reads what [`encode_beside`] wrote of a stream that has a locality.
+pub(super) fn decode_beside(
+    reader: &mut Reader<'_>,
+) -> Result<(Survive, Vec<(String, String)>), Malformed> {
+    Ok((decode_survive(reader)?, decode_locality(reader)?))
+}
+
+/// Writes what a stream survives.
+pub(super) fn encode_survive(writer: &mut Writer, survive: Survive) {
+    writer.u8(match survive {
+        Survive::Node => 0,
+        Survive::Zone => 1,
+        Survive::Region => 2,
+    });
+}
+
+/// Reads what a stream survives.
+pub(super) fn decode_survive(reader: &mut Reader<'_>) -> Result<Survive, Malformed> {
+    let at = reader.position();
+    match reader.u8()? {
+        0 => Ok(Survive::Node),
+        1 => Ok(Survive::Zone),
+        2 => Ok(Survive::Region),
+        found => Err(Malformed::Unknown { what: "survival goal", found: u64::from(found), at }),
+    }
+}
+
+/// Reads a definition and checks it. What the stream survives, and where it stays, stand elsewhere.
 pub fn decode_definition(reader: &mut Reader<'_>) -> Result<StreamDefinition, Malformed> {
     let name = reader.text()?.to_owned();
     let columns = decode_columns(reader, 0)?;
@@ -115,6 +157,8 @@ pub fn decode_definition(reader: &mut Reader<'_>) -> Result<StreamDefinition, Ma
         partitions,
         retention,
         replicas,
+        survive: Survive::Node,
+        locality: Vec::new(),
     };
     check_definition(&definition)?;
     Ok(definition)

@@ -5,8 +5,9 @@
 //!
 //! ```text
 //! introduction: token 16 bytes, little-endian | name text
-//!               | addresses: client, peer, http, pg text | locality: list of key text, value text
+//!               | addresses: client, peer, http, pg text | locality
 //!               | versions: min u32, max u32 | at i64
+//! locality:     list of key text, value text
 //! member:       node u64 | state u8 | alive flag | introduction, its time is changed_at
 //! members:      next id u64 | version u32 | list of member
 //! state:        1 active, 2 draining, 3 leaving, 4 removed
@@ -164,14 +165,29 @@ pub(super) fn encode_introduction(
     for address in [client, peer, http, pg] {
         writer.text(address);
     }
+    encode_locality(writer, locality);
+    writer.u32(versions.0);
+    writer.u32(versions.1);
+    writer.i64(at.0);
+}
+
+/// Writes a locality.
+pub(super) fn encode_locality(writer: &mut Writer, locality: &Locality) {
     writer.count(locality.len());
     for (key, value) in locality {
         writer.text(key);
         writer.text(value);
     }
-    writer.u32(versions.0);
-    writer.u32(versions.1);
-    writer.i64(at.0);
+}
+
+/// Reads a locality and checks it.
+pub(super) fn decode_locality(reader: &mut Reader<'_>) -> Result<Locality, Malformed> {
+    let mut locality = Locality::new();
+    for _ in 0..reader.count(TIER_BYTES_MIN)? {
+        locality.push((reader.text()?.to_owned(), reader.text()?.to_owned()));
+    }
+    check_locality(&locality).map_err(|invalid| Malformed::inconsistent(invalid.to_string()))?;
+    Ok(locality)
 }
 
 /// Reads what a node says about itself and checks it.
@@ -186,10 +202,7 @@ pub(super) fn decode_introduction(reader: &mut Reader<'_>) -> Result<Introductio
         http: reader.text()?.to_owned(),
         pg: reader.text()?.to_owned(),
     };
-    let mut locality = Locality::new();
-    for _ in 0..reader.count(TIER_BYTES_MIN)? {
-        locality.push((reader.text()?.to_owned(), reader.text()?.to_owned()));
-    }
+    let locality = decode_locality(reader)?;
     let versions = (reader.u32()?, reader.u32()?);
     check_member(&name, &addresses, &locality, versions)
         .map_err(|invalid| Malformed::inconsistent(invalid.to_string()))?;

@@ -11,6 +11,7 @@ use std::fmt;
 
 use super::catalogue::take;
 use super::outcome::MetaOutcome;
+use super::version::FIRST_VERSION;
 use crate::ids::{GroupId, NodeId};
 use crate::time::Time;
 
@@ -20,8 +21,6 @@ pub const MEMBERS_MAX: usize = 256;
 
 /// The node that began the cluster. It never asked for an id.
 pub const FIRST_NODE: NodeId = NodeId(1);
-
-const FIRST_VERSION: u32 = 1;
 
 /// Groups named in an answer that people read.
 const GROUPS_NAMED_MAX: usize = 3;
@@ -163,7 +162,7 @@ impl Members {
             Some(member) if member.token != introduction.token => {
                 let reason = format!(
                     "{node} is \"{}\" with another data directory; this one is a copy, or of \
-                     another cluster",
+                     another cluster; start with an empty one to join as another node",
                     member.name
                 );
                 return refused(reason);

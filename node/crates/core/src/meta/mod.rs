@@ -10,7 +10,7 @@
 //! name may be, [`definition`], [`view_form`] and [`member_form`] are the stored forms of streams,
 //! views and members, [`access`] says who may touch what, `checkpoint` is the stored form of all.
 //! [`locality`] says how far from each other nodes stand, [`plan`](mod@plan) what is to be moved
-//! next.
+//! next, [`version`] what not every member may know yet.
 
 pub mod access;
 pub mod catalogue;
@@ -24,6 +24,7 @@ pub mod names;
 pub mod outcome;
 pub mod placement;
 pub mod plan;
+pub mod version;
 pub mod view_form;
 mod views;
 
@@ -35,4 +36,5 @@ pub use names::{InvalidName, check_member_name, check_name, check_producer_name,
 pub use outcome::{MetaOutcome, TableKind};
 pub use placement::Placement;
 pub use plan::{NodeReport, plan};
+pub use version::NotSpokenYet;
 pub use view_form::{InvalidView, check_view};

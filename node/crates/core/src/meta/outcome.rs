@@ -20,6 +20,11 @@ pub enum MetaOutcome {
         /// The name.
         name: String,
     },
+    /// There are too few nodes or sites for what the stream shall survive; nothing changed.
+    GoalOutOfReach {
+        /// What is needed and what there is, for people.
+        reason: String,
+    },
     /// The stream is gone; its groups are to be stopped and removed.
     StreamDropped(Arc<Stream>),
     /// There is no such stream; nothing changed.
@@ -35,6 +40,11 @@ pub enum MetaOutcome {
         id: ProducerId,
         /// 1 for the first life.
         epoch: Epoch,
+    },
+    /// The producer has had every life there is; nothing changed.
+    ProducerSpent {
+        /// The name.
+        name: String,
     },
     /// The view is there, new. Readers see it.
     ViewCreated(Arc<View>),

@@ -23,12 +23,14 @@
 
 use std::collections::BTreeMap;
 
-use super::locality::Closeness;
+use super::locality::{Closeness, SITES_NEEDED, is_within, sites_lacking};
 use super::member_form::{decode_nodes, encode_nodes};
 use super::members::{FIRST_NODE, Member, MemberState, Members};
 use super::outcome::MetaOutcome;
+use super::version::PLACED_ON_ABSENT;
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{GroupId, Index, NodeId};
+use crate::stream::{Stream, StreamDefinition, Survive};
 
 /// Fewest replicas that survive the loss of one. Two would need both to agree, so they would be
 /// less available than one.
@@ -137,10 +139,10 @@ impl Placements {
     }
 
     /// Places the partitions of a new stream.
-    pub fn create(&mut self, groups: &[GroupId], replicas: u32, members: &Members) {
+    pub fn create(&mut self, stream: &Stream, members: &Members) {
         let mut loads = Loads::of(&self.rows);
-        for &group in groups {
-            let placement = place_new(&members.rows, &loads, replicas);
+        for &group in &stream.groups {
+            let placement = place_new(members, &loads, &stream.definition);
             loads.add(&placement, 1);
             self.rows.insert(group, placement);
         }
@@ -246,7 +248,8 @@ impl Placements {
         Ok(Placements { rows, as_of })
     }
 
-    /// What stood in checkpoints of one node, which did not say where its groups are.
+    /// Where a cluster of one node has its groups: one that begins with a backup, or whose
+    /// checkpoint is from before these said where groups are.
     pub fn on_first_node(groups: impl Iterator<Item = GroupId>) -> Placements {
         let placement = Placement::new(vec![FIRST_NODE], FIRST_NODE);
         let groups = groups.chain([GroupId::META]);
@@ -337,44 +340,121 @@ pub(super) fn replica_count(asked: u32, nodes: usize) -> usize {
 }
 
 /// Where a new partition begins: on nodes that take more, as far from each other as they can be and
-/// on those that hold least.
-fn place_new(members: &BTreeMap<NodeId, Member>, loads: &Loads, asked: u32) -> Placement {
-    let candidates = candidates(members);
+/// on those that hold least. One of them owns it.
+fn place_new(members: &Members, loads: &Loads, definition: &StreamDefinition) -> Placement {
+    let candidates = candidates(&members.rows, &definition.locality);
     let mut nodes: Vec<&Member> = Vec::new();
-    for _ in 0..replica_count(asked, candidates.len()) {
-        nodes.extend(best(&candidates, &nodes, loads));
+    for _ in 0..replica_count(definition.replicas, candidates.len()) {
+        nodes.extend(best(&candidates, &nodes, loads, definition.survive));
+    }
+    if PLACED_ON_ABSENT <= members.version
+        && let Some(more) = with_others(members, &candidates, loads, definition)
+    {
+        nodes = more;
     }
     let nodes = ascending(nodes.into_iter().map(|member| member.node).collect());
-    let leader = nodes.iter().copied().min_by_key(|&node| (loads.leaders_on(node), node));
+    let owners = candidates.iter().map(|member| member.node).filter(|node| nodes.contains(node));
+    let leader = owners.min_by_key(|&node| (loads.leaders_on(node), node));
     match leader {
         Some(leader) => Placement::new(nodes, leader),
         None => Placement::new(vec![FIRST_NODE], FIRST_NODE),
     }
 }
 
-/// Who of the candidates shall have the next replica of a group: who stands farthest from those
-/// that have one, then who holds least, then who owns least.
+/// The nodes for a new partition that shall have more replicas than `candidates` can hold. Others
+/// that stay get the rest, first those that are alive, as long as most of all are: who is away gets
+/// what it missed when it is back. With fewer replicas until then, a loss more would be one of
+/// events.
+fn with_others<'a>(
+    members: &'a Members,
+    candidates: &[&'a Member],
+    loads: &Loads,
+    definition: &StreamDefinition,
+) -> Option<Vec<&'a Member>> {
+    let stays = |member: &&Member| {
+        matches!(member.state, MemberState::Active | MemberState::Draining)
+            && is_within(member, &definition.locality)
+    };
+    let (alive, away): (Vec<&Member>, Vec<&Member>) =
+        members.rows.values().filter(stays).partition(|member| member.alive);
+    let wanted = replica_count(definition.replicas, alive.len() + away.len());
+    if wanted <= replica_count(definition.replicas, candidates.len()) {
+        return None;
+    }
+    let mut nodes: Vec<&Member> = Vec::new();
+    for choice in [candidates, alive.as_slice(), away.as_slice()] {
+        while nodes.len() < wanted
+            && let Some(next) = best(choice, &nodes, loads, definition.survive)
+        {
+            nodes.push(next);
+        }
+    }
+    let alive = nodes.iter().filter(|member| member.alive).count();
+    nodes.truncate((2 * alive).saturating_sub(1));
+    (REPLICAS_MIN_TO_SURVIVE <= nodes.len()).then_some(nodes)
+}
+
+/// Why a new stream could not survive what it shall, or be where it shall. Refused then, rather
+/// than created: it would take no event, and one that took some could not keep its promise.
+pub(super) fn out_of_reach(definition: &StreamDefinition, members: &Members) -> Option<String> {
+    let (survive, asked) = (definition.survive, definition.replicas);
+    let candidates = candidates(&members.rows, &definition.locality);
+    let tiers: Vec<String> =
+        definition.locality.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let place = tiers.join(",");
+    if candidates.is_empty() && !place.is_empty() {
+        return Some(format!("locality = '{place}': no node stands there"));
+    }
+    if survive == Survive::Node {
+        return None;
+    }
+    let site = survive.name();
+    if asked < 2 {
+        return Some(format!(
+            "survive = '{site}' needs replicas on several nodes, not replicas = 1"
+        ));
+    }
+    let found = SITES_NEEDED - sites_lacking(survive, candidates.iter().copied());
+    let nodes = candidates.len();
+    let is_in_reach = REPLICAS_MIN_TO_SURVIVE <= nodes && found == SITES_NEEDED;
+    let within = if place.is_empty() { place } else { format!(" in {place}") };
+    (!is_in_reach).then(|| {
+        format!(
+            "survive = '{site}' needs {REPLICAS_MIN_TO_SURVIVE} nodes in {SITES_NEEDED} {site}s; \
+             nodes that take replicas{within}: {nodes}, {site}s in their localities: {found}"
+        )
+    })
+}
+
+/// Who of the candidates shall have the next replica of a group: who adds a site that is lacking,
+/// then who stands farthest from those that have one, then who holds least, then who owns least.
 pub(super) fn best<'a>(
     candidates: &[&'a Member],
     holders: &[&Member],
     loads: &Loads,
+    survive: Survive,
 ) -> Option<&'a Member> {
     let has_none = |member: &Member| holders.iter().all(|holder| holder.node != member.node);
     let free = candidates.iter().copied().filter(|member| has_none(member));
     free.min_by_key(|member| {
         let load = (loads.replicas_on(member.node), loads.leaders_on(member.node));
-        (Closeness::to_others(member, holders), load, member.node)
+        let lacking = sites_lacking(survive, holders.iter().copied().chain([*member]));
+        (lacking, Closeness::to_others(member, holders), load, member.node)
     })
 }
 
-/// Who can be given a new partition: a stream must be somewhere, so where nobody takes more, the
-/// next best do.
-fn candidates(members: &BTreeMap<NodeId, Member>) -> Vec<&Member> {
+/// Who can be given a new partition that stays within a locality: a stream must be somewhere, so
+/// where nobody takes more, the next best do.
+fn candidates<'a>(
+    members: &'a BTreeMap<NodeId, Member>,
+    locality: &[(String, String)],
+) -> Vec<&'a Member> {
     let is_draining = |member: &Member| member.state == MemberState::Draining && member.alive;
     let choices: [&dyn Fn(&Member) -> bool; 3] =
         [&Member::takes_more, &is_draining, &Member::stands];
     for choice in choices {
-        let chosen: Vec<_> = members.values().filter(|member| choice(member)).collect();
+        let within = members.values().filter(|member| is_within(member, locality));
+        let chosen: Vec<_> = within.filter(|member| choice(member)).collect();
         if !chosen.is_empty() {
             return chosen;
         }

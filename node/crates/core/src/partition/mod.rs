@@ -19,5 +19,8 @@ pub mod state;
 
 pub use command::{Append, Command, Part, Stamp};
 pub use cut::CutPolicy;
-pub use producers::{PRODUCER_IDLE_MAX, ProducerState, REMEMBERED_MAX, Remembered};
+pub use producers::{
+    NO_LIFE, PRODUCER_IDLE_MAX, ProducerState, REMEMBERED_MAX, Remembered, goes_on,
+    is_half_forgotten,
+};
 pub use state::{Appended, Outcome, PartOutcome, Partition};

@@ -11,7 +11,10 @@
 //! then on. Sequences go on over epochs.
 //!
 //! A producer idle for [`PRODUCER_IDLE_MAX`] is forgotten, by the times in the log only. It is then
-//! as one that was never seen: its next batch must have sequence 0.
+//! as one that was never seen: its next batch must have sequence 0. That holds from that moment on,
+//! whenever the owner next puts the time into the log: partitions do so at different times, and one
+//! that still knew the producer would take its new batches for old ones. Where it last heard of the
+//! producer later than others did, it still knows it: see [`is_half_forgotten`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -28,6 +31,18 @@ pub const REMEMBERED_MAX: usize = 8;
 /// How long a producer may be silent before it is forgotten: longer than a long weekend of a
 /// stopped client, short enough that producers of one-off jobs do not pile up.
 pub const PRODUCER_IDLE_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// Partitions that differ by more batches of a producer than this did not just miss some that were
+/// under way: one of them has forgotten it, and others have not.
+const BATCHES_UNDER_WAY_MAX: u64 = 1_024;
+
+/// The same where one of them expects the first batch of all: that is what it does when it has
+/// forgotten the producer, so only those count that one client may have sent before any answer.
+const FIRST_BATCHES_MAX: u64 = 2 * REMEMBERED_MAX as u64;
+
+/// A life older than all: a fence by it ends none, and says what a partition knows of a producer.
+/// One that does not know the producer shows this as the newest life seen, until another begins.
+pub const NO_LIFE: Epoch = Epoch(0);
 
 /// What a partition knows of one producer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +83,31 @@ pub(super) enum Verdict {
     OutOfSequence { expected: Sequence },
 }
 
+/// Where a producer goes on that was opened again, by the batches that the partitions of its stream
+/// expect: those of `[first, end)` are in some of them and not in others, and it goes on with
+/// `first`. Nothing where they contradict each other: to some of them, its new batches would be old
+/// ones.
+#[must_use]
+pub fn goes_on(expected: impl IntoIterator<Item = Sequence>) -> Option<(Sequence, Sequence)> {
+    let mut expected = expected.into_iter();
+    let one = expected.next().unwrap_or_default();
+    let (first, end) =
+        expected.fold((one, one), |(first, end), next| (first.min(next), end.max(next)));
+    let under_way_max =
+        if first == Sequence(0) { FIRST_BATCHES_MAX } else { BATCHES_UNDER_WAY_MAX };
+    (end.0 - first.0 <= under_way_max).then_some((first, end))
+}
+
+/// Whether some partitions of a stream have forgotten a producer and others hold batches of it,
+/// which its new ones would be taken for. Told by what they answer to a fence by [`NO_LIFE`],
+/// before another life begins: every partition is fenced before a producer sends its first batch,
+/// so one that does not know the producer has forgotten it, and did not just miss a batch.
+#[must_use]
+pub fn is_half_forgotten(states: &[ProducerState]) -> bool {
+    let is_unknown_to_some = states.iter().any(|state| state.epoch == NO_LIFE);
+    is_unknown_to_some && states.iter().any(|state| state.next != Sequence(0))
+}
+
 /// The producers of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Producers {
@@ -79,6 +119,10 @@ impl ProducerState {
     #[must_use]
     pub fn position(&self) -> u64 {
         self.window.back().map_or(0, |batch| batch.position)
+    }
+
+    fn is_idle(&self, now: Time) -> bool {
+        PRODUCER_IDLE_MAX <= now.since(self.last_appended_at)
     }
 
     fn find(&self, sequence: Sequence) -> Option<&Remembered> {
@@ -96,7 +140,8 @@ impl Producers {
     }
 
     /// Judges a batch by its stamp and lets a newer epoch take over.
-    pub fn judge(&mut self, stamp: &Stamp) -> Verdict {
+    pub fn judge(&mut self, stamp: &Stamp, now: Time) -> Verdict {
+        self.forget_if_idle(stamp.producer, now);
         let Some(known) = self.by_id.get_mut(&stamp.producer) else {
             return match stamp.sequence {
                 Sequence(0) => Verdict::Next,
@@ -131,6 +176,7 @@ impl Producers {
 
     /// Lets an epoch take over where it is newer, and says what is known of its producer.
     pub fn fence(&mut self, producer: ProducerId, epoch: Epoch, now: Time) -> &ProducerState {
+        self.forget_if_idle(producer, now);
         let state = self.known(producer, epoch, now);
         state.epoch = state.epoch.max(epoch);
         state.last_appended_at = now;
@@ -148,7 +194,13 @@ impl Producers {
 
     /// Forgets who has been idle for [`PRODUCER_IDLE_MAX`].
     pub fn expire(&mut self, now: Time) {
-        self.by_id.retain(|_, state| now.since(state.last_appended_at) < PRODUCER_IDLE_MAX);
+        self.by_id.retain(|_, state| !state.is_idle(now));
+    }
+
+    fn forget_if_idle(&mut self, producer: ProducerId, now: Time) {
+        if self.by_id.get(&producer).is_some_and(|state| state.is_idle(now)) {
+            self.by_id.remove(&producer);
+        }
     }
 
     pub fn encode(&self, writer: &mut Writer) {
@@ -220,6 +272,42 @@ mod tests {
             writer.u64(number);
         }
         writer.finish().to_vec()
+    }
+
+    #[test]
+    fn a_producer_goes_on_with_what_was_under_way() {
+        let goes_on = |expected: &[u64]| {
+            let found = goes_on(expected.iter().copied().map(Sequence));
+            found.map(|(first, end)| (first.0, end.0))
+        };
+        assert_eq!(goes_on(&[]), Some((0, 0)));
+        assert_eq!(goes_on(&[7, 7]), Some((7, 7)));
+        assert_eq!(goes_on(&[5_007, 5_000, 5_008]), Some((5_000, 5_008)));
+        assert_eq!(goes_on(&[3, 0]), Some((0, 3)), "its first batches did not reach everybody");
+        assert_eq!(goes_on(&[5_000, 0, 5_000]), None, "the second would take 5,000 batches twice");
+        assert_eq!(goes_on(&[100, 0]), None, "the first would take 100 new batches for old ones");
+    }
+
+    #[test]
+    fn who_has_forgotten_a_producer_is_told_from_who_missed_its_first_batch() {
+        const PRODUCER: ProducerId = ProducerId(7);
+        let ask = |partitions: &mut [Producers; 2]| {
+            let fences = partitions.iter_mut().map(|it| it.fence(PRODUCER, NO_LIFE, Time(1)));
+            is_half_forgotten(&fences.cloned().collect::<Vec<_>>())
+        };
+        let mut partitions = [Producers::default(), Producers::default()];
+        assert!(!ask(&mut partitions), "nobody has seen it");
+        let epoch = Epoch(1);
+        for partition in &mut partitions {
+            partition.fence(PRODUCER, epoch, Time(1));
+        }
+        let stamp = Stamp { producer: PRODUCER, epoch, sequence: Sequence(0), position: 0 };
+        partitions[0].applied(&stamp, Offset(0), Offset(1), Time(1));
+        assert!(!ask(&mut partitions), "its first batch did not reach the second");
+        let idle = i64::try_from(PRODUCER_IDLE_MAX.as_micros()).unwrap();
+        partitions[1].expire(Time(1 + idle));
+        assert!(ask(&mut partitions), "the second has forgotten it");
+        assert!(ask(&mut partitions), "asking changes nothing");
     }
 
     #[test]

@@ -152,7 +152,7 @@ impl Partition {
             self.end = end;
             return PartOutcome::Appended { first, end };
         };
-        match self.producers.judge(stamp) {
+        match self.producers.judge(stamp, self.time) {
             Verdict::Next => {
                 self.producers.applied(stamp, first, end, self.time);
                 self.end = end;

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::sites::Sites;
 use crate::ids::{GroupId, Index, NodeId, Term};
 
 /// Bytes of entries in one message: large enough to fill a link, small enough that heartbeats
@@ -40,6 +41,8 @@ pub struct ReplicaConfig {
     /// Size of the log kept in memory, beyond what a checkpoint needs, for members that are alive
     /// and behind. Who is further behind must fetch a checkpoint.
     pub retained_bytes_max: u64,
+    /// Where entries must be before they are acknowledged; [`super::Input::Sites`] changes it.
+    pub sites: Sites,
 }
 
 impl ReplicaConfig {
@@ -57,6 +60,7 @@ impl ReplicaConfig {
             election_ticks: 10..20,
             heartbeat_ticks: 3,
             retained_bytes_max: Self::RETAINED_BYTES_MAX,
+            sites: Sites::Any,
         }
     }
 }

@@ -173,8 +173,14 @@ pub enum Reply {
         /// Who asked.
         request: RequestId,
     },
-    /// The term changed before the command was agreed: it may or may not be done. Try again with
-    /// the same sequence.
+    /// Not done: too few sites are reached for it to survive what it must. Try again later.
+    Suspended {
+        /// Who asked.
+        request: RequestId,
+    },
+    /// The leader gave up before the command was agreed, or follows another one and did not see in
+    /// time what became of it, or a site was lost: it may or may not be done. Try again with the
+    /// same sequence.
     Lost {
         /// Who asked.
         request: RequestId,
@@ -200,6 +206,7 @@ impl Reply {
         match self {
             Reply::NotOwner { request, .. }
             | Reply::Busy { request }
+            | Reply::Suspended { request }
             | Reply::Lost { request }
             | Reply::ReadReady { request, .. }
             | Reply::MembersChanged { request } => *request,

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::effects::Reply;
 use super::entry::{Checkpoint, Envelope};
 use super::members::Members;
+use super::sites::Sites;
 use crate::ids::{GroupId, Index, NodeId, RequestId};
 
 /// Something that happened, handed to [`super::Replica::step`].
@@ -69,6 +70,9 @@ pub enum Input {
         /// The node.
         node: NodeId,
     },
+    /// Where entries must be before they are acknowledged. Every replica is told, not the leader
+    /// alone: the next one must know before it agrees on anything.
+    Sites(Sites),
 }
 
 impl Input {
@@ -89,7 +93,8 @@ impl Input {
             | Input::Tick
             | Input::Campaign
             | Input::Truncate { .. }
-            | Input::Unreachable { .. } => {}
+            | Input::Unreachable { .. }
+            | Input::Sites(_) => {}
         }
     }
 }

@@ -19,7 +19,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::entry::{Checkpoint, EntryKind, LogEntry, LogPosition};
+use super::entry::{Checkpoint, EntryKind, Envelope, LogEntry, LogPosition};
 use super::members::Members;
 use crate::ids::{Index, NodeId, Term};
 
@@ -88,6 +88,18 @@ pub struct InvalidMessage {
     pub from: NodeId,
     /// What was found.
     pub reason: &'static str,
+}
+
+impl Envelope {
+    /// The commands that this message brings for the log; none where it is not understood.
+    #[must_use]
+    pub fn commands(&self) -> Vec<Bytes> {
+        let Ok(message) = PeerMessage::decode(&self.bytes) else { return Vec::new() };
+        let is_command = |entry: &LogEntry| entry.kind == EntryKind::Normal;
+        let commands = message.entries.into_iter().filter(is_command).map(|entry| entry.data);
+        // A leader opens its term with nothing.
+        commands.filter(|command| !command.is_empty()).collect()
+    }
 }
 
 impl PeerMessage {
@@ -296,6 +308,7 @@ impl Reader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ids::GroupId;
     use proptest::prelude::{Strategy, any, proptest};
     use proptest::{collection, option};
 
@@ -381,6 +394,32 @@ mod tests {
             bytes.extend(garbage);
             assert!(PeerMessage::decode(&bytes.into()).is_err());
         }
+    }
+
+    #[test]
+    fn an_envelope_names_the_commands_it_brings() {
+        let entry = |index, kind, data: &'static [u8]| LogEntry {
+            index: Index(index),
+            term: Term(1),
+            kind,
+            context: Bytes::new(),
+            data: Bytes::from_static(data),
+        };
+        let entries = vec![
+            entry(8, EntryKind::Normal, b""),
+            entry(9, EntryKind::ConfChangeV2, b"members"),
+            entry(10, EntryKind::Normal, b"command"),
+        ];
+        let message = PeerMessage {
+            log_term: Term(1),
+            index: Index(7),
+            entries,
+            ..PeerMessage::new(MessageKind::Append, Term(1))
+        };
+        let envelope =
+            |bytes| Envelope { group: GroupId(1), from: NodeId(1), to: NodeId(2), bytes };
+        assert_eq!(envelope(message.encode()).commands(), [Bytes::from_static(b"command")]);
+        assert!(envelope(Bytes::from_static(b"command")).commands().is_empty());
     }
 
     #[test]

@@ -3,14 +3,15 @@
 //! [`Replica::step`] takes what happened and says what to do; it touches no disk, socket or clock.
 //! The shell sends `sends` at once, makes `writes` durable, and only then may release `held`. A
 //! command is executed by the [`Machine`] once it is agreed and durable here; who proposed it gets
-//! the outcome.
+//! the outcome, also where another replica leads by then.
 //!
 //! Not here: what commands mean ([`crate::partition`], [`crate::meta`]), where bytes are kept (the
 //! store), who the members of the cluster are (the meta group).
 //!
 //! Invariants: every request is answered exactly once. Nothing is acknowledged, voted or answered
 //! before the writes it rests on are durable, in groups of one voter too. Entries are executed in
-//! order, without gap. The log is cut only below an executed index.
+//! order, without gap. The log is cut only below an executed index. Where [`Sites`] are given,
+//! nothing is acknowledged that is durable in one of them alone.
 
 mod config;
 mod describe;
@@ -30,6 +31,7 @@ mod promises;
 mod raft;
 mod reads;
 mod round;
+mod sites;
 mod status;
 mod steps;
 mod timeout;
@@ -43,6 +45,7 @@ pub use input::{Input, Persisted};
 pub use machine::{CorruptCheckpoint, CorruptCommand, Machine};
 pub use members::Members;
 pub use message::InvalidMessage;
+pub use sites::Sites;
 pub use status::{Progress, Status};
 pub use steps::{Goal, Step, lets_go, next_step};
 
@@ -51,7 +54,7 @@ use bytes::Bytes;
 use self::fetch::Fetching;
 use self::message::{MessageKind, PeerMessage};
 use self::outstanding::Outstanding;
-use self::pending::Pending;
+use self::pending::{Pending, Purpose};
 use self::promises::Promises;
 use self::raft::Consensus;
 use self::reads::Reads;
@@ -63,7 +66,8 @@ use crate::invariant::{Invariant, hold};
 pub struct Replica<M> {
     group: GroupId,
     node: NodeId,
-    read_ticks_max: u32,
+    /// How long a read attempt, or a command of a former term, may go without an answer.
+    answer_ticks_max: u32,
     machine: M,
     applied: LogPosition,
     consensus: Consensus,
@@ -100,7 +104,7 @@ impl<M: Machine> Replica<M> {
         Ok(Replica {
             group: config.group,
             node: config.node,
-            read_ticks_max: config.election_ticks.start,
+            answer_ticks_max: config.election_ticks.start,
             machine,
             applied,
             consensus,
@@ -142,43 +146,6 @@ impl<M: Machine> Replica<M> {
         &self.machine
     }
 
-    /// What can be seen from outside.
-    #[must_use]
-    pub fn status(&self) -> Status {
-        let RoleChange { role, term, leader } = self.announced;
-        let log = self.consensus.log();
-        Status {
-            role,
-            term,
-            leader,
-            commit: self.consensus.commit(),
-            applied: self.applied.index,
-            last_index: log.last().index,
-            first_index: log.truncated().index.next(),
-            covered: log.covered(),
-            changing: self.consensus.is_changing(),
-            log_bytes: log.bytes(),
-        }
-    }
-
-    /// The members, as of the last executed entry.
-    #[must_use]
-    pub fn members(&self) -> Members {
-        self.consensus.members()
-    }
-
-    /// While voters change, those before: their majority counts too. Empty otherwise.
-    #[must_use]
-    pub fn outgoing_voters(&self) -> Vec<NodeId> {
-        self.consensus.outgoing_voters()
-    }
-
-    /// How far the members are, by name; empty unless this replica leads.
-    #[must_use]
-    pub fn progress(&self) -> Vec<Progress> {
-        self.consensus.progress()
-    }
-
     /// Whether a checkpoint can be taken: not while a change of members is half done, because a
     /// checkpoint names one set of voters.
     #[must_use]
@@ -214,7 +181,9 @@ impl<M: Machine> Replica<M> {
             Input::Persisted(persisted) => self.persisted(&persisted, effects),
             Input::Tick => {
                 self.consensus.tick();
-                self.reads.tick(self.read_ticks_max);
+                self.reads.tick(self.answer_ticks_max);
+                let term = self.consensus.role().term;
+                self.pending.tick(term, self.answer_ticks_max, &mut effects.replies);
             }
             Input::Campaign => self.consensus.campaign(),
             Input::Truncate { through } => {
@@ -222,6 +191,15 @@ impl<M: Machine> Replica<M> {
                 self.consensus.truncate(through);
             }
             Input::Unreachable { node } => self.consensus.unreachable(node),
+            Input::Sites(sites) => self.consensus.set_sites(sites),
+        }
+        self.lose_what_is_suspended(effects);
+    }
+
+    /// Nobody is told that a command is done which may be in one site alone.
+    fn lose_what_is_suspended(&mut self, effects: &mut Effects<M::Outcome>) {
+        if !self.consensus.acknowledges() {
+            self.pending.lose(Purpose::Command, &mut effects.replies);
         }
     }
 
@@ -232,8 +210,12 @@ impl<M: Machine> Replica<M> {
             effects.replies.push(Reply::NotOwner { request, owner: now.leader });
             return;
         }
+        if !self.consensus.acknowledges() {
+            effects.replies.push(Reply::Suspended { request });
+            return;
+        }
         match self.consensus.propose(command) {
-            Some(position) => self.pending.push(position, request),
+            Some(position) => self.pending.push(position, request, Purpose::Command),
             None => effects.replies.push(Reply::Busy { request }),
         }
     }
@@ -255,7 +237,7 @@ impl<M: Machine> Replica<M> {
             return;
         }
         match self.consensus.propose_members(to) {
-            Some(position) => self.pending.push(position, request),
+            Some(position) => self.pending.push(position, request, Purpose::Members),
             None => effects.replies.push(Reply::Busy { request }),
         }
     }
@@ -434,7 +416,8 @@ impl<M: Machine> Replica<M> {
     ) -> Result<(), Stopped> {
         let LogEntry { index, term, .. } = *entry;
         hold(Invariant::AppliedInOrder, index == self.applied.index.next());
-        let request = self.pending.take(entry.position(), &mut effects.replies);
+        let owner = self.consensus.role().leader;
+        let request = self.pending.take(entry.position(), owner, &mut effects.replies);
         match entry.kind {
             // A change of members that came at a bad time was made empty by Raft.
             EntryKind::Normal if entry.data.is_empty() => {
@@ -449,6 +432,7 @@ impl<M: Machine> Replica<M> {
             },
             EntryKind::ConfChange | EntryKind::ConfChangeV2 => {
                 self.consensus.apply_members(entry);
+                self.lose_what_is_suspended(effects);
                 effects.replies.extend(request.map(|request| Reply::MembersChanged { request }));
             }
         }
@@ -461,8 +445,9 @@ impl<M: Machine> Replica<M> {
         self.applied = to;
     }
 
-    /// Notices a change of role. Whoever waited under the former term gets no certain answer any
-    /// more.
+    /// Notices a change of role. Where another one is elected, this replica sees in the log what
+    /// becomes of its commands; where it gave up because it hears no majority, it may be cut off
+    /// for long, and nobody waits for that.
     fn announce(&mut self, effects: &mut Effects<M::Outcome>) -> RoleChange {
         let now = self.consensus.role();
         if now == self.announced {
@@ -471,7 +456,10 @@ impl<M: Machine> Replica<M> {
         let led_on = now.role == Role::Leader && now.term == self.announced.term;
         hold(Invariant::ProgressNeverGoesBack, self.announced.term <= now.term);
         if !led_on {
-            self.pending.lose_all(&mut effects.replies);
+            if self.announced.role == Role::Leader && now.term == self.announced.term {
+                self.pending.lose_all(&mut effects.replies);
+            }
+            self.pending.lose(Purpose::Members, &mut effects.replies);
             self.reads.refuse_all(now.leader, &mut effects.replies);
         }
         self.announced = now;

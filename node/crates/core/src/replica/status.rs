@@ -1,7 +1,7 @@
 //! What can be seen of a replica from outside.
 
 use super::effects::Role;
-use super::{Machine, Replica};
+use super::{Machine, Members, Replica, RoleChange};
 use crate::ids::{Index, NodeId, Term};
 
 /// Where a replica stands.
@@ -42,6 +42,43 @@ pub struct Progress {
 }
 
 impl<M: Machine> Replica<M> {
+    /// What can be seen from outside.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let RoleChange { role, term, leader } = self.announced;
+        let log = self.consensus.log();
+        Status {
+            role,
+            term,
+            leader,
+            commit: self.consensus.commit(),
+            applied: self.applied.index,
+            last_index: log.last().index,
+            first_index: log.truncated().index.next(),
+            covered: log.covered(),
+            changing: self.consensus.is_changing(),
+            log_bytes: log.bytes(),
+        }
+    }
+
+    /// The members, as of the last executed entry.
+    #[must_use]
+    pub fn members(&self) -> Members {
+        self.consensus.members()
+    }
+
+    /// While voters change, those before: their majority counts too. Empty otherwise.
+    #[must_use]
+    pub fn outgoing_voters(&self) -> Vec<NodeId> {
+        self.consensus.outgoing_voters()
+    }
+
+    /// How far the members are, by name; empty unless this replica leads.
+    #[must_use]
+    pub fn progress(&self) -> Vec<Progress> {
+        self.consensus.progress()
+    }
+
     /// Whether a read is answered by what is applied here, with nobody to be asked: this node
     /// leads, decides alone, and has executed everything agreed. What is acknowledged from now on
     /// is applied here first, for as long as this holds.
@@ -51,5 +88,12 @@ impl<M: Machine> Replica<M> {
             && self.consensus.may_read()
             && self.consensus.alone()
             && self.applied.index == self.consensus.commit()
+    }
+
+    /// Whether this replica leads and takes no commands, because it does not reach voters in two
+    /// sites: see [`super::Sites`].
+    #[must_use]
+    pub fn is_suspended(&self) -> bool {
+        self.announced.role == Role::Leader && !self.consensus.acknowledges()
     }
 }

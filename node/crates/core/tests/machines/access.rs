@@ -3,8 +3,8 @@
 //! ```text
 //! stream NAME [owner=ROLE]
 //! drop_stream NAME
-//! role NAME [login=true] [password=BYTE] [if_not_exists=true]
-//! alter NAME [login=BOOL] [password=BYTE]
+//! role NAME [login=true] [password=BYTE] [if_not_exists=true] [QUOTA=NUMBER]…
+//! alter NAME [login=BOOL] [password=BYTE] [QUOTA=NUMBER|none]…
 //! drop_role NAME [if_exists=true]
 //! grant PRIVILEGES OBJECT… to=ROLES       as SELECT,INSERT; the cluster is called so
 //! revoke PRIVILEGES OBJECT… from=ROLES
@@ -15,6 +15,7 @@
 //! owner TABLE ROLE
 //! may ROLE PRIVILEGE OBJECT               is it allowed?
 //! owns ROLE TABLE
+//! drops ROLE TABLE                        may it?
 //! rows ROLE TABLE                         what it sees
 //! show
 //! restart                                 through a checkpoint
@@ -26,17 +27,18 @@ use std::error::Error;
 use std::fmt::Write as _;
 
 use alluvium_core::ids::Index;
-use alluvium_core::meta::access::decide::{allows, owns, roles_of, rows_visible};
+use alluvium_core::meta::access::decide::{allows, drops, owns, roles_of, rows_visible};
 use alluvium_core::meta::access::{
-    ADMIN, AccessCommand, Granted, Object, Policy, Privilege, RowsVisible, Verifiers,
+    ADMIN, AccessCommand, Granted, Object, Policy, Privilege, Quota, QuotaChanges, RowsVisible,
+    Verifiers,
 };
 use alluvium_core::meta::{Meta, MetaCommand, MetaOutcome};
 use alluvium_core::replica::Machine as _;
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
-use alluvium_core::stream::StreamDefinition;
+use alluvium_core::stream::{StreamDefinition, Survive};
 use alluvium_core::time::Time;
 use goldenscript::ArgumentConsumer;
-use proptest::collection::{btree_set, vec};
+use proptest::collection::{btree_map, btree_set, vec};
 use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
 use proptest::{option, sample};
 
@@ -71,6 +73,10 @@ impl goldenscript::Runner for AccessRunner {
             }
             "owns" => {
                 let asked = owns(access, &pos(&mut args)?, &pos(&mut args)?);
+                asked.map_or_else(|refused| refused.to_string(), |()| "yes".into()) + "\n"
+            }
+            "drops" => {
+                let asked = drops(access, &pos(&mut args)?, &pos(&mut args)?);
                 asked.map_or_else(|refused| refused.to_string(), |()| "yes".into()) + "\n"
             }
             "rows" => match rows_visible(access, &pos(&mut args)?, &pos(&mut args)?) {
@@ -117,11 +123,13 @@ fn meta_command(
             login: number(args.take_key("login"), false)?,
             verifiers: password(args)?,
             if_not_exists: number(args.take_key("if_not_exists"), false)?,
+            quotas: quotas(args)?,
             name: pos(args)?,
         },
         "alter" => AccessCommand::AlterRole {
             login: args.take_key("login").map(str::parse).transpose()?,
             verifiers: password(args)?,
+            quotas: quotas(args)?,
             name: pos(args)?,
         },
         "drop_role" => AccessCommand::DropRole {
@@ -181,6 +189,18 @@ fn password(args: &mut ArgumentConsumer<'_>) -> Result<Option<Verifiers>, String
     Ok(Some(verifiers(number(Some(byte), 0)?)))
 }
 
+fn quotas(args: &mut ArgumentConsumer<'_>) -> Result<QuotaChanges, String> {
+    let mut changes = QuotaChanges::new();
+    for quota in Quota::ALL {
+        match args.take_key(quota.name()) {
+            None => {}
+            Some("none") => drop(changes.insert(quota, None)),
+            most => drop(changes.insert(quota, Some(number(most, 0)?))),
+        }
+    }
+    Ok(changes)
+}
+
 fn verifiers(byte: u8) -> Verifiers {
     Verifiers {
         iterations: 4_096,
@@ -201,6 +221,8 @@ fn create(name: &str) -> MetaCommand {
         partitions: 1,
         retention: None,
         replicas: 1,
+        survive: Survive::Node,
+        locality: Vec::new(),
     };
     MetaCommand::CreateStream { definition, if_not_exists: true, created_at: Time(0) }
 }
@@ -222,7 +244,11 @@ fn show(meta: &Meta) -> String {
     for (name, role) in access.roles() {
         let login = if role.login { " logs in" } else { "" };
         let password = if role.verifiers.is_some() { " by password" } else { "" };
-        writeln!(text, "{name}{login}{password}, in {:?}", role.member_of).unwrap();
+        write!(text, "{name}{login}{password}, in {:?}", role.member_of).unwrap();
+        for (quota, most) in &role.quotas {
+            write!(text, ", {} {most}", quota.name()).unwrap();
+        }
+        text.push('\n');
     }
     for ((role, object), privileges) in access.grants() {
         let privileges: Vec<_> = privileges.iter().map(ToString::to_string).collect();
@@ -254,20 +280,30 @@ fn grants() -> impl Strategy<Value = Granted> {
     ]
 }
 
+fn quota_changes() -> impl Strategy<Value = QuotaChanges> {
+    btree_map(sample::select(Quota::ALL.to_vec()), option::of(any::<u64>()), 0..3)
+}
+
 fn access_commands() -> impl Strategy<Value = MetaCommand> {
     let password = || option::of(any::<u8>().prop_map(verifiers));
     let roles = || btree_set(role_names(), 1..3);
     let command = prop_oneof![
-        (role_names(), any::<bool>(), password(), any::<bool>()).prop_map(
-            |(name, login, verifiers, if_not_exists)| AccessCommand::CreateRole {
+        (role_names(), any::<bool>(), password(), any::<bool>(), quota_changes()).prop_map(
+            |(name, login, verifiers, if_not_exists, quotas)| AccessCommand::CreateRole {
                 name,
                 login,
                 verifiers,
-                if_not_exists
+                if_not_exists,
+                quotas
             }
         ),
-        (role_names(), option::of(any::<bool>()), password()).prop_map(
-            |(name, login, verifiers)| AccessCommand::AlterRole { name, login, verifiers }
+        (role_names(), option::of(any::<bool>()), password(), quota_changes()).prop_map(
+            |(name, login, verifiers, quotas)| AccessCommand::AlterRole {
+                name,
+                login,
+                verifiers,
+                quotas
+            }
         ),
         (role_names(), any::<bool>())
             .prop_map(|(name, if_exists)| AccessCommand::DropRole { name, if_exists }),

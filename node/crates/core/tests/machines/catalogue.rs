@@ -8,10 +8,10 @@ use alluvium_core::codec::Reader;
 use alluvium_core::ids::{Index, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::definition::decode_definition;
 use alluvium_core::meta::view_form::decode_view_definition;
-use alluvium_core::meta::{Meta, MetaCommand, MetaOutcome, check_view};
+use alluvium_core::meta::{FIRST_NODE, Meta, MetaCommand, MetaOutcome, Placement, check_view};
 use alluvium_core::replica::Machine as _;
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
-use alluvium_core::stream::StreamDefinition;
+use alluvium_core::stream::{StreamDefinition, Survive};
 use alluvium_core::time::Time;
 use alluvium_core::view::{OnError, View, ViewDefinition, ViewEntry, ViewOptions};
 use bytes::Bytes;
@@ -71,6 +71,8 @@ fn definitions() -> impl Strategy<Value = StreamDefinition> {
             partitions,
             retention: retention.map(|micros| Duration::from_micros(u64::from(micros))),
             replicas: 1 + partitions % 4,
+            survive: if partitions == 4 { Survive::Zone } else { Survive::Node },
+            locality: if partitions == 3 { vec![("zone".into(), "a".into())] } else { vec![] },
         })
 }
 
@@ -167,6 +169,7 @@ fn began_and_ended(outcome: &MetaOutcome) -> (Vec<ViewId>, Vec<ViewId>) {
         | MetaOutcome::StreamUnknown { .. }
         | MetaOutcome::NothingToDo
         | MetaOutcome::ProducerOpened { .. }
+        | MetaOutcome::ProducerSpent { .. }
         | MetaOutcome::ViewResumed { .. }
         | MetaOutcome::ViewExists { .. }
         | MetaOutcome::ViewUnknown { .. }
@@ -186,7 +189,8 @@ fn began_and_ended(outcome: &MetaOutcome) -> (Vec<ViewId>, Vec<ViewId>) {
         | MetaOutcome::VersionRaised { .. }
         | MetaOutcome::VersionRefused { .. }
         | MetaOutcome::AccessChanged
-        | MetaOutcome::AccessRefused(_) => (Vec::new(), Vec::new()),
+        | MetaOutcome::AccessRefused(_)
+        | MetaOutcome::GoalOutOfReach { .. } => (Vec::new(), Vec::new()),
     }
 }
 
@@ -221,6 +225,22 @@ fn check_names_of(meta: &Meta) {
     assert_eq!(placed.len(), meta.views().len(), "views read each other in a circle");
 }
 
+/// Each restore skips lives of every producer, and they come to an end: that is an answer.
+#[test]
+fn a_producer_without_lives_left_is_refused() {
+    let mut meta = Meta::default();
+    let open = |meta: &mut Meta, name: &str| {
+        let command = MetaCommand::OpenProducer { name: name.into() };
+        meta.apply(Index(1), &command.encode()).unwrap()
+    };
+    open(&mut meta, "old");
+    for _ in 0..300 {
+        meta = meta.begin_again();
+    }
+    assert_eq!(open(&mut meta, "old"), MetaOutcome::ProducerSpent { name: "old".into() });
+    assert!(matches!(open(&mut meta, "new"), MetaOutcome::ProducerOpened { .. }));
+}
+
 proptest! {
     #![proptest_config(config())]
 
@@ -233,7 +253,7 @@ proptest! {
     fn arbitrary_bytes_never_panic(
         bytes in vec(any::<u8>(), 0..200),
         version in 0..6_u8,
-        kind in 0..22_u8,
+        kind in 0..23_u8,
     ) {
         let mut likely = vec![version, kind];
         likely.extend_from_slice(&bytes);
@@ -308,9 +328,13 @@ proptest! {
             }
         }
         let whole = meta.checkpoint();
-        // The access is last: the two built-in roles, no grant, owner or policy.
+        // No stream survives more than a node here: their list is last, and empty.
+        let mut now = whole[..whole.len() - 4].to_vec();
+        now[0] = 5;
+        assert_eq!(Meta::restore(&now).as_ref(), Ok(&meta));
+        // Before it the access: the two built-in roles, no grant, owner or policy.
         let access = 4 + (4 + 5 + 6) + (4 + 8 + 6) + 3 * 4;
-        let mut now = whole[..whole.len() - access].to_vec();
+        now.truncate(now.len() - access);
         now[0] = 4;
         assert_eq!(Meta::restore(&now).as_ref(), Ok(&meta));
         let placements = meta.placements().len();
@@ -358,6 +382,41 @@ proptest! {
         // A checkpoint that ends too early is refused, wherever it ends.
         for end in (0..checkpoint.len()).step_by(7) {
             assert!(Meta::restore(&checkpoint[..end]).is_err(), "{end} bytes are no checkpoint");
+        }
+    }
+
+    /// With a backup another cluster begins: what was made is there, who kept it is forgotten, and
+    /// a producer opened there has no id, and no life, that the former cluster may have given out
+    /// since.
+    #[test]
+    fn a_catalogue_begins_again_on_one_node(
+        commands in vec(meta_commands(), 0..60),
+        since in vec("[A-Da-d]{1,2}", 0..20),
+    ) {
+        let mut meta = Meta::default();
+        for (index, command) in (1..).map(Index).zip(&commands) {
+            meta.apply(index, &command.encode()).unwrap();
+        }
+        let mut again = meta.begin_again();
+        assert_eq!(Meta::restore(&again.checkpoint()).as_ref(), Ok(&again));
+        assert_eq!((again.streams(), again.views()), (meta.streams(), meta.views()));
+        assert_eq!((again.access(), again.members().len()), (meta.access(), 0));
+        let on_first = |placement: &Placement| placement.wanted == [FIRST_NODE];
+        assert!(again.placements().keys().eq(meta.placements().keys()));
+        assert!(again.placements().values().all(on_first));
+        let open = |meta: &mut Meta, name: &str| {
+            let command = MetaCommand::OpenProducer { name: name.into() };
+            match meta.apply(Index(1_000), &command.encode()).unwrap() {
+                MetaOutcome::ProducerOpened { id, epoch } => (id, epoch),
+                other => panic!("{other:?}"),
+            }
+        };
+        let given: Vec<_> = since.iter().map(|name| (name, open(&mut meta, name))).collect();
+        let (new, _) = open(&mut again, "new");
+        assert!(given.iter().all(|(_, (id, _))| *id != new));
+        for (name, (id, epoch)) in given {
+            let (same, later) = open(&mut again, name);
+            assert!(same != id || epoch < later, "{name} does not end a life of before");
         }
     }
 

@@ -1,7 +1,8 @@
 //! Scripts of the catalogue.
 //!
 //! ```text
-//! create NAME [partitions=N] [retention=DURATION] [replicas=N] [if_not_exists=true] [at=TIME]
+//! create NAME [partitions=N] [retention=DURATION] [replicas=N] [survive=node|zone|region]
+//!      [cloud=NAME] [if_not_exists=true] [at=TIME]
 //! drop NAME [if_exists=true]
 //! open NAME                    a producer
 //! view NAME READS… [folds=ID] [materialized=BOOL] [query=TEXT] [query_bytes=N]
@@ -23,8 +24,9 @@
 //! raise VERSION                of the cluster
 //! show                         streams, views and producers
 //! cluster                      members, placements and the version
-//! plan [full=NODE] [at=TIME]   what the planner says, and doing it; members are lost after 60s;
-//!                              the disk of NODE is nearly full
+//! plan [full=NODE] [refuses=NODE] [at=TIME]
+//!                              what the planner says, and doing it; members are lost after 60s;
+//!                              one disk is nearly full, or so full that it takes no events
 //! done                         owners report all moves that are under way
 //! restart                      through a checkpoint
 //! restore HEX                  from these bytes
@@ -47,7 +49,7 @@ use alluvium_core::meta::{
 };
 use alluvium_core::replica::Machine as _;
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
-use alluvium_core::stream::{Stream, StreamDefinition};
+use alluvium_core::stream::{Stream, StreamDefinition, Survive};
 use alluvium_core::time::Time;
 use alluvium_core::view::{OnError, View, ViewDefinition, ViewEntry, ViewOptions};
 use bytes::Bytes;
@@ -115,10 +117,13 @@ impl MetaRunner {
 
     fn plan(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String, Box<dyn Error>> {
         let mut reports = BTreeMap::new();
-        if let Some(node) = args.take_key("full") {
-            let report =
-                NodeReport { disk_used_bytes: 85, disk_total_bytes: 100, ..NodeReport::default() };
-            reports.insert(NodeId(number(Some(node), 0)?), report);
+        for (key, refuses_events) in [("full", false), ("refuses", true)] {
+            if let Some(node) = args.take_key(key) {
+                let (disk_used_bytes, disk_total_bytes, groups_led) = (85, 100, 0);
+                let report =
+                    NodeReport { disk_used_bytes, disk_total_bytes, groups_led, refuses_events };
+                reports.insert(NodeId(number(Some(node), 0)?), report);
+            }
         }
         let meta = &self.driven.machine;
         let commands = plan(meta, Duration::from_secs(60), time(args)?, &reports);
@@ -255,10 +260,12 @@ fn show_outcome(outcome: MetaOutcome) -> String {
     match outcome {
         MetaOutcome::StreamCreated(stream) => format!("created {}", show_stream(&stream)),
         MetaOutcome::StreamExists { name } => format!("stream {name} exists"),
+        MetaOutcome::GoalOutOfReach { reason } => format!("refused: {reason}"),
         MetaOutcome::StreamDropped(stream) => format!("dropped {}", show_stream(&stream)),
         MetaOutcome::StreamUnknown { name } => format!("no stream {name}"),
         MetaOutcome::NothingToDo => "nothing to do".into(),
         MetaOutcome::ProducerOpened { id, epoch } => format!("opened {id}, epoch {epoch}"),
+        MetaOutcome::ProducerSpent { name } => format!("producer {name} has no lives left"),
         MetaOutcome::ViewCreated(view) => format!("created {}", show_view(&view)),
         MetaOutcome::ViewBuilding { next, abandoned } => {
             format!("building {}{}", show_view(&next), show_ended(abandoned.as_slice()))
@@ -368,6 +375,7 @@ fn create(args: &mut ArgumentConsumer<'_>) -> Result<MetaCommand, Box<dyn Error>
         column("tags", ColumnType::List(Box::new(ColumnType::Text)), true),
     ])?;
     let retention = args.take_key("retention").map(micros).transpose()?;
+    let cloud = args.take_key("cloud").map(|name| ("cloud".into(), name.into()));
     let definition = StreamDefinition {
         name: positional(args, "NAME")?,
         schema,
@@ -376,6 +384,8 @@ fn create(args: &mut ArgumentConsumer<'_>) -> Result<MetaCommand, Box<dyn Error>
         partitions: number(args.take_key("partitions"), 1)?,
         retention: retention.map(|micros| Duration::from_micros(micros.unsigned_abs())),
         replicas: number(args.take_key("replicas"), 1)?,
+        survive: Survive::from_name(args.take_key("survive").unwrap_or("node")).ok_or("survive")?,
+        locality: cloud.into_iter().collect(),
     };
     Ok(MetaCommand::CreateStream {
         definition,
@@ -388,6 +398,9 @@ fn show_stream(stream: &Stream) -> String {
     let groups: Vec<_> = stream.groups.iter().map(ToString::to_string).collect();
     let (name, id, at) = (&stream.definition.name, stream.id, stream.created_at);
     let mut text = format!("{name} as {id} in groups {} at {at}", groups.join(" "));
+    if stream.definition.survive != Survive::Node {
+        write!(text, ", survives the loss of a {}", stream.definition.survive.name()).unwrap();
+    }
     if let Some(retention) = stream.definition.retention {
         write!(text, ", kept for {}s", retention.as_secs()).unwrap();
     }

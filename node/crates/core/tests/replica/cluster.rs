@@ -8,7 +8,7 @@ use alluvium_core::ids::{GroupId, Index, NodeId, RequestId};
 use alluvium_core::replica::{
     Applied, Checkpoint, CorruptCheckpoint, CorruptCommand, Effects, Envelope, Fetch, Goal,
     HardState, Held, Input, LogEntry, LogPosition, Machine, Members, Replica, ReplicaConfig, Reply,
-    Restored, Role, RoleChange, Step, Writes, next_step,
+    Restored, Role, RoleChange, Sites, Step, Writes, next_step,
 };
 use bytes::Bytes;
 
@@ -59,6 +59,7 @@ pub struct Setting {
     /// So many of the nodes are voters at the start, the first ones.
     pub voter_count: u64,
     pub retained_bytes_max: u64,
+    pub sites: Sites,
 }
 
 pub struct Cluster {
@@ -68,6 +69,7 @@ pub struct Cluster {
     output: String,
     pub trace: bool,
     retained_bytes_max: u64,
+    sites: Sites,
     founders: Members,
 }
 
@@ -80,6 +82,7 @@ impl Cluster {
             output: String::new(),
             trace: false,
             retained_bytes_max: setting.retained_bytes_max,
+            sites: setting.sites.clone(),
             founders: Members::of_voters((1..=setting.voter_count).map(NodeId)),
         };
         for id in (1..=setting.node_count).map(NodeId) {
@@ -119,6 +122,14 @@ impl Cluster {
     pub fn change(&mut self, node: NodeId, members: Members) {
         let request = self.request();
         self.step(node, Input::ChangeMembers { request, members });
+    }
+
+    /// Every replica that is up hears where the nodes stand; the others do when they start.
+    pub fn stand(&mut self, sites: &Sites) {
+        self.sites = sites.clone();
+        let up = self.nodes.iter().filter(|(_, node)| node.replica.is_some());
+        let up: Vec<NodeId> = up.map(|(id, _)| *id).collect();
+        up.into_iter().for_each(|id| self.step(id, Input::Sites(sites.clone())));
     }
 
     pub fn transfer(&mut self, node: NodeId, to: NodeId) {
@@ -287,8 +298,9 @@ impl Cluster {
         };
         let status = replica.status();
         let role = role(RoleChange { role: status.role, term: status.term, leader: status.leader });
+        let suspended = if replica.is_suspended() { " and is suspended" } else { "" };
         let line = format!(
-            "{id} {role}, log {} to {}, commit {}, applied {}: {}",
+            "{id} {role}{suspended}, log {} to {}, commit {}, applied {}: {}",
             status.first_index.0,
             status.last_index.0,
             status.commit.0,
@@ -299,11 +311,12 @@ impl Cluster {
     }
 
     fn start(&mut self, id: NodeId) {
-        let retained_bytes_max = self.retained_bytes_max;
+        let (retained_bytes_max, sites) = (self.retained_bytes_max, self.sites.clone());
         let node = self.node(id);
         let machine = Words::restore(&node.state).expect("what was written");
         let mut config = ReplicaConfig::new(GROUP, id, id.0);
         config.retained_bytes_max = retained_bytes_max;
+        config.sites = sites;
         let replica = Replica::new(config, machine, node.stored.clone());
         node.replica = Some(replica.expect("what was stored"));
     }
@@ -431,6 +444,7 @@ fn answer(reply: &Reply) -> String {
         Reply::NotOwner { request, owner: Some(owner) } => format!("{request}: ask {owner}"),
         Reply::NotOwner { request, owner: None } => format!("{request}: no owner known"),
         Reply::Busy { request } => format!("{request}: busy"),
+        Reply::Suspended { request } => format!("{request}: suspended"),
         Reply::Lost { request } => format!("{request}: lost"),
         Reply::ReadReady { request, index } => format!("{request}: read at {}", index.0),
         Reply::MembersChanged { request } => format!("{request}: members changed"),

@@ -1,8 +1,11 @@
 //! Golden scripts of the replica: a few replicas, a network and disks that do what the script says.
 //!
 //! ```text
-//! nodes [N] [voters=V] [retain=BYTES]
-//!                           N fresh replicas (1 unless said) of one group; all are voters, or V
+//! nodes [N] [voters=V] [retain=BYTES] [sites=S,…]
+//!                           N fresh replicas (1 unless said) of one group; all are voters, or V;
+//!                           sites: what n1, n2 … is lost with, 0 where nobody knows, and an ack
+//!                           needs two
+//! sites S,…                 the nodes stand so from now on
 //! campaign N                node N stands for election
 //! propose N TEXT            a caller asks node N to agree on TEXT
 //! read N                    a caller asks node N for everything agreed so far
@@ -29,6 +32,7 @@
 //! ```
 
 mod alone;
+mod behind;
 #[allow(clippy::print_stdout)] // What it measures is shown when asked for.
 mod bytes;
 mod cluster;
@@ -38,7 +42,7 @@ mod scripts;
 use std::error::Error;
 
 use alluvium_core::ids::NodeId;
-use alluvium_core::replica::{Members, ReplicaConfig};
+use alluvium_core::replica::{Members, ReplicaConfig, Sites};
 use goldenscript::ArgumentConsumer;
 
 use cluster::{Cluster, Setting};
@@ -55,7 +59,7 @@ struct Runner {
 
 impl Default for Runner {
     fn default() -> Runner {
-        Runner { cluster: Cluster::new(&setting(1, None, None)) }
+        Runner { cluster: Cluster::new(&setting(1, None, None, Sites::Any)) }
     }
 }
 
@@ -73,8 +77,9 @@ impl goldenscript::Runner for Runner {
             "nodes" => {
                 let voter_count = keyed(&mut args, "voters")?;
                 let retain = keyed(&mut args, "retain")?;
+                let sites = args.take_key("sites").map_or(Ok(Sites::Any), sites)?;
                 let node_count = number(&mut args)?.unwrap_or(1);
-                *cluster = Cluster::new(&setting(node_count, voter_count, retain));
+                *cluster = Cluster::new(&setting(node_count, voter_count, retain, sites));
             }
             "campaign" => cluster.campaign(node(&mut args)?),
             "propose" => {
@@ -91,6 +96,7 @@ impl goldenscript::Runner for Runner {
                 let leader = keyed(&mut args, "leader")?.map_or(node, NodeId);
                 cluster.drive(node, &members(&mut args)?, leader);
             }
+            "sites" => cluster.stand(&sites(args.next_pos().ok_or("which sites")?)?),
             "transfer" => cluster.transfer(node(&mut args)?, node(&mut args)?),
             "members" => cluster.members(node(&mut args)?),
             "fetch" => cluster.fetch(node(&mut args)?),
@@ -135,10 +141,21 @@ fn node(args: &mut ArgumentConsumer<'_>) -> Result<NodeId, Box<dyn Error>> {
     Ok(NodeId(number(args)?.ok_or("which node")?))
 }
 
-fn setting(node_count: u64, voter_count: Option<u64>, retain: Option<u64>) -> Setting {
+fn setting(
+    node_count: u64,
+    voter_count: Option<u64>,
+    retain: Option<u64>,
+    sites: Sites,
+) -> Setting {
     let voter_count = voter_count.unwrap_or(node_count);
     let retained_bytes_max = retain.unwrap_or(ReplicaConfig::RETAINED_BYTES_MAX);
-    Setting { node_count, voter_count, retained_bytes_max }
+    Setting { node_count, voter_count, retained_bytes_max, sites }
+}
+
+fn sites(text: &str) -> Result<Sites, Box<dyn Error>> {
+    let sites: Result<Vec<u32>, _> = text.split(',').map(str::parse).collect();
+    let sites = (1..).map(NodeId).zip(sites?).filter(|(_, site)| *site != 0);
+    Ok(Sites::Two(sites.collect()))
 }
 
 fn members(args: &mut ArgumentConsumer<'_>) -> Result<Members, Box<dyn Error>> {

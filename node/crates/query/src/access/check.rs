@@ -67,7 +67,7 @@ impl Statements {
     pub(crate) fn check_dropped(&self, name: &str, if_exists: bool) -> Result<(), SqlError> {
         let rights = self.rights();
         let is_free = !self.is_there(name) && rights.on_cluster(Privilege::Create).is_ok();
-        if if_exists && is_free { Ok(()) } else { self.check_owned(name) }
+        if if_exists && is_free { Ok(()) } else { Ok(rights.drops(name)?) }
     }
 
     /// Refuses to make a stream or view to who may not, whether the name is free or taken; one that

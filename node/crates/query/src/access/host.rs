@@ -5,7 +5,7 @@ use std::sync::Arc;
 use alluvium_core::meta::access::{Access, AccessCommand, Verifiers};
 use async_trait::async_trait;
 
-use super::Secret;
+use super::{Caller, Secret};
 use crate::host::HostError;
 
 /// Roles, as the node keeps them. A host of its own, such as in tests, has the built-in ones.
@@ -20,6 +20,11 @@ pub trait RoleHost: Send + Sync {
     async fn change_access(&self, command: AccessCommand) -> Result<(), HostError> {
         let _ = command;
         Err(without_roles())
+    }
+
+    /// Ends when a caller may append so many bytes more: some may only so many in a second.
+    async fn pace(&self, by: &Caller, byte_count: usize) {
+        let _ = (by, byte_count);
     }
 
     /// What a password is to be verified by, with salt of its own.

@@ -6,10 +6,12 @@
 //! itself is [`alluvium_core::meta::access::decide`]; nothing is decided here.
 //!
 //! `parse` reads the statements about roles, `run` carries them out, `rows` puts row policies in,
-//! [`host`] is what the node does for them.
+//! `memory` keeps the statements of some users to their quota, [`host`] is what the node does for
+//! them.
 
 mod check;
 pub mod host;
+mod memory;
 mod parse;
 mod redact;
 mod rows;
@@ -19,8 +21,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use alluvium_core::meta::access::decide::{self, Refused};
-use alluvium_core::meta::access::{Access, Object, Privilege, RowsVisible};
+use alluvium_core::meta::access::{Access, Object, Privilege, Quota, RowsVisible};
 
+pub(crate) use memory::Runtimes;
 pub(crate) use parse::{AccessStatement, is_access_statement, parse};
 pub use redact::redacted;
 
@@ -128,11 +131,28 @@ impl Rights {
         }
     }
 
-    /// Whether the caller may drop a stream or view and grant it to others.
+    /// Whether the caller may drop a stream or view.
+    pub fn drops(&self, table: &str) -> Result<(), Refused> {
+        match &self.caller {
+            Caller::Everybody => Ok(()),
+            Caller::Role(role) => decide::drops(&self.access, role, table),
+        }
+    }
+
+    /// Whether the caller may grant a stream or view to others.
     pub fn owns(&self, table: &str) -> Result<(), Refused> {
         match &self.caller {
             Caller::Everybody => Ok(()),
             Caller::Role(role) => decide::owns(&self.access, role, table),
+        }
+    }
+
+    /// The most that the caller may take of something; `None`: as much as there is.
+    #[must_use]
+    pub fn quota(&self, quota: Quota) -> Option<u64> {
+        match &self.caller {
+            Caller::Everybody => None,
+            Caller::Role(role) => self.access.quota(role, quota),
         }
     }
 

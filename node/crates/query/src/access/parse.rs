@@ -1,8 +1,8 @@
 //! Reads the statements about roles, as PostgreSQL writes them.
 //!
 //! ```text
-//! CREATE USER | ROLE [IF NOT EXISTS] name [WITH] [LOGIN | NOLOGIN] [PASSWORD '…']
-//! ALTER USER | ROLE name [WITH] [LOGIN | NOLOGIN] [PASSWORD '…']
+//! CREATE USER | ROLE [IF NOT EXISTS] name [WITH] [LOGIN | NOLOGIN] [PASSWORD '…'] [WITH (quotas)]
+//! ALTER USER | ROLE name [WITH] [LOGIN | NOLOGIN] [PASSWORD '…'] [SET (quotas)]
 //! DROP USER | ROLE [IF EXISTS] name
 //! GRANT SELECT, INSERT | ALL [PRIVILEGES] ON [STREAM | VIEW | TABLE] name, … TO role, …
 //! GRANT CREATE, OPERATE, ADMIN ON CLUSTER TO role, …
@@ -12,6 +12,7 @@
 //! DROP POLICY [IF EXISTS] name ON table
 //! ALTER STREAM | VIEW name OWNER TO role
 //! SHOW USERS | ROLES | GRANTS
+//! quotas: max_queries = 4, max_append_bytes_per_second = '10 MB', max_query_memory = none
 //! ```
 //!
 //! No error repeats what stands where a password stands.
@@ -19,16 +20,17 @@
 use std::collections::BTreeSet;
 
 use alluvium_core::meta::access::{
-    AccessCommand, CONDITION_BYTES_MAX, Granted, Object, Policy, Privilege,
+    AccessCommand, CONDITION_BYTES_MAX, Granted, Object, Policy, Privilege, Quota, QuotaChanges,
 };
 use alluvium_core::meta::check_role_name;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::Secret;
-use crate::create::{end, identifier, stream_name, words};
+use crate::create::{end, identifier, pairs, set_once, stream_name, words};
 use crate::dialect::Sql;
 use crate::error::SqlError;
+use crate::nearest;
 use crate::statement::byte_finder;
 
 /// Bytes of the longest password: what stretches it reads all of it.
@@ -42,12 +44,14 @@ pub(crate) enum AccessStatement {
         login: bool,
         password: Option<Secret>,
         if_not_exists: bool,
+        quotas: QuotaChanges,
         tag: &'static str,
     },
     AlterRole {
         name: String,
         login: Option<bool>,
         password: Option<Secret>,
+        quotas: QuotaChanges,
         tag: &'static str,
     },
     DropRole {
@@ -202,7 +206,7 @@ fn about_role(parser: &mut Parser, verb: &str, is_user: bool) -> Result<AccessSt
     let is_new = verb == "CREATE";
     let if_not_exists = is_new && words(parser, &["IF", "NOT", "EXISTS"]);
     let name = role(parser)?;
-    let (mut login, mut password) = (None, None);
+    let (mut login, mut password, mut quotas) = (None, None, None);
     words(parser, &["WITH"]);
     loop {
         if words(parser, &["LOGIN"]) {
@@ -213,22 +217,78 @@ fn about_role(parser: &mut Parser, verb: &str, is_user: bool) -> Result<AccessSt
             password = Some(secret(parser)?);
         } else if matches!(parser.peek_token_ref().token, Token::EOF) {
             break;
+        } else if words(parser, &["SET"])
+            || words(parser, &["WITH"])
+            || matches!(parser.peek_token_ref().token, Token::LParen)
+        {
+            set_once(&mut quotas, quota_changes(parser)?, "a list of quotas")?;
         } else {
             return Err(SqlError::syntax(
-                "after the name of a role come LOGIN, NOLOGIN and PASSWORD '…'",
+                "after the name of a role come LOGIN, NOLOGIN, PASSWORD '…' and WITH (max_queries \
+                 = …)",
             ));
         }
     }
+    let quotas = quotas.unwrap_or_default();
     if is_new {
         let login = login.unwrap_or(is_user);
         let tag = tag("CREATE USER", "CREATE ROLE");
-        return Ok(AccessStatement::CreateRole { name, login, password, if_not_exists, tag });
+        return Ok(AccessStatement::CreateRole {
+            name,
+            login,
+            password,
+            if_not_exists,
+            quotas,
+            tag,
+        });
     }
-    if login.is_none() && password.is_none() {
-        return Err(SqlError::syntax("nothing is altered: say LOGIN, NOLOGIN or PASSWORD '…'"));
+    if login.is_none() && password.is_none() && quotas.is_empty() {
+        return Err(SqlError::syntax(
+            "nothing is altered: say LOGIN, NOLOGIN, PASSWORD '…' or SET (max_queries = …)",
+        ));
     }
     let tag = tag("ALTER USER", "ALTER ROLE");
-    Ok(AccessStatement::AlterRole { name, login, password, tag })
+    Ok(AccessStatement::AlterRole { name, login, password, quotas, tag })
+}
+
+/// `(max_queries = 4, max_query_memory = none)`
+fn quota_changes(parser: &mut Parser) -> Result<QuotaChanges, SqlError> {
+    let mut changes = QuotaChanges::new();
+    for (name, value) in pairs(parser)? {
+        let Some(quota) = Quota::ALL.into_iter().find(|quota| quota.name() == name) else {
+            let known = Quota::ALL.map(Quota::name);
+            let hint = nearest::hint(&name, known.into_iter());
+            let known = known.join(", ");
+            return Err(SqlError::invalid(format!(
+                "\"{name}\" is no quota{hint}; quotas are {known}"
+            )));
+        };
+        let most = if value == "none" { None } else { Some(most(quota, &value)?) };
+        if changes.insert(quota, most).is_some() {
+            return Err(SqlError::invalid(format!("quota \"{name}\" is given twice")));
+        }
+    }
+    Ok(changes)
+}
+
+/// A whole number from 1; of bytes also with a unit, in powers of 1,024.
+fn most(quota: Quota, value: &str) -> Result<u64, SqlError> {
+    const UNITS: [(&str, u32); 3] = [("kb", 10), ("mb", 20), ("gb", 30)];
+    let (units, wanted) = match quota {
+        Quota::Queries => (&UNITS[..0], "a whole number from 1, or none"),
+        Quota::AppendBytesPerSecond | Quota::QueryMemory => {
+            (&UNITS[..], "bytes such as '64 MB', or none")
+        }
+    };
+    let value = value.trim().to_lowercase();
+    let unit = units.iter().find_map(|(unit, shift)| Some((value.strip_suffix(*unit)?, *shift)));
+    let (number, shift) = unit.unwrap_or((&value, 0));
+    let number = number.trim_end().parse::<u64>().ok();
+    let most = number.and_then(|number| number.checked_mul(1 << shift));
+    // Numbers of SQL end there.
+    most.filter(|most| (1..=i64::MAX as u64).contains(most)).ok_or_else(|| {
+        SqlError::invalid(format!("{} must be {wanted}, not '{value}'", quota.name()))
+    })
 }
 
 fn secret(parser: &mut Parser) -> Result<Secret, SqlError> {

@@ -1,7 +1,12 @@
 //! Carries out the statements about roles, and shows what there is of them.
 
-use alluvium_core::meta::access::{AccessCommand, Granted, Object, Privilege, is_built_in};
-use arrow::array::RecordBatch;
+use std::sync::Arc;
+
+use alluvium_core::meta::access::{
+    AccessCommand, Granted, Object, Privilege, Quota, Role, is_built_in,
+};
+use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+use datafusion::execution::runtime_env::RuntimeEnv;
 
 use super::parse::Shown;
 use super::{AccessStatement, Caller, Rights};
@@ -14,6 +19,11 @@ impl Statements {
     /// What the caller may do now.
     pub(crate) fn rights(&self) -> Rights {
         Rights::new(self.caller.clone(), self.host.access())
+    }
+
+    /// Where the caller's statements run.
+    pub(crate) fn runtime(&self) -> Arc<RuntimeEnv> {
+        self.runtimes.of(self.base.runtime_env(), &self.rights())
     }
 
     pub(crate) async fn about_access(
@@ -30,21 +40,22 @@ impl Statements {
             return Ok(Answer::done(tag(&statement)));
         }
         match statement {
-            AccessStatement::CreateRole { name, login, password, if_not_exists, tag } => {
+            AccessStatement::CreateRole { name, login, password, if_not_exists, quotas, tag } => {
                 let verifiers = match password {
                     Some(password) => Some(self.host.verifiers(password).await?),
                     None => None,
                 };
-                let create = AccessCommand::CreateRole { name, login, verifiers, if_not_exists };
+                let create =
+                    AccessCommand::CreateRole { name, login, verifiers, if_not_exists, quotas };
                 self.host.change_access(create).await?;
                 Ok(Answer::done(tag))
             }
-            AccessStatement::AlterRole { name, login, password, tag } => {
+            AccessStatement::AlterRole { name, login, password, quotas, tag } => {
                 let verifiers = match password {
                     Some(password) => Some(self.host.verifiers(password).await?),
                     None => None,
                 };
-                let alter = AccessCommand::AlterRole { name, login, verifiers };
+                let alter = AccessCommand::AlterRole { name, login, verifiers, quotas };
                 self.host.change_access(alter).await?;
                 Ok(Answer::done(tag))
             }
@@ -74,7 +85,8 @@ fn check(rights: &Rights, statement: &AccessStatement) -> Result<(), SqlError> {
     let admin = || rights.on_cluster(Privilege::Admin);
     match statement {
         AccessStatement::CreateRole { .. } | AccessStatement::DropRole { .. } => admin()?,
-        AccessStatement::AlterRole { name, login: None, .. } if is_caller(rights, name) => {}
+        AccessStatement::AlterRole { name, login: None, quotas, .. }
+            if quotas.is_empty() && is_caller(rights, name) => {}
         AccessStatement::AlterRole { .. } => admin()?,
         AccessStatement::Grant { granted, .. } | AccessStatement::Revoke { granted, .. } => {
             match granted {
@@ -130,9 +142,14 @@ pub(crate) fn users(rights: &Rights, only_users: bool) -> Result<RecordBatch, Sq
     let roles = rights.access().roles().iter();
     let roles: Vec<_> =
         roles.filter(|(name, role)| shows(rights, name) && (role.login || !only_users)).collect();
-    let member_of = |role: &alluvium_core::meta::access::Role| {
+    let member_of = |role: &Role| {
         let names: Vec<&str> = role.member_of.iter().map(String::as_str).collect();
         names.join(", ")
+    };
+    let quota = |quota: Quota| -> ArrayRef {
+        let most = roles.iter().map(|(_, role)| role.quotas.get(&quota).copied());
+        let most = most.map(|most| most.map(|most| i64::try_from(most).unwrap_or(i64::MAX)));
+        Arc::new(most.collect::<Int64Array>())
     };
     Rows::default()
         .add("name", text(roles.iter().map(|(name, _)| (*name).clone())))
@@ -140,6 +157,9 @@ pub(crate) fn users(rights: &Rights, only_users: bool) -> Result<RecordBatch, Sq
         .add("has_password", flag(roles.iter().map(|(_, role)| role.verifiers.is_some())))
         .add("built_in", flag(roles.iter().map(|(name, _)| is_built_in(name))))
         .add("member_of", text(roles.iter().map(|(_, role)| member_of(role))))
+        .add(Quota::Queries.name(), quota(Quota::Queries))
+        .add(Quota::AppendBytesPerSecond.name(), quota(Quota::AppendBytesPerSecond))
+        .add(Quota::QueryMemory.name(), quota(Quota::QueryMemory))
         .build()
 }
 

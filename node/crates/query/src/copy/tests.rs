@@ -16,8 +16,10 @@ fn catalogue() -> (tempfile::TempDir, Catalogue) {
     let dir = tempfile::tempdir().unwrap();
     let host: Arc<MemHost> = Arc::new(MemHost::new(dir.path()));
     let engine = Engine::new(host.clone(), EngineOptions::new(dir.path())).unwrap();
-    let create = "CREATE STREAM t (a BIGINT, b TEXT, c DOUBLE)";
-    futures::executor::block_on(engine.run(create, Freshness::default())).unwrap();
+    let plain = "CREATE STREAM t (a BIGINT, b TEXT, c DOUBLE)";
+    for create in [plain, "CREATE STREAM lists (texts TEXT[], numbers BIGINT[])"] {
+        futures::executor::block_on(engine.run(create, Freshness::default())).unwrap();
+    }
     let catalogue: BTreeMap<_, _> = engine.host().catalogue().as_ref().clone();
     (dir, Arc::new(catalogue))
 }
@@ -81,6 +83,29 @@ fn the_binary_form() {
     input.extend([0, 2, 255, 255, 255, 255, 0, 0, 0, 0, 255, 255]);
     let rows = read("COPY t (a, b) FROM STDIN WITH (FORMAT binary)", &input).unwrap();
     assert_eq!(rows, "7|hi|∅\n∅||∅\n");
+}
+
+#[test]
+fn arrays_come_in_every_form() {
+    let input = b"{a,NULL,\"b,c\"}\t{1,-2}\n{}\t\\N\n[\"x\"]\t[3]\n";
+    let rows = read("COPY lists FROM STDIN", input).unwrap();
+    assert_eq!(rows, "[a, ∅, b,c]|[1, -2]\n[]|∅\n[x]|[3]\n");
+    let rows = read("COPY lists FROM STDIN CSV", b"\"{a,\"\"b,c\"\"}\",{7}\n").unwrap();
+    assert_eq!(rows, "[a, b,c]|[7]\n");
+    let error = read("COPY lists FROM STDIN", b"{a}\t{1,x}\n").unwrap_err().to_string();
+    assert!(error.contains("column \"numbers[1]\""), "{error}");
+
+    let mut input = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0".to_vec();
+    let words =
+        |words: &[i32]| words.iter().flat_map(|word| word.to_be_bytes()).collect::<Vec<_>>();
+    // Dimensions, whether there are nulls, the type of the items, how many, the first place.
+    input.extend([0, 2]);
+    input.extend(words(&[32, 1, 1, 25, 2, 1, -1, 4]));
+    input.extend(b"b\"\\c");
+    input.extend(words(&[28, 1, 0, 23, 1, 1, 4, 7]));
+    input.extend([255, 255]);
+    let rows = read("COPY lists FROM STDIN WITH (FORMAT binary)", &input).unwrap();
+    assert_eq!(rows, "[∅, b\"\\c]|[7]\n");
 }
 
 #[test]

@@ -18,10 +18,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use alluvium_core::schema::StreamSchema;
-use alluvium_views::{columns, rows};
+use alluvium_views::columns;
+use alluvium_views::rows::{self, InvalidRows};
 use arrow::array::RecordBatch;
 use arrow::compute::{CastOptions, can_cast_types, cast_with_options, concat_batches};
-use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
 pub use infer::infer;
 
@@ -46,6 +47,43 @@ enum Compression {
     None,
     Gzip,
     Zstd,
+}
+
+/// Bytes at the start of a file that tell how it is compressed.
+const START_BYTES: u64 = 4;
+
+impl Compression {
+    fn by_name(path: &str) -> Compression {
+        let lower = path.to_lowercase();
+        if lower.ends_with(".gz") {
+            Compression::Gzip
+        } else if lower.ends_with(".zst") || lower.ends_with(".zstd") {
+            Compression::Zstd
+        } else {
+            Compression::None
+        }
+    }
+
+    /// Standard input has no name that says it. No other format begins like these two.
+    fn by_start(start: &[u8]) -> Compression {
+        match start {
+            [0x1f, 0x8b, ..] => Compression::Gzip,
+            [0x28, 0xb5, 0x2f, 0xfd] => Compression::Zstd,
+            _ => Compression::None,
+        }
+    }
+
+    fn unpack(self, packed: impl Read + Send + 'static) -> io::Result<Box<dyn Read + Send>> {
+        let reader: Box<dyn Read + Send> = match self {
+            Compression::None => Box::new(packed),
+            // Several gzip members one after the other are one file, as `gzip` itself reads them.
+            Compression::Gzip => {
+                Box::new(flate2::read::MultiGzDecoder::new(BufReader::new(packed)))
+            }
+            Compression::Zstd => Box::new(zstd::stream::read::Decoder::new(packed)?),
+        };
+        Ok(reader)
+    }
 }
 
 /// Why a file gave no rows.
@@ -181,12 +219,15 @@ impl Chunks {
         if batch.schema() == self.log {
             return Ok(batch);
         }
-        let invalid = |reason: String| FileError::Invalid {
-            path: self.path.clone(),
-            reason: format!("{reason}; rows are counted after the first {}", self.seen_rows()),
+        let invalid = |reason| FileError::Invalid { path: self.path.clone(), reason };
+        let fitted = match rows::conform(&self.log, &self.schema, batch.clone()) {
+            Err(InvalidRows::Type { .. }) => {
+                let batch = cast_checked(&self.log, batch).map_err(invalid)?;
+                rows::conform(&self.log, &self.schema, batch)
+            }
+            fitted => fitted,
         };
-        let batch = cast_checked(&self.log, batch).map_err(invalid)?;
-        rows::conform(&self.log, &self.schema, batch).map_err(|error| invalid(error.to_string()))
+        fitted.map_err(|error| invalid(in_file(error, self.seen_rows())))
     }
 
     fn seen_rows(&self) -> u64 {
@@ -231,15 +272,20 @@ impl Iterator for Chunks {
     }
 }
 
-/// Casts what a stream has another type for, and fails where a value does not fit. A file's types
-/// are often an accident of the program that wrote it, so more is cast here than from the wire.
+/// What is wrong with rows of a file that has so many before them. People count from 1.
+fn in_file(error: InvalidRows, before: u64) -> String {
+    error.behind(before + 1).to_string()
+}
+
+/// Casts what is never taken from the wire as it is, such as a number for a text, and fails where a
+/// value does not fit. A file's types are often an accident of the program that wrote it.
 fn cast_checked(log: &SchemaRef, batch: RecordBatch) -> Result<RecordBatch, String> {
     let options = CastOptions { safe: false, ..CastOptions::default() };
     let mut fields = Vec::with_capacity(batch.num_columns());
     let mut arrays = Vec::with_capacity(batch.num_columns());
     for (field, column) in batch.schema().fields().iter().zip(batch.columns()) {
         let wanted = match log.field_with_name(field.name()) {
-            Ok(wanted) if wanted.data_type() != field.data_type() => wanted,
+            Ok(wanted) if !is_taken(field.data_type(), wanted.data_type()) => wanted,
             _ => {
                 fields.push(Field::clone(field));
                 arrays.push(Arc::clone(column));
@@ -262,6 +308,13 @@ fn cast_checked(log: &SchemaRef, batch: RecordBatch) -> Result<RecordBatch, Stri
     RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays).map_err(|error| error.to_string())
 }
 
+/// Whether values are taken as they are, or refused with their row: a cast would cut numbers, and
+/// make a list of what is none.
+fn is_taken(found: &DataType, wanted: &DataType) -> bool {
+    let are_numbers = found.is_numeric() && wanted.is_numeric();
+    found == wanted || found.is_string() || are_numbers || wanted.is_nested()
+}
+
 /// An open file.
 struct Input {
     path: String,
@@ -278,31 +331,20 @@ impl Input {
         let read_bytes = Arc::new(AtomicU64::new(0));
         if path == "-" {
             let progress = Progress { read_bytes: Arc::clone(&read_bytes), total_bytes: None };
-            let reader = Box::new(Counted { inner: io::stdin(), read_bytes });
+            let mut stdin = Counted { inner: io::stdin(), read_bytes };
+            let mut start = Vec::new();
+            stdin.by_ref().take(START_BYTES).read_to_end(&mut start).map_err(io)?;
+            let compression = Compression::by_start(&start);
+            let reader = compression.unpack(io::Cursor::new(start).chain(stdin)).map_err(io)?;
             return Ok(Input { path: path.into(), seekable: None, reader, progress });
         }
         let file = File::open(path).map_err(io)?;
         let total_bytes = Some(file.metadata().map_err(io)?.len());
         let progress = Progress { read_bytes: Arc::clone(&read_bytes), total_bytes };
         let counted = Counted { inner: file, read_bytes };
-        let lower = path.to_lowercase();
-        let compression = if lower.ends_with(".gz") {
-            Compression::Gzip
-        } else if lower.ends_with(".zst") || lower.ends_with(".zstd") {
-            Compression::Zstd
-        } else {
-            Compression::None
-        };
-        let (reader, seekable): (Box<dyn Read + Send>, _) = match compression {
-            Compression::None => (Box::new(counted), Some(PathBuf::from(path))),
-            // Several gzip members one after the other are one file, as `gzip` itself reads them.
-            Compression::Gzip => {
-                (Box::new(flate2::read::MultiGzDecoder::new(BufReader::new(counted))), None)
-            }
-            Compression::Zstd => {
-                (Box::new(zstd::stream::read::Decoder::new(counted).map_err(io)?), None)
-            }
-        };
+        let compression = Compression::by_name(path);
+        let seekable = (compression == Compression::None).then(|| PathBuf::from(path));
+        let reader = compression.unpack(counted).map_err(io)?;
         Ok(Input { path: path.into(), seekable, reader, progress })
     }
 

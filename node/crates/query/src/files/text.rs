@@ -8,9 +8,9 @@ use alluvium_views::rows;
 use arrow::array::{Array, AsArray, RecordBatch, StringArray};
 use arrow::csv::ReaderBuilder;
 use arrow::csv::reader::Format;
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
 
-use super::{FileError, Input};
+use super::{FileError, Input, in_file};
 use crate::nearest;
 
 type Batches = Box<dyn Iterator<Item = Result<RecordBatch, FileError>> + Send>;
@@ -87,12 +87,7 @@ fn decode(
         }
         let batch = rows::decode_json(&schema, &log, &buffer).map_err(|error| {
             is_over = true;
-            let reason = if before == 0 {
-                error.to_string()
-            } else {
-                format!("{error}; rows are counted after the first {before}")
-            };
-            FileError::Invalid { path: path.clone(), reason }
+            FileError::Invalid { path: path.clone(), reason: in_file(error, before) }
         });
         before += u64::try_from(count).expect("a usize has at most 64 bits");
         Some(batch)
@@ -199,25 +194,23 @@ impl<R: Read + Send> NextObject for Objects<R> {
     }
 }
 
-/// Values by the names in the first line. An empty field is null, or the empty text where null may
-/// not stand.
+/// Values by the names in the first line, found like the keys of JSON. An empty field is null, or
+/// the empty text where null may not stand.
 pub(super) fn csv(input: Input, log: &SchemaRef, chunk_rows: usize) -> Result<Batches, FileError> {
     let path = input.path.clone();
     let mut reader = BufReader::with_capacity(BUFFER_BYTES, input.reader);
     let header = read_header(&mut reader, &path)?;
     let mut fields = Vec::with_capacity(header.len());
     for name in &header {
-        let Ok(field) = log.field_with_name(name) else {
+        let Some(field) = column(log, name) else {
             let known = log.fields().iter().map(|field| field.name().as_str());
             let hint = nearest::hint(name, known);
             let reason = format!("the stream has no column \"{name}\"{hint}");
             return Err(FileError::Invalid { path, reason });
         };
-        // What the CSV reader has no words for is read as text and cast afterwards.
-        let is_read = field.data_type().is_primitive() && !is_interval(field.data_type())
-            || matches!(field.data_type(), DataType::Boolean | DataType::Utf8);
-        let read_as = if is_read { field.data_type().clone() } else { DataType::Utf8 };
-        fields.push(Field::new(name, read_as, true));
+        let read_as =
+            if is_read_alike(field.data_type()) { field.data_type() } else { &DataType::Utf8 };
+        fields.push(Field::new(field.name(), read_as.clone(), true));
     }
     let reader = ReaderBuilder::new(Arc::new(Schema::new(fields)))
         .with_batch_size(chunk_rows)
@@ -251,8 +244,25 @@ fn explain(error: &str, header: &[String]) -> String {
     }
 }
 
-fn is_interval(data_type: &DataType) -> bool {
-    matches!(data_type, DataType::Interval(_))
+/// The column of this name, or the only one that differs in case alone.
+fn column<'a>(log: &'a SchemaRef, name: &str) -> Option<&'a FieldRef> {
+    let fields = || log.fields().iter();
+    fields().find(|field| field.name() == name).or_else(|| {
+        let lower = name.to_lowercase();
+        let mut alike = fields().filter(|field| field.name().to_lowercase() == lower);
+        alike.next().filter(|_| alike.next().is_none())
+    })
+}
+
+/// Whether the CSV reader takes the same values as everybody else, or fewer. It would drop digits
+/// that a NUMERIC does not keep, and has no words for bytes, intervals, lists and structs: these
+/// are read as text, which becomes values where all texts do.
+fn is_read_alike(data_type: &DataType) -> bool {
+    let is_interval = matches!(data_type, DataType::Interval(_));
+    data_type.is_integer()
+        || data_type.is_floating()
+        || data_type.is_temporal() && !is_interval
+        || *data_type == DataType::Utf8
 }
 
 /// Reads the first line alone; the rest stays in the reader.

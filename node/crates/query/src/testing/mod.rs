@@ -5,6 +5,7 @@
 //! them (log columns, `_offset`, `_appended_at`, exact statistics), so every path of the scan is
 //! the real one. It is not durable, not replicated, and knows no producers.
 
+mod pins;
 mod view_rows;
 mod views;
 
@@ -29,15 +30,16 @@ use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 
 use crate::access::host::RoleHost;
+use crate::engine::Engine;
 use crate::host::{
     Catalogue, ColumnStatistics, Freshness, Host, HostError, PartitionPin, PartitionRow,
-    ProducerRow, QuarantineRow, SegmentPin, SegmentRow, TailPin, ViewCatalogue, ViewChange,
-    ViewPartition, ViewRead, ViewRow,
+    ProducerRow, QuarantineRow, SegmentPin, SegmentRow, ViewCatalogue, ViewChange, ViewPartition,
+    ViewRead, ViewRow,
 };
 use crate::session::EngineOptions;
 use crate::views::ViewCompiler;
 
-pub use views::FoldSettings;
+pub use views::{Fold, FoldSettings};
 
 /// Rows of a row group: small, so that tests have several in one file.
 const ROW_GROUP_ROWS: usize = 1_024;
@@ -48,6 +50,8 @@ pub struct MemHost {
     dir: PathBuf,
     streams: Mutex<Streams>,
     compiler: OnceLock<ViewCompiler>,
+    /// Reads what stands for events of other nodes.
+    other: OnceLock<Engine>,
 }
 
 #[derive(Debug, Default)]
@@ -102,7 +106,12 @@ fn tell<T: PartialEq>(told: &mut Arc<T>, now: T) -> Arc<T> {
 impl MemHost {
     /// An empty host that writes its segments into `dir`.
     pub fn new(dir: impl Into<PathBuf>) -> MemHost {
-        MemHost { dir: dir.into(), streams: Mutex::default(), compiler: OnceLock::new() }
+        MemHost {
+            dir: dir.into(),
+            streams: Mutex::default(),
+            compiler: OnceLock::new(),
+            other: OnceLock::new(),
+        }
     }
 
     /// How events are folded from now on.
@@ -298,14 +307,6 @@ fn edge(column: &ArrayRef, descending: bool) -> Option<ArrayRef> {
     take(column, &indices, None).ok()
 }
 
-fn asked(freshness: &Freshness, stream: &Stream) -> Option<Frontier> {
-    let list = match freshness {
-        Freshness::Linearizable => return None,
-        Freshness::AtLeast(list) | Freshness::AsOf(list) => list,
-    };
-    list.iter().find(|(id, _)| *id == stream.id).map(|(_, frontier)| frontier.clone())
-}
-
 impl RoleHost for MemHost {}
 
 #[async_trait]
@@ -344,7 +345,7 @@ impl Host for MemHost {
     ) -> Result<ViewRead, HostError> {
         let folds = view.definition.folds;
         let ends = match freshness {
-            Freshness::Linearizable | Freshness::AtLeast(_) => None,
+            Freshness::Linearizable | Freshness::AtLeast(_) | Freshness::MaxStaleness(_) => None,
             Freshness::AsOf(list) => list.iter().find(|(id, _)| Some(*id) == folds),
         };
         let ends = ends.map(|(_, frontier)| frontier);
@@ -376,40 +377,17 @@ impl Host for MemHost {
         stream: &Stream,
         freshness: &Freshness,
     ) -> Result<Vec<PartitionPin>, HostError> {
-        let asked = asked(freshness, stream);
-        let is_exact = matches!(freshness, Freshness::AsOf(_));
-        let mut streams = self.lock();
-        let kept = of(&mut streams, &stream.definition.name)?;
-        let scan = columns::scan_schema(&stream.definition.schema);
-        let mut pins = Vec::new();
-        for (number, partition) in (0..).map(PartitionNumber).zip(&kept.partitions) {
-            let mut end = partition.end;
-            if let Some(&wanted) = asked.as_ref().and_then(|frontier| frontier.0.get(&number)) {
-                if partition.end < wanted || wanted < partition.start {
-                    return Err(HostError::OutOfRange {
-                        reason: format!(
-                            "offset {wanted} of partition {number} is outside {}..{}",
-                            partition.start, partition.end
-                        ),
-                    });
-                }
-                if is_exact {
-                    end = wanted;
-                }
-            }
-            let tail = partition.tail.iter().map(|(first, appended_at, rows)| {
-                let batch = columns::with_hidden(rows, *first, *appended_at);
-                TailPin { first: *first, rows: columns::to_scan(&batch, number, &scan) }
-            });
-            pins.push(PartitionPin {
-                partition: number,
-                start: partition.start,
-                end,
-                segments: partition.segments.clone(),
-                tail: tail.collect(),
-            });
-        }
-        Ok(pins)
+        self.pin_all(stream, freshness)
+    }
+
+    async fn pin_part(
+        &self,
+        stream: &Stream,
+        partition: PartitionNumber,
+        start: Offset,
+        end: Offset,
+    ) -> Result<PartitionPin, HostError> {
+        self.pin_one(stream, partition, start, end)
     }
 
     async fn create_stream(

@@ -13,7 +13,8 @@ use alluvium_views::fold::{
     Checkpoint, FoldError, KeyRange, Keys, Limits, Merge, Quarantined, Selection, StoredError,
     StoredGroups, ViewState, Visit, group_hash,
 };
-use arrow::array::RecordBatch;
+use arrow::array::{RecordBatch, UInt64Array};
+use arrow::compute::take_record_batch;
 
 use super::{Streams, tell, unavailable};
 use crate::host::{HostError, ViewCatalogue, ViewChange, ViewPartition, ViewRead};
@@ -30,6 +31,19 @@ pub struct FoldSettings {
     pub reopens: bool,
     /// Memory of the groups of one view in one partition.
     pub resident_bytes_max: usize,
+    /// How well it is done.
+    pub fold: Fold,
+}
+
+/// Whether events are folded as they should be.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Fold {
+    /// As a node does.
+    #[default]
+    Sound,
+    /// A mutant: of the events folded at a time, the first is lost and the second counts twice. No
+    /// count of events shows it.
+    Mutant,
 }
 
 impl Default for FoldSettings {
@@ -39,6 +53,7 @@ impl Default for FoldSettings {
             checkpoint_every: 100_000,
             reopens: false,
             resident_bytes_max: 64 << 20,
+            fold: Fold::Sound,
         }
     }
 }
@@ -144,7 +159,12 @@ impl Folding {
         while done < rows.num_rows() && self.parked.is_none() {
             let room = settings.checkpoint_every.saturating_sub(self.unstored).max(1);
             let count = settings.rows_max.min(room).min(rows.num_rows() - done);
-            let slice = rows.slice(done, count);
+            let mut slice = rows.slice(done, count);
+            if settings.fold == Fold::Mutant && 1 < count {
+                let last = u64::try_from(count).unwrap_or(u64::MAX) - 1;
+                let places = UInt64Array::from_iter_values(std::iter::once(1).chain(1..=last));
+                slice = take_record_batch(&slice, &places).map_err(unavailable)?;
+            }
             let at = first.advance(u64::try_from(done).unwrap_or(u64::MAX));
             let folded = match self.state.fold(at, &slice, &self.stored) {
                 Ok(folded) => folded,

@@ -4,6 +4,9 @@
 //! Each partition is audited by itself. Values must be equal; of doubles, whose sums depend on the
 //! order of addition, but for [`DOUBLE_TOLERANCE`]. The digest says whether the stored state is the
 //! one that the fold left.
+//!
+//! Where retention has taken events, the groups are compared that have all of theirs: those whose
+//! `count(*)` is the number of events that are there.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,19 +14,22 @@ use std::sync::Arc;
 use alluvium_core::ids::Offset;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::view::View;
+use alluvium_views::aggregate::Aggregate;
 use alluvium_views::columns;
-use alluvium_views::fold::{Definition, WindowKind, group_hash};
+use alluvium_views::fold::{AggregateColumn, Definition, WindowKind, group_hash};
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::compute::{cast, concat_batches};
-use arrow::datatypes::{DataType, Float64Type, SchemaRef};
+use arrow::datatypes::{DataType, Float64Type, Int64Type, SchemaRef};
 use arrow::row::{RowConverter, SortField};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use datafusion::catalog::TableProvider;
+use datafusion::execution::TaskContext;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::collect;
 
-use crate::cut::{Cut, to_i64};
+use crate::cut::{Cut, ElsewherePart, to_i64};
 use crate::engine::{Answer, Statements};
+use crate::errand::Order;
 use crate::error::SqlError;
 use crate::host::{Freshness, PartitionPin, ViewPartition};
 use crate::system::{Rows, big, maybe_text, partition, text};
@@ -44,12 +50,43 @@ struct Finding {
     /// Differing groups as text, in the order of their keys.
     differing: Vec<String>,
     verdict: Verdict,
+    detail: Option<String>,
 }
 
+#[derive(Clone, Copy)]
 enum Verdict {
     Equal,
-    Differs(Option<String>),
-    NotComparable(String),
+    /// So are the groups that could be compared.
+    EqualInPart,
+    Differs,
+    NotComparable,
+}
+
+impl Verdict {
+    fn text(self) -> &'static str {
+        match self {
+            Verdict::Equal => "equal",
+            Verdict::EqualInPart => "equal in part",
+            Verdict::Differs => "differs",
+            Verdict::NotComparable => "not comparable",
+        }
+    }
+}
+
+/// What came out of a comparison.
+struct Compared {
+    /// Groups that both sides have, and whose values were compared.
+    groups: usize,
+    /// As in [`Finding`].
+    differing: Vec<String>,
+}
+
+/// What there is to compare with.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Events {
+    All,
+    /// Some groups have lost theirs, or some of them.
+    Rest,
 }
 
 impl Statements {
@@ -88,33 +125,36 @@ impl Statements {
         pin: &PartitionPin,
     ) -> Result<Finding, SqlError> {
         let definition = &maintained.definition;
-        let none =
-            |part, verdict| Finding { part, groups: 0, digest: 0, differing: Vec::new(), verdict };
-        if part.start < pin.start && part.start < part.next {
-            let reason = format!(
-                "retention has taken the events before {}, and the view has folded them from {} on",
-                pin.start, part.start
-            );
-            return Ok(none(part, Verdict::NotComparable(reason)));
-        }
         if let Some(damage) = part.damage.clone() {
-            return Ok(none(part, Verdict::Differs(Some(damage))));
+            let (differing, verdict, detail) = (Vec::new(), Verdict::Differs, Some(damage));
+            return Ok(Finding { part, groups: 0, digest: 0, differing, verdict, detail });
         }
+        let damage = (part.digest != part.digest_read)
+            .then(|| format!("the digest of what is stored is {:032x}", part.digest_read));
+        let missing = missing(definition, &part, pin);
         let schema = definition.group_schema();
         let state = concat_batches(&schema, &part.batches).map_err(broken)?;
         let plan = self.part_plan(compiled, &maintained.stream, &cut_of(&part, pin))?;
         let again = self.compute(plan, &schema).await?;
         let again = retained(definition, &again, &part)?;
-        let differing = compare(definition, &state, &again)?;
-        let damage = (part.digest != part.digest_read)
-            .then(|| format!("the digest of what is stored is {:032x}", part.digest_read));
-        let verdict = if differing.is_empty() && damage.is_none() {
-            Verdict::Equal
-        } else {
-            Verdict::Differs(damage)
+        let events = if missing.is_some() { Events::Rest } else { Events::All };
+        let compared = compare(definition, &state, &again, events)?;
+        let verdict = match &missing {
+            _ if !compared.differing.is_empty() || damage.is_some() => Verdict::Differs,
+            None => Verdict::Equal,
+            Some(_) if compared.groups == 0 => Verdict::NotComparable,
+            Some(_) => Verdict::EqualInPart,
         };
-        let digest = digest_of(&state)?;
-        Ok(Finding { part, groups: state.num_rows(), digest, differing, verdict })
+        let groups = state.num_rows();
+        let missing = missing.map(|reason| {
+            format!(
+                "{reason}: {} of {groups} groups have all their events by their count(*), and were \
+                 compared; the others are stored as they were written",
+                compared.groups
+            )
+        });
+        let (digest, detail) = (digest_of(&state)?, damage.or(missing));
+        Ok(Finding { part, groups, digest, differing: compared.differing, verdict, detail })
     }
 
     /// The maintained part over the events of a cut.
@@ -149,7 +189,8 @@ impl Statements {
         // One after the other, as the fold takes them.
         state.config_mut().options_mut().execution.target_partitions = 1;
         let plan = state.create_physical_plan(&plan).await?;
-        let batches = collect(plan, state.task_ctx()).await?;
+        let context = TaskContext::from(&state).with_runtime(self.runtime());
+        let batches = collect(plan, Arc::new(context)).await?;
         let batches = batches.into_iter().map(|batch| conform(schema, &batch));
         concat_batches(schema, &batches.collect::<Result<Vec<_>, _>>()?).map_err(broken)
     }
@@ -159,17 +200,23 @@ fn broken(error: impl std::fmt::Display) -> SqlError {
     SqlError::internal(format!("compare a view with its events: {error}"))
 }
 
-/// The events that the view has folded: those of its offsets, without those it has set aside.
+/// The events that the view has folded, as far as they are there: those of its offsets, without
+/// those it has set aside.
 fn cut_of(part: &ViewPartition, pin: &PartitionPin) -> Cut {
     let mut cut = Cut::default();
-    let mut start = part.start;
+    let mut start = part.start.max(pin.start);
     let mut quarantined = part.quarantined.clone();
+    quarantined.retain(|offset| start <= *offset);
     quarantined.sort_unstable();
     let mut add = |start: Offset, end: Offset| {
         if start < end {
             let between = Cut::of(&[PartitionPin { start, end, ..pin.clone() }]);
             cut.segments.extend(between.segments);
             cut.tails.extend(between.tails);
+            // Folded one after the other, so compared in the same order.
+            let elsewhere = between.elsewhere.into_iter();
+            cut.elsewhere
+                .extend(elsewhere.map(|part| ElsewherePart { order: Order::Kept, ..part }));
         }
     };
     for offset in quarantined {
@@ -189,6 +236,23 @@ fn conform(schema: &SchemaRef, batch: &RecordBatch) -> Result<RecordBatch, SqlEr
     RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options).map_err(broken)
 }
 
+/// Why the events do not say what all groups must be, where they do not.
+fn missing(definition: &Definition, part: &ViewPartition, pin: &PartitionPin) -> Option<String> {
+    if part.start < pin.start && part.start < part.next {
+        return Some(format!(
+            "retention has taken the events before {}, and the view has folded them from {} on",
+            pin.start, part.start
+        ));
+    }
+    let window = definition.window.filter(|_| definition.options.retention.is_some())?;
+    match window.kind {
+        WindowKind::Session { .. } => {
+            Some("the events do not say which sessions the view's retention has dropped".into())
+        }
+        WindowKind::Tumble { .. } | WindowKind::Hop { .. } => None,
+    }
+}
+
 /// Leaves out the windows that the view has dropped.
 fn retained(
     definition: &Definition,
@@ -202,12 +266,8 @@ fn retained(
     };
     let size = match window.kind {
         WindowKind::Tumble { size } | WindowKind::Hop { size, .. } => size,
-        WindowKind::Session { .. } => {
-            return Err(SqlError::unsupported(
-                "sessions that retention drops are not audited: the events do not say when a \
-                 session was dropped",
-            ));
-        }
+        // The events do not say which.
+        WindowKind::Session { .. } => return Ok(groups.clone()),
     };
     let retention = i64::try_from(retention.as_micros()).unwrap_or(i64::MAX);
     let cutoff = watermark.0.saturating_sub(retention);
@@ -225,7 +285,8 @@ fn compare(
     definition: &Definition,
     state: &RecordBatch,
     again: &RecordBatch,
-) -> Result<Vec<String>, SqlError> {
+    events: Events,
+) -> Result<Compared, SqlError> {
     let count = definition.groups.len();
     let (left, right) = (keys(state, count)?, keys(again, count)?);
     let places: HashMap<&[u8], usize> =
@@ -235,14 +296,23 @@ fn compare(
     for (row, key) in left.iter().enumerate() {
         match places.get(key.as_slice()) {
             Some(&other) => pairs.push((row, other)),
-            None => differing.push((key.clone(), key_text(state, count, row)?)),
+            None if events == Events::All => {
+                differing.push((key.clone(), key_text(state, count, row)?));
+            }
+            None => {}
         }
     }
+    let window = definition.window.map(|window| window.kind);
+    // A session without its first events begins later.
+    let is_known = events == Events::All || !matches!(window, Some(WindowKind::Session { .. }));
     let known: std::collections::HashSet<&[u8]> = left.iter().map(Vec::as_slice).collect();
     for (row, key) in right.iter().enumerate() {
-        if !known.contains(key.as_slice()) {
+        if is_known && !known.contains(key.as_slice()) {
             differing.push((key.clone(), key_text(again, count, row)?));
         }
+    }
+    if events == Events::Rest {
+        keep_whole(definition, state, again, &mut pairs);
     }
     let mut is_equal = vec![true; pairs.len()];
     for column in count..state.num_columns() {
@@ -252,7 +322,29 @@ fn compare(
         differing.push((left[*row].clone(), key_text(state, count, *row)?));
     }
     differing.sort();
-    Ok(differing.into_iter().map(|(_, text)| text).collect())
+    let differing = differing.into_iter().map(|(_, text)| text).collect();
+    Ok(Compared { groups: pairs.len(), differing })
+}
+
+/// Leaves the pairs of groups whose events are all there: of others, the view has counted more.
+fn keep_whole(
+    definition: &Definition,
+    state: &RecordBatch,
+    again: &RecordBatch,
+    pairs: &mut Vec<(usize, usize)>,
+) {
+    let counts_all = |column: &AggregateColumn| {
+        let is_count = matches!(column.call.aggregate, Aggregate::Count) && !column.call.distinct;
+        is_count && column.call.arguments.is_empty() && column.filter.is_none()
+    };
+    let Some(place) = definition.aggregates.iter().position(counts_all) else {
+        pairs.clear();
+        return;
+    };
+    let place = definition.groups.len() + place;
+    let folded = state.column(place).as_primitive::<Int64Type>();
+    let there = again.column(place).as_primitive::<Int64Type>();
+    pairs.retain(|&(row, other)| folded.value(row) <= there.value(other));
 }
 
 /// The group columns as bytes that are equal where the values are.
@@ -328,24 +420,10 @@ fn table(findings: &[Finding]) -> Result<RecordBatch, SqlError> {
         .add("to_offset", big(parts().map(|part| to_i64(part.next))))
         .add("groups", big(findings.iter().map(|finding| count(finding.groups))))
         .add("digest", text(findings.iter().map(|finding| format!("{:032x}", finding.digest))))
-        .add(
-            "verdict",
-            text(findings.iter().map(|finding| match finding.verdict {
-                Verdict::Equal => "equal".into(),
-                Verdict::Differs(_) => "differs".into(),
-                Verdict::NotComparable(_) => "not comparable".into(),
-            })),
-        )
+        .add("verdict", text(findings.iter().map(|finding| finding.verdict.text().into())))
         .add("differing", big(findings.iter().map(|finding| count(finding.differing.len()))))
         .add("first", maybe_text(findings.iter().map(|finding| finding.differing.first().cloned())))
         .add("last", maybe_text(findings.iter().map(|finding| finding.differing.last().cloned())))
-        .add(
-            "detail",
-            maybe_text(findings.iter().map(|finding| match &finding.verdict {
-                Verdict::Equal => None,
-                Verdict::Differs(detail) => detail.clone(),
-                Verdict::NotComparable(reason) => Some(reason.clone()),
-            })),
-        )
+        .add("detail", maybe_text(findings.iter().map(|finding| finding.detail.clone())))
         .build()
 }

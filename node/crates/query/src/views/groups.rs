@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use alluvium_core::stream::Frontier;
 use alluvium_core::view::View;
-use alluvium_views::fold::Selection;
+use alluvium_views::fold::{Definition, Selection};
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
@@ -77,6 +77,10 @@ impl GroupsTable {
 
     pub(crate) fn view(&self) -> &Arc<View> {
         &self.view
+    }
+
+    pub(crate) fn definition(&self) -> &Arc<Definition> {
+        &self.maintained.definition
     }
 
     /// What of it was asked for, and the rows.

@@ -6,8 +6,9 @@
 //! refuse what cannot be, and say why. What stands above the aggregate is kept as a plan over a
 //! table of groups; `expand` puts the tables of one statement into it, `groups` is the table and
 //! `scan` the source in its plan, `keys` finds what a filter says of keys, `kept` keeps plans for
-//! when a question comes again, `finish` runs the part over rows where it needs no plan. `ddl`
-//! reads the statements and `run` answers them, `audit` compares a view with the log.
+//! when a question comes again (`lookup`: with other values), `finish` runs the part over rows
+//! where it needs no plan. `ddl` reads the statements and `run` answers them, `audit` compares a
+//! view with the log.
 //!
 //! Invariant: the rows of a view are those that its query answers over the events before the
 //! view's frontier.
@@ -26,7 +27,9 @@ mod flatten;
 pub(crate) mod groups;
 pub(crate) mod kept;
 mod keys;
+mod lookup;
 mod maintain;
+mod matching;
 mod placeholder;
 pub(crate) mod run;
 mod scan;

@@ -19,6 +19,7 @@ use crate::host::{Catalogue, HostError, ViewCatalogue, ViewChange};
 use crate::nearest;
 use crate::system::{self, Rows, flag, maybe_text, text, time};
 use crate::table::{Hidden, StreamTable};
+use crate::views::check;
 use crate::views::compile::CompiledView;
 use crate::views::ddl::ViewStatement;
 use crate::views::expand::{self, Named, ViewTable};
@@ -156,6 +157,9 @@ impl Statements {
         self.check_view_reads(&definition.query)?;
         let compiled = self.compiler.compile(&definition, &catalogue, &views)?;
         self.check_view_rows(&compiled.reads)?;
+        if definition.materialized {
+            check_new(&compiled)?;
+        }
         definition.reads = compiled.reads.clone();
         definition.folds = compiled.maintained.as_ref().map(|part| part.stream.id);
         if let Some(entry) = there {
@@ -245,6 +249,15 @@ impl Statements {
         let roles: Vec<Option<String>> = (0..compiled.schema.fields().len()).map(role).collect();
         system::describe_columns(&compiled.schema, roles)
     }
+}
+
+/// Refuses what the compiler takes, since materialized views that are there already go on.
+fn check_new(compiled: &CompiledView) -> Result<(), SqlError> {
+    let part = compiled.maintained.as_ref();
+    let one_group = part.is_some_and(|part| part.definition.groups.is_empty());
+    check::ordered_limits(compiled.plan.logical(), one_group)?;
+    check::ordered_windows(compiled.plan.logical(), one_group)?;
+    part.map_or(Ok(()), |part| check::final_windows(&part.definition))
 }
 
 /// Refuses a replacement that readers of the view would notice as something else.

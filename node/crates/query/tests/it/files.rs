@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_query::files::{FileFormat, infer, open};
-use arrow::array::{Array, AsArray, Int32Array, RecordBatch, StringArray};
+use alluvium_query::print::{Format, to_text};
+use alluvium_views::{columns, rows};
+use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int32Array, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema};
 use tempfile::TempDir;
 
@@ -123,13 +125,14 @@ fn what_does_not_fit_is_named() {
     let dir = TempDir::new().unwrap();
     let cases = [
         ("a.txt", "x", "what this file holds is not known by its name"),
-        ("a.ndjson", "{\"id\": 1}\n{\"id\": \"x\"}\n", "id"),
+        ("a.ndjson", "{\"id\": 1}\n{\"id\": \"x\"}\n", "a.ndjson: row 2, column \"id\": \"x\""),
         ("b.ndjson", "{\"id\": 1, \"nme\": \"x\"}\n", "nme"),
         ("c.ndjson", "{\"id\": 1}\n{\"name\": \"x\"}\n", "id"),
         ("a.json", "[{\"id\": 1}, 5]", "something else than JSON objects"),
         ("b.json", "[{\"id\": 1}, {\"id\": ", "ends inside an object"),
         ("a.csv", "id,nam\n1,x\n", "no column \"nam\"; did you mean \"name\"?"),
         ("b.csv", "id,name\n1,y\nx,y\n", "line 3, column \"id\""),
+        ("d.csv", "name,id\ny,1\ny,\n", "row 2, column \"id\": null"),
         ("c.csv", "", "no line of column names"),
         ("a.parquet", "nonsense", "a.parquet: "),
         ("a.arrow", "nonsense", "a.arrow: "),
@@ -141,4 +144,126 @@ fn what_does_not_fit_is_named() {
         assert!(error.contains(text), "{name}: {error}");
     }
     assert!(read(&dir.path().join("absent.csv"), 1).unwrap_err().contains("No such file"));
+}
+
+/// Whatever the shell prints for programs can be appended again, and is what it was.
+#[test]
+fn what_is_printed_is_read_again() {
+    let column =
+        |name: &str, column_type| Column { name: name.into(), column_type, nullable: true };
+    let list = |item| ColumnType::List(Box::new(item));
+    let place = vec![column("city", ColumnType::Text), column("raw", ColumnType::Bytes)];
+    let schema = StreamSchema::new(vec![
+        column("flag", ColumnType::Boolean),
+        column("small", ColumnType::SmallInt),
+        column("big", ColumnType::BigInt),
+        column("real", ColumnType::Real),
+        column("double", ColumnType::Double),
+        column("price", ColumnType::Numeric { precision: 10, scale: 2 }),
+        column("text", ColumnType::Text),
+        column("raw", ColumnType::Bytes),
+        column("day", ColumnType::Date),
+        column("clock", ColumnType::Time),
+        column("at", ColumnType::Timestamp),
+        column("at_utc", ColumnType::TimestampTz),
+        column("pause", ColumnType::Interval),
+        column("note", ColumnType::Json),
+        column("tags", list(ColumnType::Text)),
+        column("place", ColumnType::Struct(place)),
+        column("notes", list(ColumnType::Json)),
+    ])
+    .unwrap();
+    let log = columns::log_schema(&schema);
+    let rows = br#"
+        {"flag": true, "small": -5, "big": 9007199254740993, "real": 1.5, "double": 0.1,
+         "price": 19.99, "text": "a, \"b\"\n\u00e9", "raw": "\\x00ff", "day": "2026-11-21",
+         "clock": "14:05:09.25", "at": "1969-12-31T23:59:59.5", "at_utc": "2026-11-21T14:05:09Z",
+         "pause": "-1 mon 2 days 03:04:05", "note": {"a": [1, 2.50, null, "x\ny"]},
+         "tags": ["a", null, "b,}"], "place": {"city": "Ulm", "raw": "\\x01"}, "notes": [1, "1"]}
+        {"note": "text", "tags": [], "place": {"city": null}}
+        {}"#;
+    let rows = rows::decode_json(&schema, &log, rows).unwrap();
+    let dir = TempDir::new().unwrap();
+    for (name, format) in [("a.ndjson", Format::NdJson), ("a.csv", Format::Csv)] {
+        let path = dir.path().join(name);
+        let text = to_text(format, &log, std::slice::from_ref(&rows)).unwrap();
+        std::fs::write(&path, &text).unwrap();
+        let mut chunks = open(path.to_str().unwrap(), None, &schema, 10).unwrap();
+        let read = chunks.next().unwrap().unwrap_or_else(|error| panic!("{error}\n{text}"));
+        assert_eq!(read, rows, "{text}");
+    }
+}
+
+/// Rows are counted from 1, over the whole file, however it is cut into chunks.
+#[test]
+fn a_bad_row_far_behind_is_named() {
+    let dir = TempDir::new().unwrap();
+    let path = |name: &str| dir.path().join(name);
+    let good: String = (1..=30).map(|id| format!("{{\"id\": {id}}}\n")).collect();
+    std::fs::write(path("a.ndjson"), format!("{good}{{\"id\": null}}\n")).unwrap();
+    std::fs::write(path("a.json"), format!("{good}{{\"id\": null}}\n")).unwrap();
+    let ids = Int32Array::from_iter((1..=31).map(|id| (id != 31).then_some(id)));
+    let batch = RecordBatch::try_from_iter([("id", Arc::new(ids) as _)]).unwrap();
+    let file = File::create(path("a.parquet")).unwrap();
+    let mut writer = parquet::arrow::ArrowWriter::try_new(file, batch.schema(), None).unwrap();
+    writer.write(&batch).unwrap();
+    writer.close().unwrap();
+    for name in ["a.ndjson", "a.json", "a.parquet"] {
+        for chunk_rows in [7, 1_000] {
+            let error = read(&path(name), chunk_rows).unwrap_err();
+            assert!(error.contains(": row 31, column \"id\": null"), "{chunk_rows}: {error}");
+        }
+    }
+}
+
+/// What CSV says in text is read like everywhere else, and nothing is cut to fit.
+#[test]
+fn csv_has_values_of_every_type() {
+    let dir = TempDir::new().unwrap();
+    let path = dir.path().join("a.csv");
+    let column =
+        |name: &str, column_type| Column { name: name.into(), column_type, nullable: true };
+    let tags = ColumnType::List(Box::new(ColumnType::Text));
+    let schema = StreamSchema::new(vec![
+        column("flag", ColumnType::Boolean),
+        column("price", ColumnType::Numeric { precision: 8, scale: 2 }),
+        column("raw", ColumnType::Bytes),
+        column("pause", ColumnType::Interval),
+        column("tags", tags),
+    ])
+    .unwrap();
+    let read = |text: &str| {
+        std::fs::write(&path, text).unwrap();
+        let mut chunks = open(path.to_str().unwrap(), None, &schema, 10).unwrap();
+        let chunk = chunks.next().unwrap().map_err(|error| error.to_string())?;
+        to_text(Format::NdJson, &chunk.schema(), &[chunk]).map_err(|error| error.to_string())
+    };
+    assert_eq!(
+        read("Flag,PRICE,raw,pause,tags\nt,12.50,\\x00ff,1 day,\"[\"\"a,b\"\",null]\"\n").unwrap(),
+        "{\"flag\":true,\"price\":12.50,\"raw\":\"\\\\x00ff\",\"pause\":\"1 days\",\
+         \"tags\":[\"a,b\",null]}\n"
+    );
+    let cut = read("price\n1.25\n12.999\n").unwrap_err();
+    assert!(cut.contains("row 2, column \"price\": 12.999 has more digits"), "{cut}");
+}
+
+/// A file's types are often an accident, its values are not.
+#[test]
+fn types_of_files_are_cast_and_values_are_kept() {
+    let dir = TempDir::new().unwrap();
+    let path = dir.path().join("a.parquet");
+    let write = |ids: Float64Array| {
+        let names = Int32Array::from_iter_values(0..i32::try_from(ids.len()).unwrap());
+        let columns: [(&str, ArrayRef); 2] = [("id", Arc::new(ids)), ("name", Arc::new(names))];
+        let batch = RecordBatch::try_from_iter(columns).unwrap();
+        let file = File::create(&path).unwrap();
+        let mut writer = parquet::arrow::ArrowWriter::try_new(file, batch.schema(), None).unwrap();
+        writer.write(&batch).unwrap();
+        writer.close().unwrap();
+    };
+    write(Float64Array::from(vec![7.0, 8.0]));
+    assert_eq!(read(&path, 10).unwrap(), [(7, Some("0".into())), (8, Some("1".into()))]);
+    write(Float64Array::from(vec![7.0, 8.5]));
+    let error = read(&path, 10).unwrap_err();
+    assert!(error.contains("row 2, column \"id\": 8.5 does not fit BIGINT"), "{error}");
 }

@@ -23,6 +23,19 @@ async fn rows_are_inserted_by_place_by_name_and_from_a_query() {
 }
 
 #[tokio::test]
+async fn fractions_are_rounded_into_integers() {
+    let world = World::new();
+    world.csv("CREATE STREAM t (a BIGINT, b SMALLINT, c DOUBLE PRECISION)").await;
+    world.csv("INSERT INTO t VALUES (1.7, -2.5, 2.5), (2.5, 7, 3.5), (NULL, 0.4, NULL)").await;
+    world.csv("INSERT INTO t (b, a) SELECT c, c + 10 FROM t").await;
+    assert_eq!(
+        world.rows("SELECT a, b FROM t ORDER BY a, b, c").await,
+        "2,-3\n3,7\n12,2\n14,4\n,0\n,\n"
+    );
+    assert!(world.run("INSERT INTO t (b) VALUES (32767.5)").await.is_err());
+}
+
+#[tokio::test]
 async fn many_rows_go_in_several_appends() {
     let world = World::new();
     world.csv("CREATE STREAM t (a BIGINT) WITH (partitions = 2)").await;

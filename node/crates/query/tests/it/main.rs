@@ -2,8 +2,12 @@
 
 mod access;
 mod aggregates;
+mod apart;
+mod audits;
 mod cuts;
+mod described;
 mod early;
+mod elsewhere;
 mod errors;
 mod files;
 mod hidden;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use alluvium_query::print::{Format, to_text};
-use alluvium_query::wire;
+use alluvium_query::{CopyRows, wire};
 
 use crate::world::World;
 
@@ -57,6 +57,26 @@ async fn csv_and_json() {
         .await,
         "{\"d\":1.50,\"l\":[1,2],\"t\":\"2026-01-02\"}\n"
     );
+}
+
+#[tokio::test]
+async fn differences_of_times_are_intervals_and_can_be_appended() {
+    let sql = "SELECT n, at - TIMESTAMP '2026-01-02 00:00:00' AS pause FROM (VALUES \
+               (1, TIMESTAMP '2026-01-02 03:00:00'), (2, TIMESTAMP '2025-12-31 23:59:58.5'), \
+               (3, TIMESTAMP '2026-01-02 00:00:00'), (4, NULL)) AS t (n, at) ORDER BY n";
+    let csv = text(Format::Csv, sql).await;
+    assert_eq!(csv, "n,pause\n1,3 hours\n2,-24 hours -1.500000000 secs\n3,0 secs\n4,\n");
+    let table = text(Format::Table, sql).await;
+    assert!(table.contains("\n 1 | 3 hours\n"), "{table}");
+    assert!(text(Format::NdJson, sql).await.starts_with("{\"n\":1,\"pause\":\"3 hours\"}\n"));
+
+    let world = World::new();
+    world.csv("CREATE STREAM t (n BIGINT, pause INTERVAL)").await;
+    let copy = world.engine.copy_in("COPY t FROM STDIN CSV HEADER").unwrap();
+    let mut rows = CopyRows::new(copy);
+    rows.push(csv.as_bytes()).unwrap();
+    let batches = rows.finish().unwrap();
+    assert_eq!(to_text(Format::Csv, &batches[0].schema(), &batches).unwrap(), csv);
 }
 
 #[tokio::test]

@@ -7,7 +7,8 @@ async fn a_stream_is_created_shown_described_and_dropped() {
     let world = World::new();
     let create = "CREATE STREAM rides (ride_id INT8 NOT NULL, \"Rider\" VARCHAR(40), meters FLOAT4, \
                   at TIMESTAMP WITH TIME ZONE) PARTITION BY (ride_id, \"Rider\") \
-                  WITH (event_time = 'at', partitions = 8, retention = '90 days', replicas = 1);";
+                  WITH (event_time = 'at', partitions = 8, retention = '90 days', replicas = 1, \
+                  survive = 'zone');";
     let answer = world.run(create).await.unwrap();
     assert_eq!(answer.tag, "CREATE STREAM");
     assert!(answer.schema.fields().is_empty());
@@ -21,7 +22,7 @@ async fn a_stream_is_created_shown_described_and_dropped() {
     );
     assert_eq!(world.csv("SHOW COLUMNS FROM public.rides").await, world.csv("DESC rides").await);
     let shown = world.csv("SHOW STREAMS").await;
-    assert!(shown.contains("rides,1,8,0,0,0,0,\"ride_id, Rider\",at,90 days,1,"), "{shown}");
+    assert!(shown.contains("rides,1,8,0,0,0,0,\"ride_id, Rider\",at,90 days,1,zone,"), "{shown}");
     world.csv("CREATE STREAM IF NOT EXISTS rides (a INT)").await;
     world.csv("DROP STREAM rides").await;
     world.csv("DROP STREAM IF EXISTS rides").await;
@@ -98,6 +99,24 @@ async fn system_tables_and_information_schema() {
     assert!(world.csv("DESCRIBE system.partitions").await.contains("end_offset,BIGINT"));
 }
 
+#[tokio::test]
+async fn the_documents_name_the_columns_of_every_table() {
+    let world = World::new();
+    let document = include_str!("../../../../../docs/SQL.md");
+    let listed = "SELECT table_name FROM information_schema.tables WHERE table_schema = 'system'";
+    for table in world.rows(listed).await.lines() {
+        let row = format!("| `system.{table}` | ");
+        let line = document.lines().find_map(|line| line.strip_prefix(&row));
+        let line = line.unwrap_or_else(|| panic!("docs/SQL.md has no row {row}"));
+        let (_, columns) = line.split_once(" | ").expect("what a row is, then the columns");
+        let written: Vec<&str> = columns.split('`').skip(1).step_by(2).collect();
+        let described = world.rows(&format!("DESCRIBE system.{table}")).await;
+        let there: Vec<&str> =
+            described.lines().filter_map(|line| line.split(',').next()).collect();
+        assert_eq!(written, there, "system.{table}");
+    }
+}
+
 #[test]
 fn a_script_is_split_outside_quotes_and_comments() {
     let script =
@@ -124,4 +143,22 @@ async fn dropping_the_answer_stops_the_statement() {
     assert!(0 < first.num_rows());
     drop(answer);
     assert_eq!(world.rows("SELECT 1").await, "1\n");
+}
+
+#[tokio::test]
+async fn a_column_may_come_out_twice() {
+    let world = World::new();
+    world.csv("CREATE STREAM t (k BIGINT, b TEXT)").await;
+    world.csv("INSERT INTO t VALUES (7, 'x')").await;
+    world.csv("INSERT INTO t SELECT k + 1, CAST(k + 1 AS TEXT) FROM t").await;
+    let cases = [
+        ("SELECT k, k::text, t.k FROM t ORDER BY k", "k,k:1,k:2\n7,7,7\n8,8,8\n"),
+        ("SELECT *, k FROM t ORDER BY b", "k,b,k:1\n8,8,8\n7,x,7\n"),
+        ("SELECT * EXCLUDE (k), k FROM t ORDER BY k", "b,k\nx,7\n8,8\n"),
+        ("SELECT k, b AS k FROM t ORDER BY 1", "k:1,k\n7,x\n8,8\n"),
+        ("SELECT k FROM (SELECT k, k FROM t) s ORDER BY k", "k\n7\n8\n"),
+    ];
+    for (sql, expected) in cases {
+        assert_eq!(world.csv(sql).await, expected, "{sql}");
+    }
 }

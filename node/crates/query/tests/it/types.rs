@@ -94,6 +94,18 @@ async fn values_come_back_from_tail_and_segment() {
 }
 
 #[tokio::test]
+async fn bytes_and_lists_may_be_written_as_postgresql_does() {
+    let world = World::new();
+    world.csv("CREATE STREAM t (y BYTEA, a TEXT[], n INT[])").await;
+    world.csv("INSERT INTO t VALUES ('\\x00ff', '{a, \"b,c\", NULL}', '{1,2}')").await;
+    let sql = "SELECT encode(y, 'hex'), array_length(a), a[2], n[1] + n[2] FROM t \
+               WHERE y = '\\x00ff' AND array_length('{3,2}'::INT[]) = 2";
+    assert_eq!(world.rows(sql).await, "00ff,3,\"b,c\",3\n");
+    let refused = world.run("INSERT INTO t (a) VALUES ('a')").await.unwrap_err().to_string();
+    assert!(refused.contains("an array in a text is written"), "{refused}");
+}
+
+#[tokio::test]
 async fn intervals_are_kept() {
     let world = World::new();
     world.csv("CREATE STREAM t (i INTERVAL, n BIGINT)").await;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use alluvium_query::host::Host;
-use alluvium_query::testing::FoldSettings;
+use alluvium_query::testing::{Fold, FoldSettings};
 use alluvium_views::columns;
 use arrow::array::{
     Array, ArrayRef, AsArray, Float64Array, Int64Array, RecordBatch, StringArray,
@@ -140,12 +140,13 @@ fn view(random: &mut Random) -> String {
     query
 }
 
-fn settings(random: &mut Random) -> FoldSettings {
+fn settings(random: &mut Random, fold: Fold) -> FoldSettings {
     FoldSettings {
         rows_max: usize::try_from(1 + random.below(20)).unwrap(),
         checkpoint_every: usize::try_from(1 + random.below(40)).unwrap(),
         reopens: random.chance(2),
         resident_bytes_max: if random.chance(2) { 0 } else { 1 << 20 },
+        fold,
     }
 }
 
@@ -236,7 +237,8 @@ async fn audit(world: &World, context: &str) -> Vec<String> {
     digests.collect()
 }
 
-async fn run_case(world: &World, seed: u64) {
+/// `live` is how events are folded as they come; the replay is always sound.
+async fn run_case(world: &World, seed: u64, live: Fold) {
     let mut random = Random(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
     let query = view(&mut random);
     let context = format!("ALLUVIUM_SEED={seed}: {query}");
@@ -253,7 +255,7 @@ async fn run_case(world: &World, seed: u64) {
     let created_at = random.below(steps);
     let mut first = 0;
     for step in 0..steps {
-        world.host.fold_as(settings(&mut random));
+        world.host.fold_as(settings(&mut random, live));
         if step == created_at {
             let create = format!("CREATE MATERIALIZED VIEW v AS {query}");
             world.run(&create).await.unwrap_or_else(|error| panic!("{context}\n{error}"));
@@ -278,7 +280,7 @@ async fn run_case(world: &World, seed: u64) {
     assert_eq!(aside, "", "{context}");
     assert_same(&live, &asked, &context);
     let digests = audit(world, &context).await;
-    world.host.fold_as(settings(&mut random));
+    world.host.fold_as(settings(&mut random, Fold::Sound));
     world.csv("REBUILD VIEW v").await;
     assert_eq!(audit(world, &context).await, digests, "replayed: {context}");
     world.csv("DROP MATERIALIZED VIEW v").await;
@@ -290,15 +292,32 @@ async fn run_case(world: &World, seed: u64) {
 async fn live_replayed_and_asked_are_the_same() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     if let Some(seed) = number("ALLUVIUM_SEED") {
-        run_case(&World::new(), seed).await;
+        run_case(&World::new(), seed, Fold::Sound).await;
         return;
     }
     let cases = number("ALLUVIUM_CASES").unwrap_or(CASES);
     for first in (0..cases).step_by(usize::try_from(CASES_PER_WORLD).unwrap()) {
         let world = World::new();
         for seed in first..cases.min(first + CASES_PER_WORLD) {
-            run_case(&world, seed).await;
+            run_case(&world, seed, Fold::Sound).await;
         }
     }
     println!("{cases} cases, seeds 0 to {}", cases.saturating_sub(1));
+}
+
+/// Cases with a mutant, and how many of them must fail: in the others nothing of it can be seen,
+/// because they have no events or only count them.
+const MUTANT_CASES: u64 = 20;
+const MUTANT_FAILURES_MIN: usize = 10;
+
+#[test]
+fn a_broken_live_path_is_caught() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let fails = |seed: &u64| {
+        let case =
+            || runtime.block_on(async { run_case(&World::new(), *seed, Fold::Mutant).await });
+        std::panic::catch_unwind(std::panic::AssertUnwindSafe(case)).is_err()
+    };
+    let failed: Vec<u64> = (0..MUTANT_CASES).filter(fails).collect();
+    assert!(MUTANT_FAILURES_MIN <= failed.len(), "only the seeds {failed:?} fail");
 }

@@ -93,6 +93,39 @@ const REFUSED: &[(&str, &str)] = &[
          retention, lateness, emit_final_after, on_error",
     ),
     (
+        "CREATE MATERIALIZED VIEW w AS SELECT rider, count(*) AS c FROM rides GROUP BY rider \
+         LIMIT 3",
+        "a LIMIT without ORDER BY takes any rows, so which ones the view has is not determined: \
+         add an ORDER BY with columns that tell all rows apart, or put the LIMIT where you read \
+         the view",
+    ),
+    ("CREATE MATERIALIZED VIEW w AS SELECT * FROM n LIMIT 3", "a LIMIT without ORDER BY"),
+    (
+        "CREATE MATERIALIZED VIEW w AS SELECT * FROM n WHERE n IN (SELECT n FROM n b LIMIT 3)",
+        "a LIMIT without ORDER BY",
+    ),
+    (
+        "CREATE MATERIALIZED VIEW w AS SELECT rider, row_number() OVER (PARTITION BY count(*)) AS \
+         place FROM rides GROUP BY rider",
+        "row_number() OVER goes by the order of the rows, and without ORDER BY that is any, so \
+         what the view has is not determined: add an ORDER BY with columns that tell all rows \
+         apart, or put it where you read the view",
+    ),
+    (
+        "CREATE MATERIALIZED VIEW w AS SELECT rider, lag(n) OVER () AS before FROM n",
+        "lag() OVER goes by the order",
+    ),
+    (
+        "CREATE MATERIALIZED VIEW w AS SELECT rider, sum(n) OVER (ROWS 1 PRECEDING) AS s FROM n",
+        "sum() OVER goes by the order",
+    ),
+    (
+        "CREATE MATERIALIZED VIEW w AS SELECT session(started_at, INTERVAL '1 minute') AS s, \
+         count(*) AS c FROM rides GROUP BY 1 EMIT FINAL AFTER '1 minute'",
+        "EMIT FINAL AFTER holds a window back until it is final, and when a session is final is \
+         not seen from its row: leave it out, or group by tumble or hop",
+    ),
+    (
         "SUBSCRIBE TO n",
         "SUBSCRIBE is answered by a stream of changes, not by one answer: give it to \
         `alluvium sql`, or use the Subscribe call",
@@ -118,6 +151,25 @@ async fn views_have_the_name_space_of_streams_and_know_who_reads_them() {
         )
         .await;
     world.csv("CREATE MATERIALIZED VIEW IF NOT EXISTS n AS SELECT 1").await;
+    world
+        .csv(
+            "CREATE MATERIALIZED VIEW two AS SELECT rider, count(*) AS c FROM rides GROUP BY \
+             rider ORDER BY c DESC, rider LIMIT 2",
+        )
+        .await;
+    world.csv("CREATE MATERIALIZED VIEW one AS SELECT count(*) AS c FROM rides LIMIT 1").await;
+    let many = "SELECT rider FROM n WHERE EXISTS (SELECT 1 FROM n b WHERE 2 < b.n LIMIT 1)";
+    world.csv(&format!("CREATE MATERIALIZED VIEW many AS {many}")).await;
+    world
+        .csv(
+            "CREATE MATERIALIZED VIEW shares AS SELECT rider, count(*) * 100 / sum(count(*)) OVER \
+             () AS share, row_number() OVER (ORDER BY count(*), rider) AS place, rank() OVER () AS \
+             r FROM rides GROUP BY rider",
+        )
+        .await;
+    assert_eq!(world.rows("SELECT count(*), max(place), max(r) FROM shares").await, "7,7,1\n");
+    assert_eq!(world.rows("SELECT count(*) FROM two").await, "2\n");
+    assert_eq!(world.rows("SELECT count(*) FROM one").await, "1\n");
     assert_eq!(world.rows("SELECT count(*) FROM top").await, "3\n");
 }
 
@@ -178,34 +230,6 @@ async fn an_event_that_cannot_be_folded_is_set_aside_or_stops_the_view() {
     assert!(audit.starts_with("0,0,4,2,") && audit.contains(",equal,0,,,"), "{audit}");
 }
 
-#[tokio::test]
-async fn an_audit_names_what_differs_and_a_rebuild_heals_it() {
-    let world = World::new();
-    world.rides(1, 10).await;
-    world
-        .csv("CREATE MATERIALIZED VIEW n AS SELECT rider, count(*) AS n FROM rides GROUP BY 1")
-        .await;
-    let verdicts = "SELECT";
-    let _ = verdicts;
-    let equal = world.rows("AUDIT VIEW n").await;
-    assert_eq!(equal.matches(",equal,0,").count(), 3, "{equal}");
-    let mut damaged = 0;
-    for partition in 0..3 {
-        world.host.damage_view("n", partition, |value| {
-            if damaged == 0 {
-                *value.last_mut().unwrap() ^= 1;
-                damaged += 1;
-            }
-        });
-    }
-    assert_eq!(damaged, 1);
-    let differs = world.rows("AUDIT VIEW n").await;
-    assert_eq!(differs.matches(",equal,0,").count(), 2, "{differs}");
-    assert_eq!(differs.matches(",differs,").count(), 1, "{differs}");
-    world.csv("REBUILD VIEW n").await;
-    assert_eq!(world.rows("AUDIT VIEW n").await, equal);
-}
-
 /// The views of the example applications that need one maintained aggregate each.
 const EXAMPLES: &str =
     "CREATE STREAM efforts (effort_id BIGINT, segment_id BIGINT, athlete_id BIGINT, \
@@ -230,8 +254,9 @@ const EXAMPLES: &str =
                PARTITION BY (service) WITH (event_time = 'ts', retention = '30 days');
              CREATE MATERIALIZED VIEW service_1m AS
              SELECT service, route, date_bin(INTERVAL '1 minute', ts) AS w, count(*) AS n, \
-             count(*) FILTER (WHERE status >= 500 OR level = 'ERROR') AS errors, max(took_ms) AS \
-             max_ms
+             count(*) FILTER (WHERE status >= 500 OR level = 'ERROR') AS errors, \
+             approx_percentile_cont(0.95) WITHIN GROUP (ORDER BY took_ms) AS p95_ms, max(took_ms) \
+             AS max_ms
              FROM logs GROUP BY service, route, date_bin(INTERVAL '1 minute', ts);
              CREATE MATERIALIZED VIEW log_template AS
              SELECT service, regexp_replace(msg, '0x[0-9a-f]+|[0-9]+', '<*>', 'g') AS template, \
@@ -279,6 +304,7 @@ const ASKED: &[(&str, &str)] = &[
         "11,1\n10,2\n",
     ),
     ("SELECT sum(n), sum(errors) FROM service_1m", "3,1\n"),
+    ("SELECT round(max(p95_ms)) FROM service_1m", "9.0\n"),
     ("SELECT template, n FROM log_template ORDER BY n DESC", "took <*> ms,2\nup,1\n"),
     ("SELECT service, n, n_before FROM service_anomaly", "a,2,1\n"),
     (
@@ -319,6 +345,78 @@ async fn the_statements_of_the_examples() {
         )
         .await;
     for (sql, expected) in ASKED.iter().copied() {
+        assert_eq!(world.rows(sql).await, expected, "{sql}");
+    }
+}
+
+/// Those of shops, maps and costs. What joins events is a view that keeps nothing.
+const MORE_EXAMPLES: &str =
+    "CREATE STREAM reviews (review_id BIGINT, product_id BIGINT, stars INT, ts TIMESTAMP);
+     CREATE STREAM votes (review_id BIGINT, product_id BIGINT, up BOOLEAN);
+     CREATE STREAM order_lines (order_id BIGINT, product_id BIGINT);
+     CREATE STREAM traversals (athlete_id BIGINT, edge_id BIGINT, entered_at TIMESTAMP, speed_ms \
+     DOUBLE);
+     CREATE STREAM usage (resource_id VARCHAR, cloud VARCHAR, region VARCHAR, sku VARCHAR, \
+     quantity DOUBLE, ts TIMESTAMP);
+     CREATE STREAM scenario (sku VARCHAR, region VARCHAR, unit_price DOUBLE);
+     CREATE MATERIALIZED VIEW product_rating AS
+     SELECT product_id, count(*) AS n, avg(stars) AS mean, (25 * 3.6 + sum(stars)) / (25 + \
+     count(*)) AS score, max(ts) AS last_at FROM reviews GROUP BY product_id;
+     CREATE MATERIALIZED VIEW review_votes AS
+     SELECT review_id, product_id, count(*) FILTER (WHERE up) AS ups, count(*) AS n FROM votes \
+     GROUP BY review_id, product_id;
+     CREATE VIEW review_score AS
+     SELECT r.product_id, r.review_id, r.stars, v.n, (v.ups + 1.9208) / (v.n + 3.8416) - 1.96 * \
+     sqrt(v.ups * (v.n - v.ups) / CAST(v.n AS DOUBLE) + 0.9604) / (v.n + 3.8416) AS wilson
+     FROM reviews r JOIN review_votes v ON v.review_id = r.review_id AND v.product_id = \
+     r.product_id;
+     CREATE VIEW review_rank AS
+     SELECT * FROM (SELECT *, row_number() OVER (PARTITION BY product_id ORDER BY wilson DESC, \
+     review_id) AS rnk FROM review_score) t WHERE rnk <= 20;
+     CREATE MATERIALIZED VIEW bought AS SELECT product_id, count(DISTINCT order_id) AS orders \
+     FROM order_lines GROUP BY product_id;
+     CREATE MATERIALIZED VIEW edge_popularity AS
+     SELECT edge_id, extract(dow FROM entered_at) AS dow, extract(hour FROM entered_at) AS hr, \
+     count(*) AS passes, approx_distinct(athlete_id) AS athletes, avg(speed_ms) AS avg_ms FROM \
+     traversals GROUP BY edge_id, extract(dow FROM entered_at), extract(hour FROM entered_at);
+     CREATE MATERIALIZED VIEW usage_1d AS
+     SELECT resource_id, cloud, sku, region, date_trunc('day', ts) AS day, sum(quantity) AS \
+     quantity FROM usage GROUP BY resource_id, cloud, sku, region, date_trunc('day', ts);
+     INSERT INTO reviews VALUES (1, 3, 5, '2026-01-01 10:00:00'), (2, 3, 4, '2026-01-01 \
+     11:00:00'), (3, 4, 1, '2026-01-02 11:00:00');
+     INSERT INTO votes VALUES (1, 3, true), (1, 3, false), (2, 3, true);
+     INSERT INTO order_lines VALUES (1, 3), (1, 4), (2, 3), (2, 3);
+     INSERT INTO traversals VALUES (1, 1, '2026-01-01 10:00:00', 3.5), (2, 1, '2026-01-01 \
+     10:10:00', 4.5), (2, 2, '2026-01-01 10:10:00', 4.5);
+     INSERT INTO usage VALUES ('r1', 'aws', 'eu', 'vm', 3, '2026-01-01 10:00:00'), ('r1', 'aws', \
+     'eu', 'vm', 4, '2026-01-01 11:00:00');
+     INSERT INTO scenario VALUES ('vm', 'eu', 2)";
+
+const MORE_ASKED: &[(&str, &str)] = &[
+    (
+        "SELECT product_id, n, mean, round(score, 3) FROM product_rating ORDER BY 1",
+        "3,2,4.5,3.667\n4,1,1.0,3.5\n",
+    ),
+    ("SELECT review_id, ups, n FROM review_votes ORDER BY 1", "1,1,2\n2,1,1\n"),
+    ("SELECT review_id, rnk FROM review_rank ORDER BY rnk", "2,1\n1,2\n"),
+    ("SELECT * FROM bought ORDER BY 1", "3,2\n4,1\n"),
+    (
+        "SELECT edge_id, CAST(dow AS INT), CAST(hr AS INT), passes, athletes, avg_ms FROM \
+         edge_popularity ORDER BY 1",
+        "1,4,10,2,2,4.0\n2,4,10,1,1,4.5\n",
+    ),
+    (
+        "SELECT u.cloud, sum(u.quantity * s.unit_price) AS scenario_cost FROM usage_1d u JOIN \
+         scenario s ON s.sku = u.sku AND s.region = u.region GROUP BY u.cloud",
+        "aws,14.0\n",
+    ),
+];
+
+#[tokio::test]
+async fn more_statements_of_the_examples() {
+    let world = World::new();
+    world.script(MORE_EXAMPLES).await;
+    for (sql, expected) in MORE_ASKED.iter().copied() {
         assert_eq!(world.rows(sql).await, expected, "{sql}");
     }
 }

@@ -52,6 +52,8 @@ async fn a_view_is_its_query() {
         "SELECT date_bin(INTERVAL '1 hour', at) AS w, count(*) AS n FROM sales GROUP BY 1",
         "SELECT tumble(at, INTERVAL '10 minutes') AS w, shop, max(amount) AS high FROM sales \
          GROUP BY tumble(at, INTERVAL '10 minutes'), shop",
+        "SELECT CAST(weight AS INTEGER) AS kilos, count(*) AS n, sum(CAST(price / 2 AS BIGINT)) AS \
+         half FROM sales GROUP BY CAST(weight AS INTEGER)",
         "SELECT DISTINCT shop, item FROM sales WHERE amount > 2",
         "SELECT count(*) AS shops FROM (SELECT DISTINCT shop FROM sales)",
         "SELECT n, count(*) AS shops FROM (SELECT shop, count(*) AS n FROM sales GROUP BY shop) \
@@ -78,6 +80,20 @@ async fn a_view_is_its_query() {
             world.host.reopen_views().unwrap();
         }
     }
+}
+
+#[tokio::test]
+async fn what_is_planned_in_another_way_is_so_in_a_view_too() {
+    let world = sales().await;
+    sell(&world, 0, 100).await;
+    world
+        .script(
+            "CREATE VIEW large AS SELECT item FROM sales EXCEPT ALL SELECT item FROM sales WHERE \
+             amount < 5; CREATE VIEW none AS SELECT (SELECT shop FROM sales WHERE id < 0) AS shop",
+        )
+        .await;
+    assert_eq!(world.rows("SELECT count(*) FROM large").await, "50\n");
+    assert_eq!(world.rows("SELECT shop IS NULL FROM none").await, "true\n");
 }
 
 #[tokio::test]

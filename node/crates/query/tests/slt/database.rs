@@ -21,6 +21,8 @@ pub enum State {
     SealedOnly,
     /// The older ones are in segments, the younger ones are not.
     Mixed,
+    /// As mixed, and another node reads some of the partitions.
+    Elsewhere,
 }
 
 /// One connection; all of them see the same streams.
@@ -43,6 +45,11 @@ impl Database {
                 fill(&host, &feed, state);
             }
         }
+        if matches!(state, State::Elsewhere) {
+            let options = EngineOptions::new(folder.join("spill elsewhere"));
+            let other = Engine::new(host.clone(), options).expect("another engine like it");
+            host.read_elsewhere(other);
+        }
         Database(Arc::new(engine))
     }
 
@@ -61,7 +68,7 @@ fn fill(host: &MemHost, feed: &feed::Feed, state: State) {
     let cuts = match state {
         State::TailOnly => vec![],
         State::SealedOnly => vec![batches.len() / 2, batches.len() - 1],
-        State::Mixed => vec![batches.len() / 3, batches.len() / 2],
+        State::Mixed | State::Elsewhere => vec![batches.len() / 3, batches.len() / 2],
     };
     for (number, batch) in batches.into_iter().enumerate() {
         host.append_rows(&feed.stream, &batch).expect("an append in memory");

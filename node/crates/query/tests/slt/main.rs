@@ -2,7 +2,8 @@
 //!
 //! The statements lie in `slt/*.slt`, the questions in `examples/*/questions.sql`. DuckDB answered
 //! them over the same rows (`slt/duckdb.py`); here the engine answers them, with the events in the
-//! tail, in segments, and in both. All files run; what differs is listed at the end.
+//! tail, in segments, in both, and partly on another node. All files run; what differs is listed at
+//! the end.
 
 mod database;
 mod feed;
@@ -29,6 +30,11 @@ async fn answers_equal_duckdb_over_segments() {
 #[tokio::test]
 async fn answers_equal_duckdb_over_segments_and_tail() {
     run_all(State::Mixed).await;
+}
+
+#[tokio::test]
+async fn answers_equal_duckdb_with_events_on_another_node() {
+    run_all(State::Elsewhere).await;
 }
 
 async fn run_all(state: State) {

@@ -47,7 +47,7 @@ pub struct CutTask {
 
 /// Seals the events of the tail before `end` and truncates the log through the checkpoint.
 pub(crate) fn cut(
-    log: &PartitionLog,
+    log: &Arc<PartitionLog>,
     checkpoint: &Checkpoint,
     end: Offset,
 ) -> Result<Index, StoreError> {
@@ -100,24 +100,26 @@ fn truncate(
     group: GroupId,
     checkpoint: &Checkpoint,
     segment: Option<&Arc<Segment>>,
-    log: Option<&PartitionLog>,
+    log: Option<&Arc<PartitionLog>>,
 ) -> Result<Index, StoreError> {
     let stamp = checkpoints::write(shared, group, checkpoint)?;
     shared.reach(SealStep::CheckpointWritten);
-    let _manifest = shared.manifest.lock();
-    log.map_or(Ok(()), PartitionLog::check_open)?;
-    let row = shared.replica_row(group)?;
-    if checkpoint.position.index <= row.truncated.index {
-        return Err(StoreError::Replaced { group });
-    }
-    let batch = truncation(shared, group, row, checkpoint, stamp, segment.map(AsRef::as_ref))?;
-    shared.write_manifest(batch)?;
-    shared.reach(SealStep::ManifestWritten);
-    // Still under the lock: whoever holds it finds views and manifest alike.
-    if let Some(log) = log {
-        log.publish_cut(segment.cloned());
-    }
-    Ok(checkpoint.position.index)
+    let (checkpoint, segment, log) = (checkpoint.clone(), segment.cloned(), log.cloned());
+    shared.with_manifest(move |shared| {
+        log.as_deref().map_or(Ok(()), PartitionLog::check_open)?;
+        let row = shared.replica_row(group)?;
+        if checkpoint.position.index <= row.truncated.index {
+            return Err(StoreError::Replaced { group });
+        }
+        let batch = truncation(shared, group, row, &checkpoint, stamp, segment.as_deref())?;
+        shared.write_manifest(batch)?;
+        shared.reach(SealStep::ManifestWritten);
+        // Still under the lock: whoever holds it finds views and manifest alike.
+        if let Some(log) = log {
+            log.publish_cut(segment);
+        }
+        Ok(checkpoint.position.index)
+    })
 }
 
 /// The one batch: before it the events are in the log, after it in the segment.
@@ -167,7 +169,8 @@ fn write_tail(log: &PartitionLog, end: Offset) -> Result<Option<Arc<Segment>>, S
         return Err(log.wrong_rows(format!("{rows} rows in {first}..{end}")));
     }
     let flush_bytes = shared.options.log_memtable_bytes as u64;
-    if !shared.room.is_enough_to_cut(view.tail_bytes, flush_bytes) {
+    let owed_bytes = shared.databases.memtable_bytes();
+    if !shared.room.is_enough_to_cut(view.tail_bytes, flush_bytes, owed_bytes) {
         return Err(StoreError::NoRoom);
     }
     let before = shared.options.clock.elapsed();

@@ -20,6 +20,12 @@ use crate::keys::{seal, unseal};
 
 const VERSION: u8 = 1;
 
+/// No partition comes so far. Files have offsets as signed numbers.
+pub(crate) const END_MAX: Offset = Offset(1 << 62);
+
+/// A merge takes four segments at least: nothing is merged more often.
+const LEVEL_MAX: u32 = 32;
+
 pub(crate) fn encode(segment: &Segment) -> Vec<u8> {
     let mut row = Writer::with_capacity(128 + 64 * segment.columns.len());
     row.u8(VERSION);
@@ -58,8 +64,14 @@ pub(crate) fn decode(
     if end <= first {
         return Err(Malformed::inconsistent(format!("{id} holds no events")));
     }
+    if END_MAX < end {
+        return Err(Malformed::inconsistent(format!("{id} ends at {end}")));
+    }
     let file_bytes = row.u64()?;
     let level = row.u32()?;
+    if LEVEL_MAX < level {
+        return Err(Malformed::inconsistent(format!("{id} was merged {level} times")));
+    }
     let created_at = Time(row.i64()?);
     let oldest_appended_at = Time(row.i64()?);
     let newest_appended_at = Time(row.i64()?);
@@ -68,7 +80,11 @@ pub(crate) fn decode(
     let count = row.count(statistics::ENCODED_BYTES_MIN)?;
     let mut columns = Vec::with_capacity(count);
     for _ in 0..count {
-        columns.push(statistics::decode(&mut row)?);
+        let column = statistics::decode(&mut row)?;
+        if end.since(first) < column.null_count {
+            return Err(Malformed::inconsistent(format!("{id} has more nulls than events")));
+        }
+        columns.push(column);
     }
     row.end()?;
     Ok(Segment {
@@ -132,31 +148,54 @@ mod tests {
         columns
     }
 
+    const DIR: &str = "/nowhere/7";
+
+    fn segment() -> Segment {
+        Segment {
+            group: GroupId(7),
+            id: SegmentId(12),
+            first: Offset(100),
+            end: Offset(200),
+            file_bytes: 4_711,
+            level: 2,
+            created_at: Time(1),
+            oldest_appended_at: Time(2),
+            newest_appended_at: Time(3),
+            event_times: None,
+            columns: Arc::new(columns()),
+            path: Path::new(DIR).join(file_name(SegmentId(12))),
+            checksums: Checksums { file: 1, footer: 2, footer_bytes: 3 },
+            condemned: AtomicBool::new(false),
+            verified: AtomicBool::new(false),
+        }
+    }
+
+    fn read(row: &[u8]) -> Result<Segment, Malformed> {
+        decode(GroupId(7), SegmentId(12), Path::new(DIR), row)
+    }
+
     #[test]
     fn rows_are_read_back() {
         for event_times in [None, Some((Time(-3), Time(4)))] {
-            let dir = Path::new("/nowhere/7");
-            let segment = Segment {
-                group: GroupId(7),
-                id: SegmentId(12),
-                first: Offset(100),
-                end: Offset(200),
-                file_bytes: 4_711,
-                level: 2,
-                created_at: Time(1),
-                oldest_appended_at: Time(2),
-                newest_appended_at: Time(3),
-                event_times,
-                columns: Arc::new(columns()),
-                path: dir.join(file_name(SegmentId(12))),
-                checksums: Checksums { file: 1, footer: 2, footer_bytes: 3 },
-                condemned: AtomicBool::new(false),
-                verified: AtomicBool::new(false),
-            };
+            let mut segment = segment();
+            segment.event_times = event_times;
             let row = encode(&segment);
-            let read = decode(GroupId(7), SegmentId(12), dir, &row).unwrap();
-            assert_eq!(format!("{read:?}"), format!("{segment:?}"));
-            assert!(decode(GroupId(7), SegmentId(12), dir, &row[1..]).is_err());
+            assert_eq!(format!("{:?}", read(&row).unwrap()), format!("{segment:?}"));
+            assert!(read(&row[1..]).is_err());
         }
+    }
+
+    #[test]
+    fn numbers_that_nobody_can_go_on_with_are_refused() {
+        let refused = |change: &dyn Fn(&mut Segment), expected: &str| {
+            let mut segment = segment();
+            change(&mut segment);
+            let reason = read(&encode(&segment)).unwrap_err().to_string();
+            assert!(reason.contains(expected), "{reason}");
+        };
+        refused(&|segment| segment.end = segment.first, "holds no events");
+        refused(&|segment| segment.end = Offset(u64::MAX), "ends at 18446744073709551615");
+        refused(&|segment| segment.level = u32::MAX, "was merged 4294967295 times");
+        refused(&|segment| segment.end = Offset(105), "more nulls than events");
     }
 }

@@ -11,14 +11,14 @@ use std::sync::atomic::AtomicBool;
 
 use parquet::arrow::arrow_writer::{ArrowWriter, ArrowWriterOptions};
 use parquet::column::writer::ColumnCloseResult;
-use parquet::file::metadata::{PageIndexPolicy, ParquetMetaData, ParquetMetaDataReader};
+use parquet::file::metadata::ParquetMetaData;
 use rocksdb::WriteBatch;
 
 use super::bites::Bites;
 use super::encode::{
     CheckedFile, Content, Encoder, ROW_GROUP_ROWS, failed, file_schema, properties, seal,
 };
-use super::{ColumnStatistics, Segment, cut, manifest, statistics};
+use super::{ColumnStatistics, Segment, cut, manifest, pages, statistics};
 use crate::error::StoreError;
 use crate::keys;
 use crate::options::SealStep;
@@ -81,14 +81,17 @@ fn choose_of_run(run: &[Candidate]) -> Option<Range<usize>> {
 }
 
 /// Merges once; false when there is nothing to merge.
-pub(crate) fn merge_once(log: &PartitionLog, stopping: &AtomicBool) -> Result<bool, StoreError> {
+pub(crate) fn merge_once(
+    log: &Arc<PartitionLog>,
+    stopping: &AtomicBool,
+) -> Result<bool, StoreError> {
     let shared = log.shared();
     let view = log.view();
     let candidates: Vec<Candidate> = view.segments.iter().map(Candidate::from).collect();
     let Some(range) = choose(&candidates) else { return Ok(false) };
     let inputs = &view.segments[range];
     let bytes = inputs.iter().map(|input| input.file_bytes).sum();
-    if !shared.room.is_enough_for(bytes) {
+    if !shared.room.is_enough_for(bytes, shared.databases.memtable_bytes()) {
         return Err(StoreError::NoRoom);
     }
     // A damaged input must not become a segment whose checksum is right.
@@ -99,7 +102,7 @@ pub(crate) fn merge_once(log: &PartitionLog, stopping: &AtomicBool) -> Result<bo
         return Err(StoreError::Closing);
     }
     let output = Arc::new(write_merged(log, inputs, stopping)?);
-    let swapped = swap(log, inputs, &output).inspect_err(|_| output.condemn())?;
+    let swapped = swap(log, inputs.to_vec(), &output).inspect_err(|_| output.condemn())?;
     if !swapped {
         output.condemn();
         return Ok(false);
@@ -110,55 +113,63 @@ pub(crate) fn merge_once(log: &PartitionLog, stopping: &AtomicBool) -> Result<bo
 }
 
 /// Drops segments that hold only events before the start; true if there were any.
-pub(crate) fn expire(log: &PartitionLog) -> Result<bool, StoreError> {
-    let shared = log.shared();
-    let _manifest = shared.manifest.lock();
-    if log.check_open().is_err() {
-        return Ok(false);
-    }
-    let view = log.view();
-    let count = view.segments.iter().take_while(|segment| segment.end <= view.start).count();
-    let expired = &view.segments[..count];
-    if expired.is_empty() {
-        return Ok(false);
-    }
-    let mut batch = WriteBatch::default();
-    for segment in expired {
-        let key = keys::segment::encode(log.group(), segment.id);
-        batch.delete_cf(shared.databases.meta(), key);
-    }
-    shared.write_manifest(batch)?;
-    log.publish_expired(expired);
-    shared.metrics.segments_expired.add(count as u64);
-    Ok(true)
+pub(crate) fn expire(log: &Arc<PartitionLog>) -> Result<bool, StoreError> {
+    let expiring = Arc::clone(log);
+    log.shared().with_manifest(move |shared| {
+        let log = expiring;
+        if log.check_open().is_err() {
+            return Ok(false);
+        }
+        let view = log.view();
+        let count = view.segments.iter().take_while(|segment| segment.end <= view.start).count();
+        let expired = &view.segments[..count];
+        if expired.is_empty() {
+            return Ok(false);
+        }
+        let mut batch = WriteBatch::default();
+        for segment in expired {
+            let key = keys::segment::encode(log.group(), segment.id);
+            batch.delete_cf(shared.databases.meta(), key);
+        }
+        shared.write_manifest(batch)?;
+        log.publish_expired(expired);
+        shared.metrics.segments_expired.add(count as u64);
+        Ok(true)
+    })
 }
 
 /// Writes the manifest and shows readers what it says, unless an input is gone by now.
 fn swap(
-    log: &PartitionLog,
-    inputs: &[Arc<Segment>],
+    log: &Arc<PartitionLog>,
+    inputs: Vec<Arc<Segment>>,
     output: &Arc<Segment>,
 ) -> Result<bool, StoreError> {
-    let shared = log.shared();
-    let _manifest = shared.manifest.lock();
-    if log.check_open().is_err() {
-        return Ok(false);
-    }
-    let view = log.view();
-    let there = |input: &Arc<Segment>| view.segments.iter().any(|other| other.id == input.id);
-    if !inputs.iter().all(there) {
-        return Ok(false);
-    }
-    let meta = shared.databases.meta();
-    let mut batch = WriteBatch::default();
-    for input in inputs {
-        batch.delete_cf(meta, keys::segment::encode(log.group(), input.id));
-    }
-    batch.put_cf(meta, keys::segment::encode(log.group(), output.id), manifest::encode(output));
-    shared.write_manifest(batch)?;
-    shared.reach(SealStep::MergeManifestWritten);
-    log.publish_merge(inputs, Arc::clone(output));
-    Ok(true)
+    let (merged, output) = (Arc::clone(log), Arc::clone(output));
+    log.shared().with_manifest(move |shared| {
+        let log = merged;
+        if log.check_open().is_err() {
+            return Ok(false);
+        }
+        let view = log.view();
+        let there = |input: &Arc<Segment>| view.segments.iter().any(|other| other.id == input.id);
+        if !inputs.iter().all(there) {
+            return Ok(false);
+        }
+        let meta = shared.databases.meta();
+        let mut batch = WriteBatch::default();
+        for input in &inputs {
+            batch.delete_cf(meta, keys::segment::encode(log.group(), input.id));
+        }
+        batch.put_cf(
+            meta,
+            keys::segment::encode(log.group(), output.id),
+            manifest::encode(&output),
+        );
+        shared.write_manifest(batch)?;
+        shared.reach(SealStep::MergeManifestWritten);
+        log.publish_merge(&inputs, output);
+        Ok(true)
+    })
 }
 
 fn write_merged(
@@ -249,11 +260,9 @@ fn splice(
 }
 
 fn read_metadata(segment: &Arc<Segment>) -> Result<ParquetMetaData, StoreError> {
-    let file = segment.open()?;
-    ParquetMetaDataReader::new()
-        .with_page_index_policy(PageIndexPolicy::Optional)
-        .parse_and_finish(&file)
-        .map_err(|error| segment.corrupt(&error.to_string()))
+    let mut file = segment.open()?;
+    let footer = Arc::unwrap_or_clone(segment.metadata(&mut file)?);
+    pages::with_index(&file, footer).map_err(|reason| segment.corrupt(&reason))
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Sealed events: immutable Parquet files that the manifest in the log database owns.
 //!
-//! Reading order: [`Segment`] (one file), [`manifest`] (its row), [`statistics`], [`encode`] and
-//! [`read`] (its content), [`cut`], [`merge`] (where segments come from), [`threads`] (who does it
-//! when), [`bites`] (how they rest).
+//! Reading order: [`Segment`] (one file), [`manifest`] (its row), [`statistics`], [`encode`],
+//! [`footer`], [`pages`] and [`read`] (its content), [`cut`], [`merge`] (where segments come from),
+//! [`threads`] (who does it when), [`bites`] (how they rest).
 //!
 //! Invariants: a file has its name only when it is whole and synced; a file the manifest does not
 //! name is a leftover; an id is never used again; a file is removed when the manifest does not
@@ -11,8 +11,10 @@
 pub(crate) mod bites;
 pub(crate) mod cut;
 pub(crate) mod encode;
+pub(crate) mod footer;
 pub(crate) mod manifest;
 pub(crate) mod merge;
+pub(crate) mod pages;
 pub(crate) mod read;
 pub(crate) mod statistics;
 pub(crate) mod threads;
@@ -145,11 +147,7 @@ impl Segment {
             let reason = format!("it has {length} bytes, expected {}", self.file_bytes);
             return Err(self.corrupt(&reason));
         }
-        let footer = read_footer(&mut file).map_err(|error| self.unreadable(&error))?;
-        let length = footer.len() as u64;
-        let matches = length == self.checksums.footer_bytes
-            && crc32fast::hash(&footer) == self.checksums.footer;
-        if matches { Ok(()) } else { Err(self.corrupt("its footer is not the one written")) }
+        self.footer(&mut file).map(drop)
     }
 
     /// Reads the events, in offset order, in the segment schema they were written in.

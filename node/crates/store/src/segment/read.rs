@@ -6,10 +6,13 @@
 use alluvium_core::ids::Offset;
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::{Int64Type, SchemaRef};
-use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
+use parquet::arrow::arrow_reader::{
+    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader,
+    ParquetRecordBatchReaderBuilder,
+};
 
 use super::Segment;
-use super::encode::{OFFSET, to_file};
+use super::encode::{OFFSET, file_schema, to_file};
 use crate::error::StoreError;
 
 /// Rows in one batch.
@@ -28,8 +31,12 @@ pub(crate) fn rows<'a>(
     segment: &'a Segment,
     schema: &SchemaRef,
 ) -> Result<SegmentRows<'a>, StoreError> {
-    let file = segment.open()?;
-    let reader = ParquetRecordBatchReaderBuilder::try_new(file)
+    let mut file = segment.open()?;
+    let metadata = segment.metadata(&mut file)?;
+    // Told the schema, the reader does not ask the file for it: it believes whatever is there.
+    let options = ArrowReaderOptions::new().with_schema(file_schema(schema));
+    let reader = ArrowReaderMetadata::try_new(metadata, options)
+        .map(|metadata| ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata))
         .and_then(|builder| builder.with_batch_size(BATCH_ROWS).build())
         .map_err(|error| segment.corrupt(&error.to_string()))?;
     Ok(SegmentRows {

@@ -1,8 +1,8 @@
 //! The threads that work on segments: one cuts tails, one merges, expires and verifies.
 //!
 //! They are apart because a merge takes seconds and a cut frees memory and log. Both give way to
-//! everything that someone waits for. A third one, which gives way to nobody, writes the manifest
-//! for them: while it does, the log writer waits.
+//! everything that someone waits for. A third one, which gives way to nobody, changes the manifest
+//! for them: while it does, the log writer may have to wait.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,11 +15,10 @@ use alluvium_core::replica::Checkpoint;
 
 use super::cut::{self, CutDone, CutTask};
 use super::merge;
-use crate::databases::Sync;
 use crate::error::StoreError;
 use crate::nice;
 use crate::partition_log::PartitionLog;
-use crate::shared::{ManifestWrite, Shared};
+use crate::shared::{ManifestWork, Shared};
 
 /// Cuts that may wait: one for each partition of a busy node. A partition asks again when it is
 /// told that there was no place.
@@ -173,10 +172,10 @@ impl SegmentThreads {
             let (shared, stopping) = (Arc::clone(shared), Arc::clone(&stopping));
             move || run_care(&shared, &care_receiver, &stopping)
         };
-        let (manifest_sender, manifest_writes) = sync_channel(1);
+        let (manifest_sender, manifest_work) = sync_channel(1);
         let manifest_writer = {
             let shared = Arc::clone(shared);
-            move || run_manifest(&shared, &manifest_writes)
+            move || run_manifest(&shared, &manifest_work)
         };
         let threads = vec![
             spawn("segment-cut", nice::CUT, Box::new(cutter))?,
@@ -198,7 +197,7 @@ impl SegmentThreads {
         // An error means that the thread has ended already.
         let _ = self.writer.cuts.send(Cut::Stop);
         let _ = self.writer.care.send(Care::Stop);
-        // Whoever still has a batch to write does it alone from now on.
+        // Whoever still has something to do there does it alone from now on.
         *self.shared.manifest_thread.lock() = None;
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
@@ -215,10 +214,9 @@ impl Drop for SegmentThreads {
 }
 
 /// Ends when the way to it is gone.
-fn run_manifest(shared: &Shared, writes: &Receiver<ManifestWrite>) {
-    while let Ok(ManifestWrite { batch, done }) = writes.recv() {
-        // Who asked waits for the answer, unless it panicked.
-        let _ = done.send(shared.databases.write(batch, Sync::Yes));
+fn run_manifest(shared: &Shared, all: &Receiver<ManifestWork>) {
+    while let Ok(work) = all.recv() {
+        work(shared);
     }
 }
 
@@ -290,7 +288,7 @@ fn run_care(shared: &Arc<Shared>, care: &Receiver<Care>, stopping: &AtomicBool) 
     }
 }
 
-fn tidy(shared: &Shared, log: &PartitionLog, stopping: &AtomicBool) -> Result<(), StoreError> {
+fn tidy(shared: &Shared, log: &Arc<PartitionLog>, stopping: &AtomicBool) -> Result<(), StoreError> {
     merge::expire(log)?;
     if !shared.options.merge || log.damage().is_some() {
         return Ok(());

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use alluvium_core::ids::{GroupId, Offset};
-use alluvium_core::replica::{Checkpoint, LogPosition};
+use alluvium_core::replica::{Checkpoint, LogPosition, Writes};
 use parking_lot::Mutex;
 use rocksdb::WriteBatch;
 
@@ -18,6 +18,7 @@ use crate::checkpoints;
 use crate::error::StoreError;
 use crate::keys;
 use crate::keys::replica::{CheckpointStamp, ReplicaRow};
+use crate::log_writer::{self, Ends};
 use crate::options::SealStep;
 use crate::segment::{Segment, manifest};
 use crate::shared::Shared;
@@ -161,6 +162,23 @@ impl Store {
         let stamp = checkpoints::write(self.shared(), group, checkpoint)?;
         // The same one may have been prepared before.
         let _ = staged.inner.prepared.set(stamp);
+        Ok(())
+    }
+
+    /// Installs a checkpoint, with what was staged for it, where no replica runs that could ask for
+    /// it. Blocks.
+    pub(crate) fn install(
+        &self,
+        group: GroupId,
+        checkpoint: &Checkpoint,
+    ) -> Result<(), StoreError> {
+        let (hard_state, install) = (None, Some(checkpoint.clone()));
+        let entries = Vec::new();
+        let writes = Writes { group, step: 0, install, hard_state, entries, must_sync: true };
+        let shared = self.shared();
+        let _manifest = shared.manifest.lock();
+        log_writer::write_all(shared, &mut Ends::default(), std::iter::once(&writes))?;
+        written(shared, group, checkpoint.position);
         Ok(())
     }
 }

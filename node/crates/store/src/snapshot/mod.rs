@@ -96,17 +96,21 @@ impl SegmentOffer {
 }
 
 impl SnapshotOffer {
-    /// Bytes of all files.
+    /// Bytes of all files, as far as can be counted: another node may say anything.
     #[must_use]
     pub fn file_bytes(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.file_bytes).sum()
+        let bytes = self.segments.iter().map(|segment| segment.file_bytes);
+        bytes.fold(0, u64::saturating_add)
     }
 
     /// The segments as their rows describe them, if the offer is one that can be taken.
-    fn describe(&self, group: GroupId, dir: &Path) -> Result<Vec<Segment>, StoreError> {
+    pub(crate) fn describe(&self, group: GroupId, dir: &Path) -> Result<Vec<Segment>, StoreError> {
         let wrong = |reason: String| StoreError::Staging { group, reason };
         if SEGMENTS_MAX < self.segments.len() {
             return Err(wrong(format!("{} segments are offered", self.segments.len())));
+        }
+        if manifest::END_MAX < self.sealed_end {
+            return Err(wrong(format!("nobody comes as far as {}", self.sealed_end)));
         }
         let mut described = Vec::with_capacity(self.segments.len());
         let mut next = self.segments.first().map_or(self.sealed_end, |segment| segment.first);

@@ -18,7 +18,7 @@ use crate::files;
 use crate::options::SealStep;
 use crate::segment::encode::{self, CheckedFile};
 use crate::segment::threads::end_if_sync_failed;
-use crate::segment::{Segment, file_name};
+use crate::segment::{Segment, file_name, pages, read_footer};
 use crate::shared::Shared;
 use crate::store::Store;
 
@@ -107,7 +107,9 @@ impl Staging {
             part.look()?;
             missing_bytes += part.offer.file_bytes - part.bytes;
         }
-        if 0 < missing_bytes && !shared.room.is_enough_for(missing_bytes) {
+        if 0 < missing_bytes
+            && !shared.room.is_enough_for(missing_bytes, shared.databases.memtable_bytes())
+        {
             return Err(StoreError::NoRoom);
         }
         if parts.iter().any(|part| matches!(part, Part::Fetched(_))) {
@@ -214,7 +216,7 @@ impl Staging {
         let same = match encode::seal(file, &part.path, Vec::new()) {
             Ok(found) => {
                 let expected = (part.offer.file_bytes, part.segment.checksums);
-                Ok((found.file_bytes, found.checksums) == expected)
+                Ok((found.file_bytes, found.checksums) == expected && part.can_be_read())
             }
             // It does not end like a segment.
             Err(StoreError::Io { action: "read", .. }) => Ok(false),
@@ -295,6 +297,15 @@ impl Fetched {
         Ok(())
     }
 
+    /// Whether readers will make sense of a file that is as it was offered: what another node wrote
+    /// is not believed to be a segment before.
+    fn can_be_read(&self) -> bool {
+        let Ok(mut file) = std::fs::File::open(&self.path) else { return false };
+        let Ok(footer) = read_footer(&mut file) else { return false };
+        let metadata = self.segment.understand(&footer);
+        metadata.and_then(|metadata| pages::check(&file, metadata)).is_ok()
+    }
+
     fn open(&self) -> Result<CheckedFile, StoreError> {
         CheckedFile::resume(&self.path).map_err(StoreError::io("open", &self.path))
     }
@@ -345,6 +356,10 @@ fn segments_here(shared: &Shared, group: GroupId) -> Vec<Arc<Segment>> {
 }
 
 fn is_whole(segment: &Segment) -> bool {
+    // What was staged while the group was removed has lost its files with it.
+    if !segment.path.exists() {
+        return false;
+    }
     if segment.is_verified() {
         return true;
     }

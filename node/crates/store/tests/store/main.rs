@@ -8,6 +8,7 @@ mod installing;
 mod merging;
 mod model;
 mod restart;
+mod restoring;
 mod rig;
 mod snapshots;
 mod transfer;

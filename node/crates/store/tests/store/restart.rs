@@ -1,6 +1,7 @@
 //! What a restart gives back, and to whom.
 
 use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
 
 use alluvium_core::ids::{GroupId, Index, NodeId, Term};
 use alluvium_core::replica::{
@@ -62,7 +63,8 @@ fn the_identity_stays() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path(), options()).unwrap();
     assert_eq!(store.identity().unwrap(), None);
-    let identity = Identity { cluster_id: 5, node_id: NodeId(1), name: "one".into() };
+    let (node_id, name, cluster_name) = (NodeId(1), "one".into(), Some("prod".into()));
+    let identity = Identity { cluster_id: 5, node_id, name, cluster_name };
     store.set_identity(&identity).unwrap();
     drop(store);
     let store = Store::open(dir.path(), options()).unwrap();
@@ -154,17 +156,53 @@ fn a_replica_that_comes_back_remembers_its_vote() {
 
 /// Writes entries into a group of several voters.
 fn write_as_leader(store: &Store, entries: Vec<LogEntry>) {
+    let (sender, durable) = mpsc::channel();
+    submit_as_leader(store, entries, move || sender.send(()).unwrap());
+    durable.recv().unwrap();
+}
+
+/// Hands entries of a group of several voters to the log writer, which then does what it is told.
+fn submit_as_leader(store: &Store, entries: Vec<LogEntry>, done: impl FnOnce() + Send + 'static) {
     // Whoever makes the proof needs a group it can lead alone.
     store.create_group(GroupId(99), &Members::of_voters([NODE])).unwrap();
     let restored = store.load(GroupId(99)).unwrap().restored;
     let config = ReplicaConfig::new(GroupId(0), NODE, 1);
     let mut replica = Replica::new(config, Counting::default(), restored).unwrap();
     let Effects { writes, held, .. } = replica.step(Input::Campaign);
-    let (sender, durable) = mpsc::channel();
-    let done = Box::new(move |_, _| sender.send(()).unwrap());
     let writes = Writes { hard_state: None, entries, ..writes.unwrap() };
+    let done = Box::new(move |_, _| done());
     store.log_writer().submit(WriteTask { writes, held, done }).unwrap();
-    durable.recv().unwrap();
+}
+
+#[test]
+fn what_the_log_writer_still_has_of_a_group_is_removed_with_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path(), options()).unwrap();
+    let members = Members::of_voters([NODE, NodeId(2), NodeId(3)]);
+    store.create_group(GroupId(0), &members).unwrap();
+    let (blocks, is_blocked) = mpsc::channel();
+    let (release, released) = mpsc::channel::<()>();
+    submit_as_leader(&store, entries(1..=4, 2), move || {
+        blocks.send(()).unwrap();
+        released.recv().unwrap();
+    });
+    is_blocked.recv().unwrap();
+    // The replica ends while this waits for the disk.
+    submit_as_leader(&store, entries(5..=6, 2), || {});
+    let (sender, removed) = mpsc::channel();
+    let remover = store.clone();
+    let removing = std::thread::spawn(move || {
+        remover.remove_group(GroupId(0)).unwrap();
+        sender.send(()).unwrap();
+    });
+    let early = removed.recv_timeout(Duration::from_millis(200));
+    assert!(early.is_err(), "something of the group is written after it was removed");
+    release.send(()).unwrap();
+    removing.join().unwrap();
+    store.create_group(GroupId(0), &members).unwrap();
+    let restored = store.load(GroupId(0)).unwrap().restored;
+    assert_eq!(restored.entries, []);
+    assert_eq!(restored.forgotten, LogPosition { index: Index(6), term: Term(2) });
 }
 
 fn entries(indices: std::ops::RangeInclusive<u64>, term: u64) -> Vec<LogEntry> {
@@ -232,7 +270,8 @@ fn an_installed_checkpoint_replaces_what_was_there() {
 fn a_log_with_a_hole_is_damaged() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path(), options()).unwrap();
-    store.create_groups(&[GroupId(0), GroupId(1)], &Members::of_voters([NODE])).unwrap();
+    let members = Members::of_voters([NODE]);
+    store.create_groups(&[0, 1].map(|group| (GroupId(group), members.clone()))).unwrap();
     write(&store, writes(None, [entries(1..=2, 1), entries(4..=4, 1)].concat()));
     let error = store.load(GroupId(0)).unwrap_err();
     assert!(error.is_damage());

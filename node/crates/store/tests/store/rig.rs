@@ -12,7 +12,7 @@ use alluvium_core::replica::{
     Writes,
 };
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
-use alluvium_core::stream::{Stream, StreamDefinition};
+use alluvium_core::stream::{Stream, StreamDefinition, Survive};
 use alluvium_core::time::Time;
 use alluvium_store::{Clock, CutTask, PartitionLog, Store, StoreError, StoreOptions, WriteTask};
 use arrow::array::{
@@ -300,6 +300,8 @@ pub fn stream() -> Arc<Stream> {
             partitions: 1,
             retention: None,
             replicas: 1,
+            survive: Survive::Node,
+            locality: Vec::new(),
         },
         groups: vec![GROUP],
         created_at: Time(0),

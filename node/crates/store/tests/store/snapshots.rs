@@ -322,6 +322,8 @@ fn an_offer_that_contradicts_itself_is_refused() {
     refused(&|offer| offer.sealed_end = Offset(250), "does not follow");
     refused(&|offer| offer.start = Offset(301), "start 301 is not in");
     refused(&|offer| offer.segments.clear(), "start 0 is not in");
+    let nowhere = Offset(u64::MAX);
+    refused(&|offer| (offer.start, offer.sealed_end) = (nowhere, nowhere), "comes as far as");
     refused(&|offer| offer.segments[1].file_crc ^= 1, "not what its row says");
     refused(&|offer| offer.segments[1].file_bytes += 1, "not what its row says");
     refused(&|offer| offer.segments[1].row = offer.segments[1].row.slice(1..), "the row of");
@@ -367,4 +369,24 @@ fn what_is_staged_can_be_given_up_or_serve_the_next() {
     follower.store.remove_group(GROUP).unwrap();
     assert!(staging.write(missing.id, 4, b"more").is_ok() && staging.finish().is_err());
     assert_eq!(segment_files(&follower.store), Vec::<PathBuf>::new());
+}
+
+#[test]
+fn what_was_staged_of_a_group_that_was_removed_meanwhile_is_fetched_when_it_comes_back() {
+    let scratch = tempfile::tempdir().unwrap();
+    let rig = leader(&scratch.path().join("leader"), &[200, 100]);
+    let snapshot = rig.store.snapshot(GROUP).unwrap();
+    let follower = Follower::open(&scratch.path().join("follower"), options());
+    follower.install(&snapshot);
+    let staging = follower.store.stage(GROUP, snapshot.offer.clone()).unwrap();
+    assert_eq!(staging.missing(), [], "all of it is here");
+    let Follower { store, log } = follower;
+    store.segment_writer().wait();
+    drop(log);
+    store.remove_group(GROUP).unwrap();
+    // Whoever fetches it does not know yet.
+    drop(staging.finish());
+    store.create_group(GROUP, &Members::of_voters([NODE])).unwrap();
+    let staging = store.stage(GROUP, snapshot.offer.clone()).unwrap();
+    assert_eq!(staging.missing().len(), 2);
 }

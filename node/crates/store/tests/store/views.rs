@@ -230,8 +230,11 @@ fn the_newest_quarantined_events_are_kept() {
         let expected: Vec<_> = (first..after).map(event).collect();
         assert_eq!(one.into_iter().map(|row| row.event).collect::<Vec<_>>(), expected);
         assert_eq!(other.len(), 3, "the other partition is counted by itself");
-        let limited = views.quarantine(ViewId(1), 4).unwrap();
-        assert_eq!(limited.len(), 4, "at most so many");
+        let limited = views.quarantine(ViewId(1), 2).unwrap();
+        let newest = (after.saturating_sub(2)..after).map(|offset| (place(1, 0), event(offset)));
+        let newest = newest.chain((1..3).map(|offset| (place(1, 1), event(offset))));
+        let limited: Vec<_> = limited.into_iter().map(|row| (row.place, row.event)).collect();
+        assert_eq!(limited, newest.collect::<Vec<_>>(), "the newest of each partition");
     };
     let write = |views: &ViewStates, place, events: std::ops::Range<u64>| {
         let quarantined: Vec<_> = events.map(event).collect();

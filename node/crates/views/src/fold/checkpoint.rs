@@ -33,6 +33,7 @@ impl ViewState {
     /// The last checkpoint is in the database.
     pub fn stored(&mut self) {
         self.in_flight = false;
+        self.leaving.clear();
         self.sessions.leaving.clear();
         self.evict();
     }
@@ -68,6 +69,7 @@ impl ViewState {
             checkpoint.puts.push((bytes[4..key_end].to_vec(), bytes[key_end..].to_vec()));
         }
         checkpoint.quarantined = std::mem::take(&mut self.quarantined);
+        self.leaving.clone_from(&checkpoint.quarantined);
         checkpoint.row = self.row.encode();
         self.in_flight = true;
         self.sweep();

@@ -20,7 +20,10 @@ pub enum FoldError {
     },
     /// An event cannot be folded, and the view is not to go on without it. Everything before it is
     /// folded.
-    #[error("the event at {offset} cannot be folded: {reason}")]
+    #[error(
+        "the event at {offset} cannot be folded: {reason}; RESUME VIEW stops there again, and \
+         CREATE OR REPLACE … WITH (on_error = 'quarantine') sets it aside"
+    )]
     Poisoned {
         /// Where it is.
         offset: Offset,

@@ -113,6 +113,12 @@ impl Selection {
         Selection { columns: Some(columns), ..self }
     }
 
+    /// The same groups with the columns of another selection.
+    #[must_use]
+    pub fn with_columns_of(self, other: &Selection) -> Selection {
+        Selection { columns: other.columns.clone(), ..self }
+    }
+
     /// Whether it leaves nothing out.
     #[must_use]
     pub fn is_all(&self) -> bool {

@@ -87,6 +87,8 @@ pub struct ViewState {
     /// A checkpoint was given out and is not known to be stored.
     pub(super) in_flight: bool,
     pub(super) quarantined: Vec<Quarantined>,
+    /// Those that a checkpoint gave out, until it is stored.
+    pub(super) leaving: Vec<Quarantined>,
     pub(super) sessions: Sessions,
     /// Counts the calls of `fold`.
     pub(super) clock: u32,
@@ -125,6 +127,7 @@ impl ViewState {
             dirty: Vec::new(),
             in_flight: false,
             quarantined: Vec::new(),
+            leaving: Vec::new(),
             sessions: Sessions::new(first),
             clock: 0,
             broken: false,
@@ -150,6 +153,23 @@ impl ViewState {
             dirty_groups: self.dirty.len(),
             digest: self.row.digest,
         }
+    }
+
+    /// The events set aside that are not known to be stored, in order. Of more than
+    /// [`QUARANTINED_MAX`] between two checkpoints, the first.
+    pub fn quarantined_unstored(&self) -> impl DoubleEndedIterator<Item = &Quarantined> {
+        self.leaving.iter().chain(&self.quarantined)
+    }
+
+    /// From the next fold on it may use this.
+    pub fn limit(&mut self, limits: Limits) {
+        self.limits = limits;
+    }
+
+    /// From now on it may use this: groups above it leave memory though no event comes.
+    pub fn shrink(&mut self, limits: Limits) {
+        self.limits = limits;
+        self.evict();
     }
 
     /// The definition.

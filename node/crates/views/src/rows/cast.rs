@@ -15,7 +15,7 @@ use arrow::datatypes::{
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 
 use super::conform::fit_columns;
-use super::json::check_value;
+use super::json::{self, check_value};
 use super::misfit::{Misfit, What};
 use super::values::{Values, clip};
 use crate::columns::log_type;
@@ -32,6 +32,10 @@ pub(super) fn fit(array: &ArrayRef, column_type: &ColumnType) -> Fit {
         return fit(&cast(array, values, column_type)?, column_type);
     }
     match (column_type, &target) {
+        (ColumnType::List(_) | ColumnType::Struct(_), _) if is_text(array.data_type()) => {
+            let texts = cast(array, &DataType::Utf8, column_type)?;
+            json::read_texts(texts.as_string(), column_type)
+        }
         (ColumnType::List(item), DataType::List(field)) => fit_list(array, item, field),
         (ColumnType::Struct(columns), DataType::Struct(fields)) => {
             fit_struct(array, columns, fields)

@@ -128,7 +128,8 @@ impl InvalidRows {
     }
 
     /// The same, of a batch that has `count` rows before it.
-    pub(super) fn behind(mut self, count: u64) -> InvalidRows {
+    #[must_use]
+    pub fn behind(mut self, count: u64) -> InvalidRows {
         match &mut self {
             InvalidRows::Row { row, .. }
             | InvalidRows::Value { row, .. }

@@ -2,12 +2,15 @@
 //!
 //! [`decode_ipc`] and [`decode_json`] read what came over the wire, [`conform`] fits Arrow columns
 //! to those of a stream, [`split`] deals rows out to partitions, [`encode_payload`] and
-//! [`decode_payload`] are the form rows have in the log, [`concat()`] and [`keep`] join and pick.
+//! [`decode_payload`] are the form rows have in the log, [`concat()`] and [`keep`] join and pick,
+//! and a [`Checksum`] says which rows there were.
 //!
 //! A batch is good as a whole or refused as a whole; the refusal names the row, counted from 0, and
 //! the column. Nothing here panics on what a client sends.
 
+mod array;
 mod cast;
+mod checksum;
 mod conform;
 mod error;
 mod interval;
@@ -25,11 +28,13 @@ mod tests;
 mod text;
 mod values;
 
+pub use array::{BadArray, array_items};
+pub use checksum::Checksum;
 pub use conform::conform;
 pub use error::InvalidRows;
-pub use ipc::{decode_ipc, decode_ipc_joined};
-pub use json::{decode_json, decode_json_joined};
-pub use payload::{CorruptPayload, decode_payload, encode_payload, own_bytes};
+pub use ipc::{LooseMessages, decode_ipc, decode_ipc_joined};
+pub use json::{decode_json, decode_json_joined, is_json};
+pub use payload::{CorruptPayload, decode_payload, decode_sent_payload, encode_payload, own_bytes};
 pub use pieces::{concat, keep};
 pub use shown::to_json;
 pub use split::{deal, partitions_of, split};

@@ -13,6 +13,8 @@ use arrow::ipc::reader::StreamDecoder;
 use arrow::ipc::writer::{IpcWriteOptions, StreamWriter};
 use bytes::Bytes;
 
+use super::ipc::check_messages;
+
 /// What the schema, the headers and the ends of a payload take beside its columns, roughly.
 const OVERHEAD_BYTES: usize = 1_024;
 const OVERHEAD_BYTES_PER_COLUMN: usize = 256;
@@ -59,6 +61,16 @@ pub fn decode_payload(payload: Bytes, schema: &SchemaRef) -> Result<RecordBatch,
     let (_, columns, _) = batch.into_parts();
     RecordBatch::try_new(SchemaRef::clone(schema), columns)
         .map_err(|error| corrupt(error.to_string()))
+}
+
+/// The rows of a payload that another node sends. What it says of itself is checked before it is
+/// believed: decoding makes room for whatever compressed columns claim to hold.
+pub fn decode_sent_payload(
+    payload: Bytes,
+    schema: &SchemaRef,
+) -> Result<RecordBatch, CorruptPayload> {
+    check_messages(&payload).map_err(|error| CorruptPayload { reason: error.to_string() })?;
+    decode_payload(payload, schema)
 }
 
 fn write(batch: &RecordBatch, bytes: &mut Vec<u8>) -> Result<(), ArrowError> {

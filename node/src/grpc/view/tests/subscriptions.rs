@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
 use alluvium_core::stream::Frontier;
 use alluvium_query::print::{Format, to_text};
 use alluvium_query::wire::decode_batches;
@@ -45,7 +45,7 @@ impl Subscriber {
                     let (schema, _) = decode_batches(bytes).unwrap();
                     assert_eq!(schema.field(0).name(), CHANGE);
                 }
-                Subscribed::Changes { batch, frontier } => {
+                Subscribed::Changes { batch, frontier, .. } => {
                     if !batch.is_empty() {
                         self.take(&decode_batches(batch).unwrap().1);
                     }
@@ -133,8 +133,11 @@ async fn whoever_was_cut_off_goes_on_from_a_frontier() {
             subscriber.reach(ends).await;
         }
         if rng.random_ratio(1, 6) {
-            let from =
-                Begin::Frontier { stream: "events".into(), frontier: subscriber.frontier.clone() };
+            let from = Begin::Frontier {
+                stream: "events".into(),
+                frontier: subscriber.frontier.clone(),
+                view: Some(ViewId(7)),
+            };
             let Subscriber { known, frontier, .. } = subscriber;
             subscriber = Subscriber::start(&door, "floor <> 2", from);
             (subscriber.known, subscriber.frontier) = (known, frontier);
@@ -182,6 +185,7 @@ async fn bad_subscriptions_are_told_what_is_wrong() {
     let from = |stream: &str, partition| Begin::Frontier {
         stream: stream.into(),
         frontier: Frontier([(PartitionNumber(partition), Offset(1))].into()),
+        view: None,
     };
     let cases = [
         (from("other", 0), "view \"sums\" folds stream \"events\""),
@@ -193,6 +197,12 @@ async fn bad_subscriptions_are_told_what_is_wrong() {
         assert_eq!(code, Code::InvalidArgument);
         assert!(reason.contains(expected), "{reason}");
     }
+    let frontier = Frontier([(PartitionNumber(0), Offset(1))].into());
+    let former = Begin::Frontier { stream: "events".into(), frontier, view: Some(ViewId(6)) };
+    let asked_again = Subscribe { from: former, ..asked("") };
+    let (code, reason) = not_begun(FakeDoor::new(1), asked_again).await;
+    assert_eq!(code, Code::Aborted);
+    assert!(reason.contains("begin FROM SNAPSHOT"), "{reason}");
     let hides = FakeDoor::showing(1, vec![Some(0), None, None, None]);
     let (code, reason) = not_begun(hides, asked("")).await;
     assert_eq!(code, Code::FailedPrecondition);
@@ -205,7 +215,7 @@ async fn told(parts: &mut mpsc::Receiver<Result<Subscribed, DoorError>>) -> (Vec
     loop {
         match parts.recv().await.unwrap().unwrap() {
             Subscribed::Schema(_) => {}
-            Subscribed::Changes { batch, frontier } => {
+            Subscribed::Changes { batch, frontier, .. } => {
                 if !batch.is_empty() {
                     let (schema, batches) = decode_batches(batch).unwrap();
                     let text = to_text(Format::Csv, &schema, &batches).unwrap();
@@ -245,7 +255,7 @@ async fn windows_come_when_they_are_final_and_again_when_they_are_amended() {
     assert_eq!(told(&mut parts).await, (vec![of(".000010", "a,2,2")], 4));
     // Who goes on from there misses nothing: the window that was held comes when it is final.
     let frontier = Frontier([(PartitionNumber(0), Offset(4))].into());
-    let mut again = start(Begin::Frontier { stream: "events".into(), frontier });
+    let mut again = start(Begin::Frontier { stream: "events".into(), frontier, view: None });
     assert_eq!(told(&mut again).await, (vec![], 4));
     door.fold(0, &[(b, Some(55), 1)]);
     for parts in [&mut parts, &mut again] {

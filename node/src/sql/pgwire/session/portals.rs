@@ -6,13 +6,15 @@ use std::sync::Arc;
 use alluvium_core::schema::ColumnType;
 use alluvium_query::pg_catalog::{self, values::text_of};
 use alluvium_query::{Described, DescribedRows, Parameter, split_statements};
+use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 
 use super::{Open, Session, Trouble, odd, shown_schema};
+use crate::sql::describe::describe;
 use crate::sql::pgwire::local::{self, Local};
 use crate::sql::pgwire::message::Fault;
 use crate::sql::pgwire::values::Columns;
-use crate::sql::run::{self, RunError};
+use crate::sql::run::{self, Asked, Door, RunError, TIMEOUT_MAX};
 
 /// Prepared statements and portals one connection may keep.
 const KEPT_MAX: usize = 1_000;
@@ -26,7 +28,12 @@ pub(super) struct Prepared {
 enum What {
     Empty,
     Local(Local),
-    Engine { described: Described, oids: Vec<u32> },
+    Engine {
+        described: Described,
+        oids: Vec<u32>,
+        /// The columns, where they are known before it runs, as a client is told them.
+        told: Option<SchemaRef>,
+    },
 }
 
 /// A statement with values.
@@ -73,8 +80,14 @@ impl Session {
         self.check_transaction(None)?;
         let known: Vec<Option<ColumnType>> =
             types.iter().map(|oid| pg_catalog::column_type_of(*oid)).collect();
-        let described =
-            self.node.engine(&self.caller).describe(sql, &known).await.map_err(RunError::from);
+        let timeout = self.settings.statement_timeout().unwrap_or(TIMEOUT_MAX);
+        let asked = Asked { timeout, ..Asked::new(sql, Door::Postgres, self.asker()) };
+        let described = tokio::select! {
+            biased;
+            described = describe(&self.node, asked, known.clone()) => described,
+            _ = self.cancelled.changed() => Err(RunError::Cancelled),
+            gone = self.wire.gone() => return Err(gone.into()),
+        };
         let described = described.map_err(|error| self.fault(sql, &error))?;
         let oids = described.parameters.iter().enumerate().map(|(place, column_type)| match types
             .get(place)
@@ -82,7 +95,12 @@ impl Session {
             Some(oid) if known[place].is_some() => *oid,
             Some(_) | None => pg_catalog::oid_of(column_type),
         });
-        Ok(What::Engine { oids: oids.collect(), described })
+        let oids = oids.collect();
+        let told = match &described.rows {
+            DescribedRows::Of(schema) => Some(run::nullable(schema)),
+            DescribedRows::Some | DescribedRows::None => None,
+        };
+        Ok(What::Engine { described, oids, told })
     }
 
     fn prepared(&self, name: &str) -> Result<Arc<Prepared>, Fault> {
@@ -199,11 +217,11 @@ impl Session {
                 self.local(local.clone(), &sql).await?;
             }
             What::Engine { .. } if portal.is_done => self.wire.out.complete("SELECT 0"),
-            What::Engine { described, .. } => {
+            What::Engine { told, .. } => {
                 self.check_transaction(None)?;
                 let mut open = match portal.open.take() {
                     Some(open) => open,
-                    None => self.begin(&portal, described).await?,
+                    None => self.begin(&portal, told.clone()).await?,
                 };
                 let max_rows = u64::try_from(max_rows).unwrap_or(0);
                 if self.rows(&mut open, max_rows, &sql).await? {
@@ -220,11 +238,7 @@ impl Session {
     }
 
     /// Starts a portal; its columns are those that were described.
-    async fn begin(&mut self, portal: &Portal, described: &Described) -> Result<Open, Trouble> {
-        let told = match &described.rows {
-            DescribedRows::Of(schema) => Some(run::nullable(schema)),
-            DescribedRows::Some | DescribedRows::None => None,
-        };
+    async fn begin(&mut self, portal: &Portal, told: Option<SchemaRef>) -> Result<Open, Trouble> {
         let mut open = self.open(&portal.prepared.sql, portal.parameters.clone(), told).await?;
         open.columns = self.columns(&open, &portal.formats)?;
         Ok(open)

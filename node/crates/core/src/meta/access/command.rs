@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Object, Policy, Privilege, Verifiers};
+use super::{Object, Policy, Privilege, QuotaChanges, Verifiers};
 
 /// What is granted or revoked.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,8 +26,10 @@ pub enum AccessCommand {
         verifiers: Option<Verifiers>,
         /// A role of this name is no error; it stays as it is.
         if_not_exists: bool,
+        /// How much it may take.
+        quotas: QuotaChanges,
     },
-    /// Change whether a role may log in, its password, or both.
+    /// Change whether a role may log in, its password, its quotas, or several of them.
     AlterRole {
         /// Which.
         name: String,
@@ -35,6 +37,8 @@ pub enum AccessCommand {
         login: Option<bool>,
         /// What its password is verified by from now on.
         verifiers: Option<Verifiers>,
+        /// How much it may take from now on.
+        quotas: QuotaChanges,
     },
     /// Drop a role with all that was granted to it.
     DropRole {

@@ -6,10 +6,13 @@
 //! - the owner of a stream or view may do everything with it;
 //! - the role `operator` has OPERATE on the cluster;
 //! - a role has what was granted to it and to the roles it is a member of.
+//!
+//! One thing is allowed to no role, admins neither: to append to the stream [`AUDIT`], or to drop
+//! it. What those could write whom it speaks of would prove nothing.
 
 use std::collections::BTreeSet;
 
-use super::{ADMIN, Access, OPERATOR, Object, Privilege, RowsVisible};
+use super::{ADMIN, AUDIT, Access, OPERATOR, Object, Privilege, RowsVisible};
 
 /// A role may not do something.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,6 +35,9 @@ pub enum Refused {
         /// What is owned by somebody else, or is not there.
         table: String,
     },
+    /// The stream is the nodes' own.
+    #[error("permission denied: nodes alone append to \"{AUDIT}\", and nobody drops it")]
+    Audit,
     /// There is no such role (any more).
     #[error("permission denied: role \"{role}\" does not exist")]
     NoRole {
@@ -69,6 +75,9 @@ pub fn allows(
     object: &Object,
 ) -> Result<(), Refused> {
     let roles = existing(access, role)?;
+    if privilege == Privilege::Insert && is_audit(object) {
+        return Err(Refused::Audit);
+    }
     let is_owner = match object {
         Object::Table(table) => access.owner(table).is_some_and(|owner| roles.contains(owner)),
         Object::Cluster => false,
@@ -84,7 +93,13 @@ pub fn allows(
     Err(Refused::NotGranted { role: role.to_owned(), privilege, object: object.clone() })
 }
 
-/// Whether a role may drop a stream or view, grant it to others, and say who sees which rows.
+/// Whether a role may drop a stream or view.
+pub fn drops(access: &Access, role: &str, table: &str) -> Result<(), Refused> {
+    owns(access, role, table)?;
+    if table == AUDIT { Err(Refused::Audit) } else { Ok(()) }
+}
+
+/// Whether a role may grant a stream or view to others, and say who sees which rows.
 pub fn owns(access: &Access, role: &str, table: &str) -> Result<(), Refused> {
     let roles = existing(access, role)?;
     let is_owner = access.owner(table).is_some_and(|owner| roles.contains(owner));
@@ -105,6 +120,13 @@ pub fn rows_visible(access: &Access, role: &str, table: &str) -> RowsVisible {
     let mine = of_table()
         .filter(|(_, policy)| policy.roles.iter().any(|role| roles.contains(role.as_str())));
     RowsVisible::Where(mine.map(|(_, policy)| policy.condition.clone()).collect())
+}
+
+fn is_audit(object: &Object) -> bool {
+    match object {
+        Object::Table(table) => table == AUDIT,
+        Object::Cluster => false,
+    }
 }
 
 fn existing<'a>(access: &'a Access, role: &'a str) -> Result<BTreeSet<&'a str>, Refused> {

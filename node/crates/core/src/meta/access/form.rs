@@ -14,15 +14,23 @@
 //! privileges: list of u8: 1 select, 2 insert, 3 create, 4 operate, 5 admin
 //! granted:    u8: 1 privileges | objects: list; 2 roles: texts
 //! ```
+//!
+//! Quotas came later. They stand for themselves, and only where there are any, so that nodes of
+//! earlier versions read everything else:
+//!
+//! ```text
+//! quotas: role count u32 | each, in name order: role text | quotas, as in `super::quotas`
+//! ```
 
 use std::collections::BTreeSet;
 
+use super::quotas::{decode_changes, encode_changes};
 use super::verifiers::{
     ARGON2_BYTES_MAX, ITERATIONS_MAX, ITERATIONS_MIN, SALT_BYTES_MAX, Verifiers,
 };
 use super::{
     ADMIN, Access, AccessCommand, CONDITION_BYTES_MAX, Granted, OPERATOR, Object, Policy,
-    Privilege, Role, check_privileges, decide,
+    Privilege, QuotaChanges, Role, check_privileges, decide,
 };
 use crate::codec::{Malformed, Reader, Writer};
 use crate::meta::names::check_role_name;
@@ -44,12 +52,16 @@ const KIND_REVOKE: u8 = 5;
 const KIND_CREATE_POLICY: u8 = 6;
 const KIND_DROP_POLICY: u8 = 7;
 const KIND_SET_OWNER: u8 = 8;
+const KIND_CREATE_LIMITED_ROLE: u8 = 9;
+const KIND_ALTER_LIMITED_ROLE: u8 = 10;
 
 /// The number of a command in this part of the catalogue.
 fn kind_of(command: &AccessCommand) -> u8 {
     match command {
-        AccessCommand::CreateRole { .. } => KIND_CREATE_ROLE,
-        AccessCommand::AlterRole { .. } => KIND_ALTER_ROLE,
+        AccessCommand::CreateRole { quotas, .. } if quotas.is_empty() => KIND_CREATE_ROLE,
+        AccessCommand::CreateRole { .. } => KIND_CREATE_LIMITED_ROLE,
+        AccessCommand::AlterRole { quotas, .. } if quotas.is_empty() => KIND_ALTER_ROLE,
+        AccessCommand::AlterRole { .. } => KIND_ALTER_LIMITED_ROLE,
         AccessCommand::DropRole { .. } => KIND_DROP_ROLE,
         AccessCommand::Grant { .. } => KIND_GRANT,
         AccessCommand::Revoke { .. } => KIND_REVOKE,
@@ -98,7 +110,7 @@ pub(in crate::meta) fn decode_access(
         let login = reader.flag()?;
         let verifiers = decode_verifiers(reader)?;
         let member_of = decode_texts(reader)?;
-        access.roles.insert(name, Role { login, verifiers, member_of });
+        access.roles.insert(name, Role { login, verifiers, member_of, ..Role::default() });
     }
     for _ in 0..reader.count(PAIR_BYTES_MIN)? {
         let role = reader.text()?.to_owned();
@@ -116,6 +128,31 @@ pub(in crate::meta) fn decode_access(
     }
     check(&access, is_table)?;
     Ok(access)
+}
+
+pub(in crate::meta) fn encode_quotas(writer: &mut Writer, access: &Access) {
+    let limited = || access.roles.iter().filter(|(_, role)| !role.quotas.is_empty());
+    writer.count(limited().count());
+    for (name, role) in limited() {
+        writer.text(name);
+        let quotas = role.quotas.iter().map(|(quota, most)| (*quota, Some(*most)));
+        encode_changes(writer, &quotas.collect());
+    }
+}
+
+/// Reads what [`encode_quotas`] wrote.
+pub(in crate::meta) fn decode_quotas(
+    reader: &mut Reader<'_>,
+    access: &mut Access,
+) -> Result<(), Malformed> {
+    for _ in 0..reader.count(PAIR_BYTES_MIN)? {
+        let name = reader.text()?;
+        let Some(role) = access.roles.get_mut(name) else {
+            return Err(Malformed::inconsistent(format!("role \"{name}\" is not there")));
+        };
+        role.limit(&decode_changes(reader)?);
+    }
+    Ok(())
 }
 
 fn check(access: &Access, is_table: &dyn Fn(&str) -> bool) -> Result<(), Malformed> {
@@ -158,19 +195,21 @@ fn check(access: &Access, is_table: &dyn Fn(&str) -> bool) -> Result<(), Malform
 pub(in crate::meta) fn encode_access_command(writer: &mut Writer, command: &AccessCommand) {
     writer.u8(kind_of(command));
     match command {
-        AccessCommand::CreateRole { name, login, verifiers, if_not_exists } => {
+        AccessCommand::CreateRole { name, login, verifiers, if_not_exists, quotas } => {
             writer.text(name);
             writer.flag(*login);
             encode_verifiers(writer, verifiers.as_ref());
             writer.flag(*if_not_exists);
+            encode_some_changes(writer, quotas);
         }
-        AccessCommand::AlterRole { name, login, verifiers } => {
+        AccessCommand::AlterRole { name, login, verifiers, quotas } => {
             writer.text(name);
             writer.flag(login.is_some());
             if let Some(login) = login {
                 writer.flag(*login);
             }
             encode_verifiers(writer, verifiers.as_ref());
+            encode_some_changes(writer, quotas);
         }
         AccessCommand::DropRole { name, if_exists } => {
             writer.text(name);
@@ -202,19 +241,23 @@ pub(in crate::meta) fn decode_access_command(
     reader: &mut Reader<'_>,
 ) -> Result<AccessCommand, Malformed> {
     let at = reader.position();
-    let command = match reader.u8()? {
-        KIND_CREATE_ROLE => {
+    let kind = reader.u8()?;
+    let command = match kind {
+        KIND_CREATE_ROLE | KIND_CREATE_LIMITED_ROLE => {
             let (name, login) = (role_name(reader)?, reader.flag()?);
-            let verifiers = decode_verifiers(reader)?;
-            AccessCommand::CreateRole { name, login, verifiers, if_not_exists: reader.flag()? }
+            let (verifiers, if_not_exists) = (decode_verifiers(reader)?, reader.flag()?);
+            let quotas = decode_some_changes(reader, kind == KIND_CREATE_LIMITED_ROLE)?;
+            AccessCommand::CreateRole { name, login, verifiers, if_not_exists, quotas }
         }
-        KIND_ALTER_ROLE => {
+        KIND_ALTER_ROLE | KIND_ALTER_LIMITED_ROLE => {
             let name = reader.text()?.to_owned();
             let login = match reader.flag()? {
                 true => Some(reader.flag()?),
                 false => None,
             };
-            AccessCommand::AlterRole { name, login, verifiers: decode_verifiers(reader)? }
+            let verifiers = decode_verifiers(reader)?;
+            let quotas = decode_some_changes(reader, kind == KIND_ALTER_LIMITED_ROLE)?;
+            AccessCommand::AlterRole { name, login, verifiers, quotas }
         }
         KIND_DROP_ROLE => {
             let name = reader.text()?.to_owned();
@@ -243,6 +286,20 @@ pub(in crate::meta) fn decode_access_command(
         found => return unknown("kind of access command", found, at),
     };
     Ok(command)
+}
+
+/// Nothing where the kind of the command says that there are none.
+fn encode_some_changes(writer: &mut Writer, changes: &QuotaChanges) {
+    if !changes.is_empty() {
+        encode_changes(writer, changes);
+    }
+}
+
+fn decode_some_changes(
+    reader: &mut Reader<'_>,
+    are_there: bool,
+) -> Result<QuotaChanges, Malformed> {
+    if are_there { decode_changes(reader) } else { Ok(QuotaChanges::new()) }
 }
 
 fn encode_granted(writer: &mut Writer, granted: &Granted) {

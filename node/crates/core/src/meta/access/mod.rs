@@ -5,7 +5,8 @@
 //! be a member of others and then has what they have. Passwords are not here: only what they are
 //! verified by ([`Verifiers`]), made where the password came in.
 //!
-//! [`decide`] answers whether a role may do something, `form` is how this is stored.
+//! [`decide`] answers whether a role may do something, `quotas` is how much of a node users may
+//! take, `form` is how this is stored.
 //!
 //! Invariants: no role is a member of itself, through whomever; grants, owners and policies name
 //! roles and tables that exist; the built-in roles always exist; as long as somebody could log in
@@ -14,6 +15,7 @@
 mod command;
 pub mod decide;
 mod form;
+mod quotas;
 mod rows;
 mod verifiers;
 
@@ -21,7 +23,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 pub use command::{AccessCommand, Granted, InvalidAccess};
-pub(super) use form::{decode_access, decode_access_command, encode_access, encode_access_command};
+pub(super) use form::{
+    decode_access, decode_access_command, decode_quotas, encode_access, encode_access_command,
+    encode_quotas,
+};
+pub use quotas::{Pace, Quota, QuotaChanges};
 pub use rows::RowsVisible;
 pub use verifiers::{ITERATIONS_MAX, ITERATIONS_MIN, KEY_BYTES, SALT_BYTES_MAX, Verifiers};
 
@@ -30,6 +36,9 @@ pub const ADMIN: &str = "admin";
 
 /// The role that may do what keeps a cluster running. It always exists.
 pub const OPERATOR: &str = "operator";
+
+/// The stream that says who did what. Nodes alone append to it, and nobody drops it.
+pub const AUDIT: &str = "audit";
 
 /// Roles a cluster may have: all of them are in the memory and the checkpoints of every node.
 pub const ROLES_MAX: usize = 10_000;
@@ -114,6 +123,19 @@ pub struct Role {
     pub verifiers: Option<Verifiers>,
     /// The roles it is a member of, by itself.
     pub member_of: BTreeSet<String>,
+    /// What it may take only so much of when it asks itself. Its members have quotas of their own.
+    pub quotas: BTreeMap<Quota, u64>,
+}
+
+impl Role {
+    fn limit(&mut self, changes: &QuotaChanges) {
+        for (quota, most) in changes {
+            match most {
+                Some(most) => self.quotas.insert(*quota, *most),
+                None => self.quotas.remove(quota),
+            };
+        }
+    }
 }
 
 /// Which rows of a table some roles see. A table with a policy shows to those that are neither its
@@ -159,6 +181,12 @@ impl Access {
     #[must_use]
     pub fn grants(&self) -> &BTreeMap<(String, Object), BTreeSet<Privilege>> {
         &self.grants
+    }
+
+    /// The most that a role may take of something; `None`: as much as there is.
+    #[must_use]
+    pub fn quota(&self, role: &str, quota: Quota) -> Option<u64> {
+        self.roles.get(role).and_then(|role| role.quotas.get(&quota)).copied()
     }
 
     /// Who made, or was given, a stream or view. What was made while nobody logged in has no owner.
@@ -219,15 +247,18 @@ impl Access {
         is_table: &dyn Fn(&str) -> bool,
     ) -> Result<(), InvalidAccess> {
         match command {
-            AccessCommand::CreateRole { name, login, verifiers, if_not_exists } => {
-                self.create_role(name, login, verifiers, if_not_exists)
+            AccessCommand::CreateRole { name, login, verifiers, if_not_exists, quotas } => {
+                let mut role = Role { login, verifiers, ..Role::default() };
+                role.limit(&quotas);
+                self.create_role(name, role, if_not_exists)
             }
-            AccessCommand::AlterRole { name, login, verifiers } => {
+            AccessCommand::AlterRole { name, login, verifiers, quotas } => {
                 let Some(role) = self.roles.get_mut(&name) else {
                     return Err(InvalidAccess::RoleUnknown { name });
                 };
                 role.login = login.unwrap_or(role.login);
                 role.verifiers = verifiers.or_else(|| role.verifiers.take());
+                role.limit(&quotas);
                 Ok(())
             }
             AccessCommand::DropRole { name, if_exists } => self.drop_role(name, if_exists),
@@ -255,8 +286,7 @@ impl Access {
     fn create_role(
         &mut self,
         name: String,
-        login: bool,
-        verifiers: Option<Verifiers>,
+        role: Role,
         if_not_exists: bool,
     ) -> Result<(), InvalidAccess> {
         match (self.roles.contains_key(&name), if_not_exists) {
@@ -267,7 +297,7 @@ impl Access {
         if ROLES_MAX <= self.roles.len() {
             return Err(InvalidAccess::TooMany { what: "roles", count_max: ROLES_MAX });
         }
-        self.roles.insert(name, Role { login, verifiers, member_of: BTreeSet::new() });
+        self.roles.insert(name, role);
         Ok(())
     }
 

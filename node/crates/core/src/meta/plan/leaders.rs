@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{MemberState, Planner};
+use super::{MemberState, Node, Planner};
 use crate::ids::{GroupId, NodeId};
 
 /// Owners changed in one go for balance alone: each change stops appends to one partition for a
@@ -15,6 +15,7 @@ enum Rank {
     Active,
     Draining,
     Leaving,
+    RefusesEvents,
     NotAlive,
 }
 
@@ -79,7 +80,7 @@ impl Planner<'_> {
         while let Some(owner) = queue.pop_front() {
             for &group in owned.get(&owner).into_iter().flatten() {
                 for node in self.owners_possible(group) {
-                    if !self.is_active(node) || !seen.insert(node) {
+                    if self.rank(node) != Rank::Active || !seen.insert(node) {
                         continue;
                     }
                     reached.insert(node, (group, owner));
@@ -98,8 +99,8 @@ impl Planner<'_> {
     fn owned(&self) -> BTreeMap<NodeId, Vec<GroupId>> {
         let mut owned: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
         for (&group, placement) in &self.placements {
-            if group != GroupId::META && placement.is_settled() && self.is_active(placement.leader)
-            {
+            let leader = self.rank(placement.leader);
+            if group != GroupId::META && placement.is_settled() && leader == Rank::Active {
                 owned.entry(placement.leader).or_default().push(group);
             }
         }
@@ -115,10 +116,11 @@ impl Planner<'_> {
     }
 
     fn rank(&self, node: NodeId) -> Rank {
-        let Some(member) = self.nodes.get(&node).map(|node| node.member) else {
+        let Some(Node { member, refuses_events, .. }) = self.nodes.get(&node) else {
             return Rank::NotAlive;
         };
         match (member.alive, member.state) {
+            (true, _) if *refuses_events => Rank::RefusesEvents,
             (true, MemberState::Active) => Rank::Active,
             (true, MemberState::Draining) => Rank::Draining,
             (true, MemberState::Leaving) => Rank::Leaving,

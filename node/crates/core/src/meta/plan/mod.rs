@@ -7,9 +7,10 @@
 //!
 //! The rules, in order:
 //!
-//! 1. A member that leaves and holds nothing is removed.
-//! 2. Nobody owns a group who is not alive, draining or leaving while another replica could
-//!    (`leaders`).
+//! 1. A member that leaves and holds nothing is removed, and the cluster speaks what each of its
+//!    members knows.
+//! 2. Nobody owns a group who is not alive, draining, leaving or out of room for events while
+//!    another replica could (`leaders`).
 //! 3. Owners are balanced, because handing over is cheap (`leaders`).
 //! 4. Groups get the replicas they shall have, and leave who leaves or is lost (`replicas`).
 //! 5. Only when nothing waits for rule 4: replicas are spread over localities, then balanced
@@ -18,6 +19,11 @@
 //! It is biased against moving: what already is as good as anything else stays. Each move makes
 //! something better that no later one makes worse, so the planner falls silent when nothing changes
 //! around it.
+//!
+//! A group that shall survive the loss of a zone or region is never moved out of its second one:
+//! where nobody else stands there, its replica stays on a node that leaves or is lost. A group
+//! whose stream has a locality is given no replica elsewhere, and one that stands elsewhere is
+//! replaced.
 //!
 //! Invariants: a node holds a replica of a group once; a group has one replica or at least three
 //! (the meta group an odd number); no move is planned that does not leave a majority alive; at most
@@ -31,9 +37,11 @@ use std::time::Duration;
 
 use super::catalogue::Meta;
 use super::command::MetaCommand;
+use super::locality::is_within;
 use super::members::{Member, MemberState};
 use super::placement::{Loads, Placement, REPLICAS_MIN_TO_SURVIVE, replica_count};
 use crate::ids::{GroupId, NodeId};
+use crate::stream::Survive;
 use crate::time::Time;
 
 /// Moves under way in the cluster. A move copies a partition, and copies take disk and network from
@@ -57,6 +65,8 @@ pub struct NodeReport {
     /// Groups it leads. For people: the planner counts what placements say, which is not a moment
     /// old.
     pub groups_led: u64,
+    /// Its disk has no room for more events: as an owner it refuses them.
+    pub refuses_events: bool,
 }
 
 /// What to propose next. Empty when all is as it shall be, or until something under way is done.
@@ -76,6 +86,7 @@ pub fn plan(
         planner.improve();
     }
     let mut commands = removals(meta, now);
+    commands.extend(meta.version_due().map(|version| MetaCommand::RaiseVersion { version }));
     commands.extend(planner.commands());
     commands
 }
@@ -103,6 +114,7 @@ enum Waiting {
 struct Node<'a> {
     member: &'a Member,
     fitness: Fitness,
+    refuses_events: bool,
 }
 
 /// The placements as they will be after what was decided so far.
@@ -111,6 +123,10 @@ struct Planner<'a> {
     nodes: BTreeMap<NodeId, Node<'a>>,
     /// Replicas that streams ask for, of each of their groups.
     asked: BTreeMap<GroupId, u32>,
+    /// What streams shall survive, of each of their groups.
+    goals: BTreeMap<GroupId, Survive>,
+    /// Where streams stay, of each of their groups.
+    localities: BTreeMap<GroupId, &'a [(String, String)]>,
     placements: BTreeMap<GroupId, Placement>,
     loads: Loads,
     moves: usize,
@@ -148,16 +164,22 @@ impl<'a> Planner<'a> {
                 }
                 MemberState::Active | MemberState::Draining => Fitness::Keeps,
             };
-            nodes.insert(node, Node { member, fitness });
+            let refuses_events = reports.get(&node).is_some_and(|report| report.refuses_events);
+            nodes.insert(node, Node { member, fitness, refuses_events });
         }
-        let mut asked = BTreeMap::new();
+        let (mut asked, mut goals) = (BTreeMap::new(), BTreeMap::new());
+        let mut localities = BTreeMap::new();
         for stream in meta.streams().values() {
+            let locality = stream.definition.locality.as_slice();
+            localities.extend(stream.groups.iter().map(|&group| (group, locality)));
+            goals.extend(stream.groups.iter().map(|&group| (group, stream.definition.survive)));
             asked.extend(stream.groups.iter().map(|&group| (group, stream.definition.replicas)));
         }
         let placements = meta.placements().clone();
         let loads = Loads::of(&placements);
+        let (moves, receiving) = (0, BTreeSet::new());
         let mut planner =
-            Planner { meta, nodes, asked, placements, loads, moves: 0, receiving: BTreeSet::new() };
+            Planner { meta, nodes, asked, goals, localities, placements, loads, moves, receiving };
         planner.count_moves();
         planner
     }
@@ -205,15 +227,29 @@ impl<'a> Planner<'a> {
     }
 
     /// How many replicas the group shall have, by the members that stay. Whether they are alive
-    /// does not count: a node that is away for an hour shall not cost every group a copy.
+    /// does not count: a node that is away for an hour shall not cost every group a copy. Neither
+    /// does one that stands elsewhere now and has a replica still.
     fn desired(&self, group: GroupId) -> usize {
-        let staying = self.staying().count();
+        let replicas = &self.placements[&group].replicas;
+        let counts =
+            |member: &&Member| self.suits(group, member) || replicas.contains(&member.node);
+        let staying = self.staying().filter(counts).count();
         match (self.asked.get(&group), staying) {
             (Some(&asked), staying) => replica_count(asked, staying),
             (None, ..REPLICAS_MIN_TO_SURVIVE) => 1,
             (None, REPLICAS_MIN_TO_SURVIVE..META_MEMBERS_FOR_FIVE) => 3,
             (None, META_MEMBERS_FOR_FIVE..) => 5,
         }
+    }
+
+    /// What the group shall survive.
+    fn goal(&self, group: GroupId) -> Survive {
+        self.goals.get(&group).copied().unwrap_or_default()
+    }
+
+    /// Whether the member stands where the group stays.
+    fn suits(&self, group: GroupId, member: &Member) -> bool {
+        self.localities.get(&group).is_none_or(|locality| is_within(member, locality))
     }
 
     fn staying(&self) -> impl Iterator<Item = &'a Member> {

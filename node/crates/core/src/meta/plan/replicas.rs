@@ -5,9 +5,10 @@ use std::cmp::Reverse;
 
 use super::{Fitness, MOVES_MAX, Planner, Waiting, gaining};
 use crate::ids::{GroupId, NodeId};
-use crate::meta::locality::Closeness;
+use crate::meta::locality::{Closeness, sites_lacking};
 use crate::meta::members::Member;
-use crate::meta::placement::{REPLICAS_MIN_TO_SURVIVE, ascending, best};
+use crate::meta::placement::{Placement, REPLICAS_MIN_TO_SURVIVE, ascending, best};
+use crate::stream::Survive;
 
 /// Why a group needs a move, the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,8 +62,8 @@ impl Planner<'_> {
         let groups: Vec<GroupId> = self.placements.keys().copied().collect();
         let mut waiting = Waiting::Nothing;
         for group in groups {
-            let Some(swap) = self.spread(group) else { continue };
-            if !self.start_swap(swap) {
+            let Some(target) = self.spread(group) else { continue };
+            if !self.start(group, target) {
                 waiting = Waiting::Something;
             }
         }
@@ -157,11 +158,13 @@ impl Planner<'_> {
         } else {
             self.more(group, &staying, &going, desired)
         };
-        if self.is_live(&target) { target } else { voters.clone() }
+        let is_kept = self.lacking(group, &target) <= self.lacking(group, voters);
+        if self.is_live(&target) && is_kept { target } else { voters.clone() }
     }
 
-    /// Those of the replicas to keep: not on nodes that are away or draining, where there is a
-    /// choice, then those that stand farthest from each other, then on nodes that hold least.
+    /// Those of the replicas to keep: such that no site goes that is needed, then where the group
+    /// stays, then not on nodes that are away or draining, where there is a choice, then those that
+    /// stand farthest from each other, then on nodes that hold least.
     fn fewer(&self, group: GroupId, staying: &[NodeId], desired: usize) -> Vec<NodeId> {
         let leader = self.placements[&group].leader;
         let mut kept: Vec<&Member> = self.members(staying).collect();
@@ -172,7 +175,9 @@ impl Planner<'_> {
                     kept.iter().copied().filter(|other| other.node != node).collect();
                 let closeness = Closeness::to_others(member, &others);
                 let load = self.loads.replicas_on(node);
-                (!member.alive, !self.is_active(node), closeness, load, node != leader, node)
+                let lacking = sites_lacking(self.goal(group), others.iter().copied());
+                let well = (!self.suits(group, member), !member.alive, !self.is_active(node));
+                (Reverse(lacking), well, closeness, load, node != leader, node)
             });
             kept.retain(|member| Some(member.node) != worst.map(|worst| worst.node));
         }
@@ -188,18 +193,28 @@ impl Planner<'_> {
         going: &[NodeId],
         desired: usize,
     ) -> Vec<NodeId> {
-        let candidates = self.takers();
+        let candidates = self.takers(group);
         let mut chosen: Vec<&Member> = self.members(staying).collect();
         // Those that come last are the first to be left out again.
         chosen.sort_by_key(|member| (!member.alive, member.node));
         while chosen.len() < desired {
-            match best(&candidates, &chosen, &self.loads) {
+            match best(&candidates, &chosen, &self.loads, self.goal(group)) {
                 Some(next) => chosen.push(next),
                 None => break,
             }
         }
+        let lacking = |chosen: &[&Member], member: &Member| {
+            sites_lacking(self.goal(group), chosen.iter().copied().chain([member]))
+        };
         let mut going: Vec<&Member> = self.members(going).collect();
-        going.sort_by_key(|member| (!member.alive, member.node));
+        going.sort_by_key(|member| (lacking(&chosen, member), !member.alive, member.node));
+        // Who alone stands in a site that is needed stays before another one comes.
+        if chosen.len() == desired
+            && let (Some((last, rest)), Some(first)) = (chosen.split_last(), going.first())
+            && lacking(rest, first) < lacking(rest, last)
+        {
+            chosen.pop();
+        }
         let room = desired.saturating_sub(chosen.len());
         chosen.extend(going.into_iter().take(room));
         while !is_count(group, chosen.len()) {
@@ -208,21 +223,22 @@ impl Planner<'_> {
         ascending(chosen.into_iter().map(|member| member.node).collect())
     }
 
-    /// One replica of the group on another node, so that all stand farther from each other.
-    fn spread(&self, group: GroupId) -> Option<Swap> {
+    /// The replicas with one on another node, so that all stand farther from each other; with two
+    /// on others where one alone does not do.
+    fn spread(&self, group: GroupId) -> Option<Vec<NodeId>> {
         let voters = &self.placements[&group].replicas;
         if !self.can_improve(group) || voters.len() == 1 {
             return None;
         }
-        let candidates = self.takers();
-        let now = self.closeness(voters);
+        let candidates = self.takers(group);
+        let now = self.nearness(group, voters);
         let mut swaps = Vec::new();
         for &from in voters {
             for to in candidates.iter().map(|member| member.node) {
                 if voters.contains(&to) {
                     continue;
                 }
-                let closeness = self.closeness(&swapped(voters, from, to));
+                let closeness = self.nearness(group, &swapped(voters, from, to));
                 if closeness < now {
                     let loads = (self.loads.replicas_on(to), Reverse(self.loads.replicas_on(from)));
                     let is_leader = from == self.placements[&group].leader;
@@ -230,20 +246,49 @@ impl Planner<'_> {
                 }
             }
         }
-        let (.., from, to) = swaps.into_iter().min()?;
-        Some(Swap { group, from, to })
+        match swaps.into_iter().min() {
+            Some((.., from, to)) => Some(swapped(voters, from, to)),
+            None => self.spread_two(group),
+        }
+    }
+
+    /// The replicas with two on other nodes. Only a goal can ask for that: who stands in a site
+    /// that is needed cannot go before another such site has a replica, and that one may be as
+    /// close to a third.
+    fn spread_two(&self, group: GroupId) -> Option<Vec<NodeId>> {
+        let goal = self.goal(group);
+        if goal == Survive::Node {
+            return None;
+        }
+        let Placement { replicas: voters, leader, .. } = &self.placements[&group];
+        let candidates = self.takers(group);
+        let mut targets = Vec::new();
+        for (place, one) in voters.iter().enumerate() {
+            for other in &voters[..place] {
+                let stays = |member: &&Member| ![*one, *other].contains(&member.node);
+                let mut chosen: Vec<&Member> = self.members(voters).filter(stays).collect();
+                for _ in 0..2 {
+                    chosen.extend(best(&candidates, &chosen, &self.loads, goal));
+                }
+                let target = ascending(chosen.into_iter().map(|member| member.node).collect());
+                let nearness = self.nearness(group, &target);
+                if target.len() == voters.len() && nearness < self.nearness(group, voters) {
+                    targets.push((nearness, !target.contains(leader), target));
+                }
+            }
+        }
+        targets.into_iter().min().map(|(.., target)| target)
     }
 
     /// One replica from a node that holds two more than another, which gets it, at no loss of
     /// distance. The largest difference first; a node that is receiving already comes last.
     fn balance(&self) -> Option<Swap> {
-        let candidates = self.takers();
         let mut best = None;
         for (&group, placement) in &self.placements {
             if group == GroupId::META || !self.can_improve(group) {
                 continue;
             }
-            let voters = &placement.replicas;
+            let (voters, candidates) = (&placement.replicas, self.takers(group));
             for &from in voters {
                 for to in candidates.iter().map(|member| member.node) {
                     let (more, less) = (self.loads.replicas_on(from), self.loads.replicas_on(to));
@@ -256,8 +301,8 @@ impl Planner<'_> {
                     if best.is_some_and(|best| best < key) {
                         continue;
                     }
-                    let closeness = self.closeness(&swapped(voters, from, to));
-                    if closeness <= self.closeness(voters) {
+                    let closeness = self.nearness(group, &swapped(voters, from, to));
+                    if closeness <= self.nearness(group, voters) {
                         best = Some(key);
                     }
                 }
@@ -272,14 +317,22 @@ impl Planner<'_> {
         placement.is_settled() && placement.replicas.iter().all(|&node| self.is_active(node))
     }
 
-    fn takers(&self) -> Vec<&Member> {
+    /// Who can be given a replica of the group.
+    fn takers(&self, group: GroupId) -> Vec<&Member> {
         let takers = self.nodes.values().filter(|node| node.fitness == Fitness::Takes);
-        takers.map(|node| node.member).collect()
+        takers.map(|node| node.member).filter(|member| self.suits(group, member)).collect()
     }
 
-    fn closeness(&self, nodes: &[NodeId]) -> Closeness {
+    /// How far these nodes are from what the group wants of them: the sites it lacks, then how many
+    /// stand where it does not stay, then how close they are to each other.
+    fn nearness(&self, group: GroupId, nodes: &[NodeId]) -> (usize, usize, Closeness) {
         let members: Vec<&Member> = self.members(nodes).collect();
-        Closeness::among(&members)
+        let outside = members.iter().filter(|member| !self.suits(group, member)).count();
+        (self.lacking(group, nodes), outside, Closeness::among(&members))
+    }
+
+    fn lacking(&self, group: GroupId, nodes: &[NodeId]) -> usize {
+        sites_lacking(self.goal(group), self.members(nodes))
     }
 }
 

@@ -144,6 +144,31 @@ pub(super) fn outgoing(mut message: Message) -> Option<(NodeId, PeerMessage)> {
     Some((NodeId(message.to), ours))
 }
 
+/// An append with its entries in messages of `bytes_max` each, or of one entry where that is
+/// larger. The library adds whatever it sends one follower in a step to one message, which for a
+/// follower that is behind is all that may be on the way to it: more than a link can carry.
+pub(super) fn in_pieces(
+    (to, mut message): (NodeId, PeerMessage),
+    bytes_max: u64,
+) -> Vec<(NodeId, PeerMessage)> {
+    let mut pieces = Vec::with_capacity(1);
+    let mut bytes = 0;
+    for entry in std::mem::take(&mut message.entries) {
+        bytes += entry.size_bytes();
+        if bytes_max < bytes
+            && let Some(last) = message.entries.last().map(LogEntry::position)
+        {
+            bytes = entry.size_bytes();
+            let entries = std::mem::take(&mut message.entries);
+            pieces.push((to, PeerMessage { entries, ..message.clone() }));
+            (message.index, message.log_term) = (last.index, last.term);
+        }
+        message.entries.push(entry);
+    }
+    pieces.push((to, message));
+    pieces
+}
+
 pub(super) fn incoming(from: NodeId, to: NodeId, ours: PeerMessage) -> Message {
     let found = KINDS.iter().find(|(kind, _)| *kind == ours.kind);
     let mut message = Message::default();

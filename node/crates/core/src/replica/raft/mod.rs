@@ -5,8 +5,10 @@
 //! own randomness is overwritten after every call, its wire format is not used, and commands share
 //! their bytes with it.
 
+mod alive;
 mod convert;
 mod mirror;
+mod sites;
 
 use std::collections::BTreeMap;
 
@@ -16,20 +18,21 @@ use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
 use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 
 use self::convert::{
-    change_of, change_to, checkpoint_of, incoming, members_of, node_id, ours, outgoing,
+    change_of, change_to, checkpoint_of, in_pieces, incoming, members_of, node_id, ours, outgoing,
 };
 use self::mirror::Mirror;
 use super::config::{
-    CHECKPOINT_TICKS_MAX, LAG_ENTRIES_MAX, MESSAGE_BYTES_MAX, MESSAGES_IN_FLIGHT_MAX,
-    ROUND_BYTES_MAX, ReplicaConfig, ReplicaError, UNCOMMITTED_BYTES_MAX,
+    CHECKPOINT_TICKS_MAX, MESSAGE_BYTES_MAX, MESSAGES_IN_FLIGHT_MAX, ROUND_BYTES_MAX,
+    ReplicaConfig, ReplicaError, UNCOMMITTED_BYTES_MAX,
 };
 use super::effects::{Role, RoleChange};
-use super::entry::{Checkpoint, HardState, LogEntry, LogPosition, Restored};
+use super::entry::{Checkpoint, EntryKind, HardState, LogEntry, LogPosition, Restored};
 use super::log::MemoryLog;
 use super::members::Members;
 use super::message::{MessageKind, PeerMessage};
 use super::reads::ReadContext;
 use super::round::Round;
+use super::sites::Sites;
 use super::status::Progress;
 use super::timeout::Timeouts;
 use crate::ids::{Index, NodeId, Term};
@@ -54,6 +57,9 @@ pub(super) struct Consensus {
     /// A checkpoint on its way to the disk: the log begins after it, and what was executed does not
     /// reach it yet.
     installing: Option<Index>,
+    sites: Sites,
+    /// See [`Consensus::acknowledges`].
+    suspended: bool,
 }
 
 impl Consensus {
@@ -79,7 +85,10 @@ impl Consensus {
             retained_bytes_max: config.retained_bytes_max,
             forgotten,
             installing: None,
+            sites: config.sites.clone(),
+            suspended: false,
         };
+        consensus.review_sites();
         consensus.overwrite_timeout();
         Ok(consensus)
     }
@@ -170,6 +179,7 @@ impl Consensus {
             .map(|ticks| ticks + 1)
             .filter(|&it| it < CHECKPOINT_TICKS_MAX);
         self.count_silence();
+        self.review_sites();
         self.drop_covered();
         self.overwrite_timeout();
     }
@@ -205,7 +215,12 @@ impl Consensus {
             return None;
         }
         let mut ready = self.node.ready();
-        let hard_state = ready.must_sync().then(|| self.hard_state());
+        let committed: Vec<LogEntry> =
+            ready.take_committed_entries().into_iter().map(ours).collect();
+        // A voter that forgets that a change of members is done counts on those that voted before,
+        // who may be gone for good by then: what is committed is written down with the change.
+        let changes = committed.iter().any(|entry| entry.kind != EntryKind::Normal);
+        let hard_state = (ready.must_sync() || changes).then(|| self.hard_state());
         let install = match ready.snapshot().get_metadata().index {
             0 => None,
             _ => Some(checkpoint_of(ready.snapshot())),
@@ -223,7 +238,8 @@ impl Consensus {
             .into_iter()
             .filter_map(|read| Some((ReadContext::decode(&read.request_ctx)?, Index(read.index))));
         let reads = reads.collect();
-        let send: Vec<_> = ready.take_messages().into_iter().filter_map(outgoing).collect();
+        let send = ready.take_messages().into_iter().filter_map(outgoing);
+        let send: Vec<_> = send.flat_map(|it| in_pieces(it, MESSAGE_BYTES_MAX)).collect();
         for (to, message) in &send {
             if message.kind == MessageKind::Checkpoint {
                 self.sent_checkpoints.insert(to.0, 0);
@@ -236,7 +252,7 @@ impl Consensus {
             install,
             hard_state,
             entries,
-            committed: ready.take_committed_entries().into_iter().map(ours).collect(),
+            committed,
             send,
             send_when_durable: waiting.into_iter().filter_map(outgoing).collect(),
         };
@@ -267,6 +283,7 @@ impl Consensus {
         if let Ok(members) = self.node.apply_conf_change(&change) {
             self.node.mut_store().members = members;
         }
+        self.review_sites();
         self.overwrite_timeout();
     }
 
@@ -396,43 +413,6 @@ impl Consensus {
     fn may_stand(&self) -> bool {
         let whole = self.installing.is_none() && reaches(self.log().last(), self.forgotten);
         whole || self.node.raft.state == StateRole::Leader
-    }
-
-    fn is_alive(&self, id: u64) -> bool {
-        let ticks = self.silent.get(&id).copied().unwrap_or_default();
-        id == self.node.raft.id || ticks < self.silent_ticks_max
-    }
-
-    /// Whether a voter to be is alive and so close behind that it has the rest at once.
-    fn is_near(&self, id: u64) -> bool {
-        let raft = &self.node.raft;
-        let last = raft.raft_log.last_index();
-        raft.store().members.voters.contains(&id)
-            && self.is_alive(id)
-            && raft
-                .prs()
-                .get(id)
-                .is_some_and(|it| it.matched != 0 && last <= it.matched + LAG_ENTRIES_MAX)
-    }
-
-    /// Who leads out of a joint configuration in place of this node: it must know that it is a
-    /// voter, which it does once it knows that the change is committed.
-    fn successor(&self) -> Option<u64> {
-        let raft = &self.node.raft;
-        let knows = |id: u64, change: u64| {
-            raft.prs().get(id).is_some_and(|progress| change <= progress.committed_index)
-        };
-        let voters = raft.store().members.voters.iter().copied();
-        let ready = voters.filter(|&id| self.is_near(id) && knows(id, raft.pending_conf_index));
-        ready.min()
-    }
-
-    fn count_silence(&mut self) {
-        let members = self.node.raft.prs();
-        self.silent.retain(|&id, _| members.get(id).is_some());
-        for (&id, _) in members.iter() {
-            *self.silent.entry(id).or_default() += 1;
-        }
     }
 
     fn drop_covered(&mut self) {

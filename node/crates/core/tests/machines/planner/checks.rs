@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::meta::{Locality, MemberState, Placement};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, lacking};
 
 /// Replicas a group shall have when so many members stay.
 fn desired(cluster: &Cluster, group: GroupId, nodes: usize) -> usize {
@@ -94,8 +94,9 @@ pub fn check_well(cluster: &Cluster) {
         let replicas = &placement.replicas;
         assert!(placement.is_settled());
         assert_eq!(replicas.len(), desired(cluster, group, nodes.len()), "{group}: {placement:?}");
-        let found = closeness(cluster, replicas);
-        let best = subsets(&nodes, replicas.len()).map(|nodes| closeness(cluster, &nodes)).min();
+        let found = nearness(cluster, group, replicas);
+        let choices = subsets(&nodes, replicas.len());
+        let best = choices.map(|nodes| nearness(cluster, group, &nodes)).min();
         assert_eq!(Some(found), best, "{group} could be spread wider: {placement:?}");
     }
     check_replicas(cluster, &nodes);
@@ -104,6 +105,11 @@ pub fn check_well(cluster: &Cluster) {
 
 fn partitions(cluster: &Cluster) -> impl Iterator<Item = &Placement> {
     cluster.meta.placements().iter().filter(|(group, _)| group.0 != 0).map(|(_, row)| row)
+}
+
+/// The sites a group lacks of those it asks for, then how close its nodes are.
+fn nearness(cluster: &Cluster, group: GroupId, nodes: &[NodeId]) -> (usize, Vec<usize>) {
+    (lacking(cluster, group, nodes), closeness(cluster, nodes))
 }
 
 /// Replicas on each of the nodes, partitions only.
@@ -125,14 +131,14 @@ fn check_replicas(cluster: &Cluster, nodes: &[NodeId]) {
     if nodes.iter().all(|&node| locality(node) == locality(nodes[0])) {
         assert!(most - least <= 1, "{held:?}");
     }
-    for placement in partitions(cluster) {
-        for &from in &placement.replicas {
+    for (&group, placement) in cluster.meta.placements() {
+        for &from in placement.replicas.iter().filter(|_| group != GroupId::META) {
             for &to in nodes.iter().filter(|node| !placement.replicas.contains(node)) {
                 let mut other = placement.replicas.clone();
                 other.retain(|&node| node != from);
                 other.push(to);
-                let is_wider =
-                    closeness(cluster, &other) <= closeness(cluster, &placement.replicas);
+                let now = nearness(cluster, group, &placement.replicas);
+                let is_wider = nearness(cluster, group, &other) <= now;
                 assert!(!is_wider || held[&from] <= held[&to] + 1, "{from} to {to}: {held:?}");
             }
         }

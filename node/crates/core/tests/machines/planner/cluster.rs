@@ -11,7 +11,7 @@ use alluvium_core::meta::{
 };
 use alluvium_core::replica::Machine as _;
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
-use alluvium_core::stream::StreamDefinition;
+use alluvium_core::stream::{StreamDefinition, Survive};
 use alluvium_core::time::Time;
 
 /// How long a member may be not alive before its replicas are made elsewhere.
@@ -69,7 +69,8 @@ impl Cluster {
         cluster
     }
 
-    fn stand(&mut self, locality: Locality) {
+    /// The first node says where it stands.
+    pub fn stand(&mut self, locality: Locality) {
         let announce = MetaCommand::Announce {
             node: NodeId(1),
             token: 1,
@@ -97,6 +98,26 @@ impl Cluster {
     }
 
     pub fn create(&mut self, partitions: u32, replicas: u32) {
+        let created = self.create_surviving(partitions, replicas, Survive::Node);
+        assert!(matches!(created, MetaOutcome::StreamCreated(_)));
+    }
+
+    pub fn create_surviving(
+        &mut self,
+        partitions: u32,
+        replicas: u32,
+        survive: Survive,
+    ) -> MetaOutcome {
+        self.create_within(partitions, replicas, survive, Locality::new())
+    }
+
+    pub fn create_within(
+        &mut self,
+        partitions: u32,
+        replicas: u32,
+        survive: Survive,
+        locality: Locality,
+    ) -> MetaOutcome {
         let id = Column { name: "id".into(), column_type: ColumnType::BigInt, nullable: false };
         let definition = StreamDefinition {
             name: format!("s{}", self.applied),
@@ -106,10 +127,12 @@ impl Cluster {
             partitions,
             retention: None,
             replicas,
+            survive,
+            locality,
         };
         let created_at = self.now;
         let create = MetaCommand::CreateStream { definition, if_not_exists: false, created_at };
-        assert!(matches!(self.apply(&create), MetaOutcome::StreamCreated(_)));
+        self.apply(&create)
     }
 
     pub fn set_state(&mut self, node: u64, state: MemberState) -> MetaOutcome {
@@ -135,7 +158,7 @@ impl Cluster {
         let report = |full| NodeReport {
             disk_used_bytes: if full { 86 } else { 84 },
             disk_total_bytes: 100,
-            groups_led: 0,
+            ..NodeReport::default()
         };
         let nodes = self.meta.members().keys();
         // Some nodes have not reported yet.
@@ -319,6 +342,8 @@ impl Cluster {
         if before.wanted == wanted {
             return;
         }
+        let (now, next) = (lacking(self, group, &before.replicas), lacking(self, group, wanted));
+        assert!(next <= now, "{group} gives up a site: from {:?} to {wanted:?}", before.replicas);
         assert!(self.is_live(wanted), "{group} would not be live on {wanted:?}");
         assert!(self.is_live(&before.replicas), "{group} is not live and cannot move");
         let is_kept = |node: &NodeId| before.replicas.contains(node);
@@ -335,6 +360,25 @@ impl Cluster {
             assert!(self.staying().all(|member| member.alive), "{group} loses a copy");
         }
     }
+}
+
+/// How many sites are missing of the two that the stream of this group may ask for.
+pub fn lacking(cluster: &Cluster, group: GroupId, nodes: &[NodeId]) -> usize {
+    let mut streams = cluster.meta.streams().values();
+    let stream = streams.find(|stream| stream.groups.contains(&group));
+    let tier = match stream.map_or(Survive::Node, |stream| stream.definition.survive) {
+        Survive::Node => return 0,
+        Survive::Zone => "zone",
+        Survive::Region => "region",
+    };
+    let mut sites = BTreeSet::new();
+    for &node in nodes {
+        let locality = &cluster.member(node).locality;
+        if let Some(place) = locality.iter().position(|(key, _)| key == tier) {
+            sites.insert(locality[..=place].to_vec());
+        }
+    }
+    2_usize.saturating_sub(sites.len())
 }
 
 pub fn gaining(placement: &Placement) -> impl Iterator<Item = NodeId> + '_ {

@@ -5,13 +5,14 @@ mod checks;
 mod cluster;
 
 use alluvium_core::ids::NodeId;
-use alluvium_core::meta::{Locality, MemberState, MetaCommand};
+use alluvium_core::meta::{Locality, MemberState, MetaCommand, MetaOutcome};
+use alluvium_core::stream::Survive;
 use alluvium_core::time::Time;
 use proptest::collection::vec;
-use proptest::prelude::{ProptestConfig, Strategy, any, prop_oneof, proptest};
+use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_oneof, proptest};
 
 use checks::{check_quiet, check_well, held, owned};
-use cluster::{Cluster, DEAD_AFTER};
+use cluster::{Cluster, DEAD_AFTER, lacking};
 
 use super::random::config;
 
@@ -51,7 +52,7 @@ fn events() -> impl Strategy<Value = Event> {
         4 => node().prop_map(|node| Event::Alive(node, false)),
         3 => node().prop_map(|node| Event::Alive(node, true)),
         1 => node().prop_map(Event::Full),
-        1 => proptest::prelude::Just(Event::Wait),
+        1 => Just(Event::Wait),
     ]
 }
 
@@ -84,6 +85,10 @@ fn happen(cluster: &mut Cluster, event: &Event) {
         }
         Event::Wait => cluster.now = Time(cluster.now.0 + DEAD_AFTER.as_micros() as i64),
     }
+}
+
+fn goals() -> impl Strategy<Value = Survive> {
+    prop_oneof![Just(Survive::Node), Just(Survive::Zone), Just(Survive::Region)]
 }
 
 /// All members that are not leaving are well again.
@@ -168,6 +173,139 @@ proptest! {
             check_silence(&mut cluster);
         }
     }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 300, ..config() })]
+
+    /// Whatever happens, no group is moved out of its second site (each move is checked for that),
+    /// and in the end each is in two where there are two. A stream that could not be is refused.
+    #[test]
+    fn what_shall_survive_a_site_is_in_two(
+        places in vec(localities(), 1..7),
+        streams in vec((1..4_u32, 1..6_u32, goals()), 1..4),
+        history in vec((events(), 0..6_usize, 1..3_u32), 0..30),
+    ) {
+        let mut cluster = Cluster::of(&places);
+        for (partitions, replicas, survive) in streams {
+            let created = cluster.create_surviving(partitions, replicas, survive);
+            if let MetaOutcome::StreamCreated(stream) = created {
+                for &group in &stream.groups {
+                    let placement = cluster.meta.placement(group).expect("it was just created");
+                    assert_eq!(lacking(&cluster, group, &placement.replicas), 0, "{placement:?}");
+                }
+            } else {
+                assert!(matches!(created, MetaOutcome::GoalOutOfReach { .. }), "{created:?}");
+                assert_ne!(survive, Survive::Node);
+            }
+        }
+        for (event, rounds, length) in history {
+            happen(&mut cluster, &event);
+            for _ in 0..rounds {
+                cluster.round(length);
+            }
+        }
+        // Who leaves may be alone in its site, and cannot go then.
+        let members = cluster.meta.members().values();
+        let leaving = members.filter(|member| member.state == MemberState::Leaving);
+        for node in leaving.map(|member| member.node.0).collect::<Vec<_>>() {
+            cluster.set_state(node, MemberState::Active);
+        }
+        heal(&mut cluster);
+        cluster.settle();
+        check_well(&cluster);
+        check_silence(&mut cluster);
+    }
+}
+
+#[test]
+fn who_is_alone_in_a_site_leaves_when_there_is_another() {
+    let zone = |name: &str| vec![("zone".to_owned(), name.to_owned())];
+    let mut cluster = Cluster::of(&[zone("a"), zone("a"), zone("b")]);
+    assert!(matches!(cluster.create_surviving(2, 3, Survive::Zone), MetaOutcome::StreamCreated(_)));
+    cluster.join(zone("a"));
+    cluster.settle();
+    cluster.set_state(3, MemberState::Leaving);
+    cluster.settle();
+    assert_eq!(held(&cluster, &nodes(3..=3)), [(NodeId(3), 2)].into(), "nobody else is in b");
+    cluster.join(zone("b"));
+    cluster.settle();
+    assert_eq!(cluster.member(NodeId(3)).state, MemberState::Removed);
+    check_well(&cluster);
+}
+
+/// Two replicas share a region and are the only ones that name a zone. Who names another stands
+/// beside a third replica: no single one can go elsewhere and leave the group wider.
+#[test]
+fn two_replicas_go_at_once_where_one_alone_cannot() {
+    let at = |values: &[&str]| -> Locality {
+        let values = values.iter().map(|&value| value.to_owned());
+        ["region", "zone"].map(str::to_owned).into_iter().zip(values).collect()
+    };
+    let mut cluster = Cluster::of(&[at(&["b"]), at(&[]), at(&["c", "a"]), at(&["c", "b"])]);
+    assert!(matches!(cluster.create_surviving(3, 4, Survive::Zone), MetaOutcome::StreamCreated(_)));
+    cluster.create(3, 1);
+    cluster.join(at(&["a"]));
+    for _ in 0..3 {
+        cluster.round(1);
+    }
+    cluster.join(at(&["a", "a"]));
+    cluster.join(at(&[]));
+    cluster.settle();
+    check_well(&cluster);
+    check_silence(&mut cluster);
+}
+
+/// The copies of a stream with a locality stay in it, whoever is lost and wherever there is more
+/// room.
+#[test]
+fn what_has_a_locality_is_nowhere_else() {
+    let at = |cloud: &str, zone: &str| -> Locality {
+        [("cloud", cloud), ("zone", zone)].map(|(key, value)| (key.into(), value.into())).into()
+    };
+    let cloud = |name: &str| vec![("cloud".to_owned(), name.to_owned())];
+    let places = [at("b", "a"), at("a", "a"), at("a", "b"), at("a", "c"), at("b", "b")];
+    let mut cluster = Cluster::of(&places);
+    let refused = cluster.create_within(1, 3, Survive::Node, cloud("c"));
+    assert!(matches!(refused, MetaOutcome::GoalOutOfReach { .. }), "{refused:?}");
+    let refused = cluster.create_within(1, 3, Survive::Zone, cloud("b"));
+    assert!(matches!(refused, MetaOutcome::GoalOutOfReach { .. }), "two nodes: {refused:?}");
+    let created = cluster.create_within(2, 3, Survive::Zone, cloud("a"));
+    let MetaOutcome::StreamCreated(stream) = created else { panic!("{created:?}") };
+    cluster.create(3, 3);
+    cluster.settle();
+    let check = |cluster: &Cluster, expected: &[u64]| {
+        for group in &stream.groups {
+            let replicas = &cluster.meta.placement(*group).expect("it is there").replicas;
+            assert_eq!(replicas.iter().map(|node| node.0).collect::<Vec<_>>(), expected);
+        }
+    };
+    check(&cluster, &[2, 3, 4]);
+    cluster.set_alive(2, false);
+    happen(&mut cluster, &Event::Wait);
+    cluster.settle();
+    check(&cluster, &[2, 3, 4]);
+    cluster.join(at("a", "a"));
+    cluster.settle();
+    check(&cluster, &[3, 4, 6]);
+    check_silence(&mut cluster);
+}
+
+/// A node that is moved keeps its copies until another node of the locality can take them.
+#[test]
+fn a_copy_that_stands_elsewhere_now_is_replaced() {
+    let cloud = |name: &str| vec![("cloud".to_owned(), name.to_owned())];
+    let mut cluster = Cluster::of(&[cloud("a"), cloud("a"), cloud("a")]);
+    let created = cluster.create_within(1, 3, Survive::Node, cloud("a"));
+    let MetaOutcome::StreamCreated(stream) = created else { panic!("{created:?}") };
+    cluster.stand(cloud("b"));
+    cluster.settle();
+    let held = |cluster: &Cluster| cluster.meta.placement(stream.groups[0]).cloned();
+    assert_eq!(held(&cluster).map(|it| it.replicas), Some(nodes(1..=3)));
+    cluster.join(cloud("a"));
+    cluster.settle();
+    assert_eq!(held(&cluster).map(|it| it.replicas), Some(nodes(2..=4)));
+    check_silence(&mut cluster);
 }
 
 fn nodes(ids: std::ops::RangeInclusive<u64>) -> Vec<NodeId> {

@@ -60,6 +60,7 @@ fn a_parked_view_has_folded_everything_before_what_stopped_it() {
     let mut state = open(&definition, None);
     let events = [event("a", 1, 5), event("b", 2, 6), event("a", BAD, 9), event("a", 3, 7)];
     let error = state.fold(START, &batch(&events), &stored).unwrap_err();
+    assert!(error.to_string().ends_with("WITH (on_error = 'quarantine') sets it aside"));
     let FoldError::Poisoned { offset, reason } = error else { panic!("{error}") };
     assert_eq!((offset, reason.as_str()), (Offset(102), "bad value"));
     let progress = state.progress();
@@ -158,6 +159,21 @@ fn memory_stays_bounded() {
         assert!(state.progress().resident_bytes < 96 << 10, "round {round}");
     }
     assert_eq!(state.progress().groups, 10_000);
+    assert_eq!(read(&state, &stored, &Keys::All).len(), 10_000);
+}
+
+#[test]
+fn memory_shrinks_with_its_limit_though_no_event_comes() {
+    let definition = Shape { by_id: true, ..shape() }.definition();
+    let mut state = open(&definition, None);
+    let mut stored = Stored::default();
+    let events: Vec<Event> = (0..10_000).map(|id| Event { id, ..event("a", 1, 1) }).collect();
+    fold(&mut state, &stored, &events);
+    stored.write(state.checkpoint(&stored).unwrap());
+    state.stored();
+    assert_eq!(state.progress().resident_groups, 10_000);
+    state.shrink(Limits { resident_bytes_max: 64 << 10 });
+    assert!(state.progress().resident_bytes < 96 << 10);
     assert_eq!(read(&state, &stored, &Keys::All).len(), 10_000);
 }
 

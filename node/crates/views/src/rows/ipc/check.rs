@@ -47,8 +47,48 @@ struct Unpacked {
     possible: u64,
 }
 
+/// Checks messages that come one by one, their bodies apart from their headers, as those of Flight
+/// do.
+#[derive(Default)]
+pub struct LooseMessages(Shapes);
+
+impl LooseMessages {
+    /// Checks the next message of a stream, which may be decoded afterwards.
+    ///
+    /// # Errors
+    /// When decoding it could panic, or would take more memory than one batch may.
+    pub fn check(&mut self, header: &[u8], body: &[u8]) -> Result<(), InvalidRows> {
+        let message = read_message(header)?;
+        // Each batch is taken in by itself.
+        self.0.unpacked = Unpacked::default();
+        self.0.check(message, body)?;
+        self.0.unpacked.check()
+    }
+}
+
+impl std::fmt::Debug for LooseMessages {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LooseMessages").finish_non_exhaustive()
+    }
+}
+
+fn read_message(header: &[u8]) -> Result<ipc::Message<'_>, InvalidRows> {
+    ipc::root_as_message(header)
+        .map_err(|error| InvalidRows::malformed(format!("not an Arrow message: {error}")))
+}
+
+impl Unpacked {
+    fn check(&self) -> Result<(), InvalidRows> {
+        let &Unpacked { said, possible } = self;
+        if UNPACKED_BYTES_MAX as u64 <= said || LZ4_BYTES_MAX <= possible {
+            return Err(InvalidRows::TooManyUnpackedBytes { bytes: said.max(possible) });
+        }
+        Ok(())
+    }
+}
+
 /// Checks every message of a stream.
-pub(super) fn check_messages(stream: &[u8]) -> Result<(), InvalidRows> {
+pub(in crate::rows) fn check_messages(stream: &[u8]) -> Result<(), InvalidRows> {
     Shapes::default().check_all(stream).map(|_end| ())
 }
 
@@ -95,16 +135,11 @@ impl Shapes {
                 return Ok(message_at);
             }
             let (header, after) = after.split_at_checked(length).ok_or_else(cut_off)?;
-            let message = ipc::root_as_message(header).map_err(|error| {
-                InvalidRows::malformed(format!("not an Arrow message: {error}"))
-            })?;
+            let message = read_message(header)?;
             let body_bytes = usize::try_from(message.bodyLength()).map_err(|_| cut_off())?;
             let (body, after) = after.split_at_checked(body_bytes).ok_or_else(cut_off)?;
             self.check(message, body)?;
-            let Unpacked { said, possible } = self.unpacked;
-            if UNPACKED_BYTES_MAX as u64 <= said || LZ4_BYTES_MAX <= possible {
-                return Err(InvalidRows::TooManyUnpackedBytes { bytes: said.max(possible) });
-            }
+            self.unpacked.check()?;
             rest = after;
         }
         Ok(stream.len())
@@ -377,17 +412,17 @@ impl Layout {
             Shape::Bits => self.take(length.div_ceil(8))?,
             Shape::Fixed(width) => self.take(length.checked_mul(*width)?)?,
             Shape::Offsets(width) => {
-                self.take(offset_bytes(length, *width))?;
+                self.take_whole(offset_bytes(length, *width), *width)?;
                 self.take(0)?;
             }
             Shape::View => {
-                self.take(length * 16)?;
+                self.take_whole(length * 16, 16)?;
                 for _ in 0..u16::try_from(self.views.next()?).ok()? {
                     self.take(0)?;
                 }
             }
             Shape::List(width, item) => {
-                self.take(offset_bytes(length, *width))?;
+                self.take_whole(offset_bytes(length, *width), *width)?;
                 self.check(item)?;
             }
             Shape::FixedList(size, item) => {
@@ -411,6 +446,12 @@ impl Layout {
     fn take(&mut self, size_min: u64) -> Option<()> {
         let size = self.sizes.next()?;
         (size_min <= size).then_some(())
+    }
+
+    /// The same of values of so many bytes each, of which none may be cut.
+    fn take_whole(&mut self, size_min: u64, width: u64) -> Option<()> {
+        let size = self.sizes.next()?;
+        (size_min <= size && size % width == 0).then_some(())
     }
 }
 

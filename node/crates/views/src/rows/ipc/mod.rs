@@ -15,7 +15,9 @@ use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamDecoder;
 use bytes::Bytes;
 
-use self::check::{SameSchema, check_messages};
+pub use self::check::LooseMessages;
+use self::check::SameSchema;
+pub(super) use self::check::check_messages;
 use super::pieces::concat;
 use super::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX, InvalidRows, UNPACKED_BYTES_MAX, conform};
 

@@ -7,6 +7,7 @@ use arrow::array::{Array as _, ArrayRef, ListArray, NullBufferBuilder, StructArr
 use arrow::buffer::{OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::{DataType, FieldRef, Fields};
 
+use super::super::array::array_items;
 use super::super::misfit::Misfit;
 use super::super::values::{Values, clip};
 use super::object::Object;
@@ -95,6 +96,55 @@ impl ColumnReader {
                 }
             }
         }
+    }
+
+    /// Reads a text that is one value and nothing else. A list is JSON or an array of PostgreSQL.
+    pub fn read_text(&mut self, text: &str) -> Result<(), Box<Misfit>> {
+        let begin = match self {
+            ColumnReader::Scalar(values) => {
+                return values.push_text(text).map_err(|reason| Misfit::value(0, reason));
+            }
+            ColumnReader::Json(_) => None,
+            ColumnReader::List { .. } => Some(b'['),
+            ColumnReader::Struct { .. } => Some(b'{'),
+        };
+        let mut scanner = Scanner::new(text);
+        scanner.space();
+        let found = scanner.peek();
+        if begin == Some(b'[') && found == Some(b'{') {
+            return self.read_array(text);
+        }
+        if let Some(begin) = begin
+            && found != Some(begin)
+        {
+            let (begin, text) = (char::from(begin), clip(text));
+            let reason = format!("expected JSON that begins with {begin}, found \"{text}\"");
+            return Err(Misfit::value(0, reason));
+        }
+        self.read(&mut scanner)?;
+        scanner.space();
+        match scanner.is_at_end() {
+            true => Ok(()),
+            false => Err(scanner.unexpected("the end of the value")),
+        }
+    }
+
+    fn read_array(&mut self, text: &str) -> Result<(), Box<Misfit>> {
+        let ColumnReader::List { offsets, nulls, items, .. } = self else {
+            return Err(Misfit::value(0, "an array in a column that has none"));
+        };
+        let read = array_items(text).map_err(|bad| Misfit::value(0, bad.to_string()))?;
+        for (place, item) in read.iter().enumerate() {
+            match item {
+                None => items.push_null(),
+                Some(text) => items.read_text(text).map_err(|misfit| misfit.item(place))?,
+            }
+        }
+        let count = i32::try_from(read.len()).ok();
+        let end = count.and_then(|count| offsets[offsets.len() - 1].checked_add(count));
+        offsets.push(end.expect("a batch is smaller than 2 GiB"));
+        nulls.append_non_null();
+        Ok(())
     }
 
     /// The column.

@@ -18,20 +18,24 @@
 //!
 //! `null`, or no key, is null. Keys are the names of columns; where none is exactly so, the one
 //! that differs only in case. Unknown keys and keys given twice are refused.
+//!
+//! Forms that know only text, such as CSV, write lists and structs in the same way, and lists also
+//! as PostgreSQL writes arrays: [`read_texts`].
 
 mod column;
 mod object;
 mod scan;
 
-use alluvium_core::schema::StreamSchema;
-use arrow::array::RecordBatch;
+use alluvium_core::schema::{ColumnType, StreamSchema};
+use arrow::array::{Array as _, ArrayRef, RecordBatch, StringArray};
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 
+use self::column::ColumnReader;
 use self::object::Object;
 use self::scan::Scanner;
 use super::conform::row_bytes_min;
-use super::misfit::Misfit;
+use super::misfit::{Misfit, What};
 use super::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX, InvalidRows, UNPACKED_BYTES_MAX};
 
 /// Checks that a text is one JSON value.
@@ -39,6 +43,12 @@ pub(super) use self::scan::check_value;
 
 /// Room for values is made as if rows were so long. Wrong guesses cost a little time or memory.
 const ROW_BYTES_USUAL: usize = 128;
+
+/// Whether a text is what a JSON column holds.
+#[must_use]
+pub fn is_json(text: &str) -> bool {
+    check_value(text).is_ok()
+}
 
 /// Reads rows written as JSON objects.
 pub fn decode_json(
@@ -95,6 +105,29 @@ pub fn decode_json_joined(
     }
     let batch = RecordBatch::try_new(SchemaRef::clone(log), rows.finish()).ok()?;
     Some((batch, ends))
+}
+
+/// Reads a column of lists or structs of which each is a text of its own.
+pub(super) fn read_texts(
+    texts: &StringArray,
+    column_type: &ColumnType,
+) -> Result<ArrayRef, Box<Misfit>> {
+    let mut values = ColumnReader::new(column_type, texts.len());
+    for (row, text) in texts.iter().enumerate() {
+        match text {
+            None => values.push_null(),
+            Some(text) => values.read_text(text).map_err(|misfit| in_row(misfit, row))?,
+        }
+    }
+    Ok(values.finish())
+}
+
+/// Each text has fields of its own: one that is missing is missing in this row.
+fn in_row(mut misfit: Box<Misfit>, row: usize) -> Box<Misfit> {
+    if misfit.what == What::Missing {
+        misfit.what = What::Null;
+    }
+    misfit.at_row(row)
 }
 
 fn read_rows(

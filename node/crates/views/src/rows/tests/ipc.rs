@@ -189,6 +189,34 @@ fn nested_values_say_where_they_are() {
 }
 
 #[test]
+fn lists_and_structs_come_as_text_too() {
+    let city = vec![column("city!", ColumnType::Text), column("zip", ColumnType::Integer)];
+    let texts = |texts: &[&str]| -> ArrayRef { Arc::new(StringArray::from(texts.to_vec())) };
+    let numbers = list(ColumnType::Integer);
+    check(numbers.clone(), texts(&[" [1, null]", "[]"]), "[1, ∅],[]");
+    let address = texts(&["{\"zip\": 89073, \"city\": \"Ulm\"}"]);
+    check(ColumnType::Struct(city.clone()), address, "{city: Ulm, zip: 89073}");
+    check(
+        numbers.clone(),
+        texts(&["[1]", "[2, \"x\"]"]),
+        "row 1, column \"c[1]\": \"x\" cannot be read as INTEGER",
+    );
+    check(numbers.clone(), texts(&["{}", " {1, NULL,\"2\"}"]), "[],[1, ∅, 2]");
+    check(
+        numbers.clone(),
+        texts(&["{1}", "{2,x}"]),
+        "row 1, column \"c[1]\": \"x\" cannot be read as INTEGER",
+    );
+    check(list(ColumnType::Json), texts(&["{\"{\\\"a\\\": 1}\",2}"]), "[{\"a\": 1}, 2]");
+    let other = "row 0, column \"c\": expected JSON that begins with [, found \"1,2\"";
+    check(numbers.clone(), texts(&["1,2"]), other);
+    let more = "row 0, column \"c\": expected the end of the value, found \"2\"";
+    check(numbers, texts(&["[1] 2"]), more);
+    let nowhere = "row 0, column \"c.city\": null in a column that is NOT NULL";
+    check(ColumnType::Struct(city), texts(&["{}"]), nowhere);
+}
+
+#[test]
 fn columns_are_found_by_name() {
     let schema = schema([("id!", ColumnType::BigInt), ("Name", ColumnType::Text)]);
     let ids = || Arc::new(Int64Array::from(vec![1, 2])) as ArrayRef;

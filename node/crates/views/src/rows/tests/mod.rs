@@ -1,5 +1,6 @@
 //! Tests of rows, by what comes in.
 
+mod checksum;
 mod ipc;
 mod joined;
 mod json;
@@ -10,7 +11,7 @@ mod split;
 use std::sync::Arc;
 
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
-use alluvium_core::stream::StreamDefinition;
+use alluvium_core::stream::{StreamDefinition, Survive};
 use arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch};
 use arrow::datatypes::{DataType, SchemaRef, TimeUnit, TimestampMicrosecondType};
 use arrow::json::LineDelimitedWriter;
@@ -68,6 +69,8 @@ fn definition(schema: StreamSchema, partition_by: &[usize], partitions: u32) -> 
         partitions,
         retention: None,
         replicas: 1,
+        survive: Survive::Node,
+        locality: Vec::new(),
     }
 }
 

@@ -1,9 +1,11 @@
 //! The form of rows in the log, and pieces of batches.
 
 use alluvium_core::schema::ColumnType;
+use arrow::ipc::CompressionType;
+use arrow::ipc::writer::{IpcWriteOptions, StreamWriter};
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-use super::super::{concat, decode_payload, encode_payload, keep};
+use super::super::{concat, decode_payload, decode_sent_payload, encode_payload, keep};
 use super::{every_type, json, log_of, rows_of_every_type, schema, show};
 
 #[test]
@@ -11,7 +13,8 @@ fn a_payload_holds_the_rows() {
     let batch = rows_of_every_type();
     let log = log_of(&every_type());
     let payload = encode_payload(&batch);
-    assert_eq!(decode_payload(payload, &log).expect("its own payload"), batch);
+    assert_eq!(decode_payload(payload.clone(), &log).expect("its own payload"), batch);
+    assert_eq!(decode_sent_payload(payload, &log).expect("its own payload"), batch);
 
     let slice = batch.slice(1, 2);
     let payload = encode_payload(&slice);
@@ -50,6 +53,26 @@ fn a_damaged_payload_is_an_error() {
     moved.put_slice(&payload);
     let moved = moved.freeze().slice(1..);
     assert_eq!(decode_payload(moved, &log).expect("its own payload"), rows_of_every_type());
+}
+
+#[test]
+fn no_room_is_made_for_what_another_node_claims() {
+    const LENGTH: u64 = 5_000;
+    let schema = schema([("a", ColumnType::Text)]);
+    let log = log_of(&schema);
+    let text = "x".repeat(LENGTH.try_into().unwrap());
+    let rows = json(&schema, &format!("{{\"a\":\"{text}\"}}")).expect("good rows");
+    let options =
+        IpcWriteOptions::default().try_with_compression(Some(CompressionType::ZSTD)).unwrap();
+    let mut writer = StreamWriter::try_new_with_options(Vec::new(), &log, options).unwrap();
+    writer.write(&rows).unwrap();
+    let mut payload = writer.into_inner().unwrap();
+    // The text comes last, behind the length that it unpacks to.
+    let at = payload.windows(8).rposition(|window| window == LENGTH.to_le_bytes());
+    let at = at.expect("the length it says");
+    payload[at..at + 8].copy_from_slice(&(1_u64 << 60).to_le_bytes());
+    let refused = decode_sent_payload(payload.into(), &log).unwrap_err();
+    assert!(refused.to_string().contains("unpacks to 115292150460684"), "{refused}");
 }
 
 #[test]

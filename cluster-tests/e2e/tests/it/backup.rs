@@ -1,0 +1,272 @@
+//! A cluster is backed up while it takes events in, lost, and made again from the backup: on one
+//! node, and on three.
+
+use std::path::Path;
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use alluvium_proto::v1;
+use cluster_e2e::client::{Client, json_request};
+use cluster_e2e::cluster::{Cluster, status};
+use cluster_e2e::load::{Ended, Mode, Producer, Shared, Until};
+use cluster_e2e::node::{self, Node, NodeOptions};
+use cluster_e2e::rows;
+use cluster_e2e::views::ViewCase;
+use serde_json::Value;
+use tokio::task::JoinSet;
+
+const STREAM: &str = "kept";
+const PARTITIONS: u32 = 4;
+const SETTINGS: [(&str, &str); 1] = [("ALLUVIUM_SEGMENT_BYTES", "262144")];
+
+/// Rows that come in while a backup is taken.
+const ROWS: usize = 60_000;
+
+/// What is not there by then is not coming.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+const QUESTION: &str = "SELECT producer, count(*), sum(sequence), sum(place), sum(customer), \
+     min(note), max(note), sum(_offset), min(_appended_at), max(_appended_at) \
+     FROM kept GROUP BY producer ORDER BY producer";
+
+/// Runs the program; nothing is said about how it ends.
+async fn alluvium(words: &[&str]) -> Output {
+    let mut command = tokio::process::Command::new(node::binary().unwrap());
+    command.args(words).env_remove("ALLUVIUM_BIN").stdin(Stdio::null()).kill_on_drop(true);
+    tokio::time::timeout(WAIT_MAX, command.output()).await.expect("it hangs").unwrap()
+}
+
+/// The same for what has to work, and prints an object.
+async fn object(words: &[&str]) -> Value {
+    let output = alluvium(words).await;
+    let complaint = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "alluvium {}: {complaint}", words.join(" "));
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+async fn refused(words: &[&str]) -> String {
+    let output = alluvium(words).await;
+    assert_eq!(output.status.code(), Some(1), "alluvium {}: {output:?}", words.join(" "));
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+/// Where a backup stands in the stream.
+fn frontier(backup: &Value) -> v1::Frontier {
+    let streams = backup["streams"].as_array().unwrap();
+    let stream = streams.iter().find(|stream| stream["name"] == STREAM).unwrap();
+    let (name, offsets) = stream["frontier"].as_str().unwrap().split_once('=').unwrap();
+    let offset = |pair: &str| {
+        let (partition, offset) = pair.split_once(':').unwrap();
+        (partition.parse().unwrap(), offset.parse().unwrap())
+    };
+    let offsets = offsets.split(',').map(offset).collect();
+    v1::Frontier { stream: name.into(), offsets, view: None }
+}
+
+fn view() -> ViewCase {
+    ViewCase::new(
+        "of_customers",
+        "SELECT customer, count(*) AS n, max(sequence) AS latest FROM kept GROUP BY customer",
+    )
+}
+
+/// A client whose retries are recognised, with two streams to write to.
+struct Till {
+    opened: v1::OpenProducerResponse,
+}
+
+impl Till {
+    async fn open(client: &Client) -> Till {
+        Till { opened: client.open_producer("till-7", "sales").await.unwrap() }
+    }
+
+    async fn sell(&self, client: &Client, sequence: u64) -> v1::AppendResponse {
+        let v1::OpenProducerResponse { producer_id, epoch, .. } = self.opened;
+        let stamp = v1::ProducerStamp { producer_id, epoch, sequence, position: sequence + 1 };
+        let rows: String = (0..3).map(|n| format!("{{\"n\":{}}}\n", 3 * sequence + n)).collect();
+        client.append(json_request("sales", Some(stamp), rows)).await.unwrap()
+    }
+}
+
+fn places(ack: &v1::AppendResponse) -> Vec<(u32, Option<u64>, Option<u64>)> {
+    let mut places: Vec<_> =
+        ack.partitions.iter().map(|part| (part.partition, part.first, part.end)).collect();
+    places.sort_unstable();
+    places
+}
+
+async fn load(cluster: &Cluster, shared: &std::sync::Arc<Shared>) -> JoinSet<Ended> {
+    let mut tasks = JoinSet::new();
+    for number in 0..6 {
+        let mode = if number % 2 == 0 { Mode::Unary } else { Mode::Pipelined { window: 4 } };
+        let mut producer = Producer::new(number, mode, STREAM);
+        let client = cluster.client(usize::try_from(number % 3).unwrap()).await.unwrap();
+        let shared = shared.clone();
+        tasks.spawn(async move { producer.run(&client, &shared, Until::Told).await });
+    }
+    tasks
+}
+
+/// What the lost cluster has said of itself.
+struct Lost {
+    backup: Value,
+    answer: Vec<String>,
+    till: Till,
+    last_sale: v1::AppendResponse,
+}
+
+/// Three nodes under load, three backups into one folder, and the end of all of them.
+async fn lose_a_cluster(folder: &str) -> Lost {
+    let cluster = Cluster::start_on_loopback(3, &SETTINGS).await.unwrap();
+    let client = cluster.client(0).await.unwrap();
+    client.query(&rows::create_stream(STREAM, PARTITIONS)).await.unwrap();
+    client.query(&view().create()).await.unwrap();
+    let sales = "CREATE STREAM sales (n BIGINT) PARTITION BY (n) WITH (partitions = 3)";
+    client.query(sales).await.unwrap();
+    let till = Till::open(&client).await;
+    let mut last_sale = v1::AppendResponse::default();
+    for sequence in 0..5 {
+        last_sale = till.sell(&client, sequence).await;
+    }
+
+    let shared = Shared::paced();
+    shared.begin_history();
+    let mut acked_rows = shared.watch_acked_rows();
+    let mut tasks = load(&cluster, &shared).await;
+    let mut back_up = async |node: usize, rows: u64| {
+        shared.allow(2 * ROWS, usize::MAX);
+        acked_rows.wait_for(|acked| rows <= *acked).await.unwrap();
+        let addr = cluster.addresses(node).client.clone();
+        object(&["backup", "create", folder, "--addr", &addr, "-o", "json"]).await
+    };
+    let rows = u64::try_from(ROWS).unwrap();
+    let first = back_up(0, rows).await;
+    let backup = back_up(1, 3 * rows).await;
+    let number = |backup: &Value, key: &str| backup[key].as_u64().unwrap();
+    for backup in [&first, &backup] {
+        eprintln!(
+            "{}: {} events, {} bytes, {} bytes copied",
+            backup["backup"],
+            number(backup, "event_count"),
+            number(backup, "bytes"),
+            number(backup, "copied_bytes"),
+        );
+    }
+    assert_eq!(number(&first, "copied_bytes"), number(&first, "bytes"));
+    assert!(rows <= number(&first, "event_count"), "what was acknowledged is in it: {first}");
+    assert!(3 * rows <= number(&backup, "event_count"), "{backup}");
+    assert!(number(&backup, "copied_bytes") < number(&backup, "bytes"), "{backup}");
+    let answer = client.query_as_of(QUESTION, frontier(&backup)).await.unwrap().lines().unwrap();
+
+    shared.set_ending(true);
+    shared.allow(2 * ROWS, usize::MAX);
+    while let Some(ended) = tasks.join_next().await {
+        assert_eq!(ended.unwrap(), Ended::Settled);
+    }
+    let addr = cluster.addresses(2).client.clone();
+    let create = ["backup", "create", folder, "--addr", &addr, "-o", "json"];
+    let third = object(&create).await;
+    let fourth = object(&create).await;
+    assert_eq!(number(&fourth, "copied_bytes"), 0, "nothing is new: {third} {fourth}");
+    assert_eq!(shared.ledger().violations, Vec::<String>::new());
+    Lost { backup, answer, till, last_sale }
+}
+
+/// The restored cluster, asked at one of its nodes, is what the lost one was at that moment.
+async fn check(client: &Client, lost: &Lost) {
+    let restored = client.query(QUESTION).await.unwrap();
+    assert_eq!(restored.lines().unwrap(), lost.answer);
+    let expected = frontier(&lost.backup);
+    assert_eq!(restored.as_of(STREAM).unwrap().offsets, expected.offsets);
+    let again = client.query_as_of(QUESTION, expected).await.unwrap();
+    assert_eq!(again.lines().unwrap(), lost.answer);
+    assert_eq!(view().check(client, WAIT_MAX).await.unwrap(), Vec::<String>::new());
+}
+
+async fn check_one_node(dir: &Path, lost: &Lost) {
+    let node = Node::start(NodeOptions::default().data_dir(dir)).await.unwrap();
+    let client = node.client().await.unwrap();
+    check(&client, lost).await;
+    // The client has noticed nothing: its retry is one, and it goes on.
+    let retry = lost.till.sell(&client, 4).await;
+    assert!(retry.duplicate, "{retry:?}");
+    assert_eq!(places(&retry), places(&lost.last_sale));
+    assert!(!lost.till.sell(&client, 5).await.duplicate);
+    let reopened = Till::open(&client).await.opened;
+    assert_eq!(reopened.producer_id, lost.till.opened.producer_id);
+    assert!(lost.till.opened.epoch < reopened.epoch);
+    assert_eq!((reopened.next_sequence, reopened.position), (6, 6));
+    let sold = client.query("SELECT n FROM sales ORDER BY n").await.unwrap();
+    assert_eq!(sold.integers(0).unwrap(), (0..18).collect::<Vec<_>>());
+}
+
+async fn check_three_nodes(dir: &Path, lost: &Lost) {
+    let mut cluster = Cluster::start_on_loopback(0, &SETTINGS).await.unwrap();
+    cluster.add(Some(dir)).await.unwrap();
+    cluster.add(None).await.unwrap();
+    cluster.add(None).await.unwrap();
+    status::poll(WAIT_MAX, async || {
+        let voters = cluster.voters(STREAM).await?;
+        let count = usize::try_from(PARTITIONS)?;
+        let is_spread = voters.len() == count && voters.values().all(|nodes| nodes.len() == 3);
+        Ok(is_spread.then_some(()))
+    })
+    .await
+    .unwrap();
+    cluster.wait_owned(STREAM, PARTITIONS, WAIT_MAX).await.unwrap();
+    for node in 0..3 {
+        check(&cluster.client(node).await.unwrap(), lost).await;
+    }
+    // The node that was restored is one of three by now.
+    cluster.kill(0).await.unwrap();
+    cluster.wait_owned(STREAM, PARTITIONS, WAIT_MAX).await.unwrap();
+    check(&cluster.client(1).await.unwrap(), lost).await;
+}
+
+/// A byte that changed in the folder is found, and nothing is made of it.
+async fn check_damage(folder: &Path, backup: &str, data_dir: &str) {
+    let dir = folder.join("files").join(STREAM);
+    let manifest = std::fs::read_to_string(folder.join(backup).join("manifest.json")).unwrap();
+    let mut files = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let is_named =
+        |path: &std::path::PathBuf| manifest.contains(path.file_name().unwrap().to_str().unwrap());
+    let path = files.find(is_named).unwrap();
+    let mut bytes = std::fs::read(&path).unwrap();
+    let place = bytes.len() / 2;
+    bytes[place] ^= 1;
+    std::fs::write(&path, bytes).unwrap();
+    let (folder, file) = (folder.to_str().unwrap(), path.to_str().unwrap());
+    object(&["backup", "list", folder, "-o", "json"]).await;
+    let said = refused(&["backup", "list", folder, "--verify"]).await;
+    assert!(said.contains(file), "{said}");
+    let restore = ["backup", "restore", folder, "--backup", backup, "--data-dir", data_dir];
+    let said = refused(&restore).await;
+    assert!(said.contains(file) && said.contains("damaged"), "{said}");
+    let mut node = Node::new(NodeOptions::default().data_dir(Path::new(data_dir))).unwrap();
+    let (status, said) = node.start_refused(WAIT_MAX).await.unwrap();
+    assert!(!status.success() && said.contains("has not ended"), "{status}: {said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_cluster_is_restored_on_one_node_and_on_three() {
+    let scratch = tempfile::tempdir().unwrap();
+    let path = scratch.path().join("backups");
+    let folder = path.to_str().unwrap();
+    let lost = lose_a_cluster(folder).await;
+    let listed = object(&["backup", "list", folder, "--verify", "-o", "json"]).await;
+    let backups = listed["backups"].as_array().unwrap();
+    assert_eq!(backups.len(), 4, "{listed}");
+    assert!(backups.iter().all(|backup| backup["verified"] == true), "{listed}");
+    let backup = lost.backup["backup"].as_str().unwrap();
+    let (one, three) = (scratch.path().join("one"), scratch.path().join("three"));
+    for dir in [&one, &three] {
+        let dir = dir.to_str().unwrap();
+        let restore = ["backup", "restore", folder, "--backup", backup, "--data-dir", dir];
+        object(&[&restore[..], &["-o", "json"]].concat()).await;
+        let said = refused(&restore).await;
+        assert!(said.contains("is not empty"), "{said}");
+    }
+    check_one_node(&one, &lost).await;
+    check_three_nodes(&three, &lost).await;
+    check_damage(&path, backup, scratch.path().join("damaged").to_str().unwrap()).await;
+}

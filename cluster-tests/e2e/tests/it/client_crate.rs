@@ -1,0 +1,116 @@
+//! The client crate against a real node: what it appends is there once, also through crashes of
+//! either side, and what it reads is what was written.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_client::{Begin, Change, Changes, Client, Freshness, Lookup, Rows};
+use anyhow::{Context, Result, ensure};
+use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Int64Type};
+use cluster_e2e::cluster::Cluster;
+
+use crate::node;
+
+/// What has not come by then does not come.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+async fn run(client: &Client, sql: &str, freshness: &Freshness) -> Result<Vec<RecordBatch>> {
+    Ok(client.query(sql, freshness).await?.collect().await?.0)
+}
+
+fn integers(batch: &RecordBatch, column: usize) -> Vec<i64> {
+    batch.column(column).as_primitive::<Int64Type>().values().to_vec()
+}
+
+fn numbers(range: Range<u64>) -> Result<RecordBatch> {
+    let numbers = range.map(i64::try_from).collect::<Result<Vec<i64>, _>>()?;
+    let column: ArrayRef = Arc::new(Int64Array::from(numbers));
+    Ok(RecordBatch::try_from_iter([("n", column)])?)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_appends_reads_it_in_every_way() -> Result<()> {
+    let (node, _client) = node().await;
+    let client = Client::connect(&node.addresses()?.client).await?;
+    let latest = Freshness::Latest;
+    run(&client, "CREATE STREAM fares (city TEXT, cost BIGINT) WITH (partitions = 2)", &latest)
+        .await?;
+    let view = "CREATE MATERIALIZED VIEW rides AS SELECT city, count(*) AS n FROM fares \
+                GROUP BY city";
+    run(&client, view, &latest).await?;
+    let mut changes = client.subscribe("rides", "city <> 'Bern'", &Begin::Snapshot).await?;
+
+    let mut producer = client.producer("fares-of-today", "fares").await?;
+    for (city, cost) in [("Basel", 12), ("Bern", 9), ("Basel", 30)] {
+        producer.append_json(&format!("{{\"city\":\"{city}\",\"cost\":{cost}}}")).await?;
+    }
+    let written = Freshness::AtLeast(vec![producer.flush().await?]);
+
+    let costs = run(&client, "SELECT cost FROM fares ORDER BY cost", &written).await?;
+    let costs = costs.iter().flat_map(|batch| integers(batch, 0));
+    assert_eq!(costs.collect::<Vec<_>>(), [9, 12, 30]);
+
+    let lookup =
+        Lookup { freshness: written, ..Lookup::of("rides", Rows::json(r#"{"city":"Basel"}"#)) };
+    assert_eq!(integers(&client.lookup(lookup.clone()).await?.rows, 1), [2]);
+    let found = client.lookup_json(lookup).await?;
+    assert_eq!(found.rows.trim_ascii(), br#"{"city":"Basel","n":2}"#);
+
+    let followed = tokio::time::timeout(WAIT_MAX, follow_until_two(&mut changes)).await;
+    followed.context("the changes do not come")?
+}
+
+/// Each change has the values of its moment, so the last one is as it is now.
+async fn follow_until_two(changes: &mut Changes) -> Result<()> {
+    let mut rides = 0;
+    while rides != 2 {
+        let Change::Rows { rows: Some(rows), .. } = changes.next().await? else { continue };
+        let text = |column: usize| cast(rows.column(column), &DataType::Utf8);
+        let (kinds, cities) = (text(0)?, text(1)?);
+        for (row, kind) in kinds.as_string::<i32>().iter().enumerate() {
+            if kind == Some("upsert") {
+                assert_eq!(cities.as_string::<i32>().value(row), "Basel");
+                rides = integers(&rows, 2)[row];
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Lives of the producer that end with a batch on its way.
+const LIVES: u64 = 3;
+
+/// Two batches and a half.
+const EVENTS_PER_LIFE: u64 = 25_000;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_event_is_there_once_whoever_crashes() -> Result<()> {
+    let mut cluster = Cluster::start_on_loopback(1, &[]).await?;
+    let client = Client::connect(&cluster.addresses(0).client).await?;
+    let stream = "CREATE STREAM counted (n BIGINT) PARTITION BY (n) WITH (partitions = 3)";
+    run(&client, stream, &Freshness::Latest).await?;
+    for _ in 0..LIVES {
+        let mut producer = client.producer("counter", "counted").await?;
+        let begin = producer.position();
+        producer.append(&numbers(begin..begin + EVENTS_PER_LIFE)?).await?;
+    }
+
+    let mut producer = client.producer("counter", "counted").await?;
+    let begin = producer.position();
+    ensure!(LIVES * 10_000 <= begin, "former lives brought in {begin} events");
+    let end = begin + EVENTS_PER_LIFE;
+    producer.append(&numbers(begin..end)?).await?;
+    cluster.kill(0).await?;
+    let (restarted, flushed) = tokio::join!(cluster.node_mut(0).restart(), producer.flush());
+    restarted?;
+    let written = Freshness::AtLeast(vec![flushed?]);
+
+    let sql = "SELECT count(*), count(DISTINCT n), max(n) + 1 FROM counted";
+    let counts = run(&client, sql, &written).await?;
+    let counts = (0..3).flat_map(|column| integers(&counts[0], column));
+    assert_eq!(counts.collect::<Vec<_>>(), [i64::try_from(end)?; 3]);
+    Ok(())
+}

@@ -1,0 +1,66 @@
+//! Rows that one node takes from a client and another one owns: whoever sent them is told what
+//! became of them, also when the owner dies meanwhile.
+
+use std::time::Duration;
+
+use cluster_e2e::client::Client;
+use cluster_e2e::cluster::{Cluster, status};
+use tokio::task::JoinSet;
+use tonic::{Code, Status};
+
+/// What is not there by then is not coming.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Clients at one node, and the rows that each of them inserts one by one.
+const CLIENTS: i64 = 16;
+const ROWS: i64 = 50;
+
+/// Inserts a row. A new owner that is just handing the partition over says that it is busy: then
+/// nothing is appended, and trying again is safe.
+async fn insert(client: &Client, n: i64) -> Result<(), Status> {
+    loop {
+        match client.query(&format!("INSERT INTO s VALUES ({n})")).await {
+            Ok(_) => return Ok(()),
+            Err(status) if status.code() == Code::ResourceExhausted => {}
+            Err(status) => return Err(status),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_insert_ends_well_though_the_owner_dies() {
+    let mut cluster = Cluster::start(3, &[]).await.unwrap();
+    let client = cluster.client(0).await.unwrap();
+    client.query("CREATE STREAM s (n BIGINT) WITH (partitions = 1)").await.unwrap();
+    let is_everywhere = async || {
+        let voters = cluster.voters("s").await?;
+        anyhow::Ok(voters.values().all(|nodes| nodes.len() == 3).then_some(()))
+    };
+    status::poll(WAIT_MAX, is_everywhere).await.unwrap();
+    let mut inserted = 0;
+    for round in 0..3 {
+        let owner = cluster.wait_owned("s", 1, WAIT_MAX).await.unwrap()[&0];
+        let through = cluster.client((owner + 1) % 3).await.unwrap();
+        let mut clients = JoinSet::new();
+        for _ in 0..CLIENTS {
+            let client = through.clone();
+            clients.spawn(async move {
+                for n in 0..ROWS {
+                    insert(&client, n).await?;
+                }
+                Ok::<(), Status>(())
+            });
+        }
+        let count = async || anyhow::Ok(through.query("SELECT count(*) FROM s").await?.single()?);
+        status::poll(WAIT_MAX, async || Ok((inserted < count().await?).then_some(())))
+            .await
+            .unwrap();
+        cluster.kill(owner).await.unwrap();
+        while let Some(ended) = clients.join_next().await {
+            ended.unwrap().unwrap_or_else(|status| panic!("round {round}: {status}"));
+        }
+        inserted += CLIENTS * ROWS;
+        assert_eq!(count().await.unwrap(), inserted, "round {round}");
+        cluster.restart_dead().await.unwrap();
+    }
+}

@@ -1,0 +1,45 @@
+//! Who of the group is heard, and who is close behind, as far as a leader knows.
+
+use super::super::config::LAG_ENTRIES_MAX;
+use super::Consensus;
+
+impl Consensus {
+    pub(super) fn is_alive(&self, id: u64) -> bool {
+        let ticks = self.silent.get(&id).copied().unwrap_or_default();
+        id == self.node.raft.id || ticks < self.silent_ticks_max
+    }
+
+    /// Whether a voter to be is alive and so close behind that it has the rest at once.
+    pub(super) fn is_near(&self, id: u64) -> bool {
+        let members = &self.node.store().members;
+        members.voters.contains(&id) && self.is_alive(id) && self.keeps_up(id)
+    }
+
+    /// Whether it has the log, but for what is sent within a message or two.
+    pub(super) fn keeps_up(&self, id: u64) -> bool {
+        let raft = &self.node.raft;
+        let last = raft.raft_log.last_index();
+        let progress = raft.prs().get(id);
+        progress.is_some_and(|it| it.matched != 0 && last <= it.matched + LAG_ENTRIES_MAX)
+    }
+
+    /// Who leads out of a joint configuration in place of this node: it must know that it is a
+    /// voter, which it does once it knows that the change is committed.
+    pub(super) fn successor(&self) -> Option<u64> {
+        let raft = &self.node.raft;
+        let knows = |id: u64, change: u64| {
+            raft.prs().get(id).is_some_and(|progress| change <= progress.committed_index)
+        };
+        let voters = raft.store().members.voters.iter().copied();
+        let ready = voters.filter(|&id| self.is_near(id) && knows(id, raft.pending_conf_index));
+        ready.min()
+    }
+
+    pub(super) fn count_silence(&mut self) {
+        let members = self.node.raft.prs();
+        self.silent.retain(|&id, _| members.get(id).is_some());
+        for (&id, _) in members.iter() {
+            *self.silent.entry(id).or_default() += 1;
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! What is written down reads back as it was, and is sent in turn.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use alluvium_core::codec::{Reader, Writer};
+use alluvium_core::ids::{Offset, PartitionNumber};
+use arrow::array::{Array, ArrayRef, ListArray, RecordBatch, StringViewArray};
+use arrow::buffer::OffsetBuffer;
+use arrow::compute::concat_batches;
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
+use async_trait::async_trait;
+use bytes::Bytes;
+use datafusion::common::DFSchema;
+use datafusion::execution::SessionState;
+use datafusion::physical_plan::collect;
+
+use super::expression::{self, Expression, Ground};
+use super::{ElsewhereExec, Errand, Functions, Order, exec, serve};
+use crate::cut::ElsewherePart;
+use crate::error::SqlError;
+use crate::host::{Elsewhere, SentRows};
+use crate::session::{self, EngineOptions};
+
+const WRITTEN: [&str; 21] = [
+    "n",
+    "n + 1 > 5 AND NOT t = 'x'",
+    "n IS NULL OR t IS NOT NULL",
+    "-n * 2 - n % 7",
+    "n IN (1, 2, 3)",
+    "t NOT IN ('a', 'b')",
+    "t LIKE 'a%' AND t NOT ILIKE '%B'",
+    "t ~ '^a'",
+    "x / 3.5",
+    "CAST(n AS TEXT)",
+    "CAST(t AS DOUBLE PRECISION) < x",
+    "TRY_CAST(t AS BIGINT)",
+    "CAST(x AS BIGINT) + 1",
+    "CASE WHEN n > 1 THEN 'many' WHEN n = 1 THEN 'one' END",
+    "CASE n WHEN 1 THEN x ELSE 0.5 END",
+    "date_trunc('hour', at)",
+    "date_bin(INTERVAL '5 minutes', at)",
+    "at > TIMESTAMP '2026-01-01 00:00:00'",
+    "upper(t) || 'x'",
+    "n IS DISTINCT FROM 3",
+    "n & 3 | 8",
+];
+
+fn state() -> SessionState {
+    let dir = tempfile::tempdir().unwrap();
+    let mut state = session::base(&EngineOptions::new(dir.path())).unwrap();
+    state.mark_start_execution();
+    state
+}
+
+fn schema() -> SchemaRef {
+    Arc::new(Schema::new(vec![
+        Field::new("n", DataType::Int64, true),
+        Field::new("t", DataType::Utf8View, true),
+        Field::new("at", DataType::Timestamp(TimeUnit::Microsecond, None), false),
+        Field::new("x", DataType::Float64, true),
+    ]))
+}
+
+fn plan(state: &SessionState, text: &str) -> Expression {
+    let schema = DFSchema::try_from(schema()).unwrap();
+    let expr = state.create_logical_expr(text, &schema).unwrap();
+    state.create_physical_expr(expr, &schema).unwrap()
+}
+
+#[test]
+fn expressions_come_back_as_they_were() {
+    let state = state();
+    let (functions, schema) = (Functions::of(&state), schema());
+    let ground = Ground { functions: &functions, config: state.config_options(), schema: &schema };
+    for text in WRITTEN {
+        let expr = plan(&state, text);
+        let mut to = Writer::new();
+        expression::write(&expr, &functions, &mut to).unwrap_or_else(|| panic!("{text} stays"));
+        let bytes = to.finish();
+        let mut from = Reader::new(&bytes);
+        assert!(expression::read(&mut from, ground).unwrap().eq(&expr), "{text}");
+        assert_eq!(from.end(), Ok(()), "{text}");
+        for end in 0..bytes.len() {
+            let cut = expression::read(&mut Reader::new(&bytes[..end]), ground);
+            assert!(cut.is_err(), "{text} without its end at {end}");
+        }
+    }
+}
+
+#[test]
+fn what_other_nodes_may_see_otherwise_stays() {
+    let state = state();
+    let functions = Functions::of(&state);
+    for text in ["random() < 0.5", "n + random() > 1"] {
+        let written = expression::write(&plan(&state, text), &functions, &mut Writer::new());
+        assert!(written.is_none(), "{text}");
+    }
+}
+
+#[test]
+fn errands_come_back_as_they_were() {
+    let mut errand = Errand::new(vec!["n".into(), "größe".into()], Order::Kept);
+    errand.steps.push(super::Step::limit(7));
+    let bytes = errand.encode();
+    let read = Errand::decode(&bytes).unwrap();
+    assert_eq!((read.columns, read.order), (errand.columns, errand.order));
+    assert_eq!(read.steps.len(), 1);
+    assert_eq!(read.steps[0].bytes, errand.steps[0].bytes);
+    for end in 0..bytes.len() {
+        assert!(Errand::decode(&bytes[..end]).is_err(), "without its end at {end}");
+    }
+}
+
+#[test]
+fn each_text_is_sent_once() {
+    let texts = (100..612).map(|n| Some(n.to_string().repeat(8 << 10)));
+    let texts = StringViewArray::from_iter(texts);
+    let text_bytes = texts.len() * 3 * (8 << 10);
+    let item = Arc::new(Field::new_list_field(DataType::Utf8View, true));
+    let ends = OffsetBuffer::from_lengths(vec![1; texts.len()]);
+    let lists: ArrayRef = Arc::new(ListArray::new(item, ends, Arc::new(texts.clone()), None));
+    let texts: ArrayRef = Arc::new(texts);
+    let batch = RecordBatch::try_from_iter([("text", texts), ("list", lists)]).unwrap();
+    let pieces = serve::pieces(batch.clone()).unwrap();
+    let sent: usize = pieces.iter().map(|piece| piece.len()).sum();
+    assert!(1 < pieces.len() && sent < 2 * text_bytes + (1 << 20), "{sent} bytes");
+    let schema = batch.schema();
+    let received = pieces.into_iter().map(|piece| exec::batch(&schema, piece).unwrap());
+    let received: Vec<RecordBatch> = received.collect();
+    assert_eq!(concat_batches(&schema, &received).unwrap(), batch);
+}
+
+/// Stands for other nodes: counts the errands that they have at once.
+#[derive(Debug, Default)]
+struct Counting {
+    now: AtomicUsize,
+    most: AtomicUsize,
+    all: AtomicUsize,
+}
+
+#[async_trait]
+impl Elsewhere for Counting {
+    fn place(&self) -> String {
+        "another node".into()
+    }
+
+    async fn carry_out(&self, _: Bytes, _: Offset, _: Offset) -> Result<SentRows, SqlError> {
+        let now = self.now.fetch_add(1, Ordering::Relaxed) + 1;
+        self.most.fetch_max(now, Ordering::Relaxed);
+        self.all.fetch_add(1, Ordering::Relaxed);
+        // All others that may begin do so before this one ends.
+        tokio::task::yield_now().await;
+        self.now.fetch_sub(1, Ordering::Relaxed);
+        Ok(Box::pin(futures::stream::empty()))
+    }
+}
+
+#[tokio::test]
+async fn errands_of_a_thousand_partitions_are_sent_in_turn() {
+    let nodes = Arc::new(Counting::default());
+    let part = |number| ElsewherePart {
+        partition: PartitionNumber(number),
+        first: Offset::ZERO,
+        end: Offset(1),
+        events: Arc::<Counting>::clone(&nodes),
+        order: Order::Any,
+    };
+    let plan = ElsewhereExec::new("s", (0..1_000).map(part).collect(), schema(), None);
+    let rows = collect(Arc::new(plan), state().task_ctx()).await.unwrap();
+    assert!(rows.is_empty());
+    assert_eq!(nodes.all.load(Ordering::Relaxed), 1_000);
+    assert_eq!(nodes.most.load(Ordering::Relaxed), exec::ASKED_MAX);
+}

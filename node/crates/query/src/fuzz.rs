@@ -1,0 +1,78 @@
+//! A target of fuzzing: the text of statements, read and planned.
+//!
+//! Nothing is run. What is refused says why; nothing panics, and nothing takes more memory than a
+//! plan does, however much the text asks for.
+
+use std::sync::Arc;
+
+use cluster_fuzz::Target;
+
+use crate::host::Freshness;
+use crate::testing::MemHost;
+use crate::{Engine, EngineOptions, split_statements};
+
+const WORLD: [&str; 3] = [
+    "CREATE STREAM rides (id BIGINT, rider VARCHAR, price NUMERIC(9, 2), at TIMESTAMP, tags TEXT[])",
+    "INSERT INTO rides VALUES (1, 'ann', 2.50, '2026-01-01 00:00:00', ['a', 'b'])",
+    "CREATE MATERIALIZED VIEW best AS SELECT rider, count(*) AS n FROM rides GROUP BY rider",
+];
+
+/// One of each kind, and what they are made of.
+const STATEMENTS: [&str; 16] = [
+    "SELECT rider, sum(price) FILTER (WHERE id > 1) FROM rides GROUP BY rider HAVING count(*) > 2",
+    "SELECT id, rank() OVER (PARTITION BY rider ORDER BY price DESC) AS place FROM rides LIMIT 10",
+    "WITH x AS (SELECT * FROM rides) SELECT x.id, b.n FROM x JOIN best b ON x.rider = b.rider",
+    "SELECT date_trunc('day', at) + INTERVAL '1 day', unnest(tags) FROM rides WHERE tags IS NOT NULL",
+    "SELECT CASE WHEN price / 0 > 1 THEN 'a' ELSE repeat('x', 99999999) END FROM rides",
+    "SELECT id FROM rides WHERE id IN (SELECT n FROM best) UNION ALL VALUES (1), (-9223372036854775808)",
+    "SELECT CAST('12' AS NUMERIC(38, 10)) * 1e300, $1::text || rider FROM rides WHERE rider LIKE 'a%'",
+    "INSERT INTO rides (id, rider) SELECT id + 1, rider FROM rides",
+    "CREATE STREAM s (a BIGINT NOT NULL) PARTITION BY (a) WITH (partitions = 8, retention = '9 days')",
+    "CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT id, avg(price) FROM rides GROUP BY id",
+    "EXPLAIN SELECT count(DISTINCT rider) FROM rides",
+    "CREATE USER ann PASSWORD 'x'; GRANT SELECT ON rides TO ann",
+    "CREATE POLICY p ON rides TO ann USING (id = 1)",
+    "SELECT relname FROM pg_catalog.pg_class WHERE relname ~ '^(rides)$'",
+    "DESCRIBE rides -- a remark",
+    "SELECT \"_offset\", E'\\n', $$text$$, /* a /* b */ c */ ARRAY[1, 2][1] FROM public.rides",
+];
+
+const WORDS: [&[u8]; 14] = [
+    b"SELECT ",
+    b" FROM rides ",
+    b" WHERE ",
+    b" GROUP BY ",
+    b" ORDER BY ",
+    b"(",
+    b")",
+    b" AS x ",
+    b" AND ",
+    b"NULL",
+    b" BETWEEN ",
+    b"::bigint",
+    b"'",
+    b"9223372036854775807",
+];
+
+#[test]
+fn statement() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let host = Arc::new(MemHost::new(dir.path()));
+    let engine = Engine::new(host, EngineOptions::new(dir.path().join("temp"))).unwrap();
+    for sql in WORLD {
+        let answer = runtime.block_on(engine.run(sql, Freshness::Linearizable)).unwrap();
+        runtime.block_on(answer.collect()).unwrap();
+    }
+    let seeds = STATEMENTS.map(|sql| sql.as_bytes().to_vec()).to_vec();
+    let target = Target::new("statement", env!("CARGO_MANIFEST_DIR")).words(&WORDS);
+    // A plan is large beside its text; this is far below what a text may ask for.
+    target.input_bytes_max(1 << 10).heap(4 << 10, 16 << 20).run(seeds, |input| {
+        let text = String::from_utf8_lossy(input);
+        let Ok(statements) = split_statements(&text) else { return };
+        for sql in statements {
+            // Either answer is good.
+            let _ = runtime.block_on(engine.describe(&sql, &[]));
+        }
+    });
+}

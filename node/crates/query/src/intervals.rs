@@ -1,0 +1,95 @@
+//! An interval so many times: `n * INTERVAL '1 second'`.
+//!
+//! The engine underneath knows it as neither `*` nor a function, though Arrow computes it. The
+//! number is an integer; what half a month is, PostgreSQL alone says.
+
+use std::sync::Arc;
+
+use arrow::compute::kernels::numeric::mul;
+use arrow::datatypes::{DataType, IntervalUnit};
+use datafusion::common::DFSchema;
+use datafusion::error::Result;
+use datafusion::execution::{FunctionRegistry, SessionState};
+use datafusion::logical_expr::expr::BinaryExpr;
+use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, ExprSchemable, Operator, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
+    Signature, Volatility, cast,
+};
+use datafusion::physical_expr_common::datum::apply;
+use datafusion::sql::sqlparser::ast::BinaryOperator;
+
+use crate::error::SqlError;
+
+const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
+
+/// Has intervals multiplied.
+pub(crate) fn register(state: &mut SessionState) -> Result<()> {
+    let signature = Signature::exact(vec![INTERVAL, DataType::Int64], Volatility::Immutable);
+    let times = Arc::new(ScalarUDF::new_from_impl(Times { signature }));
+    state.register_udf(Arc::clone(&times))?;
+    state.register_expr_planner(Arc::new(Multiplied { times }))
+}
+
+#[derive(Debug)]
+struct Multiplied {
+    times: Arc<ScalarUDF>,
+}
+
+impl ExprPlanner for Multiplied {
+    fn plan_binary_op(
+        &self,
+        expr: RawBinaryExpr,
+        schema: &DFSchema,
+    ) -> Result<PlannerResult<RawBinaryExpr>> {
+        if expr.op != BinaryOperator::Multiply {
+            return Ok(PlannerResult::Original(expr));
+        }
+        let (interval, number) = if is_interval(&expr.right, schema) {
+            (&expr.right, &expr.left)
+        } else if is_interval(&expr.left, schema) {
+            (&expr.left, &expr.right)
+        } else {
+            return Ok(PlannerResult::Original(expr));
+        };
+        let is_integer = number.get_type(schema).is_ok_and(|number| number.is_integer());
+        if !is_integer {
+            return Ok(PlannerResult::Original(expr));
+        }
+        let number = cast(number.clone(), DataType::Int64);
+        Ok(PlannerResult::Planned(self.times.call(vec![interval.clone(), number])))
+    }
+}
+
+/// A product that is an interval is a call by now. Of others the type is not asked: in a chain of
+/// them that would be done over and over.
+fn is_interval(expr: &Expr, schema: &DFSchema) -> bool {
+    let is_product = matches!(expr, Expr::BinaryExpr(BinaryExpr { op: Operator::Multiply, .. }));
+    !is_product && expr.get_type(schema).is_ok_and(|found| found == INTERVAL)
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Times {
+    signature: Signature,
+}
+
+impl ScalarUDFImpl for Times {
+    fn name(&self) -> &str {
+        "interval_times"
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, _types: &[DataType]) -> Result<DataType> {
+        Ok(INTERVAL)
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        match args.args.as_slice() {
+            [interval, number] => apply(interval, number, mul),
+            _ => Err(SqlError::internal("an interval is multiplied by one number").into()),
+        }
+    }
+}

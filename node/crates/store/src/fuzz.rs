@@ -1,0 +1,122 @@
+//! Targets of fuzzing: what is read back from the disk, and what other nodes offer.
+//!
+//! Half of the inputs have the checksums they need, as if another node had written them.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use alluvium_core::ids::{GroupId, Index, Offset, SegmentId, Term};
+use alluvium_core::replica::{EntryKind, LogEntry, LogPosition};
+use alluvium_core::time::Time;
+use arrow::array::{ArrayRef, Decimal128Array, Float64Array, Int64Array, RecordBatch, StringArray};
+use bytes::Bytes;
+use cluster_fuzz::Target;
+
+use crate::entry;
+use crate::keys::seal;
+use crate::segment::encode::{Content, Encoder, OFFSET};
+use crate::segment::{Segment, file_name, manifest, read_footer};
+use crate::snapshot::{SegmentOffer, SnapshotOffer};
+
+const GROUP: GroupId = GroupId(7);
+
+/// A file as segments are, with a column of each kind that is written in its own way.
+pub(crate) fn written(dir: &Path) -> Segment {
+    let money = Decimal128Array::from(vec![150, -1, 0]).with_precision_and_scale(9, 2).unwrap();
+    let columns: [(&str, ArrayRef); 4] = [
+        ("name", Arc::new(StringArray::from(vec![Some("ann"), None, Some("ben")]))),
+        ("price", Arc::new(money)),
+        ("speed", Arc::new(Float64Array::from(vec![0.5, -0.0, 3.0]))),
+        (OFFSET, Arc::new(Int64Array::from(vec![4, 5, 6]))),
+    ];
+    let rows = RecordBatch::try_from_iter(columns).unwrap();
+    let path = dir.join(file_name(SegmentId(1)));
+    let mut encoder = Encoder::create(GROUP, &path, rows.schema_ref()).unwrap();
+    encoder.write(&rows).unwrap();
+    segment(path, encoder.finish().unwrap())
+}
+
+/// Three events in a file.
+pub(crate) fn segment(path: PathBuf, content: Content) -> Segment {
+    let Content { file_bytes, checksums, columns } = content;
+    Segment {
+        group: GROUP,
+        id: SegmentId(1),
+        first: Offset(4),
+        end: Offset(7),
+        file_bytes,
+        level: 1,
+        created_at: Time(1),
+        oldest_appended_at: Time(2),
+        newest_appended_at: Time(3),
+        event_times: Some((Time(-3), Time(4))),
+        columns: Arc::new(columns),
+        path,
+        checksums,
+        condemned: AtomicBool::new(false),
+        verified: AtomicBool::new(false),
+    }
+}
+
+#[test]
+fn log_entry() {
+    const INDEX: Index = Index(9);
+    let kinds = [EntryKind::Normal, EntryKind::ConfChange, EntryKind::ConfChangeV2];
+    let seeds = kinds.map(|kind| {
+        let (context, data) = (Bytes::from_static(b"read"), Bytes::from_static(b"a command"));
+        let mut value = Vec::new();
+        entry::encode(
+            GROUP,
+            &LogEntry { index: INDEX, term: Term(2), kind, context, data },
+            &mut value,
+        );
+        value
+    });
+    let target = Target::new("log_entry", env!("CARGO_MANIFEST_DIR"));
+    let target = target.mend(|value| entry::mend(GROUP, INDEX, value));
+    target.run(seeds.to_vec(), |input| {
+        let Ok(read) = entry::decode(GROUP, INDEX, input) else { return };
+        let mut again = Vec::new();
+        entry::encode(GROUP, &read, &mut again);
+        assert_eq!(again, input, "there is one way to write an entry");
+    });
+}
+
+#[test]
+fn snapshot_offer() {
+    fn mend(row: &mut Vec<u8>) {
+        row.truncate(row.len().saturating_sub(4));
+        *row = seal(row);
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let seeds = vec![manifest::encode(&written(dir.path()))];
+    // A bound of a few bytes is an array of some hundred, and there are four of each.
+    let target = Target::new("snapshot_offer", env!("CARGO_MANIFEST_DIR")).mend(mend);
+    target.heap(256, 64 << 10).run(seeds, |input| {
+        let described = manifest::decode(GROUP, SegmentId(2), Path::new("/nowhere"), input);
+        let Ok(segment) = described else { return };
+        let offer = SnapshotOffer {
+            position: LogPosition { index: Index(3), term: Term(1) },
+            start: segment.first,
+            sealed_end: segment.end,
+            segments: vec![SegmentOffer::new(&segment)],
+        };
+        let Ok(taken) = offer.describe(GROUP, Path::new("/nowhere")) else { return };
+        assert_eq!(manifest::encode(&taken[0]), manifest::encode(&segment));
+    });
+}
+
+#[test]
+fn segment_footer() {
+    let dir = tempfile::tempdir().unwrap();
+    let segment = written(dir.path());
+    let seeds = vec![read_footer(&mut segment.open().unwrap()).unwrap()];
+    // What is known of a row group takes some hundred bytes, and each is a few bytes in a footer.
+    let target = Target::new("segment_footer", env!("CARGO_MANIFEST_DIR")).heap(512, 256 << 10);
+    target.run(seeds, |input| {
+        if let Ok(read) = segment.understand(input) {
+            assert!(read.num_row_groups() <= input.len());
+        }
+    });
+}

@@ -1,0 +1,70 @@
+//! Arrays in a text, as PostgreSQL writes them: `{1,2,NULL,"a b"}`.
+
+/// Why a text is no such array.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BadArray {
+    /// It is written in another way.
+    #[error("an array in a text is written {{…,…}}")]
+    Malformed,
+    /// It has arrays in it.
+    #[error("an array in a text has one dimension")]
+    Nested,
+}
+
+/// The items of an array of one dimension; `None` is null. Space around an item is no part of it.
+pub fn array_items(text: &str) -> Result<Vec<Option<String>>, BadArray> {
+    let inner = text.trim().strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
+    let inner = inner.ok_or(BadArray::Malformed)?;
+    let mut items = Vec::new();
+    let mut letters = inner.chars().peekable();
+    while letters.peek().is_some() {
+        let mut value = String::new();
+        let mut is_quoted = false;
+        while let Some(letter) = letters.next() {
+            match letter {
+                ',' => break,
+                space if is_quoted && space.is_whitespace() => {}
+                _ if is_quoted => return Err(BadArray::Malformed),
+                '"' if value.trim().is_empty() => {
+                    is_quoted = true;
+                    value.clear();
+                    loop {
+                        match letters.next().ok_or(BadArray::Malformed)? {
+                            '"' => break,
+                            '\\' => value.push(letters.next().ok_or(BadArray::Malformed)?),
+                            other => value.push(other),
+                        }
+                    }
+                }
+                '"' => return Err(BadArray::Malformed),
+                '\\' => value.push(letters.next().ok_or(BadArray::Malformed)?),
+                '{' => return Err(BadArray::Nested),
+                other => value.push(other),
+            }
+        }
+        let value = if is_quoted { value } else { value.trim().to_owned() };
+        let is_null = !is_quoted && value.eq_ignore_ascii_case("null");
+        items.push((!is_null).then_some(value));
+    }
+    Ok(items)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arrays_are_read_as_postgres_writes_them() {
+        let items = |text: &str| -> Vec<String> {
+            let items = array_items(text).unwrap().into_iter();
+            items.map(|item| item.unwrap_or_else(|| "none".into())).collect()
+        };
+        assert_eq!(items("{}"), [""; 0]);
+        let text = " {a, b c ,null, \"null\" ,\" \\\"x\"}";
+        assert_eq!(items(text), ["a", "b c", "none", "null", " \"x"]);
+        for text in ["a", "{a", "[1]", "{\"a}", "{a\"b\"}", "{\"a\"b}"] {
+            assert_eq!(array_items(text), Err(BadArray::Malformed), "{text}");
+        }
+        assert_eq!(array_items("{{1},{2}}"), Err(BadArray::Nested));
+    }
+}

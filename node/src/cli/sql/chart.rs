@@ -1,0 +1,175 @@
+//! Answers of two columns as bars: what each row is of, its number, and how that compares.
+
+use std::fmt::Write;
+
+use arrow::array::{Array, AsArray};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Float64Type};
+use arrow::error::ArrowError;
+use arrow::record_batch::RecordBatch;
+use arrow::util::display::{ArrayFormatter, FormatOptions};
+
+/// Characters of what a row is of; the rest becomes `…`.
+const LABEL_CHARS_MAX: usize = 40;
+
+/// The longest bar, in cells, on a screen that has no room for one.
+const CELLS_MIN: usize = 10;
+
+/// A cell filled from the left, by eighths.
+const EIGHTHS: [&str; 8] = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"];
+
+/// A row as it is shown.
+struct Row {
+    label: String,
+    number: String,
+    /// What the bar stands for: nothing where there is no number.
+    value: f64,
+}
+
+/// Bars from a line that stands for 0, on so many cells.
+struct Scale {
+    cells: usize,
+    /// Cells to the left of 0.
+    below: usize,
+    /// From the least number, or 0, to the greatest, or 0.
+    span: f64,
+}
+
+/// Draws rows on a screen that is so wide; none where they are not two columns, the second of
+/// numbers.
+pub fn draw(rows: &[RecordBatch], screen_columns: usize) -> Option<String> {
+    let schema = rows.first()?.schema();
+    if schema.fields().len() != 2 || !schema.field(1).data_type().is_numeric() {
+        return None;
+    }
+    let (first, second) = (shorten(schema.field(0).name()), schema.field(1).name());
+    let mut bars = Vec::new();
+    for batch in rows {
+        // What cannot be shown here can be shown as a table.
+        bars.extend(rows_of(batch).ok()?);
+    }
+    let labels = widest(&first, bars.iter().map(|row| &row.label));
+    let numbers = widest(second, bars.iter().map(|row| &row.number));
+    // A blank before, a line between, a blank behind.
+    let taken = labels + numbers + 5;
+    let scale = Scale::of(&bars, screen_columns.saturating_sub(taken).max(CELLS_MIN));
+    let rule = format!("{}+{}", "-".repeat(labels + 2), "-".repeat(numbers + 2));
+    let mut text = format!(" {first:<labels$} | {second:>numbers$}\n{rule}\n");
+    for Row { label, number, value } in &bars {
+        let line = format!(" {label:<labels$} | {number:>numbers$} {}", scale.bar(*value));
+        text.push_str(line.trim_end());
+        text.push('\n');
+    }
+    let noun = if bars.len() == 1 { "row" } else { "rows" };
+    writeln!(text, "({} {noun})", bars.len()).expect("a text has room");
+    Some(text)
+}
+
+/// Characters of the longest text of a column.
+fn widest<'a>(name: &str, texts: impl Iterator<Item = &'a String>) -> usize {
+    texts.map(|text| text.chars().count()).fold(name.chars().count(), usize::max)
+}
+
+fn rows_of(batch: &RecordBatch) -> Result<Vec<Row>, ArrowError> {
+    let options = FormatOptions::new().with_null("NULL").with_display_error(true);
+    let labels = ArrayFormatter::try_new(batch.column(0).as_ref(), &options)?;
+    let numbers = ArrayFormatter::try_new(batch.column(1).as_ref(), &options)?;
+    let values = cast(batch.column(1), &DataType::Float64)?;
+    let values = values.as_primitive::<Float64Type>();
+    let rows = (0..batch.num_rows()).map(|row| Row {
+        label: shorten(&labels.value(row).to_string()),
+        number: numbers.value(row).to_string(),
+        value: if values.is_valid(row) { values.value(row) } else { 0.0 },
+    });
+    Ok(rows.collect())
+}
+
+fn shorten(label: &str) -> String {
+    let label = label.replace('\n', "\\n");
+    match label.char_indices().nth(LABEL_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &label[..end]),
+        None => label,
+    }
+}
+
+impl Scale {
+    fn of(rows: &[Row], cells: usize) -> Scale {
+        let (mut least, mut greatest) = (0.0_f64, 0.0_f64);
+        for row in rows.iter().filter(|row| row.value.is_finite()) {
+            least = least.min(row.value);
+            greatest = greatest.max(row.value);
+        }
+        let span = greatest - least;
+        let below = if span == 0.0 { 0.0 } else { -least / span * cells as f64 };
+        Scale { cells, below: below.round() as usize, span }
+    }
+
+    /// Numbers that are infinite, or none, have no bar.
+    fn bar(&self, value: f64) -> String {
+        if !value.is_finite() || value == 0.0 {
+            return String::new();
+        }
+        let cells = value.abs() / self.span * self.cells as f64;
+        if value < 0.0 {
+            let cells = (cells.round() as usize).min(self.below);
+            return " ".repeat(self.below - cells) + &"█".repeat(cells);
+        }
+        let eighths = ((cells * 8.0).round() as usize).min((self.cells - self.below) * 8);
+        " ".repeat(self.below) + &"█".repeat(eighths / 8) + EIGHTHS[eighths % 8]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use arrow::array::{ArrayRef, Float64Array, Int64Array, StringArray};
+
+    use super::*;
+
+    fn batch(labels: &[&str], numbers: ArrayRef) -> RecordBatch {
+        let labels: ArrayRef = Arc::new(StringArray::from(labels.to_vec()));
+        RecordBatch::try_from_iter([("carrier", labels), ("n", numbers)]).unwrap()
+    }
+
+    #[test]
+    fn bars_are_as_long_as_the_screen_allows() {
+        let first = batch(&["AA", "UA"], Arc::new(Int64Array::from(vec![4, 1])));
+        let second = batch(&["DL"], Arc::new(Int64Array::from(vec![None::<i64>])));
+        let expected = "\
+\x20carrier |    n
+---------+------
+ AA      |    4 ██████████
+ UA      |    1 ██▌
+ DL      | NULL
+(3 rows)
+";
+        assert_eq!(draw(&[first.clone(), second.clone()], 26).unwrap(), expected);
+        assert_eq!(draw(&[first, second], 0).unwrap(), expected, "a screen of no known width");
+    }
+
+    #[test]
+    fn what_is_below_0_goes_to_the_left() {
+        let numbers = vec![-1.0, 3.0, f64::INFINITY, 0.0];
+        let rows = batch(&["a", "b", "c", "d"], Arc::new(Float64Array::from(numbers)));
+        let expected = "\
+\x20carrier |    n
+---------+------
+ a       | -1.0 ███
+ b       |  3.0    ███████
+ c       |  inf
+ d       |  0.0
+(4 rows)
+";
+        assert_eq!(draw(&[rows], 26).unwrap(), expected);
+    }
+
+    #[test]
+    fn only_a_name_and_a_number_make_a_bar() {
+        let texts: ArrayRef = Arc::new(StringArray::from(vec!["x"]));
+        assert!(draw(&[batch(&["a"], texts.clone())], 80).is_none());
+        let alone = RecordBatch::try_from_iter([("a", texts)]).unwrap();
+        assert!(draw(&[alone], 80).is_none());
+        assert!(draw(&[], 80).is_none());
+    }
+}

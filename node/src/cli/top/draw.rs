@@ -1,0 +1,72 @@
+//! Draws the screen. Emphasis is bold and reversed, never a colour, and nothing is said by emphasis
+//! alone.
+
+use ratatui::Frame;
+use ratatui::layout::{Constraint, Layout, Rect};
+use ratatui::style::{Modifier, Style};
+use ratatui::text::{Line, Text};
+use ratatui::widgets::{self, HighlightSpacing, TableState};
+
+use super::screen::{Body, Screen};
+use super::table::{Side, Table};
+
+/// Blanks between two columns.
+const SPACING: u16 = 2;
+
+/// Draws all of it. `place` keeps which rows are in sight.
+pub fn draw(frame: &mut Frame<'_>, screen: &Screen, place: &mut TableState) {
+    let line = Constraint::Length(1);
+    let layout = Layout::vertical([line, line, Constraint::Min(0), line]);
+    let [head, tabs, body, foot] = layout.areas(frame.area());
+    frame.render_widget(Line::styled(screen.headline(), Modifier::BOLD), head);
+    frame.render_widget(Line::raw(screen.tabs()), tabs);
+    match screen.body() {
+        Body::Table(table) => draw_table(frame, body, table, place),
+        Body::Text(text) => frame.render_widget(Text::raw(text), body),
+    }
+    frame.render_widget(Line::styled(screen.footline(), Modifier::BOLD), foot);
+}
+
+fn draw_table(frame: &mut Frame<'_>, area: Rect, table: &Table, place: &mut TableState) {
+    let columns = table.kind.columns();
+    let titles = columns.iter().enumerate().map(|(at, column)| {
+        let mark = if at == table.sorted_by { "*" } else { "" };
+        aligned(format!("{}{mark}", column.title), column.side)
+    });
+    let titles: Vec<Line<'_>> = titles.collect();
+    let mut widths: Vec<usize> = titles.iter().map(Line::width).collect();
+    let mut rows = Vec::new();
+    for row in &table.rows {
+        let values = row.values.iter().zip(columns);
+        let cells = values.map(|(value, column)| aligned(value.to_string(), column.side));
+        let cells: Vec<Line<'_>> = cells.collect();
+        for (width, cell) in widths.iter_mut().zip(&cells) {
+            *width = cell.width().max(*width);
+        }
+        rows.push(widgets::Row::new(cells));
+    }
+    let mut widths: Vec<Constraint> = widths.into_iter().map(as_wide_as).collect();
+    // A text at the end, such as a statement, takes what is left, and does not press the others.
+    if let (Some(width), Some(Side::Left)) = (widths.last_mut(), columns.last().map(|c| c.side)) {
+        *width = Constraint::Fill(1);
+    }
+    let drawn = widgets::Table::new(rows, widths)
+        .header(widgets::Row::new(titles).style(Modifier::BOLD))
+        .column_spacing(SPACING)
+        .highlight_symbol("> ")
+        .highlight_spacing(HighlightSpacing::Always)
+        .row_highlight_style(Style::new().add_modifier(Modifier::REVERSED));
+    place.select(Some(table.chosen));
+    frame.render_stateful_widget(drawn, area, place);
+}
+
+fn aligned(text: String, side: Side) -> Line<'static> {
+    match side {
+        Side::Left => Line::raw(text),
+        Side::Right => Line::raw(text).right_aligned(),
+    }
+}
+
+fn as_wide_as(columns: usize) -> Constraint {
+    Constraint::Length(u16::try_from(columns).unwrap_or(u16::MAX))
+}

@@ -1,0 +1,22 @@
+CREATE STREAM IF NOT EXISTS otel_metrics (
+  time TIMESTAMPTZ NOT NULL,
+  start_time TIMESTAMPTZ,
+  name TEXT NOT NULL,
+  description TEXT,
+  unit TEXT,
+  kind TEXT NOT NULL,
+  temporality TEXT,
+  is_monotonic BOOLEAN,
+  value DOUBLE PRECISION,
+  count BIGINT,
+  sum DOUBLE PRECISION,
+  min DOUBLE PRECISION,
+  max DOUBLE PRECISION,
+  distribution JSON,
+  attributes JSON,
+  service_name TEXT,
+  resource_attributes JSON,
+  scope_name TEXT,
+  scope_version TEXT,
+  scope_attributes JSON
+) WITH (event_time = 'time')

@@ -1,0 +1,20 @@
+CREATE STREAM IF NOT EXISTS otel_traces (
+  time TIMESTAMPTZ NOT NULL,
+  duration_ns BIGINT NOT NULL,
+  trace_id TEXT NOT NULL,
+  span_id TEXT NOT NULL,
+  parent_span_id TEXT,
+  trace_state TEXT,
+  name TEXT,
+  kind TEXT,
+  status TEXT,
+  status_message TEXT,
+  attributes JSON,
+  events JSON,
+  links JSON,
+  service_name TEXT,
+  resource_attributes JSON,
+  scope_name TEXT,
+  scope_version TEXT,
+  scope_attributes JSON
+) PARTITION BY (trace_id) WITH (event_time = 'time')

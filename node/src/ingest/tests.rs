@@ -1,0 +1,90 @@
+//! What is said of a batch by the answers of its parts, and where a batch goes that is sent again.
+
+use alluvium_core::ids::{ProducerId, StreamId};
+use alluvium_core::schema::{Column, ColumnType, StreamSchema};
+use alluvium_core::stream::{Stream, StreamDefinition};
+use alluvium_core::time::Time;
+
+use super::*;
+
+const BUSY: AppendError = AppendError::Busy { reason: "it is" };
+
+/// Of two partitions.
+fn keyless_stream() -> ServedStream {
+    let column = Column { name: "n".into(), column_type: ColumnType::BigInt, nullable: true };
+    let definition = StreamDefinition {
+        name: "events".into(),
+        schema: StreamSchema::new(vec![column]).unwrap(),
+        partition_by: Vec::new(),
+        event_time: None,
+        partitions: 2,
+        retention: None,
+        replicas: 1,
+        survive: alluvium_core::stream::Survive::Node,
+        locality: Vec::new(),
+    };
+    let stream = Stream { id: StreamId(1), definition, groups: Vec::new(), created_at: Time(0) };
+    ServedStream::new(Arc::new(stream), Vec::new())
+}
+
+/// A batch whose parts were answered so.
+async fn answered(
+    stamp: Option<Stamp>,
+    answers: Vec<Result<PartOutcome, AppendError>>,
+) -> Result<AppendAck, AppendError> {
+    let stream = keyless_stream();
+    let parts = (0..).zip(answers).map(|(number, answer)| {
+        let (reply, received) = oneshot::channel();
+        reply.send(answer).unwrap();
+        PendingPart { partition: PartitionNumber(number), rows: None, answer: received }
+    });
+    let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+    let pending = PendingAppend {
+        stream: Arc::new(stream),
+        stamp,
+        event_count: 2,
+        parts: parts.collect(),
+        permit: Arc::new(permit),
+    };
+    pending.acknowledged(None).await
+}
+
+#[tokio::test]
+async fn try_again_is_not_said_of_what_stands_in_part() {
+    let done = || Ok(PartOutcome::Appended { first: Offset(0), end: Offset(1) });
+    let stamp =
+        Stamp { producer: ProducerId(1), epoch: Epoch(1), sequence: Sequence(0), position: 0 };
+    for answers in [vec![done(), Err(BUSY)], vec![Err(BUSY), done()]] {
+        let plain = answered(None, answers.clone()).await;
+        assert!(matches!(plain, Err(AppendError::InDoubt)), "{plain:?}");
+        let stamped = answered(Some(stamp), answers).await;
+        assert!(matches!(stamped, Err(AppendError::Busy { .. })), "{stamped:?}");
+    }
+    // What nobody knows of may stand, whatever the other part says.
+    for answers in [vec![Err(AppendError::Lost)], vec![Err(BUSY), Err(AppendError::Lost)]] {
+        let plain = answered(None, answers.clone()).await;
+        assert!(matches!(plain, Err(AppendError::InDoubt)), "{plain:?}");
+        let stamped = answered(Some(stamp), answers).await;
+        assert!(
+            matches!(stamped, Err(AppendError::Lost | AppendError::Busy { .. })),
+            "{stamped:?}"
+        );
+    }
+    let nothing = answered(None, vec![Err(BUSY), Err(BUSY)]).await;
+    assert!(matches!(nothing, Err(AppendError::Busy { .. })), "{nothing:?}");
+    assert_eq!(answered(None, vec![done(), done()]).await.unwrap().partitions.len(), 2);
+}
+
+#[test]
+fn a_batch_sent_again_goes_where_it_went() {
+    let stream = keyless_stream();
+    let stamp = |sequence| Stamp {
+        producer: ProducerId(7),
+        epoch: Epoch(1),
+        sequence: Sequence(sequence),
+        position: 0,
+    };
+    let turns = [0, 1, 1, 0, 2].map(|sequence| turn(&stream, Some(&stamp(sequence))));
+    assert_eq!(turns, [1, 0, 0, 1, 1], "others in turn");
+    assert_eq!(turn(&stream, None) + 1, turn(&stream, None));
+}
