@@ -10,4 +10,4 @@ license:
   - Apache-2.0
 tags: [database, streaming, sql]
 repository: https://example.org/alluvium
-build_ignore: [.ansible, "*.tar.gz", inventory.example.yml, .ansible-lint]
+build_ignore: [.ansible, "*.tar.gz", inventory.example.yml, .ansible-lint, extensions]

@@ -8,5 +8,7 @@ node:
   vars:
     ansible_user: admin
     node_package: alluvium_0.1.0_amd64.deb
-    # There is no TLS yet: say that the network between these machines is trusted.
+    # Says that whoever reaches these machines is trusted. With certificates instead:
+    # node_certs_dir: /etc/alluvium/certs
+    # node_admin_password_file: /etc/alluvium/admin.password
     node_insecure: true

@@ -13,9 +13,11 @@ FROM ${RUST} AS build
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends libclang-dev \
     && rm -rf /var/lib/apt/lists/*
+# The program says itself what it is built of: `cargo audit bin alluvium` reads it.
+RUN cargo install --locked cargo-auditable@0.7.7
 WORKDIR /source
 COPY . .
-RUN cargo build --locked --release --package alluvium \
+RUN cargo auditable build --locked --release --package alluvium \
     && mkdir -p /image/usr/bin /image/var/lib/alluvium \
     && strip -o /image/usr/bin/alluvium "${CARGO_TARGET_DIR:-target}/release/alluvium"
 

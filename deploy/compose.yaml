@@ -4,8 +4,8 @@
 #   docker compose --file deploy/compose.yaml --profile data up     # 49,574 events to ask about
 #   docker compose --file deploy/compose.yaml exec node1 alluvium sql
 #
-# podman-compose takes the same file. There are no certificates here and no access control yet, so
-# that every port is opened on this machine alone.
+# podman-compose takes the same file. There are no certificates here and nobody logs in, so that
+# every port is opened on this machine alone.
 name: alluvium
 
 x-node: &node
@@ -80,11 +80,13 @@ services:
       - ./monitoring:/etc/prometheus:ro
       - prometheus:/prometheus
 
-  # Real events of a pizza place, once: run again, it finds that they are all there.
+  # Real events of a pizza place, once: run again, it finds that they are all there. Both are begun
+  # again until the cluster is there to take what they bring.
   streams:
     image: ${ALLUVIUM_IMAGE:-alluvium:latest}
     profiles: [data]
-    command: [sql, --addr, "node1:7400", --keep-going, -f, /examples/pizza-orders/streams.sql]
+    command: [sql, --addr, "node1:7400", -f, /examples/pizza-orders/streams.sql]
+    restart: on-failure
     volumes: ["../examples:/examples:ro"]
   events:
     image: ${ALLUVIUM_IMAGE:-alluvium:latest}
@@ -96,7 +98,7 @@ services:
       - --quiet
       - sales
       - /examples/pizza-orders/sales.ndjson.gz
-    # Begun again until its stream is there; by its producer's name nothing comes in twice.
+    # By its producer's name nothing comes in twice.
     restart: on-failure
     volumes: ["../examples:/examples:ro"]
 

@@ -4,4 +4,5 @@ releases:
   0.1.0:
     release_date: "2026-11-22"
     changes:
-      release_summary: Install, restart, upgrade, scale out, decommission and uninstall nodes.
+      release_summary: >-
+        Install, restart, upgrade, scale out, decommission and uninstall nodes; certificates, backups.

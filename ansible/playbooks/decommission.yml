@@ -22,29 +22,11 @@
         quiet: true
       run_once: true # noqa: run-once[task]
 
-    - name: Ask another node who belongs to the cluster
-      ansible.builtin.command:
-        argv: [alluvium, status, --format=json, "--addr=127.0.0.1:{{ node_client_port | default(7400) }}"]
-      register: decommission_status
-      changed_when: false
-      delegate_to: "{{ groups['node'] | difference([leaving]) | first }}"
-      run_once: true # noqa: run-once[task]
-
     - name: Let the node leave
-      ansible.builtin.command:
-        argv:
-          - alluvium
-          - node
-          - "--addr=127.0.0.1:{{ node_client_port | default(7400) }}"
-          - decommission
-          - "--wait={{ decommission_seconds | default(3600) }}"
-          - "{{ hostvars[leaving].node_name | default(leaving) }}"
-      changed_when: true
-      delegate_to: "{{ groups['node'] | difference([leaving]) | first }}"
+      ansible.builtin.include_role:
+        name: node
+        tasks_from: leave.yml
       run_once: true # noqa: run-once[task]
-      when: >-
-        hostvars[leaving].node_name | default(leaving)
-        in (decommission_status.stdout | from_json).nodes | map(attribute='name')
 
     - name: Wait until the cluster is whole without it
       ansible.builtin.include_role:

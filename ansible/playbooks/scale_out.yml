@@ -7,13 +7,14 @@
   tasks:
     - name: Look for a node
       ansible.builtin.uri:
-        url: "http://127.0.0.1:{{ node_http_port | default(7402) }}/readyz"
+        url: "{{ 'https' if node_certs_dir | default('') else 'http' }}://127.0.0.1:{{ node_http_port | default(7402) }}/readyz"
+        ca_path: "{{ node_certs_dir ~ '/ca.crt' if node_certs_dir | default('') else omit }}"
       register: scale_out_ready
       failed_when: false
 
     - name: Sort the hosts into members and new ones
       ansible.builtin.group_by:
-        key: "{{ 'node_members' if scale_out_ready.status == 200 else 'node_newcomers' }}"
+        key: "{{ 'node_members' if scale_out_ready.status | default(0) == 200 else 'node_newcomers' }}"
       changed_when: false
 
 - name: The cluster is whole before it grows

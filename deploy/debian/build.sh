@@ -51,6 +51,7 @@ Section: database
 Priority: optional
 Installed-Size: $(du -sk "$tree" | cut -f1)
 Depends: adduser, libc6 (>= 2.36), libgcc-s1 (>= 12), libstdc++6 (>= 12)
+Recommends: ca-certificates
 Description: streams of events, and SQL over them
  One program that takes events in, keeps every acknowledged one, and answers
  SQL over all of them, the newest included. Nodes form a cluster that bears

@@ -24,6 +24,21 @@ groups:
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.instance }} failed their checks"
           description: "They are not served there: SELECT * FROM system.partitions names them."
+      - alert: AlluviumPartitionsWithoutOwner
+        expr: alluvium_partitions_without_owner > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} knows no owner of {{ $value }} partitions that it holds"
+          description: "They take no events. Bring back the nodes that are away: SELECT * FROM
+            system.nodes names them."
+      - alert: AlluviumCertificateEnds
+        expr: alluvium_certificate_left_seconds < 30 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.file }} of {{ $labels.instance }} ends in less than 30 days"
+          description: "Renew it by alluvium cert node NAME --force, and put it in place: the node
+            takes it up by itself. With an ended one it is reached by nobody."
       - alert: AlluviumSealsFailing
         expr: increase(alluvium_seals_failed_total[10m]) > 0
         labels: { severity: warning }

@@ -67,6 +67,33 @@ tests:
               description: "Most often its disk is nearly full: appends are refused until there is
                 room."
 
+  - name: partitions without an owner, and certificates that end soon
+    interval: 15s
+    input_series:
+      - { series: 'alluvium_partitions_without_owner{instance="node1:7402"}', values: "0x8 3x2 0x8 3x22" }
+      - { series: 'alluvium_certificate_left_seconds{instance="a",file="ca.crt"}', values: "9000000x40" }
+      - { series: 'alluvium_certificate_left_seconds{instance="a",file="node.crt"}', values: "2500000x40" }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: AlluviumPartitionsWithoutOwner
+        exp_alerts: []
+      - eval_time: 8m
+        alertname: AlluviumPartitionsWithoutOwner
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: "node1:7402" }
+            exp_annotations:
+              summary: "node1:7402 knows no owner of 3 partitions that it holds"
+              description: "They take no events. Bring back the nodes that are away: SELECT * FROM
+                system.nodes names them."
+      - eval_time: 8m
+        alertname: AlluviumCertificateEnds
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a, file: node.crt }
+            exp_annotations:
+              summary: "node.crt of a ends in less than 30 days"
+              description: "Renew it by alluvium cert node NAME --force, and put it in place: the node
+                takes it up by itself. With an ended one it is reached by nobody."
+
   - name: one failing append in ten is told of, one in a hundred is not
     interval: 15s
     input_series:

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # The Ansible collection on real hosts: three systemds form a cluster, are restarted and upgraded
-# under load, a fourth joins, one loses its power, one leaves.
+# under load, a fourth joins, one loses its power, one leaves. Then a backup becomes a cluster with
+# certificates.
 #
 #   ansible.sh [lint]      `lint` only checks the collection, which takes seconds
 set -euo pipefail
@@ -31,6 +32,8 @@ for playbook in playbooks/*.yml; do
         || fail "$playbook is not to be had from the installed collection"
 done
 pass "$(find playbooks -name "*.yml" | wc -l) playbooks, as files and from the installed collection"
+molecule syntax > "$work/molecule.log" 2>&1 || { cat "$work/molecule.log"; fail 'molecule syntax'; }
+pass 'the scenario of molecule is sound'
 if [ "${1:-}" = lint ]; then
     finish
     exit 0
@@ -52,6 +55,7 @@ package=$("$root/deploy/debian/build.sh" "$program" "$work/package")
 next=$(DEB_REVISION=+next "$root/deploy/debian/build.sh" "$program" "$work/package")
 "$hosts" "$work" up 4
 export ANSIBLE_PRIVATE_KEY_FILE=$work/id ANSIBLE_HOST_KEY_CHECKING=false
+security='node_insecure: true'
 inventory() {
     {
         printf 'node:\n  hosts:\n'
@@ -59,7 +63,7 @@ inventory() {
             printf '    host%s: { ansible_host: 10.98.0.%s, node_zone: rack%s }\n' \
                 "$n" $((10 + n)) "$n"
         done
-        printf '  vars: { ansible_user: root, node_package: %s, node_insecure: true' "$package"
+        printf '  vars: { ansible_user: root, node_package: %s, %s' "$package" "$security"
         printf ', node_memory: 64MB, node_ready_seconds: 60 }\n'
     } > "$work/inventory.yml"
 }
@@ -81,6 +85,12 @@ must_play() { play "$@" || { tail -60 "$work/$1.log"; fail "$1"; }; }
 changes() { sed -n 's/^host.* changed=\([0-9]*\) .*/\1/p' "$work/$1.log" | paste -sd+ | bc; }
 sql() { on "$1" alluvium sql --format json -e "\"$2\""; }
 pids() { for n in "$@"; do on "$n" systemctl show --property MainPID --value alluvium; done; }
+# Converges, once more without a change, and asks the cluster.
+scenario() {
+    (cd "$work/ansible" && ALLUVIUM_INVENTORY=$work/inventory.yml "$hosts" "$work" run \
+        molecule test --destroy never) > "$work/molecule.log" 2>&1 \
+        || { tail -60 "$work/molecule.log"; fail molecule; }
+}
 under_load() {
     local addresses=$1
     shift
@@ -110,6 +120,9 @@ must walk 'ansible-playbook --inventory inventory.yml ansible/playbooks/site.yml
 cp "$work/walk.log" "$work/site.log"
 pass "three nodes, by $(changes site) changes"
 sql 1 'CREATE STREAM load (n BIGINT NOT NULL) PARTITION BY (n) WITH (partitions = 4)' > /dev/null
+# What has one replica because it was asked to holds up no restart.
+sql 1 'CREATE STREAM alone (n BIGINT NOT NULL) PARTITION BY (n)
+    WITH (partitions = 1, replicas = 1)' > /dev/null
 [ "$(sql 3 'SELECT count(*) AS c FROM system.nodes WHERE alive')" = '[{"c":3}]' ] \
     || fail 'they are no cluster of three'
 before=$(pids 1 2 3)
@@ -117,6 +130,8 @@ must_play site
 [ "$(changes site)" = 0 ] || { cat "$work/site.log"; fail 'a second run changes something'; }
 [ "$(pids 1 2 3)" = "$before" ] || fail 'a second run restarts nodes'
 pass 'a second run changes nothing'
+scenario
+pass 'so says molecule, and the nodes find each other'
 mapfile -t before < <(pids 1 2 3)
 must_play site -e '{"node_log": "info,alluvium=info"}' --limit host2
 mapfile -t after < <(pids 1 2 3)
@@ -198,10 +213,34 @@ inventory 1 3 4
 play decommission -e leaving=host3 && fail 'it leaves fewer than three without a word'
 pass 'three of four remain'
 
+say 'backup'
+play backup && fail 'it backs up to nowhere'
+must walk 'ansible-playbook --inventory inventory.yml ansible/playbooks/backup.yml -e backup_to=/var/backups/alluvium'
+events=$(sql 1 'SELECT count(*) AS c, sum(n) AS s FROM load')
+pass "of $events"
+
 say 'uninstall'
 play uninstall && fail 'it uninstalls without being told that it is meant'
 must walk 'ansible-playbook --inventory inventory.yml ansible/playbooks/uninstall.yml -e uninstall=yes'
 on 1 test ! -e /usr/bin/alluvium || fail 'the program is still there'
 on 1 test -d /var/lib/alluvium/segments || fail 'the events are gone'
 pass 'the program is gone, the events stay'
+
+say 'restore, with certificates'
+play restore -e restore_from=/var/backups/alluvium && fail 'it restores over the events of a node'
+must_play uninstall -e uninstall=yes -e uninstall_events=yes
+security="node_certs_dir: /etc/alluvium/certs, node_admin_password_file: /etc/alluvium/admin.password"
+security="$security, node_certs_program: $program"
+inventory 1 3 4
+must walk 'ansible-playbook --inventory inventory.yml ansible/playbooks/tls.yml'
+must_play tls
+[ "$(changes tls)" = 0 ] || { cat "$work/tls.log"; fail 'a second run changes certificates'; }
+must walk 'ansible-playbook --inventory inventory.yml ansible/playbooks/restore.yml -e restore_from=/var/backups/alluvium'
+as_admin='ALLUVIUM_CERTS_DIR=/etc/alluvium/certs ALLUVIUM_USER=admin'
+as_admin="$as_admin ALLUVIUM_PASSWORD_FILE=/etc/alluvium/admin.password"
+restored=$(on 4 "$as_admin" alluvium sql --format json \
+    -e "'SELECT count(*) AS c, sum(n) AS s FROM load'")
+[ "$restored" = "$events" ] || fail "there were $events, and are $restored"
+scenario
+pass "every event is there: $restored"
 finish

@@ -51,6 +51,8 @@ printf 'insecure: false\n' > "$work/unsaid.yaml"
 render alluvium "$work/unsaid.yaml" > /dev/null 2> "$work/unsaid.log" \
     && fail 'it renders without being told that the network is trusted'
 grep --quiet 'set insecure=true' "$work/unsaid.log" || fail 'the message does not say what to do'
+printf 'tls: { secretName: certificates }\n' > "$work/nobody.yaml"
+render alluvium "$work/nobody.yaml" > /dev/null 2>&1 && fail 'it renders nodes that nobody can log in to'
 printf 'insecure: true\nmonitoring: { serviceMonitor: true, prometheusRule: true }\n' \
     > "$work/monitored.yaml"
 render alluvium "$work/monitored.yaml" > "$work/chart.yaml"
@@ -97,6 +99,9 @@ walk 'helm test alluvium'
 walk 'helm upgrade alluvium deploy/helm/alluvium --reuse-values --set replicas=5'
 seeds() { sed -n '/name: ALLUVIUM_SEEDS/{n;p}' "$work/walked-$1.yaml"; }
 [ "$(seeds install)" = "$(seeds upgrade)" ] || fail 'more replicas change the pods that are there'
+mv "$work/walked-upgrade.yaml" "$work/walked-five.yaml"
+walk 'helm upgrade alluvium deploy/helm/alluvium --reuse-values --set replicas=3'
+cmp "$work/walked-install.yaml" "$work/walked-upgrade.yaml" || fail 'fewer replicas change more than that'
 if [ -s "$work/kustomize.yaml" ]; then
     walk 'kubectl apply --kustomize deploy/kustomize/base'
     walk 'kubectl rollout status statefulset/alluvium'
@@ -107,7 +112,7 @@ pass 'they make what they say; no API server was asked'
 say 'schemas'
 sed 's/publishNotReadyAddresses/publishNotReadyAdresses/' "$work/chart.yaml" > "$work/broken.yaml"
 for version in 1.30 1.34; do
-    for rendered in "$work"/{chart,kustomize,least,everything,walked-upgrade}.yaml; do
+    for rendered in "$work"/{chart,kustomize,least,everything,certificates,walked-five}.yaml; do
         [ -s "$rendered" ] || continue
         manifests core "$rendered" > "$work/core.yaml"
         "$environment/bin/kubernetes-validate" --strict -k "$version" "$work/core.yaml" \

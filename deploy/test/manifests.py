@@ -60,7 +60,8 @@ def same(chart_path, kustomize_path, alerts_path):
 
 def main():
     if sys.argv[1] == "core":
-        ours = [d for d in documents(sys.argv[2]) if "monitoring.coreos" not in d["apiVersion"]]
+        others = ("monitoring.coreos.com/", "cert-manager.io/")
+        ours = [d for d in documents(sys.argv[2]) if not d["apiVersion"].startswith(others)]
         print(yaml.safe_dump_all(ours))
         return True
     return same(*sys.argv[2:])

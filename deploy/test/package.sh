@@ -29,6 +29,12 @@ package=$(find "$work/repository" -maxdepth 1 -name '*.deb')
 again=$(deploy/debian/build.sh target/release/alluvium again)
 cmp "$package" "$again" || fail 'the same program makes another package'
 pass "$(basename "$package"), $(($(stat --format %s "$package") / 1000000)) MB, twice the same"
+deploy/release.sh target/release/alluvium handed-out scratch > "$work/release.log" 2>&1 \
+    || { tail -20 "$work/release.log"; fail 'deploy/release.sh'; }
+(cd handed-out && sha256sum --check --quiet SHA256SUMS) || fail 'SHA256SUMS is of other files'
+tar --list --gzip --file handed-out/alluvium-*-"$(uname -m)".tar.gz | grep 'usr/bin/alluvium$' > /dev/null \
+    || fail 'the archive is without the program'
+pass "release: $(wc -l < handed-out/SHA256SUMS) files"
 if has lintian; then
     lintian --allow-root --fail-on error --suppress-tags no-changelog "$package" > "$work/lintian" \
         || { cat "$work/lintian"; fail 'lintian'; }

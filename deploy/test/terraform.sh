@@ -49,7 +49,17 @@ cd "$work/terraform/modules/cloud-init"
 printf 'provider_installation {\n}\n' > "$work/none.tfrc"
 TF_CLI_CONFIG_FILE=$work/none.tfrc must init terraform init
 must test terraform test
-pass "cloud-init: $(grep --count '  run .*pass$' "$work/test.log") tests"
+cat > secret.tfvars <<'VARIABLES'
+name    = "node0"
+address = "10.0.0.10"
+seeds   = ["10.0.0.10"]
+devices = ["/dev/sdf"]
+secret  = { region = "eu-west-1", parameter = "/alluvium/events/node0" }
+VARIABLES
+TF_CLI_CONFIG_FILE=$work/none.tfrc must apply terraform apply -auto-approve -var-file=secret.tfvars
+TF_CLI_CONFIG_FILE=$work/none.tfrc terraform output -raw user_data > "$work/user-data.yaml"
+must secrets "$environment/bin/python" "$root/deploy/test/secrets.py" "$work/user-data.yaml"
+pass "cloud-init: $(grep --count '  run .*pass$' "$work/test.log") tests; certificates are fetched"
 
 say 'policy'
 if checkov=$(venv checkov); then
@@ -237,6 +247,16 @@ assert found == {name: host["ansible_host"] for name, host in inventory.items()}
 assert len(found) == 3
 PYTHON
 pass 'machines, tags, user data and inventory agree'
+if program=$(program); then
+    # What else it says of this machine does not matter here.
+    "$program" check --data-dir "$work" --seeds 'provider=aws tag_key=alluvium:cluster tag_value=events' \
+        > "$work/check.log" 2>&1 || true
+    grep --quiet ': 10.42.0.16:7401, 10.42.1.16:7401, 10.42.2.16:7401$' "$work/check.log" \
+        || { cat "$work/check.log"; fail 'a node does not find the machines by their tag'; }
+    pass 'a node finds the machines by their tag'
+else
+    printf 'skipped: a node that finds the machines: there is no program yet (cargo build)\n'
+fi
 must scale walk 'terraform apply -var node_count=5'
 grep --quiet ' 0 changed, 0 destroyed' "$work/scale.log" \
     || { tail -3 "$work/scale.log"; fail 'more nodes change those that are there'; }

@@ -1,8 +1,17 @@
 # Every value is described in values.schema.json too, which Helm checks before anything is rendered.
 
-# Says that whoever reaches the pods is trusted. The chart brings no certificates yet, so it
-# refuses to be rendered without it.
+# Says that whoever reaches the pods is trusted. Without it the chart asks for certificates.
 insecure: false
+
+# Certificates encrypt every port, and callers have to log in.
+tls:
+  # A secret with ca.crt, tls.crt and tls.key. The certificate names every pod by a URI,
+  # alluvium://CLUSTER/node/POD, and is good for 127.0.0.1 and the hosts that clients say.
+  secretName: ""
+  # Or who of cert-manager makes it: an authority, whose secrets have a ca.crt.
+  issuer: { name: "", kind: Issuer }
+# A secret whose key `password` is that of the first user, admin; commands in the pods ask as that.
+adminPasswordSecret: ""
 
 image:
   repository: alluvium
@@ -11,8 +20,8 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Nodes of the cluster; three bear the loss of one. More join by themselves. Before there are fewer,
-# the last ones must have left: alluvium node decommission POD.
+# Nodes of the cluster; three bear the loss of one. More join, and where there are fewer, the last
+# ones give everything away and leave, by themselves.
 replicas: 3
 # Pods, from the first, that a new one asks for the cluster. More replicas leave it as it is.
 seedCount: 3
@@ -33,7 +42,11 @@ resources:
 
 # Seconds between "no longer in the service" and "told to stop", for clients to go elsewhere.
 preStopSeconds: 5
-terminationGracePeriodSeconds: 60
+# Seconds that an update waits at most until replicas have caught up, before it stops the next node.
+catchUpSeconds: 600
+# What a node gets for all that, and one that does not come back for giving everything away: then it
+# is ended. Above all a matter of how much it holds.
+terminationGracePeriodSeconds: 3600
 
 nodeSelector: {}
 tolerations: []

@@ -3,3 +3,22 @@ kind: ServiceAccount
 metadata:
   name: alluvium
 automountServiceAccountToken: false
+---
+# Whether there are fewer replicas than before, and so which pods do not come back.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: alluvium
+rules:
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    resourceNames: [alluvium]
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: alluvium
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: alluvium }
+subjects:
+  - { kind: ServiceAccount, name: alluvium }

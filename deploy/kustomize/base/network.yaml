@@ -9,7 +9,8 @@ spec:
       app.kubernetes.io/instance: alluvium
   policyTypes: [Ingress]
   ingress:
-    # Nodes speak to nodes; nobody else to this port.
+    # Nodes speak to nodes, nobody else to the first port; one that is to be stopped asks at the
+    # others whether all is well.
     - from:
         - podSelector:
             matchLabels:
@@ -17,6 +18,8 @@ spec:
               app.kubernetes.io/instance: alluvium
       ports:
         - { port: peer, protocol: TCP }
+        - { port: client, protocol: TCP }
+        - { port: http, protocol: TCP }
     - from:
         - podSelector: {}
       ports:

@@ -4,8 +4,7 @@ metadata:
   name: alluvium
 spec:
   serviceName: alluvium-peers
-  # More join by themselves. Before there are fewer, the last ones must have left: alluvium node
-  # decommission POD.
+  # More join by themselves. Where there are fewer, the last ones leave the cluster by themselves.
   replicas: 3
   # The first nodes of a cluster wait for each other.
   podManagementPolicy: Parallel
@@ -16,10 +15,12 @@ spec:
   template:
     spec:
       serviceAccountName: alluvium
-      automountServiceAccountToken: false
+      # A pod that is stopped asks whether it will come back.
+      automountServiceAccountToken: true
       # A service named alluvium would put variables into the pods that look like ours.
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 60
+      # Time to give everything away. Whoever comes back needs seconds.
+      terminationGracePeriodSeconds: 3600
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -54,6 +55,9 @@ spec:
               value: $(ALLUVIUM_NAME).alluvium-peers
             - name: ALLUVIUM_SEEDS
               value: alluvium-0.alluvium-peers:7401,alluvium-1.alluvium-peers:7401,alluvium-2.alluvium-peers:7401
+            # With the volume of a node that has left, a pod joins as a new one.
+            - name: ALLUVIUM_REJOIN
+              value: "true"
             - name: ALLUVIUM_LISTEN
               value: "0.0.0.0:7400"
             - name: ALLUVIUM_PEER_LISTEN
@@ -76,19 +80,25 @@ spec:
             httpGet: { path: /livez, port: http }
             periodSeconds: 5
             failureThreshold: 720
+            terminationGracePeriodSeconds: 30
           livenessProbe:
             httpGet: { path: /livez, port: http }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            # Who does not answer any more has nothing to hand over.
+            terminationGracePeriodSeconds: 30
           readinessProbe:
             httpGet: { path: /readyz, port: http }
             periodSeconds: 5
             timeoutSeconds: 5
           lifecycle:
-            # Told to stop, a node hands over what it owns and ends within ten seconds. Before that
-            # it is taken out of the service, and answers who has not heard of it yet.
-            preStop: { sleep: { seconds: 5 } }
+            # Out of the service from now on, a node goes on until the others can do without it, and
+            # one that will not come back gives everything away first. Told to stop after that, it
+            # hands over what it owns and ends within ten seconds.
+            preStop:
+              exec:
+                command: [/usr/bin/alluvium, node, pre-stop, --grace=5, --wait=600]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

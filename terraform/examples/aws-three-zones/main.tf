@@ -10,5 +10,6 @@ module "alluvium" {
   package_url     = var.package_url
   package_sha256  = var.package_sha256
   image_id        = var.image_id
-  trusted_network = true
+  certificates    = var.certificates
+  trusted_network = var.certificates == ""
 }

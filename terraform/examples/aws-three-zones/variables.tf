@@ -25,3 +25,9 @@ variable "package_sha256" {
   description = "Checksum of the package."
   type        = string
 }
+
+variable "certificates" {
+  description = "Where the nodes' certificates are, as the module says it. Without them the network must be trusted."
+  type        = string
+  default     = ""
+}

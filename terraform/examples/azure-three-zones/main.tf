@@ -10,5 +10,6 @@ module "alluvium" {
   package_url     = var.package_url
   package_sha256  = var.package_sha256
   ssh_public_key  = var.ssh_public_key
-  trusted_network = true
+  certificates    = var.certificates
+  trusted_network = var.certificates == ""
 }

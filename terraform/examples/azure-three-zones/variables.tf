@@ -24,3 +24,9 @@ variable "ssh_public_key" {
   description = "Key of the administrator."
   type        = string
 }
+
+variable "certificates" {
+  description = "Where the nodes' certificates are, as the module says it. Without them the network must be trusted."
+  type        = string
+  default     = ""
+}

@@ -21,7 +21,7 @@ resource "aws_lb_target_group" "clients" {
   # A node that stops ends within ten seconds.
   deregistration_delay = 30
   health_check {
-    protocol            = "HTTP"
+    protocol            = var.certificates == "" ? "HTTP" : "HTTPS"
     path                = "/readyz"
     port                = "7402"
     interval            = 10
@@ -45,8 +45,8 @@ resource "aws_lb_target_group_attachment" "clients" {
 }
 
 resource "aws_lb_listener" "clients" {
-  #checkov:skip=CKV_AWS_2:the nodes speak no TLS yet
-  #checkov:skip=CKV_AWS_103:the nodes speak no TLS yet
+  #checkov:skip=CKV_AWS_2:nodes encrypt, not the balancer
+  #checkov:skip=CKV_AWS_103:nodes encrypt, not the balancer
   for_each          = local.client_ports
   load_balancer_arn = aws_lb.clients.arn
   port              = each.value

@@ -56,9 +56,13 @@ module "user_data" {
   address         = local.nodes[count.index].address
   seeds           = local.seeds
   trusted_network = var.trusted_network
-  package_url     = var.package_url
-  package_sha256  = var.package_sha256
-  extra_config    = var.extra_config
+  secret = var.certificates == "" ? {} : {
+    region    = var.region
+    parameter = "${var.certificates}/${local.nodes[count.index].name}"
+  }
+  package_url    = var.package_url
+  package_sha256 = var.package_sha256
+  extra_config   = var.extra_config
   locality = [
     { key = "cloud", value = "aws" },
     { key = "region", value = var.region },
@@ -82,17 +86,57 @@ resource "aws_network_interface" "node" {
   tags            = merge(local.tags, { Name = local.nodes[count.index].name })
 }
 
-# A node asks the cloud for nothing, so it has no role there.
+# A machine asks the cloud for its own certificates and for nothing else: without them it has no role
+# there.
+resource "aws_iam_role" "node" {
+  count = var.certificates == "" ? 0 : var.node_count
+  # Roles have no region of their own.
+  name = "${local.nodes[count.index].name}-${var.region}"
+  tags = local.tags
+  assume_role_policy = jsonencode({
+    Version = "2012-10-17"
+    Statement = [{
+      Effect    = "Allow"
+      Action    = "sts:AssumeRole"
+      Principal = { Service = "ec2.amazonaws.com" }
+    }]
+  })
+}
+
+resource "aws_iam_role_policy" "node" {
+  count = length(aws_iam_role.node)
+  name  = "certificates"
+  role  = aws_iam_role.node[count.index].id
+  policy = jsonencode({
+    Version = "2012-10-17"
+    Statement = [{
+      Effect   = "Allow"
+      Action   = "ssm:GetParameter"
+      Resource = "arn:*:ssm:${var.region}:*:parameter${var.certificates}/${local.nodes[count.index].name}"
+    }]
+  })
+}
+
+resource "aws_iam_instance_profile" "node" {
+  count = length(aws_iam_role.node)
+  name  = aws_iam_role.node[count.index].name
+  role  = aws_iam_role.node[count.index].name
+  tags  = local.tags
+}
+
 resource "aws_instance" "node" {
-  #checkov:skip=CKV2_AWS_41:a node asks the cloud for nothing and needs no role
+  #checkov:skip=CKV2_AWS_41:a node without certificates asks the cloud for nothing and needs no role
   count         = var.node_count
   ami           = local.image
   instance_type = var.machine_type
   key_name      = var.ssh_public_key == "" ? null : aws_key_pair.administrator[0].key_name
   user_data     = module.user_data[count.index].user_data
   ebs_optimized = true
-  monitoring    = true
-  tags          = merge(local.tags, { Name = local.nodes[count.index].name })
+
+  iam_instance_profile = var.certificates == "" ? null : aws_iam_instance_profile.node[count.index].name
+
+  monitoring = true
+  tags       = merge(local.tags, { Name = local.nodes[count.index].name })
 
   network_interface {
     device_index         = 0
@@ -114,6 +158,10 @@ resource "aws_instance" "node" {
   lifecycle {
     # A newer image must not replace every node at once: -replace does one at a time.
     ignore_changes = [ami, user_data]
+    precondition {
+      condition     = var.trusted_network != (var.certificates != "")
+      error_message = "Name the nodes' certificates by `certificates`. If only trusted machines are in these networks, say trusted_network = true instead."
+    }
   }
 }
 

@@ -32,11 +32,9 @@ output "ansible_inventory" {
   description = "Inventory for the playbooks, as YAML."
   value = yamlencode({
     node = {
-      hosts = { for index, node in local.nodes : node.name => {
-        ansible_host = node.address
-        node_zone    = local.zones[node.zone]
-      } }
-      vars = { ansible_user = "admin", node_insecure = true }
+      hosts = { for index, node in local.nodes :
+        node.name => merge(module.user_data[index].inventory_host, { ansible_user = "admin" })
+      }
     }
   })
 }

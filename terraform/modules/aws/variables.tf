@@ -70,7 +70,7 @@ variable "client_cidrs" {
   default     = []
   validation {
     condition     = alltrue([for cidr in var.client_cidrs : can(cidrhost(cidr, 0)) && cidr != "0.0.0.0/0"])
-    error_message = "Give networks such as 10.0.0.0/16, not all addresses: there is no access control yet."
+    error_message = "Give networks such as 10.0.0.0/16, not all addresses: nobody has to log in."
   }
 }
 
@@ -90,13 +90,20 @@ variable "join" {
   default     = []
 }
 
-variable "trusted_network" {
-  description = "Says that whoever reaches the ports is trusted: there is no TLS yet."
-  type        = bool
+variable "certificates" {
+  description = "Path of the parameters in Systems Manager that hold the nodes' certificates, one named as each node."
+  type        = string
+  default     = ""
   validation {
-    condition     = var.trusted_network
-    error_message = "Connections are not encrypted yet. If only trusted machines are in these networks, say trusted_network = true."
+    condition     = var.certificates == "" || can(regex("^(/[A-Za-z0-9_.-]+)+$", var.certificates))
+    error_message = "Give a path such as /alluvium/events."
   }
+}
+
+variable "trusted_network" {
+  description = "Says that whoever reaches the ports is trusted, so that nodes may do without certificates."
+  type        = bool
+  default     = false
 }
 
 variable "ssh_public_key" {

@@ -28,7 +28,7 @@ resource "azurerm_lb_backend_address_pool" "nodes" {
 resource "azurerm_lb_probe" "ready" {
   name                = "ready"
   loadbalancer_id     = azurerm_lb.clients.id
-  protocol            = "Http"
+  protocol            = var.certificates == "" ? "Http" : "Https"
   port                = 7402
   request_path        = "/readyz"
   interval_in_seconds = 10

@@ -48,9 +48,12 @@ module "user_data" {
   address         = local.nodes[count.index].address
   seeds           = local.seeds
   trusted_network = var.trusted_network
-  package_url     = var.package_url
-  package_sha256  = var.package_sha256
-  extra_config    = var.extra_config
+  secret = var.certificates == "" ? {} : {
+    url = "https://${basename(var.certificates)}.vault.azure.net/secrets/${local.nodes[count.index].name}"
+  }
+  package_url    = var.package_url
+  package_sha256 = var.package_sha256
+  extra_config   = var.extra_config
   locality = [
     { key = "cloud", value = "azure" },
     { key = "region", value = var.region },
@@ -76,6 +79,23 @@ resource "azurerm_network_interface" "node" {
   }
 }
 
+# A machine asks the cloud for its own certificates and for nothing else: without them it is nobody
+# there.
+resource "azurerm_user_assigned_identity" "node" {
+  count               = var.certificates == "" ? 0 : var.node_count
+  name                = local.nodes[count.index].name
+  location            = azurerm_resource_group.this.location
+  resource_group_name = azurerm_resource_group.this.name
+  tags                = local.tags
+}
+
+resource "azurerm_role_assignment" "certificates" {
+  count                = length(azurerm_user_assigned_identity.node)
+  scope                = "${var.certificates}/secrets/${local.nodes[count.index].name}"
+  role_definition_name = "Key Vault Secrets User"
+  principal_id         = azurerm_user_assigned_identity.node[count.index].principal_id
+}
+
 resource "azurerm_linux_virtual_machine" "node" {
   count                           = var.node_count
   name                            = local.nodes[count.index].name
@@ -90,6 +110,14 @@ resource "azurerm_linux_virtual_machine" "node" {
   custom_data                     = base64encode(module.user_data[count.index].user_data)
   source_image_id                 = var.image_id == "" ? null : var.image_id
   tags                            = local.tags
+
+  dynamic "identity" {
+    for_each = var.certificates == "" ? [] : [azurerm_user_assigned_identity.node[count.index].id]
+    content {
+      type         = "UserAssigned"
+      identity_ids = [identity.value]
+    }
+  }
 
   admin_ssh_key {
     username   = "admin0"
@@ -115,6 +143,10 @@ resource "azurerm_linux_virtual_machine" "node" {
   lifecycle {
     # A newer image must not replace every node at once: -replace does one at a time.
     ignore_changes = [source_image_id, source_image_reference, custom_data]
+    precondition {
+      condition     = var.trusted_network != (var.certificates != "")
+      error_message = "Name the nodes' certificates by `certificates`. If only trusted machines are in these networks, say trusted_network = true instead."
+    }
   }
 }
 

@@ -1,4 +1,9 @@
 locals {
+  # A map of the same type with or without them.
+  secured = length(var.secret) == 0 ? {} : {
+    certs_dir           = "/etc/alluvium/certs"
+    admin_password_file = "/etc/alluvium/admin.password"
+  }
   config = merge({
     name        = var.name
     data_dir    = "/var/lib/alluvium/data"
@@ -10,7 +15,7 @@ locals {
     seeds       = join(",", [for seed in var.seeds : "${seed}:7401"])
     locality    = join(",", [for tier in var.locality : "${tier.key}=${tier.value}"])
     log_format  = "json"
-  }, var.extra_config)
+  }, local.secured, var.extra_config)
 
   # A string of JSON is a string of TOML.
   toml = join("\n", concat(
@@ -20,7 +25,7 @@ locals {
 
   user_data = join("\n", ["#cloud-config", yamlencode({
     package_update = false
-    write_files = [
+    write_files = concat([
       {
         path        = "/etc/alluvium/alluvium.toml"
         permissions = "0640"
@@ -49,7 +54,11 @@ locals {
           sha256 = var.package_sha256
         })
       },
-    ]
+      ], [for secret in [var.secret] : {
+        path        = "/usr/local/sbin/alluvium-certificates"
+        permissions = "0755"
+        content     = templatefile("${path.module}/certificates.py.tftpl", { secret = jsonencode(secret) })
+    } if length(secret) != 0])
     runcmd = [["/usr/local/sbin/alluvium-install"]]
   })])
 }

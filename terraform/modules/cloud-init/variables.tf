@@ -62,7 +62,18 @@ variable "extra_config" {
   default     = {}
 }
 
+variable "secret" {
+  description = "Secret with the node's certificates: { region, parameter } of AWS's Systems Manager, or { url } in an Azure key vault."
+  type        = map(string)
+  default     = {}
+  validation {
+    condition     = contains(["", "parameter region", "url"], join(" ", keys(var.secret)))
+    error_message = "Give region and parameter, or url."
+  }
+}
+
 variable "trusted_network" {
-  description = "Says that whoever reaches the ports is trusted: there is no TLS yet."
+  description = "Says that whoever reaches the ports is trusted, so that nodes may do without certificates; with neither, a node refuses to start."
   type        = bool
+  default     = false
 }

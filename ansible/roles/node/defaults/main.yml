@@ -11,6 +11,14 @@ node_locality: "{{ 'zone=' ~ node_zone if node_zone else '' }}"
 node_insecure: false
 node_certs_dir: ""
 node_admin_password_file: ""
+node_certs_folder: "{{ lookup('env', 'PWD') }}/certs"
+node_certs_program: alluvium
+node_certs_renew_days: 30
+node_client_environment: >-
+  {{ ({'ALLUVIUM_CERTS_DIR': node_certs_dir} if node_certs_dir else {})
+     | combine({'ALLUVIUM_USER': 'admin', 'ALLUVIUM_PASSWORD_FILE': node_admin_password_file}
+               if node_admin_password_file else {}) }}
+node_data_dir: /var/lib/alluvium
 node_listen: 0.0.0.0
 node_client_port: 7400
 node_peer_port: 7401

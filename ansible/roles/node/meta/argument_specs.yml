@@ -59,8 +59,35 @@ argument_specs:
         type: str
         default: ""
         description: >-
-          File on the host with the password of the first user, C(admin), readable by the node.
-          Needed with certificates, until there is a user.
+          File on each host with the password of the first user, C(admin), readable by the node.
+          Needed with certificates, until there is a user. The playbook C(tls) makes one where there
+          is none.
+      node_certs_folder:
+        type: str
+        description: >-
+          Folder on the machine that runs Ansible with the authority and what it signed, made by the
+          playbook C(tls); C(certs) where Ansible is run if unset. Whoever has it is any node.
+      node_certs_program:
+        type: str
+        default: alluvium
+        description: Program on that machine that makes certificates.
+      node_certs_renew_days:
+        type: int
+        default: 30
+        description: Days before its end at which a certificate is renewed.
+      node_client_environment:
+        type: dict
+        description: >-
+          Variables by which C(alluvium) asks the nodes how they are, on their own machines. If
+          unset, it trusts the authority in O(node_certs_dir) and asks as C(admin) with
+          O(node_admin_password_file), or without that as the one user whose certificate lies in
+          O(node_certs_dir). Whoever it is needs the right to operate.
+      node_data_dir:
+        type: str
+        default: /var/lib/alluvium
+        description: >-
+          Where the node keeps events; C(/var/lib/alluvium) or below, for the unit lets it write
+          nowhere else. A node that is given another one begins anew.
       node_listen:
         type: str
         default: 0.0.0.0
@@ -92,7 +119,7 @@ argument_specs:
       node_extra_config:
         type: dict
         default: {}
-        description: More keys of the configuration file.
+        description: More keys of the configuration file; they outdo those of the other variables.
       node_disk_free_min_mb:
         type: int
         default: 2048

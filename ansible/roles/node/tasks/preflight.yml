@@ -38,17 +38,19 @@
       {{ node_memory_min_mb }}: take a larger machine, or lower node_memory_min_mb to try it.
     quiet: true
 
+# Of the folder above where the data directory is not there yet.
 - name: Ask how much room there is
   ansible.builtin.command:
-    argv: [df, --output=avail, --block-size=1M, /var/lib]
+    argv: [df, --output=avail, --block-size=1M, "{{ node_data_dir }}", /var/lib]
   register: node_room
   changed_when: false
+  failed_when: node_room.stdout_lines | length < 2
 
 - name: There is room for the data directory
   ansible.builtin.assert:
-    that: node_room.stdout_lines[-1] | int >= node_disk_free_min_mb | int
+    that: node_room.stdout_lines[1] | int >= node_disk_free_min_mb | int
     fail_msg: >-
-      /var/lib has {{ node_room.stdout_lines[-1] | trim }} MB free, less than
+      {{ node_data_dir }} has {{ node_room.stdout_lines[1] | trim }} MB free, less than
       {{ node_disk_free_min_mb }}: mount a volume on /var/lib/alluvium, or make room.
     quiet: true
 

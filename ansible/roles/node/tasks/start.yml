@@ -10,7 +10,8 @@
 
 - name: Wait until the node is ready
   ansible.builtin.uri:
-    url: "http://127.0.0.1:{{ node_http_port }}/readyz"
+    url: "{{ 'https' if node_certs_dir else 'http' }}://127.0.0.1:{{ node_http_port }}/readyz"
+    ca_path: "{{ node_certs_dir ~ '/ca.crt' if node_certs_dir else omit }}"
   register: node_readiness
   until: node_readiness.status == 200
   retries: "{{ node_ready_seconds }}"

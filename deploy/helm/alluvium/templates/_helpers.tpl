@@ -34,3 +34,55 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 {{- join "," $seeds -}}
 {{- end }}
+
+{{- /* The secret with the certificates, if there are any. */ -}}
+{{- define "alluvium.certificates" -}}
+{{- if .Values.tls.secretName -}}
+{{- .Values.tls.secretName -}}
+{{- else if .Values.tls.issuer.name -}}
+{{- include "alluvium.name" . }}-certificates
+{{- end -}}
+{{- end }}
+
+{{- /* What a node and the commands beside it read of these secrets: variables, mounts, volumes. */ -}}
+{{- define "alluvium.secrets.env" -}}
+{{- if include "alluvium.certificates" . }}
+- name: ALLUVIUM_CERTS_DIR
+  value: /etc/alluvium/certs
+{{- end }}
+{{- if .Values.adminPasswordSecret }}
+- name: ALLUVIUM_ADMIN_PASSWORD_FILE
+  value: /etc/alluvium/admin/password
+- name: ALLUVIUM_USER
+  value: admin
+- name: ALLUVIUM_PASSWORD_FILE
+  value: /etc/alluvium/admin/password
+{{- end }}
+{{- end }}
+
+{{- define "alluvium.secrets.mounts" -}}
+{{- if include "alluvium.certificates" . }}
+- { name: certificates, mountPath: /etc/alluvium/certs, readOnly: true }
+{{- end }}
+{{- if .Values.adminPasswordSecret }}
+- { name: admin, mountPath: /etc/alluvium/admin, readOnly: true }
+{{- end }}
+{{- end }}
+
+{{- define "alluvium.secrets.volumes" -}}
+{{- with include "alluvium.certificates" . }}
+- name: certificates
+  secret:
+    secretName: {{ . }}
+    defaultMode: 0440
+    # As `alluvium cert` calls them.
+    items:
+      - { key: ca.crt, path: ca.crt }
+      - { key: tls.crt, path: node.crt }
+      - { key: tls.key, path: node.key }
+{{- end }}
+{{- with .Values.adminPasswordSecret }}
+- name: admin
+  secret: { secretName: {{ . }}, defaultMode: 0440 }
+{{- end }}
+{{- end }}

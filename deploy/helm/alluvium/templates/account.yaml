@@ -9,3 +9,24 @@ metadata:
   {{- end }}
 automountServiceAccountToken: false
 {{- end }}
+---
+# Whether there are fewer replicas than before, and so which pods do not come back.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ include "alluvium.name" . }}
+  labels: {{- include "alluvium.labels" . | nindent 4 }}
+rules:
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    resourceNames: [{{ include "alluvium.name" . }}]
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ include "alluvium.name" . }}
+  labels: {{- include "alluvium.labels" . | nindent 4 }}
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ include "alluvium.name" . }} }
+subjects:
+  - { kind: ServiceAccount, name: {{ include "alluvium.account" . }} }

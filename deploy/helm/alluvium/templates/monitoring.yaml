@@ -17,6 +17,12 @@ spec:
     - port: http
       path: /metrics
       interval: {{ .Values.monitoring.interval }}
+      {{- with include "alluvium.certificates" . }}
+      scheme: https
+      tlsConfig:
+        ca: { secret: { name: {{ . }}, key: ca.crt } }
+        serverName: localhost
+      {{- end }}
 {{- end }}
 {{- if .Values.monitoring.prometheusRule }}
 ---

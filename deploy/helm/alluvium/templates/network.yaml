@@ -9,12 +9,15 @@ spec:
     matchLabels: {{- include "alluvium.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    # Nodes speak to nodes; nobody else to this port.
+    # Nodes speak to nodes, nobody else to the first port; one that is to be stopped asks at the
+    # others whether all is well.
     - from:
         - podSelector:
             matchLabels: {{- include "alluvium.selector" . | nindent 14 }}
       ports:
         - { port: peer, protocol: TCP }
+        - { port: client, protocol: TCP }
+        - { port: http, protocol: TCP }
     - from:
         {{- with .Values.networkPolicy.clients }}
         {{- toYaml . | nindent 8 }}

@@ -1,5 +1,9 @@
-{{- if not .Values.insecure }}
-{{- fail "The chart brings no certificates yet. If whoever reaches the pods is trusted, say so: --set insecure=true" }}
+{{- $certificates := include "alluvium.certificates" . }}
+{{- if not (or .Values.insecure $certificates) }}
+{{- fail "There are no certificates: name a secret by tls.secretName, or an issuer of cert-manager by tls.issuer.name. If whoever reaches the pods is trusted, say so instead: --set insecure=true" }}
+{{- end }}
+{{- if not (or .Values.insecure .Values.adminPasswordSecret) }}
+{{- fail "Nobody could log in: name a secret with the password of the first user by adminPasswordSecret" }}
 {{- end }}
 {{- $name := include "alluvium.name" . }}
 apiVersion: apps/v1
@@ -26,9 +30,11 @@ spec:
       {{- end }}
     spec:
       serviceAccountName: {{ include "alluvium.account" . }}
-      automountServiceAccountToken: false
+      # A pod that is stopped asks whether it will come back.
+      automountServiceAccountToken: true
       # A service named alluvium would put variables into the pods that look like ours.
       enableServiceLinks: false
+      # Time to give everything away. Whoever comes back needs seconds.
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
@@ -72,6 +78,9 @@ spec:
               value: $(ALLUVIUM_NAME).{{ $name }}-peers
             - name: ALLUVIUM_SEEDS
               value: {{ include "alluvium.seeds" . }}
+            # With the volume of a node that has left, a pod joins as a new one.
+            - name: ALLUVIUM_REJOIN
+              value: "true"
             - name: ALLUVIUM_LISTEN
               value: "0.0.0.0:7400"
             - name: ALLUVIUM_PEER_LISTEN
@@ -80,8 +89,13 @@ spec:
               value: "0.0.0.0:7402"
             - name: ALLUVIUM_PG_LISTEN
               value: "0.0.0.0:7432"
+            {{- if .Values.insecure }}
             - name: ALLUVIUM_INSECURE
               value: "true"
+            {{- end }}
+            {{- with include "alluvium.secrets.env" . }}
+            {{- trim . | nindent 12 }}
+            {{- end }}
             - name: ALLUVIUM_LOG_FORMAT
               value: json
             {{- with .Values.locality }}
@@ -99,22 +113,28 @@ spec:
             - { name: postgresql, containerPort: 7432 }
           # A node replays before it answers; nobody knows how long that takes.
           startupProbe:
-            httpGet: { path: /livez, port: http }
+            httpGet: { path: /livez, port: http{{ if $certificates }}, scheme: HTTPS{{ end }} }
             periodSeconds: 5
             failureThreshold: 720
+            terminationGracePeriodSeconds: 30
           livenessProbe:
-            httpGet: { path: /livez, port: http }
+            httpGet: { path: /livez, port: http{{ if $certificates }}, scheme: HTTPS{{ end }} }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            # Who does not answer any more has nothing to hand over.
+            terminationGracePeriodSeconds: 30
           readinessProbe:
-            httpGet: { path: /readyz, port: http }
+            httpGet: { path: /readyz, port: http{{ if $certificates }}, scheme: HTTPS{{ end }} }
             periodSeconds: 5
             timeoutSeconds: 5
           lifecycle:
-            # Told to stop, a node hands over what it owns and ends within ten seconds. Before that
-            # it is taken out of the service, and answers who has not heard of it yet.
-            preStop: { sleep: { seconds: {{ .Values.preStopSeconds }} } }
+            # Out of the service from now on, a node goes on until the others can do without it, and
+            # one that will not come back gives everything away first. Told to stop after that, it
+            # hands over what it owns and ends within ten seconds.
+            preStop:
+              exec:
+                command: [/usr/bin/alluvium, node, pre-stop, --grace={{ .Values.preStopSeconds }}, --wait={{ .Values.catchUpSeconds }}]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -122,6 +142,12 @@ spec:
           resources: {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/alluvium }
+            {{- with include "alluvium.secrets.mounts" . }}
+            {{- trim . | nindent 12 }}
+            {{- end }}
+      {{- with include "alluvium.secrets.volumes" . }}
+      volumes: {{- trim . | nindent 8 }}
+      {{- end }}
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:

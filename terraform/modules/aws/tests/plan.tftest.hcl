@@ -100,5 +100,27 @@ run "unsaid_trust" {
   variables {
     trusted_network = false
   }
-  expect_failures = [var.trusted_network]
+  expect_failures = [aws_instance.node]
+}
+
+run "certificates" {
+  command = plan
+  variables {
+    trusted_network = false
+    certificates    = "/alluvium/events"
+  }
+  assert {
+    condition = alltrue([for index, policy in aws_iam_role_policy.node :
+      endswith(jsondecode(policy.policy).Statement[0].Resource, ":parameter/alluvium/events/events-${index}")
+    ])
+    error_message = "A machine may read its own certificates alone."
+  }
+  assert {
+    condition     = aws_lb_target_group.clients["grpc"].health_check[0].protocol == "HTTPS"
+    error_message = "Nodes with certificates are asked over encrypted connections."
+  }
+  assert {
+    condition     = !yamldecode(output.ansible_inventory).node.hosts["events-0"].node_insecure
+    error_message = "A playbook leaves the nodes encrypted."
+  }
 }

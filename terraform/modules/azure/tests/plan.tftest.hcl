@@ -82,5 +82,27 @@ run "unsaid_trust" {
   variables {
     trusted_network = false
   }
-  expect_failures = [var.trusted_network]
+  expect_failures = [azurerm_linux_virtual_machine.node]
+}
+
+run "certificates" {
+  command = plan
+  variables {
+    trusted_network = false
+    certificates    = "/subscriptions/a/resourceGroups/b/providers/Microsoft.KeyVault/vaults/vault"
+  }
+  assert {
+    condition = alltrue([for index, assignment in azurerm_role_assignment.certificates :
+      endswith(assignment.scope, "/vaults/vault/secrets/events-${index}")
+    ])
+    error_message = "A machine may read its own certificates alone."
+  }
+  assert {
+    condition     = azurerm_lb_probe.ready.protocol == "Https"
+    error_message = "Nodes with certificates are asked over encrypted connections."
+  }
+  assert {
+    condition     = !yamldecode(output.ansible_inventory).node.hosts["events-0"].node_insecure
+    error_message = "A playbook leaves the nodes encrypted."
+  }
 }

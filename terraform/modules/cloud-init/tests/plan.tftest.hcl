@@ -27,6 +27,13 @@ run "a_node" {
     )
     error_message = "The widest tier comes first."
   }
+  assert {
+    condition = strcontains(
+      yamldecode(output.user_data).write_files[0].content,
+      "data_dir = \"${output.inventory_host.node_data_dir}\"\n",
+    )
+    error_message = "A playbook leaves the data directory where it is."
+  }
 }
 
 run "no_seeds" {
@@ -45,4 +52,24 @@ run "half_a_checksum" {
   command = plan
   variables { package_sha256 = "abc" }
   expect_failures = [var.package_sha256]
+}
+
+run "certificates" {
+  command = plan
+  variables {
+    trusted_network = false
+    secret          = { region = "eu-west-1", parameter = "/alluvium/events/node0" }
+  }
+  assert {
+    condition = alltrue([for line in ["insecure = false", "certs_dir = \"/etc/alluvium/certs\""] :
+      strcontains(yamldecode(output.user_data).write_files[0].content, "${line}\n")
+    ])
+    error_message = "The node reads its certificates, and does not do without them."
+  }
+  assert {
+    condition = anytrue([for file in yamldecode(output.user_data).write_files :
+      strcontains(file.content, "{\"parameter\":\"/alluvium/events/node0\",\"region\":\"eu-west-1\"}")
+    ])
+    error_message = "The machine knows where they are."
+  }
 }

@@ -13,12 +13,22 @@ spec:
   securityContext:
     runAsNonRoot: true
     runAsUser: 65532
+    fsGroup: 65532
     seccompProfile: { type: RuntimeDefault }
   containers:
     - name: answers
       image: {{ include "alluvium.image" . }}
       args: [sql, "--addr={{ include "alluvium.name" . }}:7400", -e, SELECT * FROM system.nodes]
+      {{- with include "alluvium.secrets.env" . }}
+      env: {{- trim . | nindent 8 }}
+      {{- end }}
+      {{- with include "alluvium.secrets.mounts" . }}
+      volumeMounts: {{- trim . | nindent 8 }}
+      {{- end }}
       securityContext:
         allowPrivilegeEscalation: false
         readOnlyRootFilesystem: true
         capabilities: { drop: [ALL] }
+  {{- with include "alluvium.secrets.volumes" . }}
+  volumes: {{- trim . | nindent 4 }}
+  {{- end }}

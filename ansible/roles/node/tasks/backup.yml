@@ -1,0 +1,25 @@
+---
+# Files that earlier backups have there are not copied again.
+- name: Back the cluster up
+  ansible.builtin.command:
+    argv:
+      - alluvium
+      - backup
+      - create
+      - --addr=127.0.0.1:{{ node_client_port }}
+      - --format=json
+      - "{{ backup_to }}"
+  environment: "{{ node_client_environment | combine(backup_environment | default({})) }}"
+  register: node_backup
+  changed_when: true
+
+- name: Compare every file with its checksum
+  ansible.builtin.command:
+    argv: [alluvium, backup, list, --verify, "{{ backup_to }}"]
+  environment: "{{ backup_environment | default({}) }}"
+  changed_when: false
+  when: backup_verify | default(false) | bool
+
+- name: Say what was backed up
+  ansible.builtin.debug:
+    msg: "{{ node_backup.stdout | from_json }}"

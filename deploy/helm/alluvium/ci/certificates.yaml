@@ -1,0 +1,4 @@
+insecure: false
+tls: { issuer: { name: authority, kind: ClusterIssuer } }
+adminPasswordSecret: alluvium-admin
+monitoring: { serviceMonitor: true }

@@ -1,0 +1,31 @@
+{{- if and .Values.tls.issuer.name (not .Values.tls.secretName) }}
+{{- $name := include "alluvium.name" . }}
+{{- /* More pods than there are, so that those that come have a name from their first moment. */ -}}
+{{- $pods := until (int (max 16 .Values.replicas)) }}
+# One for all pods. A node takes up a renewed one by itself.
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: {{ $name }}
+  labels: {{- include "alluvium.labels" . | nindent 4 }}
+spec:
+  secretName: {{ include "alluvium.certificates" . }}
+  issuerRef: { name: {{ .Values.tls.issuer.name }}, kind: {{ .Values.tls.issuer.kind }} }
+  privateKey: { algorithm: ECDSA, size: 256, encoding: PKCS8, rotationPolicy: Always }
+  usages: [digital signature, server auth, client auth]
+  ipAddresses: [127.0.0.1]
+  uris:
+    {{- range $pods }}
+    - alluvium://{{ $name }}/node/{{ $name }}-{{ . }}
+    {{- end }}
+  dnsNames:
+    - localhost
+    - {{ $name }}
+    - {{ $name }}.{{ .Release.Namespace }}
+    - {{ $name }}.{{ .Release.Namespace }}.svc
+    - {{ $name }}.{{ .Release.Namespace }}.svc.cluster.local
+    - {{ $name }}-peers
+    {{- range $pods }}
+    - {{ $name }}-{{ . }}.{{ $name }}-peers
+    {{- end }}
+{{- end }}

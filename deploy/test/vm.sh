@@ -1,0 +1,115 @@
+#!/usr/bin/env bash
+# A machine's first boot with the user data that Terraform renders: a real Debian in an emulated
+# machine, with an empty data disk. The disk is formatted, the package installed, a node ready.
+# Takes some minutes, the first time some more.
+set -euo pipefail
+# shellcheck source-path=SCRIPTDIR source=lib.sh
+. "$(dirname "$0")/lib.sh"
+
+program=$(program) || skip_all 'vm: there is no program yet (cargo build)'
+for tool in dpkg-deb debootstrap qemu-system-x86_64 mkfs.ext4 mkfs.vfat mcopy terraform; do
+    has "$tool" || skip_all "vm: $tool is not here"
+done
+work=$(mktemp -d)
+debian=$cache/vm-debian
+cleanup() {
+    for folder in proc dev; do umount "$debian.new/$folder" 2> /dev/null || true; done
+    rm -rf "$work"
+}
+trap cleanup EXIT
+
+if [ ! -d "$debian" ]; then
+    say 'a Debian with cloud-init'
+    rm -rf "$debian.new"
+    debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,udev,python3-minimal,\
+iproute2,procps,ca-certificates,curl,adduser,libstdc++6,e2fsprogs \
+        bookworm "$debian.new" > "$cache/vm-debian.log" 2>&1
+    cp /etc/resolv.conf /etc/hosts "$debian.new/etc/"
+    for file in /etc/apt/apt.conf.d/*proxy* /etc/apt/sources.list; do
+        [ ! -f "$file" ] || cp "$file" "$debian.new$file"
+    done
+    mount -t proc proc "$debian.new/proc"
+    mount --bind /dev "$debian.new/dev"
+    chroot "$debian.new" sh -c 'export DEBIAN_FRONTEND=noninteractive
+        apt-get update --quiet=2 && apt-get install --quiet=2 --yes --no-install-recommends \
+            linux-image-cloud-amd64 cloud-init netplan.io' >> "$cache/vm-debian.log" 2>&1
+    umount "$debian.new/proc" "$debian.new/dev"
+    echo 'datasource_list: [NoCloud]' > "$debian.new/etc/cloud/cloud.cfg.d/99.cfg"
+    : > "$debian.new/etc/machine-id"
+    mv "$debian.new" "$debian"
+fi
+
+say 'the package, and what looks at the node'
+export DEB_COMPRESSION=gzip
+package=$("$root/deploy/debian/build.sh" "$program" "$work")
+install -m 0644 "$package" "$debian/srv/alluvium.deb"
+cat > "$debian/usr/local/sbin/look" <<'SCRIPT'
+#!/bin/sh
+# Tells the console how the node fares, and ends the machine.
+tries=0
+until curl --fail --silent http://127.0.0.1:7402/readyz || [ "$tries" -ge 600 ]; do
+    tries=$((tries + 1))
+    sleep 1
+done
+{
+    echo "VOLUME $(findmnt --noheadings --output SOURCE,FSTYPE /var/lib/alluvium)"
+    echo "NODE $(alluvium sql --format json -e 'SELECT name, locality FROM system.nodes WHERE alive')"
+    echo "UNIT $(systemctl is-active alluvium) $(systemctl is-enabled alluvium)"
+} > /dev/ttyS0 2>&1
+poweroff
+SCRIPT
+chmod 0755 "$debian/usr/local/sbin/look"
+cat > "$debian/etc/systemd/system/look.service" <<'UNIT'
+[Unit]
+After=cloud-config.service
+[Service]
+ExecStart=/usr/local/sbin/look
+[Install]
+WantedBy=multi-user.target
+UNIT
+mkdir -p "$debian/etc/systemd/system/multi-user.target.wants"
+ln -sf ../look.service "$debian/etc/systemd/system/multi-user.target.wants/look.service"
+truncate --size 3G "$work/disk.img"
+mkfs.ext4 -q -d "$debian" "$work/disk.img"
+
+say 'user data'
+cp -r "$root/terraform/modules/cloud-init" "$work/module"
+cat > "$work/module/vm.tfvars" <<VARIABLES
+name            = "node0"
+address         = "127.0.0.1"
+seeds           = ["127.0.0.1"]
+locality        = [{ key = "zone", value = "emulated" }]
+devices         = ["/dev/vdb"]
+package_url     = "file:///srv/alluvium.deb"
+package_sha256  = "$(sha256sum "$package" | cut -d' ' -f1)"
+trusted_network = true
+VARIABLES
+printf 'provider_installation {\n}\n' > "$work/none.tfrc"
+export TF_CLI_CONFIG_FILE=$work/none.tfrc TF_IN_AUTOMATION=1 CHECKPOINT_DISABLE=1
+(
+    cd "$work/module"
+    terraform init && terraform apply -auto-approve -var-file=vm.tfvars
+) > "$work/terraform.log" 2>&1 || { tail -40 "$work/terraform.log"; fail terraform; }
+terraform -chdir="$work/module" output -raw user_data > "$work/user-data"
+echo 'instance-id: node0' > "$work/meta-data"
+truncate --size 4M "$work/seed.img"
+mkfs.vfat -n CIDATA "$work/seed.img" > /dev/null
+mcopy -i "$work/seed.img" "$work/user-data" "$work/meta-data" ::
+
+say 'boot'
+truncate --size 1G "$work/data.img"
+drive() { printf 'file=%s,if=virtio,format=raw%s' "$work/$1.img" "${2:-}"; }
+timeout 1200 qemu-system-x86_64 -accel tcg,thread=multi -machine q35 -cpu max -m 2048 -smp 2 \
+    -nographic -no-reboot -nic none \
+    -kernel "$(find "$debian/boot" -name 'vmlinuz-*')" \
+    -initrd "$(find "$debian/boot" -name 'initrd.img-*')" \
+    -append 'root=/dev/vda rw console=ttyS0 net.ifnames=0' \
+    -drive "$(drive disk)" -drive "$(drive data)" -drive "$(drive seed ,readonly=on)" \
+    < /dev/null > "$work/console.log" 2>&1 || true
+said() { grep --text --quiet "$1" "$work/console.log" || { tail -60 "$work/console.log"; fail "$2"; }; }
+said 'VOLUME /dev/vdb *ext4' 'the data disk was not formatted and mounted'
+pass 'the data disk is formatted and mounted'
+said 'NODE \[{"name":"node0","locality":"zone=emulated"}\]' 'no node is ready'
+said 'UNIT active enabled' 'the unit does not run'
+pass 'a node is ready, and will be after the next boot'
+finish
