@@ -2,7 +2,7 @@
 //!
 //! One folder, because every further one compiles RocksDB and DataFusion again.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
@@ -36,12 +36,16 @@ pub fn target_dir() -> Result<PathBuf> {
     Ok(cache.join("alluvium").join("target"))
 }
 
-/// A cargo that builds into [`target_dir`]. It is not told which package this program is of, as
+/// A cargo that builds into [`target_dir`].
+pub fn command(root: &Path) -> Command {
+    in_repository(root, std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+}
+
+/// A program that is cargo, or calls it. It is not told which package this program is of, as
 /// `cargo run` tells this program: build scripts that read such variables run again when they
 /// change, and with one of them everything that speaks TLS is compiled again.
-pub fn command(root: &Path) -> Command {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(cargo);
+pub fn in_repository(root: &Path, program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy();
         if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
@@ -71,7 +75,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<()> {
 /// too. What `cargo xtask test` builds and what this builds is then the same.
 pub fn build(root: &Path, programs: &[&str]) -> Result<PathBuf> {
     let started = Instant::now();
-    println!("building (the first time compiles RocksDB and DataFusion: half an hour or so) …");
+    println!("building (the first time compiles RocksDB and DataFusion: an hour or so) …");
     let mut args = vec!["build", "--locked", "--workspace", "--examples"];
     for program in programs {
         args.extend(["--bin", program]);

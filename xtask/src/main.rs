@@ -10,7 +10,6 @@ mod cargo;
 mod cluster;
 mod demo;
 mod fuzz;
-mod licences;
 mod metadata;
 mod peer;
 mod release;
@@ -19,6 +18,7 @@ mod setup;
 mod test;
 mod tidy;
 mod toml;
+mod tools;
 
 use std::process::ExitCode;
 
@@ -31,7 +31,6 @@ cargo xtask COMMAND
   test [--light] [--from STEP] [--only STEP]
                                   everything CI checks, cheapest first
   tidy [--fix [FOLDER]]           the rules of this repository (part of test)
-  licences                        licences and versions of what we use (part of test)
   release [FOLDER]                the Debian package, an archive and the image, with checksums
   sbom                            what the program is built of, as CycloneDX
   fuzz [--minutes N] [--only TARGET] [--guided]
@@ -46,8 +45,8 @@ cargo xtask COMMAND
 ";
 
 /// The commands there are; documents may name no other.
-const COMMANDS: [&str; 10] =
-    ["demo", "test", "tidy", "licences", "release", "sbom", "fuzz", "sim", "chaos", "bench"];
+const COMMANDS: [&str; 9] =
+    ["demo", "test", "tidy", "release", "sbom", "fuzz", "sim", "chaos", "bench"];
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -75,7 +74,6 @@ fn dispatch(args: &[String]) -> Result<()> {
         "demo" => demo::run(&root, rest),
         "test" => test::run(&root, rest),
         "tidy" => tidy::run(&root, rest),
-        "licences" => licences::run(&root),
         "release" => release::run(&root, rest),
         "sbom" => sbom::run(&root),
         "fuzz" => fuzz::run(&root, rest),

@@ -18,17 +18,6 @@ pub struct Package {
     pub dependencies: Vec<String>,
 }
 
-/// A package of ours or of others, as resolved.
-#[derive(Debug)]
-pub struct Resolved {
-    /// Its name.
-    pub name: String,
-    /// Its version.
-    pub version: String,
-    /// Its licence expression, where it gives one.
-    pub licence: Option<String>,
-}
-
 /// The packages of this workspace.
 pub fn workspace(root: &Path) -> Result<Vec<Package>> {
     let metadata = whole(root, &["--no-deps"])?;
@@ -47,20 +36,6 @@ pub fn workspace(root: &Path) -> Result<Vec<Package>> {
             name: text(package, "name")?.to_string(),
             dir: dir.to_string_lossy().replace('\\', "/"),
             dependencies,
-        });
-    }
-    Ok(packages)
-}
-
-/// All packages of the lock file.
-pub fn resolved(root: &Path) -> Result<Vec<Resolved>> {
-    let metadata = whole(root, &["--locked"])?;
-    let mut packages = Vec::new();
-    for package in array(&metadata, "packages")? {
-        packages.push(Resolved {
-            name: text(package, "name")?.to_string(),
-            version: text(package, "version")?.to_string(),
-            licence: package["license"].as_str().map(str::to_string),
         });
     }
     Ok(packages)

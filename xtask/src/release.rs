@@ -2,11 +2,11 @@
 //! around it by `deploy/release.sh`.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::{cargo, sbom};
+use crate::{cargo, sbom, setup, tools};
 
 /// What the program is built of, beside the packages.
 const SBOM: &str = "alluvium.cdx.json";
@@ -32,17 +32,10 @@ pub fn run(root: &Path, args: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Built by `cargo auditable` where that is installed: then the program says itself what it is
-/// built of.
+/// Built by `cargo auditable`: the program says itself what it is built of.
 fn build(root: &Path) -> Result<PathBuf> {
-    let mut args = vec!["build", "--locked", "--release", "--package", "alluvium"];
-    let mut probe = cargo::command(root);
-    probe.args(["auditable", "--version"]).stdout(Stdio::null()).stderr(Stdio::null());
-    if probe.status().is_ok_and(|status| status.success()) {
-        args.insert(0, "auditable");
-    } else {
-        println!("cargo install cargo-auditable lets the program say what it is built of");
-    }
-    cargo::run(root, &args)?;
+    setup::ensure_build()?;
+    let args = ["auditable", "build", "--locked", "--release", "--package", "alluvium"];
+    tools::AUDITABLE.run(root, &args)?;
     Ok(cargo::target_dir()?.join("release/alluvium"))
 }

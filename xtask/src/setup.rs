@@ -97,6 +97,7 @@ const CLIENTS: &str = "cluster-tests/e2e/clients/requirements.txt";
 ///
 /// Without it these tests say what they leave out, so nothing here is an error.
 pub fn try_clients(root: &Path, cache: &Path) {
+    try_client_programs();
     let environment = cache.join("clients-venv");
     let python = environment.join("bin/python");
     if !python.is_file() {
@@ -113,6 +114,23 @@ pub fn try_clients(root: &Path, cache: &Path) {
     if !install.arg(root.join(CLIENTS)).status().is_ok_and(|status| status.success()) {
         let _ = std::fs::remove_dir_all(&environment);
         println!("tests of clients will be left out: pip could not install {CLIENTS}");
+    }
+}
+
+/// The clients that are not Python's, on machines that exist for tests alone.
+fn try_client_programs() {
+    let all = [
+        (found("psql"), "postgresql-client"),
+        (found("chromium"), "chromium"),
+        (found("java"), "default-jre-headless"),
+        (Path::new("/usr/share/java/postgresql.jar").is_file(), "libpostgresql-jdbc-java"),
+    ];
+    let missing: Vec<&str> = all.iter().filter(|(is_there, _)| !is_there).map(|it| it.1).collect();
+    if std::env::var_os("CI").is_some()
+        && !missing.is_empty()
+        && let Err(error) = install(&missing)
+    {
+        println!("tests of these clients will be left out: {error:#}");
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
-use crate::{cargo, fuzz, licences, peer, setup, tidy};
+use crate::{cargo, fuzz, peer, setup, tidy, tools};
 
 /// What needs neither RocksDB nor DataFusion.
 const LIGHT_PACKAGES: [&str; 3] = ["alluvium-core", "cluster-sim", "xtask"];
@@ -45,10 +45,10 @@ enum Weight {
     Heavy,
 }
 
-const STEPS: [Step; 18] = [
+const STEPS: [Step; 19] = [
     Step { name: "format", weight: Weight::Light, run: format },
     Step { name: "tidy", weight: Weight::Light, run: |r| nothing_counted(tidy::run(r, &[])) },
-    Step { name: "licences", weight: Weight::Light, run: |r| nothing_counted(licences::run(r)) },
+    Step { name: "deny", weight: Weight::Light, run: deny },
     Step { name: "spelling", weight: Weight::Light, run: spelling },
     Step { name: "clippy-light", weight: Weight::Light, run: clippy_light },
     Step { name: "xtask", weight: Weight::Light, run: |root| package(root, "xtask") },
@@ -64,6 +64,7 @@ const STEPS: [Step; 18] = [
     Step { name: "node", weight: Weight::Heavy, run: |root| built(root, "alluvium") },
     Step { name: "fuzz", weight: Weight::Heavy, run: fuzz::step },
     Step { name: "e2e", weight: Weight::Heavy, run: e2e },
+    Step { name: "containers", weight: Weight::Heavy, run: containers },
 ];
 
 /// What to run.
@@ -138,16 +139,14 @@ fn format(root: &Path) -> Result<Counts> {
     nothing_counted(cargo::run(root, &["fmt", "--all", "--check"]))
 }
 
-/// Spelling, where the tool is there: it is a help, not a promise.
+/// Not advisories: they change from day to day, and the same commit should fare the same.
+fn deny(root: &Path) -> Result<Counts> {
+    let args = ["--locked", "--workspace", "check", "licenses", "bans", "sources"];
+    nothing_counted(tools::DENY.run(root, &args))
+}
+
 fn spelling(root: &Path) -> Result<Counts> {
-    let Ok(status) = Command::new("typos").current_dir(root).status() else {
-        println!("skipped: typos is not installed");
-        return Ok(Counts { skipped: 1, ..Counts::default() });
-    };
-    if !status.success() {
-        bail!("typos found some ({status})");
-    }
-    Ok(Counts::default())
+    nothing_counted(tools::TYPOS.run(root, &[]))
 }
 
 /// The stored answers of the SQL corpus, against the peer that gave them.
@@ -226,6 +225,13 @@ fn deploy(root: &Path) -> Result<Counts> {
         counts.add(counted(command.args(args))?);
     }
     Ok(counts)
+}
+
+/// The Compose file with the program that the other steps have tested.
+fn containers(root: &Path) -> Result<Counts> {
+    setup::try_deploy();
+    let program = cargo::build(root, &["alluvium"])?.join("alluvium");
+    counted(Command::new(root.join("deploy/test/compose.sh")).env("ALLUVIUM_PROGRAM", program))
 }
 
 /// A test program as cargo built it.
