@@ -324,13 +324,7 @@ pub(super) fn catalogue_goal(meta: &Meta) -> Option<(Placement, Vec<NodeId>)> {
 
 /// Who holds a copy of a partition beside its voters: in a cluster of two the other node.
 pub(super) fn learners(meta: &Meta, placement: &Placement) -> Vec<NodeId> {
-    use alluvium_core::meta::MemberState;
-    let standing: Vec<_> = meta.members().values().filter(|member| member.stands()).collect();
-    if standing.len() != 2 {
-        return Vec::new();
-    }
-    let stay = standing.into_iter().filter(|member| member.state != MemberState::Leaving);
-    stay.map(|member| member.node).filter(|node| !placement.wanted.contains(node)).collect()
+    placement.learners(meta.members())
 }
 
 /// Whether a replica of the group shall be on a node, as far as its catalogue says.

@@ -90,6 +90,13 @@ impl<M: Machine> Replica<M> {
             && self.applied.index == self.consensus.commit()
     }
 
+    /// Whether this replica leads and takes no commands, because another one is about to take over.
+    /// That ends within an election timeout, whether the other one does or not.
+    #[must_use]
+    pub fn hands_over(&self) -> bool {
+        self.consensus.hands_over()
+    }
+
     /// Whether this replica leads and takes no commands, because it does not reach voters in two
     /// sites: see [`super::Sites`].
     #[must_use]

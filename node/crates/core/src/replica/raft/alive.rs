@@ -35,6 +35,11 @@ impl Consensus {
         ready.min()
     }
 
+    /// Whether this node leads and has told another one to take over.
+    pub(in crate::replica) fn hands_over(&self) -> bool {
+        self.node.raft.lead_transferee.is_some()
+    }
+
     pub(super) fn count_silence(&mut self) {
         let members = self.node.raft.prs();
         self.silent.retain(|&id, _| members.get(id).is_some());
