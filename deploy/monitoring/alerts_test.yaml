@@ -134,3 +134,18 @@ tests:
             exp_annotations:
               summary: "A sync of a's disk takes 200ms"
               description: "Appends wait for it: this disk is too slow, or shared with too much."
+
+  - name: a view that stays parked is told of
+    interval: 1m
+    input_series:
+      - { series: 'alluvium_views_parked{instance="a"}', values: "0 1 1 1 1" }
+      - { series: 'alluvium_views_parked{instance="b"}', values: "0 1 0 0 1" }
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: AlluviumViewParked
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations:
+              summary: "A view folds no more events on a"
+              description: "system.views says which, and why. Retention keeps what it has not
+                folded."

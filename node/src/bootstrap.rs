@@ -4,6 +4,7 @@
 mod actors;
 pub(crate) mod fetch;
 mod first;
+mod gauges;
 mod join;
 pub mod join_token;
 mod naming;
@@ -14,7 +15,6 @@ mod servers;
 mod service;
 mod whereabouts;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ use crate::ingest::{AppendError, Ingest};
 use crate::sql::producers::Producers;
 use crate::sql::run::{Asker, Door, Place, RunError, Statements};
 use crate::streams::{ServedStream, Streams};
-use crate::telemetry::{MemberLabels, Metrics};
+use crate::telemetry::Metrics;
 use crate::tls::Tls;
 use crate::trace::export::Traces;
 use crate::views::Views;
@@ -280,48 +280,6 @@ impl Node {
             warnings.extend(stream.missing_site());
         }
         warnings
-    }
-
-    /// Resident memory of this process.
-    pub fn memory_bytes(&self) -> u64 {
-        let status = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-        let pages = status.split_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok());
-        pages.unwrap_or(0) * 4096
-    }
-
-    /// The Prometheus text form of everything that is counted.
-    pub fn metrics_text(&self) -> String {
-        let gauges = self.metrics.gauges();
-        let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-        let store = self.store.metrics();
-        self.metrics.certificates(&self.tls.seconds_left());
-        self.metrics.doors(&self.tls);
-        gauges.streams.set(signed(self.streams.all().len() as u64));
-        gauges.tail_bytes.set(signed(store.tail_bytes.get()));
-        gauges.memory_bytes.set(signed(self.memory_bytes()));
-        gauges.disk_bytes.set(signed(self.store.disk_bytes()));
-        gauges.log_syncs.set(signed(store.sync_micros.count()));
-        gauges.log_sync_seconds.set(store.sync_micros.sum() as f64 / 1e6);
-        gauges.segments_cut.set(signed(store.segments_cut.get()));
-        gauges.segments_merged.set(signed(store.merges.get()));
-        gauges.ready.set(i64::from(self.readiness().is_ok()));
-        gauges.partitions_at_risk.set(signed(self.cluster.partitions_at_risk()));
-        gauges.partitions_without_owner.set(signed(self.cluster.partitions_without_owner()));
-        let known = self.cluster.known();
-        let moving = known.placements.values().filter(|placement| !placement.is_settled());
-        gauges.moves.set(signed(moving.count() as u64));
-        let mut counts: BTreeMap<MemberLabels, i64> = BTreeMap::new();
-        for member in known.members.values().filter(|member| member.stands()) {
-            let alive = if member.alive { "true" } else { "false" };
-            let labels = MemberLabels { state: member.state.to_string(), alive };
-            *counts.entry(labels).or_default() += 1;
-        }
-        // A kind of member that there was and is no more is not shown as if it still were.
-        gauges.nodes.clear();
-        for (labels, count) in &counts {
-            gauges.nodes.get_or_create(labels).set(*count);
-        }
-        self.metrics.encode()
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use alluvium_core::time::Time;
 use alluvium_store::Clock;
+use nix::time::ClockId;
 use rand::Rng;
 
 /// What the wall clock says.
@@ -38,6 +39,12 @@ impl Clock for Stopwatch {
     fn elapsed(&self) -> Duration {
         self.0.elapsed()
     }
+}
+
+/// The processor time that the calling thread has used: unlike a stopwatch, it stands still while
+/// others have the processor.
+pub fn thread_time() -> Duration {
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().expect("Linux has this clock").into()
 }
 
 /// A moment, by two clocks of this node: what one of them misses the other one counts.

@@ -23,6 +23,8 @@ use tokio::sync::watch;
 pub use fetch::{FetchError, FetchedCheckpoint, fetch};
 pub use outbox::{Outbox, Outgoing, Queue};
 
+use crate::telemetry::ReplicationMetrics;
+
 /// Members and placements at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct Known {
@@ -47,6 +49,7 @@ pub struct Cluster {
     /// Nodes that say they are about to stop.
     stopping: RwLock<BTreeSet<NodeId>>,
     changed: watch::Sender<u64>,
+    metrics: ReplicationMetrics,
 }
 
 /// Where a node listens for nodes, as this process heard.
@@ -71,7 +74,13 @@ impl Cluster {
             known: ArcSwap::default(),
             owners: RwLock::default(),
             changed: watch::Sender::new(0),
+            metrics: ReplicationMetrics::default(),
         }
+    }
+
+    /// What the replicas of this node count.
+    pub fn metrics(&self) -> &ReplicationMetrics {
+        &self.metrics
     }
 
     /// This node.
@@ -291,16 +300,9 @@ impl Cluster {
         nodes
     }
 
-    /// Who holds a copy of a group beside its voters: in a cluster of two the other node, so that
-    /// each of them can answer everything. Three nodes have replicas that survive a loss instead.
+    /// Who holds a copy of a group beside its voters.
     pub fn learners(&self, placement: &Placement) -> Vec<NodeId> {
-        let known = self.known.load();
-        let standing: Vec<_> = known.members.values().filter(|member| member.stands()).collect();
-        if standing.len() != 2 {
-            return Vec::new();
-        }
-        let stay = standing.into_iter().filter(|member| member.state != MemberState::Leaving);
-        stay.map(|member| member.node).filter(|node| !placement.wanted.contains(node)).collect()
+        placement.learners(&self.known.load().members)
     }
 
     /// Whether a replica of the group is on this node or shall be.

@@ -84,6 +84,8 @@ pub struct Config {
     pub segment_bytes: u64,
     /// Unsealed events older than this are sealed, however few.
     pub segment_age: Duration,
+    /// The view that is made to panic, to see what becomes of it and of the others.
+    pub inject_view_panic: Option<String>,
 }
 
 /// Lets a new machine fetch the certificate of its node.

@@ -1,6 +1,7 @@
 //! Logs and metrics: their names in one place.
 
 mod actors;
+mod replication;
 
 use std::fmt;
 use std::io::IsTerminal;
@@ -18,6 +19,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
 pub use self::actors::{Activity, ActorKind, Roster};
+pub use self::replication::ReplicationMetrics;
 use crate::config::{LogConfig, LogFormat, TracingConfig};
 use crate::tls::Tls;
 use crate::trace::SPANS;
@@ -147,6 +149,12 @@ pub struct Gauges {
     pub partitions_without_owner: Gauge,
     /// Partitions whose replicas are not all where they shall be.
     pub moves: Gauge,
+    /// Entries that the replica furthest behind lacks, of the partitions that this node owns.
+    pub replica_lag_entries: Gauge,
+    /// Events that the part of a view furthest behind has not folded.
+    pub view_lag_events: Gauge,
+    /// Views that are parked in some partition here.
+    pub views_parked: Gauge,
 }
 
 impl fmt::Debug for Metrics {
@@ -157,16 +165,13 @@ impl fmt::Debug for Metrics {
 
 impl Default for Metrics {
     fn default() -> Metrics {
-        Metrics::new(Counter::default())
+        Metrics::new(Counter::default(), ReplicationMetrics::default())
     }
 }
 
 impl Metrics {
-    /// All at zero, but for what [`Traces::dropped`] counts.
-    pub fn new(spans_dropped: Counter) -> Metrics {
-        // From 0.1 ms to about 3 s: below is a lone append on a fast disk, above something is
-        // wrong.
-        let latencies = || Histogram::new(exponential_buckets(0.000_1, 2.0, 16));
+    /// All at zero, but for what [`Traces::dropped`] and the replicas count.
+    pub fn new(spans_dropped: Counter, replication: ReplicationMetrics) -> Metrics {
         let appends = Family::<OutcomeLabels, Counter>::default();
         let appends_by_ok = [false, true].map(|ok| appends.get_or_create(&outcome(ok)).clone());
         let mut metrics = Metrics {
@@ -188,6 +193,7 @@ impl Metrics {
             actors: Roster::default(),
         };
         metrics.register();
+        replication.register(&mut metrics.registry);
         metrics
     }
 
@@ -287,6 +293,11 @@ impl Metrics {
         registry.register("partitions_without_owner", what, ownerless);
         let what = "Partitions whose replicas are not all where they shall be";
         registry.register("moves", what, gauges.moves.clone());
+        let what = "Entries that the replica furthest behind lacks, of partitions owned here";
+        registry.register("replica_lag_entries", what, gauges.replica_lag_entries.clone());
+        let what = "Events that the view furthest behind lacks in one partition";
+        registry.register("view_lag_events", what, gauges.view_lag_events.clone());
+        registry.register("views_parked", "Views parked here", gauges.views_parked.clone());
     }
 
     /// How long certificates last, by file.
@@ -381,6 +392,11 @@ impl Metrics {
             .expect("a string takes all that is written to it");
         text
     }
+}
+
+/// From 0.1 ms to about 3 s: below is a lone append on a fast disk, above something is wrong.
+fn latencies() -> Histogram {
+    Histogram::new(exponential_buckets(0.000_1, 2.0, 16))
 }
 
 fn outcome(ok: bool) -> OutcomeLabels {

@@ -89,6 +89,11 @@ impl Views {
 }
 
 impl ServedView {
+    /// Whether one of its parts waits to be told to go on.
+    pub fn is_parked(&self) -> bool {
+        self.running().any(|part| matches!(part.status().condition, Condition::Parked { .. }))
+    }
+
     /// Its parts that run.
     pub fn running(&self) -> impl Iterator<Item = &Arc<ViewPart>> {
         self.parts.iter().filter_map(|part| part.as_ref().ok())

@@ -120,6 +120,9 @@ impl<M: Machine> ReplicaShell<M> {
         }
         if let Some(change) = effects.role_changed {
             self.cluster.led_by(self.group, change.leader);
+            if change.role == Role::Leader {
+                self.cluster.metrics().elections_won.inc();
+            }
         }
         match effects.writes {
             Some(writes) => {
@@ -175,6 +178,11 @@ impl<M: Machine> ReplicaShell<M> {
         self.replica.is_suspended()
     }
 
+    /// Whether it leads and takes no commands, because another one is about to take over.
+    pub fn hands_over(&self) -> bool {
+        self.replica.hands_over()
+    }
+
     /// Whether its members are not being changed.
     pub fn is_settled(&self) -> bool {
         self.replica.can_checkpoint()
@@ -188,6 +196,12 @@ impl<M: Machine> ReplicaShell<M> {
     /// How far the others are, where this replica leads.
     pub fn progress(&self) -> Vec<Progress> {
         self.replica.progress()
+    }
+
+    /// Entries that the member furthest behind lacks, where this replica leads.
+    pub fn lag(&self) -> u64 {
+        let slowest = self.progress().iter().map(|it| it.matched).min();
+        slowest.map_or(0, |matched| self.status().last_index.0.saturating_sub(matched.0))
     }
 
     /// What to do next so that the group becomes what it shall be. Nothing while there is something

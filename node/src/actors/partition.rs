@@ -379,6 +379,7 @@ impl Handler<Tick> for PartitionActor {
         self.keep_sites(ctx);
         self.step(Input::Tick, ctx);
         self.keep_place(ctx);
+        self.activity.lags(self.shell.lag());
         if self.shell.leads() {
             self.keep_time(ctx);
             self.retain_if_due(ctx);

@@ -2,7 +2,8 @@
 //!
 //! One loop for history and for events as they come: read what follows from the log, fold it, go
 //! on. Each slice is short (see [`pace`]), since all views share the threads of their arbiters,
-//! where reading files is allowed and nothing else runs.
+//! where reading files is allowed and nothing else runs. Checkpoints, and the slices of a costly
+//! view, are made *aside*: on threads that give way to all others, while this actor alone waits.
 //!
 //! Where the log begins behind what the part has folded, because retention had taken events before
 //! this node got its replica, the part begins with what another node keeps of it (see [`history`]).
@@ -29,15 +30,18 @@ use tokio_stream::wrappers::WatchStream;
 
 use super::supervisor::{CaughtUp, Supervisor};
 use super::ticker::Tick;
-use crate::clock::Stopwatch;
+use crate::clock::{self, Stopwatch};
 use crate::contain::contain;
 use crate::grpc::peer::Peers;
 use crate::telemetry::{Activity, ActorKind, Metrics};
-use crate::views::{Condition, Room, ViewPart, reason_of};
-use pace::{CHECKPOINT_TICKS, Pace, is_checkpoint_due};
+use crate::views::{Condition, Room, Taken, ViewPart, reason_of};
+use pace::{CHECKPOINT_TICKS, Pace, is_checkpoint_due, rest_after};
 
 /// After a checkpoint that could not be written: time for someone to make room.
 const WRITE_AGAIN: Duration = Duration::from_secs(5);
+
+/// Where a view panics that is made to: behind some events, so that it has something to lose.
+const INJECTED_PANIC_AT: Offset = Offset(1_000);
 
 /// Messages one part may have waiting: ticks, its own slices and a few orders.
 pub const MAILBOX_MESSAGES_MAX: usize = 64;
@@ -59,6 +63,8 @@ pub struct ViewParts {
     pub view: ViewId,
     /// Whether it has caught up with the log once, in every partition.
     pub is_built: bool,
+    /// Whether it is made to panic, until it is resumed.
+    pub panics: bool,
     /// What it folds into.
     pub part: Arc<ViewPart>,
     /// What it reads.
@@ -97,6 +103,17 @@ pub struct ViewActor {
     /// Events the node had applied at the last tick, and whether there were new ones then.
     applied: (u64, bool),
     activity: Arc<Activity>,
+}
+
+/// What became of some events.
+struct Slice {
+    events: EventBatch,
+    /// The outer error is the message of a panic.
+    folded: Result<Result<Room, FoldError>, String>,
+    /// Since before they were read.
+    watch: Stopwatch,
+    /// Processor time of the fold.
+    cost: Duration,
 }
 
 /// The checkpoint that is on its way into the database.
@@ -159,8 +176,43 @@ impl ViewActor {
             Err(StoreError::Gone { .. }) => return self.lacks_history(ctx),
             Err(error) => return self.park(error.to_string()),
         };
-        match contain(|| self.parts.part.fold(&events)) {
+        let end = events.first.advance(events.rows.num_rows() as u64);
+        let panics = self.parts.panics && (events.first..end).contains(&INJECTED_PANIC_AT);
+        let fold = move |part: &ViewPart| {
+            let before = clock::thread_time();
+            let folded = contain(|| {
+                assert!(!panics, "injected by the key inject_view_panic");
+                part.fold(&events)
+            });
+            Slice { events, folded, watch, cost: clock::thread_time() - before }
+        };
+        if self.pace.is_costly() {
+            self.aside(fold, Self::sliced, ctx);
+        } else {
+            self.sliced(fold(&self.parts.part), ctx);
+        }
+    }
+
+    /// Works on the part on another thread. Nothing else happens to this actor until `then` has the
+    /// result, so that it is as if the work had been done here.
+    fn aside<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&ViewPart) -> T + Send + 'static,
+        then: fn(&mut Self, T, &mut Context<Self>),
+        ctx: &mut Context<Self>,
+    ) {
+        let part = Arc::clone(&self.parts.part);
+        let done = tokio::task::spawn_blocking(move || work(&part)).into_actor(self);
+        ctx.wait(done.map(move |done, actor, ctx| match done {
+            Ok(result) => then(actor, result, ctx),
+            Err(error) => actor.park(error.to_string()),
+        }));
+    }
+
+    fn sliced(&mut self, Slice { events, folded, watch, cost }: Slice, ctx: &mut Context<Self>) {
+        match folded {
             Ok(Ok(room)) => {
+                self.pace.took(events.rows.num_rows(), cost);
                 self.make_room(room, ctx);
                 self.folded(&events, watch.elapsed(), ctx);
             }
@@ -186,16 +238,14 @@ impl ViewActor {
         }
         let building = self.parts.part.status().condition == Condition::Building;
         let (_, ingesting) = self.applied;
-        match self.pace.took(rows, elapsed, building && ingesting) {
-            Some(rest) => {
-                self.scheduled = true;
-                ctx.run_later(rest, |actor, ctx| {
-                    actor.scheduled = false;
-                    actor.schedule(ctx);
-                });
-            }
-            None => self.schedule(ctx),
+        if !(building && ingesting) {
+            return self.schedule(ctx);
         }
+        self.scheduled = true;
+        ctx.run_later(rest_after(elapsed), |actor, ctx| {
+            actor.scheduled = false;
+            actor.schedule(ctx);
+        });
     }
 
     fn caught_up(&mut self) {
@@ -263,12 +313,20 @@ impl ViewActor {
         if self.checkpoint == Written::UnderWay || self.checkpoint == (Written::Not { next }) {
             return;
         }
-        let taken = match contain(|| self.parts.part.checkpoint()) {
-            Ok(Ok(taken)) => taken,
-            Ok(Err(error)) => return self.park(reason_of(&error)),
-            Err(panic) => return self.park(format!("a panic while writing it down: {panic}")),
-        };
         self.checkpoint = Written::UnderWay;
+        let take = |part: &ViewPart| match contain(|| part.checkpoint()) {
+            Ok(taken) => taken.map_err(|error| reason_of(&error)),
+            Err(panic) => Err(format!("a panic while writing it down: {panic}")),
+        };
+        self.aside(take, Self::write_checkpoint, ctx);
+    }
+
+    fn write_checkpoint(&mut self, taken: Result<Taken, String>, ctx: &mut Context<Self>) {
+        let taken = match taken {
+            Ok(taken) => taken,
+            Err(reason) => return self.park(reason),
+        };
+        let next = self.parts.part.status().next;
         let part = Arc::clone(&self.parts.part);
         // The database may wait for its own threads.
         let written = tokio::task::spawn_blocking(move || part.write(&taken).map(|()| taken));
@@ -383,7 +441,9 @@ impl Handler<Tick> for ViewActor {
     fn handle(&mut self, _tick: Tick, ctx: &mut Self::Context) {
         let _turn = self.activity.turn();
         let next = self.parts.part.status().next;
-        self.activity.waits(self.parts.log.view().end.since(next));
+        let lag = self.parts.log.view().end.since(next);
+        self.activity.waits(lag);
+        self.activity.lags(lag);
         let applied = self.parts.metrics.events_applied();
         self.applied = (applied, applied != self.applied.0);
         if !self.parked {
@@ -396,6 +456,7 @@ impl Handler<Resume> for ViewActor {
     type Result = ();
 
     fn handle(&mut self, _resume: Resume, ctx: &mut Self::Context) {
+        self.parts.panics = false;
         if self.parked && !self.history.is_awaited() {
             self.resume(ctx);
         }

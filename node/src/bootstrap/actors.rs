@@ -11,7 +11,7 @@ use alluvium_core::partition::cut::CutPolicy;
 use alluvium_core::replica::{Members, Replica};
 use alluvium_query::views::ViewCompiler;
 use alluvium_query::{Engine, EngineOptions};
-use alluvium_store::Store;
+use alluvium_store::{Store, nice};
 use anyhow::Context;
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
@@ -173,15 +173,15 @@ impl Starting<'_> {
         identity: &NodeIdentity,
         ready: oneshot::Sender<()>,
     ) -> anyhow::Result<Parts> {
-        let (config, store) = (self.config, &self.store);
-        let me = identity.node_id;
+        let (config, store, me) = (self.config, &self.store, identity.node_id);
         let cluster =
             Arc::new(Cluster::new(me, identity.cluster, self.doors.advertised().peer.clone()));
         let (io, tls) = (self.io.handle().clone(), self.doors.tls().clone());
         let peers = Arc::new(Peers::new(cluster.clone(), io, tls));
-        let (outbox, inbox) = (Arc::new(Outbox::default()), Arc::new(Inbox::default()));
+        let outbox = Arc::new(Outbox::new(cluster.metrics().messages_dropped.clone()));
         let dropped = self.traces.as_ref().map(Traces::dropped).unwrap_or_default();
-        let (metrics, streams) = (Arc::new(Metrics::new(dropped)), Arc::new(Streams::default()));
+        let metrics = Arc::new(Metrics::new(dropped, cluster.metrics().clone()));
+        let (inbox, streams) = (Arc::new(Inbox::default()), Arc::new(Streams::default()));
         let (views, link) = (Arc::new(Views::default()), MetaLink::default());
         let compiler = ViewCompiler::new(&engine_options(config))?;
         let arbiter = Arbiter::new();
@@ -307,7 +307,8 @@ fn engine_options(config: &Config) -> EngineOptions {
 
 fn running_views(config: &Config, compiler: &ViewCompiler, served: &Arc<Views>) -> RunningViews {
     let memory = GroupMemory::new(config.memory.group_bytes());
-    RunningViews::new(compiler.clone(), served.clone(), view_threads(), memory)
+    let panics = config.inject_view_panic.clone();
+    RunningViews::new(compiler.clone(), served.clone(), view_threads(), memory, panics)
 }
 
 /// As many as there are cores: on a small machine, views of other partitions go on while one reads
@@ -315,11 +316,23 @@ fn running_views(config: &Config, compiler: &ViewCompiler, served: &Arc<Views>) 
 fn view_threads() -> Vec<ViewThread> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = (0..cores).map(|_| {
-        let arbiter = Arbiter::new();
+        let arbiter = Arbiter::with_tokio_rt(view_runtime);
         let ticker = Ticker::start_in_arbiter(&arbiter.handle(), |_ctx| Ticker::default());
         ViewThread { arbiter: arbiter.handle(), ticker }
     });
     threads.collect()
+}
+
+/// What blocks goes to threads that give way to the arbiter's own: two, so that folds go on while a
+/// checkpoint waits for the database.
+fn view_runtime() -> Runtime {
+    let built = tokio::runtime::Builder::new_current_thread()
+        .max_blocking_threads(2)
+        .thread_name("view-aside")
+        .on_thread_start(|| nice::set(nice::VIEW_ASIDE))
+        .enable_all()
+        .build();
+    built.expect("a node that starts has a descriptor left for a runtime")
 }
 
 fn seal_limits(config: &Config) -> SealLimits {

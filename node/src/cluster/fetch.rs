@@ -75,6 +75,7 @@ async fn fetch_segment(
 ) -> Result<Staging, FetchError> {
     let mut chunks = peers.read_snapshot(from, snapshot, segment.id, there).await?;
     while let Some((at, data)) = chunks.next().await? {
+        peers.cluster().metrics().snapshot_bytes.inc_by(data.len() as u64);
         let written;
         (staging, written) = blocking(move || {
             let written = staging.write(segment.id, at, &data);

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use alluvium_core::ids::NodeId;
 use alluvium_core::replica::Envelope;
 use arc_swap::ArcSwap;
+use prometheus_client::metrics::counter::Counter;
 use tokio::sync::mpsc;
 
 /// Messages that may wait for one node: some for each of a thousand groups.
@@ -18,10 +19,10 @@ const QUEUE_MESSAGES_MAX: usize = 16_384;
 const QUEUE_BYTES_MAX: u64 = 64 << 20;
 
 /// See the module.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Outbox {
     queues: ArcSwap<BTreeMap<NodeId, Queue>>,
-    dropped: AtomicU64,
+    dropped: Counter,
 }
 
 /// The near end of one node's queue.
@@ -39,6 +40,11 @@ pub struct Outgoing {
 }
 
 impl Outbox {
+    /// Without queues.
+    pub fn new(dropped: Counter) -> Outbox {
+        Outbox { queues: ArcSwap::default(), dropped }
+    }
+
     /// Hands messages to their queues; what finds none, or no room, is dropped.
     pub fn send(&self, envelopes: Vec<Envelope>) {
         if envelopes.is_empty() {
@@ -48,7 +54,7 @@ impl Outbox {
         for envelope in envelopes {
             let sent = queues.get(&envelope.to).is_some_and(|queue| queue.push(envelope));
             if !sent {
-                self.dropped.fetch_add(1, Ordering::Relaxed);
+                self.dropped.inc();
             }
         }
     }
@@ -78,11 +84,6 @@ impl Outbox {
     /// The nodes that have a queue.
     pub fn nodes(&self) -> Vec<NodeId> {
         self.queues.load().keys().copied().collect()
-    }
-
-    /// Messages dropped since the start.
-    pub fn dropped(&self) -> u64 {
-        self.dropped.load(Ordering::Relaxed)
     }
 }
 
@@ -134,14 +135,14 @@ mod tests {
 
     #[test]
     fn what_finds_no_room_is_dropped_and_counted() {
-        let outbox = Outbox::default();
+        let outbox = Outbox::new(Counter::default());
         let mut outgoing = outbox.open(NodeId(2));
         let half = usize::try_from(QUEUE_BYTES_MAX / 2).unwrap();
         outbox.send(vec![envelope(2, half), envelope(2, half), envelope(2, 1), envelope(3, 1)]);
-        assert_eq!(outbox.dropped(), 2, "one for want of room, one for want of a queue");
+        assert_eq!(outbox.dropped.get(), 2, "one for want of room, one for want of a queue");
         assert_eq!(outgoing.try_next().unwrap().bytes.len(), half);
         outbox.send(vec![envelope(2, 1)]);
-        assert_eq!(outbox.dropped(), 2, "what was read makes room");
+        assert_eq!(outbox.dropped.get(), 2, "what was read makes room");
         outbox.close(NodeId(2));
         assert_eq!(outbox.nodes(), []);
     }

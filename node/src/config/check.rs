@@ -55,6 +55,7 @@ pub(super) fn check(given: &Given) -> Result<Config, ConfigError> {
         },
         segment_bytes: given.or_default("segment_bytes", parse_segment_bytes)?,
         segment_age: given.or_default("segment_age", parse_segment_age)?,
+        inject_view_panic: given.parse("inject_view_panic", parse_name)?,
     };
     given.check_ports(&config)?;
     let is_auth_required = given.parse("auth", parse_auth)?;

@@ -288,6 +288,13 @@ pub const KEYS: &[Key] = &[
         default: "5m",
         help: "… or when the oldest of them has waited this long: 500ms, 30s, 5m, 1h",
     },
+    Key {
+        name: "inject_view_panic",
+        flag: "inject-view-panic",
+        value_name: Some("VIEW"),
+        default: "",
+        help: "For tests and drills: this view panics at offset 1000, until it is resumed",
+    },
 ];
 
 /// The key of this name, written as in a file.

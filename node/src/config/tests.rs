@@ -79,7 +79,7 @@ fn every_key_of_the_list_is_taken_from_every_place() {
                 jwt_issuer = 'https://i'\njwt_audience = 'a'\njwt_keys = 'https://i/keys'\n\
                 jwt_user_claim = 'upn'\n\
                 log = 'warn,alluvium=debug'\nlog_format = 'json'\nmemory_bytes = 134217728\n\
-                segment_bytes = '1MB'\nsegment_age = '2s'\n\
+                segment_bytes = '1MB'\nsegment_age = '2s'\ninject_view_panic = 'v'\n\
                 [tls]\ncert = 'tc'\nkey = 'tk'\nclient_ca = 'ta'\npeer_cert = 'pc'\n\
                 peer_key = 'pk'\npeer_ca = 'pa'\ncrl = 'r.pem'\n\
                 [tracing]\notlp_endpoint = 'http://c:4317'\nsampling_ratio = 0.25\n\
@@ -129,6 +129,7 @@ fn every_key_of_the_list_is_taken_from_every_place() {
         ("memory_bytes", "128MB"),
         ("segment_bytes", "1MB"),
         ("segment_age", "2000ms"),
+        ("inject_view_panic", "v"),
     ];
     assert_eq!(said.len(), keys::KEYS.len(), "a key is not tried here");
     assert_eq!(load(&flags(said), &Variables::default()).unwrap(), from_file);

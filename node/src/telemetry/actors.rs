@@ -45,12 +45,20 @@ impl Roster {
             state: AtomicU64::new(0),
             turns: AtomicU64::new(0),
             waiting: AtomicU64::new(UNSAID),
+            lag: AtomicU64::new(0),
             restarts: AtomicU64::new(0),
         });
         let mut actors = self.0.lock();
         actors.retain(|actor| actor.strong_count() != 0);
         actors.push(Arc::downgrade(&activity));
         activity
+    }
+
+    /// The most that an actor of this kind has said by [`Activity::lags`].
+    pub fn lag_max(&self, kind: ActorKind) -> u64 {
+        let actors = self.0.lock();
+        let of_kind = actors.iter().filter_map(Weak::upgrade).filter(|actor| actor.kind == kind);
+        of_kind.map(|actor| actor.lag.load(Ordering::Relaxed)).max().unwrap_or(0)
     }
 
     /// All that run, by kind, name and partition.
@@ -75,6 +83,7 @@ pub struct Activity {
     state: AtomicU64,
     turns: AtomicU64,
     waiting: AtomicU64,
+    lag: AtomicU64,
     restarts: AtomicU64,
 }
 
@@ -93,6 +102,11 @@ impl Activity {
     /// So much is taken from the mailbox and not done: requests, or events of a view.
     pub fn waits(&self, count: u64) {
         self.waiting.store(count, Ordering::Relaxed);
+    }
+
+    /// So far behind the log is a view, in events; or the slowest follower of an owner, in entries.
+    pub fn lags(&self, count: u64) {
+        self.lag.store(count, Ordering::Relaxed);
     }
 
     /// It has thrown away what it had in memory, and goes on from what is on disk.

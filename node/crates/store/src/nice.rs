@@ -8,6 +8,9 @@ pub(crate) const LOG_WRITER: i32 = -10;
 /// for a page meanwhile takes little, and goes before them.
 pub const QUERY: i32 = 5;
 
+/// What views do beside their arbiters: checkpoints, and the folds of costly views.
+pub const VIEW_ASIDE: i32 = 10;
+
 /// A flush of the log takes a whole processor for as long as it lasts. Where it falls behind, the
 /// databases make writers wait for it, and it has the processors.
 pub(crate) const FLUSH: i32 = 10;

@@ -127,6 +127,7 @@ struct InFlight {
     rows: Option<RecordBatch>,
     /// In the order of the entry; none where a part has gone on to the next owner.
     parts: Vec<Option<Append>>,
+    proposed: Stopwatch,
 }
 
 impl Appends {
@@ -207,10 +208,11 @@ impl Handler<Append> for PartitionActor {
 }
 
 impl PartitionActor {
-    /// Proposes what waits, as far as the way to disk has room.
+    /// Proposes what waits, as far as the way to disk has room. While the partition is handed over,
+    /// appends wait for whoever owns it afterwards: Raft would refuse them.
     pub(super) fn propose_pending(&mut self, ctx: &mut Context<Self>) {
         let is_suspended = self.is_suspended();
-        if is_suspended || self.appends.pending.is_empty() {
+        if is_suspended || self.shell.hands_over() || self.appends.pending.is_empty() {
             return;
         }
         if !self.shell.leads() {
@@ -253,7 +255,8 @@ impl PartitionActor {
         let request = self.next_request();
         self.shell.follow(trace::log_sync(taken.iter().map(|append| &append.span)));
         let parts = taken.into_iter().map(Some).collect();
-        self.appends.in_flight.insert(request, InFlight { rows, parts });
+        let proposed = Stopwatch::start();
+        self.appends.in_flight.insert(request, InFlight { rows, parts, proposed });
         self.step(Input::Propose { request, command: Command::Append(append).encode() }, ctx);
     }
 
@@ -261,7 +264,11 @@ impl PartitionActor {
     pub(super) fn appended(&mut self, request: Option<RequestId>, appended: &Appended) {
         let in_flight = request.and_then(|request| self.appends.take_proposed(request));
         let (rows, parts) = match in_flight {
-            Some(InFlight { rows, parts }) => (rows, parts),
+            Some(InFlight { rows, parts, proposed }) => {
+                let seconds = proposed.elapsed().as_secs_f64();
+                self.peers.cluster().metrics().commit_seconds.observe(seconds);
+                (rows, parts)
+            }
             None => (None, Vec::new()),
         };
         if appended.first < appended.end {
@@ -405,7 +412,9 @@ mod tests {
         let entries = [vec![append(1), stamped(5), append(1)], vec![stamped(6), stamped(7)]];
         for (request, parts) in (1..).map(RequestId).zip(entries) {
             let parts = parts.into_iter().map(Some).collect();
-            appends.in_flight.insert(request, InFlight { rows: None, parts });
+            appends
+                .in_flight
+                .insert(request, InFlight { rows: None, parts, proposed: Stopwatch::start() });
         }
         let gone = appends.follow();
         let sequences: Vec<_> = gone.iter().filter_map(|it| it.part.producer).collect();

@@ -56,6 +56,8 @@ pub struct RunningViews {
     pub threads: Vec<ViewThread>,
     /// What their groups may take.
     pub memory: Arc<GroupMemory>,
+    /// The view that is made to panic.
+    panics: Option<String>,
     running: BTreeMap<ViewId, Actors>,
 }
 
@@ -66,8 +68,9 @@ impl RunningViews {
         served: Arc<Views>,
         threads: Vec<ViewThread>,
         memory: Arc<GroupMemory>,
+        panics: Option<String>,
     ) -> RunningViews {
-        RunningViews { compiler, served, threads, memory, running: BTreeMap::new() }
+        RunningViews { compiler, served, threads, memory, panics, running: BTreeMap::new() }
     }
 
     /// Takes out the actors of lives that the catalogue has no more.
@@ -248,6 +251,7 @@ impl Supervisor {
         let parts = ViewParts {
             view: view.id,
             is_built: self.held.views.iter().any(is_built),
+            panics: self.views.panics.as_ref() == Some(name),
             part: part.clone(),
             log,
             peers: self.peers.clone(),

@@ -4,14 +4,22 @@
 //! that a slow view delays the others by that much and no more. While it reads history and events
 //! come in, it also rests between slices, so that ingest keeps the cores.
 //!
-//! What has changed is given out in one piece, for which the thread stands still. So views take
-//! turns with it, and one whose groups are mostly new ones, where waiting saves no writing, does it
-//! while they are few.
+//! A view that takes several times as long for an event as most is *costly*: however short its
+//! slices were, there would always be one in the way. It folds aside until it is cheap again, as a
+//! process sinks and rises in a multilevel feedback queue (Corbató et al., 1962).
+//!
+//! What has changed is given out in one piece, for which the view stands still. So views take turns
+//! with it, and one whose groups are mostly new ones, where waiting saves no writing, does it while
+//! they are few.
 
 use std::time::Duration;
 
 /// A slice is meant to take this long.
 const SLICE: Duration = Duration::from_millis(1);
+
+/// The same of a costly view. A thread that gives way still keeps its processor until it rests or
+/// the kernel looks again, which takes milliseconds.
+const SLICE_COSTLY: Duration = Duration::from_micros(250);
 
 /// Rows of the first slice: little enough for a view a hundred times as slow as most.
 const ROWS_FIRST: usize = 256;
@@ -22,6 +30,15 @@ const ROWS_MAX: usize = 65_536;
 /// The share of its thread that a view takes for history while events come in: one part in this
 /// many.
 const HISTORY_SHARE: u32 = 4;
+
+/// Processor time that any slice may take, or each of its events: several times what a count and a
+/// sum by a text need.
+const ALLOWED: Duration = Duration::from_micros(100);
+const ALLOWED_EVENT: Duration = Duration::from_micros(1);
+
+/// A view that has taken so much more than it was allowed is costly. Twice as much is remembered,
+/// so that it does not change sides with each slice.
+const EXCESS_COSTLY: Duration = Duration::from_millis(5);
 
 /// Ticks between two checkpoints: what a crash makes the view fold again.
 pub const CHECKPOINT_TICKS: u32 = 20;
@@ -35,15 +52,21 @@ pub fn is_checkpoint_due(ticks: u32, events: u64, groups_changed: usize) -> bool
     CHECKPOINT_TICKS <= ticks || (GROUPS_SLICE <= groups_changed && mostly_new)
 }
 
+/// How long to rest after a slice of history that took so long, while events come in.
+pub fn rest_after(elapsed: Duration) -> Duration {
+    elapsed * (HISTORY_SHARE - 1)
+}
+
 /// See the module.
 #[derive(Debug)]
 pub struct Pace {
     rows: usize,
+    excess: Duration,
 }
 
 impl Default for Pace {
     fn default() -> Pace {
-        Pace { rows: ROWS_FIRST }
+        Pace { rows: ROWS_FIRST, excess: Duration::ZERO }
     }
 }
 
@@ -53,14 +76,22 @@ impl Pace {
         self.rows
     }
 
-    /// Learns from a slice of so many rows; says how long to rest before the next when it must.
-    pub fn took(&mut self, rows: usize, elapsed: Duration, rests: bool) -> Option<Duration> {
-        let nanos = elapsed.as_nanos().max(1);
-        let fitting = (rows as u128).saturating_mul(SLICE.as_nanos()) / nanos;
+    /// Whether the next slice is folded aside.
+    pub fn is_costly(&self) -> bool {
+        EXCESS_COSTLY < self.excess
+    }
+
+    /// Learns from a slice of so many rows, which took so much processor time.
+    pub fn took(&mut self, rows: usize, cost: Duration) {
+        let allowed = ALLOWED.max(ALLOWED_EVENT * u32::try_from(rows).unwrap_or(u32::MAX));
+        self.excess = (self.excess + cost).saturating_sub(allowed).min(2 * EXCESS_COSTLY);
+        let slice = if self.is_costly() { SLICE_COSTLY } else { SLICE };
+        let fitting = (rows as u128).saturating_mul(slice.as_nanos()) / cost.as_nanos().max(1);
         let fitting = usize::try_from(fitting).unwrap_or(ROWS_MAX);
-        // Down at once, up by doubling: one slice too long is felt by everyone.
-        self.rows = fitting.min(self.rows * 2).clamp(1, ROWS_MAX);
-        rests.then(|| elapsed * (HISTORY_SHARE - 1))
+        // Down at once, up by doubling: one slice too long is felt by everyone. One that was short
+        // for want of events says little: most of its time is what every slice takes.
+        let least = if cost <= slice { self.rows } else { 1 };
+        self.rows = fitting.clamp(least, self.rows * 2).min(ROWS_MAX);
     }
 }
 
@@ -71,18 +102,36 @@ mod tests {
     #[test]
     fn slices_grow_to_a_millisecond_and_shrink_at_once() {
         let mut pace = Pace::default();
-        assert_eq!(pace.took(256, Duration::from_micros(50), false), None);
+        pace.took(256, Duration::from_micros(50));
         assert_eq!(pace.rows(), 512);
         for _ in 0..20 {
             let rows = pace.rows();
-            pace.took(rows, Duration::from_nanos(100 * rows as u64), false);
+            pace.took(rows, Duration::from_nanos(100 * rows as u64));
         }
         assert_eq!(pace.rows(), 10_000);
-        let rest = pace.took(10_000, Duration::from_millis(100), true);
-        assert_eq!(rest, Some(Duration::from_millis(300)));
-        assert_eq!(pace.rows(), 100);
-        pace.took(1, Duration::from_secs(1), false);
+        pace.took(1, Duration::from_micros(30));
+        assert_eq!(pace.rows(), 10_000, "there was one event only");
+        pace.took(10_000, Duration::from_millis(10));
+        assert_eq!(pace.rows(), 1_000);
+        pace.took(1_000, Duration::from_millis(10));
+        assert_eq!(pace.rows(), 25, "it is costly now");
+        pace.took(1, Duration::from_secs(1));
         assert_eq!(pace.rows(), 1);
+    }
+
+    #[test]
+    fn a_view_is_costly_for_as_long_as_its_events_are() {
+        let mut pace = Pace::default();
+        let mut after = |slices, rows, micros| {
+            (0..slices).for_each(|_| pace.took(rows, Duration::from_micros(micros)));
+            pace.is_costly()
+        };
+        assert!(!after(1_000, 10_000, 1_000), "many cheap events");
+        assert!(!after(1_000, 1, 60), "single events");
+        assert!(!after(1, 100, 3_000), "a table that grew, once");
+        assert!(after(1_000, 100, 1_000));
+        assert!(after(5, 1, 20), "single events in between");
+        assert!(!after(2, 10_000, 1_000));
     }
 
     #[test]
