@@ -362,8 +362,7 @@ def main():
     strangers()
     with sync_playwright() as playwright:
         program = shutil.which("chromium")
-        # Root has no sandbox; the pages are the node's own.
-        browser = playwright.chromium.launch(executable_path=program, args=["--no-sandbox"])
+        browser = playwright.chromium.launch(executable_path=program)
         context = browser.new_context(viewport={"width": 1280, "height": 800}, locale="en-US")
         console, other = Console(context), Console(context)
         empty_pages(console)

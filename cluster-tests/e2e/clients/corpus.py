@@ -1,6 +1,6 @@
-"""The SQL corpus and the examples' questions over the PostgreSQL protocol and Arrow Flight SQL.
+"""The SQL corpus and the examples' questions over the PostgreSQL protocol, Flight SQL and gRPC.
 
-Usage: corpus.py PG HTTP FLIGHT, each HOST:PORT of one node without streams. Loads all examples, each
+Usage: corpus.py PG HTTP FLIGHT, each HOST:PORT of a cluster without streams. Loads all examples, each
 kind of file through another door, then compares every answer with the stored ones, which are
 DuckDB's. Exits with 0 when all are equal.
 """
@@ -16,6 +16,7 @@ import tomllib
 import urllib.request
 
 import adbc_driver_flightsql.dbapi as dbapi
+import grpc
 import psycopg
 import pyarrow
 import pyarrow.parquet
@@ -24,6 +25,9 @@ PG, HTTP, FLIGHT = sys.argv[1:4]
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 CORPUS = ROOT / "node/crates/query/slt"
 EXAMPLES = ROOT / "examples"
+
+sys.path.append(str(ROOT / "proto/python"))
+import rides  # noqa: E402  (there once its folder is known)
 
 # Lines of one request over HTTP.
 LINES = 20_000
@@ -103,24 +107,27 @@ def microseconds(table):
     return table.cast(pyarrow.schema(fields), safe=False)
 
 
-def doors(pg, flight):
+def doors(pg, flight, channel):
     def ask_pg(sql, binary):
         with pg.cursor(binary=binary) as cur:
             cur.execute(sql)
             names = [column.name for column in cur.description]
             return names, cur.fetchall()
 
+    def rows_of(table):
+        columns = [column.to_pylist() for column in microseconds(table).columns]
+        return table.column_names, list(zip(*columns))
+
     def ask_flight(sql):
         with flight.cursor() as cur:
             cur.execute(sql)
-            table = microseconds(cur.fetch_arrow_table())
-            columns = [column.to_pylist() for column in table.columns]
-            return table.column_names, list(zip(*columns))
+            return rows_of(cur.fetch_arrow_table())
 
     return {
         "postgres, text": lambda sql: ask_pg(sql, False),
         "postgres, binary": lambda sql: ask_pg(sql, True),
         "flight": ask_flight,
+        "grpc": lambda sql: rows_of(rides.query(channel, sql)),
     }
 
 
@@ -150,13 +157,14 @@ def main():
     host, port = PG.rsplit(":", 1)
     pg = psycopg.connect(host=host, port=port, user="corpus", autocommit=True)
     flight = dbapi.connect(f"grpc://{FLIGHT}", autocommit=True)
+    channel = grpc.insecure_channel(FLIGHT)
     load(pg, flight)
     differences, count = [], 0
     for where, sql, is_sorted, wanted in records():
         if wanted is None:
             pg.execute(sql)
             continue
-        for door, ask in doors(pg, flight).items():
+        for door, ask in doors(pg, flight, channel).items():
             count += 1
             try:
                 _, rows = ask(sql)

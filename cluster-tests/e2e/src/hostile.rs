@@ -120,8 +120,18 @@ async fn node(certificates: &Path) -> Result<Node> {
     Node::start(options.flag("--name").flag("n1")).await
 }
 
-/// Asks one question after the other; every sixteenth over a new connection, whose making counts.
+/// Asks from a thread of its own: among the attackers' tasks it would wait for them, not the node.
 async fn ask(addresses: &Addresses, length: Duration) -> Result<Latencies> {
+    let addresses = addresses.clone();
+    let asked = tokio::task::spawn_blocking(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(ask_here(&addresses, length))
+    });
+    asked.await?
+}
+
+/// Asks one question after the other; every sixteenth over a new connection, whose making counts.
+async fn ask_here(addresses: &Addresses, length: Duration) -> Result<Latencies> {
     let mut latencies = Latencies::default();
     let begun = Instant::now();
     let mut client = Client::connect(&addresses.client).await?;

@@ -117,7 +117,9 @@ impl Namespaces {
         }
         let base = format!("{PREFIX}{}x{number}", std::process::id());
         let bridge = format!("{base}b");
-        ip(&["link", "add", &bridge, "type", "bridge"])?;
+        // Without a hardware address of its own a bridge takes the lowest of its cables: when a
+        // node is added, the others would go on sending to one that is gone.
+        ip(&["link", "add", &bridge, "address", "02:00:00:00:00:01", "type", "bridge"])?;
         // From here on, dropping it deletes the bridge.
         let mut namespaces = Namespaces { base, net: 0, nodes: 0 };
         namespaces.net = namespaces.choose_net()?;

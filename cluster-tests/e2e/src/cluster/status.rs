@@ -53,6 +53,13 @@ pub async fn get(address: &str, path: &str) -> Result<String> {
     Ok(answer)
 }
 
+/// The value of a metric without labels, at an HTTP port.
+pub async fn metric(address: &str, name: &str) -> Result<f64> {
+    let text = get(address, "/metrics").await?;
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    Ok(value.with_context(|| format!("there is no metric {name}"))?.parse()?)
+}
+
 /// What `system.partitions` says in place of a state of a partition that other nodes hold.
 const ELSEWHERE: &str = "on other nodes";
 
@@ -115,6 +122,27 @@ impl Cluster {
         poll(wait_max, async || Ok(Some(self.agreed(stream, partitions).await?)))
             .await
             .with_context(|| format!("wait for the owners of {stream}"))
+    }
+
+    /// Waits until every node that runs could be stopped: each group has its replicas.
+    pub async fn wait_replicated(&self, wait_max: Duration) -> Result<()> {
+        for node in self.running() {
+            let is_safe = async || {
+                let said = get(&self.addresses(node).http, "/restart-risk").await?;
+                anyhow::ensure!(said.starts_with("HTTP/1.1 200"), "{said}");
+                Ok(Some(()))
+            };
+            poll(wait_max, is_safe).await.with_context(|| self.name(node))?;
+        }
+        Ok(())
+    }
+
+    /// Has a node hand over everything it owns, and then take its share again.
+    pub async fn drain_and_activate(&self, node: usize) -> Result<()> {
+        for verb in ["drain", "activate"] {
+            self.command(node, &["node", verb, &self.name(node)]).await?;
+        }
+        Ok(())
     }
 
     /// Of each partition the nodes that have a vote in it.

@@ -1,6 +1,6 @@
-//! Real clients of other makers against a node: psycopg, SQLAlchemy, pandas, the ADBC driver for
-//! Flight SQL, pyarrow, the exporters of OpenTelemetry and psql. A browser on the console is run by
-//! hand (`clients/console.py`).
+//! Real clients of other makers against three nodes: psycopg, SQLAlchemy, pandas, JDBC, the ADBC
+//! driver for Flight SQL, pyarrow, gRPC for Python, the exporters of OpenTelemetry and psql; and a
+//! browser on the console.
 //!
 //! The programs are in `clients/`. Their Python is the one in `clients-venv` beside the folder of
 //! build results, which `cargo xtask test` makes; where it is missing, this is left out and said.
@@ -70,14 +70,31 @@ async fn with_node(test: impl AsyncFnOnce(&Addresses) -> Result<()>) -> Result<(
     test(&addresses).await
 }
 
+async fn three_nodes() -> Result<Cluster> {
+    let cluster = Cluster::start_on_loopback(3, &[]).await?;
+    cluster.wait_replicated(RUN_MAX).await?;
+    Ok(cluster)
+}
+
+/// At a node that did not begin the cluster.
+async fn with_cluster(test: impl AsyncFnOnce(&Addresses) -> Result<()>) -> Result<()> {
+    let cluster = three_nodes().await?;
+    test(cluster.addresses(2)).await
+}
+
+async fn is_installed(program: &str) -> bool {
+    let said = Command::new(program).arg("--version").output().await;
+    said.is_ok_and(|said| said.status.success())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_postgres_protocol() -> Result<()> {
-    with_node(async |at| run("postgres.py", &[&at.pg]).await).await
+    with_cluster(async |at| run("postgres.py", &[&at.pg]).await).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn flight_sql() -> Result<()> {
-    with_node(async |at| run("flight.py", &[&at.client]).await).await
+    with_cluster(async |at| run("flight.py", &[&at.client]).await).await
 }
 
 /// The rows of a stream in a part for each node that owns some of them.
@@ -89,12 +106,12 @@ async fn flight_sql_on_two_nodes() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn http() -> Result<()> {
-    with_node(async |at| run("web.py", &[&at.http]).await).await
+    with_cluster(async |at| run("web.py", &[&at.http]).await).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn opentelemetry() -> Result<()> {
-    with_node(async |at| run("otlp.py", &[&at.client, &at.http]).await).await
+    with_cluster(async |at| run("otlp.py", &[&at.client, &at.http]).await).await
 }
 
 /// Debian's place for the driver (libpostgresql-jdbc-java).
@@ -102,36 +119,69 @@ const JDBC: &str = "/usr/share/java/postgresql.jar";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_jdbc_driver() -> Result<()> {
-    let has_java = Command::new("java").arg("-version").stderr(Stdio::null()).status().await;
-    if !has_java.is_ok_and(|status| status.success()) || !Path::new(JDBC).is_file() {
+    if !is_installed("java").await || !Path::new(JDBC).is_file() {
         skip("jdbc.py: no java, or no driver (default-jre-headless, libpostgresql-jdbc-java)");
         return Ok(());
     }
-    with_node(async |at| run("jdbc.py", &[&at.pg, JDBC]).await).await
+    with_cluster(async |at| run("jdbc.py", &[&at.pg, JDBC]).await).await
 }
 
-/// Every answer of the SQL corpus, by two protocols.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_sql_corpus() -> Result<()> {
+async fn the_example_in_python() -> Result<()> {
+    with_cluster(async |at| run("generated.py", &[&at.client]).await).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_console_in_a_browser() -> Result<()> {
+    if !is_installed("chromium").await {
+        skip("console.py: chromium is not installed");
+        return Ok(());
+    }
+    let pictures = tempfile::tempdir()?;
+    let into = pictures.path().to_string_lossy();
+    with_node(async |at| run("console.py", &[&at.http, &at.pg, &at.client, &into]).await).await
+}
+
+/// Every answer of the SQL corpus, by three protocols.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sql_corpus_on_one_node() -> Result<()> {
     with_node(async |at| run("corpus.py", &[&at.pg, &at.http, &at.client]).await).await
+}
+
+/// The same with each protocol at another node, while one node after the other hands over what it
+/// owns. Nothing is tried again.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sql_corpus_on_three_nodes_whose_owners_change() -> Result<()> {
+    let cluster = three_nodes().await?;
+    let at = |node| cluster.addresses(node);
+    let doors = [at(0).pg.as_str(), &at(1).http, &at(2).client];
+    let drain = async {
+        for node in (0..3).cycle() {
+            cluster.drain_and_activate(node).await?;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        compared = run("corpus.py", &doors) => compared,
+        failed = drain => failed,
+    }
 }
 
 /// All 22, beside DuckDB, over tables that the generator made; `cargo xtask bench tpch` has larger
 /// ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_queries_of_tpc_h() -> Result<()> {
-    with_node(async |at| run("tpch.py", &[&at.client]).await).await
+    with_cluster(async |at| run("tpch.py", &[&at.client]).await).await
 }
 
 /// What people type into psql.
 #[tokio::test(flavor = "multi_thread")]
 async fn psql_shows_what_there_is() -> Result<()> {
-    let is_there = Command::new("psql").arg("--version").stdout(Stdio::null()).status().await;
-    if !is_there.is_ok_and(|status| status.success()) {
+    if !is_installed("psql").await {
         skip("psql is not installed (postgresql-client)");
         return Ok(());
     }
-    with_node(async |at| {
+    with_cluster(async |at| {
         let (host, port) = at.pg.rsplit_once(':').context("an address has a port")?;
         let script = "CREATE STREAM rides (id BIGINT NOT NULL, cost NUMERIC(8, 2)); \
                       CREATE MATERIALIZED VIEW costs AS SELECT id, sum(cost) AS cost FROM rides \

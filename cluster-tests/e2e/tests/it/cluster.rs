@@ -76,11 +76,20 @@ async fn a_cut_link_is_silent_until_it_heals() {
     ask(Side::Near).await.unwrap();
 }
 
-/// More of them, and over five nodes, by `cargo xtask chaos cluster`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_go_through_each_fault() {
+    go_through_each_fault(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn five_nodes_go_through_each_fault() {
+    go_through_each_fault(5).await;
+}
+
+/// More rounds by `cargo xtask chaos cluster`.
+async fn go_through_each_fault(nodes: usize) {
     let begun = Instant::now();
-    let mut report = chaos(3, &FAULTS, 1).await;
+    let mut report = chaos(nodes, &FAULTS, 1).await;
     eprintln!("{}", report.tables(SEED, begun.elapsed()));
     let seen = |fault: &Fault| report.faults.get(fault).map(|report| report.rounds);
     // What cuts links is left out where there are no namespaces, and was said to be.
@@ -166,11 +175,7 @@ async fn nodes_that_all_come_back_at_new_addresses_find_each_other() {
     client.query("CREATE STREAM s (n BIGINT) WITH (partitions = 1)").await.unwrap();
     client.query("INSERT INTO s VALUES (1)").await.unwrap();
     // From when on no node has the catalogue or the stream to itself.
-    let is_spread = async || {
-        let said = status::get(&cluster.addresses(0).http, "/restart-risk").await?;
-        anyhow::Ok(said.starts_with("HTTP/1.1 200").then_some(()))
-    };
-    status::poll(WAIT_MAX, is_spread).await.unwrap();
+    cluster.wait_replicated(WAIT_MAX).await.unwrap();
     for node in 0..3 {
         cluster.kill(node).await.unwrap();
     }

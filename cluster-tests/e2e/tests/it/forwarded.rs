@@ -6,7 +6,7 @@ use std::time::Duration;
 use cluster_e2e::client::Client;
 use cluster_e2e::cluster::{Cluster, status};
 use tokio::task::JoinSet;
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// What is not there by then is not coming.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -15,16 +15,8 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const CLIENTS: i64 = 16;
 const ROWS: i64 = 50;
 
-/// Inserts a row. A new owner that is just handing the partition over says that it is busy: then
-/// nothing is appended, and trying again is safe.
 async fn insert(client: &Client, n: i64) -> Result<(), Status> {
-    loop {
-        match client.query(&format!("INSERT INTO s VALUES ({n})")).await {
-            Ok(_) => return Ok(()),
-            Err(status) if status.code() == Code::ResourceExhausted => {}
-            Err(status) => return Err(status),
-        }
-    }
+    client.query(&format!("INSERT INTO s VALUES ({n})")).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

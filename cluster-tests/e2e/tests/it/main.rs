@@ -23,6 +23,7 @@ mod forwarded;
 mod hostile;
 mod kill;
 mod lost_worker;
+mod members;
 mod owners;
 mod producers;
 mod single;
@@ -32,6 +33,7 @@ mod telemetry;
 mod traces;
 mod trouble;
 mod view_lives;
+mod view_trouble;
 mod views;
 mod views_without_sql;
 

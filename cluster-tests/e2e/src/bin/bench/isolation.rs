@@ -1,5 +1,5 @@
-//! Views beside views that misbehave: one that fails, one with a group for every event, one that is
-//! a hundred times slower than others. How fresh the rest of twenty stay is measured with and
+//! Views beside views that misbehave: one that panics, one with a group for every event, one that
+//! is a hundred times slower than others. How fresh the rest of twenty stay is measured with and
 //! without the three, each time over a stream and views of its own.
 
 use std::time::Duration;
@@ -25,9 +25,9 @@ const KEYS_LAST: &str = "service, method, status";
 /// many.
 const GAP: Duration = Duration::from_millis(5);
 
-/// Fails on every event, and stops before the first.
-const FAILING: &str = "CREATE MATERIALIZED VIEW failing WITH (on_error = 'park') AS \
-    SELECT host, sum(bytes / (status - status)) AS n FROM events GROUP BY host";
+/// The node is told to make it panic.
+const FAILING: &str = "CREATE MATERIALIZED VIEW failing AS \
+    SELECT host, sum(bytes) AS n FROM events GROUP BY host";
 
 /// Keeps a group for nearly every event.
 const WIDE: &str = "CREATE MATERIALIZED VIEW wide AS \
@@ -52,7 +52,8 @@ pub async fn run(options: &ViewsOptions) -> Result<Table> {
     let head = ["views", "samples", "p50 ms", "p99 ms", "p99 of those alone"];
     let title = format!("Freshness of {PLAIN} views at {:.0} events a second", options.rate);
     let mut table = Table::new(title, &head);
-    let node = Node::start(NodeOptions::default()).await?;
+    let panicking = NodeOptions::default().set("ALLUVIUM_INJECT_VIEW_PANIC", "failing");
+    let node = Node::start(panicking).await?;
     let (mut alone, mut together) = (Latencies::default(), Latencies::default());
     for repetition in 1..=options.repeat {
         let mut one = measured(&node, options, Company::None).await?;

@@ -70,9 +70,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> anyhow::Result<()> {
     let what = Arguments::parse().what;
-    // Single events need no more than one thread to send, and several would spend their time on
-    // waking each other.
-    let mut runtime = if matches!(what, What::Single(_)) {
+    // Single events and lookups need no more than one thread to send, and several would spend their
+    // time on waking each other.
+    let mut runtime = if matches!(what, What::Single(_) | What::Lookups(_)) {
         tokio::runtime::Builder::new_current_thread()
     } else {
         tokio::runtime::Builder::new_multi_thread()

@@ -20,7 +20,8 @@ pub async fn run(options: &ClusterOptions) -> Result<()> {
     let head = ["who joins", "MB", "seconds", "MB/s"];
     let title = "Nodes join, until they hold a replica of everything";
     let mut table = Table::new(title, &head);
-    let mut cluster = Cluster::start_on_loopback(1, &[]).await?;
+    // What tails hold after the load is sealed by age: soon, where a live node would wait.
+    let mut cluster = Cluster::start_on_loopback(1, &[("ALLUVIUM_SEGMENT_AGE", "5s")]).await?;
     let client = cluster.client(0).await?;
     client.query(&create_noise_stream(STREAM, PARTITIONS)).await?;
     let rows = (options.moved_mib << 20) / u64::try_from(NOISE_BYTES)?;
