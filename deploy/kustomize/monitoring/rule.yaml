@@ -76,3 +76,10 @@ spec:
           annotations:
             summary: "A sync of {{ $labels.instance }}'s disk takes {{ $value | humanizeDuration }}"
             description: "Appends wait for it: this disk is too slow, or shared with too much."
+        - alert: AlluviumViewParked
+          expr: alluvium_views_parked > 0
+          for: 2m
+          labels: { severity: warning }
+          annotations:
+            summary: "A view folds no more events on {{ $labels.instance }}"
+            description: "system.views says which, and why. Retention keeps what it has not folded."
