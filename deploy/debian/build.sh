@@ -49,7 +49,7 @@ Architecture: $architecture
 Maintainer: The Alluvium developers <alluvium@example.org>
 Section: database
 Priority: optional
-Installed-Size: $(du -sk "$tree" | cut -f1)
+Installed-Size: $(du -sk --apparent-size "$tree" | cut -f1)
 Depends: adduser, libc6 (>= 2.36), libgcc-s1 (>= 12), libstdc++6 (>= 12)
 Recommends: ca-certificates
 Description: streams of events, and SQL over them
