@@ -114,6 +114,10 @@ pub enum Event {
     AckedInTwoZones,
     /// A batch refused because voters of one zone alone were reached.
     ZoneMissing,
+    /// A replica that hibernates had a slow tick.
+    SlowTick,
+    /// The leader of a replica that hibernates went down.
+    LeaderLostInHibernation,
     /// A group came to have voters in one zone alone.
     VotersInOneZone,
     /// A zone lost its power: all its nodes died at once.
@@ -202,7 +206,9 @@ impl Event {
     ];
 
     /// What happens to a whole cluster.
-    pub const OF_CLUSTER: [Event; 63] = [
+    pub const OF_CLUSTER: [Event; 65] = [
+        Event::SlowTick,
+        Event::LeaderLostInHibernation,
         Event::LeaderElected,
         Event::Crash,
         Event::CrashAtWrite,

@@ -17,7 +17,7 @@ mutants: ack-before-sync vote-not-synced duplicate-not-recognised truncate-too-e
          leave-joint-skipped removed-log-forgotten majority-enough
 of a cluster: catalogue-alone-removes no-learners former-owner-believed owner-not-asked
          token-drawn-again nobody-plans moved-overlooked ack-before-sync
-         duplicate-not-recognised identity-reused zones-untold";
+         duplicate-not-recognised identity-reused zones-untold silence-overlooked";
 
 /// From so many seeds on, everything that can happen must have happened.
 const COVERAGE_SEEDS_MIN: u64 = 100;

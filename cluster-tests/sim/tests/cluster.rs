@@ -98,3 +98,8 @@ fn zones_that_replicas_do_not_know_of_are_caught() {
 fn an_identity_used_again_is_caught() {
     caught(Twist::IdentityReused, 20, &["ProgressNeverGoesBack", "OneVotePerTerm"]);
 }
+
+#[test]
+fn a_silent_node_that_wakes_nobody_is_caught() {
+    caught(Twist::SilenceOverlooked, 100, &["Converges"]);
+}

@@ -8,8 +8,8 @@
 //! Reading order: [`plan`] (what a seed draws), [`hosted`] (the machines), [`node`], [`disk`],
 //! `shell` (what a node does with a replica), `catalogue` (what it does with the catalogue),
 //! `place` (what an owner does about its group's place), `removal`, `serve` and `clients`,
-//! `admin`, `faults`, `zones`, `network`, `checks` (what nobody alone can see), `rest` (when all is
-//! done), [`twist`] (being wrong on purpose).
+//! `admin`, `faults`, `zones`, `network`, `hibernation`, `checks` (what nobody alone can see),
+//! `rest` (when all is done), [`twist`] (being wrong on purpose).
 
 mod admin;
 mod catalogue;
@@ -18,6 +18,7 @@ mod checks;
 mod clients;
 pub mod disk;
 mod faults;
+mod hibernation;
 pub mod hosted;
 mod network;
 pub mod node;
@@ -210,6 +211,7 @@ impl Cluster {
     pub fn new(seed: u64, twist: Option<Twist>, keep_all: bool) -> Result<Cluster, Violation> {
         let mut chance = Chance::new(seed);
         let plan = zones::draw(seed, Plan::draw(&mut chance));
+        let plan = Plan { idle_ticks_max: Some(hibernation::idle_ticks_max(seed)), ..plan };
         let mut cluster = Cluster {
             now: 0,
             agenda: Agenda::default(),

@@ -118,6 +118,7 @@ impl Cluster {
             return Ok(());
         }
         self.trace.line(self.now, format_args!("{group} {envelope}"));
+        self.node(to).silence.heard(from);
         self.feed(to, group, Input::Message(envelope))
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use alluvium_core::ids::{GroupId, Index, NodeId, RequestId};
 use alluvium_core::meta::{Meta, MetaCommand, NodeReport};
-use alluvium_core::replica::{Fetch, Replica, Role, Sites};
+use alluvium_core::replica::{Fetch, Replica, Role, Silence, Sites};
 
 use super::disk::Disk;
 use super::hosted::Hosted;
@@ -118,6 +118,8 @@ pub struct Slot {
     pub has_led: bool,
     /// What it was told last of where nodes stand.
     pub sites: Sites,
+    /// Ticks for which it has hibernated under a leader that is down.
+    pub orphaned: u32,
 }
 
 /// A node.
@@ -146,6 +148,10 @@ pub struct Node {
     pub skew: u64,
     /// Length of its ticks.
     pub tick: u64,
+    /// How many it has had.
+    pub ticks: u32,
+    /// Whom it hears.
+    pub silence: Silence,
     /// Its replicas.
     pub slots: BTreeMap<GroupId, Slot>,
     /// Who waits.
@@ -179,6 +185,8 @@ impl Node {
             disk: Disk::default(),
             skew: 0,
             tick: 0,
+            ticks: 0,
+            silence: Silence::default(),
             slots: BTreeMap::new(),
             requests: BTreeMap::new(),
             readiness: Readiness::Unknown,
@@ -194,6 +202,7 @@ impl Node {
         self.up = false;
         self.boot += 1;
         self.paused_until = 0;
+        self.silence = Silence::default();
         self.slots.clear();
         self.requests.clear();
         self.readiness = Readiness::Unknown;

@@ -98,6 +98,8 @@ pub struct Plan {
     pub read_every: u64,
     /// Where nodes stand.
     pub zones: Zones,
+    /// After how many idle ticks partitions hibernate.
+    pub idle_ticks_max: Option<u32>,
 }
 
 /// The zones of a run.
@@ -128,8 +130,7 @@ impl Plan {
         let crash_at_checkpoint = maybe(10, 60);
         let pause_every = maybe(3 * SECOND, 12 * SECOND);
         let slow_sync = maybe(1, 20);
-        let skew = maybe(MILLI, 2 * SECOND);
-        let drift = maybe(1, 80);
+        let (skew, drift) = (maybe(MILLI, 2 * SECOND), maybe(1, 80));
         let client_loss = maybe(1, 60);
         let reopen_every = maybe(4 * SECOND, 15 * SECOND);
         let lose_every = maybe(5 * SECOND, 20 * SECOND);
@@ -180,6 +181,7 @@ impl Plan {
             reopen_every,
             read_every: chance.between(50 * MILLI, 300 * MILLI),
             zones: Zones::default(),
+            idle_ticks_max: None,
         }
     }
 }

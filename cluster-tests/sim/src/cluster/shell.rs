@@ -60,7 +60,10 @@ impl Cluster {
             survive,
             acked: None,
         });
-        let retained_bytes_max = self.plan.retained;
+        let mut config = ReplicaConfig::new(group, id, seed);
+        config.retained_bytes_max = self.plan.retained;
+        config.idle_ticks_max = self.plan.idle_ticks_max.filter(|_| group != GroupId::META);
+        config.sites = sites.clone();
         let node = self.node(id);
         let known = node.disk.groups.contains_key(&group);
         let blank = Hosted::blank(group, forgetful);
@@ -71,9 +74,6 @@ impl Cluster {
         if let Hosted::Catalogue(catalogue) = &mut machine {
             catalogue.overlooks_moves = overlooks;
         }
-        let mut config = ReplicaConfig::new(group, id, seed);
-        config.retained_bytes_max = retained_bytes_max;
-        config.sites = sites.clone();
         let replica =
             Replica::new(config, machine, stored.restored()).map_err(|error| refused(&error))?;
         let members = replica.members();
@@ -88,6 +88,7 @@ impl Cluster {
             asks: 0,
             has_led: false,
             sites,
+            orphaned: 0,
         };
         node.slots.insert(group, slot);
         let shall = node.meta().and_then(|meta| meta.placement(group)).map(|it| it.leader);
@@ -117,8 +118,9 @@ impl Cluster {
         let node = self.node(id);
         let (tick, groups) = (node.tick, node.groups());
         self.after(tick, Happening::Tick(id, boot));
+        self.listen(id)?;
         for group in groups {
-            self.feed(id, group, Input::Tick)?;
+            self.tick_replica(id, group)?;
             if !self.running(id, boot) {
                 return Ok(());
             }

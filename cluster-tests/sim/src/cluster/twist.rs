@@ -27,11 +27,13 @@ pub enum Twist {
     IdentityReused,
     /// Replicas are not told which zones nodes stand in.
     ZonesUntold,
+    /// Replicas that hibernate are not told of a node that has fallen silent.
+    SilenceOverlooked,
 }
 
 impl Twist {
     /// All of them.
-    pub const ALL: [Twist; 11] = [
+    pub const ALL: [Twist; 12] = [
         Twist::CatalogueAloneRemoves,
         Twist::NoLearners,
         Twist::FormerOwnerBelieved,
@@ -43,6 +45,7 @@ impl Twist {
         Twist::DuplicateNotRecognised,
         Twist::IdentityReused,
         Twist::ZonesUntold,
+        Twist::SilenceOverlooked,
     ];
 
     /// The name on the command line.
@@ -60,6 +63,7 @@ impl Twist {
             Twist::DuplicateNotRecognised => "duplicate-not-recognised",
             Twist::IdentityReused => "identity-reused",
             Twist::ZonesUntold => "zones-untold",
+            Twist::SilenceOverlooked => "silence-overlooked",
         }
     }
 

@@ -38,6 +38,8 @@ pub struct ReplicaConfig {
     pub election_ticks: Range<u32>,
     /// Ticks between two heartbeats of a leader.
     pub heartbeat_ticks: u32,
+    /// Ticks in which nothing happens before a leader lets its group hibernate; never without.
+    pub idle_ticks_max: Option<u32>,
     /// Size of the log kept in memory, beyond what a checkpoint needs, for members that are alive
     /// and behind. Who is further behind must fetch a checkpoint.
     pub retained_bytes_max: u64,
@@ -50,6 +52,9 @@ impl ReplicaConfig {
     /// a node that leads hundreds of groups with a slow member.
     pub const RETAINED_BYTES_MAX: u64 = 16 << 20;
 
+    /// Longer than the longest election timeout: by then a leader knows who is not there.
+    pub const IDLE_TICKS_MAX: u32 = 30;
+
     /// With ticks of 100 ms in mind: a new leader about 1 to 2 s after the old one died.
     #[must_use]
     pub fn new(group: GroupId, node: NodeId, seed: u64) -> ReplicaConfig {
@@ -59,6 +64,7 @@ impl ReplicaConfig {
             seed,
             election_ticks: 10..20,
             heartbeat_ticks: 3,
+            idle_ticks_max: None,
             retained_bytes_max: Self::RETAINED_BYTES_MAX,
             sites: Sites::Any,
         }

@@ -55,6 +55,9 @@ impl fmt::Display for PeerMessage {
         if heartbeat && !self.context.is_empty() {
             write!(f, " for a read")?;
         }
+        if heartbeat && index.0 != 0 {
+            write!(f, ", hibernate at {}", index.0)?;
+        }
         Ok(())
     }
 }

@@ -58,6 +58,8 @@ pub enum Input {
     Persisted(Persisted),
     /// One unit of time went by.
     Tick,
+    /// [`super::SLOW_TICK_TICKS`] of them went by. Only a replica that hibernates needs it.
+    SlowTick,
     /// Stand for election now instead of waiting for the timeout.
     Campaign,
     /// A checkpoint at `through` or later is durable: the log up to there may go.
@@ -65,7 +67,7 @@ pub enum Input {
         /// Last index to drop.
         through: Index,
     },
-    /// Messages to this node are not getting through.
+    /// Messages to this node are not getting through, or none come from it ([`super::Silence`]).
     Unreachable {
         /// The node.
         node: NodeId,
@@ -91,6 +93,7 @@ impl Input {
             | Input::Message(_)
             | Input::Persisted(_)
             | Input::Tick
+            | Input::SlowTick
             | Input::Campaign
             | Input::Truncate { .. }
             | Input::Unreachable { .. }

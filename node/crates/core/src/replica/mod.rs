@@ -20,6 +20,7 @@ mod entry;
 mod fetch;
 #[cfg(test)]
 mod fuzz;
+mod hibernation;
 mod input;
 mod log;
 mod machine;
@@ -31,6 +32,7 @@ mod promises;
 mod raft;
 mod reads;
 mod round;
+mod silence;
 mod sites;
 mod status;
 mod steps;
@@ -41,10 +43,12 @@ pub use effects::{
     Applied, Durable, Effects, Fetch, Held, Reply, Role, RoleChange, Stopped, Writes,
 };
 pub use entry::{Checkpoint, EntryKind, Envelope, HardState, LogEntry, LogPosition, Restored};
+pub use hibernation::SLOW_TICK_TICKS;
 pub use input::{Input, Persisted};
 pub use machine::{CorruptCheckpoint, CorruptCommand, Machine};
 pub use members::Members;
 pub use message::InvalidMessage;
+pub use silence::Silence;
 pub use sites::Sites;
 pub use status::{Progress, Status};
 pub use steps::{Goal, Step, lets_go, next_step};
@@ -52,6 +56,7 @@ pub use steps::{Goal, Step, lets_go, next_step};
 use bytes::Bytes;
 
 use self::fetch::Fetching;
+use self::hibernation::Hibernation;
 use self::message::{MessageKind, PeerMessage};
 use self::outstanding::Outstanding;
 use self::pending::{Pending, Purpose};
@@ -68,6 +73,8 @@ pub struct Replica<M> {
     node: NodeId,
     /// How long a read attempt, or a command of a former term, may go without an answer.
     answer_ticks_max: u32,
+    idle_ticks_max: Option<u32>,
+    hibernation: Hibernation,
     machine: M,
     applied: LogPosition,
     consensus: Consensus,
@@ -105,6 +112,8 @@ impl<M: Machine> Replica<M> {
             group: config.group,
             node: config.node,
             answer_ticks_max: config.election_ticks.start,
+            idle_ticks_max: config.idle_ticks_max,
+            hibernation: Hibernation::AWAKE,
             machine,
             applied,
             consensus,
@@ -165,6 +174,7 @@ impl<M: Machine> Replica<M> {
     }
 
     fn accept(&mut self, input: Input, effects: &mut Effects<M::Outcome>) {
+        self.stir(&input, effects);
         match input {
             Input::Propose { request, command } => self.propose(request, command, effects),
             Input::ReadIndex { request } => self.read(request, effects),
@@ -179,12 +189,13 @@ impl<M: Machine> Replica<M> {
             Input::FetchFailed => self.fetching = None,
             Input::Message(envelope) => self.receive(envelope, effects),
             Input::Persisted(persisted) => self.persisted(&persisted, effects),
-            Input::Tick => {
+            Input::Tick if !self.hibernates() => {
                 self.consensus.tick();
                 self.reads.tick(self.answer_ticks_max);
                 let term = self.consensus.role().term;
                 self.pending.tick(term, self.answer_ticks_max, &mut effects.replies);
             }
+            Input::Tick | Input::SlowTick => {}
             Input::Campaign => self.consensus.campaign(),
             Input::Truncate { through } => {
                 hold(Invariant::TruncatedBelowCheckpoint, through <= self.applied.index);
@@ -256,6 +267,7 @@ impl<M: Machine> Replica<M> {
                 return;
             }
         };
+        self.stir_by(from, &message, effects);
         // Requests for votes wait for the writes before them, so an answer that comes while writes
         // are outstanding belongs to an earlier election. Counting it could elect a leader whose
         // own log is not durable.
@@ -480,6 +492,7 @@ impl<M: Machine> Replica<M> {
     }
 
     fn envelope(&self, to: NodeId, message: &PeerMessage) -> Envelope {
-        Envelope { group: self.group, from: self.node, to, bytes: message.encode() }
+        let bytes = self.marked(message).as_ref().unwrap_or(message).encode();
+        Envelope { group: self.group, from: self.node, to, bytes }
     }
 }

@@ -34,6 +34,10 @@ pub(super) struct Pending {
 }
 
 impl Pending {
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
     /// Remembers who waits for the entry at `position`.
     pub(super) fn push(&mut self, position: LogPosition, request: RequestId, purpose: Purpose) {
         self.waiting.insert(position, Waiter { request, purpose, ticks: 0 });

@@ -53,6 +53,10 @@ pub(super) struct Reads {
 }
 
 impl Reads {
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.asked.is_none() && self.confirmed.is_empty()
+    }
+
     /// Adds a read; it belongs to the next attempt.
     pub(super) fn push(&mut self, request: RequestId) {
         self.waiting.push(request);

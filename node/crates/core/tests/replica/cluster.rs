@@ -60,6 +60,7 @@ pub struct Setting {
     pub voter_count: u64,
     pub retained_bytes_max: u64,
     pub sites: Sites,
+    pub idle_ticks_max: Option<u32>,
 }
 
 pub struct Cluster {
@@ -70,6 +71,7 @@ pub struct Cluster {
     pub trace: bool,
     retained_bytes_max: u64,
     sites: Sites,
+    idle_ticks_max: Option<u32>,
     founders: Members,
 }
 
@@ -83,6 +85,7 @@ impl Cluster {
             trace: false,
             retained_bytes_max: setting.retained_bytes_max,
             sites: setting.sites.clone(),
+            idle_ticks_max: setting.idle_ticks_max,
             founders: Members::of_voters((1..=setting.voter_count).map(NodeId)),
         };
         for id in (1..=setting.node_count).map(NodeId) {
@@ -198,6 +201,10 @@ impl Cluster {
         }
     }
 
+    pub fn unreachable(&mut self, at: NodeId, node: NodeId) {
+        self.step(at, Input::Unreachable { node });
+    }
+
     pub fn persist(&mut self, node: NodeId) {
         let unsynced = std::mem::take(&mut self.node(node).unsynced);
         for (writes, held) in unsynced {
@@ -299,8 +306,9 @@ impl Cluster {
         let status = replica.status();
         let role = role(RoleChange { role: status.role, term: status.term, leader: status.leader });
         let suspended = if replica.is_suspended() { " and is suspended" } else { "" };
+        let hibernates = if replica.hibernates() { " and hibernates" } else { "" };
         let line = format!(
-            "{id} {role}{suspended}, log {} to {}, commit {}, applied {}: {}",
+            "{id} {role}{suspended}{hibernates}, log {} to {}, commit {}, applied {}: {}",
             status.first_index.0,
             status.last_index.0,
             status.commit.0,
@@ -311,17 +319,17 @@ impl Cluster {
     }
 
     fn start(&mut self, id: NodeId) {
-        let (retained_bytes_max, sites) = (self.retained_bytes_max, self.sites.clone());
+        let mut config = ReplicaConfig::new(GROUP, id, id.0);
+        config.retained_bytes_max = self.retained_bytes_max;
+        config.sites = self.sites.clone();
+        config.idle_ticks_max = self.idle_ticks_max;
         let node = self.node(id);
         let machine = Words::restore(&node.state).expect("what was written");
-        let mut config = ReplicaConfig::new(GROUP, id, id.0);
-        config.retained_bytes_max = retained_bytes_max;
-        config.sites = sites;
         let replica = Replica::new(config, machine, node.stored.clone());
         node.replica = Some(replica.expect("what was stored"));
     }
 
-    fn step(&mut self, id: NodeId, input: Input) {
+    pub fn step(&mut self, id: NodeId, input: Input) {
         let Some(replica) = &mut self.node(id).replica else {
             return self.line(&format!("{id} is down"));
         };

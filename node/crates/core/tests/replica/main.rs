@@ -1,10 +1,10 @@
 //! Golden scripts of the replica: a few replicas, a network and disks that do what the script says.
 //!
 //! ```text
-//! nodes [N] [voters=V] [retain=BYTES] [sites=S,…]
+//! nodes [N] [voters=V] [retain=BYTES] [sites=S,…] [idle=TICKS]
 //!                           N fresh replicas (1 unless said) of one group; all are voters, or V;
 //!                           sites: what n1, n2 … is lost with, 0 where nobody knows, and an ack
-//!                           needs two
+//!                           needs two; idle: after how long they hibernate
 //! sites S,…                 the nodes stand so from now on
 //! campaign N                node N stands for election
 //! propose N TEXT            a caller asks node N to agree on TEXT
@@ -19,6 +19,8 @@
 //! fetch-fails N             node N could not fetch it
 //! remove N                  the replica of node N is removed with its log; restart adds it again
 //! tick N [COUNT]            time goes by on node N
+//! slow-tick N               a slow tick on node N
+//! unreachable N OTHER       node N is told that it has lost OTHER
 //! persist N                 what node N wrote is durable now; what waited for it goes out
 //! deliver [from=N] [to=N]   messages under way arrive; answers stay under way
 //! lose [from=N] [to=N]      messages under way are lost
@@ -42,7 +44,7 @@ mod scripts;
 use std::error::Error;
 
 use alluvium_core::ids::NodeId;
-use alluvium_core::replica::{Members, ReplicaConfig, Sites};
+use alluvium_core::replica::{Input, Members, ReplicaConfig, Sites};
 use goldenscript::ArgumentConsumer;
 
 use cluster::{Cluster, Setting};
@@ -79,7 +81,9 @@ impl goldenscript::Runner for Runner {
                 let retain = keyed(&mut args, "retain")?;
                 let sites = args.take_key("sites").map_or(Ok(Sites::Any), sites)?;
                 let node_count = number(&mut args)?.unwrap_or(1);
-                *cluster = Cluster::new(&setting(node_count, voter_count, retain, sites));
+                let idle_ticks_max = args.take_key("idle").map(str::parse).transpose()?;
+                let setting = setting(node_count, voter_count, retain, sites);
+                *cluster = Cluster::new(&Setting { idle_ticks_max, ..setting });
             }
             "campaign" => cluster.campaign(node(&mut args)?),
             "propose" => {
@@ -106,6 +110,8 @@ impl goldenscript::Runner for Runner {
                 let node = node(&mut args)?;
                 cluster.tick(node, number(&mut args)?.unwrap_or(1));
             }
+            "slow-tick" => cluster.step(node(&mut args)?, Input::SlowTick),
+            "unreachable" => cluster.unreachable(node(&mut args)?, node(&mut args)?),
             "persist" => cluster.persist(node(&mut args)?),
             "deliver" => {
                 let (from, to) = link(&mut args)?;
@@ -149,7 +155,7 @@ fn setting(
 ) -> Setting {
     let voter_count = voter_count.unwrap_or(node_count);
     let retained_bytes_max = retain.unwrap_or(ReplicaConfig::RETAINED_BYTES_MAX);
-    Setting { node_count, voter_count, retained_bytes_max, sites }
+    Setting { node_count, voter_count, retained_bytes_max, sites, idle_ticks_max: None }
 }
 
 fn sites(text: &str) -> Result<Sites, Box<dyn Error>> {

@@ -1,4 +1,4 @@
-//! Who of the group is heard, and who is close behind, as far as a leader knows.
+//! Who of the group is heard, and who is close behind.
 
 use super::super::config::LAG_ENTRIES_MAX;
 use super::Consensus;
@@ -38,6 +38,37 @@ impl Consensus {
     /// Whether this node leads and has told another one to take over.
     pub(in crate::replica) fn hands_over(&self) -> bool {
         self.node.raft.lead_transferee.is_some()
+    }
+
+    /// Whether this node leads, nothing about that is changing, and every member is alive and has
+    /// the whole log.
+    pub(in crate::replica) fn leads_all_caught_up(&self) -> bool {
+        let raft = &self.node.raft;
+        let last = raft.raft_log.last_index();
+        self.may_read()
+            && self.acknowledges()
+            && !self.is_changing()
+            && !self.hands_over()
+            && raft.prs().iter().all(|(&id, it)| it.matched == last && self.is_alive(id))
+    }
+
+    /// Without waiting for their tick.
+    pub(in crate::replica) fn send_heartbeats(&mut self) {
+        self.node.ping();
+    }
+
+    /// Brings the election of a follower nearer.
+    pub(in crate::replica) fn skip_ticks(&mut self, ticks: usize) {
+        self.node.raft.election_elapsed += ticks;
+    }
+
+    /// A voter gives its leader up by standing for election. Who cannot stand would name it for
+    /// ever, and its node would never ask another one whether it still belongs.
+    pub(super) fn forget_silent_leader(&mut self) {
+        let raft = &mut self.node.raft;
+        if !raft.promotable() && self.silent_ticks_max as usize <= raft.election_elapsed {
+            raft.leader_id = raft::INVALID_ID;
+        }
     }
 
     pub(super) fn count_silence(&mut self) {

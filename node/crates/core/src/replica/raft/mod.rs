@@ -173,6 +173,7 @@ impl Consensus {
             self.node.raft.election_elapsed = 0;
         }
         self.node.tick();
+        self.forget_silent_leader();
         self.give_up_checkpoints();
         self.asked_for_checkpoint = self
             .asked_for_checkpoint
