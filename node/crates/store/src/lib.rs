@@ -33,6 +33,7 @@ mod log_writer;
 mod metrics;
 pub mod nice;
 mod options;
+mod page_cache;
 mod partition_log;
 mod removal;
 mod restore;

@@ -8,6 +8,8 @@
 //! whenever it likes: each is given a second name in that folder as soon as it is made, so that
 //! what RocksDB removes is a name. A file whose only name is the one in `removed` is nobody's.
 //!
+//! Between its steps the thread sees to [`crate::page_cache`].
+//!
 //! Without this thread everything still works: files go at once, and syncs wait.
 
 use std::collections::VecDeque;
@@ -20,16 +22,18 @@ use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
 use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
 use crate::error::StoreError;
+use crate::page_cache::Dropped;
 
 /// Where files are on their way out, below the data directory.
 const REMOVED: &str = "removed";
 
 /// The folders of the databases.
-const DATABASES: [&str; 2] = ["raft", "state"];
+const DATABASES: [&str; 2] = [LOG_DATABASE, "state"];
+const LOG_DATABASE: &str = "raft";
 
 /// What a file loses at once.
 const STEP_BYTES: u64 = 1 << 20;
@@ -38,7 +42,11 @@ const STEP_BYTES: u64 = 1 << 20;
 const ROOM_BYTES: u64 = 1 << 30;
 
 /// Time between two steps: what others write then goes first. 500 MB/s at most.
-const PAUSE_MILLIS: u8 = 2;
+const PAUSE_MILLIS: u16 = 2;
+
+/// Time between two looks at the page cache: the least while the log grows, doubled while not.
+const DROP_MILLIS_MIN: u16 = 50;
+const DROP_MILLIS_MAX: u16 = 800;
 
 /// The thread; ends when dropped. What is left over is taken up at the next start.
 pub(crate) struct Remover {
@@ -133,9 +141,10 @@ fn watch(dir: &Path) -> nix::Result<Inotify> {
 impl Loop {
     fn run(mut self) {
         self.look();
+        let (mut dropped, mut drop_millis, mut waited) = (Dropped::default(), DROP_MILLIS_MAX, 0);
         loop {
             let is_busy = self.shrinking.is_some() || !self.leaving.is_empty();
-            let wait = if is_busy { PollTimeout::from(PAUSE_MILLIS) } else { PollTimeout::NONE };
+            let wait = if is_busy { PAUSE_MILLIS } else { drop_millis };
             let mut ends = [
                 PollFd::new(self.stop.as_fd(), PollFlags::POLLIN),
                 PollFd::new(self.changes.as_fd(), PollFlags::POLLIN),
@@ -157,6 +166,12 @@ impl Loop {
                 self.look();
             } else {
                 self.step();
+            }
+            waited += wait;
+            if drop_millis <= waited {
+                let grows = dropped.catch_up(files(&self.dir.join(LOG_DATABASE)));
+                let longer = DROP_MILLIS_MAX.min(2 * drop_millis);
+                (drop_millis, waited) = (if grows { DROP_MILLIS_MIN } else { longer }, 0);
             }
         }
     }

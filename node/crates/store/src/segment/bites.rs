@@ -3,7 +3,8 @@
 //! A cut takes a tenth of a second of one processor, a merge seconds. Even a thread that gives way
 //! to all others holds its processor for milliseconds at a time, and an append passes through half
 //! a dozen threads: slow acks were found to come together with cuts. So these threads rest twice as
-//! long as they have worked, unless more comes in than they take away.
+//! long as they have worked, as long as they take away twice as much as comes in meanwhile. A cut
+//! that took its time beyond that would leave larger tails than it found, and the next one too.
 
 use std::time::Duration;
 
@@ -32,22 +33,38 @@ const TAILS_MAX: u64 = 8;
 /// See the module.
 pub(crate) struct Bites<'a> {
     shared: &'a Shared,
-    /// Unsealed bytes up to which there is time.
-    tail_bytes_max: u64,
+    /// Of a cut.
+    lead: Option<Lead>,
     since: Duration,
 }
 
+/// How far a cut is ahead of what comes in.
+struct Lead {
+    /// Unsealed bytes of the node when it began.
+    found_bytes: u64,
+    bytes: u64,
+    rows: u64,
+    rows_done: u64,
+}
+
+impl Lead {
+    /// Whether there is time to rest, now that the node has so many unsealed bytes.
+    fn has_time(&self, tail_bytes: u64) -> bool {
+        let done_bytes = self.bytes.saturating_mul(self.rows_done) / self.rows.max(1);
+        tail_bytes <= (self.found_bytes + done_bytes / 2).min(self.bytes * TAILS_MAX)
+    }
+}
+
 impl<'a> Bites<'a> {
-    /// Of a cut that takes away so many unsealed bytes.
-    pub(crate) fn of_cut(shared: &'a Shared, bytes: u64) -> Bites<'a> {
-        let before = shared.metrics.tail_bytes.get();
-        let tail_bytes_max = before.saturating_add(bytes).min(bytes.saturating_mul(TAILS_MAX));
-        Bites { shared, tail_bytes_max, since: shared.options.clock.elapsed() }
+    /// Of a cut that takes away so many unsealed bytes, in so many rows.
+    pub(crate) fn of_cut(shared: &'a Shared, bytes: u64, rows: u64) -> Bites<'a> {
+        let lead = Lead { found_bytes: shared.metrics.tail_bytes.get(), bytes, rows, rows_done: 0 };
+        Bites { lead: Some(lead), ..Bites::of_care(shared) }
     }
 
     /// Of work that nobody waits for.
     pub(crate) fn of_care(shared: &'a Shared) -> Bites<'a> {
-        Bites { shared, tail_bytes_max: u64::MAX, since: shared.options.clock.elapsed() }
+        Bites { shared, lead: None, since: shared.options.clock.elapsed() }
     }
 
     /// Writes rows, resting in between.
@@ -57,21 +74,53 @@ impl<'a> Bites<'a> {
         rows: &RecordBatch,
     ) -> Result<(), StoreError> {
         for first in (0..rows.num_rows()).step_by(BITE_ROWS) {
-            encoder.write(&rows.slice(first, BITE_ROWS.min(rows.num_rows() - first)))?;
+            let count = BITE_ROWS.min(rows.num_rows() - first);
+            encoder.write(&rows.slice(first, count))?;
+            if let Some(lead) = &mut self.lead {
+                lead.rows_done += count as u64;
+            }
             self.rest();
         }
         Ok(())
     }
 
-    fn rest(&mut self) {
+    /// Rests, if a bite is done.
+    pub(crate) fn rest(&mut self) {
         let clock = &self.shared.options.clock;
         let worked = clock.elapsed().saturating_sub(self.since);
         if worked < BITE {
             return;
         }
-        if self.shared.metrics.tail_bytes.get() <= self.tail_bytes_max {
+        if self.lead.as_ref().is_none_or(|lead| lead.has_time(self.shared.metrics.tail_bytes.get()))
+        {
             std::thread::sleep((worked * REST).min(REST_MAX));
         }
         self.since = clock.elapsed();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Unsealed bytes after a cut of 1,000 out of 4,000, which takes away 10 in a unit of time.
+    fn left(coming: u64) -> u64 {
+        let mut lead = Lead { found_bytes: 4_000, bytes: 1_000, rows: 100, rows_done: 0 };
+        let mut tail_bytes = lead.found_bytes;
+        while lead.rows_done < lead.rows {
+            (lead.rows_done, tail_bytes) = (lead.rows_done + 1, tail_bytes + coming);
+            if lead.has_time(tail_bytes) {
+                tail_bytes += coming * u64::from(REST);
+            }
+        }
+        tail_bytes - lead.bytes
+    }
+
+    #[test]
+    fn a_cut_that_can_keep_up_does() {
+        assert_eq!(left(1), 3_300, "it rests after each bite");
+        for coming in 2..10 {
+            assert!(left(coming) < 4_000, "{} are left with {coming} coming", left(coming));
+        }
     }
 }

@@ -175,7 +175,7 @@ fn write_tail(log: &PartitionLog, end: Offset) -> Result<Option<Arc<Segment>>, S
     }
     let before = shared.options.clock.elapsed();
     let id = shared.take_segment_id();
-    let mut bites = Bites::of_cut(shared, view.tail_bytes);
+    let mut bites = Bites::of_cut(shared, view.tail_bytes, view.end.since(first));
     let content = write_file(shared, log.group(), id, |temporary| {
         let mut encoder = Encoder::create(log.group(), temporary, log.schema())?;
         batches.iter().try_for_each(|batch| bites.encode(&mut encoder, batch))?;

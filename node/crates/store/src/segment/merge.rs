@@ -15,9 +15,8 @@ use parquet::file::metadata::ParquetMetaData;
 use rocksdb::WriteBatch;
 
 use super::bites::Bites;
-use super::encode::{
-    CheckedFile, Content, Encoder, ROW_GROUP_ROWS, failed, file_schema, properties, seal,
-};
+use super::checked::{CheckedFile, seal};
+use super::encode::{Content, Encoder, ROW_GROUP_ROWS, failed, file_schema, properties};
 use super::{ColumnStatistics, Segment, cut, manifest, pages, statistics};
 use crate::error::StoreError;
 use crate::keys;
@@ -95,8 +94,9 @@ pub(crate) fn merge_once(
         return Err(StoreError::NoRoom);
     }
     // A damaged input must not become a segment whose checksum is right.
+    let mut bites = Bites::of_care(shared);
     for input in inputs {
-        input.verify_unless(stopping)?;
+        input.verify_unless(stopping, || bites.rest())?;
     }
     if stopping.load(std::sync::atomic::Ordering::Relaxed) {
         return Err(StoreError::Closing);
@@ -187,7 +187,7 @@ fn write_merged(
     let content = cut::write_file(shared, log.group(), id, |temporary| {
         // Row groups of a good size are taken over as they are: no event is decoded.
         if ROW_GROUP_ROWS / 2 <= events / groups.max(1) {
-            splice(log, inputs, &footers, temporary)
+            splice(log, inputs, &footers, temporary, stopping)
         } else {
             encode_again(log, inputs, temporary, stopping)
         }
@@ -220,6 +220,7 @@ fn splice(
     inputs: &[Arc<Segment>],
     footers: &[ParquetMetaData],
     temporary: &Path,
+    stopping: &AtomicBool,
 ) -> Result<Content, StoreError> {
     let group = log.group();
     let columns: Vec<&[ColumnStatistics]> =
@@ -235,9 +236,13 @@ fn splice(
         ArrowWriter::try_new_with_options(CheckedFile::new(file), schema, options)
             .and_then(ArrowWriter::into_serialized_writer)
             .map_err(failed(group, temporary))?;
+    let mut bites = Bites::of_care(log.shared());
     for (input, footer) in inputs.iter().zip(footers) {
         let file = input.open()?;
         for (place, row_group) in footer.row_groups().iter().enumerate() {
+            if stopping.load(std::sync::atomic::Ordering::Relaxed) {
+                return Err(StoreError::Closing);
+            }
             let mut output = writer.next_row_group().map_err(failed(group, temporary))?;
             for (column, metadata) in row_group.columns().iter().enumerate() {
                 let column_index = footer.column_index().map(|all| all[place][column].clone());
@@ -251,6 +256,7 @@ fn splice(
                     offset_index,
                 };
                 output.append_column(&file, written).map_err(failed(group, temporary))?;
+                bites.rest();
             }
             output.close().map_err(failed(group, temporary))?;
         }

@@ -9,6 +9,7 @@
 //! name it any more and its last reader is gone.
 
 pub(crate) mod bites;
+pub(crate) mod checked;
 pub(crate) mod cut;
 pub(crate) mod encode;
 pub(crate) mod footer;
@@ -108,7 +109,7 @@ impl Segment {
     /// # Errors
     /// [`StoreError::Corrupt`] naming the file when it is not what was written.
     pub fn verify(&self) -> Result<(), StoreError> {
-        self.verify_unless(&AtomicBool::new(false))
+        self.verify_unless(&AtomicBool::new(false), || ())
     }
 
     /// Whether this process has written the file or compared it with its checksum.
@@ -118,7 +119,12 @@ impl Segment {
     }
 
     /// Like [`Segment::verify`], but gives up, and knows nothing, once told to.
-    pub(crate) fn verify_unless(&self, told: &AtomicBool) -> Result<(), StoreError> {
+    /// Calls `rest` after each piece.
+    pub(crate) fn verify_unless(
+        &self,
+        told: &AtomicBool,
+        mut rest: impl FnMut(),
+    ) -> Result<(), StoreError> {
         let mut file = self.open()?;
         let mut hasher = crc32fast::Hasher::new();
         let mut buffer = vec![0; 1 << 20];
@@ -130,6 +136,7 @@ impl Segment {
                 0 => break,
                 count => hasher.update(&buffer[..count]),
             }
+            rest();
         }
         if hasher.finalize() != self.checksums.file {
             return Err(self.corrupt("its checksum does not match"));

@@ -306,7 +306,7 @@ fn verify(shared: &Shared, log: &Weak<PartitionLog>, stopping: &AtomicBool) {
     for segment in segments.iter() {
         // The log may be dropped meanwhile: nobody is interested any more.
         let Some(log) = log.upgrade() else { return };
-        if let Err(error) = segment.verify_unless(stopping) {
+        if let Err(error) = segment.verify_unless(stopping, || ()) {
             failed(shared, &log, &error);
         }
     }

@@ -16,7 +16,7 @@ use super::{SegmentOffer, SnapshotOffer, Staged};
 use crate::error::StoreError;
 use crate::files;
 use crate::options::SealStep;
-use crate::segment::encode::{self, CheckedFile};
+use crate::segment::checked::{self, CheckedFile};
 use crate::segment::threads::end_if_sync_failed;
 use crate::segment::{Segment, file_name, pages, read_footer};
 use crate::shared::Shared;
@@ -213,7 +213,7 @@ impl Staging {
     /// Waits for the disk and compares a complete file with the offer; removes it if it is another.
     fn check(&mut self, place: usize, file: &CheckedFile) -> Result<(), StoreError> {
         let part = self.part(place)?;
-        let same = match encode::seal(file, &part.path, Vec::new()) {
+        let same = match checked::seal(file, &part.path, Vec::new()) {
             Ok(found) => {
                 let expected = (part.offer.file_bytes, part.segment.checksums);
                 Ok((found.file_bytes, found.checksums) == expected && part.can_be_read())
