@@ -2,8 +2,9 @@
 //!
 //! One loop for history and for events as they come: read what follows from the log, fold it, go
 //! on. Each slice is short (see [`pace`]), since all views share the threads of their arbiters,
-//! where reading files is allowed and nothing else runs. Checkpoints, and the slices of a costly
-//! view, are made *aside*: on threads that give way to all others, while this actor alone waits.
+//! where reading files is allowed and nothing else runs. Checkpoints, the slices of a costly
+//! view, and those of history while events come in are made *aside*: on threads that give way to
+//! all others, while this actor alone waits.
 //!
 //! Where the log begins behind what the part has folded, because retention had taken events before
 //! this node got its replica, the part begins with what another node keeps of it (see [`history`]).
@@ -13,6 +14,7 @@
 
 mod history;
 mod pace;
+mod slice;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,18 +32,16 @@ use tokio_stream::wrappers::WatchStream;
 
 use super::supervisor::{CaughtUp, Supervisor};
 use super::ticker::Tick;
-use crate::clock::{self, Stopwatch};
+use crate::clock::Stopwatch;
 use crate::contain::contain;
 use crate::grpc::peer::Peers;
 use crate::telemetry::{Activity, ActorKind, Metrics};
 use crate::views::{Condition, Room, Taken, ViewPart, reason_of};
-use pace::{CHECKPOINT_TICKS, Pace, is_checkpoint_due, rest_after};
+use pace::{CHECKPOINT_TICKS, Pace, is_checkpoint_due};
+use slice::{Slice, Sliced};
 
 /// After a checkpoint that could not be written: time for someone to make room.
 const WRITE_AGAIN: Duration = Duration::from_secs(5);
-
-/// Where a view panics that is made to: behind some events, so that it has something to lose.
-const INJECTED_PANIC_AT: Offset = Offset(1_000);
 
 /// Messages one part may have waiting: ticks, its own slices and a few orders.
 pub const MAILBOX_MESSAGES_MAX: usize = 64;
@@ -105,17 +105,6 @@ pub struct ViewActor {
     activity: Arc<Activity>,
 }
 
-/// What became of some events.
-struct Slice {
-    events: EventBatch,
-    /// The outer error is the message of a panic.
-    folded: Result<Result<Room, FoldError>, String>,
-    /// Since before they were read.
-    watch: Stopwatch,
-    /// Processor time of the fold.
-    cost: Duration,
-}
-
 /// The checkpoint that is on its way into the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Written {
@@ -152,11 +141,20 @@ impl ViewActor {
     /// Takes a turn after everyone else on this thread has had theirs. A message to itself would be
     /// handled in the same turn.
     fn schedule(&mut self, ctx: &mut Context<Self>) {
+        self.schedule_after(1, ctx);
+    }
+
+    fn schedule_after(&mut self, waits: u32, ctx: &mut Context<Self>) {
         if self.scheduled || self.parked || self.full {
             return;
         }
         self.scheduled = true;
-        let turn = tokio::task::yield_now().into_actor(self).map(|(), actor, ctx| {
+        let others = async move {
+            for _ in 0..waits {
+                tokio::task::yield_now().await;
+            }
+        };
+        let turn = others.into_actor(self).map(|(), actor, ctx| {
             actor.scheduled = false;
             if !actor.parked {
                 actor.slice(ctx);
@@ -167,30 +165,33 @@ impl ViewActor {
 
     fn slice(&mut self, ctx: &mut Context<Self>) {
         let _turn = self.activity.turn();
-        let watch = Stopwatch::start();
         let rows_max = if self.careful_until.is_some() { 1 } else { self.pace.rows() };
-        let Some(reader) = &mut self.reader else { return };
-        let events = match reader.next(rows_max) {
-            Ok(Some(events)) => events,
-            Ok(None) => return self.caught_up(),
-            Err(StoreError::Gone { .. }) => return self.lacks_history(ctx),
-            Err(error) => return self.park(error.to_string()),
-        };
-        let end = events.first.advance(events.rows.num_rows() as u64);
-        let panics = self.parts.panics && (events.first..end).contains(&INJECTED_PANIC_AT);
+        let Some(mut reader) = self.reader.take() else { return };
+        let (panics, watch) = (self.parts.panics, Stopwatch::start());
         let fold = move |part: &ViewPart| {
-            let before = clock::thread_time();
-            let folded = contain(|| {
-                assert!(!panics, "injected by the key inject_view_panic");
-                part.fold(&events)
-            });
-            Slice { events, folded, watch, cost: clock::thread_time() - before }
+            let slice = Slice::fold(&mut reader, rows_max, part, panics, watch);
+            (reader, slice)
         };
-        if self.pace.is_costly() {
+        if self.gives_way() || self.pace.is_costly() && self.lag() != 0 {
             self.aside(fold, Self::sliced, ctx);
         } else {
             self.sliced(fold(&self.parts.part), ctx);
         }
+    }
+
+    /// Whether it reads history while events come in. Not the last slice of it: events may never
+    /// pause for as long as it would rest.
+    fn gives_way(&self) -> bool {
+        let (_, ingesting) = self.applied;
+        ingesting
+            && self.parts.part.status().condition == Condition::Building
+            && (self.pace.rows() as u64) < self.lag()
+    }
+
+    /// Events that are there and not folded.
+    fn lag(&self) -> u64 {
+        let next = self.parts.part.status().next;
+        self.parts.log.view().end.max(next).since(next)
     }
 
     /// Works on the part on another thread. Nothing else happens to this actor until `then` has the
@@ -209,12 +210,19 @@ impl ViewActor {
         }));
     }
 
-    fn sliced(&mut self, Slice { events, folded, watch, cost }: Slice, ctx: &mut Context<Self>) {
+    fn sliced(&mut self, (reader, slice): (EventReader, Sliced), ctx: &mut Context<Self>) {
+        self.reader = Some(reader);
+        let Slice { events, folded, cost, rest } = match slice {
+            Ok(Some(slice)) => slice,
+            Ok(None) => return self.caught_up(),
+            Err(StoreError::Gone { .. }) => return self.lacks_history(ctx),
+            Err(error) => return self.park(error.to_string()),
+        };
         match folded {
             Ok(Ok(room)) => {
                 self.pace.took(events.rows.num_rows(), cost);
                 self.make_room(room, ctx);
-                self.folded(&events, watch.elapsed(), ctx);
+                self.folded(&events, rest, ctx);
             }
             Ok(Err(error)) => self.failed(&error),
             Err(panic) => self.panicked(&events, panic, ctx),
@@ -229,20 +237,18 @@ impl ViewActor {
         self.full = room == Room::None && self.checkpoint == Written::UnderWay;
     }
 
-    fn folded(&mut self, events: &EventBatch, elapsed: Duration, ctx: &mut Context<Self>) {
+    fn folded(&mut self, events: &EventBatch, rest: Duration, ctx: &mut Context<Self>) {
         let rows = events.rows.num_rows();
         self.history.is_complete();
         self.parts.metrics.view_folded(rows as u64);
         if self.careful_until.is_some_and(|until| until <= self.parts.part.status().next) {
             self.careful_until = None;
         }
-        let building = self.parts.part.status().condition == Condition::Building;
-        let (_, ingesting) = self.applied;
-        if !(building && ingesting) {
+        if !self.gives_way() {
             return self.schedule(ctx);
         }
         self.scheduled = true;
-        ctx.run_later(rest_after(elapsed), |actor, ctx| {
+        ctx.run_later(rest, |actor, ctx| {
             actor.scheduled = false;
             actor.schedule(ctx);
         });
@@ -428,7 +434,7 @@ impl Actor for ViewActor {
 
 impl StreamHandler<Offset> for ViewActor {
     fn handle(&mut self, _end: Offset, ctx: &mut Self::Context) {
-        self.schedule(ctx);
+        self.schedule_after(self.pace.waits(), ctx);
     }
 
     // The partition stopped; so will this, when it is told.
@@ -440,8 +446,7 @@ impl Handler<Tick> for ViewActor {
 
     fn handle(&mut self, _tick: Tick, ctx: &mut Self::Context) {
         let _turn = self.activity.turn();
-        let next = self.parts.part.status().next;
-        let lag = self.parts.log.view().end.since(next);
+        let lag = self.lag();
         self.activity.waits(lag);
         self.activity.lags(lag);
         let applied = self.parts.metrics.events_applied();

@@ -4,6 +4,8 @@
 //! that a slow view delays the others by that much and no more. While it reads history and events
 //! come in, it also rests between slices, so that ingest keeps the cores.
 //!
+//! A batch wakes all views of its partition at once, and the cheaper ones go first.
+//!
 //! A view that takes several times as long for an event as most is *costly*: however short its
 //! slices were, there would always be one in the way. It folds aside until it is cheap again, as a
 //! process sinks and rises in a multilevel feedback queue (Corbató et al., 1962).
@@ -40,6 +42,15 @@ const ALLOWED_EVENT: Duration = Duration::from_micros(1);
 /// so that it does not change sides with each slice.
 const EXCESS_COSTLY: Duration = Duration::from_millis(5);
 
+/// A view lets the others go first once more for each doubling of this time for an event.
+const CHEAP_EVENT_NANOS: u128 = 250;
+
+/// But no more often than this.
+const WAITS_MAX: u32 = 4;
+
+/// Fewer rows say nothing of what one takes.
+const ROWS_TELLING: usize = 64;
+
 /// Ticks between two checkpoints: what a crash makes the view fold again.
 pub const CHECKPOINT_TICKS: u32 = 20;
 
@@ -52,9 +63,10 @@ pub fn is_checkpoint_due(ticks: u32, events: u64, groups_changed: usize) -> bool
     CHECKPOINT_TICKS <= ticks || (GROUPS_SLICE <= groups_changed && mostly_new)
 }
 
-/// How long to rest after a slice of history that took so long, while events come in.
-pub fn rest_after(elapsed: Duration) -> Duration {
-    elapsed * (HISTORY_SHARE - 1)
+/// How long to rest after a slice of history, while events come in. It has `used` so much processor
+/// time in the time that has `elapsed`.
+pub fn rest_after(used: Duration, elapsed: Duration) -> Duration {
+    (used * HISTORY_SHARE).saturating_sub(elapsed)
 }
 
 /// See the module.
@@ -62,11 +74,13 @@ pub fn rest_after(elapsed: Duration) -> Duration {
 pub struct Pace {
     rows: usize,
     excess: Duration,
+    /// Processor time for an event: a moving average.
+    event_nanos: u128,
 }
 
 impl Default for Pace {
     fn default() -> Pace {
-        Pace { rows: ROWS_FIRST, excess: Duration::ZERO }
+        Pace { rows: ROWS_FIRST, excess: Duration::ZERO, event_nanos: 0 }
     }
 }
 
@@ -81,8 +95,17 @@ impl Pace {
         EXCESS_COSTLY < self.excess
     }
 
+    /// How often the others on its thread have a turn before its first slice of new events.
+    pub fn waits(&self) -> u32 {
+        let doublings = (self.event_nanos / CHEAP_EVENT_NANOS).max(1).ilog2();
+        if self.is_costly() { WAITS_MAX } else { WAITS_MAX.min(1 + doublings) }
+    }
+
     /// Learns from a slice of so many rows, which took so much processor time.
     pub fn took(&mut self, rows: usize, cost: Duration) {
+        if ROWS_TELLING <= rows {
+            self.event_nanos = (3 * self.event_nanos + cost.as_nanos() / rows as u128) / 4;
+        }
         let allowed = ALLOWED.max(ALLOWED_EVENT * u32::try_from(rows).unwrap_or(u32::MAX));
         self.excess = (self.excess + cost).saturating_sub(allowed).min(2 * EXCESS_COSTLY);
         let slice = if self.is_costly() { SLICE_COSTLY } else { SLICE };
@@ -132,6 +155,17 @@ mod tests {
         assert!(after(1_000, 100, 1_000));
         assert!(after(5, 1, 20), "single events in between");
         assert!(!after(2, 10_000, 1_000));
+    }
+
+    #[test]
+    fn who_takes_longer_for_an_event_waits_more_often() {
+        let waits = |rows, micros| {
+            let mut pace = Pace::default();
+            (0..20).for_each(|_| pace.took(rows, Duration::from_micros(micros)));
+            pace.waits()
+        };
+        assert_eq!([100, 700, 1_100, 50_000].map(|micros| waits(1_000, micros)), [1, 2, 3, 4]);
+        assert_eq!(waits(1, 30), 1, "single events");
     }
 
     #[test]
