@@ -11,8 +11,9 @@
 //!
 //! Reading order: [`host`] (what a node gives), `statement` and `create` (what may be said),
 //! `engine` (the way of a statement), `cut` and `table` (what is read), `segments` (how),
-//! [`errand`] (what another node reads), `functions`, `distinct`, `early`, `sets` and `scalar`
-//! (what we compute or plan in another way than DataFusion), `insert`, `copy`, `parameters` and
+//! [`errand`] (what another node reads), `functions`, `distinct`, `early`, `runtime_filter`,
+//! `shortcuts`, `sets` and `scalar` (what we compute or plan in another way than DataFusion),
+//! `insert`, `copy`, `parameters` and
 //! `describe` (prepared statements), `apart` (answers in several parts), [`pg_catalog`] (what
 //! clients of PostgreSQL look for), [`views`] (what is maintained and how it is read), [`print`]
 //! and [`wire`] (the forms of an answer), [`files`] (rows from files), [`access`] (who asks, and
@@ -55,10 +56,12 @@ mod parameters;
 pub mod pg_catalog;
 pub mod print;
 mod repeated;
+mod runtime_filter;
 mod scalar;
 mod segments;
 mod session;
 mod sets;
+mod shortcuts;
 mod statement;
 mod system;
 mod table;

@@ -29,7 +29,9 @@ use crate::functions;
 use crate::intervals;
 use crate::literals::Literals;
 use crate::pg_catalog;
+use crate::runtime_filter::FilterByJoinKeys;
 use crate::segments::store_url;
+use crate::shortcuts::TakeShortcuts;
 use crate::verdicts::MatchTextsOnce;
 use crate::views::window;
 use crate::whole;
@@ -127,8 +129,8 @@ fn logical_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
 }
 
 /// The engine's rules with ours between them: projections are part of joins by then, and filters
-/// that a join makes for its inputs have not been handed down yet. The last two rules change how
-/// patterns are matched and when a plan waits, and would hide patterns and joins from those before.
+/// that a join makes for its inputs have not been handed down yet. The last four rules change how
+/// a plan is run and not what it is, and would hide scans, expressions and joins from those before.
 /// The first one needs a plan that none has changed yet: what it sends elsewhere goes through all
 /// of them there.
 fn physical_rules(
@@ -137,6 +139,8 @@ fn physical_rules(
     let mut rules = PhysicalOptimizer::new().rules;
     let place = rules.iter().position(|rule| rule.name() == EnsureCooperative::new().name());
     rules.insert(place.expect("the engine has this rule"), Arc::new(AggregateBeforeJoin));
+    rules.push(Arc::new(FilterByJoinKeys));
+    rules.push(Arc::new(TakeShortcuts));
     rules.push(Arc::new(MatchTextsOnce));
     rules.push(Arc::new(JoinsTakeBreath));
     rules.insert(0, Arc::new(StepsGoToEvents { functions: Arc::clone(known) }));
@@ -172,6 +176,12 @@ fn config(options: &EngineOptions) -> SessionConfig {
     // Its bounds for min and max over an expression are those of the column inside: a scan then
     // leaves out rows that count.
     all.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
+    // One table for all cores spares copying the larger side by its keys. Runtime filters make most
+    // tables far smaller than is reckoned here.
+    all.optimizer.hash_join_single_partition_threshold_rows = 2 << 20;
+    all.optimizer.hash_join_single_partition_threshold = 64 << 20;
+    // An array with a place for every key is filled faster than a hash table, even a sparse one.
+    all.execution.perfect_hash_join_min_key_density = 0.05;
     all.explain.show_sizes = false;
     config
 }

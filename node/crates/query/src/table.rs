@@ -13,6 +13,7 @@ use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::config::TableParquetOptions;
 use datafusion::common::pruning::PruningStatistics;
 use datafusion::common::stats::Precision;
+use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{ColumnStatistics, DFSchema, ScalarValue, Statistics};
 use datafusion::datasource::TableType;
 use datafusion::datasource::listing::PartitionedFile;
@@ -265,6 +266,14 @@ impl TableProvider for StreamTable {
         let cut = self.prune(state, filters)?;
         self.scan_cut(state, cut, projection, limit)
     }
+}
+
+/// Whether a plan, or any below it, is a scan of segments. Such a plan is never kept and run again.
+pub(crate) fn reads_segments(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
+    plan.exists(|plan| {
+        let scan = plan.downcast_ref::<DataSourceExec>();
+        Ok(scan.is_some_and(|scan| scan.downcast_to_file_source::<ParquetSource>().is_some()))
+    })
 }
 
 /// The columns that `*` stands for.

@@ -1,4 +1,5 @@
 //! `LIKE` over a column of segments that repeats its values: each value is matched once.
+//! Where it does not, patterns of plain pieces are matched without a regular expression.
 //!
 //! Invariant: the answer is that of the expression inside, for every row.
 
@@ -6,14 +7,14 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use alluvium_views::pieces::Pieces;
 use alluvium_views::repeated::RepeatedTexts;
 use arrow::array::{ArrayRef, AsArray, BooleanArray};
+use arrow::compute::not;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
-use datafusion::datasource::physical_plan::ParquetSource;
-use datafusion::datasource::source::DataSourceExec;
 use datafusion::error::Result;
 use datafusion::logical_expr::ColumnarValue;
 use datafusion::physical_expr::PhysicalExpr;
@@ -21,6 +22,8 @@ use datafusion::physical_expr::expressions::{Column, LikeExpr, Literal};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
+
+use crate::table::reads_segments;
 
 /// Puts [`MatchOnce`] around the patterns of filters.
 #[derive(Debug)]
@@ -44,7 +47,9 @@ impl PhysicalOptimizerRule for MatchTextsOnce {
             let Some(filter) = plan.downcast_ref::<FilterExec>() else {
                 return Ok(Transformed::no(plan));
             };
-            if !filter.input().exists(|plan| Ok(reads_segments(&**plan)))? {
+            // Only those come from dictionaries. What is remembered of one stays in memory with the
+            // plan, and plans of questions to views are kept.
+            if !reads_segments(filter.input())? {
                 return Ok(Transformed::no(plan));
             }
             let schema = filter.input().schema();
@@ -60,13 +65,6 @@ impl PhysicalOptimizerRule for MatchTextsOnce {
     }
 }
 
-/// Only those come from dictionaries. What is remembered of one stays in memory with the plan, and
-/// plans of questions to views are kept.
-fn reads_segments(plan: &dyn ExecutionPlan) -> bool {
-    plan.downcast_ref::<DataSourceExec>()
-        .is_some_and(|scan| scan.downcast_to_file_source::<ParquetSource>().is_some())
-}
-
 /// `column LIKE 'pattern'`, asked once for each text.
 struct MatchOnce {
     like: Arc<dyn PhysicalExpr>,
@@ -76,6 +74,8 @@ struct MatchOnce {
     /// The column's place.
     place: usize,
     texts: RepeatedTexts,
+    pieces: Option<Pieces>,
+    is_negated: bool,
 }
 
 impl MatchOnce {
@@ -90,7 +90,7 @@ impl MatchOnce {
     fn new(expr: &Arc<dyn PhysicalExpr>, schema: &Schema) -> Option<MatchOnce> {
         let like = expr.downcast_ref::<LikeExpr>()?;
         let column = like.expr().downcast_ref::<Column>()?;
-        like.pattern().downcast_ref::<Literal>()?;
+        let pattern = like.pattern().downcast_ref::<Literal>()?.value().try_as_str().flatten();
         let field = schema.fields().get(column.index())?;
         if *field.data_type() != DataType::Utf8View {
             return None;
@@ -108,10 +108,16 @@ impl MatchOnce {
             alone_schema: Arc::new(Schema::new(vec![alone_field])),
             place: column.index(),
             texts: RepeatedTexts::default(),
+            pieces: pattern.filter(|_| !like.case_insensitive()).and_then(Pieces::of),
+            is_negated: like.negated(),
         })
     }
 
     fn ask(&self, texts: ArrayRef) -> Result<BooleanArray> {
+        if let Some((pieces, texts)) = self.pieces.as_ref().zip(texts.as_string_view_opt()) {
+            let found = pieces.are_in(texts);
+            return Ok(if self.is_negated { not(&found)? } else { found });
+        }
         let rows = texts.len();
         let batch = RecordBatch::try_new(Arc::clone(&self.alone_schema), vec![texts])?;
         let answer = self.alone.evaluate(&batch)?.into_array(rows)?;
@@ -129,13 +135,15 @@ impl PhysicalExpr for MatchOnce {
     }
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
-        match batch.column(self.place).as_string_view_opt() {
+        let column = batch.column(self.place);
+        let answer = match column.as_string_view_opt() {
             Some(texts) if self.texts.is_worth_it(texts) => {
-                let answer = self.texts.answer(texts, |texts| self.ask(texts))?;
-                Ok(ColumnarValue::Array(Arc::new(answer)))
+                self.texts.answer(texts, |texts| self.ask(texts))?
             }
-            _ => self.like.evaluate(batch),
-        }
+            Some(_) => self.ask(Arc::clone(column))?,
+            None => return self.like.evaluate(batch),
+        };
+        Ok(ColumnarValue::Array(Arc::new(answer)))
     }
 
     fn children(&self) -> Vec<&Arc<dyn PhysicalExpr>> {

@@ -14,6 +14,7 @@ mod hidden;
 mod insert;
 mod print;
 mod pruning;
+mod runtime_filters;
 mod statements;
 mod types;
 mod view_properties;
