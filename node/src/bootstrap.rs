@@ -5,6 +5,7 @@ mod actors;
 pub(crate) mod fetch;
 mod first;
 mod gauges;
+mod heap;
 mod join;
 pub mod join_token;
 mod naming;
@@ -56,9 +57,6 @@ pub use servers::Doors;
 /// Calls under way get this long after the node was asked to stop. With all else that is waited for
 /// then it ends within 10 s, after which many would kill it.
 const DRAIN_MAX: Duration = Duration::from_secs(4);
-
-/// How often old segments are looked for: files go at most this long after their time.
-const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often it is looked whether who follows a view still may.
 const REVOKED_POLL: Duration = Duration::from_secs(1);
@@ -292,6 +290,7 @@ pub struct Expelled(String);
 pub fn run(config: Config, traces: Option<Traces>) -> anyhow::Result<()> {
     let started = Stopwatch::start();
     abort_on_panic();
+    heap::keep_what_is_freed();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let options = StoreOptions {
         log_memtable_bytes: config.memory.log_memtable_bytes(),
@@ -304,6 +303,7 @@ pub fn run(config: Config, traces: Option<Traces>) -> anyhow::Result<()> {
     }
     remove_spilled(&config.data_dir.join(SPILL_DIR));
     let io = runtime("io", IO_THREADS, 0)?;
+    io.spawn(heap::give_back_when_due(config.memory.total_bytes));
     if let Some(join) = &config.join_token {
         io.block_on(join_token::fetch(join, &config.name))?;
     }

@@ -47,6 +47,11 @@ pub fn thread_time() -> Duration {
     ClockId::CLOCK_THREAD_CPUTIME_ID.now().expect("Linux has this clock").into()
 }
 
+/// The same of all threads together.
+pub fn process_time() -> Duration {
+    ClockId::CLOCK_PROCESS_CPUTIME_ID.now().expect("Linux has this clock").into()
+}
+
 /// A moment, by two clocks of this node: what one of them misses the other one counts.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {

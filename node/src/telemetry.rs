@@ -151,6 +151,8 @@ pub struct Gauges {
     pub moves: Gauge,
     /// Entries that the replica furthest behind lacks, of the partitions that this node owns.
     pub replica_lag_entries: Gauge,
+    /// Replicas that hibernate.
+    pub replicas_hibernating: Gauge,
     /// Events that the part of a view furthest behind has not folded.
     pub view_lag_events: Gauge,
     /// Views that are parked in some partition here.
@@ -295,6 +297,8 @@ impl Metrics {
         registry.register("moves", what, gauges.moves.clone());
         let what = "Entries that the replica furthest behind lacks, of partitions owned here";
         registry.register("replica_lag_entries", what, gauges.replica_lag_entries.clone());
+        let what = "Replicas here that have nothing to do and take no ticks";
+        registry.register("replicas_hibernating", what, gauges.replicas_hibernating.clone());
         let what = "Events that the view furthest behind lacks in one partition";
         registry.register("view_lag_events", what, gauges.view_lag_events.clone());
         registry.register("views_parked", "Views parked here", gauges.views_parked.clone());

@@ -183,6 +183,11 @@ impl<M: Machine> ReplicaShell<M> {
         self.replica.hands_over()
     }
 
+    /// Whether ticks do nothing to it.
+    pub fn hibernates(&self) -> bool {
+        self.replica.hibernates()
+    }
+
     /// Whether its members are not being changed.
     pub fn is_settled(&self) -> bool {
         self.replica.can_checkpoint()

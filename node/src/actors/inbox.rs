@@ -1,19 +1,23 @@
 //! Where messages of other nodes' replicas go: to the replica of their group on this node.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use actix::prelude::SendError;
 use actix::{Message, Recipient};
 use alluvium_core::ids::{GroupId, NodeId};
-use alluvium_core::replica::Envelope;
+use alluvium_core::replica::{Envelope, Silence};
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+
+use super::ticker::TICK;
 
 /// A message from another replica of the group.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Deliver(pub Envelope);
 
-/// Messages to this node are not getting through.
+/// Messages to this node are not getting through, or none come from it.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct CutOff(pub NodeId);
@@ -34,6 +38,7 @@ struct Entrance {
 #[derive(Debug, Default)]
 pub struct Inbox {
     groups: ArcSwap<BTreeMap<GroupId, Entrance>>,
+    silence: Mutex<Silence>,
 }
 
 impl Inbox {
@@ -63,6 +68,20 @@ impl Inbox {
         let Some(entrance) = groups.get(&envelope.group) else { return };
         match entrance.messages.try_send(Deliver(envelope)) {
             Ok(()) | Err(SendError::Full(_) | SendError::Closed(_)) => {}
+        }
+    }
+
+    /// Something came over the link of this node.
+    pub fn heard(&self, node: NodeId) {
+        self.silence.lock().heard(node);
+    }
+
+    /// Tells the replicas of each node that falls silent, for as long as it is run.
+    pub async fn listen(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(TICK).await;
+            let silent = self.silence.lock().tick();
+            silent.into_iter().for_each(|node| self.cut_off(node));
         }
     }
 

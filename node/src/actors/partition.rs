@@ -10,10 +10,10 @@ mod place;
 mod recency;
 mod seal;
 mod suspension;
+mod ticks;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use actix::{Actor, ActorContext, Addr, Context, Handler, Message};
 use alluvium_core::ids::{
@@ -37,7 +37,6 @@ use crate::actors::effects::{ReplicaShell, Stepped};
 use crate::actors::inbox::{CutOff, Deliver, StepDown};
 use crate::actors::meta::MetaLink;
 use crate::actors::supervisor::Supervisor;
-use crate::actors::ticker::Tick;
 use crate::clock;
 use crate::grpc::peer::Peers;
 use crate::ingest::Forwarder;
@@ -46,10 +45,6 @@ use crate::telemetry::{Activity, ActorKind, Metrics};
 /// Messages one partition may have waiting: 256 callers with a few appends each and the node's own
 /// notices. Their bytes are bounded by the append budget.
 pub const MAILBOX_MESSAGES_MAX: usize = 4_096;
-
-/// How often an owner with producers puts the time into its log, so that idle producers expire
-/// alike on every replica.
-const CLOCK_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The replica's writes are durable.
 #[derive(Debug, Message)]
@@ -249,6 +244,8 @@ impl PartitionActor {
 
     fn step(&mut self, input: Input, ctx: &mut Context<Self>) {
         let _turn = self.activity.turn();
+        // The next tick sees whether there is anything left to do.
+        self.activity.hibernates(false);
         let Stepped { applied, replies, fetch, checkpoint_wanted, installed } =
             self.shell.step(input);
         for applied in applied {
@@ -342,17 +339,6 @@ impl PartitionActor {
         self.step(Input::Propose { request, command: command.encode() }, ctx);
     }
 
-    fn keep_time(&mut self, ctx: &mut Context<Self>) {
-        let now = clock::now();
-        if now.since(self.clocked_at) < CLOCK_INTERVAL {
-            return;
-        }
-        self.clocked_at = now;
-        if self.shell.machine().producers().next().is_some() {
-            self.propose_own(&Command::Clock { now }, ctx);
-        }
-    }
-
     /// The first offset kept.
     fn start(&self) -> Offset {
         self.shell.machine().start()
@@ -364,26 +350,6 @@ impl Handler<PersistedNotice> for PartitionActor {
 
     fn handle(&mut self, PersistedNotice(persisted): PersistedNotice, ctx: &mut Self::Context) {
         self.step(Input::Persisted(persisted), ctx);
-    }
-}
-
-impl Handler<Tick> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, _tick: Tick, ctx: &mut Self::Context) {
-        let _turn = self.activity.turn();
-        self.leave_when_due(ctx);
-        if self.leaving.is_silent() {
-            return;
-        }
-        self.keep_sites(ctx);
-        self.step(Input::Tick, ctx);
-        self.keep_place(ctx);
-        self.activity.lags(self.shell.lag());
-        if self.shell.leads() {
-            self.keep_time(ctx);
-            self.retain_if_due(ctx);
-        }
     }
 }
 

@@ -28,7 +28,7 @@ use super::partition::{
     MAILBOX_MESSAGES_MAX, Near, PartitionActor, PartitionHandle, PartitionParts, PersistedNotice,
     Recency, SealLimits, Serving,
 };
-use super::ticker::{Follow, Ticker};
+use super::ticker::Ticker;
 use crate::clock;
 use crate::grpc::peer::Peers;
 use crate::ingest::Forwarder;
@@ -358,6 +358,7 @@ impl Supervisor {
         let (stored, machine) = load_group::<Partition>(&self.store, group, &initial)?;
         let start = machine.start();
         let mut config = replica_config(group, self.ways.cluster.me());
+        config.idle_ticks_max = Some(ReplicaConfig::IDLE_TICKS_MAX);
         config.sites = sites(stream.definition.survive, &self.ways.cluster.known().members);
         let replica = Replica::new(config, machine, stored.restored)?;
         let log_schema = alluvium_views::columns::log_schema(&stream.definition.schema);
@@ -386,12 +387,15 @@ impl Supervisor {
             metrics: self.metrics.clone(),
             released: self.own.clone().expect("partitions are started by an actor that runs"),
         };
-        let addr =
-            PartitionActor::start_in_arbiter(&self.arbiter, move |ctx| parts.into_actor(ctx));
+        let ticker = self.ticker.clone();
+        let addr = PartitionActor::start_in_arbiter(&self.arbiter, move |ctx| {
+            let actor = parts.into_actor(ctx);
+            // Bounded by the number of partitions.
+            ticker.do_send(actor.follower(ctx));
+            actor
+        });
         forwarder.meet(Near::new(&addr));
         self.inbox.open(group, addr.clone().recipient(), addr.clone().recipient());
-        // Bounded by the number of partitions.
-        self.ticker.do_send(Follow(addr.clone().recipient()));
         Ok(Serving::Running { addr, log, advanced, alone })
     }
 }

@@ -17,10 +17,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
 use super::servers::Doors;
-use super::{
-    Addresses, Node, NodeIdentity, RETENTION_INTERVAL, SPILL_DIR, first, join, presence,
-    whereabouts,
-};
+use super::{Addresses, Node, NodeIdentity, SPILL_DIR, first, join, presence, whereabouts};
 use crate::access::Guard;
 use crate::access::audit::Audit;
 use crate::access::jwt::Jwt;
@@ -184,9 +181,8 @@ impl Starting<'_> {
         let (inbox, streams) = (Arc::new(Inbox::default()), Arc::new(Streams::default()));
         let (views, link) = (Arc::new(Views::default()), MetaLink::default());
         let compiler = ViewCompiler::new(&engine_options(config))?;
-        let arbiter = Arbiter::new();
-        let ticker = Ticker::start_in_arbiter(&arbiter.handle(), |_ctx| Ticker::default());
-        let writer = store.log_writer();
+        let (arbiter, changes, writer) = (Arbiter::new(), cluster.changes(), store.log_writer());
+        let ticker = Ticker::start_in_arbiter(&arbiter.handle(), |_ctx| Ticker::heeding(changes));
         let ways = Ways { writer, outbox: outbox.clone(), cluster: cluster.clone() };
         let supervisor = Supervisor {
             store: store.clone(),
@@ -227,6 +223,7 @@ impl Starting<'_> {
         ticks.send(Follow(meta.tick_recipient())).await.context("start the meta group's ticks")?;
         let unreachable = Arc::new(move |node| cut_off.cut_off(node));
         self.io.spawn(run_links(cluster.clone(), peers.clone(), outbox, unreachable));
+        arbiter.spawn(inbox.clone().listen());
         self.doors.open_to_peers(PeerDoor {
             cluster: cluster.clone(),
             cluster_name: identity.cluster_name.clone(),
@@ -339,6 +336,5 @@ fn seal_limits(config: &Config) -> SealLimits {
     SealLimits {
         policy: CutPolicy { bytes_max: config.segment_bytes, age_max: config.segment_age },
         pressure_bytes: config.memory.tail_bytes / 2,
-        retention_interval: RETENTION_INTERVAL,
     }
 }

@@ -8,9 +8,7 @@ use crate::telemetry::{ActorKind, MemberLabels};
 impl Node {
     /// Resident memory of this process.
     pub fn memory_bytes(&self) -> u64 {
-        let status = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-        let pages = status.split_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok());
-        pages.unwrap_or(0) * 4096
+        super::heap::resident_bytes()
     }
 
     /// The Prometheus text form of everything that is counted.
@@ -33,6 +31,7 @@ impl Node {
         gauges.partitions_without_owner.set(signed(self.cluster.partitions_without_owner()));
         let lag_max = |kind| signed(self.metrics.actors().lag_max(kind));
         gauges.replica_lag_entries.set(lag_max(ActorKind::Partition));
+        gauges.replicas_hibernating.set(signed(self.metrics.actors().hibernating() as u64));
         gauges.view_lag_events.set(lag_max(ActorKind::View));
         let parked = self.views.lives().iter().filter(|view| view.is_parked()).count();
         gauges.views_parked.set(signed(parked as u64));

@@ -41,6 +41,9 @@ const STREAMS_PER_CONNECTION_MAX: u32 = 1_024;
 /// HTTP/2 windows: large enough that a stream of 1 MiB batches never waits for a window update.
 const WINDOW_BYTES: u32 = 8 << 20;
 
+/// A frame of HTTP/2 is a system call for who sends it: of the usual 16 KiB, a batch takes dozens.
+const FRAME_BYTES_MAX: u32 = 256 << 10;
+
 /// Calls of one node that are under way at once. A query of a stream with a thousand partitions
 /// makes as many, and one that had to wait for another to end could wait for itself. A query that
 /// has enough takes them all back at once, so as many may be taken back before anybody looked at
@@ -84,6 +87,7 @@ pub async fn serve_clients(
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_max_pending_accept_reset_streams(Some(RESETS_WAITING_MAX))
+        .max_frame_size(FRAME_BYTES_MAX)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
         .http2_keepalive_interval(Some(Duration::from_secs(20)))
@@ -129,6 +133,7 @@ pub async fn serve_peers(
         .max_concurrent_streams(CALLS_PER_PEER_MAX)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_max_pending_accept_reset_streams(Some(CALLS_PER_PEER_MAX as usize))
+        .max_frame_size(FRAME_BYTES_MAX)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(2 * WINDOW_BYTES)
         .http2_keepalive_interval(Some(Duration::from_secs(2)))

@@ -2,9 +2,9 @@
 //!
 //! Each actor says it while it works, so nobody asks it, and one that hangs is seen like the
 //! others. Nothing here counts a mailbox. But all except the supervisor get a tick ten times a
-//! second: where one has rested for much longer, messages wait for it.
+//! second unless they hibernate: where one has rested for much longer, messages wait for it.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use alluvium_core::ids::PartitionNumber;
@@ -47,6 +47,7 @@ impl Roster {
             waiting: AtomicU64::new(UNSAID),
             lag: AtomicU64::new(0),
             restarts: AtomicU64::new(0),
+            hibernates: AtomicBool::new(false),
         });
         let mut actors = self.0.lock();
         actors.retain(|actor| actor.strong_count() != 0);
@@ -59,6 +60,11 @@ impl Roster {
         let actors = self.0.lock();
         let of_kind = actors.iter().filter_map(Weak::upgrade).filter(|actor| actor.kind == kind);
         of_kind.map(|actor| actor.lag.load(Ordering::Relaxed)).max().unwrap_or(0)
+    }
+
+    /// How many hibernate.
+    pub fn hibernating(&self) -> usize {
+        self.0.lock().iter().filter_map(Weak::upgrade).filter(|it| it.is_hibernating()).count()
     }
 
     /// All that run, by kind, name and partition.
@@ -85,6 +91,7 @@ pub struct Activity {
     waiting: AtomicU64,
     lag: AtomicU64,
     restarts: AtomicU64,
+    hibernates: AtomicBool,
 }
 
 impl Activity {
@@ -114,6 +121,16 @@ impl Activity {
         self.restarts.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Says whether it does without ticks.
+    pub fn hibernates(&self, hibernates: bool) {
+        self.hibernates.store(hibernates, Ordering::Relaxed);
+    }
+
+    /// What it said last by [`Activity::hibernates`].
+    pub fn is_hibernating(&self) -> bool {
+        self.hibernates.load(Ordering::Relaxed)
+    }
+
     fn is_working(&self) -> bool {
         self.state.load(Ordering::Relaxed) % 2 == 1
     }
@@ -138,6 +155,7 @@ impl Activity {
             turns: self.turns.load(Ordering::Relaxed),
             waiting: Some(self.waiting.load(Ordering::Relaxed)).filter(|count| *count != UNSAID),
             restarts: self.restarts.load(Ordering::Relaxed),
+            hibernates: self.is_hibernating(),
         }
     }
 }
@@ -167,6 +185,7 @@ pub struct Seen {
     turns: u64,
     waiting: Option<u64>,
     restarts: u64,
+    hibernates: bool,
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ mod damage;
 mod disk;
 mod elsewhere;
 mod forwarded;
+mod hibernation;
 mod hostile;
 mod kill;
 mod lost_worker;

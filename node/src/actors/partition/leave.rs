@@ -75,6 +75,11 @@ impl Leaving {
         !matches!(self.silence, Silence::None)
     }
 
+    /// Whether it waits for nothing that takes time.
+    pub fn is_idle(&self) -> bool {
+        !self.is_silent() && self.let_go.is_empty()
+    }
+
     /// Ends a silence that has lost its reason: the replica is wanted here, or nobody removes it.
     fn speak_if_due(&mut self, is_wanted: bool) {
         match &mut self.silence {

@@ -116,6 +116,17 @@ impl PartitionActor {
         self.shell.lets_go(&goal, asker, term)
     }
 
+    /// Whether the group is where the catalogue wants it, and the catalogue knows.
+    pub(super) fn is_in_place(&self) -> bool {
+        let Some(placement) = self.placement() else { return false };
+        let members = self.shell.members();
+        members.contains(self.me())
+            && members.voters == placement.wanted
+            && members.learners == self.peers.cluster().learners(&placement)
+            && self.shell.status().leader == Some(placement.leader)
+            && !placement.lacks(&members.voters)
+    }
+
     /// Takes the next step towards the partition's place, if it is this node's to take.
     pub(super) fn keep_place(&mut self, ctx: &mut Context<Self>) {
         self.place.told = self.place.told.saturating_sub(1);

@@ -24,8 +24,6 @@ pub struct SealLimits {
     pub policy: CutPolicy,
     /// Bytes of unsealed events of all partitions above which every tail worth a file is sealed.
     pub pressure_bytes: u64,
-    /// How often old segments are looked for.
-    pub retention_interval: Duration,
 }
 
 /// A tail smaller than this is not sealed for memory's sake: the file would cost more than it
@@ -65,7 +63,6 @@ pub struct Sealing {
     state: State,
     /// Who wants what is applied sealed, and came after the seal under way had begun.
     asked: Vec<SealCaller>,
-    retained: Stopwatch,
 }
 
 #[derive(Debug)]
@@ -89,9 +86,8 @@ impl Sealing {
         store: Arc<StoreMetrics>,
         limits: SealLimits,
     ) -> Sealing {
-        let (state, retained) = (State::Idle, Stopwatch::start());
         let (log_schema, asked) = (std::sync::OnceLock::new(), Vec::new());
-        Sealing { segments, store, limits, log_schema, state, asked, retained }
+        Sealing { segments, store, limits, log_schema, state: State::Idle, asked }
     }
 
     pub(super) fn log_schema(&self, stream: &Stream) -> &SchemaRef {
@@ -140,6 +136,11 @@ impl PartitionActor {
         };
     }
 
+    /// Whether there is no tail, and nobody waits for a checkpoint.
+    pub(super) fn is_sealed(&self) -> bool {
+        !self.place.wanted && self.sealing.asked.is_empty() && self.log.view().tail_bytes == 0
+    }
+
     fn seal_is_due(&self, now: Time) -> bool {
         let view = self.log.view();
         let limits = &self.sealing.limits;
@@ -157,10 +158,6 @@ impl PartitionActor {
         if keep.is_none() {
             return;
         }
-        if self.sealing.retained.elapsed() < self.sealing.limits.retention_interval {
-            return;
-        }
-        self.sealing.retained = Stopwatch::start();
         let view = self.log.view();
         // What a view has not durably folded stays, however old it is.
         let held = self.log.held().unwrap_or(view.end);

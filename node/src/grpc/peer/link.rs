@@ -1,18 +1,21 @@
 //! One link to each other member: carries what waits in the outbox, in batches, in order.
 //!
 //! A link that breaks is made again after a pause, and what came meanwhile is dropped: Raft sends
-//! again what matters, and old messages would only be in the way of new ones.
+//! again what matters, and old messages would only be in the way of new ones. One that has
+//! nothing to carry sends empty batches, *pings*: groups that hibernate rely on them.
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::ids::NodeId;
-use alluvium_core::replica::Envelope;
+use alluvium_core::replica::{Envelope, Silence};
 use alluvium_proto::peer::v1 as proto;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::calls::{Peers, Route};
+use crate::actors::ticker::TICK;
 use crate::cluster::{Cluster, Outbox, Outgoing};
 
 /// Bytes that go together: enough to fill a frame, few enough that a heartbeat behind them is not
@@ -27,6 +30,9 @@ const BATCHES_IN_FLIGHT: usize = 4;
 
 /// After a link broke: a third of an election, so that a node that is back is heard in time.
 const PAUSE: Duration = Duration::from_millis(300);
+
+/// The longest time between two batches.
+const PING: Duration = TICK.saturating_mul(Silence::PING_TICKS);
 
 /// Told that messages to a node do not get through.
 pub type Unreachable = Arc<dyn Fn(NodeId) + Send + Sync>;
@@ -74,7 +80,7 @@ enum Ended {
 impl Link {
     async fn run(self, mut outgoing: Outgoing) {
         loop {
-            let Some(first) = outgoing.next().await else { return };
+            let Continue(first) = next_or_ping(&mut outgoing).await else { return };
             match self.session(first, &mut outgoing).await {
                 Ended::Closed => return,
                 Ended::Broken(reason) => {
@@ -95,7 +101,7 @@ impl Link {
         }
     }
 
-    async fn session(&self, first: Envelope, outgoing: &mut Outgoing) -> Ended {
+    async fn session(&self, mut first: Option<Envelope>, outgoing: &mut Outgoing) -> Ended {
         let mut client = match self.peers.client(self.node, Route::Link) {
             Ok(client) => client,
             Err(error) => return Ended::Broken(error.to_string()),
@@ -103,7 +109,6 @@ impl Link {
         let (batches, received) = mpsc::channel(BATCHES_IN_FLIGHT);
         let call = client.deliver(ReceiverStream::new(received));
         tokio::pin!(call);
-        let mut first = first;
         loop {
             let batch = self.gather(first, outgoing);
             tokio::select! {
@@ -118,17 +123,17 @@ impl Link {
             tokio::select! {
                 biased;
                 ended = &mut call => return broken(ended),
-                next = outgoing.next() => match next {
-                    Some(next) => first = next,
-                    None => return Ended::Closed,
+                next = next_or_ping(outgoing) => match next {
+                    Continue(next) => first = next,
+                    Break(()) => return Ended::Closed,
                 },
             }
         }
     }
 
-    fn gather(&self, first: Envelope, outgoing: &mut Outgoing) -> proto::EnvelopeBatch {
-        let mut bytes = first.bytes.len();
-        let mut envelopes = vec![envelope(first)];
+    fn gather(&self, first: Option<Envelope>, outgoing: &mut Outgoing) -> proto::EnvelopeBatch {
+        let mut bytes = first.as_ref().map_or(0, |first| first.bytes.len());
+        let mut envelopes = Vec::from_iter(first.map(envelope));
         while bytes < BATCH_BYTES_MAX && envelopes.len() < BATCH_MESSAGES_MAX {
             let Some(next) = outgoing.try_next() else { break };
             bytes += next.bytes.len();
@@ -139,6 +144,15 @@ impl Link {
         let from_addr = cluster.own_addr().to_owned();
         let stopping = cluster.is_stopping(cluster.me());
         proto::EnvelopeBatch { to, envelopes, from_addr, stopping }
+    }
+}
+
+/// The next message, or none when a ping is due; breaks when the queue was taken away.
+async fn next_or_ping(outgoing: &mut Outgoing) -> ControlFlow<(), Option<Envelope>> {
+    match tokio::time::timeout(PING, outgoing.next()).await {
+        Ok(None) => Break(()),
+        Ok(next) => Continue(next),
+        Err(_) => Continue(None),
     }
 }
 

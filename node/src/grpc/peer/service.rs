@@ -177,6 +177,7 @@ impl Peer for PeerService {
             sender::check_other(&door.cluster, from)?;
             door.cluster.heard_from(from, &batch.from_addr);
             door.cluster.set_stopping(from, batch.stopping);
+            door.inbox.heard(from);
             for envelope in batch.envelopes {
                 door.inbox.deliver(Envelope {
                     group: GroupId(envelope.group),
