@@ -5,10 +5,14 @@
 //! connection, and must notice nothing. All of it stays on loopback, and is bounded in number and
 //! time.
 
+use std::f64::consts::GOLDEN_RATIO;
 use std::path::Path;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
+use nix::errno::Errno;
+use nix::libc::{SCHED_IDLE, sched_param, sched_setscheduler};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -39,6 +43,10 @@ pub struct HostileOptions {
     pub attack: Duration,
     /// How long the client asks before that, alone.
     pub alone: Duration,
+    /// Whether attackers compete with node and client for processors. Otherwise they take what
+    /// these leave, as the nearest thing to machines of their own; [`HostileReport::made`] tells
+    /// whether that was enough.
+    pub competing: bool,
 }
 
 /// What came of it.
@@ -79,6 +87,11 @@ const ATTACKS: [Attack; 5] =
 /// The greeting of HTTP/2, and empty settings.
 const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
+/// Made once: attackers share the node's processors, and to make these takes them twice as long as
+/// the whole attack takes the node.
+static RESETS: LazyLock<Vec<u8>> = LazyLock::new(|| resets(1_000));
+static LIES: LazyLock<[Vec<u8>; 4]> = LazyLock::new(huge);
+
 /// Starts a node and attacks it.
 pub async fn run(options: &HostileOptions, say: &mut dyn FnMut(&str)) -> Result<HostileReport> {
     let certificates = tempfile::tempdir()?;
@@ -93,13 +106,11 @@ pub async fn run(options: &HostileOptions, say: &mut dyn FnMut(&str)) -> Result<
     let memory_before = measure::resident_bytes(node.pid()?)?;
     say(&format!("{} answers without others", alone.count()));
     let until = Instant::now() + options.attack;
-    let mut attackers = JoinSet::new();
-    for number in 0..options.connections {
-        attackers.spawn(attack(ATTACKS[number % ATTACKS.len()], number, addresses.clone(), until));
-    }
+    let (asked, attacked) = (options.clone(), addresses.clone());
+    let attackers = std::thread::spawn(move || attack_all(&asked, &attacked, until));
     let watched = watch(node.pid()?, until);
     let (attacked, memory_max) = tokio::try_join!(ask(&addresses, options.attack), watched)?;
-    let made = attackers.join_all().await.into_iter().sum();
+    let made = tokio::task::spawn_blocking(|| attackers.join().expect("none panics")).await??;
     let turned_away = turned_away(&addresses.http).await?;
     Ok(HostileReport { alone, attacked, made, memory_before, memory_max, turned_away })
 }
@@ -120,7 +131,7 @@ async fn node(certificates: &Path) -> Result<Node> {
     Node::start(options.flag("--name").flag("n1")).await
 }
 
-/// Asks from a thread of its own: among the attackers' tasks it would wait for them, not the node.
+/// Asks from a thread of its own, where it waits for nothing but the node.
 async fn ask(addresses: &Addresses, length: Duration) -> Result<Latencies> {
     let addresses = addresses.clone();
     let asked = tokio::task::spawn_blocking(move || {
@@ -158,9 +169,26 @@ async fn watch(pid: u32, until: Instant) -> Result<u64> {
     Ok(most)
 }
 
+/// All attackers, on this thread; how often they came.
+#[allow(unsafe_code, reason = "no wrapper of this call is in the tree")]
+fn attack_all(options: &HostileOptions, addresses: &Addresses, until: Instant) -> Result<u64> {
+    if !options.competing {
+        let none = sched_param { sched_priority: 0 };
+        // SAFETY: the call only reads `none`, which outlives it. The thread 0 is the calling one.
+        Errno::result(unsafe { sched_setscheduler(0, SCHED_IDLE, &raw const none) })?;
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let one = |number| attack(ATTACKS[number % ATTACKS.len()], number, addresses.clone(), until);
+    let all = async { (0..options.connections).map(one).collect::<JoinSet<_>>().join_all().await };
+    Ok(runtime.block_on(all).into_iter().sum())
+}
+
 /// Comes again and again; how often it came.
 async fn attack(attack: Attack, number: usize, addresses: Addresses, until: Instant) -> u64 {
-    let mut pauses = tokio::time::interval(PAUSE);
+    // Out of step, as machines are: else the client waits while this process makes hundreds of
+    // connections in one go, and has the node to itself in between.
+    let first = Instant::now() + PAUSE.mul_f64(number as f64 * GOLDEN_RATIO % 1.0);
+    let mut pauses = tokio::time::interval_at(first.into(), PAUSE);
     pauses.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut made = 0;
     loop {
@@ -205,14 +233,13 @@ async fn once(attack: Attack, number: usize, addresses: &Addresses) -> std::io::
         Attack::Resets => {
             let mut stream = TcpStream::connect(client).await?;
             stream.write_all(GREETING).await?;
-            stream.write_all(&resets(1_000)).await?;
+            stream.write_all(&RESETS).await?;
             to_the_end(stream).await
         }
         Attack::HugeFrames => {
-            let lies = huge(client, http, pg);
-            let (address, bytes) = &lies[number / ATTACKS.len() % lies.len()];
-            let mut stream = TcpStream::connect(address).await?;
-            stream.write_all(bytes).await?;
+            let lie = number / ATTACKS.len() % LIES.len();
+            let mut stream = TcpStream::connect([client, client, pg, http][lie]).await?;
+            stream.write_all(&LIES[lie]).await?;
             to_the_end(stream).await
         }
     }
@@ -251,15 +278,15 @@ fn resets(count: u32) -> Vec<u8> {
         .collect()
 }
 
-/// What is said, and where: a frame, a message of gRPC, a start-up message and headers, each longer
+/// A frame, a message of gRPC, a start-up message and headers, each longer
 /// than is ever taken.
-fn huge<'a>(client: &'a str, http: &'a str, pg: &'a str) -> [(&'a str, Vec<u8>); 4] {
+fn huge() -> [Vec<u8>; 4] {
     let long = [GREETING, &frame(0xff_ffff, 0, 0, 1, &[b'x'; 16_000])].concat();
     let message = [b"\0\xff\xff\xff\xff".as_slice(), &[b'x'; 1_000]].concat();
     let message = [GREETING, &headers(1), &frame(1_005, 0, 0, 1, &message)].concat();
     let start = b"\x7f\xff\xff\xff\0\x03\0\0user\0eve\0\0".to_vec();
     let header = [b"GET /livez HTTP/1.1\r\nX-Long: ".as_slice(), &[b'x'; 1 << 20]].concat();
-    [(client, long), (client, message), (pg, start), (http, header)]
+    [long, message, start, header]
 }
 
 /// What the node counted.

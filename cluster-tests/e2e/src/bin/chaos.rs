@@ -83,6 +83,9 @@ enum What {
         /// How long they attack.
         #[arg(long, default_value_t = 60)]
         seconds: u64,
+        /// The attackers take processor time from node and client, not only what these leave.
+        #[arg(long)]
+        competing: bool,
     },
     /// Views made over history while events come in, on a node that is killed.
     Views {
@@ -143,9 +146,9 @@ async fn main() -> anyhow::Result<()> {
             report.check()?;
             report.check_latency()?;
         }
-        What::Hostile { connections, seconds } => {
+        What::Hostile { connections, seconds, competing } => {
             let attack = Duration::from_secs(seconds);
-            let options = HostileOptions { connections, attack, alone: attack / 4 };
+            let options = HostileOptions { connections, attack, alone: attack / 4, competing };
             let mut report = hostile::run(&options, &mut say).await?;
             println!("\n{}", measure::machine());
             println!("{}", hostile::RESULT_HEAD);

@@ -118,10 +118,13 @@ impl ClusterReport {
             took.as_secs_f64() / 60.0,
         );
         for (fault, report) in &mut self.faults {
-            let mut at = |share| report.writable_again.quantile_ms(share);
+            let mut at = |share| match report.writable_again.count() {
+                0 => "not measured".to_owned(),
+                _ => format!("{:.0} ms", report.writable_again.quantile_ms(share)),
+            };
             let (half, most, all) = (at(0.5), at(0.99), at(1.0));
             let rounds = report.rounds;
-            writeln!(text, "| {fault} | {rounds} | {half:.0} ms | {most:.0} ms | {all:.0} ms |")
+            writeln!(text, "| {fault} | {rounds} | {half} | {most} | {all} |")
                 .expect("text takes everything");
         }
         writeln!(text, "\nSeconds of all rounds: {}.", self.phases).expect("text takes everything");

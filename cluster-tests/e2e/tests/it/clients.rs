@@ -11,7 +11,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_e2e::cluster::Cluster;
+use cluster_e2e::cluster::{Cluster, status};
 use cluster_e2e::node::Addresses;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
@@ -162,9 +162,19 @@ async fn the_sql_corpus_on_three_nodes_whose_owners_change() -> Result<()> {
         Ok(())
     };
     tokio::select! {
-        compared = run("corpus.py", &doors) => compared,
-        failed = drain => failed,
+        compared = run("corpus.py", &doors) => compared?,
+        failed = drain => return failed,
     }
+    // One election is that of each group's first leader. There are no partitions where the client
+    // was skipped.
+    let groups = "SELECT count(*) + 1 FROM system.partitions";
+    let groups = cluster.client(0).await?.query(groups).await?.single()?;
+    let mut won = 0.0;
+    for node in cluster.running() {
+        won += status::metric(&at(node).http, "alluvium_elections_won_total").await?;
+    }
+    ensure!(groups == 1 || 2.0 * groups as f64 <= won, "{won} elections in {groups} groups");
+    Ok(())
 }
 
 /// All 22, beside DuckDB, over tables that the generator made; `cargo xtask bench tpch` has larger

@@ -14,7 +14,8 @@ use tonic::transport::Endpoint;
 async fn hostile_connections_are_ended_and_nobody_else_notices() {
     // As long as the node waits for first words, and a little more.
     let attack = Duration::from_secs(12);
-    let options = HostileOptions { connections: 300, attack, alone: Duration::from_secs(1) };
+    let alone = Duration::from_secs(1);
+    let options = HostileOptions { connections: 300, attack, alone, competing: true };
     let mut said = Vec::new();
     let report = hostile::run(&options, &mut |line| said.push(line.to_owned())).await;
     let report = report.unwrap_or_else(|error| panic!("{error:?}\n{said:?}"));

@@ -45,6 +45,9 @@ pub struct LatencyOptions {
     /// Length of one run.
     #[arg(long, default_value_t = 15)]
     seconds: u64,
+    /// Runs at each node, one right after the other. In the first one its memory is new.
+    #[arg(long, default_value_t = 4)]
+    repeat: u32,
     /// Producers, each with its own connection.
     #[arg(long, default_value_t = 8)]
     producers: usize,
@@ -144,6 +147,7 @@ pub async fn at_half_load(options: &LatencyOptions) -> Result<()> {
     let title = "Ack latency, open loop: counted from when a batch was due, fsync before ack";
     let head = [
         "batches of",
+        "run",
         "most rows/s",
         "rows/s asked",
         "rows/s done",
@@ -163,20 +167,15 @@ pub async fn at_half_load(options: &LatencyOptions) -> Result<()> {
         done_with.push(probed);
         let node = fresh_node(options).await?;
         let asked = options.rate.unwrap_or(most / 2.0);
-        let (mut latencies, done) = open_loop(&node, options, batch_rows, asked).await?;
+        for run in 1..=options.repeat {
+            let (mut latencies, done) = open_loop(&node, options, batch_rows, asked).await?;
+            let mut cells = vec![batch_rows.to_string(), run.to_string()];
+            cells.extend([most, asked, done].map(|rows| rate(rows as u64, 1.0)));
+            cells.extend(quantiles(&mut latencies));
+            table.row(cells);
+        }
         node.signal(Signal::SIGSTOP)?;
         done_with.push(node);
-        let [p50, p99, p999] = quantiles(&mut latencies);
-        let rate = |rows: f64| rate(rows as u64, 1.0);
-        table.row(vec![
-            batch_rows.to_string(),
-            rate(most),
-            rate(asked),
-            rate(done),
-            p50,
-            p99,
-            p999,
-        ]);
     }
     table.print();
     Ok(())
@@ -189,12 +188,16 @@ async fn fresh_node(options: &LatencyOptions) -> Result<Node> {
     Ok(node)
 }
 
-/// The rate that a closed loop of the same producers and batches reaches.
+/// The rate that a closed loop of the same producers and batches reaches, the third time: by then
+/// the memory of the node is not new any more, and it has tails to seal.
 async fn probe(node: &Node, options: &LatencyOptions, batch_rows: usize) -> Result<f64> {
     let rows = if batch_rows < 1_000 { 500_000 } else { 3_000_000 };
     let mut dealt = load::deal_arrow(rows, options.producers);
     for batches in &mut dealt {
         *batches = batches.iter().flat_map(|batch| slices(batch, batch_rows)).collect();
+    }
+    for _ in 0..2 {
+        load::send(node, "latency", dealt.clone(), 4).await?;
     }
     let loaded = load::send(node, "latency", dealt, 4).await?;
     Ok(loaded.rows as f64 / loaded.wall.as_secs_f64())
@@ -247,16 +250,16 @@ pub async fn send_on_time(
     let call = client.append_stream(64).await?;
     let (requests, mut call_answers) = (call.requests, call.answers);
     let (due_sender, mut due) = mpsc::unbounded_channel::<Instant>();
-    let sender = tokio::spawn(async move {
-        let mut clock = tokio::time::interval_at(first.into(), gap);
-        // Late batches go out at once: an open loop does not slow down for the node.
-        clock.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Burst);
+    // A thread of its own: the runtime's timers are up to 2 ms late, which would count as waiting.
+    let sender = tokio::task::spawn_blocking(move || {
         for place in 0..count {
-            let due = clock.tick().await;
+            // Late batches go out at once: an open loop does not slow down for the node.
+            let due = first + gap.mul_f64(place as f64);
+            std::thread::sleep(due.saturating_duration_since(Instant::now()));
             let rows = &batches[place as usize % batches.len()];
             let request = load::request("latency", None, rows)?;
-            due_sender.send(due.into()).ok().context("nobody reads answers")?;
-            requests.send(request).await.ok().context("the node ended the call")?;
+            due_sender.send(due).ok().context("nobody reads answers")?;
+            requests.blocking_send(request).ok().context("the node ended the call")?;
         }
         anyhow::Ok(())
     });

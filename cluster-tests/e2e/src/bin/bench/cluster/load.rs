@@ -22,6 +22,9 @@ use crate::report::{Table, rate};
 /// Connections are made and caches warm by then; it is not counted.
 const WARM_UP: Duration = Duration::from_secs(2);
 
+/// One right after the other, at the same nodes. In the first one their memory is new.
+const HALF_LOAD_RUNS: u32 = 4;
+
 /// Callers that each wait for one answer at a time, here and at etcd.
 const CALLERS: usize = 256;
 const CONNECTIONS: usize = 9;
@@ -64,8 +67,12 @@ pub async fn run(options: &ClusterOptions) -> Result<()> {
         let rate = most.events as f64 / most.seconds;
         let window = format!("{} producers of {} batches", options.producers, options.window);
         table.row(most.cells(format!("Arrow batches of {batch_rows}, {window} at once")));
-        let half = open_loop(options, &batches, batch_rows, rate / 2.0).await?;
-        table.row(half.cells(format!("Arrow batches of {batch_rows}, half of that, open loop")));
+        let cluster = started(options, STREAM).await?;
+        for run in 1..=HALF_LOAD_RUNS {
+            let half = open_loop(&cluster, options, &batches, batch_rows, rate / 2.0).await?;
+            let what = format!("Arrow batches of {batch_rows}, half of that, open loop, run {run}");
+            table.row(half.cells(what));
+        }
     }
     let single = single_events(options).await?;
     table.row(single.cells(format!("one JSON event an Append, {CALLERS} callers")));
@@ -194,18 +201,18 @@ impl Sender {
 
 /// Latency is counted from when a batch was due, not from when it could be sent.
 async fn open_loop(
+    cluster: &Cluster,
     options: &ClusterOptions,
     batches: &Arc<Vec<Rows>>,
     batch_rows: usize,
     asked: f64,
 ) -> Result<Measured> {
-    let cluster = started(options, STREAM).await?;
     let producers = options.producers as f64;
     let gap = Duration::from_secs_f64(batch_rows as f64 * producers / asked);
     let count = (options.seconds as f64 / gap.as_secs_f64()).ceil() as u64;
-    let clients = connections(&cluster, options.producers).await?;
+    let clients = connections(cluster, options.producers).await?;
     let this = std::process::id();
-    let (servers_cpu, client_cpu) = (cpu_seconds(&cluster)?, measure::cpu_seconds(this)?);
+    let (servers_cpu, client_cpu) = (cpu_seconds(cluster)?, measure::cpu_seconds(this)?);
     let begun = Instant::now() + Duration::from_millis(50);
     let mut tasks = JoinSet::new();
     for (place, client) in clients.into_iter().enumerate() {
@@ -221,7 +228,7 @@ async fn open_loop(
         events: (latencies.count() * batch_rows) as u64,
         seconds: begun.elapsed().as_secs_f64(),
         latencies,
-        servers_cpu: cpu_seconds(&cluster)? - servers_cpu,
+        servers_cpu: cpu_seconds(cluster)? - servers_cpu,
         client_cpu: measure::cpu_seconds(this)? - client_cpu,
     })
 }
