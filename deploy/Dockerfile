@@ -17,9 +17,10 @@ RUN apt-get update \
 RUN cargo install --locked cargo-auditable@0.7.7
 WORKDIR /source
 COPY . .
-RUN cargo auditable build --locked --release --package alluvium \
+# The default profile is the optimised one, and the only one: see Cargo.toml.
+RUN cargo auditable build --locked --package alluvium \
     && mkdir -p /image/usr/bin /image/var/lib/alluvium \
-    && strip -o /image/usr/bin/alluvium "${CARGO_TARGET_DIR:-target}/release/alluvium"
+    && strip -o /image/usr/bin/alluvium "${CARGO_TARGET_DIR:-target}/debug/alluvium"
 
 FROM ${BASE}
 ARG VERSION=0.1.0

@@ -9,7 +9,7 @@
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
-program=${1:?a program, such as target/release/alluvium}
+program=${1:?a program, such as target/debug/alluvium}
 tag=${2:?a tag, such as alluvium:dev}
 base=${3:-${BASE:-gcr.io/distroless/cc-debian12:nonroot}}
 
@@ -27,7 +27,7 @@ fi
 context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
 mkdir -p "$context/image/usr/bin" "$context/image/var/lib/alluvium"
-install -m 0755 "$program" "$context/image/usr/bin/alluvium"
+install --strip -m 0755 "$program" "$context/image/usr/bin/alluvium"
 version=$("$program" version | sed -n 's/^alluvium \([0-9][^ ]*\).*/\1/p')
 
 # The end of deploy/Dockerfile is the one description of the image; only where the files come from

@@ -6,7 +6,7 @@
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
-program=${1:?a program, such as target/release/alluvium}
+program=${1:?a program, such as target/debug/alluvium}
 into=${2:?a folder for what is made}
 # In bytes, with everything below ours.
 image_max=200000000

@@ -7,11 +7,11 @@
 # of its own when it is started without seeds, so it is configured first. Nor does an upgrade
 # restart a node: which one may be restarted when is for whoever sees the whole cluster to say.
 # DEB_REVISION is put after the program's version.
-# DEB_COMPRESSION names another compression than xz, which takes its time over a debug build.
+# DEB_COMPRESSION names another compression than xz, which takes its time.
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
-program=${1:?a program, such as target/release/alluvium}
+program=${1:?a program, such as target/debug/alluvium}
 into=${2:?a folder for the package}
 
 version=$("$program" version | sed -n 's/^alluvium \([0-9][^ ]*\).*/\1/p')

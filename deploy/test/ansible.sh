@@ -3,11 +3,13 @@
 # under load, a fourth joins, one loses its power, one leaves. Then a backup becomes a cluster with
 # certificates.
 #
-#   ansible.sh [lint]      `lint` only checks the collection, which takes seconds
+#   ansible.sh lint        only checks the collection, which takes seconds
+#   ansible.sh [PREVIOUS]  the program that the cluster is upgraded from; without it, the same one
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR source=lib.sh
 . "$(dirname "$0")/lib.sh"
 
+previous=${1:+$(realpath "$1")}
 environment=$(venv ansible) || skip_all 'ansible: ansible-core could not be installed'
 export PATH=$environment/bin:$PATH NO_COLOR=1 ANSIBLE_NOCOLOR=1
 work=$(mktemp -d)
@@ -51,7 +53,7 @@ on() { "$hosts" "$work" ssh "$@"; }
 
 say 'hosts'
 export DEB_COMPRESSION=gzip
-package=$("$root/deploy/debian/build.sh" "$program" "$work/package")
+package=$("$root/deploy/debian/build.sh" "${previous:-$program}" "$work/package")
 next=$(DEB_REVISION=+next "$root/deploy/debian/build.sh" "$program" "$work/package")
 "$hosts" "$work" up 4
 export ANSIBLE_PRIVATE_KEY_FILE=$work/id ANSIBLE_HOST_KEY_CHECKING=false

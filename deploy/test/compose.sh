@@ -77,14 +77,14 @@ fi
 tag=alluvium:latest
 export ALLUVIUM_MEMORY_BYTES=128MB
 # A copy of the repository, with the program where cargo would have put it.
-mkdir -p "$scratch/repository/target/release"
+mkdir -p "$scratch/repository/target/debug"
 cp -r "$root/deploy" "$root/examples" "$scratch/repository/"
-cp "$program" "$scratch/repository/target/release/alluvium"
+cp "$program" "$scratch/repository/target/debug/alluvium"
 cd "$scratch/repository"
-cargo() { [ "$*" = 'build --release --package alluvium' ]; }
+cargo() { [ "$*" = 'build --package alluvium' ]; }
 export BASE=$base
-walk 'cargo build --release --package alluvium'
-walk 'deploy/image.sh target/release/alluvium alluvium:latest' > "$scratch/image.log" 2>&1 \
+walk 'cargo build --package alluvium'
+walk 'deploy/image.sh target/debug/alluvium alluvium:latest' > "$scratch/image.log" 2>&1 \
     || { cat "$scratch/image.log"; fail 'the image could not be built'; }
 size=$("$DEP_ENGINE" image inspect "$tag" --format '{{.Size}}')
 [ "$size" -lt 200000000 ] || fail "the image has $size bytes, more than 200 MB"

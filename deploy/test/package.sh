@@ -20,16 +20,16 @@ sql() { on alluvium sql --format json -e "\"$1\""; }
 
 say 'build'
 export DEB_COMPRESSION=gzip
-mkdir -p "$work/repository/target/release"
+mkdir -p "$work/repository/target/debug"
 cp -r "$root/deploy" "$work/repository/"
-cp -p "$program" "$work/repository/target/release/alluvium"
+cp -p "$program" "$work/repository/target/debug/alluvium"
 cd "$work/repository"
-walk 'deploy/debian/build.sh target/release/alluvium .'
+walk 'deploy/debian/build.sh target/debug/alluvium .'
 package=$(find "$work/repository" -maxdepth 1 -name '*.deb')
-again=$(deploy/debian/build.sh target/release/alluvium again)
+again=$(deploy/debian/build.sh target/debug/alluvium again)
 cmp "$package" "$again" || fail 'the same program makes another package'
 pass "$(basename "$package"), $(($(stat --format %s "$package") / 1000000)) MB, twice the same"
-deploy/release.sh target/release/alluvium handed-out scratch > "$work/release.log" 2>&1 \
+deploy/release.sh target/debug/alluvium handed-out scratch > "$work/release.log" 2>&1 \
     || { tail -20 "$work/release.log"; fail 'deploy/release.sh'; }
 (cd handed-out && sha256sum --check --quiet SHA256SUMS) || fail 'SHA256SUMS is of other files'
 tar --list --gzip --file handed-out/alluvium-*-"$(uname -m)".tar.gz | grep 'usr/bin/alluvium$' > /dev/null \
@@ -74,6 +74,9 @@ sql 'CREATE STREAM s (n BIGINT NOT NULL)' > /dev/null
 sql 'INSERT INTO s VALUES (1), (2), (3)' > /dev/null
 [ "$(sql 'SELECT count(*) AS c FROM s')" = '[{"c":3}]' ] || fail 'it does not answer SQL'
 pass 'it answers SQL under its hardened unit'
+pid=$(on systemctl show --property MainPID --value alluvium)
+niceness=$(on "cat /proc/$pid/task/*/stat" | awk '$2 == "(segment-cut)" { print $19 }')
+[ "$niceness" = 10 ] || fail "the unit keeps threads from giving way: cuts are as nice as $niceness"
 exposure=$(on systemd-analyze security --no-pager alluvium | sed -n 's/.*Overall.*: \([0-9.]*\).*/\1/p')
 on systemd-analyze security --threshold=15 --no-pager alluvium > /dev/null \
     || fail "the unit is exposed at $exposure, more than 1.5"

@@ -189,7 +189,8 @@ TF_REATTACH_PROVIDERS=$(cat "$work/azurerm.reattach")
 export TF_REATTACH_PROVIDERS
 must init walk 'terraform init'
 must test terraform test
-"$environment/bin/moto_server" -H 127.0.0.1 -p 5605 > "$work/moto.log" 2>&1 &
+"$environment/bin/python" "$root/deploy/tools/aws_imitation.py" -H 127.0.0.1 -p 5605 \
+    > "$work/moto.log" 2>&1 &
 pids+=($!)
 eventually 60 curl -fs http://127.0.0.1:5605/moto-api/
 export AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test AWS_REGION=eu-west-1
@@ -261,15 +262,6 @@ must scale walk 'terraform apply -var node_count=5'
 grep --quiet ' 0 changed, 0 destroyed' "$work/scale.log" \
     || { tail -3 "$work/scale.log"; fail 'more nodes change those that are there'; }
 pass "3 to 5 nodes: $(grep --only-matching 'Apply complete.*' "$work/scale.log")"
-# The imitation does not let go of an interface whose machine is gone; AWS does.
-if terraform destroy -auto-approve > "$work/destroy.log" 2>&1; then
-    pass "$(grep --only-matching 'Destroy complete.*' "$work/destroy.log")"
-elif grep 'Error:' "$work/destroy.log" | grep --quiet --invert-match 'detaching EC2 Network Interface'
-then
-    tail -60 "$work/destroy.log"
-    fail 'terraform destroy'
-else
-    printf 'skipped: the interfaces were not destroyed: the imitation keeps them attached\n'
-    pass 'all machines destroyed'
-fi
+must destroy terraform destroy -auto-approve
+pass "$(grep --only-matching 'Destroy complete.*' "$work/destroy.log")"
 finish

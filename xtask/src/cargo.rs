@@ -68,15 +68,18 @@ pub fn run(root: &Path, args: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Builds programs of the workspace and says where they lie.
+/// How programs are built.
 ///
 /// Not `--package`: cargo unifies features over the packages selected, so each selection of its own
 /// would compile DataFusion once more. `--examples` makes those of our tests count
 /// too. What `cargo xtask test` builds and what this builds is then the same.
+pub const BUILD: [&str; 4] = ["build", "--locked", "--workspace", "--examples"];
+
+/// Builds programs of the workspace and says where they lie.
 pub fn build(root: &Path, programs: &[&str]) -> Result<PathBuf> {
     let started = Instant::now();
     println!("building (the first time compiles RocksDB and DataFusion: an hour or so) …");
-    let mut args = vec!["build", "--locked", "--workspace", "--examples"];
+    let mut args = BUILD.to_vec();
     for program in programs {
         args.extend(["--bin", program]);
     }

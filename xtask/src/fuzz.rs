@@ -1,4 +1,4 @@
-//! `cargo xtask fuzz`: the targets of fuzzing, two at a time, and a table of what they did.
+//! `cargo xtask fuzz`: the targets of fuzzing, some at a time, and a table of what they did.
 //!
 //! A target is a test in a module `fuzz` of a crate of ours, which runs for as long as it is told
 //! (`cluster-tests/fuzz`). Several may share one kind of input, and then its time. `--guided`
@@ -30,8 +30,9 @@ const KINDS: [(&str, &[&str]); 6] = [
 /// Packages with targets, as their crates are called.
 const CRATES: [&str; 4] = ["alluvium", "alluvium_core", "alluvium_query", "alluvium_store"];
 
-/// Targets that run beside each other: as many as the smallest machine has processors.
-const BESIDE: usize = 2;
+/// Targets that run beside each other unless `--jobs` says: as many as the smallest machine has
+/// processors.
+const BESIDE: u64 = 2;
 
 /// For each kind, in the tests.
 const USUAL: Duration = Duration::from_secs(60);
@@ -43,6 +44,7 @@ const COUNTERS: &str = "ALLUVIUM_FUZZ_COUNTERS";
 #[derive(Debug, PartialEq, Eq)]
 struct Plan {
     each: Duration,
+    jobs: u64,
     only: Option<String>,
     guided: bool,
 }
@@ -68,14 +70,14 @@ pub fn run(root: &Path, args: &[String]) -> Result<()> {
 
 /// The step of the tests.
 pub fn step(root: &Path) -> Result<Counts> {
-    let plan = Plan { each: USUAL, only: None, guided: false };
+    let plan = Plan { each: USUAL, jobs: BESIDE, only: None, guided: false };
     let passed = run_all(&plan, &build_tests(root)?)?;
     Ok(Counts { passed, ..Counts::default() })
 }
 
 impl Plan {
     fn parse(args: &[String]) -> Result<Plan> {
-        let mut plan = Plan { each: USUAL, only: None, guided: false };
+        let mut plan = Plan { each: USUAL, jobs: BESIDE, only: None, guided: false };
         let mut args = args.iter();
         let number = |text: Option<&String>| {
             let number = text.and_then(|text| text.parse::<u64>().ok());
@@ -85,10 +87,12 @@ impl Plan {
             match arg.as_str() {
                 "--minutes" => plan.each = Duration::from_secs(60 * number(args.next())?),
                 "--seconds" => plan.each = Duration::from_secs(number(args.next())?),
+                "--jobs" => plan.jobs = number(args.next())?.max(1),
                 "--only" => plan.only = Some(args.next().context("name a target")?.clone()),
                 "--guided" => plan.guided = true,
                 other => bail!(
-                    "cargo xtask fuzz [--minutes N] [--only TARGET] [--guided], not {other:?}"
+                    "cargo xtask fuzz [--minutes N] [--jobs N] [--only TARGET] [--guided], \
+                     not {other:?}"
                 ),
             }
         }
@@ -104,6 +108,8 @@ fn run_all(plan: &Plan, programs: &[Program]) -> Result<u64> {
             bail!("there is no target {only:?}");
         }
     }
+    // The longest first, so that all jobs end at about the same time.
+    targets.make_contiguous().sort_by_key(|target| std::cmp::Reverse(target.time));
     let count = targets.len() as u64;
     let waiting = Mutex::new(targets);
     let lines = Mutex::new(Vec::new());
@@ -117,7 +123,7 @@ fn run_all(plan: &Plan, programs: &[Program]) -> Result<u64> {
                 lines.lock().expect("no worker panics").push((target.kind, line));
             }
         };
-        let workers: Vec<_> = (0..BESIDE).map(|_| scope.spawn(worker)).collect();
+        let workers: Vec<_> = (0..plan.jobs).map(|_| scope.spawn(worker)).collect();
         let ended = workers.into_iter().map(|it| it.join().expect("no worker panics"));
         ended.collect::<Vec<_>>().into_iter().collect::<Result<()>>()
     })?;

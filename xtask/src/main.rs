@@ -33,7 +33,7 @@ cargo xtask COMMAND
   tidy [--fix [FOLDER]]           the rules of this repository (part of test)
   release [FOLDER]                the Debian package, an archive and the image, with checksums
   sbom                            what the program is built of, as CycloneDX
-  fuzz [--minutes N] [--only TARGET] [--guided]
+  fuzz [--minutes N] [--jobs N] [--only TARGET] [--guided]
                                   changed inputs for all that reads bytes or text (a minute each in test)
   sim [--cluster] [--seed N | --seeds A..B]   one simulated group, or a whole cluster, from a seed
   chaos node [--rounds N]         kill -9 under load, then audit

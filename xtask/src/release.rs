@@ -32,10 +32,11 @@ pub fn run(root: &Path, args: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Built by `cargo auditable`: the program says itself what it is built of.
+/// Built by `cargo auditable`: the program says itself what it is built of. With the one profile
+/// there is, so that what is handed out is what was tested and measured.
 fn build(root: &Path) -> Result<PathBuf> {
     setup::ensure_build()?;
-    let args = ["auditable", "build", "--locked", "--release", "--package", "alluvium"];
+    let args = [&["auditable"][..], &cargo::BUILD, &["--bin", "alluvium"]].concat();
     tools::AUDITABLE.run(root, &args)?;
-    Ok(cargo::target_dir()?.join("release/alluvium"))
+    Ok(cargo::target_dir()?.join("debug/alluvium"))
 }
