@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The chart and the kustomize base: rendered, compared with each other, and checked strictly against
-# the schemas of two Kubernetes versions. No API server has seen them.
+# the schemas of two Kubernetes versions. apiserver.sh shows them to an API server.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR source=lib.sh
 . "$(dirname "$0")/lib.sh"
