@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use datafusion::catalog::information_schema::InformationSchemaProvider;
 use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, TableProvider};
 use datafusion::error::{DataFusionError, Result};
 
@@ -23,11 +24,16 @@ pub(crate) const TARGET: &str = "_target";
 /// Where clients of PostgreSQL look for what there is; not listed.
 pub(crate) const PG_CATALOG: &str = "pg_catalog";
 
+/// Where every SQL looks for what there is; not listed.
+pub(crate) const INFORMATION: &str = "information_schema";
+/// The one table of it that is ours, by the name that it has among those of `pg_catalog`.
+pub(crate) const COLUMNS: &str = "columns";
+
 /// Tables by name.
 pub(crate) type Tables = BTreeMap<String, Arc<dyn TableProvider>>;
 
 /// The one catalogue.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Catalog {
     schemas: BTreeMap<&'static str, Arc<dyn SchemaProvider>>,
 }
@@ -55,7 +61,34 @@ impl CatalogProvider for Catalog {
     }
 
     fn schema(&self, name: &str) -> Option<Arc<dyn SchemaProvider>> {
+        if name == INFORMATION {
+            let engine =
+                InformationSchemaProvider::new(Arc::new(OneCatalog(Arc::new(self.clone()))));
+            return Some(Arc::new(Information { engine, ours: self.schema(PG_CATALOG)? }));
+        }
         self.schemas.get(name).map(Arc::clone)
+    }
+}
+
+/// The engine's `information_schema` but for [`COLUMNS`], where it names types as Arrow does.
+#[derive(Debug)]
+struct Information {
+    engine: InformationSchemaProvider,
+    ours: Arc<dyn SchemaProvider>,
+}
+
+#[async_trait]
+impl SchemaProvider for Information {
+    fn table_names(&self) -> Vec<String> {
+        self.engine.table_names()
+    }
+
+    async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>, DataFusionError> {
+        if name == COLUMNS { self.ours.table(name).await } else { self.engine.table(name).await }
+    }
+
+    fn table_exist(&self, name: &str) -> bool {
+        self.engine.table_exist(name)
     }
 }
 

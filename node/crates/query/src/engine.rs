@@ -22,7 +22,7 @@ use futures::future::{BoxFuture, try_join_all};
 
 use crate::access::{Caller, Rights, Runtimes};
 pub use crate::answer::Answer;
-use crate::catalog::{CATALOGUE, PUBLIC, SYSTEM, TARGET, Tables};
+use crate::catalog::{CATALOGUE, INFORMATION, PUBLIC, SYSTEM, TARGET, Tables};
 use crate::copy::CopyIn;
 use crate::cut::Cut;
 use crate::describe::{Describe, Described};
@@ -370,7 +370,7 @@ impl Statements {
         target: Tables,
     ) -> Result<Planning, SqlError> {
         let mut public = Tables::new();
-        let lists_all = references.iter().any(|name| name.schema() == Some("information_schema"));
+        let lists_all = references.iter().any(|name| name.schema() == Some(INFORMATION));
         if lists_all {
             self.list(pinned, Hidden::Left, &mut public);
         }

@@ -7,7 +7,7 @@ use alluvium_views::columns;
 use datafusion::common::TableReference;
 use datafusion::execution::{FunctionRegistry, SessionState};
 
-use crate::catalog::{Catalog, OneCatalog, PG_CATALOG, Tables};
+use crate::catalog::{COLUMNS, Catalog, INFORMATION, OneCatalog, PG_CATALOG, Tables};
 use crate::cut::Cut;
 use crate::engine::{Pinned, Statements, in_memory};
 use crate::error::SqlError;
@@ -97,6 +97,10 @@ impl Statements {
         let mut relations = None;
         for reference in references {
             let name = reference.table();
+            if reference.schema() == Some(INFORMATION) && name == COLUMNS {
+                let relations = relations.get_or_insert_with(|| self.relations(pinned));
+                tables.insert(name.into(), in_memory(pg_catalog::columns(relations)?)?);
+            }
             let is_named = match reference.schema() {
                 Some(schema) => schema == PG_CATALOG,
                 None => !public.contains_key(name),

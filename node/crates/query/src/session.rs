@@ -165,7 +165,6 @@ fn runtime(options: &EngineOptions) -> Result<RuntimeEnv, SqlError> {
 fn config(options: &EngineOptions) -> SessionConfig {
     let mut config = SessionConfig::new()
         .with_target_partitions(options.target_partitions)
-        .with_information_schema(true)
         .with_create_default_catalog_and_schema(false)
         .with_default_catalog_and_schema(CATALOGUE, PUBLIC);
     let all = config.options_mut();

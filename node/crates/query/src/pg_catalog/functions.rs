@@ -3,21 +3,28 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, BooleanArray, Int32Array, ListArray, StringArray};
+use arrow::array::{
+    ArrayRef, AsArray, BooleanArray, Int32Array, Int64Array, ListArray, ListBuilder, StringArray,
+    StringBuilder,
+};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Int32Type};
+use datafusion::common::exec_err;
 use datafusion::error::Result;
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::{
     ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature,
     Volatility,
 };
+use datafusion::sql::sqlparser::parser::Parser;
 
 use super::relations::{PUBLIC_OID, SYSTEM_TABLE_OIDS};
 use super::tables::USER;
 use super::types;
 use crate::catalog::CATALOGUE;
+use crate::dialect::Sql;
+use crate::hidden::folded;
 
 /// Adds them to those of the engine, `version` in the place of its own.
 pub(crate) fn register(state: &mut SessionState) -> Result<()> {
@@ -58,8 +65,13 @@ pub(crate) fn register(state: &mut SessionState) -> Result<()> {
         ("has_column_privilege", Answer::Flag(true)),
         ("has_function_privilege", Answer::Flag(true)),
         ("pg_has_role", Answer::Flag(true)),
-        ("pg_my_temp_schema", Answer::Number(0)),
-        ("pg_backend_pid", Answer::Number(0)),
+        ("pg_my_temp_schema", Answer::Number(Some(0))),
+        ("pg_backend_pid", Answer::Number(Some(0))),
+        ("pg_relation_size", Answer::Number(None)),
+        ("pg_total_relation_size", Answer::Number(None)),
+        ("pg_stat_get_numscans", Answer::Number(None)),
+        ("array_upper", Answer::LastPlace),
+        ("parse_ident", Answer::NameParts),
         ("pg_table_is_visible", Answer::IsVisible),
         ("format_type", Answer::TypeName),
         ("to_regtype", Answer::TypeNumber),
@@ -95,7 +107,7 @@ enum Answer {
     /// The same for everything.
     Flag(bool),
     /// The same for everything.
-    Number(i32),
+    Number(Option<i32>),
     /// Whether a relation's name needs no schema.
     IsVisible,
     /// A type by its number and modifier.
@@ -108,6 +120,10 @@ enum Answer {
     Setting,
     /// A name as SQL writes it.
     QuotedName,
+    /// The parts of a name with dots, as they are meant.
+    NameParts,
+    /// The place of the last item of a list; none of an empty one.
+    LastPlace,
 }
 
 impl ScalarUDFImpl for Function {
@@ -126,7 +142,8 @@ impl ScalarUDFImpl for Function {
             }
             Answer::Flag(_) | Answer::IsVisible => DataType::Boolean,
             Answer::Number(_) | Answer::TypeNumber => DataType::Int32,
-            Answer::Schemas => DataType::List(schema_field()),
+            Answer::LastPlace => DataType::Int64,
+            Answer::Schemas | Answer::NameParts => DataType::List(schema_field()),
         })
     }
 
@@ -179,6 +196,15 @@ impl Answer {
                     .map(|name| types::by_name(name?).and_then(|oid| i32::try_from(oid).ok()));
                 Arc::new(oids.collect::<Int32Array>())
             }
+            Answer::NameParts => {
+                let mut lists = ListBuilder::new(StringBuilder::new());
+                for name in texts(0)?.as_string::<i32>() {
+                    let parts = name.map(name_parts).transpose()?;
+                    lists.append_option(parts.map(|parts| parts.into_iter().map(Some)));
+                }
+                Arc::new(lists.finish())
+            }
+            Answer::LastPlace => last_places(args, row_count)?,
             Answer::Schemas => schemas(args, row_count)?,
             Answer::Setting => {
                 let names = texts(0)?;
@@ -230,6 +256,23 @@ fn schemas(args: &[ArrayRef], row_count: usize) -> Result<ArrayRef> {
     let offsets = OffsetBuffer::from_lengths(lengths);
     let values: ArrayRef = Arc::new(StringArray::from(names));
     Ok(Arc::new(ListArray::try_new(schema_field(), offsets, values, None)?))
+}
+
+fn last_places(args: &[ArrayRef], row_count: usize) -> Result<ArrayRef> {
+    let is_first = numbers(args, 1, row_count)?.iter().all(|dimension| dimension == Some(1));
+    let Some(lists) = args.first().and_then(|it| it.as_list_opt::<i32>()).filter(|_| is_first)
+    else {
+        return exec_err!("array_upper takes a list and 1; array_length knows other dimensions");
+    };
+    let lengths = lists.iter().map(|list| i64::try_from(list?.len()).ok().filter(|it| *it != 0));
+    Ok(Arc::new(lengths.collect::<Int64Array>()))
+}
+
+fn name_parts(name: &str) -> Result<Vec<String>> {
+    match Parser::new(&Sql).try_with_sql(name).and_then(|mut it| it.parse_multipart_identifier()) {
+        Ok(parts) => Ok(parts.iter().map(folded).collect()),
+        Err(_) => exec_err!("\"{name}\" is not a name"),
+    }
 }
 
 fn quoted(name: &str) -> String {

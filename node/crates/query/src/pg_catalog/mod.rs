@@ -22,7 +22,7 @@ use datafusion::sql::sqlparser::tokenizer::TokenWithSpan;
 
 pub(crate) use functions::register;
 
-pub(crate) use tables::{is_table, table};
+pub(crate) use tables::{columns, is_table, table};
 pub use types::{PgType, column_type_of, oid_of, pg_type};
 
 /// The version of PostgreSQL that clients may take this for: they choose their queries by it.

@@ -9,12 +9,15 @@
 //! | `'x'::regclass` | the number of table `x` |
 //! | `'x'::regtype` | the number of type `x` |
 //! | `::name`, `::"char"`, `::regclass`, … | `::TEXT` |
+//! | `'pg_catalog.f'::regproc` | `'f'` |
+//! | `pg_get_keywords()` | the table of that name |
+//! | `IN (SELECT …)` that takes `search_path` apart, as Grafana does | `IN (current_schema())` |
 //! | `::oid`, `::xid` | `::INTEGER` |
 //!
 //! Works on tokens, so that places in the text stay what they are.
 
 use datafusion::sql::sqlparser::keywords::Keyword;
-use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Word};
+use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan, Tokenizer, Word};
 
 use super::{tables, types};
 use crate::catalog::PG_CATALOG;
@@ -67,6 +70,19 @@ fn step(rest: &[TokenWithSpan], in_cast: bool, plain: &mut Vec<TokenWithSpan>) -
         }
         return 1;
     }
+    if is(0, "pg_get_keywords")
+        && token(1) == Some(&Token::LParen)
+        && token(2) == Some(&Token::RParen)
+    {
+        plain.push(rest[0].clone());
+        return 3;
+    }
+    if is(0, "in")
+        && let Some(length) = search_path(&rest[1..])
+    {
+        plain.extend(spelled("IN (current_schema())", rest[0].span));
+        return 1 + length;
+    }
     if token(0) == Some(&Token::DoubleColon) {
         return cast(rest, plain, 1);
     }
@@ -83,6 +99,33 @@ fn step(rest: &[TokenWithSpan], in_cast: bool, plain: &mut Vec<TokenWithSpan>) -
     1
 }
 
+/// How many tokens are a subquery that lists the schemas of the search path, if these begin with
+/// one. It has functions where tables stand, and stands where the engine plans no subquery.
+fn search_path(tokens: &[TokenWithSpan]) -> Option<usize> {
+    /// Grafana's has 80.
+    const TOKENS_MAX: usize = 100;
+    let tokens = || tokens.iter().map(|token| &token.token);
+    let mut depth = 0;
+    let end = tokens().take(TOKENS_MAX).position(|token| {
+        depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);
+        depth <= 0
+    })?;
+    let has_word = |word| tokens().take(end).any(|token| is_word(token, word));
+    let has_text = |text| {
+        tokens().take(end).any(|token| matches!(token, Token::SingleQuotedString(it) if it == text))
+    };
+    let is_it = ["select", "generate_series", "current_setting"].into_iter().all(has_word)
+        && ["search_path", "\"$user\""].into_iter().all(has_text);
+    is_it.then_some(end + 1)
+}
+
+/// The tokens of a text, all at one place.
+fn spelled(text: &str, span: Span) -> impl Iterator<Item = TokenWithSpan> {
+    let tokens = Tokenizer::new(&Sql, text).tokenize().unwrap_or_default();
+    let tokens = tokens.into_iter().filter(|part| !matches!(part, Token::Whitespace(_)));
+    tokens.map(move |part| TokenWithSpan::new(part, span))
+}
+
 /// A cast whose type begins at `start`: writes the type plainly.
 fn cast(rest: &[TokenWithSpan], plain: &mut Vec<TokenWithSpan>, start: usize) -> usize {
     let named = |place: usize| rest.get(place).map(|token| &token.token);
@@ -95,15 +138,18 @@ fn cast(rest: &[TokenWithSpan], plain: &mut Vec<TokenWithSpan>, start: usize) ->
     };
     if let Some(number) = number_of(&name.token, plain) {
         plain.pop();
-        let tokens = Tokenizer::new(&Sql, &number).tokenize().unwrap_or_default();
-        let tokens = tokens.into_iter().filter(|part| !matches!(part, Token::Whitespace(_)));
-        plain.extend(tokens.map(|part| TokenWithSpan::new(part, name.span)));
+        plain.extend(spelled(&number, name.span));
         // What began as `CAST(` ends as one.
         if rest[0].token != Token::DoubleColon {
             plain.push(rest[0].clone());
             plain.push(TokenWithSpan::new(keyword("INTEGER", Keyword::INTEGER), name.span));
         }
         return place + 1;
+    }
+    if is_word(&name.token, "regproc")
+        && let Some(Token::SingleQuotedString(function)) = plain.last_mut().map(|it| &mut it.token)
+    {
+        *function = function.trim_start_matches("pg_catalog.").to_owned();
     }
     plain.push(rest[0].clone());
     let token = plain_type(&name.token).unwrap_or_else(|| name.token.clone());

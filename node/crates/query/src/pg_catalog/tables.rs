@@ -8,8 +8,8 @@ use arrow::array::{
 };
 use arrow::datatypes::{DataType, Field};
 
-use super::relations::{Kind, NAMESPACES, PG_CATALOG_OID, PUBLIC_OID, Relation};
-use super::types::{KNOWN, OID};
+use super::relations::{Column, Kind, NAMESPACES, PG_CATALOG_OID, PUBLIC_OID, Relation};
+use super::types::{KNOWN, OID, shown};
 use crate::catalog::CATALOGUE;
 use crate::error::SqlError;
 use crate::system::{Rows, flag, maybe_text, text};
@@ -42,7 +42,7 @@ const FILLED: [&str; 14] = [
 /// Tables of what this node does not have, with those of their columns that clients name: `o` a
 /// number of something, `i` INTEGER, `s` SMALLINT, `b` BOOLEAN, `t` text, and the same in capitals
 /// for lists.
-const EMPTY: [(&str, &str); 31] = [
+const EMPTY: [(&str, &str); 32] = [
     ("pg_attrdef", "oid:o adrelid:o adnum:s adbin:t"),
     ("pg_authid", "oid:o rolname:t"),
     ("pg_auth_members", "roleid:o member:o grantor:o admin_option:b"),
@@ -62,6 +62,7 @@ const EMPTY: [(&str, &str); 31] = [
     ("pg_foreign_data_wrapper", "oid:o fdwname:t fdwowner:o"),
     ("pg_foreign_server", "oid:o srvname:t srvowner:o srvfdw:o"),
     ("pg_foreign_table", "ftrelid:o ftserver:o ftoptions:T"),
+    ("pg_get_keywords", "word:t catcode:t catdesc:t"),
     (
         "pg_index",
         "indexrelid:o indrelid:o indnatts:s indnkeyatts:s indisunique:b indnullsnotdistinct:b \
@@ -202,12 +203,40 @@ fn classes(relations: &[Relation]) -> Result<RecordBatch, SqlError> {
     rows.build()
 }
 
+/// Each with its relation, and its place there from 1 on.
+fn columns_of(relations: &[Relation]) -> Vec<(&Relation, usize, &Column)> {
+    let each = relations.iter().flat_map(|relation| {
+        (1..).zip(&relation.columns).map(move |(place, column)| (relation, place, column))
+    });
+    each.collect()
+}
+
+/// `information_schema.columns`, with the names that types have in PostgreSQL.
+pub(crate) fn columns(relations: &[Relation]) -> Result<RecordBatch, SqlError> {
+    let all = columns_of(relations);
+    let columns = || all.iter().map(|(.., column)| *column);
+    // Only numerics have a modifier: precision and scale, 16 bits each, plus 4.
+    let digits = |shift: u32| -> ArrayRef {
+        let of = |modifier: i32| (4 <= modifier).then(|| (modifier - 4) >> shift & 0xffff);
+        Arc::new(columns().map(|column| of(column.pg_type.modifier)).collect::<Int32Array>())
+    };
+    Rows::default()
+        .add("table_catalog", words(all.len(), CATALOGUE))
+        .add("table_schema", text(all.iter().map(|(relation, ..)| schema_of(relation).into())))
+        .add("table_name", text(all.iter().map(|(relation, ..)| relation.name.clone())))
+        .add("column_name", text(columns().map(|column| column.name.clone())))
+        .add("ordinal_position", shorts(all.iter().map(|(_, place, _)| *place)))
+        .add("column_default", maybe_text(columns().map(|_| None)))
+        .add("is_nullable", text(columns().map(|it| if it.nullable { "YES" } else { "NO" }.into())))
+        .add("data_type", maybe_text(columns().map(|column| shown(column.pg_type.oid, None))))
+        .add("character_maximum_length", Arc::new(Int32Array::new_null(all.len())))
+        .add("numeric_precision", digits(16))
+        .add("numeric_scale", digits(0))
+        .build()
+}
+
 fn attributes(relations: &[Relation]) -> Result<RecordBatch, SqlError> {
-    let mut all = Vec::new();
-    for relation in relations {
-        let columns = relation.columns.iter().enumerate();
-        all.extend(columns.map(|(place, column)| (relation, place + 1, column)));
-    }
+    let all = columns_of(relations);
     let all_columns = || all.iter();
     let count = all.len();
     let oid_of = |oid: u32| i32::try_from(oid).unwrap_or(i32::MAX);

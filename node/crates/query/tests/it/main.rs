@@ -12,6 +12,7 @@ mod errors;
 mod files;
 mod hidden;
 mod insert;
+mod introspection;
 mod print;
 mod pruning;
 mod runtime_filters;

@@ -1,0 +1,44 @@
+//! The ways in which Grafana and DBeaver ask what there is, each as short as it can be said.
+
+use crate::world::World;
+
+const PATH: &str = "string_to_array(current_setting('search_path'), ',')";
+
+#[tokio::test]
+async fn tools_find_streams_columns_and_types() {
+    let world = World::new();
+    world.csv("CREATE STREAM sales (at TIMESTAMPTZ NOT NULL, price NUMERIC(9, 2))").await;
+    let on_path = format!(
+        "IN (SELECT CASE WHEN trim(path[n]) = '\"$user\"' THEN user ELSE trim(path[n]) END FROM \
+         generate_series(array_lower({PATH}, 1), array_upper({PATH}, 1)) AS n, {PATH} path)"
+    );
+    let cases = [
+        (
+            "SELECT table_name FROM information_schema.tables \
+             ORDER BY CASE WHEN table_schema ON_PATH THEN 0 ELSE 1 END, 1 LIMIT 1",
+            "sales\n",
+        ),
+        (
+            "SELECT ordinal_position, columns.data_type, is_nullable, numeric_precision, \
+             numeric_scale FROM information_schema.columns WHERE table_schema ON_PATH \
+             AND table_name = (parse_ident('\"a.b\".Sales'))[2] ORDER BY 1",
+            "1,timestamp with time zone,NO,,\n2,numeric,YES,9,2\n",
+        ),
+        ("SELECT * FROM generate_series(1, array_upper(current_schemas(true), 1))", "1\n2\n"),
+        (
+            "SELECT oid FROM pg_type WHERE typinput = 'pg_catalog.array_in'::regproc AND typelem = 25",
+            "1009\n",
+        ),
+        (
+            "SELECT count(*) FROM pg_catalog.pg_get_keywords() WHERE word <> ALL ('{a}'::text[])",
+            "0\n",
+        ),
+        (
+            "SELECT relname, pg_total_relation_size(oid) FROM pg_class WHERE relnamespace = 2200",
+            "sales,\n",
+        ),
+    ];
+    for (sql, expected) in cases {
+        assert_eq!(world.rows(&sql.replace("ON_PATH", &on_path)).await, expected, "{sql}");
+    }
+}
