@@ -16,7 +16,7 @@ const EXACT_BITS: u64 = 1 << 23;
 const BITS_PER_KEY: u64 = 16;
 
 /// 2^64 over the golden ratio: Fibonacci hashing (Knuth, vol. 3, section 6.4).
-const SCATTER: u64 = 0x9e37_79b9_7f4a_7c15;
+pub(crate) const SCATTER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// See the module. The bit of a key is `(key - min) * factor >> shift`.
 #[derive(Debug)]

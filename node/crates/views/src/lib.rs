@@ -4,8 +4,8 @@
 //! scans; [`rows`] turns what clients send into batches of the log and cuts them to size;
 //! [`distinct`] counts the distinct values of groups in SQL; [`group`] tells groups apart;
 //! [`aggregate`] keeps what is computed for each; [`fold`] folds events into the groups of a view;
-//! [`repeated`] remembers what was said of texts that come again; [`key_set`], [`decimal`] and
-//! [`pieces`] are short cuts for joins, arithmetic and patterns in SQL.
+//! [`repeated`] remembers what was said of texts that come again; [`key_set`], [`direct_map`],
+//! [`decimal`] and [`pieces`] are short cuts for joins, groups, arithmetic and patterns in SQL.
 //!
 //! Everything here is a function of its arguments: no files, sockets, clocks or threads.
 
@@ -13,6 +13,7 @@ pub mod aggregate;
 mod bytes_column;
 pub mod columns;
 pub mod decimal;
+pub mod direct_map;
 pub mod distinct;
 pub mod fold;
 pub mod group;
