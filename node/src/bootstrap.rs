@@ -39,13 +39,14 @@ use crate::actors::meta::MetaHandle;
 use crate::clock::Stopwatch;
 use crate::cluster::Cluster;
 use crate::cluster::risk::{self, Reached, Risk};
-use crate::config::{Config, size};
+use crate::config::{Config, Limits, size};
 use crate::contain;
 use crate::grpc::peer::Peers;
 use crate::host::NodeDoor;
 use crate::ingest::{AppendError, Ingest};
 use crate::sql::producers::Producers;
 use crate::sql::run::{Asker, Door, Place, RunError, Statements};
+use crate::sql::throttle::Throttle;
 use crate::streams::{ServedStream, Streams};
 use crate::telemetry::Metrics;
 use crate::tls::Tls;
@@ -121,6 +122,10 @@ pub struct Node {
     pub door: Arc<NodeDoor>,
     /// Where SQL runs.
     pub query_runtime: Handle,
+    /// Holds long statements back.
+    pub throttle: Arc<Throttle>,
+    /// Of statements and connections.
+    pub limits: Limits,
     /// The statements that run now.
     pub statements: Arc<Statements>,
     /// Producers that say a name with each batch.

@@ -11,6 +11,7 @@ mod check;
 pub mod doors;
 pub mod environment;
 pub mod keys;
+mod limits;
 pub mod seeds;
 pub mod size;
 #[cfg(test)]
@@ -27,6 +28,7 @@ use config::{Environment, FileFormat, Source, Value, ValueKind};
 
 pub(crate) use self::check::split_addr;
 pub use self::environment::Variables;
+pub use self::limits::Limits;
 pub use self::seeds::Discovery;
 pub use self::size::Memory;
 use crate::access::jwt::JwtConfig;
@@ -84,6 +86,8 @@ pub struct Config {
     pub segment_bytes: u64,
     /// Unsealed events older than this are sealed, however few.
     pub segment_age: Duration,
+    /// Of statements and connections.
+    pub limits: Limits,
     /// The view that is made to panic, to see what becomes of it and of the others.
     pub inject_view_panic: Option<String>,
 }

@@ -19,7 +19,7 @@ use alluvium_core::view::{View, ViewDefinition};
 use alluvium_query::access::host::RoleHost;
 use alluvium_query::access::{Caller, Secret};
 use alluvium_query::host::{
-    Catalogue, Freshness, Host, HostError, MoveRow, NodeRow, PartitionPin, PartitionRow,
+    Catalogue, Elsewhere, Freshness, Host, HostError, MoveRow, NodeRow, PartitionPin, PartitionRow,
     ProducerRow, QuarantineRow, QueryRow, SegmentRow, ViewCatalogue, ViewChange, ViewPartition,
     ViewRead, ViewRow,
 };
@@ -28,6 +28,7 @@ use alluvium_views::fold::Selection;
 use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
 
+use self::elsewhere::ElsewherePartition;
 use crate::access;
 use crate::actors::meta::{ChangeError, MetaHandle};
 use crate::actors::partition::{Inspected, PartitionHandle, ReadError, Serving};
@@ -227,6 +228,29 @@ impl Host for NodeHost {
     ) -> Result<PartitionPin, HostError> {
         let served = self.served(stream)?;
         pin::pin_part(&served, partition, (start, end)).await
+    }
+
+    fn holds(&self, stream: &Stream, partition: PartitionNumber) -> bool {
+        self.partition(stream, partition).is_ok_and(|handle| handle.is_here())
+    }
+
+    async fn locate(
+        &self,
+        stream: &Stream,
+        partition: PartitionNumber,
+        end: Offset,
+    ) -> Result<Option<Arc<dyn Elsewhere>>, HostError> {
+        Ok(ElsewherePartition::unless_here(self.partition(stream, partition)?, end).await)
+    }
+
+    fn nearer(
+        &self,
+        stream: &Stream,
+        beside: &[Arc<Stream>],
+        partition: PartitionNumber,
+    ) -> Option<Arc<dyn Elsewhere>> {
+        let beside = beside.iter().filter_map(|it| it.groups.get(partition.0 as usize).copied());
+        ElsewherePartition::if_nearer(self.partition(stream, partition).ok()?, beside.collect())
     }
 
     async fn create_stream(

@@ -35,6 +35,7 @@ use crate::config::Config;
 use crate::grpc::peer::{ErrandWorker, PeerDoor, Peers, Snapshots, run_links};
 use crate::host::{NodeDoor, NodeHost};
 use crate::ingest::{Ingest, IngestLimits};
+use crate::sql::throttle::Throttle;
 use crate::streams::Streams;
 use crate::telemetry::{ActorKind, Metrics};
 use crate::trace::export::Traces;
@@ -265,7 +266,8 @@ impl Starting<'_> {
         let options = engine_options(config);
         let engine = Engine::with_compiler(Arc::new(host), compiler, options)?;
         let runtime = self.query.handle().clone();
-        let worker = ErrandWorker::new(engine.clone(), runtime.clone());
+        let throttle = Arc::new(Throttle::new(runtime.metrics().num_workers(), metrics.clone()));
+        let worker = ErrandWorker::new(engine.clone(), runtime.clone(), throttle.clone());
         self.doors.standing().worker.get_or_init(|| worker);
         let node = Arc::new(Node {
             name: config.name.clone(),
@@ -280,6 +282,8 @@ impl Starting<'_> {
             guard,
             door,
             query_runtime: runtime,
+            throttle,
+            limits: config.limits,
             statements,
             producers: Arc::default(),
             metrics,
@@ -296,8 +300,12 @@ impl Starting<'_> {
 }
 
 fn engine_options(config: &Config) -> EngineOptions {
+    let all = config.memory.query_bytes;
+    let one = config.limits.query_memory_bytes.unwrap_or(all / 4 * 3);
     EngineOptions {
-        memory_bytes_max: usize::try_from(config.memory.query_bytes).unwrap_or(usize::MAX),
+        memory_bytes_max: usize::try_from(all).unwrap_or(usize::MAX),
+        statement_bytes_max: usize::try_from(one).unwrap_or(usize::MAX),
+        temp_bytes_max: config.limits.spill_bytes,
         ..EngineOptions::new(config.data_dir.join(SPILL_DIR))
     }
 }

@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use super::{Addresses, Node};
 use crate::config::Config;
 use crate::grpc::peer::{Order, PeerDoor, Standing};
+use crate::sql::run::Statements;
 use crate::tls::{Door, Gate, Tls};
 use crate::{clock, grpc, http, sql};
 
@@ -60,7 +61,7 @@ impl Doors {
             identity: kept.map(OnceLock::from).unwrap_or_default(),
             door: OnceLock::new(),
             worker: OnceLock::new(),
-            statements: Arc::default(),
+            statements: Arc::new(Statements::new(config.limits)),
         };
         Arc::new(Doors {
             advertised: advertised(config, addresses),

@@ -11,8 +11,8 @@ use super::doors::{self, For, Listener};
 use super::seeds::parse_seeds;
 use super::size::{parse_bytes, parse_duration};
 use super::{
-    Config, ConfigError, Given, JoinToken, LogConfig, LogFormat, Memory, Origin, TracingConfig,
-    keys,
+    Config, ConfigError, Given, JoinToken, Limits, LogConfig, LogFormat, Memory, Origin,
+    TracingConfig, keys,
 };
 use crate::access::jwt::{JwtConfig, KeysAt};
 use crate::tls::{Pair, TlsFiles};
@@ -55,6 +55,7 @@ pub(super) fn check(given: &Given) -> Result<Config, ConfigError> {
         },
         segment_bytes: given.or_default("segment_bytes", parse_segment_bytes)?,
         segment_age: given.or_default("segment_age", parse_segment_age)?,
+        limits: Limits::of(given)?,
         inject_view_panic: given.parse("inject_view_panic", parse_name)?,
     };
     given.check_ports(&config)?;
@@ -70,7 +71,7 @@ fn default(key: &str) -> &'static str {
 
 impl Given {
     /// The value of a key, or none where nobody said it (or said nothing: `--seeds ""`).
-    fn parse<T>(
+    pub(super) fn parse<T>(
         &self,
         key: &'static str,
         parse: impl Fn(&str) -> Result<T, String>,
@@ -89,7 +90,7 @@ impl Given {
     }
 
     /// The value of a key whose default is written in the list.
-    fn or_default<T>(
+    pub(super) fn or_default<T>(
         &self,
         key: &'static str,
         parse: impl Fn(&str) -> Result<T, String>,

@@ -44,6 +44,9 @@ fn with_nothing_said_a_node_listens_on_loopback() {
     assert_eq!(config.log.format, LogFormat::Text);
     assert_eq!((config.ready_file, config.tracing), (None, None));
     assert_eq!((config.segment_bytes, config.segment_age), (32 << 20, Duration::from_secs(300)));
+    let limits = config.limits;
+    assert_eq!((limits.query_timeout.as_secs(), limits.connection_age.as_secs()), (60, 3_600));
+    assert_eq!((limits.spill_bytes, limits.connection_calls), (10 << 30, 128));
     assert!(Memory::TOTAL_BYTES_MIN <= config.memory.total_bytes);
 }
 
@@ -68,23 +71,28 @@ fn the_file_may_be_named_by_a_variable() {
     assert_eq!(load(&Flags::new(), &variables).unwrap().name, "elsewhere");
 }
 
+/// A file with every key.
+const EVERY_KEY: &str = "data_dir = 'd'\nname = 'n'\ncluster_name = 'k'\n\
+    listen = 'localhost:0'\npeer_listen = '[::1]:0'\n\
+    http_listen = '0.0.0.0:0'\npg_listen = '127.0.0.1:0'\nseeds = ['b:2', 'a:1']\n\
+    advertise = 'h'\nlocality = ['region=eu', 'zone=a']\nrejoin = true\n\
+    ready_file = 'r'\ninsecure = true\n\
+    certs_dir = 'c'\njoin_token = 't'\nauth = 'required'\nadmin_password_file = 'p'\n\
+    jwt_issuer = 'https://i'\njwt_audience = 'a'\njwt_keys = 'https://i/keys'\n\
+    jwt_user_claim = 'upn'\n\
+    log = 'warn,alluvium=debug'\nlog_format = 'json'\nmemory_bytes = 134217728\n\
+    segment_bytes = '1MB'\nsegment_age = '2s'\ninject_view_panic = 'v'\n\
+    query_timeout = '5s'\nquery_memory_bytes = '9MB'\nspill_bytes = '1GB'\n\
+    answer_rows = 7\nanswer_bytes = '8MB'\nconnection_calls = 3\n\
+    connection_age = '2h'\n\
+    [tls]\ncert = 'tc'\nkey = 'tk'\nclient_ca = 'ta'\npeer_cert = 'pc'\n\
+    peer_key = 'pk'\npeer_ca = 'pa'\ncrl = 'r.pem'\n\
+    [tracing]\notlp_endpoint = 'http://c:4317'\nsampling_ratio = 0.25\n\
+    service_name = 's'\n";
+
 #[test]
 fn every_key_of_the_list_is_taken_from_every_place() {
-    let file = "data_dir = 'd'\nname = 'n'\ncluster_name = 'k'\n\
-                listen = 'localhost:0'\npeer_listen = '[::1]:0'\n\
-                http_listen = '0.0.0.0:0'\npg_listen = '127.0.0.1:0'\nseeds = ['b:2', 'a:1']\n\
-                advertise = 'h'\nlocality = ['region=eu', 'zone=a']\nrejoin = true\n\
-                ready_file = 'r'\ninsecure = true\n\
-                certs_dir = 'c'\njoin_token = 't'\nauth = 'required'\nadmin_password_file = 'p'\n\
-                jwt_issuer = 'https://i'\njwt_audience = 'a'\njwt_keys = 'https://i/keys'\n\
-                jwt_user_claim = 'upn'\n\
-                log = 'warn,alluvium=debug'\nlog_format = 'json'\nmemory_bytes = 134217728\n\
-                segment_bytes = '1MB'\nsegment_age = '2s'\ninject_view_panic = 'v'\n\
-                [tls]\ncert = 'tc'\nkey = 'tk'\nclient_ca = 'ta'\npeer_cert = 'pc'\n\
-                peer_key = 'pk'\npeer_ca = 'pa'\ncrl = 'r.pem'\n\
-                [tracing]\notlp_endpoint = 'http://c:4317'\nsampling_ratio = 0.25\n\
-                service_name = 's'\n";
-    let (_dir, config) = load_all(file, Variables::default(), Flags::new());
+    let (_dir, config) = load_all(EVERY_KEY, Variables::default(), Flags::new());
     let from_file = config.unwrap();
     assert_eq!(from_file.locality, [("region", "eu"), ("zone", "a")].map(owned));
     assert_eq!(from_file.memory, Memory::share(128 << 20));
@@ -129,6 +137,13 @@ fn every_key_of_the_list_is_taken_from_every_place() {
         ("memory_bytes", "128MB"),
         ("segment_bytes", "1MB"),
         ("segment_age", "2000ms"),
+        ("query_timeout", "5s"),
+        ("query_memory_bytes", "9MB"),
+        ("spill_bytes", "1GB"),
+        ("answer_rows", "7"),
+        ("answer_bytes", "8MB"),
+        ("connection_calls", "3"),
+        ("connection_age", "2h"),
         ("inject_view_panic", "v"),
     ];
     assert_eq!(said.len(), keys::KEYS.len(), "a key is not tried here");
@@ -213,6 +228,7 @@ fn a_bad_value_is_refused_with_where_it_was_said() {
     assert!(flag_refused("jwt_keys", "http://i.example/keys").contains("https://"));
     assert!(flag_refused("memory_bytes", "1MB").contains("at least 64MB"));
     assert!(flag_refused("segment_bytes", "1KB").contains("64KB"));
+    assert!(flag_refused("answer_rows", "0").contains("nothing would pass"));
     assert!(flag_refused("segment_age", "5").contains("a unit"));
     assert!(flag_refused("segment_age", "1ms").contains("100ms"));
     assert!(flag_refused("log_format", "xml").contains("text or json"));

@@ -19,7 +19,7 @@ use super::view::{self, ViewDoor};
 use super::{asker, convert, is_only_here, status};
 use crate::bootstrap::Node;
 use crate::clock::Stopwatch;
-use crate::sql::run::{Asker, Door, Place, RunError, TIMEOUT_MAX};
+use crate::sql::run::{Asker, Door, Place, RunError};
 use crate::trace;
 
 /// A lookup may wait this long for its view unless its caller asks for less: one that takes longer
@@ -63,7 +63,7 @@ impl Query for QueryService {
         let rights = self.node.guard.rights(&asker.caller);
         let known = Known { streams: &self.node.streams, rights: &rights };
         let freshness = convert::freshness(request.freshness, &known)?;
-        let timeout = timeout(request.timeout_ms, TIMEOUT_MAX);
+        let timeout = timeout(request.timeout_ms, self.node.limits.query_timeout);
         let place = self.node.admit(&request.sql, Door::Grpc, &asker);
         let place = place.map_err(|full| status::full_status(&full))?;
         let (parts, answer) = mpsc::channel(BATCHES_BUFFERED);
@@ -72,6 +72,7 @@ impl Query for QueryService {
         let run = async move {
             let watch = Stopwatch::start();
             let running = run(&node, &asker, &request.sql, freshness, &parts, (&watch, &place));
+            let running = node.throttle.run(running);
             let ended = tokio::select! {
                 biased;
                 // The caller left: what is still running is dropped.
@@ -204,7 +205,7 @@ async fn run(
         let Some(batch) = next else { break };
         let batch = batch.map_err(|error| status::sql_status(&error))?;
         row_count += batch.num_rows() as u64;
-        place.gave(batch.num_rows());
+        place.give(&batch).map_err(|error| status::sql_status(&error))?;
         for piece in wire::encode_batch_in_pieces(&batch, PIECE_BYTES) {
             send(parts, Part::Batch(piece)).await?;
         }

@@ -35,9 +35,6 @@ pub const CLIENT_MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// may take there is bounded by this alone.
 pub const EXPORT_MESSAGE_BYTES_MAX: usize = 4 << 20;
 
-/// Calls one connection may have open: the callers of a busy application server.
-const STREAMS_PER_CONNECTION_MAX: u32 = 1_024;
-
 /// HTTP/2 windows: large enough that a stream of 1 MiB batches never waits for a window update.
 const WINDOW_BYTES: u32 = 8 << 20;
 
@@ -71,7 +68,7 @@ pub async fn serve_clients(
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()
         .map_err(|error| ServeError { reason: error.to_string() })?;
-    let guard = node.guard.clone();
+    let (guard, limits) = (node.guard.clone(), node.limits);
     // What arrives becomes appends under way: as much room for the one as for the other.
     let room = Room::new(node.ingest.pending_bytes_max());
     let ingest = IngestServer::new(IngestService::new(node.clone()))
@@ -84,7 +81,10 @@ pub async fn serve_clients(
         .add_service(flight)
         .add_service(AdminServer::new(AdminService::new(node)));
     Server::builder()
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        .max_concurrent_streams(limits.connection_calls)
+        // Of those that have not begun to answer.
+        .concurrency_limit_per_connection(limits.connection_calls.div_ceil(2) as usize)
+        .max_connection_age(limits.connection_age)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_max_pending_accept_reset_streams(Some(RESETS_WAITING_MAX))
         .max_frame_size(FRAME_BYTES_MAX)

@@ -1,10 +1,11 @@
 //! Events that this node does not read itself: the nodes that hold them do, and send what a query
 //! needs of them.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use alluvium_core::ids::{NodeId, Offset};
+use alluvium_core::ids::{GroupId, NodeId, Offset};
 use alluvium_query::SqlError;
 use alluvium_query::host::{Elsewhere, SentRows};
 use async_trait::async_trait;
@@ -26,6 +27,8 @@ const ROUND_WAIT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct ElsewherePartition {
     handle: Arc<PartitionHandle>,
+    /// Partitions that its errands read too.
+    beside: Vec<GroupId>,
     /// Errands leave from threads that do not know what for.
     statement: Span,
 }
@@ -33,15 +36,45 @@ pub(super) struct ElsewherePartition {
 impl ElsewherePartition {
     /// For the statement that this is called in.
     pub fn new(handle: Arc<PartitionHandle>) -> ElsewherePartition {
-        ElsewherePartition { handle, statement: trace::current() }
+        ElsewherePartition { handle, beside: Vec::new(), statement: trace::current() }
     }
 
-    /// The owner first, then the others that hold it.
+    /// The same unless this node has the events before `end`, or soon will.
+    pub async fn unless_here(
+        handle: Arc<PartitionHandle>,
+        end: Offset,
+    ) -> Option<Arc<dyn Elsewhere>> {
+        let is_here = handle.is_here() && matches!(handle.read_soon(Some(end)).await, Ok(Some(_)));
+        (!is_here).then(|| Arc::new(ElsewherePartition::new(handle)) as _)
+    }
+
+    /// The same unless this node holds it, and as many of `beside` as any other that does.
+    pub fn if_nearer(
+        handle: Arc<PartitionHandle>,
+        beside: Vec<GroupId>,
+    ) -> Option<Arc<dyn Elsewhere>> {
+        let (me, is_here) = (handle.peers.cluster().me(), handle.is_here());
+        let others = ElsewherePartition { beside, ..ElsewherePartition::new(handle) };
+        let is_nearer = !is_here || others.held_by(me) < others.held_by(*others.nodes().first()?);
+        is_nearer.then(|| Arc::new(others) as _)
+    }
+
+    /// How many of the partitions beside it a node holds.
+    fn held_by(&self, node: NodeId) -> usize {
+        let known = self.handle.peers.cluster().known();
+        let placements = self.beside.iter().filter_map(|group| known.placements.get(group));
+        placements.filter(|placement| placement.replicas.contains(&node)).count()
+    }
+
+    /// Those that hold it: first who holds most beside it, and among equals the owner.
     fn nodes(&self) -> Vec<NodeId> {
         let cluster = self.handle.peers.cluster();
         let owner = self.handle.owner().filter(|owner| *owner != cluster.me());
         let others = cluster.candidates(self.handle.group).into_iter();
-        owner.into_iter().chain(others.filter(|node| Some(*node) != owner)).collect()
+        let mut nodes = Vec::from_iter(owner);
+        nodes.extend(others.filter(|node| Some(*node) != owner));
+        nodes.sort_by_cached_key(|node| Reverse(self.held_by(*node)));
+        nodes
     }
 }
 

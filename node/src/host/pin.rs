@@ -12,7 +12,7 @@ use alluvium_store::{PartitionView, Segment};
 use alluvium_views::{columns, rows};
 
 use super::elsewhere::ElsewherePartition;
-use super::read_error;
+use super::{NodeHost, read_error};
 use crate::actors::partition::{PartitionHandle, ReadError};
 use crate::clock::Moment;
 use crate::streams::ServedStream;
@@ -56,6 +56,19 @@ impl From<ReadError> for PinError {
 impl From<HostError> for PinError {
     fn from(error: HostError) -> PinError {
         PinError::Host(error)
+    }
+}
+
+impl NodeHost {
+    /// The way to a partition, wherever it lives.
+    pub(super) fn partition(
+        &self,
+        stream: &Stream,
+        partition: PartitionNumber,
+    ) -> Result<Arc<PartitionHandle>, HostError> {
+        let served = self.served(stream)?;
+        let handle = served.partitions.get(partition.0 as usize).cloned();
+        handle.ok_or_else(|| read_error(&served, &ReadError::Moved { partition }))
     }
 }
 

@@ -109,7 +109,8 @@ mod tests {
         let by = asker(Caller::Everybody);
         let place = statements.admit("SELECT 1", Door::Postgres, &by, None).unwrap();
         place.answers();
-        place.gave(2);
+        let two = Arc::new(arrow::array::Int64Array::from(vec![1, 2]));
+        place.give(&arrow::array::RecordBatch::try_from_iter([("n", two as _)]).unwrap()).unwrap();
         let shown = rows(me, &statements);
         let [row] = shown.as_slice() else { panic!("one row: {shown:?}") };
         assert_eq!((row.id.as_str(), row.door.as_str(), row.rows), ("3-1", "postgres", 2));

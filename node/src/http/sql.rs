@@ -25,7 +25,7 @@ use super::ipc::StreamEncoder;
 use super::listen::Whole;
 use crate::bootstrap::{Doors, Node};
 use crate::sql::describe::describe;
-use crate::sql::run::{self, Asked, Asker, Door, RunError, Running, TIMEOUT_MAX};
+use crate::sql::run::{self, Asked, Asker, Door, RunError, Running};
 
 /// The longest JSON document. NDJSON, CSV and Arrow have no such limit.
 const DOCUMENT_BYTES_MAX: usize = 32 << 20;
@@ -116,10 +116,7 @@ fn question(headers: &HeaderMap, body: &[u8]) -> Result<Question, Failure> {
 
 async fn ask(node: &Arc<Node>, asker: Asker, question: Question) -> Result<Running, RunError> {
     let Question { sql, parameters, timeout_ms } = question;
-    let timeout = match timeout_ms {
-        0 => TIMEOUT_MAX,
-        milliseconds => Duration::from_millis(milliseconds),
-    };
+    let timeout = (timeout_ms != 0).then(|| Duration::from_millis(timeout_ms));
     let asked = Asked { timeout, ..Asked::new(sql, Door::Http, asker) };
     let mut values = Vec::with_capacity(parameters.len());
     if !parameters.is_empty() {

@@ -1,20 +1,14 @@
 //! Appends for doors whose clients wait: nothing more is read from them until there is room.
 
-use std::time::Duration;
-
 use alluvium_core::partition::Stamp;
 use alluvium_query::SqlError;
 use alluvium_query::access::Caller;
 use alluvium_views::rows;
 use arrow::record_batch::RecordBatch;
 
-use super::run::TIMEOUT_MAX;
 use crate::bootstrap::Node;
 use crate::clock::Stopwatch;
 use crate::ingest::{AppendAck, AppendError, ClientRows, RETRY_AFTER};
-
-/// How long a client waits for room.
-const WAIT_MAX: Duration = TIMEOUT_MAX;
 
 /// Appends rows of the log schema. Tries again while nothing of the batch is appended; after that
 /// only with a stamp, by which a second try is recognised.
@@ -28,7 +22,7 @@ pub async fn append(
     let byte_count = rows::own_bytes(&batch);
     let watch = Stopwatch::start();
     loop {
-        let is_late = WAIT_MAX < watch.elapsed();
+        let is_late = node.limits.query_timeout < watch.elapsed();
         match node.ingest.admit_in_turn(by, byte_count).await {
             Ok(permit) => {
                 let rows = ClientRows::Rows(batch.clone());

@@ -11,7 +11,7 @@ use alluvium_core::schema::ColumnType;
 use alluvium_query::{Described, SqlError};
 use tokio::sync::oneshot;
 
-use super::run::{Asked, Place, RunError, TIMEOUT_MAX};
+use super::run::{Asked, Place, RunError};
 use crate::bootstrap::Node;
 
 /// Plans a statement. `known`: the types of its parameters as far as they are given.
@@ -48,10 +48,10 @@ pub async fn describe(
 
 async fn in_time<T>(
     place: &Place,
-    timeout: Duration,
+    timeout: Option<Duration>,
     work: impl Future<Output = Result<T, SqlError>>,
 ) -> Result<T, RunError> {
-    let timeout = timeout.min(TIMEOUT_MAX);
+    let timeout = place.timeout(timeout);
     tokio::select! {
         biased;
         () = place.stopped() => Err(RunError::Cancelled),
@@ -74,12 +74,12 @@ mod tests {
         let statements: Arc<Statements> = Arc::default();
         let asker = Asker { caller: Caller::Everybody, client: None };
         let place = statements.admit("SELECT 1", Door::Postgres, &asker, None).unwrap();
-        assert_eq!(in_time(&place, TIMEOUT_MAX, async { Ok(7) }).await.unwrap(), 7);
+        assert_eq!(in_time(&place, None, async { Ok(7) }).await.unwrap(), 7);
         let endless = std::future::pending::<Result<(), SqlError>>;
-        let late = in_time(&place, Duration::ZERO, endless()).await;
+        let late = in_time(&place, Some(Duration::ZERO), endless()).await;
         assert!(matches!(late, Err(RunError::Deadline { .. })), "{late:?}");
         assert!(statements.stop(statements.running()[0].0, None));
-        let stopped = in_time(&place, TIMEOUT_MAX, endless()).await;
+        let stopped = in_time(&place, None, endless()).await;
         assert!(matches!(stopped, Err(RunError::Cancelled)), "{stopped:?}");
     }
 }

@@ -4,7 +4,8 @@
 //! [`run`] is the one way of their statements: admitted, bounded in time, stopped when nobody waits
 //! for the answer any more, and listed while they run; [`describe`] plans one within the same
 //! bounds. [`append`] and [`producers`] are the way of rows, exactly once where the client says who
-//! it is. [`errors`] says what went wrong in the codes of SQL.
+//! it is. [`errors`] says what went wrong in the codes of SQL. [`throttle`] keeps long
+//! statements from taking all cores.
 
 pub mod append;
 pub mod describe;
@@ -12,3 +13,4 @@ pub mod errors;
 pub mod pgwire;
 pub mod producers;
 pub mod run;
+pub mod throttle;

@@ -18,6 +18,7 @@ use alluvium_core::time::Time;
 use alluvium_query::access::{Caller, redacted};
 use alluvium_query::host::Freshness;
 use alluvium_query::{Answer, Parameter, SqlError};
+use alluvium_views::rows::own_bytes;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use futures::{FutureExt, StreamExt};
@@ -27,10 +28,8 @@ use tracing::Instrument;
 
 use crate::bootstrap::Node;
 use crate::clock::{self, Stopwatch};
+use crate::config::Limits;
 use crate::trace;
-
-/// A statement may run this long unless its caller asks for less.
-pub const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
 /// Statements of one node that run at the same time: many times what its cores can work on, few
 /// enough that the memory they share is not cut into shreds.
@@ -70,6 +69,7 @@ impl Door {
 /// The statements of a node that run now.
 #[derive(Debug)]
 pub struct Statements {
+    limits: Limits,
     places: Arc<Semaphore>,
     running: Mutex<BTreeMap<u64, Arc<Shown>>>,
     next_id: AtomicU64,
@@ -120,6 +120,7 @@ pub struct Shown {
     /// Since then.
     pub watch: Stopwatch,
     rows: AtomicU64,
+    bytes: AtomicU64,
     doing: Mutex<Doing>,
     stop: Notify,
 }
@@ -159,9 +160,27 @@ impl Place {
         }
     }
 
-    /// So many rows more were given.
-    pub fn gave(&self, row_count: usize) {
-        self.shown.rows.fetch_add(row_count as u64, Ordering::Relaxed);
+    /// How long it may take, given what its caller asked for.
+    pub fn timeout(&self, asked: Option<Duration>) -> Duration {
+        asked.unwrap_or(Duration::MAX).min(self.statements.limits.query_timeout)
+    }
+
+    /// Counts rows of its answer, and refuses those that make it too large.
+    pub fn give(&self, batch: &RecordBatch) -> Result<(), SqlError> {
+        let Limits { answer_rows, answer_bytes, .. } = self.statements.limits;
+        for (given, more, max, what) in [
+            (&self.shown.rows, batch.num_rows() as u64, answer_rows, "rows"),
+            (&self.shown.bytes, own_bytes(batch) as u64, answer_bytes, "bytes"),
+        ] {
+            if max < given.fetch_add(more, Ordering::Relaxed) + more {
+                let reason = format!(
+                    "the answer has more than {max} {what}; ask for less at a time, or raise the \
+                     node's answer_{what}"
+                );
+                return Err(SqlError::ResourceExhausted { reason, retry_after: None });
+            }
+        }
+        Ok(())
     }
 }
 
@@ -173,15 +192,21 @@ impl Drop for Place {
 
 impl Default for Statements {
     fn default() -> Statements {
+        Statements::new(Limits::default())
+    }
+}
+
+impl Statements {
+    /// None yet.
+    pub fn new(limits: Limits) -> Statements {
         Statements {
+            limits,
             places: Arc::new(Semaphore::new(RUNNING_MAX)),
             running: Mutex::new(BTreeMap::new()),
             next_id: AtomicU64::new(1),
         }
     }
-}
 
-impl Statements {
     /// Takes a place, or says that there is none; who asks has at most `queries_max`.
     pub fn admit(
         self: &Arc<Self>,
@@ -204,6 +229,7 @@ impl Statements {
             since: clock::now(),
             watch: Stopwatch::start(),
             rows: AtomicU64::new(0),
+            bytes: AtomicU64::new(0),
             doing: Mutex::new(Doing::Planning),
             stop: Notify::new(),
         });
@@ -276,8 +302,8 @@ pub struct Asked {
     pub parameters: Vec<Parameter>,
     /// How fresh the answer must be.
     pub freshness: Freshness,
-    /// How long it may take.
-    pub timeout: Duration,
+    /// How long it may take, where that shall be less than the node allows.
+    pub timeout: Option<Duration>,
     /// The columns as the client was told them before: rows are brought into these types.
     pub told: Option<SchemaRef>,
     /// Where it came from.
@@ -293,7 +319,7 @@ impl Asked {
             sql: sql.into(),
             parameters: Vec::new(),
             freshness: Freshness::default(),
-            timeout: TIMEOUT_MAX,
+            timeout: None,
             told: None,
             door,
             asker,
@@ -333,8 +359,8 @@ pub async fn run(node: &Arc<Node>, asked: Asked) -> Result<Running, RunError> {
     let run = async move {
         let watch = Stopwatch::start();
         let mut head = Some(head);
-        let timeout = asked.timeout.min(TIMEOUT_MAX);
-        let work = answer(&running, &asked, &place, &mut head, &parts);
+        let timeout = place.timeout(asked.timeout);
+        let work = running.throttle.run(answer(&running, &asked, &place, &mut head, &parts));
         let ended = tokio::select! {
             biased;
             // The caller left: what is still running is dropped.
@@ -391,7 +417,7 @@ async fn answer(
         };
         let Some(batch) = next else { break };
         let batch = as_told(batch?, &schema)?;
-        place.gave(batch.num_rows());
+        place.give(&batch)?;
         parts.send(Ok(batch)).await.map_err(|_| RunError::Cancelled)?;
     }
     Ok(())

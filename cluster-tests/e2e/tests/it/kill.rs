@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use crate::node;
 
 /// Takes hours unless it is stopped.
-const LONG: &str = "SELECT sum(a.value * b.value % 7) FROM generate_series(1, 3000000) a \
+pub const LONG: &str = "SELECT sum(a.value * b.value % 7) FROM generate_series(1, 3000000) a \
                     CROSS JOIN generate_series(1, 3000000) b";
 
 /// The longest wait for anything here: the machine may be busy.

@@ -24,12 +24,14 @@ const ASKERS: usize = 4;
 const CREATE: &str =
     "CREATE STREAM sent (n BIGINT) PARTITION BY (n) WITH (partitions = 8, replicas = 3)";
 
-const QUESTIONS: [&str; 4] = [
+const QUESTIONS: [&str; 5] = [
     "SELECT count(*), sum(n) FROM sent",
     // These rows are sent on while more of them come.
     "SELECT n, repeat('x', 200) AS text FROM sent",
     "SELECT n % 7 AS rest, count(*), max(n) FROM sent GROUP BY rest",
     "SELECT count(*) FROM sent a JOIN sent b ON a.n = b.n + 1",
+    // This one is joined by the nodes that hold the events.
+    "SELECT a.n FROM sent a JOIN sent b USING (n) WHERE b.n % 3 = 0",
 ];
 
 /// What became of a question.

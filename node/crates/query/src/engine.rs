@@ -26,7 +26,7 @@ use crate::catalog::{CATALOGUE, INFORMATION, PUBLIC, SYSTEM, TARGET, Tables};
 use crate::copy::CopyIn;
 use crate::cut::Cut;
 use crate::describe::{Describe, Described};
-use crate::errand::Serve;
+use crate::errand::{Serve, Shuffles};
 use crate::error::SqlError;
 use crate::hidden;
 use crate::host::{Catalogue, Freshness, Host, PartitionPin, ViewCatalogue};
@@ -80,6 +80,7 @@ pub(crate) struct Statements {
     pub(crate) plans: Arc<Plans<KeptPlan>>,
     pub(crate) descriptions: Arc<Plans<Described>>,
     pub(crate) runtimes: Arc<Runtimes>,
+    pub(crate) shuffles: Arc<Shuffles>,
     pub(crate) sql_bytes_max: usize,
 }
 
@@ -126,7 +127,8 @@ impl Engine {
             footers: Arc::new(Footers::new(options.footer_bytes_max)),
             plans: Arc::default(),
             descriptions: Arc::default(),
-            runtimes: Arc::default(),
+            runtimes: Arc::new(Runtimes::new(options.statement_bytes_max)),
+            shuffles: Arc::default(),
             sql_bytes_max: options.sql_bytes_max,
         };
         Ok(Engine { inner: Arc::new(inner) })
@@ -381,6 +383,7 @@ impl Statements {
             if pinned.direct.contains(name) {
                 let cut = Cut::of(pins);
                 let table = StreamTable::new(name, scan, hidden, cut, self.footers());
+                let table = table.spread(self.spread(pinned, stream, pins));
                 let table = self.rows_for(&pinned.rights, name, Arc::new(table))?;
                 public.insert(name.clone(), table);
             }

@@ -273,6 +273,13 @@ fn translate(error: &DataFusionError) -> SqlError {
         DataFusionError::ResourcesExhausted(text) => {
             SqlError::ResourceExhausted { reason: plain(text), retry_after: None }
         }
+        // The engine tells of this limit as of a disk that fails.
+        DataFusionError::ArrowError(..) | DataFusionError::IoError(_)
+            if error.to_string().contains("max_temp_directory_size") =>
+        {
+            let reason = "statements have spilled all that the node's spill_bytes allows".into();
+            SqlError::ResourceExhausted { reason, retry_after: None }
+        }
         DataFusionError::ArrowError(arrow, _) => of_arrow(arrow),
         DataFusionError::ParquetError(parquet) => {
             SqlError::Unavailable { reason: format!("read a segment: {parquet}") }

@@ -70,6 +70,29 @@ pub trait Host: RoleHost + std::fmt::Debug + 'static {
         end: Offset,
     ) -> Result<PartitionPin, HostError>;
 
+    /// Whether this node has a replica of a partition.
+    fn holds(&self, stream: &Stream, partition: PartitionNumber) -> bool;
+
+    /// Who reads a partition up to `end` for this node; `None` where it can itself.
+    async fn locate(
+        &self,
+        stream: &Stream,
+        partition: PartitionNumber,
+        end: Offset,
+    ) -> Result<Option<Arc<dyn Elsewhere>>, HostError>;
+
+    /// The other nodes that hold a partition, first those that hold that of the same number of most
+    /// streams `beside`; `None` where this node is as good as any.
+    fn nearer(
+        &self,
+        stream: &Stream,
+        beside: &[Arc<Stream>],
+        partition: PartitionNumber,
+    ) -> Option<Arc<dyn Elsewhere>> {
+        let _ = (stream, beside, partition);
+        None
+    }
+
     /// Adds a stream of `owner`; `if_not_exists` makes an existing one no error.
     async fn create_stream(
         &self,

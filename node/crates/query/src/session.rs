@@ -21,6 +21,7 @@ use crate::aggregates;
 use crate::bounded;
 use crate::breath::JoinsTakeBreath;
 use crate::catalog::{CATALOGUE, PUBLIC};
+use crate::direct::GroupDirectly;
 use crate::distinct::CountDistinctInGroups;
 use crate::early::AggregateBeforeJoin;
 use crate::errand::{Functions, StepsGoToEvents};
@@ -42,6 +43,8 @@ pub struct EngineOptions {
     /// Memory of all running statements together; a statement that needs more spills to `temp_dir`,
     /// and fails where that does not help.
     pub memory_bytes_max: usize,
+    /// Memory of one of them, and of one errand, likewise.
+    pub statement_bytes_max: usize,
     /// Memory of parsed segment footers.
     pub footer_bytes_max: usize,
     /// Where statements spill. Created when first needed.
@@ -52,6 +55,9 @@ pub struct EngineOptions {
     pub target_partitions: usize,
     /// Length of one statement.
     pub sql_bytes_max: usize,
+    /// Events that both sides of a join must have for it to be shuffled between nodes. With fewer,
+    /// its table is small enough for one.
+    pub shuffled_rows_min: u64,
 }
 
 impl EngineOptions {
@@ -60,11 +66,13 @@ impl EngineOptions {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         EngineOptions {
             memory_bytes_max: 1 << 30,
+            statement_bytes_max: 1 << 30,
             footer_bytes_max: 256 << 20,
             temp_dir: temp_dir.into(),
-            temp_bytes_max: 64 << 30,
+            temp_bytes_max: 10 << 30,
             target_partitions: cores,
             sql_bytes_max: 1 << 20,
+            shuffled_rows_min: 500_000,
         }
     }
 }
@@ -101,7 +109,7 @@ pub(crate) fn base(options: &EngineOptions) -> Result<SessionState, EngineError>
         .with_runtime_env(Arc::new(runtime))
         .with_default_features()
         .with_optimizer_rules(logical_rules())
-        .with_physical_optimizer_rules(physical_rules(&known))
+        .with_physical_optimizer_rules(physical_rules(&known, options.shuffled_rows_min))
         .build();
     state
         .register_function_rewrite(Arc::new(Literals))
@@ -129,12 +137,13 @@ fn logical_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
 }
 
 /// The engine's rules with ours between them: projections are part of joins by then, and filters
-/// that a join makes for its inputs have not been handed down yet. The last four rules change how
+/// that a join makes for its inputs have not been handed down yet. The last five rules change how
 /// a plan is run and not what it is, and would hide scans, expressions and joins from those before.
 /// The first one needs a plan that none has changed yet: what it sends elsewhere goes through all
 /// of them there.
 fn physical_rules(
     known: &Arc<OnceLock<Functions>>,
+    shuffled_rows_min: u64,
 ) -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let mut rules = PhysicalOptimizer::new().rules;
     let place = rules.iter().position(|rule| rule.name() == EnsureCooperative::new().name());
@@ -143,7 +152,8 @@ fn physical_rules(
     rules.push(Arc::new(TakeShortcuts));
     rules.push(Arc::new(MatchTextsOnce));
     rules.push(Arc::new(JoinsTakeBreath));
-    rules.insert(0, Arc::new(StepsGoToEvents { functions: Arc::clone(known) }));
+    rules.push(Arc::new(GroupDirectly));
+    rules.insert(0, Arc::new(StepsGoToEvents { functions: Arc::clone(known), shuffled_rows_min }));
     rules
 }
 

@@ -34,8 +34,9 @@ use parquet::arrow::arrow_reader::{RowSelection, RowSelector};
 
 use alluvium_core::schema::HIDDEN_COLUMNS;
 
+use crate::access::Caller;
 use crate::cut::{Cut, Places, SegmentBounds, SegmentPart, TailPart, to_i32, to_i64};
-use crate::errand::ElsewhereExec;
+use crate::errand::{ElsewhereExec, Spread, SpreadScanExec};
 use crate::segments::{Footers, Pinned, SegmentReaders, store_url};
 
 /// Rows of a tail from which it is read by more than one core.
@@ -51,6 +52,7 @@ pub(crate) struct StreamTable {
     scan: SchemaRef,
     cut: Cut,
     footers: Arc<Footers>,
+    spread: Option<Arc<Spread>>,
 }
 
 /// Whether a table has the columns that `*` leaves out.
@@ -72,7 +74,12 @@ impl StreamTable {
             Hidden::Shown => Arc::clone(&scan),
             Hidden::Left => visible(&scan),
         };
-        StreamTable { name: name.into(), shown, scan, cut, footers }
+        StreamTable { name: name.into(), shown, scan, cut, footers, spread: None }
+    }
+
+    /// Lets joins with it go to other nodes.
+    pub(crate) fn spread(self, spread: Option<Arc<Spread>>) -> StreamTable {
+        StreamTable { spread, ..self }
     }
 
     /// Drops the parts in which no row can pass the filters.
@@ -135,7 +142,8 @@ impl StreamTable {
         }
         if !cut.elsewhere.is_empty() {
             let schema = Arc::clone(&schema);
-            inputs.push(Arc::new(ElsewhereExec::new(&self.name, cut.elsewhere, schema, limit)));
+            let by = self.spread.as_ref().map_or(Caller::Everybody, |it| it.here.caller.clone());
+            inputs.push(Arc::new(ElsewhereExec::new(&self.name, cut.elsewhere, schema, limit, by)));
         }
         if inputs.is_empty() {
             return Ok(Arc::new(EmptyExec::new(schema)));
@@ -264,7 +272,11 @@ impl TableProvider for StreamTable {
         let all: Vec<usize> = (0..self.shown.fields().len()).collect();
         let projection = projection.unwrap_or(&all);
         let cut = self.prune(state, filters)?;
-        self.scan_cut(state, cut, projection, limit)
+        let scan = self.scan_cut(state, cut, projection, limit)?;
+        Ok(match self.spread.clone().filter(|_| limit.is_none()) {
+            Some(spread) => Arc::new(SpreadScanExec { spread, scan }),
+            None => scan,
+        })
     }
 }
 

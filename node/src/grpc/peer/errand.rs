@@ -1,8 +1,7 @@
 //! Errands between nodes: steps of a query's plan go to where the events are, rows come back.
 //!
-//! A node that carries one out knows nobody's rights: who may read the events was decided where the
-//! question came in. It is asked by members alone, and an errand can name nothing but the events it
-//! is sent for.
+//! A node that carries one out asks for nobody's rights: who may read the events was decided where
+//! the question came in. It is asked by members alone, and an errand can name nothing but events.
 //!
 //! Invariant: rows end with the word that nothing is missing, or with an error. An answer that
 //! breaks off is never taken for a whole one.
@@ -13,7 +12,7 @@ use std::time::Duration;
 use alluvium_core::ids::{GroupId, NodeId, Offset};
 use alluvium_proto::peer::v1 as proto;
 use alluvium_proto::peer::v1::carry_out_response::Part;
-use alluvium_query::errand::Over;
+use alluvium_query::errand::{self, Over};
 use alluvium_query::host::SentRows;
 use alluvium_query::{Engine, SqlError};
 use bytes::Bytes;
@@ -29,6 +28,7 @@ use super::convert;
 use super::sender::check_other;
 use super::standing::PeerDoor;
 use crate::grpc::status::sql_status;
+use crate::sql::throttle::Throttle;
 use crate::trace::{self, TRACEPARENT};
 
 /// Messages on their way.
@@ -61,13 +61,17 @@ pub struct RemoteEnds {
 pub struct ErrandWorker {
     engine: Engine,
     runtime: Handle,
-    places: Arc<Semaphore>,
+    throttle: Arc<Throttle>,
+    /// By the depth of errands. A join waits for the errands of its sides, so joins must not be
+    /// able to take all places of those.
+    places: Arc<[Semaphore]>,
 }
 
 impl ErrandWorker {
     /// One that computes with this engine, where queries run.
-    pub fn new(engine: Engine, runtime: Handle) -> ErrandWorker {
-        ErrandWorker { engine, runtime, places: Arc::new(Semaphore::new(COMPUTED_MAX)) }
+    pub fn new(engine: Engine, runtime: Handle, throttle: Arc<Throttle>) -> ErrandWorker {
+        let places = (0..=errand::DEPTH_MAX).map(|_| Semaphore::new(COMPUTED_MAX)).collect();
+        ErrandWorker { engine, runtime, throttle, places }
     }
 }
 
@@ -128,22 +132,23 @@ pub(super) fn send(
         start: Offset(request.start),
         end: Offset(request.end),
     };
+    let errand = errand::Request::decode(&request.errand).map_err(|error| sql_status(&error))?;
     let (pieces, received) = mpsc::channel(PIECES_IN_FLIGHT);
     let (engine, places) = (worker.engine.clone(), worker.places.clone());
     let work = async move {
-        let reader = Reader { pieces: &pieces, places: &places };
+        let reader = Reader { pieces: &pieces, places: &places[errand.depth()] };
         tokio::select! {
             biased;
             // The asking node left, or has enough, or its query's time is over.
             () = pieces.closed() => {}
-            () = carry_out(&engine, request.errand, over, reader) => {}
+            () = carry_out(&engine, errand, over, reader) => {}
         }
     };
-    worker.runtime.spawn(work.instrument(span));
+    worker.runtime.spawn(worker.throttle.run(work).instrument(span));
     Ok(received)
 }
 
-async fn carry_out(engine: &Engine, errand: Bytes, over: Over, reader: Reader<'_>) {
+async fn carry_out(engine: &Engine, errand: errand::Request, over: Over, reader: Reader<'_>) {
     let last = match send_rows(engine, errand, over, reader).await {
         Ok(()) => Part::Done(true),
         Err(error) => Part::Failed(failed(&error)),
@@ -154,7 +159,7 @@ async fn carry_out(engine: &Engine, errand: Bytes, over: Over, reader: Reader<'_
 
 async fn send_rows(
     engine: &Engine,
-    errand: Bytes,
+    errand: errand::Request,
     over: Over,
     reader: Reader<'_>,
 ) -> Result<(), SqlError> {

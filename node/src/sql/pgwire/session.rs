@@ -25,7 +25,7 @@ use super::values::Columns;
 use super::wire::Wire;
 use crate::bootstrap::Node;
 use crate::sql::errors;
-use crate::sql::run::{self, Asked, Asker, Door, RunError, Running, TIMEOUT_MAX};
+use crate::sql::run::{self, Asked, Asker, Door, RunError, Running};
 use crate::trace;
 
 /// See the module.
@@ -310,7 +310,7 @@ impl Session {
         parameters: Vec<Parameter>,
         told: Option<SchemaRef>,
     ) -> Result<Open, Trouble> {
-        let timeout = self.settings.statement_timeout().unwrap_or(TIMEOUT_MAX);
+        let timeout = self.settings.statement_timeout();
         let asked = Asked::new(sql, Door::Postgres, self.asker());
         let asked = Asked { parameters, timeout, told, ..asked };
         // Its protocol has no word for the trace of a client.

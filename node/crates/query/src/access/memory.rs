@@ -1,7 +1,7 @@
-//! Memory that all statements of one user hold together, where they may hold only so much.
+//! Memory that one statement may hold, and all statements of one user together.
 //!
-//! What a user takes counts twice: against their own quota, and against the memory that all
-//! statements of the node share. Where either is used up, a statement spills or fails.
+//! What a statement takes counts against its own limit, against its user's quota, and against the
+//! memory that all statements of the node share. Where any is used up, it spills or fails.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,27 +10,40 @@ use std::sync::{Arc, Mutex, PoisonError};
 use alluvium_core::meta::access::Quota;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::memory_pool::{
-    GreedyMemoryPool, MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation,
+    FairSpillPool, GreedyMemoryPool, MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation,
 };
 use datafusion::execution::runtime_env::RuntimeEnv;
 
 use super::{Caller, Rights};
 
-/// Where statements of users run that have such a quota.
-#[derive(Debug, Default)]
-pub(crate) struct Runtimes(Mutex<ByUser>);
+/// Where statements run.
+#[derive(Debug)]
+pub(crate) struct Runtimes {
+    statement_bytes_max: usize,
+    by_user: Mutex<ByUser>,
+}
 
 /// Each with the quota it was made for.
 type ByUser = BTreeMap<Arc<str>, (u64, Arc<RuntimeEnv>)>;
 
 impl Runtimes {
-    /// Where a statement of this caller runs: `shared`, or the same with less memory.
+    pub(crate) fn new(statement_bytes_max: usize) -> Runtimes {
+        Runtimes { statement_bytes_max, by_user: Mutex::default() }
+    }
+
+    /// Where one statement of this caller runs: as in `shared`, with less memory.
     pub(crate) fn of(&self, shared: &Arc<RuntimeEnv>, rights: &Rights) -> Arc<RuntimeEnv> {
+        let of_user = Arc::clone(&self.of_user(shared, rights).memory_pool);
+        let memory_pool = Arc::new(OwnPool::of_statement(self.statement_bytes_max, of_user));
+        Arc::new(RuntimeEnv { memory_pool, ..RuntimeEnv::clone(shared) })
+    }
+
+    fn of_user(&self, shared: &Arc<RuntimeEnv>, rights: &Rights) -> Arc<RuntimeEnv> {
         let quota = rights.quota(Quota::QueryMemory);
         let (Caller::Role(role), Some(bytes_max)) = (rights.caller(), quota) else {
             return Arc::clone(shared);
         };
-        let mut runtimes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut runtimes = self.by_user.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((made_for, runtime)) = runtimes.get(role)
             && *made_for == bytes_max
         {
@@ -39,7 +52,7 @@ impl Runtimes {
         // Those who have none any more are forgotten.
         runtimes.retain(|role, _| rights.access().quota(role, Quota::QueryMemory).is_some());
         let own = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-        let pool = OwnPool::new(own, Arc::clone(&shared.memory_pool));
+        let pool = OwnPool::of_user(own, Arc::clone(&shared.memory_pool));
         let runtime = RuntimeEnv { memory_pool: Arc::new(pool), ..RuntimeEnv::clone(shared) };
         let runtime = Arc::new(runtime);
         runtimes.insert(Arc::clone(role), (bytes_max, Arc::clone(&runtime)));
@@ -50,13 +63,22 @@ impl Runtimes {
 #[derive(Debug)]
 struct OwnPool {
     bytes_max: usize,
-    own: GreedyMemoryPool,
+    /// Who may hold so much, for people.
+    holder: &'static str,
+    own: Box<dyn MemoryPool>,
     shared: Arc<dyn MemoryPool>,
 }
 
 impl OwnPool {
-    fn new(bytes_max: usize, shared: Arc<dyn MemoryPool>) -> OwnPool {
-        OwnPool { bytes_max, own: GreedyMemoryPool::new(bytes_max), shared }
+    fn of_user(bytes_max: usize, shared: Arc<dyn MemoryPool>) -> OwnPool {
+        let own = Box::new(GreedyMemoryPool::new(bytes_max));
+        OwnPool { bytes_max, holder: "your statements on this node together", own, shared }
+    }
+
+    /// What can spill gets equal shares, so that no part of a statement starves another.
+    fn of_statement(bytes_max: usize, shared: Arc<dyn MemoryPool>) -> OwnPool {
+        let own = Box::new(FairSpillPool::new(bytes_max));
+        OwnPool { bytes_max, holder: "by the node's query_memory_bytes, a statement", own, shared }
     }
 }
 
@@ -66,10 +88,12 @@ impl MemoryPool for OwnPool {
     }
 
     fn register(&self, consumer: &MemoryConsumer) {
+        self.own.register(consumer);
         self.shared.register(consumer);
     }
 
     fn unregister(&self, consumer: &MemoryConsumer) {
+        self.own.unregister(consumer);
         self.shared.unregister(consumer);
     }
 
@@ -85,10 +109,8 @@ impl MemoryPool for OwnPool {
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
         self.own.try_grow(reservation, additional).map_err(|_| {
-            let said = format!(
-                "your statements on this node may hold {} bytes of memory together, and need more",
-                self.bytes_max
-            );
+            let OwnPool { holder, bytes_max, .. } = self;
+            let said = format!("{holder} may hold {bytes_max} bytes of memory, and more is needed");
             DataFusionError::ResourcesExhausted(said)
         })?;
         let grown = self.shared.try_grow(reservation, additional);
@@ -121,7 +143,7 @@ mod tests {
     fn what_is_taken_counts_for_the_user_and_for_all() {
         let shared: Arc<dyn MemoryPool> = Arc::new(GreedyMemoryPool::new(100));
         let user = |bytes_max| -> Arc<dyn MemoryPool> {
-            Arc::new(OwnPool::new(bytes_max, Arc::clone(&shared)))
+            Arc::new(OwnPool::of_user(bytes_max, Arc::clone(&shared)))
         };
         let (ann, ben) = (user(60), user(60));
         let of_ann = MemoryConsumer::new("a").register(&ann);

@@ -21,7 +21,7 @@ impl Statements {
         Rights::new(self.caller.clone(), self.host.access())
     }
 
-    /// Where the caller's statements run.
+    /// Where one statement of the caller runs.
     pub(crate) fn runtime(&self) -> Arc<RuntimeEnv> {
         self.runtimes.of(self.base.runtime_env(), &self.rights())
     }

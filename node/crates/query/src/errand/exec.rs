@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 use bytes::Bytes;
 use datafusion::common::runtime::SpawnedTask;
 use datafusion::common::stats::Precision;
@@ -14,18 +14,21 @@ use datafusion::error::DataFusionError;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
-use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
+use datafusion::physical_plan::metrics::{
+    Count, ExecutionPlanMetricsSet, MetricBuilder, MetricsSet,
+};
 use datafusion::physical_plan::statistics::StatisticsArgs;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
     ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning,
     PlanProperties, ReplaceChildrenOptions,
 };
-use futures::{StreamExt, TryStreamExt};
+use futures::TryStreamExt;
 use tokio::sync::Semaphore;
 
 use super::step::Step;
-use super::{Errand, Order};
+use super::{Errand, Order, Request};
+use crate::access::Caller;
 use crate::cut::ElsewherePart;
 use crate::error::SqlError;
 use crate::host::SentRows;
@@ -35,14 +38,17 @@ use crate::{output, wire};
 /// have something to do, and few of the thousand that a stream may make.
 pub(super) const ASKED_MAX: usize = 64;
 
-/// One errand for each part of a cut that this node does not read itself; one plan partition each.
+/// The metric of bytes that crossed the network, to this node or to those that it asked.
+const RECEIVED: &str = "bytes_received";
+
+/// The same errand for each of some parts of a cut; one plan partition each.
 #[derive(Clone, Debug)]
 pub(crate) struct ElsewhereExec {
     stream: String,
     parts: Arc<[ElsewherePart]>,
-    errand: Errand,
+    request: Request,
     schema: SchemaRef,
-    /// How many rows come at most: no step makes more of them.
+    /// About how many rows come at most: only a join makes more of them.
     rows: usize,
     properties: Arc<PlanProperties>,
     turns: Arc<Semaphore>,
@@ -56,37 +62,48 @@ impl ElsewhereExec {
         parts: Vec<ElsewherePart>,
         schema: SchemaRef,
         limit: Option<usize>,
+        caller: Caller,
     ) -> ElsewhereExec {
-        let names = schema.fields().iter().map(|field| field.name().clone());
         let is_ordered = parts.iter().any(|part| part.order == Order::Kept);
-        let order = if is_ordered { Order::Kept } else { Order::Any };
-        let mut errand = Errand::new(names.collect(), order);
+        let mut errand = Errand::events(&schema, if is_ordered { Order::Kept } else { Order::Any });
         errand.steps.extend(limit.map(Step::limit));
         let counts = parts.iter().map(ElsewherePart::row_count);
         let rows = counts.map(|count| limit.map_or(count, |limit| limit.min(count))).sum();
+        let request = Request { errand, caller, bucket: None };
+        ElsewhereExec { rows, ..ElsewhereExec::asking(stream, parts, request, schema) }
+    }
+
+    /// The rows that a request brings of each part, which are of this schema.
+    pub(super) fn asking(
+        stream: &str,
+        parts: Vec<ElsewherePart>,
+        request: Request,
+        schema: SchemaRef,
+    ) -> ElsewhereExec {
         ElsewhereExec {
             stream: stream.into(),
             properties: properties(&schema, parts.len()),
+            rows: parts.iter().map(ElsewherePart::row_count).sum(),
             parts: parts.into(),
-            errand,
+            request,
             schema,
-            rows,
             turns: Arc::new(Semaphore::new(ASKED_MAX)),
             metrics: ExecutionPlanMetricsSet::new(),
         }
     }
 
-    /// Whether steps may go to the events: not where rows have to come in their order.
+    /// Whether steps may go to the events: not where rows have to come in their order, and not
+    /// before they are dealt out to buckets.
     pub(super) fn takes_steps(&self) -> bool {
-        self.errand.order == Order::Any
+        !self.request.errand.keeps_order() && self.request.bucket.is_none()
     }
 
     /// The same with one more step there, which leads to rows of this schema.
     pub(super) fn then(&self, step: &Step, schema: SchemaRef) -> ElsewhereExec {
-        let mut errand = self.errand.clone();
-        errand.steps.push(step.clone());
+        let mut request = self.request.clone();
+        request.errand.steps.push(step.clone());
         ElsewhereExec {
-            errand,
+            request,
             properties: properties(&schema, self.parts.len()),
             schema,
             metrics: ExecutionPlanMetricsSet::new(),
@@ -108,15 +125,9 @@ impl DisplayAs for ElsewhereExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let places = self.parts.iter();
         let places = places.map(|part| format!("{} on {}", part.partition, part.events.place()));
-        let steps = self.errand.steps.iter().map(|step| step.shown.as_str());
-        write!(
-            f,
-            "ElsewhereExec: stream={}, partitions=[{}], columns=[{}], there=[{}]",
-            self.stream,
-            places.collect::<Vec<_>>().join(", "),
-            self.errand.columns.join(", "),
-            steps.collect::<Vec<_>>().join("; "),
-        )
+        let places = places.collect::<Vec<_>>().join(", ");
+        let (stream, errand) = (&self.stream, &self.request.errand);
+        write!(f, "ElsewhereExec: stream={stream}, partitions=[{places}], {errand}")
     }
 }
 
@@ -159,14 +170,15 @@ impl ExecutionPlan for ElsewhereExec {
     fn execute(&self, place: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let part = self.parts.get(place).cloned();
         let part = part.ok_or_else(|| SqlError::internal("a part of a stream is missing"))?;
-        let (errand, schema) = (self.errand.encode(), Arc::clone(&self.schema));
-        let received = MetricBuilder::new(&self.metrics).counter("bytes_received", place);
-        let sent = ask(part, errand, Arc::clone(&self.turns));
-        let batches = futures::stream::once(sent).try_flatten().map(move |bytes| {
-            let bytes: Bytes = bytes?;
-            received.add(bytes.len());
-            Ok::<_, DataFusionError>(batch(&schema, bytes)?)
+        let (request, schema) = (self.request.encode(), Arc::clone(&self.schema));
+        let received = MetricBuilder::new(&self.metrics).counter(RECEIVED, place);
+        let is_here = part.events.is_here();
+        let sent = ask(part, request, Arc::clone(&self.turns));
+        let batches = futures::stream::once(sent).try_flatten().try_filter_map(move |bytes| {
+            received.add(if is_here { 0 } else { bytes.len() });
+            std::future::ready(batch(&schema, bytes, &received))
         });
+        let batches = batches.map_err(DataFusionError::from);
         Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), batches)))
     }
 
@@ -201,10 +213,33 @@ async fn ask(
     asked.await.map_err(|error| DataFusionError::ExecutionJoin(Box::new(error)))?
 }
 
-/// One piece of what came, in the columns that the plan knows.
-pub(super) fn batch(schema: &SchemaRef, bytes: Bytes) -> Result<RecordBatch, SqlError> {
+/// The last piece of an errand for which others were asked: no rows, but how many bytes came.
+pub(super) fn receipt(plan: &dyn ExecutionPlan) -> Option<Bytes> {
+    fn received(plan: &dyn ExecutionPlan) -> usize {
+        let own = plan.metrics().and_then(|metrics| metrics.sum_by_name(RECEIVED));
+        let below = plan.children().into_iter().map(|child| received(child.as_ref()));
+        own.map_or(0, |bytes| bytes.as_usize()) + below.sum::<usize>()
+    }
+    let bytes = Some(received(plan)).filter(|bytes| *bytes != 0)?;
+    let told = Schema::empty().with_metadata([(RECEIVED.into(), bytes.to_string())].into());
+    Some(wire::encode_schema(&Arc::new(told)))
+}
+
+/// One piece of what came, in the columns that the plan knows; none of a [`receipt`].
+pub(super) fn batch(
+    schema: &SchemaRef,
+    bytes: Bytes,
+    received: &Count,
+) -> Result<Option<RecordBatch>, SqlError> {
     let wrong = |what: String| SqlError::internal(format!("rows of another node: {what}"));
-    let (_, mut batches) = wire::decode_batches(bytes).map_err(|error| wrong(error.to_string()))?;
+    let decoded = wire::decode_batches(bytes);
+    let (told, mut batches) = decoded.map_err(|error| wrong(error.to_string()))?;
+    if batches.is_empty()
+        && let Some(bytes) = told.metadata().get(RECEIVED).and_then(|bytes| bytes.parse().ok())
+    {
+        received.add(bytes);
+        return Ok(None);
+    }
     let (count, sent) = (batches.len(), batches.pop());
     let Some(sent) = sent.filter(|_| count == 1) else {
         return Err(wrong(format!("{count} batches instead of one")));
@@ -213,5 +248,5 @@ pub(super) fn batch(schema: &SchemaRef, bytes: Bytes) -> Result<RecordBatch, Sql
     if found != wanted {
         return Err(wrong(format!("{found} columns instead of {wanted}")));
     }
-    output::plain_batch(schema, sent)
+    output::plain_batch(schema, sent).map(Some)
 }

@@ -261,7 +261,7 @@ fn read_field(bytes: &[u8]) -> Result<FieldRef, SqlError> {
     Ok(field.ok_or_else(|| Malformed::inconsistent("a type is missing"))?)
 }
 
-fn decode(bytes: &[u8]) -> Result<(Arc<Schema>, Vec<RecordBatch>), SqlError> {
+pub(super) fn decode(bytes: &[u8]) -> Result<(Arc<Schema>, Vec<RecordBatch>), SqlError> {
     let decoded = wire::decode_batches(Bytes::copy_from_slice(bytes));
     decoded.map_err(|error| SqlError::internal(error.to_string()))
 }

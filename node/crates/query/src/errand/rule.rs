@@ -13,13 +13,16 @@ use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
 
 use super::step::{self, Going, Step};
-use super::{ElsewhereExec, Functions};
+use super::strategy::Strategy;
+use super::{ElsewhereExec, Functions, SpreadScanExec};
 
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct StepsGoToEvents {
     /// Known once all are registered, which is after the rules are.
     pub(crate) functions: Arc<OnceLock<Functions>>,
+    /// See [`crate::EngineOptions`].
+    pub(crate) shuffled_rows_min: u64,
 }
 
 impl PhysicalOptimizerRule for StepsGoToEvents {
@@ -37,7 +40,22 @@ impl PhysicalOptimizerRule for StepsGoToEvents {
         _config: &ConfigOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let Some(functions) = self.functions.get() else { return Ok(plan) };
-        plan.transform_up(|plan| go(plan, functions)).data()
+        let strategy = Strategy { functions, shuffled_rows_min: self.shuffled_rows_min };
+        plan.transform_down_up(|plan| Ok(send(plan, strategy)), |plan| go(plan, functions)).data()
+    }
+}
+
+/// Sends a join away with all that is below it; a scan that stays needs its mark no longer.
+fn send(
+    plan: Arc<dyn ExecutionPlan>,
+    strategy: Strategy<'_>,
+) -> Transformed<Arc<dyn ExecutionPlan>> {
+    if let Some(marked) = plan.downcast_ref::<SpreadScanExec>() {
+        return Transformed::yes(Arc::clone(&marked.scan));
+    }
+    match plan.downcast_ref().and_then(|join| strategy.send(join)) {
+        Some(sent) => Transformed::yes(Arc::new(sent)),
+        None => Transformed::no(plan),
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use alluvium_core::codec::{Reader, Writer};
-use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use arrow::array::{Array, ArrayRef, ListArray, RecordBatch, StringViewArray};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::concat_batches;
@@ -14,9 +14,14 @@ use bytes::Bytes;
 use datafusion::common::DFSchema;
 use datafusion::execution::SessionState;
 use datafusion::physical_plan::collect;
+use datafusion::physical_plan::metrics::Count;
 
 use super::expression::{self, Expression, Ground};
-use super::{ElsewhereExec, Errand, Functions, Order, exec, serve};
+use super::join::{Join, Part, Side, Taken};
+use super::{
+    Bucket, DEPTH_MAX, ElsewhereExec, Errand, Functions, Order, Request, Source, exec, serve,
+};
+use crate::access::Caller;
 use crate::cut::ElsewherePart;
 use crate::error::SqlError;
 use crate::host::{Elsewhere, SentRows};
@@ -100,16 +105,44 @@ fn what_other_nodes_may_see_otherwise_stays() {
 
 #[test]
 fn errands_come_back_as_they_were() {
-    let mut errand = Errand::new(vec!["n".into(), "größe".into()], Order::Kept);
+    let mut errand = Errand::events(&schema(), Order::Kept);
     errand.steps.push(super::Step::limit(7));
-    let bytes = errand.encode();
-    let read = Errand::decode(&bytes).unwrap();
-    assert_eq!((read.columns, read.order), (errand.columns, errand.order));
-    assert_eq!(read.steps.len(), 1);
-    assert_eq!(read.steps[0].bytes, errand.steps[0].bytes);
+    let bucket = Some(Bucket { keys: "keys".into(), number: 1, count: 2 });
+    let bytes =
+        Request { errand: joined(errand), caller: Caller::Role("größe".into()), bucket }.encode();
+    let read = Request::decode(&bytes).unwrap();
+    assert_eq!((read.encode(), read.depth()), (bytes.clone(), 1));
     for end in 0..bytes.len() {
-        assert!(Errand::decode(&bytes[..end]).is_err(), "without its end at {end}");
+        assert!(Request::decode(&bytes[..end]).is_err(), "without its end at {end}");
     }
+}
+
+#[test]
+fn joins_are_read_only_as_deep_as_there_are_places_for_them() {
+    let mut errand = Errand::events(&schema(), Order::Any);
+    for depth in 1..=DEPTH_MAX + 1 {
+        errand = joined(errand);
+        let bytes =
+            Request { errand: errand.clone(), caller: Caller::Everybody, bucket: None }.encode();
+        assert_eq!(Request::decode(&bytes).is_ok(), depth <= DEPTH_MAX);
+    }
+}
+
+/// A join of these rows with events.
+fn joined(left: Errand) -> Errand {
+    let side = |errand, taken| Side {
+        stream: StreamId(4),
+        name: "s".into(),
+        parts: vec![Part { partition: PartitionNumber(3), first: Offset(2), end: Offset(9) }],
+        errand,
+        schema: schema(),
+        keys: "keys".into(),
+        taken,
+    };
+    let left = side(left, Taken::Bucket(vec![PartitionNumber(3)]));
+    let right = side(Errand::events(&schema(), Order::Any), Taken::All);
+    let join = Join { left, right, condition: "condition".into() };
+    Errand { source: Source::Join(Arc::new(join)), steps: Vec::new() }
 }
 
 #[test]
@@ -126,7 +159,8 @@ fn each_text_is_sent_once() {
     let sent: usize = pieces.iter().map(|piece| piece.len()).sum();
     assert!(1 < pieces.len() && sent < 2 * text_bytes + (1 << 20), "{sent} bytes");
     let schema = batch.schema();
-    let received = pieces.into_iter().map(|piece| exec::batch(&schema, piece).unwrap());
+    let received =
+        pieces.into_iter().filter_map(|piece| exec::batch(&schema, piece, &Count::new()).unwrap());
     let received: Vec<RecordBatch> = received.collect();
     assert_eq!(concat_batches(&schema, &received).unwrap(), batch);
 }
@@ -166,7 +200,8 @@ async fn errands_of_a_thousand_partitions_are_sent_in_turn() {
         events: Arc::<Counting>::clone(&nodes),
         order: Order::Any,
     };
-    let plan = ElsewhereExec::new("s", (0..1_000).map(part).collect(), schema(), None);
+    let plan =
+        ElsewhereExec::new("s", (0..1_000).map(part).collect(), schema(), None, Caller::Everybody);
     let rows = collect(Arc::new(plan), state().task_ctx()).await.unwrap();
     assert!(rows.is_empty());
     assert_eq!(nodes.all.load(Ordering::Relaxed), 1_000);

@@ -9,8 +9,8 @@ use futures::Stream;
 
 use crate::error::SqlError;
 
-/// Rows of another node as they come, each piece an Arrow IPC stream with one batch. Dropping it
-/// ends the work there.
+/// Rows of another node as they come, each piece an Arrow IPC stream with one batch at most.
+/// Dropping it ends the work there.
 pub type SentRows = Pin<Box<dyn Stream<Item = Result<Bytes, SqlError>> + Send>>;
 
 /// The events of one partition, on the nodes that hold them.
@@ -18,6 +18,11 @@ pub type SentRows = Pin<Box<dyn Stream<Item = Result<Bytes, SqlError>> + Send>>;
 pub trait Elsewhere: std::fmt::Debug + Send + Sync {
     /// Where they are, for people.
     fn place(&self) -> String;
+
+    /// Whether they are on this node after all, so that rows cross no network.
+    fn is_here(&self) -> bool {
+        false
+    }
 
     /// Has a node that holds them carry out an errand ([`crate::errand`]) over those in
     /// `[start, end)`.

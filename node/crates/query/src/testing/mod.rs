@@ -32,7 +32,7 @@ use parquet::file::properties::WriterProperties;
 use crate::access::host::RoleHost;
 use crate::engine::Engine;
 use crate::host::{
-    Catalogue, ColumnStatistics, Freshness, Host, HostError, PartitionPin, PartitionRow,
+    Catalogue, ColumnStatistics, Elsewhere, Freshness, Host, HostError, PartitionPin, PartitionRow,
     ProducerRow, QuarantineRow, SegmentPin, SegmentRow, ViewCatalogue, ViewChange, ViewPartition,
     ViewRead, ViewRow,
 };
@@ -388,6 +388,19 @@ impl Host for MemHost {
         end: Offset,
     ) -> Result<PartitionPin, HostError> {
         self.pin_one(stream, partition, start, end)
+    }
+
+    fn holds(&self, stream: &Stream, partition: PartitionNumber) -> bool {
+        self.other_node(stream, partition).is_none()
+    }
+
+    async fn locate(
+        &self,
+        stream: &Stream,
+        partition: PartitionNumber,
+        _end: Offset,
+    ) -> Result<Option<Arc<dyn Elsewhere>>, HostError> {
+        Ok(self.other_node(stream, partition))
     }
 
     async fn create_stream(

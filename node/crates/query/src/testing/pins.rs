@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::{MemHost, Partition, of, place};
 use crate::engine::Engine;
-use crate::errand::Over;
+use crate::errand::{Over, Request};
 use crate::error::SqlError;
 use crate::host::{Elsewhere, Freshness, HostError, PartitionPin, SentRows, TailPin};
 
@@ -36,7 +36,9 @@ impl Elsewhere for OtherNode {
         end: Offset,
     ) -> Result<SentRows, SqlError> {
         let (stream, partition) = (Arc::clone(&self.stream), self.partition);
-        self.engine.carry_out(errand, Over { stream, partition, start, end }).await
+        self.engine
+            .carry_out(Request::decode(&errand)?, Over { stream, partition, start, end })
+            .await
     }
 }
 
@@ -45,6 +47,15 @@ impl MemHost {
     /// have this engine do it, which is over the same host.
     pub fn read_elsewhere(&self, engine: Engine) {
         self.other.get_or_init(|| engine);
+    }
+
+    pub(super) fn other_node(
+        &self,
+        stream: &Stream,
+        partition: PartitionNumber,
+    ) -> Option<Arc<dyn Elsewhere>> {
+        let engine = self.other.get().filter(|_| partition.0.is_multiple_of(2))?.clone();
+        Some(Arc::new(OtherNode { engine, stream: Arc::new(stream.clone()), partition }))
     }
 
     pub(super) fn pin_all(
@@ -73,18 +84,14 @@ impl MemHost {
                     end = wanted;
                 }
             }
-            pins.push(match self.other.get().filter(|_| number.0.is_multiple_of(2)) {
-                Some(engine) => PartitionPin {
+            pins.push(match self.other_node(stream, number) {
+                elsewhere @ Some(_) => PartitionPin {
                     partition: number,
                     start: partition.start,
                     end,
                     segments: Vec::new(),
                     tail: Vec::new(),
-                    elsewhere: Some(Arc::new(OtherNode {
-                        engine: engine.clone(),
-                        stream: Arc::clone(&kept.stream),
-                        partition: number,
-                    })),
+                    elsewhere,
                 },
                 None => pin(partition, number, end, &scan),
             });

@@ -73,6 +73,7 @@ impl Statements {
                 Hidden::Left
             };
             let table = StreamTable::new(name, scan, hidden, Cut::of(pins), self.footers());
+            let table = table.spread(self.spread(pinned, stream, pins));
             let table: Arc<dyn TableProvider> = Arc::new(table);
             Ok(table)
         };

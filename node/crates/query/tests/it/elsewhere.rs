@@ -15,7 +15,7 @@ async fn world() -> World {
 }
 
 /// From now on another engine reads some of the partitions, with rides in them.
-fn move_some(world: &World) {
+pub fn move_some(world: &World) {
     let options = EngineOptions::new(world.dir.path().join("other"));
     let engine = Engine::new(Arc::<MemHost>::clone(&world.host), options).unwrap();
     world.host.read_elsewhere(engine);

@@ -14,7 +14,7 @@ use crate::sql::describe::describe;
 use crate::sql::pgwire::local::{self, Local};
 use crate::sql::pgwire::message::Fault;
 use crate::sql::pgwire::values::Columns;
-use crate::sql::run::{self, Asked, Door, RunError, TIMEOUT_MAX};
+use crate::sql::run::{self, Asked, Door, RunError};
 
 /// Prepared statements and portals one connection may keep.
 const KEPT_MAX: usize = 1_000;
@@ -80,7 +80,7 @@ impl Session {
         self.check_transaction(None)?;
         let known: Vec<Option<ColumnType>> =
             types.iter().map(|oid| pg_catalog::column_type_of(*oid)).collect();
-        let timeout = self.settings.statement_timeout().unwrap_or(TIMEOUT_MAX);
+        let timeout = self.settings.statement_timeout();
         let asked = Asked { timeout, ..Asked::new(sql, Door::Postgres, self.asker()) };
         let described = tokio::select! {
             biased;

@@ -24,7 +24,8 @@ fn statements(dir: &Path) -> Statements {
         footers: Arc::new(Footers::new(options.footer_bytes_max)),
         plans: Arc::default(),
         descriptions: Arc::default(),
-        runtimes: Arc::default(),
+        runtimes: Arc::new(crate::access::Runtimes::new(1 << 30)),
+        shuffles: Arc::default(),
         sql_bytes_max: options.sql_bytes_max,
     }
 }

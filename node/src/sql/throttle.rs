@@ -1,0 +1,162 @@
+//! While events come in, long statements together take half of the cores at most.
+//!
+//! Their threads give way to appends in any case. But an append goes through several threads and
+//! the disk, and where no core is ever idle it waits at each step. One idle core is too little
+//! for that, so on a small machine they also rest for as long as they have computed, and longer
+//! once they seem to have run away.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::ready;
+use std::time::Duration;
+
+use alluvium_query::tasks::{Task, Wrapper};
+use futures::FutureExt;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::clock::Stopwatch;
+use crate::telemetry::Metrics;
+
+/// From this age on a statement is long.
+const LONG: Duration = Duration::from_millis(500);
+
+/// From this age on it rests so many times as long.
+const RUNAWAY: Duration = Duration::from_secs(10);
+const RUNAWAY_RESTS: u32 = 3;
+
+/// After so long without an event, none come in.
+const QUIET: Duration = Duration::from_millis(100);
+
+/// A machine with fewer cores is small.
+const CORES_MIN: usize = 4;
+
+/// Shorter rests are added up: timers are no finer.
+const REST_MIN: Duration = Duration::from_millis(2);
+
+/// See the module.
+#[derive(Debug)]
+pub struct Throttle {
+    /// One is held for as long as a task computes without waiting.
+    turns: Arc<Semaphore>,
+    /// Rest that is still to be taken, on a small machine.
+    owed: Option<Mutex<Duration>>,
+    metrics: Arc<Metrics>,
+    /// Events applied at the last look, and since when they are so many.
+    seen: Mutex<Option<(u64, Stopwatch)>>,
+    long: Duration,
+}
+
+/// What all tasks of a statement share.
+#[derive(Clone)]
+struct Statement {
+    throttle: Arc<Throttle>,
+    age: Stopwatch,
+}
+
+tokio::task_local! {
+    static STATEMENT: Statement;
+}
+
+static INHERIT: Wrapper = Wrapper(|task| match STATEMENT.try_with(Statement::clone) {
+    Ok(statement) => Box::pin(statement.run(task)) as Task,
+    Err(_) => task,
+});
+
+impl Throttle {
+    /// For a node whose statements run on so many cores.
+    pub fn new(cores: usize, metrics: Arc<Metrics>) -> Throttle {
+        INHERIT.install();
+        let turns = Arc::new(Semaphore::new(cores.div_ceil(2)));
+        let owed = (cores < CORES_MIN).then(Mutex::default);
+        Throttle { turns, owed, metrics, seen: Mutex::default(), long: LONG }
+    }
+
+    /// Runs a statement, or an errand, with all tasks that the engine begins for it.
+    pub fn run<F: Future>(self: &Arc<Self>, work: F) -> impl Future<Output = F::Output> + use<F> {
+        Statement { throttle: Arc::clone(self), age: Stopwatch::start() }.run(work)
+    }
+
+    /// A turn is free again; on a small machine, for so much more rest.
+    fn end(&self, turn: OwnedSemaphorePermit, rest: Duration) {
+        let Some(mut owed) = self.owed.as_ref().map(Mutex::lock) else { return };
+        *owed += rest;
+        if REST_MIN <= *owed {
+            let rest = tokio::time::sleep(std::mem::take(&mut *owed));
+            tokio::spawn(rest.map(|()| drop(turn)));
+        }
+    }
+
+    fn events_come_in(&self) -> bool {
+        let (applied, mut seen) = (self.metrics.events_applied(), self.seen.lock());
+        seen.take_if(|(before, _)| *before != applied);
+        seen.get_or_insert_with(|| (applied, Stopwatch::start())).1.elapsed() < QUIET
+    }
+}
+
+impl Statement {
+    async fn run<F: Future>(self, work: F) -> F::Output {
+        let mut work = pin!(STATEMENT.scope(self.clone(), work));
+        let Statement { throttle, age } = &self;
+        let mut waiting = None;
+        poll_fn(|cx| {
+            if waiting.is_none() && throttle.long <= age.elapsed() && throttle.events_come_in() {
+                waiting = Some(Box::pin(Arc::clone(&throttle.turns).acquire_owned()));
+            }
+            let Some(turn) = &mut waiting else { return work.as_mut().poll(cx) };
+            let turn = ready!(turn.as_mut().poll(cx)).expect("nobody closes it");
+            waiting = None;
+            let watch = Stopwatch::start();
+            let polled = work.as_mut().poll(cx);
+            let rests = if age.elapsed() < RUNAWAY { 1 } else { RUNAWAY_RESTS };
+            throttle.end(turn, watch.elapsed() * rests);
+            polled
+        })
+        .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::poll;
+
+    use super::*;
+
+    fn throttle(long: Duration) -> Arc<Throttle> {
+        Arc::new(Throttle { long, owed: None, ..Throttle::new(2, Arc::default()) })
+    }
+
+    #[tokio::test]
+    async fn on_a_small_machine_short_turns_add_up_to_a_rest() {
+        let throttle = Throttle::new(2, Arc::default());
+        for free in [1, 0, 1] {
+            throttle.end(Arc::clone(&throttle.turns).acquire_owned().await.unwrap(), REST_MIN / 2);
+            assert_eq!(throttle.turns.available_permits(), free);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_short_statement_needs_no_turn() {
+        let throttle = throttle(Duration::MAX);
+        let _taken = throttle.turns.try_acquire().unwrap();
+        assert!(poll!(pin!(throttle.run(async {}))).is_ready());
+    }
+
+    #[tokio::test]
+    async fn tasks_of_a_long_statement_have_a_turn_only_while_they_compute() {
+        let throttle = throttle(Duration::ZERO);
+        let (begin, mut begun) = tokio::sync::oneshot::channel();
+        let mut statement = pin!(throttle.run(async {
+            assert_eq!(throttle.turns.available_permits(), 0);
+            let _ = begin.send(INHERIT.0(Box::pin(async { Box::new(()) as _ })));
+            std::future::pending::<()>().await;
+        }));
+        assert!(poll!(&mut statement).is_pending());
+        let (taken, mut task) = (throttle.turns.try_acquire().unwrap(), begun.try_recv().unwrap());
+        throttle.metrics.append_applied(1);
+        assert!(poll!(&mut task).is_pending());
+        drop(taken);
+        assert!(poll!(&mut task).is_ready());
+    }
+}
