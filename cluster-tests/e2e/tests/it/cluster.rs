@@ -76,25 +76,21 @@ async fn a_cut_link_is_silent_until_it_heals() {
     ask(Side::Near).await.unwrap();
 }
 
+/// Side by side: most of a round is waiting for elections.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_nodes_go_through_each_fault() {
-    go_through_each_fault(3).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn five_nodes_go_through_each_fault() {
-    go_through_each_fault(5).await;
+async fn three_nodes_and_five_go_through_each_fault_ten_times() {
+    tokio::join!(go_through_each_fault(3, 10), go_through_each_fault(5, 10));
 }
 
 /// More rounds by `cargo xtask chaos cluster`.
-async fn go_through_each_fault(nodes: usize) {
+async fn go_through_each_fault(nodes: usize, rounds: u32) {
     let begun = Instant::now();
-    let mut report = chaos(nodes, &FAULTS, 1).await;
+    let mut report = chaos(nodes, &FAULTS, rounds).await;
     eprintln!("{}", report.tables(SEED, begun.elapsed()));
     let seen = |fault: &Fault| report.faults.get(fault).map(|report| report.rounds);
     // What cuts links is left out where there are no namespaces, and was said to be.
     let has_cuts = Cluster::start(0, &[]).await.unwrap().why_no_cuts().is_none();
-    let missing = FAULTS.iter().filter(|fault| seen(fault) != Some(1));
+    let missing = FAULTS.iter().filter(|fault| seen(fault) != Some(rounds));
     let missing: Vec<&Fault> = missing.filter(|fault| has_cuts || !fault.cuts_links()).collect();
     assert!(missing.is_empty(), "{missing:?} did not happen");
 }
