@@ -13,8 +13,12 @@ use nix::sys::signal::Signal;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use crate::bare_log;
 use crate::load::{self, Rows};
 use crate::report::{Table, rate};
+
+/// About what an event takes in a request.
+const EVENT_BYTES: usize = 100;
 
 /// Appends of one event each.
 #[derive(clap::Args)]
@@ -158,7 +162,7 @@ pub async fn at_half_load(options: &LatencyOptions) -> Result<()> {
     let mut table = Table::new(title, &head);
     // A virtual machine may hand freed memory and removed files back to its host, and its disk
     // stands still for a tenth of a second meanwhile. So nodes that are done keep both.
-    let mut done_with = Vec::new();
+    let (mut done_with, mut file) = (Vec::new(), tempfile::tempfile()?);
     for &batch_rows in &options.batch_rows {
         let probed = fresh_node(options).await?;
         let most = probe(&probed, options, batch_rows).await?;
@@ -167,15 +171,22 @@ pub async fn at_half_load(options: &LatencyOptions) -> Result<()> {
         done_with.push(probed);
         let node = fresh_node(options).await?;
         let asked = options.rate.unwrap_or(most / 2.0);
-        for run in 1..=options.repeat {
-            let (mut latencies, done) = open_loop(&node, options, batch_rows, asked).await?;
-            let mut cells = vec![batch_rows.to_string(), run.to_string()];
+        let mut row = |run: String, done: f64, mut latencies: Latencies| {
+            let mut cells = vec![batch_rows.to_string(), run];
             cells.extend([most, asked, done].map(|rows| rate(rows as u64, 1.0)));
             cells.extend(quantiles(&mut latencies));
             table.row(cells);
+        };
+        for run in 1..=options.repeat {
+            let (latencies, done) = open_loop(&node, options, batch_rows, asked).await?;
+            row(run.to_string(), done, latencies);
         }
         node.signal(Signal::SIGSTOP)?;
         done_with.push(node);
+        let batch: Vec<u8> = rand::random_iter().take(batch_rows * EVENT_BYTES).collect();
+        let gap = Duration::from_secs_f64(batch_rows as f64 / asked);
+        let bare = bare_log::append(&mut file, &batch, gap, Duration::from_secs(options.seconds))?;
+        row("a bare file".into(), asked, bare);
     }
     table.print();
     Ok(())

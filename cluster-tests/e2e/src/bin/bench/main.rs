@@ -6,6 +6,7 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a program prints its result")]
 
 mod answers;
+mod bare_log;
 mod cluster;
 mod covered;
 mod doors;
@@ -24,6 +25,7 @@ mod queries;
 mod questions;
 mod redis;
 mod report;
+mod runaway;
 mod start;
 mod tpch;
 mod views;
@@ -46,6 +48,8 @@ enum What {
     Single(latency::SingleOptions),
     /// Ack latency at half load, open loop.
     Latency(latency::LatencyOptions),
+    /// Ack latency beside a query that never ends.
+    Runaway(runaway::RunawayOptions),
     /// 16 questions over sealed rows, beside DuckDB.
     Queries(queries::QueriesOptions),
     /// The 16 questions over Flight SQL and PostgreSQL's protocol, beside gRPC.
@@ -86,6 +90,7 @@ async fn run(what: What) -> anyhow::Result<()> {
         What::Json(options) => ingest::json(&options).await,
         What::Single(options) => latency::single(&options).await,
         What::Latency(options) => latency::at_half_load(&options).await,
+        What::Runaway(options) => runaway::run(&options).await,
         What::Queries(options) => queries::run(&options).await,
         What::Doors(options) => doors::run(&options).await,
         What::Tpch(options) => tpch::run(&options).await,

@@ -23,7 +23,7 @@ use crate::report::{Table, rate};
 const WARM_UP: Duration = Duration::from_secs(2);
 
 /// One right after the other, at the same nodes. In the first one their memory is new.
-const HALF_LOAD_RUNS: u32 = 4;
+const OPEN_LOOP_RUNS: u32 = 4;
 
 /// Callers that each wait for one answer at a time, here and at etcd.
 const CALLERS: usize = 256;
@@ -63,15 +63,23 @@ pub async fn run(options: &ClusterOptions) -> Result<()> {
     let mut table = Table::new(title, &HEAD);
     for &batch_rows in &options.batch_rows {
         let batches = Arc::new(batches(batch_rows));
-        let most = closed_loop(options, &batches).await?;
+        let probed = started(options, STREAM).await?;
+        let most = closed_loop(&probed, options, &batches).await?;
+        // They keep their memory and files for now, as in `latency`.
+        for node in probed.running() {
+            probed.pause(node).await?;
+        }
         let rate = most.events as f64 / most.seconds;
         let window = format!("{} producers of {} batches", options.producers, options.window);
         table.row(most.cells(format!("Arrow batches of {batch_rows}, {window} at once")));
         let cluster = started(options, STREAM).await?;
-        for run in 1..=HALF_LOAD_RUNS {
-            let half = open_loop(&cluster, options, &batches, batch_rows, rate / 2.0).await?;
-            let what = format!("Arrow batches of {batch_rows}, half of that, open loop, run {run}");
-            table.row(half.cells(what));
+        let named = options.rate.iter().map(|rate| ("as asked", *rate));
+        for (which, rate) in [("half of that", rate / 2.0)].into_iter().chain(named) {
+            for run in 1..=OPEN_LOOP_RUNS {
+                let timed = open_loop(&cluster, options, &batches, batch_rows, rate).await?;
+                let what = format!("Arrow batches of {batch_rows}, {which}, open loop, run {run}");
+                table.row(timed.cells(what));
+            }
         }
     }
     let single = single_events(options).await?;
@@ -112,26 +120,28 @@ async fn connections(cluster: &Cluster, count: usize) -> Result<Vec<Client>> {
     Ok(clients)
 }
 
-async fn closed_loop(options: &ClusterOptions, batches: &Arc<Vec<Rows>>) -> Result<Measured> {
-    let cluster = started(options, STREAM).await?;
+async fn closed_loop(
+    cluster: &Cluster,
+    options: &ClusterOptions,
+    batches: &Arc<Vec<Rows>>,
+) -> Result<Measured> {
     let begun = Instant::now() + WARM_UP;
     let end = begun + Duration::from_secs(options.seconds);
     let mut tasks = JoinSet::new();
-    for (number, client) in connections(&cluster, options.producers).await?.into_iter().enumerate()
-    {
+    for (number, client) in connections(cluster, options.producers).await?.into_iter().enumerate() {
         let opened = client.open_producer(&format!("bench-{number}"), STREAM).await?;
         let sender = Sender { client, opened, batches: batches.clone(), window: options.window };
         tasks.spawn(sender.send(begun, end));
     }
     tokio::time::sleep_until(begun.into()).await;
     let this = std::process::id();
-    let (servers_cpu, client_cpu) = (cpu_seconds(&cluster)?, measure::cpu_seconds(this)?);
+    let (servers_cpu, client_cpu) = (cpu_seconds(cluster)?, measure::cpu_seconds(this)?);
     tokio::time::sleep_until(end.into()).await;
     let mut measured = Measured {
         events: 0,
         seconds: (end - begun).as_secs_f64(),
         latencies: Latencies::default(),
-        servers_cpu: cpu_seconds(&cluster)? - servers_cpu,
+        servers_cpu: cpu_seconds(cluster)? - servers_cpu,
         client_cpu: measure::cpu_seconds(this)? - client_cpu,
     };
     let mut acked = 0;

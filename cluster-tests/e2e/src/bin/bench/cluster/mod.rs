@@ -12,6 +12,7 @@ mod load;
 mod moves;
 mod takeover;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,14 +48,17 @@ pub struct ClusterOptions {
     /// Rows of a batch; several may be named.
     #[arg(long, value_delimiter = ',', default_values_t = [10_000, 1_000])]
     batch_rows: Vec<usize>,
+    /// Events a second at which acks are timed too, after those at half load.
+    #[arg(long, value_delimiter = ',')]
+    rate: Vec<f64>,
     /// Partitions that nobody uses.
     #[arg(long, default_value_t = 1_024)]
     idle_partitions: u32,
     /// Data there when nodes join.
     #[arg(long, default_value_t = 2_048)]
     moved_mib: u64,
-    /// State of a view when owners are killed; several may be named.
-    #[arg(long, value_delimiter = ',', default_values_t = [10, 4_096])]
+    /// State of a view when owners are killed; several may be named. Takes four times as much disk.
+    #[arg(long, value_delimiter = ',', default_values_t = [10, 10_240])]
     state_mib: Vec<u64>,
     /// How many owners are killed with each.
     #[arg(long, default_value_t = 20)]
@@ -98,9 +102,9 @@ fn cpu_seconds(cluster: &Cluster) -> Result<f64> {
 const NOISE_ROWS: u64 = 2_000;
 const NOISE_BYTES: usize = 1_000;
 
-/// Sends rows with the keys `[0, rows)` and a text that does not compress, from some producers at
-/// once.
-async fn send_noise(cluster: &Cluster, stream: &'static str, rows: u64) -> Result<()> {
+/// Sends rows with these keys and a text that does not compress, from some producers at once.
+async fn send_noise(cluster: &Cluster, stream: &'static str, keys: Range<u64>) -> Result<()> {
+    let Range { start: first, end } = keys;
     let mut tasks: JoinSet<Result<()>> = JoinSet::new();
     let producers = 4;
     let nodes: Vec<usize> = cluster.running().collect();
@@ -108,9 +112,9 @@ async fn send_noise(cluster: &Cluster, stream: &'static str, rows: u64) -> Resul
         let place = usize::try_from(producer)? % nodes.len();
         let client = cluster.client(nodes[place]).await?;
         tasks.spawn(async move {
-            let starts = (0..rows).step_by(usize::try_from(NOISE_ROWS)?);
+            let starts = (first..end).step_by(usize::try_from(NOISE_ROWS)?);
             for start in starts.skip(usize::try_from(producer)?).step_by(4) {
-                let batch = noise(start..rows.min(start + NOISE_ROWS))?;
+                let batch = noise(start..end.min(start + NOISE_ROWS))?;
                 append(&client, stream, &batch).await?;
             }
             Ok(())
@@ -128,7 +132,7 @@ async fn append(client: &Client, stream: &str, batch: &RecordBatch) -> Result<()
 }
 
 /// Rows of 1,000 characters, of which a byte holds six bits.
-fn noise(keys: std::ops::Range<u64>) -> Result<RecordBatch> {
+fn noise(keys: Range<u64>) -> Result<RecordBatch> {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let mut state = keys.start | 1;
     let mut text = || {
@@ -149,9 +153,9 @@ fn noise(keys: std::ops::Range<u64>) -> Result<RecordBatch> {
 }
 
 /// A stream of such rows.
-fn create_noise_stream(name: &str, partitions: u32) -> String {
+fn create_noise_stream(name: &str, partitions: u32, retention: &str) -> String {
     format!(
         "CREATE STREAM {name} (key BIGINT NOT NULL, note TEXT NOT NULL) PARTITION BY (key) \
-         WITH (partitions = {partitions})"
+         WITH (partitions = {partitions}, retention = '{retention}')"
     )
 }

@@ -23,9 +23,9 @@ pub async fn run(options: &ClusterOptions) -> Result<()> {
     // What tails hold after the load is sealed by age: soon, where a live node would wait.
     let mut cluster = Cluster::start_on_loopback(1, &[("ALLUVIUM_SEGMENT_AGE", "5s")]).await?;
     let client = cluster.client(0).await?;
-    client.query(&create_noise_stream(STREAM, PARTITIONS)).await?;
+    client.query(&create_noise_stream(STREAM, PARTITIONS, "1 day")).await?;
     let rows = (options.moved_mib << 20) / u64::try_from(NOISE_BYTES)?;
-    send_noise(&cluster, STREAM, rows).await?;
+    send_noise(&cluster, STREAM, 0..rows).await?;
     let sealed = load::wait_sealed(&client, STREAM, WAIT_MAX).await?;
     eprintln!("  {rows} rows, {:.0} % of them in segments", sealed * 100.0);
     let all = held(&client).await?.0;

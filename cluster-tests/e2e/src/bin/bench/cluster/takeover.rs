@@ -19,6 +19,9 @@ const PARTITIONS: u32 = 3;
 /// A view of several GB is folded by three nodes on the same cores.
 const FOLD_WAIT_MAX: Duration = Duration::from_secs(900);
 
+/// Rows that are sent before the view is waited for.
+const STEP_ROWS: u64 = 250_000;
+
 /// How often a write is tried again, and how long a try may take.
 const TRY: Duration = Duration::from_millis(10);
 const TRY_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -46,12 +49,17 @@ pub async fn run(options: &ClusterOptions) -> Result<()> {
 async fn with_state(options: &ClusterOptions, mib: u64) -> Result<Vec<String>> {
     let mut cluster = Cluster::start_on_loopback(3, &[]).await?;
     let client = cluster.client(0).await?;
-    client.query(&create_noise_stream(STREAM, PARTITIONS)).await?;
+    // Events go once they are folded: they would take as much disk again.
+    client.query(&create_noise_stream(STREAM, PARTITIONS, "5 seconds")).await?;
     let query = format!("SELECT key, count(*) AS n, min(note) AS note FROM {STREAM} GROUP BY key");
     let view = ViewCase::new("by_key", query);
     client.query(&view.create()).await?;
-    send_noise(&cluster, STREAM, (mib << 20) / u64::try_from(NOISE_BYTES)?).await?;
-    wait_folded(&cluster, &view).await?;
+    let rows = (mib << 20) / u64::try_from(NOISE_BYTES)?;
+    for first in (0..rows).step_by(usize::try_from(STEP_ROWS)?) {
+        send_noise(&cluster, STREAM, first..rows.min(first + STEP_ROWS)).await?;
+        wait_folded(&cluster, &view).await?;
+        eprintln!("  {} of {rows} groups", rows.min(first + STEP_ROWS));
+    }
     let bytes = "SELECT CAST(sum(state_bytes) AS BIGINT) FROM system.views WHERE view = 'by_key'";
     let bytes = client.query(bytes).await?.single()?;
     let keys = keys(&client).await?;

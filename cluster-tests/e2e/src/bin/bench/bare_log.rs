@@ -1,0 +1,26 @@
+//! The least that any durable log has to do: append to a file and sync it. How long that takes is
+//! the machine's share in the time of an ack.
+
+use std::fs::File;
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use cluster_e2e::measure::Latencies;
+
+/// Appends a batch every `gap`, with one sync for all that are due; from due until synced.
+pub fn append(file: &mut File, batch: &[u8], gap: Duration, length: Duration) -> Result<Latencies> {
+    let begun = Instant::now();
+    let times = (0..).map(|place| gap * place).take_while(|since| *since < length);
+    let mut times = times.map(|since| begun + since).peekable();
+    let mut latencies = Latencies::default();
+    while let Some(next) = times.peek() {
+        std::thread::sleep(next.saturating_duration_since(Instant::now()));
+        let now = Instant::now();
+        let due: Vec<Instant> = std::iter::from_fn(|| times.next_if(|due| *due <= now)).collect();
+        due.iter().try_for_each(|_| file.write_all(batch))?;
+        file.sync_data()?;
+        due.iter().for_each(|due| latencies.add(due.elapsed()));
+    }
+    Ok(latencies)
+}
