@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use cluster_e2e::client::{Client, Reach, json_request};
 use cluster_e2e::cluster::Cluster;
 use cluster_e2e::measure::Latencies;
@@ -60,8 +60,11 @@ async fn with_state(options: &ClusterOptions, mib: u64) -> Result<Vec<String>> {
         wait_folded(&cluster, &view).await?;
         eprintln!("  {} of {rows} groups", rows.min(first + STEP_ROWS));
     }
-    let bytes = "SELECT CAST(sum(state_bytes) AS BIGINT) FROM system.views WHERE view = 'by_key'";
-    let bytes = client.query(bytes).await?.single()?;
+    let groups = "SELECT CAST(sum(groups) AS BIGINT) FROM system.views WHERE view = 'by_key'";
+    let groups = u64::try_from(client.query(groups).await?.single()?)?;
+    ensure!(groups == rows, "{rows} keys were sent, and the view has {groups} groups");
+    // Their texts alone: `state_bytes` counts only what is in memory.
+    let bytes = groups * u64::try_from(NOISE_BYTES)?;
     let keys = keys(&client).await?;
     let (mut writable, mut answers) = (Latencies::default(), Latencies::default());
     let mut restarts = Latencies::default();
