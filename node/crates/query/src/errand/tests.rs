@@ -112,6 +112,12 @@ fn errands_come_back_as_they_were() {
         Request { errand: joined(errand), caller: Caller::Role("größe".into()), bucket }.encode();
     let read = Request::decode(&bytes).unwrap();
     assert_eq!((read.encode(), read.depth()), (bytes.clone(), 1));
+    assert_eq!(read.caller, Caller::Role("größe".into()));
+    let Source::Join(join) = &read.errand.source else { panic!("no join: {read:?}") };
+    let Source::Events { columns, order } = &join.left.errand.source else { panic!("{join:?}") };
+    assert!(columns.iter().eq(schema().fields().iter().map(|field| field.name())));
+    assert_eq!((*order, join.left.errand.steps.len()), (Order::Kept, 1));
+    assert_eq!(join.left.errand.steps[0].bytes, super::Step::limit(7).bytes);
     for end in 0..bytes.len() {
         assert!(Request::decode(&bytes[..end]).is_err(), "without its end at {end}");
     }
