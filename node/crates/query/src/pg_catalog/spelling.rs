@@ -102,7 +102,7 @@ fn step(rest: &[TokenWithSpan], in_cast: bool, plain: &mut Vec<TokenWithSpan>) -
 /// How many tokens are a subquery that lists the schemas of the search path, if these begin with
 /// one. It has functions where tables stand, and stands where the engine plans no subquery.
 fn search_path(tokens: &[TokenWithSpan]) -> Option<usize> {
-    /// Grafana's has 80.
+    /// Grafana's has 71.
     const TOKENS_MAX: usize = 100;
     let tokens = || tokens.iter().map(|token| &token.token);
     let mut depth = 0;
