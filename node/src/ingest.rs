@@ -395,14 +395,17 @@ impl Split {
     fn hand_over(self, stamp: Option<Stamp>, permit: Permit) -> Result<PendingAppend, AppendError> {
         let Split { stream, event_count, parts: split } = self;
         let (batch, mut parts) = (trace::current(), Vec::with_capacity(split.len()));
+        // All are encoded before the first one goes, so that they share a sync.
+        let mut messages = Vec::with_capacity(split.len());
         for (partition, rows) in split {
-            let handle = &stream.partitions[partition.0 as usize];
             let (reply, answer) = oneshot::channel();
-            let kept = stamp.and_then(|_| rows.clone());
+            parts.push(PendingPart { partition, rows: stamp.and_then(|_| rows.clone()), answer });
             let span = trace::part(&batch, partition);
-            let handed_over = handle.append(part_message(stamp, rows, &permit, reply, span));
-            handed_over.map_err(|error| of_whole(error, stamp, !parts.is_empty()))?;
-            parts.push(PendingPart { partition, rows: kept, answer });
+            messages.push(part_message(stamp, rows, &permit, reply, span));
+        }
+        for (place, (part, message)) in parts.iter().zip(messages).enumerate() {
+            let handed_over = stream.partitions[part.partition.0 as usize].append(message);
+            handed_over.map_err(|error| of_whole(error, stamp, 0 < place))?;
         }
         Ok(PendingAppend { stream, stamp, event_count, parts, permit })
     }

@@ -13,6 +13,7 @@ use alluvium_core::replica::{
 use alluvium_store::{LogWriter, SubmitError, WriteTask};
 use tracing::Span;
 
+use super::cork::Cork;
 use crate::cluster::{Cluster, Outbox};
 
 /// Tells the owning actor that its writes are durable.
@@ -24,6 +25,7 @@ pub struct ReplicaShell<M: Machine> {
     replica: Replica<M>,
     writer: LogWriter,
     outbox: Arc<Outbox>,
+    cork: Arc<Cork>,
     cluster: Arc<Cluster>,
     notice: Arc<PersistedNotice>,
     /// Writes for which the log writer had no room; bounded by the append budget.
@@ -57,15 +59,25 @@ impl<M: Machine> fmt::Debug for ReplicaShell<M> {
     }
 }
 
-/// What every replica of a node shares.
+/// What every replica of an arbiter shares.
 #[derive(Clone, Debug)]
 pub struct Ways {
     /// To the disk.
     pub writer: LogWriter,
     /// To the other nodes.
     pub outbox: Arc<Outbox>,
+    /// Before both.
+    pub cork: Arc<Cork>,
     /// Told who leads.
     pub cluster: Arc<Cluster>,
+}
+
+impl Ways {
+    /// For one arbiter: replicas of another would wait whenever this one is busy.
+    pub fn new(writer: LogWriter, outbox: Arc<Outbox>, cluster: Arc<Cluster>) -> Ways {
+        let cork = Arc::new(Cork::new(writer.clone(), outbox.clone()));
+        Ways { writer, outbox, cork, cluster }
+    }
 }
 
 impl<M: Machine> ReplicaShell<M> {
@@ -76,10 +88,10 @@ impl<M: Machine> ReplicaShell<M> {
         ways: Ways,
         notice: PersistedNotice,
     ) -> ReplicaShell<M> {
-        let Ways { writer, outbox, cluster } = ways;
+        let Ways { writer, outbox, cork, cluster } = ways;
         let (notice, backlog) = (Arc::new(notice), VecDeque::new());
         let (alone, sync) = (Arc::default(), Span::none());
-        ReplicaShell { group, replica, writer, outbox, cluster, notice, backlog, alone, sync }
+        ReplicaShell { group, replica, writer, outbox, cork, cluster, notice, backlog, alone, sync }
     }
 
     /// Tells readers through `alone` that they need not ask: what this node has applied holds
@@ -110,7 +122,6 @@ impl<M: Machine> ReplicaShell<M> {
         if !self.replica.answers_alone() {
             self.alone.store(false, Ordering::Release);
         }
-        self.outbox.send(effects.sends);
         if let Some(stopped) = &effects.stopped {
             let status = self.replica.status();
             tracing::error!(error = %stopped, applied = %status.applied, "a replica cannot go on");
@@ -136,7 +147,9 @@ impl<M: Machine> ReplicaShell<M> {
             }
             None => drop(effects.held),
         }
+        let has_written = !self.backlog.is_empty();
         self.submit_backlog();
+        self.cork.hold(effects.sends, has_written);
         Stepped {
             applied: effects.applied,
             replies: effects.replies,
@@ -150,7 +163,7 @@ impl<M: Machine> ReplicaShell<M> {
     /// step, and so at least with each tick.
     fn submit_backlog(&mut self) {
         while let Some(task) = self.backlog.pop_front() {
-            match self.writer.submit(task) {
+            match self.writer.enqueue(task) {
                 Ok(()) => {}
                 Err(SubmitError::Full(task)) => {
                     self.backlog.push_front(*task);

@@ -182,12 +182,12 @@ impl Starting<'_> {
         let (inbox, streams) = (Arc::new(Inbox::default()), Arc::new(Streams::default()));
         let (views, link) = (Arc::new(Views::default()), MetaLink::default());
         let compiler = ViewCompiler::new(&engine_options(config))?;
-        let (arbiter, changes, writer) = (Arbiter::new(), cluster.changes(), store.log_writer());
+        let (arbiter, changes) = (Arbiter::new(), cluster.changes());
         let ticker = Ticker::start_in_arbiter(&arbiter.handle(), |_ctx| Ticker::heeding(changes));
-        let ways = Ways { writer, outbox: outbox.clone(), cluster: cluster.clone() };
+        let ways = || Ways::new(store.log_writer(), outbox.clone(), cluster.clone());
         let supervisor = Supervisor {
             store: store.clone(),
-            ways: ways.clone(),
+            ways: ways(),
             peers: peers.clone(),
             inbox: inbox.clone(),
             meta: link.clone(),
@@ -207,6 +207,7 @@ impl Starting<'_> {
         let initial = Members::of_voters([alluvium_core::meta::FIRST_NODE]);
         let (stored, machine) = load_group::<Meta>(store, GroupId::META, &initial)?;
         let replica = Replica::new(replica_config(GroupId::META, me), machine, stored.restored)?;
+        let ways = ways();
         let build =
             move |notice: PersistedNotice| ReplicaShell::new(GroupId::META, replica, ways, notice);
         let parts = MetaParts {

@@ -8,13 +8,14 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::ready;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use alluvium_query::tasks::{Task, Wrapper};
 use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::coop;
 
 use crate::clock::Stopwatch;
 use crate::telemetry::Metrics;
@@ -34,6 +35,10 @@ const CORES_MIN: usize = 4;
 
 /// Shorter rests are added up: timers are no finer.
 const REST_MIN: Duration = Duration::from_millis(2);
+
+/// The runtime interrupts a task after 128 steps, which in the engine are batches: 5 ms and more,
+/// longer than an append takes. So many of them are spent before a turn begins.
+const STEPS_SPENT: usize = 120;
 
 /// See the module.
 #[derive(Debug)]
@@ -107,6 +112,7 @@ impl Statement {
             let Some(turn) = &mut waiting else { return work.as_mut().poll(cx) };
             let turn = ready!(turn.as_mut().poll(cx)).expect("nobody closes it");
             waiting = None;
+            shorten_turn(cx);
             let watch = Stopwatch::start();
             let polled = work.as_mut().poll(cx);
             let rests = if age.elapsed() < RUNAWAY { 1 } else { RUNAWAY_RESTS };
@@ -114,6 +120,13 @@ impl Statement {
             polled
         })
         .await
+    }
+}
+
+fn shorten_turn(cx: &mut Context<'_>) {
+    for _ in 0..STEPS_SPENT {
+        let Poll::Ready(step) = coop::poll_proceed(cx) else { return };
+        step.made_progress();
     }
 }
 
@@ -134,6 +147,20 @@ mod tests {
             throttle.end(Arc::clone(&throttle.turns).acquire_owned().await.unwrap(), REST_MIN / 2);
             assert_eq!(throttle.turns.available_permits(), free);
         }
+    }
+
+    /// The runtime does not promise how many steps a task has.
+    #[tokio::test]
+    async fn a_turn_has_a_few_steps() {
+        let counted = throttle(Duration::ZERO).run(async {
+            let mut steps = 0;
+            while coop::has_budget_remaining() {
+                coop::consume_budget().await;
+                steps += 1;
+            }
+            steps
+        });
+        assert!((4..=8).contains(&tokio::spawn(counted).await.unwrap()));
     }
 
     #[tokio::test]

@@ -18,6 +18,7 @@ use crate::error::StoreError;
 use crate::keys;
 use crate::nice;
 use crate::options::StoreOptions;
+use crate::page_cache;
 
 const LOG: &str = "log";
 const META: &str = "meta";
@@ -51,6 +52,15 @@ const STATE_MEMTABLE_BLOOM: f64 = 0.05;
 /// How often the databases get their share of what flushes may write: each time a sync waits for no
 /// more than that.
 const FLUSH_REFILL_MICROS: i64 = 5_000;
+
+/// A flush of the log begins so many times slower than one of state.
+const LOG_FLUSH_SLOWER: u64 = 3;
+
+/// RocksDB tunes a rate between the one it is given and this part of it.
+const TUNED_RANGE: u64 = 20;
+
+/// What a flush hands to the disk at once.
+const HAND_OVER_BYTES: u64 = 256 << 10;
 
 /// Of so many grants to flushes, one goes to a compaction first.
 const FLUSHES_BEFORE_COMPACTION: i32 = 10;
@@ -263,7 +273,8 @@ fn environment() -> Result<Env, StoreError> {
     let made = std::thread::spawn(|| {
         nice::set(nice::FLUSH);
         let mut env = Env::new()?;
-        env.set_high_priority_background_threads(1);
+        // One for each database: a cut waits for its checkpoint, and a flush of the log is slow.
+        env.set_high_priority_background_threads(2);
         env.set_low_priority_background_threads(1);
         env.lower_thread_pool_cpu_priority();
         Ok(env)
@@ -284,7 +295,6 @@ fn table_options(cache: &Cache, block_bytes: usize) -> BlockBasedOptions {
     tables
 }
 
-/// Copies of it share one limit of what flushes and compactions write.
 fn common_options(env: &Env, memtables: &WriteBufferManager, bytes_per_second: u64) -> Options {
     let mut options = Options::default();
     options.set_env(env);
@@ -296,7 +306,7 @@ fn common_options(env: &Env, memtables: &WriteBufferManager, bytes_per_second: u
     // Flushes hand their pages to the disk little by little, and at a rate: a memtable that goes to
     // a fast disk at once fills the disk's queue, and the syncs that producers wait for stand
     // behind it for tens of milliseconds.
-    options.set_bytes_per_sync(256 << 10);
+    options.set_bytes_per_sync(HAND_OVER_BYTES);
     let bytes_per_second = i64::try_from(bytes_per_second).unwrap_or(i64::MAX);
     options.set_ratelimiter(bytes_per_second, FLUSH_REFILL_MICROS, FLUSHES_BEFORE_COMPACTION);
     // Whoever yields the processor on a busy machine gets it back after milliseconds.
@@ -322,6 +332,13 @@ fn open_raft(
     // Bounds what a restart reads again: RocksDB flushes whatever holds an old file back.
     let log_files_bytes = 2 * options.log_memtable_bytes as u64;
     database.set_max_total_wal_size(log_files_bytes);
+    database.set_use_direct_io_for_flush_and_compaction(page_cache::can_be_bypassed(path));
+    database.set_writable_file_max_buffer_size(HAND_OVER_BYTES);
+    // A memtable has as long for its flush as the next one takes to fill. So a flush begins slowly,
+    // and RocksDB raises the rate for as long as all of it is used.
+    let least = options.flush_bytes_per_second / LOG_FLUSH_SLOWER;
+    let most = i64::try_from(least.saturating_mul(TUNED_RANGE)).unwrap_or(i64::MAX);
+    database.set_auto_tuned_ratelimiter(most, FLUSH_REFILL_MICROS, FLUSHES_BEFORE_COMPACTION);
 
     let mut log = Options::default();
     log.set_block_based_table_factory(tables);

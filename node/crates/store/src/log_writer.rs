@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
-use std::thread::JoinHandle;
+use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, TrySendError, sync_channel};
+use std::thread::{JoinHandle, Thread};
 
 use alluvium_core::ids::{GroupId, Index};
 use alluvium_core::replica::{Checkpoint, Envelope, Held, Persisted, Writes};
@@ -63,6 +63,7 @@ pub enum SubmitError {
 pub struct LogWriter {
     sender: SyncSender<Work>,
     queue: Arc<Queue>,
+    thread: Thread,
 }
 
 /// The thread; ends when told to.
@@ -91,6 +92,20 @@ impl LogWriter {
     /// # Errors
     /// [`SubmitError::Full`] when too much waits already.
     pub fn submit(&self, task: WriteTask) -> Result<(), SubmitError> {
+        self.enqueue(task).inspect(|()| self.wake())
+    }
+
+    /// Has what was enqueued written.
+    pub fn wake(&self) {
+        self.thread.unpark();
+    }
+
+    /// As [`LogWriter::submit`], but the task may wait until [`LogWriter::wake`], and share its
+    /// sync with those that come until then.
+    ///
+    /// # Errors
+    /// [`SubmitError::Full`] when too much waits already.
+    pub fn enqueue(&self, task: WriteTask) -> Result<(), SubmitError> {
         let Some(shared) = self.queue.shared.upgrade() else { return Err(SubmitError::Stopped) };
         let bytes = task.writes.size_bytes();
         let before = self.queue.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -117,11 +132,18 @@ impl LogWriter {
     /// Waits until everything submitted before is written and told, or never will be.
     pub(crate) fn wait(&self) {
         let (before, reached) = sync_channel(0);
-        if self.sender.send(Work::Reached { before }).is_ok() {
+        if tell(&self.sender, &self.thread, Work::Reached { before }) {
             // The other end is only ever dropped.
             let _ = reached.recv();
         }
     }
+}
+
+/// Waits for room in the queue; false when the thread has ended.
+fn tell(sender: &SyncSender<Work>, thread: &Thread, work: Work) -> bool {
+    // It may be full of tasks for which nobody has woken the thread yet.
+    thread.unpark();
+    sender.send(work).inspect(|()| thread.unpark()).is_ok()
 }
 
 fn refuse(refused: TrySendError<Work>) -> SubmitError {
@@ -137,24 +159,24 @@ impl LogWriterThread {
     pub(crate) fn start(shared: Arc<Shared>) -> Result<(LogWriterThread, LogWriter), StoreError> {
         let (sender, receiver) = sync_channel(QUEUE_TASKS_MAX);
         let queue = Arc::new(Queue { bytes: AtomicU64::new(0), shared: Arc::downgrade(&shared) });
-        let writer = LogWriter { sender: sender.clone(), queue: Arc::clone(&queue) };
         let dir = shared.dir.clone();
+        let (ends, reached) = (Ends::default(), Vec::new());
+        let writing = Loop { shared, receiver, queue: Arc::clone(&queue), ends, reached };
         let thread = std::thread::Builder::new()
             .name("log-writer".into())
             .spawn(move || {
                 nice::set(nice::LOG_WRITER);
-                let (ends, reached) = (Ends::default(), Vec::new());
-                Loop { shared, receiver, queue, ends, reached }.run();
+                writing.run();
             })
             .map_err(StoreError::io("start the log writer for", &dir))?;
+        let writer = LogWriter { sender: sender.clone(), queue, thread: thread.thread().clone() };
         Ok((LogWriterThread { sender, thread: Some(thread) }, writer))
     }
 
     /// Waits until everything submitted before is written, then ends the thread.
     pub(crate) fn stop(&mut self) {
         let Some(thread) = self.thread.take() else { return };
-        // An error means that the thread has ended already.
-        let _ = self.sender.send(Work::Stop);
+        tell(&self.sender, thread.thread(), Work::Stop);
         if thread.join().is_err() {
             tracing::error!("the log writer panicked");
         }
@@ -179,7 +201,7 @@ struct Loop {
 impl Loop {
     fn run(mut self) {
         let mut tasks = Vec::new();
-        while let Ok(work) = self.receiver.recv() {
+        while let Some(work) = self.next() {
             let stop = self.gather(work, &mut tasks);
             if let Err(error) = self.write(&tasks) {
                 (self.shared.options.on_fatal)(&error.to_string());
@@ -197,6 +219,16 @@ impl Loop {
             self.reached.clear();
             if stop {
                 return;
+            }
+        }
+    }
+
+    fn next(&self) -> Option<Work> {
+        loop {
+            match self.receiver.try_recv() {
+                Ok(work) => return Some(work),
+                Err(TryRecvError::Empty) => std::thread::park(),
+                Err(TryRecvError::Disconnected) => return None,
             }
         }
     }

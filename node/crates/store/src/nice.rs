@@ -29,6 +29,9 @@ const BACKGROUND: i32 = 10;
 /// The time slice that such a thread asks for: longer than the kernel gives by itself.
 const BACKGROUND_SLICE_NANOS: u64 = 4_000_000;
 
+/// That of a thread in between, which interrupts those and is interrupted by all others.
+const MIDDLE_SLICE_NANOS: u64 = 3_000_000;
+
 /// Gives the calling thread this value; 0 leaves it as it is.
 ///
 /// A nice value says how much of a processor a thread gets, not when. So one in the background also
@@ -36,11 +39,12 @@ const BACKGROUND_SLICE_NANOS: u64 = 4_000_000;
 /// lets a thread with a shorter one interrupt it at once.
 #[allow(unsafe_code, reason = "no wrapper of this call is in the tree")]
 pub fn set(nice: i32) {
-    if nice == 0 {
-        return;
-    }
-    let (policy, sched_runtime) =
-        if nice < BACKGROUND { (SCHED_OTHER, 0) } else { (SCHED_BATCH, BACKGROUND_SLICE_NANOS) };
+    let (policy, sched_runtime) = match nice {
+        0 => return,
+        ..0 => (SCHED_OTHER, 0),
+        1..BACKGROUND => (SCHED_OTHER, MIDDLE_SLICE_NANOS),
+        BACKGROUND.. => (SCHED_BATCH, BACKGROUND_SLICE_NANOS),
+    };
     let mut wanted = sched_attr {
         size: size_of::<sched_attr>() as u32,
         sched_policy: policy.cast_unsigned(),

@@ -58,8 +58,8 @@ pub struct StoreOptions {
     pub cache_bytes: usize,
     /// Memtable of the log.
     pub log_memtable_bytes: usize,
-    /// What flushes and compactions of both databases write in a second, at most. More than what is
-    /// appended, or it is this that limits appends.
+    /// What flushes and compactions of state write in a second, at most. Those of the log begin
+    /// with a third of it, and get faster while they are behind.
     pub flush_bytes_per_second: u64,
     /// Whether log values of 4 KiB and more go to blob files when a memtable is flushed.
     pub blob_files: bool,

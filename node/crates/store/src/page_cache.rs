@@ -9,11 +9,17 @@ use std::fs::File;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Advice, fadvise};
+use rustix::fs::{Advice, Mode, OFlags, fadvise, open};
 
 /// Pages go in steps of this: the most that the kernel keeps in one piece. The last one, which is
 /// being written, stays.
 const STEP_BYTES: u64 = 2 << 20;
+
+/// Whether files in this folder can be written past the cache, which not every file system allows.
+pub(crate) fn can_be_bypassed(dir: &Path) -> bool {
+    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC;
+    open(dir, flags, Mode::WUSR).is_ok()
+}
 
 /// How far each file is dropped.
 #[derive(Debug, Default)]

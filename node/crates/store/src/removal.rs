@@ -44,6 +44,11 @@ const ROOM_BYTES: u64 = 1 << 30;
 /// Time between two steps: what others write then goes first. 500 MB/s at most.
 const PAUSE_MILLIS: u16 = 2;
 
+/// The same for the first steps in a row, which are enough for one file of the log. Where there is
+/// more to do, files may come faster than they would go.
+const SLOW_PAUSE_MILLIS: u16 = 8;
+const SLOW_STEPS: u64 = 384;
+
 /// Time between two looks at the page cache: the least while the log grows, doubled while not.
 const DROP_MILLIS_MIN: u16 = 50;
 const DROP_MILLIS_MAX: u16 = 800;
@@ -142,9 +147,15 @@ impl Loop {
     fn run(mut self) {
         self.look();
         let (mut dropped, mut drop_millis, mut waited) = (Dropped::default(), DROP_MILLIS_MAX, 0);
+        let mut steps = 0;
         loop {
             let is_busy = self.shrinking.is_some() || !self.leaving.is_empty();
-            let wait = if is_busy { PAUSE_MILLIS } else { drop_millis };
+            steps = if is_busy { steps + 1 } else { 0 };
+            let wait = match steps {
+                0 => drop_millis,
+                1..SLOW_STEPS => SLOW_PAUSE_MILLIS,
+                SLOW_STEPS.. => PAUSE_MILLIS,
+            };
             let mut ends = [
                 PollFd::new(self.stop.as_fd(), PollFlags::POLLIN),
                 PollFd::new(self.changes.as_fd(), PollFlags::POLLIN),

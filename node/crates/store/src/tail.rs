@@ -24,6 +24,10 @@ const SETTLED_BYTES: u64 = 1 << 20;
 /// So many batches of one size become one of the next size.
 const FAN_IN: usize = 16;
 
+/// Batches of so many rows wait until together they are settled, however many that takes: sixteen
+/// would fall just short of it, and be copied once more.
+const LAST_CLASS_ROWS: usize = 64;
+
 /// Batches in one shared chunk: the next view copies fewer pointers than this, and one for each
 /// chunk when a chunk becomes full.
 const CHUNK_BATCHES: usize = 16;
@@ -49,6 +53,15 @@ pub struct TailBatch {
 pub struct Tail {
     chunks: Arc<Vec<Chunk>>,
     open: Arc<[Arc<TailBatch>]>,
+}
+
+/// Of what size a batch is.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Tiny,
+    Small,
+    Last,
+    Settled,
 }
 
 type Chunk = Arc<[Arc<TailBatch>]>;
@@ -108,15 +121,19 @@ impl TailBatch {
     }
 
     fn is_settled(&self) -> bool {
-        SETTLED_ROWS <= self.rows.num_rows() || SETTLED_BYTES <= self.bytes
+        settles(self.rows.num_rows(), self.bytes)
     }
 
     /// Batches of one size class are put together.
-    fn class(&self) -> u32 {
+    fn class(&self) -> Class {
         if self.is_settled() {
-            return u32::MAX;
+            return Class::Settled;
         }
-        self.rows.num_rows().max(1).ilog(FAN_IN)
+        match self.rows.num_rows() {
+            ..FAN_IN => Class::Tiny,
+            FAN_IN..LAST_CLASS_ROWS => Class::Small,
+            LAST_CLASS_ROWS.. => Class::Last,
+        }
     }
 }
 
@@ -188,29 +205,40 @@ impl TailBuilder {
     fn compact(&mut self) {
         while let Some(last) = self.open.last() {
             let class = last.class();
-            if class == u32::MAX || self.run(|before| before.class() == class) < FAN_IN {
+            let count = self.run(|before| before.class() == class);
+            let run = &self.open[self.open.len() - count..];
+            let rows = run.iter().map(|batch| batch.rows.num_rows()).sum();
+            let is_enough = settles(rows, run.iter().map(|batch| batch.bytes).sum());
+            let is_due = match class {
+                Class::Tiny | Class::Small => is_enough || FAN_IN <= count,
+                Class::Last => is_enough,
+                Class::Settled => false,
+            };
+            if !is_due || !self.unite(count) {
                 return;
             }
-            self.unite(FAN_IN);
         }
     }
 
-    /// Makes one batch of the last `count`.
-    fn unite(&mut self, count: usize) {
+    /// Makes one batch of the last `count`; whether they are fewer now.
+    fn unite(&mut self, count: usize) -> bool {
         if count < 2 {
-            return;
+            return false;
         }
         let at = self.open.len() - count;
         let parts = &self.open[at..];
         let schema = parts[0].rows.schema();
         // Only columns of more than 2 GiB could not be put together, and batches that large are
         // settled; if it happens all the same, they simply stay apart.
-        let Ok(rows) = concat_batches(&schema, parts.iter().map(|part| &part.rows)) else { return };
+        let Ok(rows) = concat_batches(&schema, parts.iter().map(|part| &part.rows)) else {
+            return false;
+        };
         let appended_at = parts.iter().map(|part| part.appended_at).min().unwrap_or_default();
         let united = TailBatch::new(parts[0].first, appended_at, rows);
         self.bytes = self.bytes - parts.iter().map(|part| part.bytes).sum::<u64>() + united.bytes;
         self.open.truncate(at);
         self.open.push(Arc::new(united));
+        true
     }
 
     /// Everything up to a settled batch is settled; full chunks of that are set aside.
@@ -224,6 +252,10 @@ impl TailBuilder {
             self.settled -= CHUNK_BATCHES;
         }
     }
+}
+
+fn settles(rows: usize, bytes: u64) -> bool {
+    SETTLED_ROWS <= rows || SETTLED_BYTES <= bytes
 }
 
 /// The type in which scans have a column of a segment: text and bytes as views.
@@ -319,6 +351,17 @@ mod tests {
         // In base sixteen, the digits of the rows that are not settled: 992 is 3, 14, 0.
         assert_eq!(tail.len(), 300_000 / 4_096 + 3 + 14);
         assert!(numbers(&tail).into_iter().eq(0..300_000));
+    }
+
+    /// Appends of all partitions wait while rows are copied.
+    #[test]
+    fn no_more_is_copied_at_once_than_it_takes_to_settle() {
+        for size in [15, 63, 166, 250, 2_500, 4_095] {
+            let mut builder = TailBuilder::default();
+            (0..100_000 / size).for_each(|place| builder.push(batch(place * size, size)));
+            let most = builder.tail().iter().map(|batch| batch.rows.num_rows()).max().unwrap();
+            assert!((SETTLED_ROWS..2 * SETTLED_ROWS).contains(&most), "{most} rows of {size}");
+        }
     }
 
     proptest! {

@@ -101,9 +101,13 @@ impl Append {
     }
 }
 
-/// Entries one partition may have on the way to disk. More would only queue in the log writer;
-/// fewer leaves the disk idle while the next entry is built.
-const ENTRIES_IN_FLIGHT_MAX: usize = 4;
+/// Entries one partition may have on the way to disk: what has piled up during a slow sync goes
+/// with the next one.
+const ENTRIES_IN_FLIGHT_MAX: usize = 32;
+
+/// Bytes on the way from which no further entry follows: more would only queue in the log writer
+/// and before the links.
+const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 
 /// Small appends joined into one entry: enough to share the cost of an entry, few enough that
 /// joining them does not hold up the partition.
@@ -127,6 +131,7 @@ struct InFlight {
     rows: Option<RecordBatch>,
     /// In the order of the entry; none where a part has gone on to the next owner.
     parts: Vec<Option<Append>>,
+    bytes: usize,
     proposed: Stopwatch,
 }
 
@@ -165,6 +170,17 @@ impl Appends {
 
     fn take_proposed(&mut self, request: RequestId) -> Option<InFlight> {
         self.in_flight.remove(&request).or_else(|| self.followed.remove(&request))
+    }
+
+    /// Small appends wait for others to join them, but not once a large one has come: none can join
+    /// across it, and parts of about that size would go two at a sync.
+    fn may_propose(&self) -> bool {
+        let ends = [self.pending.front(), self.pending.back()];
+        let is_large = ends.into_iter().flatten().any(|append| append.payload.is_some());
+        let in_flight_max = if is_large { ENTRIES_IN_FLIGHT_MAX } else { 1 };
+        !self.pending.is_empty()
+            && self.in_flight.len() < in_flight_max
+            && self.in_flight.values().map(|entry| entry.bytes).sum::<usize>() < IN_FLIGHT_BYTES_MAX
     }
 
     /// The next entry's worth: one large append, or a run of small ones.
@@ -221,16 +237,10 @@ impl PartitionActor {
             }
             return;
         }
-        while !self.appends.pending.is_empty() && self.may_propose() {
+        while self.appends.may_propose() {
             let taken = self.appends.take_entry();
             self.propose_entry(taken, ctx);
         }
-    }
-
-    fn may_propose(&self) -> bool {
-        let in_flight = self.appends.in_flight.len();
-        let large = self.appends.pending.front().is_some_and(|next| next.payload.is_some());
-        in_flight == 0 || large && in_flight < ENTRIES_IN_FLIGHT_MAX
     }
 
     fn propose_entry(&mut self, taken: Vec<Append>, ctx: &mut Context<Self>) {
@@ -251,12 +261,13 @@ impl PartitionActor {
             (Some(rows), None) => rows::encode_payload(rows),
             (None, None) => Bytes::new(),
         };
+        let bytes = payload.len();
         let append = partition::Append { appended_at: clock::now(), parts, payload };
         let request = self.next_request();
         self.shell.follow(trace::log_sync(taken.iter().map(|append| &append.span)));
         let parts = taken.into_iter().map(Some).collect();
         let proposed = Stopwatch::start();
-        self.appends.in_flight.insert(request, InFlight { rows, parts, proposed });
+        self.appends.in_flight.insert(request, InFlight { rows, parts, bytes, proposed });
         self.step(Input::Propose { request, command: Command::Append(append).encode() }, ctx);
     }
 
@@ -264,7 +275,7 @@ impl PartitionActor {
     pub(super) fn appended(&mut self, request: Option<RequestId>, appended: &Appended) {
         let in_flight = request.and_then(|request| self.appends.take_proposed(request));
         let (rows, parts) = match in_flight {
-            Some(InFlight { rows, parts, proposed }) => {
+            Some(InFlight { rows, parts, proposed, .. }) => {
                 let seconds = proposed.elapsed().as_secs_f64();
                 self.peers.cluster().metrics().commit_seconds.observe(seconds);
                 (rows, parts)
@@ -389,6 +400,22 @@ mod tests {
         Append::new(part, Some(rows), Arc::new(permit), reply)
     }
 
+    fn in_flight(bytes: usize) -> InFlight {
+        InFlight { rows: None, parts: Vec::new(), bytes, proposed: Stopwatch::start() }
+    }
+
+    #[test]
+    fn a_small_append_holds_up_no_large_one() {
+        let mut appends = Appends::default();
+        appends.in_flight.extend((1..=4).map(|request| (RequestId(request), in_flight(1))));
+        appends.pending.push_back(append(1));
+        assert!(!appends.may_propose());
+        appends.pending.push_back(Append { payload: Some(Bytes::new()), ..append(1) });
+        assert!(appends.may_propose());
+        appends.in_flight.insert(RequestId(5), in_flight(IN_FLIGHT_BYTES_MAX));
+        assert!(!appends.may_propose());
+    }
+
     #[test]
     fn few_large_events_are_not_joined_beyond_what_one_message_takes() {
         let mut appends = Appends::default();
@@ -412,9 +439,7 @@ mod tests {
         let entries = [vec![append(1), stamped(5), append(1)], vec![stamped(6), stamped(7)]];
         for (request, parts) in (1..).map(RequestId).zip(entries) {
             let parts = parts.into_iter().map(Some).collect();
-            appends
-                .in_flight
-                .insert(request, InFlight { rows: None, parts, proposed: Stopwatch::start() });
+            appends.in_flight.insert(request, InFlight { parts, ..in_flight(0) });
         }
         let gone = appends.follow();
         let sequences: Vec<_> = gone.iter().filter_map(|it| it.part.producer).collect();

@@ -2,9 +2,10 @@
 //!
 //! A cut takes a tenth of a second of one processor, a merge seconds. Even a thread that gives way
 //! to all others holds its processor for milliseconds at a time, and an append passes through half
-//! a dozen threads: slow acks were found to come together with cuts. So these threads rest twice as
-//! long as they have worked, as long as they take away twice as much as comes in meanwhile. A cut
-//! that took its time beyond that would leave larger tails than it found, and the next one too.
+//! a dozen threads: slow acks were found to come together with cuts. So these threads rest between
+//! bites, and a cut goes only a little faster than events come in: partitions that fill at the same
+//! rate are due at the same time, and their cuts are spread until they are due again. A cut that
+//! took its time beyond that would leave larger tails than it found, and the next one too.
 
 use std::time::Duration;
 
@@ -15,13 +16,14 @@ use crate::error::StoreError;
 use crate::shared::Shared;
 
 /// Work between two rests.
-const BITE: Duration = Duration::from_millis(1);
+const BITE: Duration = Duration::from_micros(400);
 
-/// Rows encoded at once: about a millisecond of work.
-const BITE_ROWS: usize = 2_048;
+/// Rows encoded at once: about a bite.
+const BITE_ROWS: usize = 1_024;
 
-/// A rest is so many times as long as the work before it.
-const REST: u32 = 2;
+/// A rest is so many times as long as the work before it: until events come in, and from then on.
+const REST_QUIET: u32 = 2;
+const REST: u32 = 8;
 
 /// A rest is no longer than this: a bite may have been long because others had the processor.
 const REST_MAX: Duration = Duration::from_millis(10);
@@ -36,6 +38,8 @@ pub(crate) struct Bites<'a> {
     /// Of a cut.
     lead: Option<Lead>,
     since: Duration,
+    /// Unsealed bytes of the node when it began.
+    found_bytes: u64,
 }
 
 /// How far a cut is ahead of what comes in.
@@ -51,7 +55,7 @@ impl Lead {
     /// Whether there is time to rest, now that the node has so many unsealed bytes.
     fn has_time(&self, tail_bytes: u64) -> bool {
         let done_bytes = self.bytes.saturating_mul(self.rows_done) / self.rows.max(1);
-        tail_bytes <= (self.found_bytes + done_bytes / 2).min(self.bytes * TAILS_MAX)
+        tail_bytes <= (self.found_bytes + done_bytes / 8 * 7).min(self.bytes * TAILS_MAX)
     }
 }
 
@@ -64,7 +68,8 @@ impl<'a> Bites<'a> {
 
     /// Of work that nobody waits for.
     pub(crate) fn of_care(shared: &'a Shared) -> Bites<'a> {
-        Bites { shared, lead: None, since: shared.options.clock.elapsed() }
+        let found_bytes = shared.metrics.tail_bytes.get();
+        Bites { shared, lead: None, since: shared.options.clock.elapsed(), found_bytes }
     }
 
     /// Writes rows, resting in between.
@@ -91,9 +96,10 @@ impl<'a> Bites<'a> {
         if worked < BITE {
             return;
         }
-        if self.lead.as_ref().is_none_or(|lead| lead.has_time(self.shared.metrics.tail_bytes.get()))
-        {
-            std::thread::sleep((worked * REST).min(REST_MAX));
+        let tail_bytes = self.shared.metrics.tail_bytes.get();
+        if self.lead.as_ref().is_none_or(|lead| lead.has_time(tail_bytes)) {
+            let times = if tail_bytes == self.found_bytes { REST_QUIET } else { REST };
+            std::thread::sleep((worked * times).min(REST_MAX));
         }
         self.since = clock.elapsed();
     }
@@ -117,10 +123,13 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_that_can_keep_up_does() {
-        assert_eq!(left(1), 3_300, "it rests after each bite");
-        for coming in 2..10 {
-            assert!(left(coming) < 4_000, "{} are left with {coming} coming", left(coming));
+    fn a_cut_that_can_keep_up_does_and_no_more() {
+        for coming in 1..10 {
+            assert!(
+                (3_850..4_000).contains(&left(coming)),
+                "{} are left with {coming} coming",
+                left(coming)
+            );
         }
     }
 }

@@ -15,6 +15,9 @@ use crate::error::StoreError;
 /// files is on its way. This much takes a few tenths of a millisecond.
 const HAND_OVER_BYTES: u64 = 256 << 10;
 
+/// Of one write: a whole column would be handed over at once, however large it is.
+const WRITE_BYTES_MAX: usize = 64 << 10;
+
 /// A file with the checksum of what was written to it.
 pub(crate) struct CheckedFile {
     file: File,
@@ -85,7 +88,7 @@ fn sync_range(file: &File, range: &Range<u64>, flags: u32) {
 
 impl Write for CheckedFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = self.file.write(bytes)?;
+        let count = self.file.write(&bytes[..bytes.len().min(WRITE_BYTES_MAX)])?;
         self.hasher.update(&bytes[..count]);
         self.bytes += count as u64;
         if HAND_OVER_BYTES <= self.bytes - self.handed_over.end {

@@ -133,11 +133,9 @@ fn truncation(
 ) -> Result<WriteBatch, StoreError> {
     let (log, meta) = (shared.databases.log(), shared.databases.meta());
     let mut batch = WriteBatch::default();
-    let mut gone = row.truncated.index;
-    while gone < checkpoint.position.index {
-        gone = gone.next();
-        batch.delete_cf(log, keys::log::encode(group, gone));
-    }
+    // One by one, thousands of entries would hold up the log writer for milliseconds.
+    let after = |index: Index| keys::log::encode(group, index.next());
+    batch.delete_range_cf(log, after(row.truncated.index), after(checkpoint.position.index));
     if let Some(segment) = segment {
         if segment.first != row.sealed_end {
             let reason = format!("it starts at {}, not at {}", segment.first, row.sealed_end);
