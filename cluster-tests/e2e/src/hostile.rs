@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::client::Client;
+use crate::http2::{DATA, GREETING, frame, headers, resets};
 use crate::measure::{self, Latencies};
 use crate::node::{Addresses, Node, NodeOptions, binary};
 
@@ -84,9 +85,6 @@ enum Attack {
 const ATTACKS: [Attack; 5] =
     [Attack::SlowHeaders, Attack::HalfTls, Attack::Silence, Attack::Resets, Attack::HugeFrames];
 
-/// The greeting of HTTP/2, and empty settings.
-const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-
 /// Made once: attackers share the node's processors, and to make these takes them twice as long as
 /// the whole attack takes the node.
 static RESETS: LazyLock<Vec<u8>> = LazyLock::new(|| resets(1_000));
@@ -116,7 +114,7 @@ pub async fn run(options: &HostileOptions, say: &mut dyn FnMut(&str)) -> Result<
 }
 
 /// One whose door for other nodes is encrypted, and those for clients are not.
-async fn node(certificates: &Path) -> Result<Node> {
+pub async fn node(certificates: &Path) -> Result<Node> {
     for words in [&["ca"][..], &["node", "n1"]] {
         let mut command = tokio::process::Command::new(binary()?);
         command.arg("cert").args(words).arg("--certs-dir").arg(certificates);
@@ -246,44 +244,18 @@ async fn once(attack: Attack, number: usize, addresses: &Addresses) -> std::io::
 }
 
 /// Reads until the node ends the connection.
-async fn to_the_end(mut stream: TcpStream) -> std::io::Result<()> {
+pub async fn to_the_end(mut stream: TcpStream) -> std::io::Result<()> {
     let mut buffer = [0; 1_024];
     while stream.read(&mut buffer).await? != 0 {}
     Ok(())
 }
 
-/// One frame of HTTP/2 with the length it says it has.
-fn frame(length: u32, kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
-    let [_, length @ ..] = length.to_be_bytes();
-    [&length[..], &[kind, flags], &stream.to_be_bytes(), body].concat()
-}
-
-/// The headers of a call, by the numbers that HTTP/2 has for them: POST, http, and a path.
-fn headers(stream: u32) -> Vec<u8> {
-    let path = b"/alluvium.v1.Query/Query";
-    let kind = b"application/grpc";
-    let mut block = vec![0x83, 0x86, 0x04, path.len() as u8];
-    block.extend(path);
-    // Not indexed, with the name of number 31: the content's type.
-    block.extend([0x0f, 0x10, kind.len() as u8]);
-    block.extend(kind);
-    frame(block.len() as u32, 1, 4, stream, &block)
-}
-
-/// So many calls, each taken back at once.
-fn resets(count: u32) -> Vec<u8> {
-    let calls = (0..count).map(|call| 2 * call + 1);
-    calls
-        .flat_map(|stream| [headers(stream), frame(4, 3, 0, stream, &[0, 0, 0, 8])].concat())
-        .collect()
-}
-
 /// A frame, a message of gRPC, a start-up message and headers, each longer
 /// than is ever taken.
 fn huge() -> [Vec<u8>; 4] {
-    let long = [GREETING, &frame(0xff_ffff, 0, 0, 1, &[b'x'; 16_000])].concat();
+    let long = [GREETING, &frame(0xff_ffff, DATA, 0, 1, &[b'x'; 16_000])].concat();
     let message = [b"\0\xff\xff\xff\xff".as_slice(), &[b'x'; 1_000]].concat();
-    let message = [GREETING, &headers(1), &frame(1_005, 0, 0, 1, &message)].concat();
+    let message = [GREETING, &headers(1), &frame(1_005, DATA, 0, 1, &message)].concat();
     let start = b"\x7f\xff\xff\xff\0\x03\0\0user\0eve\0\0".to_vec();
     let header = [b"GET /livez HTTP/1.1\r\nX-Long: ".as_slice(), &[b'x'; 1 << 20]].concat();
     [long, message, start, header]

@@ -27,6 +27,7 @@ pub mod events;
 pub mod false_clock;
 pub mod history;
 pub mod hostile;
+pub mod http2;
 pub mod late;
 pub mod ledger;
 pub mod load;

@@ -14,7 +14,7 @@ import pyarrow.parquet
 HERE = pathlib.Path(__file__).resolve().parent
 NAMES = ["region", "nation", "supplier", "customer", "part", "partsupp", "orders", "lineitem"]
 
-# Rows of one message: 3 MB of the longest ones, where a node takes batches of 8 MiB.
+# Rows of one message: 3 MB of the longest ones, where a node takes messages of 4 MiB.
 BATCH_ROWS = 20_000
 
 # DuckDB has averages and ratios as doubles. A node has them as decimals of six digits and more behind

@@ -324,6 +324,20 @@ pub const KEYS: &[Key] = &[
         help: "Bytes of one answer, as Arrow",
     },
     Key {
+        name: "message_bytes",
+        flag: "message-bytes",
+        value_name: Some("SIZE"),
+        default: "4MB",
+        help: "Bytes of one message of a client over gRPC or Arrow Flight",
+    },
+    Key {
+        name: "call_timeout",
+        flag: "call-timeout",
+        value_name: Some("DURATION"),
+        default: "60s",
+        help: "How long a gRPC call may take until it begins to answer",
+    },
+    Key {
         name: "connection_calls",
         flag: "connection-calls",
         value_name: Some("COUNT"),

@@ -18,6 +18,10 @@ pub struct Limits {
     pub answer_rows: u64,
     /// Bytes of one answer, as Arrow.
     pub answer_bytes: u64,
+    /// Bytes of one message of a client over gRPC.
+    pub message_bytes: u64,
+    /// How long a call over gRPC may take until it begins to answer.
+    pub call_timeout: Duration,
     /// Calls that one connection may have open.
     pub connection_calls: u32,
     /// After so long a connection takes no new calls, and its client makes another.
@@ -34,6 +38,8 @@ impl Limits {
             spill_bytes: given.or_default("spill_bytes", bytes)?,
             answer_rows: given.or_default("answer_rows", parse_count)?,
             answer_bytes: given.or_default("answer_bytes", bytes)?,
+            message_bytes: given.or_default("message_bytes", bytes)?,
+            call_timeout: given.or_default("call_timeout", duration)?,
             connection_calls: given.or_default("connection_calls", parse_count)?,
             connection_age: given.or_default("connection_age", duration)?,
         })

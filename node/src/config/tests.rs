@@ -47,6 +47,7 @@ fn with_nothing_said_a_node_listens_on_loopback() {
     let limits = config.limits;
     assert_eq!((limits.query_timeout.as_secs(), limits.connection_age.as_secs()), (60, 3_600));
     assert_eq!((limits.spill_bytes, limits.connection_calls), (10 << 30, 128));
+    assert_eq!((limits.message_bytes, limits.call_timeout.as_secs()), (4 << 20, 60));
     assert!(Memory::TOTAL_BYTES_MIN <= config.memory.total_bytes);
 }
 
@@ -84,7 +85,7 @@ const EVERY_KEY: &str = "data_dir = 'd'\nname = 'n'\ncluster_name = 'k'\n\
     segment_bytes = '1MB'\nsegment_age = '2s'\ninject_view_panic = 'v'\n\
     query_timeout = '5s'\nquery_memory_bytes = '9MB'\nspill_bytes = '1GB'\n\
     answer_rows = 7\nanswer_bytes = '8MB'\nconnection_calls = 3\n\
-    connection_age = '2h'\n\
+    connection_age = '2h'\nmessage_bytes = '9MB'\ncall_timeout = '9s'\n\
     [tls]\ncert = 'tc'\nkey = 'tk'\nclient_ca = 'ta'\npeer_cert = 'pc'\n\
     peer_key = 'pk'\npeer_ca = 'pa'\ncrl = 'r.pem'\n\
     [tracing]\notlp_endpoint = 'http://c:4317'\nsampling_ratio = 0.25\n\
@@ -144,6 +145,8 @@ fn every_key_of_the_list_is_taken_from_every_place() {
         ("answer_bytes", "8MB"),
         ("connection_calls", "3"),
         ("connection_age", "2h"),
+        ("message_bytes", "9MB"),
+        ("call_timeout", "9s"),
         ("inject_view_panic", "v"),
     ];
     assert_eq!(said.len(), keys::KEYS.len(), "a key is not tried here");

@@ -1,6 +1,6 @@
 //! Messages of clients that are on their way in.
 //!
-//! The transport makes room for a message as soon as it knows its length, up to 16 MiB in each of
+//! The transport makes room for a message as soon as it knows its length, megabytes in each of
 //! the calls there are. So a large one waits here until there is room for it among those of all
 //! calls; meanwhile nothing more of its call is read, and HTTP/2 flow control holds the client
 //! back. It keeps the room until the service asks for the next one, and must be whole in time.
@@ -22,8 +22,6 @@ use tokio::time::{Sleep, sleep, timeout};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::server::CLIENT_MESSAGE_BYTES_MAX;
-
 /// Messages up to this length need no room: a lookup or a few events. One frame holds as much.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 
@@ -41,6 +39,7 @@ const HEAD_BYTES: usize = 5;
 pub(super) struct Room {
     left: Arc<Semaphore>,
     bytes: usize,
+    message_bytes_max: usize,
     whole_max: Duration,
     wait_max: Duration,
 }
@@ -67,11 +66,11 @@ struct Held {
 type Turn = BoxFuture<'static, Result<Result<OwnedSemaphorePermit, AcquireError>, Elapsed>>;
 
 impl Room {
-    /// For so many bytes.
-    pub fn new(bytes: usize) -> Room {
+    /// For so many bytes, in messages of so many at most.
+    pub fn new(bytes: usize, message_bytes_max: usize) -> Room {
         let bytes = bytes.min(u32::MAX as usize);
         let left = Arc::new(Semaphore::new(bytes));
-        Room { left, bytes, whole_max: WHOLE_MAX, wait_max: WAIT_MAX }
+        Room { left, bytes, message_bytes_max, whole_max: WHOLE_MAX, wait_max: WAIT_MAX }
     }
 
     /// The same body, whose large messages wait for room.
@@ -88,7 +87,6 @@ impl Room {
 
 impl Arriving {
     /// Passes over data; the length of the message that begins there, if it is large and goes on.
-    /// One that is longer than any may be needs no room: its service refuses it at once.
     fn pass(&mut self, mut data: &[u8]) -> Option<usize> {
         let mut begun = None;
         while let Some((&byte, rest)) = data.split_first() {
@@ -106,9 +104,7 @@ impl Arriving {
                 (self.head, self.missing, begun) = ((0, 0), length, Some(length));
             }
         }
-        let is_large =
-            |length: &usize| SMALL_BYTES_MAX < *length && *length <= CLIENT_MESSAGE_BYTES_MAX;
-        begun.filter(|_| 0 < self.missing).filter(is_large)
+        begun.filter(|length| 0 < self.missing && SMALL_BYTES_MAX < *length)
     }
 }
 
@@ -137,6 +133,13 @@ impl HttpBody for Arriving {
             let Some(length) = frame.data_ref().and_then(|data| self.pass(data)) else {
                 return Poll::Ready(Some(Ok(frame)));
             };
+            let max = self.room.message_bytes_max;
+            if max < length {
+                return Poll::Ready(Some(Err(Status::out_of_range(format!(
+                    "a message has {length} bytes and may have {max}; send smaller batches, or \
+                     raise the node's message_bytes"
+                )))));
+            }
             // The one before ends in this very frame. Who waits for room holds none.
             self.held = None;
             self.waiting = Some((self.room.turn(length), frame));
@@ -203,14 +206,15 @@ mod tests {
 
     #[tokio::test]
     async fn large_messages_wait_for_room_and_small_ones_do_not() {
-        let room = Room::new(100_000);
+        let room = Room::new(100_000, 200_000);
         let mut first = call(&room, [message(80_000, 10), vec![7; 79_990], message(3, 3)]);
         let mut second = call(&room, [message(3, 3), message(30_000, 0), vec![7; 30_000]]);
         assert_eq!(next(&mut first), Some(15));
         assert_eq!([next(&mut second), next(&mut second)], [Some(8), None]);
-        for length in [16_000, u32::MAX] {
-            assert_eq!(next(&mut call(&room, [message(length, 10)])), Some(15), "{length}");
-        }
+        assert_eq!(next(&mut call(&room, [message(16_000, 10)])), Some(15));
+        let mut too_large = call(&room, [message(200_001, 10)]);
+        let refused = poll_fn(|cx| Pin::new(&mut too_large).poll_frame(cx)).await;
+        assert_eq!(refused.unwrap().unwrap_err().code(), tonic::Code::OutOfRange);
         assert_eq!(next(&mut first), Some(79_990));
         assert_eq!(next(&mut second), None, "the first is whole, and its service has not taken it");
         assert_eq!(next(&mut first), Some(8));
@@ -225,7 +229,7 @@ mod tests {
 
     #[tokio::test]
     async fn heads_may_come_in_pieces_and_messages_behind_each_other() {
-        let room = Room::new(100_000);
+        let room = Room::new(100_000, 200_000);
         let (both, last) = (message(90_000, 90_000), message(90_000, 0));
         let (begin, end) = both.split_at(3);
         let mut body =
@@ -238,7 +242,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_message_that_does_not_end_is_given_up() {
-        let room = Room { whole_max: Duration::ZERO, ..Room::new(100_000) };
+        let room = Room { whole_max: Duration::ZERO, ..Room::new(100_000, 200_000) };
         let mut body = call(&room, [message(80_000, 10)]);
         assert_eq!(next(&mut body), Some(15));
         let ended = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await;
@@ -249,7 +253,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_message_that_gets_no_room_is_given_up() {
-        let room = Room { wait_max: Duration::ZERO, ..Room::new(100_000) };
+        let room = Room { wait_max: Duration::ZERO, ..Room::new(100_000, 200_000) };
         let mut first = call(&room, [message(80_000, 10), vec![7; 79_990]]);
         assert_eq!(next(&mut first), Some(15));
         let mut second = call(&room, [message(30_000, 10)]);

@@ -12,6 +12,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use alluvium_core::meta::access::Privilege;
 use alluvium_proto::v1::ingest_server::IngestServer;
@@ -31,12 +32,14 @@ use super::query::QueryService;
 use super::{status, transport};
 use crate::access::rules::{self, Rule};
 use crate::access::{Guard, Origin};
+use crate::config::Limits;
 use crate::trace::{self, TRACEPARENT};
 
 /// See the module.
 #[derive(Clone)]
 pub(super) struct Front {
     guard: Arc<Guard>,
+    limits: Limits,
     room: Room,
     ingest: IngestServer<IngestService>,
     query: QueryServer<QueryService>,
@@ -49,12 +52,35 @@ impl Front {
     /// In front of these services, whose callers share the room for what they send.
     pub fn new(
         guard: Arc<Guard>,
+        limits: Limits,
         room: Room,
         ingest: IngestServer<IngestService>,
         query: QueryServer<QueryService>,
         others: Routes,
     ) -> Front {
-        Front { guard, room, ingest, query, others: others.prepare() }
+        Front { guard, limits, room, ingest, query, others: others.prepare() }
+    }
+
+    fn enter(&mut self, rule: Rule, mut request: Request<Body>) -> Answer {
+        if !self.guard.is_required() {
+            let_in(&request);
+            request.extensions_mut().insert(Caller::Everybody);
+            return self.dispatch(request);
+        }
+        let mut front = self.clone();
+        let asked = Asked::of(&request);
+        Box::pin(async move {
+            match admit(&front.guard, rule, &asked).await {
+                Ok(caller) => {
+                    if let Some(caller) = caller {
+                        let_in(&request);
+                        request.extensions_mut().insert(caller);
+                    }
+                    front.dispatch(request).await
+                }
+                Err(status) => refused(status).await,
+            }
+        })
     }
 
     fn dispatch(&mut self, request: Request<Body>) -> Answer {
@@ -69,6 +95,16 @@ impl Front {
             Box::pin(self.others.call(request))
         };
         if span.is_disabled() { answer } else { Box::pin(answer.instrument(span)) }
+    }
+}
+
+/// How long a call may take until it begins to answer.
+fn timeout(limits: &Limits, path: &str, rule: Rule) -> Option<Duration> {
+    match (path, rule) {
+        // A load is answered when its last batch has come.
+        ("/arrow.flight.protocol.FlightService/DoPut", _) => None,
+        (_, Rule::Statement) => Some(limits.call_timeout.max(limits.query_timeout)),
+        _ => Some(limits.call_timeout),
     }
 }
 
@@ -96,29 +132,22 @@ impl Service<Request<Body>> for Front {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
         let Some(rule) = rules::of_call(request.uri().path()) else {
             // As a service says of a method that it has not.
             return refused(Status::unimplemented("there is no such call"));
         };
-        if !self.guard.is_required() {
-            let_in(&request);
-            request.extensions_mut().insert(Caller::Everybody);
-            return self.dispatch(request);
-        }
-        let mut front = self.clone();
-        let asked = Asked::of(&request);
+        let timeout = timeout(&self.limits, request.uri().path(), rule);
+        let answer = self.enter(rule, request);
+        let Some(timeout) = timeout else { return answer };
         Box::pin(async move {
-            match admit(&front.guard, rule, &asked).await {
-                Ok(caller) => {
-                    if let Some(caller) = caller {
-                        let_in(&request);
-                        request.extensions_mut().insert(caller);
-                    }
-                    front.dispatch(request).await
-                }
-                Err(status) => refused(status).await,
-            }
+            tokio::time::timeout(timeout, answer).await.unwrap_or_else(|_| {
+                let reason = format!(
+                    "the call took longer than {timeout:?}; what it asked for may or may not \
+                     have been done"
+                );
+                Ok(Status::deadline_exceeded(reason).into_http())
+            })
         })
     }
 }

@@ -7,20 +7,18 @@ use std::time::Duration;
 use alluvium_proto::v1 as proto;
 use alluvium_proto::v1::query_response::Part;
 use alluvium_proto::v1::query_server::Query;
-use alluvium_query::{Answer, wire};
-use futures::{FutureExt, StreamExt};
+use alluvium_query::wire;
+use futures::StreamExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use tracing::Instrument;
 
 use super::convert::Known;
 use super::view::{self, ViewDoor};
 use super::{asker, convert, is_only_here, status};
 use crate::bootstrap::Node;
 use crate::clock::Stopwatch;
-use crate::sql::run::{Asker, Door, Place, RunError};
-use crate::trace;
+use crate::sql::run::{self, Asked, Asker, Door, RunError, Running};
 
 /// A lookup may wait this long for its view unless its caller asks for less: one that takes longer
 /// waits for a view that has far to go.
@@ -63,35 +61,23 @@ impl Query for QueryService {
         let rights = self.node.guard.rights(&asker.caller);
         let known = Known { streams: &self.node.streams, rights: &rights };
         let freshness = convert::freshness(request.freshness, &known)?;
-        let timeout = timeout(request.timeout_ms, self.node.limits.query_timeout);
-        let place = self.node.admit(&request.sql, Door::Grpc, &asker);
-        let place = place.map_err(|full| status::full_status(&full))?;
+        let timeout = Some(timeout(request.timeout_ms, Duration::MAX));
+        let asked = Asked { freshness, timeout, ..Asked::new(request.sql, Door::Grpc, asker) };
+        let watch = Stopwatch::start();
+        let begun = run::start(&self.node, asked).map_err(|full| status::run_status(&full))?;
         let (parts, answer) = mpsc::channel(BATCHES_BUFFERED);
-        let node = self.node.clone();
-        // Queries have their own threads: a long one must not hold up appends.
-        let run = async move {
-            let watch = Stopwatch::start();
-            let running = run(&node, &asker, &request.sql, freshness, &parts, (&watch, &place));
-            let running = node.throttle.run(running);
+        // Encoding a large answer must not hold up appends either.
+        self.node.query_runtime.spawn(async move {
             let ended = tokio::select! {
                 biased;
-                // The caller left: what is still running is dropped.
-                () = parts.closed() => Err(Status::cancelled("the caller left")),
-                () = place.stopped() => Err(Status::cancelled(RunError::Cancelled.to_string())),
-                ended = tokio::time::timeout(timeout, running) => ended.unwrap_or_else(|_| {
-                    let waited = format!("the statement took longer than {timeout:?}");
-                    Err(Status::deadline_exceeded(waited))
-                }),
+                () = parts.closed() => return,
+                ended = async { encode(begun.await?, watch, &parts).await } => ended,
             };
-            drop(place);
-            node.metrics.query_answered(ended.is_ok(), watch.elapsed());
-            if let Err(status) = ended {
-                trace::statement_failed();
+            if let Err(error) = ended {
                 // A caller that left needs no answer.
-                let _ = parts.send(Err(status)).await;
+                let _ = parts.send(Err(status::run_status(&error))).await;
             }
-        };
-        self.node.query_runtime.spawn(run.instrument(trace::statement(Door::Grpc.name())));
+        });
         Ok(Response::new(Box::pin(ReceiverStream::new(answer))))
     }
 
@@ -175,37 +161,16 @@ fn timeout(asked_ms: u32, max: Duration) -> Duration {
     if asked.is_zero() { max } else { asked.min(max) }
 }
 
-async fn run(
-    node: &Node,
-    asker: &Asker,
-    sql: &str,
-    freshness: alluvium_query::host::Freshness,
+/// Sends the columns, the rows, and what is to be said of them.
+async fn encode(
+    Running { schema, as_of, tag, mut batches }: Running,
+    watch: Stopwatch,
     parts: &mpsc::Sender<Result<proto::QueryResponse, Status>>,
-    (watch, place): (&Stopwatch, &Place),
-) -> Result<(), Status> {
-    let planning = trace::planning();
-    let answer = node.engine(&asker.caller).run(sql, freshness).await;
-    drop(planning);
-    let tag = answer.as_ref().map(|answer| answer.tag.as_str());
-    node.guard.audit().statement(asker, Door::Grpc, sql, tag);
-    let answer = answer.map_err(|error| status::sql_status(&error))?;
-    let Answer { schema, mut batches, as_of, tag } = answer;
-    trace::statement_did(&tag);
-    let _executing = trace::executing();
-    place.answers();
-    // Rows that are there at once go out together with the columns, not after them.
-    let mut begun = batches.next().now_or_never();
+) -> Result<(), RunError> {
     send(parts, Part::Schema(wire::encode_schema(&schema))).await?;
     let mut row_count = 0;
-    loop {
-        let next = match begun.take() {
-            Some(next) => next,
-            None => batches.next().await,
-        };
-        let Some(batch) = next else { break };
-        let batch = batch.map_err(|error| status::sql_status(&error))?;
+    while let Some(batch) = batches.recv().await.transpose()? {
         row_count += batch.num_rows() as u64;
-        place.give(&batch).map_err(|error| status::sql_status(&error))?;
         for piece in wire::encode_batch_in_pieces(&batch, PIECE_BYTES) {
             send(parts, Part::Batch(piece)).await?;
         }
@@ -219,7 +184,7 @@ async fn run(
 async fn send(
     parts: &mpsc::Sender<Result<proto::QueryResponse, Status>>,
     part: Part,
-) -> Result<(), Status> {
+) -> Result<(), RunError> {
     let response = proto::QueryResponse { part: Some(part) };
-    parts.send(Ok(response)).await.map_err(|_| Status::cancelled("the caller left"))
+    parts.send(Ok(response)).await.map_err(|_| RunError::Cancelled)
 }

@@ -26,9 +26,6 @@ use super::transport::incoming;
 use crate::bootstrap::Node;
 use crate::tls::Gate;
 
-/// The largest message a client may send: a batch of the largest size and its frame.
-pub const CLIENT_MESSAGE_BYTES_MAX: usize = 16 << 20;
-
 /// The largest message of an exporter of OpenTelemetry, compressed and not. Exporters send some
 /// hundred records at a time, and the collector takes no more either unless told otherwise. An
 /// empty record is two bytes on its way and more than a hundred times that in memory: what one call
@@ -54,6 +51,10 @@ const HEADER_BYTES_MAX: u32 = 16 << 10;
 /// takes back by chance are an attack, and end the connection.
 const RESETS_WAITING_MAX: usize = 20;
 
+/// Calls of one connection that the node ended because they broke the rules of HTTP/2. That frees
+/// a call's place as taking it back does (CVE-2025-8671).
+const RESETS_PROVOKED_MAX: usize = 1_024;
+
 /// Serves clients that come in at `gate` until `stop` is done.
 pub async fn serve_clients(
     node: Arc<Node>,
@@ -69,13 +70,15 @@ pub async fn serve_clients(
         .build_v1()
         .map_err(|error| ServeError { reason: error.to_string() })?;
     let (guard, limits) = (node.guard.clone(), node.limits);
+    let message_bytes = usize::try_from(limits.message_bytes).unwrap_or(usize::MAX);
     // What arrives becomes appends under way: as much room for the one as for the other.
-    let room = Room::new(node.ingest.pending_bytes_max());
+    let room = Room::new(node.ingest.pending_bytes_max(), message_bytes);
     let ingest = IngestServer::new(IngestService::new(node.clone()))
-        .max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX);
-    let query = QueryServer::new(QueryService::new(node.clone(), node.door.clone()));
+        .max_decoding_message_size(message_bytes);
+    let query = QueryServer::new(QueryService::new(node.clone(), node.door.clone()))
+        .max_decoding_message_size(message_bytes);
     let flight = FlightServiceServer::new(FlightSql::new(node.clone()))
-        .max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX);
+        .max_decoding_message_size(message_bytes);
     let others = telemetry(&node, Routes::new(health_service))
         .add_service(reflection)
         .add_service(flight)
@@ -87,13 +90,14 @@ pub async fn serve_clients(
         .max_connection_age(limits.connection_age)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_max_pending_accept_reset_streams(Some(RESETS_WAITING_MAX))
+        .http2_max_local_error_reset_streams(Some(RESETS_PROVOKED_MAX))
         .max_frame_size(FRAME_BYTES_MAX)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
         .http2_keepalive_interval(Some(Duration::from_secs(20)))
         .http2_keepalive_timeout(Some(Duration::from_secs(10)))
         .serve_with_incoming_shutdown(
-            Front::new(guard, room, ingest, query, others),
+            Front::new(guard, limits, room, ingest, query, others),
             incoming(gate),
             stop,
         )

@@ -134,7 +134,7 @@ pub fn sql_status(error: &SqlError) -> Status {
 }
 
 /// A statement for which there is no place.
-pub fn full_status(error: &RunError) -> Status {
+fn full_status(error: &RunError) -> Status {
     with_retry_after(Status::resource_exhausted(error.to_string()), Some(RETRY_AFTER))
 }
 

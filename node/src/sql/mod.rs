@@ -9,6 +9,7 @@
 
 pub mod append;
 pub mod describe;
+mod ending;
 pub mod errors;
 pub mod pgwire;
 pub mod producers;

@@ -26,6 +26,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tracing::Instrument;
 
+use super::ending;
 use crate::bootstrap::Node;
 use crate::clock::{self, Stopwatch};
 use crate::config::Limits;
@@ -351,8 +352,16 @@ type Parts = mpsc::Sender<Result<RecordBatch, RunError>>;
 
 /// Starts a statement; answers when its columns are known.
 pub async fn run(node: &Arc<Node>, asked: Asked) -> Result<Running, RunError> {
+    start(node, asked)?.await
+}
+
+/// The same for a door that tells at once where there is no place for the statement.
+pub fn start(
+    node: &Arc<Node>,
+    asked: Asked,
+) -> Result<impl Future<Output = Result<Running, RunError>> + use<>, RunError> {
     let place = node.admit(&asked.sql, asked.door, &asked.asker)?;
-    let (parts, batches) = mpsc::channel(BATCHES_BUFFERED);
+    let (parts, ending, batches) = ending::channel(BATCHES_BUFFERED);
     let (head, begun) = oneshot::channel();
     let running = node.clone();
     let span = trace::statement(asked.door.name());
@@ -372,19 +381,20 @@ pub async fn run(node: &Arc<Node>, asked: Asked) -> Result<Running, RunError> {
         };
         drop(place);
         running.metrics.query_answered(ended.is_ok(), watch.elapsed());
-        if let Err(error) = ended {
+        if let Err(error) = &ended {
             trace::statement_failed();
             // A caller that left needs no answer.
-            let _ = match head {
-                Some(head) => head.send(Err(error)).map_err(|_| ()),
-                None => parts.send(Err(error)).await.map_err(|_| ()),
-            };
+            let _ = head.map(|head| head.send(Err(error.clone())));
         }
+        ending.tell(ended);
     };
     // Statements have their own threads: a long one must not hold up appends.
     node.query_runtime.spawn(run.instrument(span));
-    let Head { schema, as_of, tag } = begun.await.unwrap_or(Err(RunError::Cancelled))?;
-    Ok(Running { schema, as_of, tag, batches })
+    Ok(async move {
+        let Head { schema, as_of, tag } =
+            begun.await.unwrap_or_else(|_| Err(ending::cut_short()))?;
+        Ok(Running { schema, as_of, tag, batches })
+    })
 }
 
 async fn answer(
@@ -403,7 +413,9 @@ async fn answer(
     let Answer { schema, mut batches, as_of, tag } = answer?;
     trace::statement_did(&tag);
     let _executing = trace::executing();
-    let schema = told(&schema, asked.told.as_ref())?;
+    // Over gRPC nothing is told before, and who loads a stream learns which columns take no nulls.
+    let is_told = asked.door != Door::Grpc;
+    let schema = if is_told { told(&schema, asked.told.as_ref())? } else { schema };
     place.answers();
     // Rows that are there at once go out together with the columns, not after them.
     let mut begun = batches.next().now_or_never();
@@ -416,7 +428,7 @@ async fn answer(
             None => batches.next().await,
         };
         let Some(batch) = next else { break };
-        let batch = as_told(batch?, &schema)?;
+        let batch = if is_told { as_told(batch?, &schema)? } else { batch? };
         place.give(&batch)?;
         parts.send(Ok(batch)).await.map_err(|_| RunError::Cancelled)?;
     }

@@ -19,8 +19,8 @@ use crate::{Client, ClientError, Frontier, Rows};
 /// Events of a batch. Larger ones are hardly cheaper for each event, and answered later.
 pub const BATCH_EVENTS_MAX: u64 = 10_000;
 
-/// Bytes of a batch: half of what the node takes, so that one that must be repeated fits too.
-pub const BATCH_BYTES_MAX: usize = 4 << 20;
+/// Bytes of a batch: with the rest of its request, within the 4 MiB that a node takes by default.
+pub const BATCH_BYTES_MAX: usize = (4 << 20) - (64 << 10);
 
 /// See the module.
 #[derive(Debug)]

@@ -29,7 +29,7 @@ const ROOM_WAIT_MAX: Duration = Duration::from_secs(30);
 async fn a_client_that_takes_no_answers_keeps_no_room_from_others() {
     // An eighth is for appends that are not answered.
     let options = NodeOptions::default().set("ALLUVIUM_MEMORY_BYTES", "64MB");
-    let node = Node::start(options).await.unwrap();
+    let node = Node::start(options.set("ALLUVIUM_MESSAGE_BYTES", "8MB")).await.unwrap();
     let client = node.client().await.unwrap();
     client.query("CREATE STREAM texts (text TEXT)").await.unwrap();
     let events = format!("{{\"text\":\"{}\"}}\n", "x".repeat(1 << 20)).repeat(5);

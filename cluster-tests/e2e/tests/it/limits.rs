@@ -1,6 +1,7 @@
 //! What a statement and a connection may take: up to the limit all is well, beyond it there is an
 //! error that names it, and the node goes on.
 
+use alluvium_client::producer::BATCH_BYTES_MAX;
 use alluvium_proto::v1::QueryRequest;
 use alluvium_proto::v1::query_client::QueryClient;
 use cluster_e2e::client::{CALL_WAIT_MAX, Client, json_request};
@@ -15,7 +16,7 @@ use crate::kill::LONG;
 const SORTED: &str = "SELECT sum(place) FROM (SELECT row_number() OVER (ORDER BY value % 1000, \
                       -value) AS place FROM range(20000000))";
 
-async fn node_with(settings: &[(&str, &str)]) -> (Node, Client) {
+pub async fn node_with(settings: &[(&str, &str)]) -> (Node, Client) {
     let set = |options: NodeOptions, (key, value): &(&str, &str)| {
         options.set(&format!("ALLUVIUM_{}", key.to_uppercase()), value)
     };
@@ -41,6 +42,9 @@ async fn statements_end_at_their_limits() {
     refused(&client, LONG, Code::DeadlineExceeded, "longer than 3s").await;
     let long = format!("SELECT '{}'", "x".repeat(1 << 20));
     refused(&client, &long, Code::InvalidArgument, "at most 1048576").await;
+    let nested = |depth| format!("SELECT {}1{}", "(".repeat(depth), ")".repeat(depth));
+    assert_eq!(client.query(&nested(45)).await.unwrap().single().unwrap(), 1);
+    refused(&client, &nested(50), Code::InvalidArgument, "").await;
 }
 
 #[tokio::test]
@@ -85,8 +89,11 @@ async fn an_old_connection_finishes_its_calls_and_takes_no_new_ones() {
 #[tokio::test]
 async fn messages_and_headers_that_are_too_large_are_refused() {
     let (node, client) = node_with(&[]).await;
-    let large = client.append(json_request("s", None, " ".repeat(16 << 20))).await;
-    assert_eq!(large.unwrap_err().code(), Code::OutOfRange);
+    client.query("CREATE STREAM s (n BIGINT)").await.unwrap();
+    let event = |bytes| json_request("s", None, format!("{{\"n\":1{}}}", " ".repeat(bytes)));
+    client.append(event(BATCH_BYTES_MAX)).await.unwrap();
+    let large = client.append(event(4 << 20)).await.unwrap_err();
+    assert!(large.code() == Code::OutOfRange && large.message().contains("message_bytes"));
     let address = format!("http://{}", node.addresses().unwrap().client);
     for (bytes, is_taken) in [(15 << 10, true), (17 << 10, false)] {
         let mut request =

@@ -16,6 +16,7 @@ mod client_crate;
 mod clients;
 mod clouds;
 mod cluster;
+mod connections;
 mod damage;
 mod disk;
 mod elsewhere;

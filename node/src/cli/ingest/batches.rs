@@ -10,10 +10,6 @@ use bytes::Bytes;
 use super::input::{Input, RowSource};
 use crate::cli::CliError;
 
-/// Bytes of a batch on the wire: half of what the node takes, since a batch may be joined with the
-/// names of its columns and those of its producer.
-pub const BATCH_BYTES_MAX: usize = 4 << 20;
-
 // Of a producer with more batches on their way, a partition would forget some that are retried.
 const _: () = assert!(WINDOW_BATCHES <= alluvium_core::partition::REMEMBERED_MAX);
 
@@ -51,7 +47,7 @@ impl<S: RowSource> Batches<S> {
         Batches {
             source,
             batch_rows,
-            batch_bytes_max: BATCH_BYTES_MAX,
+            batch_bytes_max: alluvium_client::producer::BATCH_BYTES_MAX,
             read: VecDeque::new(),
             read_rows: 0,
             position: 0,
