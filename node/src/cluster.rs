@@ -8,12 +8,13 @@ mod fetch;
 mod outbox;
 pub mod risk;
 pub mod survival;
+mod syncs;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::meta::access::Access;
-use alluvium_core::meta::{Member, MemberState, Placement};
+use alluvium_core::meta::{Member, MemberState, Meta, Placement};
 use alluvium_core::replica::Sites;
 use alluvium_core::stream::Survive;
 use arc_swap::ArcSwap;
@@ -22,6 +23,7 @@ use tokio::sync::watch;
 
 pub use fetch::{FetchError, FetchedCheckpoint, fetch};
 pub use outbox::{Outbox, Outgoing, Queue};
+pub use syncs::Syncs;
 
 use crate::telemetry::ReplicationMetrics;
 
@@ -32,6 +34,8 @@ pub struct Known {
     pub members: BTreeMap<NodeId, Member>,
     /// Where each group lives.
     pub placements: BTreeMap<GroupId, Placement>,
+    /// Who holds a copy of a partition beside its voters, where somebody does.
+    pub learners: BTreeMap<GroupId, Vec<NodeId>>,
     /// Who may touch what.
     pub access: std::sync::Arc<Access>,
 }
@@ -48,6 +52,8 @@ pub struct Cluster {
     heard: RwLock<BTreeMap<NodeId, Heard>>,
     /// Nodes that say they are about to stop.
     stopping: RwLock<BTreeSet<NodeId>>,
+    /// Nodes to which the link is broken.
+    unlinked: RwLock<BTreeSet<NodeId>>,
     changed: watch::Sender<u64>,
     metrics: ReplicationMetrics,
 }
@@ -62,6 +68,20 @@ struct Heard {
     instead_of: Option<String>,
 }
 
+impl Known {
+    /// What a catalogue says.
+    pub fn of(meta: &Meta) -> Known {
+        let (members, placements) = (meta.members().clone(), meta.placements().clone());
+        let mut learners = BTreeMap::new();
+        for stream in meta.streams().values() {
+            let placed = stream.groups.iter().filter_map(|group| placements.get_key_value(group));
+            let all = placed.map(|(group, it)| (*group, it.learners(&stream.definition, &members)));
+            learners.extend(all.filter(|(_, nodes)| !nodes.is_empty()));
+        }
+        Known { members, placements, learners, access: meta.access().clone() }
+    }
+}
+
 impl Cluster {
     /// Of a node that has its identity and knows nobody yet.
     pub fn new(me: NodeId, id: u128, own_addr: String) -> Cluster {
@@ -71,6 +91,7 @@ impl Cluster {
             own_addr,
             heard: RwLock::default(),
             stopping: RwLock::default(),
+            unlinked: RwLock::default(),
             known: ArcSwap::default(),
             owners: RwLock::default(),
             changed: watch::Sender::new(0),
@@ -301,16 +322,15 @@ impl Cluster {
     }
 
     /// Who holds a copy of a group beside its voters.
-    pub fn learners(&self, placement: &Placement) -> Vec<NodeId> {
-        placement.learners(&self.known.load().members)
+    pub fn learners(&self, group: GroupId) -> Vec<NodeId> {
+        self.known.load().learners.get(&group).cloned().unwrap_or_default()
     }
 
     /// Whether a replica of the group is on this node or shall be.
     pub fn hosts(&self, group: GroupId) -> bool {
         let known = self.known.load();
-        known.placements.get(&group).is_some_and(|placement| {
-            placement.hosts(self.me) || self.learners(placement).contains(&self.me)
-        })
+        known.placements.get(&group).is_some_and(|placement| placement.hosts(self.me))
+            || known.learners.get(&group).is_some_and(|nodes| nodes.contains(&self.me))
     }
 
     /// Whether messages of this node are to be taken.
@@ -369,8 +389,7 @@ mod tests {
         let at_risk = |away: &[u64]| {
             let member = |id: u64| (NodeId(id), member(NodeId(id), !away.contains(&id)));
             let members = (1..=5).map(member).collect();
-            let (placements, access) = (placements.clone(), Default::default());
-            cluster.publish(Known { members, placements, access });
+            cluster.publish(Known { members, placements: placements.clone(), ..Known::default() });
             cluster.partitions_at_risk()
         };
         assert_eq!(at_risk(&[]), 1, "the one with one replica");

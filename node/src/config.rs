@@ -74,6 +74,10 @@ pub struct Config {
     pub admin_password_file: Option<PathBuf>,
     /// Whether a node that was removed from its cluster joins again as a new one.
     pub rejoin: bool,
+    /// Whether the node takes part though its data directory may have lost what it had synced.
+    pub accept_outdated: bool,
+    /// A dead node's replicas are made again elsewhere after so long.
+    pub dead_after: Duration,
     /// Written with the chosen addresses once the node answers, where that is asked for.
     pub ready_file: Option<PathBuf>,
     /// What is logged, and how.
@@ -205,7 +209,7 @@ pub fn load(flags: &Flags, variables: &Variables) -> Result<Config, ConfigError>
 }
 
 /// Everything that was said, the latest word on each key with its origin.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Given {
     values: BTreeMap<&'static str, (Value, Origin)>,
 }

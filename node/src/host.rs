@@ -422,6 +422,7 @@ fn append_error(error: AppendError) -> HostError {
         AppendError::Lost | AppendError::InDoubt => HostError::InDoubt { reason },
         AppendError::Damaged { .. }
         | AppendError::Refused { .. }
+        | AppendError::NoMajority { .. }
         | AppendError::Suspended { .. }
         | AppendError::NotOwner { .. }
         | AppendError::Stopping => HostError::Unavailable { reason },

@@ -117,12 +117,14 @@ pub fn try_clients(root: &Path, cache: &Path) {
     }
 }
 
-/// The clients that are not Python's, and a false clock, on machines that exist for tests alone.
+/// The clients that are not Python's, a false clock and what makes a sync fail, on machines that
+/// exist for tests alone.
 fn try_client_programs() {
     let all = [
         (found("psql"), "postgresql-client"),
         (found("chromium"), "chromium"),
         (found("faketime"), "faketime"),
+        (found("strace"), "strace"),
         (found("java"), "default-jre-headless"),
         (Path::new("/usr/share/java/postgresql.jar").is_file(), "libpostgresql-jdbc-java"),
     ];

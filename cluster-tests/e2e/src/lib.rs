@@ -33,6 +33,7 @@ pub mod ledger;
 pub mod load;
 pub mod measure;
 pub mod node;
+pub mod rolling;
 pub mod rows;
 pub mod slow_disk;
 pub mod small_disk;

@@ -11,6 +11,7 @@ mod together;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::{Actor, Addr, AsyncContext, Context, Handler, WrapFuture};
 use alluvium_core::ids::{GroupId, Index, RequestId};
@@ -59,6 +60,8 @@ pub struct MetaParts {
     pub inbox: Arc<Inbox>,
     /// Told once the streams of the catalogue are served.
     pub ready: oneshot::Sender<()>,
+    /// A dead node's replicas are made again elsewhere after so long.
+    pub dead_after: Duration,
     /// What it is at.
     pub activity: Arc<Activity>,
 }
@@ -102,6 +105,7 @@ pub struct MetaActor {
     /// The checkpoint that is being written.
     written: Option<Checkpoint>,
     leading: Leading,
+    dead_after: Duration,
     activity: Arc<Activity>,
 }
 
@@ -114,7 +118,8 @@ impl MetaActor {
         + 'static,
         parts: MetaParts,
     ) -> MetaHandle {
-        let MetaParts { store, supervisor, cluster, peers, inbox, ready, activity } = parts;
+        let MetaParts { store, supervisor, cluster, peers, inbox, ready, dead_after, activity } =
+            parts;
         let (known, others) = (cluster.clone(), peers.clone());
         let addr = MetaActor::create(|ctx| {
             ctx.set_mailbox_capacity(MAILBOX_MESSAGES_MAX);
@@ -140,6 +145,7 @@ impl MetaActor {
                 checkpoint_wanted: false,
                 written: None,
                 leading: Leading::default(),
+                dead_after,
                 activity,
             }
         });
@@ -222,10 +228,7 @@ impl MetaActor {
 
     /// Lets everyone on this node see members and placements.
     fn publish(&self) {
-        let meta = self.shell.machine();
-        let (members, placements) = (meta.members().clone(), meta.placements().clone());
-        let access = meta.access().clone();
-        self.cluster.publish(Known { members, placements, access });
+        self.cluster.publish(Known::of(self.shell.machine()));
     }
 
     fn replied(&mut self, reply: &Reply) {

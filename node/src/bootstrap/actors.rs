@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use actix::{Actor, Addr, Arbiter};
-use alluvium_core::ids::GroupId;
+use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::meta::Meta;
 use alluvium_core::partition::cut::CutPolicy;
 use alluvium_core::replica::{Members, Replica};
@@ -17,7 +17,9 @@ use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
 use super::servers::Doors;
-use super::{Addresses, Node, NodeIdentity, SPILL_DIR, first, join, presence, whereabouts};
+use super::{
+    Addresses, Expelled, Node, NodeIdentity, SPILL_DIR, first, join, presence, whereabouts,
+};
 use crate::access::Guard;
 use crate::access::audit::Audit;
 use crate::access::jwt::Jwt;
@@ -30,7 +32,7 @@ use crate::actors::supervisor::{
 };
 use crate::actors::ticker::{Follow, Ticker};
 use crate::clock::{self, Stopwatch};
-use crate::cluster::{Cluster, Outbox};
+use crate::cluster::{Cluster, Outbox, Syncs};
 use crate::config::Config;
 use crate::grpc::peer::{ErrandWorker, PeerDoor, Peers, Snapshots, run_links};
 use crate::host::{NodeDoor, NodeHost};
@@ -63,6 +65,7 @@ pub(super) struct Starting<'a> {
 pub(super) struct Started {
     pub node: Arc<Node>,
     supervisor: Addr<Supervisor>,
+    syncs: Arc<Syncs>,
 }
 
 impl Started {
@@ -91,6 +94,7 @@ impl Started {
                 partition.stop().await;
             }
         }
+        self.syncs.keep();
         Ok(())
     }
 }
@@ -118,8 +122,9 @@ impl Starting<'_> {
             doors: self.doors,
         };
         let identity = finding.identity().await?;
+        let syncs = self.count_syncs()?;
         let (ready, is_ready) = oneshot::channel();
-        let parts = self.start_parts(&identity, ready).await?;
+        let parts = self.start_parts(&identity, &syncs, ready).await?;
         if let Some((traces, config)) = self.traces.take().zip(self.config.tracing.clone()) {
             self.io.spawn(traces.export(config, self.config.name.clone(), identity.clone()));
         }
@@ -140,8 +145,7 @@ impl Starting<'_> {
         let finding = whereabouts::find(parts.cluster.clone(), tls, io, self.config.clone());
         // Where the seeds were looked for before: discoveries stay on their thread.
         tokio::task::spawn_local(finding);
-        self.doors.waits_for("the catalogue; most members of the meta group must be reached");
-        is_ready.await.context("start the streams of the catalogue")?;
+        self.wait_for_catalogue(is_ready).await?;
         let is_required = self.config.auth_required;
         let (audit, recorder) = match is_required {
             true => {
@@ -159,16 +163,43 @@ impl Starting<'_> {
         let file = self.config.admin_password_file.as_deref();
         first::ensure(&guard, self.doors, &parts.cluster, &parts.meta, file).await?;
         let io = self.io;
-        let started = self.finish(identity, parts, guard)?;
+        let started = self.finish(identity, parts, guard, syncs)?;
         if let Some(recorder) = recorder {
             io.spawn(recorder.run(started.node.ingest.clone()));
         }
         Ok(started)
     }
 
+    async fn wait_for_catalogue(&self, mut is_ready: oneshot::Receiver<()>) -> anyhow::Result<()> {
+        let reason = "the catalogue; most members of the meta group must be reached";
+        self.doors.waits_for(reason);
+        loop {
+            match tokio::time::timeout(join::SAY_AGAIN, &mut is_ready).await {
+                Ok(ready) => return ready.context("start the streams of the catalogue"),
+                Err(_) => tracing::info!("waits for {reason}"),
+            }
+        }
+    }
+
+    /// Ends the node when its data directory is outdated: at once, where that is known.
+    fn count_syncs(&self) -> anyhow::Result<Arc<Syncs>> {
+        if self.config.accept_outdated {
+            tracing::warn!("accept_outdated: the data directory is taken whatever it has lost");
+        }
+        let process = (!self.config.accept_outdated).then_some(self.doors.standing().process);
+        let syncs = Arc::new(Syncs::new(self.store.clone(), process)?);
+        if let Some(reason) = syncs.why_outdated() {
+            return Err(Expelled(reason).into());
+        }
+        let (outdated, doors) = (syncs.clone().run(), self.doors.clone());
+        self.io.spawn(async move { doors.expel(outdated.await) });
+        Ok(syncs)
+    }
+
     async fn start_parts(
         &self,
         identity: &NodeIdentity,
+        syncs: &Arc<Syncs>,
         ready: oneshot::Sender<()>,
     ) -> anyhow::Result<Parts> {
         let (config, store, me) = (self.config, &self.store, identity.node_id);
@@ -203,13 +234,6 @@ impl Starting<'_> {
             activity: metrics.actors().join(ActorKind::Supervisor, None),
         };
         let supervisor = supervisor.start();
-        // The first node began the meta group alone, here or wherever the cluster began.
-        let initial = Members::of_voters([alluvium_core::meta::FIRST_NODE]);
-        let (stored, machine) = load_group::<Meta>(store, GroupId::META, &initial)?;
-        let replica = Replica::new(replica_config(GroupId::META, me), machine, stored.restored)?;
-        let ways = ways();
-        let build =
-            move |notice: PersistedNotice| ReplicaShell::new(GroupId::META, replica, ways, notice);
         let parts = MetaParts {
             store: store.clone(),
             supervisor: supervisor.clone(),
@@ -217,19 +241,21 @@ impl Starting<'_> {
             peers: peers.clone(),
             inbox: inbox.clone(),
             ready,
+            dead_after: config.dead_after,
             activity: metrics.actors().join(ActorKind::Meta, None),
         };
-        let meta = Arc::new(MetaActor::start_with(build, parts));
+        let meta = Arc::new(start_meta(me, ways(), parts)?);
         link.meet(&meta);
         let (ticks, cut_off) = (Ticker::default().start(), inbox.clone());
         ticks.send(Follow(meta.tick_recipient())).await.context("start the meta group's ticks")?;
         let unreachable = Arc::new(move |node| cut_off.cut_off(node));
-        self.io.spawn(run_links(cluster.clone(), peers.clone(), outbox, unreachable));
+        self.io.spawn(run_links(peers.clone(), outbox, syncs.clone(), unreachable));
         arbiter.spawn(inbox.clone().listen());
         self.doors.open_to_peers(PeerDoor {
             cluster: cluster.clone(),
             cluster_name: identity.cluster_name.clone(),
             inbox,
+            syncs: syncs.clone(),
             meta: meta.clone(),
             streams: streams.clone(),
             views: views.clone(),
@@ -243,6 +269,7 @@ impl Starting<'_> {
         identity: NodeIdentity,
         parts: Parts,
         guard: Arc<Guard>,
+        syncs: Arc<Syncs>,
     ) -> anyhow::Result<Started> {
         let Parts { cluster, peers, streams, views, metrics, compiler, supervisor, meta } = parts;
         let (config, store) = (self.config, self.store);
@@ -296,8 +323,18 @@ impl Starting<'_> {
             stopping: AtomicBool::new(false),
         });
         self.doors.open(node.clone());
-        Ok(Started { node, supervisor })
+        Ok(Started { node, supervisor, syncs })
     }
+}
+
+fn start_meta(me: NodeId, ways: Ways, parts: MetaParts) -> anyhow::Result<MetaHandle> {
+    // The first node began the meta group alone, here or wherever the cluster began.
+    let initial = Members::of_voters([alluvium_core::meta::FIRST_NODE]);
+    let (stored, machine) = load_group::<Meta>(&parts.store, GroupId::META, &initial)?;
+    let replica = Replica::new(replica_config(GroupId::META, me), machine, stored.restored)?;
+    let build =
+        move |notice: PersistedNotice| ReplicaShell::new(GroupId::META, replica, ways, notice);
+    Ok(MetaActor::start_with(build, parts))
 }
 
 fn engine_options(config: &Config) -> EngineOptions {

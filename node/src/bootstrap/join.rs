@@ -29,7 +29,7 @@ pub(super) const VERSIONS: (u32, u32) = (1, 3);
 const ASK_AGAIN: Duration = Duration::from_millis(300);
 
 /// How often a person is told what the node waits for.
-const SAY_AGAIN: Duration = Duration::from_secs(60);
+pub(super) const SAY_AGAIN: Duration = Duration::from_secs(60);
 
 /// What it takes to find out.
 pub(super) struct Finding<'a> {

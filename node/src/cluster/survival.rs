@@ -1,4 +1,4 @@
-//! What streams that must survive the loss of a zone or region are lacking, in words.
+//! What groups are lacking, in words: a majority, or a second zone or region.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,30 @@ use alluvium_core::stream::Survive;
 use super::Cluster;
 
 impl Cluster {
+    /// A link says whether its messages get through.
+    pub fn set_linked(&self, node: NodeId, is_linked: bool) {
+        let mut unlinked = self.unlinked.write();
+        if is_linked {
+            unlinked.remove(&node);
+        } else {
+            unlinked.insert(node);
+        }
+    }
+
+    /// Why a group has no owner, where this node does not reach most of its voters. By the links:
+    /// on the side of a split that has no majority, the catalogue learns of nobody who is lost.
+    pub fn missing_majority(&self, group: GroupId) -> Option<String> {
+        let (known, unlinked) = (self.known(), self.unlinked.read());
+        let replicas = &known.placements.get(&group)?.replicas;
+        let lost = replicas.iter().filter(|node| unlinked.contains(node));
+        let name = |node: &NodeId| known.members.get(node).map(|member| member.name.as_str());
+        let lost: Vec<&str> = lost.filter_map(name).collect();
+        let (all, needed) = (replicas.len(), replicas.len() / 2 + 1);
+        (all - lost.len() < needed).then(|| {
+            format!("it needs {needed} of {all} replicas; not reached: {}", lost.join(", "))
+        })
+    }
+
     /// What a group is lacking, by who is alive as far as the catalogue knows.
     pub fn missing_site(&self, group: GroupId, survive: Survive) -> Option<String> {
         let known = self.known();

@@ -43,6 +43,8 @@ pub(super) fn check(given: &Given) -> Result<Config, ConfigError> {
         jwt: given.jwt()?,
         admin_password_file: given.parse("admin_password_file", parse_path)?,
         rejoin: given.parse("rejoin", parse_bool)?.unwrap_or(false),
+        accept_outdated: given.parse("accept_outdated", parse_bool)?.unwrap_or(false),
+        dead_after: given.or_default("dead_after", parse_duration)?,
         ready_file: given.parse("ready_file", parse_path)?,
         log: LogConfig {
             filter: given.parse("log", parse_filter)?.unwrap_or_else(|| default("log").into()),

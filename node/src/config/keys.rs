@@ -107,6 +107,21 @@ pub const KEYS: &[Key] = &[
                its next start joins as a new one",
     },
     Key {
+        name: "accept_outdated",
+        flag: "accept-outdated",
+        value_name: None,
+        default: "false",
+        help: "Take part though the data directory is a copy of an earlier time: for one start, \
+               where those of all nodes are",
+    },
+    Key {
+        name: "dead_after",
+        flag: "dead-after",
+        value_name: Some("DURATION"),
+        default: "5m",
+        help: "How long a node is dead before its replicas are made again elsewhere",
+    },
+    Key {
         name: "ready_file",
         flag: "ready-file",
         value_name: Some("FILE"),

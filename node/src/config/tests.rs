@@ -77,6 +77,7 @@ const EVERY_KEY: &str = "data_dir = 'd'\nname = 'n'\ncluster_name = 'k'\n\
     listen = 'localhost:0'\npeer_listen = '[::1]:0'\n\
     http_listen = '0.0.0.0:0'\npg_listen = '127.0.0.1:0'\nseeds = ['b:2', 'a:1']\n\
     advertise = 'h'\nlocality = ['region=eu', 'zone=a']\nrejoin = true\n\
+    accept_outdated = true\ndead_after = '7s'\n\
     ready_file = 'r'\ninsecure = true\n\
     certs_dir = 'c'\njoin_token = 't'\nauth = 'required'\nadmin_password_file = 'p'\n\
     jwt_issuer = 'https://i'\njwt_audience = 'a'\njwt_keys = 'https://i/keys'\n\
@@ -113,6 +114,8 @@ fn every_key_of_the_list_is_taken_from_every_place() {
         ("advertise", "h"),
         ("locality", "region=eu,zone=a"),
         ("rejoin", "true"),
+        ("accept_outdated", "true"),
+        ("dead_after", "7s"),
         ("ready_file", "r"),
         ("insecure", "true"),
         ("certs_dir", "c"),

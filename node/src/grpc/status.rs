@@ -39,6 +39,7 @@ pub fn append_code(error: &AppendError) -> (Code, Option<Duration>) {
         // Libraries send again what is unavailable.
         AppendError::InDoubt => (Code::Unknown, None),
         AppendError::NotOwner { .. }
+        | AppendError::NoMajority { .. }
         | AppendError::Suspended { .. }
         | AppendError::Lost
         | AppendError::Stopping => (Code::Unavailable, Some(RETRY_AFTER)),

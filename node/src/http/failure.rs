@@ -112,6 +112,7 @@ impl Failure {
                 (StatusCode::CONFLICT, "55000", None)
             }
             AppendError::NotOwner { .. }
+            | AppendError::NoMajority { .. }
             | AppendError::Suspended { .. }
             | AppendError::Lost
             | AppendError::Stopping => (StatusCode::SERVICE_UNAVAILABLE, "57P03", soon),

@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 use self::own::{Own, Places};
 use super::AppendError;
 use crate::actors::partition::{Append, Near, Origin};
-use crate::grpc::peer::{Answered, PartAnswers, PartSender, Peers};
+use crate::grpc::peer::{Answered, PartAnswers, PartSender, PeerError, Peers};
 
 /// How long a part looks for an owner before its caller is told that there is none: several
 /// elections.
@@ -82,7 +82,7 @@ enum Stamps {
 
 /// Why a life of this node did not begin.
 enum NotBegun {
-    /// Another node owns the partition.
+    /// Another node owns the partition, or soon will.
     Elsewhere,
     /// The owner did not say yes.
     Refused,
@@ -177,7 +177,15 @@ impl Shared {
                 self.not_owner(owner, next);
                 Err(NotBegun::Elsewhere)
             }
-            Ok(Answered::NotServed(_)) | Err(_) => Err(NotBegun::Refused),
+            // Parts without a stamp would be left in doubt by a node that is going.
+            Err(PeerError::Unreachable { .. } | PeerError::Unknown { .. }) => {
+                self.not_owner(owner, None);
+                Err(NotBegun::Elsewhere)
+            }
+            Ok(Answered::NotServed(_)) if self.peers.cluster().is_stopping(owner) => {
+                Err(NotBegun::Elsewhere)
+            }
+            Ok(Answered::NotServed(_)) | Err(PeerError::Refused { .. }) => Err(NotBegun::Refused),
         }
     }
 }
@@ -398,8 +406,11 @@ impl Sender {
     }
 
     fn give_up(&self, part: Append) {
-        let is_sent = self.own.is_sent(&part.part);
-        let error = if is_sent { AppendError::Lost } else { AppendError::NotOwner { owner: None } };
+        let error = match self.shared.peers.cluster().missing_majority(self.shared.group) {
+            _ if self.own.is_sent(&part.part) => AppendError::Lost,
+            Some(missing) => AppendError::NoMajority { missing },
+            None => AppendError::NotOwner { owner: None },
+        };
         self.shared.answer(part, Err(error));
     }
 }

@@ -1,6 +1,6 @@
 //! What is said of a batch by the answers of its parts, and where a batch goes that is sent again.
 
-use alluvium_core::ids::{ProducerId, StreamId};
+use alluvium_core::ids::{Epoch, ProducerId, Sequence, StreamId};
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::{Stream, StreamDefinition};
 use alluvium_core::time::Time;

@@ -58,6 +58,7 @@ pub fn sql_error(error: AppendError) -> SqlError {
         | AppendError::OutOfSequence { .. }
         | AppendError::NotOwner { .. }
         | AppendError::Refused { .. }
+        | AppendError::NoMajority { .. }
         | AppendError::Suspended { .. }
         | AppendError::Stopping => SqlError::Unavailable { reason },
     }
@@ -66,7 +67,12 @@ pub fn sql_error(error: AppendError) -> SqlError {
 /// Whether the same batch may find things better in a moment.
 fn is_passing(appended: &Result<AppendAck, AppendError>) -> bool {
     match appended {
-        Err(AppendError::Busy { .. } | AppendError::NotOwner { .. } | AppendError::Lost) => true,
+        Err(
+            AppendError::Busy { .. }
+            | AppendError::NotOwner { .. }
+            | AppendError::NoMajority { .. }
+            | AppendError::Lost,
+        ) => true,
         Ok(_)
         | Err(
             AppendError::UnknownStream { .. }

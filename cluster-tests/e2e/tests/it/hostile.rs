@@ -4,10 +4,13 @@ use std::time::{Duration, Instant};
 
 use alluvium_proto::v1::ingest_client::IngestClient;
 use cluster_e2e::client::json_request;
+use cluster_e2e::cluster::Cluster;
 use cluster_e2e::hostile::{self, HostileOptions};
 use cluster_e2e::node::{Node, NodeOptions};
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::Code;
 use tonic::transport::Endpoint;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -20,6 +23,27 @@ async fn hostile_connections_are_ended_and_nobody_else_notices() {
     let report = hostile::run(&options, &mut |line| said.push(line.to_owned())).await;
     let report = report.unwrap_or_else(|error| panic!("{error:?}\n{said:?}"));
     report.check().unwrap();
+}
+
+/// With the log standing still, what is under way stays so.
+#[tokio::test]
+async fn appends_beyond_the_budget_are_told_when_to_come_again() {
+    let cluster = Cluster::start(3, &[("ALLUVIUM_MEMORY_BYTES", "64MB")]).await.unwrap();
+    let client = cluster.client(0).await.unwrap();
+    client.query("CREATE STREAM texts (text TEXT)").await.unwrap();
+    cluster.wait_replicated(ROOM_WAIT_MAX).await.unwrap();
+    cluster.pause(1).await.unwrap();
+    cluster.pause(2).await.unwrap();
+    let event = format!("{{\"text\":\"{}\"}}\n", "x".repeat(1 << 20));
+    let append = |_| {
+        let (client, request) = (client.clone(), json_request("texts", None, event.clone()));
+        async move { client.append(request).await }
+    };
+    // An eighth of the memory is for appends that are not answered.
+    let mut appends: JoinSet<_> = (0..9).map(append).collect();
+    let refused = appends.join_next().await.unwrap().unwrap().unwrap_err();
+    assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
+    assert!(refused.metadata().contains_key("retry-after-ms"));
 }
 
 /// An append that finds no room by then never will.

@@ -26,6 +26,7 @@ mod hostile;
 mod joins;
 mod kill;
 mod limits;
+mod lives;
 mod lost_worker;
 mod members;
 mod owners;

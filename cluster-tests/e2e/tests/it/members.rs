@@ -47,6 +47,12 @@ async fn come_and_go(cluster: &mut Cluster) -> anyhow::Result<Vec<String>> {
 
     let begun = Instant::now();
     cluster.add(None).await?;
+    status::poll(WAIT_MAX, async || {
+        let here = "SELECT count(*) FROM system.partitions WHERE state <> 'on other nodes'";
+        let here = cluster.client(1).await?.query(here).await?.single()?;
+        Ok((here == i64::from(PARTITIONS)).then_some(()))
+    })
+    .await?;
     cluster.add(None).await?;
     let all = [0, 1, 2];
     let left = WAIT_MAX.saturating_sub(begun.elapsed());
@@ -66,6 +72,7 @@ async fn come_and_go(cluster: &mut Cluster) -> anyhow::Result<Vec<String>> {
         [0, 1, 2].map(|node| cluster.node(node).log().matches("does without this replica").count())
     };
     let before = given_up(cluster);
+    anyhow::ensure!(before == [0; 3], "replicas given up while nodes came: {before:?}");
     remove(cluster, 2).await?;
     let after = given_up(cluster);
     let only_who_left = before[..2] == after[..2] && before[2] < after[2];

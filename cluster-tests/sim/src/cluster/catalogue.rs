@@ -322,15 +322,17 @@ pub(super) fn catalogue_goal(meta: &Meta) -> Option<(Placement, Vec<NodeId>)> {
     Some((placement, learners))
 }
 
-/// Who holds a copy of a partition beside its voters: in a cluster of two the other node.
-pub(super) fn learners(meta: &Meta, placement: &Placement) -> Vec<NodeId> {
-    placement.learners(meta.members())
+/// Who holds a copy of a partition beside its voters.
+pub(super) fn learners(meta: &Meta, group: GroupId) -> Vec<NodeId> {
+    let stream = meta.streams().values().find(|stream| stream.groups.contains(&group));
+    let Some((stream, placement)) = stream.zip(meta.placement(group)) else { return Vec::new() };
+    placement.learners(&stream.definition, meta.members())
 }
 
 /// Whether a replica of the group shall be on a node, as far as its catalogue says.
 pub(super) fn hosts(meta: &Meta, group: GroupId, id: NodeId) -> bool {
     meta.placement(group).is_some_and(|placement| {
-        group == GroupId::META || placement.hosts(id) || learners(meta, placement).contains(&id)
+        group == GroupId::META || placement.hosts(id) || learners(meta, group).contains(&id)
     })
 }
 

@@ -24,7 +24,7 @@ impl Cluster {
         let speaks = leads || believed && slot.has_led;
         let Some(meta) = node.meta().filter(|_| speaks) else { return Ok(()) };
         let Some(placement) = meta.placement(group).cloned() else { return Ok(()) };
-        let learners = learners(meta, &placement);
+        let learners = learners(meta, group);
         let goal =
             Goal { voters: &placement.wanted, learners: &learners, leader: placement.leader };
         self.take_step(id, group, &goal)?;

@@ -57,7 +57,7 @@ impl Cluster {
         let Some(replica) = node.replica(group) else { return };
         let placement = node.meta().and_then(|meta| Some((meta, meta.placement(group)?)));
         let Some((meta, placement)) = placement else { return };
-        let (voters, learners) = (&placement.wanted, learners(meta, placement));
+        let (voters, learners) = (&placement.wanted, learners(meta, group));
         let goal = Goal { voters, learners: &learners, leader: placement.leader };
         let (members, settled) = (replica.members(), replica.can_checkpoint());
         if lets_go(&goal, &members, settled, &replica.status(), from, term) {

@@ -67,11 +67,8 @@ impl Cluster {
         if group != GroupId::META && leader.id != placement.leader {
             return Some(format!("{} leads {group}, not {}", leader.id, placement.leader));
         }
-        let learners = if group == GroupId::META {
-            catalogue_goal(meta)?.1
-        } else {
-            learners(meta, placement)
-        };
+        let learners =
+            if group == GroupId::META { catalogue_goal(meta)?.1 } else { learners(meta, group) };
         let expected = Members::new(placement.wanted.iter().copied(), learners);
         let replica = leader.replica(group)?;
         if replica.members() != expected {

@@ -6,7 +6,8 @@
 //! Reading order: [`ids`] and [`time`] (numbers with rules), [`schema`] and [`stream`] (what a
 //! stream is), [`view`] (what a view is), [`routing`] (which partition an event belongs to),
 //! [`partition`] (what an append means), [`meta`] (the catalogue), [`replica`] (how commands become
-//! agreed), [`invariant`] (promises).
+//! agreed), [`syncs`] (who has lost what it had agreed to), [`invariant`] (promises).
+#![forbid(unsafe_code)]
 
 pub mod codec;
 #[cfg(test)]
@@ -19,5 +20,6 @@ pub mod replica;
 pub mod routing;
 pub mod schema;
 pub mod stream;
+pub mod syncs;
 pub mod time;
 pub mod view;

@@ -42,6 +42,7 @@ mod segment;
 mod shared;
 mod snapshot;
 mod store;
+mod syncs;
 mod tail;
 mod views;
 

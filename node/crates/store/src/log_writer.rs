@@ -277,7 +277,7 @@ impl Loop {
 
 /// Where the stored log of each group ends: what lies at or behind a new first entry must go.
 #[derive(Debug, Default)]
-pub(crate) struct Ends {
+struct Ends {
     last: BTreeMap<GroupId, Index>,
 }
 
@@ -292,8 +292,15 @@ impl Ends {
     }
 }
 
+/// Writes and syncs the writes of one step beside the log writer, where no replica runs.
+pub(crate) fn write_aside(shared: &Shared, writes: &Writes) -> Result<(), StoreError> {
+    let mut batch = WriteBatch::default();
+    add(shared, &mut Ends::default(), writes, &mut batch, &mut Vec::new())?;
+    shared.databases.write(batch, Sync::Yes)
+}
+
 /// Writes all of it as one batch and waits for the disk if any of it asks for that.
-pub(crate) fn write_all<'a>(
+fn write_all<'a>(
     shared: &Shared,
     ends: &mut Ends,
     all: impl Iterator<Item = &'a Writes> + Clone,
@@ -315,7 +322,10 @@ pub(crate) fn write_all<'a>(
     let batch_bytes = batch.size_in_bytes() as u64;
     let clock = &shared.options.clock;
     let before = clock.elapsed();
-    shared.databases.write(batch, sync)?;
+    match sync {
+        Sync::Yes => shared.syncs.sync(&shared.databases, batch)?,
+        Sync::No => shared.databases.write(batch, sync)?,
+    }
     let metrics = &shared.metrics;
     match sync {
         Sync::Yes => metrics.sync_micros.observe_duration(clock.elapsed().saturating_sub(before)),

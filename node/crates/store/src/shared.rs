@@ -22,6 +22,7 @@ use crate::partition_log::PartitionLog;
 use crate::removal::Remover;
 use crate::room::Room;
 use crate::snapshot::install::StagedSnapshots;
+use crate::syncs::OwnCount;
 use crate::views::ViewWrites;
 
 /// See the module. Closed when the last handle is gone.
@@ -31,6 +32,7 @@ pub(crate) struct Shared {
     pub(crate) databases: Databases,
     pub(crate) metrics: Arc<StoreMetrics>,
     pub(crate) room: Room,
+    pub(crate) syncs: OwnCount,
     /// Held while replica rows and manifest rows are read, changed and written. The log writer may
     /// wait for it: threads that give way to others take it by [`Shared::with_manifest`] only.
     pub(crate) manifest: Mutex<()>,
@@ -69,6 +71,7 @@ impl Shared {
         Ok(Shared {
             dir: dir.to_path_buf(),
             options,
+            syncs: OwnCount::read(&databases)?,
             databases,
             metrics: Arc::default(),
             room,

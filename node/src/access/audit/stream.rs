@@ -162,6 +162,7 @@ fn is_passing(error: &AppendError) -> bool {
         AppendError::Busy { .. }
         | AppendError::DiskFull
         | AppendError::NotOwner { .. }
+        | AppendError::NoMajority { .. }
         | AppendError::Suspended { .. }
         // Twice is better than not at all.
         | AppendError::Lost

@@ -17,9 +17,6 @@ use crate::cluster::{self, FetchedCheckpoint};
 /// A node that was not heard of for so long counts as dead.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// A dead node's replicas are made again elsewhere after so long: longer than a restart takes.
-const DEAD_AFTER: Duration = Duration::from_secs(300);
-
 /// Ticks between two looks at the cluster.
 const LOOK_TICKS: u32 = 10;
 
@@ -106,7 +103,7 @@ impl MetaActor {
         });
         commands.extend(moved);
         if commands.is_empty() {
-            commands = plan(meta, DEAD_AFTER, at, &self.leading.reports);
+            commands = plan(meta, self.dead_after, at, &self.leading.reports);
         }
         commands
     }

@@ -102,7 +102,8 @@ impl PartitionHandle {
             }
             if PATIENCE < watch.elapsed() {
                 let partition = self.number;
-                return Err(match reason {
+                let missing = cluster.missing_majority(self.group);
+                return Err(match missing.map(|it| format!("{it}; try again")).or(reason) {
                     Some(reason) => ReadError::NotServed { partition, reason },
                     None => ReadError::NoOwner { partition, owner: None },
                 });

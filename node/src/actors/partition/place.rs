@@ -110,7 +110,7 @@ impl PartitionActor {
     /// Whether a node may throw its replica away, as far as this one knows.
     pub(super) fn may_go(&self, asker: NodeId, term: Term) -> bool {
         let Some(placement) = self.placement() else { return false };
-        let learners = self.peers.cluster().learners(&placement);
+        let learners = self.peers.cluster().learners(self.group);
         let Placement { wanted, leader, .. } = &placement;
         let goal = Goal { voters: wanted, learners: &learners, leader: *leader };
         self.shell.lets_go(&goal, asker, term)
@@ -122,7 +122,7 @@ impl PartitionActor {
         let members = self.shell.members();
         members.contains(self.me())
             && members.voters == placement.wanted
-            && members.learners == self.peers.cluster().learners(&placement)
+            && members.learners == self.peers.cluster().learners(self.group)
             && self.shell.status().leader == Some(placement.leader)
             && !placement.lacks(&members.voters)
     }
@@ -136,7 +136,7 @@ impl PartitionActor {
         let Some(placement) = self.placement() else { return };
         let Placement { wanted, leader, .. } = &placement;
         let cluster = self.peers.cluster();
-        let learners = cluster.learners(&placement);
+        let learners = cluster.learners(self.group);
         // Who is about to stop gets nothing back.
         let leader = if cluster.is_stopping(*leader) { cluster.me() } else { *leader };
         let goal = Goal { voters: wanted, learners: &learners, leader };

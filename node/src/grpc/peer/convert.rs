@@ -447,8 +447,10 @@ pub(super) fn part_response(result: Result<PartOutcome, AppendError>) -> proto::
         Ok(PartOutcome::Fenced { current }) => Outcome::Fenced(current.0),
         Ok(PartOutcome::OutOfSequence { expected }) => Outcome::OutOfSequence(expected.0),
         Err(AppendError::NotOwner { owner }) => Outcome::NotOwner(elsewhere(owner)),
-        Err(error @ (AppendError::Busy { .. } | AppendError::Stopping)) => {
-            Outcome::Busy(error.to_string())
+        Err(error @ AppendError::Busy { .. }) => Outcome::Busy(error.to_string()),
+        // Who stops has handed the partition over: the part goes to the next owner.
+        Err(AppendError::NoMajority { .. } | AppendError::Stopping) => {
+            Outcome::NotOwner(elsewhere(None))
         }
         Err(AppendError::Suspended { reason }) => Outcome::Suspended(reason),
         Err(error @ AppendError::DiskFull) => Outcome::DiskFull(error.to_string()),

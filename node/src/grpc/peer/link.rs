@@ -15,8 +15,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::calls::{Peers, Route};
+use super::syncs;
 use crate::actors::ticker::TICK;
-use crate::cluster::{Cluster, Outbox, Outgoing};
+use crate::cluster::{Outbox, Outgoing, Syncs};
 
 /// Bytes that go together: enough to fill a frame, few enough that a heartbeat behind them is not
 /// late.
@@ -39,16 +40,18 @@ pub type Unreachable = Arc<dyn Fn(NodeId) + Send + Sync>;
 
 /// Keeps one link to each member, as members come and go. Ends when the cluster is dropped.
 pub async fn run_links(
-    cluster: Arc<Cluster>,
     peers: Arc<Peers>,
     outbox: Arc<Outbox>,
+    syncs: Arc<Syncs>,
     unreachable: Unreachable,
 ) {
+    let cluster = peers.cluster();
     let mut changes = cluster.changes();
     loop {
         for node in cluster.others() {
             if !outbox.nodes().contains(&node) {
-                let link = Link { node, peers: peers.clone(), unreachable: unreachable.clone() };
+                let (peers, syncs) = (peers.clone(), syncs.clone());
+                let link = Link { node, peers, syncs, unreachable: unreachable.clone() };
                 tokio::spawn(link.run(outbox.open(node)));
             }
         }
@@ -66,6 +69,7 @@ pub async fn run_links(
 struct Link {
     node: NodeId,
     peers: Arc<Peers>,
+    syncs: Arc<Syncs>,
     unreachable: Unreachable,
 }
 
@@ -87,6 +91,7 @@ impl Link {
                     tracing::info!(node = %self.node, reason, "no link");
                 }
             }
+            self.peers.cluster().set_linked(self.node, false);
             (self.unreachable)(self.node);
             // Old messages would only be in the way of new ones.
             loop {
@@ -97,6 +102,7 @@ impl Link {
                     break;
                 }
             }
+            self.peers.cluster().set_linked(self.node, true);
             tracing::info!(node = %self.node, "linked again");
         }
     }
@@ -113,16 +119,16 @@ impl Link {
             let batch = self.gather(first, outgoing);
             tokio::select! {
                 biased;
-                ended = &mut call => return broken(ended),
+                ended = &mut call => return self.broken(ended),
                 sent = batches.send(batch) => {
                     if sent.is_err() {
-                        return broken(call.await);
+                        return self.broken(call.await);
                     }
                 }
             }
             tokio::select! {
                 biased;
-                ended = &mut call => return broken(ended),
+                ended = &mut call => return self.broken(ended),
                 next = next_or_ping(outgoing) => match next {
                     Continue(next) => first = next,
                     Break(()) => return Ended::Closed,
@@ -143,7 +149,17 @@ impl Link {
         let cluster = self.peers.cluster();
         let from_addr = cluster.own_addr().to_owned();
         let stopping = cluster.is_stopping(cluster.me());
-        proto::EnvelopeBatch { to, envelopes, from_addr, stopping }
+        // After the messages: it counts the syncs that they rest on.
+        let (said, heard) = syncs::told(&self.syncs, self.node);
+        proto::EnvelopeBatch { to, envelopes, from_addr, stopping, said, heard }
+    }
+
+    fn broken<T>(&self, ended: Result<T, tonic::Status>) -> Ended {
+        let Err(status) = ended else { return Ended::Broken("the other side ended it".into()) };
+        if status.code() == syncs::OUTDATED {
+            self.syncs.refused(self.node, status.message());
+        }
+        Ended::Broken(format!("{:?}: {}", status.code(), status.message()))
     }
 }
 
@@ -158,13 +174,6 @@ async fn next_or_ping(outgoing: &mut Outgoing) -> ControlFlow<(), Option<Envelop
 
 fn envelope(envelope: Envelope) -> proto::Envelope {
     proto::Envelope { group: envelope.group.0, message: envelope.bytes }
-}
-
-fn broken<T>(ended: Result<T, tonic::Status>) -> Ended {
-    match ended {
-        Ok(_) => Ended::Broken("the other side ended it".into()),
-        Err(status) => Ended::Broken(format!("{:?}: {}", status.code(), status.message())),
-    }
 }
 
 /// Lets go of what comes during the pause; false when the queue was taken away.

@@ -15,6 +15,7 @@ mod sender;
 mod service;
 mod snapshots;
 mod standing;
+mod syncs;
 mod views;
 mod whole;
 

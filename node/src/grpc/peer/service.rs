@@ -175,6 +175,7 @@ impl Peer for PeerService {
             let door = self.spoken_to(batch.to.as_ref(), caller.as_ref())?;
             let from = sender_of(batch.to.as_ref());
             sender::check_other(&door.cluster, from)?;
+            super::syncs::check(&door.syncs, from, &batch)?;
             door.cluster.heard_from(from, &batch.from_addr);
             door.cluster.set_stopping(from, batch.stopping);
             door.inbox.heard(from);

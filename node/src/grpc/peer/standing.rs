@@ -15,7 +15,7 @@ use super::snapshots::Snapshots;
 use crate::actors::inbox::Inbox;
 use crate::actors::meta::MetaHandle;
 use crate::bootstrap::seeds::FIND_MAX;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Syncs};
 use crate::sql::run::Statements;
 use crate::streams::Streams;
 use crate::views::Views;
@@ -34,6 +34,8 @@ pub struct PeerDoor {
     pub cluster_name: Option<String>,
     /// Where Raft's messages go.
     pub inbox: Arc<Inbox>,
+    /// Whose messages may go there.
+    pub syncs: Arc<Syncs>,
     /// The catalogue.
     pub meta: Arc<MetaHandle>,
     /// What it serves.

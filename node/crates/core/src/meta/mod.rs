@@ -10,13 +10,14 @@
 //! name may be, [`definition`], [`view_form`] and [`member_form`] are the stored forms of streams,
 //! views and members, [`access`] says who may touch what, `checkpoint` is the stored form of all.
 //! [`locality`] says how far from each other nodes stand, [`plan`](mod@plan) what is to be moved
-//! next, [`version`] what not every member may know yet.
+//! next, `learners` who has a copy without a vote, [`version`] what not every member may know yet.
 
 pub mod access;
 pub mod catalogue;
 mod checkpoint;
 pub mod command;
 pub mod definition;
+mod learners;
 pub mod locality;
 pub mod member_form;
 pub mod members;

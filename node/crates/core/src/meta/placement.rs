@@ -101,19 +101,6 @@ impl Placement {
         [&self.replicas, &self.wanted, &self.given_up].into_iter().any(|it| it.contains(&node))
     }
 
-    /// Who holds a copy beside the voters: in a cluster of two the other node, so that each of them
-    /// can answer everything. Three nodes have replicas that survive a loss instead. A node that is
-    /// leaving does not count: the two that stay would throw away what they must then fetch again.
-    #[must_use]
-    pub fn learners(&self, members: &BTreeMap<NodeId, Member>) -> Vec<NodeId> {
-        let stays = |member: &&Member| member.stands() && member.state != MemberState::Leaving;
-        let staying = members.values().filter(stays).map(|member| member.node);
-        if 2 < staying.clone().count() {
-            return Vec::new();
-        }
-        staying.filter(|node| !self.wanted.contains(node)).collect()
-    }
-
     /// Whether the replicas are where they shall be.
     #[must_use]
     pub fn is_settled(&self) -> bool {

@@ -8,6 +8,7 @@
 //! | `r` | [`replica`]: where the log begins and what the checkpoint is | `raft`, `meta` |
 //! | `s` | [`segment`]: the manifest | `raft`, `meta` |
 //! | `n` | [`counter`] | `raft`, `meta` |
+//! | `y` | [`syncs`]: how often this log was synced, and those of other nodes | `raft`, `meta` |
 //! | `c` | [`checkpoint`] | `state` |
 //! | `v` | [`view_row`]: how far a view has folded a partition, after its other rows | `state` |
 //! | `g` | [`view_group`]: the groups of a view in a partition | `state` |
@@ -24,6 +25,7 @@ pub(crate) mod hard_state;
 pub(crate) mod log;
 pub(crate) mod replica;
 pub(crate) mod segment;
+pub(crate) mod syncs;
 pub(crate) mod view_group;
 pub(crate) mod view_quarantine;
 pub(crate) mod view_row;

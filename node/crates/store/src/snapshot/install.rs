@@ -18,7 +18,7 @@ use crate::checkpoints;
 use crate::error::StoreError;
 use crate::keys;
 use crate::keys::replica::{CheckpointStamp, ReplicaRow};
-use crate::log_writer::{self, Ends};
+use crate::log_writer;
 use crate::options::SealStep;
 use crate::segment::{Segment, manifest};
 use crate::shared::Shared;
@@ -177,7 +177,7 @@ impl Store {
         let writes = Writes { group, step: 0, install, hard_state, entries, must_sync: true };
         let shared = self.shared();
         let _manifest = shared.manifest.lock();
-        log_writer::write_all(shared, &mut Ends::default(), std::iter::once(&writes))?;
+        log_writer::write_aside(shared, &writes)?;
         written(shared, group, checkpoint.position);
         Ok(())
     }

@@ -10,6 +10,7 @@ mod etcd;
 mod idle;
 mod load;
 mod moves;
+mod restart;
 mod takeover;
 
 use std::ops::Range;
@@ -63,6 +64,9 @@ pub struct ClusterOptions {
     /// How many owners are killed with each.
     #[arg(long, default_value_t = 20)]
     kills: usize,
+    /// How often each node is restarted.
+    #[arg(long, default_value_t = 4)]
+    restarts: usize,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -73,6 +77,8 @@ enum Part {
     Idle,
     /// A node joins.
     Moves,
+    /// Nodes are restarted, one after the other.
+    Restart,
     /// Owners are killed.
     Takeover,
 }
@@ -86,6 +92,7 @@ pub async fn run(options: &ClusterOptions) -> Result<()> {
             Part::Load => load::run(options).await?,
             Part::Idle => idle::run(options).await?,
             Part::Moves => moves::run(options).await?,
+            Part::Restart => restart::run(options).await?,
             Part::Takeover => takeover::run(options).await?,
         }
     }
