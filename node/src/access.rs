@@ -350,6 +350,11 @@ fn of_scheme<'a>(authorization: &'a str, scheme: &str) -> Option<&'a str> {
     said.eq_ignore_ascii_case(scheme).then(|| rest.trim())
 }
 
+/// Whether an authorization is a user and a password.
+pub fn is_password(authorization: &str) -> bool {
+    basic(authorization).is_some()
+}
+
 /// User and password of `Basic …`.
 fn basic(authorization: &str) -> Option<(String, Secret)> {
     let coded = of_scheme(authorization, "Basic")?;

@@ -5,7 +5,7 @@ mod door;
 mod elsewhere;
 mod parts;
 mod pin;
-mod queries;
+pub mod queries;
 mod views;
 
 use std::sync::Arc;
@@ -379,8 +379,8 @@ impl Host for NodeHost {
         Ok(self.rows_of_views())
     }
 
-    fn queries(&self) -> Vec<QueryRow> {
-        queries::rows(self.cluster.me(), &self.statements)
+    async fn queries(&self) -> Vec<QueryRow> {
+        queries::of_cluster(&self.peers, &self.statements).await
     }
 
     async fn kill_query(&self, id: &str, of: Option<&Caller>) -> Result<(), HostError> {

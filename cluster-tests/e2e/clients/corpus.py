@@ -42,8 +42,10 @@ def load(pg, flight):
             path, stream = config.parent / feed["file"], feed["stream"]
             if path.suffix == ".parquet":
                 table = pyarrow.parquet.read_table(path)
+                # A batch is one message, of 4 MiB at most.
+                batches = table.to_reader(max_chunksize=10_000)
                 with flight.cursor() as cur:
-                    count = cur.adbc_ingest(stream, table, mode="append")
+                    count = cur.adbc_ingest(stream, batches, mode="append")
                 assert count == table.num_rows, (stream, count)
             elif ".csv" in path.suffixes:
                 text = gzip.open(path).read()

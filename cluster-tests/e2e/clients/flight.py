@@ -93,6 +93,43 @@ def field(number, data):
     return varint(number << 3 | 2) + varint(len(data)) + data
 
 
+def descriptor_of(name, command):
+    name = b"type.googleapis.com/arrow.flight.protocol.sql." + name
+    return pyarrow.flight.FlightDescriptor.for_command(field(1, name) + field(2, command))
+
+
+def rows_of(name, command):
+    client = pyarrow.flight.connect(URI)
+    info = client.get_flight_info(descriptor_of(name, command))
+    return client.do_get(info.endpoints[0].ticket).read_all().to_pylist()
+
+
+def keys_and_types(conn):
+    section("primary keys and types")
+
+    def key(table, schema="public"):
+        command = field(2, schema.encode()) + field(3, table.encode())
+        rows = rows_of(b"CommandGetPrimaryKeys", command)
+        return [(row["key_sequence"], row["column_name"]) for row in rows]
+
+    with conn.cursor() as cur:
+        for shown, expected in [("id, name AS who", [(1, "id"), (2, "who")]), ("id", [])]:
+            cur.execute(
+                f"CREATE MATERIALIZED VIEW keyed AS SELECT {shown}, count(*) AS n "
+                "FROM clients_flight GROUP BY id, name"
+            )
+            cur.fetchall()
+            assert key("keyed") == expected, key("keyed")
+            assert key("keyed", "system") == []
+            cur.execute("DROP MATERIALIZED VIEW keyed")
+            cur.fetchall()
+    assert key("clients_flight") == []
+    types = {row["type_name"]: row["data_type"] for row in rows_of(b"CommandGetXdbcTypeInfo", b"")}
+    assert (types["BIGINT"], types["TEXT"], types["NUMERIC"]) == (-5, 12, 2), types
+    times = rows_of(b"CommandGetXdbcTypeInfo", varint(1 << 3) + varint(93))
+    assert [row["type_name"] for row in times] == ["TIMESTAMP", "TIMESTAMPTZ"], times
+
+
 def exactly_once():
     section("the same rows twice, once in the stream")
     options = {"producer": "clients-flight", "sequence": "0"}
@@ -101,8 +138,7 @@ def exactly_once():
         for name, value in options.items()
     )
     command = field(2, b"clients_flight") + entries
-    name = b"type.googleapis.com/arrow.flight.protocol.sql.CommandStatementIngest"
-    descriptor = pyarrow.flight.FlightDescriptor.for_command(field(1, name) + field(2, command))
+    descriptor = descriptor_of(b"CommandStatementIngest", command)
     client = pyarrow.flight.connect(URI)
     table = pyarrow.table({"id": [500, 501, 502]})
     for _ in range(2):
@@ -120,6 +156,7 @@ def main():
     with dbapi.connect(URI, autocommit=True) as conn:
         statements(conn)
         prepared(conn)
+        keys_and_types(conn)
         ingest(conn)
         metadata(conn)
         exactly_once()

@@ -11,6 +11,7 @@ mod encode;
 mod endpoints;
 mod metadata;
 mod put;
+mod types;
 mod values;
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ use tracing::{Instrument, Span};
 use super::arriving::Room;
 use super::ingest::IngestService;
 use super::query::QueryService;
-use super::{status, transport};
+use super::{idle, status, transport};
 use crate::access::rules::{self, Rule};
 use crate::access::{Guard, Origin};
 use crate::config::Limits;
@@ -138,8 +138,10 @@ impl Service<Request<Body>> for Front {
             return refused(Status::unimplemented("there is no such call"));
         };
         let timeout = timeout(&self.limits, request.uri().path(), rule);
+        let Some(timeout) = timeout else {
+            return self.enter(rule, request.map(|body| idle::watch(body, idle::IDLE_MAX)));
+        };
         let answer = self.enter(rule, request);
-        let Some(timeout) = timeout else { return answer };
         Box::pin(async move {
             tokio::time::timeout(timeout, answer).await.unwrap_or_else(|_| {
                 let reason = format!(

@@ -10,6 +10,7 @@ pub mod flight;
 mod front;
 #[cfg(test)]
 mod fuzz;
+mod idle;
 pub mod ingest;
 pub mod otlp;
 pub mod peer;

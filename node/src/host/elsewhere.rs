@@ -2,10 +2,12 @@
 //! needs of them.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::ids::{GroupId, NodeId, Offset};
+use alluvium_core::meta::Locality;
 use alluvium_query::SqlError;
 use alluvium_query::host::{Elsewhere, SentRows};
 use async_trait::async_trait;
@@ -66,16 +68,31 @@ impl ElsewherePartition {
         placements.filter(|placement| placement.replicas.contains(&node)).count()
     }
 
-    /// Those that hold it: first who holds most beside it, and among equals the owner.
+    /// Those that hold it, as the cluster is now: first who holds most beside it, and among equals
+    /// as [`near_first`] has them.
     fn nodes(&self) -> Vec<NodeId> {
         let cluster = self.handle.peers.cluster();
         let owner = self.handle.owner().filter(|owner| *owner != cluster.me());
         let others = cluster.candidates(self.handle.group).into_iter();
         let mut nodes = Vec::from_iter(owner);
         nodes.extend(others.filter(|node| Some(*node) != owner));
+        let (known, alive) = (cluster.known(), cluster.alive());
+        if let Some(me) = known.members.get(&cluster.me())
+            && let Some(placement) = known.placements.get(&self.handle.group)
+        {
+            let live = placement.replicas.iter().filter(|node| alive.contains(node));
+            let live = live.filter_map(|node| Some((*node, &known.members.get(node)?.locality)));
+            near_first(&mut nodes, &me.locality, &live.collect());
+        }
         nodes.sort_by_cached_key(|node| Reverse(self.held_by(*node)));
         nodes
     }
+}
+
+/// Puts those of the live replicas first that stand where this node does: rows that leave a zone
+/// cost time and money. Else the order stays. Nodes that do not say where they stand are not near.
+fn near_first(nodes: &mut [NodeId], here: &Locality, live: &BTreeMap<NodeId, &Locality>) {
+    nodes.sort_by_key(|node| here.is_empty() || live.get(node) != Some(&here));
 }
 
 #[async_trait]
@@ -113,5 +130,35 @@ impl Elsewhere for ElsewherePartition {
             }
         }
         Err(failed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn locality(text: &str) -> Locality {
+        let tiers = text.split(',').filter_map(|tier| tier.split_once('='));
+        tiers.map(|(key, value)| (key.into(), value.into())).collect()
+    }
+
+    /// Node 1 is the owner. One without a locality here is dead, or its replica is still to come.
+    #[test]
+    fn a_live_replica_in_the_same_zone_is_asked_before_an_owner_farther_away() {
+        let (a, b, far) = ("region=e,zone=a", "region=e,zone=b", "region=w,zone=a");
+        for (here, there, expected) in [
+            (a, [Some(b), Some(b), Some(a)], [3, 1, 2]),
+            (a, [Some(a), Some(b), Some(a)], [1, 3, 2]),
+            (a, [Some(b), None, Some(a)], [3, 1, 2]),
+            (a, [Some(b), Some(far), Some("region=e")], [1, 2, 3]),
+            ("", [Some(b), Some(""), Some("")], [1, 2, 3]),
+        ] {
+            let mut nodes = [1, 2, 3].map(NodeId);
+            let localities = there.map(|text| text.map(locality));
+            let live = nodes.iter().zip(&localities);
+            let live = live.filter_map(|(node, at)| Some((*node, at.as_ref()?))).collect();
+            near_first(&mut nodes, &locality(here), &live);
+            assert_eq!(nodes, expected.map(NodeId), "{here}: {there:?}");
+        }
     }
 }

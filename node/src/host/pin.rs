@@ -13,7 +13,7 @@ use alluvium_views::{columns, rows};
 
 use super::elsewhere::ElsewherePartition;
 use super::{NodeHost, read_error};
-use crate::actors::partition::{PartitionHandle, ReadError};
+use crate::actors::partition::{LAG_MAX, PartitionHandle, ReadError};
 use crate::clock::Moment;
 use crate::streams::ServedStream;
 
@@ -139,6 +139,7 @@ async fn pin_sent(
 }
 
 /// The events in `[start, end)` of a partition of which this node has a replica, for another node.
+/// A replica that does not have them soon declines: the next one that is asked may.
 pub(super) async fn pin_part(
     served: &ServedStream,
     number: PartitionNumber,
@@ -147,7 +148,11 @@ pub(super) async fn pin_part(
     let handle = served.partitions.iter().find(|handle| handle.number == number);
     let moved = ReadError::Moved { partition: number };
     let handle = handle.ok_or_else(|| read_error(served, &moved))?;
-    let view = handle.read_past(end).await.map_err(|error| read_error(served, &error))?;
+    let read = tokio::time::timeout(LAG_MAX, handle.read_past(end)).await.unwrap_or_else(|_| {
+        let reason = format!("its replica on this node is behind offset {end}");
+        Err(ReadError::NotServed { partition: number, reason })
+    });
+    let view = read.map_err(|error| read_error(served, &error))?;
     verify(served, handle, &view).await?;
     if start < view.start || view.end < end {
         let reason = format!(

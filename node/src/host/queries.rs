@@ -1,4 +1,4 @@
-//! The queries of this node as SQL shows and stops them.
+//! The queries of a cluster as SQL shows and stops them.
 //!
 //! A query is called by its node and a number there, `1-42`: so any node can be told to stop it,
 //! and passes the word on to the one that runs it.
@@ -7,10 +7,24 @@ use alluvium_core::ids::NodeId;
 use alluvium_query::access::Caller;
 use alluvium_query::host::{HostError, QueryRow};
 
-use crate::grpc::peer::PeerError;
+use crate::grpc::peer::{PeerError, Peers};
 use crate::sql::run::Statements;
 
-/// `system.queries`
+/// `system.queries`: those of this node, and of the live ones that answer in time.
+pub async fn of_cluster(peers: &Peers, statements: &Statements) -> Vec<QueryRow> {
+    let (me, alive) = (peers.cluster().me(), peers.cluster().alive());
+    let others = peers.cluster().others().into_iter().filter(|node| alive.contains(node));
+    let mut all = rows(me, statements);
+    for listed in futures::future::join_all(others.map(|node| peers.list_queries(node))).await {
+        match listed {
+            Ok(rows) => all.extend(rows),
+            Err(error) => tracing::debug!(%error, "the queries of a node are left out"),
+        }
+    }
+    all
+}
+
+/// Those of this node.
 pub fn rows(me: NodeId, statements: &Statements) -> Vec<QueryRow> {
     let running = statements.running().into_iter();
     let rows = running.map(|(number, shown)| QueryRow {

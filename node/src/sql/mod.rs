@@ -7,6 +7,7 @@
 //! it is. [`errors`] says what went wrong in the codes of SQL. [`throttle`] keeps long
 //! statements from taking all cores.
 
+mod again;
 pub mod append;
 pub mod describe;
 mod ending;

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -17,7 +18,7 @@ use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use alluvium_query::access::{Caller, redacted};
 use alluvium_query::host::Freshness;
-use alluvium_query::{Answer, Parameter, SqlError};
+use alluvium_query::{Parameter, SqlError};
 use alluvium_views::rows::own_bytes;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
@@ -26,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tracing::Instrument;
 
-use super::ending;
+use super::{again, ending};
 use crate::bootstrap::Node;
 use crate::clock::{self, Stopwatch};
 use crate::config::Limits;
@@ -410,7 +411,14 @@ async fn answer(
     drop(planning);
     let tag = answer.as_ref().map(|answer| answer.tag.as_str());
     node.guard.audit().statement(&asked.asker, asked.door, &asked.sql, tag);
-    let Answer { schema, mut batches, as_of, tag } = answer?;
+    let answer = answer?;
+    let (schema, as_of, tag) = (answer.schema.clone(), answer.as_of.clone(), answer.tag.clone());
+    let mut batches = pin!(again::rows(answer, |as_of| {
+        let known = as_of.iter().filter_map(|(name, frontier)| {
+            Some((node.streams.get(name)?.stream.id, frontier.clone()))
+        });
+        engine.run_with(&asked.sql, &asked.parameters, Freshness::AsOf(known.collect()))
+    }));
     trace::statement_did(&tag);
     let _executing = trace::executing();
     // Over gRPC nothing is told before, and who loads a stream learns which columns take no nulls.

@@ -13,6 +13,7 @@
 //! A [`Client`] speaks to one node, any of its cluster; it is cheap to clone, and its connection is
 //! made again when it breaks. Appends are tried again here, because the node can tell a batch from
 //! its retry. Nothing else is: [`ClientError::retry`] says whether that may help.
+#![forbid(unsafe_code)]
 
 pub mod appender;
 mod authorization;

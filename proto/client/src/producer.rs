@@ -22,6 +22,10 @@ pub const BATCH_EVENTS_MAX: u64 = 10_000;
 /// Bytes of a batch: with the rest of its request, within the 4 MiB that a node takes by default.
 pub const BATCH_BYTES_MAX: usize = (4 << 20) - (64 << 10);
 
+/// Bytes that a producer gathers for one. A later life may be given the same events in smaller
+/// record batches, each with a head of its own, and must repeat them as one batch all the same.
+const GATHERED_BYTES_MAX: usize = BATCH_BYTES_MAX / 2;
+
 /// See the module.
 #[derive(Debug)]
 pub struct Producer {
@@ -154,7 +158,7 @@ impl Producer {
                 continue;
             }
             let bytes = encode(std::slice::from_ref(&events))?;
-            if BATCH_BYTES_MAX < bytes.len() && 1 < count && self.repeat_to.is_none() {
+            if GATHERED_BYTES_MAX < bytes.len() && 1 < count && self.repeat_to.is_none() {
                 let half = count / 2;
                 left.extend([events.slice(half, count - half), events.slice(0, half)]);
                 continue;
@@ -193,7 +197,7 @@ impl Producer {
     }
 
     fn fits(&self, byte_count: usize, is_same_form: bool) -> bool {
-        let is_small = self.gathered.byte_count + byte_count <= BATCH_BYTES_MAX;
+        let is_small = self.gathered.byte_count + byte_count <= GATHERED_BYTES_MAX;
         let is_first = self.gathered.event_count == 0;
         is_first || (is_same_form && (is_small || self.repeat_to.is_some()))
     }
@@ -276,5 +280,25 @@ impl GatheredRows {
             GatheredRows::Arrow(batches, first) if batches.len() == 1 => Rows::ArrowIpc(first),
             GatheredRows::Arrow(batches, _) => Rows::ArrowIpc(encode(&batches)?),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use arrow_array::{ArrayRef, StringArray};
+
+    use super::*;
+
+    #[test]
+    fn a_full_batch_can_be_repeated_in_small_pieces() {
+        let count = usize::try_from(BATCH_EVENTS_MAX).unwrap();
+        let texts = vec!["x".repeat(GATHERED_BYTES_MAX / count); count];
+        let column: ArrayRef = Arc::new(StringArray::from(texts));
+        let events = RecordBatch::try_from_iter([("text", column)]).unwrap();
+        let pieces = (0..count).step_by(10).map(|first| events.slice(first, 10)).collect();
+        let repeated = GatheredRows::Arrow(pieces, Bytes::new()).encoded().unwrap();
+        assert!(matches!(repeated, Rows::ArrowIpc(bytes) if bytes.len() <= BATCH_BYTES_MAX));
     }
 }

@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster_e2e::cluster::{Cluster, status};
-use cluster_e2e::node::Addresses;
+use cluster_e2e::node::{Addresses, binary};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::process::Command;
 
+use crate::limits::node_with;
 use crate::{node, skip};
 
 /// A Python that has the packages in `clients/requirements.txt`.
@@ -46,7 +47,7 @@ async fn run(script: &str, addresses: &[&str]) -> Result<()> {
         skip(&format!("{script}: no clients-venv with clients/requirements.txt"));
         return Ok(());
     };
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(script);
+    let path = Path::new(&std::env::var("CARGO_MANIFEST_DIR")?).join("clients").join(script);
     // To a file: a pipe stays open for as long as any process that the program started.
     let said = tempfile::NamedTempFile::new()?;
     let out: File = said.reopen()?;
@@ -112,6 +113,24 @@ async fn http() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn opentelemetry() -> Result<()> {
     with_cluster(async |at| run("otlp.py", &[&at.client, &at.http]).await).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn answers_end_at_their_limits_at_every_door() -> Result<()> {
+    let (node, _client) = node_with(&[("answer_rows", "20000"), ("answer_bytes", "1MB")]).await;
+    let at = node.addresses()?;
+    run("answers.py", &[&at.pg, &at.client, &at.http]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn health_and_reflection() -> Result<()> {
+    with_node(async |at| run("services.py", &[&at.client]).await).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_shell_at_a_terminal() -> Result<()> {
+    let program = binary()?;
+    with_node(async |at| run("shell.py", &[&program.to_string_lossy(), &at.client]).await).await
 }
 
 /// Debian's place for the driver (libpostgresql-jdbc-java).

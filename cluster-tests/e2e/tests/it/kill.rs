@@ -58,16 +58,18 @@ async fn a_query_is_killed_from_another_connection() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_node_can_be_told_to_kill_a_query() -> Result<()> {
+async fn any_node_shows_a_query_and_can_be_told_to_kill_it() -> Result<()> {
     let cluster = Cluster::start(2, &[]).await?;
-    let (told, runs) = (cluster.client(0).await?, cluster.client(1).await?);
-    let asks = cluster.client(1).await?;
+    let (told, asks) = (cluster.client(0).await?, cluster.client(1).await?);
     let long = tokio::spawn(async move { asks.query(LONG).await });
-    let id = tokio::time::timeout(WAIT_MAX, running(&runs, LONG)).await;
+    let id = tokio::time::timeout(WAIT_MAX, running(&told, LONG)).await;
     let id = id.context("the query is listed")??;
     told.query(&format!("KILL QUERY '{id}'")).await?;
     check_cancelled(long).await?;
     let again = told.query(&format!("KILL QUERY '{id}'")).await;
     assert_eq!(again.err().map(|status| status.code()), Some(Code::NotFound));
+    cluster.pause(1).await?;
+    let own = told.query("SELECT count(*) FROM system.queries").await?;
+    assert_eq!(own.single()?, 1, "a node that stands still is left out");
     Ok(())
 }

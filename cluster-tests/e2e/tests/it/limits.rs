@@ -50,7 +50,8 @@ async fn statements_end_at_their_limits() {
 #[tokio::test]
 async fn a_statement_spills_beyond_its_memory_and_fails_beyond_the_disk() {
     let memory = ("query_memory_bytes", "100MB");
-    let (_node, client) = node_with(&[memory]).await;
+    // On a slow machine it takes about as long as a statement may by default.
+    let (_node, client) = node_with(&[memory, ("query_timeout", "2m")]).await;
     assert_eq!(client.query(SORTED).await.unwrap().lines().unwrap(), ["200000010000000"]);
     let joined = "SELECT count(*) FROM range(20000000) a JOIN range(20000000) b USING (value)";
     refused(&client, joined, Code::ResourceExhausted, "query_memory_bytes").await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_e2e::client::Client;
-use cluster_e2e::cluster::Cluster;
+use cluster_e2e::cluster::{Cluster, status};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
@@ -74,6 +74,41 @@ async fn a_node_lost_amid_queries_leaves_right_answers_or_errors() {
         cluster.restart_dead().await.unwrap();
         wait_for(&mut outcomes, &Outcome::Right, many).await;
     }
+}
+
+/// The replica in the zone of who asks does the work, and is not the owner. So no election stands
+/// between its loss and the next question, which goes to it while it still counts as alive.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_replica_in_the_same_zone_works_and_the_owner_when_that_is_lost() {
+    let mut cluster = Cluster::start(0, &[]).await.unwrap();
+    for zone in ["a", "b", "c", "c"] {
+        let node = cluster.prepare(None).unwrap();
+        cluster.set(node, vec![("ALLUVIUM_LOCALITY".into(), format!("region=e,zone={zone}"))]);
+        cluster.join(node).await.unwrap();
+    }
+    let client = cluster.client(0).await.unwrap();
+    client.query(&CREATE.replace("partitions = 8", "partitions = 1")).await.unwrap();
+    client.query("INSERT INTO sent VALUES (3), (4)").await.unwrap();
+    let spread = status::poll(WAIT_MAX, async || {
+        Ok(match cluster.voters("sent").await?.get(&0).map(Vec::as_slice) {
+            Some([0, 1, 2]) => Some((2, 3)),
+            Some([0, 1, 3]) => Some((3, 2)),
+            _ => None,
+        })
+    });
+    let (near, asks) = spread.await.unwrap();
+    cluster.wait_replicated(WAIT_MAX).await.unwrap();
+    cluster.command(0, &["node", "drain", &cluster.name(near)]).await.unwrap();
+    let client = cluster.client(asks).await.unwrap();
+    let is_owned_far = async || {
+        let owners = cluster.wait_owned("sent", 1, WAIT_MAX).await?;
+        Ok((owners[&0] != near).then_some(()))
+    };
+    status::poll(WAIT_MAX, is_owned_far).await.unwrap();
+    assert_eq!(lines(&client, QUESTIONS[0]).await.unwrap(), ["2|7"]);
+    assert_eq!(worker(&cluster, &client).await, near);
+    cluster.kill(near).await.unwrap();
+    assert_eq!(lines(&client, QUESTIONS[0]).await.unwrap(), ["2|7"]);
 }
 
 /// Another node that the one of this client has do a part of its work.

@@ -182,9 +182,9 @@ pub trait Host: RoleHost + std::fmt::Debug + 'static {
         Ok(Vec::new())
     }
 
-    /// What `system.queries` shows: the queries that run on this node. A host without doors has
+    /// What `system.queries` shows: the queries that run in the cluster. A host without doors has
     /// none.
-    fn queries(&self) -> Vec<QueryRow> {
+    async fn queries(&self) -> Vec<QueryRow> {
         Vec::new()
     }
 

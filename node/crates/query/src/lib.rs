@@ -18,6 +18,7 @@
 //! clients of PostgreSQL look for), [`views`] (what is maintained and how it is read), [`print`]
 //! and [`wire`] (the forms of an answer), [`files`] (rows from files), [`access`] (who asks, and
 //! what they may touch).
+#![forbid(unsafe_code)]
 
 pub mod access;
 mod aggregates;

@@ -74,7 +74,8 @@ pub(crate) async fn table(
         // Texts of statements hold data.
         "queries" => {
             let shows_all = operates().is_ok();
-            queries(&kept(host.queries(), |row| shows_all || row.caller == *rights.caller()))
+            let rows = host.queries().await;
+            queries(&kept(rows, |row| shows_all || row.caller == *rights.caller()))
         }
         "users" => access::users(rights, false),
         "grants" => access::grants(rights, catalogue, &host.views()),

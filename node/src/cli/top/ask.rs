@@ -1,6 +1,6 @@
 //! Asks the nodes of a cluster, by the calls that `alluvium status` and `alluvium sql` use.
 //!
-//! What runs on a node, what it owns and how full its disk is, only that node knows. So each is
+//! What a node holds, what it owns and how full its disk is, only that node knows. So each is
 //! asked; one that cannot be reached from here is left out, and is tried again a little later.
 
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 //! Several nodes may speak of one partition, and not all have a replica. The one that is furthest
 //! counts: offsets only grow. A sum of which a part is not known is not known.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use alluvium_client::cluster::NodeInfo;
@@ -20,7 +20,12 @@ pub fn rows(kind: Kind, before: Option<&Reading>, now: &Reading) -> Vec<Row> {
         }
         Kind::Streams => streams(&Growth::between(before, now)),
         Kind::Views => views(before, now),
-        Kind::Queries => now.said().flat_map(|said| &said.queries).map(query).collect(),
+        Kind::Queries => {
+            // Each node tells of those of the others too.
+            let mut seen = BTreeSet::new();
+            let all = now.said().flat_map(|said| &said.queries);
+            all.filter(|said| seen.insert(&said.id)).map(query).collect()
+        }
     }
 }
 

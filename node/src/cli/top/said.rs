@@ -27,7 +27,7 @@ pub struct NodeSaid {
     pub partitions: Vec<PartitionSaid>,
     /// Views, a part for each partition.
     pub views: Vec<ViewSaid>,
-    /// Statements that run on it.
+    /// Statements that run on it, and on the nodes that answer it.
     pub queries: Vec<QuerySaid>,
 }
 

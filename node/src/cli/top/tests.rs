@@ -87,10 +87,10 @@ fn said(node_id: u64, end: u64) -> NodeSaid {
 }
 
 fn reading(at_ms: u64, ends: [u64; 2]) -> Reading {
-    let mut second = said(2, ends[1]);
-    second.queries = vec![query("2-7", 61_000)];
+    // Both tell of the one query.
+    let both = |said| NodeSaid { queries: vec![query("2-7", 61_000)], ..said };
     let at = Duration::from_millis(at_ms);
-    Reading { at, first: said(1, ends[0]), others: vec![second] }
+    Reading { at, first: both(said(1, ends[0])), others: vec![both(said(2, ends[1]))] }
 }
 
 fn query(id: &str, elapsed_ms: u64) -> QuerySaid {

@@ -1,6 +1,7 @@
 //! The calls of Flight SQL: statements, and what there is.
 
 use alluvium_query::{Described, DescribedRows};
+use arrow::array::{ArrayRef, Int32Array, StringArray};
 use arrow::datatypes::{DataType, Field, Schema};
 use arrow::record_batch::RecordBatch;
 use arrow_flight::flight_service_server::FlightService;
@@ -10,9 +11,9 @@ use arrow_flight::sql::{
     ActionClosePreparedStatementRequest, ActionCreatePreparedStatementRequest,
     ActionCreatePreparedStatementResult, CommandGetCatalogs, CommandGetDbSchemas,
     CommandGetPrimaryKeys, CommandGetSqlInfo, CommandGetTableTypes, CommandGetTables,
-    CommandPreparedStatementQuery, CommandPreparedStatementUpdate, CommandStatementIngest,
-    CommandStatementQuery, CommandStatementUpdate, DoPutPreparedStatementResult, ProstMessageExt,
-    SqlInfo, TicketStatementQuery,
+    CommandGetXdbcTypeInfo, CommandPreparedStatementQuery, CommandPreparedStatementUpdate,
+    CommandStatementIngest, CommandStatementQuery, CommandStatementUpdate,
+    DoPutPreparedStatementResult, ProstMessageExt, SqlInfo, TicketStatementQuery,
 };
 use arrow_flight::{Action, FlightDescriptor, FlightInfo, HandshakeRequest, HandshakeResponse};
 use arrow_flight::{Ticket, sql};
@@ -23,13 +24,16 @@ use std::sync::{Arc, LazyLock};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::types::TYPE_INFO;
 use super::{FlightSql, Rows, Statement, flight_info, internal, one_batch, run_status};
+use crate::grpc::view::{ViewDoor, ViewGroups};
 use crate::grpc::{asker, caller};
 use crate::sql::describe::describe;
 use crate::sql::run::{self, Asked, Asker, Door};
 
 const CATALOGUE: &str = "alluvium";
-const SCHEMAS: [&str; 2] = ["public", "system"];
+const PUBLIC: &str = "public";
+const SCHEMAS: [&str; 2] = [PUBLIC, "system"];
 const TABLE_TYPES: [&str; 4] = ["MATERIALIZED VIEW", "SYSTEM TABLE", "TABLE", "VIEW"];
 
 /// What there is, by schema and name.
@@ -61,7 +65,7 @@ fn ticket_of(command: &impl ProstMessageExt) -> Vec<u8> {
     command.as_any().encode_to_vec()
 }
 
-/// Keys there are none.
+/// The columns of a primary key, one row each.
 fn key_schema() -> Schema {
     let text = |name: &str, nullable: bool| Field::new(name, DataType::Utf8, nullable);
     Schema::new(vec![
@@ -75,6 +79,31 @@ fn key_schema() -> Schema {
 }
 
 impl FlightSql {
+    /// Only a materialized view has one, whose rows each follow from one group. Of what the caller
+    /// may not read, as much is said as of what is not there.
+    fn primary_key(
+        &self,
+        asker: &Asker,
+        command: &CommandGetPrimaryKeys,
+    ) -> Result<RecordBatch, Status> {
+        let CommandGetPrimaryKeys { catalog, db_schema, table } = command;
+        let is_seen = catalog.as_deref().is_none_or(|name| name == CATALOGUE)
+            && db_schema.as_deref().is_none_or(|name| name == PUBLIC)
+            && self.node.guard.rights(&asker.caller).sees(table);
+        let view = is_seen.then(|| self.node.door.groups(table).ok()).flatten();
+        let key = view.as_deref().map(ViewGroups::primary_key).unwrap_or_default();
+        let each = |text: &str| Arc::new(StringArray::from(vec![text; key.len()]));
+        let columns: Vec<ArrayRef> = vec![
+            each(CATALOGUE),
+            each(PUBLIC),
+            each(table),
+            Arc::new(StringArray::from_iter_values(&key)),
+            Arc::new(StringArray::new_null(key.len())),
+            Arc::new(Int32Array::from_iter_values((1..).zip(&key).map(|(place, _)| place))),
+        ];
+        RecordBatch::try_new(Arc::new(key_schema()), columns).map_err(internal)
+    }
+
     async fn tables(&self, asker: Asker, command: CommandGetTables) -> Result<RecordBatch, Status> {
         let include_schema = command.include_schema;
         let mut tables = command.into_builder();
@@ -113,8 +142,8 @@ type Handshakes = Pin<Box<dyn Stream<Item = Result<HandshakeResponse, Status>> +
 impl FlightSqlService for FlightSql {
     type FlightService = FlightSql;
 
-    /// Who gets here was let in. Who said a password is given a token to say instead. For a token
-    /// there is no other, which would last longer.
+    /// Who gets here was let in. Who said a password is given a token to say instead. There is
+    /// none for a token, which it would outlast, nor for a certificate, which may be taken back.
     async fn do_handshake(
         &self,
         request: Request<Streaming<HandshakeRequest>>,
@@ -122,9 +151,9 @@ impl FlightSqlService for FlightSql {
         let hello = HandshakeResponse { protocol_version: 0, payload: bytes::Bytes::new() };
         let mut response: Response<Handshakes> =
             Response::new(Box::pin(futures::stream::iter([Ok(hello)])));
-        let said = request.metadata().get("authorization");
-        let is_by_token = said.is_some_and(|said| said.as_bytes().starts_with(b"Bearer "));
-        let token = self.node.guard.give_token(&caller(&request)).filter(|_| !is_by_token);
+        let said = request.metadata().get("authorization").and_then(|said| said.to_str().ok());
+        let said = said.filter(|said| crate::access::is_password(said));
+        let token = said.and_then(|_| self.node.guard.give_token(&caller(&request)));
         if let Some(token) = token {
             let bearer: MetadataValue<Ascii> =
                 format!("Bearer {token}").parse().map_err(internal)?;
@@ -211,6 +240,15 @@ impl FlightSqlService for FlightSql {
         Ok(Response::new(flight_info(Some(schema), ticket, request.into_inner())?))
     }
 
+    async fn get_flight_info_xdbc_type_info(
+        &self,
+        query: CommandGetXdbcTypeInfo,
+        request: Request<FlightDescriptor>,
+    ) -> Result<Response<FlightInfo>, Status> {
+        let (schema, ticket) = (TYPE_INFO.schema(), ticket_of(&query));
+        Ok(Response::new(flight_info(Some(schema), ticket, request.into_inner())?))
+    }
+
     async fn do_get_statement(
         &self,
         ticket: TicketStatementQuery,
@@ -275,10 +313,18 @@ impl FlightSqlService for FlightSql {
 
     async fn do_get_primary_keys(
         &self,
-        _query: CommandGetPrimaryKeys,
+        query: CommandGetPrimaryKeys,
+        request: Request<Ticket>,
+    ) -> Result<Response<Rows>, Status> {
+        Ok(one_batch(self.primary_key(&asker(&request), &query)?))
+    }
+
+    async fn do_get_xdbc_type_info(
+        &self,
+        query: CommandGetXdbcTypeInfo,
         _request: Request<Ticket>,
     ) -> Result<Response<Rows>, Status> {
-        Ok(one_batch(RecordBatch::new_empty(Arc::new(key_schema()))))
+        Ok(one_batch(query.into_builder(&TYPE_INFO).build().map_err(internal)?))
     }
 
     async fn do_put_statement_update(

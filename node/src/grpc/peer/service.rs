@@ -294,12 +294,19 @@ impl Peer for PeerService {
         &self,
         request: Request<proto::StopQueryRequest>,
     ) -> Result<Response<proto::StopQueryResponse>, Status> {
-        let caller = caller(&request);
-        let request = request.into_inner();
-        let door = self.addressed(request.to.as_ref(), caller.as_ref())?;
-        sender::check_other(&door.cluster, sender_of(request.to.as_ref()))?;
-        let was_there = queries::stop(&self.standing.statements, &request);
+        let to = request.get_ref().to.as_ref();
+        let door = self.addressed(to, caller(&request).as_ref())?;
+        sender::check_other(&door.cluster, sender_of(to))?;
+        let was_there = queries::stop(&self.standing.statements, request.get_ref());
         Ok(Response::new(proto::StopQueryResponse { was_there }))
+    }
+
+    async fn list_queries(
+        &self,
+        request: Request<proto::ListQueriesRequest>,
+    ) -> Result<Response<proto::ListQueriesResponse>, Status> {
+        let door = self.addressed(request.get_ref().to.as_ref(), caller(&request).as_ref())?;
+        queries::list(&door.cluster, &self.standing.statements, request.get_ref())
     }
 
     type ReadViewStream = Answers<proto::ReadViewResponse>;

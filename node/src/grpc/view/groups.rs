@@ -190,6 +190,12 @@ impl ViewGroups {
         self.finish.rows(groups)
     }
 
+    /// The columns that tell its rows apart; none where it leaves one of them out.
+    pub fn primary_key(&self) -> Vec<&str> {
+        let names = self.keys.iter().map(|part| part.name.as_deref());
+        names.collect::<Option<_>>().unwrap_or_default()
+    }
+
     /// The name of a column that groups are told apart by and that the view leaves out.
     pub fn hidden_key(&self) -> Option<&str> {
         let hidden = self.keys.iter().find(|part| part.shown.is_none());

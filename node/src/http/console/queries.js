@@ -1,4 +1,4 @@
-// The statements that run on this node, whichever door they came in by, and an end to them.
+// The statements that run in the cluster, whichever door they came in by, and an end to them.
 
 import { MARK, ask, poll, rows } from "./api.js";
 import { badge, empty, fill, h, refill, section, table } from "./dom.js";
@@ -35,13 +35,13 @@ export function show(body, signal) {
 
 function showQueries(running, cancel) {
   if (running.length === 0) {
-    const text = "Statements that run on this node are listed here while they run, from every "
+    const text = "Statements that run on any node are listed here while they run, from every "
       + "door: gRPC, Flight SQL, the PostgreSQL protocol and HTTP. One that takes a while:";
     const sql = "SELECT count(*) FROM generate_series(1, 3000000) AS a(x), "
       + "generate_series(1, 1000) AS b(y) WHERE (x * y) % 7 = 3";
     return section("Running queries", null, empty("Nothing runs now", text, sql));
   }
-  return section("Running queries", `${running.length} on this node`, table("Running queries", [
+  return section("Running queries", `${running.length} running`, table("Running queries", [
     { name: "Statement", class: "statement", cell: (row) =>
       h("code", { title: row.statement }, row.statement) },
     { name: "State", cell: (row) => badge(row.state, row.state === "stopping" ? "warn" : "good") },

@@ -1,10 +1,13 @@
-//! What is written down reads back as it was, and is sent in turn.
+//! What is written down reads back as it was, is sent in turn, and keeps to its caller's quota.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use alluvium_core::codec::{Reader, Writer};
-use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
+use alluvium_core::ids::{Index, Offset, PartitionNumber, StreamId};
+use alluvium_core::meta::access::{AccessCommand, Quota};
+use alluvium_core::meta::{Meta, MetaCommand};
+use alluvium_core::replica::Machine;
 use arrow::array::{Array, ArrayRef, ListArray, RecordBatch, StringViewArray};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::concat_batches;
@@ -13,19 +16,26 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use datafusion::common::DFSchema;
 use datafusion::execution::SessionState;
-use datafusion::physical_plan::collect;
+use datafusion::physical_expr::PhysicalSortExpr;
+use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::metrics::Count;
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::{ExecutionPlan, collect};
+use futures::TryStreamExt;
 
 use super::expression::{self, Expression, Ground};
 use super::join::{Join, Part, Side, Taken};
+use super::step::{self, Going};
 use super::{
-    Bucket, DEPTH_MAX, ElsewhereExec, Errand, Functions, Order, Request, Source, exec, serve,
+    Bucket, DEPTH_MAX, ElsewhereExec, Errand, Functions, Order, Over, Request, Source, exec, serve,
 };
 use crate::access::Caller;
 use crate::cut::ElsewherePart;
+use crate::engine::Engine;
 use crate::error::SqlError;
-use crate::host::{Elsewhere, SentRows};
+use crate::host::{Elsewhere, Freshness, Host, SentRows};
 use crate::session::{self, EngineOptions};
+use crate::testing::MemHost;
 
 const WRITTEN: [&str; 21] = [
     "n",
@@ -212,4 +222,47 @@ async fn errands_of_a_thousand_partitions_are_sent_in_turn() {
     assert!(rows.is_empty());
     assert_eq!(nodes.all.load(Ordering::Relaxed), 1_000);
     assert_eq!(nodes.most.load(Ordering::Relaxed), exec::ASKED_MAX);
+}
+
+#[tokio::test]
+async fn an_errand_takes_no_more_memory_than_who_asks_may_have() {
+    let dir = tempfile::tempdir().unwrap();
+    let host = Arc::new(MemHost::new(dir.path()));
+    let options = EngineOptions::new(dir.path().join("temp"));
+    let engine = Engine::new(Arc::<MemHost>::clone(&host), options).unwrap();
+    let create = "CREATE STREAM s (n BIGINT) WITH (partitions = 1)";
+    for sql in [create, "INSERT INTO s SELECT value FROM range(1000)"] {
+        engine.run(sql, Freshness::Linearizable).await.unwrap().collect().await.unwrap();
+    }
+    let (name, quotas) = ("ann".into(), [(Quota::QueryMemory, Some(1_024))].into());
+    let ann = AccessCommand::CreateRole {
+        name,
+        login: false,
+        verifiers: None,
+        if_not_exists: false,
+        quotas,
+    };
+    let mut meta = Meta::default();
+    meta.apply(Index(1), &MetaCommand::Access(ann).encode()).unwrap();
+    host.keep_roles(Arc::clone(meta.access()));
+
+    // The first rows in an order are kept in memory, and cannot spill.
+    let (state, numbers) = (state(), Arc::new(schema().project(&[0]).unwrap()));
+    let mut errand = Errand::events(&numbers, Order::Any);
+    let order = [PhysicalSortExpr::new_default(plan(&state, "n"))].into();
+    let top = SortExec::new(order, Arc::new(EmptyExec::new(numbers))).with_fetch(Some(500));
+    let top: Arc<dyn ExecutionPlan> = Arc::new(top);
+    let Some(Going::Ahead(top)) = step::of(&top, &Functions::of(&state)) else {
+        panic!("it stays")
+    };
+    errand.steps.push(top);
+    let carry_out = async |caller| {
+        let sent = Request { errand: errand.clone(), caller, bucket: None }.encode();
+        let (stream, partition) = (Arc::clone(&host.catalogue()["s"]), PartitionNumber(0));
+        let over = Over { stream, partition, start: Offset::ZERO, end: Offset(1_000) };
+        engine.carry_out(Request::decode(&sent)?, over).await?.try_collect::<Vec<_>>().await
+    };
+    assert!(!carry_out(Caller::Everybody).await.unwrap().is_empty());
+    let refused = carry_out(Caller::Role("ann".into())).await.unwrap_err();
+    assert!(refused.to_string().contains("1024 bytes of memory"), "{refused}");
 }

@@ -6,6 +6,7 @@
 //! the real one. It is not durable, not replicated, and knows no producers.
 
 mod pins;
+mod roles;
 mod view_rows;
 mod views;
 
@@ -16,6 +17,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId};
+use alluvium_core::meta::access::Access;
 use alluvium_core::stream::{Frontier, Stream, StreamDefinition};
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewDefinition};
@@ -29,7 +31,6 @@ use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 
-use crate::access::host::RoleHost;
 use crate::engine::Engine;
 use crate::host::{
     Catalogue, ColumnStatistics, Elsewhere, Freshness, Host, HostError, PartitionPin, PartitionRow,
@@ -52,6 +53,7 @@ pub struct MemHost {
     compiler: OnceLock<ViewCompiler>,
     /// Reads what stands for events of other nodes.
     other: OnceLock<Engine>,
+    access: OnceLock<Arc<Access>>,
 }
 
 #[derive(Debug, Default)]
@@ -111,6 +113,7 @@ impl MemHost {
             streams: Mutex::default(),
             compiler: OnceLock::new(),
             other: OnceLock::new(),
+            access: OnceLock::new(),
         }
     }
 
@@ -306,8 +309,6 @@ fn edge(column: &ArrayRef, descending: bool) -> Option<ArrayRef> {
     let indices = sort_to_indices(column, Some(options), Some(1)).ok()?;
     take(column, &indices, None).ok()
 }
-
-impl RoleHost for MemHost {}
 
 #[async_trait]
 impl Host for MemHost {
