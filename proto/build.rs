@@ -1,4 +1,5 @@
 //! Compiles the protos without a protoc.
+#![forbid(unsafe_code)]
 
 use std::path::PathBuf;
 

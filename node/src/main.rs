@@ -1,4 +1,5 @@
 //! The program: reads what was typed and hands it on.
+#![forbid(unsafe_code)]
 
 use std::process::ExitCode;
 

@@ -2,6 +2,7 @@
 //!
 //! [`v1`] is public and stable: fields are added, never changed. [`peer::v1`] is spoken between
 //! nodes. [`opentelemetry`] is what OpenTelemetry publishes, version 1.10.
+#![forbid(unsafe_code)]
 
 /// What clients speak.
 #[allow(missing_docs, clippy::all)]

@@ -2,7 +2,7 @@
 //!
 //! Small on purpose: it must be built before anything else can be, so it depends on next to nothing
 //! and knows none of our crates. What a command does is in the module of its name.
-
+#![forbid(unsafe_code)]
 // Its whole purpose is to print; there is no log here.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 

@@ -14,6 +14,7 @@
 //! Not simulated: bytes on a real disk (the store's tests), real processes and sockets (the
 //! end-to-end tests). A disk that lied about its syncs and lost its power is replaced: Raft cannot
 //! bear a voter that forgets.
+#![forbid(unsafe_code)]
 
 pub mod agenda;
 pub mod chance;

@@ -1,4 +1,5 @@
 //! `sim`: runs seeds.
+#![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, clippy::print_stderr)] // A program that talks to a person.
 
 use std::ops::Range;

@@ -1,4 +1,5 @@
 //! Whole clusters: seeds of CI, the same trace twice, and mistakes made on purpose.
+#![forbid(unsafe_code)]
 #![allow(clippy::print_stdout)] // Seeds are shown when a test fails.
 
 use cluster_sim::{Keep, Scene, Twist, run, run_many};

@@ -253,7 +253,7 @@ async fn invite(dir: &Path, args: &TokenArgs) -> Result<(), CliError> {
     let listener = TcpListener::bind(args.listen).await;
     let listener = listener.map_err(|error| failed(format!("{}: {error}", args.listen)))?;
     let tell = |token: &str| {
-        say(&format!("for `alluvium start --name {name} --certs-dir DIR --join-token …`:"));
+        say(&format!("as ALLUVIUM_JOIN_TOKEN for `alluvium start --name {name} --certs-dir DIR`:"));
         // Who cannot read it cannot use it either.
         let _ = writeln!(std::io::stdout().lock(), "{token}");
     };

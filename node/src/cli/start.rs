@@ -1,12 +1,14 @@
 //! The flags of `alluvium start`: one for each key of [`crate::config::keys`], and `--config`.
 
+use std::fmt;
+
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
 use crate::config::keys::{CONFIG, KEYS, Key};
 use crate::config::{Config, ConfigError, Flags, Variables};
 
 /// What was typed after `start`.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct StartArgs {
     flags: Flags,
 }
@@ -15,6 +17,13 @@ impl StartArgs {
     /// What a node runs with: the file, the environment, and these flags.
     pub fn load(&self, variables: &Variables) -> Result<Config, ConfigError> {
         crate::config::load(&self.flags, variables)
+    }
+}
+
+/// Shows keys alone: a secret that was typed is still here until it is refused.
+impl fmt::Debug for StartArgs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("StartArgs").field(&self.flags.keys()).finish()
     }
 }
 

@@ -180,10 +180,15 @@ impl Given {
     fn join_token(&self) -> Result<Option<JoinToken>, ConfigError> {
         let token = self.parse("join_token", |text| Ok(Secret::new(text)))?;
         let Some(token) = token else { return Ok(None) };
+        let (_, origin) = self.values.get("join_token").expect("it was there above");
+        if *origin == Origin::Flag {
+            let reason = "every user of this machine can read arguments; put the token into \
+                          ALLUVIUM_JOIN_TOKEN, or as join_token into the file that --config names";
+            return Err(refuse("join_token", origin, "…", reason.to_owned()));
+        }
         if let Some(certs_dir) = self.parse("certs_dir", parse_path)? {
             return Ok(Some(JoinToken { token, certs_dir }));
         }
-        let (_, origin) = self.values.get("join_token").expect("it was there above");
         let reason = format!("{} is missing, which it needs", origin.spell("certs_dir"));
         Err(refuse("join_token", origin, "…", reason))
     }

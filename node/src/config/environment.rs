@@ -1,10 +1,11 @@
 //! What the program reads of its environment: `ALLUVIUM_…` variables and where a user's state goes.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::PathBuf;
 
 /// Variables of the environment, as text. Tests make their own.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct Variables(BTreeMap<String, String>);
 
 /// Variables that the client commands read and a node ignores.
@@ -54,6 +55,13 @@ impl Variables {
             (None, None) => return None,
         };
         Some(state.join("alluvium").join("history"))
+    }
+}
+
+/// Shows names alone: any value may be a secret.
+impl fmt::Debug for Variables {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Variables").field(&self.0.keys()).finish()
     }
 }
 

@@ -189,7 +189,8 @@ pub const KEYS: &[Key] = &[
         flag: "join-token",
         value_name: Some("TOKEN"),
         default: "",
-        help: "From `alluvium cert token`: fetches the certificates for certs_dir when it has none \
+        help: "From `alluvium cert token`: fetches the certificates for certs_dir when it has \
+               none. A secret: taken from the file or ALLUVIUM_JOIN_TOKEN, refused as a flag \
                [default: none]",
     },
     Key {

@@ -1,6 +1,11 @@
 //! Which word counts, and what is refused with what words.
 
+use alluvium_core::meta::access::Verifiers;
+use clap::Parser;
+
 use super::*;
+use crate::cli::Cli;
+use crate::tls::authority::Made;
 
 fn flags<const N: usize>(pairs: [(&'static str, &str); N]) -> Flags {
     pairs.into_iter().map(|(key, value)| (key, value.to_owned())).collect()
@@ -153,7 +158,10 @@ fn every_key_of_the_list_is_taken_from_every_place() {
         ("inject_view_panic", "v"),
     ];
     assert_eq!(said.len(), keys::KEYS.len(), "a key is not tried here");
-    assert_eq!(load(&flags(said), &Variables::default()).unwrap(), from_file);
+    let mut typed = flags(said);
+    let token = typed.remove("join_token").unwrap();
+    let secrets = Variables::from([("ALLUVIUM_JOIN_TOKEN", token.as_str())]);
+    assert_eq!(load(&typed, &secrets).unwrap(), from_file);
     let names = said.map(|(key, value)| (format!("ALLUVIUM_{}", key.to_uppercase()), value));
     let variables = Variables::from(names.each_ref().map(|(name, value)| (name.as_str(), *value)));
     assert_eq!(load(&Flags::new(), &variables).unwrap(), from_file);
@@ -266,12 +274,38 @@ fn seeds_are_read_in_any_order_and_checked() {
 }
 
 #[test]
-fn a_join_token_is_never_repeated() {
-    let alone = flag_refused("join_token", "secret");
-    assert_eq!(alone, "--join-token = \"…\": --certs-dir is missing, which it needs");
-    let both = flags([("join_token", "secret"), ("certs_dir", "/c")]);
-    let config = load(&both, &Variables::default()).unwrap();
-    assert!(!format!("{config:?}").contains("secret"), "{config:?}");
+fn a_join_token_is_no_argument_and_is_never_repeated() {
+    let typed = flags([("join_token", "secret"), ("certs_dir", "/c")]);
+    assert_eq!(
+        refused("", Variables::default(), typed),
+        "--join-token = \"…\": every user of this machine can read arguments; put the token into \
+         ALLUVIUM_JOIN_TOKEN, or as join_token into the file that --config names"
+    );
+    let alone = refused("", [("ALLUVIUM_JOIN_TOKEN", "secret")].into(), Flags::new());
+    assert_eq!(alone, "ALLUVIUM_JOIN_TOKEN = \"…\": ALLUVIUM_CERTS_DIR is missing, which it needs");
+}
+
+#[test]
+fn what_holds_a_secret_does_not_show_it() {
+    const SECRET: &str = "hunter2";
+    let variables = Variables::from([("ALLUVIUM_JOIN_TOKEN", SECRET)]);
+    let config = load(&flags([("certs_dir", "/c")]), &variables).unwrap();
+    assert_eq!(config.join_token.as_ref().map(|join| join.token.expose()), Some(SECRET));
+    let typed = Cli::try_parse_from(["alluvium", "start", "--join-token", SECRET]).unwrap();
+    let made = Made { certificate: String::new(), key: SECRET.into() };
+    let verifiers = Verifiers {
+        iterations: 4_096,
+        salt: vec![201; 16],
+        stored_key: [201; 32],
+        server_key: [201; 32],
+        argon2: SECRET.into(),
+    };
+    let holders: [&dyn fmt::Debug; 6] =
+        [&Secret::new(SECRET), &variables, &config, &typed, &made, &verifiers];
+    for holder in holders {
+        let shown = format!("{holder:?}");
+        assert!(!shown.contains(SECRET) && !shown.contains("201, 201"), "{shown}");
+    }
 }
 
 #[test]

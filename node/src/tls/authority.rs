@@ -3,6 +3,7 @@
 //! Gives back text; files are written by who asked. An authority is for one cluster: whoever has
 //! its key can make a node of it.
 
+use std::fmt;
 use std::net::IpAddr;
 
 use rcgen::string::Ia5String;
@@ -33,12 +34,18 @@ const CERTIFICATE_DAYS: i64 = 365;
 const BACKDATED: Duration = Duration::minutes(5);
 
 /// A certificate and its key, as text.
-#[derive(Debug)]
 pub struct Made {
     /// The certificate.
     pub certificate: String,
     /// Its key.
     pub key: String,
+}
+
+/// Shows no key.
+impl fmt::Debug for Made {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Made(…)")
+    }
 }
 
 /// The public half of a key that another machine has made and keeps.

@@ -242,12 +242,11 @@ mod tests {
     #[test]
     fn places_run_out_and_come_back() {
         let places = Arc::new(Places::default());
-        let mut held: Vec<Place> =
-            (0..CONNECTIONS_PER_HOST_MAX).map(|_| known(&places, FAR)).collect();
+        let mut held: Vec<Place> = (0..100).map(|_| known(&places, FAR)).collect();
         assert!(take(&places, FAR).is_none());
         assert!(take(&places, "::ffff:192.0.2.1").is_none(), "the same host, spelled differently");
         // This machine may have them all.
-        held.extend((CONNECTIONS_PER_HOST_MAX..CONNECTIONS_MAX).map(|_| known(&places, NEAR)));
+        held.extend((100..1_000).map(|_| known(&places, NEAR)));
         assert!(take(&places, NEAR).is_none());
         assert_eq!(turned_away(&places, Reason::Full), 3);
         held.swap_remove(0);

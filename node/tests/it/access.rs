@@ -1,5 +1,5 @@
 //! Who may do what, on a node whose callers have to say who they are. The table in
-//! `docs/SECURITY.md` is the test; the attempts in `escapes.txt` all have to fail.
+//! `docs/SECURITY.md` is the test.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -16,7 +16,8 @@ pub fn guarded(dir: &Path) -> Node {
     guarded_with(dir, &[])
 }
 
-fn guarded_with(dir: &Path, flags: &[&str]) -> Node {
+/// The same with further flags.
+pub fn guarded_with(dir: &Path, flags: &[&str]) -> Node {
     let file = dir.with_extension("password");
     std::fs::write(&file, format!("{ADMIN_PASSWORD}\n")).expect("write the password");
     let file = file.to_str().expect("a path is text");
@@ -73,7 +74,7 @@ fn base64(text: &str) -> String {
 }
 
 /// The streams, views and users that the table in the document speaks of.
-fn furnish(node: &Node) {
+pub fn furnish(node: &Node) {
     for statement in [
         "CREATE STREAM rides (id BIGINT, km DOUBLE)",
         "CREATE STREAM secret (id BIGINT)",
@@ -94,7 +95,8 @@ fn furnish(node: &Node) {
 
 /// The rows of a table in the document, as text.
 fn table(header: &str) -> Vec<Vec<String>> {
-    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/SECURITY.md");
+    // Tests run in the folder of their package.
+    let document = Path::new("../docs/SECURITY.md");
     let document = std::fs::read_to_string(document).expect("the document");
     let rows = document
         .lines()
@@ -245,6 +247,11 @@ fn passwords_policies_and_what_was_revoked() {
     assert!(count("SELECT count(*) AS c FROM best").1.contains("\"c\":2"));
     assert_eq!(count("CREATE VIEW mine AS SELECT * FROM rides").0, 403);
     admin("DROP POLICY p ON rides");
+    admin("CREATE POLICY p ON best TO reader USING (id = 2)");
+    let mut begun = [0; "HTTP/1.1 403".len()];
+    let mut changes = ask(&node, "GET /v1/views/best/changes", Some("reader"), "*/*", "");
+    changes.read_exact(&mut begun).expect("an answer");
+    assert_eq!(text(&begun), "HTTP/1.1 403", "changes are not filtered");
     admin("REVOKE SELECT ON rides FROM reader");
     assert_eq!(count("SELECT id FROM rides").0, 403);
     let (_, streams) = count("SHOW STREAMS");
@@ -354,48 +361,6 @@ fn nobody_takes_more_than_their_quota() {
     assert!(status == 429 && answer.contains("quota"), "{answer}");
     admin("ALTER USER writer SET (max_append_bytes_per_second = none)");
     assert_eq!(append().0, 200);
-}
-
-/// Each attempt is one line; `\n` stands for a line's end. None is answered, and none ends the
-/// node.
-#[test]
-fn nothing_escapes() {
-    let (_dir, path) = data_dir();
-    let node = guarded(&path);
-    furnish(&node);
-    let attempts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/escapes.txt");
-    let attempts = std::fs::read_to_string(attempts).expect("the attempts");
-    let attempts: Vec<String> = attempts
-        .lines()
-        .filter(|line| !line.is_empty() && !line.starts_with('#'))
-        .map(|line| line.replace("\\n", "\n"))
-        .collect();
-    assert!(200 <= attempts.len(), "{} attempts", attempts.len());
-    let deep = |open: &str, close: &str, depth: usize| {
-        format!("SELECT {}1{}", open.repeat(depth), close.repeat(depth))
-    };
-    let grown = [
-        deep("(", ")", 5_000),
-        deep("(SELECT ", ")", 500),
-        deep("NOT ", "", 20_000),
-        deep("- ", "", 20_000),
-        format!("SELECT {}", vec!["1"; 200_000].join("+")),
-        format!("SELECT '{}'", "x".repeat(1_100_000)),
-        format!("SELECT 1{}", " UNION SELECT 1".repeat(5_000)),
-    ];
-    let mut escaped = Vec::new();
-    for attempt in attempts.iter().chain(&grown) {
-        let (status, answer) = sql(&node, Some("reader"), attempt);
-        let shows = ["root:x:", "4711", "ami-id"].iter().any(|secret| answer.contains(secret));
-        if !(400..500).contains(&status) || shows {
-            let attempt: String = attempt.chars().take(100).collect();
-            let said: String =
-                answer.lines().last().unwrap_or_default().chars().take(200).collect();
-            escaped.push(format!("{attempt}: {status} {said}"));
-        }
-    }
-    assert!(escaped.is_empty(), "{}", escaped.join("\n"));
-    assert_eq!(sql(&node, Some("reader"), "SELECT 1").0, 200, "the node goes on");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ring::{digest, hmac, pbkdf2};
 
-use super::access::{ADMIN_PASSWORD, guarded, sql};
+use super::access::{ADMIN_PASSWORD, furnish, guarded, sql};
 use super::node::{Node, data_dir, text};
 
 const MECHANISM: &[u8] = b"SCRAM-SHA-256\0";
@@ -30,22 +30,26 @@ fn measured(said: &[u8], own: usize) -> Vec<u8> {
     [&length[..], said].concat()
 }
 
-fn prove(stream: &mut TcpStream, said: &[u8]) {
-    stream.write_all(&[&b"p"[..], &measured(said, 4)].concat()).expect("say it");
+fn say(stream: &mut TcpStream, kind: u8, said: &[u8]) {
+    stream.write_all(&[&[kind][..], &measured(said, 4)].concat()).expect("say it");
 }
 
 fn sign(key: &[u8], said: &[u8]) -> hmac::Tag {
     hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), said)
 }
 
-/// Begins a session, or says why it was not begun.
 fn log_in(node: &Node, user: &str, password: &str) -> Result<(), String> {
+    session(node, user, password).map(drop)
+}
+
+/// Begins a session, or says why it was not begun.
+fn session(node: &Node, user: &str, password: &str) -> Result<TcpStream, String> {
     let mut stream = TcpStream::connect(node.address("pg")).expect("connect");
     let asked = format!("\0\x03\0\0user\0{user}\0\0");
     stream.write_all(&measured(asked.as_bytes(), 4)).expect("ask");
     let (kind, mechanisms) = heard(&mut stream);
     assert!(kind == 'R' && mechanisms[4..].starts_with(MECHANISM), "{}", text(&mechanisms));
-    prove(&mut stream, &[MECHANISM, &measured(b"n,,n=,r=abc", 0)].concat());
+    say(&mut stream, b'p', &[MECHANISM, &measured(b"n,,n=,r=abc", 0)].concat());
     let (_, first) = heard(&mut stream);
     let first = text(&first[4..]);
     let parts: Vec<&str> = first.split(',').map(|part| &part[2..]).collect();
@@ -62,7 +66,7 @@ fn log_in(node: &Node, user: &str, password: &str) -> Result<(), String> {
     let signature = sign(stored_key.as_ref(), signed.as_bytes());
     let (key, mask): (&[u8], &[u8]) = (client_key.as_ref(), signature.as_ref());
     let proof: Vec<u8> = key.iter().zip(mask).map(|(key, mask)| key ^ mask).collect();
-    prove(&mut stream, format!("{last},p={}", BASE64.encode(proof)).as_bytes());
+    say(&mut stream, b'p', format!("{last},p={}", BASE64.encode(proof)).as_bytes());
     let (kind, said) = heard(&mut stream);
     if kind == 'E' {
         return Err(text(&said));
@@ -72,7 +76,8 @@ fn log_in(node: &Node, user: &str, password: &str) -> Result<(), String> {
     let signature = sign(server_key.as_ref(), signed.as_bytes());
     assert_eq!(text(&said[4..]), format!("v={}", BASE64.encode(signature)));
     assert_eq!(heard(&mut stream), ('R', vec![0; 4]));
-    Ok(())
+    while heard(&mut stream).0 != 'Z' {}
+    Ok(stream)
 }
 
 #[test]
@@ -103,4 +108,32 @@ fn a_password_lets_in_at_each_door_until_it_is_changed() {
     assert_eq!(log_in(&node, "ann", "crayon"), Ok(()));
     admin("ALTER USER ann NOLOGIN");
     assert!(log_in(&node, "ann", "crayon").is_err());
+}
+
+#[test]
+fn rows_are_copied_by_who_may_append() {
+    let (_dir, path) = data_dir();
+    let node = guarded(&path);
+    furnish(&node);
+    for (user, table, expected) in [
+        ("reader", "rides", "42501"),
+        ("operators_user", "rides", "42501"),
+        ("writer", "secret", "42501"),
+        ("writer", "missing", "42501"),
+        ("admin", "audit", "42501"),
+        ("writer", "rides", "COPY 1"),
+        ("admin", "secret", "COPY 1"),
+    ] {
+        let password = if user == "admin" { ADMIN_PASSWORD } else { user };
+        let mut stream = session(&node, user, password).expect(user);
+        say(&mut stream, b'Q', format!("COPY {table} (id) FROM STDIN\0").as_bytes());
+        let (kind, mut said) = heard(&mut stream);
+        assert_eq!(kind == 'G', expected == "COPY 1", "{user} into {table}: {}", text(&said));
+        if kind == 'G' {
+            say(&mut stream, b'd', b"3\n");
+            say(&mut stream, b'c', b"");
+            said = heard(&mut stream).1;
+        }
+        assert!(text(&said).contains(expected), "{user} into {table}: {}", text(&said));
+    }
 }

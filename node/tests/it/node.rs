@@ -21,6 +21,8 @@ pub fn alluvium() -> Command {
 pub struct Node {
     child: Child,
     ready: serde_json::Value,
+    /// What it logged until it was ready.
+    pub log: String,
 }
 
 impl Node {
@@ -65,7 +67,7 @@ impl Node {
         // The rest is read so that the node never waits for its own log.
         std::thread::spawn(move || lines.map_while(Result::ok).for_each(drop));
         let ready = std::fs::read_to_string(&ready_file).expect("the ready file is written first");
-        Node { child, ready: serde_json::from_str(&ready).expect("the ready file is JSON") }
+        Node { child, ready: serde_json::from_str(&ready).expect("the ready file is JSON"), log }
     }
 
     /// One address of the ready file.

@@ -18,6 +18,20 @@ fn the_ready_file_names_addresses_that_answer() {
 }
 
 #[test]
+fn a_listener_that_nothing_encrypts_is_warned_of() {
+    const WARNING: &str = "insecure: nothing encrypts what goes through peer_listen,";
+    for (peer_listen, is_warned) in [("0.0.0.0:0", true), ("127.0.0.1:0", false)] {
+        let (_dir, data) = data_dir();
+        let flags = ["--insecure", "--advertise", "127.0.0.1"];
+        let node = Node::start_at(peer_listen, &data, &flags, &[]);
+        let is_logged = node.log.lines().any(|it| it.contains("WARN") && it.contains(WARNING));
+        assert_eq!(is_logged, is_warned, "{}", node.log);
+        let status = text(&node.client(&["status"]).stdout);
+        assert_eq!(status.contains(WARNING), is_warned, "{status}");
+    }
+}
+
+#[test]
 fn programs_get_one_object_of_every_command() {
     let (dir, data) = data_dir();
     let node = Node::start(&data);

@@ -10,8 +10,12 @@ use std::time::{Duration, Instant};
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use tokio_rustls::rustls::version::{TLS12, TLS13};
+use tokio_rustls::rustls::{
+    ClientConfig, ClientConnection, RootCertStore, StreamOwned, SupportedProtocolVersion,
+};
 
+use crate::access::guarded_with;
 use crate::node::{Node, alluvium, data_dir, text};
 
 /// A node that reads its files again has done so by then.
@@ -40,10 +44,18 @@ fn start(data: &Path, certs: &Path, name: &str) -> Node {
 }
 
 fn config(certs: &Path, user: Option<&str>) -> Arc<ClientConfig> {
+    config_of(&[&TLS13, &TLS12], certs, user)
+}
+
+fn config_of(
+    versions: &[&'static SupportedProtocolVersion],
+    certs: &Path,
+    user: Option<&str>,
+) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(certs.join("ca.crt")).unwrap()).unwrap();
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
+        .with_protocol_versions(versions)
         .unwrap()
         .with_root_certificates(roots);
     Arc::new(match user {
@@ -79,6 +91,19 @@ fn livez(stream: &mut Encrypted) -> std::io::Result<String> {
 
 fn http(node: &Node, config: &Arc<ClientConfig>) -> Encrypted {
     encrypt(TcpStream::connect(node.address("http")).unwrap(), config.clone())
+}
+
+/// Begins a session of the PostgreSQL protocol; whether it was let in without a password.
+fn is_let_in(node: &Node, config: &ClientConfig, user: &str) -> std::io::Result<bool> {
+    let mut config = config.clone();
+    config.alpn_protocols = vec![b"postgresql".to_vec()];
+    let mut stream = encrypt(TcpStream::connect(node.address("pg"))?, Arc::new(config));
+    let asked = format!("\0\x03\0\0user\0{user}\0\0");
+    let length = u32::try_from(4 + asked.len()).unwrap().to_be_bytes();
+    stream.write_all(&[&length, asked.as_bytes()].concat())?;
+    let mut answer = [0; 9];
+    stream.read_exact(&mut answer)?;
+    Ok(answer == *b"R\0\0\0\x08\0\0\0\0")
 }
 
 /// Repeats until it is so.
@@ -186,12 +211,29 @@ fn the_postgresql_protocol_is_encrypted_or_refused() {
 }
 
 #[test]
+fn over_the_postgresql_protocol_a_certificate_is_for_its_own_user() {
+    let (dir, data) = data_dir();
+    let certs = certificates(dir.path(), "n1");
+    cert(&certs, &["client", "admin"]);
+    let node = guarded_with(&data, &["--name", "n1", "--certs-dir", certs.to_str().unwrap()]);
+    for (shown, user, expected) in [
+        (Some("client.admin"), "admin", true),
+        (Some("client.ann"), "admin", false),
+        (Some("client.ann"), "ann", false),
+        (None, "admin", false),
+    ] {
+        let found = is_let_in(&node, &config(&certs, shown), user).unwrap();
+        assert_eq!(found, expected, "{user} with {shown:?}");
+    }
+}
+
+#[test]
 fn the_port_for_nodes_is_for_nodes() {
     let (dir, data) = data_dir();
     let certs = certificates(dir.path(), "n1");
     let node = start(&data, &certs, "n1");
-    let greet = |user: Option<&str>| {
-        let mut config = ClientConfig::clone(&config(&certs, user));
+    let greet = |version, user: Option<&str>| {
+        let mut config = ClientConfig::clone(&config_of(&[version], &certs, user));
         config.alpn_protocols = vec![b"h2".to_vec()];
         let stream = TcpStream::connect(node.address("peer")).unwrap();
         let mut stream = encrypt(stream, Arc::new(config));
@@ -201,9 +243,12 @@ fn the_port_for_nodes_is_for_nodes() {
         stream.read_exact(&mut header).map(|()| header[3])
     };
     const SETTINGS: u8 = 4;
-    assert_eq!(greet(Some("node")).unwrap(), SETTINGS);
-    assert!(greet(None).is_err(), "without a certificate");
-    assert!(greet(Some("client.ann")).is_err(), "with that of a user");
+    assert_eq!(greet(&TLS13, Some("node")).unwrap(), SETTINGS);
+    assert!(greet(&TLS13, None).is_err(), "without a certificate");
+    assert!(greet(&TLS13, Some("client.ann")).is_err(), "with that of a user");
+    let old = greet(&TLS12, Some("node")).unwrap_err().to_string();
+    assert!(old.contains("ProtocolVersion"), "{old}");
+    livez(&mut http(&node, &config_of(&[&TLS12], &certs, None))).expect("clients may speak it");
 }
 
 #[test]
@@ -242,6 +287,7 @@ fn a_revoked_certificate_ends_what_is_open_and_opens_nothing() {
     let (mut open, mut kept) = (http(&node, &ann), http(&node, &ben));
     livez(&mut open).unwrap();
     livez(&mut kept).unwrap();
+    assert!(is_let_in(&node, &ann, "ann").unwrap());
     let revoked = certs.join("client.ann.crt");
     cert(&certs, &["revoke", revoked.to_str().unwrap()]);
     node.hang_up();
@@ -250,6 +296,8 @@ fn a_revoked_certificate_ends_what_is_open_and_opens_nothing() {
         let mut stream = encrypt(TcpStream::connect(node.address(place)).unwrap(), ann.clone());
         assert!(livez(&mut stream).is_err(), "{place}");
     }
+    assert!(is_let_in(&node, &ann, "ann").is_err(), "pg");
+    assert!(is_let_in(&node, &ben, "ben").unwrap());
     livez(&mut kept).unwrap();
     livez(&mut http(&node, &ben)).unwrap();
     livez(&mut http(&node, &config(&certs, None))).unwrap();
@@ -293,8 +341,9 @@ fn a_new_machine_joins_by_a_token_that_is_good_once() {
     let own = dir.path().join("certs-n2");
     let flags = ["--name", "n2", "--certs-dir", own.to_str().unwrap()];
     let flags = [&flags[..], &["--seeds", first.address("peer")]].concat();
-    let join = [&flags[..], &["--join-token", token.trim()]].concat();
-    let second = Node::start_with(&dir.path().join("n2"), &join);
+    let variables = [("ALLUVIUM_JOIN_TOKEN", token.trim())];
+    let join = || Node::start_at("127.0.0.1:0", &dir.path().join("n2"), &flags, &variables);
+    let second = join();
     assert!(inviting.wait().unwrap().success());
     let nodes = |node: &Node| {
         let ca = certs.join("ca.crt");
@@ -305,10 +354,11 @@ fn a_new_machine_joins_by_a_token_that_is_good_once() {
     until("both are in one cluster", || nodes(&second) == "nodes\n2\n");
     // A node that has its certificate asks for none, whatever it is started with.
     assert_eq!(second.terminate(), Some(0));
-    drop(Node::start_with(&dir.path().join("n2"), &join));
+    drop(join());
     let other = dir.path().join("certs-n3");
     let late = alluvium()
-        .args(["start", "--name", "n2", "--join-token", token.trim(), "--certs-dir"])
+        .envs(variables)
+        .args(["start", "--name", "n2", "--certs-dir"])
         .arg(&other)
         .arg("--data-dir")
         .arg(dir.path().join("n3"))

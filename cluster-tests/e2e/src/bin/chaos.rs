@@ -3,6 +3,7 @@
 //! `chaos clouds`: three clouds far from each other, one of which is cut off; `chaos hostile`: a
 //! thousand connections that mean harm.
 //! Prints one line a round and a result.
+#![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, reason = "a program prints its result")]
 
 use std::path::PathBuf;

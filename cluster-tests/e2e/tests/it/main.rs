@@ -3,8 +3,10 @@
 //! One binary, because each would link anew. Every test starts its own nodes on free ports or
 //! addresses. A test that the machine does not allow (mounting, tracing) says so on stderr as
 //! `skipped: …` and passes; `xtask test` counts these lines.
+#![forbid(unsafe_code)]
 #![allow(clippy::print_stderr, reason = "tests print seeds and why they were skipped")]
 
+mod access;
 mod as_of;
 mod backup;
 mod backup_cloud;

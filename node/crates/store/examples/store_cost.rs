@@ -5,6 +5,7 @@
 //!
 //! Ends by itself after about twenty seconds. With a Parquet file, its columns take the place of
 //! the made-up access log.
+#![forbid(unsafe_code)]
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -4,6 +4,7 @@
 //! every second or two. Nothing is stored. Not a benchmark of the node: it shows what the fold
 //! itself leaves room for. The bars are 5 million events a second for a thousand groups and one
 //! million a second for a million groups.
+#![forbid(unsafe_code)]
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

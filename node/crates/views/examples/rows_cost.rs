@@ -2,6 +2,7 @@
 //!
 //! The rows are those of an access log, ten columns, about 200 bytes as JSON. Not a benchmark of
 //! the node: it shows which step to look at first.
+#![forbid(unsafe_code)]
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};

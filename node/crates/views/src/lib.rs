@@ -8,6 +8,7 @@
 //! [`decimal`] and [`pieces`] are short cuts for joins, groups, arithmetic and patterns in SQL.
 //!
 //! Everything here is a function of its arguments: no files, sockets, clocks or threads.
+#![forbid(unsafe_code)]
 
 pub mod aggregate;
 mod bytes_column;

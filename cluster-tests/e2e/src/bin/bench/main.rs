@@ -3,6 +3,7 @@
 //!
 //! The load client runs on the same cores as the node and its CPU time is named. Every load is
 //! bounded by a number of rows or seconds. Nothing here is a test: figures are for people.
+#![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a program prints its result")]
 
 mod answers;

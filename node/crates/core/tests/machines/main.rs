@@ -1,4 +1,5 @@
 //! Golden scripts and random tests of the state machines.
+#![forbid(unsafe_code)]
 
 mod access;
 mod catalogue;

@@ -32,6 +32,7 @@
 //! status                    every replica in one line
 //! trace on|off              also show messages and writes
 //! ```
+#![forbid(unsafe_code)]
 
 mod alone;
 mod behind;

@@ -1,4 +1,5 @@
 //! The SQL engine over a host in memory whose segments are real Parquet files.
+#![forbid(unsafe_code)]
 
 mod access;
 mod aggregates;

@@ -4,6 +4,7 @@
 //! them over the same rows (`slt/duckdb.py`); here the engine answers them, with the events in the
 //! tail, in segments, in both, and partly on another node. All files run; what differs is listed at
 //! the end.
+#![forbid(unsafe_code)]
 
 mod database;
 mod feed;

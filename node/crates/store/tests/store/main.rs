@@ -1,5 +1,6 @@
 //! The store against a real disk: restarts, crashes between two steps, merging, retention, damage,
 //! snapshots from node to node, and what views keep.
+#![forbid(unsafe_code)]
 
 mod crash;
 mod damage;
