@@ -54,7 +54,7 @@ async fn a_call_that_is_dropped_loses_and_doubles_nothing() {
 async fn large_events_make_smaller_batches() {
     let node = FakeNode::default();
     let mut producer = producer(&node).await;
-    let event = format!("{{\"text\":\"{}\"}}", "x".repeat(1 << 20));
+    let event = format!("{{\"text\":\"{}\"}}", "x".repeat(600 << 10));
     for _ in 0..5 {
         producer.append_json(&event).await.unwrap();
     }
