@@ -4,11 +4,14 @@
 //! has the sequence the client says, each after it the next. The same call sent again is recognised
 //! batch by batch.
 
+use std::panic::AssertUnwindSafe;
+
 use alluvium_core::ids::Sequence;
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::partition::Stamp;
 use alluvium_query::Parameter;
 use alluvium_views::{columns, rows};
+use arrow::record_batch::RecordBatch;
 use arrow_flight::FlightData;
 use arrow_flight::decode::FlightRecordBatchStream;
 use arrow_flight::error::FlightError;
@@ -39,7 +42,7 @@ const SEQUENCE: &str = "sequence";
 /// it, and what they ask for may be more memory than there is.
 pub(in crate::grpc) fn batches(
     stream: impl Stream<Item = Result<FlightData, Status>> + Send + 'static,
-) -> FlightRecordBatchStream {
+) -> impl Stream<Item = Result<RecordBatch, FlightError>> + Send + Unpin {
     let mut messages = rows::LooseMessages::default();
     let data = stream.map(move |data| {
         let checked = data.and_then(|data| {
@@ -49,7 +52,13 @@ pub(in crate::grpc) fn batches(
         });
         checked.map_err(|status| FlightError::Tonic(Box::new(status)))
     });
-    FlightRecordBatchStream::new_from_flight_data(data)
+    // Decoding panics where the keys of a dictionary end amid a key, for one.
+    let decoded = AssertUnwindSafe(FlightRecordBatchStream::new_from_flight_data(data));
+    decoded.catch_unwind().map(|batch| {
+        batch.unwrap_or_else(|_panic| {
+            Err(Status::invalid_argument("a message is not a batch of Arrow IPC").into())
+        })
+    })
 }
 
 impl FlightSql {
