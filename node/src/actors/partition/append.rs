@@ -109,6 +109,10 @@ const ENTRIES_IN_FLIGHT_MAX: usize = 32;
 /// and before the links.
 const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 
+/// Small appends of so many bytes together need not wait for the one entry before them. They do
+/// wait for two: a busy partition gains more by joining them.
+const SECOND_ENTRY_BYTES_MIN: usize = 16 << 10;
+
 /// Small appends joined into one entry: enough to share the cost of an entry, few enough that
 /// joining them does not hold up the partition.
 const JOINED_PARTS_MAX: usize = 512;
@@ -172,14 +176,21 @@ impl Appends {
         self.in_flight.remove(&request).or_else(|| self.followed.remove(&request))
     }
 
-    /// Small appends wait for others to join them, but not once a large one has come: none can join
-    /// across it, and parts of about that size would go two at a sync.
+    /// Whether what waits goes now, all of it. While entries are under way small appends wait for
+    /// others to join them, but not once a large one has come: none can join across it, and parts
+    /// of about that size would go two at a sync, fewer than come.
+    fn is_due(&self) -> bool {
+        let waiting = || self.pending.iter().take(JOINED_PARTS_MAX);
+        let bytes = || waiting().map(|append| append.bytes).sum::<usize>();
+        self.in_flight.is_empty()
+            || self.in_flight.len() == 1 && SECOND_ENTRY_BYTES_MIN <= bytes()
+            || waiting().any(|append| append.payload.is_some())
+    }
+
+    /// Whether something waits, and the way to disk has room for it.
     fn may_propose(&self) -> bool {
-        let ends = [self.pending.front(), self.pending.back()];
-        let is_large = ends.into_iter().flatten().any(|append| append.payload.is_some());
-        let in_flight_max = if is_large { ENTRIES_IN_FLIGHT_MAX } else { 1 };
         !self.pending.is_empty()
-            && self.in_flight.len() < in_flight_max
+            && self.in_flight.len() < ENTRIES_IN_FLIGHT_MAX
             && self.in_flight.values().map(|entry| entry.bytes).sum::<usize>() < IN_FLIGHT_BYTES_MAX
     }
 
@@ -237,7 +248,8 @@ impl PartitionActor {
             }
             return;
         }
-        while self.appends.may_propose() {
+        let is_due = self.appends.is_due();
+        while is_due && self.appends.may_propose() {
             let taken = self.appends.take_entry();
             self.propose_entry(taken, ctx);
         }
@@ -405,15 +417,30 @@ mod tests {
     }
 
     #[test]
-    fn a_small_append_holds_up_no_large_one() {
-        let mut appends = Appends::default();
-        appends.in_flight.extend((1..=4).map(|request| (RequestId(request), in_flight(1))));
-        appends.pending.push_back(append(1));
-        assert!(!appends.may_propose());
-        appends.pending.push_back(Append { payload: Some(Bytes::new()), ..append(1) });
-        assert!(appends.may_propose());
-        appends.in_flight.insert(RequestId(5), in_flight(IN_FLIGHT_BYTES_MAX));
-        assert!(!appends.may_propose());
+    fn small_appends_wait_for_others_but_hold_up_no_large_one() {
+        // `s` is small, `h` half of what is worth a second entry, `L` large.
+        let part = |kind| match kind {
+            's' => append(1),
+            'h' => append(SECOND_ENTRY_BYTES_MIN / 2),
+            _ => Append { payload: Some(Bytes::new()), ..append(1) },
+        };
+        for (entries, pending, is_due) in [
+            (0, "s", true),
+            (1, "sss", false),
+            (1, "hs", false),
+            (1, "hsh", true),
+            (2, "hhhh", false),
+            (4, "sL", true),
+            (4, "sLs", true),
+        ] {
+            let mut appends = Appends::default();
+            appends.in_flight.extend((0..entries).map(|it| (RequestId(it), in_flight(1))));
+            appends.pending.extend(pending.chars().map(part));
+            assert_eq!(appends.is_due(), is_due, "{pending} behind {entries} entries");
+            assert!(appends.may_propose());
+            appends.in_flight.insert(RequestId(9), in_flight(IN_FLIGHT_BYTES_MAX));
+            assert!(!appends.may_propose());
+        }
     }
 
     #[test]
