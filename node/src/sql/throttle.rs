@@ -3,7 +3,8 @@
 //! Their threads give way to appends in any case. But an append goes through several threads and
 //! the disk, and where no core is ever idle it waits at each step. One idle core is too little
 //! for that, so on a small machine they also rest for as long as they have computed, and longer
-//! once they seem to have run away.
+//! once they seem to have run away. They compute in short turns: whoever finds a core taken may
+//! have to wait for the end of one.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -33,20 +34,26 @@ const QUIET: Duration = Duration::from_millis(100);
 /// A machine with fewer cores is small.
 const CORES_MIN: usize = 4;
 
-/// Shorter rests are added up: timers are no finer.
-const REST_MIN: Duration = Duration::from_millis(2);
+/// The runtime's timers are no finer. Shorter rests are taken by the thread itself.
+const TIMER_MIN: Duration = Duration::from_millis(2);
 
-/// The runtime interrupts a task after 128 steps, which in the engine are batches: 5 ms and more,
-/// longer than an append takes. So many of them are spent before a turn begins.
-const STEPS_SPENT: usize = 120;
+/// About how long a turn shall be: a small part of what an append takes.
+const TURN: Duration = Duration::from_micros(250);
+
+/// The runtime interrupts a task after so many steps, which in the engine are batches: 5 ms and
+/// more. Those that a turn shall not have are spent before it begins.
+const STEPS_MAX: usize = 128;
+
+/// Steps of the first turn of a task.
+const STEPS_FIRST: usize = 8;
 
 /// See the module.
 #[derive(Debug)]
 pub struct Throttle {
     /// One is held for as long as a task computes without waiting.
     turns: Arc<Semaphore>,
-    /// Rest that is still to be taken, on a small machine.
-    owed: Option<Mutex<Duration>>,
+    /// Whether the machine is.
+    is_small: bool,
     metrics: Arc<Metrics>,
     /// Events applied at the last look, and since when they are so many.
     seen: Mutex<Option<(u64, Stopwatch)>>,
@@ -74,8 +81,7 @@ impl Throttle {
     pub fn new(cores: usize, metrics: Arc<Metrics>) -> Throttle {
         INHERIT.install();
         let turns = Arc::new(Semaphore::new(cores.div_ceil(2)));
-        let owed = (cores < CORES_MIN).then(Mutex::default);
-        Throttle { turns, owed, metrics, seen: Mutex::default(), long: LONG }
+        Throttle { turns, is_small: cores < CORES_MIN, metrics, seen: Mutex::default(), long: LONG }
     }
 
     /// Runs a statement, or an errand, with all tasks that the engine begins for it.
@@ -83,13 +89,15 @@ impl Throttle {
         Statement { throttle: Arc::clone(self), age: Stopwatch::start() }.run(work)
     }
 
-    /// A turn is free again; on a small machine, for so much more rest.
+    /// A turn is free again; on a small machine, after so much rest.
     fn end(&self, turn: OwnedSemaphorePermit, rest: Duration) {
-        let Some(mut owed) = self.owed.as_ref().map(Mutex::lock) else { return };
-        *owed += rest;
-        if REST_MIN <= *owed {
-            let rest = tokio::time::sleep(std::mem::take(&mut *owed));
-            tokio::spawn(rest.map(|()| drop(turn)));
+        if !self.is_small {
+            return;
+        }
+        if rest < TIMER_MIN {
+            std::thread::sleep(rest);
+        } else {
+            tokio::spawn(tokio::time::sleep(rest).map(|()| drop(turn)));
         }
     }
 
@@ -104,7 +112,7 @@ impl Statement {
     async fn run<F: Future>(self, work: F) -> F::Output {
         let mut work = pin!(STATEMENT.scope(self.clone(), work));
         let Statement { throttle, age } = &self;
-        let mut waiting = None;
+        let (mut waiting, mut steps) = (None, STEPS_FIRST);
         poll_fn(|cx| {
             if waiting.is_none() && throttle.long <= age.elapsed() && throttle.events_come_in() {
                 waiting = Some(Box::pin(Arc::clone(&throttle.turns).acquire_owned()));
@@ -112,19 +120,31 @@ impl Statement {
             let Some(turn) = &mut waiting else { return work.as_mut().poll(cx) };
             let turn = ready!(turn.as_mut().poll(cx)).expect("nobody closes it");
             waiting = None;
-            shorten_turn(cx);
+            shorten_turn(cx, steps);
             let watch = Stopwatch::start();
             let polled = work.as_mut().poll(cx);
+            let took = watch.elapsed();
+            steps = next_steps(steps, took);
             let rests = if age.elapsed() < RUNAWAY { 1 } else { RUNAWAY_RESTS };
-            throttle.end(turn, watch.elapsed() * rests);
+            throttle.end(turn, took * rests);
             polled
         })
         .await
     }
 }
 
-fn shorten_turn(cx: &mut Context<'_>) {
-    for _ in 0..STEPS_SPENT {
+/// Steps of the turn after one that took so long. Operators that read each other take a step each
+/// before any of them computes: with too few a turn does nothing, is short, and the next has more.
+fn next_steps(steps: usize, took: Duration) -> usize {
+    match took {
+        took if TURN < took => steps.div_ceil(2),
+        took if took < TURN / 2 => STEPS_MAX.min(2 * steps),
+        _ => steps,
+    }
+}
+
+fn shorten_turn(cx: &mut Context<'_>, steps: usize) {
+    for _ in steps..STEPS_MAX {
         let Poll::Ready(step) = coop::poll_proceed(cx) else { return };
         step.made_progress();
     }
@@ -137,16 +157,47 @@ mod tests {
     use super::*;
 
     fn throttle(long: Duration) -> Arc<Throttle> {
-        Arc::new(Throttle { long, owed: None, ..Throttle::new(2, Arc::default()) })
+        Arc::new(Throttle { long, is_small: false, ..Throttle::new(2, Arc::default()) })
     }
 
     #[tokio::test]
-    async fn on_a_small_machine_short_turns_add_up_to_a_rest() {
+    async fn on_a_small_machine_nobody_has_a_turn_during_a_rest() {
         let throttle = Throttle::new(2, Arc::default());
-        for free in [1, 0, 1] {
-            throttle.end(Arc::clone(&throttle.turns).acquire_owned().await.unwrap(), REST_MIN / 2);
-            assert_eq!(throttle.turns.available_permits(), free);
+        let turn = || Arc::clone(&throttle.turns).try_acquire_owned();
+        let watch = Stopwatch::start();
+        throttle.end(turn().unwrap(), TIMER_MIN / 2);
+        assert!(TIMER_MIN / 2 <= watch.elapsed());
+        throttle.end(turn().unwrap(), TIMER_MIN);
+        assert!(turn().is_err());
+        drop(throttle.turns.acquire().await.unwrap());
+    }
+
+    #[test]
+    fn turns_come_to_be_about_as_long_as_they_shall() {
+        for (step_micros, expected) in [(1, STEPS_MAX), (10, 16), (100, 2), (5_000, 1)] {
+            let took = |steps| Duration::from_micros(step_micros * steps as u64);
+            let steps = (0..10).fold(STEPS_FIRST, |steps, _| next_steps(steps, took(steps)));
+            assert_eq!(steps, expected, "steps of {step_micros} µs");
         }
+    }
+
+    /// As a cross join of many tables does.
+    #[tokio::test]
+    async fn what_needs_more_steps_at_once_than_a_turn_has_gets_them() {
+        let nested = poll_fn(|cx| {
+            let mut steps = Vec::new();
+            while steps.len() < 5 * STEPS_FIRST {
+                steps.push(ready!(coop::poll_proceed(cx)));
+            }
+            Poll::Ready(())
+        });
+        let throttle = throttle(Duration::ZERO);
+        let ends = tokio::spawn(throttle.run(nested));
+        for _ in 0..1_000 {
+            throttle.metrics.append_applied(1);
+            tokio::task::yield_now().await;
+        }
+        assert!(ends.is_finished());
     }
 
     /// The runtime does not promise how many steps a task has.
