@@ -69,24 +69,31 @@ impl ElsewherePartition {
     }
 
     /// Those that hold it, as the cluster is now: first who holds most beside it, and among equals
-    /// as [`near_first`] has them.
+    /// as [`holders`] has them.
     fn nodes(&self) -> Vec<NodeId> {
-        let cluster = self.handle.peers.cluster();
-        let owner = self.handle.owner().filter(|owner| *owner != cluster.me());
-        let others = cluster.candidates(self.handle.group).into_iter();
-        let mut nodes = Vec::from_iter(owner);
-        nodes.extend(others.filter(|node| Some(*node) != owner));
-        let (known, alive) = (cluster.known(), cluster.alive());
-        if let Some(me) = known.members.get(&cluster.me())
-            && let Some(placement) = known.placements.get(&self.handle.group)
-        {
-            let live = placement.replicas.iter().filter(|node| alive.contains(node));
-            let live = live.filter_map(|node| Some((*node, &known.members.get(node)?.locality)));
-            near_first(&mut nodes, &me.locality, &live.collect());
-        }
+        let mut nodes = holders(&self.handle);
         nodes.sort_by_cached_key(|node| Reverse(self.held_by(*node)));
         nodes
     }
+}
+
+/// The other nodes that hold a partition, in the order in which they are asked for what any replica
+/// has: those in this node's zone, then the owner, then the rest.
+pub(super) fn holders(handle: &PartitionHandle) -> Vec<NodeId> {
+    let cluster = handle.peers.cluster();
+    let owner = handle.owner().filter(|owner| *owner != cluster.me());
+    let others = cluster.candidates(handle.group).into_iter();
+    let mut nodes = Vec::from_iter(owner);
+    nodes.extend(others.filter(|node| Some(*node) != owner));
+    let (known, alive) = (cluster.known(), cluster.alive());
+    if let Some(me) = known.members.get(&cluster.me())
+        && let Some(placement) = known.placements.get(&handle.group)
+    {
+        let live = placement.replicas.iter().filter(|node| alive.contains(node));
+        let live = live.filter_map(|node| Some((*node, &known.members.get(node)?.locality)));
+        near_first(&mut nodes, &me.locality, &live.collect());
+    }
+    nodes
 }
 
 /// Puts those of the live replicas first that stand where this node does: rows that leave a zone

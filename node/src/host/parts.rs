@@ -3,13 +3,14 @@
 
 use std::sync::Arc;
 
-use alluvium_core::ids::{NodeId, Offset, PartitionNumber, ViewId};
+use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_query::host::{Freshness, HostError, ViewPartition};
 use alluvium_views::fold::{Changes, Definition, Keys, Merge};
 use arrow::record_batch::RecordBatch;
 
+use super::elsewhere::holders;
 use super::pin::{asked_of, cut_of};
 use super::{MOVED_TRIES_MAX, MOVED_WAIT, read_error};
 use crate::actors::partition::{LAG_MAX, PartitionHandle, ReadError};
@@ -149,7 +150,7 @@ async fn end(
     }
 }
 
-/// Asks one of the nodes that hold a partition, the owner first.
+/// Asks one of the nodes that hold a partition, the nearest first.
 pub(super) async fn ask_there(
     handle: &PartitionHandle,
     view: ViewId,
@@ -157,13 +158,9 @@ pub(super) async fn ask_there(
     ask: ViewAsk,
 ) -> Result<RemoteView, PartError> {
     let (peers, group) = (&handle.peers, handle.group);
-    let cluster = peers.cluster();
-    let owner = cluster.owner(group);
-    let others = cluster.candidates(group).into_iter().filter(|node| Some(*node) != owner);
-    let nodes: Vec<NodeId> = owner.into_iter().chain(others).collect();
     let question = ViewQuestion { group, view, at_least, ask };
     let mut reason = "no node is known that holds it".to_owned();
-    for node in nodes.into_iter().filter(|node| *node != cluster.me()) {
+    for node in holders(handle) {
         // In a box of its own: every part that is read has a place for this, and few ask.
         match Box::pin(peers.read_view(node, &question)).await {
             Ok(found) => return Ok(found),

@@ -102,7 +102,20 @@ async fn pin_elsewhere(
     handle: &Arc<PartitionHandle>,
     freshness: &Freshness,
 ) -> Result<PartitionPin, PinError> {
-    let ends = handle.ends_elsewhere().await?;
+    let known = match freshness {
+        // Where retention moves the start, the owner alone knows where it is by now.
+        Freshness::MaxStaleness(staleness) if served.stream.definition.retention.is_none() => {
+            handle.recency.elsewhere_within(Moment::now(), *staleness)
+        }
+        Freshness::MaxStaleness(_)
+        | Freshness::Linearizable
+        | Freshness::AtLeast(_)
+        | Freshness::AsOf(_) => None,
+    };
+    let ends = match known {
+        Some(ends) => ends,
+        None => handle.ends_elsewhere().await?,
+    };
     if !ends.takes_errands {
         return pin_sent(served, handle, freshness).await;
     }

@@ -108,3 +108,35 @@ async fn what_may_be_old_is_answered_by_a_node_that_reaches_nobody() {
     let said = cluster.command(2, &words).await.unwrap();
     assert!(said.lines().any(|line| line == "3"), "{said}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_may_be_old_is_answered_by_the_last_replica_for_a_node_that_has_none() {
+    let mut cluster = Cluster::start(4, &[]).await.unwrap();
+    let client = cluster.client(0).await.unwrap();
+    client.query("CREATE STREAM seen (n BIGINT) WITH (partitions = 1)").await.unwrap();
+    client.query("CREATE MATERIALIZED VIEW sums AS SELECT sum(n) AS n FROM seen").await.unwrap();
+    client.query("INSERT INTO seen VALUES (1), (2), (3)").await.unwrap();
+    cluster.wait_replicated(WAIT_MAX).await.unwrap();
+    let owner = cluster.wait_owned("seen", 1, WAIT_MAX).await.unwrap()[&0];
+    let holders = cluster.voters("seen").await.unwrap().remove(&0).unwrap();
+    let asked = cluster.running().find(|node| !holders.contains(node)).unwrap();
+    let last = *holders.iter().find(|node| **node != owner).unwrap();
+    let questions = ["SELECT sum(n) FROM seen WHERE 0 < n", "SELECT n FROM sums"];
+    for node in [last, asked] {
+        let client = cluster.client(node).await.unwrap();
+        for sql in questions {
+            assert_eq!(client.query(sql).await.unwrap().single().unwrap(), 6);
+        }
+    }
+    for node in holders.into_iter().filter(|node| *node != last) {
+        cluster.kill(node).await.unwrap();
+    }
+
+    let client = cluster.client(asked).await.unwrap();
+    let within = async |sql, ms| client.query_fresh(sql, Some(Freshness::MaxStalenessMs(ms))).await;
+    for sql in questions {
+        assert_eq!(within(sql, 600_000).await.unwrap().single().unwrap(), 6);
+    }
+    let refused = within(questions[0], 0).await.unwrap_err();
+    assert_eq!(refused.code(), Code::Unavailable, "{refused}");
+}

@@ -41,14 +41,11 @@ impl PartitionHandle {
     pub(super) async fn ask_owner(&self, question: Question) -> Result<Answer, ReadError> {
         let asked = Moment::now();
         let answer = self.look_for_answer(question).await?;
-        let end = match &answer {
-            Answer::View(view) => Some(view.end),
-            Answer::Frontier(ends) => Some(ends.end),
-            Answer::Rows(rows) => Some(rows.end),
-            Answer::Fenced(_) | Answer::Sealed(_) => None,
-        };
-        if let Some(end) = end {
-            self.recency.heard(asked, end);
+        match &answer {
+            Answer::View(view) => self.recency.heard(asked, view.end),
+            Answer::Frontier(ends) => self.recency.heard_elsewhere(asked, *ends),
+            Answer::Rows(rows) => self.recency.heard(asked, rows.end),
+            Answer::Fenced(_) | Answer::Sealed(_) => {}
         }
         Ok(answer)
     }

@@ -1,7 +1,8 @@
-//! How old what this node's replica shows may be, without asking anybody.
+//! How old what a replica shows may be, without asking anybody.
 //!
 //! A question may allow its answer to be a little old. Then the owner need not be asked, if this
-//! node knows that its own replica lacks nothing but what is newer than that.
+//! node knows that a replica lacks nothing but what is newer than that: its own, or where it has
+//! none, the nearest.
 //!
 //! **Claim.** Let [`Recency::end_within`] give `end` at the moment `now` for a staleness `d`. A
 //! view that holds everything before `end` holds every event that was acknowledged before
@@ -27,34 +28,62 @@ use alluvium_core::ids::Offset;
 use parking_lot::Mutex;
 
 use crate::clock::Moment;
+use crate::grpc::peer::RemoteEnds;
 
 /// What the owner answered last. See the module.
 #[derive(Debug, Default)]
 pub struct Recency {
-    heard: Mutex<Option<Heard>>,
+    end: Latest<Offset>,
+    /// Of the answers that other nodes gave.
+    elsewhere: Latest<RemoteEnds>,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Heard {
-    asked: Moment,
-    end: Offset,
+/// The answer to the question that began last, and when that was.
+#[derive(Debug)]
+struct Latest<T>(Mutex<Option<(Moment, T)>>);
+
+impl<T> Default for Latest<T> {
+    fn default() -> Latest<T> {
+        Latest(Mutex::new(None))
+    }
+}
+
+impl<T: Copy> Latest<T> {
+    fn heard(&self, asked: Moment, answer: T) {
+        let mut latest = self.0.lock();
+        // Answers may overtake each other. Both are true, and the later question says more.
+        if latest.is_none_or(|(before, _)| before.steady <= asked.steady) {
+            *latest = Some((asked, answer));
+        }
+    }
+
+    fn within(&self, now: Moment, staleness: Duration) -> Option<T> {
+        let (asked, answer) = (*self.0.lock())?;
+        (now.since(asked) <= staleness).then_some(answer)
+    }
 }
 
 impl Recency {
     /// A question that began at `asked` was answered: everything acknowledged before it lies before
     /// `end`.
     pub fn heard(&self, asked: Moment, end: Offset) {
-        let mut heard = self.heard.lock();
-        // Answers may overtake each other. Both are true, and the later question says more.
-        if heard.is_none_or(|known| known.asked.steady <= asked.steady) {
-            *heard = Some(Heard { asked, end });
-        }
+        self.end.heard(asked, end);
+    }
+
+    /// The same where another node has answered.
+    pub fn heard_elsewhere(&self, asked: Moment, ends: RemoteEnds) {
+        self.end.heard(asked, ends.end);
+        self.elsewhere.heard(asked, ends);
     }
 
     /// How far a view must go to be at most so old at `now`; nothing where that is not known.
     pub fn end_within(&self, now: Moment, staleness: Duration) -> Option<Offset> {
-        let known = (*self.heard.lock())?;
-        (now.since(known.asked) <= staleness).then_some(known.end)
+        self.end.within(now, staleness)
+    }
+
+    /// The same with all that it takes to have another node read the events.
+    pub fn elsewhere_within(&self, now: Moment, staleness: Duration) -> Option<RemoteEnds> {
+        self.elsewhere.within(now, staleness)
     }
 }
 
