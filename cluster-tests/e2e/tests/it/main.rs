@@ -33,6 +33,7 @@ mod lost_worker;
 mod members;
 mod owners;
 mod producers;
+mod sealing;
 mod single;
 mod stop;
 mod survive;

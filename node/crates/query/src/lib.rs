@@ -53,6 +53,7 @@ mod listing;
 mod literals;
 mod namesakes;
 mod nearest;
+mod order;
 mod output;
 mod parameters;
 pub mod pg_catalog;

@@ -29,6 +29,7 @@ use crate::error::SqlError;
 use crate::functions;
 use crate::intervals;
 use crate::literals::Literals;
+use crate::order::OrderGoesToSegments;
 use crate::pg_catalog;
 use crate::runtime_filter::FilterByJoinKeys;
 use crate::segments::store_url;
@@ -147,7 +148,9 @@ fn physical_rules(
 ) -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let mut rules = PhysicalOptimizer::new().rules;
     let place = rules.iter().position(|rule| rule.name() == EnsureCooperative::new().name());
-    rules.insert(place.expect("the engine has this rule"), Arc::new(AggregateBeforeJoin));
+    let place = place.expect("the engine has this rule");
+    rules.insert(place, Arc::new(OrderGoesToSegments));
+    rules.insert(place, Arc::new(AggregateBeforeJoin));
     rules.push(Arc::new(FilterByJoinKeys));
     rules.push(Arc::new(TakeShortcuts));
     rules.push(Arc::new(MatchTextsOnce));
