@@ -142,7 +142,7 @@ async fn no_append_is_refused_while_partitions_are_handed_over() -> anyhow::Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_tell_of_snapshots_elections_commits_and_lag() -> anyhow::Result<()> {
+async fn metrics_and_tables_tell_of_moves_snapshots_elections_and_lag() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(1, &[("ALLUVIUM_SEGMENT_BYTES", "65536")]).await?;
     let rises = async |cluster: &Cluster, node: usize, name: &str| {
         let http = &cluster.addresses(node).http;
@@ -155,13 +155,21 @@ async fn metrics_tell_of_snapshots_elections_commits_and_lag() -> anyhow::Result
     client.query(insert).await?;
     rises(&cluster, 0, "alluvium_commit_latency_seconds_count").await?;
     rises(&cluster, 0, "alluvium_segments_cut").await?;
+    let comes_to_say = async |sql: &str| {
+        let look = async || Ok((0 < client.query(sql).await?.single()?).then_some(()));
+        status::poll(WAIT_MAX, look).await.map_err(|error| error.context(sql.to_owned()))
+    };
     cluster.add(None).await?;
-    cluster.add(None).await?;
+    let moving = "SELECT count(*) FROM system.moves WHERE stream = 's' AND wanted LIKE '%3%' AND \
+                  replicas NOT LIKE '%3%'";
+    tokio::try_join!(cluster.add(None), comes_to_say(moving))?;
     rises(&cluster, 2, "alluvium_snapshot_bytes_total").await?;
     rises(&cluster, 2, "alluvium_elections_won_total").await?;
     cluster.wait_balanced("s", 6, &[0, 1, 2], WAIT_MAX).await?;
     cluster.wait_replicated(WAIT_MAX).await?;
+    comes_to_say("SELECT 1 - count(*) FROM system.moves").await?;
     cluster.kill(2).await?;
     client.query(insert).await?;
+    comes_to_say("SELECT count(*) FROM system.partitions WHERE owner = 1 AND 0 < lag").await?;
     rises(&cluster, 0, "alluvium_replica_lag_entries").await
 }

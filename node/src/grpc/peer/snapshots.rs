@@ -4,7 +4,7 @@
 //! meanwhile; one that nobody reads for a while is let go, and its reader opens another.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -173,9 +173,14 @@ impl Snapshots {
         let (chunks, received) = mpsc::channel(CHUNKS_IN_FLIGHT);
         let snapshots = self.clone();
         tokio::task::spawn_blocking(move || {
-            if let Err(status) = send(&snapshots, id, &snapshot, segment, offset, &chunks) {
+            let give = |chunk| {
+                snapshots.used(id);
+                chunks.blocking_send(Ok(chunk)).is_ok()
+            };
+            let file = snapshot.open(segment).map_err(io::Error::other);
+            if let Err(error) = file.and_then(|file| send(file, offset, BYTES_PER_SECOND, give)) {
                 // A reader that left needs no reason.
-                let _ = chunks.blocking_send(Err(status));
+                let _ = chunks.blocking_send(Err(Status::data_loss(error.to_string())));
             }
         });
         Ok(received)
@@ -191,39 +196,26 @@ async fn look_after(snapshots: Weak<Snapshots>, id: u64) {
     }
 }
 
-/// Sends a file, not faster than one reader may have it.
+/// Gives a file from a place on, at a rate, for as long as `give` says that somebody reads.
 fn send(
-    snapshots: &Snapshots,
-    id: u64,
-    snapshot: &GroupSnapshot,
-    segment: SegmentId,
-    offset: u64,
-    chunks: &mpsc::Sender<Result<proto::SnapshotChunk, Status>>,
-) -> Result<(), Status> {
-    let damaged = |error: String| Status::data_loss(error);
-    let mut file = snapshot.open(segment).map_err(|error| damaged(error.to_string()))?;
-    file.seek(SeekFrom::Start(offset)).map_err(|error| damaged(error.to_string()))?;
-    let watch = Stopwatch::start();
-    let (mut offset, mut sent) = (offset, 0_u64);
+    mut file: impl Read + Seek,
+    first: u64,
+    bytes_per_second: u64,
+    mut give: impl FnMut(proto::SnapshotChunk) -> bool,
+) -> io::Result<()> {
+    file.seek(SeekFrom::Start(first))?;
+    let (watch, mut offset) = (Stopwatch::start(), first);
     loop {
         let mut data = vec![0; CHUNK_BYTES];
-        let count = file.read(&mut data).map_err(|error| damaged(error.to_string()))?;
-        if count == 0 {
-            return Ok(());
-        }
+        let count = file.read(&mut data)?;
         data.truncate(count);
         let crc = crc32fast::hash(&data);
-        let chunk = proto::SnapshotChunk { offset, data: data.into(), crc };
-        if chunks.blocking_send(Ok(chunk)).is_err() {
+        if count == 0 || !give(proto::SnapshotChunk { offset, data: data.into(), crc }) {
             return Ok(());
         }
-        snapshots.used(id);
         offset += count as u64;
-        sent += count as u64;
-        let due = Duration::from_millis(sent.saturating_mul(1_000) / BYTES_PER_SECOND);
-        if let Some(early) = due.checked_sub(watch.elapsed()) {
-            std::thread::sleep(early);
-        }
+        let due = Duration::from_millis((offset - first).saturating_mul(1_000) / bytes_per_second);
+        std::thread::sleep(due.saturating_sub(watch.elapsed()));
     }
 }
 
@@ -232,6 +224,26 @@ mod tests {
     use super::*;
 
     const REPLICA: Purpose = Purpose::Replica;
+
+    #[test]
+    fn a_file_is_given_from_where_its_reader_left_off_and_no_faster_than_it_may() {
+        let file: Vec<u8> = (0..3 * CHUNK_BYTES + 5).map(|place| (place % 251) as u8).collect();
+        let (mut taken, watch) = (Vec::new(), Stopwatch::start());
+        for chunks_max in [1, usize::MAX] {
+            let (first, mut chunks) = (taken.len() as u64, 0);
+            let give = |chunk: proto::SnapshotChunk| {
+                assert_eq!(chunk.offset, taken.len() as u64);
+                assert_eq!(chunk.crc, crc32fast::hash(&chunk.data));
+                taken.extend_from_slice(&chunk.data);
+                chunks += 1;
+                chunks < chunks_max
+            };
+            send(io::Cursor::new(&file), first, 10 * CHUNK_BYTES as u64, give).unwrap();
+            assert_eq!(chunks, chunks_max.min(3));
+        }
+        assert!(taken == file, "other bytes came");
+        assert!(Duration::from_millis(200) <= watch.elapsed(), "two chunks at ten a second");
+    }
 
     #[test]
     fn who_reads_keeps_its_place_and_who_is_done_gives_it_up() {
