@@ -129,3 +129,27 @@ pub fn load_average() -> String {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split_whitespace().next().unwrap_or_default().to_owned()
 }
+
+/// Processor time of the machine since it started, in the kernel's ticks.
+#[derive(Clone, Copy, Debug)]
+pub struct Ticks {
+    all: u64,
+    /// In which a virtual machine wanted to run, and its host ran something else.
+    stolen: u64,
+}
+
+impl Ticks {
+    /// As of now.
+    pub fn now() -> Ticks {
+        let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
+        let fields = stat.split_whitespace().skip(1).take(8);
+        let ticks: Vec<u64> = fields.map_while(|field| field.parse().ok()).collect();
+        Ticks { all: ticks.iter().sum(), stolen: ticks.get(7).copied().unwrap_or(0) }
+    }
+
+    /// How much of the time since then was stolen, in hundredths.
+    pub fn stolen_percent(self) -> f64 {
+        let now = Ticks::now();
+        100.0 * (now.stolen - self.stolen) as f64 / (now.all - self.all).max(1) as f64
+    }
+}

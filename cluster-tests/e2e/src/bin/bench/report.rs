@@ -1,18 +1,19 @@
 //! Prints a table with what is needed to run it again.
 
-use cluster_e2e::measure;
+use cluster_e2e::measure::{self, Ticks};
 
 /// A Markdown table.
 pub struct Table {
     title: String,
     head: Vec<&'static str>,
     rows: Vec<Vec<String>>,
+    begun: Ticks,
 }
 
 impl Table {
     /// An empty table.
     pub fn new(title: impl Into<String>, head: &[&'static str]) -> Table {
-        Table { title: title.into(), head: head.to_vec(), rows: Vec::new() }
+        Table { title: title.into(), head: head.to_vec(), rows: Vec::new(), begun: Ticks::now() }
     }
 
     /// Adds a row; it is also said at once on stderr, because benchmarks take their time.
@@ -26,11 +27,12 @@ impl Table {
         let arguments: Vec<String> = std::env::args().skip(1).collect();
         println!("\n### {}\n", self.title);
         println!(
-            "`cargo xtask bench {}`, {}; {}; load average {}.\n",
+            "`cargo xtask bench {}`, {}; {}; load average {}; stolen by the host {:.1} %.\n",
             arguments.join(" "),
             measure::today(),
             measure::machine(),
-            measure::load_average()
+            measure::load_average(),
+            self.begun.stolen_percent()
         );
         println!("| {} |", self.head.join(" | "));
         println!("|{}", "---|".repeat(self.head.len()));

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use cluster_e2e::events::Events;
-use cluster_e2e::measure::Latencies;
+use cluster_e2e::measure::{Latencies, median};
 use cluster_e2e::node::{Node, NodeOptions};
 use tonic::Code;
 
@@ -12,6 +12,22 @@ use crate::report::{Table, rate};
 
 /// Takes every core, for hours.
 const RUNAWAY: &str = "SELECT sum(a.value * b.value % 7) FROM range(3000000) a, range(3000000) b";
+
+/// One stall of the disk decides the p99 of a whole run, on whichever side it falls. So the p99 of
+/// each window of this length is taken too, and their median: the query is there in all of them.
+const WINDOW_SECONDS: u64 = 5;
+
+const HEAD: [&str; 9] = [
+    "run",
+    "alone, p50 ms",
+    "p99",
+    "p99 of the median window",
+    "beside a cross join, p50 ms",
+    "p99",
+    "p99 of the median window",
+    "ratio of p99",
+    "of median windows",
+];
 
 /// Acks beside a cross join.
 #[derive(clap::Args)]
@@ -29,7 +45,7 @@ pub struct RunawayOptions {
 
 /// `bench runaway`.
 pub async fn run(options: &RunawayOptions) -> Result<()> {
-    let timeout = format!("{}s", options.seconds);
+    let timeout = format!("{}s", options.seconds.next_multiple_of(WINDOW_SECONDS));
     let node = Node::start(NodeOptions::default().set("ALLUVIUM_QUERY_TIMEOUT", timeout)).await?;
     let (client, asker) = (node.client().await?, node.client().await?);
     client.query(&load::create_stream("events", 4)).await?;
@@ -38,26 +54,56 @@ pub async fn run(options: &RunawayOptions) -> Result<()> {
     // Until its memory is not new any more.
     load(2.0 * options.rate, 15).await?;
     let title = format!("Acks of batches of {BATCH_ROWS} at {}", rate(options.rate as u64, 1.0));
-    let head =
-        ["run", "alone, p50 ms", "p99", "beside a cross join, p50 ms", "p99", "ratio of p99"];
-    let mut table = Table::new(title, &head);
-    let (mut all_alone, mut all_beside) = (Latencies::default(), Latencies::default());
+    let mut table = Table::new(title, &HEAD);
+    let acks = async || {
+        let mut acks = Acks::default();
+        for _ in 0..options.seconds.div_ceil(WINDOW_SECONDS) {
+            acks.add_window(load(options.rate, WINDOW_SECONDS).await?);
+        }
+        anyhow::Ok(acks)
+    };
+    let (mut all_alone, mut all_beside) = (Acks::default(), Acks::default());
     for run in 1..=options.repeat {
-        let mut alone = load(options.rate, options.seconds).await?;
-        let (acks, ended) = tokio::join!(load(options.rate, options.seconds), asker.query(RUNAWAY));
+        let mut alone = acks().await?;
+        let (beside, ended) = tokio::join!(acks(), asker.query(RUNAWAY));
         ensure!(ended.is_err_and(|it| it.code() == Code::DeadlineExceeded), "it was not cut");
-        let mut acks = acks?;
-        table.row(row(run.to_string(), &mut alone, &mut acks));
+        let mut beside = beside?;
+        table.row(row(run.to_string(), &mut alone, &mut beside));
         all_alone.append(alone);
-        all_beside.append(acks);
+        all_beside.append(beside);
     }
     table.row(row("all".into(), &mut all_alone, &mut all_beside));
     table.print();
     Ok(())
 }
 
-fn row(run: String, alone: &mut Latencies, beside: &mut Latencies) -> Vec<String> {
-    let [alone, beside] = [alone, beside].map(|acks| [0.5, 0.99].map(|at| acks.quantile_ms(at)));
-    let figures = [alone[0], alone[1], beside[0], beside[1], beside[1] / alone[1]];
+/// Latencies of windows that follow each other.
+#[derive(Default)]
+struct Acks {
+    all: Latencies,
+    /// The p99 of each window, in milliseconds.
+    windows: Vec<f64>,
+}
+
+impl Acks {
+    fn add_window(&mut self, mut window: Latencies) {
+        self.windows.push(window.quantile_ms(0.99));
+        self.all.append(window);
+    }
+
+    fn append(&mut self, other: Acks) {
+        self.windows.extend(other.windows);
+        self.all.append(other.all);
+    }
+
+    fn figures(&mut self) -> [f64; 3] {
+        [self.all.quantile_ms(0.5), self.all.quantile_ms(0.99), median(&self.windows)]
+    }
+}
+
+fn row(run: String, alone: &mut Acks, beside: &mut Acks) -> Vec<String> {
+    let [alone, beside] = [alone, beside].map(Acks::figures);
+    let ratios = [beside[1] / alone[1], beside[2] / alone[2]];
+    let figures = alone.into_iter().chain(beside).chain(ratios);
     [run].into_iter().chain(figures.map(|figure| format!("{figure:.2}"))).collect()
 }

@@ -1,5 +1,6 @@
 //! How long partitions pause in a rolling restart.
 
+use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -8,13 +9,17 @@ use cluster_e2e::measure::Latencies;
 use cluster_e2e::rolling;
 
 use super::ClusterOptions;
+use crate::bare_log;
 use crate::report::Table;
 
 pub async fn run(options: &ClusterOptions) -> Result<()> {
     let mut cluster = Cluster::start_on_loopback(3, &[]).await?;
-    let pauses = rolling::restart_each(&mut cluster, options.restarts).await?;
-    let head = ["while a node", "restarts", "longest wait for an ack, median ms", "most"];
+    let head = ["while a node", "times", "longest wait for an ack, median ms", "most"];
     let mut table = Table::new("A rolling restart of three nodes", &head);
+    let (goes_on, ended) = mpsc::channel();
+    let syncs = tokio::task::spawn_blocking(move || longest_syncs(&ended));
+    let pauses = rolling::restart_each(&mut cluster, options.restarts).await?;
+    drop(goes_on);
     let mut row = |what: &str, waits: Vec<Duration>| {
         let mut all = Latencies::default();
         waits.iter().for_each(|wait| all.add(*wait));
@@ -23,6 +28,18 @@ pub async fn run(options: &ClusterOptions) -> Result<()> {
     };
     row("hands over and stops", pauses.iter().map(|it| it.stopping).collect());
     row("starts and takes its share back", pauses.iter().map(|it| it.returning).collect());
+    row("meanwhile, second by second, a bare file", syncs.await??);
     table.print();
     Ok(())
+}
+
+/// What the disk alone makes anybody wait: the longest of each second, until the sender is gone.
+fn longest_syncs(ended: &mpsc::Receiver<()>) -> Result<Vec<Duration>> {
+    let (mut file, mut longest) = (tempfile::tempfile()?, Vec::new());
+    while ended.try_recv() == Err(mpsc::TryRecvError::Empty) {
+        let (gap, second) = (Duration::from_millis(20), Duration::from_secs(1));
+        let millis = bare_log::append(&mut file, &[0], gap, second)?.quantile_ms(1.0);
+        longest.push(Duration::from_secs_f64(millis / 1e3));
+    }
+    Ok(longest)
 }
