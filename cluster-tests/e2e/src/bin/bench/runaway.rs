@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use cluster_e2e::events::Events;
-use cluster_e2e::measure::{Latencies, median};
+use cluster_e2e::measure::{Latencies, Ticks, median};
 use cluster_e2e::node::{Node, NodeOptions};
 use tonic::Code;
 
@@ -13,20 +13,26 @@ use crate::report::{Table, rate};
 /// Takes every core, for hours.
 const RUNAWAY: &str = "SELECT sum(a.value * b.value % 7) FROM range(3000000) a, range(3000000) b";
 
-/// One stall of the disk decides the p99 of a whole run, on whichever side it falls. So the p99 of
-/// each window of this length is taken too, and their median: the query is there in all of them.
+/// One stall of the disk, or a host that is busy with others, decides the p99 of a whole run, on
+/// whichever side it falls. So there is also the median of the p99 of windows of this length, of
+/// those that were calm: the query is there in all of them.
 const WINDOW_SECONDS: u64 = 5;
 
-const HEAD: [&str; 9] = [
+/// A window is calm where the host has stolen no more of it, in hundredths.
+const CALM_PERCENT: f64 = 1.0;
+
+const HEAD: [&str; 11] = [
     "run",
     "alone, p50 ms",
     "p99",
-    "p99 of the median window",
+    "calm windows",
+    "their p99",
     "beside a cross join, p50 ms",
     "p99",
-    "p99 of the median window",
+    "calm windows",
+    "their p99",
     "ratio of p99",
-    "of median windows",
+    "in calm windows",
 ];
 
 /// Acks beside a cross join.
@@ -58,7 +64,11 @@ pub async fn run(options: &RunawayOptions) -> Result<()> {
     let acks = async || {
         let mut acks = Acks::default();
         for _ in 0..options.seconds.div_ceil(WINDOW_SECONDS) {
-            acks.add_window(load(options.rate, WINDOW_SECONDS).await?);
+            let begun = Ticks::now();
+            let mut window = load(options.rate, WINDOW_SECONDS).await?;
+            let is_calm = begun.stolen_percent() <= CALM_PERCENT;
+            acks.windows.extend(is_calm.then(|| window.quantile_ms(0.99)));
+            acks.all.append(window);
         }
         anyhow::Ok(acks)
     };
@@ -81,29 +91,28 @@ pub async fn run(options: &RunawayOptions) -> Result<()> {
 #[derive(Default)]
 struct Acks {
     all: Latencies,
-    /// The p99 of each window, in milliseconds.
+    /// The p99 of each calm window, in milliseconds.
     windows: Vec<f64>,
 }
 
 impl Acks {
-    fn add_window(&mut self, mut window: Latencies) {
-        self.windows.push(window.quantile_ms(0.99));
-        self.all.append(window);
-    }
-
     fn append(&mut self, other: Acks) {
         self.windows.extend(other.windows);
         self.all.append(other.all);
     }
 
-    fn figures(&mut self) -> [f64; 3] {
-        [self.all.quantile_ms(0.5), self.all.quantile_ms(0.99), median(&self.windows)]
+    fn cells(&mut self) -> [String; 4] {
+        let [p50, p99] = [0.5, 0.99].map(|share| shown(self.all.quantile_ms(share)));
+        [p50, p99, self.windows.len().to_string(), shown(median(&self.windows))]
     }
 }
 
 fn row(run: String, alone: &mut Acks, beside: &mut Acks) -> Vec<String> {
-    let [alone, beside] = [alone, beside].map(Acks::figures);
-    let ratios = [beside[1] / alone[1], beside[2] / alone[2]];
-    let figures = alone.into_iter().chain(beside).chain(ratios);
-    [run].into_iter().chain(figures.map(|figure| format!("{figure:.2}"))).collect()
+    let of_all = beside.all.quantile_ms(0.99) / alone.all.quantile_ms(0.99);
+    let ratios = [of_all, median(&beside.windows) / median(&alone.windows)].map(shown);
+    [run].into_iter().chain(alone.cells()).chain(beside.cells()).chain(ratios).collect()
+}
+
+fn shown(figure: f64) -> String {
+    if figure.is_nan() { String::new() } else { format!("{figure:.2}") }
 }
