@@ -74,6 +74,7 @@ enum What {
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> anyhow::Result<()> {
+    std::sync::LazyLock::force(&report::BEGUN);
     let what = Arguments::parse().what;
     // Single events and lookups need no more than one thread to send, and several would spend their
     // time on waking each other.

@@ -1,19 +1,23 @@
 //! Prints a table with what is needed to run it again.
 
+use std::sync::LazyLock;
+
 use cluster_e2e::measure::{self, Ticks};
+
+/// When the command began: some tables are made only when everything is measured.
+pub static BEGUN: LazyLock<Ticks> = LazyLock::new(Ticks::now);
 
 /// A Markdown table.
 pub struct Table {
     title: String,
     head: Vec<&'static str>,
     rows: Vec<Vec<String>>,
-    begun: Ticks,
 }
 
 impl Table {
     /// An empty table.
     pub fn new(title: impl Into<String>, head: &[&'static str]) -> Table {
-        Table { title: title.into(), head: head.to_vec(), rows: Vec::new(), begun: Ticks::now() }
+        Table { title: title.into(), head: head.to_vec(), rows: Vec::new() }
     }
 
     /// Adds a row; it is also said at once on stderr, because benchmarks take their time.
@@ -32,7 +36,7 @@ impl Table {
             measure::today(),
             measure::machine(),
             measure::load_average(),
-            self.begun.stolen_percent()
+            BEGUN.stolen_percent()
         );
         println!("| {} |", self.head.join(" | "));
         println!("|{}", "---|".repeat(self.head.len()));
