@@ -129,6 +129,7 @@ mod tests {
             node: NodeId(node),
             matched: Index(matched),
             active,
+            in_step: active,
         };
         Some(Reached { last: Index(last), replicas: others.map(progress).to_vec() })
     }

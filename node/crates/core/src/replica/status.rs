@@ -39,6 +39,10 @@ pub struct Progress {
     pub matched: Index,
     /// It was heard within the longest election timeout.
     pub active: bool,
+    /// It is sent entries as they come, and has answered since its link last broke. A node that
+    /// has just restarted is active and may lack little, but is not in step until it has read its
+    /// log.
+    pub in_step: bool,
 }
 
 impl<M: Machine> Replica<M> {

@@ -73,7 +73,9 @@ pub fn next_step(
     if goal.leader == here || !wanted.voters.contains(&goal.leader) {
         return Some(Step::Done);
     }
-    ready(goal.leader).then_some(Step::Transfer(goal.leader))
+    // Nothing is appended until it has taken over.
+    let is_in_step = progress.iter().any(|member| member.node == goal.leader && member.in_step);
+    (ready(goal.leader) && is_in_step).then_some(Step::Transfer(goal.leader))
 }
 
 /// Whether a node may throw its replica away, asked of the group's leader: the group has agreed to
@@ -174,6 +176,7 @@ mod tests {
                 node,
                 matched: if behind.contains(&node.0) { Index(5) } else { Index(950) },
                 active: behind.last() != Some(&node.0),
+                in_step: true,
             })
             .collect();
         let (voters, learners) = (nodes(goal.0), nodes(goal.1));

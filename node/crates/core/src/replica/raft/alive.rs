@@ -1,5 +1,7 @@
 //! Who of the group is heard, and who is close behind.
 
+use raft::ProgressState;
+
 use super::super::config::LAG_ENTRIES_MAX;
 use super::Consensus;
 
@@ -21,6 +23,15 @@ impl Consensus {
         let last = raft.raft_log.last_index();
         let progress = raft.prs().get(id);
         progress.is_some_and(|it| it.matched != 0 && last <= it.matched + LAG_ENTRIES_MAX)
+    }
+
+    /// See [`super::Progress::in_step`].
+    pub(super) fn is_in_step(&self, id: u64) -> bool {
+        let raft = &self.node.raft;
+        // The library goes on probing a member that lacks nothing.
+        let lacks_nothing = |matched| matched == raft.raft_log.last_index();
+        let progress = raft.prs().get(id).filter(|_| !self.cut_off.contains(&id));
+        progress.is_some_and(|it| it.state == ProgressState::Replicate || lacks_nothing(it.matched))
     }
 
     /// Who leads out of a joint configuration in place of this node: it must know that it is a
@@ -45,11 +56,12 @@ impl Consensus {
     pub(in crate::replica) fn leads_all_caught_up(&self) -> bool {
         let raft = &self.node.raft;
         let last = raft.raft_log.last_index();
+        let is_there = |id| self.is_alive(id) && self.is_in_step(id);
         self.may_read()
             && self.acknowledges()
             && !self.is_changing()
             && !self.hands_over()
-            && raft.prs().iter().all(|(&id, it)| it.matched == last && self.is_alive(id))
+            && raft.prs().iter().all(|(&id, it)| it.matched == last && is_there(id))
     }
 
     /// Without waiting for their tick.

@@ -10,7 +10,7 @@ mod convert;
 mod mirror;
 mod sites;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use protobuf::Message as _;
@@ -50,6 +50,8 @@ pub(super) struct Consensus {
     /// While leading: ticks since each member was heard.
     silent: BTreeMap<u64, u32>,
     silent_ticks_max: u32,
+    /// Members whose link broke, until they answer something that this replica has sent them.
+    cut_off: BTreeSet<u64>,
     retained_bytes_max: u64,
     /// Where the log of a former replica of this node ended: what it acknowledged, it was counted
     /// for, and the log that held it is gone.
@@ -82,6 +84,7 @@ impl Consensus {
             asked_for_checkpoint: None,
             silent: BTreeMap::new(),
             silent_ticks_max: config.election_ticks.end,
+            cut_off: BTreeSet::new(),
             retained_bytes_max: config.retained_bytes_max,
             forgotten,
             installing: None,
@@ -133,6 +136,9 @@ impl Consensus {
     pub(super) fn receive(&mut self, from: NodeId, to: NodeId, mut message: PeerMessage) {
         if let Some(ticks) = self.silent.get_mut(&from.0) {
             *ticks = 0;
+        }
+        if matches!(message.kind, MessageKind::AppendAnswer | MessageKind::HeartbeatAnswer) {
+            self.cut_off.remove(&from.0);
         }
         let ignored = match message.kind {
             MessageKind::Vote | MessageKind::PreVote => {
@@ -193,6 +199,7 @@ impl Consensus {
     }
 
     pub(super) fn unreachable(&mut self, node: NodeId) {
+        self.cut_off.insert(node.0);
         self.node.report_unreachable(node.0);
     }
 
@@ -365,6 +372,7 @@ impl Consensus {
                 node: NodeId(id),
                 matched: Index(progress.matched),
                 active: self.is_alive(id),
+                in_step: self.is_in_step(id),
             })
             .collect();
         all.sort_unstable_by_key(|progress| progress.node);
