@@ -1,6 +1,6 @@
 //! A file system of a few MiB, to fill up: a directory on it is a node's whole disk.
 
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -47,6 +47,14 @@ impl SmallDisk {
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Takes all the room but so many bytes, which are free all the while.
+    pub fn fill_but(&self, left_bytes: u64) -> std::io::Result<()> {
+        let space = nix::sys::statvfs::statvfs(&self.dir)?;
+        let bytes = (space.blocks_available() * space.fragment_size()).saturating_sub(left_bytes);
+        let mut file = std::fs::File::create(self.dir.join("ballast"))?;
+        std::io::copy(&mut std::io::repeat(7).take(bytes), &mut file).map(drop)
     }
 
     /// Where it is mounted.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use cluster_e2e::chaos_cluster::checks::{self, Work};
 use cluster_e2e::chaos_cluster::clients::Clients;
-use cluster_e2e::client::Client;
+use cluster_e2e::client::{Client, json_request};
 use cluster_e2e::cluster::{Cluster, status};
 use cluster_e2e::false_clock::FalseClock;
 use cluster_e2e::load::Shared;
@@ -112,6 +112,44 @@ async fn full_disk(disk: &SmallDisk) -> Result<()> {
         story.cluster.restart_dead().await?;
     }
     story.end().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_leave_an_overfull_disk_for_a_fourth_node() {
+    let disk = match SmallDisk::mount(DISK_MIB) {
+        Ok(disk) => disk,
+        Err(reason) => return crate::skip(&format!("overfull disk: {reason}")),
+    };
+    overfull_disk(&disk).await.unwrap();
+}
+
+async fn overfull_disk(disk: &SmallDisk) -> Result<()> {
+    let mut cluster = three_nodes(&[], &disk.dir().join("data")).await?;
+    cluster.add(None).await?;
+    let client = cluster.client(0).await?;
+    let create = async |stream: &str| {
+        let with = "PARTITION BY (n) WITH (partitions = 4)";
+        client.query(&format!("CREATE STREAM {stream} (n BIGINT) {with}")).await
+    };
+    let is_held = async |stream| {
+        anyhow::Ok(cluster.voters(stream).await?.values().flatten().any(|node| *node == VICTIM))
+    };
+    create("earlier").await?;
+    let rows: String = (0..1_000).map(|n| format!("{{\"n\":{n}}}\n")).collect();
+    client.append(json_request("earlier", None, rows)).await?;
+    ensure!(is_held("earlier").await?, "it has its share");
+    // Too little for an owner, enough for a follower.
+    disk.fill_but((DISK_MIB << 20) / 25)?;
+    create("later").await?;
+    for stream in ["earlier", "later"] {
+        let left = status::poll(WAIT_MAX, async || Ok((!is_held(stream).await?).then_some(())));
+        left.await.with_context(|| format!("{stream} stays\n{}", cluster.log_ends()))?;
+        let voters = cluster.voters(stream).await?;
+        ensure!(voters.values().all(|nodes| nodes.len() == 3), "{stream}: {voters:?}");
+    }
+    let sum = client.query("SELECT CAST(sum(n) AS BIGINT) FROM earlier").await?.single()?;
+    ensure!(sum == 499_500, "{sum}");
+    Ok(())
 }
 
 /// The logs of the victim's groups take longer than the disk has time for.

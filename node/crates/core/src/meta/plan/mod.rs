@@ -12,7 +12,8 @@
 //! 2. Nobody owns a group who is not alive, draining, leaving or out of room for events while
 //!    another replica could (`leaders`).
 //! 3. Owners are balanced, because handing over is cheap (`leaders`).
-//! 4. Groups get the replicas they shall have, and leave who leaves or is lost (`replicas`).
+//! 4. Groups get the replicas they shall have, and leave who leaves, is lost or overfull
+//!    (`replicas`).
 //! 5. Only when nothing waits for rule 4: replicas are spread over localities, then balanced
 //!    (`replicas`).
 //!
@@ -52,6 +53,10 @@ pub const MOVES_MAX: usize = 2;
 /// for the growth of those it has.
 pub const DISK_USED_PERCENT_MAX: u64 = 85;
 
+/// From how full on it gives its replicas away. Far enough from [`DISK_USED_PERCENT_MAX`] that what
+/// went does not come back.
+pub const DISK_OVERFULL_PERCENT: u64 = 95;
+
 /// Members from which on the meta group survives the loss of two.
 const META_MEMBERS_FOR_FIVE: usize = 5;
 
@@ -67,6 +72,14 @@ pub struct NodeReport {
     pub groups_led: u64,
     /// Its disk has no room for more events: as an owner it refuses them.
     pub refuses_events: bool,
+}
+
+impl NodeReport {
+    /// Whether so many hundredths of the disk are used, or more. Not where its size is not known.
+    fn uses(&self, percent: u64) -> bool {
+        let (used, total) = (u128::from(self.disk_used_bytes), u128::from(self.disk_total_bytes));
+        total != 0 && total * u128::from(percent) <= used * 100
+    }
 }
 
 /// What to propose next. Empty when all is as it shall be, or until something under way is done.
@@ -98,6 +111,9 @@ enum Fitness {
     Takes,
     /// Keep those it has: it is draining, full, or not alive for a short time.
     Keeps,
+    /// Keep those that nobody else can take: its disk is about to run out. New streams are placed
+    /// without a look at disks; this is how they leave such a node, while they are small.
+    Overfull,
     /// Nothing: it was not alive for too long.
     Lost,
     /// Nothing for much longer: it leaves.
@@ -155,16 +171,23 @@ impl<'a> Planner<'a> {
         let mut nodes = BTreeMap::new();
         for (&node, member) in meta.members() {
             let is_lost = !member.alive && dead_after <= now.since(member.changed_at);
+            // A node that has not reported yet is taken to have room: it has just joined, or the
+            // leader of the meta group has just changed.
+            let report = reports.get(&node).copied().unwrap_or_default();
+            let refuses_events = report.refuses_events;
+            let is_overfull = refuses_events || report.uses(DISK_OVERFULL_PERCENT);
             let fitness = match member.state {
                 MemberState::Removed => continue,
                 MemberState::Leaving => Fitness::Leaves,
                 MemberState::Active | MemberState::Draining if is_lost => Fitness::Lost,
-                MemberState::Active if member.alive && has_room(reports.get(&node)) => {
+                MemberState::Active | MemberState::Draining if member.alive && is_overfull => {
+                    Fitness::Overfull
+                }
+                MemberState::Active if member.alive && !report.uses(DISK_USED_PERCENT_MAX) => {
                     Fitness::Takes
                 }
                 MemberState::Active | MemberState::Draining => Fitness::Keeps,
             };
-            let refuses_events = reports.get(&node).is_some_and(|report| report.refuses_events);
             nodes.insert(node, Node { member, fitness, refuses_events });
         }
         let (mut asked, mut goals) = (BTreeMap::new(), BTreeMap::new());
@@ -284,13 +307,4 @@ impl<'a> Planner<'a> {
 /// The nodes that a move gives a replica.
 fn gaining(placement: &Placement) -> impl Iterator<Item = NodeId> + '_ {
     placement.wanted.iter().copied().filter(|node| !placement.replicas.contains(node))
-}
-
-/// A node that has not reported yet is taken to have room: it has just joined, or the leader of the
-/// meta group has just changed.
-fn has_room(report: Option<&NodeReport>) -> bool {
-    report.is_none_or(|report| {
-        let (used, total) = (report.disk_used_bytes, report.disk_total_bytes);
-        u128::from(used) * 100 < u128::from(total) * u128::from(DISK_USED_PERCENT_MAX)
-    })
 }

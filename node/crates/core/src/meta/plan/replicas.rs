@@ -17,6 +17,8 @@ enum Need {
     Lost,
     /// It has fewer replicas than it shall have.
     Few,
+    /// A replica is on a node whose disk is about to run out.
+    Overfull,
     /// A replica is on a node that leaves.
     Leaves,
     /// It has more replicas than it shall have.
@@ -130,6 +132,8 @@ impl Planner<'_> {
             Need::Lost
         } else if voters.len() < target.len() {
             Need::Few
+        } else if drops(Fitness::Overfull) {
+            Need::Overfull
         } else if drops(Fitness::Leaves) {
             Need::Leaves
         } else {
@@ -185,7 +189,8 @@ impl Planner<'_> {
     }
 
     /// The replicas that stay, with others for those that go or were missing. Where too few nodes
-    /// can take one, those that go stay as long: first those that are alive.
+    /// can take one, those that go stay as long: first those that only lack room, then those that
+    /// are alive.
     fn more(
         &self,
         group: GroupId,
@@ -207,7 +212,10 @@ impl Planner<'_> {
             sites_lacking(self.goal(group), chosen.iter().copied().chain([member]))
         };
         let mut going: Vec<&Member> = self.members(going).collect();
-        going.sort_by_key(|member| (lacking(&chosen, member), !member.alive, member.node));
+        going.sort_by_key(|member| {
+            let goes_for_good = self.fitness(member.node) != Some(Fitness::Overfull);
+            (lacking(&chosen, member), goes_for_good, !member.alive, member.node)
+        });
         // Who alone stands in a site that is needed stays before another one comes.
         if chosen.len() == desired
             && let (Some((last, rest)), Some(first)) = (chosen.split_last(), going.first())

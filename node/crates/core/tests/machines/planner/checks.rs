@@ -51,6 +51,9 @@ pub fn check_quiet(cluster: &Cluster) {
         if going != 0 && kept < desired && all_well {
             assert_eq!(free, 0, "{group} could leave who goes: {placement:?}");
         }
+        if all_well && replicas.iter().any(|&node| cluster.is_overfull(cluster.member(node))) {
+            assert_eq!(free, 0, "{group} could leave a disk that runs out: {placement:?}");
+        }
         let all_alive = cluster.staying().all(|member| member.alive);
         if desired <= kept && all_alive {
             assert_eq!(replicas.len(), desired, "{group} has too many: {placement:?}");

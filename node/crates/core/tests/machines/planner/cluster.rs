@@ -23,8 +23,8 @@ const ROUND: Duration = Duration::from_secs(1);
 pub struct Cluster {
     pub meta: Meta,
     pub now: Time,
-    /// Members whose disks are nearly full.
-    pub full: BTreeSet<NodeId>,
+    /// Members whose disks are nearly full, and how many hundredths of them are used.
+    pub full: BTreeMap<NodeId, u64>,
     /// Moves under way, with the rounds they still take.
     moving: BTreeMap<GroupId, u32>,
     applied: u64,
@@ -37,7 +37,7 @@ impl Cluster {
         let mut cluster = Cluster {
             meta: Meta::default(),
             now: Time(0),
-            full: BTreeSet::new(),
+            full: BTreeMap::new(),
             moving: BTreeMap::new(),
             applied: 0,
             moves: 0,
@@ -155,15 +155,15 @@ impl Cluster {
     }
 
     pub fn plan(&self) -> Vec<MetaCommand> {
-        let report = |full| NodeReport {
-            disk_used_bytes: if full { 86 } else { 84 },
+        let report = |node| NodeReport {
+            disk_used_bytes: self.full.get(node).copied().unwrap_or(84),
             disk_total_bytes: 100,
             ..NodeReport::default()
         };
         let nodes = self.meta.members().keys();
         // Some nodes have not reported yet.
-        let reporting = nodes.filter(|node| self.full.contains(node) || node.0 % 3 != 0);
-        let reports = reporting.map(|&node| (node, report(self.full.contains(&node)))).collect();
+        let reporting = nodes.filter(|node| self.full.contains_key(node) || node.0 % 3 != 0);
+        let reports = reporting.map(|node| (*node, report(node))).collect();
         plan(&self.meta, DEAD_AFTER, self.now, &reports)
     }
 
@@ -277,7 +277,12 @@ impl Cluster {
 
     /// Whether a node may be given replicas.
     pub fn takes(&self, member: &Member) -> bool {
-        member.takes_more() && !self.full.contains(&member.node)
+        member.takes_more() && !self.full.contains_key(&member.node)
+    }
+
+    /// Whether it has what nobody else can take, and no more.
+    pub fn is_overfull(&self, member: &Member) -> bool {
+        member.alive && self.full.get(&member.node).is_some_and(|used| 95 <= *used)
     }
 
     /// Whether what is on it is to be made elsewhere.

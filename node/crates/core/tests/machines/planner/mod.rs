@@ -29,7 +29,8 @@ enum Event {
     Drop(usize),
     State(u64, MemberState),
     Alive(u64, bool),
-    Full(u64),
+    /// So many hundredths of a node's disk are used; where it was full already, it has room again.
+    Full(u64, u64),
     /// Time enough for who is not alive to be lost.
     Wait,
 }
@@ -51,7 +52,8 @@ fn events() -> impl Strategy<Value = Event> {
         2 => node().prop_map(|node| Event::State(node, MemberState::Active)),
         4 => node().prop_map(|node| Event::Alive(node, false)),
         3 => node().prop_map(|node| Event::Alive(node, true)),
-        1 => node().prop_map(Event::Full),
+        2 => (node(), prop_oneof![Just(85), Just(94), Just(95), Just(100)])
+            .prop_map(|(node, used)| Event::Full(node, used)),
         1 => Just(Event::Wait),
     ]
 }
@@ -78,9 +80,9 @@ fn happen(cluster: &mut Cluster, event: &Event) {
         Event::Alive(node, alive) => {
             cluster.set_alive(*node, *alive);
         }
-        Event::Full(node) => {
-            if is_there(node) && !cluster.full.remove(&NodeId(*node)) {
-                cluster.full.insert(NodeId(*node));
+        Event::Full(node, used) => {
+            if is_there(node) && cluster.full.remove(&NodeId(*node)).is_none() {
+                cluster.full.insert(NodeId(*node), *used);
             }
         }
         Event::Wait => cluster.now = Time(cluster.now.0 + DEAD_AFTER.as_micros() as i64),
@@ -385,4 +387,33 @@ fn a_dead_node_is_replaced_late_and_only_where_there_is_another() {
         cluster.settle();
         check_well(&cluster);
     }
+}
+
+#[test]
+fn a_new_stream_leaves_a_disk_that_runs_out_where_there_is_another() {
+    for (count, used, is_left) in [(4, 95, true), (4, 94, false), (3, 100, false)] {
+        let mut cluster = Cluster::of(&vec![Locality::new(); count]);
+        cluster.settle();
+        cluster.full.insert(NodeId(2), used);
+        cluster.create(4, 3);
+        cluster.settle();
+        check_quiet(&cluster);
+        let held = held(&cluster, &nodes(2..=2))[&NodeId(2)];
+        assert_eq!(held == 0, is_left, "one of {count} nodes, {used} % full, holds {held}");
+    }
+}
+
+/// There is room for one copy, and two would like to go.
+#[test]
+fn who_leaves_goes_before_who_is_overfull() {
+    let mut cluster = Cluster::of(&vec![Locality::new(); 3]);
+    cluster.create(2, 3);
+    cluster.settle();
+    cluster.full.insert(NodeId(3), 100);
+    cluster.join(Locality::new());
+    cluster.set_state(1, MemberState::Leaving);
+    cluster.settle();
+    assert_eq!(cluster.member(NodeId(1)).state, MemberState::Removed);
+    assert_eq!(held(&cluster, &nodes(2..=4)).into_values().collect::<Vec<_>>(), [2, 2, 2]);
+    assert_eq!(cluster.moves, 1 + 3, "each group goes once");
 }
