@@ -52,7 +52,7 @@ pub(in crate::grpc) fn batches(
         });
         checked.map_err(|status| FlightError::Tonic(Box::new(status)))
     });
-    // Decoding panics where the keys of a dictionary end amid a key, for one.
+    // What is known to make decoding panic is refused above. Should there be more, it is here.
     let decoded = AssertUnwindSafe(FlightRecordBatchStream::new_from_flight_data(data));
     decoded.catch_unwind().map(|batch| {
         batch.unwrap_or_else(|_panic| {

@@ -23,6 +23,8 @@ enum Shape {
     Bits,
     /// Values of so many bytes.
     Fixed(u64),
+    /// Keys of a dictionary, of so many bytes.
+    Keys(u64),
     /// Text or bytes behind offsets of so many bytes.
     Offsets(u64),
     View,
@@ -191,7 +193,7 @@ impl Shapes {
         let bits = dictionary.indexType().map(|index| index.bitWidth());
         let width = bits.and_then(byte_width).ok_or_else(not_taken)?;
         self.dictionaries.insert(dictionary.id(), shape);
-        Ok(Shape::Fixed(width))
+        Ok(Shape::Keys(width))
     }
 
     fn shape_of_values(&mut self, field: ipc::Field<'_>) -> Result<Option<Shape>, InvalidRows> {
@@ -411,6 +413,7 @@ impl Layout {
             Shape::Null => {}
             Shape::Bits => self.take(length.div_ceil(8))?,
             Shape::Fixed(width) => self.take(length.checked_mul(*width)?)?,
+            Shape::Keys(width) => self.take_whole(length * width, *width)?,
             Shape::Offsets(width) => {
                 self.take_whole(offset_bytes(length, *width), *width)?;
                 self.take(0)?;

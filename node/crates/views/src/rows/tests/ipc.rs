@@ -14,6 +14,7 @@ use arrow::ipc::CompressionType;
 use arrow::ipc::writer::{IpcWriteOptions, StreamWriter};
 use bytes::Bytes;
 
+use super::super::ipc::check_messages;
 use super::super::{InvalidRows, UNPACKED_BYTES_MAX, conform, decode_ipc};
 use super::{column, every_type, list, log_of, rows_of_every_type, schema, show};
 
@@ -312,4 +313,17 @@ fn bombs_are_refused() {
     let wide = StreamSchema::new(wide).expect("a schema");
     let nothing = batch([("c", Arc::new(NullArray::new(900_000)) as ArrayRef)]);
     too_large(conform(&log_of(&wide), &wide, nothing));
+}
+
+/// Decoding would panic on them.
+#[test]
+fn keys_of_a_dictionary_that_end_amid_one_are_refused_unread() {
+    let texts: DictionaryArray<Int32Type> = ["a", "b", "a", "b", "a"].into_iter().collect();
+    let whole = stream(&[batch([("c", Arc::new(texts))])], IpcWriteOptions::default());
+    assert!(check_messages(&whole).is_ok());
+    let said = 20_u64.to_le_bytes();
+    let at = whole.windows(8).rposition(|window| window == said).expect("the length of the keys");
+    let mut cut = whole.to_vec();
+    cut[at] = 21;
+    assert!(matches!(check_messages(&cut), Err(InvalidRows::Malformed { .. })));
 }
