@@ -1,9 +1,9 @@
 """A client of other makers that asks a node, driven over stdin and stdout: a JSON line in, one out.
 
-door_worker.py flight|postgres HOST:PORT
+door_worker.py flight|pyarrow|postgres HOST:PORT
 
-{"sql": …}    how long it takes until the whole answer is here, and its rows
-{"read": …}   only with flight: how long, with the rows of a long answer counted and forgotten
+{"sql": …}    not with pyarrow: how long it takes until the whole answer is here, and its rows
+{"read": …}   not with postgres: how long, with the rows of a long answer counted and forgotten
 
 Turning an answer into JSON is outside the clock.
 """
@@ -32,12 +32,31 @@ class Flight:
         return lambda: list(zip(*(column.to_pylist() for column in table.columns)))
 
     def read(self, sql):
-        rows = size = 0
         self.cursor.execute(sql)
-        for batch in self.cursor.fetch_record_batch():
-            rows += batch.num_rows
-            size += batch.nbytes
-        return {"rows": rows, "bytes": size}
+        return self.cursor.fetch_record_batch()
+
+
+class PyArrow:
+    """Arrow's own client of Flight, which knows no SQL: its command is written by hand."""
+
+    def __init__(self):
+        import pyarrow.flight
+
+        self.name = f"pyarrow {pyarrow.__version__}"
+        self.describe = pyarrow.flight.FlightDescriptor.for_command
+        self.client = pyarrow.flight.connect(f"grpc://{ADDRESS}")
+
+    def read(self, sql):
+        name = b"type.googleapis.com/arrow.flight.protocol.sql.CommandStatementQuery"
+        command = field(1, name) + field(2, field(1, sql.encode()))
+        for endpoint in self.client.get_flight_info(self.describe(command)).endpoints:
+            yield from self.client.do_get(endpoint.ticket).to_reader()
+
+
+def field(number, data):
+    """Of a message of Protocol Buffers, short enough that its length is one byte."""
+    assert len(data) < 128
+    return bytes([number << 3 | 2, len(data)]) + data
 
 
 class Postgres:
@@ -59,8 +78,11 @@ class Postgres:
 def answer(door, request):
     begun = time.perf_counter()
     if "read" in request:
-        said = door.read(request["read"])
-        return said | {"seconds": time.perf_counter() - begun}
+        rows = size = 0
+        for batch in door.read(request["read"]):
+            rows += batch.num_rows
+            size += batch.nbytes
+        return {"rows": rows, "bytes": size, "seconds": time.perf_counter() - begun}
     rows = door.ask(request["sql"])
     seconds = time.perf_counter() - begun
     return {"seconds": seconds, "rows": rows()}
@@ -71,7 +93,7 @@ def plain(value):
 
 
 def main():
-    door = Flight() if DOOR == "flight" else Postgres()
+    door = {"flight": Flight, "pyarrow": PyArrow, "postgres": Postgres}[DOOR]()
     print(json.dumps({"ready": door.name}), flush=True)
     for line in sys.stdin:
         try:

@@ -20,7 +20,7 @@ pub struct DoorsOptions {
     #[arg(long, default_value_t = 10_000_000)]
     rows: u64,
     /// Repetitions; the first warms up and is not counted.
-    #[arg(long, default_value_t = 6)]
+    #[arg(long, default_value_t = 6, value_parser = queries::repetitions)]
     reps: usize,
 }
 
@@ -30,6 +30,7 @@ pub async fn run(options: &DoorsOptions) -> Result<()> {
     let client = node.client().await?;
     let addresses = node.addresses()?;
     peers::have("adbc_driver_flightsql", "adbc-driver-flightsql").await?;
+    peers::have("pyarrow", "pyarrow").await?;
     peers::have("psycopg", "psycopg[binary]").await?;
     let mut doors =
         [worker("flight", &addresses.client).await?, worker("postgres", &addresses.pg).await?];
@@ -42,7 +43,8 @@ pub async fn run(options: &DoorsOptions) -> Result<()> {
         eprintln!("  repetition {repetition} done, load average {}", measure::load_average());
     }
     print(options, &doors, &all);
-    wide(&mut doors[0], options.reps).await
+    let [flight, _] = doors;
+    wide([flight, worker("pyarrow", &addresses.client).await?], options.reps).await
 }
 
 async fn worker(door: &str, address: &str) -> Result<Worker> {
@@ -84,21 +86,25 @@ fn cells(name: &str, [grpc, flight, postgres]: [f64; 3], answers: String) -> Vec
     vec![name, ms(grpc), ms(flight), ratio(flight), ms(postgres), ratio(postgres), answers]
 }
 
-/// All columns of all rows, counted and forgotten batch by batch.
-async fn wide(flight: &mut Worker, reps: usize) -> Result<()> {
-    let title = format!("All columns of all rows through Arrow Flight, to {}", flight.name);
-    let mut table = Table::new(title, &["run", "rows", "MB", "seconds", "MB/s"]);
+/// All columns of all rows, counted and forgotten batch by batch. The clients take their turns on
+/// the node's cores, and what they cost themselves is in the figure.
+async fn wide(mut clients: [Worker; 2], reps: usize) -> Result<()> {
+    let title = "All columns of all rows through Arrow Flight";
+    let mut table = Table::new(title, &["client", "run", "rows", "MB", "seconds", "MB/s"]);
     for repetition in 1..=reps {
-        let said = flight.ask(&json!({ "read": "SELECT * FROM events" })).await?;
-        let number = |key: &str| said[key].as_f64().with_context(|| format!("no {key}"));
-        let (seconds, megabytes) = (number("seconds")?, number("bytes")? / 1e6);
-        table.row(vec![
-            repetition.to_string(),
-            said["rows"].to_string(),
-            format!("{megabytes:.0}"),
-            format!("{seconds:.2}"),
-            format!("{:.0}", megabytes / seconds),
-        ]);
+        for client in &mut clients {
+            let said = client.ask(&json!({ "read": "SELECT * FROM events" })).await?;
+            let number = |key: &str| said[key].as_f64().with_context(|| format!("no {key}"));
+            let (seconds, megabytes) = (number("seconds")?, number("bytes")? / 1e6);
+            table.row(vec![
+                client.name.clone(),
+                repetition.to_string(),
+                said["rows"].to_string(),
+                format!("{megabytes:.0}"),
+                format!("{seconds:.2}"),
+                format!("{:.0}", megabytes / seconds),
+            ]);
+        }
     }
     table.print();
     Ok(())

@@ -27,7 +27,7 @@ pub struct QueriesOptions {
     #[arg(long, default_value_t = 10_000_000)]
     pub rows: u64,
     /// Repetitions; the first warms up and is not counted.
-    #[arg(long, default_value_t = 6)]
+    #[arg(long, default_value_t = 6, value_parser = repetitions)]
     pub reps: usize,
     /// Partitions of the stream.
     #[arg(long, default_value_t = 2)]
@@ -41,6 +41,13 @@ pub struct QueriesOptions {
     /// Restarts measured afterwards, half by SIGKILL, half by SIGTERM.
     #[arg(long, default_value_t = 4)]
     pub starts: u32,
+}
+
+/// Reads `--reps`.
+pub fn repetitions(text: &str) -> Result<usize> {
+    let count = text.parse()?;
+    anyhow::ensure!(2 <= count, "the first is not counted: ask for two or more");
+    Ok(count)
 }
 
 impl QueriesOptions {
