@@ -35,7 +35,7 @@ pub struct TpchOptions {
     #[arg(long)]
     nodes: Option<usize>,
     /// Repetitions; medians count.
-    #[arg(long, default_value_t = 5, value_parser = crate::queries::repetitions)]
+    #[arg(long, default_value_t = 5)]
     reps: usize,
     /// How long to wait until a node has sealed a stream.
     #[arg(long, default_value_t = 300)]
