@@ -192,7 +192,8 @@ impl Cluster {
         self.become_ready(id)
     }
 
-    fn become_ready(&mut self, id: NodeId) -> Result<(), Violation> {
+    /// Believes the catalogue once it has come as far as it was said to stand.
+    pub(super) fn become_ready(&mut self, id: NodeId) -> Result<(), Violation> {
         let node = self.node(id);
         let Readiness::Known(index) = node.readiness else { return Ok(()) };
         if node.replica(GroupId::META).is_none_or(|replica| replica.status().applied < index) {

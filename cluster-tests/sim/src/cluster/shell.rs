@@ -197,6 +197,10 @@ impl Cluster {
                 self.answer_reads(id, group)?;
             }
         }
+        // What it waits for may be a new leader's empty entry, which is no news.
+        if group == GroupId::META && self.running(id, boot) {
+            self.become_ready(id)?;
+        }
         Ok(())
     }
 
