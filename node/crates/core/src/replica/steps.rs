@@ -73,9 +73,7 @@ pub fn next_step(
     if goal.leader == here || !wanted.voters.contains(&goal.leader) {
         return Some(Step::Done);
     }
-    // Nothing is appended until it has taken over.
-    let is_in_step = progress.iter().any(|member| member.node == goal.leader && member.in_step);
-    (ready(goal.leader) && is_in_step).then_some(Step::Transfer(goal.leader))
+    ready(goal.leader).then_some(Step::Transfer(goal.leader))
 }
 
 /// Whether a node may throw its replica away, asked of the group's leader: the group has agreed to
@@ -128,11 +126,12 @@ fn promote(
 
 /// Whether a member may be counted on. What it has must reach the durable checkpoint too: after a
 /// restart the leader's log begins there, and while voters change no other checkpoint is taken
-/// that would help a voter further behind.
+/// that would help a voter further behind. And it must be in step: nothing is appended while it
+/// takes over, and a change of voters that needs a dead node cannot be taken back.
 fn is_caught_up(node: NodeId, progress: &[Progress], status: &Status) -> bool {
     progress.iter().find(|member| member.node == node).is_some_and(|member| {
         let near = Index(member.matched.0.saturating_add(LAG_ENTRIES_MAX));
-        let heard = member.active && member.matched != Index(0);
+        let heard = member.active && member.in_step && member.matched != Index(0);
         heard && status.last_index <= near && status.covered <= member.matched
     })
 }
