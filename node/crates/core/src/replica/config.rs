@@ -34,7 +34,7 @@ pub struct ReplicaConfig {
     /// Election timeouts are drawn from this number, so that the same seed gives the same run. The
     /// shell gives every replica another one.
     pub seed: u64,
-    /// Ticks without a leader before a follower stands for election: drawn from this range.
+    /// Ticks without a leader before a follower stands for election: within this range.
     pub election_ticks: Range<u32>,
     /// Ticks between two heartbeats of a leader.
     pub heartbeat_ticks: u32,
@@ -55,7 +55,7 @@ impl ReplicaConfig {
     /// Longer than the longest election timeout: by then a leader knows who is not there.
     pub const IDLE_TICKS_MAX: u32 = 30;
 
-    /// With ticks of 100 ms in mind: a new leader about 1 to 2 s after the old one died.
+    /// With ticks of 100 ms in mind: a new leader about 1.2 s after the old one died.
     #[must_use]
     pub fn new(group: GroupId, node: NodeId, seed: u64) -> ReplicaConfig {
         ReplicaConfig {

@@ -1,6 +1,6 @@
 //! Who of the group is heard, and who is close behind.
 
-use raft::ProgressState;
+use raft::{ProgressState, StateRole};
 
 use super::super::config::LAG_ENTRIES_MAX;
 use super::Consensus;
@@ -67,6 +67,16 @@ impl Consensus {
     /// Without waiting for their tick.
     pub(in crate::replica) fn send_heartbeats(&mut self) {
         self.node.ping();
+    }
+
+    /// Where this replica follows a leader and may stand after it: when its turn comes.
+    pub(super) fn timeout_in_line(&self) -> Option<usize> {
+        let raft = &self.node.raft;
+        if raft.state != StateRole::Follower || raft.leader_id == raft::INVALID_ID {
+            return None;
+        }
+        let voters = raft.store().members.voters.iter().copied();
+        self.timeouts.in_line(raft.id, voters.filter(|id| *id != raft.leader_id))
     }
 
     /// Brings the election of a follower nearer.

@@ -72,7 +72,7 @@ impl Consensus {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&settings, mirror, &logger)
             .map_err(|error| ReplicaError::Config { reason: error.to_string() })?;
-        let mut timeouts = Timeouts::new(config.seed, config.election_ticks.clone());
+        let mut timeouts = Timeouts::new(config.group, config.seed, config.election_ticks.clone());
         let timeout = timeouts.draw();
         let drawn_for = (Term(node.raft.term), node.raft.state);
         let mut consensus = Consensus {
@@ -162,8 +162,13 @@ impl Consensus {
         if message.kind == MessageKind::Heartbeat && self.forgotten != LogPosition::default() {
             message.commit = message.commit.min(self.log().last().index);
         }
+        // Followers need not be told what is agreed while more is about to be: they hear of both
+        // together, or with the next entry or heartbeat.
+        let is_answer = message.kind == MessageKind::AppendAnswer;
+        self.node.skip_bcast_commit(is_answer && message.index < self.log().last().index);
         // An error means that the sender is not in the group: its message is dropped.
         let _dropped = self.node.step(incoming(from, to, message));
+        self.node.skip_bcast_commit(false);
         self.overwrite_timeout();
     }
 
@@ -453,7 +458,8 @@ impl Consensus {
             self.silent.clear();
             self.timeout = self.timeouts.draw();
         }
-        self.node.raft.set_randomized_election_timeout(self.timeout);
+        let timeout = self.timeout_in_line().unwrap_or(self.timeout);
+        self.node.raft.set_randomized_election_timeout(timeout);
     }
 }
 
