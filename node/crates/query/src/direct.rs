@@ -1,14 +1,18 @@
-//! Partial aggregates of many rows by one integer, without a hash table.
+//! Partial aggregates of many rows by one integer or text, without a hash table for most rows.
 //!
 //! With many groups the engine's table misses the processor's caches at nearly every row. Ids are
-//! mostly close to each other and often come in order, which a [`DirectMap`] makes use of. The
-//! states are the engine's, and so is the aggregate that merges them.
+//! mostly close to each other and often come in order, which a [`DirectMap`] makes use of. Texts
+//! mostly come from dictionaries, which a [`TextMap`] does; where they turn out to be nearly all
+//! different, each row goes on as a group of its own, as with the engine. The states are the
+//! engine's, and so is the aggregate that merges them.
 
 use std::fmt;
 use std::sync::Arc;
 
 use alluvium_views::direct_map::{DirectMap, SLOTS};
-use arrow::array::{AsArray, RecordBatch};
+use alluvium_views::text_map::TextMap;
+use arrow::array::{ArrayRef, AsArray, RecordBatch};
+use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::error::{DataFusionError, Result};
@@ -19,7 +23,9 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
-use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
+use datafusion::physical_plan::metrics::{
+    BaselineMetrics, Count, ExecutionPlanMetricsSet, MetricBuilder, MetricsSet,
+};
 use datafusion::physical_plan::statistics::{StatisticsArgs, StatisticsContext};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
@@ -35,6 +41,9 @@ type Plan = Arc<dyn ExecutionPlan>;
 
 /// Fewer rows are aggregated sooner than the slots are made.
 const ROWS_MIN: usize = 200_000;
+
+/// Groups that take so much go on: their states must fit into one batch.
+const BYTES_MAX: usize = 256 << 20;
 
 /// See the module.
 #[derive(Debug)]
@@ -61,20 +70,25 @@ impl PhysicalOptimizerRule for GroupDirectly {
 }
 
 fn fits(aggregate: &AggregateExec) -> bool {
-    // A key may get a second state, so states must be small.
+    let is_grouped = |function: &Arc<AggregateFunctionExpr>| {
+        function.groups_accumulator_supported() && function.order_bys().is_empty()
+    };
+    // An integer may get a second state, so states must be small.
     let is_small = |function: &Arc<AggregateFunctionExpr>| {
         let states = function.state_fields();
-        function.groups_accumulator_supported()
-            && function.order_bys().is_empty()
-            && states.is_ok_and(|states| states.iter().all(|it| it.data_type().is_primitive()))
+        states.is_ok_and(|states| states.iter().all(|it| it.data_type().is_primitive()))
+    };
+    let takes = |key: &DataType| {
+        *key == DataType::Utf8View
+            || DirectMap::takes(key) && aggregate.aggr_expr().iter().all(is_small)
     };
     *aggregate.mode() == AggregateMode::Partial
         && *aggregate.input_order_mode() == InputOrderMode::Linear
         && aggregate.limit_options().is_none()
         && aggregate.group_expr().is_single()
         && aggregate.group_expr().expr().len() == 1
-        && DirectMap::takes(aggregate.schema().field(0).data_type())
-        && aggregate.aggr_expr().iter().all(is_small)
+        && aggregate.aggr_expr().iter().all(is_grouped)
+        && takes(aggregate.schema().field(0).data_type())
 }
 
 fn reads_many(plan: &Plan) -> Result<bool> {
@@ -100,25 +114,87 @@ impl DirectAggregateExec {
     }
 }
 
+/// What gives groups their numbers.
+enum Map {
+    Integers(DirectMap),
+    Texts(TextMap),
+}
+
+impl Map {
+    fn new(key: &DataType) -> Map {
+        if DirectMap::takes(key) {
+            Map::Integers(DirectMap::new(key))
+        } else {
+            Map::Texts(TextMap::default())
+        }
+    }
+
+    fn number(&mut self, keys: &ArrayRef, numbers: &mut Vec<usize>) {
+        match self {
+            Map::Integers(map) => map.number(keys, numbers),
+            Map::Texts(map) => map.number(keys.as_string_view(), numbers),
+        }
+    }
+
+    fn count(&self) -> usize {
+        match self {
+            Map::Integers(map) => map.count(),
+            Map::Texts(map) => map.count(),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Map::Integers(map) => map.bytes(),
+            Map::Texts(map) => map.bytes(),
+        }
+    }
+
+    fn take(&mut self) -> ArrayRef {
+        match self {
+            Map::Integers(map) => map.take(),
+            Map::Texts(map) => map.take(),
+        }
+    }
+}
+
 /// One plan partition of it.
 struct Groups {
     plain: AggregateExec,
     rows: Fuse<SendableRecordBatchStream>,
-    map: DirectMap,
+    map: Map,
     numbers: Vec<usize>,
     states: Vec<Box<dyn GroupsAccumulator>>,
+    /// Grouping is in vain where so many rows have more groups than this share of them.
+    trial: (usize, f64),
+    is_in_vain: bool,
     memory: MemoryReservation,
     metrics: BaselineMetrics,
+    /// Rows that went on as groups of their own.
+    skipped: Count,
 }
+
+/// The arguments of one aggregate function, and the rows that count for it.
+type Arguments = (Vec<ArrayRef>, Option<ArrayRef>);
 
 impl Groups {
     /// Of the next rows, as many as there are slots and memory for.
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
+        let mut row_count = 0;
         while let Some(rows) = self.rows.try_next().await? {
+            if self.is_in_vain {
+                return self.one_each(&rows).map(Some);
+            }
             self.add(&rows)?;
+            row_count += rows.num_rows();
+            let (count, (rows_min, share)) = (self.map.count(), self.trial);
+            self.is_in_vain = matches!(self.map, Map::Texts(_))
+                && rows_min <= row_count
+                && share * (row_count as f64) < count as f64;
             let bytes = self.map.bytes() + self.states.iter().map(|it| it.size()).sum::<usize>();
-            let is_full = SLOTS <= self.map.count() || self.memory.try_resize(bytes).is_err();
-            if is_full && self.map.count() != 0 {
+            let is_full =
+                SLOTS <= count || BYTES_MAX <= bytes || self.memory.try_resize(bytes).is_err();
+            if (is_full || self.is_in_vain) && count != 0 {
                 break;
             }
         }
@@ -136,17 +212,39 @@ impl Groups {
 
     fn add(&mut self, rows: &RecordBatch) -> Result<()> {
         let _timer = self.metrics.elapsed_compute().timer();
-        let column =
-            |expr: &Arc<dyn PhysicalExpr>| expr.evaluate(rows)?.into_array(rows.num_rows());
-        self.map.number(&column(&self.plain.group_expr().expr()[0].0)?, &mut self.numbers);
-        let calls = self.plain.aggr_expr().iter().zip(self.plain.filter_expr());
-        for (states, (function, filter)) in self.states.iter_mut().zip(calls) {
-            let values = function.expressions().iter().map(column).collect::<Result<Vec<_>>>()?;
-            let passes = filter.as_ref().map(column).transpose()?;
+        let (keys, arguments) = self.columns(rows)?;
+        self.map.number(&keys, &mut self.numbers);
+        for (states, (values, passes)) in self.states.iter_mut().zip(arguments) {
             let passes = passes.as_ref().map(AsArray::as_boolean);
             states.update_batch(&values, &self.numbers, passes, self.map.count())?;
         }
         Ok(())
+    }
+
+    /// A group for each row.
+    fn one_each(&self, rows: &RecordBatch) -> Result<RecordBatch> {
+        let _timer = self.metrics.elapsed_compute().timer();
+        let (keys, arguments) = self.columns(rows)?;
+        let mut columns = vec![keys];
+        for (states, (values, passes)) in self.states.iter().zip(arguments) {
+            let passes = passes.as_ref().map(AsArray::as_boolean);
+            columns.extend(states.convert_to_state(&values, passes)?);
+        }
+        self.metrics.record_output(rows.num_rows());
+        self.skipped.add(rows.num_rows());
+        Ok(RecordBatch::try_new(self.plain.schema(), columns)?)
+    }
+
+    /// The keys of rows, and what each function takes of them.
+    fn columns(&self, rows: &RecordBatch) -> Result<(ArrayRef, Vec<Arguments>)> {
+        let column =
+            |expr: &Arc<dyn PhysicalExpr>| expr.evaluate(rows)?.into_array(rows.num_rows());
+        let mut arguments = Vec::with_capacity(self.states.len());
+        for (function, filter) in self.plain.aggr_expr().iter().zip(self.plain.filter_expr()) {
+            let values = function.expressions().iter().map(column).collect::<Result<_>>()?;
+            arguments.push((values, filter.as_ref().map(column).transpose()?));
+        }
+        Ok((column(&self.plain.group_expr().expr()[0].0)?, arguments))
     }
 }
 
@@ -197,13 +295,20 @@ impl ExecutionPlan for DirectAggregateExec {
         let batch_rows = task.session_config().batch_size();
         let consumer = MemoryConsumer::new(format!("DirectAggregateExec[{place}]"));
         let states = self.plain.aggr_expr().iter().map(|it| it.create_groups_accumulator());
+        let options = &task.session_config().options().execution;
         let groups = Groups {
             plain: self.plain.clone(),
-            map: DirectMap::new(self.schema().field(0).data_type()),
+            map: Map::new(self.schema().field(0).data_type()),
             numbers: Vec::new(),
             states: states.collect::<Result<_>>()?,
+            trial: (
+                options.skip_partial_aggregation_probe_rows_threshold,
+                options.skip_partial_aggregation_probe_ratio_threshold,
+            ),
+            is_in_vain: false,
             memory: consumer.with_can_spill(true).register(task.memory_pool()),
             metrics: BaselineMetrics::new(&self.metrics, place),
+            skipped: MetricBuilder::new(&self.metrics).counter("skipped_aggregation_rows", place),
             rows: self.plain.input().execute(place, task)?.fuse(),
         };
         let whole = stream::try_unfold(groups, |mut groups| async {

@@ -5,7 +5,8 @@
 //! [`distinct`] counts the distinct values of groups in SQL; [`group`] tells groups apart;
 //! [`aggregate`] keeps what is computed for each; [`fold`] folds events into the groups of a view;
 //! [`repeated`] remembers what was said of texts that come again; [`key_set`], [`direct_map`],
-//! [`decimal`] and [`pieces`] are short cuts for joins, groups, arithmetic and patterns in SQL.
+//! [`text_map`], [`decimal`] and [`pieces`] are short cuts for joins, groups, arithmetic and
+//! patterns in SQL.
 //!
 //! Everything here is a function of its arguments: no files, sockets, clocks or threads.
 #![forbid(unsafe_code)]
@@ -22,3 +23,4 @@ pub mod key_set;
 pub mod pieces;
 pub mod repeated;
 pub mod rows;
+pub mod text_map;

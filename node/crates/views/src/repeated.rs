@@ -119,7 +119,7 @@ impl RepeatedTexts {
 
     fn take(&self, buffers: &[Buffer]) -> Remembered {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        match idle.iter().rposition(|remembered| remembered.is_about(buffers)) {
+        match idle.iter().rposition(|remembered| are_same(&remembered.buffers, buffers)) {
             Some(place) => idle.remove(place),
             None => Remembered::new(buffers),
         }
@@ -132,6 +132,11 @@ impl RepeatedTexts {
         }
         idle.push(remembered);
     }
+}
+
+/// Whether a view means the same text in both: they are the same memory.
+pub(crate) fn are_same(these: &[Buffer], those: &[Buffer]) -> bool {
+    these.len() == those.len() && these.iter().zip(those).all(|(one, other)| one.ptr_eq(other))
 }
 
 impl Verdict {
@@ -163,13 +168,6 @@ impl Remembered {
             slots += buffer.len() / SLOT_BYTES + 1;
         }
         Remembered { buffers: buffers.to_vec(), first_slots, slots: vec![0; slots] }
-    }
-
-    fn is_about(&self, buffers: &[Buffer]) -> bool {
-        let same = |(one, other): (&Buffer, &Buffer)| {
-            one.as_ptr() == other.as_ptr() && one.len() == other.len()
-        };
-        self.buffers.len() == buffers.len() && self.buffers.iter().zip(buffers).all(same)
     }
 
     fn look_up(&mut self, texts: &StringViewArray) -> Found {

@@ -41,10 +41,14 @@ struct Span {
 impl GroupTable {
     /// An empty one.
     pub(crate) fn new(codec: &KeyCodec) -> GroupTable {
-        let keys = match codec.small_width() {
-            Some(width) => Keys::Small { values: Vec::new(), width, null: None },
-            None => Keys::Bytes { arena: Vec::new(), spans: Vec::new() },
-        };
+        let Some(width) = codec.small_width() else { return GroupTable::of_bytes() };
+        let keys = Keys::Small { values: Vec::new(), width, null: None };
+        GroupTable { places: vec![FREE; PLACES_MIN], keys, live: 0 }
+    }
+
+    /// An empty one whose keys are any bytes.
+    pub(crate) fn of_bytes() -> GroupTable {
+        let keys = Keys::Bytes { arena: Vec::new(), spans: Vec::new() };
         GroupTable { places: vec![FREE; PLACES_MIN], keys, live: 0 }
     }
 
@@ -365,8 +369,9 @@ impl GroupTable {
         self.places[at] = place_of(hash, slot);
     }
 
+    /// The key of a slot, where keys are bytes.
     #[inline]
-    fn key_bytes(&self, slot: u32) -> &[u8] {
+    pub(crate) fn key_bytes(&self, slot: u32) -> &[u8] {
         match &self.keys {
             Keys::Bytes { arena, spans } => {
                 let Span { start, len } = spans[slot as usize];
