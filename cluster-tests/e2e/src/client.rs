@@ -370,7 +370,9 @@ pub fn json_request(
 
 /// One Arrow IPC stream: schema and this batch.
 pub fn encode_ipc(rows: &RecordBatch) -> Result<Bytes> {
-    let mut out = Vec::with_capacity(rows.get_array_memory_size() + 4_096);
+    // Of a slice, not of the arrays that it is cut from.
+    let sizes = rows.columns().iter().map(|column| column.to_data().get_slice_memory_size());
+    let mut out = Vec::with_capacity(sizes.sum::<Result<usize, _>>()? + 4_096);
     let mut writer = StreamWriter::try_new(&mut out, rows.schema_ref())?;
     writer.write(rows)?;
     writer.finish()?;

@@ -61,8 +61,8 @@ pub struct ClusterOptions {
     /// State of a view when owners are killed; several may be named. Takes four times as much disk.
     #[arg(long, value_delimiter = ',', default_values_t = [10, 10_240])]
     state_mib: Vec<u64>,
-    /// How many owners are killed with each.
-    #[arg(long, default_value_t = 20)]
+    /// How many owners are killed with each. Of a hundred or fewer, the p99 is the longest.
+    #[arg(long, default_value_t = 120)]
     kills: usize,
     /// How often each node is restarted.
     #[arg(long, default_value_t = 4)]

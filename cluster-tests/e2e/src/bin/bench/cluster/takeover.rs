@@ -73,12 +73,14 @@ async fn with_state(options: &ClusterOptions, mib: u64) -> Result<Vec<String>> {
         let victim = owners[&(u32::try_from(kill)? % PARTITIONS)];
         let lost = owners.iter().filter(|(_, owner)| **owner == victim);
         let lost: Vec<i64> = lost.map(|(partition, _)| keys[partition]).collect();
+        // The worst moment, and the same one each time: its followers have just heard of it. Those
+        // of a group that hibernates would take over sooner.
+        write_all(&cluster, &lost).await?;
         cluster.kill(victim).await?;
         let since = Instant::now();
-        for key in &lost {
-            write(&cluster, *key).await?;
-        }
-        writable.add(since.elapsed());
+        write_all(&cluster, &lost).await?;
+        let took = since.elapsed();
+        writable.add(took);
         for key in &lost {
             read(&cluster, *key).await?;
         }
@@ -87,6 +89,7 @@ async fn with_state(options: &ClusterOptions, mib: u64) -> Result<Vec<String>> {
         restarts.add(cluster.node(victim).started_in);
         cluster.wait_ready().await?;
         wait_folded(&cluster, &view).await?;
+        eprintln!("  kill {} of {}: writable again after {took:.0?}", kill + 1, options.kills);
     }
     let at = |latencies: &mut Latencies, share| format!("{:.0}", latencies.quantile_ms(share));
     Ok(vec![
@@ -127,9 +130,12 @@ fn row(key: i64) -> alluvium_proto::v1::AppendRequest {
     json_request(STREAM, None, format!("{{\"key\":{key},\"note\":\"probe\"}}\n"))
 }
 
-/// Writes until it is acknowledged, through every node that lives in turn.
-async fn write(cluster: &Cluster, key: i64) -> Result<()> {
-    again(cluster, async |client| client.append(row(key)).await.is_ok()).await
+/// Writes each key until it is acknowledged, through every node that lives in turn.
+async fn write_all(cluster: &Cluster, keys: &[i64]) -> Result<()> {
+    for key in keys {
+        again(cluster, async |client| client.append(row(*key)).await.is_ok()).await?;
+    }
+    Ok(())
 }
 
 /// Asks the view until there is an answer.
