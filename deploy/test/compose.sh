@@ -157,7 +157,7 @@ eventually 30 sh -c "[ \"\$('$program' sql --addr ${addresses[0]} --format csv \
 victim=$("$DEP_ENGINE" ps --format '{{.Names}}' | grep node2)
 "$DEP_ENGINE" kill --signal KILL "$victim" > /dev/null
 wait "$load" || { cat "$scratch/load.err" "$scratch/load.json"; fail 'the load was not all served'; }
-cat "$scratch/load.json"
+cat "$scratch/load.err" "$scratch/load.json"
 pass 'no acknowledged event lost, no request failed'
 "$DEP_ENGINE" start "$victim" > /dev/null
 eventually 60 ready

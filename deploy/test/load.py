@@ -19,6 +19,9 @@ import sys
 import time
 
 PATIENCE = 30.0
+# An ingest whose node dies under it waits for that node to come back: one try must leave time for
+# another node.
+TRY_SECONDS = 10.0
 EVENTS_PER_REQUEST = 5
 QUERY_EVERY = 5
 
@@ -31,6 +34,7 @@ class Cluster:
         self.addresses = itertools.cycle(addresses)
         self.retries = 0
         self.slowest = 0.0
+        self.last_error = ""
 
     def ask(self, arguments, given=""):
         """The output of one command, or None when no node has carried it out in time."""
@@ -39,9 +43,11 @@ class Cluster:
             command = [self.program, *arguments, "--addr", next(self.addresses)]
             try:
                 done = subprocess.run(
-                    command, input=given, text=True, capture_output=True, timeout=PATIENCE
+                    command, input=given, text=True, capture_output=True, timeout=TRY_SECONDS
                 )
-            except subprocess.TimeoutExpired:
+            except subprocess.TimeoutExpired as silent:
+                self.last_error = f"no end at {command[-1]}; it said {silent.stderr!r}"
+                print(self.last_error, file=sys.stderr)
                 self.retries += 1
                 continue
             if done.returncode == 0:
