@@ -89,7 +89,7 @@ async fn with_state(options: &ClusterOptions, mib: u64) -> Result<Vec<String>> {
         restarts.add(cluster.node(victim).started_in);
         cluster.wait_ready().await?;
         wait_folded(&cluster, &view).await?;
-        eprintln!("  kill {} of {}: writable again after {took:.0?}", kill + 1, options.kills);
+        eprintln!("  kill {} of {}: writable again after {took:.2?}", kill + 1, options.kills);
     }
     let at = |latencies: &mut Latencies, share| format!("{:.0}", latencies.quantile_ms(share));
     Ok(vec![
