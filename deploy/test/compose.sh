@@ -158,6 +158,8 @@ victim=$("$DEP_ENGINE" ps --format '{{.Names}}' | grep node2)
 "$DEP_ENGINE" kill --signal KILL "$victim" > /dev/null
 wait "$load" || { cat "$scratch/load.err" "$scratch/load.json"; fail 'the load was not all served'; }
 cat "$scratch/load.err" "$scratch/load.json"
+grep --quiet --extended-regexp "\"silent\": \[(\"${addresses[1]}\")?\]" "$scratch/load.json" \
+    || fail 'a request did not end at a node that lives'
 pass 'no acknowledged event lost, no request failed'
 "$DEP_ENGINE" start "$victim" > /dev/null
 eventually 60 ready

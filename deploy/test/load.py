@@ -8,6 +8,7 @@ add nothing twice. A request that no node has acknowledged within PATIENCE secon
 QUERY_EVERY requests the events are counted: an answer may never show fewer than were acknowledged
 before it was asked. At the end what was acknowledged is compared with what is there, event by
 event. Prints one JSON object; exits 1 if a request failed, or an event is missing or there twice.
+Its `silent` are the addresses at which a try did not end: the caller knows which nodes died.
 """
 
 import collections
@@ -35,6 +36,7 @@ class Cluster:
         self.retries = 0
         self.slowest = 0.0
         self.last_error = ""
+        self.silent = set()
 
     def ask(self, arguments, given=""):
         """The output of one command, or None when no node has carried it out in time."""
@@ -48,6 +50,7 @@ class Cluster:
             except subprocess.TimeoutExpired as silent:
                 self.last_error = f"no end at {command[-1]}; it said {silent.stderr!r}"
                 print(self.last_error, file=sys.stderr)
+                self.silent.add(command[-1])
                 self.retries += 1
                 continue
             if done.returncode == 0:
@@ -101,6 +104,7 @@ def main():
         "missing_events": sum(1 for n in acknowledged if n not in counts),
         "doubled_events": sum(1 for count in counts.values() if 1 < count),
         "retries": cluster.retries,
+        "silent": sorted(cluster.silent),
         "slowest_seconds": round(cluster.slowest, 2),
     }
     print(json.dumps(account))
