@@ -28,6 +28,10 @@ const LOG_BLOCK_BYTES: usize = 16 << 10;
 /// Values below this stay in the tables: a blob reference costs about as much as a small entry.
 const BLOB_BYTES_MIN: u64 = 4_096;
 
+/// A compaction of the log writes the entries again that are left in this part of the blob files,
+/// the oldest.
+const BLOBS_COLLECTED_PART: u64 = 4;
+
 /// However small the disk is.
 const LOG_MEMTABLE_BYTES_MIN: usize = 1 << 20;
 
@@ -78,6 +82,8 @@ pub(crate) enum Sync {
 pub(crate) struct Databases {
     raft: DB,
     state: DB,
+    /// As it is on this disk.
+    log_memtable_bytes: u64,
     // Named last: the databases charge their memory to it until they are closed.
     memtables: WriteBufferManager,
 }
@@ -112,7 +118,7 @@ impl Databases {
         let common = common_options(&env, &memtables, options.flush_bytes_per_second);
         let raft = open_raft(&dir.join("raft"), options, common.clone(), &tables)?;
         let state = open_state(&dir.join("state"), &common, &cache)?;
-        Ok(Databases { raft, state, memtables })
+        Ok(Databases { raft, state, log_memtable_bytes: log_memtable_bytes as u64, memtables })
     }
 
     /// The column family of entries.
@@ -224,6 +230,21 @@ impl Databases {
     /// Bytes of all memtables.
     pub(crate) fn memtable_bytes(&self) -> u64 {
         self.memtables.get_usage() as u64
+    }
+
+    /// The most that one flush of the log writes.
+    pub(crate) fn log_flush_bytes(&self) -> u64 {
+        self.log_memtable_bytes
+    }
+
+    /// What the databases will take of the disk without asking, while the log has so many bytes of
+    /// entries that are not sealed.
+    pub(crate) fn owed_bytes(&self, unsealed_bytes: u64) -> u64 {
+        let flushed = self.memtable_bytes();
+        // Before a full memtable is flushed, RocksDB allocates the whole log file of the next one,
+        // and a tenth more.
+        let next_file = flushed.min(self.log_memtable_bytes) / 10 * 11;
+        flushed + next_file + unsealed_bytes / BLOBS_COLLECTED_PART
     }
 }
 
@@ -352,6 +373,7 @@ fn open_raft(
         log.set_blob_file_size(256 << 20);
         log.set_blob_compression_type(DBCompressionType::None);
         log.set_enable_blob_gc(true);
+        log.set_blob_gc_age_cutoff(1.0 / BLOBS_COLLECTED_PART as f64);
     }
 
     let mut meta = Options::default();

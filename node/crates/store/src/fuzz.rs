@@ -32,7 +32,7 @@ pub(crate) fn written(dir: &Path) -> Segment {
     ];
     let rows = RecordBatch::try_from_iter(columns).unwrap();
     let path = dir.join(file_name(SegmentId(1)));
-    let mut encoder = Encoder::create(GROUP, &path, rows.schema_ref()).unwrap();
+    let mut encoder = Encoder::create(GROUP, &path, rows.schema_ref(), Box::new(|_| true)).unwrap();
     encoder.write(&rows).unwrap();
     segment(path, encoder.finish().unwrap())
 }

@@ -1,11 +1,14 @@
 //! Whether the disk has room for more.
 //!
 //! The reserve keeps what must go on when writes are refused: sealing, which ends in less space
-//! used because the log is truncated after it, and the databases' own files. What memtables hold
-//! is kept free beside it: on a busy machine several of them wait for their flush.
+//! used because the log is truncated after it, and the databases' own files. What these will write
+//! without asking is *owed*, and kept free beside it: where one of their writes fails, all do.
 //!
 //! An owner refuses events as soon as the reserve is touched. A follower takes them until half of
 //! it is gone: what frees space stands behind them in the log.
+//!
+//! Room is promised to nobody. Whoever writes a segment asks before, and again and again while it
+//! grows: events have come in meanwhile, and they go first.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -58,9 +61,7 @@ impl Room {
         self.reserve_bytes
     }
 
-    /// Whether more than the reserve is free, as of a moment ago. `owed_bytes`: what is in memory
-    /// and will be written whether there is room or not, such as memtables that wait for their
-    /// flush.
+    /// Whether more than the reserve and what is owed is free, as of a moment ago.
     pub(crate) fn is_enough(&self, owed_bytes: u64) -> bool {
         self.check_if_due(owed_bytes);
         self.enough.load(Ordering::Relaxed)
@@ -79,7 +80,7 @@ impl Room {
         space(&self.dir).is_ok_and(|space| kept.saturating_add(bytes) <= space.free_bytes)
     }
 
-    /// Whether a segment of `bytes` may be cut, asked now: cuts go on when writes are refused, but
+    /// Whether `bytes` of a segment may be cut, asked now: cuts go on when writes are refused, but
     /// leave what flushes of the log take, which would be the end of all writes if one failed.
     pub(crate) fn is_enough_to_cut(&self, bytes: u64, flush_bytes: u64, owed_bytes: u64) -> bool {
         let left = flush_bytes.min(self.reserve_bytes / 2).max(owed_bytes);

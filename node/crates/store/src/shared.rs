@@ -87,6 +87,21 @@ impl Shared {
         })
     }
 
+    /// What will be written whether there is room or not.
+    pub(crate) fn owed_bytes(&self) -> u64 {
+        self.databases.owed_bytes(self.metrics.tail_bytes.get()) + self.metrics.queued_bytes.get()
+    }
+
+    /// Whether so many bytes that can wait, of a merge or a snapshot, may be written now.
+    pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
+        self.room.is_enough_for(bytes, self.owed_bytes())
+    }
+
+    /// Whether so many bytes of a cut may be written now.
+    pub(crate) fn has_room_to_cut(&self, bytes: u64) -> bool {
+        self.room.is_enough_to_cut(bytes, self.databases.log_flush_bytes(), self.owed_bytes())
+    }
+
     /// The folder of a group's segments.
     pub(crate) fn segment_dir(&self, group: GroupId) -> PathBuf {
         self.dir.join("segments").join(group.0.to_string())

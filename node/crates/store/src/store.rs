@@ -221,19 +221,14 @@ impl Store {
     /// Whether writes may be taken: more than the reserve is free. Cheap; ask before each append.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.shared.room.is_enough(self.owed_bytes())
+        self.shared.room.is_enough(self.shared.owed_bytes())
     }
 
     /// Whether events of other owners may be taken, which goes on for a while when this node's own
     /// are refused. Cheap; ask before each message that brings some.
     #[must_use]
     pub fn has_room_to_follow(&self) -> bool {
-        self.shared.room.is_enough_to_follow(self.owed_bytes())
-    }
-
-    /// What will be written whether there is room or not.
-    fn owed_bytes(&self) -> u64 {
-        self.shared.databases.memtable_bytes() + self.shared.metrics.queued_bytes.get()
+        self.shared.room.is_enough_to_follow(self.shared.owed_bytes())
     }
 
     /// Bytes of everything in the data directory.

@@ -18,9 +18,13 @@ const HAND_OVER_BYTES: u64 = 256 << 10;
 /// Of one write: a whole column would be handed over at once, however large it is.
 const WRITE_BYTES_MAX: usize = 64 << 10;
 
+/// Says whether the disk has room for so many bytes more.
+pub(crate) type HasRoom = Box<dyn Fn(u64) -> bool + Send>;
+
 /// A file with the checksum of what was written to it.
 pub(crate) struct CheckedFile {
     file: File,
+    has_room: Option<HasRoom>,
     hasher: crc32fast::Hasher,
     bytes: u64,
     /// The last bytes that were handed to the disk.
@@ -28,8 +32,11 @@ pub(crate) struct CheckedFile {
 }
 
 impl CheckedFile {
-    pub(crate) fn new(file: File) -> CheckedFile {
-        CheckedFile { file, hasher: crc32fast::Hasher::new(), bytes: 0, handed_over: 0..0 }
+    /// A new file. Once `has_room` says no, writes fail as on a full disk.
+    pub(crate) fn create(path: &Path, has_room: HasRoom) -> Result<CheckedFile, StoreError> {
+        let file = File::create(path).map_err(StoreError::io("create", path))?;
+        let (has_room, hasher) = (Some(has_room), crc32fast::Hasher::new());
+        Ok(CheckedFile { file, has_room, hasher, bytes: 0, handed_over: 0..0 })
     }
 
     /// A file that may be there already, to go on at its end. Reads what it holds.
@@ -47,7 +54,7 @@ impl CheckedFile {
                 }
             }
         }
-        Ok(CheckedFile { file, hasher, bytes, handed_over: bytes..bytes })
+        Ok(CheckedFile { file, has_room: None, hasher, bytes, handed_over: bytes..bytes })
     }
 
     /// Has the disk begin with the new bytes, once it is done with those before: never more than
@@ -88,6 +95,11 @@ fn sync_range(file: &File, range: &Range<u64>, flags: u32) {
 
 impl Write for CheckedFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let begins_a_range = self.bytes == self.handed_over.end;
+        let room_bytes = HAND_OVER_BYTES + WRITE_BYTES_MAX as u64;
+        if begins_a_range && self.has_room.as_ref().is_some_and(|has_room| !has_room(room_bytes)) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         let count = self.file.write(&bytes[..bytes.len().min(WRITE_BYTES_MAX)])?;
         self.hasher.update(&bytes[..count]);
         self.bytes += count as u64;

@@ -166,16 +166,16 @@ fn write_tail(log: &PartitionLog, end: Offset) -> Result<Option<Arc<Segment>>, S
     if rows as u64 != end.since(first) {
         return Err(log.wrong_rows(format!("{rows} rows in {first}..{end}")));
     }
-    let flush_bytes = shared.options.log_memtable_bytes as u64;
-    let owed_bytes = shared.databases.memtable_bytes();
-    if !shared.room.is_enough_to_cut(view.tail_bytes, flush_bytes, owed_bytes) {
+    if !shared.has_room_to_cut(view.tail_bytes) {
         return Err(StoreError::NoRoom);
     }
     let before = shared.options.clock.elapsed();
     let id = shared.take_segment_id();
     let mut bites = Bites::of_cut(shared, view.tail_bytes, view.end.since(first));
     let content = write_file(shared, log.group(), id, |temporary| {
-        let mut encoder = Encoder::create(log.group(), temporary, log.schema())?;
+        let asked = Arc::clone(shared);
+        let has_room = Box::new(move |bytes| asked.has_room_to_cut(bytes));
+        let mut encoder = Encoder::create(log.group(), temporary, log.schema(), has_room)?;
         batches.iter().try_for_each(|batch| bites.encode(&mut encoder, batch))?;
         encoder.finish()
     })?;

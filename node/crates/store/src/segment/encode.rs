@@ -3,7 +3,6 @@
 //! Knows encodings and row groups; neither the manifest nor when a file is written.
 
 use std::cmp::Ordering;
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,7 +21,7 @@ use parquet::file::metadata::{ParquetMetaData, SortingColumn};
 use parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
 use parquet::schema::types::ColumnPath;
 
-use super::checked::{CheckedFile, seal};
+use super::checked::{CheckedFile, HasRoom, seal};
 use super::{Checksums, ColumnStatistics, statistics};
 use crate::error::StoreError;
 
@@ -73,9 +72,9 @@ impl Encoder {
         group: GroupId,
         path: &Path,
         segment_schema: &SchemaRef,
+        has_room: HasRoom,
     ) -> Result<Encoder, StoreError> {
-        let file = File::create(path).map_err(StoreError::io("create", path))?;
-        let file = CheckedFile::new(file);
+        let file = CheckedFile::create(path, has_room)?;
         let schema = file_schema(segment_schema);
         let properties = properties(&schema).map_err(failed(group, path))?;
         let options = ArrowWriterOptions::new().with_properties(properties);
@@ -325,7 +324,7 @@ mod tests {
         let schema = Arc::new(Schema::new(vec![field]));
         let rows = RecordBatch::try_new(Arc::clone(&schema), vec![column]).unwrap();
         let path = dir.path().join("file");
-        let mut encoder = Encoder::create(GroupId(1), &path, &schema).unwrap();
+        let mut encoder = Encoder::create(GroupId(1), &path, &schema, Box::new(|_| true)).unwrap();
         let mut at = 0;
         while at < rows.num_rows() {
             let count = (7_777 + at % 3_001).min(rows.num_rows() - at);
@@ -370,6 +369,22 @@ mod tests {
         check(Arc::new(bytes.iter().map(Option::as_ref).collect::<BinaryArray>()));
         check(Arc::new(floats().collect::<Float64Array>()));
         check(Arc::new(floats().map(|n| n.map(|n| n as f32)).collect::<Float32Array>()));
+    }
+
+    #[test]
+    fn a_file_stops_growing_when_the_room_is_gone() {
+        const ROOM_BYTES: u64 = 1 << 20;
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let numbers = Float64Array::from_iter_values((0..300_000).map(|n| f64::from(n).sqrt()));
+        let rows = RecordBatch::try_from_iter([("n", Arc::new(numbers) as ArrayRef)]).unwrap();
+        let grown = path.clone();
+        let has_room = Box::new(move |bytes| grown.metadata().unwrap().len() + bytes <= ROOM_BYTES);
+        let mut encoder = Encoder::create(GroupId(1), &path, rows.schema_ref(), has_room).unwrap();
+        let error = encoder.write(&rows).and_then(|()| encoder.finish()).unwrap_err();
+        assert!(error.is_full(), "{error}");
+        let bytes = path.metadata().unwrap().len();
+        assert!((ROOM_BYTES / 2..=ROOM_BYTES).contains(&bytes), "{bytes} bytes");
     }
 
     #[test]

@@ -15,7 +15,7 @@ use parquet::file::metadata::ParquetMetaData;
 use rocksdb::WriteBatch;
 
 use super::bites::Bites;
-use super::checked::{CheckedFile, seal};
+use super::checked::{CheckedFile, HasRoom, seal};
 use super::encode::{Content, Encoder, ROW_GROUP_ROWS, failed, file_schema, properties};
 use super::{ColumnStatistics, Segment, cut, manifest, pages, statistics};
 use crate::error::StoreError;
@@ -90,7 +90,7 @@ pub(crate) fn merge_once(
     let Some(range) = choose(&candidates) else { return Ok(false) };
     let inputs = &view.segments[range];
     let bytes = inputs.iter().map(|input| input.file_bytes).sum();
-    if !shared.room.is_enough_for(bytes, shared.databases.memtable_bytes()) {
+    if !shared.has_room_for(bytes) {
         return Err(StoreError::NoRoom);
     }
     // A damaged input must not become a segment whose checksum is right.
@@ -196,13 +196,19 @@ fn write_merged(
     Ok(cut::segment(log, id, first, end, level, content))
 }
 
+/// A merge may take minutes, and gives up where the disk fills meanwhile.
+fn has_room(log: &PartitionLog) -> HasRoom {
+    let shared = Arc::clone(log.shared());
+    Box::new(move |bytes| shared.has_room_for(bytes))
+}
+
 fn encode_again(
     log: &PartitionLog,
     inputs: &[Arc<Segment>],
     temporary: &Path,
     stopping: &AtomicBool,
 ) -> Result<Content, StoreError> {
-    let mut encoder = Encoder::create(log.group(), temporary, log.schema())?;
+    let mut encoder = Encoder::create(log.group(), temporary, log.schema(), has_room(log))?;
     let mut bites = Bites::of_care(log.shared());
     for input in inputs {
         for batch in input.read(log.schema())? {
@@ -228,14 +234,13 @@ fn splice(
     let Some(columns) = statistics::unite(&columns) else {
         return Err(log.wrong_rows("neighbours have other columns".into()));
     };
-    let file = std::fs::File::create(temporary).map_err(StoreError::io("create", temporary))?;
+    let file = CheckedFile::create(temporary, has_room(log))?;
     let schema = file_schema(log.schema());
     let properties = properties(&schema).map_err(failed(group, temporary))?;
     let options = ArrowWriterOptions::new().with_properties(properties);
-    let (mut writer, _) =
-        ArrowWriter::try_new_with_options(CheckedFile::new(file), schema, options)
-            .and_then(ArrowWriter::into_serialized_writer)
-            .map_err(failed(group, temporary))?;
+    let (mut writer, _) = ArrowWriter::try_new_with_options(file, schema, options)
+        .and_then(ArrowWriter::into_serialized_writer)
+        .map_err(failed(group, temporary))?;
     let mut bites = Bites::of_care(log.shared());
     for (input, footer) in inputs.iter().zip(footers) {
         let file = input.open()?;

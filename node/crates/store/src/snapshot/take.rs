@@ -107,9 +107,7 @@ impl Staging {
             part.look()?;
             missing_bytes += part.offer.file_bytes - part.bytes;
         }
-        if 0 < missing_bytes
-            && !shared.room.is_enough_for(missing_bytes, shared.databases.memtable_bytes())
-        {
+        if 0 < missing_bytes && !shared.has_room_for(missing_bytes) {
             return Err(StoreError::NoRoom);
         }
         if parts.iter().any(|part| matches!(part, Part::Fetched(_))) {
@@ -143,7 +141,8 @@ impl Staging {
     ///
     /// # Errors
     /// [`StoreError::Staging`] when they do not belong at the end of a segment that is missing, or
-    /// the complete file is not what was offered. [`Staging::missing`] says where to go on.
+    /// the complete file is not what was offered. [`StoreError::NoRoom`] when the disk has filled
+    /// meanwhile. [`Staging::missing`] says where to go on.
     pub fn write(&mut self, segment: SegmentId, at: u64, bytes: &[u8]) -> Result<(), StoreError> {
         let (place, part) = self.missing_part(segment)?;
         let (there, length) = (part.bytes, part.offer.file_bytes);
@@ -153,6 +152,9 @@ impl Staging {
         if length - there < bytes.len() as u64 {
             let end = at.saturating_add(bytes.len() as u64);
             return Err(self.wrong(format!("{segment} has {length} bytes, not {end}")));
+        }
+        if !self.claim.shared.has_room_for(bytes.len() as u64) {
+            return Err(StoreError::NoRoom);
         }
         let mut file = match self.open.take() {
             Some((open, file)) if open == place => file,
