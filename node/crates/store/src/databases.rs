@@ -317,7 +317,10 @@ fn table_options(cache: &Cache, block_bytes: usize) -> BlockBasedOptions {
 }
 
 fn common_options(env: &Env, memtables: &WriteBufferManager, bytes_per_second: u64) -> Options {
-    let mut options = Options::default();
+    // A range goes to the disk when the one before is there, so that no queue builds up before the
+    // syncs where the disk is slower than the rate below. The option has no method of its own.
+    let options = Options::default().get_options_from_string("strict_bytes_per_sync=true");
+    let mut options = options.expect("RocksDB knows it");
     options.set_env(env);
     options.create_if_missing(true);
     options.create_missing_column_families(true);
