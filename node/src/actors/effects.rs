@@ -130,6 +130,7 @@ impl<M: Machine> ReplicaShell<M> {
             tracing::warn!(group = %self.group, %refused, "a message was not understood");
         }
         if let Some(change) = effects.role_changed {
+            tracing::debug!(group = %self.group, ?change, "the replica's role changes");
             self.cluster.led_by(self.group, change.leader);
             if change.role == Role::Leader {
                 self.cluster.metrics().elections_won.inc();

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, TrySendError, sync_channel};
 use std::thread::{JoinHandle, Thread};
+use std::time::Duration;
 
 use alluvium_core::ids::{GroupId, Index};
 use alluvium_core::replica::{Checkpoint, Envelope, Held, Persisted, Writes};
@@ -37,6 +38,9 @@ const QUEUE_BYTES_MAX: u64 = 256 << 20;
 /// Bytes after which a batch is written even though more waits: about 4 ms of disk, so that the
 /// first task of a batch does not wait longer than the sync itself takes.
 const BATCH_BYTES_MAX: u64 = 4 << 20;
+
+/// From here on a write is logged: metrics say how many were slow, but not when.
+const SLOW_WRITE: Duration = Duration::from_millis(20);
 
 /// What a replica wants durable, and what to do then.
 pub struct WriteTask {
@@ -326,9 +330,12 @@ fn write_all<'a>(
         Sync::Yes => shared.syncs.sync(&shared.databases, batch)?,
         Sync::No => shared.databases.write(batch, sync)?,
     }
-    let metrics = &shared.metrics;
+    let (metrics, took) = (&shared.metrics, clock.elapsed().saturating_sub(before));
+    if SLOW_WRITE <= took {
+        tracing::debug!(?took, batch_bytes, "a write of the log was slow");
+    }
     match sync {
-        Sync::Yes => metrics.sync_micros.observe_duration(clock.elapsed().saturating_sub(before)),
+        Sync::Yes => metrics.sync_micros.observe_duration(took),
         Sync::No => metrics.unsynced_batches.increment(),
     }
     metrics.batch_tasks.observe(task_count);
