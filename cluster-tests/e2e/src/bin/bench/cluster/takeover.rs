@@ -76,8 +76,9 @@ async fn with_state(options: &ClusterOptions, mib: u64) -> Result<Vec<String>> {
         // The worst moment, and the same one each time: its followers have just heard of it. Those
         // of a group that hibernates would take over sooner.
         write_all(&cluster, &lost).await?;
-        cluster.kill(victim).await?;
+        // From the signal on: a process with much memory takes up to a second to be gone.
         let since = Instant::now();
+        cluster.kill(victim).await?;
         write_all(&cluster, &lost).await?;
         let took = since.elapsed();
         writable.add(took);
