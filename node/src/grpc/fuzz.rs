@@ -68,7 +68,14 @@ fn append_request() {
         let Ok(request) = proto::AppendRequest::decode(input) else { return };
         let Ok(call) = convert::append_call(request) else { return };
         let read = match call.rows {
-            ClientRows::ArrowIpc(bytes) => rows::decode_ipc(&schema, &log, bytes),
+            ClientRows::ArrowIpc(bytes) => {
+                let joined = rows::decode_ipc_joined(&schema, &log, std::slice::from_ref(&bytes));
+                let alone = rows::decode_ipc(&schema, &log, bytes);
+                if let (Some((joined, _)), Ok(alone)) = (joined, &alone) {
+                    assert_eq!(&joined, alone);
+                }
+                alone
+            }
             ClientRows::Json(bytes) => rows::decode_json(&schema, &log, &bytes),
             ClientRows::Rows(_) => unreachable!("these come from SQL"),
         };

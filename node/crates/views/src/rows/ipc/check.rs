@@ -79,6 +79,29 @@ fn read_message(header: &[u8]) -> Result<ipc::Message<'_>, InvalidRows> {
         .map_err(|error| InvalidRows::malformed(format!("not an Arrow message: {error}")))
 }
 
+/// Takes the next message and its body off a stream; none at its end, whose mark stays.
+pub(super) fn next_message<'a>(
+    stream: &mut &'a [u8],
+) -> Result<Option<(ipc::Message<'a>, &'a [u8])>, InvalidRows> {
+    let cut_off = || InvalidRows::malformed("the Arrow IPC stream is cut off");
+    if stream.is_empty() {
+        return Ok(None);
+    }
+    let rest = stream.strip_prefix(&CONTINUATION).unwrap_or(stream);
+    let (length, rest) = rest.split_first_chunk::<4>().ok_or_else(cut_off)?;
+    let length = u32::from_le_bytes(*length) as usize;
+    if length == 0 {
+        let goes_on = || InvalidRows::malformed("the Arrow IPC stream goes on behind its end");
+        return rest.is_empty().then_some(None).ok_or_else(goes_on);
+    }
+    let (header, rest) = rest.split_at_checked(length).ok_or_else(cut_off)?;
+    let message = read_message(header)?;
+    let body_bytes = usize::try_from(message.bodyLength()).map_err(|_| cut_off())?;
+    let (body, rest) = rest.split_at_checked(body_bytes).ok_or_else(cut_off)?;
+    *stream = rest;
+    Ok(Some((message, body)))
+}
+
 impl Unpacked {
     fn check(&self) -> Result<(), InvalidRows> {
         let &Unpacked { said, possible } = self;
@@ -114,6 +137,11 @@ impl<'a> SameSchema<'a> {
         is_schema.then_some(SameSchema { head, shapes })
     }
 
+    /// The message of the schema, as each of the streams begins.
+    pub fn head(&self) -> &'a [u8] {
+        self.head
+    }
+
     /// Checks the messages of a stream behind its schema; where they begin and end. `None` where
     /// they are refused or the stream has another schema.
     pub fn check(&mut self, stream: &[u8]) -> Option<Range<usize>> {
@@ -126,25 +154,12 @@ impl<'a> SameSchema<'a> {
 impl Shapes {
     /// Checks every message; where the last one ends.
     fn check_all(&mut self, stream: &[u8]) -> Result<usize, InvalidRows> {
-        let cut_off = || InvalidRows::malformed("the Arrow IPC stream is cut off");
         let mut rest = stream;
-        while !rest.is_empty() {
-            let message_at = stream.len() - rest.len();
-            rest = rest.strip_prefix(&CONTINUATION).unwrap_or(rest);
-            let (length, after) = rest.split_first_chunk::<4>().ok_or_else(cut_off)?;
-            let length = u32::from_le_bytes(*length) as usize;
-            if length == 0 {
-                return Ok(message_at);
-            }
-            let (header, after) = after.split_at_checked(length).ok_or_else(cut_off)?;
-            let message = read_message(header)?;
-            let body_bytes = usize::try_from(message.bodyLength()).map_err(|_| cut_off())?;
-            let (body, after) = after.split_at_checked(body_bytes).ok_or_else(cut_off)?;
+        while let Some((message, body)) = next_message(&mut rest)? {
             self.check(message, body)?;
             self.unpacked.check()?;
-            rest = after;
         }
-        Ok(stream.len())
+        Ok(stream.len() - rest.len())
     }
 
     /// Checks one message.

@@ -5,6 +5,7 @@
 //! out.
 
 mod check;
+mod flat;
 
 use alluvium_core::schema::StreamSchema;
 use arrow::array::{Array, ArrayRef, AsArray as _, RecordBatch};
@@ -16,10 +17,14 @@ use arrow::ipc::reader::StreamDecoder;
 use bytes::Bytes;
 
 pub use self::check::LooseMessages;
-use self::check::SameSchema;
 pub(super) use self::check::check_messages;
+use self::check::{SameSchema, next_message};
+use self::flat::FlatBatches;
 use super::pieces::concat;
 use super::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX, InvalidRows, UNPACKED_BYTES_MAX, conform};
+
+/// What ends a stream: a message of no bytes.
+const END: [u8; 8] = [0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
 
 /// Reads what a client sends: a schema and any number of batches, which become one.
 pub fn decode_ipc(
@@ -79,7 +84,29 @@ pub fn decode_ipc_joined(
     if BATCH_BYTES_MAX < bodies.iter().map(Bytes::len).sum() {
         return None;
     }
-    let mut same = SameSchema::of(bodies.first()?)?;
+    let same = SameSchema::of(bodies.first()?)?;
+    let (sent, ends) = join_flat(same.head(), bodies).or_else(|| join_decoded(same, bodies))?;
+    Some((conform(log, schema, sent).ok()?, ends))
+}
+
+/// Joins bodies that begin with `head`, a schema that was checked, if its columns are flat.
+fn join_flat(head: &[u8], bodies: &[Bytes]) -> Option<(RecordBatch, Vec<usize>)> {
+    let mut decoder = StreamDecoder::new();
+    decode_next(&mut decoder, &mut Buffer::from_vec([head, &END].concat())).ok()?;
+    let mut batches = FlatBatches::new(decoder.schema()?, bodies.len())?;
+    let mut ends = Vec::with_capacity(bodies.len());
+    for body in bodies {
+        let mut rest = body.strip_prefix(head)?;
+        while let Some((message, body)) = next_message(&mut rest).ok()? {
+            batches.take(message, body)?;
+        }
+        ends.push(batches.row_count());
+    }
+    Some((batches.finish()?, ends))
+}
+
+/// Joins bodies of any columns.
+fn join_decoded(mut same: SameSchema<'_>, bodies: &[Bytes]) -> Option<(RecordBatch, Vec<usize>)> {
     let mut decoder = StreamDecoder::new();
     let mut ends = Vec::with_capacity(bodies.len());
     let mut batches = Vec::with_capacity(bodies.len());
@@ -101,8 +128,7 @@ pub fn decode_ipc_joined(
         }
         ends.push(row_count);
     }
-    let sent = concat(&decoder.schema()?, &batches);
-    Some((conform(log, schema, sent).ok()?, ends))
+    Some((concat(&decoder.schema()?, &batches), ends))
 }
 
 fn decode_next(

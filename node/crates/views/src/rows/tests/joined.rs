@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use alluvium_core::schema::{ColumnType, StreamSchema};
 use arrow::array::{ArrayRef, DictionaryArray, Int32Array, Int64Array, RecordBatch, StringArray};
-use arrow::datatypes::Int32Type;
+use arrow::datatypes::{DataType, Int32Type};
 use arrow::ipc::writer::StreamWriter;
 use bytes::Bytes;
 
 use super::super::{concat, decode_ipc, decode_ipc_joined, decode_json, decode_json_joined};
-use super::{log_of, schema};
+use super::{every_type, log_of, rows_of_every_type, schema};
 
 fn two_columns() -> StreamSchema {
     schema([("n!", ColumnType::BigInt), ("name", ColumnType::Text)])
@@ -97,4 +97,53 @@ fn arrow_that_does_not_belong_together_is_left_apart() {
     let words = stream(&[words]);
     assert!(joined(&[words.clone(), words.clone()]).is_none(), "dictionaries");
     assert!(decode_ipc(&schema, &log, words).is_ok());
+}
+
+/// The rows of every type with these columns alone, as one body for each row and one for all.
+fn bodies_of_every_type(is_sent: impl Fn(&DataType) -> bool) -> Vec<Bytes> {
+    let all = rows_of_every_type();
+    let places = (0..all.num_columns()).filter(|&place| is_sent(all.column(place).data_type()));
+    let all = all.project(&places.collect::<Vec<_>>()).unwrap();
+    let singles = (0..all.num_rows()).map(|row| stream(&[all.slice(row, 1)]));
+    singles.chain([stream(&[all.clone(), all.slice(0, 0), all.clone()])]).collect()
+}
+
+#[test]
+fn flat_and_nested_columns_read_as_they_would_alone() {
+    let (schema, log) = (every_type(), log_of(&every_type()));
+    for bodies in [bodies_of_every_type(|it| !it.is_nested()), bodies_of_every_type(|_| true)] {
+        let (joined, _) = decode_ipc_joined(&schema, &log, &bodies).expect("good bodies");
+        let alone = bodies.into_iter().map(|body| decode_ipc(&schema, &log, body).expect("good"));
+        assert_eq!(joined, concat(&log, &alone.collect::<Vec<_>>()));
+    }
+}
+
+/// Whatever one sender does to a byte of its body, it is refused or stands for the rows that it
+/// would alone, and those of its neighbours stay what they are.
+#[test]
+fn a_damaged_body_gets_no_further_in_company() {
+    let (schema, log) = (every_type(), log_of(&every_type()));
+    let flat = bodies_of_every_type(|it| !it.is_nested());
+    let good = &flat[0];
+    let beside = decode_ipc(&schema, &log, good.clone()).expect("good");
+    let (mut taken, mut refused) = (0, 0);
+    for body in &flat[..2] {
+        let flipped = (0..body.len()).flat_map(|at| [1, 4, 0x80].map(|bit| (at, bit)));
+        let flipped = flipped.map(|(at, bit)| {
+            let mut damaged = body.to_vec();
+            damaged[at] ^= bit;
+            damaged
+        });
+        for damaged in flipped.chain([[&body[..], b"more"].concat()]).map(Bytes::from) {
+            let bodies = [good.clone(), damaged.clone(), good.clone()];
+            let Some((joined, _)) = decode_ipc_joined(&schema, &log, &bodies) else {
+                refused += 1;
+                continue;
+            };
+            let alone = decode_ipc(&schema, &log, damaged).expect("it was taken in company");
+            assert_eq!(joined, concat(&log, &[beside.clone(), alone, beside.clone()]));
+            taken += 1;
+        }
+    }
+    assert!(100 < taken && 100 < refused, "{taken} taken, {refused} refused");
 }
