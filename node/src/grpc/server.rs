@@ -10,6 +10,7 @@ use alluvium_proto::v1::admin_server::AdminServer;
 use alluvium_proto::v1::ingest_server::IngestServer;
 use alluvium_proto::v1::query_server::QueryServer;
 use arrow_flight::flight_service_server::FlightServiceServer;
+use futures::TryStreamExt as _;
 use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
 use tonic::transport::Server;
@@ -24,7 +25,7 @@ use super::peer::{PEER_MESSAGE_BYTES_MAX, PeerService, Standing};
 use super::query::QueryService;
 use super::transport::incoming;
 use crate::bootstrap::Node;
-use crate::tls::Gate;
+use crate::tls::{Conn, Gate};
 
 /// The largest message of an exporter of OpenTelemetry, compressed and not. Exporters send some
 /// hundred records at a time, and the collector takes no more either unless told otherwise. An
@@ -98,7 +99,7 @@ pub async fn serve_clients(
         .http2_keepalive_timeout(Some(Duration::from_secs(10)))
         .serve_with_incoming_shutdown(
             Front::new(guard, limits, room, ingest, query, others),
-            incoming(gate),
+            incoming(gate).map_ok(Conn::corked),
             stop,
         )
         .await

@@ -2,13 +2,14 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 use super::Door;
+use super::cork::Cork;
 use super::identity::Caller;
 use super::patience::{FIRST_WORDS_MAX, Patience, STALL_MAX};
 use super::places::Place;
@@ -21,6 +22,7 @@ pub struct Conn {
     caller: Caller,
     place: Option<Place>,
     patience: Patience,
+    cork: Option<Cork>,
 }
 
 #[derive(Debug)]
@@ -43,7 +45,7 @@ impl Conn {
     fn new(io: Io, caller: Caller, place: Option<Place>) -> Conn {
         let visitor = place.as_ref().map(|place| place.visitor().clone());
         let patience = Patience::with(visitor.clone());
-        Conn { io, caller: caller.visits(visitor), place, patience }
+        Conn { io, caller: caller.visits(visitor), place, patience, cork: None }
     }
 
     /// The other end has to begin soon with what the protocol of this door begins with.
@@ -53,6 +55,12 @@ impl Conn {
         self
     }
 
+    /// For a protocol that answers many calls at once, and adds to a write that has to wait.
+    #[must_use]
+    pub fn corked(self) -> Conn {
+        Conn { cork: Some(Cork::default()), ..self }
+    }
+
     /// Who is at its other end.
     pub fn caller(&self) -> &Caller {
         &self.caller
@@ -60,7 +68,7 @@ impl Conn {
 
     /// The socket below, where nothing encrypts it yet.
     pub fn into_plain(self) -> Option<(TcpStream, Caller, Option<Place>)> {
-        let Conn { io, caller, place, patience: _ } = self;
+        let Conn { io, caller, place, patience: _, cork: _ } = self;
         match io {
             Io::Plain(stream) => Some((stream, caller, place)),
             Io::Tls(_) => None,
@@ -77,6 +85,10 @@ impl Conn {
             }
             Io::Tls(_) => Ok(None),
         }
+    }
+
+    fn poll_turn(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<()> {
+        self.cork.as_mut().map_or(Poll::Ready(()), |cork| cork.poll_turn(cx, bytes))
     }
 
     /// What came of sending; an error where it has been waited for too long.
@@ -115,7 +127,11 @@ impl AsyncRead for Conn {
         }
         match read {
             Poll::Ready(read) => {
-                self.patience.heard(buffer.filled().len() - before);
+                let bytes = buffer.filled().len() - before;
+                self.patience.heard(bytes);
+                if let Some(cork) = &mut self.cork {
+                    cork.heard(bytes);
+                }
                 Poll::Ready(read)
             }
             Poll::Pending => self.patience.poll_silence(cx).map(Err),
@@ -129,6 +145,7 @@ impl AsyncWrite for Conn {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_turn(cx, bytes.len()));
         let sent = match &mut self.io {
             Io::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
             Io::Tls(stream) => Pin::new(stream).poll_write(cx, bytes),
@@ -141,6 +158,7 @@ impl AsyncWrite for Conn {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_turn(cx, slices.iter().map(|slice| slice.len()).sum()));
         let sent = match &mut self.io {
             Io::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
             Io::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, slices),

@@ -2,14 +2,16 @@
 //!
 //! [`Tls`] holds what the files say at this moment; [`material`] reads them, [`der`] and
 //! [`verify`] tell whose a certificate is, [`gate`] is where connections come in, [`places`] says
-//! how many, [`conn`] is one of them, [`patience`] what it may take its time with, [`identity`] who
-//! is at its other end, [`authority`] makes certificates, and [`files`] writes them.
+//! how many, [`conn`] is one of them, [`patience`] what it may take its time with, [`cork`] when it
+//! writes, [`identity`] who is at its other end, [`authority`] makes certificates, and [`files`]
+//! writes them.
 //!
 //! Files that change are read again. Files that cannot be used change nothing: the node goes on
 //! with what it has, and says so.
 
 pub mod authority;
 pub mod conn;
+mod cork;
 pub mod der;
 pub mod files;
 pub mod gate;
