@@ -4,6 +4,8 @@
 //! nodes. [`opentelemetry`] is what OpenTelemetry publishes, version 1.10.
 #![forbid(unsafe_code)]
 
+mod codec;
+
 /// What clients speak.
 #[allow(missing_docs, clippy::all)]
 pub mod v1 {
