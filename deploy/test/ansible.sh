@@ -93,14 +93,14 @@ scenario() {
         molecule test --destroy never) > "$work/molecule.log" 2>&1 \
         || { tail -60 "$work/molecule.log"; fail molecule; }
 }
+# under_load ADDRESSES STEP [those of them whose nodes the step stops]
 under_load() {
-    local addresses=$1
-    shift
+    local addresses=$1 step=$2 stopped=${3:-}
     # shellcheck disable=SC2086
-    "$hosts" "$work" run python3 "$root/deploy/test/load.py" "$program" load 3600 $addresses \
-        > "$work/load.json" 2> "$work/load.err" &
+    STOPPED=$stopped "$hosts" "$work" run python3 "$root/deploy/test/load.py" "$program" load 3600 \
+        $addresses > "$work/load.json" 2> "$work/load.err" &
     local load=$!
-    "$@"
+    "$step"
     # The scripts between have all become the process that they started.
     kill -TERM "$load"
     wait "$load" || { cat "$work/load.err" "$work/load.json"; fail 'the load was not all served'; }
@@ -147,7 +147,7 @@ mapfile -t before < <(pids 1 2 3)
 restart_all() {
     must walk 'ansible-playbook --inventory inventory.yml ansible/playbooks/rolling_restart.yml'
 }
-under_load "$three" restart_all
+under_load "$three" restart_all "$three"
 mapfile -t after < <(pids 1 2 3)
 for n in 0 1 2; do
     [ "${before[$n]}" != "${after[$n]}" ] || fail "host$((n + 1)) was not restarted"
@@ -158,7 +158,7 @@ say 'rolling upgrade under load'
 upgrade_all() {
     must walk 'ansible-playbook --inventory inventory.yml ansible/playbooks/upgrade.yml -e node_package=next.deb'
 }
-under_load "$three" upgrade_all
+under_load "$three" upgrade_all "$three"
 for n in 1 2 3; do
     # shellcheck disable=SC2016
     version=$(on "$n" dpkg-query --show --showformat '\${Version}' alluvium)
@@ -194,7 +194,7 @@ sys.exit(all(node[\"alive\"] for node in json.load(sys.stdin)[\"nodes\"]))'"
     "$hosts" "$work" up 4
     must_play site
 }
-under_load '10.98.0.11:7400 10.98.0.12:7400 10.98.0.13:7400 10.98.0.14:7400' cut_and_boot
+under_load "$three 10.98.0.14:7400" cut_and_boot 10.98.0.13:7400
 pass 'it boots, and its node comes back with it; no acknowledged event lost'
 
 say 'decommission'

@@ -149,8 +149,8 @@ fi
 
 say 'one container killed under load'
 eventually 60 whole
-python3 "$root/deploy/test/load.py" "$program" load 20 "${addresses[@]}" > "$scratch/load.json" \
-    2> "$scratch/load.err" &
+STOPPED=${addresses[1]} python3 "$root/deploy/test/load.py" "$program" load 20 "${addresses[@]}" \
+    > "$scratch/load.json" 2> "$scratch/load.err" &
 load=$!
 eventually 30 sh -c "[ \"\$('$program' sql --addr ${addresses[0]} --format csv \
     -e 'SELECT count(*) FROM load' | tail -1)\" -gt 20 ]"
@@ -158,8 +158,6 @@ victim=$("$DEP_ENGINE" ps --format '{{.Names}}' | grep node2)
 "$DEP_ENGINE" kill --signal KILL "$victim" > /dev/null
 wait "$load" || { cat "$scratch/load.err" "$scratch/load.json"; fail 'the load was not all served'; }
 cat "$scratch/load.err" "$scratch/load.json"
-grep --quiet --extended-regexp "\"silent\": \[(\"${addresses[1]}\")?\]" "$scratch/load.json" \
-    || fail 'a request did not end at a node that lives'
 pass 'no acknowledged event lost, no request failed'
 "$DEP_ENGINE" start "$victim" > /dev/null
 eventually 60 ready

@@ -7,13 +7,15 @@ Each request appends a few events under a producer of its own, so that a retry a
 add nothing twice. A request that no node has acknowledged within PATIENCE seconds has failed. Every
 QUERY_EVERY requests the events are counted: an answer may never show fewer than were acknowledged
 before it was asked. At the end what was acknowledged is compared with what is there, event by
-event. Prints one JSON object; exits 1 if a request failed, or an event is missing or there twice.
-Its `silent` are the addresses at which a try did not end: the caller knows which nodes died.
+event. Prints one JSON object; exits 1 if a request failed, or an event is missing or there twice,
+or a try did not end at a node that ran all the time: one that is not among the addresses in STOPPED,
+a variable of the environment.
 """
 
 import collections
 import itertools
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -105,10 +107,12 @@ def main():
         "doubled_events": sum(1 for count in counts.values() if 1 < count),
         "retries": cluster.retries,
         "silent": sorted(cluster.silent),
+        "silent_though_running": sorted(cluster.silent - set(os.getenv("STOPPED", "").split())),
         "slowest_seconds": round(cluster.slowest, 2),
     }
     print(json.dumps(account))
     wrong = ["failed_requests", "answers_behind", "missing_events", "doubled_events"]
+    wrong += ["silent_though_running"]
     sys.exit(1 if any(account[what] for what in wrong) or not acknowledged else 0)
 
 
