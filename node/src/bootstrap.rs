@@ -295,7 +295,7 @@ pub struct Expelled(String);
 pub fn run(config: Config, traces: Option<Traces>) -> anyhow::Result<()> {
     let started = Stopwatch::start();
     abort_on_panic();
-    heap::keep_what_is_freed();
+    heap::set_up();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let options = StoreOptions {
         log_memtable_bytes: config.memory.log_memtable_bytes(),

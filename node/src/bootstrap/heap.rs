@@ -3,7 +3,9 @@
 //!
 //! Tails, memtables and hash tables come and go by the hundred megabytes. Memory that went back to
 //! the kernel has to be faulted in and zeroed when it is needed again, which in a virtual machine
-//! stops a thread for up to 4 ms at a time, and appends with it.
+//! takes up to 2 ms a megabyte. For the same reason there are no transparent huge pages: the first
+//! byte of each stops a thread for up to 4 ms, and appends with it, and every size of allocation in
+//! every thread begins one. Queries were measured to be as fast without.
 //!
 //! There are two allocators: mimalloc, which is ours, and the C library's, which RocksDB uses.
 
@@ -35,7 +37,10 @@ const QUIET_USE: Duration = Duration::from_secs(1);
 
 /// To be called before threads are started.
 #[allow(unsafe_code, reason = "the allocators' options have no safe wrapper")]
-pub(super) fn keep_what_is_freed() {
+pub(super) fn set_up() {
+    if let Err(error) = nix::sys::prctl::set_thp_disable(true) {
+        tracing::debug!(%error, "cannot do without huge pages");
+    }
     // SAFETY: it takes plain numbers, and no other thread reads the option meanwhile.
     unsafe { mi_option_set(PURGE_DELAY, KEPT_MILLIS) };
     for (option, value) in C_OPTIONS {

@@ -110,6 +110,11 @@ impl Node {
         text(&output.stderr)
     }
 
+    /// What the kernel says of its process.
+    pub fn process_status(&self) -> String {
+        std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("it runs")
+    }
+
     /// Tells it to read its files again.
     pub fn hang_up(&self) {
         let pid = Pid::from_raw(i32::try_from(self.child.id()).expect("process ids fit"));

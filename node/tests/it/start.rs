@@ -18,6 +18,13 @@ fn the_ready_file_names_addresses_that_answer() {
 }
 
 #[test]
+fn a_node_does_without_transparent_huge_pages() {
+    let (_dir, data) = data_dir();
+    let status = Node::start(&data).process_status();
+    assert!(status.contains("THP_enabled:\t0"), "{status}");
+}
+
+#[test]
 fn a_listener_that_nothing_encrypts_is_warned_of() {
     const WARNING: &str = "insecure: nothing encrypts what goes through peer_listen,";
     for (peer_listen, is_warned) in [("0.0.0.0:0", true), ("127.0.0.1:0", false)] {
