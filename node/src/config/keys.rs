@@ -294,7 +294,7 @@ pub const KEYS: &[Key] = &[
         name: "segment_bytes",
         flag: "segment-bytes",
         value_name: Some("SIZE"),
-        default: "32MB",
+        default: "12MB",
         help: "Events of a partition are sealed into a file when they take this much memory",
     },
     Key {

@@ -48,7 +48,7 @@ fn with_nothing_said_a_node_listens_on_loopback() {
     );
     assert_eq!(config.log.format, LogFormat::Text);
     assert_eq!((config.ready_file, config.tracing), (None, None));
-    assert_eq!((config.segment_bytes, config.segment_age), (32 << 20, Duration::from_secs(300)));
+    assert_eq!((config.segment_bytes, config.segment_age), (12 << 20, Duration::from_secs(300)));
     let limits = config.limits;
     assert_eq!((limits.query_timeout.as_secs(), limits.connection_age.as_secs()), (60, 3_600));
     assert_eq!((limits.spill_bytes, limits.connection_calls), (10 << 30, 128));

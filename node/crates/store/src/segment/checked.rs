@@ -16,7 +16,7 @@ use crate::error::StoreError;
 const HAND_OVER_BYTES: u64 = 256 << 10;
 
 /// Of one write: a whole column would be handed over at once, however large it is.
-const WRITE_BYTES_MAX: usize = 64 << 10;
+pub(super) const WRITE_BYTES_MAX: usize = 64 << 10;
 
 /// Says whether the disk has room for so many bytes more.
 pub(crate) type HasRoom = Box<dyn Fn(u64) -> bool + Send>;

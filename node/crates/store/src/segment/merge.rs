@@ -4,6 +4,7 @@
 //! once more, so an event is written again about once for each factor of four. Inputs and output
 //! change places in one manifest batch and in one view.
 
+use std::io::BufWriter;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use parquet::file::metadata::ParquetMetaData;
 use rocksdb::WriteBatch;
 
 use super::bites::Bites;
-use super::checked::{CheckedFile, HasRoom, seal};
+use super::checked::{CheckedFile, HasRoom, WRITE_BYTES_MAX, seal};
 use super::encode::{Content, Encoder, ROW_GROUP_ROWS, failed, file_schema, properties};
 use super::{ColumnStatistics, Segment, cut, manifest, pages, statistics};
 use crate::error::StoreError;
@@ -32,6 +33,9 @@ const INPUTS_MAX: usize = 64;
 
 /// Largest output. Larger files would save little and make retention coarse.
 const OUTPUT_BYTES_MAX: u64 = 128 << 20;
+
+/// A row group of wide events is large enough with so many bytes, encoded and not compressed.
+const ROW_GROUP_BYTES_MIN: i64 = 2 << 20;
 
 /// What choosing looks at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -181,12 +185,12 @@ fn write_merged(
     let (first, end) = (inputs[0].first, inputs[inputs.len() - 1].end);
     let level = 1 + inputs.iter().map(|input| input.level).max().unwrap_or(0);
     let footers = inputs.iter().map(read_metadata).collect::<Result<Vec<_>, _>>()?;
-    let groups: usize = footers.iter().map(ParquetMetaData::num_row_groups).sum();
-    let events = usize::try_from(end.since(first)).unwrap_or(usize::MAX);
+    let groups = footers.iter().flat_map(ParquetMetaData::row_groups);
+    let is_good = are_of_good_size(groups.map(|it| (it.num_rows(), it.total_byte_size())));
     let id = shared.take_segment_id();
     let content = cut::write_file(shared, log.group(), id, |temporary| {
         // Row groups of a good size are taken over as they are: no event is decoded.
-        if ROW_GROUP_ROWS / 2 <= events / groups.max(1) {
+        if is_good {
             splice(log, inputs, &footers, temporary, stopping)
         } else {
             encode_again(log, inputs, temporary, stopping)
@@ -194,6 +198,15 @@ fn write_merged(
     })?;
     shared.reach(SealStep::MergeNamed);
     Ok(cut::segment(log, id, first, end, level, content))
+}
+
+/// Whether row groups of so many rows and bytes are, on average, worth keeping as they are.
+fn are_of_good_size(groups: impl Iterator<Item = (i64, i64)>) -> bool {
+    let (mut count, mut rows, mut bytes) = (0, 0, 0);
+    for group in groups {
+        (count, rows, bytes) = (count + 1, rows + group.0, bytes + group.1);
+    }
+    ROW_GROUP_ROWS as i64 / 2 * count <= rows || ROW_GROUP_BYTES_MIN * count <= bytes
 }
 
 /// A merge may take minutes, and gives up where the disk fills meanwhile.
@@ -235,6 +248,8 @@ fn splice(
         return Err(log.wrong_rows("neighbours have other columns".into()));
     };
     let file = CheckedFile::create(temporary, has_room(log))?;
+    // Columns are copied in pieces of a few kilobytes, each of which would be a system call.
+    let file = BufWriter::with_capacity(WRITE_BYTES_MAX, file);
     let schema = file_schema(log.schema());
     let properties = properties(&schema).map_err(failed(group, temporary))?;
     let options = ArrowWriterOptions::new().with_properties(properties);
@@ -267,7 +282,7 @@ fn splice(
         }
     }
     writer.finish().map_err(failed(group, temporary))?;
-    seal(writer.inner(), temporary, columns)
+    seal(writer.inner().get_ref(), temporary, columns)
 }
 
 fn read_metadata(segment: &Arc<Segment>) -> Result<ParquetMetaData, StoreError> {
@@ -303,6 +318,14 @@ mod tests {
         check("1:4 1:4 1:4 1:4 0:1 0:1 0:1 0:1", Some(4..8));
         check("1:4 1:4 1:4 1:4 0:1 0:1 0:1", Some(0..4));
         check("0:1 0:1 1:4 0:1 0:1", None);
+    }
+
+    #[test]
+    fn row_groups_are_good_by_their_rows_or_their_bytes() {
+        let good = |groups: &[(i64, i64)]| are_of_good_size(groups.iter().copied());
+        assert!(good(&[(131_072, 900_000), (9_000, 60_000)]), "narrow events");
+        assert!(good(&[(6_000, 9 << 20), (6_000, 9 << 20)]), "wide events");
+        assert!(!good(&[(100_000, 3 << 20), (10, 500), (10, 500)]), "most are tiny");
     }
 
     #[test]
