@@ -364,7 +364,10 @@ fn open_raft(
     let most = i64::try_from(least.saturating_mul(TUNED_RANGE)).unwrap_or(i64::MAX);
     database.set_auto_tuned_ratelimiter(most, FLUSH_REFILL_MICROS, FLUSHES_BEFORE_COMPACTION);
 
-    let mut log = Options::default();
+    // An entry goes behind the last one of its group: that place is remembered, not searched.
+    let hinted =
+        format!("memtable_insert_with_hint_prefix_extractor=fixed:{}", size_of::<GroupId>());
+    let mut log = Options::default().get_options_from_string(hinted).expect("RocksDB knows it");
     log.set_block_based_table_factory(tables);
     log.set_write_buffer_size(options.log_memtable_bytes);
     log.set_max_write_buffer_number(4);
