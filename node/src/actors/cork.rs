@@ -3,7 +3,7 @@
 //! A batch has a part for each partition. Woken for the first one, the log writer would sync it
 //! alone and keep the others waiting for a second sync, and a link would send each by itself. So
 //! both hear of it when every actor that is ready has had its turn. No timer is involved: a lone
-//! write waits for nobody.
+//! write waits for nobody. Only commit updates may stay longer: see `commit_updates`.
 
 use std::sync::Arc;
 
@@ -11,6 +11,8 @@ use alluvium_core::replica::Envelope;
 use alluvium_store::LogWriter;
 use parking_lot::Mutex;
 
+use super::commit_updates::CommitUpdates;
+use crate::clock::Stopwatch;
 use crate::cluster::Outbox;
 
 /// See the module.
@@ -20,6 +22,9 @@ pub struct Cork {
     outbox: Arc<Outbox>,
     /// There while a task is about to release it.
     corked: Mutex<Option<Corked>>,
+    /// While any may become due, a task waits for that.
+    updates: Mutex<CommitUpdates>,
+    clock: Stopwatch,
 }
 
 #[derive(Debug, Default)]
@@ -31,7 +36,8 @@ struct Corked {
 impl Cork {
     /// Before these two.
     pub fn new(writer: LogWriter, outbox: Arc<Outbox>) -> Cork {
-        Cork { writer, outbox, corked: Mutex::default() }
+        let (corked, updates) = Default::default();
+        Cork { writer, outbox, corked, updates, clock: Stopwatch::start() }
     }
 
     /// Takes what a step sends, and whether it has enqueued writes. To be called on an arbiter.
@@ -52,9 +58,23 @@ impl Cork {
         // Actors that other threads have woken stand in a queue of their own, behind this task.
         tokio::task::yield_now().await;
         let Corked { sends, has_written } = self.corked.lock().take().unwrap_or_default();
-        self.outbox.send(sends);
+        let mut updates = self.updates.lock();
+        let is_watched = !updates.is_empty();
+        let sends = sends.into_iter().map(|envelope| (envelope.brings(), envelope));
+        self.outbox.send(updates.pass(sends, self.clock.elapsed()));
         if has_written {
             self.writer.wake();
+        }
+        if !is_watched && !updates.is_empty() {
+            actix::spawn(Arc::clone(&self).send_due_updates());
+        }
+    }
+
+    async fn send_due_updates(self: Arc<Self>) {
+        loop {
+            let Some(wait) = self.updates.lock().wait(self.clock.elapsed()) else { return };
+            tokio::time::sleep(wait).await;
+            self.outbox.send(self.updates.lock().take_due(self.clock.elapsed()));
         }
     }
 }

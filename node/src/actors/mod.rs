@@ -12,6 +12,7 @@
 //! is admitted by the append budget before it reaches a mailbox; what the node tells itself is
 //! bounded by what was admitted.
 
+mod commit_updates;
 pub mod cork;
 pub mod effects;
 pub mod inbox;

@@ -90,7 +90,29 @@ pub struct InvalidMessage {
     pub reason: &'static str,
 }
 
+/// What a message is to a follower's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Brings {
+    /// Entries, and how far the log is agreed.
+    Entries,
+    /// How far the log is agreed, and no more: a later message with entries says that too.
+    CommitUpdate,
+    /// Something else, or nothing that is understood.
+    Other,
+}
+
 impl Envelope {
+    /// What this message is to a follower's log.
+    #[must_use]
+    pub fn brings(&self) -> Brings {
+        match PeerMessage::decode(&self.bytes) {
+            Ok(message) if message.kind != MessageKind::Append => Brings::Other,
+            Ok(message) if message.entries.is_empty() => Brings::CommitUpdate,
+            Ok(_) => Brings::Entries,
+            Err(_) => Brings::Other,
+        }
+    }
+
     /// The commands that this message brings for the log; none where it is not understood.
     #[must_use]
     pub fn commands(&self) -> Vec<Bytes> {
@@ -397,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn an_envelope_names_the_commands_it_brings() {
+    fn an_envelope_says_what_it_brings() {
         let entry = |index, kind, data: &'static [u8]| LogEntry {
             index: Index(index),
             term: Term(1),
@@ -420,6 +442,10 @@ mod tests {
             |bytes| Envelope { group: GroupId(1), from: NodeId(1), to: NodeId(2), bytes };
         assert_eq!(envelope(message.encode()).commands(), [Bytes::from_static(b"command")]);
         assert!(envelope(Bytes::from_static(b"command")).commands().is_empty());
+        let bare = |kind| PeerMessage::new(kind, Term(1)).encode();
+        let all = [message.encode(), bare(MessageKind::Append), bare(MessageKind::Heartbeat)];
+        let brought = all.map(|bytes| envelope(bytes).brings());
+        assert_eq!(brought, [Brings::Entries, Brings::CommitUpdate, Brings::Other]);
     }
 
     #[test]

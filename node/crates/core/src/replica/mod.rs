@@ -47,7 +47,7 @@ pub use hibernation::SLOW_TICK_TICKS;
 pub use input::{Input, Persisted};
 pub use machine::{CorruptCheckpoint, CorruptCommand, Machine};
 pub use members::Members;
-pub use message::InvalidMessage;
+pub use message::{Brings, InvalidMessage};
 pub use silence::Silence;
 pub use sites::Sites;
 pub use status::{Progress, Status};
