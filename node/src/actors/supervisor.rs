@@ -288,6 +288,7 @@ impl Supervisor {
         kept: Option<&Arc<ServedStream>>,
     ) -> ServedStream {
         let log_schema = alluvium_views::columns::log_schema(&stream.definition.schema);
+        let payloads = alluvium_views::rows::PayloadReader::new(log_schema);
         let mut partitions = Vec::with_capacity(stream.groups.len());
         for (number, group) in stream.partitions() {
             let hosts = self.hosts(group);
@@ -313,7 +314,7 @@ impl Supervisor {
                 serving,
                 forwarder,
                 peers: self.peers.clone(),
-                log_schema: log_schema.clone(),
+                payloads: payloads.clone(),
                 recency: Recency::default(),
                 has_left: AtomicBool::new(false),
             }));

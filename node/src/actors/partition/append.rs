@@ -7,6 +7,7 @@
 //! once, before later ones of their producers. Sending the others twice would append events twice:
 //! they wait until this replica sees in the log what became of them.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -14,7 +15,8 @@ use actix::{Context, Handler, Message};
 use alluvium_core::ids::RequestId;
 use alluvium_core::partition::{self, Appended, Command, Part};
 use alluvium_core::replica::{Input, Reply};
-use alluvium_views::{columns, rows};
+use alluvium_views::columns;
+use alluvium_views::rows::{self, PayloadReader};
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
@@ -36,7 +38,7 @@ pub struct Append {
     pub part: Part,
     /// The events, in the log schema; none for an empty part.
     pub rows: Option<RecordBatch>,
-    /// The events encoded, when that was worth doing early.
+    /// The events encoded, when that was worth doing early, or they came so.
     pub payload: Option<Bytes>,
     /// How much memory the events take.
     pub bytes: usize,
@@ -72,8 +74,8 @@ impl Append {
         Append { part, rows, payload, bytes, permit, reply, origin, since, span }
     }
 
-    /// From another node, in the form of the log. Small ones are joined with others, and so are
-    /// encoded again.
+    /// From another node, in the form of the log. A small one is encoded again where it is joined
+    /// with others.
     pub fn received(
         part: Part,
         rows: Option<RecordBatch>,
@@ -81,8 +83,7 @@ impl Append {
         permit: Permit,
         reply: PartReply,
     ) -> Append {
-        let large = rows.as_ref().is_some_and(|rows| ENCODE_EARLY_ROWS_MIN <= rows.num_rows());
-        let payload = large.then_some(payload);
+        let payload = rows.as_ref().map(|_| payload);
         Append { payload, origin: Origin::Peer, ..Append::new(part, rows, permit, reply) }
     }
 
@@ -93,6 +94,11 @@ impl Append {
             (None, Some(rows)) => rows::encode_payload(rows),
             (None, None) => Bytes::new(),
         }
+    }
+
+    /// Whether it is an entry by itself.
+    fn is_large(&self) -> bool {
+        ENCODE_EARLY_ROWS_MIN <= self.part.event_count as usize
     }
 
     /// Whether sending it twice does no harm.
@@ -128,6 +134,8 @@ pub struct Appends {
     in_flight: BTreeMap<RequestId, InFlight>,
     /// Proposed before another node was elected; the log says what becomes of them.
     followed: BTreeMap<RequestId, InFlight>,
+    /// For entries that others proposed.
+    reader: OnceCell<PayloadReader>,
 }
 
 #[derive(Debug)]
@@ -184,7 +192,7 @@ impl Appends {
         let bytes = || waiting().map(|append| append.bytes).sum::<usize>();
         self.in_flight.is_empty()
             || self.in_flight.len() == 1 && SECOND_ENTRY_BYTES_MIN <= bytes()
-            || waiting().any(|append| append.payload.is_some())
+            || waiting().any(Append::is_large)
     }
 
     /// Whether something waits, and the way to disk has room for it.
@@ -198,7 +206,7 @@ impl Appends {
     fn take_entry(&mut self) -> Vec<Append> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while let Some(next) = self.pending.front() {
-            let large = next.payload.is_some();
+            let large = next.is_large();
             bytes += next.bytes;
             let is_full = taken.len() == JOINED_PARTS_MAX || JOINED_BYTES_MAX < bytes;
             if (large || is_full) && !taken.is_empty() {
@@ -256,22 +264,15 @@ impl PartitionActor {
     }
 
     fn propose_entry(&mut self, taken: Vec<Append>, ctx: &mut Context<Self>) {
-        let mut parts = Vec::with_capacity(taken.len());
-        let mut batches = Vec::with_capacity(taken.len());
-        let mut payload = None;
-        for append in &taken {
-            parts.push(append.part);
-            batches.extend(append.rows.clone());
-            payload.clone_from(&append.payload);
-        }
-        let rows = match batches.len() {
-            0 | 1 => batches.pop(),
-            _ => Some(rows::concat(&batches[0].schema(), &batches)),
-        };
-        let payload = match (&rows, payload) {
-            (_, Some(payload)) => payload,
-            (Some(rows), None) => rows::encode_payload(rows),
-            (None, None) => Bytes::new(),
+        let parts = taken.iter().map(|append| append.part).collect();
+        let batches: Vec<_> = taken.iter().filter_map(|append| append.rows.clone()).collect();
+        let (rows, payload) = if 1 < batches.len() {
+            let rows = rows::concat(&batches[0].schema(), &batches);
+            let payload = rows::encode_payload(&rows);
+            (Some(rows), payload)
+        } else {
+            let lone = taken.iter().find(|append| append.rows.is_some());
+            (batches.into_iter().next(), lone.map(Append::payload).unwrap_or_default())
         };
         let bytes = payload.len();
         let append = partition::Append { appended_at: clock::now(), parts, payload };
@@ -316,8 +317,11 @@ impl PartitionActor {
     }
 
     fn decode(&self, appended: &Appended) -> RecordBatch {
-        let schema = self.sealing.log_schema(&self.stream);
-        rows::decode_payload(appended.payload.clone(), schema)
+        let reader = self.appends.reader.get_or_init(|| {
+            PayloadReader::new(columns::log_schema(&self.stream.definition.schema))
+        });
+        reader
+            .decode(&appended.payload)
             .expect("a payload that passed its checksum was encoded by this code")
     }
 
@@ -422,7 +426,7 @@ mod tests {
         let part = |kind| match kind {
             's' => append(1),
             'h' => append(SECOND_ENTRY_BYTES_MIN / 2),
-            _ => Append { payload: Some(Bytes::new()), ..append(1) },
+            _ => Append { part: Part { producer: None, event_count: 1_000 }, ..append(1) },
         };
         for (entries, pending, is_due) in [
             (0, "s", true),

@@ -10,8 +10,7 @@ use alluvium_core::ids::{Epoch, GroupId, NodeId, Offset, PartitionNumber, Produc
 use alluvium_core::partition::{Part, ProducerState};
 use alluvium_core::stream::Survive;
 use alluvium_store::{PartitionLog, PartitionView};
-use alluvium_views::rows;
-use arrow::datatypes::SchemaRef;
+use alluvium_views::rows::PayloadReader;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
@@ -51,8 +50,8 @@ pub struct PartitionHandle {
     pub forwarder: Arc<Forwarder>,
     /// The other nodes.
     pub peers: Arc<Peers>,
-    /// Arrow form of its events in the log.
-    pub log_schema: SchemaRef,
+    /// Reads the parts that other nodes send.
+    pub payloads: PayloadReader,
     /// How old what this node shows of it may be.
     pub recency: Recency,
     /// Its replica leaves this node; another handle takes the place of this one.
@@ -192,7 +191,9 @@ impl PartitionHandle {
         if part.event_count == 0 {
             return Ok(None);
         }
-        let rows = rows::decode_sent_payload(payload.clone(), &self.log_schema)
+        let rows = self
+            .payloads
+            .decode_sent(payload)
             .map_err(|error| format!("the part cannot be read: {error}"))?;
         if rows.num_rows() as u64 != u64::from(part.event_count) {
             return Err(format!("{} events announced, {} sent", part.event_count, rows.num_rows()));

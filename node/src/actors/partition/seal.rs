@@ -8,10 +8,8 @@ use alluvium_core::ids::{Index, Offset};
 use alluvium_core::partition::cut::CutPolicy;
 use alluvium_core::partition::{Command, retention};
 use alluvium_core::replica::{Checkpoint, Input};
-use alluvium_core::stream::Stream;
 use alluvium_core::time::Time;
 use alluvium_store::{CutTask, PartitionLog, SegmentBusy, SegmentWriter, StoreError, StoreMetrics};
-use arrow::datatypes::SchemaRef;
 use tokio::sync::oneshot;
 
 use super::{PartitionActor, ReadError};
@@ -59,7 +57,6 @@ pub struct Sealing {
     segments: SegmentWriter,
     store: Arc<StoreMetrics>,
     limits: SealLimits,
-    log_schema: std::sync::OnceLock<SchemaRef>,
     state: State,
     /// Who wants what is applied sealed, and came after the seal under way had begun.
     asked: Vec<SealCaller>,
@@ -86,13 +83,7 @@ impl Sealing {
         store: Arc<StoreMetrics>,
         limits: SealLimits,
     ) -> Sealing {
-        let (log_schema, asked) = (std::sync::OnceLock::new(), Vec::new());
-        Sealing { segments, store, limits, log_schema, state: State::Idle, asked }
-    }
-
-    pub(super) fn log_schema(&self, stream: &Stream) -> &SchemaRef {
-        let schema = &stream.definition.schema;
-        self.log_schema.get_or_init(|| alluvium_views::columns::log_schema(schema))
+        Sealing { segments, store, limits, state: State::Idle, asked: Vec::new() }
     }
 
     pub(super) fn retain(&self, log: &Arc<PartitionLog>, start: Offset) {

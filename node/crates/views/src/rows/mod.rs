@@ -34,7 +34,9 @@ pub use conform::conform;
 pub use error::InvalidRows;
 pub use ipc::{LooseMessages, decode_ipc, decode_ipc_joined};
 pub use json::{decode_json, decode_json_joined, is_json};
-pub use payload::{CorruptPayload, decode_payload, decode_sent_payload, encode_payload, own_bytes};
+pub use payload::{
+    CorruptPayload, PayloadReader, decode_payload, decode_sent_payload, encode_payload, own_bytes,
+};
 pub use pieces::{concat, keep};
 pub use shown::to_json;
 pub use split::{deal, partitions_of, split};

@@ -4,16 +4,18 @@
 //! buffers are aligned within the payload, and the payload is aligned within its entry, so that
 //! decoding uses the bytes of the entry in place.
 
+use std::collections::HashMap;
+
 use arrow::array::RecordBatch;
 use arrow::buffer::Buffer;
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use arrow::ipc::MetadataVersion;
-use arrow::ipc::reader::StreamDecoder;
+use arrow::ipc::reader::{StreamDecoder, read_record_batch};
 use arrow::ipc::writer::{IpcWriteOptions, StreamWriter};
 use bytes::Bytes;
 
-use super::ipc::check_messages;
+use super::ipc::{check_messages, next_message};
 
 /// What the schema, the headers and the ends of a payload take beside its columns, roughly.
 const OVERHEAD_BYTES: usize = 1_024;
@@ -29,6 +31,45 @@ const ALIGNMENT: usize = 16;
 pub struct CorruptPayload {
     /// What was found, in words.
     pub reason: String,
+}
+
+/// Reads many payloads of one schema. For a few hundred rows, reading what a payload says of its
+/// schema is a third of the work; so that is compared as bytes.
+#[derive(Clone, Debug)]
+pub struct PayloadReader {
+    schema: SchemaRef,
+    /// What [`encode_payload`] begins with.
+    head: Bytes,
+}
+
+impl PayloadReader {
+    /// For rows of this schema.
+    #[must_use]
+    pub fn new(schema: SchemaRef) -> PayloadReader {
+        let mut head = Vec::new();
+        drop(begin(&schema, &mut head).expect("a schema of the log can be written to memory"));
+        PayloadReader { schema, head: head.into() }
+    }
+
+    /// As [`decode_payload`].
+    pub fn decode(&self, payload: &Bytes) -> Result<RecordBatch, CorruptPayload> {
+        let rows = self.decode_behind_head(payload);
+        // Another version of Arrow may write the same schema differently.
+        rows.map_or_else(|| decode_payload(payload.clone(), &self.schema), Ok)
+    }
+
+    /// As [`decode_sent_payload`].
+    pub fn decode_sent(&self, payload: &Bytes) -> Result<RecordBatch, CorruptPayload> {
+        check_sent(payload)?;
+        self.decode(payload)
+    }
+
+    pub(super) fn decode_behind_head(&self, payload: &Bytes) -> Option<RecordBatch> {
+        let (message, body) = next_message(&mut payload.strip_prefix(&*self.head)?).ok()??;
+        let (body, batch) = (payload.slice_ref(body).into(), message.header_as_record_batch()?);
+        let schema = SchemaRef::clone(&self.schema);
+        read_record_batch(&body, batch, schema, &HashMap::new(), None, &message.version()).ok()
+    }
 }
 
 /// The payload with these rows; empty for no rows.
@@ -69,13 +110,25 @@ pub fn decode_sent_payload(
     payload: Bytes,
     schema: &SchemaRef,
 ) -> Result<RecordBatch, CorruptPayload> {
-    check_messages(&payload).map_err(|error| CorruptPayload { reason: error.to_string() })?;
+    check_sent(&payload)?;
     decode_payload(payload, schema)
 }
 
-fn write(batch: &RecordBatch, bytes: &mut Vec<u8>) -> Result<(), ArrowError> {
+fn check_sent(payload: &[u8]) -> Result<(), CorruptPayload> {
+    check_messages(payload).map_err(|error| CorruptPayload { reason: error.to_string() })
+}
+
+/// Writes the schema.
+fn begin<'a>(
+    schema: &SchemaRef,
+    bytes: &'a mut Vec<u8>,
+) -> Result<StreamWriter<&'a mut Vec<u8>>, ArrowError> {
     let options = IpcWriteOptions::try_new(ALIGNMENT, false, MetadataVersion::V5)?;
-    let mut writer = StreamWriter::try_new_with_options(bytes, batch.schema_ref(), options)?;
+    StreamWriter::try_new_with_options(bytes, schema, options)
+}
+
+fn write(batch: &RecordBatch, bytes: &mut Vec<u8>) -> Result<(), ArrowError> {
+    let mut writer = begin(batch.schema_ref(), bytes)?;
     writer.write(batch)?;
     writer.finish()
 }

@@ -80,7 +80,7 @@ fn read_message(header: &[u8]) -> Result<ipc::Message<'_>, InvalidRows> {
 }
 
 /// Takes the next message and its body off a stream; none at its end, whose mark stays.
-pub(super) fn next_message<'a>(
+pub(in crate::rows) fn next_message<'a>(
     stream: &mut &'a [u8],
 ) -> Result<Option<(ipc::Message<'a>, &'a [u8])>, InvalidRows> {
     let cut_off = || InvalidRows::malformed("the Arrow IPC stream is cut off");

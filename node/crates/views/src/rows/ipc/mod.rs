@@ -17,8 +17,8 @@ use arrow::ipc::reader::StreamDecoder;
 use bytes::Bytes;
 
 pub use self::check::LooseMessages;
-pub(super) use self::check::check_messages;
-use self::check::{SameSchema, next_message};
+use self::check::SameSchema;
+pub(super) use self::check::{check_messages, next_message};
 use self::flat::FlatBatches;
 use super::pieces::concat;
 use super::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX, InvalidRows, UNPACKED_BYTES_MAX, conform};

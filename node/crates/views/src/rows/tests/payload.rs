@@ -1,11 +1,13 @@
 //! The form of rows in the log, and pieces of batches.
 
 use alluvium_core::schema::ColumnType;
-use arrow::ipc::CompressionType;
 use arrow::ipc::writer::{IpcWriteOptions, StreamWriter};
+use arrow::ipc::{CompressionType, MetadataVersion};
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-use super::super::{concat, decode_payload, decode_sent_payload, encode_payload, keep};
+use super::super::{
+    PayloadReader, concat, decode_payload, decode_sent_payload, encode_payload, keep,
+};
 use super::{every_type, json, log_of, rows_of_every_type, schema, show};
 
 #[test]
@@ -22,6 +24,26 @@ fn a_payload_holds_the_rows() {
 
     assert!(encode_payload(&batch.slice(0, 0)).is_empty());
     assert_eq!(decode_payload(Bytes::new(), &log).expect("no rows").num_rows(), 0);
+}
+
+#[test]
+fn a_reader_knows_its_schema_by_its_bytes_and_reads_other_spellings_too() {
+    let (batch, log) = (rows_of_every_type(), log_of(&every_type()));
+    let (reader, payload) = (PayloadReader::new(log.clone()), encode_payload(&batch));
+    assert_eq!(reader.decode_behind_head(&payload), Some(batch.clone()));
+    assert_eq!(reader.decode(&Bytes::new()).expect("no rows").num_rows(), 0);
+    assert!(reader.decode(&payload.slice(..payload.len() - 100)).is_err(), "it is cut off");
+
+    let old = IpcWriteOptions::try_new(8, true, MetadataVersion::V4).unwrap();
+    let mut writer = StreamWriter::try_new_with_options(Vec::new(), &log, old).unwrap();
+    writer.write(&batch).unwrap();
+    let spelled = Bytes::from(writer.into_inner().unwrap());
+    assert_eq!(reader.decode_behind_head(&spelled), None);
+    assert_eq!(reader.decode_sent(&spelled).expect("the same schema"), batch);
+
+    let other = PayloadReader::new(log_of(&schema([("a", ColumnType::BigInt)])));
+    let error = other.decode_sent(&payload).expect_err("another schema");
+    assert_eq!(error.to_string(), "corrupt payload: rows of another schema");
 }
 
 #[test]
@@ -71,8 +93,11 @@ fn no_room_is_made_for_what_another_node_claims() {
     let at = payload.windows(8).rposition(|window| window == LENGTH.to_le_bytes());
     let at = at.expect("the length it says");
     payload[at..at + 8].copy_from_slice(&(1_u64 << 60).to_le_bytes());
-    let refused = decode_sent_payload(payload.into(), &log).unwrap_err();
-    assert!(refused.to_string().contains("unpacks to 115292150460684"), "{refused}");
+    let (payload, reader) = (Bytes::from(payload), PayloadReader::new(log.clone()));
+    for refused in [reader.decode_sent(&payload), decode_sent_payload(payload, &log)] {
+        let refused = refused.unwrap_err();
+        assert!(refused.to_string().contains("unpacks to 115292150460684"), "{refused}");
+    }
 }
 
 #[test]

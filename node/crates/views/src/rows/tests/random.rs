@@ -12,8 +12,8 @@ use proptest::option;
 use proptest::prelude::{ProptestConfig, Strategy, any, proptest};
 
 use super::super::{
-    BATCH_EVENTS_MAX, concat, decode_ipc, decode_json, decode_sent_payload, encode_payload, keep,
-    split,
+    BATCH_EVENTS_MAX, PayloadReader, concat, decode_ipc, decode_json, decode_sent_payload,
+    encode_payload, keep, split,
 };
 use super::{definition, every_type, json, log_of, rows_of_every_type, schema, to_json};
 
@@ -85,6 +85,7 @@ proptest! {
         let found = decode_ipc(&small(), &log_of(&small()), Bytes::from(ipc(&batch)));
         assert_eq!(found.unwrap(), batch);
         let payload = encode_payload(&batch);
+        assert_eq!(&PayloadReader::new(log_of(&small())).decode_sent(&payload).unwrap(), &batch);
         assert_eq!(decode_sent_payload(payload, &log_of(&small())).unwrap(), batch);
     }
 
