@@ -1,5 +1,9 @@
 //! The most events a second that three nodes acknowledge, and how long an ack takes at half of
 //! that. An ack means that two of three nodes have synced the batch to disk.
+//!
+//! There are two such rates. In a *burst* sealing gives way to appends and stays behind, until
+//! memory is full and appends are refused. What can be *sustained* has the time counted in that the
+//! processors take for what was left to do. Acks are timed at half of each.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,11 +23,15 @@ use crate::latency;
 use crate::load::{self, Rows};
 use crate::report::{Table, rate};
 
-/// Connections are made and caches warm by then; it is not counted.
+/// Connections are made and caches warm by then. A closed loop does not count it; an open one has a
+/// row for it.
 const WARM_UP: Duration = Duration::from_secs(2);
 
-/// One right after the other, at the same nodes. In the first one their memory is new.
+/// One right after the other, at the same nodes. In the first one their memory still grows.
 const OPEN_LOOP_RUNS: u32 = 4;
+
+/// Nodes that together use less of a processor than this have nothing left to do.
+const QUIET_SHARE: f64 = 0.05;
 
 /// Callers that each wait for one answer at a time, here and at etcd.
 const CALLERS: usize = 256;
@@ -45,6 +53,13 @@ struct Measured {
 }
 
 impl Measured {
+    /// As if all processors had gone on with what was left, for so many seconds of one.
+    fn with_what_was_left(&self, cpu: f64) -> Result<Measured> {
+        let seconds = self.seconds + cpu / std::thread::available_parallelism()?.get() as f64;
+        let (servers_cpu, latencies) = (self.servers_cpu + cpu, self.latencies.clone());
+        Ok(Measured { seconds, servers_cpu, latencies, ..*self })
+    }
+
     fn cells(mut self, what: String) -> Vec<String> {
         let millions = self.events as f64 / 1e6;
         vec![
@@ -64,22 +79,27 @@ pub async fn run(options: &ClusterOptions) -> Result<()> {
     for &batch_rows in &options.batch_rows {
         let batches = Arc::new(batches(batch_rows));
         let probed = started(options, STREAM).await?;
-        let most = closed_loop(&probed, options, &batches).await?;
+        let (burst, left_cpu) = closed_loop(&probed, options, &batches).await?;
         // They keep their memory and files for now, as in `latency`.
         for node in probed.running() {
             probed.pause(node).await?;
         }
-        let rate = most.events as f64 / most.seconds;
-        let window = format!("{} producers of {} batches", options.producers, options.window);
-        table.row(most.cells(format!("Arrow batches of {batch_rows}, {window} at once")));
+        let sustained = burst.with_what_was_left(left_cpu)?;
+        let halves = [("half of the sustained", &sustained), ("half of the burst", &burst)];
+        let halves = halves.map(|(which, most)| (which, most.events as f64 / most.seconds / 2.0));
+        let (arrow, producers) = (format!("Arrow batches of {batch_rows}"), options.producers);
+        let window = format!("{producers} producers of {} batches at once", options.window);
+        table.row(burst.cells(format!("{arrow}, {window}: burst")));
+        table.row(sustained.cells(format!("{arrow}, {window}: sustained")));
         let cluster = started(options, STREAM).await?;
-        let named = options.rate.iter().map(|rate| ("as asked", *rate));
-        for (which, rate) in [("half of that", rate / 2.0)].into_iter().chain(named) {
-            for run in 1..=OPEN_LOOP_RUNS {
-                let timed = open_loop(&cluster, options, &batches, batch_rows, rate).await?;
-                let what = format!("Arrow batches of {batch_rows}, {which}, open loop, run {run}");
-                table.row(timed.cells(what));
-            }
+        let length = Duration::from_secs(options.seconds);
+        let mut runs = vec![(halves[0], format!("first {WARM_UP:?}"), WARM_UP)];
+        for rate in halves.into_iter().chain(options.rate.iter().map(|it| ("as asked", *it))) {
+            runs.extend((1..=OPEN_LOOP_RUNS).map(|run| (rate, format!("run {run}"), length)));
+        }
+        for ((which, rate), run, length) in runs {
+            let timed = open_loop(&cluster, options, &batches, batch_rows, rate, length).await?;
+            table.row(timed.cells(format!("{arrow}, {which}, open loop, {run}")));
         }
     }
     let single = single_events(options).await?;
@@ -120,11 +140,12 @@ async fn connections(cluster: &Cluster, count: usize) -> Result<Vec<Client>> {
     Ok(clients)
 }
 
+/// With the seconds of a processor that the counted events took afterwards.
 async fn closed_loop(
     cluster: &Cluster,
     options: &ClusterOptions,
     batches: &Arc<Vec<Rows>>,
-) -> Result<Measured> {
+) -> Result<(Measured, f64)> {
     let begun = Instant::now() + WARM_UP;
     let end = begun + Duration::from_secs(options.seconds);
     let mut tasks = JoinSet::new();
@@ -151,10 +172,24 @@ async fn closed_loop(
         measured.events += sent.counted;
         measured.latencies.append(sent.latencies);
     }
+    let left_cpu = cpu_until_quiet(cluster).await? * measured.events as f64 / acked as f64;
     let client = cluster.client(0).await?;
     let found = client.query(&format!("SELECT count(*) FROM {STREAM}")).await?.single()?;
     ensure!(u64::try_from(found)? == acked, "{acked} events acknowledged, {found} there");
-    Ok(measured)
+    Ok((measured, left_cpu))
+}
+
+/// Seconds of a processor that the nodes use from now until they have nothing left to do.
+async fn cpu_until_quiet(cluster: &Cluster) -> Result<f64> {
+    let (begun, first) = (Instant::now(), cpu_seconds(cluster)?);
+    loop {
+        let before = cpu_seconds(cluster)?;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if cpu_seconds(cluster)? - before < QUIET_SHARE {
+            return Ok(before - first);
+        }
+        ensure!(begun.elapsed() < WAIT_MAX, "the nodes do not come to rest");
+    }
 }
 
 struct Sender {
@@ -216,10 +251,11 @@ async fn open_loop(
     batches: &Arc<Vec<Rows>>,
     batch_rows: usize,
     asked: f64,
+    length: Duration,
 ) -> Result<Measured> {
     let producers = options.producers as f64;
     let gap = Duration::from_secs_f64(batch_rows as f64 * producers / asked);
-    let count = (options.seconds as f64 / gap.as_secs_f64()).ceil() as u64;
+    let count = length.div_duration_f64(gap).ceil() as u64;
     let clients = connections(cluster, options.producers).await?;
     let this = std::process::id();
     let (servers_cpu, client_cpu) = (cpu_seconds(cluster)?, measure::cpu_seconds(this)?);

@@ -47,7 +47,7 @@ pub struct ClusterOptions {
     #[arg(long, default_value_t = 6)]
     partitions: u32,
     /// Rows of a batch; several may be named.
-    #[arg(long, value_delimiter = ',', default_values_t = [10_000, 1_000])]
+    #[arg(long, value_delimiter = ',', default_values_t = [10_000, 2_000, 1_000])]
     batch_rows: Vec<usize>,
     /// Events a second at which acks are timed too, after those at half load.
     #[arg(long, value_delimiter = ',')]
