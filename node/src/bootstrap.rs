@@ -62,9 +62,9 @@ const DRAIN_MAX: Duration = Duration::from_secs(4);
 /// How often it is looked whether who follows a view still may.
 const REVOKED_POLL: Duration = Duration::from_secs(1);
 
-/// Threads for sockets. Decoding and splitting appends happens there too, so they are as many as
-/// two producers that send as fast as they can will keep busy.
-const IO_THREADS: usize = 2;
+/// Threads for sockets, at least: on a larger machine there is one for every two cores. Decoding
+/// and splitting appends happens there too.
+const IO_THREADS_MIN: usize = 2;
 
 /// Where statements that need more than their memory spill, inside the data directory.
 const SPILL_DIR: &str = "tmp";
@@ -299,6 +299,7 @@ pub fn run(config: Config, traces: Option<Traces>) -> anyhow::Result<()> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let options = StoreOptions {
         log_memtable_bytes: config.memory.log_memtable_bytes(),
+        segment_bytes: config.segment_bytes,
         flush_bytes_per_second: size::flush_bytes_per_second(cores),
         ..StoreOptions::new(Arc::new(Stopwatch::start()))
     };
@@ -307,7 +308,7 @@ pub fn run(config: Config, traces: Option<Traces>) -> anyhow::Result<()> {
         ready::forget(path)?;
     }
     remove_spilled(&config.data_dir.join(SPILL_DIR));
-    let io = runtime("io", IO_THREADS, 0)?;
+    let io = runtime("io", IO_THREADS_MIN.max(cores / 2), 0)?;
     io.spawn(heap::give_back_when_due(config.memory.total_bytes));
     if let Some(join) = &config.join_token {
         io.block_on(join_token::fetch(join, &config.name))?;

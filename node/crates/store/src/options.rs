@@ -58,6 +58,8 @@ pub struct StoreOptions {
     pub cache_bytes: usize,
     /// Memtable of the log.
     pub log_memtable_bytes: usize,
+    /// The size at which tails are cut. Cuts hurry while far more is unsealed.
+    pub segment_bytes: u64,
     /// What flushes and compactions of state write in a second, at most. Those of the log begin
     /// with a third of it, and get faster while they are behind.
     pub flush_bytes_per_second: u64,
@@ -84,6 +86,7 @@ impl StoreOptions {
             // databases; views will want more and configure it.
             cache_bytes: 32 << 20,
             log_memtable_bytes: 64 << 20,
+            segment_bytes: 12 << 20,
             flush_bytes_per_second: 256 << 20,
             blob_files: true,
             verify_after_open: true,

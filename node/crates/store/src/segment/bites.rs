@@ -6,6 +6,9 @@
 //! bites, and a cut goes only a little faster than events come in: partitions that fill at the same
 //! rate are due at the same time, and their cuts are spread until they are due again. A cut that
 //! took its time beyond that would leave larger tails than it found, and the next one too.
+//!
+//! Nor is there rest while sealing is behind, as after an overload: until it has caught up, the log
+//! database writes every event to the disk a second time.
 
 use std::time::Duration;
 
@@ -28,8 +31,8 @@ const REST: u32 = 8;
 /// A rest is no longer than this: a bite may have been long because others had the processor.
 const REST_MAX: Duration = Duration::from_millis(10);
 
-/// Unsealed bytes, in multiples of what one cut takes away, above which there is no time to rest:
-/// others wait to be cut, or memory is short.
+/// Unsealed bytes, in multiples of what a cut takes away that is not late, above which sealing is
+/// behind: others wait to be cut, or memory is short.
 const TAILS_MAX: u64 = 8;
 
 /// See the module.
@@ -46,23 +49,32 @@ pub(crate) struct Bites<'a> {
 struct Lead {
     /// Unsealed bytes of the node when it began.
     found_bytes: u64,
+    /// Those above which sealing is behind.
+    behind_bytes: u64,
     bytes: u64,
     rows: u64,
     rows_done: u64,
 }
 
 impl Lead {
+    /// Of a cut of so many bytes and rows, on a node that cuts at `segment_bytes`.
+    fn new(found_bytes: u64, bytes: u64, rows: u64, segment_bytes: u64) -> Lead {
+        let behind_bytes = bytes.min(segment_bytes) * TAILS_MAX;
+        Lead { found_bytes, behind_bytes, bytes, rows, rows_done: 0 }
+    }
+
     /// Whether there is time to rest, now that the node has so many unsealed bytes.
     fn has_time(&self, tail_bytes: u64) -> bool {
         let done_bytes = self.bytes.saturating_mul(self.rows_done) / self.rows.max(1);
-        tail_bytes <= (self.found_bytes + done_bytes / 8 * 7).min(self.bytes * TAILS_MAX)
+        tail_bytes <= (self.found_bytes + done_bytes / 8 * 7).min(self.behind_bytes)
     }
 }
 
 impl<'a> Bites<'a> {
     /// Of a cut that takes away so many unsealed bytes, in so many rows.
     pub(crate) fn of_cut(shared: &'a Shared, bytes: u64, rows: u64) -> Bites<'a> {
-        let lead = Lead { found_bytes: shared.metrics.tail_bytes.get(), bytes, rows, rows_done: 0 };
+        let found_bytes = shared.metrics.tail_bytes.get();
+        let lead = Lead::new(found_bytes, bytes, rows, shared.options.segment_bytes);
         Bites { lead: Some(lead), ..Bites::of_care(shared) }
     }
 
@@ -110,8 +122,8 @@ mod tests {
     use super::*;
 
     /// Unsealed bytes after a cut of 1,000 out of 4,000, which takes away 10 in a unit of time.
-    fn left(coming: u64) -> u64 {
-        let mut lead = Lead { found_bytes: 4_000, bytes: 1_000, rows: 100, rows_done: 0 };
+    fn left(coming: u64, segment_bytes: u64) -> u64 {
+        let mut lead = Lead::new(4_000, 1_000, 100, segment_bytes);
         let mut tail_bytes = lead.found_bytes;
         while lead.rows_done < lead.rows {
             (lead.rows_done, tail_bytes) = (lead.rows_done + 1, tail_bytes + coming);
@@ -125,11 +137,15 @@ mod tests {
     #[test]
     fn a_cut_that_can_keep_up_does_and_no_more() {
         for coming in 1..10 {
-            assert!(
-                (3_850..4_000).contains(&left(coming)),
-                "{} are left with {coming} coming",
-                left(coming)
-            );
+            let left = left(coming, 1_000);
+            assert!((3_850..4_000).contains(&left), "{left} are left with {coming} coming");
+        }
+    }
+
+    #[test]
+    fn a_cut_of_a_tail_that_was_due_long_ago_does_not_rest() {
+        for coming in 1..10 {
+            assert_eq!(left(coming, 100), 3_000 + 100 * coming);
         }
     }
 }
