@@ -24,6 +24,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Status, Streaming};
 
+use crate::corked;
+
 /// No call of these tests may hang: longer than any honest answer takes on a busy machine.
 pub const CALL_WAIT_MAX: Duration = Duration::from_secs(120);
 
@@ -59,6 +61,17 @@ impl Default for Reach {
     fn default() -> Reach {
         let connect_wait_max = Duration::from_secs(10);
         Reach { connect_wait_max, call_wait_max: CALL_WAIT_MAX, from: None }
+    }
+}
+
+impl Reach {
+    fn set_up(&self, endpoint: Endpoint) -> Endpoint {
+        endpoint
+            .connect_timeout(self.connect_wait_max)
+            .local_address(self.from)
+            .tcp_nodelay(true)
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES)
     }
 }
 
@@ -125,14 +138,18 @@ impl Client {
         Client::over(Endpoint::from_shared(format!("http://{address}"))?, address, reach).await
     }
 
+    /// Connects to `HOST:PORT` so that calls which are ready together leave in one write.
+    pub async fn connect_corked(address: &str) -> Result<Client> {
+        let reach = Reach::default();
+        let endpoint = reach.set_up(Endpoint::from_shared(format!("http://{address}"))?);
+        let channel = endpoint.connect_with_connector(corked::Dialer).await;
+        let channel = channel.with_context(|| format!("connect to {address}"))?;
+        Ok(Client { channel, call_wait_max: reach.call_wait_max })
+    }
+
     async fn over(endpoint: Endpoint, address: &str, reach: &Reach) -> Result<Client> {
-        let endpoint = endpoint
-            .connect_timeout(reach.connect_wait_max)
-            .local_address(reach.from)
-            .tcp_nodelay(true)
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(WINDOW_BYTES);
-        let channel = endpoint.connect().await.with_context(|| format!("connect to {address}"))?;
+        let channel = reach.set_up(endpoint).connect().await;
+        let channel = channel.with_context(|| format!("connect to {address}"))?;
         Ok(Client { channel, call_wait_max: reach.call_wait_max })
     }
 

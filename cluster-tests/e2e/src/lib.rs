@@ -23,6 +23,7 @@ pub mod chaos_views;
 pub mod client;
 pub mod clouds;
 pub mod cluster;
+mod corked;
 pub mod events;
 pub mod false_clock;
 pub mod history;

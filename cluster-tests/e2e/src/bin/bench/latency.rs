@@ -1,4 +1,4 @@
-//! How long an ack takes: one event each from many callers, and batches at half load.
+//! How long the ack of a batch takes at half load.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,50 +6,50 @@ use std::time::{Duration, Instant};
 use alluvium_proto::v1;
 use anyhow::{Context, Result};
 use cluster_e2e::client::Client;
-use cluster_e2e::events::{BLOCK_ROWS, Events, TextForm, lines};
-use cluster_e2e::measure::{self, Latencies};
+use cluster_e2e::events::{BLOCK_ROWS, Events};
+use cluster_e2e::measure::{self, Latencies, Ticks};
 use cluster_e2e::node::{Node, NodeOptions};
 use nix::sys::signal::Signal;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::bare_log;
+use crate::half_load::{self, Halves, WARM_UP};
 use crate::load::{self, Rows};
 use crate::report::{Table, rate};
 
 /// About what an event takes in a request.
 const EVENT_BYTES: usize = 100;
 
-/// Appends of one event each.
-#[derive(clap::Args)]
-pub struct SingleOptions {
-    /// Callers, each waiting for its ack before the next append.
-    #[arg(long, default_value_t = 256)]
-    callers: usize,
-    /// Connections that they share.
-    #[arg(long, default_value_t = 8)]
-    connections: usize,
-    /// Length of one run.
-    #[arg(long, default_value_t = 10)]
-    seconds: u64,
-    /// Partitions of the stream.
-    #[arg(long, default_value_t = 4)]
-    partitions: u32,
-    /// Repetitions of each form.
-    #[arg(long, default_value_t = 3)]
-    repeat: u32,
+const HEAD: [&str; 9] = [
+    "batches of",
+    "load",
+    "run",
+    "rows/s asked",
+    "rows/s done",
+    "p50 ms",
+    "p99 ms",
+    "p99.9 ms",
+    "stolen %",
+];
+
+/// What an open loop gave.
+#[derive(Default)]
+struct Timed {
+    latencies: Latencies,
+    took: Duration,
 }
 
 /// Ack latency, open loop.
 #[derive(clap::Args)]
 pub struct LatencyOptions {
-    /// Rows a second. Without it: half of what a probe of the same batches reaches.
+    /// Rows a second. Without it: half of what is sustained, then half of a burst.
     #[arg(long)]
     rate: Option<f64>,
     /// Length of one run.
     #[arg(long, default_value_t = 15)]
     seconds: u64,
-    /// Runs at each node, one right after the other. In the first one its memory is new.
+    /// Runs at each rate, one right after the other.
     #[arg(long, default_value_t = 4)]
     repeat: u32,
     /// Producers, each with its own connection.
@@ -63,130 +63,54 @@ pub struct LatencyOptions {
     partitions: u32,
 }
 
-/// `bench single`.
-pub async fn single(options: &SingleOptions) -> Result<()> {
-    let title = format!("{} callers, one event each at a time", options.callers);
-    let head =
-        ["what", "events/s", "ack p50 ms", "ack p99 ms", "ack p99.9 ms", "CPU s per M events"];
-    let mut table = Table::new(title, &head);
-    let node = Node::start(NodeOptions::default()).await?;
-    for form in ["JSON", "Arrow"] {
-        let requests = Arc::new(single_requests(form)?);
-        for repetition in 1..=options.repeat {
-            let client = node.client().await?;
-            client.query(&load::create_stream("single", options.partitions)).await?;
-            let cells = single_run(&node, options, requests.clone()).await?;
-            let what = format!("Alluvium, one {form} row an Append, run {repetition}");
-            table.row([vec![what], cells].concat());
-            client.query("DROP STREAM single").await?;
-        }
-    }
-    table.print();
-    Ok(())
-}
-
-/// Requests to be sent over and over: rows differ, encoding is done before the clock starts,
-/// because an application that sends single events sends them as they are.
-pub fn single_requests(form: &str) -> Result<Vec<v1::AppendRequest>> {
-    let block = Events::new(BLOCK_ROWS as u64).block(0);
-    let rows: Vec<Rows> = match form {
-        "JSON" => lines(&block, TextForm::Json).into_iter().map(|l| Rows::Json(vec![l])).collect(),
-        _ => (0..block.num_rows()).map(|row| Rows::Arrow(block.slice(row, 1))).collect(),
-    };
-    rows.iter().map(|rows| load::request("single", None, rows)).collect()
-}
-
-async fn single_run(
-    node: &Node,
-    options: &SingleOptions,
-    requests: Arc<Vec<v1::AppendRequest>>,
-) -> Result<Vec<String>> {
-    let mut clients = Vec::new();
-    for _ in 0..options.connections {
-        clients.push(node.client().await?);
-    }
-    let (pid, this) = (node.pid()?, std::process::id());
-    let cpu = measure::cpu_seconds(pid)? + measure::cpu_seconds(this)?;
-    let begun = Instant::now();
-    let end = begun + Duration::from_secs(options.seconds);
-    let mut tasks = JoinSet::new();
-    for caller in 0..options.callers {
-        let client = clients[caller % clients.len()].clone();
-        tasks.spawn(call_until(client, requests.clone(), caller, end));
-    }
-    let mut latencies = Latencies::default();
-    while let Some(done) = tasks.join_next().await {
-        latencies.append(done??);
-    }
-    let seconds = begun.elapsed().as_secs_f64();
-    let cpu = measure::cpu_seconds(pid)? + measure::cpu_seconds(this)? - cpu;
-    let events = latencies.count() as u64;
-    let counted = node.client().await?.query("SELECT count(*) FROM single").await?.single()?;
-    anyhow::ensure!(counted == events as i64, "{events} events acked, {counted} there");
-    let [p50, p99, p999] = quantiles(&mut latencies);
-    Ok(vec![rate(events, seconds), p50, p99, p999, format!("{:.1}", cpu / (events as f64 / 1e6))])
-}
-
-/// Calls, one at a time, until then.
-pub async fn call_until(
-    client: Client,
-    requests: Arc<Vec<v1::AppendRequest>>,
-    caller: usize,
-    end: Instant,
-) -> Result<Latencies> {
-    let mut latencies = Latencies::default();
-    let mut place = caller * 37;
-    while Instant::now() < end {
-        let request = requests[place % requests.len()].clone();
-        let sent_at = Instant::now();
-        client.append(request).await?;
-        latencies.add(sent_at.elapsed());
-        place += 1;
-    }
-    Ok(latencies)
-}
-
 /// `bench latency`.
 pub async fn at_half_load(options: &LatencyOptions) -> Result<()> {
     let title = "Ack latency, open loop: counted from when a batch was due, fsync before ack";
-    let head = [
-        "batches of",
-        "run",
-        "most rows/s",
-        "rows/s asked",
-        "rows/s done",
-        "p50 ms",
-        "p99 ms",
-        "p99.9 ms",
-    ];
-    let mut table = Table::new(title, &head);
+    let mut table = Table::new(title, &HEAD);
     // A virtual machine may hand freed memory and removed files back to its host, and its disk
     // stands still for a tenth of a second meanwhile. So nodes that are done keep both.
     let (mut done_with, mut file) = (Vec::new(), tempfile::tempfile()?);
+    let length = Duration::from_secs(options.seconds);
     for &batch_rows in &options.batch_rows {
-        let probed = fresh_node(options).await?;
-        let most = probe(&probed, options, batch_rows).await?;
-        // Another node: this one still seals and merges what the probe left.
-        probed.signal(Signal::SIGSTOP)?;
-        done_with.push(probed);
-        let node = fresh_node(options).await?;
-        let asked = options.rate.unwrap_or(most / 2.0);
-        let mut row = |run: String, done: f64, mut latencies: Latencies| {
-            let mut cells = vec![batch_rows.to_string(), run];
-            cells.extend([most, asked, done].map(|rows| rate(rows as u64, 1.0)));
-            cells.extend(quantiles(&mut latencies));
+        let loads = match options.rate {
+            Some(rate) => vec![("as asked", rate)],
+            None => {
+                let probed = fresh_node(options).await?;
+                let halves = probe(&probed, options, batch_rows).await?;
+                probed.signal(Signal::SIGSTOP)?;
+                done_with.push(probed);
+                halves.to_vec()
+            }
+        };
+        let mut row = |(load, asked): (&str, f64), run: &str, mut timed: Timed, since: Ticks| {
+            let done = (timed.latencies.count() * batch_rows) as u64;
+            let mut cells = vec![batch_rows.to_string(), load.into(), run.into()];
+            cells.extend([rate(asked as u64, 1.0), rate(done, timed.took.as_secs_f64())]);
+            cells.extend(quantiles(&mut timed.latencies));
+            cells.push(format!("{:.1}", since.stolen_percent()));
             table.row(cells);
         };
-        for run in 1..=options.repeat {
-            let (latencies, done) = open_loop(&node, options, batch_rows, asked).await?;
-            row(run.to_string(), done, latencies);
+        let node = fresh_node(options).await?;
+        let since = Ticks::now();
+        let timed = open_loop(&node, options, batch_rows, loads[0].1, WARM_UP).await?;
+        row(loads[0], &format!("first {WARM_UP:?}"), timed, since);
+        for &load in &loads {
+            let (mut all, all_since) = (Timed::default(), Ticks::now());
+            for run in 1..=options.repeat {
+                let since = Ticks::now();
+                let timed = open_loop(&node, options, batch_rows, load.1, length).await?;
+                all.latencies.append(timed.latencies.clone());
+                all.took += timed.took;
+                row(load, &run.to_string(), timed, since);
+            }
+            row(load, "all runs", all, all_since);
         }
         node.signal(Signal::SIGSTOP)?;
         done_with.push(node);
         let batch: Vec<u8> = rand::random_iter().take(batch_rows * EVENT_BYTES).collect();
-        let gap = Duration::from_secs_f64(batch_rows as f64 / asked);
-        let bare = bare_log::append(&mut file, &batch, gap, Duration::from_secs(options.seconds))?;
-        row("a bare file".into(), asked, bare);
+        let (gap, since) = (Duration::from_secs_f64(batch_rows as f64 / loads[0].1), Ticks::now());
+        let latencies = bare_log::append(&mut file, &batch, gap, length)?;
+        row(loads[0], "a bare file", Timed { latencies, took: length }, since);
     }
     table.print();
     Ok(())
@@ -199,9 +123,9 @@ async fn fresh_node(options: &LatencyOptions) -> Result<Node> {
     Ok(node)
 }
 
-/// The rate that a closed loop of the same producers and batches reaches, the third time: by then
-/// the memory of the node is not new any more, and it has tails to seal.
-async fn probe(node: &Node, options: &LatencyOptions, batch_rows: usize) -> Result<f64> {
+/// Half of what a closed loop of the same producers and batches reaches, the third time: by then
+/// the memory of the node is not new any more.
+async fn probe(node: &Node, options: &LatencyOptions, batch_rows: usize) -> Result<Halves> {
     let rows = if batch_rows < 1_000 { 500_000 } else { 3_000_000 };
     let mut dealt = load::deal_arrow(rows, options.producers);
     for batches in &mut dealt {
@@ -210,8 +134,11 @@ async fn probe(node: &Node, options: &LatencyOptions, batch_rows: usize) -> Resu
     for _ in 0..2 {
         load::send(node, "latency", dealt.clone(), 4).await?;
     }
+    let cpu_seconds = || measure::cpu_seconds(node.pid()?);
+    half_load::cpu_until_quiet(cpu_seconds).await?;
     let loaded = load::send(node, "latency", dealt, 4).await?;
-    Ok(loaded.rows as f64 / loaded.wall.as_secs_f64())
+    let left_cpu = half_load::cpu_until_quiet(cpu_seconds).await?;
+    half_load::halves(loaded.rows, loaded.wall.as_secs_f64(), left_cpu)
 }
 
 /// A batch in pieces of so many rows.
@@ -226,9 +153,10 @@ async fn open_loop(
     options: &LatencyOptions,
     batch_rows: usize,
     asked: f64,
-) -> Result<(Latencies, f64)> {
+    length: Duration,
+) -> Result<Timed> {
     let gap = Duration::from_secs_f64(batch_rows as f64 * options.producers as f64 / asked);
-    let count = (options.seconds as f64 / gap.as_secs_f64()).ceil() as u64;
+    let count = length.div_duration_f64(gap).ceil() as u64;
     let block = Rows::Arrow(Events::new(BLOCK_ROWS as u64).block(0));
     let batches = Arc::new(slices(&block, batch_rows));
     let mut clients = Vec::new();
@@ -246,8 +174,7 @@ async fn open_loop(
     while let Some(done) = tasks.join_next().await {
         latencies.append(done??);
     }
-    let rows = latencies.count() as f64 * batch_rows as f64;
-    Ok((latencies, rows / begun.elapsed().as_secs_f64()))
+    Ok(Timed { latencies, took: begun.elapsed() })
 }
 
 /// Sends batches when they are due, from then on, and waits for every ack.
@@ -288,6 +215,7 @@ pub async fn send_on_time(
     Ok(latencies)
 }
 
-fn quantiles(latencies: &mut Latencies) -> [String; 3] {
+/// p50, p99 and p99.9.
+pub fn quantiles(latencies: &mut Latencies) -> [String; 3] {
     [0.5, 0.99, 0.999].map(|share| format!("{:.2}", latencies.quantile_ms(share)))
 }

@@ -14,6 +14,7 @@ mod doors;
 mod flink;
 mod folds;
 mod freshness;
+mod half_load;
 mod history;
 mod ingest;
 mod isolation;
@@ -27,6 +28,7 @@ mod questions;
 mod redis;
 mod report;
 mod runaway;
+mod single;
 mod start;
 mod tpch;
 mod views;
@@ -46,7 +48,7 @@ enum What {
     /// Durable ingest of JSON rows over gRPC.
     Json(ingest::JsonOptions),
     /// Appends of one event each, from many callers at once.
-    Single(latency::SingleOptions),
+    Single(single::SingleOptions),
     /// Ack latency at half load, open loop.
     Latency(latency::LatencyOptions),
     /// Ack latency beside a query that never ends.
@@ -76,9 +78,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> anyhow::Result<()> {
     std::sync::LazyLock::force(&report::BEGUN);
     let what = Arguments::parse().what;
-    // Single events and lookups need no more than one thread to send, and several would spend their
-    // time on waking each other.
-    let mut runtime = if matches!(what, What::Single(_) | What::Lookups(_)) {
+    // Lookups need no more than one thread to send, and several would spend their time on waking
+    // each other.
+    let mut runtime = if matches!(what, What::Lookups(_)) {
         tokio::runtime::Builder::new_current_thread()
     } else {
         tokio::runtime::Builder::new_multi_thread()
@@ -90,7 +92,7 @@ async fn run(what: What) -> anyhow::Result<()> {
     match what {
         What::Ingest(options) => ingest::arrow(&options).await,
         What::Json(options) => ingest::json(&options).await,
-        What::Single(options) => latency::single(&options).await,
+        What::Single(options) => single::run(&options).await,
         What::Latency(options) => latency::at_half_load(&options).await,
         What::Runaway(options) => runaway::run(&options).await,
         What::Queries(options) => queries::run(&options).await,

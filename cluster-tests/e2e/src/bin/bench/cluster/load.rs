@@ -1,9 +1,5 @@
 //! The most events a second that three nodes acknowledge, and how long an ack takes at half of
-//! that. An ack means that two of three nodes have synced the batch to disk.
-//!
-//! There are two such rates. In a *burst* sealing gives way to appends and stays behind, until
-//! memory is full and appends are refused. What can be *sustained* has the time counted in that the
-//! processors take for what was left to do. Acks are timed at half of each.
+//! that ([`half_load`]). An ack means that two of three nodes have synced the batch to disk.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,24 +10,20 @@ use anyhow::{Context, Result, ensure};
 use cluster_e2e::client::Client;
 use cluster_e2e::cluster::Cluster;
 use cluster_e2e::events::{BLOCK_ROWS, Events};
-use cluster_e2e::measure::{self, Latencies};
+use cluster_e2e::measure::{self, Latencies, Ticks};
 use tokio::task::JoinSet;
 
 use super::etcd::{self, Etcd};
 use super::{ClusterOptions, WAIT_MAX, cpu_seconds};
-use crate::latency;
 use crate::load::{self, Rows};
 use crate::report::{Table, rate};
+use crate::{half_load, latency, single};
 
-/// Connections are made and caches warm by then. A closed loop does not count it; an open one has a
-/// row for it.
+/// What a closed loop does not count: connections are made and caches warm by then.
 const WARM_UP: Duration = Duration::from_secs(2);
 
 /// One right after the other, at the same nodes. In the first one their memory still grows.
 const OPEN_LOOP_RUNS: u32 = 4;
-
-/// Nodes that together use less of a processor than this have nothing left to do.
-const QUIET_SHARE: f64 = 0.05;
 
 /// Callers that each wait for one answer at a time, here and at etcd.
 const CALLERS: usize = 256;
@@ -40,24 +32,44 @@ const CONNECTIONS: usize = 9;
 /// The stream that `latency` sends to.
 const STREAM: &str = "latency";
 
-const HEAD: [&str; 6] =
-    ["what", "events/s", "ack p50 ms", "ack p99 ms", "CPU s per M events", "of which client"];
+const HEAD: [&str; 7] = [
+    "what",
+    "events/s",
+    "ack p50 ms",
+    "ack p99 ms",
+    "CPU s per M events",
+    "of which client",
+    "stolen %",
+];
 
 /// What one measurement gave.
+#[derive(Clone, Default)]
 struct Measured {
     events: u64,
     seconds: f64,
     latencies: Latencies,
     servers_cpu: f64,
     client_cpu: f64,
+    stolen_percent: f64,
 }
 
 impl Measured {
     /// As if all processors had gone on with what was left, for so many seconds of one.
     fn with_what_was_left(&self, cpu: f64) -> Result<Measured> {
-        let seconds = self.seconds + cpu / std::thread::available_parallelism()?.get() as f64;
+        let seconds = half_load::sustained_seconds(self.seconds, cpu)?;
         let (servers_cpu, latencies) = (self.servers_cpu + cpu, self.latencies.clone());
         Ok(Measured { seconds, servers_cpu, latencies, ..*self })
+    }
+
+    /// Makes one measurement of this and another.
+    fn add(&mut self, other: Measured) {
+        let stolen = self.stolen_percent * self.seconds + other.stolen_percent * other.seconds;
+        self.events += other.events;
+        self.seconds += other.seconds;
+        self.latencies.append(other.latencies);
+        self.servers_cpu += other.servers_cpu;
+        self.client_cpu += other.client_cpu;
+        self.stolen_percent = stolen / self.seconds;
     }
 
     fn cells(mut self, what: String) -> Vec<String> {
@@ -69,6 +81,7 @@ impl Measured {
             format!("{:.2}", self.latencies.quantile_ms(0.99)),
             format!("{:.2}", (self.servers_cpu + self.client_cpu) / millions),
             format!("{:.2}", self.client_cpu / millions),
+            format!("{:.1}", self.stolen_percent),
         ]
     }
 }
@@ -85,21 +98,26 @@ pub async fn run(options: &ClusterOptions) -> Result<()> {
             probed.pause(node).await?;
         }
         let sustained = burst.with_what_was_left(left_cpu)?;
-        let halves = [("half of the sustained", &sustained), ("half of the burst", &burst)];
-        let halves = halves.map(|(which, most)| (which, most.events as f64 / most.seconds / 2.0));
+        let halves = half_load::halves(burst.events, burst.seconds, left_cpu)?;
         let (arrow, producers) = (format!("Arrow batches of {batch_rows}"), options.producers);
         let window = format!("{producers} producers of {} batches at once", options.window);
         table.row(burst.cells(format!("{arrow}, {window}: burst")));
         table.row(sustained.cells(format!("{arrow}, {window}: sustained")));
         let cluster = started(options, STREAM).await?;
         let length = Duration::from_secs(options.seconds);
-        let mut runs = vec![(halves[0], format!("first {WARM_UP:?}"), WARM_UP)];
-        for rate in halves.into_iter().chain(options.rate.iter().map(|it| ("as asked", *it))) {
-            runs.extend((1..=OPEN_LOOP_RUNS).map(|run| (rate, format!("run {run}"), length)));
-        }
-        for ((which, rate), run, length) in runs {
-            let timed = open_loop(&cluster, options, &batches, batch_rows, rate, length).await?;
-            table.row(timed.cells(format!("{arrow}, {which}, open loop, {run}")));
+        let open = |rate, length| open_loop(&cluster, options, &batches, batch_rows, rate, length);
+        let what = |which: &str, run: &str| format!("{arrow}, {which}, open loop, {run}");
+        let warm_up = open(halves[0].1, half_load::WARM_UP).await?;
+        table.row(warm_up.cells(what(halves[0].0, &format!("first {:?}", half_load::WARM_UP))));
+        let asked = options.rate.iter().map(|rate| ("as asked", *rate));
+        for (which, rate) in halves.into_iter().chain(asked) {
+            let mut all = Measured::default();
+            for run in 1..=OPEN_LOOP_RUNS {
+                let timed = open(rate, length).await?;
+                all.add(timed.clone());
+                table.row(timed.cells(what(which, &format!("run {run}"))));
+            }
+            table.row(all.cells(what(which, "all runs")));
         }
     }
     let single = single_events(options).await?;
@@ -155,7 +173,7 @@ async fn closed_loop(
         tasks.spawn(sender.send(begun, end));
     }
     tokio::time::sleep_until(begun.into()).await;
-    let this = std::process::id();
+    let (this, ticks) = (std::process::id(), Ticks::now());
     let (servers_cpu, client_cpu) = (cpu_seconds(cluster)?, measure::cpu_seconds(this)?);
     tokio::time::sleep_until(end.into()).await;
     let mut measured = Measured {
@@ -164,6 +182,7 @@ async fn closed_loop(
         latencies: Latencies::default(),
         servers_cpu: cpu_seconds(cluster)? - servers_cpu,
         client_cpu: measure::cpu_seconds(this)? - client_cpu,
+        stolen_percent: ticks.stolen_percent(),
     };
     let mut acked = 0;
     while let Some(done) = tasks.join_next().await {
@@ -172,24 +191,12 @@ async fn closed_loop(
         measured.events += sent.counted;
         measured.latencies.append(sent.latencies);
     }
-    let left_cpu = cpu_until_quiet(cluster).await? * measured.events as f64 / acked as f64;
+    let left_cpu = half_load::cpu_until_quiet(|| cpu_seconds(cluster)).await?;
+    let left_cpu = left_cpu * measured.events as f64 / acked as f64;
     let client = cluster.client(0).await?;
     let found = client.query(&format!("SELECT count(*) FROM {STREAM}")).await?.single()?;
     ensure!(u64::try_from(found)? == acked, "{acked} events acknowledged, {found} there");
     Ok((measured, left_cpu))
-}
-
-/// Seconds of a processor that the nodes use from now until they have nothing left to do.
-async fn cpu_until_quiet(cluster: &Cluster) -> Result<f64> {
-    let (begun, first) = (Instant::now(), cpu_seconds(cluster)?);
-    loop {
-        let before = cpu_seconds(cluster)?;
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        if cpu_seconds(cluster)? - before < QUIET_SHARE {
-            return Ok(before - first);
-        }
-        ensure!(begun.elapsed() < WAIT_MAX, "the nodes do not come to rest");
-    }
 }
 
 struct Sender {
@@ -257,7 +264,7 @@ async fn open_loop(
     let gap = Duration::from_secs_f64(batch_rows as f64 * producers / asked);
     let count = length.div_duration_f64(gap).ceil() as u64;
     let clients = connections(cluster, options.producers).await?;
-    let this = std::process::id();
+    let (this, ticks) = (std::process::id(), Ticks::now());
     let (servers_cpu, client_cpu) = (cpu_seconds(cluster)?, measure::cpu_seconds(this)?);
     let begun = Instant::now() + Duration::from_millis(50);
     let mut tasks = JoinSet::new();
@@ -276,21 +283,22 @@ async fn open_loop(
         latencies,
         servers_cpu: cpu_seconds(cluster)? - servers_cpu,
         client_cpu: measure::cpu_seconds(this)? - client_cpu,
+        stolen_percent: ticks.stolen_percent(),
     })
 }
 
 async fn single_events(options: &ClusterOptions) -> Result<Measured> {
     let cluster = started(options, "single").await?;
     let clients = connections(&cluster, CONNECTIONS).await?;
-    let requests = Arc::new(latency::single_requests("JSON")?);
-    let this = std::process::id();
+    let requests = Arc::new(single::requests("JSON")?);
+    let (this, ticks) = (std::process::id(), Ticks::now());
     let (servers_cpu, client_cpu) = (cpu_seconds(&cluster)?, measure::cpu_seconds(this)?);
     let begun = Instant::now();
     let end = begun + Duration::from_secs(options.seconds);
     let mut tasks = JoinSet::new();
     for caller in 0..CALLERS {
         let client = clients[caller % clients.len()].clone();
-        tasks.spawn(latency::call_until(client, requests.clone(), caller, end));
+        tasks.spawn(single::call_until(client, requests.clone(), caller, end));
     }
     let mut latencies = Latencies::default();
     while let Some(done) = tasks.join_next().await {
@@ -302,11 +310,12 @@ async fn single_events(options: &ClusterOptions) -> Result<Measured> {
         latencies,
         servers_cpu: cpu_seconds(&cluster)? - servers_cpu,
         client_cpu: measure::cpu_seconds(this)? - client_cpu,
+        stolen_percent: ticks.stolen_percent(),
     })
 }
 
 async fn puts(options: &ClusterOptions, etcd: &Etcd) -> Result<Vec<String>> {
-    let this = std::process::id();
+    let (this, ticks) = (std::process::id(), Ticks::now());
     let (servers_cpu, client_cpu) = (etcd.cpu_seconds()?, measure::cpu_seconds(this)?);
     let begun = Instant::now();
     let length = Duration::from_secs(options.seconds);
@@ -317,6 +326,7 @@ async fn puts(options: &ClusterOptions, etcd: &Etcd) -> Result<Vec<String>> {
         latencies,
         servers_cpu: etcd.cpu_seconds()? - servers_cpu,
         client_cpu: measure::cpu_seconds(this)? - client_cpu,
+        stolen_percent: ticks.stolen_percent(),
     };
     let bytes = etcd::VALUE_BYTES;
     Ok(measured.cells(format!("etcd, three members, puts of {bytes} bytes, {CALLERS} callers")))
