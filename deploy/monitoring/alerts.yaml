@@ -23,7 +23,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.instance }} failed integrity checks"
-          description: "The node does not serve them. SELECT * FROM system.partitions lists them."
+          description: "Other replicas repair them. SELECT * FROM system.partitions lists them."
       - alert: AlluviumPartitionsWithoutOwner
         expr: alluvium_partitions_without_owner > 0
         for: 1m

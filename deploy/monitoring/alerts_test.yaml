@@ -57,7 +57,7 @@ tests:
           - exp_labels: { severity: critical, instance: "node1:7402" }
             exp_annotations:
               summary: "2 partitions of node1:7402 failed integrity checks"
-              description: "The node does not serve them. SELECT * FROM system.partitions lists
+              description: "Other replicas repair them. SELECT * FROM system.partitions lists
                 them."
       - eval_time: 3m
         alertname: AlluviumSealsFailing

@@ -1,8 +1,10 @@
 //! The `alluvium` binary. Parses the command line, then starts a node or runs a client command.
 
 mod commands;
+mod recovery;
 mod startup;
 
+use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
 
 use alluvium_base::config::{Config, Variables};
@@ -34,13 +36,26 @@ fn start(config: Config) -> ExitCode {
     let plain = std::env::var_os("NO_COLOR").is_some();
     let traces = alluvium_base::logging::start(&config.log, config.tracing.as_ref(), plain);
     match startup::run(config, traces) {
-        Ok(()) => ExitCode::from(Exit::Done.code()),
+        Ok(startup::Ended::Stopped) => ExitCode::from(Exit::Done.code()),
+        Ok(startup::Ended::Restart) => {
+            print_error(&format!("cannot restart: {}", restart()));
+            ExitCode::from(Exit::Failed.code())
+        }
         Err(error) => {
             print_error(&format!("{error:#}"));
             let is_expelled = error.is::<startup::Expelled>();
             let exit = if is_expelled { Exit::Expelled } else { Exit::Failed };
             ExitCode::from(exit.code())
         }
+    }
+}
+
+/// Replaces this process with a new run of the same command, so that a node repairs itself even
+/// without a supervisor. Returns only if that fails.
+fn restart() -> std::io::Error {
+    match std::env::current_exe() {
+        Ok(program) => std::process::Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Err(error) => error,
     }
 }
 

@@ -122,7 +122,7 @@ impl Run<'_> {
         }
         self.audit(&client, stream, &shared).await?;
         self.add(&shared.ledger());
-        client.query(&format!("DROP STREAM {stream}")).await?;
+        client.query(&format!("DROP STREAM {stream} PURGE")).await?;
         Ok(())
     }
 

@@ -14,7 +14,7 @@
 //! - Clusters: [`cluster`] runs several nodes and partitions their network, [`history`] checks
 //!   linearizability, and [`chaos_cluster`] combines the two. [`rolling_restart`] restarts nodes
 //!   under load, and [`clouds`] adds wide-area latency.
-//! - Other faults: [`small_disk`], [`slow_disk`], [`fake_clock`] and [`hostile`].
+//! - Other faults: [`rot`], [`small_disk`], [`slow_disk`], [`fake_clock`] and [`hostile`].
 //! - Benchmark support: [`events`] and [`measure`].
 
 pub mod audit;
@@ -38,6 +38,7 @@ pub mod node;
 pub mod paths;
 pub mod process_group;
 pub mod rolling_restart;
+pub mod rot;
 pub mod rows;
 pub mod slow_disk;
 pub mod small_disk;

@@ -3,6 +3,7 @@
 //!
 //! A node restarts only when the caller asks for it. Dropping a [`Node`] kills the process.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -33,6 +34,8 @@ pub struct NodeOptions {
     pub location: Option<Location>,
     /// Extra arguments for `start`, for example `--name n2`.
     pub flags: Vec<String>,
+    /// The soft limit of open files at the start. `None` inherits that of this process.
+    pub open_files: Option<u32>,
 }
 
 /// A node's network location, which is stable across restarts.
@@ -208,15 +211,18 @@ impl Node {
         }
         let log = std::fs::OpenOptions::new().create(true).append(true).open(&self.log_file)?;
         let binary = self.options.binary.clone().map_or_else(binary, Ok)?;
-        let mut command = match self.namespace() {
-            // `ip netns exec` replaces itself with the node, so the process id is the node's.
-            Some(namespace) => {
-                let mut command = Command::new("ip");
-                command.args(["netns", "exec", namespace]).arg(&binary);
-                command
-            }
-            None => Command::new(&binary),
-        };
+        // Each wrapper replaces itself with the next program, so the process id is the node's.
+        let mut words: Vec<OsString> = Vec::new();
+        if let Some(namespace) = self.namespace() {
+            words.extend(["ip", "netns", "exec", namespace].map(OsString::from));
+        }
+        if let Some(limit) = self.options.open_files {
+            let script = format!("ulimit -Sn {limit} && exec \"$0\" \"$@\"");
+            words.extend(["sh", "-c", &script].map(OsString::from));
+        }
+        words.push(binary.clone().into());
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]);
         command.arg("start").arg("--data-dir").arg(&self.data_dir);
         let free = || "127.0.0.1:0".to_owned();
         let listen = self.options.location.as_ref().map(|location| location.addresses.clone());
@@ -276,6 +282,11 @@ impl Node {
     pub fn addresses(&self) -> Result<&Addresses> {
         let running = self.running.as_ref().context("the node is not running")?;
         running.addresses.as_ref().context("the node is not ready")
+    }
+
+    /// Returns the addresses in the ready file, which change if the process restarts in place.
+    pub fn current_addresses(&self) -> Result<Addresses> {
+        read_addresses(&std::fs::read_to_string(&self.ready_file)?).context("the node is not ready")
     }
 
     /// Returns true if the process was started and has not been stopped through this handle.

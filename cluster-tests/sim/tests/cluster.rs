@@ -105,3 +105,8 @@ fn a_reused_node_id_is_caught() {
 fn hibernating_through_a_silent_leader_is_caught() {
     assert_caught(Mutant::SilenceIgnored, 100, &["Converges"]);
 }
+
+#[test]
+fn a_damaged_replica_that_goes_on_leading_is_caught() {
+    assert_caught(Mutant::DamageIgnored, 20, &["Converges"]);
+}

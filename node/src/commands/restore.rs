@@ -1,24 +1,26 @@
 //! `alluvium restore`: creates the data directory of a new cluster from a backup.
 //!
 //! Offsets, append times, producers and privileges are preserved. The cluster gets a new id and has
-//! one node; nodes that join later take over their share of the partitions. Views are rebuilt from
-//! the events when the node starts.
+//! one node; nodes that join later take over their share of the partitions. Views continue from
+//! their state in the backup, or else are rebuilt from the events. With `--stream`, the command
+//! only lends the store's decoder to [`stream::restore`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_base::clock::{self, Stopwatch};
-use alluvium_cli::backup::RestoreArgs;
 use alluvium_cli::backup::folder::Folder;
 use alluvium_cli::backup::manifest::{
-    FileEntry, Manifest, ManifestError, PartitionEntry, from_base64,
+    FileEntry, Manifest, ManifestError, PartitionEntry, ViewStateEntry, from_base64,
 };
+use alluvium_cli::backup::{RestoreArgs, stream};
 use alluvium_cli::error::CliError;
-use alluvium_core::ids::{GroupId, Index, Offset, SegmentId, Term};
-use alluvium_core::meta::{FIRST_NODE, Meta};
+use alluvium_core::ids::{GroupId, Index, Offset, PartitionNumber, SegmentId, Term, ViewId};
+use alluvium_core::meta::FIRST_NODE;
 use alluvium_core::replica::{Checkpoint, LogPosition, Machine, Members};
 use alluvium_store::{
-    Identity, Restoring, SegmentOffer, SnapshotOffer, Staging, StoreError, StoreOptions,
+    Identity, Restoring, SegmentOffer, SnapshotOffer, Staging, StoreError, StoreOptions, ViewChunk,
+    ViewPartitionId,
 };
 
 /// The initial position of the meta group's log, which is unrelated to the original cluster's.
@@ -26,13 +28,16 @@ const BEGINNING: LogPosition = LogPosition { index: Index(1), term: Term(1) };
 
 /// Restores a backup and returns its manifest.
 pub async fn restore(args: &RestoreArgs) -> Result<Manifest, CliError> {
+    if let Some(name) = &args.stream {
+        return stream::restore(args, name, |file, schema| {
+            Ok(Box::new(Restoring::events(file, schema)?))
+        })
+        .await;
+    }
     let folder = Folder::open(&args.folder).await?;
-    let manifest = choose(&folder, args.backup.as_deref()).await?;
+    let manifest = folder.choose(args.backup.as_deref()).await?;
     let damaged = |error: ManifestError| CliError::Failed(format!("{}: {error}", manifest.id));
-    let catalog = from_base64(&manifest.catalogue).map_err(damaged)?;
-    let catalog = Meta::restore(&catalog)
-        .map_err(|error| CliError::Failed(format!("{}: {error}", manifest.id)))?
-        .for_restored_cluster();
+    let catalog = manifest.catalog()?.for_restored_cluster();
     let partitions = manifest.streams.iter().flat_map(|stream| &stream.partitions);
     let partitions: BTreeMap<GroupId, &PartitionEntry> =
         partitions.map(|partition| (partition.group(), partition)).collect();
@@ -50,6 +55,9 @@ pub async fn restore(args: &RestoreArgs) -> Result<Manifest, CliError> {
         fetch(&folder, &partition.files, &mut staging).await?;
         staging.finish().map_err(failed)?;
         restoring.install(*group, &checkpoint).map_err(failed)?;
+    }
+    for state in manifest.views.iter().flat_map(|view| &view.state) {
+        import(&folder, state, &restoring).await?;
     }
     let checkpoint = Checkpoint { position: BEGINNING, members, state: catalog.checkpoint() };
     restoring.install(GroupId::META, &checkpoint).map_err(failed)?;
@@ -82,24 +90,26 @@ fn failed(error: StoreError) -> CliError {
     CliError::Failed(error.to_string())
 }
 
-/// Returns the requested backup, or the newest. An unreadable backup is an error and is never
-/// skipped in favor of an older one.
-async fn choose(folder: &Folder, asked: Option<&str>) -> Result<Manifest, CliError> {
-    let mut backups = folder.backups().await?;
-    let found = match asked {
-        Some(asked) => {
-            let place = backups.iter().position(|found| found.id == asked);
-            place.map(|place| backups.swap_remove(place))
-        }
-        None => backups.pop(),
+/// Imports the state of one view partition.
+async fn import(
+    folder: &Folder,
+    state: &ViewStateEntry,
+    restoring: &Restoring,
+) -> Result<(), CliError> {
+    let id = ViewPartitionId {
+        view: ViewId(state.generation),
+        partition: PartitionNumber(state.partition),
     };
-    match found {
-        Some(found) => found.manifest.map_err(CliError::Failed),
-        None => Err(CliError::Failed(match asked {
-            Some(asked) => format!("there is no backup {asked}; alluvium backup list shows them"),
-            None => "there is no backup in this folder".into(),
-        })),
+    let failed = |error: StoreError| CliError::Failed(format!("{}: {error}", state.file.file));
+    let mut import = restoring.import_view(id).map_err(failed)?;
+    let (mut reading, mut pending, mut rows) = (folder.read(&state.file)?, Vec::new(), 0);
+    while let Some(piece) = reading.next().await? {
+        pending.extend_from_slice(&piece);
+        let chunk = ViewChunk::take_from_file(&mut pending, rows);
+        rows += chunk.rows.len() as u64;
+        import.write(chunk).map_err(failed)?;
     }
+    import.finish().map_err(failed)
 }
 
 /// Describes a partition's files as a snapshot offer, as used between replicas.

@@ -10,7 +10,7 @@ use alluvium_base::config::Config;
 use alluvium_base::metrics::{ActorKind, Metrics};
 use alluvium_base::trace::export::SpanQueue;
 use alluvium_core::ids::{GroupId, NodeId};
-use alluvium_core::meta::Meta;
+use alluvium_core::meta::{Meta, MetaCommand};
 use alluvium_core::partition::seal::SealPolicy;
 use alluvium_core::replica::{Members, Replica};
 use alluvium_query::views::ViewCompiler;
@@ -21,11 +21,12 @@ use alluvium_runtime::ingest::{Ingest, IngestLimits};
 use alluvium_runtime::meta::{MetaActor, MetaArgs, MetaHandle, MetaLink};
 use alluvium_runtime::partition::SealLimits;
 use alluvium_runtime::peer::Peers;
+use alluvium_runtime::repair::Repairer;
 use alluvium_runtime::replication::effects::{OnPersisted, ReplicaIo, ReplicaShell};
 use alluvium_runtime::replication::inbox::Inbox;
 use alluvium_runtime::replication::link::run_links;
 use alluvium_runtime::supervisor::{
-    Held, RunningViews, StopViews, Supervisor, ViewThread, load_group, replica_config,
+    Held, LoadError, RunningViews, StopViews, Supervisor, ViewThread, load_group, replica_config,
 };
 use alluvium_runtime::ticker::{Follow, Ticker};
 use alluvium_runtime::view::{GroupMemory, Views};
@@ -45,7 +46,7 @@ use anyhow::Context;
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
-use super::{Expelled, SPILL_DIR, first_admin, join, presence, rediscovery};
+use super::{Expelled, SPILL_DIR, first_admin, healing, join, presence, rediscovery};
 
 /// The time allowed for leadership transfers at shutdown, a little longer than an election.
 const STEP_DOWN_MAX: Duration = Duration::from_secs(2);
@@ -77,7 +78,7 @@ impl Started {
     pub async fn step_down(&self) {
         let cluster = &self.node.cluster;
         cluster.set_stopping(cluster.me(), true);
-        let streams = self.node.streams.all();
+        let streams = self.node.streams.stored();
         let partitions = streams.values().flat_map(|stream| &stream.partitions);
         let all = futures::future::join_all(partitions.map(|partition| partition.step_down()));
         if tokio::time::timeout(STEP_DOWN_MAX, all).await.is_err() {
@@ -93,7 +94,7 @@ impl Started {
             tracing::warn!("the last audit events were not appended and are only in the log");
         }
         self.supervisor.send(StopViews).await.context("stop the views")?;
-        for stream in self.node.streams.all().values() {
+        for stream in self.node.streams.stored().values() {
             for partition in &stream.partitions {
                 partition.stop().await;
             }
@@ -144,13 +145,18 @@ impl Starting<'_> {
             token: self.store.token(clock::random_wide())?,
             rejoin: self.config.rejoin,
         };
-        self.io.spawn(me.clone().announce());
+        let announced = self.io.spawn(me.clone().announce());
         self.io.spawn(me.beat());
         let (tls, io) = (self.state.tls().clone(), self.io.handle().clone());
         let finding = rediscovery::find(parts.cluster.clone(), tls, io, self.config.clone());
         // Discovery providers must stay on the thread that ran the initial seed search.
         tokio::task::spawn_local(finding);
+        let (store, streams, peers) =
+            (self.store.clone(), parts.streams.clone(), parts.peers.clone());
+        let scratch = self.config.data_dir.join(SPILL_DIR);
+        self.io.spawn(Repairer { store, streams, peers, scratch }.run());
         self.wait_for_catalog(is_ready).await?;
+        raise_version(&parts, announced).await;
         let is_required = self.config.auth_required;
         let (audit, recorder) = match is_required {
             true => {
@@ -169,6 +175,8 @@ impl Starting<'_> {
         first_admin::ensure(&guard, self.state, &parts.cluster, &parts.meta, file).await?;
         let io = self.io;
         let started = self.finish(identity, parts, guard, syncs)?;
+        io.spawn(healing::save_peers(started.node.clone()));
+        io.spawn(healing::retire_former_ids(started.node.clone()));
         if let Some(recorder) = recorder {
             io.spawn(recorder.run(started.node.appends.clone()));
         }
@@ -209,6 +217,8 @@ impl Starting<'_> {
         ready: oneshot::Sender<()>,
     ) -> anyhow::Result<Components> {
         let (config, store, me) = (self.config, &self.store, identity.node_id);
+        // Fail before any actor exists: one that is dropped unstarted panics.
+        let catalog = load_meta(me, store)?;
         let cluster =
             Arc::new(Cluster::new(me, identity.cluster, self.state.advertised().peer.clone()));
         let (io, tls) = (self.io.handle().clone(), self.state.tls().clone());
@@ -251,7 +261,7 @@ impl Starting<'_> {
             dead_after: config.dead_after,
             activity: metrics.actors().join(ActorKind::Meta, None),
         };
-        let meta = Arc::new(start_meta(me, ways(), parts)?);
+        let meta = Arc::new(start_meta(catalog, ways(), parts));
         link.meet(&meta);
         let (ticks, cut_off) = (Ticker::default().start(), inbox.clone());
         ticks.send(Follow(meta.tick_recipient())).await.context("start the meta group's ticks")?;
@@ -281,10 +291,10 @@ impl Starting<'_> {
         let Components { cluster, peers, streams, views, metrics, compiler, supervisor, meta } =
             parts;
         let (config, store) = (self.config, self.store);
-        let limits = ingest_limits(config);
+        let (limits, wait_max) = (ingest_limits(config), config.limits.query_timeout);
         let ingest =
             Ingest::new(streams.clone(), store.clone(), metrics.clone(), cluster.clone(), limits);
-        let wait_max = config.limits.query_timeout;
+
         let appends =
             AppendService::new(ingest, streams.clone(), meta.clone(), metrics.clone(), wait_max);
         let appends = Arc::new(appends);
@@ -300,8 +310,8 @@ impl Starting<'_> {
         );
         let view_reader =
             Arc::new(NodeViewReader::new(streams.clone(), views.clone(), compiler.clone()));
-        let options = engine_options(config);
-        let engine = Engine::with_compiler(Arc::new(host), compiler, options)?;
+        let host = Arc::new(host.keeping_dropped_streams(config.undrop_window));
+        let engine = Engine::with_compiler(host, compiler, engine_options(config))?;
         let runtime = self.query.handle().clone();
         let throttle = Arc::new(Throttle::new(runtime.metrics().num_workers(), metrics.clone()));
         let worker = FragmentWorker::new(engine.clone(), runtime.clone(), throttle.clone());
@@ -343,13 +353,35 @@ impl Starting<'_> {
     }
 }
 
-fn start_meta(me: NodeId, ways: ReplicaIo, parts: MetaArgs) -> anyhow::Result<MetaHandle> {
+/// Raises the cluster version if this node's announcement allows it, so that the first statements
+/// after a start or an upgrade already have the new version's guarantees.
+async fn raise_version(parts: &Components, announced: tokio::task::JoinHandle<()>) {
+    let raise = async {
+        announced.await.ok()?;
+        let version = parts.meta.catalog().await.ok()?.version_to_raise_to()?;
+        parts.meta.change(MetaCommand::RaiseVersion { version }).await.ok()
+    };
+    if parts.cluster.known().version < join::VERSIONS.1 {
+        // If this fails, the planner raises the version a little later.
+        let _ = tokio::time::timeout(SETTLE_MAX, raise).await;
+    }
+}
+
+fn load_meta(me: NodeId, store: &Store) -> anyhow::Result<Replica<Meta>> {
     // The meta group always starts with the cluster's first node as its only voter.
     let initial = Members::of_voters([alluvium_core::meta::FIRST_NODE]);
-    let (stored, machine) = load_group::<Meta>(&parts.store, GroupId::META, &initial)?;
-    let replica = Replica::new(replica_config(GroupId::META, me), machine, stored.restored)?;
+    let (stored, machine) =
+        load_group::<Meta>(store, GroupId::META, &initial).inspect_err(|error| {
+            if !matches!(error, LoadError::Store(error) if !error.is_corruption()) {
+                store.report_corrupt_group(error.to_string());
+            }
+        })?;
+    Ok(Replica::new(replica_config(GroupId::META, me), machine, stored.restored)?)
+}
+
+fn start_meta(replica: Replica<Meta>, ways: ReplicaIo, parts: MetaArgs) -> MetaHandle {
     let build = move |notice: OnPersisted| ReplicaShell::new(GroupId::META, replica, ways, notice);
-    Ok(MetaActor::start_with(build, parts))
+    MetaActor::start_with(build, parts)
 }
 
 fn engine_options(config: &Config) -> EngineOptions {

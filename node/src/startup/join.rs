@@ -15,19 +15,20 @@ use alluvium_base::config::{Config, Variables};
 use alluvium_core::ids::NodeId;
 use alluvium_core::meta::{Addresses, FIRST_NODE};
 use alluvium_net::discovery::{self, SeedSearch, Seeds};
+use alluvium_net::tls::Tls;
 use alluvium_runtime::peer::convert::{JoinOutcome, JoinParams, PeerInfo};
 use alluvium_runtime::peer::{PeerError, hello, join};
 use alluvium_server::peer::MembershipState;
 use alluvium_server::state::ServerState;
 use alluvium_service::node::NodeIdentity;
-use alluvium_store::{Identity, Store};
+use alluvium_store::{Identity, Replacement, Store};
 use anyhow::Error;
 use tokio::runtime::Handle;
 
 use super::cluster_name;
 
 /// The oldest and newest cluster versions that this binary supports.
-pub(super) const VERSIONS: (u32, u32) = (1, 3);
+pub(super) const VERSIONS: (u32, u32) = (1, 4);
 
 /// The interval between rounds of probing the seeds.
 const PROBE_INTERVAL: Duration = Duration::from_millis(300);
@@ -66,6 +67,9 @@ impl Joiner<'_> {
         if let Some(stored) = self.store.identity()? {
             return self.resume(stored).await;
         }
+        if let Some(former) = Replacement(self.store.dir()).former().pop() {
+            return self.rejoin(&former).await;
+        }
         if self.config.seeds.is_empty() && self.config.discoveries.is_empty() {
             return self.begin();
         }
@@ -100,6 +104,21 @@ impl Joiner<'_> {
                 tracing::info!("waiting for {reason}");
                 logged = Some((reason, Stopwatch::start()));
             }
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    /// Joins the cluster of a former identity whose data was set aside. Never creates a cluster.
+    async fn rejoin(&self, former: &Identity) -> anyhow::Result<NodeIdentity> {
+        loop {
+            let reason = match find_member(self.config, self.state.tls(), self.io, former).await {
+                Some(addr) => match self.join(addr).await? {
+                    Ok(identity) => return Ok(identity),
+                    Err(reason) => reason,
+                },
+                None => "a member of its cluster to respond".to_owned(),
+            };
+            self.state.waits_for(&reason);
             tokio::time::sleep(PROBE_INTERVAL).await;
         }
     }
@@ -259,6 +278,25 @@ impl Joiner<'_> {
         }
         Ok(Err("the cluster's meta group to have a settled leader".into()))
     }
+}
+
+/// Returns the address of another member of a node's cluster, from the saved peers and the seeds.
+pub(super) async fn find_member(
+    config: &Config,
+    tls: &Arc<Tls>,
+    io: &Handle,
+    identity: &Identity,
+) -> Option<String> {
+    let mut addresses = Replacement(&config.data_dir).peers().unwrap_or_default();
+    addresses.extend(SeedSearch::new(config, Variables::from_env()).seeds().await.addresses);
+    let probes =
+        futures::future::join_all(addresses.iter().map(|addr| hello(tls, io, addr, 0))).await;
+    let cluster = Some(of(identity).cluster_id);
+    let mut members = addresses
+        .into_iter()
+        .zip(probes)
+        .filter(|(_, probe)| probe.as_ref().is_ok_and(|it| it.cluster_id == cluster));
+    members.next().map(|(addr, _)| addr)
 }
 
 /// Decides which seed creates the cluster if none belongs to one. `process` identifies this node,

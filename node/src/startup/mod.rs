@@ -4,11 +4,13 @@
 pub(crate) mod cluster_name;
 mod components;
 mod first_admin;
+mod healing;
 mod heap;
 mod join;
 mod presence;
 mod ready_file;
 mod rediscovery;
+mod storage;
 mod systemd;
 
 use std::path::Path;
@@ -28,6 +30,7 @@ use alluvium_server::state::ServerState;
 use alluvium_service::node::{Node, insecure};
 use alluvium_store::{Store, StoreOptions, nice};
 use anyhow::Context;
+use futures::FutureExt;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
@@ -39,6 +42,10 @@ const DRAIN_MAX: Duration = Duration::from_secs(4);
 /// also decode and partition appends.
 const IO_THREADS_MIN: usize = 2;
 
+/// The stack of an I/O or query thread. Plans are walked recursively, and their depth is limited
+/// with this much in mind. Only the pages in use take memory.
+const STACK_BYTES: usize = 16 << 20;
+
 /// The subdirectory of the data directory to which statements spill.
 const SPILL_DIR: &str = "tmp";
 
@@ -47,8 +54,18 @@ const SPILL_DIR: &str = "tmp";
 #[error("{0}")]
 pub struct Expelled(String);
 
-/// Runs a node until it receives SIGTERM or SIGINT.
-pub fn run(config: Config, traces: Option<SpanQueue>) -> anyhow::Result<()> {
+/// The way in which a node's run ended without an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ended {
+    /// The node received SIGTERM or SIGINT.
+    Stopped,
+    /// A database is corrupt, and the program must start again to repair it.
+    Restart,
+}
+
+/// Runs a node until it is told to stop, or must restart.
+pub fn run(config: Config, traces: Option<SpanQueue>) -> anyhow::Result<Ended> {
+    alluvium_base::process::raise_open_file_limit();
     let started = Stopwatch::start();
     abort_on_panic();
     heap::set_up();
@@ -56,15 +73,17 @@ pub fn run(config: Config, traces: Option<SpanQueue>) -> anyhow::Result<()> {
     let options = StoreOptions {
         log_memtable_bytes: config.memory.log_memtable_bytes(),
         segment_bytes: config.segment_bytes,
+        scrub_bytes_per_second: config.scrub_bytes,
         flush_bytes_per_second: size::flush_bytes_per_second(cores),
         ..StoreOptions::new(Arc::new(Stopwatch::start()))
     };
-    let store = Arc::new(Store::open(&config.data_dir, options)?);
+    let io = runtime("io", IO_THREADS_MIN.max(cores / 2), 0)?;
+    let store = Arc::new(storage::open(&config, options, &io)?);
     if let Some(path) = &config.ready_file {
         ready_file::forget(path)?;
     }
     remove_spilled(&config.data_dir.join(SPILL_DIR));
-    let io = runtime("io", IO_THREADS_MIN.max(cores / 2), 0)?;
+
     io.spawn(heap::release_when_due(config.memory.total_bytes));
     if let Some(join) = &config.join_token {
         io.block_on(join_token::fetch(join, &config.name))?;
@@ -76,6 +95,20 @@ pub fn run(config: Config, traces: Option<SpanQueue>) -> anyhow::Result<()> {
     io.shutdown_timeout(Duration::from_secs(1));
     if let Err(error) = store.close() {
         tracing::warn!(%error, "cannot flush the state; the next start will replay the log");
+    }
+    let served = match served {
+        Err(error)
+            if store.corruption().is_some()
+                && storage::has_peers(&config)
+                && !error.is::<Expelled>() =>
+        {
+            tracing::error!("{error:#}");
+            Ok(Ended::Restart)
+        }
+        served => served,
+    };
+    if matches!(served, Ok(Ended::Restart)) {
+        store.repair_at_next_start();
     }
     tracing::info!("stopped");
     served
@@ -93,6 +126,7 @@ fn remove_spilled(dir: &Path) {
 fn runtime(name: &'static str, threads: usize, nice: i32) -> anyhow::Result<Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
+        .thread_stack_size(STACK_BYTES)
         .on_thread_start(move || nice::set(nice))
         .thread_name(name)
         .enable_all()
@@ -122,7 +156,7 @@ async fn serve(
     query: &Runtime,
     started: Stopwatch,
     traces: Option<SpanQueue>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Ended> {
     // Bind before recovery, so that an address in use is reported immediately.
     let tls = Tls::load(config.tls.clone()).context("read the certificates")?;
     let listeners = listeners::bind_on(io, config).await?;
@@ -148,16 +182,22 @@ async fn serve(
     tokio::pin!(running);
     let mut signals = Box::pin(systemd::shutdown_signal());
     let mut node: Option<components::Started> = None;
-    let expelled = loop {
+    let mut restart_due = std::future::pending().boxed();
+    let ended = loop {
         tokio::select! {
             signal = &mut signals => {
                 tracing::info!(signal, "stopping");
-                break None;
+                break Ok(Ended::Stopped); }
+            up = &mut running, if node.is_none() => {
+                restart_due = healing::restart_due(node.insert(up?).node.clone()).boxed();
             }
-            up = &mut running, if node.is_none() => node = Some(up?),
+            () = &mut restart_due => {
+                tracing::warn!("restarting to repair a corrupt database");
+                break Ok(Ended::Restart);
+            }
             reason = state.expelled() => {
                 tracing::warn!(reason, "stopping");
-                break Some(Expelled(reason));
+                break Err(Expelled(reason));
             }
             ended = async { tokio::select! {
                 ended = servers.join_next() => ended,
@@ -169,21 +209,34 @@ async fn serve(
             }
         }
     };
-    systemd::stopping();
+    shut_down(node, &ended, &stop, &mut servers).await?;
+    Ok(ended?)
+}
+
+/// Hands over leadership, finishes the requests in flight and stops the actors.
+async fn shut_down(
+    node: Option<components::Started>,
+    ended: &Result<Ended, Expelled>,
+    stop: &watch::Sender<bool>,
+    servers: &mut listeners::Servers,
+) -> anyhow::Result<()> {
+    if !matches!(ended, Ok(Ended::Restart)) {
+        systemd::stopping();
+    }
     if let Some(started) = &node {
         started.node.stopping.store(true, Ordering::Relaxed);
         // An expelled node has no leadership that another node would accept from it.
-        if expelled.is_none() {
+        if ended.is_ok() {
             started.step_down().await;
         }
     }
     // The send fails only if all servers have already stopped.
     let _ = stop.send(true);
-    drain(&mut servers).await;
-    if let Some(started) = node {
-        started.stop().await?;
+    drain(servers).await;
+    match node {
+        Some(started) => started.stop().await,
+        None => Ok(()),
     }
-    expelled.map_or(Ok(()), |expelled| Err(expelled.into()))
 }
 
 fn report_ready(config: &Config, node: &Node, started: Stopwatch) {

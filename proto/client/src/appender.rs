@@ -26,6 +26,9 @@ pub const ATTEMPTS_MAX: u32 = 36;
 /// Maximum backoff between attempts, which bounds the delay in noticing that a node is back.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
+/// Maximum number of different notices that an appender keeps.
+const NOTICES_MAX: usize = 16;
+
 /// A producer session: the producer's id, its new epoch, and the point from which it resumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerLife {
@@ -88,6 +91,7 @@ pub struct Appender {
     attempts: u32,
     /// The error of the last attempt, if it failed.
     trouble: watch::Sender<Option<ClientError>>,
+    notices: Vec<String>,
 }
 
 /// An open `AppendStream` call. Its channel holds a full window, so sending never blocks.
@@ -131,6 +135,7 @@ impl Appender {
             call: None,
             attempts: 0,
             trouble: watch::Sender::new(None),
+            notices: Vec::new(),
         }
     }
 
@@ -138,6 +143,20 @@ impl Appender {
     /// node. The next ack resets it to `None`.
     pub fn trouble(&self) -> watch::Receiver<Option<ClientError>> {
         self.trouble.subscribe()
+    }
+
+    /// Returns the warnings that came with the acks so far, each once and in order of arrival. One
+    /// says, for example, that events are already past the stream's retention.
+    pub fn notices(&self) -> &[String] {
+        &self.notices
+    }
+
+    fn keep_notices(&mut self, notices: Vec<String>) {
+        for notice in notices {
+            if self.notices.len() < NOTICES_MAX && !self.notices.contains(&notice) {
+                self.notices.push(notice);
+            }
+        }
     }
 
     /// Sends a batch. If the window is full, first waits for the oldest batch and returns its ack.
@@ -168,6 +187,7 @@ impl Appender {
                 Ok(answer) => {
                     self.attempts = 0;
                     self.trouble.send_replace(None);
+                    self.keep_notices(answer.notices);
                     let (batch, _rows) = self.waiting.pop_front().expect("checked by the loop");
                     let frontier = answer.frontier.map(Frontier::from_wire);
                     let frontier = frontier.unwrap_or_else(|| Frontier::start_of(&self.stream));

@@ -62,12 +62,31 @@ pub struct OfferedSegment {
     pub row: Bytes,
 }
 
+/// The state of one view over one partition, as a file in Alluvium's internal encoding.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct OfferedViewState {
+    /// The id of the view's generation.
+    pub view: u64,
+    /// The partition's Raft group id.
+    pub group: u64,
+    /// The state reflects the events before this offset.
+    pub next: u64,
+    /// The file's size.
+    pub file_bytes: u64,
+    /// The file's CRC32.
+    pub file_crc: u32,
+}
+
 /// A handle for downloading a backup's files, which stay available until it is dropped.
 #[derive(Debug)]
 pub struct BackupFiles {
     node: Node,
     requests: mpsc::Sender<v1::BackUpRequest>,
     parts: tonic::Streaming<v1::BackUpResponse>,
+    offers_view_state: bool,
+    has_view_state: bool,
+    view_states: Vec<OfferedViewState>,
 }
 
 impl Client {
@@ -77,23 +96,34 @@ impl Client {
     /// # Errors
     /// Fails if the caller lacks permission or part of the cluster is unreachable.
     pub async fn back_up(&self) -> Result<(Offered, BackupFiles), ClientError> {
-        use v1::back_up_response::Part;
         let (requests, asked) = mpsc::channel(REQUESTS_MAX);
         let response = self.admin().back_up(ReceiverStream::new(asked)).await;
         let parts = response.map_err(|status| self.node.unanswered(&status))?.into_inner();
-        let mut files = BackupFiles { node: self.node.clone(), requests, parts };
-        let Part::Head(head) = files.next().await? else {
-            return Err(self.node.garbled("a backup does not begin with its head"));
+        let (node, view_states) = (self.node.clone(), Vec::new());
+        let mut files = BackupFiles {
+            node,
+            requests,
+            parts,
+            offers_view_state: false,
+            has_view_state: false,
+            view_states,
         };
-        let mut partitions = BTreeMap::new();
-        for _ in 0..head.partitions {
-            let Part::Partition(partition) = files.next().await? else {
-                return Err(self.node.garbled("a partition is missing"));
-            };
-            partitions.insert(partition.group, offered(partition));
+        Ok((files.offer().await?, files))
+    }
+
+    /// Like [`Client::back_up`], but includes the state of views, which
+    /// [`BackupFiles::view_states`] lists. A node of an older version yields a backup without it.
+    ///
+    /// # Errors
+    /// Also fails if the state of a view is needed and cannot be read.
+    pub async fn back_up_with_views(&self) -> Result<(Offered, BackupFiles), ClientError> {
+        let (offered, mut files) = self.back_up().await?;
+        if !files.offers_view_state {
+            return Ok((offered, files));
         }
-        let (cluster_id, catalogue) = (head.cluster_id, head.catalogue);
-        Ok((Offered { cluster_id, catalogue, partitions }, files))
+        files.send(v1::BackUpRequest { with_view_state: true, ..Default::default() }).await?;
+        files.has_view_state = true;
+        Ok((files.offer().await?, files))
     }
 }
 
@@ -103,8 +133,27 @@ impl BackupFiles {
     /// # Errors
     /// Fails if the node has ended the backup.
     pub async fn ask(&self, group: u64, segment: u64) -> Result<(), ClientError> {
-        let sent = self.requests.send(v1::BackUpRequest { group, segment }).await;
-        sent.map_err(|_| self.node.broken("the node accepts no more requests"))
+        self.send(v1::BackUpRequest { group, segment, ..Default::default() }).await
+    }
+
+    /// Returns true if the node took the state of its views for this backup.
+    pub fn has_view_state(&self) -> bool {
+        self.has_view_state
+    }
+
+    /// Returns the view states in the backup. A view that has no checkpoint for a partition has
+    /// none.
+    pub fn view_states(&self) -> &[OfferedViewState] {
+        &self.view_states
+    }
+
+    /// Requests the file of a view state. Files arrive in request order.
+    ///
+    /// # Errors
+    /// Fails if the node has ended the backup.
+    pub async fn ask_view_state(&self, state: &OfferedViewState) -> Result<(), ClientError> {
+        let (group, view) = (state.group, Some(state.view));
+        self.send(v1::BackUpRequest { group, view, ..Default::default() }).await
     }
 
     /// Returns the next chunk of the requested files.
@@ -118,6 +167,32 @@ impl BackupFiles {
                 Err(self.node.garbled("unexpected message in a file's data"))
             }
         }
+    }
+
+    async fn send(&self, request: v1::BackUpRequest) -> Result<(), ClientError> {
+        let sent = self.requests.send(request).await;
+        sent.map_err(|_| self.node.broken("the node accepts no more requests"))
+    }
+
+    /// Reads a head and its partitions.
+    async fn offer(&mut self) -> Result<Offered, ClientError> {
+        use v1::back_up_response::Part;
+        let Part::Head(head) = self.next().await? else {
+            return Err(self.node.garbled("a backup does not begin with its head"));
+        };
+        self.offers_view_state = head.offers_view_state;
+        let mut partitions = BTreeMap::new();
+        for _ in 0..head.partitions {
+            let Part::Partition(partition) = self.next().await? else {
+                return Err(self.node.garbled("a partition is missing"));
+            };
+            let group = partition.group;
+            for &v1::BackUpViewState { view, next, file_bytes, file_crc } in &partition.views {
+                self.view_states.push(OfferedViewState { view, group, next, file_bytes, file_crc });
+            }
+            partitions.insert(group, offered(partition));
+        }
+        Ok(Offered { cluster_id: head.cluster_id, catalogue: head.catalogue, partitions })
     }
 
     async fn next(&mut self) -> Result<v1::back_up_response::Part, ClientError> {

@@ -93,6 +93,11 @@ impl Producer {
         self.position
     }
 
+    /// Returns the warnings that came with the acks so far; see [`Appender::notices`].
+    pub fn notices(&self) -> &[String] {
+        self.appender.notices()
+    }
+
     /// Buffers the next events of the source. They are sent when the batch is full or on
     /// [`Producer::flush`].
     ///

@@ -16,6 +16,7 @@ pub struct Answer {
     node: Node,
     parts: tonic::Streaming<v1::QueryResponse>,
     is_complete: bool,
+    notices: Vec<String>,
 }
 
 /// One message of a query result.
@@ -53,7 +54,7 @@ impl Client {
         let response = self.query_client().query(request).await;
         let response = response.map_err(|status| self.node.unanswered(&status))?;
         let parts = response.into_inner();
-        Ok(Answer { node: self.node.clone(), parts, is_complete: false })
+        Ok(Answer { node: self.node.clone(), parts, is_complete: false, notices: Vec::new() })
     }
 }
 
@@ -77,6 +78,7 @@ impl Answer {
             Some(Wire::Batch(bytes)) => Ok(Some(Part::Rows(decode(&self.node, &bytes)?))),
             Some(Wire::Summary(summary)) => {
                 self.is_complete = true;
+                self.notices = summary.notices;
                 Ok(Some(Part::Summary(Summary {
                     as_of: summary.as_of.into_iter().map(Frontier::from_wire).collect(),
                     row_count: summary.row_count,
@@ -86,6 +88,12 @@ impl Answer {
             }
             None => Err(self.node.garbled("a query response is empty")),
         }
+    }
+
+    /// Returns the node's warnings about the result, for example that a view leaves out quarantined
+    /// events. They arrive with the summary, so read the result with [`Answer::next`] first.
+    pub fn notices(&self) -> &[String] {
+        &self.notices
     }
 
     /// Collects all rows in memory.

@@ -105,7 +105,12 @@ impl FakeNode {
         }
         let offsets = [(0, held.len() as u64)].into();
         let frontier = Some(v1::Frontier { stream: "s".into(), offsets, view: None });
-        WireAnswer::Ack(v1::AppendResponse { frontier, duplicate, ..Default::default() })
+        WireAnswer::Ack(v1::AppendResponse {
+            frontier,
+            duplicate,
+            notices: vec!["old".into()],
+            ..Default::default()
+        })
     }
 }
 
@@ -181,7 +186,11 @@ impl Query for FakeNode {
         };
         let offsets = [(0, 7)].into_iter().collect();
         let frontier = Some(v1::Frontier { stream: "s".into(), offsets, view: None });
-        Ok(Response::new(v1::LookupResponse { rows: Some(rows), frontier }))
+        Ok(Response::new(v1::LookupResponse {
+            rows: Some(rows),
+            frontier,
+            notices: vec!["partial".into()],
+        }))
     }
 
     /// Sends the schema and one change in two messages, then ends the stream.
@@ -218,7 +227,11 @@ impl Query for FakeNode {
         send(Wire::Schema(numbers_on_the_wire(0))).await.unwrap();
         if sql == "full" {
             send(Wire::Batch(numbers_on_the_wire(7))).await.unwrap();
-            let summary = v1::QuerySummary { row_count: 7, ..Default::default() };
+            let summary = v1::QuerySummary {
+                row_count: 7,
+                notices: vec!["partial".into()],
+                ..Default::default()
+            };
             send(Wire::Summary(summary)).await.unwrap();
         }
         Ok(Response::new(ReceiverStream::new(stream)))
@@ -324,6 +337,22 @@ async fn a_result_without_a_summary_is_an_error() {
     let full = client.query("full", &Freshness::Latest).await.unwrap();
     let (batches, summary) = full.collect().await.unwrap();
     assert_eq!((batches, summary.row_count), (vec![numbers(7)], 7));
+}
+
+#[tokio::test]
+async fn notices_reach_the_caller_once() {
+    let client = FakeNode::default().serve().await;
+    let mut answer = client.query("full", &Freshness::Latest).await.unwrap();
+    while answer.next().await.unwrap().is_some() {}
+    assert_eq!(answer.notices(), ["partial"]);
+    let lookup = crate::Lookup::of("v", Rows::json("{}"));
+    assert_eq!(client.lookup_with_notices(lookup).await.unwrap().1, ["partial"]);
+    let mut appender = Appender::new(&client, "s", SESSION);
+    for sequence in 0..3 {
+        appender.append(batch(sequence), Rows::json("rows")).await.unwrap();
+    }
+    while appender.next_ack().await.unwrap().is_some() {}
+    assert_eq!(appender.notices(), ["old"]);
 }
 
 #[tokio::test]

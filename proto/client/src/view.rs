@@ -89,8 +89,20 @@ impl Client {
     /// # Errors
     /// Fails if the view does not support lookups or the keys do not match its key columns.
     pub async fn lookup(&self, lookup: Lookup) -> Result<Found<RecordBatch>, ClientError> {
-        let (rows, frontier) = self.look_up(lookup, false).await?;
-        Ok(Found { rows: decode(&self.node, &rows)?, frontier })
+        Ok(self.lookup_with_notices(lookup).await?.0)
+    }
+
+    /// Like [`Client::lookup`], but also returns the node's warnings, for example that the view
+    /// leaves out quarantined events.
+    ///
+    /// # Errors
+    /// See [`Client::lookup`].
+    pub async fn lookup_with_notices(
+        &self,
+        lookup: Lookup,
+    ) -> Result<(Found<RecordBatch>, Vec<String>), ClientError> {
+        let (Found { rows, frontier }, notices) = self.look_up(lookup, false).await?;
+        Ok((Found { rows: decode(&self.node, &rows)?, frontier }, notices))
     }
 
     /// Like [`Client::lookup`], but returns newline-delimited JSON objects.
@@ -98,15 +110,25 @@ impl Client {
     /// # Errors
     /// See [`Client::lookup`].
     pub async fn lookup_json(&self, lookup: Lookup) -> Result<Found<Bytes>, ClientError> {
-        let (rows, frontier) = self.look_up(lookup, true).await?;
-        Ok(Found { rows, frontier })
+        Ok(self.lookup_json_with_notices(lookup).await?.0)
+    }
+
+    /// Like [`Client::lookup_with_notices`], but returns newline-delimited JSON objects.
+    ///
+    /// # Errors
+    /// See [`Client::lookup`].
+    pub async fn lookup_json_with_notices(
+        &self,
+        lookup: Lookup,
+    ) -> Result<(Found<Bytes>, Vec<String>), ClientError> {
+        self.look_up(lookup, true).await
     }
 
     async fn look_up(
         &self,
         lookup: Lookup,
         json_rows: bool,
-    ) -> Result<(Bytes, Frontier), ClientError> {
+    ) -> Result<(Found<Bytes>, Vec<String>), ClientError> {
         use v1::lookup_request::{Freshness as Wire, Keys};
         use v1::query_request::Freshness as Requested;
         let freshness = match lookup.freshness.to_wire() {
@@ -138,7 +160,7 @@ impl Client {
         };
         let (v1::lookup_response::Rows::Json(rows) | v1::lookup_response::Rows::ArrowIpc(rows)) =
             rows;
-        Ok((rows, Frontier::from_wire(frontier)))
+        Ok((Found { rows, frontier: Frontier::from_wire(frontier) }, found.notices))
     }
 
     /// Subscribes to a view. `condition` is a SQL predicate over its columns, or empty for all

@@ -59,7 +59,7 @@ impl Workload {
         for view in &self.views {
             client.query(&format!("DROP MATERIALIZED VIEW {}", view.name)).await?;
         }
-        client.query(&format!("DROP STREAM {}", self.stream)).await?;
+        client.query(&format!("DROP STREAM {} PURGE", self.stream)).await?;
         Ok(())
     }
 }

@@ -19,23 +19,26 @@ pub enum Fault {
     OneWay,
     /// Isolate the owner from other nodes but not from clients.
     IsolateOwner,
+    /// Flip a bit in a segment of the running owner, or in any of its stores while it is down.
+    BitRot,
 }
 
 /// All faults.
-pub const FAULTS: [Fault; 6] = [
+pub const FAULTS: [Fault; 7] = [
     Fault::KillOwner,
     Fault::KillAll,
     Fault::PauseOwner,
     Fault::Split,
     Fault::OneWay,
     Fault::IsolateOwner,
+    Fault::BitRot,
 ];
 
 impl Fault {
     /// Returns true if the fault needs network namespaces.
     pub fn cuts_links(self) -> bool {
         match self {
-            Fault::KillOwner | Fault::KillAll | Fault::PauseOwner => false,
+            Fault::KillOwner | Fault::KillAll | Fault::PauseOwner | Fault::BitRot => false,
             Fault::Split | Fault::OneWay | Fault::IsolateOwner => true,
         }
     }
@@ -46,7 +49,7 @@ impl Fault {
     pub fn length(self, is_taken_over: bool) -> Range<Duration> {
         let millis = |start, end| Duration::from_millis(start)..Duration::from_millis(end);
         match self {
-            Fault::KillAll => millis(0, 500),
+            Fault::KillAll | Fault::BitRot => millis(0, 500),
             Fault::KillOwner
             | Fault::PauseOwner
             | Fault::Split
@@ -68,6 +71,7 @@ impl fmt::Display for Fault {
             Fault::Split => "split",
             Fault::OneWay => "one-way",
             Fault::IsolateOwner => "isolate-owner",
+            Fault::BitRot => "bit-rot",
         })
     }
 }

@@ -8,6 +8,7 @@
 //! [`fault`] lists the faults, [`clients`] generates the load, [`checks`] verifies the final state,
 //! and [`report`] summarizes the run.
 
+mod bit_rot;
 pub mod checks;
 pub mod clients;
 mod fault;
@@ -24,11 +25,13 @@ use rand_chacha::ChaCha8Rng;
 
 use self::checks::Workload;
 use self::clients::Clients;
-pub use self::fault::{FAULTS, Fault};
 use self::phases::Phases;
-pub use self::report::ClusterReport;
 use crate::cluster::Cluster;
 use crate::load::LoadState;
+use crate::rot::Flip;
+
+pub use self::fault::{FAULTS, Fault};
+pub use self::report::ClusterReport;
 
 /// Partitions of the audited stream.
 const PARTITIONS: u32 = 6;
@@ -65,6 +68,8 @@ struct Run<'a> {
     cluster: Cluster,
     rng: ChaCha8Rng,
     report: ClusterReport,
+    /// The flip of this round, if it hit a segment.
+    flip: Option<Flip>,
 }
 
 /// Runs all rounds, stopping after the first one with a violation.
@@ -77,7 +82,7 @@ pub async fn run(
     let cluster = Cluster::start(options.nodes, &settings).await?;
     let rng = ChaCha8Rng::seed_from_u64(options.seed);
     let report = ClusterReport::new(options.nodes);
-    let mut run = Run { options, cluster, rng, report };
+    let mut run = Run { options, cluster, rng, report, flip: None };
     let rounds = run.plan(log);
     for (number, rounds) in rounds.chunks(ROUNDS_PER_STREAM).enumerate() {
         let done = run.stream(&format!("chaos_{number}"), rounds, log).await;
@@ -164,7 +169,7 @@ impl Run<'_> {
             owners.iter().filter(|(_, owner)| **owner == victim).map(|(part, _)| *part).collect();
         let voters = self.cluster.voters(&work.stream).await?;
         let hit = self.hit(fault, victim, &voters);
-        self.inject(fault, victim, &hit).await?;
+        self.inject(fault, victim, &hit, &work.stream).await?;
         let since = Instant::now();
         self.report.begin(fault);
         let keeps_quorum = keeps_quorum(&voters, &hit);
@@ -203,7 +208,11 @@ impl Run<'_> {
     ) -> Vec<usize> {
         let all = 0..self.cluster.len();
         match fault {
-            Fault::KillOwner | Fault::PauseOwner | Fault::OneWay | Fault::IsolateOwner => {
+            Fault::KillOwner
+            | Fault::PauseOwner
+            | Fault::OneWay
+            | Fault::IsolateOwner
+            | Fault::BitRot => {
                 vec![victim]
             }
             Fault::KillAll => all.collect(),
@@ -221,7 +230,13 @@ impl Run<'_> {
         }
     }
 
-    async fn inject(&mut self, fault: Fault, victim: usize, hit: &[usize]) -> Result<()> {
+    async fn inject(
+        &mut self,
+        fault: Fault,
+        victim: usize,
+        hit: &[usize],
+        stream: &str,
+    ) -> Result<()> {
         match fault {
             Fault::KillOwner | Fault::KillAll => {
                 for node in hit {
@@ -234,6 +249,7 @@ impl Run<'_> {
             Fault::OneWay if self.rng.random() => self.cluster.deafen(victim),
             Fault::OneWay => self.cluster.mute(victim),
             Fault::IsolateOwner => self.cluster.isolate_from_peers(victim),
+            Fault::BitRot => self.rot(victim, stream).await,
         }
     }
 
@@ -242,6 +258,7 @@ impl Run<'_> {
             Fault::KillOwner | Fault::KillAll => self.cluster.restart_dead().await,
             Fault::PauseOwner => self.cluster.resume(victim),
             Fault::Split | Fault::OneWay | Fault::IsolateOwner => self.cluster.heal(),
+            Fault::BitRot => self.wait_rot_repaired().await,
         }
     }
 }

@@ -145,6 +145,29 @@ impl Cluster {
         Ok(())
     }
 
+    /// Waits until no replica is damaged or moving, and every node that joined again under a new id
+    /// has replaced its former self. All nodes must be running.
+    pub async fn wait_repaired(&mut self, wait_max: Duration) -> Result<()> {
+        let checks = [
+            ("SELECT count(*) FROM system.nodes WHERE state <> 'removed'", self.len()),
+            ("SELECT count(*) FROM system.partitions WHERE damaged <> ''", 0),
+            ("SELECT count(*) FROM system.moves", 0),
+        ];
+        for node in 0..self.len() {
+            let id = poll(wait_max, async || {
+                let client = self.poll_client(node).await?;
+                for (sql, expected) in checks {
+                    let found = usize::try_from(client.query(sql).await?.single()?)?;
+                    anyhow::ensure!(found == expected, "{sql} gives {found}");
+                }
+                Ok(Some(client.status().await?.node_id))
+            });
+            let id = id.await.with_context(|| self.name(node))?;
+            self.ids[node] = Some(id);
+        }
+        self.wait_replicated(wait_max).await
+    }
+
     /// Drains a node, then activates it so that it regains its share of the partitions.
     pub async fn drain_and_activate(&self, node: usize) -> Result<()> {
         for verb in ["drain", "activate"] {

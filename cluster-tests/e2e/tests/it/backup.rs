@@ -1,4 +1,5 @@
-//! Backs up a cluster under load, destroys it, and restores it on one node and on three.
+//! Backs up a cluster under load, destroys it, and restores it on one node and on three. Also
+//! restores views whose events have expired, and single streams.
 
 use std::path::Path;
 use std::process::{Output, Stdio};
@@ -166,7 +167,9 @@ async fn lose_a_cluster(folder: &str) -> Original {
     let create = ["backup", "create", folder, "--addr", &addr, "-o", "json"];
     let third = object(&create).await;
     let fourth = object(&create).await;
-    assert_eq!(number(&fourth, "copied_bytes"), 0, "nothing is new: {third} {fourth}");
+    // A view may write a checkpoint between the two backups.
+    let event_bytes = number(&fourth, "copied_bytes") - number(&fourth, "copied_view_bytes");
+    assert_eq!(event_bytes, 0, "no event is new: {third} {fourth}");
     assert_eq!(shared.ledger().violations, Vec::<String>::new());
     Original { backup, result, till, last_sale }
 }
@@ -268,4 +271,134 @@ async fn a_lost_cluster_is_restored_on_one_node_and_on_three() {
     check_one_node(&one, &original).await;
     check_three_nodes(&three, &original).await;
     check_damage(&path, backup, scratch.path().join("damaged").to_str().unwrap()).await;
+}
+
+/// Runs a command that must succeed, and returns its standard error.
+async fn warnings(words: &[&str]) -> String {
+    let output = alluvium(words).await;
+    assert!(output.status.success(), "alluvium {}: {output:?}", words.join(" "));
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+/// Starts three nodes. The view `counted` reflects three events that retention has removed.
+async fn cluster_with_expired_events() -> Cluster {
+    let mut cluster =
+        Cluster::start_on_loopback(1, &[("ALLUVIUM_SEGMENT_AGE", "1s")]).await.unwrap();
+    let client = cluster.client(0).await.unwrap();
+    for sql in [
+        "CREATE STREAM passing (k BIGINT NOT NULL) WITH (partitions = 1, retention = '1 second')",
+        "CREATE MATERIALIZED VIEW counted AS SELECT k, count(*) AS n FROM passing GROUP BY k",
+        "INSERT INTO passing VALUES (1), (2), (1)",
+        "SELECT * FROM counted",
+    ] {
+        client.query(sql).await.unwrap();
+    }
+    // A clean stop checkpoints the view. Until then, retention keeps the events.
+    assert!(cluster.node_mut(0).terminate(WAIT_MAX).await.unwrap().success());
+    cluster.node_mut(0).restart().await.unwrap();
+    let client = cluster.client(0).await.unwrap();
+    status::poll(WAIT_MAX, async || {
+        let left = client.query("SELECT count(*) FROM passing").await?.single()?;
+        Ok((left == 0).then_some(()))
+    })
+    .await
+    .unwrap();
+    cluster.add(None).await.unwrap();
+    cluster.add(None).await.unwrap();
+    cluster.wait_owned("passing", 1, WAIT_MAX).await.unwrap();
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_view_keeps_the_effect_of_expired_events() {
+    let scratch = tempfile::tempdir().unwrap();
+    let path = |name: &str| scratch.path().join(name).to_str().unwrap().to_owned();
+    let cluster = cluster_with_expired_events().await;
+    // At most one of these nodes owns the partition, so the state is also fetched from a peer.
+    for number in 0..2 {
+        let (folder, dir) = (path(&format!("backups-{number}")), path(&format!("data-{number}")));
+        let addr = &cluster.addresses(number).client;
+        assert_eq!(warnings(&["backup", "create", &folder, "--addr", addr]).await, "");
+        assert_eq!(warnings(&["backup", "restore", &folder, "--data-dir", &dir]).await, "");
+        let node = Node::start(NodeOptions::default().data_dir(Path::new(&dir))).await.unwrap();
+        let client = node.client().await.unwrap();
+        client.query("INSERT INTO passing VALUES (2)").await.unwrap();
+        let counted = client.query("SELECT k, n FROM counted ORDER BY k").await.unwrap();
+        assert_eq!(counted.integer_rows().unwrap(), [[1, 2], [2, 2]]);
+    }
+
+    let (folder, addr) = (path("backups-0"), &cluster.addresses(0).client);
+    warnings(&["backup", "create", &folder, "--addr", addr, "--without-view-state"]).await;
+    let text = warnings(&["backup", "restore", &folder, "--data-dir", &path("bare")]).await;
+    assert!(text.contains("view \"counted\"") && text.contains("3 events"), "{text}");
+
+    let mut files = std::fs::read_dir(Path::new(&folder).join("files/counted")).unwrap();
+    let file = files.next().unwrap().unwrap().path();
+    let mut bytes = std::fs::read(&file).unwrap();
+    bytes[5] ^= 1;
+    std::fs::write(&file, bytes).unwrap();
+    let text = refused(&["backup", "list", &folder, "--verify"]).await;
+    assert!(text.contains(file.to_str().unwrap()), "{text}");
+}
+
+/// Starts a node with 60,000 events in the stream `sales`, in two backups and at least two files
+/// for each partition.
+async fn node_with_backed_up_sales(folder: &str) -> Cluster {
+    let cluster = Cluster::start_on_loopback(1, &[]).await.unwrap();
+    let client = cluster.client(0).await.unwrap();
+    let sales = "CREATE STREAM sales (k BIGINT, n BIGINT, took INTERVAL) PARTITION BY (k) \
+                 WITH (partitions = 2)";
+    client.query(sales).await.unwrap();
+    for numbers in [0..30_000, 30_000..60_000] {
+        let row = |n: u32| format!("{{\"k\":{},\"n\":{n},\"took\":\"2 days\"}}\n", n % 16);
+        let rows: String = numbers.map(row).collect();
+        client.append(json_request("sales", None, rows)).await.unwrap();
+        warnings(&["backup", "create", folder, "--addr", &cluster.addresses(0).client]).await;
+    }
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_stream_is_restored_into_a_running_cluster_exactly_once() {
+    let scratch = tempfile::tempdir().unwrap();
+    let folder = scratch.path().to_str().unwrap();
+    let cluster = node_with_backed_up_sales(folder).await;
+    let (client, addr) = (cluster.client(0).await.unwrap(), &cluster.addresses(0).client);
+    let contents = async |stream: &str| {
+        let sql = format!(
+            "SELECT _partition, count(*), sum(n * _offset), count(took) FROM {stream} \
+             GROUP BY _partition ORDER BY _partition"
+        );
+        client.query(&sql).await.unwrap().lines().unwrap()
+    };
+    let same_name = ["backup", "restore", folder, "--stream", "sales", "--addr", addr];
+    let text = refused(&same_name).await;
+    assert!(text.contains("already exists") && text.contains("--as"), "{text}");
+
+    // A missing file of the second partition interrupts the restore.
+    let files = std::fs::read_dir(scratch.path().join("files/sales")).unwrap();
+    let last = files.map(|entry| entry.unwrap().path()).max().unwrap();
+    let aside = scratch.path().join("aside");
+    std::fs::rename(&last, &aside).unwrap();
+    let renamed = [&same_name[..], &["--as", "again", "-o", "json"]].concat();
+    let text = refused(&renamed).await;
+    assert!(text.contains("is missing"), "{text}");
+    status::poll(WAIT_MAX, async || {
+        let count = client.query("SELECT count(*) FROM again").await?.single()?;
+        Ok((1..60_000).contains(&count).then_some(()))
+    })
+    .await
+    .unwrap();
+    std::fs::rename(&aside, &last).unwrap();
+
+    let original = contents("sales").await;
+    for _ in 0..2 {
+        assert_eq!(object(&renamed).await["event_count"], 60_000);
+        assert_eq!(contents("again").await, original);
+    }
+    client.query("DROP STREAM sales").await.unwrap();
+    let output = alluvium(&same_name).await;
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.contains("offsets and append times are new"), "{output:?}");
+    assert_eq!(contents("sales").await, original);
 }

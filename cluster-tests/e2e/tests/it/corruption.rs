@@ -1,12 +1,15 @@
-//! Corrupt files are detected by checksum and named. The affected partition is not served, and
-//! others are unaffected.
+//! Corrupt files are detected by checksum and named. On a single node, reads that touch the
+//! damage fail; appends and other reads go on.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use cluster_e2e::client::Client;
 use cluster_e2e::node::{Node, NodeOptions};
+use cluster_e2e::rot;
 use tonic::Code;
+
+use crate::steps::{WAIT_MAX, wait_for};
 
 const ROWS: i64 = 20_000;
 
@@ -49,24 +52,7 @@ async fn segment_files(node: &Node, client: &Client, stream: &str) -> Vec<PathBu
         }
         assert!(Instant::now() < deadline, "not sealed: {:?}", state.lines());
     }
-    let sql = format!("SELECT file FROM system.segments WHERE stream = '{stream}'");
-    let named = client.query(&sql).await.unwrap().texts(0).unwrap();
-    let all = files(node.data_dir());
-    let find = |name: &String| all.iter().find(|path| path.ends_with(name)).cloned();
-    named.iter().map(|name| find(name).unwrap_or_else(|| panic!("{name} in {all:?}"))).collect()
-}
-
-fn files(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            found.extend(files(&path));
-        } else {
-            found.push(path);
-        }
-    }
-    found
+    rot::segments(node, stream).await.unwrap()
 }
 
 fn flip(path: &Path, index: usize) {
@@ -93,10 +79,11 @@ async fn check_damage_is_named(node: &mut Node, file: &Path) {
     let expected = [[ROWS, ROWS * (ROWS - 1) / 2]];
     assert_eq!(whole.integer_rows::<2>().unwrap(), expected, "the other stream is served");
     append(&client, "whole", ROWS..ROWS + 1).await.expect("the other stream takes events");
-    let state =
-        client.query("SELECT * FROM system.partitions WHERE stream = 'hurt'").await.unwrap();
-    let state = state.texts(state.column("state").unwrap()).unwrap();
-    assert!(state[0].contains("damaged"), "{state:?}");
+    let listed = "SELECT count(*) FROM system.partitions WHERE stream = 'hurt' AND damaged <> ''";
+    wait_for(&client, listed, 1).await.unwrap();
+    append(&client, "hurt", ROWS..ROWS + 1).await.expect("the damaged stream takes events");
+    let newest = client.query(&format!("SELECT max(n) FROM hurt WHERE {ROWS} <= n")).await;
+    assert_eq!(newest.unwrap().single().unwrap(), ROWS, "a read beside the damage is served");
 }
 
 #[tokio::test]
@@ -131,8 +118,7 @@ async fn a_missing_segment_is_not_served() {
     check_damage_is_named(&mut node, &file).await;
 }
 
-/// RocksDB's own checksums detect log corruption first. Whichever layer detects it, the node must
-/// not respond as if the events had never existed.
+/// A single node has no other copy, so it leaves the decision to the operator.
 #[tokio::test]
 async fn a_damaged_log_is_refused_not_forgotten() {
     let mut node = Node::start(NodeOptions::default()).await.unwrap();
@@ -142,23 +128,11 @@ async fn a_damaged_log_is_refused_not_forgotten() {
         append(&client, "logged", batch * 500..(batch + 1) * 500).await.unwrap();
     }
     node.kill().await.unwrap();
-    let logs = files(&node.data_dir().join("raft"));
-    let logs = logs.into_iter().filter(|path| path.extension().is_some_and(|end| end == "log"));
-    let log = logs.max_by_key(|path| std::fs::metadata(path).unwrap().len()).unwrap();
+    let log = rot::raft_log(&node).unwrap();
     let length = usize::try_from(std::fs::metadata(&log).unwrap().len()).unwrap();
     assert!(500_000 < length, "the log of 20,000 rows has {length} bytes");
     flip(&log, length / 2);
 
-    match node.restart().await {
-        Err(error) => {
-            let text = format!("{error:#}").to_lowercase();
-            assert!(text.contains("corrupt") || text.contains("checksum"), "{text}");
-        }
-        Ok(()) => {
-            let client = node.client().await.unwrap();
-            let result = client.query("SELECT count(*) FROM logged").await;
-            let status = result.expect_err("a result from a damaged log");
-            assert!(status.message().contains("damaged"), "{status:?}");
-        }
-    }
+    let (status, log) = node.start_refused(WAIT_MAX).await.unwrap();
+    assert!(!status.success() && log.contains("alluvium recover"), "{status}\n{log}");
 }

@@ -2,9 +2,12 @@
 
 use alluvium_proto::v1;
 use cluster_e2e::client::{Client, json_request};
+use cluster_e2e::fake_clock::FakeClock;
+use cluster_e2e::node::{Node, NodeOptions};
 use tonic::{Code, Status};
 
 use crate::node;
+use crate::steps::{command, number, run, wait_for};
 
 struct TestProducer<'a> {
     client: &'a Client,
@@ -110,4 +113,37 @@ async fn a_new_epoch_fences_the_old_one() {
     assert!(fenced.message().contains("epoch"), "{fenced:?}");
     heir.append(2, 6).await.unwrap();
     assert_eq!(values(&client).await, (0..9).collect::<Vec<_>>());
+}
+
+#[tokio::test]
+async fn a_named_producer_keeps_its_position_until_it_is_dropped() -> anyhow::Result<()> {
+    let clock = match FakeClock::new() {
+        Ok(clock) => clock,
+        Err(reason) => {
+            crate::skip(&format!("eight days later: {reason}"));
+            return Ok(());
+        }
+    };
+    let mut node =
+        Node::start(NodeOptions { settings: clock.settings(), ..NodeOptions::default() }).await?;
+    run(&node.client().await?, &["CREATE STREAM s (n BIGINT) WITH (partitions = 2)"]).await?;
+    let file = tempfile::Builder::new().suffix(".ndjson").tempfile()?;
+    std::fs::write(&file, (0..1_000).map(|n| format!("{{\"n\":{n}}}\n")).collect::<String>())?;
+    let ingest = async |node: &Node| {
+        let words = ["ingest", "s", &file.path().to_string_lossy(), "--producer", "weekly"];
+        command(&words, Some(&node.addresses()?.client)).await?;
+        number(&node.client().await?, "SELECT count(*) FROM s").await
+    };
+    assert_eq!(ingest(&node).await?, 1_000);
+
+    node.kill().await?;
+    clock.set(8 * 24 * 60 * 60)?;
+    node.restart().await?;
+    let client = node.client().await?;
+    let days = "SELECT count(*) FROM s WHERE _appended_at < now() - INTERVAL '7 days'";
+    wait_for(&client, days, 1_000).await?;
+    assert_eq!(ingest(&node).await?, 1_000);
+    run(&client, &["DROP PRODUCER weekly"]).await?;
+    assert_eq!(ingest(&node).await?, 2_000);
+    Ok(())
 }

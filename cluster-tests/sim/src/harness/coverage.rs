@@ -145,6 +145,14 @@ pub enum Counter {
     FetchInterrupted,
     /// A node kept a replica that the catalog had dropped, until the group released it.
     RemovalWaited,
+    /// The segments of a replica were damaged.
+    SegmentsDamaged,
+    /// A leader with damaged segments asked an intact voter to take over.
+    DamagedLeaderHandedOver,
+    /// A node discarded its disk because its log was corrupt.
+    LogCorrupted,
+    /// A node that joined again asked for its former id to leave.
+    FormerIdDecommissioned,
 }
 
 impl Counter {

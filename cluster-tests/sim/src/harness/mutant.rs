@@ -50,6 +50,8 @@ pub enum Mutant {
     ZonesWithheld,
     /// Hibernating replicas are not woken when a node falls silent.
     SilenceIgnored,
+    /// A replica with damaged segments goes on leading.
+    DamageIgnored,
 }
 
 impl Mutant {
@@ -69,7 +71,7 @@ impl Mutant {
     ];
 
     /// The mutants of the cluster scenario.
-    pub const CLUSTER: [Mutant; 12] = [
+    pub const CLUSTER: [Mutant; 13] = [
         Mutant::RemovedWithoutRelease,
         Mutant::NoLearners,
         Mutant::FormerOwnerTrusted,
@@ -82,6 +84,7 @@ impl Mutant {
         Mutant::IdentityReused,
         Mutant::ZonesWithheld,
         Mutant::SilenceIgnored,
+        Mutant::DamageIgnored,
     ];
 
     /// Returns the name used on the command line.
@@ -109,6 +112,7 @@ impl Mutant {
             Mutant::IdentityReused => "identity-reused",
             Mutant::ZonesWithheld => "zones-untold",
             Mutant::SilenceIgnored => "silence-overlooked",
+            Mutant::DamageIgnored => "damage-ignored",
         }
     }
 }

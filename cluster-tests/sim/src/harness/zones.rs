@@ -63,7 +63,7 @@ impl<S: Scenario> World<S> {
         // If one of the disks that counted is already lost, an outage may take the last copy.
         holders.retain(|id| !self.node(*id).gone);
         let is_redundant = self.spans_two_zones(&holders);
-        let nodes_lost = self.coverage.get(Counter::NodeLost);
+        let nodes_lost = self.disks_lost();
         let view = self.group_mut(group);
         let configuration_count = view.configurations.len();
         view.last_zone_ack =
@@ -75,6 +75,11 @@ impl<S: Scenario> World<S> {
     fn holders(&self, group: GroupId, at: LogPosition) -> Vec<NodeId> {
         let nodes = self.nodes.values().filter(|node| node.disk.contains(group, at));
         nodes.map(|node| node.id).collect()
+    }
+
+    /// Returns the number of disks that were lost with their node or discarded as corrupt.
+    fn disks_lost(&self) -> u64 {
+        self.coverage.get(Counter::NodeLost) + self.coverage.get(Counter::LogCorrupted)
     }
 
     /// Crashes all nodes of a random zone, and checks that every [`ZoneAck`] survives elsewhere.
@@ -91,7 +96,7 @@ impl<S: Scenario> World<S> {
         for id in inside {
             self.crash(id)?;
         }
-        let nodes_lost = self.coverage.get(Counter::NodeLost);
+        let nodes_lost = self.disks_lost();
         for (&group, view) in &self.groups {
             let still_applies = |ack: &ZoneAck| {
                 ack.configuration_count == view.configurations.len() && ack.nodes_lost == nodes_lost

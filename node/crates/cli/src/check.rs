@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
 use alluvium_base::config::{Config, Discovery, Variables};
+use alluvium_base::process::raise_open_file_limit;
 use alluvium_net::discovery;
 use clap::Args;
-use nix::sys::resource::{Resource, getrlimit};
 use serde::Serialize;
 
 use crate::error::CliError;
@@ -132,17 +132,18 @@ fn bad(what: &'static str, found: impl ToString, fix: &str) -> Finding {
     Finding { what, verdict: Verdict::Bad, found, fix: Some(fix.to_owned()) }
 }
 
+/// Judges the limit that a node gets, by raising it as a node does when it starts.
 fn files() -> Finding {
-    let what = "open files";
-    match getrlimit(Resource::RLIMIT_NOFILE) {
-        Ok((_, most)) if FILES_MIN <= most => good(what, format!("limit is {most}")),
-        Ok((_, most)) => poor(
-            what,
-            format!("limit is {most}"),
-            "raise it to 65536: LimitNOFILE in the unit, or nofile in /etc/security/limits.conf",
-        ),
-        Err(error) => poor(what, error.to_string(), "the limit cannot be read"),
+    let (what, limit) = ("open files", raise_open_file_limit());
+    let found = format!("limit is {limit}");
+    if FILES_MIN <= limit {
+        return good(what, found);
     }
+    poor(
+        what,
+        found,
+        "raise it to 65536: LimitNOFILE in the unit, or nofile in /etc/security/limits.conf",
+    )
 }
 
 fn memory(config: &Config) -> Finding {

@@ -9,7 +9,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use tokio::runtime::Runtime;
 
 use crate::error::{CliError, Exit, say};
-use crate::{backup, cert, check, debug, generate, ingest, node, sql, start, status, top};
+use crate::{backup, cert, check, debug, generate, ingest, node, recover, sql, start, status, top};
 
 /// The parsed command line.
 #[derive(Debug, Parser)]
@@ -53,6 +53,12 @@ pub enum ClientCommand {
     Init(start::InitArgs),
     /// Create, list and restore backups
     Backup(backup::BackupArgs),
+    /// Make a one-node cluster from a stopped node's data directory, after data was lost
+    ///
+    /// Use it on a survivor after a majority of the disks is lost, or on a single node whose log
+    /// has lost its end. It prints what may be missing. Never start the other nodes of the old
+    /// cluster again.
+    Recover(recover::RecoverArgs),
     /// Create, list and revoke TLS certificates
     Cert(cert::CertArgs),
     /// Check that this machine can run a node; accepts the flags of `start`
@@ -73,6 +79,8 @@ pub struct ServerCommands {
     pub init: fn(&Runtime, &start::InitArgs) -> Result<(), CliError>,
     /// Runs `alluvium backup restore`.
     pub restore: backup::Restore,
+    /// Runs `alluvium recover`.
+    pub recover: recover::Recover,
 }
 
 /// Runs a command, reports any error and returns the exit status.
@@ -95,6 +103,7 @@ pub fn run(command: ClientCommand, server: &ServerCommands) -> Exit {
         ClientCommand::Node(args) => runtime.block_on(node::run(&args)),
         ClientCommand::Init(args) => (server.init)(&runtime, &args),
         ClientCommand::Backup(args) => backup::run(&runtime, &args, server.restore),
+        ClientCommand::Recover(args) => recover::run(&args, server.recover),
         ClientCommand::Cert(args) => cert::run(&runtime, &args),
         ClientCommand::Check(args) => runtime.block_on(check::run(&args)),
         ClientCommand::Debug(args) => runtime.block_on(debug::run(&args)),

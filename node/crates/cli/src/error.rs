@@ -109,3 +109,8 @@ pub(crate) fn say(line: &str) {
     // A failure to write to standard error cannot be reported.
     let _ = writeln!(std::io::stderr().lock(), "{line}");
 }
+
+/// Prints a notice from the node to standard error.
+pub(crate) fn say_notice(notice: &str) {
+    say(&format!("notice: {notice}"));
+}

@@ -21,6 +21,7 @@ pub mod generate;
 pub mod ingest;
 pub mod node;
 pub mod output;
+pub mod recover;
 pub mod sql;
 pub mod start;
 pub mod status;

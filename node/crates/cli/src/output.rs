@@ -38,7 +38,7 @@ pub(super) fn print_json(object: &Value) -> Result<(), CliError> {
 }
 
 /// Formats a time as `2026-12-18T03:15:00.123Z`.
-pub(super) fn moment(at: Time) -> String {
+pub fn moment(at: Time) -> String {
     let (seconds, millis) = (at.0.div_euclid(1_000_000), at.0.rem_euclid(1_000_000) / 1_000);
     let moment = time::OffsetDateTime::from_unix_timestamp(seconds);
     let moment = moment.unwrap_or(time::OffsetDateTime::UNIX_EPOCH);

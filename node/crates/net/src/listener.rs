@@ -10,11 +10,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use alluvium_base::process::open_file_limit;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 use crate::connection::identity::ConnectionInfo;
-use crate::connection::limits::ConnectionPermit;
+use crate::connection::limits::{CONNECTIONS_MAX, ConnectionPermit, connections_max};
 use crate::connection::{Conn, ListenerKind};
 use crate::tls::Tls;
 
@@ -33,6 +34,14 @@ pub struct Acceptor {
 impl Acceptor {
     /// Starts accepting. Must be called on the runtime that will serve the connections.
     pub fn open(listener: TcpListener, kind: ListenerKind, tls: Arc<Tls>) -> Acceptor {
+        let count_max = connections_max(open_file_limit());
+        if count_max < CONNECTIONS_MAX {
+            tracing::warn!(
+                listener = kind.as_str(),
+                connections_max = count_max,
+                "the limit of open files restricts connections; raise it with ulimit -Hn"
+            );
+        }
         let (out, ready) = mpsc::channel(WAITING_MAX);
         tokio::spawn(accept(listener, kind, tls, out));
         Acceptor { ready }
@@ -46,6 +55,7 @@ impl Acceptor {
 
 async fn accept(listener: TcpListener, kind: ListenerKind, tls: Arc<Tls>, out: mpsc::Sender<Conn>) {
     let limiter = tls.limiter(kind).clone();
+    let mut is_failing = false;
     loop {
         let accepted = tokio::select! {
             () = out.closed() => return,
@@ -55,12 +65,17 @@ async fn accept(listener: TcpListener, kind: ListenerKind, tls: Arc<Tls>, out: m
             Ok(accepted) => accepted,
             Err(error) if is_connection_error(&error) => continue,
             Err(error) => {
-                tracing::warn!(%error, "failed to accept a connection");
+                // Logged once, because the error repeats until a file is closed.
+                if !std::mem::replace(&mut is_failing, true) {
+                    tracing::warn!(%error, "failed to accept a connection; trying again");
+                }
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
         };
-        let Some(permit) = limiter.take(remote.ip()) else {
+        is_failing = false;
+        // The limit is read each time, because an operator can change it while the node runs.
+        let Some(permit) = limiter.take(remote.ip(), connections_max(open_file_limit())) else {
             tracing::debug!(%remote, door = ?kind, "too many connections");
             continue;
         };
@@ -72,6 +87,8 @@ async fn accept(listener: TcpListener, kind: ListenerKind, tls: Arc<Tls>, out: m
                 Err(error) => tracing::debug!(%remote, door = ?kind, %error, "connection rejected"),
             }
         });
+        // Let an evicted connection close its file before the next one is opened.
+        tokio::task::yield_now().await;
     }
 }
 

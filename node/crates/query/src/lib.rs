@@ -14,7 +14,7 @@
 //! # Reading order
 //!
 //! 1. [`host`]: the interface to the node.
-//! 2. `parser`: the accepted statements.
+//! 2. `parser`: the accepted statements. `limits` bounds the cost of planning them.
 //! 3. `engine`: the path of a statement from text to result, including authorization ([`rights`]),
 //!    `INSERT` and the plan cache.
 //! 4. `scan`: reading segments and tails. `catalog` holds the system tables and `pg_catalog`.
@@ -33,6 +33,7 @@ mod functions;
 mod fuzz;
 pub mod host;
 mod integers;
+mod limits;
 mod optimizer;
 mod output;
 mod parser;

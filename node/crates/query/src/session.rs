@@ -20,6 +20,7 @@ use crate::catalog::{CATALOG, PUBLIC, pg_catalog};
 use crate::distributed::{Functions, RemotePushdown};
 use crate::error::SqlError;
 use crate::functions::{aggregates, date_bin, size_limit, window};
+use crate::limits::guard;
 use crate::optimizer::cooperative_join::CooperativeJoins;
 use crate::optimizer::count_distinct::GroupedCountDistinct;
 use crate::optimizer::dictionary_like::DictionaryLike;
@@ -28,6 +29,7 @@ use crate::optimizer::eager_aggregation::EagerAggregation;
 use crate::optimizer::fast_expressions::FastExpressions;
 use crate::optimizer::runtime_filter::RuntimeFilterPushdown;
 use crate::optimizer::topk_pushdown::TopKPushdown;
+use crate::rewrite::conditional_arguments::ConditionalArguments;
 use crate::rewrite::literals::Literals;
 use crate::rewrite::{integer_cast, interval_arithmetic};
 use crate::scan::segments::store_url;
@@ -122,13 +124,14 @@ pub(crate) fn base(options: &EngineOptions) -> Result<SessionState, EngineError>
     Ok(state)
 }
 
-/// Returns DataFusion's logical rules with this crate's rule inserted.
+/// Returns DataFusion's logical rules with this crate's rules inserted.
 fn logical_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     let mut rules = Optimizer::new().rules;
     let index = rules.iter().position(|rule| rule.name() == SingleDistinctToGroupBy::new().name());
     let index = index.expect("DataFusion has this rule");
     rules.insert(index, Arc::new(GroupedCountDistinct::new()));
-    rules
+    rules.insert(0, Arc::new(ConditionalArguments));
+    rules.into_iter().map(guard::logical).collect()
 }
 
 /// Returns DataFusion's physical rules with this crate's rules inserted. The order matters:
@@ -154,7 +157,7 @@ fn physical_rules(
     rules.push(Arc::new(CooperativeJoins));
     rules.push(Arc::new(DirectAggregation));
     rules.insert(0, Arc::new(RemotePushdown { functions: Arc::clone(known), shuffled_rows_min }));
-    rules
+    rules.into_iter().map(guard::physical).collect()
 }
 
 fn runtime(options: &EngineOptions) -> Result<RuntimeEnv, SqlError> {
@@ -191,6 +194,8 @@ fn config(options: &EngineOptions) -> SessionConfig {
     all.optimizer.hash_join_single_partition_threshold = 64 << 20;
     // An array indexed by key is faster to fill than a hash table, even when it is sparse.
     all.execution.perfect_hash_join_min_key_density = 0.05;
+    // A rule that exceeds a planning limit must end the statement.
+    all.optimizer.skip_failed_rules = false;
     all.explain.show_sizes = false;
     config
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use alluvium_core::ids::{Epoch, NodeId, PartitionNumber, Sequence};
-use alluvium_core::meta::ClusterVersionTooLow;
+use alluvium_core::meta::{ClusterVersionTooLow, NotAdmitted};
 use alluvium_formats::rows::InvalidRows;
 
 /// The reason a batch was not acknowledged.
@@ -166,6 +166,12 @@ pub enum ChangeError {
     /// The meta group lost its leader during the change, so the outcome is unknown.
     #[error("the meta group lost its leader; check whether the change was made, then try again")]
     Lost,
+    /// The change exceeds a limit or is malformed, and was not proposed.
+    #[error("{reason}")]
+    Invalid {
+        /// The violated rule.
+        reason: String,
+    },
     /// Some member may not support this change yet.
     #[error(transparent)]
     ClusterVersionTooLow(#[from] ClusterVersionTooLow),
@@ -183,3 +189,12 @@ pub enum ChangeError {
 /// The retry delay suggested to an append that hit backpressure: about two group commits on a busy
 /// disk.
 pub const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+impl From<NotAdmitted> for ChangeError {
+    fn from(refused: NotAdmitted) -> ChangeError {
+        match refused {
+            NotAdmitted::Invalid { reason } => ChangeError::Invalid { reason },
+            NotAdmitted::ClusterVersionTooLow(error) => error.into(),
+        }
+    }
+}

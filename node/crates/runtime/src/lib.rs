@@ -53,6 +53,7 @@ pub mod ingest;
 pub mod meta;
 pub mod partition;
 pub mod peer;
+pub mod repair;
 pub mod replication;
 pub mod supervisor;
 pub mod ticker;

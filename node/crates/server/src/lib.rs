@@ -24,6 +24,7 @@ mod grpc;
 mod grpc_router;
 mod http;
 pub mod listeners;
+mod notices;
 mod otlp;
 pub mod peer;
 mod pgwire;

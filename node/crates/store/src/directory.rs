@@ -9,6 +9,9 @@ use crate::identity::{self, Identity};
 /// The marker file of an unfinished restore.
 pub(crate) const RESTORE_MARKER: &str = "restoring";
 
+/// The marker file of an unfinished recovery.
+pub(crate) const RECOVERY_MARKER: &str = "recovering";
+
 /// Entries allowed in an empty directory. File systems create the first, and a released lock leaves
 /// the second.
 const IGNORED_ENTRIES: [&str; 2] = ["lost+found", "LOCK"];
@@ -35,10 +38,13 @@ pub(crate) fn remove(path: &Path) -> Result<(), StoreError> {
     removed.map_err(StoreError::io("remove", path))
 }
 
-/// Reads the directory's identity. Fails if a restore is unfinished.
+/// Reads the directory's identity. Fails if a restore or recovery is unfinished.
 pub(crate) fn identity(dir: &Path) -> Result<Option<Identity>, StoreError> {
     if is_restoring(dir) {
         return Err(StoreError::Unfinished { dir: dir.to_path_buf() });
+    }
+    if dir.join(RECOVERY_MARKER).exists() {
+        return Err(StoreError::Recovering { dir: dir.to_path_buf() });
     }
     identity::read(dir)
 }

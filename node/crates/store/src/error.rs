@@ -59,7 +59,19 @@ pub enum StoreError {
         /// The message from RocksDB.
         reason: String,
     },
-    /// Stored data of a group is corrupt. It must not be served or repaired in place.
+    /// A database is corrupt or has lost synced writes, so the directory cannot be opened as it is.
+    #[error("{reason}")]
+    Unusable {
+        /// The nature of the damage.
+        reason: String,
+    },
+    /// A recovery of the directory did not finish.
+    #[error("the recovery of {} is incomplete; run alluvium recover again", dir.display())]
+    Recovering {
+        /// The data directory.
+        dir: PathBuf,
+    },
+    /// Stored data of a group is corrupt and must not be served.
     #[error("{what} of {group} is damaged: {detail}")]
     Corrupt {
         /// The affected group.
@@ -154,7 +166,12 @@ impl StoreError {
     /// True if stored data is corrupt, in which case the group or view must not be served.
     #[must_use]
     pub fn is_corruption(&self) -> bool {
-        matches!(self, StoreError::Corrupt { .. } | StoreError::CorruptView { .. })
+        matches!(
+            self,
+            StoreError::Corrupt { .. }
+                | StoreError::CorruptView { .. }
+                | StoreError::Unusable { .. }
+        ) || matches!(self, StoreError::Database { reason, .. } if reason.starts_with("Corruption"))
     }
 
     /// True if the disk is full. The call may succeed once space has been freed.
@@ -168,6 +185,8 @@ impl StoreError {
             | StoreError::Format { .. }
             | StoreError::NotEmpty { .. }
             | StoreError::Unfinished { .. }
+            | StoreError::Unusable { .. }
+            | StoreError::Recovering { .. }
             | StoreError::Corrupt { .. }
             | StoreError::CorruptView { .. }
             | StoreError::Gone { .. }
@@ -192,6 +211,17 @@ impl StoreError {
 
     pub(crate) fn database(action: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
         move |error| StoreError::Database { action, reason: error.into_string() }
+    }
+
+    /// Converts the error of opening a database. A file that its manifest lists may be missing.
+    pub(crate) fn opening(action: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
+        move |error| {
+            let is_missing = error.as_ref().contains("No such file or directory");
+            match error.kind() == rocksdb::ErrorKind::Corruption || is_missing {
+                true => StoreError::Unusable { reason: format!("{action}: {error}") },
+                false => StoreError::database(action)(error),
+            }
+        }
     }
 
     /// Converts a RocksDB corruption error into [`StoreError::Corrupt`] for the group being read.

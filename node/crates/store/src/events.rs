@@ -4,8 +4,8 @@
 //! tail once it has caught up. Seals and merges may run concurrently. The reader finishes an open
 //! file, then looks up the next offset in the current segment list.
 //!
-//! Invariants: batches are contiguous, regardless of seals and merges between calls; a file is read
-//! only after this process has verified its checksum.
+//! Invariants: batches are contiguous, regardless of seals and merges between calls; every block of
+//! a file is verified as it is read.
 
 use std::fmt;
 use std::sync::Arc;
@@ -185,7 +185,7 @@ impl EventReader {
             let reason = format!("no segment holds offset {}", self.next);
             StoreError::Rows { group: self.log.group(), action: "read the events", reason }
         })?);
-        self.log.verify_segment(&segment)?;
+
         let mut file = segment.open()?;
         let skipped = usize::try_from(self.next.since(segment.first)).unwrap_or(usize::MAX);
         let options = ArrowReaderOptions::new().with_schema(read_schema(self.log.schema()));

@@ -8,7 +8,9 @@ use crate::error::StoreError;
 
 /// Syncs a directory, making created, renamed and deleted entries durable.
 pub(crate) fn sync_dir(dir: &Path) -> Result<(), StoreError> {
-    File::open(dir).and_then(|file| file.sync_all()).map_err(StoreError::io("sync directory", dir))
+    // A failed sync is fatal, so a failed open must not be reported as one.
+    let opened = File::open(dir).map_err(StoreError::io("open directory", dir))?;
+    opened.sync_all().map_err(StoreError::io("sync directory", dir))
 }
 
 /// Atomically replaces the file `name`: after a crash it has either its old contents or `bytes`.

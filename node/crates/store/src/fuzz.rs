@@ -16,6 +16,7 @@ use cluster_fuzz::Target;
 use crate::entry;
 use crate::keys::add_checksum;
 use crate::segment::encode::{Content, Encoder, OFFSET};
+use crate::segment::health::Health;
 use crate::segment::{Segment, file_name, manifest, read_footer};
 use crate::snapshot::{SegmentOffer, SnapshotOffer};
 
@@ -39,7 +40,8 @@ pub(crate) fn written(dir: &Path) -> Segment {
 
 /// Describes a file of three events as a segment.
 pub(crate) fn segment(path: PathBuf, content: Content) -> Segment {
-    let Content { file_bytes, checksums, columns } = content;
+    let Content { file_bytes, checksums, blocks, columns } = content;
+    let health = Health::new(GroupId(1), path.clone());
     Segment {
         group: GROUP,
         id: SegmentId(1),
@@ -55,7 +57,8 @@ pub(crate) fn segment(path: PathBuf, content: Content) -> Segment {
         path,
         checksums,
         condemned: AtomicBool::new(false),
-        verified: AtomicBool::new(false),
+        blocks: blocks.into(),
+        health,
     }
 }
 

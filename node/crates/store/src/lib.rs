@@ -16,8 +16,9 @@
 //! - [`SegmentWriter`]: sealing, merging and retention.
 //! - [`GroupSnapshot`], [`Staging`] and [`Staged`]: snapshot transfer between nodes.
 //! - [`Restoring`]: restore from a backup.
+//! - `scrub`, `corruption` and [`Replacement`]: finding and repairing corruption.
 //! - `shared`: the state that all handles and threads share.
-//! - `databases`: all RocksDB settings.
+//! - `databases`: all RocksDB settings, and opening them after a crash or corruption.
 //! - `keys`: the key layout, one file per key family.
 //! - `removal`: incremental file deletion.
 //!
@@ -33,6 +34,7 @@
 //! - A failed sync is fatal.
 
 mod checkpoints;
+mod corruption;
 mod databases;
 mod decommission;
 mod directory;
@@ -46,6 +48,7 @@ mod fuzz;
 mod identity;
 mod keys;
 mod lock;
+
 mod log_writer;
 mod metrics;
 pub mod nice;
@@ -54,7 +57,10 @@ mod options;
 mod page_cache;
 mod partition_log;
 mod removal;
+mod replacement;
 mod restore;
+
+mod scrub;
 mod sealing;
 mod segment;
 mod shared;
@@ -70,6 +76,7 @@ mod views;
 // Linked for the RocksDB archive that it carries.
 use alluvium_rocksdb_unity as _;
 
+pub use corruption::{Corruption, Database};
 pub use error::StoreError;
 pub use events::{EventBatch, EventReader};
 pub use identity::Identity;
@@ -77,9 +84,10 @@ pub use log_writer::{LogWriter, SubmitError, WriteTask};
 pub use metrics::{Counter, Gauge, Histogram, StoreMetrics};
 pub use options::{Clock, FatalHook, SealStep, StepHook, StoreOptions};
 pub use partition_log::{PartitionLog, PartitionView};
+pub use replacement::Replacement;
 pub use restore::Restoring;
 pub use sealing::{SealDone, SealTask, SegmentBusy, SegmentWriter};
-pub use segment::{ColumnStatistics, Segment, SegmentRows};
+pub use segment::{ColumnStatistics, Segment, SegmentFile, SegmentRows};
 pub use snapshot::{GroupSnapshot, SegmentOffer, SnapshotOffer, Staging};
 pub use staged::Staged;
 pub use store::{Store, StoredGroup};

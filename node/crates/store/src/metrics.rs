@@ -65,6 +65,10 @@ pub struct StoreMetrics {
     pub segment_bytes: Gauge,
     /// Number of segments in the manifest.
     pub segments: Gauge,
+    /// Bytes that the scrub has verified.
+    pub scrubbed_bytes: Counter,
+    /// Partitions whose tail holds events.
+    pub tails: Gauge,
 }
 
 impl Counter {

@@ -31,10 +31,13 @@ impl OpenLogs {
         self.logs.lock().remove(&group).and_then(|log| log.upgrade())
     }
 
+    pub(crate) fn all(&self) -> Vec<Arc<PartitionLog>> {
+        self.logs.lock().values().filter_map(Weak::upgrade).collect()
+    }
+
     /// Returns the open logs by descending tail size.
     pub(crate) fn by_tail_bytes(&self) -> Vec<Arc<PartitionLog>> {
-        let logs = self.logs.lock();
-        let mut logs: Vec<_> = logs.values().filter_map(Weak::upgrade).collect();
+        let mut logs = self.all();
         logs.sort_by_key(|log| Reverse(log.view().tail_bytes));
         logs
     }

@@ -60,6 +60,10 @@ pub struct StoreOptions {
     pub blob_files: bool,
     /// True if every segment is fully verified once after opening, at low priority.
     pub verify_after_open: bool,
+    /// The read rate of the scrub, which verifies all stored data repeatedly. 0 disables it.
+    pub scrub_bytes_per_second: u64,
+    /// The number of synced writes that may be missing from the end of the log when it is opened.
+    pub lost_writes_max: u64,
     /// True if small adjacent segments are merged in the background.
     pub merge: bool,
     /// Called on a fatal write error.
@@ -83,6 +87,8 @@ impl StoreOptions {
             flush_bytes_per_second: 256 << 20,
             blob_files: true,
             verify_after_open: true,
+            scrub_bytes_per_second: 0,
+            lost_writes_max: 0,
             merge: true,
             on_fatal: Arc::new(abort),
             on_step: None,

@@ -11,12 +11,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use alluvium_core::ids::{GroupId, Offset, PartitionNumber, ViewId};
 use alluvium_core::replica::LogPosition;
 use alluvium_core::stream::Stream;
 use alluvium_core::time::Time;
-use arc_swap::{ArcSwap, ArcSwapOption};
+use arc_swap::ArcSwap;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use parking_lot::{Mutex, MutexGuard};
@@ -55,7 +56,8 @@ pub struct PartitionLog {
     schema: SchemaRef,
     view: ArcSwap<PartitionView>,
     state: Mutex<State>,
-    damage: ArcSwapOption<String>,
+    /// Raised by a segment that is found damaged, so that intact partitions need no search.
+    suspect: Arc<AtomicBool>,
 }
 
 /// The mutable state from which views are published. Its lock is never held across a disk write.
@@ -100,6 +102,8 @@ impl PartitionLog {
         shared.metrics.segments.raise(segments.len() as u64);
         let bytes = segments.iter().map(|segment| segment.file_bytes).sum();
         shared.metrics.segment_bytes.raise(bytes);
+        let suspect = Arc::default();
+        segments.iter().for_each(|segment| segment.health.report_to(&suspect));
         let state = State {
             start,
             end: sealed_end,
@@ -117,7 +121,7 @@ impl PartitionLog {
             schema: segment_schema,
             view: ArcSwap::from_pointee(state.view()),
             state: Mutex::new(state),
-            damage: ArcSwapOption::empty(),
+            suspect,
             shared: Arc::clone(shared),
         })
     }
@@ -152,29 +156,18 @@ impl PartitionLog {
         self.view.load_full()
     }
 
-    /// Describes the corruption found since opening, if any. A corrupt partition must not be
-    /// served.
+    /// Describes the damage of the first damaged segment, if any.
     #[must_use]
     pub fn damage(&self) -> Option<Arc<String>> {
-        self.damage.load_full()
-    }
-
-    /// Verifies the checksums of the segments in `view`, so that no result depends on a corrupt
-    /// file. Each file is read at most once per process. Blocks.
-    ///
-    /// # Errors
-    /// [`StoreError::Corrupt`] for the first corrupt file. This also marks the partition as
-    /// corrupt.
-    pub fn verify(&self, view: &PartitionView) -> Result<(), StoreError> {
-        view.segments.iter().try_for_each(|segment| self.verify_segment(segment))
-    }
-
-    /// Like [`PartitionLog::verify`], for one segment.
-    pub(crate) fn verify_segment(&self, segment: &Segment) -> Result<(), StoreError> {
-        if segment.is_verified() {
-            return Ok(());
+        if !self.suspect.load(Ordering::SeqCst) {
+            return None;
         }
-        segment.verify().inspect_err(|error| self.set_damage(error))
+        let find = || self.view().segments.iter().find_map(|segment| segment.damage());
+        find().or_else(|| {
+            // Search again after lowering the flag, in case a reader has just raised it.
+            self.suspect.store(false, Ordering::SeqCst);
+            find().inspect(|_| self.suspect.store(true, Ordering::SeqCst))
+        })
     }
 
     /// Appends committed events, which are visible to readers when this returns. Events that are
@@ -229,6 +222,12 @@ impl PartitionLog {
         let mut state = self.state.lock();
         state.holds.insert(view, next);
         self.change(state, State::advance_start);
+    }
+
+    /// Lets retention advance to `start` although views hold earlier events.
+    pub(crate) fn override_holds(&self, start: Offset) {
+        let state = self.state.lock();
+        self.change(state, |state| state.start = state.start.max(start.min(state.retained)));
     }
 
     /// Releases the hold of a dropped view.
@@ -287,8 +286,7 @@ impl PartitionLog {
                 segment.condemn();
             }
         }
-        // Every file of the snapshot has been verified.
-        self.damage.store(None);
+        staged.segments().iter().for_each(|segment| segment.health.report_to(&self.suspect));
         self.change(state, |state| {
             state.segments = Arc::clone(staged.segments());
             state.sealed_end = staged.sealed_end();
@@ -331,6 +329,7 @@ impl PartitionLog {
     /// Replaces `[sealed_end, segment.end)` of the tail with `segment`, if there is one.
     pub(crate) fn publish_seal(&self, segment: Option<Arc<Segment>>) {
         let Some(segment) = segment else { return };
+        segment.health.report_to(&self.suspect);
         self.shared.metrics.segments.raise(1);
         self.shared.metrics.segment_bytes.raise(segment.file_bytes);
         let state = self.state.lock();
@@ -346,6 +345,7 @@ impl PartitionLog {
     pub(crate) fn publish_merge(&self, inputs: &[Arc<Segment>], output: Arc<Segment>) {
         self.shared.metrics.segments.raise(1);
         self.shared.metrics.segment_bytes.raise(output.file_bytes);
+        output.health.report_to(&self.suspect);
         let state = self.state.lock();
         self.change(state, |state| {
             let mut segments = Vec::with_capacity(state.segments.len());
@@ -370,16 +370,6 @@ impl PartitionLog {
             state.segments = kept.cloned().collect();
         });
         expired.iter().for_each(|segment| self.forget(segment));
-    }
-
-    /// Marks the partition as corrupt and logs the error.
-    pub(crate) fn set_damage(&self, error: &StoreError) {
-        let place = error.to_string();
-        tracing::error!(
-            stream = self.stream.definition.name, partition = %self.number, place,
-            "corruption detected; the partition must not be served"
-        );
-        self.damage.store(Some(Arc::new(place)));
     }
 
     /// Fails unless readers see the segments in the manifest, which is required for sealing,
@@ -410,6 +400,8 @@ impl PartitionLog {
         let after = state.tail.bytes();
         self.shared.metrics.tail_bytes.raise(after.saturating_sub(before));
         self.shared.metrics.tail_bytes.lower(before.saturating_sub(after));
+        self.shared.metrics.tails.raise(u64::from(before == 0 && after != 0));
+        self.shared.metrics.tails.lower(u64::from(before != 0 && after == 0));
         let previous = self.view.swap(Arc::new(state.view()));
         // Unlock first. Dropping the previous view may free a lot of memory, and a low-priority
         // segment thread may be descheduled while doing so. The appender must not wait for that.
@@ -430,6 +422,7 @@ impl Drop for PartitionLog {
         let state = self.state.get_mut();
         let metrics = &self.shared.metrics;
         metrics.tail_bytes.lower(state.tail.bytes());
+        metrics.tails.lower(u64::from(state.tail.bytes() != 0));
         metrics.segments.lower(state.segments.len() as u64);
         metrics.segment_bytes.lower(state.segments.iter().map(|segment| segment.file_bytes).sum());
     }

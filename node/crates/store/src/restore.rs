@@ -4,6 +4,9 @@
 //! then the checkpoint is installed. Until the restore finishes, a marker file prevents a node from
 //! starting on the directory and lets another restore start over.
 
+mod events;
+mod view_file;
+
 use std::path::Path;
 
 use alluvium_core::ids::GroupId;
@@ -17,6 +20,8 @@ use crate::lock::DirectoryLock;
 use crate::options::StoreOptions;
 use crate::snapshot::{SnapshotOffer, Staging};
 use crate::store::Store;
+use crate::view_partition::ViewPartitionId;
+use crate::views::ViewImport;
 
 /// A restore in progress.
 #[derive(Debug)]
@@ -74,6 +79,14 @@ impl Restoring {
     pub fn install(&self, group: GroupId, checkpoint: &Checkpoint) -> Result<(), StoreError> {
         self.store.create_group(group, &checkpoint.members)?;
         self.store.install(group, checkpoint)
+    }
+
+    /// Starts restoring the state of a view partition.
+    ///
+    /// # Errors
+    /// If a write fails.
+    pub fn import_view(&self, id: ViewPartitionId) -> Result<ViewImport, StoreError> {
+        self.store.views().import(id)
     }
 
     /// Writes the identity and completes the restore, after which a node can start on the

@@ -68,6 +68,7 @@ impl Shared {
         crate::identity::check_format(dir)?;
         let segments = dir.join("segments");
         std::fs::create_dir_all(&segments).map_err(StoreError::io("create", &segments))?;
+        crate::databases::salvage::finish_swap(dir)?;
         let remover = Remover::start(dir)?;
         let disk_space = DiskSpace::new(dir, options.reserve_bytes, Arc::clone(&options.clock))?;
         let databases = Databases::open(dir, &options, disk_space.reserve_bytes())?;
@@ -77,7 +78,7 @@ impl Shared {
         Ok(Shared {
             dir: dir.to_path_buf(),
             options,
-            syncs: SyncCounter::read(&databases)?,
+            syncs: SyncCounter::read(dir, &databases)?,
             databases,
             metrics: Arc::default(),
             disk_space,

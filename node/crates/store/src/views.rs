@@ -1,5 +1,5 @@
 //! Stores the state of materialized views. For each partition, a view has a progress row, its
-//! aggregation groups, and the events that it quarantined.
+//! aggregation groups, the distinct values of large groups, and the events that it quarantined.
 //!
 //! Start with [`ViewStates`]. [`transfer`] copies state between nodes.
 //!
@@ -23,7 +23,7 @@ use alluvium_core::ids::{Offset, ViewId};
 use rocksdb::WriteBatch;
 
 use crate::error::StoreError;
-use crate::keys::{self, view_group, view_quarantine, view_row};
+use crate::keys::{self, view_group, view_quarantine, view_row, view_value};
 use crate::shared::Shared;
 use crate::view_partition::{QuarantinedEvent, ViewPartitionId};
 
@@ -40,6 +40,7 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
 
 const ROW: &str = "the row";
 const GROUP: &str = "a group";
+const VALUE: &str = "a distinct value";
 const QUARANTINE: &str = "a quarantined event";
 
 /// The changes to a view partition since its previous checkpoint.
@@ -53,6 +54,10 @@ pub struct ViewCheckpoint<'a> {
     pub deletes: &'a [Vec<u8>],
     /// Keys and values of changed groups.
     pub puts: &'a [(Vec<u8>, Vec<u8>)],
+    /// Ranges of deleted distinct values, as start and optional end. Applied before `values`.
+    pub delete_value_ranges: &'a [(Vec<u8>, Option<Vec<u8>>)],
+    /// Distinct values to add. Some may be stored already.
+    pub values: &'a [Vec<u8>],
     /// Events quarantined since the previous checkpoint, in offset order.
     pub quarantined: &'a [QuarantinedEvent],
 }
@@ -80,7 +85,8 @@ impl ViewStates {
         ViewStates { shared }
     }
 
-    /// Returns the progress row of the last checkpoint. There is none during an import.
+    /// Returns the progress row of the last checkpoint. There is none during an import, or
+    /// if the state is lost.
     ///
     /// # Errors
     /// [`StoreError::CorruptView`] if the row is corrupt.
@@ -107,10 +113,16 @@ impl ViewStates {
         checkpoint: ViewCheckpoint<'_>,
     ) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
-        for (start, end) in checkpoint.delete_ranges {
-            let (first, after) = group_range(id, start, end.as_deref());
-            if first < after {
-                batch.delete_range(first, after);
+        let deleted = [
+            (view_group::TAG, checkpoint.delete_ranges),
+            (view_value::TAG, checkpoint.delete_value_ranges),
+        ];
+        for (tag, ranges) in deleted {
+            for (start, end) in ranges {
+                let (first, after) = key_range(tag, id, start, end.as_deref());
+                if first < after {
+                    batch.delete_range(first, after);
+                }
             }
         }
         for group in checkpoint.deletes {
@@ -120,6 +132,11 @@ impl ViewStates {
         for (group, state) in checkpoint.puts {
             let key = view_group::key(id, group);
             view_group::encode(&key, state, &mut value);
+            batch.put(key, &value);
+        }
+        for distinct in checkpoint.values {
+            let key = view_value::key(id, distinct);
+            view_group::encode(&key, &[], &mut value);
             batch.put(key, &value);
         }
         let kept = self.add_quarantined(id, checkpoint.quarantined, &mut batch)?;
@@ -148,7 +165,7 @@ impl ViewStates {
                 .map_err(StoreError::database("read the state database"))
                 .map_err(|error| error.of_view(id, GROUP, group))?;
             let value = match &found {
-                Some(value) => Some(checked_group(id, key, value)?.to_vec()),
+                Some(value) => Some(checked_state(id, GROUP, key, value)?.to_vec()),
                 None => None,
             };
             values.push(value);
@@ -168,7 +185,32 @@ impl ViewStates {
         end: Option<&[u8]>,
         visit: &mut VisitGroup<'_>,
     ) -> Result<(), StoreError> {
-        let (first, after) = group_range(id, start, end);
+        self.scan_family((view_group::TAG, GROUP), id, start, end, visit)
+    }
+
+    /// Like [`ViewStates::scan`], for distinct values. Each is a key with an empty value.
+    ///
+    /// # Errors
+    /// [`StoreError::CorruptView`] with the first value that is corrupt.
+    pub fn scan_values(
+        &self,
+        id: ViewPartitionId,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut VisitGroup<'_>,
+    ) -> Result<(), StoreError> {
+        self.scan_family((view_value::TAG, VALUE), id, start, end, visit)
+    }
+
+    fn scan_family(
+        &self,
+        (tag, what): (u8, &'static str),
+        id: ViewPartitionId,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut VisitGroup<'_>,
+    ) -> Result<(), StoreError> {
+        let (first, after) = key_range(tag, id, start, end);
         if after <= first {
             return Ok(());
         }
@@ -176,9 +218,9 @@ impl ViewStates {
         let mut last = start.to_vec();
         loop {
             // Corruption that RocksDB reports is somewhere after the last group read.
-            let row = rows.next().map_err(|error| error.of_view(id, GROUP, &last))?;
+            let row = rows.next().map_err(|error| error.of_view(id, what, &last))?;
             let Some((key, value)) = row else { return Ok(()) };
-            let state = checked_group(id, key, value)?;
+            let state = checked_state(id, what, key, value)?;
             let group = &key[keys::VIEW_KEY_BYTES..];
             if visit(group, state).is_break() {
                 return Ok(());
@@ -245,6 +287,34 @@ impl ViewStates {
         self.remove_below(|tag| keys::view_key(tag, id).to_vec(), |found| found == id)
     }
 
+    /// Durably replaces the state of a view partition with a marker that it was lost. A checkpoint,
+    /// a finished import or a removal clears the marker.
+    ///
+    /// # Errors
+    /// If the database cannot be written.
+    pub fn mark_lost(&self, id: ViewPartitionId) -> Result<(), StoreError> {
+        self.replace_with_marker(id, &view_row::encode_lost())?;
+        self.flush()
+    }
+
+    /// Returns true if the view partition has the marker of [`ViewStates::mark_lost`].
+    ///
+    /// # Errors
+    /// If the database cannot be read.
+    pub fn is_lost(&self, id: ViewPartitionId) -> Result<bool, StoreError> {
+        let row = self.shared.databases.get_state(&view_row::key(id));
+        Ok(row.map_err(|error| error.of_view(id, ROW, &[]))? == Some(view_row::encode_lost()))
+    }
+
+    fn replace_with_marker(&self, id: ViewPartitionId, marker: &[u8]) -> Result<(), StoreError> {
+        let mut batch = WriteBatch::default();
+        delete_all(id, &mut batch);
+        batch.put(view_row::key(id), marker);
+        self.shared.databases.write_state(batch)?;
+        self.shared.views.quarantined.lock().remove(&id);
+        Ok(())
+    }
+
     fn remove_below(
         &self,
         prefix: impl Fn(u8) -> Vec<u8>,
@@ -252,7 +322,7 @@ impl ViewStates {
     ) -> Result<(), StoreError> {
         let databases = &self.shared.databases;
         let mut batch = WriteBatch::default();
-        for tag in [view_row::TAG, view_group::TAG, view_quarantine::TAG] {
+        for tag in keys::VIEW_FAMILIES {
             let prefix = prefix(tag);
             batch.delete_range(&prefix[..], &keys::after_prefix(&prefix)[..]);
         }
@@ -261,8 +331,10 @@ impl ViewStates {
         // Flush first, because dropping files takes effect immediately. Otherwise a crash could
         // leave a progress row with some of its groups missing.
         databases.flush_state()?;
-        let prefix = prefix(view_group::TAG);
-        databases.drop_state_files(&prefix, &keys::after_prefix(&prefix))
+        for prefix in [view_value::TAG, view_group::TAG].map(prefix) {
+            databases.drop_state_files(&prefix, &keys::after_prefix(&prefix))?;
+        }
+        Ok(())
     }
 
     /// Makes all written view state durable.
@@ -345,12 +417,20 @@ impl ViewStates {
     }
 }
 
-fn group_range(id: ViewPartitionId, start: &[u8], end: Option<&[u8]>) -> (Vec<u8>, Vec<u8>) {
+fn key_range(tag: u8, id: ViewPartitionId, start: &[u8], end: Option<&[u8]>) -> (Vec<u8>, Vec<u8>) {
+    let prefix = keys::view_key(tag, id);
     let after = match end {
-        Some(end) => view_group::key(id, end),
-        None => keys::after_prefix(&keys::view_key(view_group::TAG, id)),
+        Some(end) => [&prefix, end].concat(),
+        None => keys::after_prefix(&prefix),
     };
-    (view_group::key(id, start), after)
+    ([&prefix, start].concat(), after)
+}
+
+fn delete_all(id: ViewPartitionId, batch: &mut WriteBatch) {
+    for tag in keys::VIEW_FAMILIES {
+        let prefix = keys::view_key(tag, id);
+        batch.delete_range(&prefix[..], &keys::after_prefix(&prefix)[..]);
+    }
 }
 
 fn checked_row(
@@ -364,13 +444,15 @@ fn checked_row(
     Ok(row.map(<[u8]>::to_vec))
 }
 
-fn checked_group<'a>(
+/// Verifies the row of a group or of a distinct value and returns its state.
+fn checked_state<'a>(
     id: ViewPartitionId,
+    what: &'static str,
     key: &[u8],
     value: &'a [u8],
 ) -> Result<&'a [u8], StoreError> {
     let group = &key[keys::VIEW_KEY_BYTES..];
-    view_group::decode(key, value).map_err(StoreError::malformed_view(id, GROUP, group))
+    view_group::decode(key, value).map_err(StoreError::malformed_view(id, what, group))
 }
 
 impl fmt::Debug for ViewStates {

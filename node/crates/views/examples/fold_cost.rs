@@ -94,6 +94,10 @@ impl StoredGroups for Nothing {
     fn scan(&self, _range: &KeyRange, _visit: &mut Visit<'_>) -> Result<(), StoredError> {
         Ok(())
     }
+
+    fn scan_values(&self, _range: &KeyRange, _visit: &mut Visit<'_>) -> Result<(), StoredError> {
+        Ok(())
+    }
 }
 
 #[derive(Debug)]
@@ -140,8 +144,10 @@ fn definition(text: bool) -> Arc<Definition> {
         aggregates: aggregates.map(aggregate).into(),
         window: None,
         event_time: None,
+        appended_at: None,
         options: ViewOptions::default(),
         fingerprint: 1,
+        identity: 1,
     })
 }
 

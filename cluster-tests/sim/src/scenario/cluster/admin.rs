@@ -29,12 +29,19 @@ pub struct Joiner {
     token: u128,
     zone: u32,
     joined: bool,
+    /// The id under which the machine was a member until its log was found corrupt.
+    former: Option<NodeId>,
 }
 
 impl World<ClusterScenario> {
     /// Starts the first node, and schedules the other initial nodes and the streams.
     pub(super) fn bootstrap(&mut self) -> Result {
-        self.scenario.joiners.push(Joiner { token: 1, zone: self.next_zone(), joined: false });
+        self.scenario.joiners.push(Joiner {
+            token: 1,
+            zone: self.next_zone(),
+            joined: false,
+            former: None,
+        });
         self.on_joined(0, NodeId(1))?;
         let node_count = self.scenario.config.node_count;
         for _ in 1..node_count {
@@ -60,8 +67,26 @@ impl World<ClusterScenario> {
     /// Creates a joiner that sends its first request after `delay`.
     pub(super) fn add_joiner(&mut self, zone: u32, delay: u64) {
         let index = self.scenario.joiners.len();
-        self.scenario.joiners.push(Joiner { token: index as u128 + 1, zone, joined: false });
+        self.scenario.joiners.push(Joiner {
+            token: index as u128 + 1,
+            zone,
+            joined: false,
+            former: None,
+        });
         self.schedule(delay, ClusterEvent::Join(index).into());
+    }
+
+    /// Creates a joiner on the machine of `former`, which has set its data aside.
+    pub(super) fn add_successor(&mut self, former: NodeId, delay: u64) {
+        self.add_joiner(self.node(former).zone, delay);
+        self.scenario.joiners.last_mut().expect("one was just added").former = Some(former);
+    }
+
+    /// Returns true if the machine of `former` will decommission that id without the operator.
+    fn has_successor(&self, former: NodeId) -> bool {
+        let former = Some(former);
+        self.scenario.joiners.iter().any(|joiner| !joiner.joined && joiner.former == former)
+            || self.nodes.values().any(|node| !node.gone && node.state.former == former)
     }
 
     /// Sends a join request through a random node, and repeats it until the joiner has an id.
@@ -98,6 +123,7 @@ impl World<ClusterScenario> {
         }
         let mut node = Node::<ClusterScenario>::new(id, joiner.zone);
         node.state.token = joiner.token;
+        node.state.former = joiner.former;
         node.lying_disk = self.scenario.lying_node == Some(id);
         self.nodes.insert(id, node);
         self.log(format_args!("joiner {index} becomes {id}"));
@@ -211,7 +237,9 @@ impl World<ClusterScenario> {
         let mut changes = Vec::new();
         for member in meta.members().values() {
             match member.state {
-                MemberState::Active | MemberState::Draining if is_lost(member.node) => {
+                MemberState::Active | MemberState::Draining
+                    if is_lost(member.node) && !self.has_successor(member.node) =>
+                {
                     changes.push((member.node, MemberState::Leaving));
                 }
                 MemberState::Draining if self.faults_ended => {

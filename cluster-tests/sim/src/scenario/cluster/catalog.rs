@@ -8,7 +8,7 @@ use super::placement::is_placed_on;
 use super::rpc::Rpc;
 use super::{ClusterEvent, ClusterRequest, ClusterScenario};
 use crate::harness::requests::Pending;
-use crate::harness::{Result, SECOND, World};
+use crate::harness::{Result, SECOND, Violation, World};
 
 /// Interval between the heartbeats of a node.
 const HEARTBEAT_INTERVAL: u64 = SECOND;
@@ -80,7 +80,7 @@ impl World<ClusterScenario> {
                 }
             }
         }
-        if self.node(id).state.announced { Ok(()) } else { self.announce(id) }
+        if self.node(id).state.announced { self.decommission_former(id) } else { self.announce(id) }
     }
 
     fn node_report(&self, id: NodeId) -> NodeReport {
@@ -172,11 +172,14 @@ impl World<ClusterScenario> {
 
     /// Proposes a catalog change, or drops it if the node is not the meta leader.
     pub(super) fn propose_change(&mut self, id: NodeId, change: Change) -> Result {
-        if !self.node(id).leads(GroupId::META) {
+        let node = self.node(id);
+        let Some(meta) = node.catalog().filter(|_| node.leads(GroupId::META)) else {
             return Ok(());
-        }
+        };
+        let refused = |error| Violation::fatal(format!("{id}: {:?}: {error}", change.command));
+        let entry = meta.admit(&change.command).map_err(refused)?;
         let pending = Pending::Scenario(ClusterRequest::CatalogChange(change.requester));
-        self.propose(id, GroupId::META, change.command.encode(), pending)
+        self.propose(id, GroupId::META, entry, pending)
     }
 
     /// Passes the outcome of a change that this node proposed to its requester.

@@ -24,6 +24,10 @@ pub struct ClusterConfig {
     pub meta_cut_off_every: u64,
     /// Mean interval between operator commands.
     pub administer_every: u64,
+    /// Mean interval between damages to the segments of a replica.
+    pub damage_every: u64,
+    /// Mean interval between corruptions of a node's log.
+    pub corrupt_every: u64,
     /// Time without a heartbeat after which a node is marked as not alive.
     pub silent_after: u64,
     /// Time after which the replicas of a member that is not alive are rebuilt on other nodes.
@@ -78,6 +82,9 @@ pub fn draw(seed: u64, rng: &mut Rng) -> (Config, ClusterConfig) {
     cluster.silent_after = rng.between(2 * SECOND, 4 * SECOND);
     cluster.dead_after = Duration::from_micros(rng.between(2 * SECOND, 15 * SECOND));
     cluster.idle_ticks_max = idle_ticks_max(seed);
+    let mut rot = Rng::new(seed ^ u64::from_be_bytes(*b"bitrot.."));
+    cluster.damage_every = rot.maybe(3 * SECOND, 12 * SECOND);
+    cluster.corrupt_every = rot.maybe(8 * SECOND, 25 * SECOND);
     common.zone_count = draw_zone_count(seed);
     if common.zone_count != 0 {
         let mut rng = Rng::new(seed ^ u64::from_be_bytes(*b"zonelost"));

@@ -19,6 +19,9 @@ impl World<ClusterScenario> {
         if let Some(producer) = self.producers.iter().find(|it| !it.unacked.is_empty()) {
             return Some(format!("producer {} waits for {}", producer.id, producer.group));
         }
+        if let Some((group, _)) = self.scenario.damage.first_key_value() {
+            return Some(format!("a replica of {group} is still damaged"));
+        }
         if !self.all_streams_created() {
             return Some("not all streams have been created".into());
         }

@@ -9,7 +9,7 @@
 //! | a node | [`node`], [`rpc`], [`catalog`], [`hibernation`] |
 //! | the meta leader | [`meta_leader`] |
 //! | moving replicas | [`placement`], [`removal`] |
-//! | the outside world | [`config`], [`admin`], [`reads`], [`faults`] |
+//! | the outside world | [`config`], [`admin`], [`reads`], [`faults`], [`damage`] |
 //! | checking | [`checks`], [`convergence`] |
 
 mod admin;
@@ -17,6 +17,7 @@ mod catalog;
 mod checks;
 mod config;
 mod convergence;
+mod damage;
 mod faults;
 mod hibernation;
 mod meta_leader;
@@ -60,6 +61,8 @@ pub struct ClusterScenario {
     read_ends: BTreeMap<GroupId, u64>,
     /// For each group, the index of the configuration that the catalog last recorded.
     recorded_configurations: BTreeMap<GroupId, usize>,
+    /// The damaged replica of each partition that has one.
+    damage: BTreeMap<GroupId, damage::Damage>,
 }
 
 /// The events of the cluster scenario.
@@ -86,6 +89,12 @@ pub enum ClusterEvent {
     IsolateOwner,
     /// The meta leader is cut off from some nodes.
     CutOffMetaLeader,
+    /// The segments of a random replica are found damaged.
+    DamageSegments,
+    /// The damaged replica of this partition has fetched good copies of its segments.
+    SegmentsRepaired(GroupId),
+    /// A random node finds its log corrupt.
+    CorruptLog,
 }
 
 /// The pending requests of the cluster scenario.
@@ -133,6 +142,10 @@ impl Scenario for ClusterScenario {
         Counter::FetchInterrupted,
         Counter::RemovalWaited,
         Counter::ZoneLost,
+        Counter::SegmentsDamaged,
+        Counter::DamagedLeaderHandedOver,
+        Counter::LogCorrupted,
+        Counter::FormerIdDecommissioned,
     ];
 
     fn draw(seed: u64, rng: &mut Rng) -> (Config, ClusterScenario) {
@@ -157,6 +170,8 @@ impl Scenario for ClusterScenario {
             (cluster.administer_every, ClusterEvent::Administer.into()),
             (common.lose_every, Event::LoseNode),
             (common.zone_outage_every, Event::ZoneOutage),
+            (cluster.damage_every, ClusterEvent::DamageSegments.into()),
+            (cluster.corrupt_every, ClusterEvent::CorruptLog.into()),
         ];
         for (every, event) in faults {
             world.schedule_fault(every, event);
@@ -177,6 +192,9 @@ impl Scenario for ClusterScenario {
             ClusterEvent::Repair => world.repair()?,
             ClusterEvent::IsolateOwner => world.isolate_owner(),
             ClusterEvent::CutOffMetaLeader => world.cut_off_meta_leader(),
+            ClusterEvent::DamageSegments => world.damage_segments(),
+            ClusterEvent::SegmentsRepaired(group) => world.repair_segments(group),
+            ClusterEvent::CorruptLog => world.corrupt_log(),
         }
         Ok(())
     }
@@ -267,7 +285,12 @@ impl Scenario for ClusterScenario {
     }
 
     fn on_stop(state: &mut NodeState) {
-        *state = NodeState { token: state.token, ticks: state.ticks, ..NodeState::default() };
+        *state = NodeState {
+            token: state.token,
+            former: state.former,
+            ticks: state.ticks,
+            ..NodeState::default()
+        };
     }
 
     fn on_role_change(world: &mut World<Self>, id: NodeId, group: GroupId, to: &RoleChange) {
@@ -276,6 +299,7 @@ impl Scenario for ClusterScenario {
         }
         if let Some(hosted) = world.hosted_mut(id, group) {
             hosted.state.has_led |= to.role == Role::Leader;
+            hosted.state.damaged_ticks = 0;
         }
     }
 

@@ -17,11 +17,13 @@ use crate::harness::producer::{Request, Response};
 use crate::harness::requests::Caller;
 use crate::harness::{Counter, Mutant, Result, World, to_index};
 
-/// The extra state of a cluster node. Only `token` and `ticks` survive a crash.
+/// The extra state of a cluster node. Only `token`, `former` and `ticks` survive a crash.
 #[derive(Default)]
 pub struct NodeState {
     /// The join token, which identifies the node's data directory.
     pub token: u128,
+    /// The id that the node had before it discarded a corrupt log.
+    pub former: Option<NodeId>,
     /// Number of ticks so far.
     pub ticks: u32,
     /// The detector for silent peers.
@@ -50,6 +52,8 @@ pub struct ReplicaState {
     pub sites: Sites,
     /// Consecutive ticks for which the replica has hibernated under a leader that is down.
     pub orphaned_ticks: u32,
+    /// Ticks of this leadership in which the replica was damaged and could have handed over.
+    pub damaged_ticks: u32,
 }
 
 impl Node<ClusterScenario> {
@@ -84,7 +88,7 @@ impl Node<ClusterScenario> {
 
     /// Returns the failure domain that a group must survive according to the node's catalog.
     fn survive(&self, group: GroupId) -> Survive {
-        let mut streams = self.catalog().into_iter().flat_map(|meta| meta.streams().values());
+        let mut streams = self.catalog().into_iter().flat_map(Meta::stored_streams);
         let stream = streams.find(|stream| stream.groups.contains(&group));
         stream.map_or(Survive::Node, |stream| stream.definition.survive)
     }
@@ -128,6 +132,7 @@ impl World<ClusterScenario> {
             has_led: false,
             sites,
             orphaned_ticks: 0,
+            damaged_ticks: 0,
         };
         self.start_replica(config, state)?;
 
@@ -156,6 +161,7 @@ impl World<ClusterScenario> {
                 self.request_catalog_index(id)?;
                 self.tick_meta_leader(id)?;
             } else {
+                self.check_damaged_leader(id, group)?;
                 self.update_sites(id, group)?;
                 self.drive_partition(id, group)?;
                 self.request_release(id, group)?;

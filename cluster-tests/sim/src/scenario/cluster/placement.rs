@@ -25,7 +25,10 @@ impl World<ClusterScenario> {
         let learners = target_learners(meta, group);
         let goal =
             Goal { voters: &placement.wanted, learners: &learners, leader: placement.leader };
-        self.step_towards(id, group, &goal)?;
+        let damaged = self.known_damage(id, group);
+        if !self.hand_over_if_damaged(id, group, &damaged)? {
+            self.step_towards(id, group, &goal.avoiding(&damaged, id))?;
+        }
 
         let Some(hosted) = self.hosted_mut(id, group) else { return Ok(()) };
         let (members, settled) = (hosted.replica.members(), hosted.replica.can_checkpoint());
@@ -69,7 +72,7 @@ pub(super) fn target_learners(meta: &Meta, group: GroupId) -> Vec<NodeId> {
         let nodes = members.map(|member| member.node);
         return nodes.filter(|node| !placement.wanted.contains(node)).collect();
     }
-    let stream = meta.streams().values().find(|stream| stream.groups.contains(&group));
+    let stream = meta.stored_streams().find(|stream| stream.groups.contains(&group));
     stream.map(|stream| placement.learners(&stream.definition, meta.members())).unwrap_or_default()
 }
 

@@ -290,6 +290,20 @@ pub const KEYS: &[Key] = &[
                [default: a quarter of the machine's memory]",
     },
     Key {
+        name: "scrub_bytes",
+        flag: "scrub-bytes",
+        value_name: Some("SIZE"),
+        default: "16MB",
+        help: "Bytes per second at which stored data is read to find damage; 0 turns that off",
+    },
+    Key {
+        name: "undrop_window",
+        flag: "undrop-window",
+        value_name: Some("DURATION"),
+        default: "24h",
+        help: "Time for which UNDROP STREAM can bring a dropped stream back; 0s deletes at once",
+    },
+    Key {
         name: "segment_bytes",
         flag: "segment-bytes",
         value_name: Some("SIZE"),

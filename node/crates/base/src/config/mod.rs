@@ -90,6 +90,10 @@ pub struct Config {
     pub tracing: Option<TracingConfig>,
     /// The memory budget.
     pub memory: Memory,
+    /// The bytes that the scrub reads per second, or 0 if it is off.
+    pub scrub_bytes: u64,
+    /// The time for which a dropped stream can be brought back.
+    pub undrop_window: Duration,
     /// The size at which a partition's tail is sealed into a segment.
     pub segment_bytes: u64,
     /// The age at which a tail is sealed regardless of its size.

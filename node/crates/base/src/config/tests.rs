@@ -83,6 +83,7 @@ const EVERY_KEY: &str = "data_dir = 'd'\nname = 'n'\ncluster_name = 'k'\n\
     jwt_issuer = 'https://i'\njwt_audience = 'a'\njwt_keys = 'https://i/keys'\n\
     jwt_user_claim = 'upn'\n\
     log = 'warn,alluvium=debug'\nlog_format = 'json'\nmemory_bytes = 134217728\n\
+    scrub_bytes = '2MB'\nundrop_window = '3h'\n\
     segment_bytes = '1MB'\nsegment_age = '2s'\ninject_view_panic = 'v'\n\
     query_timeout = '5s'\nquery_memory_bytes = '9MB'\nspill_bytes = '1GB'\n\
     result_rows = 7\nresult_bytes = '8MB'\nconnection_calls = 3\n\
@@ -139,6 +140,8 @@ fn every_key_is_accepted_from_every_source() {
         ("tracing_sampling_ratio", "0.25"),
         ("tracing_service_name", "s"),
         ("memory_bytes", "128MB"),
+        ("scrub_bytes", "2MB"),
+        ("undrop_window", "3h"),
         ("segment_bytes", "1MB"),
         ("segment_age", "2000ms"),
         ("query_timeout", "5s"),

@@ -56,6 +56,8 @@ pub(super) fn check(settings: &Settings) -> Result<Config, ConfigError> {
             Some(memory) => memory,
             None => Memory::of_this_machine(),
         },
+        scrub_bytes: settings.or_default("scrub_bytes", parse_bytes)?,
+        undrop_window: settings.or_default("undrop_window", parse_duration)?,
         segment_bytes: settings.or_default("segment_bytes", parse_segment_bytes)?,
         segment_age: settings.or_default("segment_age", parse_segment_age)?,
         limits: Limits::of(settings)?,

@@ -73,7 +73,6 @@ pub struct Metrics {
     query_seconds: Histogram,
     seals_failed: Counter,
     events_folded: Counter,
-    partitions_damaged: Gauge,
     audit_lost: Counter,
     /// Shared with [`crate::trace::export::SpanQueue::dropped`].
     spans_dropped: Counter,
@@ -112,6 +111,12 @@ pub struct Gauges {
     pub nodes: Family<MemberLabels, Gauge>,
     /// Partitions that would become unavailable if one more node failed.
     pub partitions_at_risk: Gauge,
+    /// Replicas on this node that are damaged.
+    pub partitions_damaged: Gauge,
+    /// Bytes that the scrub has verified.
+    pub scrubbed_bytes: Gauge,
+    /// Synced writes that were missing from the log at the last start.
+    pub log_writes_lost: Gauge,
     /// Partitions with no known owner.
     pub partitions_without_owner: Gauge,
     /// Partitions whose replicas are being moved.
@@ -156,7 +161,7 @@ impl Metrics {
             query_seconds: latencies(),
             seals_failed: Counter::default(),
             events_folded: Counter::default(),
-            partitions_damaged: Gauge::default(),
+
             audit_lost: Counter::default(),
             spans_dropped,
             gauges: Gauges::default(),
@@ -212,8 +217,12 @@ impl Metrics {
             "Events processed by views, counted once per view",
             folded,
         );
-        let damaged = self.partitions_damaged.clone();
-        registry.register("partitions_damaged", "Partitions that failed their checks", damaged);
+        let damaged = self.gauges.partitions_damaged.clone();
+        registry.register("partitions_damaged", "Replicas on this node that are damaged", damaged);
+        let scrubbed = self.gauges.scrubbed_bytes.clone();
+        registry.register("scrubbed_bytes", "Bytes that the scrub has verified", scrubbed);
+        let lost = self.gauges.log_writes_lost.clone();
+        registry.register("log_writes_lost", "Synced writes missing at the last start", lost);
         let lost = self.audit_lost.clone();
         registry.register("audit_events_lost", "Audit events that were not stored", lost);
         let dropped = self.spans_dropped.clone();
@@ -375,16 +384,6 @@ impl Metrics {
     /// Records audit events that reached the log but not the `audit` stream.
     pub fn audit_lost(&self, event_count: u64) {
         self.audit_lost.inc_by(event_count);
-    }
-
-    /// Records a partition that failed its start-up checks.
-    pub fn partition_damaged(&self) {
-        self.partitions_damaged.inc();
-    }
-
-    /// Returns the number of damaged partitions.
-    pub fn damaged_count(&self) -> i64 {
-        self.partitions_damaged.get()
     }
 
     /// Returns all metrics in the Prometheus text format.

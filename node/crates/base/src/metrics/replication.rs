@@ -17,6 +17,8 @@ pub struct ReplicationMetrics {
     pub snapshot_bytes: Counter,
     /// Peer messages that were dropped because their link's queue was full.
     pub messages_dropped: Counter,
+    /// Damaged segments that were rewritten from another replica.
+    pub segments_repaired: Counter,
 }
 
 impl Default for ReplicationMetrics {
@@ -26,6 +28,7 @@ impl Default for ReplicationMetrics {
             commit_seconds: latencies(),
             snapshot_bytes: Counter::default(),
             messages_dropped: Counter::default(),
+            segments_repaired: Counter::default(),
         }
     }
 }
@@ -40,5 +43,7 @@ impl ReplicationMetrics {
         registry.register_with_unit("snapshot", help, Unit::Bytes, self.snapshot_bytes);
         let help = "Messages to other nodes dropped because the queue was full";
         registry.register("peer_messages_dropped", help, self.messages_dropped);
+        let help = "Damaged segments rewritten from another replica";
+        registry.register("segments_repaired", help, self.segments_repaired);
     }
 }

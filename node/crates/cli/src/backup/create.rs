@@ -10,20 +10,25 @@ use std::fmt;
 use alluvium_base::clock;
 use alluvium_base::config::size::format_bytes;
 use alluvium_client::Frontier;
-use alluvium_client::backup::{BackupFiles, Offered, OfferedPartition, OfferedSegment};
+use alluvium_client::backup::{
+    BackupFiles, Offered, OfferedPartition, OfferedSegment, OfferedViewState,
+};
 use alluvium_core::ids::{GroupId, PartitionNumber};
 use alluvium_core::meta::Meta;
 use alluvium_core::replica::Machine;
 use alluvium_core::stream::Stream;
 use alluvium_core::time::Time;
+use alluvium_core::view::View;
 use alluvium_formats::sql::ddl;
 use serde_json::json;
 
 use super::folder::Folder;
 use super::location::FileWriter;
-use super::manifest::{FileEntry, Manifest, PartitionEntry, StreamEntry, ViewEntry, to_base64};
-use super::{CreateArgs, summary, to_json};
-use crate::error::CliError;
+use super::manifest::{
+    FileEntry, Manifest, PartitionEntry, StreamEntry, ViewEntry, ViewStateEntry, to_base64,
+};
+use super::{CreateArgs, history, summary, to_json};
+use crate::error::{CliError, say};
 use crate::output::moment;
 
 /// A completed backup.
@@ -32,6 +37,8 @@ pub struct Created {
     manifest: Manifest,
     copied_files: u64,
     copied_bytes: u64,
+    /// The part of `copied_bytes` that is view state.
+    copied_view_bytes: u64,
 }
 
 impl Created {
@@ -40,6 +47,7 @@ impl Created {
         let mut object = to_json(&self.manifest);
         object["copied_files"] = json!(self.copied_files);
         object["copied_bytes"] = json!(self.copied_bytes);
+        object["copied_view_bytes"] = json!(self.copied_view_bytes);
         object
     }
 }
@@ -76,7 +84,11 @@ pub async fn create(args: &CreateArgs) -> Result<Created, CliError> {
 async fn create_in(folder: &Folder, args: &CreateArgs) -> Result<Created, CliError> {
     let known = known(folder).await?;
     let client = args.connect.connect().await?;
-    let (offered, files) = client.back_up().await?;
+    let (offered, files) = if args.without_view_state {
+        client.back_up().await?
+    } else {
+        client.back_up_with_views().await?
+    };
     let now = clock::now();
     let mut manifest = Manifest::new(id(now), moment(now), offered.cluster_id.clone());
     let catalog = Meta::restore(&offered.catalogue).map_err(|error| {
@@ -88,14 +100,26 @@ async fn create_in(folder: &Folder, args: &CreateArgs) -> Result<Created, CliErr
     for stream in catalog.streams().values() {
         manifest.streams.push(copier.stream(stream, &offered).await?);
     }
-    for (name, entry) in catalog.views() {
-        let statement = ddl::create_view(&entry.current.definition);
-        manifest.views.push(ViewEntry { name: name.clone(), statement });
+    let event_bytes = copier.copied_bytes;
+    for entry in catalog.views().values() {
+        manifest.views.push(copier.view(&entry.current, &catalog).await?);
     }
     manifest.catalogue = to_base64(&offered.catalogue);
     folder.finish(&manifest).await?;
+    if !args.without_view_state
+        && !copier.files.has_view_state()
+        && catalog.views().values().any(|entry| entry.current.definition.folds.is_some())
+    {
+        say("warning: this backup has no view state, because the node is too old; upgrade it");
+    }
+    history::warn(&manifest)?;
     let Copier { copied_files, copied_bytes, .. } = copier;
-    Ok(Created { manifest, copied_files, copied_bytes })
+    Ok(Created {
+        manifest,
+        copied_files,
+        copied_bytes,
+        copied_view_bytes: copied_bytes - event_bytes,
+    })
 }
 
 async fn known(folder: &Folder) -> Result<KnownFiles, CliError> {
@@ -144,7 +168,8 @@ impl Copier<'_> {
             let file = describe(stream, number, segment);
             // An interrupted backup may have copied the file already.
             if !self.folder.has(&file) {
-                self.copy(group, segment, &file).await?;
+                self.files.ask(group.0, segment.id).await?;
+                self.copy(&file).await?;
             }
             files.push(file);
         }
@@ -160,41 +185,54 @@ impl Copier<'_> {
         })
     }
 
-    /// Copies a segment. The file appears under its name only when it is complete.
-    async fn copy(
-        &mut self,
-        group: GroupId,
-        segment: &OfferedSegment,
-        file: &FileEntry,
-    ) -> Result<(), CliError> {
+    /// Copies the state of a view, unless the folder holds it unchanged.
+    async fn view(&mut self, view: &View, catalog: &Meta) -> Result<ViewEntry, CliError> {
+        let (name, generation) = (view.definition.name.clone(), view.id.0);
+        let offered = self.files.view_states().iter().filter(|state| state.view == generation);
+        let offered: BTreeMap<u64, OfferedViewState> =
+            offered.map(|state| (state.group, *state)).collect();
+        let mut state = Vec::with_capacity(offered.len());
+        let partitions = history::source(catalog, view).into_iter().flat_map(Stream::partitions);
+        for (number, group) in partitions {
+            let Some(offered) = offered.get(&group.0) else { continue };
+            let (end, bytes, crc32) = (offered.next, offered.file_bytes, offered.file_crc);
+            let file = format!("{name}/{number}-{generation}-{end}-{crc32:08x}.view");
+            let file = FileEntry { file, first: 0, end, bytes, crc32, row: String::new() };
+            if !self.folder.has(&file) {
+                self.files.ask_view_state(offered).await?;
+                self.copy(&file).await?;
+            }
+            state.push(ViewStateEntry { generation, partition: number.0, file });
+        }
+        Ok(ViewEntry { name, statement: ddl::create_view(&view.definition), state })
+    }
+
+    /// Copies the file that was just requested. It appears under its name only when it is complete.
+    async fn copy(&mut self, file: &FileEntry) -> Result<(), CliError> {
         let mut writer = self.folder.write(file).await?;
-        let filled = self.fill(&mut *writer, group, segment, file).await;
-        if let Err(error) = filled {
+        if let Err(error) = self.fill(&mut *writer, file).await {
             writer.abort().await;
             return Err(error);
         }
         writer.finish().await?;
         self.copied_files += 1;
-        self.copied_bytes += segment.file_bytes;
+        self.copied_bytes += file.bytes;
         Ok(())
     }
 
     async fn fill(
         &mut self,
         writer: &mut dyn FileWriter,
-        group: GroupId,
-        segment: &OfferedSegment,
         file: &FileEntry,
     ) -> Result<(), CliError> {
         let (mut bytes, mut crc) = (0, crc32fast::Hasher::new());
-        self.files.ask(group.0, segment.id).await?;
-        while bytes < segment.file_bytes {
+        while bytes < file.bytes {
             let data = self.files.read().await?;
             bytes += data.len() as u64;
             crc.update(&data);
             writer.add(data).await?;
         }
-        if (bytes, crc.finalize()) != (segment.file_bytes, segment.file_crc) {
+        if (bytes, crc.finalize()) != (file.bytes, file.crc32) {
             let reason = format!("{} was corrupted in transit; try again", file.file);
             return Err(CliError::Failed(reason));
         }

@@ -3,6 +3,7 @@
 //! ```text
 //! backup-20261218T031500.123Z/manifest.json  one folder for each backup
 //! files/rides/0-0-41230-8d7f0a1c.parquet     partition, first offset, end, checksum
+//! files/fares/0-7-41000-5be2c911.view        partition, generation, end, checksum
 //! ```
 //!
 //! A file becomes visible once it is complete and synced, and a backup once all its files are. An
@@ -77,6 +78,25 @@ impl Folder {
             found.push(ListedBackup { id, manifest });
         }
         Ok(found)
+    }
+
+    /// Returns the requested backup, or the newest. An unreadable backup is an error and is never
+    /// skipped in favor of an older one.
+    pub async fn choose(&self, asked: Option<&str>) -> Result<Manifest, CliError> {
+        let mut backups = self.backups().await?;
+        let found = match asked {
+            Some(asked) => backups.into_iter().find(|found| found.id == asked),
+            None => backups.pop(),
+        };
+        match found {
+            Some(found) => found.manifest.map_err(CliError::Failed),
+            None => Err(CliError::Failed(match asked {
+                Some(asked) => {
+                    format!("there is no backup {asked}; alluvium backup list shows them")
+                }
+                None => "there is no backup in this folder".into(),
+            })),
+        }
     }
 
     /// Returns true if the file exists and has the expected length.

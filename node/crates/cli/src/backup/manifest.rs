@@ -5,13 +5,17 @@
 //! stored as base64 in `catalogue`, `state` and `row`.
 
 use alluvium_core::ids::GroupId;
+use alluvium_core::meta::Meta;
+use alluvium_core::replica::Machine;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// The format version. Any addition or change increments it.
-const FORMAT: u32 = 1;
+use crate::error::CliError;
+
+/// The format version. Any addition or change increments it. Version 2 added the state of views.
+const FORMAT: u32 = 2;
 
 /// The description of one backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +32,7 @@ pub struct Manifest {
     pub version: String,
     /// The streams and their data.
     pub streams: Vec<StreamEntry>,
-    /// The view definitions.
+    /// The views and their state.
     pub views: Vec<ViewEntry>,
     /// The encoded catalog: streams, views, producers, roles and grants.
     pub catalogue: String,
@@ -49,13 +53,28 @@ pub struct StreamEntry {
     pub partitions: Vec<PartitionEntry>,
 }
 
-/// A view in a backup. Only its definition is stored.
+/// A view in a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ViewEntry {
     /// The view's name.
     pub name: String,
     /// The statement that creates the view.
     pub statement: String,
+    /// The state of each partition that had a checkpoint. An empty list is not written, so that a
+    /// manifest of format 1 serializes to its own text and checksum.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub state: Vec<ViewStateEntry>,
+}
+
+/// The state of a view over one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ViewStateEntry {
+    /// The id of the view's generation.
+    pub generation: u64,
+    /// The partition number.
+    pub partition: u32,
+    /// The file, which reflects the events before its `end`.
+    pub file: FileEntry,
 }
 
 /// A partition with the offsets `[start, end)`.
@@ -79,7 +98,8 @@ pub struct PartitionEntry {
     pub state: String,
 }
 
-/// A Parquet file below `files/`, with the events `[first, end)` of one partition.
+/// A file below `files/`: the events `[first, end)` of one partition as Parquet, or a view's state
+/// over them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileEntry {
     /// The path relative to `files/`.
@@ -92,7 +112,7 @@ pub struct FileEntry {
     pub bytes: u64,
     /// The file's checksum.
     pub crc32: u32,
-    /// The encoded column statistics.
+    /// The encoded column statistics. Empty for view state.
     pub row: String,
 }
 
@@ -147,10 +167,18 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// Returns the file entries of all partitions.
+    /// Decodes the catalog.
+    pub fn catalog(&self) -> Result<Meta, CliError> {
+        let failed = |reason: String| CliError::Failed(format!("{}: {reason}", self.id));
+        let encoded = from_base64(&self.catalogue).map_err(|error| failed(error.to_string()))?;
+        Meta::restore(&encoded).map_err(|error| failed(error.to_string()))
+    }
+
+    /// Returns the entries of all files: events and view state.
     pub fn files(&self) -> impl Iterator<Item = &FileEntry> {
         let partitions = self.streams.iter().flat_map(|stream| &stream.partitions);
-        partitions.flat_map(|partition| &partition.files)
+        let states = self.views.iter().flat_map(|view| &view.state);
+        partitions.flat_map(|partition| &partition.files).chain(states.map(|state| &state.file))
     }
 
     /// Returns the total size of the data files.
@@ -198,7 +226,17 @@ mod tests {
     fn a_manifest_round_trips_and_detects_any_changed_byte() {
         let mut manifest = Manifest::new("backup-1".into(), "now".into(), "c0ffee".into());
         let (name, statement) = ("best".to_owned(), "CREATE VIEW best AS SELECT 1".to_owned());
-        manifest.views.push(ViewEntry { name, statement });
+        let file = FileEntry {
+            file: "best/0".into(),
+            first: 0,
+            end: 5,
+            bytes: 9,
+            crc32: 1,
+            row: String::new(),
+        };
+        let state = vec![ViewStateEntry { generation: 3, partition: 0, file: file.clone() }];
+        manifest.views.push(ViewEntry { name, statement, state });
+        assert_eq!(manifest.files().collect::<Vec<_>>(), [&file]);
         let text = manifest.to_text();
         let read = Manifest::parse(&text).unwrap();
         assert_eq!(Manifest { crc32: 0, ..read }, manifest);
@@ -212,7 +250,30 @@ mod tests {
 
     #[test]
     fn a_newer_format_is_distinguished_from_damage() {
-        let error = Manifest::parse("{\"format\": 2, \"other\": 1}").unwrap_err();
-        assert!(matches!(error, ManifestError::Newer(2)), "{error}");
+        let error = Manifest::parse("{\"format\": 3, \"other\": 1}").unwrap_err();
+        assert!(matches!(error, ManifestError::Newer(3)), "{error}");
+    }
+
+    #[test]
+    fn a_manifest_of_format_1_still_matches_its_checksum() {
+        let text = r#"{
+  "format": 1,
+  "id": "backup-1",
+  "created_at": "now",
+  "cluster_id": "c0ffee",
+  "version": "0.1.0",
+  "streams": [],
+  "views": [
+    {
+      "name": "best",
+      "statement": "CREATE VIEW best AS SELECT 1"
+    }
+  ],
+  "catalogue": "",
+  "crc32": 2258731820
+}
+"#;
+        let manifest = Manifest::parse(text).unwrap();
+        assert_eq!((manifest.format, manifest.views[0].state.len()), (1, 0));
     }
 }

@@ -1,16 +1,19 @@
 //! `alluvium backup`: copies a cluster's data to external storage, and restores it as a new
-//! cluster.
+//! cluster or as single streams.
 //!
 //! Reading order: `manifest` describes one backup, `folder` lays out backups that share files,
-//! `location` abstracts over `disk` and `cloud` storage, and `create` writes a backup. The binary
-//! supplies [`Restore`], which needs the store.
+//! `location` abstracts over `disk` and `cloud` storage, and `create` writes a backup. `history`
+//! warns of views without state, and `stream` restores one stream. The binary supplies [`Restore`],
+//! which needs the store.
 
 mod cloud;
 mod create;
 mod disk;
 pub mod folder;
+mod history;
 mod location;
 pub mod manifest;
+pub mod stream;
 
 use std::path::PathBuf;
 
@@ -45,7 +48,7 @@ pub enum BackupCommand {
     Create(CreateArgs),
     /// List the backups in a folder, oldest first
     List(ListArgs),
-    /// Restore a backup into the data directory of a new cluster, ready for `alluvium start`
+    /// Restore a backup into the data directory of a new cluster, or one stream into a running one
     Restore(RestoreArgs),
 }
 
@@ -58,6 +61,9 @@ pub struct CreateArgs {
     /// Backup location: a directory (created if missing), s3://BUCKET/PREFIX or
     /// az://CONTAINER/PREFIX
     pub folder: PathBuf,
+    /// Leave out the state of views; a restore then builds them from the retained events
+    #[arg(long)]
+    pub without_view_state: bool,
 }
 
 /// Arguments of `alluvium backup list`.
@@ -81,9 +87,18 @@ pub struct RestoreArgs {
     /// Data directory of the new cluster's first node; must be empty or not exist
     #[arg(long, env = "ALLUVIUM_DATA_DIR", value_name = "DIR", default_value = "alluvium-data")]
     pub data_dir: PathBuf,
+    /// Restore only this stream, into the running cluster at --addr instead of a data directory
+    #[arg(long, value_name = "NAME")]
+    pub stream: Option<String>,
+    /// Name of the restored stream [default: its name in the backup]
+    #[arg(long = "as", value_name = "NEW", requires = "stream")]
+    pub new_name: Option<String>,
+    /// Connection options, used with `--stream`.
+    #[command(flatten)]
+    pub connect: ConnectArgs,
 }
 
-/// Writes a data directory from a backup and returns the manifest of that backup.
+/// Restores a data directory or one stream from a backup, and returns the manifest of that backup.
 pub type Restore = fn(&Runtime, &RestoreArgs) -> Result<Manifest, CliError>;
 
 /// Runs `alluvium backup`.
@@ -99,6 +114,10 @@ pub fn run(runtime: &Runtime, args: &BackupArgs, restore: Restore) -> Result<(),
         BackupCommand::List(list) => return runtime.block_on(show(list, args.output.format)),
         BackupCommand::Restore(request) => {
             let manifest = restore(runtime, request)?;
+            if let Some(name) = &request.stream {
+                return print(&stream::report(&manifest, name, request, args.output.format));
+            }
+            history::warn(&manifest)?;
             let dir = request.data_dir.display();
             match args.output.format {
                 Output::Json => format!("{}\n", to_json(&manifest)),

@@ -9,8 +9,8 @@
 //! Invariant: a batch's end depends only on its start, the rows and `--batch-rows`, never on
 //! timing. A batch that some partitions already hold is therefore resent unchanged.
 
-mod batches;
-mod input;
+pub(crate) mod batches;
+pub(crate) mod input;
 mod position;
 mod progress;
 mod stalls;
@@ -22,6 +22,7 @@ use std::time::Duration;
 use alluvium_base::clock::{self, Stopwatch};
 use alluvium_client::appender::{Ack, AppendFailed, Appender, Batch};
 use alluvium_client::{Client, Freshness, Part, Rows};
+use alluvium_core::meta::anonymous_producer_name;
 use alluvium_core::schema::StreamSchema;
 use alluvium_formats::files::FileFormat;
 use clap::Args;
@@ -74,7 +75,7 @@ pub async fn run(args: &IngestArgs) -> Result<(), CliError> {
     let name = match &args.producer {
         Some(name) => name.clone(),
         // The run cannot be resumed, but it still needs a producer to deduplicate retries.
-        None => format!("ingest-{:016x}", clock::random_id()),
+        None => anonymous_producer_name(clock::random_id()),
     };
     let producer = client.open_producer(&name, &args.stream).await?;
     let input = Input::new(&args.files, args.file_format, schema);
@@ -87,6 +88,7 @@ pub async fn run(args: &IngestArgs) -> Result<(), CliError> {
         partial_batch_end: producer.next_position.map(Position::from_number),
         watch: Stopwatch::start(),
         rate: args.rate,
+        has_noticed: false,
     };
     run.resume(&name, Position::from_number(producer.position))?;
     let skipped = run.batches.position();
@@ -99,7 +101,7 @@ pub async fn run(args: &IngestArgs) -> Result<(), CliError> {
 }
 
 /// Fetches the stream's schema from the node.
-async fn stream_schema(client: &Client, stream: &str) -> Result<StreamSchema, CliError> {
+pub(crate) async fn stream_schema(client: &Client, stream: &str) -> Result<StreamSchema, CliError> {
     let quoted = stream.replace('"', "\"\"");
     let sql = format!("SELECT * FROM \"{quoted}\" LIMIT 0");
     let mut result = client.query(&sql, &Freshness::Latest).await?;
@@ -137,6 +139,8 @@ struct Run {
     watch: Stopwatch,
     /// The rate limit in rows per second.
     rate: Option<u64>,
+    /// True once a notice from the node was printed. Later ones would repeat it.
+    has_noticed: bool,
 }
 
 impl Run {
@@ -226,6 +230,12 @@ impl Run {
         match appended {
             Ok(Some(ack)) => {
                 self.progress.acked(&ack, self.watch.elapsed());
+                if !self.has_noticed
+                    && let Some(notice) = self.appender.notices().first()
+                {
+                    self.progress.notice(notice);
+                    self.has_noticed = true;
+                }
                 Ok(true)
             }
             Ok(None) => Ok(false),

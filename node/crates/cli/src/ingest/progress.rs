@@ -12,7 +12,7 @@ use alluvium_client::appender::Ack;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::position::Position;
-use crate::error::say;
+use crate::error::{say, say_notice};
 use crate::status::format_count;
 
 /// Interval between progress lines without a terminal.
@@ -132,6 +132,14 @@ impl Progress {
             Reporter::Nothing => {}
             Reporter::Bar(bar) => bar.println(line),
             Reporter::Lines { .. } => say(line),
+        }
+    }
+
+    /// Prints a notice from the node, even if progress is hidden.
+    pub fn notice(&self, notice: &str) {
+        match &self.display {
+            Reporter::Bar(bar) => bar.suspend(|| say_notice(notice)),
+            Reporter::Nothing | Reporter::Lines { .. } => say_notice(notice),
         }
     }
 

@@ -10,7 +10,7 @@ use alluvium_client::{Answer, Part, Summary};
 use alluvium_formats::print::{Format, Printer};
 
 use super::chart;
-use crate::error::CliError;
+use crate::error::{CliError, say_notice};
 use crate::status::format_count;
 
 /// Maximum rows of a table, which amounts to a few megabytes of text.
@@ -54,7 +54,8 @@ pub async fn print_chart(
     Ok(printed)
 }
 
-/// Consumes a result, and writes rows as they arrive if the format allows it.
+/// Consumes a result, and writes rows as they arrive if the format allows it. Notices go to
+/// standard error.
 async fn take(
     result: &mut Answer,
     format: Format,
@@ -76,6 +77,9 @@ async fn take(
             }
             Part::Summary(said) => summary = Some(said),
         }
+    }
+    for notice in result.notices() {
+        say_notice(notice);
     }
     let summary = summary.expect("a result ends with a summary or an error");
     let shown = printer.as_ref().map_or(0, Printer::row_count);

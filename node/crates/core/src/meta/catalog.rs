@@ -10,11 +10,15 @@ use bytes::Bytes;
 
 use super::access::{Access, AccessCommand, InvalidAccess};
 use super::checkpoint;
-use super::command::MetaCommand;
+use super::command::{self, MetaCommand};
+use super::dropped::DroppedStream;
 use super::members::{Member, Members, Registration};
+use super::names::is_anonymous_producer;
 use super::outcome::{MetaOutcome, TableKind};
 use super::placement::{Placement, Placements, Report, unmet_goal};
+use super::version::KEEPS_HISTORY;
 use super::views::{CreateView, Views};
+use crate::codec::Malformed;
 use crate::ids::{Epoch, GroupId, Index, NodeId, ProducerId, StreamId};
 use crate::replica::{CorruptCheckpoint, CorruptCommand, Machine};
 use crate::stream::{Stream, StreamDefinition};
@@ -34,6 +38,10 @@ const PRODUCER_IDS_SKIPPED: u64 = 1 << 32;
 /// be sending, and an epoch opened in the new cluster must fence it.
 const EPOCHS_SKIPPED: u32 = 1 << 24;
 
+/// The number of anonymous producers whose names the catalog remembers. One that is still running
+/// when its name is forgotten goes on under its id.
+pub const ANONYMOUS_PRODUCERS_MAX: usize = 1_000;
+
 /// The catalog, membership and placements. The default is the state of a new cluster: empty, with
 /// the meta group on the first node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +50,7 @@ pub struct Meta {
     pub(super) next_group: u64,
     pub(super) next_producer: u64,
     pub(super) streams: BTreeMap<String, Arc<Stream>>,
+    pub(super) dropped: BTreeMap<StreamId, DroppedStream>,
     pub(super) producers: BTreeMap<String, Producer>,
     /// The reverse index of `producers`.
     pub(super) producer_names: BTreeMap<ProducerId, String>,
@@ -66,6 +75,7 @@ impl Default for Meta {
             next_group: GroupId::META.0 + 1,
             next_producer: FIRST_ID,
             streams: BTreeMap::new(),
+            dropped: BTreeMap::new(),
             producers: BTreeMap::new(),
             producer_names: BTreeMap::new(),
             views: Views::default(),
@@ -119,6 +129,12 @@ impl Meta {
         self.producers.get(name).map(|producer| (producer.id, producer.epoch))
     }
 
+    /// Returns the ids of the producers whose state is kept until they are dropped.
+    pub fn named_producers(&self) -> impl Iterator<Item = ProducerId> {
+        let names = self.producer_names.iter();
+        names.filter(|(_, name)| !is_anonymous_producer(name)).map(|(id, _)| *id)
+    }
+
     /// Returns the members by id, including removed ones.
     #[must_use]
     pub fn members(&self) -> &BTreeMap<NodeId, Member> {
@@ -167,12 +183,12 @@ impl Meta {
         self.streams.contains_key(name) || self.view(name).is_some()
     }
 
-    /// Returns the catalog for a new cluster that is restored from a backup. The members are
-    /// discarded, and all groups are placed on the first node.
+    /// Returns the catalog for a new cluster that is restored from a backup or recovered from one
+    /// node. The members are discarded, and all groups are placed on the first node.
     #[must_use]
     pub fn for_restored_cluster(&self) -> Meta {
         let members = Members { version: self.members.version, ..Members::default() };
-        let groups = self.streams.values().flat_map(|stream| stream.groups.iter().copied());
+        let groups = self.stored_streams().flat_map(|stream| stream.groups.iter().copied());
         let placements = Placements::on_first_node(groups);
         let next_producer = self.next_producer.saturating_add(PRODUCER_IDS_SKIPPED);
         let mut producers = self.producers.clone();
@@ -210,7 +226,13 @@ impl Meta {
         MetaOutcome::StreamCreated(stream)
     }
 
-    fn drop_stream(&mut self, name: String, if_exists: bool) -> MetaOutcome {
+    /// Drops a stream. `kept` holds the times of the drop and of the purge, if the events are kept.
+    fn drop_stream(
+        &mut self,
+        name: String,
+        if_exists: bool,
+        kept: Option<(Time, Time)>,
+    ) -> MetaOutcome {
         if self.view(&name).is_some() {
             return MetaOutcome::NameTaken { name, what: TableKind::View };
         }
@@ -220,7 +242,13 @@ impl Meta {
         }
         match (self.streams.remove(&name), if_exists) {
             (Some(stream), _) => {
-                self.placements.remove(&stream.groups);
+                match kept {
+                    Some((dropped_at, purge_at)) => {
+                        let stream = Arc::clone(&stream);
+                        self.keep_dropped(DroppedStream { stream, dropped_at, purge_at });
+                    }
+                    None => self.placements.remove(&stream.groups),
+                }
                 MetaOutcome::StreamDropped(stream)
             }
             (None, true) => MetaOutcome::NothingToDo,
@@ -241,7 +269,30 @@ impl Meta {
             Producer { id: ProducerId(allocate_id(&mut self.next_producer)), epoch: FIRST_EPOCH };
         self.producer_names.insert(producer.id, name.clone());
         self.producers.insert(name, producer);
+        if KEEPS_HISTORY <= self.cluster_version() {
+            self.forget_oldest_anonymous_producers();
+        }
         MetaOutcome::ProducerOpened { id: producer.id, epoch: producer.epoch }
+    }
+
+    fn forget_oldest_anonymous_producers(&mut self) {
+        let names = self.producer_names.values().rev();
+        let anonymous = names.filter(|name| is_anonymous_producer(name));
+        let oldest: Vec<String> = anonymous.skip(ANONYMOUS_PRODUCERS_MAX).cloned().collect();
+        for name in oldest {
+            self.drop_producer(name, true);
+        }
+    }
+
+    fn drop_producer(&mut self, name: String, if_exists: bool) -> MetaOutcome {
+        match (self.producers.remove(&name), if_exists) {
+            (Some(producer), _) => {
+                self.producer_names.remove(&producer.id);
+                MetaOutcome::ProducerDropped
+            }
+            (None, true) => MetaOutcome::NothingToDo,
+            (None, false) => MetaOutcome::ProducerUnknown { name },
+        }
     }
 
     fn execute(&mut self, index: Index, command: MetaCommand) -> MetaOutcome {
@@ -249,7 +300,13 @@ impl Meta {
             MetaCommand::CreateStream { definition, if_not_exists, created_at } => {
                 self.create_stream(definition, if_not_exists, created_at)
             }
-            MetaCommand::DropStream { name, if_exists } => self.drop_stream(name, if_exists),
+            MetaCommand::DropStream { name, if_exists } => self.drop_stream(name, if_exists, None),
+            MetaCommand::DropStreamKeeping { name, if_exists, dropped_at, purge_at } => {
+                self.drop_stream(name, if_exists, Some((dropped_at, purge_at)))
+            }
+            MetaCommand::UndropStream { id, name } => self.undrop_stream(id, name),
+            MetaCommand::PurgeStream { id } => self.purge_stream(id),
+            MetaCommand::DropProducer { name, if_exists } => self.drop_producer(name, if_exists),
             MetaCommand::OpenProducer { name } => self.open_producer(name),
             MetaCommand::CreateView { definition, if_not_exists, or_replace, created_at } => {
                 let create = CreateView { definition, if_not_exists, or_replace, created_at };
@@ -342,7 +399,17 @@ impl Machine for Meta {
     type Outcome = MetaOutcome;
 
     fn apply(&mut self, index: Index, command: &Bytes) -> Result<MetaOutcome, CorruptCommand> {
-        let outcome = self.execute(index, MetaCommand::decode(command)?);
+        let command = match command::decode(command) {
+            Ok(command) => command,
+            // Releases before cluster version 4 could commit a command that exceeds a limit. No
+            // release applies it, so skipping it keeps the replicas equal. Raising a limit
+            // therefore needs a new kind of command.
+            Err(Malformed::Inconsistent { reason }) => return Ok(MetaOutcome::Invalid { reason }),
+            Err(malformed) => {
+                return Err(CorruptCommand::new(format!("meta command: {malformed}")));
+            }
+        };
+        let outcome = self.execute(index, command);
         self.views.forget_ended();
         self.drop_access_of_dropped(&outcome);
         Ok(outcome)

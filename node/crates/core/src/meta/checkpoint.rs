@@ -3,7 +3,7 @@
 //! Layout, in the notation of [`crate::codec`]:
 //!
 //! ```text
-//! version u8 = 6 to 8 | next stream id u64 | next group id u64 | next producer id u64
+//! version u8 = 6 to 9 | next stream id u64 | next group id u64 | next producer id u64
 //! stream count u32   | each, in name order: id u64 | created_at i64 | groups: list of u64
 //!                                           | definition
 //! producer count u32 | each, in name order: name text | id u64 | epoch u32
@@ -14,10 +14,14 @@
 //! surviving count u32 | each stream with a zone or region goal: id u64 | survive
 //! version 7: quotas, as in `super::access`
 //! version 8: count u32 | each stream with a locality: id u64 | locality
+//! version 9: count u32 | each dropped stream: id u64 | dropped_at i64 | purge_at i64
 //! ```
 //!
-//! Version 7 is written only if a role has a quota, and version 8 only if a stream has a locality,
-//! so nodes without those features can read all other checkpoints. Older versions remain readable:
+//! The dropped streams follow the named ones in the list of streams.
+//!
+//! Version 7 is written only if a role has a quota, version 8 only if a stream has a locality, and
+//! version 9 only while a dropped stream is kept, so nodes without those features can read all
+//! other checkpoints. Older versions remain readable:
 //!
 //! | version | lacks | default |
 //! |---|---|---|
@@ -27,7 +31,7 @@
 //! | up to 4 | access control | only the built-in roles |
 //! | up to 5 | survival goals | the loss of a node |
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -35,6 +39,7 @@ use bytes::Bytes;
 use super::access::{decode_access, decode_quotas, encode_access, encode_quotas};
 use super::catalog::{Meta, Producer};
 use super::definition::{decode_definition, decode_survive, encode_definition, encode_survive};
+use super::dropped::DroppedStream;
 use super::member_codec::{decode_locality, decode_members, encode_locality, encode_members};
 use super::placement::{Placements, WithAsOf};
 use super::views::{Views, WithPartitions};
@@ -43,7 +48,8 @@ use crate::ids::{Epoch, GroupId, ProducerId, StreamId};
 use crate::stream::{Stream, Survive};
 use crate::time::Time;
 
-const VERSION: u8 = 8;
+const VERSION: u8 = 9;
+const VERSION_WITHOUT_DROPPED: u8 = 8;
 const VERSION_WITHOUT_LOCALITY: u8 = 7;
 const VERSION_WITHOUT_QUOTAS: u8 = 6;
 const VERSION_WITHOUT_VIEWS: u8 = 1;
@@ -52,30 +58,28 @@ const VERSION_WITHOUT_AS_OF: u8 = 3;
 const VERSION_WITHOUT_ACCESS: u8 = 4;
 const VERSION_WITHOUT_SURVIVE: u8 = 5;
 
+/// The streams of a checkpoint, before it is known which of them are dropped.
+type Streams = BTreeMap<StreamId, Stream>;
+
 /// Encodes the state.
 pub(super) fn encode(meta: &Meta) -> Bytes {
     let mut writer = Writer::new();
-    let has_quotas = meta.access.roles().values().any(|role| !role.quotas.is_empty());
-    let local = || meta.streams.values().filter(|it| !it.definition.locality.is_empty());
-    let has_local = local().next().is_some();
-    writer.u8(match (has_local, has_quotas) {
-        (true, _) => VERSION,
-        (false, true) => VERSION_WITHOUT_LOCALITY,
-        (false, false) => VERSION_WITHOUT_QUOTAS,
-    });
+    let local = || meta.stored_streams().filter(|it| !it.definition.locality.is_empty());
+    let version = if !meta.dropped.is_empty() {
+        VERSION
+    } else if local().next().is_some() {
+        VERSION_WITHOUT_DROPPED
+    } else if meta.access.roles().values().any(|role| !role.quotas.is_empty()) {
+        VERSION_WITHOUT_LOCALITY
+    } else {
+        VERSION_WITHOUT_QUOTAS
+    };
+    writer.u8(version);
     writer.u64(meta.next_stream);
     writer.u64(meta.next_group);
     writer.u64(meta.next_producer);
-    writer.count(meta.streams.len());
-    for stream in meta.streams.values() {
-        writer.u64(stream.id.0);
-        writer.i64(stream.created_at.0);
-        writer.count(stream.groups.len());
-        for group in &stream.groups {
-            writer.u64(group.0);
-        }
-        encode_definition(&mut writer, &stream.definition);
-    }
+    writer.count(meta.stored_streams().count());
+    meta.stored_streams().for_each(|stream| encode_stream(&mut writer, stream));
     writer.count(meta.producers.len());
     for (name, producer) in &meta.producers {
         writer.text(name);
@@ -86,23 +90,41 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
     encode_members(&mut writer, &meta.members);
     meta.placements.encode(&mut writer);
     encode_access(&mut writer, &meta.access);
-    let surviving = || meta.streams.values().filter(|it| it.definition.survive != Survive::Node);
+    let surviving = || meta.stored_streams().filter(|it| it.definition.survive != Survive::Node);
     writer.count(surviving().count());
     for stream in surviving() {
         writer.u64(stream.id.0);
         encode_survive(&mut writer, stream.definition.survive);
     }
-    if has_quotas || has_local {
+    if VERSION_WITHOUT_QUOTAS < version {
         encode_quotas(&mut writer, &meta.access);
     }
-    if has_local {
+    if VERSION_WITHOUT_LOCALITY < version {
         writer.count(local().count());
         for stream in local() {
             writer.u64(stream.id.0);
             encode_locality(&mut writer, &stream.definition.locality);
         }
     }
+    if VERSION_WITHOUT_DROPPED < version {
+        writer.count(meta.dropped.len());
+        for (id, dropped) in &meta.dropped {
+            writer.u64(id.0);
+            writer.i64(dropped.dropped_at.0);
+            writer.i64(dropped.purge_at.0);
+        }
+    }
     writer.finish()
+}
+
+fn encode_stream(writer: &mut Writer, stream: &Stream) {
+    writer.u64(stream.id.0);
+    writer.i64(stream.created_at.0);
+    writer.count(stream.groups.len());
+    for group in &stream.groups {
+        writer.u64(group.0);
+    }
+    encode_definition(writer, &stream.definition);
 }
 
 /// Decodes and validates the state.
@@ -115,9 +137,10 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
         next_producer: reader.u64()?,
         ..Meta::default()
     };
+    let mut streams = Streams::new();
     for _ in 0..reader.count(32)? {
         let stream = decode_stream(&mut reader)?;
-        meta.streams.insert(stream.definition.name.clone(), Arc::new(stream));
+        streams.insert(stream.id, stream);
     }
     for _ in 0..reader.count(16)? {
         let name = reader.text()?.to_owned();
@@ -130,7 +153,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
         VERSION_WITHOUT_MEMBERS => meta.views = Views::decode(&mut reader, WithPartitions::No)?,
         _ => meta.views = Views::decode(&mut reader, WithPartitions::Yes)?,
     }
-    let groups = meta.streams.values().flat_map(|stream| stream.groups.iter().copied());
+    let groups = streams.values().flat_map(|stream| stream.groups.iter().copied());
     if VERSION_WITHOUT_MEMBERS < version {
         meta.members = decode_members(&mut reader)?;
         let with = if version == VERSION_WITHOUT_AS_OF { WithAsOf::No } else { WithAsOf::Yes };
@@ -140,46 +163,74 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
         meta.placements = Placements::on_first_node(groups);
     }
     if VERSION_WITHOUT_ACCESS < version {
-        let is_table = |name: &str| meta.is_table(name);
+        let is_stream = |name: &str| streams.values().any(|it| it.definition.name == name);
+        let is_table =
+            |name: &str| is_stream(name) || meta.is_table(name) || DroppedStream::is_key(name);
         meta.access = Arc::new(decode_access(&mut reader, &is_table)?);
     }
     if VERSION_WITHOUT_SURVIVE < version {
-        decode_surviving(&mut reader, &mut meta)?;
+        decode_surviving(&mut reader, &mut streams)?;
     }
     if VERSION_WITHOUT_QUOTAS < version {
         decode_quotas(&mut reader, Arc::make_mut(&mut meta.access))?;
     }
     if VERSION_WITHOUT_LOCALITY < version {
-        decode_local(&mut reader, &mut meta)?;
+        decode_local(&mut reader, &mut streams)?;
+    }
+    if VERSION_WITHOUT_DROPPED < version {
+        meta.dropped = decode_dropped(&mut reader, &mut streams)?;
     }
     reader.end()?;
+    for stream in streams.into_values() {
+        if let Some(twin) = meta.streams.insert(stream.definition.name.clone(), Arc::new(stream)) {
+            let name = &twin.definition.name;
+            return Err(Malformed::inconsistent(format!("two streams are named \"{name}\"")));
+        }
+    }
     check_ids(&meta)?;
     meta.views.check(&meta.streams)?;
     Ok(meta)
 }
 
-fn decode_surviving(reader: &mut Reader<'_>, meta: &mut Meta) -> Result<(), Malformed> {
+fn decode_surviving(reader: &mut Reader<'_>, streams: &mut Streams) -> Result<(), Malformed> {
     for _ in 0..reader.count(9)? {
         let id = StreamId(reader.u64()?);
         let survive = decode_survive(reader)?;
-        let Some(stream) = meta.streams.values_mut().find(|stream| stream.id == id) else {
+        let Some(stream) = streams.get_mut(&id) else {
             return Err(Malformed::inconsistent(format!("survival goal for unknown stream {id}")));
         };
-        Arc::make_mut(stream).definition.survive = survive;
+        stream.definition.survive = survive;
     }
     Ok(())
 }
 
-fn decode_local(reader: &mut Reader<'_>, meta: &mut Meta) -> Result<(), Malformed> {
+fn decode_local(reader: &mut Reader<'_>, streams: &mut Streams) -> Result<(), Malformed> {
     for _ in 0..reader.count(12)? {
         let id = StreamId(reader.u64()?);
         let locality = decode_locality(reader)?;
-        let Some(stream) = meta.streams.values_mut().find(|stream| stream.id == id) else {
+        let Some(stream) = streams.get_mut(&id) else {
             return Err(Malformed::inconsistent(format!("locality for unknown stream {id}")));
         };
-        Arc::make_mut(stream).definition.locality = locality;
+        stream.definition.locality = locality;
     }
     Ok(())
+}
+
+/// Moves the dropped streams out of `streams`.
+fn decode_dropped(
+    reader: &mut Reader<'_>,
+    streams: &mut Streams,
+) -> Result<BTreeMap<StreamId, DroppedStream>, Malformed> {
+    let mut dropped = BTreeMap::new();
+    for _ in 0..reader.count(24)? {
+        let id = StreamId(reader.u64()?);
+        let (dropped_at, purge_at) = (Time(reader.i64()?), Time(reader.i64()?));
+        let Some(stream) = streams.remove(&id).map(Arc::new) else {
+            return Err(Malformed::inconsistent(format!("unknown stream {id} is dropped")));
+        };
+        dropped.insert(id, DroppedStream { stream, dropped_at, purge_at });
+    }
+    Ok(dropped)
 }
 
 fn decode_stream(reader: &mut Reader<'_>) -> Result<Stream, Malformed> {
@@ -202,7 +253,7 @@ fn decode_stream(reader: &mut Reader<'_>) -> Result<Stream, Malformed> {
 /// two partitions.
 fn check_ids(meta: &Meta) -> Result<(), Malformed> {
     let mut groups = BTreeSet::from([GroupId::META]);
-    for stream in meta.streams.values() {
+    for stream in meta.stored_streams() {
         let name = &stream.definition.name;
         if meta.next_stream <= stream.id.0 {
             return Err(Malformed::inconsistent(format!("id of \"{name}\" is not allocated")));

@@ -26,6 +26,10 @@
 //! kind 20, owned:            owner text | create stream or create view, as bytes
 //! kind 21, create stream with a zone or region goal: survive | as kind 1
 //! kind 22, create stream with a locality: survive | locality | as kind 1
+//! kind 23, drop stream, keeping it: if_exists flag | name text | dropped_at i64 | purge_at i64
+//! kind 24, undrop stream:           id u64 | name text
+//! kind 25, purge stream:            id u64
+//! kind 26, drop producer:           if_exists flag | name text
 //! ```
 //!
 //! `member_codec` defines registration, state and nodes.
@@ -42,20 +46,18 @@ use super::member_codec::{
     encode_state,
 };
 use super::members::{Addresses, Locality, MemberState, Registration};
-use super::names::check_producer_name;
+use super::names::{check_name, check_producer_name};
 use super::view_codec::{decode_view_definition, encode_view_definition};
 use crate::codec::{Malformed, Reader, Writer};
-use crate::ids::{GroupId, Index, NodeId, PartitionNumber, ViewId};
+use crate::ids::{GroupId, Index, NodeId, PartitionNumber, StreamId, ViewId};
 use crate::replica::CorruptCommand;
 use crate::stream::{StreamDefinition, Survive};
 use crate::time::Time;
 use crate::view::ViewDefinition;
 
 /// A command in the meta group's Raft log.
-///
-/// The proposer must validate names and definitions first ([`super::check_name`],
-/// [`super::definition::check_definition`], [`super::check_view`], [`super::check_member`]),
-/// because an invalid command fails to decode.
+/// An invalid name or definition fails to decode, so commands are proposed only through
+/// [`super::Meta::admit`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetaCommand {
     /// Creates a stream.
@@ -67,11 +69,41 @@ pub enum MetaCommand {
         /// The proposer's time.
         created_at: Time,
     },
-    /// Drops a stream and its events.
+    /// Drops a stream and deletes its events at once.
     DropStream {
         /// The stream's name.
         name: String,
         /// If true, a missing stream is not an error.
+        if_exists: bool,
+    },
+    /// Drops a stream, but keeps its events so that it can be brought back.
+    DropStreamKeeping {
+        /// The stream's name.
+        name: String,
+        /// If true, a missing stream is not an error.
+        if_exists: bool,
+        /// The proposer's time.
+        dropped_at: Time,
+        /// The time from which the events may be deleted.
+        purge_at: Time,
+    },
+    /// Brings a dropped stream back.
+    UndropStream {
+        /// The dropped stream.
+        id: StreamId,
+        /// The name that the stream gets, which must be free.
+        name: String,
+    },
+    /// Deletes the events of a dropped stream.
+    PurgeStream {
+        /// The dropped stream.
+        id: StreamId,
+    },
+    /// Drops a producer. The name then opens a new producer, which starts at sequence 0.
+    DropProducer {
+        /// The producer's name.
+        name: String,
+        /// If true, a missing producer is not an error.
         if_exists: bool,
     },
     /// Creates a producer, or raises the epoch of an existing one.
@@ -245,6 +277,10 @@ const KIND_ACCESS: u8 = 19;
 const KIND_OWNED: u8 = 20;
 const KIND_CREATE_SURVIVING: u8 = 21;
 const KIND_CREATE_LOCAL: u8 = 22;
+const KIND_DROP_STREAM_KEEPING: u8 = 23;
+const KIND_UNDROP_STREAM: u8 = 24;
+const KIND_PURGE_STREAM: u8 = 25;
+const KIND_DROP_PRODUCER: u8 = 26;
 
 impl MetaCommand {
     /// Encodes the command.
@@ -270,6 +306,10 @@ impl MetaCommand {
                 Survive::Zone | Survive::Region => KIND_CREATE_SURVIVING,
             },
             MetaCommand::DropStream { .. } => KIND_DROP_STREAM,
+            MetaCommand::DropStreamKeeping { .. } => KIND_DROP_STREAM_KEEPING,
+            MetaCommand::UndropStream { .. } => KIND_UNDROP_STREAM,
+            MetaCommand::PurgeStream { .. } => KIND_PURGE_STREAM,
+            MetaCommand::DropProducer { .. } => KIND_DROP_PRODUCER,
             MetaCommand::OpenProducer { .. } => KIND_OPEN_PRODUCER,
             MetaCommand::CreateView { .. } => KIND_CREATE_VIEW,
             MetaCommand::SwitchView { .. } => KIND_SWITCH_VIEW,
@@ -298,10 +338,22 @@ impl MetaCommand {
                 encode_definition(writer, definition);
             }
             MetaCommand::DropStream { name, if_exists }
+            | MetaCommand::DropProducer { name, if_exists }
             | MetaCommand::DropView { name, if_exists } => {
                 writer.flag(*if_exists);
                 writer.text(name);
             }
+            MetaCommand::DropStreamKeeping { name, if_exists, dropped_at, purge_at } => {
+                writer.flag(*if_exists);
+                writer.text(name);
+                writer.i64(dropped_at.0);
+                writer.i64(purge_at.0);
+            }
+            MetaCommand::UndropStream { id, name } => {
+                writer.u64(id.0);
+                writer.text(name);
+            }
+            MetaCommand::PurgeStream { id } => writer.u64(id.0),
             MetaCommand::OpenProducer { name }
             | MetaCommand::ResumeView { name }
             | MetaCommand::CancelView { name } => writer.text(name),
@@ -319,6 +371,25 @@ impl MetaCommand {
                 writer.i64(created_at.0);
                 writer.text(name);
             }
+            MetaCommand::Access(command) => encode_access_command(writer, command),
+            MetaCommand::Owned { owner, create } => {
+                writer.text(owner);
+                writer.bytes(&create.encode());
+            }
+            MetaCommand::Join { .. }
+            | MetaCommand::Announce { .. }
+            | MetaCommand::SetMemberState { .. }
+            | MetaCommand::SetAlive { .. }
+            | MetaCommand::Place { .. }
+            | MetaCommand::Moved { .. }
+            | MetaCommand::PartCaughtUp { .. }
+            | MetaCommand::RaiseVersion { .. } => self.encode_cluster_body(writer),
+        }
+    }
+
+    #[allow(clippy::wildcard_enum_match_arm, reason = "`encode_body` lists the commands")]
+    fn encode_cluster_body(&self, writer: &mut Writer) {
+        match self {
             MetaCommand::Join { token, name, addresses, locality, versions, at } => {
                 encode_registration(writer, *token, name, addresses, locality, *versions, *at);
             }
@@ -353,11 +424,7 @@ impl MetaCommand {
                 writer.u32(partition.0);
             }
             MetaCommand::RaiseVersion { version } => writer.u32(*version),
-            MetaCommand::Access(command) => encode_access_command(writer, command),
-            MetaCommand::Owned { owner, create } => {
-                writer.text(owner);
-                writer.bytes(&create.encode());
-            }
+            _ => unreachable!("the command changes nothing of the cluster"),
         }
     }
 
@@ -367,7 +434,7 @@ impl MetaCommand {
     }
 }
 
-fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
+pub(super) fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
     let mut reader = Reader::new(bytes);
     reader.version(VERSION)?;
     let at = reader.position();
@@ -379,6 +446,7 @@ fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
         KIND_JOIN..=KIND_MOVED => decode_cluster_command(kind, &mut reader)?,
         KIND_ACCESS => MetaCommand::Access(decode_access_command(&mut reader)?),
         KIND_OWNED => decode_owned(&mut reader)?,
+        KIND_DROP_STREAM_KEEPING..=KIND_DROP_PRODUCER => decode_drop_command(kind, &mut reader)?,
         found => {
             let what = "kind of meta command";
             return Err(Malformed::Unknown { what, found: u64::from(found), at });
@@ -446,6 +514,29 @@ fn decode_table_command(kind: u8, reader: &mut Reader<'_>) -> Result<MetaCommand
         KIND_RESUME_VIEW => MetaCommand::ResumeView { name: reader.text()?.to_owned() },
         KIND_CANCEL_VIEW => MetaCommand::CancelView { name: reader.text()?.to_owned() },
         kind => unreachable!("kind {kind} changes no table"),
+    };
+    Ok(command)
+}
+
+/// Decodes a command that concerns a dropped stream or drops a producer.
+fn decode_drop_command(kind: u8, reader: &mut Reader<'_>) -> Result<MetaCommand, Malformed> {
+    let command = match kind {
+        KIND_DROP_STREAM_KEEPING => {
+            let (if_exists, name) = (reader.flag()?, reader.text()?.to_owned());
+            let (dropped_at, purge_at) = (Time(reader.i64()?), Time(reader.i64()?));
+            MetaCommand::DropStreamKeeping { name, if_exists, dropped_at, purge_at }
+        }
+        KIND_UNDROP_STREAM => {
+            let (id, name) = (StreamId(reader.u64()?), reader.text()?.to_owned());
+            check_name(&name).map_err(|invalid| Malformed::inconsistent(invalid.to_string()))?;
+            MetaCommand::UndropStream { id, name }
+        }
+        KIND_PURGE_STREAM => MetaCommand::PurgeStream { id: StreamId(reader.u64()?) },
+        KIND_DROP_PRODUCER => {
+            let if_exists = reader.flag()?;
+            MetaCommand::DropProducer { name: reader.text()?.to_owned(), if_exists }
+        }
+        kind => unreachable!("kind {kind} drops nothing"),
     };
     Ok(command)
 }

@@ -243,7 +243,9 @@ fn decode_columns(reader: &mut Reader<'_>, depth: usize) -> Result<Vec<Column>, 
 
 fn decode_type(reader: &mut Reader<'_>, depth: usize) -> Result<ColumnType, Malformed> {
     if TYPE_DEPTH_MAX < depth {
-        return Err(Malformed::inconsistent(format!("types nest more than {TYPE_DEPTH_MAX} deep")));
+        return Err(Malformed::inconsistent(format!(
+            "types nest more than {TYPE_DEPTH_MAX} deep; store such values as JSON"
+        )));
     }
     let at = reader.position();
     let column_type = match reader.u8()? {

@@ -26,18 +26,20 @@
 //!
 //! | modules | subject |
 //! |---|---|
-//! | [`command`], [`outcome`] | log entries and their results |
-//! | [`catalog`], `views`, [`members`], [`access`] | the state and its transitions |
+//! | [`command`], `admission`, [`outcome`] | log entries, their validation and their results |
+//! | [`catalog`], `dropped`, `views`, [`members`], [`access`] | the state and its transitions |
 //! | [`placement`], [`locality`], `learners`, [`plan`](mod@plan) | replica placement |
 //! | [`version`] | feature gates for rolling upgrades |
 //! | [`names`] | name validation |
 //! | [`definition`], [`view_codec`], [`member_codec`], `checkpoint` | encodings |
 
 pub mod access;
+mod admission;
 pub mod catalog;
 mod checkpoint;
 pub mod command;
 pub mod definition;
+mod dropped;
 mod learners;
 pub mod locality;
 pub mod member_codec;
@@ -50,13 +52,18 @@ pub mod version;
 pub mod view_codec;
 mod views;
 
-pub use catalog::Meta;
+pub use admission::NotAdmitted;
+pub use catalog::{ANONYMOUS_PRODUCERS_MAX, Meta};
 pub use command::MetaCommand;
+pub use dropped::DroppedStream;
 pub use member_codec::{InvalidMember, check_locality, check_member};
 pub use members::{Addresses, FIRST_NODE, Locality, Member, MemberState};
-pub use names::{InvalidName, check_member_name, check_name, check_producer_name, check_role_name};
+pub use names::{
+    InvalidName, anonymous_producer_name, check_member_name, check_name, check_producer_name,
+    check_role_name, is_anonymous_producer,
+};
 pub use outcome::{MetaOutcome, TableKind};
 pub use placement::Placement;
 pub use plan::{NodeReport, plan};
-pub use version::ClusterVersionTooLow;
+pub use version::{ClusterVersionTooLow, KEEPS_HISTORY};
 pub use view_codec::{InvalidView, check_view};

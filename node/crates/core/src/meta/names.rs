@@ -63,6 +63,20 @@ pub fn check_producer_name(name: &str) -> Result<(), InvalidName> {
     check_characters(name, is_allowed, "a to z, A to Z, 0 to 9 and _ . : -")
 }
 
+/// Returns the name of a producer that serves one run of a client and is never opened again.
+#[must_use]
+pub fn anonymous_producer_name(random: u64) -> String {
+    format!("ingest-{random:016x}")
+}
+
+/// Returns true if the name has the form of [`anonymous_producer_name`]. The state of such a
+/// producer expires; that of any other is kept until the producer is dropped.
+#[must_use]
+pub fn is_anonymous_producer(name: &str) -> bool {
+    let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    name.strip_prefix("ingest-").is_some_and(|id| id.len() == 16 && id.bytes().all(is_digit))
+}
+
 /// Checks the name of a role: `^[a-zA-Z0-9_][a-zA-Z0-9_.@-]{0,62}$`, so that email addresses and
 /// certificate names can be user names.
 pub fn check_role_name(name: &str) -> Result<(), InvalidName> {

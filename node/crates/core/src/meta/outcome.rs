@@ -26,8 +26,24 @@ pub enum MetaOutcome {
         /// A user-facing description of the required and available nodes.
         reason: String,
     },
-    /// The stream was dropped. The shell must stop and delete its groups.
+    /// The stream was dropped.
     StreamDropped(Arc<Stream>),
+    /// The dropped stream has a name again.
+    StreamUndropped(Arc<Stream>),
+    /// The events of the dropped stream can no longer be brought back.
+    StreamPurged(Arc<Stream>),
+    /// The entry violates a limit of its format; nothing changed.
+    Invalid {
+        /// The violated rule.
+        reason: String,
+    },
+    /// The producer was dropped.
+    ProducerDropped,
+    /// There is no such producer; nothing changed.
+    ProducerUnknown {
+        /// The name.
+        name: String,
+    },
     /// There is no such stream; nothing changed.
     StreamUnknown {
         /// The name.

@@ -19,6 +19,10 @@ pub(super) const PLACED_ON_ABSENT: u32 = 2;
 /// From this version on, a stream may have a locality.
 const STREAMS_WITH_LOCALITY: u32 = 3;
 
+/// From this version on, dropped streams can be brought back, named producers never expire, and a
+/// replaced view inherits the history of its predecessor.
+pub const KEEPS_HISTORY: u32 = 4;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -35,7 +39,7 @@ pub struct ClusterVersionTooLow {
 }
 
 impl Meta {
-    /// Checks that all members understand a command. The leader calls this before proposing it.
+    /// Checks that all members understand a command.
     ///
     /// # Errors
     /// Fails if the command requires a newer cluster version.
@@ -44,7 +48,8 @@ impl Meta {
     }
 
     /// Returns the version to upgrade to, if all members support one above the current version.
-    pub(super) fn version_to_raise_to(&self) -> Option<u32> {
+    #[must_use]
+    pub fn version_to_raise_to(&self) -> Option<u32> {
         self.max_supported_version().filter(|served| self.cluster_version() < *served)
     }
 }
@@ -63,6 +68,10 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         }
         MetaCommand::CreateStream { .. } => ("create stream", FIRST_VERSION),
         MetaCommand::DropStream { .. } => ("drop stream", FIRST_VERSION),
+        MetaCommand::DropStreamKeeping { .. } => ("drop stream, keeping it", KEEPS_HISTORY),
+        MetaCommand::UndropStream { .. } => ("undrop stream", KEEPS_HISTORY),
+        MetaCommand::PurgeStream { .. } => ("purge stream", KEEPS_HISTORY),
+        MetaCommand::DropProducer { .. } => ("drop producer", KEEPS_HISTORY),
         MetaCommand::OpenProducer { .. } => ("open producer", FIRST_VERSION),
         MetaCommand::CreateView { .. } => ("create view", FIRST_VERSION),
         MetaCommand::SwitchView { .. } => ("switch view", FIRST_VERSION),

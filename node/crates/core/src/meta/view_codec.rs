@@ -52,7 +52,10 @@ pub enum InvalidView {
         bytes: usize,
     },
     /// The view has more than [`READS_MAX`] inputs.
-    #[error("view \"{name}\" reads {count} streams and views; at most {READS_MAX} are allowed")]
+    #[error(
+        "view \"{name}\" reads {count} streams and views; at most {READS_MAX} are allowed, so \
+         combine some of them in another view"
+    )]
     TooManyReads {
         /// The view.
         name: String,
@@ -87,8 +90,7 @@ pub enum InvalidView {
     },
 }
 
-/// Validates a view definition. The proposer must call this first, because an invalid definition
-/// fails to decode.
+/// Validates a view definition.
 pub fn check_view(definition: &ViewDefinition) -> Result<(), InvalidView> {
     let ViewDefinition { name, query, materialized, reads, folds, options } = definition;
     check_name(name)?;
@@ -202,6 +204,7 @@ fn decode_optional(reader: &mut Reader<'_>) -> Result<Option<u64>, Malformed> {
     }
 }
 
+/// Saturates, so that an overlong duration is encoded and then refused by [`check_view`].
 fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).expect("options are checked to be shorter")
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }

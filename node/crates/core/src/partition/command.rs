@@ -11,6 +11,7 @@
 //! kind 2, retain: start u64
 //! kind 3, clock:  now i64
 //! kind 4, fence:  producer u64 | epoch u32 | now i64
+//! kind 5, expire: list of producer u64
 //! ```
 //!
 //! The payload starts at a multiple of 64 bytes, so an Arrow reader can use the columns in place if
@@ -37,6 +38,13 @@ pub enum Command {
     Clock {
         /// The leader's clock.
         now: Time,
+    },
+    /// Forgets those of the listed producers that are idle. From the first such command on, no
+    /// other producer expires, except those of forwarding nodes. It requires cluster version
+    /// [`crate::meta::KEEPS_HISTORY`].
+    Expire {
+        /// Producers that are anonymous or were dropped.
+        producers: Vec<ProducerId>,
     },
     /// Starts a new producer epoch and fences all earlier ones. Returns the producer's state, so
     /// that it can resume where it stopped.
@@ -97,6 +105,7 @@ const KIND_APPEND: u8 = 1;
 const KIND_RETAIN: u8 = 2;
 const KIND_CLOCK: u8 = 3;
 const KIND_FENCE: u8 = 4;
+const KIND_EXPIRE: u8 = 5;
 
 const HEADER_BYTES: usize = 16;
 const PART_BYTES_MIN: usize = 5;
@@ -116,6 +125,12 @@ impl Command {
             Command::Clock { now } => {
                 let mut writer = begin(KIND_CLOCK, HEADER_BYTES);
                 writer.i64(now.0);
+                writer.finish()
+            }
+            Command::Expire { producers } => {
+                let mut writer = begin(KIND_EXPIRE, HEADER_BYTES + 8 * producers.len());
+                writer.count(producers.len());
+                producers.iter().for_each(|producer| writer.u64(producer.0));
                 writer.finish()
             }
             Command::Fence { producer, epoch, now } => {
@@ -182,6 +197,10 @@ fn decode(bytes: &Bytes) -> Result<Command, Malformed> {
         KIND_APPEND => Command::Append(decode_append(&mut reader, bytes)?),
         KIND_RETAIN => Command::Retain { start: Offset(reader.u64()?) },
         KIND_CLOCK => Command::Clock { now: Time(reader.i64()?) },
+        KIND_EXPIRE => {
+            let producers = (0..reader.count(8)?).map(|_| reader.u64().map(ProducerId));
+            Command::Expire { producers: producers.collect::<Result<_, _>>()? }
+        }
         KIND_FENCE => Command::Fence {
             producer: ProducerId(reader.u64()?),
             epoch: Epoch(reader.u32()?),

@@ -15,12 +15,16 @@
 //! epochs are fenced from then on.
 //!
 //! # Expiry
+//! A named producer is kept until it is dropped. An anonymous or dropped one expires after being
+//! idle for [`PRODUCER_IDLE_MAX`], measured only by the times in the log. It is then unknown, and
+//! its next batch must have sequence 0. Only the catalog knows the names, so the owner lists such
+//! producers in an expire command.
 //!
-//! A producer expires after being idle for [`PRODUCER_IDLE_MAX`], measured only by the times in the
-//! log. It is then unknown, and its next batch must have sequence 0. Expiry is checked on every
-//! access, not only by clock commands. Partitions receive those at different times, and one that
-//! still knew the producer would mistake its new batches for duplicates. A partition that saw the
-//! producer later than the others can still outlast them; [`is_partially_expired`] detects that.
+//! The producers of forwarding nodes expire without being listed, and so do all producers until the
+//! partition's first expire command. That expiry is checked on every access, not only by clock
+//! commands: partitions receive those at different times, and one that still knew the producer
+//! would mistake its new batches for duplicates. A producer can still outlast its state in some
+//! partitions; [`is_partially_expired`] detects that.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -34,8 +38,8 @@ use crate::time::Time;
 /// has in flight. A retry of an older batch is still deduplicated, but gets no offsets.
 pub const RECENT_BATCHES_MAX: usize = 8;
 
-/// Idle time after which a producer expires: longer than a client's outage over a long weekend, yet
-/// short enough that producers of one-off jobs do not accumulate.
+/// Idle time after which an anonymous producer expires: longer than a client's outage over a long
+/// weekend, yet short enough that producers of one-off jobs do not accumulate.
 pub const PRODUCER_IDLE_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// The largest difference in a producer's sequence between partitions that in-flight batches can
@@ -120,6 +124,8 @@ pub fn is_partially_expired(states: &[ProducerState]) -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Producers {
     by_id: BTreeMap<ProducerId, ProducerState>,
+    /// True from the first expire command on.
+    pub keeps_named: bool,
 }
 
 impl ProducerState {
@@ -129,7 +135,9 @@ impl ProducerState {
         self.window.back().map_or(0, |batch| batch.position)
     }
 
-    fn is_idle(&self, now: Time) -> bool {
+    /// Returns true if the producer has been idle for [`PRODUCER_IDLE_MAX`].
+    #[must_use]
+    pub fn is_idle(&self, now: Time) -> bool {
         PRODUCER_IDLE_MAX <= now.since(self.last_appended_at)
     }
 
@@ -206,12 +214,25 @@ impl Producers {
         })
     }
 
-    /// Removes the producers that have been idle for [`PRODUCER_IDLE_MAX`].
+    /// Removes the idle producers that expire without being listed.
     pub fn expire(&mut self, now: Time) {
-        self.by_id.retain(|_, state| !state.is_idle(now));
+        let keeps_named = self.keeps_named;
+        self.by_id.retain(|id, state| keeps_named && !id.is_node() || !state.is_idle(now));
+    }
+
+    /// Removes those of `producers` that are idle, and keeps unlisted producers from now on.
+    pub fn expire_listed(&mut self, producers: &[ProducerId], now: Time) {
+        self.keeps_named = true;
+        producers.iter().for_each(|producer| self.remove_if_idle(*producer, now));
     }
 
     fn forget_if_idle(&mut self, producer: ProducerId, now: Time) {
+        if producer.is_node() || !self.keeps_named {
+            self.remove_if_idle(producer, now);
+        }
+    }
+
+    fn remove_if_idle(&mut self, producer: ProducerId, now: Time) {
         if self.by_id.get(&producer).is_some_and(|state| state.is_idle(now)) {
             self.by_id.remove(&producer);
         }
@@ -243,7 +264,7 @@ impl Producers {
                 return Err(Malformed::inconsistent(format!("duplicate producer {id}")));
             }
         }
-        Ok(Producers { by_id })
+        Ok(Producers { by_id, keeps_named: false })
     }
 }
 

@@ -3,10 +3,12 @@
 //! Checkpoint layout, in the notation of [`crate::codec`]:
 //!
 //! ```text
-//! version u8 = 1 | start u64 | end u64 | time i64 | producer count u32
+//! version u8 = 1 or 2 | start u64 | end u64 | time i64 | producer count u32
 //! each producer: id u64 | epoch u32 | next u64 | last_appended_at i64 | batch count u32
 //! each batch:    sequence u64 | first u64 | end u64 | position u64
 //! ```
+//!
+//! Version 2 has the same layout, and marks a partition that has applied an expire command.
 
 use std::ops::Range;
 
@@ -19,7 +21,8 @@ use crate::ids::{Epoch, Index, Offset, ProducerId, Sequence};
 use crate::replica::{CorruptCheckpoint, CorruptCommand, Machine};
 use crate::time::Time;
 
-const CHECKPOINT_VERSION: u8 = 1;
+const CHECKPOINT_VERSION: u8 = 2;
+const VERSION_EXPIRING_ALL: u8 = 1;
 
 /// A partition's offset range and producer states. The default is an empty partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,7 +45,7 @@ pub enum Outcome {
         /// The new log start offset.
         start: Offset,
     },
-    /// The partition's time advanced.
+    /// The partition's time advanced, or producers expired.
     Clock,
     /// A fence was applied.
     Fenced {
@@ -119,6 +122,12 @@ impl Partition {
     /// Returns the producers in id order.
     pub fn producers(&self) -> impl Iterator<Item = (ProducerId, &ProducerState)> {
         self.producers.iter()
+    }
+
+    /// Returns true if named producers no longer expire; see [`Command::Expire`].
+    #[must_use]
+    pub fn keeps_named_producers(&self) -> bool {
+        self.producers.keeps_named
     }
 
     /// Returns a producer's state.
@@ -198,6 +207,10 @@ impl Machine for Partition {
                 self.clock(now);
                 Ok(Outcome::Clock)
             }
+            Command::Expire { producers } => {
+                self.producers.expire_listed(&producers, self.time);
+                Ok(Outcome::Clock)
+            }
             Command::Fence { producer, epoch, now } => {
                 self.time = self.time.max(now);
                 let known = self.producers.fence(producer, epoch, self.time).clone();
@@ -208,7 +221,11 @@ impl Machine for Partition {
 
     fn checkpoint(&self) -> Bytes {
         let mut writer = Writer::new();
-        writer.u8(CHECKPOINT_VERSION);
+        writer.u8(if self.producers.keeps_named {
+            CHECKPOINT_VERSION
+        } else {
+            VERSION_EXPIRING_ALL
+        });
         writer.u64(self.start.0);
         writer.u64(self.end.0);
         writer.i64(self.time.0);
@@ -224,11 +241,12 @@ impl Machine for Partition {
 
 fn restore(bytes: &[u8]) -> Result<Partition, Malformed> {
     let mut reader = Reader::new(bytes);
-    reader.version(CHECKPOINT_VERSION)?;
+    let version = reader.version_up_to(CHECKPOINT_VERSION)?;
     let start = Offset(reader.u64()?);
     let end = Offset(reader.u64()?);
     let time = Time(reader.i64()?);
-    let producers = Producers::decode(&mut reader)?;
+    let mut producers = Producers::decode(&mut reader)?;
+    producers.keeps_named = VERSION_EXPIRING_ALL < version;
     reader.end()?;
     if end < start {
         return Err(Malformed::inconsistent(format!("start {start} is after end {end}")));

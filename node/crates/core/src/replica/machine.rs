@@ -19,8 +19,8 @@ pub trait Machine {
     /// entries carry no command.
     ///
     /// # Errors
-    /// Returns [`CorruptCommand`] if this version cannot decode the command. The replica then
-    /// stops, since skipping the command would make replicas diverge.
+    /// Returns [`CorruptCommand`] if this version does not know the command. The replica then
+    /// stops, since another version might apply it and skipping it would make replicas diverge.
     fn apply(&mut self, index: Index, command: &Bytes) -> Result<Self::Outcome, CorruptCommand>;
 
     /// Serializes the entire state. Equal states produce equal bytes.

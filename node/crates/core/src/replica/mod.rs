@@ -26,6 +26,7 @@
 //! | `reads` | linearizable reads by batched ReadIndex, without leases |
 //! | `reconfiguration` | membership changes and leadership transfer towards a [`Goal`] |
 //! | `fetch` | snapshots that the follower pulls out of band |
+//! | `damage` | a replica with damaged segments does not lead |
 //! | `sites` | commit only once two zones or regions have the entry |
 //! | `hibernation` | idle groups stop ticking and sending heartbeats |
 //! | `timeout` | staggered, reproducible election timeouts |
@@ -43,6 +44,7 @@
 //! persists the log, and the meta group tracks the membership of the cluster.
 
 mod config;
+mod damage;
 mod display;
 mod effects;
 mod entry;
@@ -68,6 +70,7 @@ mod timeout;
 mod unsynced;
 
 pub use config::{ReplicaConfig, ReplicaError};
+pub use damage::intact_successor;
 pub use effects::{
     Applied, Durable, Effects, Fetch, Held, Reply, Role, RoleChange, Stopped, Writes,
 };

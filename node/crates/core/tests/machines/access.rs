@@ -211,7 +211,8 @@ fn verifiers(byte: u8) -> Verifiers {
     }
 }
 
-fn create(name: &str) -> MetaCommand {
+/// Returns the command that creates a stream of one column and one partition.
+pub fn create(name: &str) -> MetaCommand {
     let column = Column { name: "id".into(), column_type: ColumnType::BigInt, nullable: false };
     let definition = StreamDefinition {
         name: name.into(),
@@ -232,6 +233,7 @@ fn show_outcome(outcome: &MetaOutcome) -> String {
         MetaOutcome::AccessChanged => "done\n".into(),
         MetaOutcome::AccessRefused(invalid) => format!("refused: {invalid}\n"),
         MetaOutcome::NothingToDo => "nothing to do\n".into(),
+        MetaOutcome::Invalid { reason } => format!("skipped: {reason}\n"),
         MetaOutcome::StreamCreated(stream) => format!("created {}\n", stream.definition.name),
         MetaOutcome::StreamDropped(stream) => format!("dropped {}\n", stream.definition.name),
         other => format!("{other:?}\n"),
@@ -284,7 +286,8 @@ fn quota_changes() -> impl Strategy<Value = QuotaChanges> {
     btree_map(sample::select(Quota::ALL.to_vec()), option::of(any::<u64>()), 0..3)
 }
 
-fn access_commands() -> impl Strategy<Value = MetaCommand> {
+/// Generates commands that change access to the streams `x` to `z`, and create and drop those.
+pub fn access_commands() -> impl Strategy<Value = MetaCommand> {
     let password = || option::of(any::<u8>().prop_map(verifiers));
     let roles = || btree_set(role_names(), 1..3);
     let command = prop_oneof![

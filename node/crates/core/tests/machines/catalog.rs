@@ -141,8 +141,31 @@ fn view_commands() -> impl Strategy<Value = MetaCommand> {
     ]
 }
 
-fn meta_commands() -> impl Strategy<Value = MetaCommand> {
-    prop_oneof![2 => stream_commands(), 3 => view_commands(), 3 => cluster_commands()]
+/// Generates the commands that keep, bring back and purge dropped streams, and drop producers.
+fn drop_commands() -> impl Strategy<Value = MetaCommand> {
+    let (name, id) = (|| "[a-dx-z]", || (1..6_u64).prop_map(StreamId));
+    let time = || any::<i64>().prop_map(Time);
+    prop_oneof![
+        3 => (name(), any::<bool>(), time(), time()).prop_map(
+            |(name, if_exists, dropped_at, purge_at)| {
+                MetaCommand::DropStreamKeeping { name, if_exists, dropped_at, purge_at }
+            }
+        ),
+        3 => (id(), name()).prop_map(|(id, name)| MetaCommand::UndropStream { id, name }),
+        1 => id().prop_map(|id| MetaCommand::PurgeStream { id }),
+        1 => ("[A-Da-d]", any::<bool>())
+            .prop_map(|(name, if_exists)| MetaCommand::DropProducer { name, if_exists }),
+    ]
+}
+
+/// Generates valid commands of every kind except those of access control.
+pub fn meta_commands() -> impl Strategy<Value = MetaCommand> {
+    prop_oneof![
+        2 => stream_commands(),
+        3 => view_commands(),
+        3 => cluster_commands(),
+        1 => drop_commands(),
+    ]
 }
 
 fn generations(entry: &ViewEntry) -> impl Iterator<Item = &View> {
@@ -167,6 +190,11 @@ fn began_and_ended(outcome: &MetaOutcome) -> (Vec<ViewId>, Vec<ViewId>) {
         MetaOutcome::StreamCreated(_)
         | MetaOutcome::StreamExists { .. }
         | MetaOutcome::StreamDropped(_)
+        | MetaOutcome::StreamUndropped(_)
+        | MetaOutcome::StreamPurged(_)
+        | MetaOutcome::Invalid { .. }
+        | MetaOutcome::ProducerDropped
+        | MetaOutcome::ProducerUnknown { .. }
         | MetaOutcome::StreamUnknown { .. }
         | MetaOutcome::NothingToDo
         | MetaOutcome::ProducerOpened { .. }
@@ -196,7 +224,7 @@ fn began_and_ended(outcome: &MetaOutcome) -> (Vec<ViewId>, Vec<ViewId>) {
 }
 
 /// Checks the invariants on names and view dependencies.
-fn check_names_of(meta: &Meta) {
+pub fn check_names_of(meta: &Meta) {
     let mut placed = BTreeSet::new();
     for (name, entry) in meta.views() {
         assert!(meta.stream(name).is_none(), "{name} is a stream and a view");

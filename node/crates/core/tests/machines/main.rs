@@ -2,7 +2,10 @@
 #![forbid(unsafe_code)]
 
 mod access;
+mod admission;
 mod catalog;
+mod dropped;
+mod expiry;
 mod members;
 mod meta;
 mod partition;

@@ -85,7 +85,7 @@ pub fn check_cluster_of(meta: &Meta) {
         assert!(tokens.insert(token), "{node} has the token of another member");
         assert!(member.is_member() || !member.alive, "{node} is removed and alive");
     }
-    let streams = meta.streams().values();
+    let streams = meta.stored_streams();
     let groups = streams.flat_map(|stream| stream.groups.iter().copied()).chain([GroupId::META]);
     let groups: BTreeSet<_> = groups.collect();
     let placed: BTreeSet<_> = meta.placements().keys().copied().collect();

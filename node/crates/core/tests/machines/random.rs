@@ -46,6 +46,8 @@ fn commands() -> impl Strategy<Value = Command> {
         12 => appends(),
         1 => (0..60_u64).prop_map(|start| Command::Retain { start: Offset(start) }),
         1 => (0..WEEK * 2).prop_map(|now| Command::Clock { now: Time(now) }),
+        1 => vec((0..4_u64).prop_map(ProducerId), 0..3)
+            .prop_map(|producers| Command::Expire { producers }),
         1 => (0..4_u64, 0..4_u32, 0..1_000_i64).prop_map(|(producer, epoch, now)| {
             let producer = ProducerId(producer);
             Command::Fence { producer, epoch: Epoch(epoch), now: Time(now) }
@@ -169,7 +171,7 @@ proptest! {
     fn arbitrary_bytes_never_panic(
         bytes in vec(any::<u8>(), 0..200),
         version in 0..2_u8,
-        kind in 0..5_u8,
+        kind in 0..6_u8,
     ) {
         let mut likely = vec![version, kind];
         likely.extend_from_slice(&bytes);

@@ -15,11 +15,26 @@ use std::task::{Context, Poll};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
+use super::ListenerKind;
+
 /// The connection limit of a listener. Each connection costs a task and some tens of kilobytes.
 pub const CONNECTIONS_MAX: usize = 1_000;
 
+/// The open files that connections must leave to the node: 512 for the two databases, and the rest
+/// for segments and outgoing connections.
+const FILES_RESERVED: u64 = 768;
+
 /// The limit for one remote host. Loopback is exempt, because a local proxy may carry all clients.
 pub const CONNECTIONS_PER_HOST_MAX: usize = 100;
+
+/// Returns the connection limit of one listener in a process that may have `files_max` open files.
+/// Each listener has its own share, so that clients cannot lock out peers or health checks.
+pub fn connections_max(files_max: u64) -> usize {
+    // A limit that is too low for the whole reserve still leaves a quarter to connections.
+    let spare = files_max.saturating_sub(FILES_RESERVED).max(files_max / 4);
+    let share = usize::try_from(spare).unwrap_or(usize::MAX) / ListenerKind::ALL.len();
+    share.min(CONNECTIONS_MAX)
+}
 
 /// The reason why this node refused or closed a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,8 +107,13 @@ pub struct ConnectionPermit(Arc<ConnectionSlot>);
 
 impl ConnectionLimiter {
     /// Returns a permit for a new connection, evicting another if necessary. Returns `None` if a
-    /// limit is reached and all connections under it are authenticated.
-    pub fn take(self: &Arc<ConnectionLimiter>, host: IpAddr) -> Option<ConnectionPermit> {
+    /// limit, the listener's `count_max` or that of the host, is reached and all connections under
+    /// it are authenticated.
+    pub fn take(
+        self: &Arc<ConnectionLimiter>,
+        host: IpAddr,
+        count_max: usize,
+    ) -> Option<ConnectionPermit> {
         let host = host.to_canonical();
         let mut slots = self.slots.lock();
         let here = slots.by_host.get(&host).copied().unwrap_or(0);
@@ -101,7 +121,7 @@ impl ConnectionLimiter {
         let has_capacity = if is_crowded {
             slots.evict_oldest(Some(host))
         } else {
-            slots.count < CONNECTIONS_MAX || slots.evict_oldest(None)
+            slots.count < count_max || slots.evict_oldest(None)
         };
         if !has_capacity {
             self.count(CloseReason::Full);
@@ -227,7 +247,7 @@ mod tests {
     const REMOTE: &str = "192.0.2.1";
 
     fn take(limiter: &Arc<ConnectionLimiter>, host: &str) -> Option<ConnectionPermit> {
-        limiter.take(host.parse().unwrap())
+        limiter.take(host.parse().unwrap(), CONNECTIONS_MAX)
     }
 
     fn authenticated(limiter: &Arc<ConnectionLimiter>, host: &str) -> ConnectionPermit {
@@ -292,5 +312,16 @@ mod tests {
             (0..=CONNECTIONS_PER_HOST_MAX).map(|_| take(&limiter, REMOTE).unwrap()).collect();
         assert!(was_evicted(&crowd[0]) && !was_evicted(&other));
         assert_eq!(limiter.held(), CONNECTIONS_PER_HOST_MAX + 1);
+    }
+
+    #[test]
+    fn the_listeners_together_leave_files_to_the_store() {
+        let limits = [256, 1_024, 4_096, 65_536, u64::MAX].map(connections_max);
+        assert_eq!(limits, [16, 64, 832, CONNECTIONS_MAX, CONNECTIONS_MAX]);
+        let limiter = Arc::new(ConnectionLimiter::default());
+        let take = |_| limiter.take(LOCAL.parse().unwrap(), connections_max(1_024));
+        let accepted = (0..100).filter_map(take).inspect(|it| it.slot().mark_authenticated());
+        let held: Vec<ConnectionPermit> = accepted.collect();
+        assert_eq!((held.len(), rejections(&limiter, CloseReason::Full)), (64, 36));
     }
 }

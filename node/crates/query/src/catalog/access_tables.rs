@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use alluvium_core::meta::DroppedStream;
 use alluvium_core::meta::access::{Object, Privilege, Quota, Role, is_built_in};
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::ViewCatalog;
@@ -60,6 +61,7 @@ pub(crate) fn grants(
     for ((role, object), privileges) in rights.access().grants() {
         let (kind, name) = match object {
             Object::Cluster => ("cluster", String::new()),
+            Object::Table(name) if DroppedStream::is_key(name) => continue,
             Object::Table(name) => (kind_of(name), name.clone()),
         };
         for privilege in privileges {
@@ -83,7 +85,8 @@ pub(crate) fn grants(
 
 /// Returns the rows of `system.policies`.
 pub(crate) fn policies(rights: &Rights) -> Result<RecordBatch, SqlError> {
-    let policies = rights.access().policies().iter();
+    let policies =
+        rights.access().policies().iter().filter(|((table, _), _)| !DroppedStream::is_key(table));
     let policies: Vec<_> = policies
         .filter(|((table, _), policy)| {
             rights.owns(table).is_ok() || policy.roles.iter().any(|role| shows(rights, role))

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use alluvium_core::meta::DroppedStream;
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::stream::{Stream, StreamCatalog, StreamDefinition};
@@ -24,8 +25,8 @@ use crate::host::{
 use crate::integers::{to_i32, to_i64};
 use crate::rights::Rights;
 
-/// The tables of schema `system`.
-pub(crate) const TABLES: [&str; 12] = [
+/// The tables of schema `system`. A table's position determines its oid, so new ones go last.
+pub(crate) const TABLES: [&str; 13] = [
     "grants",
     "moves",
     "nodes",
@@ -38,6 +39,7 @@ pub(crate) const TABLES: [&str; 12] = [
     "streams",
     "users",
     "views",
+    "dropped_streams",
 ];
 
 /// Reads a table of schema `system`. Tables about streams and views are filtered to those that the
@@ -55,6 +57,9 @@ pub(crate) async fn table(
             let seen = catalog.iter().filter(|(name, _)| sees(name));
             let seen = seen.map(|(name, stream)| (name.clone(), Arc::clone(stream))).collect();
             streams(&Arc::new(seen), &host.partitions().await?)
+        }
+        "dropped_streams" => {
+            dropped_streams(&filtered(host.dropped_streams(), |it| sees(&it.key())))
         }
         "partitions" => partitions(&filtered(host.partitions().await?, |row| sees(&row.stream))),
         "nodes" => {
@@ -98,6 +103,7 @@ pub(crate) async fn table(
 pub(crate) fn empty_table(name: &str) -> Result<RecordBatch, SqlError> {
     match name {
         "streams" => streams(&StreamCatalog::default(), &[]),
+        "dropped_streams" => dropped_streams(&[]),
         "partitions" => partitions(&[]),
         "nodes" => nodes(&[]),
         "moves" => moves(&[]),
@@ -182,6 +188,15 @@ fn event_time(definition: &StreamDefinition) -> Option<String> {
     Some(column.name.clone())
 }
 
+fn dropped_streams(rows: &[DroppedStream]) -> Result<RecordBatch, SqlError> {
+    Rows::default()
+        .add("name", text(rows.iter().map(|row| row.stream.definition.name.clone())))
+        .add("dropped_at", time(rows.iter().map(|row| Some(row.dropped_at))))
+        .add("purge_at", time(rows.iter().map(|row| Some(row.purge_at))))
+        .add("partitions", small(rows.iter().map(|row| row.stream.definition.partitions)))
+        .build()
+}
+
 fn partitions(rows: &[PartitionRow]) -> Result<RecordBatch, SqlError> {
     Rows::default()
         .add("stream", text(rows.iter().map(|row| row.stream.clone())))
@@ -199,6 +214,7 @@ fn partitions(rows: &[PartitionRow]) -> Result<RecordBatch, SqlError> {
         .add("tail_bytes", big(rows.iter().map(|row| signed(row.tail_bytes))))
         .add("segments", big(rows.iter().map(|row| signed(row.segment_count))))
         .add("segment_bytes", big(rows.iter().map(|row| signed(row.segment_bytes))))
+        .add("damaged", text(rows.iter().map(|row| list(&row.damaged))))
         .build()
 }
 

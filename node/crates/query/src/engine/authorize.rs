@@ -101,7 +101,8 @@ impl EngineInner {
         Ok(())
     }
 
-    fn is_present(&self, name: &str) -> bool {
+    /// Returns true if a stream or view has this name.
+    pub(crate) fn is_present(&self, name: &str) -> bool {
         self.host.catalog().contains_key(name) || self.host.views().contains_key(name)
     }
 }

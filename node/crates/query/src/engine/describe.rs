@@ -138,7 +138,7 @@ impl EngineInner {
             }
             Statement::Insert { .. }
             | Statement::CreateStream { .. }
-            | Statement::DropStream { .. }
+            | Statement::Stream(_)
             | Statement::KillQuery { .. } => ResultShape::None,
             Statement::Access(statement) if statement.has_rows() => ResultShape::Some,
             Statement::Access(_) => ResultShape::None,
@@ -169,7 +169,7 @@ impl EngineInner {
                 self.plan_insert_over_empty_tables(*insert, names_hidden).await
             }
             Statement::CreateStream { .. }
-            | Statement::DropStream { .. }
+            | Statement::Stream(_)
             | Statement::ShowStreams
             | Statement::Describe { .. }
             | Statement::KillQuery { .. }

@@ -20,6 +20,7 @@ use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast;
 use futures::StreamExt;
 
+use super::frontier::Physical;
 use super::{EngineInner, QueryResult, is_target};
 use crate::catalog::{CATALOG, PUBLIC, TARGET, Tables};
 use crate::error::SqlError;
@@ -56,7 +57,8 @@ impl EngineInner {
         let LogicalPlan::Dml(statement) = self.plan(&planning.state, parsed).await? else {
             return Err(SqlError::internal("an INSERT was planned as something else"));
         };
-        let plan = planning.physical(&statement.input).await?;
+        let Physical { plan, mut notices, .. } =
+            self.physical(&pinned, &planning, &statement.input).await?;
         let mut batches = execute_stream(plan, planning.context())?;
         let plain = output::plain_schema(&batches.schema());
         let mut appends = Appends {
@@ -65,6 +67,7 @@ impl EngineInner {
             waiting: Vec::new(),
             done: 0,
             frontier: Frontier::default(),
+            notice: None,
         };
         while let Some(batch) = batches.next().await {
             let batch = batch.map_err(|error| SqlError::from(error).after_rows(appends.done))?;
@@ -73,7 +76,8 @@ impl EngineInner {
         }
         appends.flush().await?;
         let as_of = vec![(stream.definition.name.clone(), appends.frontier)];
-        QueryResult::inserted(appends.done, as_of)
+        notices.extend(appends.notice);
+        Ok(QueryResult { notices, ..QueryResult::inserted(appends.done, as_of)? })
     }
 
     /// Resolves the target stream and redirects the statement to an internal copy of its table.
@@ -138,6 +142,8 @@ struct Appends<'a> {
     waiting: Vec<RecordBatch>,
     done: u64,
     frontier: Frontier,
+    /// The first warning about the appended rows.
+    notice: Option<String>,
 }
 
 impl Appends<'_> {
@@ -165,6 +171,9 @@ impl Appends<'_> {
         let batch = rows::conform(&log, schema, batch)
             .map_err(|error| SqlError::invalid(error.to_string()).after_rows(self.done))?;
         let count = batch.num_rows();
+        if self.notice.is_none() {
+            self.notice = self.engine.host.append_notice(self.stream, &batch);
+        }
         self.engine.host.pace(&self.engine.caller, rows::own_bytes(&batch)).await;
         let appended = self.engine.host.append(self.stream, batch).await;
         let frontier = appended.map_err(|error| SqlError::from(error).after_rows(self.done))?;

@@ -64,6 +64,7 @@ impl EngineInner {
         let registered = state.register_expr_planner(Arc::new(DuplicateAggregates::default()));
         registered.expect("registering an expression planner cannot fail");
         state.mark_start_execution();
+        crate::limits::start(&mut state);
         state
     }
 

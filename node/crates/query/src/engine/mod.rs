@@ -4,6 +4,7 @@ pub(crate) mod access_statements;
 pub(crate) mod authorize;
 pub(crate) mod describe;
 pub(crate) mod fragment;
+mod frontier;
 pub(crate) mod insert;
 pub(crate) mod listing;
 pub(crate) mod memory_quota;
@@ -11,7 +12,9 @@ pub(crate) mod partitioned;
 pub(crate) mod plan_cache;
 pub(crate) mod result;
 pub(crate) mod row_policy;
+pub(crate) mod stream_statements;
 pub(crate) mod view_audit;
+mod view_history;
 pub(crate) mod view_statements;
 
 use std::collections::BTreeSet;
@@ -29,7 +32,6 @@ use datafusion::execution::SessionState;
 use datafusion::execution::context::SQLOptions;
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::logical_expr::LogicalPlan;
-use datafusion::physical_plan::ExecutionPlan;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast;
 use futures::FutureExt;
@@ -53,7 +55,7 @@ use crate::scan::segments::Footers;
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable};
 use crate::session::{EngineError, EngineOptions};
-use crate::views::expand::{self, ReferencedView};
+use crate::views::expand::ReferencedView;
 use crate::views::groups::GroupsTable;
 use crate::views::{ViewCompiler, window_rewrite};
 
@@ -264,7 +266,7 @@ impl EngineInner {
                 self.host.create_stream(definition, if_not_exists, owner).await?;
                 Ok(QueryResult::done("CREATE STREAM"))
             }
-            Statement::DropStream { name, if_exists } => self.drop_stream(&name, if_exists).await,
+            Statement::Stream(statement) => self.run_stream_statement(statement).await,
             Statement::ShowStreams => {
                 let catalog = self.host.catalog();
                 let host = self.host.as_ref();
@@ -282,19 +284,6 @@ impl EngineInner {
                 Ok(QueryResult::done("KILL QUERY"))
             }
         }
-    }
-
-    async fn drop_stream(&self, name: &str, if_exists: bool) -> Result<QueryResult, SqlError> {
-        self.check_drop(name, if_exists)?;
-        let known = self.host.catalog();
-        if self.host.views().contains_key(name) {
-            return Err(SqlError::invalid(format!("\"{name}\" is a view: use DROP VIEW")));
-        }
-        if !if_exists && !known.contains_key(name) {
-            return Err(SqlError::unknown_stream(name, known.keys().map(String::as_str)));
-        }
-        self.host.drop_stream(name, if_exists).await?;
-        Ok(QueryResult::done("DROP STREAM"))
     }
 
     fn describe(&self, name: &[String]) -> Result<QueryResult, SqlError> {
@@ -437,7 +426,9 @@ impl EngineInner {
         mut statement: Parsed,
     ) -> Result<LogicalPlan, SqlError> {
         duplicate_columns::rename(&mut statement);
-        let plan = window_rewrite::rewrite(state.statement_to_plan(statement).await?)?;
+        let plan = state.statement_to_plan(statement).await?;
+        crate::limits::check_plan(&plan)?;
+        let plan = window_rewrite::rewrite(plan)?;
         let plan = scalar_subquery::rewrite(set_operations::rewrite(plan)?)?;
         // The parser's allow-list already enforces this. Check again as defense in depth.
         let read_only = SQLOptions::new()
@@ -449,22 +440,6 @@ impl EngineInner {
     }
 }
 
-impl Planning {
-    /// Creates the physical plan, which reads the state of the referenced views.
-    pub(crate) async fn physical(
-        &self,
-        plan: &LogicalPlan,
-    ) -> Result<Arc<dyn ExecutionPlan>, SqlError> {
-        if self.groups.is_empty() {
-            return Ok(self.state.create_physical_plan(plan).await?);
-        }
-        let optimized = self.state.optimize(plan)?;
-        expand::count_mentions(&optimized)?;
-        let planner = self.state.query_planner();
-        Ok(planner.create_physical_plan(&optimized, &self.state).await?)
-    }
-}
-
 impl Pinned {
     /// Returns true if the name refers to a stream.
     pub(crate) fn has(&self, name: &ast::ObjectName) -> bool {
@@ -472,11 +447,8 @@ impl Pinned {
     }
 
     pub(crate) fn as_of(&self) -> Vec<(String, Frontier)> {
-        let frontiers = self.pins.iter().map(|(stream, pins)| {
-            let ends = pins.iter().map(|pin| (pin.partition, pin.end)).collect();
-            (stream.definition.name.clone(), Frontier(ends))
-        });
-        frontiers.collect()
+        let pins = self.pins.iter();
+        pins.map(|(stream, pins)| (stream.definition.name.clone(), frontier::ends(pins))).collect()
     }
 }
 

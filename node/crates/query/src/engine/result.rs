@@ -20,6 +20,8 @@ pub struct QueryResult {
     pub as_of: Vec<(String, Frontier)>,
     /// The PostgreSQL command tag, such as `SELECT`, `INSERT 0 3` or `CREATE STREAM`.
     pub tag: String,
+    /// Warnings for the client, such as that a view omits quarantined events.
+    pub notices: Vec<String>,
 }
 
 impl std::fmt::Debug for QueryResult {
@@ -28,6 +30,7 @@ impl std::fmt::Debug for QueryResult {
             .field("schema", &self.schema)
             .field("as_of", &self.as_of)
             .field("tag", &self.tag)
+            .field("notices", &self.notices)
             .finish_non_exhaustive()
     }
 }
@@ -45,6 +48,7 @@ impl QueryResult {
             batches: output::ready(Vec::new()),
             as_of: Vec::new(),
             tag: tag.into(),
+            notices: Vec::new(),
         }
     }
 
@@ -54,6 +58,7 @@ impl QueryResult {
             batches: output::ready(vec![batch]),
             as_of: Vec::new(),
             tag: tag.into(),
+            notices: Vec::new(),
         }
     }
 

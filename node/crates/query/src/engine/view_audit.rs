@@ -33,7 +33,7 @@ use crate::catalog::system::{Rows, big, maybe_text, partition, text};
 use crate::distributed::Order;
 use crate::distributed::exec::RemoteRange;
 use crate::error::SqlError;
-use crate::host::{Freshness, PartitionPin, ViewPartition};
+use crate::host::{Freshness, PartitionPin, ViewPartition, quarantine_notice};
 use crate::integers::to_i64;
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable};
@@ -59,6 +59,8 @@ struct Finding {
 #[derive(Clone, Copy)]
 enum Verdict {
     Equal,
+    /// The groups equal the query over the events that were not quarantined.
+    EqualExceptQuarantined,
     /// The groups that could be compared are equal.
     EqualInPart,
     Differs,
@@ -69,6 +71,7 @@ impl Verdict {
     fn text(self) -> &'static str {
         match self {
             Verdict::Equal => "equal",
+            Verdict::EqualExceptQuarantined => "equal except quarantined",
             Verdict::EqualInPart => "equal in part",
             Verdict::Differs => "differs",
             Verdict::NotComparable => "not comparable",
@@ -107,6 +110,7 @@ impl EngineInner {
         let parts = self.host.audit_view(&view).await?;
         let ends = parts.iter().map(|part| (part.partition, part.next)).collect();
         let as_of = Frontier(ends);
+        let quarantined = parts.iter().map(|part| part.quarantined.len() as u64).sum();
         let freshness = Freshness::AsOf(vec![(maintained.stream.id, as_of.clone())]);
         let pins = self.host.pin(&maintained.stream, &freshness).await?;
         let mut findings = Vec::new();
@@ -117,6 +121,7 @@ impl EngineInner {
         }
         let mut answer = QueryResult::of(table(&findings)?, "AUDIT VIEW");
         answer.as_of = vec![(maintained.stream.definition.name.clone(), as_of)];
+        answer.notices.extend(quarantine_notice(name, quarantined));
         Ok(answer)
     }
 
@@ -144,7 +149,8 @@ impl EngineInner {
         let compared = compare(definition, &state, &recomputed, events)?;
         let verdict = match &missing {
             _ if !compared.differing.is_empty() || damage.is_some() => Verdict::Differs,
-            None => Verdict::Equal,
+            None if part.quarantined.is_empty() => Verdict::Equal,
+            None => Verdict::EqualExceptQuarantined,
             Some(_) if compared.groups == 0 => Verdict::NotComparable,
             Some(_) => Verdict::EqualInPart,
         };
@@ -156,7 +162,15 @@ impl EngineInner {
                 compared.groups
             )
         });
-        let (digest, detail) = (digest_of(&state)?, damage.or(missing));
+        let omitted = (!part.quarantined.is_empty()).then(|| {
+            format!(
+                "quarantined events were left out: {}; see system.quarantine",
+                part.quarantined.len()
+            )
+        });
+        let detail =
+            damage.or(missing).into_iter().chain(omitted).reduce(|a, b| format!("{a}; {b}"));
+        let digest = digest_of(&state)?;
         Ok(Finding { part, groups, digest, differing: compared.differing, verdict, detail })
     }
 

@@ -11,12 +11,13 @@ use alluvium_views::plan::ViewPlan;
 use arrow::array::{ArrayRef, RecordBatch};
 use datafusion::catalog::TableProvider;
 
+use super::view_history::Succession;
 use super::{EngineInner, Pinned, QueryResult};
 use crate::catalog::Tables;
 use crate::catalog::system::{self, Rows, flag, maybe_text, text, time};
 use crate::error::SqlError;
 use crate::host::{HostError, ViewChange};
-use crate::parser::view::ViewStatement;
+use crate::parser::view::{HistoryLoss, ViewStatement};
 use crate::rights::Rights;
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable};
@@ -89,6 +90,7 @@ impl EngineInner {
             });
             let tables = expand::Tables { stream: &stream, plans: &plans, groups: groups.as_ref() };
             let plan = expand::expand(compiled.plan.logical(), &tables)?;
+            crate::limits::check_plan(&plan)?;
             let name = &view.definition.name;
             if pinned.direct.contains(name) {
                 let table = Arc::new(ViewTable::new(view, plan.clone()));
@@ -117,8 +119,8 @@ impl EngineInner {
         statement: ViewStatement,
     ) -> Result<QueryResult, SqlError> {
         match statement {
-            ViewStatement::Create { definition, if_not_exists, or_replace } => {
-                self.create_view(*definition, if_not_exists, or_replace).await
+            ViewStatement::Create { definition, if_not_exists, or_replace, loss } => {
+                self.create_view(*definition, if_not_exists, or_replace, loss).await
             }
             ViewStatement::Drop { name, materialized, if_exists } => {
                 self.drop_view(&name, materialized, if_exists).await
@@ -136,7 +138,7 @@ impl EngineInner {
                 self.check_owned(&name)?;
                 self.audit(&name).await
             }
-            ViewStatement::Change { name, change } => self.change(&name, change).await,
+            ViewStatement::Change { name, change, loss } => self.change(&name, change, loss).await,
         }
     }
 
@@ -145,6 +147,7 @@ impl EngineInner {
         mut definition: ViewDefinition,
         if_not_exists: bool,
         or_replace: bool,
+        loss: HistoryLoss,
     ) -> Result<QueryResult, SqlError> {
         let (catalog, views) = (self.host.catalog(), self.host.views());
         let tag = if definition.materialized { "CREATE MATERIALIZED VIEW" } else { "CREATE VIEW" };
@@ -168,14 +171,28 @@ impl EngineInner {
         }
         definition.reads = compiled.reads.clone();
         definition.folds = compiled.maintained.as_ref().map(|part| part.stream.id);
+        let mut done = QueryResult::done(tag);
         if let Some(entry) = there {
             let known = self.compiler.compiled(&entry.current, &catalog, &views)?;
             let is_materialized = entry.current.definition.materialized;
             check_replaced(&definition, &compiled, &known, is_materialized, &views)?;
+            match self
+                .check_replacement(&entry.current, &known, &definition, &compiled, loss)
+                .await?
+            {
+                Succession::Build { notice } => done.notices.extend(notice),
+                Succession::Keep => {
+                    // A build in progress would replace the definition that was just asked for.
+                    if entry.next.is_some() {
+                        self.host.change_view(&name, ViewChange::Cancel).await?;
+                    }
+                    return Ok(done);
+                }
+            }
         }
         let owner = self.caller.owner();
         self.host.create_view(definition, if_not_exists, or_replace, owner).await?;
-        Ok(QueryResult::done(tag))
+        Ok(done)
     }
 
     async fn drop_view(
@@ -209,7 +226,12 @@ impl EngineInner {
         Ok(QueryResult::done(tag))
     }
 
-    async fn change(&self, name: &str, change: ViewChange) -> Result<QueryResult, SqlError> {
+    async fn change(
+        &self,
+        name: &str,
+        change: ViewChange,
+        loss: HistoryLoss,
+    ) -> Result<QueryResult, SqlError> {
         self.check_owned(name)?;
         let views = self.host.views();
         let Some(entry) = views.get(name) else {
@@ -220,12 +242,16 @@ impl EngineInner {
                 "\"{name}\" has no state of its own: it is computed at read time"
             )));
         }
+        let (tag, notice) = match change {
+            ViewChange::Rebuild => {
+                let known = self.compiled_view(name)?;
+                ("REBUILD VIEW", self.check_rebuild(&entry.current, &known, loss).await?)
+            }
+            ViewChange::Resume => ("RESUME VIEW", None),
+            ViewChange::Cancel => ("CANCEL VIEW", None),
+        };
         self.host.change_view(name, change).await?;
-        Ok(QueryResult::done(match change {
-            ViewChange::Rebuild => "REBUILD VIEW",
-            ViewChange::Resume => "RESUME VIEW",
-            ViewChange::Cancel => "CANCEL VIEW",
-        }))
+        Ok(QueryResult { notices: Vec::from_iter(notice), ..QueryResult::done(tag) })
     }
 
     /// Looks up a view by name and compiles it.

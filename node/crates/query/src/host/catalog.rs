@@ -1,5 +1,7 @@
 //! The part of the host interface that reads and changes the catalog.
 
+use alluvium_core::ids::StreamId;
+use alluvium_core::meta::DroppedStream;
 use alluvium_core::stream::{StreamCatalog, StreamDefinition};
 use alluvium_core::view::{ViewCatalog, ViewDefinition};
 use async_trait::async_trait;
@@ -26,8 +28,21 @@ pub trait CatalogHost: Send + Sync {
         owner: Option<String>,
     ) -> Result<(), HostError>;
 
-    /// Drops a stream and its events. With `if_exists`, a missing stream is not an error.
-    async fn drop_stream(&self, name: &str, if_exists: bool) -> Result<(), HostError>;
+    /// Drops a stream. Its events are kept for a time unless `purge` is set. With `if_exists`, a
+    /// missing stream is not an error.
+    async fn drop_stream(&self, name: &str, if_exists: bool, purge: bool) -> Result<(), HostError>;
+
+    /// Returns the dropped streams that can still be brought back.
+    fn dropped_streams(&self) -> Vec<DroppedStream>;
+
+    /// Brings a dropped stream back under `name`, which must be free.
+    async fn undrop_stream(&self, id: StreamId, name: &str) -> Result<(), HostError>;
+
+    /// Deletes the events of a dropped stream. A stream that is already purged is not an error.
+    async fn purge_stream(&self, id: StreamId) -> Result<(), HostError>;
+
+    /// Drops a producer with its positions. With `if_exists`, a missing producer is not an error.
+    async fn drop_producer(&self, name: &str, if_exists: bool) -> Result<(), HostError>;
 
     /// Returns the current view catalog.
     fn views(&self) -> ViewCatalog {

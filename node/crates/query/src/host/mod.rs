@@ -6,7 +6,7 @@
 mod catalog;
 mod remote;
 pub mod roles;
-mod streams;
+pub mod streams;
 mod system;
 mod views;
 
@@ -26,7 +26,9 @@ pub use self::system::{
     MoveRow, NodeRow, PartitionRow, ProducerRow, QuarantineRow, QueryRow, SegmentRow, SystemHost,
     ViewRow,
 };
-pub use self::views::{ViewChange, ViewHost, ViewPartition, ViewRead};
+pub use self::views::{
+    ViewChange, ViewHistory, ViewHost, ViewPartition, ViewRead, quarantine_notice,
+};
 
 /// All services that the engine needs from its node. It is implemented for every type that
 /// implements the supertraits.

@@ -57,6 +57,12 @@ pub trait StreamHost: Send + Sync {
     /// Appends rows in the stream's log schema (see `alluvium_formats::columns`). Returns once they
     /// are durable and applied.
     async fn append(&self, stream: &Stream, rows: RecordBatch) -> Result<Frontier, HostError>;
+
+    /// Returns a warning for the client that appends these rows, if they deserve one.
+    fn append_notice(&self, stream: &Stream, rows: &RecordBatch) -> Option<String> {
+        let _ = (stream, rows);
+        None
+    }
 }
 
 /// A snapshot of one partition. It covers the events in `[start, end)`, which are stored in the
@@ -93,8 +99,29 @@ pub struct SegmentPin {
     pub end: Offset,
     /// Exact statistics for each column of the file, computed when it was written.
     pub columns: Arc<Vec<ColumnStatistics>>,
-    /// Keeps the file from being unlinked.
-    pub guard: Arc<dyn std::any::Any + Send + Sync>,
+    /// Opens the file, and keeps it from being unlinked.
+    pub guard: Arc<dyn SegmentSource>,
+}
+
+/// Reads a range of an open segment. It returns the bytes that were written or the reason why it
+/// cannot, never other bytes. Blocks.
+pub type ReadRange =
+    Box<dyn Fn(std::ops::Range<u64>) -> Result<bytes::Bytes, String> + Send + Sync>;
+
+/// The storage behind a [`SegmentPin`].
+pub trait SegmentSource: std::fmt::Debug + Send + Sync {
+    /// Opens the segment at `path`, or returns the reason why it cannot. Blocks.
+    fn open(&self, path: &std::path::Path) -> Result<ReadRange, String>;
+}
+
+/// A plain file without checksums.
+impl SegmentSource for () {
+    fn open(&self, path: &std::path::Path) -> Result<ReadRange, String> {
+        let bytes = bytes::Bytes::from(
+            std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?,
+        );
+        Ok(Box::new(move |range| Ok(bytes.slice(range.start as usize..range.end as usize))))
+    }
 }
 
 /// Exact statistics of one column in one segment. `min` and `max` are one-row arrays of the

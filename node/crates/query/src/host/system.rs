@@ -86,6 +86,8 @@ pub struct PartitionRow {
     pub segment_count: u64,
     /// Total size of the segments.
     pub segment_bytes: u64,
+    /// The ids of the nodes whose replica is damaged.
+    pub damaged: Vec<u64>,
 }
 
 /// A row of `system.nodes`.

@@ -1,5 +1,7 @@
 //! The part of the host interface that reads and manages the state of materialized views.
 
+use std::sync::Arc;
+
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
@@ -10,7 +12,10 @@ use async_trait::async_trait;
 
 use super::{Freshness, HostError};
 
-/// Access to the state of materialized views. The default methods fail.
+/// The attempts to find separately read views at one frontier.
+const AGREEMENT_TRIES_MAX: usize = 50;
+
+/// Access to the state of materialized views. A host without views needs to implement nothing.
 #[async_trait]
 pub trait ViewHost: Send + Sync {
     /// Rebuilds or resumes a materialized view, or cancels its build.
@@ -29,6 +34,36 @@ pub trait ViewHost: Send + Sync {
     ) -> Result<ViewRead, HostError> {
         let _ = (view, freshness, selection);
         Err(without_views())
+    }
+
+    /// Reads views of one stream at a single frontier, and returns one result for each, in order.
+    ///
+    /// By default, the views are read one by one until their frontiers agree.
+    async fn read_views(
+        &self,
+        views: &[(Arc<View>, Selection)],
+        freshness: &Freshness,
+    ) -> Result<Vec<ViewRead>, HostError> {
+        for _ in 0..AGREEMENT_TRIES_MAX {
+            let mut reads = Vec::with_capacity(views.len());
+            for (view, selection) in views {
+                reads.push(self.read_view(view, freshness, selection).await?);
+            }
+            if reads.windows(2).all(|pair| pair[0].frontier == pair[1].frontier) {
+                return Ok(reads);
+            }
+        }
+        let reason = "the views kept advancing and were never at one frontier; try again".into();
+        Err(HostError::Unavailable { reason })
+    }
+
+    /// Returns how far back the state of a view reaches.
+    ///
+    /// By default, an audit supplies the offsets, and no state is carried over.
+    async fn view_history(&self, view: &View) -> Result<ViewHistory, HostError> {
+        let parts = self.audit_view(view).await?;
+        let starts = Frontier(parts.iter().map(|part| (part.partition, part.start)).collect());
+        Ok(ViewHistory { starts, carries_over: false })
     }
 
     /// Returns the unmerged state of a view in each partition, for comparison with the log.
@@ -60,6 +95,28 @@ pub struct ViewRead {
     pub batches: Vec<RecordBatch>,
     /// The frontier up to which the groups include the stream's events.
     pub frontier: Frontier,
+    /// The number of events before the frontier that the view has quarantined.
+    pub quarantined: u64,
+}
+
+/// Returns the notice for a read of a view that has quarantined `count` events, if there are any.
+#[must_use]
+pub fn quarantine_notice(view: &str, count: u64) -> Option<String> {
+    let events = match count {
+        0 => return None,
+        1 => "event",
+        2.. => "events",
+    };
+    Some(format!("view \"{view}\" omits {count} quarantined {events}; see system.quarantine"))
+}
+
+/// How far back the state of a view reaches.
+#[derive(Clone, Debug)]
+pub struct ViewHistory {
+    /// The offset at which the fold started in each partition. An omitted partition counts as 0.
+    pub starts: Frontier,
+    /// True if a replacement that maintains the same state inherits it.
+    pub carries_over: bool,
 }
 
 /// A snapshot of a view's state in one partition.

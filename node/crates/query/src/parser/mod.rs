@@ -22,12 +22,18 @@ use alluvium_formats::sql::dialect::Sql;
 use alluvium_formats::sql::script::tokenize;
 use datafusion::sql::parser::{DFParserBuilder, Statement as Parsed};
 use datafusion::sql::sqlparser::ast;
+use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use self::access::AccessStatement;
 use self::parameters::Placeholders;
+use self::stream::StreamStatement;
 use self::view::ViewStatement;
 use crate::error::SqlError;
+pub(crate) use crate::limits::tokens::is_separator;
+use crate::limits::tokens::{check_chains, check_parameters};
+use crate::limits::{parsing, syntax};
 
 /// A supported statement.
 #[derive(Debug)]
@@ -38,8 +44,8 @@ pub(crate) enum Statement {
     Insert { insert: Box<ast::Insert>, names_hidden: bool },
     /// `CREATE STREAM`
     CreateStream { definition: StreamDefinition, if_not_exists: bool },
-    /// `DROP STREAM`
-    DropStream { name: String, if_exists: bool },
+    /// A statement that drops or brings back a stream, or drops a producer.
+    Stream(StreamStatement),
     /// `SHOW STREAMS`
     ShowStreams,
     /// `DESCRIBE x` or `SHOW COLUMNS FROM x`, with the parts of the name.
@@ -65,10 +71,6 @@ pub(crate) struct Read {
 /// Maximum nesting depth of parentheses, subqueries and operators. It is enough for hand-written
 /// and generated queries, and small enough for a thread's stack.
 const NESTING_MAX: usize = 50;
-
-/// Maximum number of operators in one expression, or of inputs in one UNION or JOIN. A chain parses
-/// into a tree as deep as it is long, and trees are traversed recursively.
-const CHAIN_MAX: usize = 1_000;
 
 /// Parses exactly one statement.
 pub(crate) fn parse(sql: &str, parameters: Placeholders<'_>) -> Result<Statement, SqlError> {
@@ -103,6 +105,9 @@ pub(crate) fn parse(sql: &str, parameters: Placeholders<'_>) -> Result<Statement
         return Ok(Statement::Access(access::parse(sql, &words, tokens)?));
     }
     let has_parameters = 0 < parameters::count(&tokens)?;
+    if let Placeholders::Values(values) = parameters {
+        check_parameters(&tokens, values)?;
+    }
     let tokens = parameters.put_into(spell_table(&words, tokens))?;
     let mut statement = parse_words(&words, tokens)?;
     if let Statement::Read(Read { statement: Parsed::Statement(read), .. }) = &mut statement
@@ -127,6 +132,8 @@ fn parse_words(words: &[&str], tokens: Vec<TokenWithSpan>) -> Result<Statement, 
     match words {
         ["CREATE", "STREAM", ..] => stream::parse_create(tokens),
         ["DROP", "STREAM", ..] => stream::parse_drop(tokens),
+        ["UNDROP", "STREAM", ..] => stream::parse_undrop(tokens),
+        ["DROP", "PRODUCER", ..] => stream::parse_drop_producer(tokens),
         ["SHOW", "STREAMS" | "TABLES"] => Ok(Statement::ShowStreams),
         ["DESCRIBE" | "DESC", ..] => stream::parse_describe(tokens, 1),
         ["SHOW", "COLUMNS", "FROM" | "IN", ..] => stream::parse_describe(tokens, 3),
@@ -149,10 +156,6 @@ pub(crate) fn tokens(sql: &str) -> Result<Vec<Token>, SqlError> {
     Ok(tokens.filter(|token| !is_separator(token)).collect())
 }
 
-pub(crate) fn is_separator(token: &Token) -> bool {
-    matches!(token, Token::Whitespace(_) | Token::SemiColon | Token::EOF)
-}
-
 /// Splits tokens at semicolons, skipping empty statements.
 fn split_tokens(tokens: &[TokenWithSpan]) -> impl Iterator<Item = &[TokenWithSpan]> {
     tokens
@@ -160,44 +163,18 @@ fn split_tokens(tokens: &[TokenWithSpan]) -> impl Iterator<Item = &[TokenWithSpa
         .filter(|run| run.iter().any(|token| !is_separator(&token.token)))
 }
 
-/// Applies [`check_chains`] to a standalone expression.
+/// Applies the planning limits to a standalone expression.
 pub(crate) fn check_expression(sql: &str) -> Result<(), SqlError> {
-    check_chains(&tokenize(sql)?)
-}
-
-/// Rejects operator chains that are long enough to overflow the stack. Operators are counted
-/// between commas, separately for each level of parentheses.
-fn check_chains(tokens: &[TokenWithSpan]) -> Result<(), SqlError> {
-    let mut counts = vec![0_usize];
-    for token in tokens {
-        match &token.token {
-            Token::LParen | Token::LBracket => counts.push(0),
-            Token::RParen | Token::RBracket if 1 < counts.len() => {
-                counts.pop();
-            }
-            Token::Comma | Token::SemiColon => *last(&mut counts) = 0,
-            Token::Word(word) if word.quote_style.is_none() && !is_chaining(&word.value) => {}
-            Token::Number(..) | Token::SingleQuotedString(_) | Token::Period => {}
-            token if is_separator(token) => {}
-            _ => *last(&mut counts) += 1,
-        }
-        if CHAIN_MAX < *last(&mut counts) {
-            return Err(SqlError::invalid(format!(
-                "an expression has more than {CHAIN_MAX} operators; write IN (…) for many values, \
-                 or split the statement"
-            )));
-        }
-    }
-    Ok(())
-}
-
-fn last(counts: &mut [usize]) -> &mut usize {
-    counts.last_mut().expect("the outermost count is never popped")
-}
-
-fn is_chaining(word: &str) -> bool {
-    const WORDS: [&str; 8] = ["AND", "OR", "NOT", "UNION", "EXCEPT", "INTERSECT", "JOIN", "WHEN"];
-    WORDS.iter().any(|chaining| chaining.eq_ignore_ascii_case(word))
+    let tokens = tokenize(sql)?;
+    check_chains(&tokens)?;
+    // DataFusion parses a standalone expression in the generic dialect.
+    let expression = parsing::metered(GenericDialect, tokens.len(), |dialect| {
+        Ok(Parser::new(dialect)
+            .with_recursion_limit(NESTING_MAX)
+            .try_with_sql(sql)?
+            .parse_expr()?)
+    })?;
+    syntax::check(&expression)
 }
 
 /// Returns the first few words in upper case, up to the first token that is not an unquoted word.
@@ -222,15 +199,19 @@ fn names_hidden(tokens: &[TokenWithSpan]) -> bool {
 }
 
 fn parse_tokens(tokens: Vec<TokenWithSpan>) -> Result<Parsed, SqlError> {
-    let mut parser = DFParserBuilder::new(tokens)
-        .with_dialect(&Sql)
-        .with_recursion_limit(NESTING_MAX)
-        .build()?;
-    let mut statements = parser.parse_statements()?;
-    match (statements.pop_front(), statements.pop_front()) {
-        (Some(statement), None) => Ok(statement),
-        _ => Err(SqlError::syntax("one statement was expected")),
+    let mut statements = parsing::metered(Sql, tokens.len(), |dialect| {
+        let parser = DFParserBuilder::new(tokens).with_dialect(dialect);
+        Ok(parser.with_recursion_limit(NESTING_MAX).build()?.parse_statements()?)
+    })?;
+    let (Some(statement), None) = (statements.pop_front(), statements.pop_front()) else {
+        return Err(SqlError::syntax("one statement was expected"));
+    };
+    let planned =
+        if let Parsed::Explain(explain) = &statement { &*explain.statement } else { &statement };
+    if let Parsed::Statement(planned) = planned {
+        syntax::check(planned)?;
     }
+    Ok(statement)
 }
 
 fn parse_read(tokens: Vec<TokenWithSpan>, tag: &'static str) -> Result<Statement, SqlError> {
@@ -298,11 +279,10 @@ fn parse_kill(tokens: &[TokenWithSpan]) -> Result<Statement, SqlError> {
 }
 
 const STATEMENTS: &str = "statements are SELECT, WITH, VALUES, EXPLAIN, INSERT, CREATE STREAM, DROP \
-                          STREAM, CREATE [MATERIALIZED] VIEW, DROP [MATERIALIZED] VIEW, SHOW \
-                          STREAMS, SHOW VIEWS, SHOW COLUMNS, DESCRIBE, EXPLAIN VIEW, AUDIT VIEW, \
-                          REBUILD VIEW, RESUME VIEW, CANCEL VIEW, KILL QUERY, CREATE, ALTER and DROP \
-                          USER, ROLE and POLICY, GRANT, REVOKE, SHOW USERS, SHOW ROLES and SHOW \
-                          GRANTS";
+    STREAM, UNDROP STREAM, DROP PRODUCER, CREATE [MATERIALIZED] VIEW, DROP [MATERIALIZED] VIEW, \
+    SHOW STREAMS, SHOW VIEWS, SHOW COLUMNS, DESCRIBE, EXPLAIN VIEW, AUDIT VIEW, REBUILD VIEW, \
+    RESUME VIEW, CANCEL VIEW, KILL QUERY, CREATE, ALTER and DROP USER, ROLE and POLICY, GRANT, \
+    REVOKE, SHOW USERS, SHOW ROLES and SHOW GRANTS";
 
 /// Returns the error for an unsupported statement, based on its leading words.
 fn refusal(words: &[&str]) -> SqlError {
@@ -315,6 +295,7 @@ fn refusal(words: &[&str]) -> SqlError {
         ["DROP", what, ..] => {
             format!("DROP {what} is not supported; use DROP STREAM or DROP [MATERIALIZED] VIEW")
         }
+        ["UNDROP", ..] => "only streams can be brought back: UNDROP STREAM name [AS name]".into(),
         ["ALTER", ..] => {
             "streams cannot be altered: create another and INSERT … SELECT into it".into()
         }

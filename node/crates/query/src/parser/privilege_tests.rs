@@ -9,6 +9,7 @@ use super::parameters::Placeholders;
 use super::view::ViewStatement;
 use crate::host::ViewChange;
 use crate::parser;
+use crate::parser::stream::StreamStatement;
 
 /// Defines the list of statement kinds and a function that classifies a statement. A new kind does
 /// not compile until it is named here, and the test fails until the table has a row for it.
@@ -28,7 +29,9 @@ kinds! {
     Statement::Read(_) => "read",
     Statement::Insert { .. } => "INSERT",
     Statement::CreateStream { .. } => "CREATE STREAM",
-    Statement::DropStream { .. } => "DROP STREAM",
+    Statement::Stream(StreamStatement::Drop { .. }) => "DROP STREAM",
+    Statement::Stream(StreamStatement::Undrop { .. }) => "UNDROP STREAM",
+    Statement::Stream(StreamStatement::DropProducer { .. }) => "DROP PRODUCER",
     Statement::ShowStreams => "SHOW STREAMS",
     Statement::Describe { .. } => "DESCRIBE",
     Statement::KillQuery { .. } => "KILL QUERY",

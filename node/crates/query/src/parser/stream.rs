@@ -1,4 +1,4 @@
-//! The parser for `CREATE STREAM`, `DROP STREAM` and `DESCRIBE`.
+//! The parser for statements about streams and their producers, and for `DESCRIBE`.
 //!
 //! ```text
 //! CREATE STREAM [IF NOT EXISTS] name (column TYPE [NOT NULL], …)
@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use alluvium_core::meta::{Locality, check_locality, check_name};
+use alluvium_core::meta::{Locality, check_locality, check_name, check_producer_name};
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::{PARTITIONS_MAX, StreamDefinition, Survive};
 use alluvium_formats::sql::ddl::UNITS;
@@ -31,6 +31,17 @@ const REPLICAS_DEFAULT: u32 = 3;
 
 const OPTIONS: [&str; 6] =
     ["event_time", "partitions", "retention", "replicas", "survive", "locality"];
+
+/// A statement that drops or brings back a stream, or drops a producer.
+#[derive(Debug)]
+pub(crate) enum StreamStatement {
+    /// `DROP STREAM [IF EXISTS] name [PURGE]`
+    Drop { name: String, if_exists: bool, purge: bool },
+    /// `UNDROP STREAM name [AS new_name]`. Without `AS`, both names are equal.
+    Undrop { name: String, new_name: String },
+    /// `DROP PRODUCER [IF EXISTS] name`
+    DropProducer { name: String, if_exists: bool },
+}
 
 impl From<ParserError> for SqlError {
     fn from(error: ParserError) -> SqlError {
@@ -57,9 +68,7 @@ impl LowercaseFirst for str {
 
 /// Parses `CREATE STREAM …`. The tokens must not include whitespace.
 pub(crate) fn parse_create(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
-    let mut parser = Parser::new(&Sql).with_tokens_with_locations(tokens);
-    parser.next_token(); // CREATE
-    parser.next_token(); // STREAM
+    let mut parser = after_two_words(tokens);
     let if_not_exists = words(&mut parser, &["IF", "NOT", "EXISTS"]);
     let name = stream_name(&mut parser)?;
     let columns = columns(&mut parser)?;
@@ -106,15 +115,47 @@ pub(crate) fn parse_create(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlE
     Ok(Statement::CreateStream { definition, if_not_exists })
 }
 
-/// Parses `DROP STREAM [IF EXISTS] name`.
+/// Parses `DROP STREAM [IF EXISTS] name [PURGE]`.
 pub(crate) fn parse_drop(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
-    let mut parser = Parser::new(&Sql).with_tokens_with_locations(tokens);
-    parser.next_token(); // DROP
-    parser.next_token(); // STREAM
+    let mut parser = after_two_words(tokens);
     let if_exists = words(&mut parser, &["IF", "EXISTS"]);
     let name = stream_name(&mut parser)?;
+    let purge = words(&mut parser, &["PURGE"]);
     end(&mut parser, "the end of the statement")?;
-    Ok(Statement::DropStream { name, if_exists })
+    Ok(Statement::Stream(StreamStatement::Drop { name, if_exists, purge }))
+}
+
+/// Parses `UNDROP STREAM name [AS new_name]`.
+pub(crate) fn parse_undrop(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
+    let mut parser = after_two_words(tokens);
+    let name = stream_name(&mut parser)?;
+    let new_name =
+        if words(&mut parser, &["AS"]) { stream_name(&mut parser)? } else { name.clone() };
+    end(&mut parser, "the end of the statement")?;
+    Ok(Statement::Stream(StreamStatement::Undrop { name, new_name }))
+}
+
+/// Parses `DROP PRODUCER [IF EXISTS] name`. The name is an identifier or a string.
+pub(crate) fn parse_drop_producer(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
+    let mut parser = after_two_words(tokens);
+    let if_exists = words(&mut parser, &["IF", "EXISTS"]);
+    let name = if let Token::SingleQuotedString(name) = parser.peek_token().token {
+        parser.next_token();
+        name
+    } else {
+        identifier(&mut parser)?
+    };
+    end(&mut parser, "the end of the statement (put a name with punctuation in quotes)")?;
+    check_producer_name(&name).map_err(|error| SqlError::invalid(error.to_string()))?;
+    Ok(Statement::Stream(StreamStatement::DropProducer { name, if_exists }))
+}
+
+/// Returns a parser that has consumed the two words that name the statement.
+fn after_two_words(tokens: Vec<TokenWithSpan>) -> Parser<'static> {
+    let mut parser = Parser::new(&Sql).with_tokens_with_locations(tokens);
+    parser.next_token();
+    parser.next_token();
+    parser
 }
 
 /// Parses the name after `DESCRIBE` or `SHOW COLUMNS FROM`, which take up the first `skip` tokens.

@@ -3,12 +3,13 @@
 //! ```text
 //! CREATE [OR REPLACE] MATERIALIZED VIEW [IF NOT EXISTS] name
 //!     [WITH (retention = '90 days', lateness = '1 minute', emit_final_after = '5 minutes',
-//!            on_error = 'quarantine' | 'park')]
+//!            on_error = 'quarantine' | 'park', accept_history_loss = true)]
 //!     AS SELECT … [EMIT FINAL AFTER '5 minutes']
 //! CREATE [OR REPLACE] VIEW [IF NOT EXISTS] name AS SELECT …
 //! DROP [MATERIALIZED] VIEW [IF EXISTS] name
 //! SHOW VIEWS
-//! EXPLAIN | AUDIT | REBUILD | RESUME | CANCEL VIEW name
+//! EXPLAIN | AUDIT | RESUME | CANCEL VIEW name
+//! REBUILD VIEW name [WITH (accept_history_loss = true)]
 //! ```
 
 use std::time::Duration;
@@ -24,7 +25,17 @@ use super::stream::{end, pairs, parse_length, set_once, stream_name, words};
 use crate::error::SqlError;
 use crate::host::ViewChange;
 
-const OPTIONS: [&str; 4] = ["retention", "lateness", "emit_final_after", "on_error"];
+/// An option of the statement rather than of the view, so it is not stored.
+const ACCEPT_LOSS: &str = "accept_history_loss";
+
+const OPTIONS: [&str; 5] = ["retention", "lateness", "emit_final_after", "on_error", ACCEPT_LOSS];
+
+/// The response to a new generation that would lack events which retention has deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HistoryLoss {
+    Refused,
+    Accepted,
+}
 
 /// A statement about views.
 #[derive(Debug)]
@@ -34,6 +45,7 @@ pub(crate) enum ViewStatement {
         definition: Box<ViewDefinition>,
         if_not_exists: bool,
         or_replace: bool,
+        loss: HistoryLoss,
     },
     Drop {
         name: String,
@@ -50,6 +62,7 @@ pub(crate) enum ViewStatement {
     Change {
         name: String,
         change: ViewChange,
+        loss: HistoryLoss,
     },
 }
 
@@ -95,8 +108,19 @@ pub(crate) fn parse(
     let materialized = view_words(&mut parser)?;
     let if_exists = leading.first() == Some(&"DROP") && words(&mut parser, &["IF", "EXISTS"]);
     let name = stream_name(&mut parser)?;
+    let is_rebuild = leading.first() == Some(&"REBUILD");
+    let mut given = Vec::new();
+    if is_rebuild && words(&mut parser, &["WITH"]) {
+        given = pairs(&mut parser)?;
+    }
+    let loss = take_loss(&mut given)?;
+    if let Some((key, _)) = given.first() {
+        return Err(SqlError::invalid(format!(
+            "\"{key}\" is not an option of REBUILD VIEW; its only option is {ACCEPT_LOSS}"
+        )));
+    }
     end(&mut parser, "the end of the statement")?;
-    let change = |change| ViewStatement::Change { name: name.clone(), change };
+    let change = |change| ViewStatement::Change { name: name.clone(), change, loss };
     Ok(match leading.first().copied() {
         Some("DROP") => ViewStatement::Drop { name, materialized, if_exists },
         Some("EXPLAIN") => ViewStatement::Explain { name },
@@ -137,7 +161,9 @@ fn parse_create(sql: &str, mut tokens: Vec<TokenWithSpan>) -> Result<ViewStateme
     while words(&mut parser, &["WITH"]) {
         set_once(&mut given, pairs(&mut parser)?, "WITH")?;
     }
-    let mut options = options(given.unwrap_or_default())?;
+    let mut given = given.unwrap_or_default();
+    let loss = take_loss(&mut given)?;
+    let mut options = options(given)?;
     if let Some((_, length)) = clause {
         set_once(&mut options.emit_final_after, length, "EMIT FINAL AFTER")?;
     }
@@ -162,7 +188,7 @@ fn parse_create(sql: &str, mut tokens: Vec<TokenWithSpan>) -> Result<ViewStateme
     }
     let definition =
         ViewDefinition { name, query, materialized, reads: Vec::new(), folds: None, options };
-    Ok(ViewStatement::Create { definition: Box::new(definition), if_not_exists, or_replace })
+    Ok(ViewStatement::Create { definition: Box::new(definition), if_not_exists, or_replace, loss })
 }
 
 /// Removes a trailing `EMIT FINAL AFTER '…'` clause and returns its location and duration.
@@ -198,6 +224,21 @@ fn query_text(sql: &str, start: Location, end: Option<Location>) -> String {
     let end = end.map_or(sql.len(), &byte_of);
     let text = sql.get(byte_of(start)..end).unwrap_or_default();
     text.trim().trim_end_matches(';').trim_end().to_string()
+}
+
+/// Removes `accept_history_loss` from the options and returns its value.
+fn take_loss(given: &mut Vec<(String, String)>) -> Result<HistoryLoss, SqlError> {
+    let values = given.extract_if(.., |(key, _)| key == ACCEPT_LOSS);
+    let values: Vec<String> = values.map(|(_, value)| value.to_lowercase()).collect();
+    match values.as_slice() {
+        [] => Ok(HistoryLoss::Refused),
+        [value] if value == "false" => Ok(HistoryLoss::Refused),
+        [value] if value == "true" => Ok(HistoryLoss::Accepted),
+        [value] => {
+            Err(SqlError::invalid(format!("{ACCEPT_LOSS} must be true or false, not '{value}'")))
+        }
+        [_, _, ..] => Err(SqlError::invalid(format!("option \"{ACCEPT_LOSS}\" is given twice"))),
+    }
 }
 
 fn options(given: Vec<(String, String)>) -> Result<ViewOptions, SqlError> {

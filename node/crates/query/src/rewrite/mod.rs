@@ -2,6 +2,7 @@
 //!
 //! Unlike the rules in `optimizer`, these change results, mostly to match PostgreSQL.
 
+pub(crate) mod conditional_arguments;
 pub(crate) mod duplicate_aggregates;
 pub(crate) mod duplicate_columns;
 pub(crate) mod hidden_columns;

@@ -8,7 +8,6 @@
 //! immutable and its path is never reused.
 
 use std::collections::HashMap;
-use std::fs::File;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,10 +24,10 @@ use parquet::arrow::arrow_reader::ArrowReaderOptions;
 use parquet::arrow::async_reader::AsyncFileReader;
 use parquet::errors::{ParquetError, Result as ParquetResult};
 use parquet::file::metadata::{PageIndexPolicy, ParquetMetaData, ParquetMetaDataReader};
-use rustix::buffer::spare_capacity;
-use rustix::io::{Errno, pread};
 
+use crate::error::SqlError;
 use crate::host::SegmentPin;
+use crate::host::streams::ReadRange;
 
 /// Returns the URL of the only object store, which is empty.
 pub(crate) fn store_url() -> ObjectStoreUrl {
@@ -66,8 +65,9 @@ impl Footers {
         Footers { bytes_max, cache: Mutex::default() }
     }
 
-    /// Returns the footer of the segment at `path`, parsing it from `file` on a cache miss.
-    fn get(&self, path: &Path, file: &File) -> ParquetResult<Arc<ParquetMetaData>> {
+    /// Returns the footer of a segment, parsing it on a cache miss.
+    async fn get(&self, reader: &mut SegmentReader) -> ParquetResult<Arc<ParquetMetaData>> {
+        let (path, file_bytes) = (&reader.segment.path.clone(), reader.segment.file_bytes);
         if let Some(metadata) = self.lookup(path) {
             return Ok(metadata);
         }
@@ -75,7 +75,8 @@ impl Footers {
         // other.
         let metadata = ParquetMetaDataReader::new()
             .with_page_index_policy(PageIndexPolicy::Optional)
-            .parse_and_finish(file)?;
+            .load_and_finish(reader, file_bytes)
+            .await?;
         let metadata = Arc::new(metadata);
         self.keep(path, &metadata);
         Ok(metadata)
@@ -135,12 +136,8 @@ impl ParquetFileReaderFactory for SegmentReaders {
             )));
         };
         let segment = pinned.0.clone();
-        let opened = File::open(&segment.path).map_err(|error| {
-            DataFusionError::IoError(std::io::Error::new(
-                error.kind(),
-                format!("open segment {}: {error}", segment.path.display()),
-            ))
-        })?;
+        let opened =
+            segment.guard.open(&segment.path).map_err(|reason| SqlError::Unavailable { reason })?;
         let location = file.object_meta.location.as_ref();
         Ok(Box::new(SegmentReader {
             metrics: ParquetFileMetrics::new(partition_index, location, metrics),
@@ -157,46 +154,15 @@ struct SegmentReader {
     metrics: ParquetFileMetrics,
     footers: Arc<Footers>,
     segment: SegmentPin,
-    file: File,
+    file: ReadRange,
 }
 
 impl SegmentReader {
     fn read(&self, range: Range<u64>) -> ParquetResult<Bytes> {
-        // Page ranges come from the file itself, so validate them before allocating a buffer.
-        let end = range.end.min(self.segment.file_bytes);
-        let length = end.checked_sub(range.start).filter(|_| end == range.end);
-        let length = length.and_then(|length| usize::try_from(length).ok()).ok_or_else(|| {
-            let path = self.segment.path.display();
-            ParquetError::General(format!("{path} has no bytes {}..{}", range.start, range.end))
-        })?;
-        let buffer = read_exact_at(&self.file, range.start, length).map_err(|error| {
-            ParquetError::General(format!(
-                "bytes {}..{} of {}: {error}",
-                range.start,
-                range.end,
-                self.segment.path.display()
-            ))
-        })?;
-        self.metrics.bytes_scanned.add(length);
-        Ok(Bytes::from(buffer))
+        let bytes = (self.file)(range).map_err(ParquetError::General)?;
+        self.metrics.bytes_scanned.add(bytes.len());
+        Ok(bytes)
     }
-}
-
-/// Reads into an uninitialized buffer. Zeroing it first costs up to a tenth of a short scan.
-fn read_exact_at(file: &File, offset: u64, length: usize) -> std::io::Result<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(length);
-    while bytes.len() < length {
-        let at = offset + bytes.len() as u64;
-        // The capacity may exceed `length`, so this can read extra bytes, which are truncated
-        // below.
-        match pread(file, spare_capacity(&mut bytes), at) {
-            Ok(0) => return Err(std::io::ErrorKind::UnexpectedEof.into()),
-            Ok(_) | Err(Errno::INTR) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    bytes.truncate(length);
-    Ok(bytes)
 }
 
 impl AsyncFileReader for SegmentReader {
@@ -217,41 +183,6 @@ impl AsyncFileReader for SegmentReader {
         &'a mut self,
         _options: Option<&'a ArrowReaderOptions>,
     ) -> BoxFuture<'a, ParquetResult<Arc<ParquetMetaData>>> {
-        let result = self.footers.get(&self.segment.path, &self.file).map_err(|error| {
-            ParquetError::General(format!("footer of {}: {error}", self.segment.path.display()))
-        });
-        async move { result }.boxed()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::Write;
-
-    use alluvium_core::ids::Offset;
-
-    use super::*;
-
-    #[test]
-    fn ranges_beyond_the_file_are_rejected() {
-        let mut file = tempfile::tempfile().unwrap();
-        file.write_all(b"0123456789").unwrap();
-        let segment = SegmentPin {
-            path: "file".into(),
-            file_bytes: 10,
-            first: Offset(0),
-            end: Offset(1),
-            columns: Arc::default(),
-            guard: Arc::new(()),
-        };
-        let metrics = ParquetFileMetrics::new(0, "file", &ExecutionPlanMetricsSet::new());
-        let footers = Arc::new(Footers::new(0));
-        let reader = SegmentReader { metrics, footers, segment, file };
-        assert_eq!(&reader.read(2..5).unwrap()[..], b"234");
-        assert_eq!(reader.read(10..10).unwrap().len(), 0);
-        for range in [9..11, 3..u64::MAX, 11..11] {
-            let error = reader.read(range).unwrap_err();
-            assert!(error.to_string().contains("file has no bytes"), "{error}");
-        }
+        async move { Arc::clone(&self.footers).get(self).await }.boxed()
     }
 }

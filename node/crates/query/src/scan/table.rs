@@ -2,11 +2,12 @@
 //! remote scans.
 //!
 //! Each stream is pinned once per statement, before planning, so all references to it read the same
-//! events. This module neither blocks nor reads files.
+//! events. If the statement also reads views of the stream, the snapshot is replaced by one at
+//! their frontier before the first scan. This module neither blocks nor reads files.
 //!
 //! Invariant: a plan from this module yields each event of the snapshot exactly once.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::schema::HIDDEN_COLUMNS;
@@ -51,8 +52,16 @@ pub(crate) struct StreamTable {
     shown: SchemaRef,
     /// The full scan schema, including hidden columns.
     scan: SchemaRef,
-    snapshot: ReadSnapshot,
+    pinned: Events,
+    /// Replaces `pinned` once it is set.
+    repinned: OnceLock<Events>,
     footers: Arc<Footers>,
+}
+
+/// The events of a table and their placement on nodes.
+#[derive(Debug)]
+struct Events {
+    snapshot: ReadSnapshot,
     layout: Option<Arc<StreamLayout>>,
 }
 
@@ -75,18 +84,34 @@ impl StreamTable {
             HiddenColumns::Included => Arc::clone(&scan),
             HiddenColumns::Excluded => visible(&scan),
         };
-        StreamTable { name: name.into(), shown, scan, snapshot, footers, layout: None }
+        let pinned = Events { snapshot, layout: None };
+        StreamTable { name: name.into(), shown, scan, pinned, repinned: OnceLock::new(), footers }
     }
 
     /// Sets the stream's layout, which allows joins with it to run on other nodes.
-    pub(crate) fn layout(self, layout: Option<Arc<StreamLayout>>) -> StreamTable {
-        StreamTable { layout, ..self }
+    pub(crate) fn layout(mut self, layout: Option<Arc<StreamLayout>>) -> StreamTable {
+        self.pinned.layout = layout;
+        self
+    }
+
+    /// Returns the name of the stream.
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Replaces the snapshot before the table is scanned. Only the first call has an effect.
+    pub(crate) fn repin(&self, snapshot: ReadSnapshot, layout: Option<Arc<StreamLayout>>) {
+        self.repinned.get_or_init(|| Events { snapshot, layout });
+    }
+
+    fn events(&self) -> &Events {
+        self.repinned.get().unwrap_or(&self.pinned)
     }
 
     /// Drops the parts of the snapshot in which no row can pass the filters.
     fn prune(&self, state: &dyn Session, filters: &[Expr]) -> Result<ReadSnapshot> {
         let Some(filter) = conjunction(filters.iter().cloned()) else {
-            return Ok(self.snapshot.clone());
+            return Ok(self.events().snapshot.clone());
         };
         let schema = DFSchema::try_from(Arc::clone(&self.shown))?;
         let filter = state.create_physical_expr(filter, &schema)?;
@@ -95,7 +120,7 @@ impl StreamTable {
 
     /// Like [`Self::prune`], with a physical predicate over `schema`.
     fn prune_by(&self, filter: Arc<dyn PhysicalExpr>, schema: SchemaRef) -> Result<ReadSnapshot> {
-        let mut snapshot = self.snapshot.clone();
+        let mut snapshot = self.events().snapshot.clone();
         let builder = PruningPredicateBuilder::new().with_file_schema(schema);
         let Ok(predicate) = builder.try_build(filter) else {
             // A predicate that cannot be evaluated on bounds prunes nothing.
@@ -121,7 +146,7 @@ impl StreamTable {
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let snapshot = match passes {
             Some((passes, schema)) => self.prune_by(passes, schema)?,
-            None => self.snapshot.clone(),
+            None => self.events().snapshot.clone(),
         };
         self.scan_snapshot(state, snapshot, projection, None)
     }
@@ -143,8 +168,11 @@ impl StreamTable {
         }
         if !snapshot.remote.is_empty() {
             let schema = Arc::clone(&schema);
-            let by =
-                self.layout.as_ref().map_or(Caller::Unrestricted, |it| it.here.caller().clone());
+            let by = self
+                .events()
+                .layout
+                .as_ref()
+                .map_or(Caller::Unrestricted, |it| it.here.caller().clone());
             inputs.push(Arc::new(RemoteExec::new(&self.name, snapshot.remote, schema, limit, by)));
         }
         if inputs.is_empty() {
@@ -275,7 +303,7 @@ impl TableProvider for StreamTable {
         let projection = projection.unwrap_or(&all);
         let snapshot = self.prune(state, filters)?;
         let scan = self.scan_snapshot(state, snapshot, projection, limit)?;
-        Ok(match self.layout.clone().filter(|_| limit.is_none()) {
+        Ok(match self.events().layout.clone().filter(|_| limit.is_none()) {
             Some(layout) => Arc::new(DistributedScanExec { layout, scan }),
             None => scan,
         })

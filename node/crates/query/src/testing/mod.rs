@@ -17,6 +17,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId};
+use alluvium_core::meta::DroppedStream;
 use alluvium_core::meta::access::Access;
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::time::Time;
@@ -45,6 +46,9 @@ pub use views::{Fold, FoldSettings};
 /// Rows per row group, small enough that test files have several.
 const ROW_GROUP_ROWS: usize = 1_024;
 
+/// The time for which a dropped stream is reported as kept. The host never purges one by itself.
+const UNDROP_WINDOW_MICROS: i64 = 24 * 3_600 * 1_000_000;
+
 /// A [`Host`](crate::host::Host) that keeps its streams and views in memory.
 #[derive(Debug)]
 pub struct MemHost {
@@ -59,6 +63,7 @@ pub struct MemHost {
 #[derive(Debug, Default)]
 struct Streams {
     by_name: BTreeMap<String, MemStream>,
+    dropped: BTreeMap<StreamId, (DroppedStream, MemStream)>,
     stream_id: u64,
     group_id: u64,
     segment_id: u64,
@@ -347,16 +352,51 @@ impl CatalogHost for MemHost {
         }
     }
 
-    async fn drop_stream(&self, name: &str, if_exists: bool) -> Result<(), HostError> {
+    async fn drop_stream(&self, name: &str, if_exists: bool, purge: bool) -> Result<(), HostError> {
         let mut streams = self.lock();
         let dependants = streams.dependants(name);
         if !dependants.is_empty() {
             return Err(HostError::HasDependants { name: name.into(), dependants });
         }
         match streams.by_name.remove(name) {
-            None if !if_exists => Err(HostError::UnknownStream { name: name.into() }),
-            _ => Ok(()),
+            None if !if_exists => return Err(HostError::UnknownStream { name: name.into() }),
+            Some(kept) if !purge => {
+                streams.now += 1;
+                let (dropped_at, purge_at) =
+                    (Time(streams.now), Time(streams.now + UNDROP_WINDOW_MICROS));
+                let dropped =
+                    DroppedStream { stream: Arc::clone(&kept.stream), dropped_at, purge_at };
+                streams.dropped.insert(kept.stream.id, (dropped, kept));
+            }
+            None | Some(_) => {}
         }
+        Ok(())
+    }
+
+    fn dropped_streams(&self) -> Vec<DroppedStream> {
+        self.lock().dropped.values().map(|(dropped, _)| dropped.clone()).collect()
+    }
+
+    async fn undrop_stream(&self, id: StreamId, name: &str) -> Result<(), HostError> {
+        let mut streams = self.lock();
+        if streams.by_name.contains_key(name) {
+            return Err(HostError::StreamExists { name: name.into() });
+        }
+        let (_, mut kept) =
+            streams.dropped.remove(&id).ok_or(HostError::UnknownStream { name: name.into() })?;
+        Arc::make_mut(&mut kept.stream).definition.name = name.into();
+        streams.by_name.insert(name.into(), kept);
+        Ok(())
+    }
+
+    async fn purge_stream(&self, id: StreamId) -> Result<(), HostError> {
+        self.lock().dropped.remove(&id);
+        Ok(())
+    }
+
+    async fn drop_producer(&self, name: &str, if_exists: bool) -> Result<(), HostError> {
+        let reason = format!("producer \"{name}\" does not exist");
+        if if_exists { Ok(()) } else { Err(HostError::Invalid { reason }) }
     }
 }
 
@@ -464,6 +504,7 @@ impl SystemHost for MemHost {
                     tail_bytes: u64::try_from(tail.sum::<usize>()).unwrap_or(u64::MAX),
                     segment_count: u64::try_from(partition.segments.len()).unwrap_or(u64::MAX),
                     segment_bytes: segment_bytes.sum(),
+                    damaged: Vec::new(),
                 });
             }
         }

@@ -1,7 +1,7 @@
 //! Views of [`MemHost`](super::MemHost). They fold in-memory events lazily on each read, using the
 //! node's code for folds, checkpoints and merges.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
@@ -61,33 +61,50 @@ impl Default for FoldSettings {
 
 /// An in-memory store of checkpointed groups.
 #[derive(Debug, Default)]
-struct MemGroups(BTreeMap<Vec<u8>, Vec<u8>>);
+struct MemGroups {
+    groups: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The values of large `DISTINCT` sets.
+    values: BTreeSet<Vec<u8>>,
+}
 
 impl MemGroups {
     fn apply(&mut self, checkpoint: &Checkpoint) {
         for range in &checkpoint.delete_ranges {
-            self.0.retain(|key, _| !range.contains(key));
+            self.groups.retain(|key, _| !range.contains(key));
         }
         for key in &checkpoint.deletes {
-            self.0.remove(key);
+            self.groups.remove(key);
         }
-        self.0.extend(checkpoint.puts.iter().cloned());
+        self.groups.extend(checkpoint.puts.iter().cloned());
+        for range in &checkpoint.delete_value_ranges {
+            self.values.retain(|value| !range.contains(value));
+        }
+        self.values.extend(checkpoint.values.iter().cloned());
     }
 
     fn digest(&self) -> u128 {
-        let hashes = self.0.iter().map(|(key, value)| group_hash(key, value));
+        let hashes = self.groups.iter().map(|(key, value)| group_hash(key, value));
         hashes.fold(0, u128::wrapping_add)
     }
 }
 
 impl StoredGroups for MemGroups {
     fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StoredError> {
-        Ok(keys.iter().map(|key| self.0.get(*key).cloned()).collect())
+        Ok(keys.iter().map(|key| self.groups.get(*key).cloned()).collect())
     }
 
     fn scan(&self, range: &KeyRange, visit: &mut Visit<'_>) -> Result<(), StoredError> {
-        for (key, value) in &self.0 {
+        for (key, value) in &self.groups {
             if range.contains(key) && visit(key, value).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn scan_values(&self, range: &KeyRange, visit: &mut Visit<'_>) -> Result<(), StoredError> {
+        for value in self.values.range(range.start.clone()..) {
+            if !range.contains(value) || visit(value, &[]).is_break() {
                 break;
             }
         }
@@ -259,13 +276,15 @@ impl MemView {
         };
         let merge = Merge::new(Arc::clone(&maintained.definition)).map_err(unavailable)?;
         let mut merge = merge.selecting(selection);
-        let mut frontier = Frontier::default();
+        let (mut frontier, mut quarantined) = (Frontier::default(), 0);
         for (number, folding) in (0..).map(PartitionNumber).zip(foldings) {
             let keys = selection.keys();
             folding.state.read(keys, &folding.stored, &mut merge).map_err(unavailable)?;
-            frontier.0.insert(number, folding.state.progress().next);
+            let progress = folding.state.progress();
+            frontier.0.insert(number, progress.next);
+            quarantined += progress.counts.quarantined;
         }
-        Ok(ViewRead { batches: merge.finish().map_err(unavailable)?, frontier })
+        Ok(ViewRead { batches: merge.finish().map_err(unavailable)?, frontier, quarantined })
     }
 
     fn audit(&mut self) -> Result<Vec<ViewPartition>, HostError> {
@@ -434,7 +453,7 @@ impl Streams {
         let kept = self.views.get_mut(name).expect("the test created it");
         let (_, foldings) = kept.folding.as_mut().expect("it folds a stream");
         foldings[partition].checkpoint().expect("groups in memory can be stored");
-        for value in foldings[partition].stored.0.values_mut() {
+        for value in foldings[partition].stored.groups.values_mut() {
             change(value);
         }
     }

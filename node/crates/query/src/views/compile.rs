@@ -241,6 +241,7 @@ impl Base {
         }
         let reads: Vec<String> = tables.keys().cloned().collect();
         let mut state = self.state.clone();
+        crate::limits::start(&mut state);
         let catalog = Arc::new(Catalog::new(tables, Tables::new(), Tables::new(), Tables::new()));
         state.register_catalog_list(Arc::new(OneCatalog(catalog)));
         // All tables are in memory, so planning never waits.
@@ -248,6 +249,7 @@ impl Base {
             .statement_to_plan(statement)
             .now_or_never()
             .ok_or_else(|| SqlError::internal("planning a view blocked unexpectedly"))??;
+        crate::limits::check_plan(&plan)?;
         let read_only = SQLOptions::new()
             .with_allow_ddl(false)
             .with_allow_dml(false)

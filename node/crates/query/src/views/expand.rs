@@ -4,13 +4,12 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use alluvium_core::stream::Frontier;
 use alluvium_core::view::View;
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
-use datafusion::datasource::{TableType, provider_as_source, source_as_provider};
+use datafusion::common::tree_node::Transformed;
+use datafusion::datasource::{TableType, provider_as_source};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, TableScan};
 use datafusion::physical_plan::ExecutionPlan;
@@ -123,30 +122,4 @@ fn put_in(
         }
     };
     Ok(LogicalPlan::TableScan(TableScan { source: provider_as_source(table), ..scan.clone() }))
-}
-
-/// Records in each group table how often the optimized plan scans it.
-pub(crate) fn count_mentions(plan: &LogicalPlan) -> Result<(), SqlError> {
-    plan.apply_with_subqueries(|node| {
-        if let LogicalPlan::TableScan(scan) = node
-            && let Ok(provider) = source_as_provider(&scan.source)
-            && let Some(groups) = provider.downcast_ref::<GroupsTable>()
-        {
-            groups.mention();
-        }
-        Ok(TreeNodeRecursion::Continue)
-    })?;
-    Ok(())
-}
-
-/// Adds the frontier of a stream that was read through a view. If the stream was read in two ways,
-/// this keeps the smaller offsets: the result includes all events before them.
-pub(crate) fn add_as_of(as_of: &mut Vec<(String, Frontier)>, stream: String, frontier: Frontier) {
-    let Some((_, there)) = as_of.iter_mut().find(|(name, _)| *name == stream) else {
-        as_of.push((stream, frontier));
-        return;
-    };
-    for (partition, offset) in frontier.0 {
-        there.0.entry(partition).and_modify(|known| *known = offset.min(*known)).or_insert(offset);
-    }
 }

@@ -8,7 +8,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use alluvium_core::stream::Frontier;
 use alluvium_core::view::View;
 use alluvium_views::fold::{Definition, Selection};
 use alluvium_views::plan::Maintained;
@@ -65,10 +64,31 @@ impl GroupsTable {
         self.mentions.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns the source stream and the frontier of the read, or `None` if the view was not read.
-    pub(crate) fn as_of(&self) -> Option<(String, Frontier)> {
-        let (_, read) = self.read.get()?;
-        Some((self.stream().into(), read.frontier.clone()))
+    /// Returns the result of the read, or `None` if the view was not read.
+    pub(crate) fn result(&self) -> Option<&ViewRead> {
+        self.read.get().map(|(_, read)| read)
+    }
+
+    /// Returns the groups and columns that a scan needs. All mentions must have been recorded.
+    pub(crate) fn selection(
+        &self,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+    ) -> Result<Selection, SqlError> {
+        // The filters apply to only one scan, but the read is shared by all of them.
+        if self.mentions.load(Ordering::Relaxed) != 1 {
+            return Ok(Selection::all());
+        }
+        let definition = &self.maintained.definition;
+        let selection =
+            Selection::new(definition, &key_conditions::conditions(definition, filters));
+        let selection = selection.map_err(|error| SqlError::internal(error.to_string()))?;
+        Ok(selection.with_columns(key_conditions::indexes(definition, projection)))
+    }
+
+    /// Supplies the groups, which were read together with those of other views.
+    pub(crate) fn supply(&self, selection: Selection, read: ViewRead) -> Result<(), SqlError> {
+        self.read.set((selection, read)).map_err(|_| SqlError::internal("a view was read twice"))
     }
 
     /// Returns the name of the source stream.
@@ -123,27 +143,20 @@ impl TableProvider for GroupsTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
+        let selection = self.selection(projection, filters)?;
+        let read = self.read(selection.clone()).await?;
+        if self.found().is_none_or(|(found, _)| *found != selection) {
+            return Err(
+                SqlError::internal("a view was already read with a different selection").into()
+            );
+        }
         if self.mentions.load(Ordering::Relaxed) == 1 {
-            let definition = &self.maintained.definition;
-            let conditions = key_conditions::conditions(definition, filters);
-            let indexes = key_conditions::indexes(definition, projection);
-            let selection = Selection::new(definition, &conditions);
-            let selection = selection.map_err(|error| SqlError::internal(error.to_string()))?;
-            let selection = selection.with_columns(indexes.clone());
-            let read = self.read(selection.clone()).await?;
-            if self.found().is_none_or(|(found, _)| *found != selection) {
-                return Err(SqlError::internal(
-                    "a view was already read with a different selection",
-                )
-                .into());
-            }
+            let indexes = key_conditions::indexes(&self.maintained.definition, projection);
             let rows = read.batches.iter().map(RecordBatch::num_rows).sum();
             let schema = Arc::new(self.schema.project(&indexes)?);
             return Ok(Arc::new(GroupsExec::new(self.view.id, schema, rows)));
         }
-        // The filters apply to only one scan, but the read is shared by all of them, so read
-        // everything.
-        let read = self.read(Selection::all()).await?;
+
         let source = MemorySourceConfig::try_new(
             std::slice::from_ref(&read.batches),
             Arc::clone(&self.schema),

@@ -5,19 +5,21 @@ use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
 use alluvium_core::view::ViewOptions;
+use alluvium_formats::columns::{APPENDED_AT, scan_schema};
 use alluvium_views::fold::{
     AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, Window, WindowKind,
 };
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, DFSchemaRef};
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{Distinct, Expr, ExprSchemable, LogicalPlan};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
-use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_expr::{PhysicalExpr, expressions};
 
 use crate::error::SqlError;
 use crate::functions::window;
@@ -81,6 +83,14 @@ impl Evaluate for Physical {
         let value = self.0.evaluate(rows).and_then(|value| value.into_array(rows.num_rows()));
         value.map_err(|error| EvaluateError(SqlError::from(error).to_string()))
     }
+
+    fn is_trivial(&self) -> bool {
+        self.0.is::<expressions::Column>() || self.0.is::<expressions::Literal>()
+    }
+
+    fn reads(&self, column: usize) -> bool {
+        collect_columns(&self.0).iter().any(|read| read.index() == column)
+    }
 }
 
 /// The components of an aggregate in a logical plan.
@@ -125,7 +135,8 @@ pub(crate) fn build(
     check_options(options, window.is_some())?;
 
     let used = groups.iter().chain(&rest).chain(&filters);
-    let input = input(&flat.scan.source.schema(), used, event_time.as_deref());
+    let input = input(&scan_schema(&stream.definition.schema), used, event_time.as_deref());
+    let meaning = meaning(&stream, [&groups, &rest, &filters], &shape.calls)?;
     let schema = DFSchema::try_from(Arc::clone(&input))?;
     let physical = |expr: Expr| -> Result<Arc<dyn Evaluate>, SqlError> {
         Ok(Arc::new(Physical::new(state, expr, &schema)?))
@@ -151,24 +162,26 @@ pub(crate) fn build(
             call: call.call,
             nullable: shape.schema.field(index).is_nullable(),
             arguments: arguments.collect::<Result<_, _>>()?,
-            filter: match filter {
-                Some(_) => take(1).pop().map(&physical).transpose()?,
-                None => None,
-            },
+            filter: filter.and_then(|_| take(1).pop()).map(&physical).transpose()?,
         });
     }
-    let filter = conjunction(filters).map(&physical).transpose()?;
+    // The innermost filter comes first, because it may guard the others.
+    let filter = conjunction(filters.into_iter().rev()).map(&physical).transpose()?;
     let event_time = event_time.and_then(|name| input.index_of(&name).ok());
-    let definition = fingerprinted(Definition {
+    let appended_at = event_time.and_then(|_| input.index_of(APPENDED_AT).ok());
+    let definition = Definition {
         input,
         filter,
         groups: group_columns,
         aggregates,
         window,
         event_time,
+        appended_at,
         options: options.clone(),
         fingerprint: 0,
-    });
+        identity: 0,
+    };
+    let definition = identified(definition, &meaning);
     Ok(MaintainedPart { stream, definition, disjoint, schema: shape.schema, texts })
 }
 
@@ -180,10 +193,34 @@ fn texts(groups: &[Expr], filters: &[Expr], calls: &[(Call, Option<Expr>, String
     }
 }
 
-/// Sets the fingerprint, which identifies the layout of the stored state.
-fn fingerprinted(definition: Definition) -> Definition {
+/// Sets the fingerprint and the identity. `meaning` is the result of [`meaning`].
+fn identified(definition: Definition, meaning: &str) -> Definition {
     let fingerprint = fingerprint(&definition);
-    Definition { fingerprint, ..definition }
+    let ViewOptions { retention, lateness, on_error, emit_final_after: _ } = &definition.options;
+    let identity = fnv(&format!("{fingerprint}|{retention:?}|{lateness:?}|{on_error:?}|{meaning}"));
+    Definition { fingerprint, identity, ..definition }
+}
+
+/// Describes the stream and the expressions of a part, regardless of the names given to them.
+fn meaning(
+    stream: &Stream,
+    lists: [&[Expr]; 3],
+    calls: &[(Call, Option<Expr>, String)],
+) -> Result<String, SqlError> {
+    let filtered: Vec<bool> = calls.iter().map(|(_, filter, _)| filter.is_some()).collect();
+    let mut form = format!("{:?}|{filtered:?}", stream.id);
+    for list in lists {
+        form.push('|');
+        for expr in list {
+            // The text of an expression omits some parentheses, so that of every node is needed.
+            expr.clone().unalias_nested().data.apply(|node| {
+                form.push_str(&format!("{:x},", fnv(&node.to_string())));
+                Ok(TreeNodeRecursion::Continue)
+            })?;
+            form.push(';');
+        }
+    }
+    Ok(form)
 }
 
 fn shape(part: &LogicalPlan) -> Result<Shape<'_>, SqlError> {
@@ -292,13 +329,14 @@ fn event_time(stream: &Stream) -> Option<String> {
     Some(stream.definition.schema.columns().get(index)?.name.clone())
 }
 
-/// Returns the columns that the expressions use, in scan order.
+/// Returns the columns that the expressions and the watermark use, in scan order.
 fn input<'a>(
     scan: &SchemaRef,
     exprs: impl Iterator<Item = &'a Expr>,
     event_time: Option<&str>,
 ) -> SchemaRef {
-    let mut used: BTreeSet<String> = event_time.map(String::from).into_iter().collect();
+    let mut used: BTreeSet<String> =
+        event_time.into_iter().flat_map(|name| [name, APPENDED_AT]).map(String::from).collect();
     for expr in exprs {
         used.extend(expr.column_refs().into_iter().map(|column| column.name.clone()));
     }
@@ -353,6 +391,10 @@ fn fingerprint(definition: &Definition) -> u64 {
         form.push_str(&format!("|{:?}", column.call));
     }
     form.push_str(&format!("|{:?}", definition.window));
+    fnv(&form)
+}
+
+fn fnv(form: &str) -> u64 {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     for byte in form.bytes() {
         hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);

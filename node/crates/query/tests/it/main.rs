@@ -3,9 +3,11 @@
 
 mod access;
 mod aggregates;
+mod conditional_arguments;
 mod describe;
 mod direct_aggregation;
 mod distributed_joins;
+mod dropped_streams;
 mod eager_aggregation;
 mod errors;
 mod files;
@@ -13,6 +15,7 @@ mod hidden_columns;
 mod insert;
 mod introspection;
 mod partitioned_queries;
+mod planning_limits;
 mod print;
 mod pruning;
 mod remote_fragments;

@@ -88,3 +88,36 @@ async fn an_audit_compares_the_groups_that_have_all_their_events() {
     let differs = world.rows("AUDIT VIEW n").await;
     assert!(differs.contains(",differs,1,(d),(d),"), "{differs}");
 }
+
+#[tokio::test]
+async fn reads_and_audits_report_quarantined_events() {
+    let world = World::new();
+    world
+        .script(
+            "CREATE STREAM t (k TEXT, v BIGINT); CREATE STREAM copies (s BIGINT); \
+         CREATE MATERIALIZED VIEW q AS SELECT k, sum(10 / v) AS s FROM t GROUP BY k; \
+         INSERT INTO t VALUES ('a', 1)",
+        )
+        .await;
+    let lookup = "SELECT s FROM q WHERE k = 'a'";
+    assert!(world.run(lookup).await.unwrap().notices.is_empty());
+    world.csv("INSERT INTO t VALUES ('a', 0), ('b', 0)").await;
+    for sql in [
+        // Its plan is cached by now.
+        lookup,
+        "SELECT * FROM q a, q b",
+        "SELECT * FROM q JOIN t USING (k)",
+        "INSERT INTO copies SELECT s FROM q",
+        "AUDIT VIEW q",
+    ] {
+        let notices = world.run(sql).await.unwrap().notices;
+        assert_eq!(
+            notices,
+            ["view \"q\" omits 2 quarantined events; see system.quarantine"],
+            "{sql}"
+        );
+    }
+    let audit = world.rows("AUDIT VIEW q").await;
+    assert!(audit.contains(",equal except quarantined,0,"), "{audit}");
+    assert!(audit.contains("left out: 2; see system.quarantine"), "{audit}");
+}

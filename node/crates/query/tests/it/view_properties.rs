@@ -67,7 +67,8 @@ const WINDOWS: [&str; 6] = [
     "hop(at, INTERVAL '10 minutes', INTERVAL '15 minutes')",
     "session(at, INTERVAL '3 minutes')",
 ];
-const AGGREGATES: [&str; 40] = [
+const AGGREGATES: [&str; 41] = [
+    "sum(CASE WHEN amount <> 0 THEN 100 / amount END)",
     "count(*)",
     "count(item)",
     "sum(amount)",
@@ -192,15 +193,31 @@ async fn append(world: &World, batch: &RecordBatch) {
 }
 
 async fn run_query(world: &World, sql: &str) -> RecordBatch {
-    let answer = world.run(sql).await.unwrap_or_else(|error| panic!("{sql}\n{error}"));
+    let answer = world.run(sql).await.unwrap_or_else(|error| {
+        panic!(
+            "{sql}
+{error}"
+        )
+    });
     let schema = Arc::clone(&answer.schema);
-    let batches = answer.collect().await.unwrap_or_else(|error| panic!("{sql}\n{error}"));
+    let batches = answer.collect().await.unwrap_or_else(|error| {
+        panic!(
+            "{sql}
+{error}"
+        )
+    });
     concat_batches(&schema, &batches).unwrap()
 }
 
 /// Asserts that two results are equal: doubles to twelve digits, all other values exactly.
 fn assert_same(left: &RecordBatch, right: &RecordBatch, context: &str) {
-    assert_eq!(left.num_rows(), right.num_rows(), "{context}\n{left:?}\n{right:?}");
+    assert_eq!(
+        left.num_rows(),
+        right.num_rows(),
+        "{context}
+{left:?}
+{right:?}"
+    );
     for column in 0..left.num_columns() {
         let (a, b) = (left.column(column), right.column(column));
         // Next to a DISTINCT aggregate, a query sums decimals in two steps that each add ten
@@ -222,7 +239,12 @@ fn assert_same(left: &RecordBatch, right: &RecordBatch, context: &str) {
                 } else {
                     make_comparator(a, b, SortOptions::default()).unwrap()(row, row).is_eq()
                 };
-            assert!(is_same, "{context}: row {row}, column {column}\n{left:?}\n{right:?}");
+            assert!(
+                is_same,
+                "{context}: row {row}, column {column}
+{left:?}
+{right:?}"
+            );
         }
     }
 }
@@ -232,7 +254,11 @@ async fn audit(world: &World, context: &str) -> Vec<String> {
     let text = world.rows("AUDIT VIEW v").await;
     let digests = text.lines().map(|line| {
         let cells: Vec<&str> = line.split(',').collect();
-        assert_eq!(cells[5], "equal", "{context}\n{text}");
+        assert_eq!(
+            cells[5], "equal",
+            "{context}
+{text}"
+        );
         cells[4].to_string()
     });
     digests.collect()
@@ -259,7 +285,12 @@ async fn run_case(world: &World, seed: u64, live: Fold) {
         world.host.fold_as(settings(&mut rng, live));
         if step == created_at {
             let create = format!("CREATE MATERIALIZED VIEW v AS {query}");
-            world.run(&create).await.unwrap_or_else(|error| panic!("{context}\n{error}"));
+            world.run(&create).await.unwrap_or_else(|error| {
+                panic!(
+                    "{context}
+{error}"
+                )
+            });
         }
         let count = rng.below(25);
         append(world, &events(&mut rng, first, count)).await;
@@ -321,4 +352,46 @@ fn a_broken_live_path_is_caught() {
     };
     let failed: Vec<u64> = (0..MUTANT_CASES).filter(fails).collect();
     assert!(MUTANT_FAILURES_MIN <= failed.len(), "only the seeds {failed:?} fail");
+}
+
+const EVENTS: &str =
+    "CREATE STREAM e (k TEXT, n BIGINT, at TIMESTAMP) WITH (event_time = at, partitions = 1)";
+
+#[tokio::test]
+async fn guarded_expressions_quarantine_nothing() {
+    let world = World::new();
+    world.csv(EVENTS).await;
+    world
+        .csv(
+            "CREATE MATERIALIZED VIEW v AS SELECT count(*) AS events, \
+             sum(10 / n) FILTER (WHERE n <> 0) AS a, sum(CASE WHEN n <> 0 THEN 10 / n END) AS b, \
+             max(CAST(k AS INT)) FILTER (WHERE k <> 'x') AS c, \
+             sum(coalesce(n, 1 / (n - n))) AS d FROM e",
+        )
+        .await;
+    world
+        .csv(
+            "CREATE MATERIALIZED VIEW w AS SELECT count(*) AS events FROM (SELECT n FROM e WHERE n \
+             <> 0) WHERE 10 / n > 2",
+        )
+        .await;
+    world.csv("INSERT INTO e (k, n) VALUES ('x', 0), ('7', 2), ('x', 5), ('3', 0)").await;
+    world.csv("INSERT INTO e (k, n) VALUES ('x', 0)").await;
+    assert_eq!(world.rows("SELECT * FROM v").await.trim(), "5,7,7,7,7");
+    assert_eq!(world.rows("SELECT * FROM w").await.trim(), "1");
+    assert_eq!(world.rows("SELECT * FROM system.quarantine").await, "");
+}
+
+#[tokio::test]
+async fn an_event_of_2099_expires_no_other() {
+    let world = World::new();
+    world.csv(EVENTS).await;
+    world
+        .csv(
+            "CREATE MATERIALIZED VIEW v WITH (retention = '7 days') AS SELECT tumble(at, INTERVAL \
+             '1 hour') AS hour, count(*) AS events FROM e GROUP BY 1",
+        )
+        .await;
+    world.csv("INSERT INTO e (at) VALUES ('1970-01-01'), ('2099-01-01'), ('1970-01-01')").await;
+    assert_eq!(world.rows("SELECT sum(events) FROM v").await.trim(), "3");
 }

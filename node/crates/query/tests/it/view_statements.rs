@@ -1,5 +1,6 @@
 //! Tests of view statements and of the example applications' views.
 
+use alluvium_core::ids::Offset;
 use alluvium_query::ErrorKind;
 use alluvium_query::host::Freshness;
 
@@ -30,7 +31,7 @@ async fn explain_view_says_what_is_maintained_and_why() {
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines[0], "operator,how,why");
     let begins = [
-        "\"events of rides (rider, elapsed_s, started_at)\",incremental,",
+        "\"events of rides (rider, elapsed_s, started_at, _appended_at)\",incremental,",
         "filter elapsed_s > 1,incremental,",
         "windows of 3600 s by started_at,incremental,late events change their own window",
         "\"group by rider, date_bin(",
@@ -89,7 +90,7 @@ const REFUSED: &[(&str, &str)] = &[
         "CREATE MATERIALIZED VIEW w WITH (retension = '1 day') AS SELECT count(*) AS n FROM \
         rides",
         "\"retension\" is not an option of a view; did you mean \"retention\"?; options are \
-         retention, lateness, emit_final_after, on_error",
+         retention, lateness, emit_final_after, on_error, accept_history_loss",
     ),
     (
         "CREATE MATERIALIZED VIEW w AS SELECT rider, count(*) AS c FROM rides GROUP BY rider \
@@ -226,7 +227,10 @@ async fn a_failing_event_is_quarantined_or_parks_the_view() {
         world.rows("SELECT state LIKE 'parked: %', next_offset FROM system.views WHERE view = 'p'");
     assert_eq!(state.await, "true,1\n");
     let audit = world.rows("AUDIT VIEW v").await;
-    assert!(audit.starts_with("0,0,4,2,") && audit.contains(",equal,0,,,"), "{audit}");
+    assert!(
+        audit.starts_with("0,0,4,2,") && audit.contains(",equal except quarantined,0,,,"),
+        "{audit}"
+    );
 }
 
 /// The views of the example applications that need one maintained aggregate each.
@@ -418,4 +422,53 @@ async fn more_statements_of_the_examples() {
     for (sql, expected) in MORE_EXAMPLE_QUERIES.iter().copied() {
         assert_eq!(world.rows(sql).await, expected, "{sql}");
     }
+}
+
+/// Returns a world with a view `v` of three events, of which retention has deleted two.
+async fn with_history(options: &str) -> (World, String) {
+    let world = World::new();
+    let query = "AS SELECT tumble(at, INTERVAL '1 hour') AS hour, count(*) AS n FROM t GROUP BY 1";
+    world
+        .script(&format!(
+            "CREATE STREAM t (at TIMESTAMP) WITH (event_time = at, retention = '1 day'); \
+         CREATE MATERIALIZED VIEW v {options} {query}; \
+         INSERT INTO t SELECT TIMESTAMP '2020-01-01 00:00:00' FROM generate_series(1, 3); \
+         SELECT * FROM v"
+        ))
+        .await;
+    world.host.retain("t", Offset(2)).unwrap();
+    (world, query.into())
+}
+
+#[tokio::test]
+async fn history_is_lost_only_with_consent() {
+    for replaces in [false, true] {
+        let (world, query) = with_history("").await;
+        world.csv(&format!("CREATE OR REPLACE MATERIALIZED VIEW v {query}")).await;
+        let change = |with: &str| match replaces {
+            true => format!("CREATE OR REPLACE MATERIALIZED VIEW v {with} {query}, _partition"),
+            false => format!("REBUILD VIEW v {with}"),
+        };
+        for with in ["", "WITH (accept_history_loss = false)"] {
+            let error = world.run(&change(with)).await.unwrap_err().to_string();
+            assert!(error.contains("has deleted 2 of the events of \"t\""), "{error}");
+            assert!(error.contains("WITH (accept_history_loss = true)"), "{error}");
+        }
+        assert_eq!(world.rows("SELECT n FROM v").await, "3\n");
+
+        let done = world.run(&change("WITH (accept_history_loss = true)")).await.unwrap();
+        assert!(done.notices[0].contains("has deleted 2 of"), "{:?}", done.notices);
+        assert_eq!(world.rows("SELECT n FROM v").await, "1\n");
+        // The new generation has nothing to lose.
+        assert!(world.run("REBUILD VIEW v").await.unwrap().notices.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_view_that_forgets_before_its_stream_has_no_history() {
+    let (world, _) = with_history("WITH (retention = '22 hours', lateness = '1 hour')").await;
+    assert!(world.run("REBUILD VIEW v").await.unwrap().notices.is_empty());
+    let (world, _) = with_history("WITH (retention = '23 hours', lateness = '1 hour')").await;
+    let error = world.run("REBUILD VIEW v").await.unwrap_err().to_string();
+    assert!(error.contains("has deleted 2 of"), "{error}");
 }

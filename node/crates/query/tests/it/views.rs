@@ -1,5 +1,8 @@
 //! Tests that a view's rows equal the result of its query.
 
+use std::sync::Arc;
+
+use alluvium_formats::print::{Format, to_text};
 use alluvium_query::ErrorKind;
 
 use crate::world::World;
@@ -263,4 +266,42 @@ async fn refusals_say_why_and_what_to_do() {
         assert_eq!(error.kind(), ErrorKind::Unsupported, "{query}");
     }
     assert_eq!(world.rows("SHOW VIEWS").await, "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_statement_reads_a_stream_and_its_views_at_one_frontier() {
+    let world = Arc::new(World::new());
+    world
+        .script(
+            "CREATE STREAM t (k BIGINT); CREATE STREAM differences (d BIGINT); \
+         CREATE MATERIALIZED VIEW a AS SELECT k, count(*) AS n FROM t GROUP BY k; \
+         CREATE MATERIALIZED VIEW b AS SELECT sum(k) AS n FROM t; \
+         CREATE VIEW plain AS SELECT count(*) AS n FROM t; \
+         INSERT INTO t VALUES (1)",
+        )
+        .await;
+    let writer = Arc::clone(&world);
+    let writer = tokio::spawn(async move {
+        loop {
+            writer.csv("INSERT INTO t VALUES (1)").await;
+            tokio::task::yield_now().await;
+        }
+    });
+    let mut frontiers = Vec::new();
+    for _ in 0..10 {
+        for other in ["SELECT n FROM b", "SELECT count(*) FROM t", "SELECT n FROM plain"] {
+            let both = format!("SELECT (SELECT n FROM a WHERE k = 1) AS x, ({other}) AS y");
+            let answer = world.run(&both).await.unwrap();
+            let [(_, frontier)] = answer.as_of.as_slice() else { panic!("{answer:?}") };
+            let end: u64 = frontier.0.values().map(|end| end.0).sum();
+            let schema = Arc::clone(&answer.schema);
+            let rows = to_text(Format::Csv, &schema, &answer.collect().await.unwrap()).unwrap();
+            assert!(rows.ends_with(&format!("\n{end},{end}\n")), "{both} at {end}: {rows}");
+            frontiers.push(end);
+            world.csv(&format!("INSERT INTO differences SELECT n - ({other}) FROM a")).await;
+        }
+    }
+    writer.abort();
+    assert!(frontiers.first() < frontiers.last(), "no events arrived during the reads");
+    assert_eq!(world.rows("SELECT count(*), min(d), max(d) FROM differences").await, "30,0,0\n");
 }

@@ -4,6 +4,7 @@
 //! latest reports from local or remote replicas and may be stale. Readers never wait on a long-held
 //! lock.
 
+mod damage;
 mod outbox;
 pub mod risk;
 pub mod survival;
@@ -12,9 +13,9 @@ mod syncs;
 use std::collections::{BTreeMap, BTreeSet};
 
 use alluvium_base::metrics::ReplicationMetrics;
-use alluvium_core::ids::{GroupId, NodeId};
+use alluvium_core::ids::{GroupId, NodeId, ProducerId};
 use alluvium_core::meta::access::Access;
-use alluvium_core::meta::{Member, MemberState, Meta, Placement};
+use alluvium_core::meta::{DroppedStream, Member, MemberState, Meta, Placement};
 use alluvium_core::replica::Sites;
 use alluvium_core::stream::Survive;
 use arc_swap::ArcSwap;
@@ -35,6 +36,12 @@ pub struct ClusterSnapshot {
     pub learners: BTreeMap<GroupId, Vec<NodeId>>,
     /// Roles and their privileges.
     pub access: std::sync::Arc<Access>,
+    /// The cluster version.
+    pub version: u32,
+    /// The producers whose state is kept until they are dropped.
+    pub named_producers: BTreeSet<ProducerId>,
+    /// The dropped streams that can be brought back.
+    pub dropped: Vec<DroppedStream>,
 }
 
 /// Shared cluster state. Changes are announced through [`Cluster::changes`].
@@ -49,6 +56,8 @@ pub struct Cluster {
     heard: RwLock<BTreeMap<NodeId, ReportedAddress>>,
     /// Nodes that have announced their shutdown.
     stopping: RwLock<BTreeSet<NodeId>>,
+    /// The groups whose replica is damaged, by node, as each node last reported.
+    damaged: RwLock<BTreeMap<NodeId, BTreeSet<GroupId>>>,
     /// Nodes to which the link is broken.
     unlinked: RwLock<BTreeSet<NodeId>>,
     changed: watch::Sender<u64>,
@@ -71,12 +80,20 @@ impl ClusterSnapshot {
     pub fn of(meta: &Meta) -> ClusterSnapshot {
         let (members, placements) = (meta.members().clone(), meta.placements().clone());
         let mut learners = BTreeMap::new();
-        for stream in meta.streams().values() {
+        for stream in meta.stored_streams() {
             let placed = stream.groups.iter().filter_map(|group| placements.get_key_value(group));
             let all = placed.map(|(group, it)| (*group, it.learners(&stream.definition, &members)));
             learners.extend(all.filter(|(_, nodes)| !nodes.is_empty()));
         }
-        ClusterSnapshot { members, placements, learners, access: meta.access().clone() }
+        ClusterSnapshot {
+            members,
+            placements,
+            learners,
+            access: meta.access().clone(),
+            version: meta.cluster_version(),
+            named_producers: meta.named_producers().collect(),
+            dropped: meta.dropped_streams().values().cloned().collect(),
+        }
     }
 }
 
@@ -90,6 +107,7 @@ impl Cluster {
             heard: RwLock::default(),
             stopping: RwLock::default(),
             unlinked: RwLock::default(),
+            damaged: RwLock::default(),
             known: ArcSwap::default(),
             owners: RwLock::default(),
             changed: watch::Sender::new(0),
@@ -171,7 +189,12 @@ impl Cluster {
         let at_risk = known.placements.iter().filter(|(group, placement)| {
             let replicas = &placement.replicas;
             // A majority must remain after one more failure.
-            let is_safe = replicas.len() / 2 + 2 <= replicas.iter().filter(is_alive).count();
+            let is_safe = replicas.len() / 2 + 2
+                <= replicas
+                    .iter()
+                    .filter(is_alive)
+                    .filter(|node| !self.is_damaged(**group, **node))
+                    .count();
             **group != GroupId::META && !is_safe
         });
         at_risk.count() as u64

@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use alluvium_base::metrics::Metrics;
-use alluvium_base::trace;
+use alluvium_base::{clock, trace};
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::partition::PartOutcome;
 use alluvium_core::stream::Frontier;
@@ -26,7 +26,7 @@ use tracing::Span;
 
 use super::parts::part_message;
 use super::streams::ServedStream;
-use super::{AppendAck, PartitionAck, batch_error};
+use super::{AppendAck, PartitionAck, batch_error, expired_notice};
 use crate::error::AppendError;
 use crate::partition::Permit;
 
@@ -146,7 +146,13 @@ impl Driver {
                 Err(error) => Err(error),
             });
         }
-        ack_all(senders, &partitions, placed);
+        let (stream, now) = (&self.stream.stream, clock::now());
+        // Only a batch with expired events is examined sender by sender.
+        let has_expired = expired_notice(stream, &rows, now).is_some();
+        let notice = |first, count| {
+            has_expired.then(|| expired_notice(stream, &rows.slice(first, count), now))?
+        };
+        ack_all(senders, &partitions, placed, notice);
     }
 
     /// Decodes all valid appends into one batch and rejects the others. Returns `None` if there is
@@ -283,18 +289,20 @@ fn offsets(outcome: Result<PartOutcome, AppendError>) -> PartOffsets {
     }
 }
 
-/// Sends each caller its offsets. Within a partition, rows keep the order of the batch.
+/// Sends each caller its offsets. Within a partition, rows keep the order of the batch. `notice`
+/// returns the warning for a caller's rows, given the first of them and their count.
 fn ack_all(
     senders: Vec<Sender>,
     partitions: &[PartitionNumber],
     mut placed: Vec<Option<PartOffsets>>,
+    notice: impl Fn(usize, usize) -> Option<String>,
 ) {
-    let mut rest = partitions;
+    let mut first = 0;
     for Sender { reply, row_count } in senders {
-        let (own, after) = rest.split_at(row_count);
-        rest = after;
+        let own = &partitions[first..first + row_count];
         // The caller may have gone away.
-        let _ = reply.send(ack(own, &mut placed));
+        let _ = reply.send(ack(own, &mut placed, notice(first, row_count)));
+        first += row_count;
     }
 }
 
@@ -302,6 +310,7 @@ fn ack_all(
 fn ack(
     own: &[PartitionNumber],
     placed: &mut [Option<PartOffsets>],
+    notice: Option<String>,
 ) -> Result<AppendAck, AppendError> {
     let mut frontier = Frontier::default();
     let mut parts: Vec<PartitionAck> = Vec::with_capacity(1);
@@ -339,5 +348,32 @@ fn ack(
         return Err(batch_error(failure, None, may_be_appended));
     }
     parts.sort_unstable_by_key(|part| part.partition);
-    Ok(AppendAck { frontier, partitions: parts, duplicate: false, event_count: own.len() as u64 })
+    Ok(AppendAck {
+        frontier,
+        partitions: parts,
+        duplicate: false,
+        event_count: own.len() as u64,
+        notices: Vec::from_iter(notice),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_notice_goes_only_to_the_sender_of_its_rows() {
+        let (senders, answers): (Vec<_>, Vec<_>) = [2, 3, 1]
+            .into_iter()
+            .map(|row_count| {
+                let (reply, answer) = oneshot::channel();
+                (Sender { reply, row_count }, answer)
+            })
+            .unzip();
+        let placed = vec![Some(Ok(Some((Offset(0), Offset(6)))))];
+        let notice = |first, count| (first..first + count).contains(&4).then(|| "old".to_owned());
+        ack_all(senders, &[PartitionNumber(0); 6], placed, notice);
+        let acks = answers.into_iter().map(|mut answer| answer.try_recv().unwrap().unwrap());
+        assert_eq!(acks.map(|ack| ack.notices.len()).collect::<Vec<_>>(), [0, 1, 0]);
+    }
 }

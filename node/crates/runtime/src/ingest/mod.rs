@@ -6,6 +6,7 @@
 //! events. Sequences are therefore dense in each partition, and a gap always means a missing batch.
 
 mod batcher;
+mod expired;
 mod local;
 mod parts;
 mod quota;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_base::metrics::Metrics;
-use alluvium_base::trace;
+use alluvium_base::{clock, trace};
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::partition::{PartOutcome, ProducerSequence};
@@ -37,6 +38,7 @@ use crate::error::AppendError;
 use crate::partition::Permit;
 
 pub use self::batcher::AppendBatcher;
+pub use self::expired::expired_notice;
 pub use self::local::LocalAppendError;
 
 /// The longest time a batch waits for its caller's quota. It holds memory that others need.
@@ -88,6 +90,8 @@ pub struct AppendAck {
     pub duplicate: bool,
     /// Events in the batch.
     pub event_count: u64,
+    /// Warnings for the producer; see [`expired_notice`].
+    pub notices: Vec<String>,
 }
 
 /// The entry point for appends: applies backpressure and quotas, decodes and dispatches.
@@ -117,6 +121,7 @@ pub struct PendingAppend {
     stream: Arc<ServedStream>,
     stamp: Option<ProducerSequence>,
     event_count: u64,
+    notice: Option<String>,
     parts: Vec<PendingPart>,
     permit: Permit,
 }
@@ -126,6 +131,7 @@ pub struct PendingAppend {
 struct Split {
     stream: Arc<ServedStream>,
     event_count: u64,
+    notice: Option<String>,
     parts: Vec<(PartitionNumber, Option<RecordBatch>)>,
 }
 
@@ -206,7 +212,8 @@ impl Ingest {
         }
         if self.tail_bytes_max < self.store.metrics().tail_bytes.get() {
             return Err(AppendError::Busy {
-                reason: "events come in faster than they can be sealed",
+                reason: "events come in faster than they can be sealed, and fill the memory that \
+                         memory_bytes allows them",
             });
         }
         Ok(())
@@ -288,7 +295,8 @@ impl Ingest {
         self.metrics.append_received(event_count, rows::own_bytes(&batch) as u64);
         let split = rows::split(definition, &batch, turn);
         let parts = with_empty_parts(split, &stream, stamp);
-        Ok(Split { stream, event_count, parts })
+        let notice = expired_notice(&stream.stream, &batch, clock::now());
+        Ok(Split { stream, event_count, notice, parts })
     }
 }
 
@@ -298,7 +306,7 @@ impl Split {
         stamp: Option<ProducerSequence>,
         permit: Permit,
     ) -> Result<PendingAppend, AppendError> {
-        let Split { stream, event_count, parts: split } = self;
+        let Split { stream, event_count, notice, parts: split } = self;
         let (batch, mut parts) = (trace::current(), Vec::with_capacity(split.len()));
         // Encode all parts before sending the first, so that they share an fsync.
         let mut messages = Vec::with_capacity(split.len());
@@ -312,7 +320,7 @@ impl Split {
             let handed_over = stream.partitions[part.partition.0 as usize].append(message);
             handed_over.map_err(|error| batch_error(error, stamp, 0 < place))?;
         }
-        Ok(PendingAppend { stream, stamp, event_count, parts, permit })
+        Ok(PendingAppend { stream, stamp, event_count, notice, parts, permit })
     }
 }
 
@@ -335,6 +343,7 @@ impl PendingAppend {
             partitions: Vec::with_capacity(self.parts.len()),
             duplicate: !self.parts.is_empty(),
             event_count: self.event_count,
+            notices: Vec::from_iter(self.notice),
         };
         let (mut failure, mut may_be_appended) = (None, false);
         for PendingPart { partition, rows, answer } in self.parts {

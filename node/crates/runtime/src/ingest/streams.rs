@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use alluvium_core::ids::{GroupId, NodeId, Offset, PartitionNumber};
+use alluvium_core::meta::DroppedStream;
 use alluvium_core::stream::{Stream, StreamCatalog};
 use arc_swap::ArcSwap;
 use arrow::datatypes::SchemaRef;
@@ -101,6 +102,8 @@ pub enum NotLocalOwner {
 #[derive(Debug, Default)]
 pub struct Streams {
     served: ArcSwap<BTreeMap<String, Arc<ServedStream>>>,
+    /// Dropped streams too, under their keys.
+    stored: ArcSwap<BTreeMap<String, Arc<ServedStream>>>,
     partitions: ArcSwap<BTreeMap<GroupId, Arc<PartitionHandle>>>,
     catalog: ArcSwap<BTreeMap<String, Arc<Stream>>>,
 }
@@ -121,21 +124,25 @@ impl Streams {
         self.served.load_full()
     }
 
+    /// Like [`Streams::all`], including the dropped streams whose replicas still run.
+    pub fn stored(&self) -> Arc<BTreeMap<String, Arc<ServedStream>>> {
+        self.stored.load_full()
+    }
+
     /// Returns a snapshot of the stream catalog, for SQL.
     pub fn catalog(&self) -> StreamCatalog {
         self.catalog.load_full()
     }
 
     /// Replaces the served streams. Only the supervisor calls this.
-    pub fn publish(&self, served: BTreeMap<String, Arc<ServedStream>>) {
-        let mut catalog = BTreeMap::new();
-        let mut partitions = BTreeMap::new();
-        for (name, stream) in &served {
-            catalog.insert(name.clone(), stream.stream.clone());
-            let handles = stream.partitions.iter();
-            partitions.extend(handles.map(|partition| (partition.group, partition.clone())));
-        }
+    pub fn publish(&self, stored: BTreeMap<String, Arc<ServedStream>>) {
+        let handles = stored.values().flat_map(|stream| &stream.partitions);
+        let partitions = handles.map(|partition| (partition.group, partition.clone())).collect();
+        let mut served = stored.clone();
+        served.retain(|name, _| !DroppedStream::is_key(name));
+        let catalog = served.iter().map(|(name, it)| (name.clone(), it.stream.clone())).collect();
         self.partitions.store(Arc::new(partitions));
+        self.stored.store(Arc::new(stored));
         self.served.store(Arc::new(served));
         self.catalog.store(Arc::new(catalog));
     }

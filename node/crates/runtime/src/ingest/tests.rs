@@ -4,6 +4,7 @@ use alluvium_core::ids::{Epoch, ProducerId, Sequence, StreamId};
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::{Stream, StreamDefinition};
 use alluvium_core::time::Time;
+use arrow::array::TimestampMicrosecondArray;
 
 use super::*;
 
@@ -43,6 +44,7 @@ async fn answered(
         stream: Arc::new(stream),
         stamp,
         event_count: 2,
+        notice: None,
         parts: parts.collect(),
         permit: Arc::new(permit),
     };
@@ -77,6 +79,28 @@ async fn a_partial_append_is_retryable_only_with_a_sequence() {
     let nothing = answered(None, vec![Err(BUSY), Err(BUSY)]).await;
     assert!(matches!(nothing, Err(AppendError::Busy { .. })), "{nothing:?}");
     assert_eq!(answered(None, vec![done(), done()]).await.unwrap().partitions.len(), 2);
+}
+
+#[test]
+fn only_events_past_the_retention_cause_a_notice() {
+    let column = Column { name: "at".into(), column_type: ColumnType::TimestampTz, nullable: true };
+    let mut stream = Stream::clone(&keyless_stream().stream);
+    stream.definition.schema = StreamSchema::new(vec![column]).unwrap();
+    let log = alluvium_formats::columns::log_schema(&stream.definition.schema);
+    let mut notice = |event_time, retention: Option<u64>, times: &[Option<i64>]| {
+        stream.definition.event_time = event_time;
+        stream.definition.retention = retention.map(Duration::from_micros);
+        let times = TimestampMicrosecondArray::from(times.to_vec());
+        let times = times.with_data_type(log.field(0).data_type().clone());
+        let rows = RecordBatch::try_new(log.clone(), vec![Arc::new(times)]).unwrap();
+        expired_notice(&stream, &rows, Time(1_000))
+    };
+    let text = notice(Some(0), Some(100), &[Some(1_000), None, Some(899)]).unwrap();
+    assert!(text.contains("stream \"events\"") && text.contains("column \"at\""), "{text}");
+    assert_eq!(notice(Some(0), Some(100), &[Some(900), None, Some(i64::MAX)]), None);
+    assert_eq!(notice(Some(0), Some(100), &[None]), None);
+    assert_eq!(notice(Some(0), None, &[Some(0)]), None);
+    assert_eq!(notice(None, Some(100), &[Some(0)]), None);
 }
 
 #[test]

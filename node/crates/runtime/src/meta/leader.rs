@@ -131,12 +131,12 @@ impl MetaActor {
     /// Proposes a change for this node, locally or at the leader, without waiting.
     fn tell(&mut self, command: MetaCommand, ctx: &mut Context<Self>) {
         if self.shell.leads() {
-            if let Err(refused) = self.shell.machine().check_cluster_version(&command) {
-                tracing::warn!(%refused, "catalog change rejected");
-                return;
-            }
+            let command = match self.shell.machine().admit(&command) {
+                Ok(entry) => entry,
+                Err(refused) => return tracing::warn!(%refused, "catalog change rejected"),
+            };
             let request = self.next_request();
-            return self.step(Input::Propose { request, command: command.encode() }, ctx);
+            return self.step(Input::Propose { request, command }, ctx);
         }
         let Some(leader) = self.shell.status().leader else { return };
         let peers = self.peers.clone();

@@ -69,7 +69,7 @@ pub struct CheckpointWritten(pub Result<Index, StoreError>);
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Reconcile {
-    /// The streams in the catalog.
+    /// The streams in the catalog. A dropped one whose events are kept has its key for a name.
     pub streams: Vec<Arc<Stream>>,
     /// The views in the catalog.
     pub views: Vec<ViewEntry>,

@@ -18,6 +18,7 @@ use alluvium_base::metrics::Activity;
 use alluvium_core::ids::{GroupId, Index, RequestId};
 use alluvium_core::meta::{Meta, MetaOutcome};
 use alluvium_core::replica::{Applied, Checkpoint, Input, Reply};
+use alluvium_core::stream::Stream;
 use alluvium_store::{SegmentWriter, Store};
 use tokio::sync::oneshot;
 
@@ -211,6 +212,9 @@ impl MetaActor {
         if matches!(outcome, MetaOutcome::Placed { .. }) {
             self.leading.plan_soon();
         }
+        if let MetaOutcome::Invalid { reason } = &outcome {
+            tracing::warn!(%index, reason, "skipped an invalid catalog change");
+        }
         self.outcomes.insert(index, outcome.clone());
         if OUTCOMES_MAX < self.outcomes.len() {
             self.outcomes.pop_first();
@@ -313,7 +317,12 @@ impl MetaActor {
     /// Returns the streams and views that this node should serve.
     fn wanted(&self) -> Reconcile {
         let meta = self.shell.machine();
-        let streams = meta.streams().values().cloned().collect();
+        let dropped = meta.dropped_streams().values().map(|dropped| {
+            let mut stream = Stream::clone(&dropped.stream);
+            stream.definition.name = dropped.key();
+            Arc::new(stream)
+        });
+        let streams = meta.streams().values().cloned().chain(dropped).collect();
         let views = meta.views().values().cloned().collect();
         Reconcile { streams, views, then: None, settled: Vec::new(), ready: None }
     }
@@ -419,16 +428,22 @@ impl Handler<Change> for MetaActor {
     type Result = ();
 
     fn handle(&mut self, Change(command, caller): Change, ctx: &mut Self::Context) {
-        if self.shell.leads()
-            && let Err(refused) = self.shell.machine().check_cluster_version(&command)
-        {
-            // The caller may have gone away.
-            let _ = caller.send(Err(refused.into()));
-            return;
-        }
+        // Only the leader's cluster version is current. Other replicas redirect the proposal.
+        let entry = match self.shell.leads() {
+            true => self.shell.machine().admit(&command),
+            false => command.encode_valid(),
+        };
+        let command = match entry {
+            Ok(entry) => entry,
+            Err(refused) => {
+                // The caller may have gone away.
+                let _ = caller.send(Err(refused.into()));
+                return;
+            }
+        };
         let request = self.next_request();
         self.waiting.insert(request, caller);
-        self.step(Input::Propose { request, command: command.encode() }, ctx);
+        self.step(Input::Propose { request, command }, ctx);
     }
 }
 

@@ -77,7 +77,7 @@ pub enum Serving {
         /// While true, `log` holds every acknowledged event.
         alone: Arc<AtomicBool>,
     },
-    /// The stored data failed its checks, so reading it could give wrong results.
+    /// The stored log or checkpoint is unusable, so the replica does not run.
     Damaged {
         /// The nature and location of the damage.
         reason: String,
@@ -87,14 +87,14 @@ pub enum Serving {
 }
 
 impl PartitionHandle {
-    /// Returns the mailbox, unless the partition is damaged or remote.
+    /// Returns the mailbox, if the replica runs.
     fn addr(&self) -> Result<&Addr<PartitionActor>, ReadError> {
         let partition = self.number;
         match &self.serving {
-            Serving::Running { addr, log, .. } => match log.damage() {
-                None => Ok(addr),
-                Some(found) => Err(ReadError::NotServed { partition, reason: found.to_string() }),
-            },
+            Serving::Running { addr, .. } => Ok(addr),
+            Serving::Damaged { .. } if self.is_bypassed() => {
+                Err(ReadError::NoOwner { partition, owner: self.owner() })
+            }
             Serving::Damaged { reason } => {
                 Err(ReadError::NotServed { partition, reason: reason.clone() })
             }
@@ -111,14 +111,23 @@ impl PartitionHandle {
         }
     }
 
-    pub(super) fn has_left(&self) -> bool {
+    /// True once the replica has begun to leave this node.
+    pub fn has_left(&self) -> bool {
         self.has_left.load(Ordering::Acquire)
     }
 
-    /// True if reads should use the local replica: it exists and is meant to stay.
+    /// True if reads should use the local replica: it exists, is meant to stay and is not bypassed.
     pub fn is_here(&self) -> bool {
         let runs = !matches!(self.serving, Serving::Remote) && !self.has_left();
-        runs && self.peers.cluster().hosts(self.group)
+        runs && self.peers.cluster().hosts(self.group) && !self.is_bypassed()
+    }
+
+    /// True if the local replica is damaged and another node can serve its reads. Without such a
+    /// node, reads are still tried here, and fail only if they touch the damage.
+    pub fn is_bypassed(&self) -> bool {
+        let cluster = self.peers.cluster();
+        let is_damaged = cluster.is_damaged(self.group, cluster.me()) || self.damage().is_some();
+        is_damaged && cluster.has_intact_copy(self.group)
     }
 
     /// Returns the last known owner.
@@ -131,14 +140,12 @@ impl PartitionHandle {
         self.peers.cluster().missing_site(self.group, self.survive)
     }
 
-    /// Returns the reason the partition is not served, if its files failed their checks.
+    /// Describes the damage of the local replica's log or segments, if any.
     pub fn damage(&self) -> Option<String> {
-        match self.addr() {
-            Err(ReadError::NotServed { reason, .. }) => Some(reason),
-            Ok(_)
-            | Err(ReadError::NoOwner { .. } | ReadError::Busy { .. } | ReadError::Moved { .. }) => {
-                None
-            }
+        match &self.serving {
+            Serving::Running { log, .. } => log.damage().map(|found| found.to_string()),
+            Serving::Damaged { reason } => Some(reason.clone()),
+            Serving::Remote => None,
         }
     }
 
@@ -146,6 +153,10 @@ impl PartitionHandle {
     pub fn append(&self, append: Append) -> Result<(), AppendError> {
         match &self.serving {
             _ if self.has_left() => {
+                self.forwarder.push(append);
+                Ok(())
+            }
+            Serving::Damaged { .. } if self.is_bypassed() => {
                 self.forwarder.push(append);
                 Ok(())
             }
@@ -245,17 +256,14 @@ impl PartitionHandle {
     /// Returns a pinned snapshot that includes every event before `offset`. Uses the local replica
     /// as it is if it has advanced far enough, and [`PartitionHandle::read`] otherwise.
     pub async fn read_past(&self, offset: Offset) -> Result<Arc<PartitionView>, ReadError> {
-        match self.view_past(offset)? {
+        match self.view_past(offset) {
             Some(view) => Ok(view),
             None => self.read().await,
         }
     }
 
-    fn view_past(&self, offset: Offset) -> Result<Option<Arc<PartitionView>>, ReadError> {
-        let Serving::Running { log, .. } = &self.serving else { return Ok(None) };
-        // Report damage before returning any data.
-        self.addr()?;
-        Ok(Some(log.view()).filter(|view| offset <= view.end))
+    fn view_past(&self, offset: Offset) -> Option<Arc<PartitionView>> {
+        self.log().map(|log| log.view()).filter(|view| offset <= view.end)
     }
 
     /// Like [`PartitionHandle::read`], or [`PartitionHandle::read_past`] if `past` is given.
@@ -266,7 +274,7 @@ impl PartitionHandle {
         past: Option<Offset>,
     ) -> Result<Option<Arc<PartitionView>>, ReadError> {
         if let Some(offset) = past
-            && let Some(view) = self.view_past(offset)?
+            && let Some(view) = self.view_past(offset)
         {
             return Ok(Some(view));
         }

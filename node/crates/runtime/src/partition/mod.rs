@@ -9,6 +9,7 @@ mod handle;
 mod local;
 mod owner_request;
 mod placement;
+mod producers;
 mod recency;
 pub(crate) mod removal;
 mod seal;
@@ -367,6 +368,7 @@ impl Handler<Fence> for PartitionActor {
     type Result = ();
 
     fn handle(&mut self, Fence { producer, epoch, reply }: Fence, ctx: &mut Self::Context) {
+        self.keep_named_producers(ctx);
         let request = self.next_request();
         self.fences.insert(request, reply);
         let command = Command::Fence { producer, epoch, now: clock::now() };

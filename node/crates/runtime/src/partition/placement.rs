@@ -10,7 +10,7 @@ use actix::{AsyncContext, Context, Handler, Message};
 use alluvium_core::ids::{Index, NodeId, Term};
 use alluvium_core::meta::{MetaCommand, Placement};
 use alluvium_core::partition::Command;
-use alluvium_core::replica::{Envelope, Fetch, Goal, Input};
+use alluvium_core::replica::{Envelope, Fetch, Goal, Input, intact_successor};
 use alluvium_store::{Staged, Store};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
@@ -134,6 +134,7 @@ impl PartitionActor {
             && members.learners == self.peers.cluster().learners(self.group)
             && self.shell.status().leader == Some(placement.leader)
             && !placement.lacks(&members.voters)
+            && !self.peers.cluster().is_damaged(self.group, self.me())
     }
 
     /// Takes the next step towards the planned placement, if this node is responsible for it.
@@ -145,10 +146,17 @@ impl PartitionActor {
         let Some(placement) = self.placement() else { return };
         let Placement { wanted, leader, .. } = &placement;
         let cluster = self.peers.cluster();
+        let (me, damaged) = (cluster.me(), cluster.damaged_replicas(self.group));
+        if !damaged.is_empty()
+            && let Some(to) =
+                intact_successor(me, &damaged, &self.shell.members(), &self.shell.progress())
+        {
+            return self.step(Input::TransferLeader { to }, ctx);
+        }
         let learners = cluster.learners(self.group);
         // Do not transfer leadership back to a node that is shutting down.
         let leader = if cluster.is_stopping(*leader) { cluster.me() } else { *leader };
-        let goal = Goal { voters: wanted, learners: &learners, leader };
+        let goal = Goal { voters: wanted, learners: &learners, leader }.avoiding(&damaged, me);
         if self.leaving.keeps_away(&goal) {
             return;
         }

@@ -23,11 +23,12 @@ use crate::error::ReadError;
 pub struct SealLimits {
     /// Size and age at which a tail is sealed.
     pub policy: SealPolicy,
-    /// The total unsealed bytes of all partitions above which every tail worth a file is sealed.
+    /// The total unsealed bytes of all partitions above which the larger tails are sealed.
     pub pressure_bytes: u64,
 }
 
-/// A smaller tail is not sealed under memory pressure: the file would cost more than it frees.
+/// Under memory pressure, a tail of this size is worth a file. A smaller one is sealed only if it
+/// exceeds an equal share of the memory, which some tail always does.
 const PRESSURE_TAIL_BYTES_MIN: u64 = 1 << 20;
 
 /// The size at which a log without events (only empty parts and elections) is checkpointed and
@@ -143,8 +144,9 @@ impl PartitionActor {
             return EVENTLESS_LOG_BYTES_MAX < self.shell.status().log_bytes;
         }
         let pressed = limits.pressure_bytes < self.sealing.store.tail_bytes.get();
+        let share = limits.pressure_bytes / self.sealing.store.tails.get().max(1);
         limits.policy.due(view.tail_bytes, view.tail_oldest, now)
-            || pressed && PRESSURE_TAIL_BYTES_MIN < view.tail_bytes
+            || pressed && PRESSURE_TAIL_BYTES_MIN.min(share) < view.tail_bytes
     }
 
     /// Proposes a later start when old segments have outlived the stream's retention.
@@ -160,7 +162,7 @@ impl PartitionActor {
             .segments
             .iter()
             .take_while(|segment| segment.end <= held)
-            .map(|segment| retention::Sealed { end: segment.end, newest: segment.newest() });
+            .map(|segment| segment.for_retention(self.stream.definition.event_time));
         let start = retention::start_after(self.start(), aged, keep, clock::now());
         if self.start() < start {
             self.propose_own(&Command::Retain { start }, ctx);

@@ -1,19 +1,12 @@
 //! A partition's periodic work, and its hibernation.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler};
-use alluvium_base::clock;
-use alluvium_core::partition::Command;
 use alluvium_core::replica::Input;
 
 use super::PartitionActor;
 use crate::ticker::{SlowTick, SubscribeWhileAwake, Tick};
-
-/// The interval at which an owner with producers writes the time to its log, so that idle producers
-/// expire identically on every replica.
-const CLOCK_INTERVAL: Duration = Duration::from_secs(3_600);
 
 impl PartitionActor {
     /// Returns the actor's subscription for a ticker.
@@ -32,6 +25,9 @@ impl PartitionActor {
             self.update_sites(ctx);
             self.step(Input::Tick, ctx);
             self.reconcile_placement(ctx);
+            if self.shell.machine().producers().any(|(id, _)| !id.is_node()) {
+                self.keep_named_producers(ctx);
+            }
             self.activity.set_lag(self.shell.lag());
         }
         self.activity.hibernates(self.has_nothing_to_do());
@@ -40,17 +36,6 @@ impl PartitionActor {
     /// True if the actor can hibernate until a message arrives or the cluster changes.
     fn has_nothing_to_do(&self) -> bool {
         self.shell.hibernates() && self.is_sealed() && self.leaving.is_idle() && self.is_in_place()
-    }
-
-    fn keep_time(&mut self, ctx: &mut Context<Self>) {
-        let now = clock::now();
-        if now.since(self.clocked_at) < CLOCK_INTERVAL {
-            return;
-        }
-        self.clocked_at = now;
-        if self.shell.machine().producers().next().is_some() {
-            self.propose_own(&Command::Clock { now }, ctx);
-        }
     }
 }
 
@@ -71,7 +56,7 @@ impl Handler<SlowTick> for PartitionActor {
         }
         self.tick(ctx);
         if self.shell.leads() {
-            self.keep_time(ctx);
+            self.expire_producers(ctx);
             self.retain_if_due(ctx);
         }
     }

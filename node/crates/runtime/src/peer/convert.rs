@@ -184,6 +184,7 @@ pub fn change_response(
         Err(ChangeError::Busy) => Answer::Busy(ChangeError::Busy.to_string()),
         Err(error @ ChangeError::Lost) => Answer::Lost(error.to_string()),
         Err(ChangeError::Removed) => Answer::Removed(true),
+        Err(ChangeError::Invalid { reason }) => return Err(Status::invalid_argument(reason)),
         Err(ChangeError::ClusterVersionTooLow(refused)) => {
             return Err(Status::failed_precondition(refused.to_string()));
         }

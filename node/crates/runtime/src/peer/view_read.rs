@@ -69,6 +69,10 @@ pub struct RemoteView {
     pub next: Offset,
     /// No earlier event time is expected, in microseconds.
     pub watermark: Option<i64>,
+    /// The offset at which the fold started, or zero if the node does not report it.
+    pub start: Offset,
+    /// The number of quarantined events.
+    pub quarantined: u64,
     /// The groups.
     pub collected: Collected,
     /// The keys of removed groups.
@@ -104,22 +108,41 @@ impl Peers {
         node: NodeId,
         read: &ViewReadRequest,
     ) -> Result<RemoteView, PeerError> {
+        Ok(self.read_views(node, read, &[]).await?.swap_remove(0))
+    }
+
+    /// Like [`Peers::read_view`], and reads the groups of `further` views at the same offset.
+    /// Returns one result for each view, or only the first if the node's release cannot read them
+    /// together.
+    ///
+    /// # Errors
+    /// Fails if the node does not respond or cannot serve the read.
+    pub async fn read_views(
+        &self,
+        node: NodeId,
+        read: &ViewReadRequest,
+        further: &[(ViewId, Keys)],
+    ) -> Result<Vec<RemoteView>, PeerError> {
         let mut client = self.client(node, Route::Calls)?;
-        let mut request = request(read);
-        request.to = Some(self.addressed(node));
+        let further = further.iter().map(|(view, keys)| proto::FurtherView {
+            view: view.0,
+            keys: Some(keys_to_wire(keys)),
+        });
+        let to = Some(self.addressed(node));
+        let request = proto::ReadViewRequest { to, further: further.collect(), ..request(read) };
         let parts = with_deadline(node, client.read_view(request)).await?;
         receive(node, parts).await
     }
 }
 
-/// Collects the whole response stream.
+/// Collects the whole response stream, which has at least one view.
 async fn receive(
     node: NodeId,
     mut parts: Streaming<proto::ReadViewResponse>,
-) -> Result<RemoteView, PeerError> {
+) -> Result<Vec<RemoteView>, PeerError> {
     let peer = || node.to_string();
     let refused = |reason: String| PeerError::Refused { peer: peer(), reason };
-    let (mut found, mut bytes) = (None, 0);
+    let (mut found, mut bytes) = (Vec::<RemoteView>::new(), 0);
     loop {
         let next = tokio::time::timeout(SILENCE_MAX, parts.message()).await;
         let next = next.map_err(|_| PeerError::Unreachable {
@@ -127,10 +150,14 @@ async fn receive(
             reason: format!("no response within {SILENCE_MAX:?}"),
         })?;
         let Some(response) = next.map_err(|status| convert::peer_error(peer(), &status))? else {
-            return found.ok_or_else(|| refused("its response is empty".into()));
+            return if found.is_empty() {
+                Err(refused("its response is empty".into()))
+            } else {
+                Ok(found)
+            };
         };
-        match (response.part, &mut found) {
-            (Some(Part::Head(head)), None) => found = Some(remote_view(head)),
+        match (response.part, found.last_mut()) {
+            (Some(Part::Head(head)), _) => found.push(remote_view(head)),
             (Some(Part::Groups(piece)), Some(view)) => {
                 for group in piece.groups {
                     bytes += group.key.len() + group.value.len();
@@ -145,7 +172,7 @@ async fn receive(
                 }
             }
             (Some(Part::NotServed(reason)), _) => return Err(refused(reason)),
-            (Some(Part::Head(_) | Part::Groups(_)) | None, _) => {
+            (Some(Part::Groups(_)) | None, _) => {
                 return Err(refused("its response is malformed".into()));
             }
         }
@@ -157,6 +184,8 @@ fn remote_view(head: proto::ViewHead) -> RemoteView {
     RemoteView {
         next: Offset(head.next),
         watermark: head.watermark,
+        start: Offset(head.start.unwrap_or(0)),
+        quarantined: head.quarantined,
         collected: Collected { cutoff: head.cutoff, groups: Vec::new() },
         removed: head.removed.into_iter().map(Into::into).collect(),
         removed_from: Offset(head.removed_from),
@@ -187,6 +216,7 @@ pub fn request(read: &ViewReadRequest) -> proto::ReadViewRequest {
         view: read.view.0,
         at_least: read.at_least.0,
         ask: Some(ask),
+        further: Vec::new(),
     }
 }
 

@@ -152,7 +152,8 @@ impl Link {
         // Read the counts after collecting the messages, so that they include the syncs that the
         // messages depend on.
         let (said, heard) = syncs::told(&self.syncs, self.node);
-        proto::EnvelopeBatch { to, envelopes, from_addr, stopping, said, heard }
+        let damaged = cluster.damaged_on(cluster.me()).into_iter().map(|group| group.0).collect();
+        proto::EnvelopeBatch { to, envelopes, from_addr, stopping, said, heard, damaged }
     }
 
     fn broken<T>(&self, ended: Result<T, tonic::Status>) -> Ended {

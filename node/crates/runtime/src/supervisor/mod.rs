@@ -170,7 +170,7 @@ impl Supervisor {
     /// released this node.
     fn gone(&self, wanted: &[Arc<Stream>]) -> Vec<Arc<PartitionHandle>> {
         let mut gone = Vec::new();
-        for served in self.streams.all().values() {
+        for served in self.streams.stored().values() {
             let dropped = !wanted.iter().any(|stream| stream.id == served.stream.id);
             let partitions = served.partitions.iter();
             gone.extend(
@@ -201,13 +201,16 @@ impl Supervisor {
     }
 
     fn serve(&mut self, reconcile: Reconcile) {
-        let running = self.streams.all();
+        let running = self.streams.stored();
+        let running: BTreeMap<_, _> = running.values().map(|it| (it.stream.id, it)).collect();
         let mut served = BTreeMap::new();
         for stream in &reconcile.streams {
             let name = stream.definition.name.clone();
-            let kept = running.get(&name).filter(|served| served.stream.id == stream.id);
+            let kept = running.get(&stream.id).copied();
             let serving = match kept {
-                Some(kept) if self.is_in_place(kept) => kept.clone(),
+                Some(kept) if kept.stream.definition.name == name && self.is_in_place(kept) => {
+                    kept.clone()
+                }
                 kept => Arc::new(self.start_stream(stream, kept)),
             };
             served.insert(name, serving);
@@ -254,10 +257,14 @@ impl Supervisor {
 
     /// True if exactly those partitions of a stream run here that should.
     fn is_in_place(&self, served: &ServedStream) -> bool {
-        served.partitions.iter().all(|partition| {
-            let remote = matches!(partition.serving, Serving::Remote);
-            remote != self.hosts(partition.group)
-        })
+        served.partitions.iter().all(|partition| self.is_current(partition))
+    }
+
+    /// True if the handle can stay. One whose replica was just removed cannot, even if the
+    /// partition has been placed here again meanwhile.
+    fn is_current(&self, partition: &PartitionHandle) -> bool {
+        let is_remote = matches!(partition.serving, Serving::Remote);
+        is_remote != self.hosts(partition.group) && !partition.has_left()
     }
 
     fn start_stream(
@@ -272,7 +279,7 @@ impl Supervisor {
             let hosts = self.hosts(group);
             let before = kept.map(|kept| &kept.partitions[number.0 as usize]);
             if let Some(before) = before
-                && hosts != matches!(before.serving, Serving::Remote)
+                && self.is_current(before)
             {
                 partitions.push(before.clone());
                 continue;
@@ -313,7 +320,9 @@ impl Supervisor {
             Err(error) => {
                 let name = &stream.definition.name;
                 tracing::error!(stream = %name, partition = %number, %error, "not served");
-                self.metrics.partition_damaged();
+                if !matches!(&error, StartError::Store(error) if !error.is_corruption()) {
+                    self.store.report_corrupt_group(error.to_string());
+                }
                 Serving::Damaged { reason: error.to_string() }
             }
         }

@@ -9,7 +9,7 @@ use alluvium_core::meta::MetaCommand;
 use alluvium_core::stream::Stream;
 use alluvium_core::view::{View, ViewCatalog, ViewEntry};
 use alluvium_store::ViewPartitionId;
-use alluvium_views::plan::{ViewPlan, ViewPlanner};
+use alluvium_views::plan::{Maintained, ViewPlan, ViewPlanner};
 use tokio::sync::oneshot;
 
 use super::Supervisor;
@@ -146,10 +146,11 @@ impl Supervisor {
     fn has_its_parts(&self, served: &ServedView) -> bool {
         let Ok(compiled) = &served.compiled else { return true };
         let Some(maintained) = compiled.maintained() else { return true };
-        let groups = maintained.stream.groups.iter();
-        groups.zip(&served.parts).all(|(group, part)| {
+        let actors = self.views.running.get(&served.view.id);
+        maintained.stream.partitions().zip(&served.parts).all(|((number, group), part)| {
+            let has_stopped = part.is_ok() && actors.is_none_or(|it| !it.contains_key(&number));
             let remote = part.as_ref().is_err_and(|reason| reason == REMOTE_PARTITION);
-            remote != self.hosts(*group)
+            remote != self.hosts(group) && !has_stopped
         })
     }
 
@@ -245,6 +246,7 @@ impl Supervisor {
         let is_built = |entry: &ViewEntry| entry.built && entry.current.id == view.id;
         let parts = ViewActorArgs {
             view: view.id,
+            predecessor: self.predecessor(view, maintained),
             is_built: self.held.views.iter().any(is_built),
             panics: self.views.panics.as_ref() == Some(name),
             part: part.clone(),
@@ -263,6 +265,25 @@ impl Supervisor {
         // Bounded by the number of view partitions.
         thread.ticker.do_send(Follow(addr.clone().recipient()));
         Ok((part, addr))
+    }
+
+    /// Returns the generation that `view` replaces, if that has the same state. A rebuild, which
+    /// has the same definition, starts afresh.
+    fn predecessor(&self, view: &View, maintained: &Maintained) -> Option<ViewId> {
+        let current = &self
+            .held
+            .views
+            .iter()
+            .find(|it| it.next.as_ref().is_some_and(|next| next.id == view.id))?
+            .current;
+        let (streams, views) = (self.streams.catalog(), self.held.views.iter());
+        let views =
+            Arc::new(views.map(|it| (it.current.definition.name.clone(), it.clone())).collect());
+        let plan = self.views.planner.plan(&current.definition, &streams, &views).ok()?;
+        let before = plan.maintained()?;
+        let is_same = before.stream.id == maintained.stream.id
+            && before.definition.identity == maintained.definition.identity;
+        (is_same && current.definition != view.definition).then_some(current.id)
     }
 
     /// Deletes stored state that belongs to no view, because the view was dropped just before a

@@ -18,8 +18,8 @@ use arc_swap::ArcSwap;
 
 pub use self::memory::{GroupMemory, Headroom};
 pub use self::part::{
-    Audited, Condition, PartStatus, PendingCheckpoint, StoredPart, ViewPart, ViewReadError,
-    reason_of,
+    Audited, Condition, PartRead, PartStatus, PendingCheckpoint, StoredPart, ViewPart,
+    ViewReadError, reach_together, read_together, reason_of,
 };
 
 /// One generation of a view.

@@ -32,6 +32,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::types::TYPE_INFO;
 use super::{FlightSql, FlightStream, Statement, flight_info, internal, one_batch, run_status};
 use crate::grpc::{caller, requester};
+use crate::notices::CallNotices;
 
 const CATALOG: &str = "alluvium";
 const PUBLIC: &str = "public";
@@ -345,7 +346,7 @@ impl FlightSqlService for FlightSql {
         request: Request<PeekableFlightDataStream>,
     ) -> Result<i64, Status> {
         let statement = Statement { sql: command.query, parameters: Vec::new() };
-        self.update(requester(&request), statement).await
+        self.update(requester(&request), statement, &CallNotices::of(&request)).await
     }
 
     async fn do_put_statement_ingest(
@@ -353,7 +354,8 @@ impl FlightSqlService for FlightSql {
         command: CommandStatementIngest,
         request: Request<PeekableFlightDataStream>,
     ) -> Result<i64, Status> {
-        self.ingest(&requester(&request), command, request.into_inner()).await
+        let notices = CallNotices::of(&request);
+        self.ingest(&requester(&request), command, &notices, request.into_inner()).await
     }
 
     async fn do_put_prepared_statement_query(
@@ -377,16 +379,17 @@ impl FlightSqlService for FlightSql {
         query: CommandPreparedStatementUpdate,
         request: Request<PeekableFlightDataStream>,
     ) -> Result<i64, Status> {
+        let notices = CallNotices::of(&request);
         let requester = requester(&request);
         let statement = Statement::from_handle(&query.prepared_statement_handle)?;
         let rows = self.values(&statement.sql, request.into_inner()).await?;
         if rows.is_empty() {
-            return self.update(requester, statement).await;
+            return self.update(requester, statement, &notices).await;
         }
         let mut count = 0;
         for parameters in rows {
             let statement = Statement { sql: statement.sql.clone(), parameters };
-            count += self.update(requester.clone(), statement).await?;
+            count += self.update(requester.clone(), statement, &notices).await?;
         }
         Ok(count)
     }

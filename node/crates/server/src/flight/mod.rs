@@ -35,10 +35,12 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
 use self::encode::encoded;
 use crate::grpc::status::run_status;
+use crate::notices::CallNotices;
 
 /// The Flight SQL service.
 #[derive(Clone, Debug)]
@@ -124,17 +126,26 @@ impl FlightSql {
         let running = self.node.statements.run(asked).await.map_err(|error| run_status(&error))?;
         let batches = ReceiverStream::new(running.batches);
         let batches = batches.map_err(|error| run_status(&error));
-        Ok(Response::new(encoded(&running.schema, batches)))
+        let mut response = Response::new(encoded(&running.schema, batches));
+        *response.metadata_mut() =
+            MetadataMap::from_headers(crate::notices::headers(&running.notices));
+        Ok(response)
     }
 
     /// Runs a statement for its effect and returns the number of affected rows.
-    async fn update(&self, requester: ClientContext, statement: Statement) -> Result<i64, Status> {
+    async fn update(
+        &self,
+        requester: ClientContext,
+        statement: Statement,
+        notices: &CallNotices,
+    ) -> Result<i64, Status> {
         let Statement { sql, parameters } = statement;
         let asked = StatementRequest {
             parameters,
             ..StatementRequest::new(sql, Protocol::Flight, requester)
         };
         let running = self.node.statements.run(asked).await.map_err(|error| run_status(&error))?;
+        notices.add(running.notices);
         let mut batches = ReceiverStream::new(running.batches);
         let mut row_count = 0;
         while let Some(batch) = batches.next().await {

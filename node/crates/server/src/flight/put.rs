@@ -25,6 +25,7 @@ use tonic::Status;
 
 use super::FlightSql;
 use crate::grpc::status;
+use crate::notices::CallNotices;
 
 /// The maximum rows per append. Deduplication depends on this value, because a retried call must
 /// split a long batch at the same rows.
@@ -89,6 +90,7 @@ impl FlightSql {
         &self,
         requester: &ClientContext,
         command: CommandStatementIngest,
+        notices: &CallNotices,
         stream: PeekableFlightDataStream,
     ) -> Result<i64, Status> {
         let name = command.table.as_str();
@@ -123,7 +125,8 @@ impl FlightSql {
                 let row_count = piece.num_rows() as u64;
                 let appended =
                     self.node.appends.append_waiting(&requester.caller, name, stamp, piece).await;
-                appended.map_err(|error| refused(error, stamp.as_ref(), count))?;
+                let ack = appended.map_err(|error| refused(error, stamp.as_ref(), count))?;
+                notices.add(ack.notices);
                 count += row_count;
                 if let Some(stamp) = &mut stamp {
                     stamp.sequence = Sequence(stamp.sequence.0 + 1);

@@ -5,14 +5,17 @@
 //! needs.
 //!
 //! Invariant: the catalog is read after the partitions are sealed, so it contains every producer
-//! that a partition knows.
+//! that a partition knows. View state is taken before they are sealed, so it reflects no event that
+//! the backup lacks.
+
+mod view_state;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
-use alluvium_core::ids::{GroupId, NodeId, SegmentId};
+use alluvium_core::ids::{GroupId, NodeId, SegmentId, ViewId};
 use alluvium_core::meta::Meta;
 use alluvium_core::replica::{Checkpoint, Machine};
 use alluvium_proto::v1 as proto;
@@ -28,11 +31,15 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
+use self::view_state::ViewSpool;
 use super::status;
 
 /// The maximum attempts to seal all partitions. An attempt is repeated if a stream is created or
-/// dropped during it.
+/// dropped during it, or if the view state does not fit the sealed events.
 const TRIES_MAX: usize = 5;
+
+/// The delay between attempts, in which owners and checkpoints can settle.
+const RETRY_WAIT: Duration = Duration::from_millis(500);
 
 /// The bytes of file data per message.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -58,6 +65,8 @@ enum PartitionSnapshot {
 struct Backup {
     catalog: Box<Meta>,
     partitions: BTreeMap<GroupId, PartitionSnapshot>,
+    /// The state of the views, if the client asked for it.
+    views: Option<ViewSpool>,
 }
 
 impl PartitionSnapshot {
@@ -113,10 +122,7 @@ pub(super) fn start(
     let (parts, received) = mpsc::channel(PARTS_IN_FLIGHT);
     tokio::spawn(async move {
         let remote = RemoteSnapshots::default();
-        let outcome = async {
-            let backup = snapshot_cluster(&node, &remote).await?;
-            send(&node, &backup, requests, &parts).await
-        };
+        let outcome = serve(&node, &remote, requests, &parts);
         let outcome = tokio::select! {
             outcome = outcome => outcome,
             () = remote.hold(&node) => Ok(()),
@@ -130,23 +136,41 @@ pub(super) fn start(
     received
 }
 
-async fn snapshot_cluster(node: &Node, remote: &RemoteSnapshots) -> Result<Backup, Status> {
+async fn snapshot_cluster(
+    node: &Node,
+    remote: &RemoteSnapshots,
+    with_views: bool,
+) -> Result<Backup, Status> {
+    let mut obstacle = String::new();
     for _ in 0..TRIES_MAX {
         let known = catalog(node).await?;
+        let views = if with_views { Some(ViewSpool::take(node, &known).await?) } else { None };
         let before = groups(&known);
         let sealed = join_all(before.iter().map(|group| seal(node, *group, remote))).await;
         let catalog = catalog(node).await?;
         if groups(&catalog) == before {
-            let partitions = sealed.into_iter().collect::<Result<_, _>>()?;
-            return Ok(Backup { catalog, partitions });
+            let partitions: BTreeMap<_, _> = sealed.into_iter().collect::<Result<_, _>>()?;
+            let offsets = |group| {
+                let (_, offer) = partitions[&group].parts();
+                offer.start..=offer.sealed_end
+            };
+            match views.as_ref().map_or(Ok(()), |views| views.check(&catalog, offsets)) {
+                Ok(()) => return Ok(Backup { catalog, partitions, views }),
+                Err(misfit) => obstacle = misfit,
+            }
+        } else {
+            obstacle = "streams were created or dropped during the backup; try again".into();
         }
         remote.let_go(node).await;
+        tokio::time::sleep(RETRY_WAIT).await;
     }
-    Err(Status::unavailable("streams were created or dropped during the backup; try again"))
+    Err(Status::unavailable(obstacle))
 }
 
+/// Returns the catalog without the dropped streams, whose events a backup does not hold.
 async fn catalog(node: &Node) -> Result<Box<Meta>, Status> {
-    node.meta.catalog().await.map_err(|error| status::change_status(&error))
+    let catalog = node.meta.catalog().await.map_err(|error| status::change_status(&error))?;
+    Ok(Box::new(catalog.without_dropped_streams()))
 }
 
 fn groups(catalog: &Meta) -> BTreeSet<GroupId> {
@@ -185,35 +209,64 @@ async fn seal(
     Ok((group, PartitionSnapshot::Local(Arc::new(snapshot))))
 }
 
-async fn send(
+async fn serve(
     node: &Node,
-    backup: &Backup,
+    remote: &RemoteSnapshots,
     mut requests: Streaming<proto::BackUpRequest>,
     parts: &Parts,
 ) -> Result<(), Status> {
+    let mut backup = snapshot_cluster(node, remote, false).await?;
+    send_offer(node, &backup, parts).await?;
+    while let Some(request) = requests.message().await? {
+        if request.with_view_state {
+            drop(backup);
+            remote.let_go(node).await;
+            backup = snapshot_cluster(node, remote, true).await?;
+            send_offer(node, &backup, parts).await?;
+        } else {
+            send_file(node, &backup, &request, parts).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn send_offer(node: &Node, backup: &Backup, parts: &Parts) -> Result<(), Status> {
     use proto::back_up_response::Part;
+    let has_views = view_state::view_partitions(&backup.catalog).next().is_some();
     let head = proto::BackUpHead {
         cluster_id: node.identity.cluster_id.clone(),
         catalogue: backup.catalog.checkpoint(),
         partitions: u32::try_from(backup.partitions.len()).unwrap_or(u32::MAX),
+        offers_view_state: has_views && backup.views.is_none(),
     };
     put(parts, Part::Head(head)).await?;
     for (group, sealed) in &backup.partitions {
-        put(parts, Part::Partition(offered(*group, sealed))).await?;
-    }
-    while let Some(request) = requests.message().await? {
-        let (group, segment) = (GroupId(request.group), SegmentId(request.segment));
-        match backup.partitions.get(&group) {
-            Some(PartitionSnapshot::Local(snapshot)) => {
-                send_local(snapshot, segment, parts).await?
-            }
-            Some(PartitionSnapshot::Remote(snapshot)) => {
-                send_remote(node, snapshot, segment, parts).await?
-            }
-            None => return Err(Status::not_found(format!("{group} is not in this backup"))),
-        }
+        let views = backup.views.as_ref().map(|views| views.offered(*group)).unwrap_or_default();
+        put(parts, Part::Partition(offered(*group, sealed, views))).await?;
     }
     Ok(())
+}
+
+async fn send_file(
+    node: &Node,
+    backup: &Backup,
+    request: &proto::BackUpRequest,
+    parts: &Parts,
+) -> Result<(), Status> {
+    let (group, segment) = (GroupId(request.group), SegmentId(request.segment));
+    if let Some(view) = request.view {
+        let Some(views) = &backup.views else {
+            return Err(Status::not_found("this backup has no view state"));
+        };
+        return views.send(group, ViewId(view), parts).await;
+    }
+    match backup.partitions.get(&group) {
+        Some(PartitionSnapshot::Local(snapshot)) => send_local(snapshot, segment, parts).await,
+        Some(PartitionSnapshot::Remote(snapshot)) => {
+            send_remote(node, snapshot, segment, parts).await
+        }
+        None => Err(Status::not_found(format!("{group} is not in this backup"))),
+    }
 }
 
 async fn put(parts: &Parts, part: proto::back_up_response::Part) -> Result<(), Status> {
@@ -221,7 +274,11 @@ async fn put(parts: &Parts, part: proto::back_up_response::Part) -> Result<(), S
     parts.send(Ok(part)).await.map_err(|_| Status::cancelled("the client disconnected"))
 }
 
-fn offered(group: GroupId, sealed: &PartitionSnapshot) -> proto::BackUpPartition {
+fn offered(
+    group: GroupId,
+    sealed: &PartitionSnapshot,
+    views: Vec<proto::BackUpViewState>,
+) -> proto::BackUpPartition {
     let (checkpoint, offer) = sealed.parts();
     let segments = offer.segments.iter().map(|segment| proto::BackUpSegment {
         id: segment.id.0,
@@ -239,6 +296,7 @@ fn offered(group: GroupId, sealed: &PartitionSnapshot) -> proto::BackUpPartition
         start: offer.start.0,
         end: offer.sealed_end.0,
         segments: segments.collect(),
+        views,
     }
 }
 

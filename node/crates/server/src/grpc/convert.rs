@@ -67,6 +67,7 @@ pub fn append_response(stream: &str, ack: AppendAck) -> proto::AppendResponse {
         frontier: Some(frontier(stream, &ack.frontier)),
         duplicate: ack.duplicate,
         event_count: ack.event_count,
+        notices: ack.notices,
     }
 }
 
@@ -177,9 +178,9 @@ pub fn lookup(request: proto::LookupRequest, known: &VisibleStreams<'_>) -> Resu
 /// Converts the result of a lookup.
 pub fn lookup_response(found: LookupResult, json_rows: bool) -> proto::LookupResponse {
     use proto::lookup_response::Rows;
-    let LookupResult { rows, frontier: (stream, at) } = found;
+    let LookupResult { rows, frontier: (stream, at), notices } = found;
     let rows = if json_rows { Rows::Json(rows) } else { Rows::ArrowIpc(rows) };
-    proto::LookupResponse { rows: Some(rows), frontier: Some(frontier(&stream, &at)) }
+    proto::LookupResponse { rows: Some(rows), frontier: Some(frontier(&stream, &at)), notices }
 }
 
 /// Converts a subscribe request.

@@ -173,7 +173,7 @@ fn timeout(requested_ms: u32, max: Duration) -> Duration {
 
 /// Sends the schema, the rows and the summary of a result.
 async fn encode(
-    RunningStatement { schema, as_of, tag, mut batches }: RunningStatement,
+    RunningStatement { schema, as_of, tag, notices, mut batches }: RunningStatement,
     watch: Stopwatch,
     parts: &mpsc::Sender<Result<proto::QueryResponse, Status>>,
 ) -> Result<(), StatementError> {
@@ -187,7 +187,8 @@ async fn encode(
     }
     let as_of = as_of.iter().map(|(stream, frontier)| convert::frontier(stream, frontier));
     let elapsed_us = u64::try_from(watch.elapsed().as_micros()).unwrap_or(u64::MAX);
-    let summary = proto::QuerySummary { as_of: as_of.collect(), row_count, elapsed_us, tag };
+    let summary =
+        proto::QuerySummary { as_of: as_of.collect(), row_count, elapsed_us, tag, notices };
     send(parts, Part::Summary(summary)).await
 }
 

@@ -104,6 +104,7 @@ pub fn change_status(error: &ChangeError) -> Status {
         ChangeError::Busy => {
             with_retry_after(Status::resource_exhausted(error.to_string()), Some(RETRY_AFTER))
         }
+        ChangeError::Invalid { .. } => Status::invalid_argument(error.to_string()),
         ChangeError::ClusterVersionTooLow(_) => Status::failed_precondition(error.to_string()),
         ChangeError::NotLeader { .. }
         | ChangeError::Refused { .. }

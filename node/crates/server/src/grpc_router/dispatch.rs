@@ -37,6 +37,10 @@ use super::inbound::InboundBudget;
 use crate::grpc::ingest::IngestService;
 use crate::grpc::query::QueryService;
 use crate::grpc::status;
+use crate::notices::CallNotices;
+
+/// The path of Flight's call for updates and bulk loads.
+const DO_PUT: &str = "/arrow.flight.protocol.FlightService/DoPut";
 
 /// The top-level service of the client port.
 #[derive(Clone)]
@@ -94,10 +98,24 @@ impl Dispatcher {
             self.ingest.call(request)
         } else if service == QueryServer::<QueryService>::NAME {
             self.query.call(request)
+        } else if request.uri().path() == DO_PUT {
+            self.put(request)
         } else {
             Box::pin(self.others.call(request))
         };
         if span.is_disabled() { response } else { Box::pin(response.instrument(span)) }
+    }
+
+    /// Serves a `DoPut` call. Its result has only a row count, so notices go in a header.
+    fn put(&mut self, mut request: Request<Body>) -> ResponseFuture {
+        let notices = CallNotices::default();
+        request.extensions_mut().insert(notices.clone());
+        let response = self.others.call(request);
+        Box::pin(async move {
+            let mut response = response.await?;
+            response.headers_mut().extend(notices.headers());
+            Ok(response)
+        })
     }
 }
 
@@ -105,7 +123,7 @@ impl Dispatcher {
 fn timeout(limits: &Limits, path: &str, rule: Rule) -> Option<Duration> {
     match (path, rule) {
         // A bulk load responds only after its last batch.
-        ("/arrow.flight.protocol.FlightService/DoPut", _) => None,
+        (DO_PUT, _) => None,
         (_, Rule::Statement) => Some(limits.call_timeout.max(limits.query_timeout)),
         _ => Some(limits.call_timeout),
     }
@@ -118,9 +136,7 @@ fn traced(request: &Request<Body>) -> Span {
         path @ ("/alluvium.v1.Ingest/Append"
         | "/alluvium.v1.Query/Query"
         | "/arrow.flight.protocol.FlightService/DoGet"
-        | "/arrow.flight.protocol.FlightService/DoPut") => {
-            trace::call(&path[1..], || request.headers().get(TRACEPARENT)?.to_str().ok())
-        }
+        | DO_PUT) => trace::call(&path[1..], || request.headers().get(TRACEPARENT)?.to_str().ok()),
         _ => Span::none(),
     }
 }

@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 
 use super::body::TimedBody;
 use super::failure::Failure;
-use super::sql::ARROW;
+use super::sql::{ARROW, with_notices};
 use crate::state::ServerState;
 
 const PRODUCER: &str = "alluvium-producer";
@@ -134,9 +134,10 @@ fn csv(
 fn acknowledged(ack: &AppendAck) -> Value {
     let frontier = ack.frontier.0.iter();
     let frontier = frontier.map(|(number, offset)| (number.0.to_string(), json!(offset.0)));
-    json!({
+    let object = json!({
         "event_count": ack.event_count,
         "duplicate": ack.duplicate,
         "frontier": Value::Object(frontier.collect()),
-    })
+    });
+    with_notices(object, &ack.notices)
 }

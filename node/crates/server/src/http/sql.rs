@@ -161,7 +161,7 @@ fn text_of(column_type: &ColumnType, value: Value) -> Option<String> {
 
 /// Collects the whole result into one JSON document.
 async fn document(running: RunningStatement, sql: &str) -> Result<Response, Failure> {
-    let RunningStatement { schema, as_of, tag, mut batches } = running;
+    let RunningStatement { schema, as_of, tag, notices, mut batches } = running;
     let columns: Vec<Value> = schema.fields().iter().map(|field| column(field)).collect();
     let mut rows = Vec::new();
     let mut printer = Printer::new(Format::NdJson, schema);
@@ -184,6 +184,7 @@ async fn document(running: RunningStatement, sql: &str) -> Result<Response, Fail
     });
     let as_of = Value::Object(as_of.collect());
     let head = json!({ "tag": tag, "columns": columns, "row_count": row_count, "as_of": as_of });
+    let head = with_notices(head, &notices);
     let mut text = head.to_string();
     // The rows are already serialized, so splice them into the document as text.
     text.pop();
@@ -197,6 +198,14 @@ async fn document(running: RunningStatement, sql: &str) -> Result<Response, Fail
     }
     text.push_str("]}\n");
     Ok(([(header::CONTENT_TYPE, Encoding::Json.content_type())], text).into_response())
+}
+
+/// Adds the field `notices` to a JSON object, unless there are none.
+pub fn with_notices(mut object: Value, notices: &[String]) -> Value {
+    if !notices.is_empty() {
+        object["notices"] = json!(notices);
+    }
+    object
 }
 
 pub fn column(field: &arrow::datatypes::Field) -> Value {
@@ -221,7 +230,9 @@ fn stream(running: RunningStatement, encoding: Encoding) -> Response {
     });
     let tail = futures::stream::once(async move { ends.lock().tail() });
     let body = head.chain(rows).chain(tail);
-    ([(header::CONTENT_TYPE, encoding.content_type())], Body::from_stream(body)).into_response()
+    let content_type = [(header::CONTENT_TYPE, encoding.content_type())];
+    (content_type, crate::notices::headers(&running.notices), Body::from_stream(body))
+        .into_response()
 }
 
 /// An encoder for one of the streamed formats.
@@ -285,5 +296,28 @@ mod tests {
         assert_eq!(text, r#"{"a",NULL,"1","b\"\\"}"#);
         assert_eq!(text_of(&ColumnType::Json, json!([1])).as_deref(), Some("[1]"));
         assert_eq!(text_of(&list, Value::Null), None);
+    }
+
+    fn running(notices: &[&str]) -> RunningStatement {
+        RunningStatement {
+            schema: Arc::new(arrow::datatypes::Schema::empty()),
+            as_of: Vec::new(),
+            tag: "SELECT".into(),
+            notices: notices.iter().map(|notice| (*notice).to_owned()).collect(),
+            batches: tokio::sync::mpsc::channel(1).1,
+        }
+    }
+
+    #[tokio::test]
+    async fn notices_are_a_field_of_json_and_a_header_of_other_formats() {
+        for (notices, field) in [(&["mind"][..], Some(json!(["mind"]))), (&[], None)] {
+            let body = document(running(notices), "").await.unwrap().into_body();
+            let body = axum::body::to_bytes(body, usize::MAX).await.unwrap();
+            let found: Value = serde_json::from_slice(&body).unwrap();
+            assert_eq!(found.get("notices"), field.as_ref());
+            let response = stream(running(notices), Encoding::Csv);
+            let header = response.headers().get("alluvium-notices");
+            assert_eq!(header.map(|it| serde_json::from_slice(it.as_bytes()).unwrap()), field);
+        }
     }
 }

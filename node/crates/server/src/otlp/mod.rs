@@ -84,7 +84,15 @@ impl OtlpService {
         allowed.map_err(|refused| status::refused_status(&refused))?;
         node.appends.stream(stream).await.map_err(|error| export_status(&error))?;
         let (lines, rejected) = (Vec::new(), Rejected::default());
-        Ok(Export { node, by: requester.caller, stream, lines, byte_count: 0, rejected })
+        Ok(Export {
+            node,
+            by: requester.caller,
+            stream,
+            lines,
+            byte_count: 0,
+            rejected,
+            notice: None,
+        })
     }
 }
 
@@ -194,6 +202,8 @@ struct Export<'a> {
     /// The total size of the rows accepted so far.
     byte_count: usize,
     rejected: Rejected,
+    /// The first warning that came with an ack.
+    notice: Option<String>,
 }
 
 /// The records that could not be converted to rows.
@@ -210,6 +220,14 @@ impl Rejected {
         if self.reason.is_empty() {
             self.reason = reason;
         }
+    }
+
+    /// Returns what the response reports, if anything. In OTLP, a message with a count of 0 is a
+    /// warning.
+    fn partial_success(self, notice: Option<String>) -> Option<Rejected> {
+        let reason = Some(self.reason).filter(|reason| !reason.is_empty());
+        let messages: Vec<String> = reason.into_iter().chain(notice).collect();
+        (!messages.is_empty()).then(|| Rejected { count: self.count, reason: messages.join("; ") })
     }
 }
 
@@ -241,12 +259,12 @@ impl Export<'_> {
         Ok(())
     }
 
-    /// Appends the remaining rows and returns the rejections, if any.
+    /// Appends the remaining rows and returns the rejections and warnings, if any.
     async fn end(mut self) -> Result<Option<Rejected>, Status> {
         if !self.lines.is_empty() {
             self.append().await?;
         }
-        Ok(Some(self.rejected).filter(|rejected| !rejected.reason.is_empty()))
+        Ok(self.rejected.partial_success(self.notice))
     }
 
     async fn append(&mut self) -> Result<(), Status> {
@@ -254,7 +272,9 @@ impl Export<'_> {
         let (caller, stream, routing) = (&self.by, self.stream, Routing::Forward);
         let request = AppendRequest { caller, stream, stamp: None, rows, routing };
         let outcome = self.node.appends.append(request).await;
-        outcome.map(|_| ()).map_err(|error| status::export_status(status::here_status(&error)))
+        let ack = outcome.map_err(|error| status::export_status(status::here_status(&error)))?;
+        self.notice = self.notice.take().or(ack.notices.into_iter().next());
+        Ok(())
     }
 }
 

@@ -167,3 +167,14 @@ fn points_of_every_kind() {
     }
     assert!(metrics::points(&Metric::default()).is_none());
 }
+
+#[test]
+fn a_notice_is_a_partial_success_that_rejects_nothing() {
+    let reported = |count, reason: &str, notice: Option<&str>| {
+        let rejected = super::Rejected { count, reason: reason.into() };
+        rejected.partial_success(notice.map(str::to_owned)).map(|it| (it.count, it.reason))
+    };
+    assert_eq!(reported(0, "", None), None);
+    assert_eq!(reported(0, "", Some("old")), Some((0, "old".into())));
+    assert_eq!(reported(2, "large", Some("old")), Some((2, "large; old".into())));
+}

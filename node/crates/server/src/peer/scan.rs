@@ -66,7 +66,7 @@ fn send_all(
         let response = proto::ScanResponse { part: Some(part) };
         parts.blocking_send(Ok(response)).is_ok()
     };
-    log.verify(view).map_err(|error| error.to_string())?;
+
     let (start, end) = (view.start, view.end);
     if !send(Part::Head(proto::ScanHead { start: start.0, end: end.0 })) {
         return Ok(());

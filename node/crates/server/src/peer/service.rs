@@ -182,6 +182,7 @@ impl Peer for PeerService {
             alluvium_runtime::peer::syncs::check(&context.syncs, from, &batch)?;
             context.cluster.heard_from(from, &batch.from_addr);
             context.cluster.set_stopping(from, batch.stopping);
+            context.cluster.set_damaged(from, batch.damaged.iter().copied().map(GroupId).collect());
             context.inbox.heard(from);
             for envelope in batch.envelopes {
                 context.inbox.deliver(Envelope {

@@ -1,5 +1,6 @@
 //! Serves another node's reads of a view partition.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use alluvium_core::ids::{GroupId, Offset, ViewId};
@@ -10,8 +11,9 @@ use alluvium_runtime::ingest::streams::Streams;
 use alluvium_runtime::peer::view_read::{
     FOLDED_MAX, LONG_POLL_MAX, ViewReadRequest, ViewSelection,
 };
-use alluvium_runtime::view::{Audited, ViewPart, Views};
-use alluvium_views::fold::{Collected, KeyRange, Keys, Merge};
+use alluvium_runtime::view::{Audited, PartRead, ViewPart, Views, reach_together, read_together};
+use alluvium_store::PartitionLog;
+use alluvium_views::fold::{Collected, KeyRange, Keys, Merge, Progress};
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -24,29 +26,107 @@ const PARTS_IN_FLIGHT: usize = 4;
 /// The response stream for the requesting node.
 pub(super) type Parts = mpsc::Receiver<Result<proto::ReadViewResponse, Status>>;
 
-/// Serves a read of a local view partition.
+type Sender = mpsc::Sender<Result<proto::ReadViewResponse, Status>>;
+
+/// Serves a read of one or more local views of a partition.
 pub(super) async fn send(
     streams: &Streams,
     views: &Views,
-    request: proto::ReadViewRequest,
+    mut request: proto::ReadViewRequest,
 ) -> Result<Parts, Status> {
     let (parts, received) = mpsc::channel(PARTS_IN_FLIGHT);
-    let read_request = read_request(request)?;
-    match part_of(streams, views, read_request.group, read_request.view) {
-        Ok(part) => {
-            tokio::spawn(async move {
-                if let Err(reason) = serve(part, read_request, &parts).await {
-                    // The reader may have disconnected.
-                    let _ = parts.send(Ok(response(Part::NotServed(reason)))).await;
-                }
-            });
-        }
-        Err(reason) => {
-            // Cannot fail, because this function holds the receiver.
-            let _ = parts.send(Ok(response(Part::NotServed(reason)))).await;
-        }
+    let further = std::mem::take(&mut request.further);
+    let read = read_request(request)?;
+    if further.is_empty() {
+        let (part, sender) = (part_of(streams, views, read.group, read.view), parts.clone());
+        respond(parts, async move { serve(part?, read, &sender).await });
+    } else {
+        let (group, at_least, sender) = (read.group, read.at_least, parts.clone());
+        let joint = JointRead::new(streams, views, group, joint_views(read, further)?);
+        respond(parts, async move { joint?.serve(at_least, sender).await });
     }
     Ok(received)
+}
+
+/// Runs a read in the background, and ends the response with its failure, if any.
+fn respond(parts: Sender, served: impl Future<Output = Result<(), String>> + Send + 'static) {
+    tokio::spawn(async move {
+        if let Err(reason) = served.await {
+            // The reader may have disconnected.
+            let _ = parts.send(Ok(response(Part::NotServed(reason)))).await;
+        }
+    });
+}
+
+/// Returns all views of a joint read with their keys, in the order of the response.
+fn joint_views(
+    read: ViewReadRequest,
+    further: Vec<proto::FurtherView>,
+) -> Result<Vec<(ViewId, Keys)>, Status> {
+    let invalid = || Status::invalid_argument("a joint read needs distinct views, each with keys");
+    let ViewSelection::Groups(keys) = read.ask else { return Err(invalid()) };
+    let mut seen = BTreeSet::from([read.view]);
+    let mut all = vec![(read.view, keys)];
+    for proto::FurtherView { view, keys } in further {
+        let keys = keys.and_then(keys_of_wire).filter(|_| seen.insert(ViewId(view)));
+        all.push((ViewId(view), keys.ok_or_else(invalid)?));
+    }
+    Ok(all)
+}
+
+/// A read of several views of one partition at the same offset.
+struct JointRead {
+    parts: Vec<Arc<ViewPart>>,
+    keys: Vec<Keys>,
+    log: Arc<PartitionLog>,
+}
+
+impl JointRead {
+    fn new(
+        streams: &Streams,
+        views: &Views,
+        group: GroupId,
+        wanted: Vec<(ViewId, Keys)>,
+    ) -> Result<JointRead, String> {
+        let parts = wanted.iter().map(|(view, _)| part_of(streams, views, group, *view));
+        let parts = parts.collect::<Result<_, _>>()?;
+        let log = streams.partition(group).and_then(|partition| partition.log().cloned());
+        let log = log.ok_or("its partition has no readable replica here")?;
+        Ok(JointRead { parts, keys: wanted.into_iter().map(|(_, keys)| keys).collect(), log })
+    }
+
+    async fn serve(self, at_least: Offset, sender: Sender) -> Result<(), String> {
+        let reached = tokio::time::timeout(FOLDED_MAX, reach_together(&self.parts, at_least)).await;
+        reached
+            .map_err(|_| format!("a view is behind offset {at_least} or behind the others"))?
+            .map_err(|error| error.to_string())?;
+        let sent = tokio::task::spawn_blocking(move || self.send(&sender));
+        sent.await.map_err(|error| error.to_string())?
+    }
+
+    fn send(&self, sender: &Sender) -> Result<(), String> {
+        let merges = self.parts.iter().map(|part| Merge::new(part.definition().clone()));
+        let mut merges =
+            merges.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
+        let reads = self.parts.iter().zip(&self.keys).zip(&mut merges);
+        let mut reads: Vec<_> =
+            reads.map(|((part, keys), into)| PartRead { part, keys, into }).collect();
+        let found = read_together(&mut reads, &self.log).map_err(|error| error.to_string())?;
+        for (progress, groups) in found.iter().zip(merges) {
+            send_all(head_of(progress), groups.collected(), sender);
+        }
+        Ok(())
+    }
+}
+
+fn head_of(progress: &Progress) -> proto::ViewHead {
+    proto::ViewHead {
+        next: progress.next.0,
+        watermark: progress.watermark,
+        quarantined: progress.counts.quarantined,
+        start: Some(progress.start.0),
+        ..proto::ViewHead::default()
+    }
 }
 
 pub(crate) fn response(part: Part) -> proto::ReadViewResponse {
@@ -70,7 +150,7 @@ pub(super) fn part_of(
 pub(crate) async fn serve(
     part: Arc<ViewPart>,
     read_request: ViewReadRequest,
-    parts: &mpsc::Sender<Result<proto::ReadViewResponse, Status>>,
+    parts: &Sender,
 ) -> Result<(), String> {
     let reached = tokio::time::timeout(FOLDED_MAX, part.reach(read_request.at_least)).await;
     reached
@@ -83,7 +163,7 @@ pub(crate) async fn serve(
     let (parts, ask) = (parts.clone(), read_request.ask);
     let sent = tokio::task::spawn_blocking(move || {
         let (head, collected) = read_partition(&part, &ask)?;
-        let head = proto::ViewHead { cutoff: collected.cutoff, ..head };
+
         send_all(head, collected, &parts);
         Ok(())
     });
@@ -97,17 +177,13 @@ fn read_partition(
 ) -> Result<(proto::ViewHead, Collected), String> {
     let merge = || Merge::new(part.definition().clone()).map_err(|error| error.to_string());
     // Read the progress before the groups, so that they include everything it declares final.
-    let progress = part.progress();
-    let mut head = proto::ViewHead {
-        next: progress.next.0,
-        watermark: progress.watermark,
-        ..proto::ViewHead::default()
-    };
+    let mut head = head_of(&part.progress());
     let mut groups = merge()?;
     match ask {
         ViewSelection::News { .. } => {}
         ViewSelection::Groups(keys) => {
-            head.next = part.read(keys, &mut groups).map_err(|error| error.to_string())?.0;
+            let read = part.read(keys, &mut groups).map_err(|error| error.to_string())?;
+            head = proto::ViewHead { watermark: head.watermark, ..head_of(&read) };
         }
         ViewSelection::Changed { since, groups_max } => {
             let changes = part.changed(*since, *groups_max, &mut groups);
@@ -133,11 +209,8 @@ fn read_partition(
     Ok((head, groups.collected()))
 }
 
-fn send_all(
-    head: proto::ViewHead,
-    collected: Collected,
-    parts: &mpsc::Sender<Result<proto::ReadViewResponse, Status>>,
-) {
+fn send_all(head: proto::ViewHead, collected: Collected, parts: &Sender) {
+    let head = proto::ViewHead { cutoff: collected.cutoff, ..head };
     let send = |part| parts.blocking_send(Ok(response(part))).is_ok();
     if !send(Part::Head(head)) {
         return;

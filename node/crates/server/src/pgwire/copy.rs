@@ -1,5 +1,7 @@
 //! `COPY … FROM STDIN`: bulk ingestion into a stream.
 
+use std::collections::BTreeSet;
+
 use alluvium_base::trace;
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::stream::Stream;
@@ -38,7 +40,7 @@ impl Session {
         self.wire.flush().await?;
         let stream = copy.stream().clone();
         let mut rows = CopyRows::new(copy);
-        let mut count = 0;
+        let (mut count, mut warned) = (0, BTreeSet::new());
         loop {
             let message = tokio::select! {
                 biased;
@@ -70,7 +72,7 @@ impl Session {
                 }
             };
             let appended = match batches {
-                Ok(batches) => self.append(&stream, batches, &mut count).await,
+                Ok(batches) => self.append(&stream, batches, &mut count, &mut warned).await,
                 Err(error) => Err(error),
             };
             if let Err(error) = appended {
@@ -84,12 +86,13 @@ impl Session {
     }
 
     /// Appends batches, waiting for capacity. The socket is not read meanwhile, which applies
-    /// backpressure to the client.
+    /// backpressure to the client. Each notice is sent once; `warned` holds those already sent.
     async fn append(
-        &self,
+        &mut self,
         stream: &Stream,
         batches: Vec<RecordBatch>,
         count: &mut u64,
+        warned: &mut BTreeSet<String>,
     ) -> Result<(), SqlError> {
         let name = &stream.definition.name;
         for batch in batches {
@@ -98,7 +101,12 @@ impl Session {
             self.node.allowed(&self.requester(), Privilege::Insert, name).await?;
             let appended = self.node.appends.append_waiting(&self.caller, name, None, batch);
             let span = trace::call("PostgreSQL COPY", || None);
-            appended.instrument(span).await.map_err(sql_error)?;
+            let ack = appended.instrument(span).await.map_err(sql_error)?;
+            for notice in ack.notices {
+                if warned.insert(notice.clone()) {
+                    self.wire.out.notice(&Fault::warning(notice));
+                }
+            }
             *count += rows;
         }
         Ok(())

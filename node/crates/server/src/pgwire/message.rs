@@ -320,6 +320,11 @@ impl Fault {
     pub fn notice(message: impl Into<String>) -> Fault {
         Fault { severity: "NOTICE", ..Fault::error("00000", message) }
     }
+
+    /// Creates a warning about a statement that succeeds.
+    pub fn warning(message: impl Into<String>) -> Fault {
+        Fault { severity: "WARNING", ..Fault::error("01000", message) }
+    }
 }
 
 fn put_text(body: &mut BytesMut, text: &str) {

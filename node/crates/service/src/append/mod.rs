@@ -11,6 +11,7 @@
 //!
 //! The caller checks privileges first, because each protocol reports a refusal in its own way.
 
+mod patience;
 pub mod producers;
 
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use alluvium_runtime::ingest::{AppendAck, ClientRows, Ingest, LocalAppendError, 
 use alluvium_runtime::meta::MetaHandle;
 use arrow::record_batch::RecordBatch;
 
+use self::patience::Patience;
 use self::producers::OpenProducers;
 
 /// Appends batches to streams on behalf of clients and of the node itself.
@@ -117,6 +119,7 @@ impl AppendService {
 
     /// Appends rows of the log schema, waiting for capacity. A batch that may already be partly
     /// appended is retried only if it has a producer sequence, which makes the retry idempotent.
+    /// A batch that finds no memory for several seconds fails with [`AppendError::Busy`].
     pub async fn append_waiting(
         &self,
         caller: &Caller,
@@ -126,6 +129,7 @@ impl AppendService {
     ) -> Result<AppendAck, AppendError> {
         let byte_count = rows::own_bytes(&batch);
         let watch = Stopwatch::start();
+        let mut patience = Patience::new(self.wait_max);
         loop {
             let is_late = self.wait_max < watch.elapsed();
             match self.ingest.admit_waiting(caller, byte_count).await {
@@ -137,7 +141,7 @@ impl AppendService {
                         return outcome;
                     }
                 }
-                Err(AppendError::Busy { .. } | AppendError::OverQuota { .. }) if !is_late => {}
+                Err(error) if patience.waits_after(&error, watch.elapsed()) => {}
                 Err(error) => return Err(error),
             }
             tokio::time::sleep(RETRY_AFTER).await;

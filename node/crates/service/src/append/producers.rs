@@ -4,12 +4,15 @@
 //! opens the producer. This node opens such a producer when it first sees the name. If another node
 //! has reopened it since, the cached epoch is fenced, so this node opens a new epoch and retries
 //! the batch. The retry is safe because partitions recognize a sequence number across epochs.
+//!
+//! A producer that is dropped and used again gets a new id and starts at sequence 0, so the cached
+//! epoch of a dropped producer is not used.
 
 use std::collections::BTreeMap;
 
 use alluvium_core::ids::{Epoch, ProducerId, Sequence};
 use alluvium_core::meta::access::caller::Caller;
-use alluvium_core::meta::{MetaCommand, MetaOutcome, check_producer_name};
+use alluvium_core::meta::{MetaCommand, MetaOutcome, check_producer_name, is_anonymous_producer};
 use alluvium_core::partition::{
     NO_EPOCH, ProducerSequence, ProducerState, is_partially_expired, resume_range,
 };
@@ -120,6 +123,7 @@ impl AppendService {
     ) -> Result<AppendAck, ProducerError> {
         let key = (name.to_owned(), stream.to_owned());
         let cached = self.producers.0.lock().get(&key).copied();
+        let cached = cached.filter(|producer| !self.is_dropped(&key, producer.id));
         let mut producer = match cached {
             Some(producer) => producer,
             None => self.open_and_cache(&key).await?,
@@ -132,14 +136,39 @@ impl AppendService {
                 sequence,
                 position: 0,
             };
-            match self.append_waiting(caller, stream, Some(stamp), batch.clone()).await {
-                Err(AppendError::Fenced { .. }) if !just_opened => {
-                    just_opened = true;
-                    producer = self.open_and_cache(&key).await?;
-                }
-                done => return Ok(done?),
+            let outcome = self.append_waiting(caller, stream, Some(stamp), batch.clone()).await;
+            if just_opened || !self.is_stale(&key, producer.id, &outcome).await {
+                return Ok(outcome?);
             }
+            just_opened = true;
+            producer = self.open_and_cache(&key).await?;
         }
+    }
+
+    /// Returns true if `outcome` is due to a cached epoch that is out of date.
+    async fn is_stale(
+        &self,
+        key: &(String, String),
+        id: ProducerId,
+        outcome: &Result<AppendAck, AppendError>,
+    ) -> bool {
+        if !matches!(outcome, Ok(AppendAck { duplicate: true, .. })) {
+            return matches!(outcome, Err(AppendError::Fenced { .. }));
+        }
+        // The producer may just have been dropped through another node. Its new batches would then
+        // be taken for duplicates of the old ones.
+        if let Err(error) = self.meta.catch_up().await {
+            tracing::debug!(%error, "cannot bring the catalog up to date");
+        }
+        self.is_dropped(key, id)
+    }
+
+    /// Returns true if this node's catalog no longer has the named producer `id`.
+    fn is_dropped(&self, (name, stream): &(String, String), id: ProducerId) -> bool {
+        let Some(served) = self.streams.get(stream) else { return false };
+        let Some(partition) = served.partitions.first() else { return false };
+        !is_anonymous_producer(name)
+            && !partition.peers.cluster().known().named_producers.contains(&id)
     }
 
     async fn open_and_cache(&self, key: &(String, String)) -> Result<ProducerEpoch, ProducerError> {

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::Node;
 use alluvium_base::metrics::{ActorKind, MemberLabels};
+use alluvium_core::ids::GroupId;
+
+use super::Node;
 
 impl Node {
     /// Returns the resident memory of this process.
@@ -30,6 +32,12 @@ impl Node {
         gauges.segments_merged.set(signed(store.merges.get()));
         gauges.ready.set(i64::from(self.readiness().is_ok()));
         gauges.partitions_at_risk.set(signed(self.cluster.partitions_at_risk()));
+        let damaged = self.cluster.damaged_on(self.cluster.me());
+        gauges
+            .partitions_damaged
+            .set(signed(damaged.iter().filter(|group| **group != GroupId::META).count() as u64));
+        gauges.scrubbed_bytes.set(signed(store.scrubbed_bytes.get()));
+        gauges.log_writes_lost.set(signed(self.store.lost_writes()));
         gauges.partitions_without_owner.set(signed(self.cluster.partitions_without_owner()));
         let lag_max = |kind| signed(self.metrics.actors().lag_max(kind));
         gauges.replica_lag_entries.set(lag_max(ActorKind::Partition));

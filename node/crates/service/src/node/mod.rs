@@ -182,7 +182,7 @@ impl Node {
     pub async fn restart_risk(&self) -> Vec<Risk> {
         let mut held = self.cluster.held_here();
         let known = self.cluster.known();
-        for stream in self.streams.all().values() {
+        for stream in self.streams.stored().values() {
             for partition in &stream.partitions {
                 let Some(held) = held.iter_mut().find(|held| held.group == partition.group) else {
                     continue;
@@ -195,7 +195,13 @@ impl Node {
                 });
             }
         }
-        risk::of_stopping(self.cluster.me(), &self.cluster.alive(), &held)
+        let risks = held.chunks(1).flat_map(|held| {
+            // A damaged replica does not count as a copy.
+            let mut intact = self.cluster.alive();
+            intact.retain(|node| !self.cluster.is_damaged(held[0].group, *node));
+            risk::of_stopping(self.cluster.me(), &intact, held)
+        });
+        risks.collect()
     }
 
     /// True once shutdown has begun. Unbounded requests such as subscriptions must then end.
@@ -212,11 +218,20 @@ impl Node {
         if !self.store.has_space() {
             warnings.push("the disk is full: appends are refused, but queries still run".into());
         }
+        if let Some(found) = self.store.corruption() {
+            warnings
+                .push(format!("a database is corrupt: {}; see docs/OPERATIONS.md", found.reason));
+        }
+        if self.store.lost_writes() != 0 {
+            warnings.push(
+                "the log lost its last write before this start; see docs/OPERATIONS.md".into(),
+            );
+        }
         for stream in self.streams.all().values() {
             for partition in &stream.partitions {
                 if partition.damage().is_some() {
                     warnings.push(format!(
-                        "partition {} of stream \"{}\" is damaged and not served; see \
+                        "partition {} of stream \"{}\" is damaged on this node; see \
                          system.partitions for details",
                         partition.number, partition.stream
                     ));

@@ -7,19 +7,20 @@ pub mod queries;
 mod views;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use alluvium_base::clock;
-use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::access::caller::{Caller, Secret};
 use alluvium_core::meta::access::{Access, AccessCommand, Verifiers};
-use alluvium_core::meta::{MetaCommand, MetaOutcome, TableKind};
+use alluvium_core::meta::{DroppedStream, KEEPS_HISTORY, MetaCommand, MetaOutcome, TableKind};
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_query::host::roles::RoleHost;
 use alluvium_query::host::{
     CatalogHost, Freshness, HostError, MoveRow, NodeRow, PartitionPin, PartitionRow, ProducerRow,
     QuarantineRow, QueryRow, RemotePartition, SegmentRow, StreamHost, SystemHost, ViewChange,
-    ViewHost, ViewPartition, ViewRead, ViewRow,
+    ViewHistory, ViewHost, ViewPartition, ViewRead, ViewRow,
 };
 use alluvium_runtime::cluster::Cluster;
 use alluvium_runtime::error::{AppendError, ChangeError, RETRY_AFTER, ReadError};
@@ -53,6 +54,8 @@ pub struct NodeHost {
     cluster: Arc<Cluster>,
     peers: Arc<Peers>,
     statements: Arc<StatementRegistry>,
+    /// The time for which a dropped stream can be brought back.
+    undrop_window: Duration,
 }
 
 impl NodeHost {
@@ -67,7 +70,23 @@ impl NodeHost {
         statements: Arc<StatementRegistry>,
     ) -> NodeHost {
         let cluster = peers.cluster().clone();
-        NodeHost { streams, views, appends, meta, store, cluster, peers, statements }
+        NodeHost {
+            streams,
+            views,
+            appends,
+            meta,
+            store,
+            cluster,
+            peers,
+            statements,
+            undrop_window: Duration::ZERO,
+        }
+    }
+
+    /// Keeps the events of dropped streams for `undrop_window`.
+    #[must_use]
+    pub fn keeping_dropped_streams(self, undrop_window: Duration) -> NodeHost {
+        NodeHost { undrop_window, ..self }
     }
 
     fn served(&self, stream: &Stream) -> Result<Arc<ServedStream>, HostError> {
@@ -78,6 +97,7 @@ impl NodeHost {
 
     async fn change(&self, command: MetaCommand) -> Result<MetaOutcome, HostError> {
         let outcome = self.meta.change(command).await.map_err(|error| match error {
+            ChangeError::Invalid { reason } => HostError::Invalid { reason },
             ChangeError::Busy => {
                 HostError::Busy { reason: error.to_string(), retry_after: RETRY_AFTER }
             }
@@ -125,17 +145,24 @@ fn accepted(outcome: MetaOutcome) -> Result<MetaOutcome, HostError> {
         MetaOutcome::ReadsItself { name, through } => {
             invalid(format!("view \"{name}\" would read itself through \"{through}\""))
         }
-        MetaOutcome::JoinRefused { reason }
+        MetaOutcome::Invalid { reason }
+        | MetaOutcome::JoinRefused { reason }
         | MetaOutcome::MemberRefused { reason, .. }
         | MetaOutcome::VersionRefused { reason, .. }
         | MetaOutcome::GoalUnsatisfiable { reason } => invalid(reason),
         MetaOutcome::ProducerEpochsExhausted { name } => {
             invalid(format!("producer \"{name}\" has used all of its epochs; use another name"))
         }
+        MetaOutcome::ProducerUnknown { name } => {
+            invalid(format!("producer \"{name}\" does not exist"))
+        }
         MetaOutcome::MemberUnknown { node } => invalid(format!("there is no member {node}")),
         MetaOutcome::MemberRemoved { node } => invalid(format!("{node} was removed")),
         done @ (MetaOutcome::StreamCreated(_)
         | MetaOutcome::StreamDropped(_)
+        | MetaOutcome::StreamUndropped(_)
+        | MetaOutcome::StreamPurged(_)
+        | MetaOutcome::ProducerDropped
         | MetaOutcome::NothingToDo
         | MetaOutcome::ProducerOpened { .. }
         | MetaOutcome::ViewCreated(_)
@@ -205,9 +232,36 @@ impl CatalogHost for NodeHost {
         Ok(())
     }
 
-    async fn drop_stream(&self, name: &str, if_exists: bool) -> Result<(), HostError> {
-        self.change(MetaCommand::DropStream { name: name.to_string(), if_exists }).await?;
-        Ok(())
+    async fn drop_stream(&self, name: &str, if_exists: bool, purge: bool) -> Result<(), HostError> {
+        let (name, dropped_at) = (name.to_owned(), clock::now());
+        let can_keep =
+            KEEPS_HISTORY <= self.cluster.known().version && !self.undrop_window.is_zero();
+        let command = match can_keep && !purge {
+            true => MetaCommand::DropStreamKeeping {
+                name,
+                if_exists,
+                dropped_at,
+                purge_at: dropped_at.after(self.undrop_window),
+            },
+            false => MetaCommand::DropStream { name, if_exists },
+        };
+        self.change(command).await.map(drop)
+    }
+
+    fn dropped_streams(&self) -> Vec<DroppedStream> {
+        self.cluster.known().dropped.clone()
+    }
+
+    async fn undrop_stream(&self, id: StreamId, name: &str) -> Result<(), HostError> {
+        self.change(MetaCommand::UndropStream { id, name: name.to_owned() }).await.map(drop)
+    }
+
+    async fn purge_stream(&self, id: StreamId) -> Result<(), HostError> {
+        self.change(MetaCommand::PurgeStream { id }).await.map(drop)
+    }
+
+    async fn drop_producer(&self, name: &str, if_exists: bool) -> Result<(), HostError> {
+        self.change(MetaCommand::DropProducer { name: name.to_owned(), if_exists }).await.map(drop)
     }
 
     fn views(&self) -> ViewCatalog {
@@ -285,6 +339,10 @@ impl StreamHost for NodeHost {
         RemoteReplicas::if_nearer(self.partition(stream, partition).ok()?, beside.collect())
     }
 
+    fn append_notice(&self, stream: &Stream, rows: &RecordBatch) -> Option<String> {
+        alluvium_runtime::ingest::expired_notice(stream, rows, clock::now())
+    }
+
     async fn append(&self, stream: &Stream, rows: RecordBatch) -> Result<Frontier, HostError> {
         let served = self.served(stream)?;
         let name = &served.stream.definition.name;
@@ -311,6 +369,18 @@ impl ViewHost for NodeHost {
         self.read_groups(view, freshness, selection).await
     }
 
+    async fn read_views(
+        &self,
+        views: &[(Arc<View>, Selection)],
+        freshness: &Freshness,
+    ) -> Result<Vec<ViewRead>, HostError> {
+        self.read_together(views, freshness).await
+    }
+
+    async fn view_history(&self, view: &View) -> Result<ViewHistory, HostError> {
+        self.history(view).await
+    }
+
     async fn audit_view(&self, view: &View) -> Result<Vec<ViewPartition>, HostError> {
         self.audit(view).await
     }
@@ -322,7 +392,7 @@ impl SystemHost for NodeHost {
         let mut rows = Vec::new();
         for served in self.streams.all().values() {
             for handle in &served.partitions {
-                rows.push(partition_row(handle).await);
+                rows.push(partition_row(&served.stream.definition.name, handle).await);
             }
         }
         Ok(rows)
@@ -345,15 +415,18 @@ impl SystemHost for NodeHost {
                 };
                 // Hide the internal producers that nodes use to forward batches.
                 let opened = inspected.producers.into_iter().filter(|(id, _)| !id.is_node());
-                found.extend(opened.map(|(id, state)| (id, handle.clone(), state)));
+                found
+                    .extend(opened.map(|(id, state)| (id, (served.clone(), handle.number), state)));
             }
         }
         let names = self.meta.producer_names(found.iter().map(|(id, _, _)| *id).collect()).await;
-        let rows = found.into_iter().map(|(id, handle, state)| ProducerRow {
+        // A dropped producer has no name, and its state expires later.
+        found.retain(|(id, ..)| names.contains_key(id));
+        let rows = found.into_iter().map(|(id, (served, partition), state)| ProducerRow {
             producer: names.get(&id).cloned().unwrap_or_default(),
             producer_id: id.0,
-            stream: handle.stream.clone(),
-            partition: handle.number,
+            stream: served.stream.definition.name.clone(),
+            partition,
             epoch: state.epoch.0,
             last_sequence: state.next.0.saturating_sub(1),
             position: state.position(),
@@ -370,7 +443,7 @@ impl SystemHost for NodeHost {
                     continue;
                 };
                 for segment in log.view().segments.iter() {
-                    rows.push(segment_row(handle, segment));
+                    rows.push(segment_row(&served.stream.definition.name, handle, segment));
                 }
             }
         }
@@ -421,7 +494,7 @@ fn append_error(error: AppendError) -> HostError {
     }
 }
 
-async fn partition_row(handle: &PartitionHandle) -> PartitionRow {
+async fn partition_row(stream: &str, handle: &PartitionHandle) -> PartitionRow {
     let inspected = handle.inspect().await;
     let view = handle.log().map(|log| log.view());
     let segments = view.as_ref().map(|view| &view.segments[..]).unwrap_or_default();
@@ -441,7 +514,14 @@ async fn partition_row(handle: &PartitionHandle) -> PartitionRow {
     let wanted = placement.filter(|_| remote).map(|placement| placement.leader.0);
     let owner = inspected.as_ref().and_then(|inspected| inspected.owner);
     PartitionRow {
-        stream: handle.stream.clone(),
+        stream: stream.to_owned(),
+        damaged: handle
+            .peers
+            .cluster()
+            .damaged_replicas(handle.group)
+            .iter()
+            .map(|node| node.0)
+            .collect(),
         partition: handle.number,
         group: handle.group.0,
         // If the owner of a remote partition is unknown, report its preferred owner.
@@ -465,9 +545,9 @@ fn lag(inspected: &PartitionStatus) -> Option<u64> {
     Some(inspected.last_index.0.saturating_sub(matched))
 }
 
-fn segment_row(handle: &PartitionHandle, segment: &Segment) -> SegmentRow {
+fn segment_row(stream: &str, handle: &PartitionHandle, segment: &Segment) -> SegmentRow {
     SegmentRow {
-        stream: handle.stream.clone(),
+        stream: stream.to_owned(),
         partition: handle.number,
         segment: segment.id.0,
         first: segment.first,

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_base::clock;
-use alluvium_core::ids::{Offset, PartitionNumber};
-use alluvium_core::meta::MetaCommand;
+use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
+use alluvium_core::meta::{KEEPS_HISTORY, MetaCommand};
+use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewDefinition};
 use alluvium_query::host::{
-    Freshness, HostError, QuarantineRow, ViewChange, ViewPartition, ViewRead, ViewRow,
+    Freshness, HostError, QuarantineRow, ViewChange, ViewHistory, ViewPartition, ViewRead, ViewRow,
 };
 use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_runtime::view::{Condition, ServedView, ViewPart};
@@ -20,6 +21,7 @@ use alluvium_views::plan::Maintained;
 
 use super::NodeHost;
 use crate::view::partitions::{self, Gathered, Retries, ViewPartitionError};
+use crate::view::together::{self, Wanted};
 
 /// The maximum number of keys to look up inline instead of on the blocking pool.
 const INLINE_KEYS_MAX: usize = 100;
@@ -92,32 +94,72 @@ impl NodeHost {
         let stream = self.served(&maintained.stream)?;
         let locations = partitions::locations(&served, &stream)?;
         let ends = partitions::ends(&stream, freshness).await?;
-        let definition = Arc::clone(&maintained.definition);
-        let merge =
-            if maintained.disjoint { Merge::disjoint(definition) } else { Merge::new(definition) };
-        let merge = merge.map_err(finish_error)?.selecting(selection);
-        let keys = selection.keys();
+        let (merge, keys) = (merge_of(maintained, selection)?, selection.keys());
         let is_short = is_short(&served, keys);
-        let Gathered { groups, frontier, .. } =
-            partitions::gather(&locations, &ends, merge, keys, is_short).await?;
-        for (place, end) in locations.iter().zip(&ends) {
-            let next = frontier.0.get(&place.partition()).copied().unwrap_or_default();
-            if next < *end {
-                // The view partition was reopened during the read and is replaying events.
-                let reason = format!("view \"{}\" is behind; try again", view.definition.name);
-                return Err(ViewPartitionError::Moved { reason });
-            }
-            let passed = matches!(freshness, Freshness::AsOf(_)) && next != *end;
-            if passed {
-                return Err(as_of_error(&view.definition.name, place.partition(), *end).into());
+        let gathered = partitions::gather(&locations, &ends, merge, keys, is_short).await?;
+        check_frontier(view, &gathered.frontier, &ends, freshness)?;
+        if is_short {
+            return Ok(finish(gathered)?);
+        }
+        Ok(tokio::task::spawn_blocking(move || finish(gathered)).await.map_err(unavailable)??)
+    }
+
+    /// Reads views of one stream at a single frontier.
+    pub(super) async fn read_together(
+        &self,
+        views: &[(Arc<View>, Selection)],
+        freshness: &Freshness,
+    ) -> Result<Vec<ViewRead>, HostError> {
+        if let [(view, selection)] = views {
+            return Ok(vec![self.read_groups(view, freshness, selection).await?]);
+        }
+        let mut tries = Retries::default();
+        loop {
+            match self.try_read_together(views, freshness).await {
+                Ok(reads) => return Ok(reads),
+                Err(error) => tries.after(error).await?,
             }
         }
-        let batches = if is_short {
-            groups.finish()
-        } else {
-            tokio::task::spawn_blocking(move || groups.finish()).await.map_err(unavailable)?
-        };
-        Ok(ViewRead { batches: batches.map_err(finish_error)?, frontier })
+    }
+
+    async fn try_read_together(
+        &self,
+        views: &[(Arc<View>, Selection)],
+        freshness: &Freshness,
+    ) -> Result<Vec<ViewRead>, ViewPartitionError> {
+        let Some((first, _)) = views.first() else { return Ok(Vec::new()) };
+        let stream = self.served(&maintained(&*self.served_view(first)?)?.stream)?;
+        let ends = partitions::ends(&stream, freshness).await?;
+        let mut wanted = Vec::with_capacity(views.len());
+        for (view, selection) in views {
+            let served = self.served_view(view)?;
+            wanted.push(Wanted {
+                view: view.id,
+                locations: partitions::locations(&served, &stream)?,
+                keys: selection.keys().clone(),
+                groups: merge_of(maintained(&served)?, selection)?,
+            });
+        }
+        let all = together::gather(&stream.partitions, &ends, wanted).await?;
+        for ((view, _), gathered) in views.iter().zip(&all) {
+            check_frontier(view, &gathered.frontier, &ends, freshness)?;
+        }
+        let finished = move || all.into_iter().map(finish).collect::<Result<Vec<_>, _>>();
+        Ok(tokio::task::spawn_blocking(finished).await.map_err(unavailable)??)
+    }
+
+    /// Returns how far back the state of a view reaches. It omits the partitions that cannot be
+    /// read, because a view in that condition must remain replaceable.
+    pub(super) async fn history(&self, view: &View) -> Result<ViewHistory, HostError> {
+        let served = self.served_view(view)?;
+        let stream = self.served(&maintained(&served)?.stream)?;
+        let locations = partitions::locations(&served, &stream).unwrap_or_default();
+        let starts = locations
+            .iter()
+            .map(|location| async { Some((location.partition(), location.start().await?)) });
+        let starts =
+            Frontier(futures::future::join_all(starts).await.into_iter().flatten().collect());
+        Ok(ViewHistory { starts, carries_over: KEEPS_HISTORY <= self.cluster.known().version })
     }
 
     pub(super) async fn audit(&self, view: &View) -> Result<Vec<ViewPartition>, HostError> {
@@ -216,6 +258,40 @@ impl NodeHost {
         });
         Ok(newest.collect())
     }
+}
+
+fn merge_of(maintained: &Maintained, selection: &Selection) -> Result<Merge, HostError> {
+    let definition = Arc::clone(&maintained.definition);
+    let merge =
+        if maintained.disjoint { Merge::disjoint(definition) } else { Merge::new(definition) };
+    Ok(merge.map_err(finish_error)?.selecting(selection))
+}
+
+/// Checks that a read has reached `ends`, and for an `as of` read that it has not passed them.
+fn check_frontier(
+    view: &View,
+    frontier: &Frontier,
+    ends: &[Offset],
+    freshness: &Freshness,
+) -> Result<(), ViewPartitionError> {
+    let is_read = |(stream, _): &(StreamId, Frontier)| Some(*stream) == view.definition.folds;
+    let is_exact = matches!(freshness, Freshness::AsOf(named) if named.iter().any(is_read));
+    for ((partition, next), end) in frontier.0.iter().zip(ends) {
+        if next < end {
+            // The view partition was reopened during the read and is replaying events.
+            let reason = format!("view \"{}\" is behind; try again", view.definition.name);
+            return Err(ViewPartitionError::Moved { reason });
+        }
+        if is_exact && next != end {
+            return Err(as_of_error(&view.definition.name, *partition, *end).into());
+        }
+    }
+    Ok(())
+}
+
+fn finish(gathered: Gathered) -> Result<ViewRead, HostError> {
+    let Gathered { groups, frontier, quarantined, .. } = gathered;
+    Ok(ViewRead { batches: groups.finish().map_err(finish_error)?, frontier, quarantined })
 }
 
 /// True if the read is cheaper than a handoff to the blocking pool.

@@ -7,6 +7,7 @@ use alluvium_base::clock::Moment;
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::{columns, rows};
+use alluvium_query::host::streams::{ReadRange, SegmentSource};
 use alluvium_query::host::{
     ColumnStatistics, Freshness, HostError, PartitionPin, SegmentPin, TailPin,
 };
@@ -71,14 +72,14 @@ pub(crate) async fn pin(
     }
     let past = required_offset(&served.stream, handle, freshness);
     if let Some(view) = handle.read_soon(past).await? {
-        return pin_local(served, handle, &view, freshness).await;
+        return pin_local(served, handle, &view, freshness);
     }
     // The local replica lags. Try the other replicas, and wait for it only if they fail.
     match pin_remote(served, handle, freshness).await {
         Ok(pinned) => Ok(pinned),
         Err(_) => {
             let view = read_one(&served.stream, handle, freshness).await?;
-            pin_local(served, handle, &view, freshness).await
+            pin_local(served, handle, &view, freshness)
         }
     }
 }
@@ -150,12 +151,15 @@ pub(crate) async fn pin_range(
     let handle = served.partitions.iter().find(|handle| handle.number == number);
     let moved = ReadError::Moved { partition: number };
     let handle = handle.ok_or_else(|| read_error(served, &moved))?;
+    if let Some(reason) = handle.damage().filter(|_| handle.is_bypassed()) {
+        return Err(read_error(served, &ReadError::NotServed { partition: number, reason }));
+    }
     let read = tokio::time::timeout(LAG_MAX, handle.read_past(end)).await.unwrap_or_else(|_| {
         let reason = format!("its replica on this node is behind offset {end}");
         Err(ReadError::NotServed { partition: number, reason })
     });
     let view = read.map_err(|error| read_error(served, &error))?;
-    verify(served, handle, &view).await?;
+
     if start < view.start || view.end < end {
         let reason = format!(
             "events [{start}, {end}) of partition {number} are not on this replica, which holds \
@@ -168,13 +172,12 @@ pub(crate) async fn pin_range(
 }
 
 /// Pins a partition from its local replica.
-async fn pin_local(
+fn pin_local(
     served: &ServedStream,
     handle: &Arc<PartitionHandle>,
     view: &Arc<PartitionView>,
     freshness: &Freshness,
 ) -> Result<PartitionPin, PinError> {
-    verify(served, handle, view).await?;
     let end = snapshot_end(&served.stream, handle.number, (view.start, view.end), freshness)?;
     Ok(pin_of(served, handle, view, end))
 }
@@ -213,24 +216,6 @@ pub(crate) fn required_offset(
         (None, Freshness::AtLeast(_)) => Some(Offset::ZERO),
         (None, Freshness::AsOf(_) | Freshness::Linearizable | Freshness::MaxStaleness(_)) => None,
     }
-}
-
-/// Verifies the checksums of segments written by an earlier process before their first use.
-async fn verify(
-    served: &ServedStream,
-    handle: &PartitionHandle,
-    view: &Arc<PartitionView>,
-) -> Result<(), HostError> {
-    let Some(log) = handle.log().filter(|_| view.segments.iter().any(|s| !s.is_verified())) else {
-        return Ok(());
-    };
-    let (log, view) = (log.clone(), view.clone());
-    let verified = tokio::task::spawn_blocking(move || log.verify(&view)).await;
-    if matches!(verified, Ok(Ok(()))) {
-        return Ok(());
-    }
-    let (partition, reason) = (handle.number, handle.damage().unwrap_or_default());
-    Err(read_error(served, &ReadError::NotServed { partition, reason }))
 }
 
 /// Returns the end offset of a partition's snapshot for the requested freshness.
@@ -324,6 +309,17 @@ fn segment_pin(segment: &Arc<Segment>) -> SegmentPin {
         first: segment.first,
         end: segment.end,
         columns: Arc::new(columns.collect()),
-        guard: segment.clone(),
+        guard: Arc::new(VerifiedSegment(segment.clone())),
+    }
+}
+
+/// A segment whose blocks are verified each time that a query reads them.
+#[derive(Debug)]
+struct VerifiedSegment(Arc<Segment>);
+
+impl SegmentSource for VerifiedSegment {
+    fn open(&self, _path: &std::path::Path) -> Result<ReadRange, String> {
+        let file = self.0.open().map_err(|error| error.to_string())?;
+        Ok(Box::new(move |range| file.read_range(range).map_err(|error| error.to_string())))
     }
 }

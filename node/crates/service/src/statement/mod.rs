@@ -122,6 +122,8 @@ pub struct RunningStatement {
     pub as_of: Vec<(String, Frontier)>,
     /// The command tag, such as `SELECT` or `INSERT 0 3`.
     pub tag: String,
+    /// Warnings for the user about the result.
+    pub notices: Vec<String>,
     /// The rows of the result. An error is always the last item.
     pub batches: mpsc::Receiver<Result<RecordBatch, StatementError>>,
 }
@@ -131,6 +133,7 @@ struct ResultHeader {
     schema: SchemaRef,
     as_of: Vec<(String, Frontier)>,
     tag: String,
+    notices: Vec<String>,
 }
 
 type Parts = mpsc::Sender<Result<RecordBatch, StatementError>>;
@@ -224,9 +227,9 @@ impl StatementService {
         // Statements run on their own runtime, so that a long one cannot delay appends.
         self.runtime.spawn(run.instrument(span));
         Ok(async move {
-            let ResultHeader { schema, as_of, tag } =
+            let ResultHeader { schema, as_of, tag, notices } =
                 begun.await.unwrap_or_else(|_| Err(completion::aborted()))?;
-            Ok(RunningStatement { schema, as_of, tag, batches })
+            Ok(RunningStatement { schema, as_of, tag, notices, batches })
         })
     }
 }
@@ -246,6 +249,7 @@ async fn execute(
     service.guard.audit().statement(&asked.requester, asked.protocol, &asked.sql, tag);
     let answer = answer?;
     let (schema, as_of, tag) = (answer.schema.clone(), answer.as_of.clone(), answer.tag.clone());
+    let notices = answer.notices.clone();
     let mut batches = pin!(retry::rows(answer, |as_of| {
         let known = as_of.iter().filter_map(|(name, frontier)| {
             Some((service.streams.get(name)?.stream.id, frontier.clone()))
@@ -261,7 +265,7 @@ async fn execute(
     // If the first batch is ready, let the handler send it together with the schema.
     let mut begun = batches.next().now_or_never();
     if let Some(head) = head.take() {
-        let _ = head.send(Ok(ResultHeader { schema: schema.clone(), as_of, tag }));
+        let _ = head.send(Ok(ResultHeader { schema: schema.clone(), as_of, tag, notices }));
     }
     loop {
         let next = match begun.take() {

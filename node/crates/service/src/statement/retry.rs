@@ -15,7 +15,7 @@ pub(super) fn rows<Planned: Future<Output = Result<QueryResult, SqlError>>>(
     plan: impl FnOnce(&[(String, Frontier)]) -> Planned,
 ) -> impl Stream<Item = Result<RecordBatch, SqlError>> {
     let begun = async move {
-        let QueryResult { schema, batches, as_of, tag } = answer;
+        let QueryResult { schema, batches, as_of, tag, notices: _ } = answer;
         let mut batches = batches.fuse();
         let first = batches.next().await;
         let is_lost = matches!(&first, Some(Err(error)) if error.kind() == ErrorKind::Unavailable);
@@ -53,7 +53,7 @@ mod tests {
         };
         let batches = stream::iter(parts.chars().map(part).collect::<Vec<_>>()).boxed();
         let as_of = vec![("s".into(), Frontier([(PartitionNumber(0), Offset(end))].into()))];
-        QueryResult { schema, batches, as_of, tag: tag.into() }
+        QueryResult { schema, batches, as_of, tag: tag.into(), notices: Vec::new() }
     }
 
     #[tokio::test]

@@ -3,6 +3,7 @@
 use alluvium_core::stream::Frontier;
 use alluvium_formats::print::{Format, to_text};
 use alluvium_formats::wire;
+use alluvium_query::host::quarantine_notice;
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use bytes::Bytes;
@@ -37,6 +38,8 @@ pub struct LookupResult {
     pub rows: Bytes,
     /// The name of the source stream and the frontier that the result reflects.
     pub frontier: (String, Frontier),
+    /// Warnings for the client, such as that the view omits quarantined events.
+    pub notices: Vec<String>,
 }
 
 /// Executes a lookup.
@@ -51,7 +54,8 @@ pub async fn lookup(
     let projection = projection(&view, &request.columns)?;
     let ReadKeys { keys, is_prefix } = view.read_keys(&request.keys)?;
     let limit = limit(request.limit, is_prefix)?;
-    let GroupsRead { groups, frontier, .. } = reader.read(&view, &request.wait, keys).await?;
+    let GroupsRead { groups, frontier, quarantined, .. } =
+        reader.read(&view, &request.wait, keys).await?;
     let rows = rows(&view, &groups, limit, projection.as_deref())?;
     let rows = match request.json_rows {
         true => to_text(Format::NdJson, &rows.schema(), std::slice::from_ref(&rows))
@@ -62,7 +66,8 @@ pub async fn lookup(
     if RESULT_BYTES_MAX < rows.len() {
         return Err(ViewAccessError::TooLarge { bytes: rows.len() });
     }
-    Ok(LookupResult { rows, frontier: (view.stream.definition.name.clone(), frontier) })
+    let notices = Vec::from_iter(quarantine_notice(&view.name, quarantined));
+    Ok(LookupResult { rows, frontier: (view.stream.definition.name.clone(), frontier), notices })
 }
 
 /// Returns the indices of the requested columns, or `None` if all columns are wanted.

@@ -12,6 +12,7 @@ pub mod partitions;
 mod reader;
 pub mod stream_ends;
 mod subscribe;
+pub mod together;
 
 pub use self::groups::{Finish, KeyError, RawKeys, ReadKeys, ViewGroups};
 pub use self::lookup::{Lookup, LookupResult, lookup};

@@ -163,7 +163,7 @@ impl NodeViewReader {
         let is_short = matches!(&keys, Keys::These(keys) if keys.len() <= INLINE_KEYS_MAX);
         let ends: Vec<Offset> =
             locations.iter().map(|location| offset(ends, location.partition())).collect();
-        let Gathered { groups, frontier, watermark } =
+        let Gathered { groups, frontier, watermark, quarantined } =
             partitions::gather(&locations, &ends, merge, keys, is_short).await?;
         // A view partition that was reopened during the read lags until it has replayed.
         let mut reached = frontier.0.values().zip(&ends);
@@ -173,7 +173,7 @@ impl NodeViewReader {
         }
         let groups = groups.finish();
         let groups = groups.map_err(|error| HostError::Invalid { reason: error.to_string() })?;
-        Ok(GroupsRead { groups, frontier, watermark })
+        Ok(GroupsRead { groups, frontier, watermark, quarantined })
     }
 }
 

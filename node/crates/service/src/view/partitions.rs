@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
+use alluvium_core::ids::{NodeId, Offset, PartitionNumber, ViewId};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_query::host::{Freshness, HostError, ViewPartition};
 use alluvium_runtime::error::ReadError;
 use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_runtime::partition::{LAG_MAX, PartitionHandle};
+use alluvium_runtime::peer::PeerError;
 use alluvium_runtime::peer::view_read::{RemoteView, ViewReadRequest, ViewSelection};
 use alluvium_runtime::view::{Audited, REMOTE_PARTITION, ServedView, ViewPart, ViewReadError};
 use alluvium_views::fold::{Changes, Definition, Keys, Merge};
@@ -54,8 +55,11 @@ impl From<ViewReadError> for ViewPartitionError {
     fn from(error: ViewReadError) -> ViewPartitionError {
         let reason = error.to_string();
         match error {
-            ViewReadError::Stopped { .. } => ViewPartitionError::Moved { reason },
-            ViewReadError::Parked { .. } | ViewReadError::Damaged { .. } => {
+            // The actor withdraws damaged state, and another replica then serves the read.
+            ViewReadError::Stopped { .. }
+            | ViewReadError::Damaged { .. }
+            | ViewReadError::Behind { .. } => ViewPartitionError::Moved { reason },
+            ViewReadError::Parked { .. } | ViewReadError::Failed { .. } => {
                 ViewPartitionError::Host(HostError::Unavailable { reason })
             }
         }
@@ -161,12 +165,19 @@ pub(crate) async fn read_remote(
     at_least: Offset,
     ask: ViewSelection,
 ) -> Result<RemoteView, ViewPartitionError> {
-    let (peers, group) = (&handle.peers, handle.group);
-    let request = ViewReadRequest { group, view, at_least, ask };
+    let request = ViewReadRequest { group: handle.group, view, at_least, ask };
+    ask_holders(handle, |node| handle.peers.read_view(node, &request)).await
+}
+
+/// Returns the first answer of a partition's remote replicas, asking the nearest first.
+pub(super) async fn ask_holders<T, F: Future<Output = Result<T, PeerError>>>(
+    handle: &PartitionHandle,
+    ask: impl Fn(NodeId) -> F,
+) -> Result<T, ViewPartitionError> {
     let mut reason = "no known node has a replica".to_owned();
     for node in holders(handle) {
         // Box this rarely used future, which would otherwise enlarge that of every read.
-        match Box::pin(peers.read_view(node, &request)).await {
+        match Box::pin(ask(node)).await {
             Ok(found) => return Ok(found),
             Err(error) => reason = error.to_string(),
         }
@@ -177,28 +188,24 @@ pub(crate) async fn read_remote(
     })
 }
 
-/// Waits until the local view partition reaches `end`, or returns the result of a remote replica
-/// that does so first. The replicas are retried periodically, because they may recover long before
-/// a local backfill completes.
-async fn reach_anywhere(
-    part: &ViewPart,
-    handle: &PartitionHandle,
-    view: ViewId,
-    end: Offset,
-    ask: &ViewSelection,
-) -> Result<Option<RemoteView>, ViewPartitionError> {
-    let here = part.reach(end);
+/// Waits until the local replica is ready, or returns the result of a remote replica that answers
+/// first. The replicas are retried periodically, because they may recover long before a local
+/// backfill completes.
+pub(super) async fn reach_anywhere<T, F: Future<Output = Result<T, ViewPartitionError>>>(
+    here: impl Future<Output = Result<(), ViewReadError>>,
+    remote: impl Fn() -> F,
+) -> Result<Option<T>, ViewPartitionError> {
     tokio::pin!(here);
     loop {
         let there = async {
             tokio::time::sleep(LAG_MAX).await;
-            read_remote(handle, view, end, ask.clone()).await
+            remote().await
         };
         tokio::select! {
             biased;
             reached = &mut here => return Ok(reached.map(|()| None)?),
-            there = there => if let Ok(view) = there {
-                return Ok(Some(view));
+            there = there => if let Ok(found) = there {
+                return Ok(Some(found));
             }
         }
     }
@@ -213,15 +220,30 @@ impl Location {
         }
     }
 
+    /// Returns the offset at which the fold started, or `None` if no replica tells.
+    pub async fn start(&self) -> Option<Offset> {
+        match self {
+            Location::Local { part, .. } => Some(part.progress().start),
+            Location::Remote { handle, view } => {
+                let nothing = ViewSelection::Groups(Keys::These(Vec::new()));
+                Some(read_remote(handle, *view, Offset::ZERO, nothing).await.ok()?.start)
+            }
+        }
+    }
+
     /// Waits until a local partition has reached `end`, or fetches the data of a remote one.
     async fn fetch(self, end: Offset, ask: ViewSelection) -> Result<Fetched, ViewPartitionError> {
         Ok(match self {
             Location::Local { part, handle, view } => {
                 // Any replica can serve groups. Other requests concern this replica's own state.
                 if matches!(ask, ViewSelection::Groups(_)) {
-                    let there = reach_anywhere(&part, &handle, view, end, &ask).await?;
+                    let remote = || read_remote(&handle, view, end, ask.clone());
+                    let there = reach_anywhere(part.reach(end), remote).await?;
                     if let Some(view) = there {
-                        return Ok(Fetched::Remote { partition: handle.number, view });
+                        return Ok(Fetched::Remote {
+                            partition: handle.number,
+                            view: Box::new(view),
+                        });
                     }
                 } else {
                     part.reach(end).await?;
@@ -231,7 +253,7 @@ impl Location {
             Location::Remote { handle, view } => {
                 let partition = handle.number;
                 let view = read_remote(&handle, view, end, ask).await?;
-                Fetched::Remote { partition, view }
+                Fetched::Remote { partition, view: Box::new(view) }
             }
         })
     }
@@ -241,7 +263,7 @@ impl Location {
 #[derive(Debug)]
 enum Fetched {
     Local(Arc<ViewPart>),
-    Remote { partition: PartitionNumber, view: RemoteView },
+    Remote { partition: PartitionNumber, view: Box<RemoteView> },
 }
 
 /// The merged groups of all partitions and the frontier that they reflect.
@@ -252,6 +274,41 @@ pub(crate) struct Gathered {
     /// The lowest watermark among the partitions that have one, so that an empty partition does not
     /// hold it back.
     pub watermark: Option<i64>,
+    /// The number of events before the frontier that the view has quarantined.
+    pub quarantined: u64,
+}
+
+impl Gathered {
+    /// Starts a read that merges into `groups`.
+    pub(super) fn new(groups: Merge) -> Gathered {
+        Gathered { groups, frontier: Frontier::default(), watermark: None, quarantined: 0 }
+    }
+
+    /// Records a partition whose groups were merged.
+    pub(super) fn include(
+        &mut self,
+        partition: PartitionNumber,
+        next: Offset,
+        watermark: Option<i64>,
+        quarantined: u64,
+    ) {
+        self.frontier.0.insert(partition, next);
+        self.watermark = [self.watermark, watermark].into_iter().flatten().min();
+        self.quarantined += quarantined;
+    }
+
+    /// Merges the groups of a remote partition.
+    pub(super) fn add_remote(
+        &mut self,
+        partition: PartitionNumber,
+        keys: &Keys,
+        view: &RemoteView,
+    ) -> Result<(), HostError> {
+        let taken = self.groups.add_collected(keys, &view.collected);
+        taken.map_err(|error| HostError::Invalid { reason: error.to_string() })?;
+        self.include(partition, view.next, view.watermark, view.quarantined);
+        Ok(())
+    }
 }
 
 /// Reads and merges the groups of all partitions. A `short` read runs inline, because that is
@@ -293,30 +350,21 @@ fn all_ready(locations: &[Location], ends: &[Offset]) -> Option<Vec<Fetched>> {
     fetched.collect()
 }
 
-fn merge(
-    fetched: &[Fetched],
-    mut groups: Merge,
-    keys: &Keys,
-) -> Result<Gathered, ViewPartitionError> {
-    let (mut frontier, mut watermark) = (Frontier::default(), None);
+fn merge(fetched: &[Fetched], groups: Merge, keys: &Keys) -> Result<Gathered, ViewPartitionError> {
+    let mut all = Gathered::new(groups);
     // Merge in partition order, so that the result is bit-for-bit deterministic.
     for part in fetched {
-        let (partition, next, time) = match part {
+        match part {
             Fetched::Local(part) => {
                 // Read the watermark first, so that the groups include all that it makes final.
                 let time = part.progress().watermark;
-                (part.partition(), part.read(keys, &mut groups)?, time)
+                let read = part.read(keys, &mut all.groups)?;
+                all.include(part.partition(), read.next, time, read.counts.quarantined);
             }
-            Fetched::Remote { partition, view } => {
-                let taken = groups.add_collected(keys, &view.collected);
-                taken.map_err(|error| HostError::Invalid { reason: error.to_string() })?;
-                (*partition, view.next, view.watermark)
-            }
-        };
-        frontier.0.insert(partition, next);
-        watermark = [watermark, time].into_iter().flatten().min();
+            Fetched::Remote { partition, view } => all.add_remote(*partition, keys, view)?,
+        }
     }
-    Ok(Gathered { groups, frontier, watermark })
+    Ok(all)
 }
 
 /// Waits until some partition has advanced past `since`. Remote partitions are polled.
@@ -387,7 +435,7 @@ fn changed_of(
             (part.partition(), part.changed(since, groups_max, &mut groups)?, watermark)
         }
         Fetched::Remote { partition, view } => {
-            let RemoteView { next, watermark, collected, removed, removed_from, .. } = view;
+            let RemoteView { next, watermark, collected, removed, removed_from, .. } = *view;
             let taken = groups.add_collected(&Keys::All, &collected);
             taken.map_err(|error| invalid(error.to_string()))?;
             (partition, Changes { next, removed, removed_from }, watermark)

@@ -59,6 +59,8 @@ pub struct GroupsRead {
     pub frontier: Frontier,
     /// The view's watermark in microseconds. No earlier event time is expected.
     pub watermark: Option<i64>,
+    /// The number of events before the frontier that the view has quarantined.
+    pub quarantined: u64,
 }
 
 /// The groups that changed after a frontier.

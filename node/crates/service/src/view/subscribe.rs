@@ -150,7 +150,7 @@ impl Subscription {
         let mut since = match start {
             Start::At(frontier) => frontier,
             Start::With(read) => {
-                let GroupsRead { groups, frontier, watermark } = read;
+                let GroupsRead { groups, frontier, watermark, .. } = read;
                 let changed = GroupsChanged { groups, removed: Vec::new(), frontier, watermark };
                 // The subscriber has no rows yet, so the snapshot needs no removals.
                 let before = Frontier::default();

@@ -12,6 +12,7 @@
 //! | `c` | [`checkpoint`] | `state` |
 //! | `v` | [`view_row`]: progress of a view partition, sorted after its other rows | `state` |
 //! | `g` | [`view_group`]: groups of a view partition | `state` |
+//! | `d` | [`view_value`]: distinct values of large groups | `state` |
 //! | `q` | [`view_quarantine`]: events that a view could not fold | `state` |
 //!
 //! Integers in keys are big-endian, so keys sort numerically. Tags are never reused. Rows start
@@ -28,6 +29,7 @@ pub(crate) mod tombstone;
 pub(crate) mod view_group;
 pub(crate) mod view_quarantine;
 pub(crate) mod view_row;
+pub(crate) mod view_value;
 
 use alluvium_core::codec::Malformed;
 use alluvium_core::ids::{GroupId, PartitionNumber, ViewId};
@@ -48,6 +50,10 @@ pub(crate) fn group_of(tag: u8, key: &[u8]) -> Option<GroupId> {
     let group = GroupId(u64::from_be_bytes(group.try_into().ok()?));
     (found == tag).then_some(group)
 }
+
+/// The key families of a view, in key order. The progress row comes last.
+pub(crate) const VIEW_FAMILIES: [u8; 4] =
+    [view_value::TAG, view_group::TAG, view_quarantine::TAG, view_row::TAG];
 
 /// Length of a [`view_key`].
 pub(crate) const VIEW_KEY_BYTES: usize = 13;

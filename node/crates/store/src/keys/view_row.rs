@@ -3,7 +3,8 @@
 //! ```text
 //! Key:   'v' | view u64 BE | partition u32 BE
 //! Value: version 1 | row from the fold | CRC32, or
-//!        255 | CRC32 while an import is in progress
+//!        255 | CRC32 while an import is in progress, or
+//!        254 | CRC32 if the state was lost
 //! ```
 //!
 //! The row is written in the same batch as its groups (see [`super::view_group`]). An import from
@@ -17,6 +18,7 @@ use crate::view_partition::ViewPartitionId;
 pub(crate) const TAG: u8 = b'v';
 const VERSION: u8 = 1;
 const IMPORTING: u8 = u8::MAX;
+const LOST: u8 = u8::MAX - 1;
 
 /// First key of the family.
 pub(crate) const FIRST: [u8; 1] = [TAG];
@@ -40,10 +42,15 @@ pub(crate) fn encode_importing() -> Vec<u8> {
     add_checksum(&[IMPORTING])
 }
 
-/// Decodes a row. Returns `None` for the marker of an incomplete import.
+/// Encodes the marker of lost state.
+pub(crate) fn encode_lost() -> Vec<u8> {
+    add_checksum(&[LOST])
+}
+
+/// Decodes a row. Returns `None` for either marker.
 pub(crate) fn decode(encoded: &[u8]) -> Result<Option<&[u8]>, Malformed> {
     let row = strip_checksum(encoded)?;
-    if row == [IMPORTING] {
+    if row == [IMPORTING] || row == [LOST] {
         return Ok(None);
     }
     Reader::new(row).version(VERSION)?;

@@ -99,9 +99,9 @@ pub(crate) fn merge_once(
     if !shared.has_space_for(bytes) {
         return Err(StoreError::NoSpace);
     }
-    // Verify the inputs, so that corrupt data does not end up under a valid checksum.
+    // Opening would verify an unread input too, but without pacing.
     let mut pacer = Pacer::for_maintenance(shared);
-    for input in inputs {
+    for input in inputs.iter().filter(|input| !input.is_verified()) {
         input.verify_unless(stopping, || pacer.pause())?;
     }
     if stopping.load(std::sync::atomic::Ordering::Relaxed) {
@@ -146,7 +146,7 @@ pub(crate) fn expire(log: &Arc<PartitionLog>) -> Result<bool, StoreError> {
 
 /// Replaces the inputs with the output in the manifest and for readers. Returns false if an input
 /// has been removed in the meantime.
-fn swap(
+pub(super) fn swap(
     log: &Arc<PartitionLog>,
     inputs: Vec<Arc<Segment>>,
     output: &Arc<Segment>,
@@ -213,7 +213,7 @@ fn are_large_enough(groups: impl Iterator<Item = (i64, i64)>) -> bool {
 }
 
 /// Returns a space check that aborts a merge, which may take minutes, if the disk fills up.
-fn has_space(log: &PartitionLog) -> HasSpace {
+pub(super) fn has_space(log: &PartitionLog) -> HasSpace {
     let shared = Arc::clone(log.shared());
     Box::new(move |bytes| shared.has_space_for(bytes))
 }

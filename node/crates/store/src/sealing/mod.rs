@@ -7,6 +7,7 @@
 
 mod merge;
 mod pacing;
+mod repair;
 mod seal;
 mod threads;
 

@@ -22,16 +22,15 @@ use arrow::datatypes::{DataType, Date32Type, TimeUnit, TimestampMicrosecondType}
 use rocksdb::WriteBatch;
 
 use super::pacing::Pacer;
-use crate::checkpoints;
 use crate::error::StoreError;
-use crate::files;
-use crate::keys;
 use crate::keys::replica::{CheckpointDigest, ReplicaRow};
 use crate::options::SealStep;
 use crate::partition_log::PartitionLog;
 use crate::segment::encode::{Content, Encoder};
+use crate::segment::health::Health;
 use crate::segment::{ColumnStatistics, Segment, file_name, manifest};
 use crate::shared::Shared;
+use crate::{checkpoints, files, keys};
 
 /// Receives the index through which the log was truncated. On error nothing has changed, and the
 /// caller may retry later.
@@ -229,7 +228,8 @@ pub(crate) fn segment(
     content: Content,
 ) -> Segment {
     let shared = log.shared();
-    let Content { file_bytes, checksums, columns } = content;
+    let Content { file_bytes, checksums, blocks, columns } = content;
+    let path = shared.segment_dir(log.group()).join(file_name(id));
     let appended = times_of(columns.iter().find(|column| column.name == HIDDEN_COLUMNS[2]));
     let created_at = shared.options.clock.now();
     let (oldest_appended_at, newest_appended_at) = appended.unwrap_or((created_at, created_at));
@@ -247,10 +247,11 @@ pub(crate) fn segment(
         newest_appended_at,
         event_times: times_of(event_time),
         columns: Arc::new(columns),
-        path: shared.segment_dir(log.group()).join(file_name(id)),
+        health: Health::new(log.group(), path.clone()),
+        path,
         checksums,
         condemned: AtomicBool::new(false),
-        verified: AtomicBool::new(true),
+        blocks: blocks.into(),
     }
 }
 

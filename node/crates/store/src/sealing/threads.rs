@@ -309,7 +309,9 @@ fn verify(shared: &Shared, log: &Weak<PartitionLog>, stopping: &AtomicBool) {
     for segment in segments.iter() {
         // Stop if the partition has been dropped in the meantime.
         let Some(log) = log.upgrade() else { return };
-        if let Err(error) = segment.verify_unless(stopping, || ()) {
+        if !segment.is_verified()
+            && let Err(error) = segment.verify_unless(stopping, || ())
+        {
             report_failure(shared, &log, &error);
         }
     }
@@ -318,10 +320,8 @@ fn verify(shared: &Shared, log: &Weak<PartitionLog>, stopping: &AtomicBool) {
 fn report_failure(shared: &Shared, log: &PartitionLog, error: &StoreError) {
     match error {
         StoreError::Closing => {}
-        StoreError::Corrupt { .. } => {
-            shared.metrics.segments_corrupt.increment();
-            log.set_damage(error);
-        }
+        // The segment has recorded its damage.
+        StoreError::Corrupt { .. } => shared.metrics.segments_corrupt.increment(),
         other => {
             shared.metrics.merges_failed.increment();
             let group = log.group();

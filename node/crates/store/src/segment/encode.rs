@@ -22,6 +22,7 @@ use parquet::file::metadata::{ParquetMetaData, SortingColumn};
 use parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
 use parquet::schema::types::ColumnPath;
 
+use super::blocks::BlockChecksums;
 use super::file_writer::{HasSpace, SegmentFileWriter, finish_file};
 use super::{Checksums, ColumnStatistics, statistics};
 use crate::error::StoreError;
@@ -46,6 +47,7 @@ pub(crate) struct Content {
     pub(crate) file_bytes: u64,
     pub(crate) checksums: Checksums,
     pub(crate) columns: Vec<ColumnStatistics>,
+    pub(crate) blocks: BlockChecksums,
 }
 
 /// Writes one segment file.

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
+use super::blocks::BlockHasher;
 use super::encode::Content;
 use super::{Checksums, ColumnStatistics, read_footer};
 use crate::error::StoreError;
@@ -25,7 +26,7 @@ pub(crate) type HasSpace = Box<dyn Fn(u64) -> bool + Send>;
 pub(crate) struct SegmentFileWriter {
     file: File,
     has_space: Option<HasSpace>,
-    hasher: crc32fast::Hasher,
+    hasher: BlockHasher,
     bytes: u64,
     /// The byte range most recently submitted for writeback.
     writeback: Range<u64>,
@@ -38,14 +39,14 @@ impl SegmentFileWriter {
         has_space: HasSpace,
     ) -> Result<SegmentFileWriter, StoreError> {
         let file = File::create(path).map_err(StoreError::io("create", path))?;
-        let (has_space, hasher) = (Some(has_space), crc32fast::Hasher::new());
+        let (has_space, hasher) = (Some(has_space), BlockHasher::default());
         Ok(SegmentFileWriter { file, has_space, hasher, bytes: 0, writeback: 0..0 })
     }
 
     /// Opens or creates a file for appending, and reads its contents to restore the checksum.
     pub(crate) fn resume(path: &Path) -> io::Result<SegmentFileWriter> {
         let mut file = File::options().read(true).append(true).create(true).open(path)?;
-        let mut hasher = crc32fast::Hasher::new();
+        let mut hasher = BlockHasher::default();
         let mut buffer = vec![0; 1 << 20];
         let mut bytes = 0;
         loop {
@@ -128,10 +129,8 @@ pub(crate) fn finish_file(
     writer.file.sync_all().map_err(StoreError::io("sync", path))?;
     let mut file = File::open(path).map_err(StoreError::io("open", path))?;
     let footer = read_footer(&mut file).map_err(StoreError::io("read", path))?;
-    let checksums = Checksums {
-        file: writer.hasher.clone().finalize(),
-        footer: crc32fast::hash(&footer),
-        footer_bytes: footer.len() as u64,
-    };
-    Ok(Content { file_bytes: writer.bytes, checksums, columns })
+    let (file, blocks) = writer.hasher.clone().finish();
+    let checksums =
+        Checksums { file, footer: crc32fast::hash(&footer), footer_bytes: footer.len() as u64 };
+    Ok(Content { file_bytes: writer.bytes, checksums, blocks, columns })
 }

@@ -6,7 +6,7 @@
 //! checksum, and then checked against its own size and that of the file, because another node may
 //! have sent a malformed footer with a valid checksum.
 
-use std::fs::File;
+use std::io::{Read, Seek};
 use std::sync::Arc;
 
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData, ParquetMetaDataReader};
@@ -23,15 +23,18 @@ const COLUMN_DEPTH_MAX: usize = 128;
 
 impl Segment {
     /// Reads the footer and trailer, and verifies them against their checksum.
-    pub(super) fn footer(&self, file: &mut File) -> Result<Vec<u8>, StoreError> {
-        let footer = read_footer(file).map_err(|error| self.unreadable(&error))?;
+    pub(super) fn footer(&self, file: &mut (impl Read + Seek)) -> Result<Vec<u8>, StoreError> {
+        let footer = read_footer(file).map_err(|error| self.health.unreadable(error))?;
         let matches = footer.len() as u64 == self.checksums.footer_bytes
             && crc32fast::hash(&footer) == self.checksums.footer;
         if matches { Ok(footer) } else { Err(self.corrupt("its footer checksum does not match")) }
     }
 
     /// Reads, verifies and parses the footer.
-    pub(crate) fn metadata(&self, file: &mut File) -> Result<Arc<ParquetMetaData>, StoreError> {
+    pub(crate) fn metadata(
+        &self,
+        file: &mut (impl Read + Seek),
+    ) -> Result<Arc<ParquetMetaData>, StoreError> {
         let metadata = self.parse_footer(&self.footer(file)?);
         metadata.map(Arc::new).map_err(|reason| self.corrupt(&reason))
     }
@@ -460,7 +463,7 @@ mod tests {
     fn checks_the_footer_against_the_manifest() {
         let dir = tempfile::tempdir().unwrap();
         let mut segment = written(&dir.path().join("file"));
-        let footer = read_footer(&mut segment.open().unwrap()).unwrap();
+        let footer = read_footer(&mut segment.open_unverified().unwrap()).unwrap();
         let metadata = segment.parse_footer(&footer).unwrap();
         assert_eq!(metadata.file_metadata().num_rows(), 3);
         segment.file_bytes = 100;

@@ -11,13 +11,14 @@
 //! and determine the file's path.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use alluvium_core::codec::{Malformed, Reader, Writer};
 use alluvium_core::ids::{GroupId, Offset, SegmentId};
 use alluvium_core::time::Time;
 
+use super::health::Health;
 use super::{Checksums, Segment, file_name, statistics};
 use crate::keys::{add_checksum, strip_checksum};
 
@@ -106,7 +107,8 @@ pub(crate) fn decode(
         path: dir.join(file_name(id)),
         checksums,
         condemned: AtomicBool::new(false),
-        verified: AtomicBool::new(false),
+        blocks: OnceLock::new(),
+        health: Health::new(group, dir.join(file_name(id))),
     })
 }
 
@@ -170,7 +172,8 @@ mod tests {
             path: Path::new(DIR).join(file_name(SegmentId(12))),
             checksums: Checksums { file: 1, footer: 2, footer_bytes: 3 },
             condemned: AtomicBool::new(false),
-            verified: AtomicBool::new(false),
+            blocks: OnceLock::new(),
+            health: Health::new(GroupId(1), "unused".into()),
         }
     }
 

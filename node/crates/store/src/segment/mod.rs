@@ -4,6 +4,7 @@
 //!
 //! - [`Segment`], [`manifest`] and [`statistics`]: a file and its metadata.
 //! - [`encode`], [`footer`], [`pages`] and [`read`]: writing, validating and reading the contents.
+//! - [`blocks`] and [`health`]: verifying each read, and recording damage.
 //!
 //! [`crate::sealing`] creates and merges segments.
 //!
@@ -11,9 +12,11 @@
 //! in the manifest is a leftover; ids are never reused; a file is deleted once it has left the
 //! manifest and its last reader is done.
 
+pub(crate) mod blocks;
 pub(crate) mod encode;
 pub(crate) mod file_writer;
 pub(crate) mod footer;
+pub(crate) mod health;
 pub(crate) mod manifest;
 pub(crate) mod pages;
 pub(crate) mod read;
@@ -22,17 +25,21 @@ pub(crate) mod statistics;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use alluvium_core::ids::{GroupId, Offset, SegmentId};
+use alluvium_core::partition::retention;
 use alluvium_core::time::Time;
 
-pub use read::SegmentRows;
-pub use statistics::ColumnStatistics;
-
+use self::blocks::{BlockChecksums, BlockHasher};
+use self::health::Health;
 use crate::error::StoreError;
 use crate::removal;
+
+pub use blocks::SegmentFile;
+pub use read::SegmentRows;
+pub use statistics::ColumnStatistics;
 
 /// The length of a Parquet trailer: the footer length and the magic number.
 const TRAILER_BYTES: u64 = 8;
@@ -69,8 +76,9 @@ pub struct Segment {
     pub path: PathBuf,
     pub(crate) checksums: Checksums,
     pub(crate) condemned: AtomicBool,
-    /// True if this process has written the file or verified its checksum.
-    pub(crate) verified: AtomicBool,
+    /// Set once this process has written the file or verified its checksum.
+    pub(crate) blocks: OnceLock<BlockChecksums>,
+    pub(crate) health: Arc<Health>,
 }
 
 /// The checksums of a segment file.
@@ -91,13 +99,20 @@ impl Segment {
         self.end.since(self.first)
     }
 
-    /// Returns the time that retention uses: the newest event time, or else the newest append time.
+    /// Returns the times by which retention judges the segment. `event_time` is the index of the
+    /// stream's event time column.
     #[must_use]
-    pub fn newest(&self) -> Time {
-        self.event_times.map_or(self.newest_appended_at, |(_, newest)| newest)
+    pub fn for_retention(&self, event_time: Option<usize>) -> retention::Sealed {
+        let column = event_time.and_then(|index| self.columns.get(index));
+        retention::Sealed {
+            end: self.end,
+            newest_event: self.event_times.map(|(_, newest)| newest),
+            has_undated: column.is_none_or(|column| 0 < column.null_count),
+            newest_append: self.newest_appended_at,
+        }
     }
 
-    /// Reads the whole file and verifies its checksum.
+    /// Reads the whole file and verifies its checksum. Success clears any recorded damage.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] with the file's path if it is corrupt or unreadable.
@@ -108,7 +123,13 @@ impl Segment {
     /// True if this process has written the file or verified its checksum.
     #[must_use]
     pub fn is_verified(&self) -> bool {
-        self.verified.load(Ordering::Acquire)
+        self.blocks.get().is_some()
+    }
+
+    /// Describes the damage that a reader has found, if any.
+    #[must_use]
+    pub fn damage(&self) -> Option<Arc<String>> {
+        self.health.damage()
     }
 
     /// Like [`Segment::verify`], but returns `Ok` and leaves the segment unverified once
@@ -118,31 +139,50 @@ impl Segment {
         cancelled: &AtomicBool,
         mut pause: impl FnMut(),
     ) -> Result<(), StoreError> {
-        let mut file = self.open()?;
-        let mut hasher = crc32fast::Hasher::new();
-        let mut buffer = vec![0; 1 << 20];
-        loop {
-            if cancelled.load(Ordering::Relaxed) {
+        self.verify_file(self.open_unverified()?, |_| {
+            pause();
+            !cancelled.load(Ordering::Relaxed)
+        })
+    }
+
+    /// Verifies the checksum of `file`, which may be open for direct I/O. Calls `go_on` with the
+    /// size of each read, and gives up without a verdict if that returns false.
+    pub(crate) fn verify_file(
+        &self,
+        mut file: File,
+        mut go_on: impl FnMut(usize) -> bool,
+    ) -> Result<(), StoreError> {
+        const ALIGNMENT: usize = 4_096;
+        const READ_BYTES: usize = 1 << 20;
+        let mut buffer = vec![0; READ_BYTES + ALIGNMENT];
+        let aligned = buffer.as_ptr().align_offset(ALIGNMENT);
+        let buffer = &mut buffer[aligned..][..READ_BYTES];
+        let (mut hasher, mut left) = (BlockHasher::default(), self.file_bytes);
+        while left != 0 {
+            let count = file.read(buffer).map_err(|error| self.health.unreadable(error))?;
+            let Some(rest) = left.checked_sub(count as u64).filter(|_| count != 0) else {
+                return Err(self.corrupt(&format!("it does not have {} bytes", self.file_bytes)));
+            };
+            left = rest;
+            hasher.update(&buffer[..count]);
+            if !go_on(count) {
                 return Ok(());
             }
-            match file.read(&mut buffer).map_err(|error| self.unreadable(&error))? {
-                0 => break,
-                count => hasher.update(&buffer[..count]),
-            }
-            pause();
         }
-        if hasher.finalize() != self.checksums.file {
+        let (checksum, blocks) = hasher.finish();
+        if checksum != self.checksums.file {
             return Err(self.corrupt("its checksum does not match"));
         }
-        self.verified.store(true, Ordering::Release);
+        self.blocks.get_or_init(|| blocks);
+        self.health.clear();
         Ok(())
     }
 
     /// Checks that the file exists and has the expected length and footer. This is cheap, as it
     /// reads only the footer.
     pub(crate) fn check_ends(&self) -> Result<(), StoreError> {
-        let mut file = self.open()?;
-        let length = file.metadata().map_err(|error| self.unreadable(&error))?.len();
+        let mut file = self.open_unverified()?;
+        let length = file.metadata().map_err(|error| self.health.unreadable(error))?.len();
         if length != self.file_bytes {
             let reason = format!("it has {length} bytes, expected {}", self.file_bytes);
             return Err(self.corrupt(&reason));
@@ -162,8 +202,32 @@ impl Segment {
         read::rows(self, schema)
     }
 
-    pub(crate) fn open(&self) -> Result<File, StoreError> {
-        File::open(&self.path).map_err(|error| self.unreadable(&error))
+    /// Opens the file for verified reads. Blocks to read all of it if this process has not done so
+    /// yet.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] if the file is missing or corrupt.
+    pub fn open(&self) -> Result<SegmentFile, StoreError> {
+        if !self.is_verified() {
+            self.verify()?;
+        }
+        let blocks = Arc::clone(self.blocks.get().expect("verification sets the checksums"));
+        Ok(SegmentFile::new(
+            self.open_unverified()?,
+            self.file_bytes,
+            blocks,
+            Arc::clone(&self.health),
+        ))
+    }
+
+    pub(crate) fn open_unverified(&self) -> Result<File, StoreError> {
+        File::open(&self.path).map_err(|error| self.health.unreadable(error))
+    }
+
+    /// Gives a file that was received from another node its local path.
+    pub(crate) fn move_to(&mut self, path: PathBuf) {
+        self.health = Health::new(self.group, path.clone());
+        self.path = path;
     }
 
     /// Marks the file for deletion when the last reference is dropped.
@@ -176,14 +240,9 @@ impl Segment {
         self.condemned.store(false, Ordering::Release);
     }
 
+    /// Marks the segment as damaged and returns the error for the reader.
     pub(crate) fn corrupt(&self, reason: &str) -> StoreError {
-        let detail = format!("{} of {}: {reason}", self.path.display(), self.id);
-        StoreError::corrupt(self.group, "a segment", detail)
-    }
-
-    /// Reports a missing or unreadable file as corruption.
-    fn unreadable(&self, error: &std::io::Error) -> StoreError {
-        self.corrupt(&format!("cannot be read: {error}"))
+        self.health.corrupt(reason)
     }
 }
 
@@ -204,7 +263,7 @@ impl Drop for Segment {
 }
 
 /// Reads the footer and trailer of a Parquet file.
-pub(crate) fn read_footer(file: &mut File) -> std::io::Result<Vec<u8>> {
+pub(crate) fn read_footer(file: &mut (impl Read + Seek)) -> std::io::Result<Vec<u8>> {
     let invalid = |reason: &str| std::io::Error::new(std::io::ErrorKind::InvalidData, reason);
     let length = file.seek(SeekFrom::End(0))?;
     if length < TRAILER_BYTES {

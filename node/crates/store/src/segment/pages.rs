@@ -9,9 +9,11 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
+use bytes::Bytes;
 use parquet::file::metadata::{
     ColumnChunkMetaData, PageIndexPolicy, ParquetMetaData, ParquetMetaDataReader,
 };
+use parquet::file::reader::ChunkReader;
 
 use super::footer::Field::{
     self, Any, BoolList, CompressedSize, Int, List, Struct, UncompressedSize,
@@ -62,7 +64,7 @@ pub(crate) fn check(file: &File, metadata: ParquetMetaData) -> Result<(), String
 
 /// Validates the page indexes and loads them into `metadata`.
 pub(crate) fn with_index(
-    file: &File,
+    file: &impl ChunkReader,
     metadata: ParquetMetaData,
 ) -> Result<ParquetMetaData, String> {
     for chunk in metadata.row_groups().iter().flat_map(|group| group.columns()) {
@@ -84,10 +86,8 @@ pub(crate) fn with_index(
     read.map_err(|error| error.to_string())
 }
 
-fn read(file: &File, start: i64, length: i32) -> Option<Vec<u8>> {
-    let mut bytes = vec![0; usize::try_from(length).ok()?];
-    file.read_exact_at(&mut bytes, u64::try_from(start).ok()?).ok()?;
-    Some(bytes)
+fn read(file: &impl ChunkReader, start: i64, length: i32) -> Option<Bytes> {
+    file.get_bytes(u64::try_from(start).ok()?, usize::try_from(length).ok()?).ok()
 }
 
 /// Returns the offset and length, including the header, of each page in a column chunk. Returns
@@ -127,7 +127,7 @@ mod tests {
     fn validates_page_headers() {
         let dir = tempfile::tempdir().unwrap();
         let segment = written(dir.path());
-        let mut file = segment.open().unwrap();
+        let mut file = segment.open_unverified().unwrap();
         let metadata = ParquetMetaData::clone(&segment.metadata(&mut file).unwrap());
         assert_eq!(check(&file, metadata.clone()), Ok(()));
         let metadata = with_index(&file, metadata).unwrap();

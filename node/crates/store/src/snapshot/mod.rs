@@ -84,7 +84,7 @@ impl SegmentOffer {
     }
 
     /// True if `segment` has the same offset range, length and checksum as this offer.
-    fn matches(&self, segment: &Segment) -> bool {
+    pub(crate) fn matches(&self, segment: &Segment) -> bool {
         let same_range = self.first == segment.first && self.end == segment.end;
         same_range
             && self.file_crc == segment.checksums.file

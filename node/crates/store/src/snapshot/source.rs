@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::File;
 use std::sync::Arc;
 
 use alluvium_core::ids::{GroupId, SegmentId};
@@ -12,7 +11,7 @@ use super::{SegmentOffer, SnapshotOffer};
 use crate::checkpoints;
 use crate::error::StoreError;
 use crate::open_logs::OpenLogs;
-use crate::segment::Segment;
+use crate::segment::{Segment, SegmentFile};
 use crate::shared::Shared;
 
 /// A checkpoint and its segments. The files stay pinned until this is dropped, regardless of merges
@@ -63,20 +62,17 @@ pub(crate) fn take_snapshot(
 }
 
 impl GroupSnapshot {
-    /// Opens a segment's file for reading. Blocks to verify its checksum if this process has not
-    /// done so yet.
+    /// Opens a segment's file for verified reads; see [`Segment::open`].
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] if the file is corrupt, [`StoreError::Staging`] if the snapshot has
     /// no such segment.
-    pub fn open(&self, segment: SegmentId) -> Result<File, StoreError> {
+    pub fn open(&self, segment: SegmentId) -> Result<SegmentFile, StoreError> {
         let Some(pinned) = self.pinned.get(&segment) else {
             let reason = format!("there is no segment {segment}");
             return Err(StoreError::Staging { group: self.group, reason });
         };
-        if !pinned.is_verified() {
-            pinned.verify()?;
-        }
+
         pinned.open()
     }
 }

@@ -9,7 +9,6 @@ use std::fmt;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use alluvium_core::ids::{GroupId, SegmentId};
 
@@ -318,8 +317,7 @@ fn name_files(
             Part::Fetched(part) => {
                 let Fetched { mut segment, path, .. } = *part;
                 segment.id = shared.take_segment_id();
-                segment.path = dir.join(file_name(segment.id));
-                segment.verified = AtomicBool::new(true);
+                segment.move_to(dir.join(file_name(segment.id)));
                 std::fs::rename(&path, &segment.path).map_err(StoreError::io("rename", &path))?;
                 segment.condemn();
                 is_any_new = true;
@@ -334,12 +332,12 @@ fn name_files(
 }
 
 /// Returns the group's reusable segments: those in the manifest and those of staged snapshots.
-/// Segments in the manifest are omitted if the partition is corrupt, or if its log is not open,
+/// Segments in the manifest are omitted if the log is not open,
 /// since nothing would then keep the files alive.
 fn local_segments(shared: &Shared, logs: &OpenLogs, group: GroupId) -> Vec<Arc<Segment>> {
     let log = logs.get(group);
     let mut local = Vec::new();
-    if let Some(log) = log.filter(|log| log.damage().is_none()) {
+    if let Some(log) = log {
         local.extend(log.view().segments.iter().cloned());
     }
     for staged in shared.staged.of(group) {
@@ -353,9 +351,7 @@ fn is_intact(segment: &Segment) -> bool {
     if !segment.path.exists() {
         return false;
     }
-    if segment.is_verified() {
-        return true;
-    }
+
     let verified = segment.verify();
     if let Err(error) = &verified {
         tracing::warn!(%error, "refetching a corrupt local segment");

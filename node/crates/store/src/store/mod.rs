@@ -1,7 +1,9 @@
 //! The [`Store`] handle, which opens a data directory and creates, loads and removes its groups.
 
+mod corruption;
 mod leftovers;
 mod partitions;
+mod recovery;
 mod snapshots;
 mod syncs;
 
@@ -14,26 +16,21 @@ use alluvium_core::replica::{HardState, LogEntry, Members, Restored};
 use bytes::Bytes;
 use rocksdb::WriteBatch;
 
-use crate::checkpoints;
 use crate::databases::Sync;
-use crate::decommission;
-use crate::directory;
-use crate::entry;
 use crate::error::StoreError;
-use crate::files;
 use crate::identity::{self, Identity};
-use crate::keys;
 use crate::keys::replica::ReplicaRow;
 use crate::log_writer::{LogWriter, LogWriterThread};
 use crate::metrics::StoreMetrics;
 use crate::open_logs::OpenLogs;
 use crate::options::StoreOptions;
+use crate::scrub::Scrubber;
 use crate::sealing::{SegmentThreads, SegmentWriter};
 use crate::segment::{Segment, manifest};
 use crate::shared::Shared;
 use crate::snapshot::staging;
-use crate::tombstone;
 use crate::views::ViewStates;
+use crate::{checkpoints, decommission, directory, entry, files, keys, tombstone};
 
 /// An open data directory. Cheap to clone. The directory is closed when the last handle,
 /// [`crate::PartitionLog`] and [`ViewStates`] are dropped.
@@ -46,6 +43,7 @@ pub struct Store {
 }
 
 struct Threads {
+    scrubber: parking_lot::Mutex<Scrubber>,
     log_writer: parking_lot::Mutex<LogWriterThread>,
     segments: parking_lot::Mutex<SegmentThreads>,
     writer: LogWriter,
@@ -59,7 +57,8 @@ pub struct StoredGroup {
     pub restored: Restored,
     /// The state machine at `restored.truncated`, or `None` for the initial state.
     pub checkpoint: Option<Bytes>,
-    /// The segments in offset order. Their existence, length and footer have been checked.
+    /// The segments in offset order. One that is missing, or has a wrong length or footer, is
+    /// marked as damaged.
     pub segments: Vec<Arc<Segment>>,
 }
 
@@ -84,7 +83,8 @@ impl Store {
         let (segments, segment_writer) = SegmentThreads::start(&shared)?;
         let log_writer = parking_lot::Mutex::new(log_writer);
         let segments = parking_lot::Mutex::new(segments);
-        let threads = Arc::new(Threads { log_writer, segments, writer, segment_writer });
+        let scrubber = parking_lot::Mutex::new(Scrubber::start(&shared, &logs)?);
+        let threads = Arc::new(Threads { scrubber, log_writer, segments, writer, segment_writer });
         Ok(Store { threads, shared, logs })
     }
 
@@ -266,6 +266,7 @@ impl Store {
     /// # Errors
     /// If the flush fails. No acknowledged write depends on it.
     pub fn close(&self) -> Result<(), StoreError> {
+        self.threads.scrubber.lock().stop();
         self.threads.log_writer.lock().stop();
         self.threads.segments.lock().stop();
         self.shared.databases.flush_state()
@@ -347,7 +348,11 @@ fn load_segments(
     for (id, encoded) in shared.manifest_rows(group)? {
         let segment = manifest::decode(group, id, &dir, &encoded)
             .map_err(StoreError::malformed(group, "the manifest"))?;
-        segment.check_ends()?;
+        match segment.check_ends() {
+            // The segment has recorded its damage, and the rest of the partition is usable.
+            Ok(()) | Err(StoreError::Corrupt { .. }) => {}
+            Err(error) => return Err(error),
+        }
         segments.push(Arc::new(segment));
     }
     segments.sort_by_key(|segment| segment.first);

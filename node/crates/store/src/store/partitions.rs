@@ -35,6 +35,14 @@ impl PartitionLog {
 }
 
 impl Store {
+    /// Returns the open partition logs that have a damaged segment.
+    #[must_use]
+    pub fn damaged_logs(&self) -> Vec<Arc<PartitionLog>> {
+        let mut logs = self.logs.all();
+        logs.retain(|log| log.damage().is_some());
+        logs
+    }
+
     /// Returns the open partition logs by descending tail size, which is the order in which to seal
     /// them under memory pressure.
     #[must_use]

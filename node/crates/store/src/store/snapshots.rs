@@ -25,7 +25,7 @@ impl Store {
     }
 
     /// Starts or resumes receiving an offered snapshot. Segments that this node already has are
-    /// reused. Blocks to verify those that this process has not verified yet.
+    /// reused. Blocks to verify them.
     ///
     /// # Errors
     /// [`StoreError::Staging`] if the offer is inconsistent or the group is already receiving a

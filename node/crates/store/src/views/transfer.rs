@@ -4,25 +4,23 @@
 //! Rows are sent in key order and in their stored encoding, including checksums. The progress row
 //! is both sent and written last. Before any row is imported, a marker is written in its place. A
 //! crash preserves a prefix of the writes, so the next startup finds either the marker, and deletes
-//! the partial import, or the progress row, and with it all other rows.
+//! the partial import, or the progress row, and with it all other rows. The marker of lost
+//! state stays in place instead, so that a failed import does not hide the loss.
 
 use std::fmt;
 use std::ops::ControlFlow;
 
 use rocksdb::WriteBatch;
 
-use super::{GROUP, QUARANTINE, ROW, ViewStates};
+use super::{GROUP, QUARANTINE, ROW, VALUE, ViewStates, checked_state, delete_all};
 use crate::error::StoreError;
-use crate::keys::{self, view_group, view_quarantine, view_row};
+use crate::keys::{self, view_group, view_quarantine, view_row, view_value};
 use crate::shared::Shared;
 use crate::view_partition::ViewPartitionId;
 
 /// Maximum bytes of keys and values per chunk, unless a single row is larger. With framing, a chunk
 /// fits into a 1 MiB message.
 const CHUNK_BYTES_MAX: usize = 960 << 10;
-
-/// The key families of a view, in key order. The progress row comes last.
-const FAMILIES: [u8; 3] = [view_group::TAG, view_quarantine::TAG, view_row::TAG];
 
 /// A run of consecutive rows from the state of a view partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,6 +40,8 @@ pub struct ViewImport {
     last_key: Vec<u8>,
     /// The progress row, once received. No row may follow it.
     row: Option<Vec<u8>>,
+    /// True if the import replaces lost state.
+    was_lost: bool,
     finished: bool,
 }
 
@@ -57,7 +57,7 @@ impl ViewStates {
         id: ViewPartitionId,
         visit: &mut dyn FnMut(ViewChunk) -> ControlFlow<()>,
     ) -> Result<bool, StoreError> {
-        let first = keys::view_key(FAMILIES[0], id);
+        let first = keys::view_key(keys::VIEW_FAMILIES[0], id);
         let after = keys::after_prefix(&view_row::key(id));
         let mut rows = self.shared.databases.state_rows_once(&first, &after);
         let damaged = |error: StoreError| error.of_view(id, ROW, &[]);
@@ -67,7 +67,7 @@ impl ViewStates {
         }
         let mut chunk = ViewChunk::default();
         let mut chunk_bytes = 0;
-        for tag in FAMILIES {
+        for tag in keys::VIEW_FAMILIES {
             let prefix = keys::view_key(tag, id);
             let mut row = rows.skip_to(&prefix).map_err(damaged)?;
             while let Some((key, value)) = row.filter(|(key, _)| key.starts_with(&prefix)) {
@@ -97,13 +97,38 @@ impl ViewStates {
     /// # Errors
     /// If the database cannot be written.
     pub fn import(&self, id: ViewPartitionId) -> Result<ViewImport, StoreError> {
-        let mut batch = WriteBatch::default();
-        delete_all(id, &mut batch);
-        batch.put(view_row::key(id), view_row::encode_importing());
-        self.shared.databases.write_state(batch)?;
-        self.shared.views.quarantined.lock().remove(&id);
+        // An unreadable row must not prevent the import that repairs it.
+        let was_lost = self.is_lost(id).unwrap_or(false);
+        let marker = if was_lost { view_row::encode_lost() } else { view_row::encode_importing() };
+        self.replace_with_marker(id, &marker)?;
         let (states, last_key) = (self.clone(), Vec::new());
-        Ok(ViewImport { states, id, row_count: 0, last_key, row: None, finished: false })
+        Ok(ViewImport { states, id, row_count: 0, last_key, row: None, was_lost, finished: false })
+    }
+
+    /// Durably replaces the state of `to` with the last checkpoint of `from`. Returns false, and
+    /// changes nothing, if there is none. `to` must have no other writer. Blocks.
+    ///
+    /// # Errors
+    /// [`StoreError::CorruptView`] if a row is corrupt. No part of the copy is then kept.
+    pub fn copy(&self, from: ViewPartitionId, to: ViewPartitionId) -> Result<bool, StoreError> {
+        let mut started = None;
+        let mut write = |mut chunk: ViewChunk| {
+            let import = match &mut started {
+                Some(import) => import,
+                None => started.insert(self.import(to)?),
+            };
+            for (key, value) in &mut chunk.rows {
+                move_row(from, to, key, value)?;
+            }
+            import.write(chunk)
+        };
+        let mut written = Ok(());
+        self.export(from, &mut |chunk| {
+            written = write(chunk);
+            if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        written?;
+        started.map_or(Ok(false), |import| import.finish().map(|()| true))
     }
 }
 
@@ -163,7 +188,7 @@ impl Drop for ViewImport {
             return;
         }
         let mut batch = WriteBatch::default();
-        delete_all(self.id, &mut batch);
+        discard(self.id, self.was_lost, &mut batch);
         if let Err(error) = self.states.shared.databases.write_state(batch) {
             let ViewPartitionId { view, partition } = self.id;
             tracing::warn!(%view, %partition, %error, "partial view import left until restart");
@@ -182,7 +207,7 @@ pub(crate) fn clear_imports(shared: &Shared) -> Result<(), StoreError> {
                 if let Some(id) = view_row::decode_key(key)
                     && let Ok(None) = view_row::decode(row)
                 {
-                    delete_all(id, &mut batch);
+                    discard(id, row == view_row::encode_lost(), &mut batch);
                 }
             }
             Ok(None) => break,
@@ -195,20 +220,42 @@ pub(crate) fn clear_imports(shared: &Shared) -> Result<(), StoreError> {
     if batch.is_empty() { Ok(()) } else { shared.databases.write_state(batch) }
 }
 
-fn delete_all(id: ViewPartitionId, batch: &mut WriteBatch) {
-    for tag in FAMILIES {
-        let prefix = keys::view_key(tag, id);
-        batch.delete_range(&prefix[..], &keys::after_prefix(&prefix)[..]);
+/// Deletes the rows of an unfinished import.
+fn discard(id: ViewPartitionId, was_lost: bool, batch: &mut WriteBatch) {
+    delete_all(id, batch);
+    if was_lost {
+        batch.put(view_row::key(id), view_row::encode_lost());
     }
+}
+
+/// Rewrites an exported row of `from` as a row of `to`.
+fn move_row(
+    from: ViewPartitionId,
+    to: ViewPartitionId,
+    key: &mut [u8],
+    value: &mut Vec<u8>,
+) -> Result<(), StoreError> {
+    let tag = key[0];
+    // The checksums of these families cover the key.
+    let state = [view_value::TAG, view_group::TAG]
+        .contains(&tag)
+        .then(|| checked_state(from, GROUP, key, value).map(<[u8]>::to_vec))
+        .transpose()?;
+    key[..keys::VIEW_KEY_BYTES].copy_from_slice(&keys::view_key(tag, to));
+    if let Some(state) = state {
+        view_group::encode(key, &state, value);
+    }
+    Ok(())
 }
 
 /// Verifies that a row is intact and belongs to the view partition. Returns true if it is the
 /// progress row.
 fn check(id: ViewPartitionId, key: &[u8], value: &[u8]) -> Result<bool, StoreError> {
-    if keys::view_of(view_group::TAG, key).is_some_and(|(found, _)| found == id) {
-        let group = &key[keys::VIEW_KEY_BYTES..];
-        view_group::decode(key, value).map_err(StoreError::malformed_view(id, GROUP, group))?;
-        return Ok(false);
+    for (tag, what) in [(view_value::TAG, VALUE), (view_group::TAG, GROUP)] {
+        if keys::view_of(tag, key).is_some_and(|(found, _)| found == id) {
+            checked_state(id, what, key, value)?;
+            return Ok(false);
+        }
     }
     if let Some((found, offset)) = view_quarantine::decode_key(key)
         && found == id

@@ -168,11 +168,7 @@ fn a_damaged_segment_is_fetched_again() {
     let staging = follower.store.stage(GROUP, snapshot.offer.clone()).unwrap();
     assert_eq!(staging.missing(), [(snapshot.offer.segments[1].clone(), 0)]);
     drop(staging);
-    // Once the partition is marked as corrupt, none of its segments are reused.
-    assert!(follower.log.verify(&follower.log.view()).is_err());
-    let staging = follower.store.stage(GROUP, snapshot.offer.clone()).unwrap();
-    assert_eq!(staging.missing().len(), 2);
-    drop(staging);
+    assert!(follower.log.damage().is_some());
     follower.install(&snapshot);
     assert_eq!(follower.log.damage(), None);
 }

@@ -1,7 +1,6 @@
 //! Tests sending and staging snapshots.
 
 use std::io::Read;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -60,7 +59,8 @@ pub fn fetch(staging: &mut Staging, from: &GroupSnapshot, piece: usize, pieces_m
             }
             pieces += 1;
             let mut bytes = vec![0; piece.min(usize::try_from(segment.file_bytes - at).unwrap())];
-            file.read_exact_at(&mut bytes, at).unwrap();
+            let read = file.read_range(at..at + bytes.len() as u64).unwrap();
+            bytes.copy_from_slice(&read);
             staging.write(segment.id, at, &bytes).unwrap();
             at += bytes.len() as u64;
         }

@@ -28,6 +28,7 @@ fn neighbours() -> [ViewPartitionId; 4] {
 struct StoredState {
     row: Option<Vec<u8>>,
     groups: BTreeMap<Vec<u8>, Vec<u8>>,
+    values: Vec<Vec<u8>>,
     quarantined: Vec<QuarantineRow>,
 }
 
@@ -38,9 +39,15 @@ fn stored_state(views: &ViewStates, id: ViewPartitionId) -> StoredState {
         ControlFlow::Continue(())
     };
     views.scan(id, &[], None, &mut visit).unwrap();
+    let mut values = Vec::new();
+    let mut visit = |key: &[u8], _: &[u8]| {
+        values.push(key.to_vec());
+        ControlFlow::Continue(())
+    };
+    views.scan_values(id, &[], None, &mut visit).unwrap();
     let mut quarantined = views.quarantine(id.view, usize::MAX).unwrap();
     quarantined.retain(|row| row.place == id);
-    StoredState { row: views.row(id).unwrap(), groups, quarantined }
+    StoredState { row: views.row(id).unwrap(), groups, values, quarantined }
 }
 
 fn event(offset: u64) -> QuarantinedEvent {
@@ -247,4 +254,67 @@ fn a_crash_discards_a_partial_import() {
             }
         }
     }
+}
+
+/// Writes a checkpoint with rows in every key family.
+fn fill_all(views: &ViewStates, id: ViewPartitionId) {
+    fill(views, id, b"row", &numbered(300, 5_000));
+    let values = &[b"a1".to_vec(), b"a2".to_vec(), b"b1".to_vec(), b"c1".to_vec()];
+    views.write(id, ViewCheckpoint { row: b"row", values, ..Default::default() }).unwrap();
+    let delete_value_ranges = &[(b"b".to_vec(), Some(b"c".to_vec()))];
+    views
+        .write(id, ViewCheckpoint { row: b"row", delete_value_ranges, ..Default::default() })
+        .unwrap();
+}
+
+#[test]
+fn a_copy_has_all_rows_and_outlives_its_source() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path(), options()).unwrap();
+    let (views, to) = (store.views(), ViewPartitionId { view: ViewId(9), ..ID });
+    fill(&views, to, b"old", &numbered(400, 1));
+    assert!(!views.copy(ID, to).unwrap());
+    assert_eq!(views.row(to).unwrap().unwrap(), b"old");
+
+    fill_all(&views, ID);
+    let mut expected = stored_state(&views, ID);
+    assert_eq!(expected.values, [b"a1", b"a2", b"c1"]);
+    expected.quarantined.iter_mut().for_each(|row| row.place = to);
+    assert!(views.copy(ID, to).unwrap());
+    views.remove(ID.view).unwrap();
+    assert_eq!(stored_state(&views, ID), StoredState::default());
+    assert!(stored_state(&views, to) == expected);
+}
+
+#[test]
+fn lost_state_stays_marked_until_it_is_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path(), options()).unwrap();
+    let views = store.views();
+    fill_all(&views, ID);
+    let chunks = exported(&views, ID);
+    views.mark_lost(ID).unwrap();
+    assert_eq!(stored_state(&views, ID), StoredState::default());
+    assert!(!views.export(ID, &mut |_| ControlFlow::Continue(())).unwrap());
+    assert_eq!(views.partitions().unwrap(), [ID]);
+
+    // Neither a crash during an import nor its failure hides the loss.
+    let mut import = views.import(ID).unwrap();
+    import.write(chunks[0].clone()).unwrap();
+    views.flush().unwrap();
+    let copy = tempfile::tempdir().unwrap();
+    copy_dir(dir.path(), copy.path());
+    let crashed = Store::open(copy.path(), options()).unwrap();
+    drop(import);
+    for views in [&views, &crashed.views()] {
+        assert!(views.is_lost(ID).unwrap());
+        assert_eq!(stored_state(views, ID), StoredState::default());
+    }
+
+    let mut import = views.import(ID).unwrap();
+    chunks.into_iter().for_each(|chunk| import.write(chunk).unwrap());
+    import.finish().unwrap();
+    assert!(!views.is_lost(ID).unwrap());
+    fill(&crashed.views(), ID, b"row", &[]);
+    assert!(!crashed.views().is_lost(ID).unwrap());
 }

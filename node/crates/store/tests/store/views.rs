@@ -138,7 +138,7 @@ proptest! {
                     let row = (history.len() as u64).to_le_bytes();
                     let checkpoint = ViewCheckpoint {
                         row: &row, delete_ranges: &ranges, deletes: &deletes, puts: &puts,
-                        quarantined: &[],
+                        ..Default::default()
                     };
                     store.views().write(id(IDS[at].0, IDS[at].1), checkpoint).unwrap();
                     history.push(model);

@@ -43,9 +43,15 @@ impl AggregateCall {
         })
     }
 
+    /// Returns true if the state is a set of distinct values.
+    #[must_use]
+    pub fn keeps_values(&self) -> bool {
+        self.distinct && !self.aggregate.is_same_over_distinct()
+    }
+
     fn make(&self) -> MaybeStates {
         let first = self.arguments.first();
-        if self.distinct && !self.aggregate.is_same_over_distinct() {
+        if self.keeps_values() {
             return self.distinct(first?);
         }
         match &self.aggregate {

@@ -1,26 +1,26 @@
 //! DISTINCT aggregates. Each group stores its set of values, which is aggregated at read time.
 //!
-//! The set is bounded. Exceeding the bound is an error; the result is never approximate.
+//! The set has no limit. A view moves the values of a large one into rows of their own.
 
 use std::collections::HashSet;
 use std::marker::PhantomData;
+use std::sync::Arc;
 
-use arrow::array::ArrayRef;
+use arrow::array::{ArrayRef, Int64Array};
 use arrow::datatypes::DataType;
 
 use super::codec::{Reader, put_varint};
 use super::grouped::{Kernel, SelectedCells};
 use super::item::{Item, TableState};
 use super::rows::Rows;
-use super::{AggregateCall, StateError, tag};
+use super::{Aggregate, AggregateCall, StateError, tag};
 
-/// The maximum number of distinct values per group.
-pub const DISTINCT_VALUES_MAX: usize = 100_000;
-/// The maximum total size of a group's distinct strings or binary values.
-pub const DISTINCT_BYTES_MAX: usize = 16 << 20;
+/// A set with more values is large.
+const SMALL_VALUES_MAX: usize = 4_096;
+/// A set with more bytes of strings or binary values is large.
+const SMALL_BYTES_MAX: usize = 256 << 10;
 
 const WHAT: &str = "an aggregate over DISTINCT values";
-const INSTEAD: &str = "use approx_distinct, which has no limit and an error of about 1 %";
 
 /// The distinct values of one group.
 #[derive(Debug)]
@@ -39,24 +39,15 @@ impl<I> Default for Set<I> {
 impl<I: Item> Set<I> {
     /// Inserts a value and returns the number of bytes by which the set grew.
     #[inline]
-    fn insert(&mut self, value: &I::Ref) -> Result<usize, StateError> {
+    fn insert(&mut self, value: &I::Ref) -> usize {
         if self.values.contains(value) {
-            return Ok(0);
+            return 0;
         }
         let value = I::own(value);
-        let bytes = value.heap_bytes();
-        if self.values.len() == DISTINCT_VALUES_MAX {
-            let (max, unit) = (DISTINCT_VALUES_MAX, "values");
-            return Err(StateError::TooLarge { what: WHAT, max, unit, instead: INSTEAD });
-        }
-        if DISTINCT_BYTES_MAX < self.bytes + bytes {
-            let (max, unit) = (DISTINCT_BYTES_MAX, "bytes of values");
-            return Err(StateError::TooLarge { what: WHAT, max, unit, instead: INSTEAD });
-        }
         let before = self.heap_bytes();
-        self.bytes += bytes;
+        self.bytes += value.heap_bytes();
         self.values.insert(value);
-        Ok(self.heap_bytes() - before)
+        self.heap_bytes() - before
     }
 
     fn sorted(&self) -> Vec<&I> {
@@ -107,16 +98,50 @@ impl<I: Item> Kernel for Distinct<I> {
         heap: &mut usize,
     ) -> Result<(), StateError> {
         I::each(rows, &arguments[0], |slot, value| {
-            *heap += cells[slot].insert(value)?;
+            *heap += cells[slot].insert(value);
             Ok(())
         })
     }
 
-    /// Assumes that every row adds a value. String lengths are not examined, so this is always
-    /// false for strings and binary values.
-    fn has_capacity(&self, cells: &[Set<I>], slots: &[u32]) -> bool {
-        let capacity = |slot: &u32| cells[*slot as usize].values.len() + slots.len();
-        I::KIND != 2 && slots.iter().all(|slot| capacity(slot) <= DISTINCT_VALUES_MAX)
+    /// The result depends only on the values, so that all replicas agree on it.
+    fn is_large(&self, cell: &Set<I>) -> bool {
+        SMALL_VALUES_MAX < cell.values.len() || SMALL_BYTES_MAX < cell.bytes
+    }
+
+    fn drain(&self, cell: &mut Set<I>, visit: &mut dyn FnMut(&[u8]), heap: &mut usize) {
+        *heap -= cell.heap_bytes();
+        let mut bytes = Vec::new();
+        for value in std::mem::take(cell).values {
+            bytes.clear();
+            I::put(value.borrow(), &mut bytes);
+            visit(&bytes);
+        }
+    }
+
+    fn insert(
+        &self,
+        cell: &mut Set<I>,
+        value: &mut Reader<'_>,
+        heap: &mut usize,
+    ) -> Result<(), StateError> {
+        *heap += cell.insert(I::read(value)?.borrow());
+        Ok(())
+    }
+
+    fn absorb(
+        &self,
+        cell: &mut Set<I>,
+        other: &Set<I>,
+        heap: &mut usize,
+    ) -> Result<(), StateError> {
+        // The values come in hash order, which would crowd one end of a smaller table.
+        let before = cell.heap_bytes();
+        cell.values.reserve(other.values.len().saturating_sub(cell.values.len()));
+        for value in &other.values {
+            cell.insert(value.borrow());
+        }
+        *heap += cell.heap_bytes() - before;
+        Ok(())
     }
 
     fn encode(&self, cell: &Set<I>, out: &mut Vec<u8>) {
@@ -133,12 +158,17 @@ impl<I: Item> Kernel for Distinct<I> {
         heap: &mut usize,
     ) -> Result<(), StateError> {
         for _ in 0..bytes.count(1)? {
-            *heap += cell.insert(I::read(bytes)?.borrow())?;
+            *heap += cell.insert(I::read(bytes)?.borrow());
         }
         Ok(())
     }
 
     fn finish(&self, cells: &SelectedCells<'_, Set<I>>) -> Result<ArrayRef, StateError> {
+        if self.over.aggregate == Aggregate::Count {
+            let counts =
+                cells.iter().map(|set| i64::try_from(set.values.len()).unwrap_or(i64::MAX));
+            return Ok(Arc::new(Int64Array::from_iter_values(counts)));
+        }
         let (mut values, mut slots): (Vec<&I::Ref>, Vec<u32>) = Default::default();
         for (slot, set) in cells.iter().enumerate() {
             let slot = u32::try_from(slot).expect("slots are numbered with 32 bits");

@@ -56,10 +56,26 @@ pub(super) trait Kernel: Send + Sync + Debug {
     /// Computes the results of these cells.
     fn finish(&self, cells: &SelectedCells<'_, Self::Cell>) -> Result<ArrayRef, StateError>;
 
-    /// Returns true if an update of these slots cannot exceed a size limit.
-    fn has_capacity(&self, cells: &[Self::Cell], slots: &[u32]) -> bool {
-        let _ = (cells, slots);
-        true
+    /// See [`States::is_large`].
+    fn is_large(&self, cell: &Self::Cell) -> bool {
+        let _ = cell;
+        false
+    }
+
+    /// See [`States::drain`].
+    fn drain(&self, cell: &mut Self::Cell, visit: &mut dyn FnMut(&[u8]), heap: &mut usize) {
+        let _ = (cell, visit, heap);
+    }
+
+    /// See [`States::insert`].
+    fn insert(
+        &self,
+        cell: &mut Self::Cell,
+        value: &mut Reader<'_>,
+        heap: &mut usize,
+    ) -> Result<(), StateError> {
+        let _ = (cell, heap);
+        Err(value.malformed("it has no distinct values"))
     }
 
     /// Returns the heap memory that the cell owns.
@@ -174,17 +190,26 @@ impl<K: Kernel + 'static> States for Grouped<K> {
         }
     }
 
-    fn has_capacity(
-        &self,
-        slots: &[u32],
-        _arguments: &[ArrayRef],
-        _keep: Option<&BooleanArray>,
-    ) -> bool {
-        match self.input {
-            AggregateMode::Values => self.kernel.has_capacity(&self.cells, slots),
-            // Any of the states may be malformed.
-            AggregateMode::State => false,
-        }
+    fn has_capacity(&self, _: &[u32], _: &[ArrayRef], _: Option<&BooleanArray>) -> bool {
+        !self.is_bounded()
+    }
+
+    fn is_bounded(&self) -> bool {
+        // No kernel has a size limit, but any input state may be malformed.
+        self.input == AggregateMode::State
+    }
+
+    fn is_large(&self, slot: u32) -> bool {
+        self.kernel.is_large(&self.cells[slot as usize])
+    }
+
+    fn drain(&mut self, slot: u32, visit: &mut dyn FnMut(&[u8])) {
+        self.kernel.drain(&mut self.cells[slot as usize], visit, &mut self.heap);
+    }
+
+    fn insert(&mut self, slot: u32, value: &[u8]) -> Result<(), StateError> {
+        let mut value = Reader::new(value, K::WHAT);
+        self.kernel.insert(&mut self.cells[slot as usize], &mut value, &mut self.heap)
     }
 
     fn encode(&self, slot: u32, out: &mut Vec<u8>) {

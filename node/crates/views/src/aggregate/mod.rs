@@ -40,7 +40,6 @@ use std::fmt::Debug;
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::datatypes::DataType;
 
-pub use distinct::{DISTINCT_BYTES_MAX, DISTINCT_VALUES_MAX};
 pub use frequent::{COUNTERS_FOR_EACH, COUNTERS_MIN, K_MAX};
 pub use histogram::BOUNDS_MAX;
 pub use quantile::RELATIVE_ERROR_MAX;
@@ -204,6 +203,32 @@ pub trait States: Any + Send + Sync + Debug {
     ) -> bool {
         let _ = (slots, arguments, keep);
         false
+    }
+
+    /// Returns false if no update can exceed a size limit, whatever the rows.
+    fn is_bounded(&self) -> bool {
+        true
+    }
+
+    /// Returns true if a slot's set of distinct values is too large to be stored as one state.
+    fn is_large(&self, slot: u32) -> bool {
+        let _ = slot;
+        false
+    }
+
+    /// Empties a slot's set of distinct values and passes the encoding of each to `visit`. Does
+    /// nothing unless [`AggregateCall::keeps_values`].
+    fn drain(&mut self, slot: u32, visit: &mut dyn FnMut(&[u8])) {
+        let _ = (slot, visit);
+    }
+
+    /// Adds a value that [`States::drain`] returned to a slot.
+    ///
+    /// # Errors
+    /// Fails if the bytes are not a value of this aggregate.
+    fn insert(&mut self, slot: u32, value: &[u8]) -> Result<(), StateError> {
+        let _ = slot;
+        Err(codec::Reader::new(value, "an aggregate").malformed("it has no distinct values"))
     }
 
     /// Appends a slot's state in a versioned, self-delimiting encoding.

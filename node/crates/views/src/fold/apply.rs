@@ -19,9 +19,10 @@ impl ViewState {
         careful: bool,
     ) -> Result<Option<StateError>, FoldError> {
         let matched = batch.rows;
-        let batch = self.without_expired(rows, batch)?;
+        let newest = batch.marks.after(self.row.newest);
+        let batch = self.without_expired(batch, newest)?;
         let failed = if self.layout.session_gap().is_some() {
-            self.apply_sessions(rows, &batch, stored)?
+            self.apply_sessions(&batch, stored)?
         } else {
             self.apply_groups(&batch, stored, careful)?
         };
@@ -32,7 +33,7 @@ impl ViewState {
         counts.filtered += (rows.num_rows() - matched) as u64;
         counts.expired += (matched - batch.rows) as u64;
         counts.folded += batch.rows as u64;
-        self.row.newest = self.newest_with(rows);
+        self.row.newest = newest;
         self.row.next = self.row.next.advance(rows.num_rows() as u64);
         Ok(None)
     }

@@ -33,6 +33,7 @@ impl ViewState {
     pub fn stored(&mut self) {
         self.in_flight = false;
         self.leaving.clear();
+        self.leaving_values = Vec::new();
         self.sessions.leaving.clear();
         self.evict();
     }
@@ -43,8 +44,10 @@ impl ViewState {
             self.row.digest = self.row.digest.wrapping_sub(hash);
             checkpoint.deletes.push(key);
         }
-        self.sessions.leaving.clone_from(&checkpoint.deletes);
+        checkpoint.delete_value_ranges = std::mem::take(&mut self.sessions.unspilled);
         self.drop_windows(stored, &mut checkpoint)?;
+        self.sessions.leaving.clone_from(&checkpoint.deletes);
+        self.sessions.leaving.sort_unstable();
         let dirty = std::mem::take(&mut self.dirty);
         checkpoint.puts.reserve(dirty.len());
         let mut bytes = Vec::new();
@@ -61,12 +64,15 @@ impl ViewState {
             let key_end = bytes.len();
             let key_len = u32::try_from(key_end - 4).unwrap_or(u32::MAX);
             bytes[..4].copy_from_slice(&key_len.to_le_bytes());
+            self.resident.spill(slot, &bytes[4..], &mut checkpoint.values);
             self.resident.value(slot, &mut bytes);
             let hash = xxh3_128(&bytes);
             let old = std::mem::replace(&mut self.resident.hashes[number], hash);
             self.row.digest = self.row.digest.wrapping_sub(old).wrapping_add(hash);
             checkpoint.puts.push((bytes[4..key_end].to_vec(), bytes[key_end..].to_vec()));
         }
+        checkpoint.values.sort_unstable();
+        self.leaving_values.clone_from(&checkpoint.values);
         checkpoint.quarantined = std::mem::take(&mut self.quarantined);
         self.leaving.clone_from(&checkpoint.quarantined);
         checkpoint.row = self.row.encode();
@@ -116,6 +122,9 @@ impl ViewState {
                 if is_session {
                     checkpoint.deletes.push(key.clone());
                 }
+                if is_session && self.resident.slots[slot].spilled {
+                    checkpoint.delete_value_ranges.push(KeyRange::prefix(&key));
+                }
             }
             self.row.groups -= u64::from(self.resident.slots[slot].changed_at != 0);
             self.resident.slots[slot].status = SlotStatus::Gone;
@@ -123,6 +132,9 @@ impl ViewState {
             self.sessions.dropped();
         }
         if was_stored && !is_session {
+            if self.layout.value_sets().next().is_some() {
+                checkpoint.delete_value_ranges.push(range.clone());
+            }
             checkpoint.delete_ranges.push(range);
         }
         Ok(())
@@ -157,6 +169,9 @@ impl ViewState {
                     self.non_resident -= 1;
                     if is_session {
                         checkpoint.deletes.push(key.to_vec());
+                    }
+                    if is_session && header.spilled {
+                        checkpoint.delete_value_ranges.push(KeyRange::prefix(key));
                     }
                     ControlFlow::Continue(())
                 }

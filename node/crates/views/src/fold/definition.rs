@@ -19,6 +19,17 @@ pub trait Evaluate: Send + Sync + Debug {
     /// # Errors
     /// Fails if the expression fails for any row.
     fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError>;
+
+    /// Returns true if evaluation is free and cannot fail, as for a column or a constant.
+    fn is_trivial(&self) -> bool {
+        false
+    }
+
+    /// Returns true if the expression is known to read the input column with this index.
+    fn reads(&self, column: usize) -> bool {
+        let _ = column;
+        false
+    }
 }
 
 /// The user-facing message of a failed expression.
@@ -102,10 +113,16 @@ pub struct Definition {
     pub window: Option<Window>,
     /// The index of the event-time column in `input`, if the stream has one.
     pub event_time: Option<usize>,
+    /// The index of the append-time column in `input`. It bounds how far an event can move the
+    /// watermark.
+    pub appended_at: Option<usize>,
     /// The retention, lateness and error handling options.
     pub options: ViewOptions,
     /// A fingerprint of the stored layout. State with a different fingerprint cannot be read.
     pub fingerprint: u64,
+    /// A hash of everything that determines the stored state. Definitions with the same identity
+    /// can use each other's state. It is not stored and may differ between releases.
+    pub identity: u64,
 }
 
 impl Definition {
@@ -120,6 +137,18 @@ impl Definition {
             Field::new(&column.name, column.call.output_type.clone(), column.nullable)
         });
         Arc::new(Schema::new(groups.chain(aggregates).collect::<Vec<_>>()))
+    }
+
+    /// Returns the indices of the input columns to show to users: all but an append time that only
+    /// the watermark needs.
+    #[must_use]
+    pub fn shown_columns(&self) -> Vec<usize> {
+        let keys = self.groups.iter().map(|group| &group.expression);
+        let aggregates =
+            self.aggregates.iter().flat_map(|column| column.arguments.iter().chain(&column.filter));
+        let mut all = keys.chain(aggregates).chain(&self.filter);
+        let hidden = self.appended_at.filter(|&column| !all.any(|one| one.reads(column)));
+        (0..self.input.fields().len()).filter(|&column| Some(column) != hidden).collect()
     }
 
     /// Returns the indices of the grouping keys in encoding order: as declared, except that a

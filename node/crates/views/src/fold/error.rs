@@ -64,6 +64,9 @@ pub enum DefinitionError {
     /// An aggregate cannot be maintained incrementally.
     #[error(transparent)]
     Aggregate(#[from] UnsupportedAggregate),
+    /// The aggregates cannot be numbered with 16 bits.
+    #[error("a view can have at most 65,535 aggregates; split it into several views")]
+    TooManyAggregates,
     /// The window is invalid.
     #[error("{0}")]
     Window(&'static str),

@@ -2,12 +2,16 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
-use arrow::compute::{filter, filter_record_batch, prep_null_mask_filter};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanArray, RecordBatch, UInt32Array, new_null_array,
+};
+use arrow::compute::{filter, filter_record_batch, prep_null_mask_filter, take};
 use arrow::datatypes::DataType;
+use arrow::error::ArrowError;
 
-use super::definition::{Evaluate, EvaluateError};
+use super::definition::{AggregateColumn, Evaluate, EvaluateError};
 use super::layout::Layout;
+use super::watermark::Marks;
 
 /// The keys, arguments and aggregate filters of the events that pass the view's filter.
 pub(super) struct EvaluatedBatch {
@@ -19,6 +23,7 @@ pub(super) struct EvaluatedBatch {
     /// The arguments of each aggregate.
     pub arguments: Vec<Vec<ArrayRef>>,
     pub filters: Vec<Option<BooleanArray>>,
+    pub marks: Marks,
 }
 
 impl EvaluatedBatch {
@@ -41,12 +46,20 @@ impl EvaluatedBatch {
         let mut arguments = Vec::with_capacity(definition.aggregates.len());
         let mut filters = Vec::with_capacity(definition.aggregates.len());
         for column in &definition.aggregates {
-            let of_column = column.arguments.iter().map(|argument| values.of(argument));
-            arguments.push(of_column.collect::<Result<_, _>>()?);
-            filters.push(column.filter.as_ref().map(|keep| is_true(keep, kept)).transpose()?);
+            let keep = column.filter.as_ref().map(|keep| is_true(keep, kept)).transpose()?;
+            arguments.push(values.arguments(column, keep.as_ref())?);
+            filters.push(keep);
         }
+        let marks = Marks::of(definition, kept);
         let rows = kept.num_rows();
-        Ok(EvaluatedBatch { places: mask.as_ref().map(places), rows, groups, arguments, filters })
+        Ok(EvaluatedBatch {
+            places: mask.as_ref().map(places),
+            rows,
+            groups,
+            arguments,
+            filters,
+            marks,
+        })
     }
 
     /// Returns the index of a row in the input batch.
@@ -69,12 +82,18 @@ impl EvaluatedBatch {
             let mask = mask.as_ref()?;
             Some(kept(&(Arc::new(mask.clone()) as ArrayRef)).as_boolean().clone())
         });
+        let marks = self
+            .marks
+            .0
+            .clone()
+            .map(|marks| kept(&(Arc::new(marks) as ArrayRef)).as_primitive().clone());
         EvaluatedBatch {
             rows: places.len(),
             places: Some(places),
             groups: columns(&self.groups),
             arguments: self.arguments.iter().map(|arguments| columns(arguments)).collect(),
             filters: masks.collect(),
+            marks: Marks(marks),
         }
     }
 
@@ -105,6 +124,32 @@ struct Values<'a> {
 }
 
 impl Values<'_> {
+    /// Evaluates the arguments of an aggregate for the rows that its filter keeps. The values of
+    /// the other rows are unspecified.
+    fn arguments(
+        &mut self,
+        column: &AggregateColumn,
+        keep: Option<&BooleanArray>,
+    ) -> Result<Vec<ArrayRef>, EvaluateError> {
+        let is_trivial = column.arguments.iter().all(|argument| argument.is_trivial());
+        let Some(keep) = keep.filter(|keep| !is_trivial && keep.true_count() != keep.len()) else {
+            return column.arguments.iter().map(|argument| self.of(argument)).collect();
+        };
+        if keep.true_count() == 0 {
+            // A constant part of an expression can fail even without rows.
+            let types = column.call.arguments.iter();
+            return Ok(types.map(|data_type| new_null_array(data_type, keep.len())).collect());
+        }
+        let failed = |error: ArrowError| EvaluateError(error.to_string());
+        let kept = filter_record_batch(self.rows, keep).map_err(failed)?;
+        let mut next = 0..;
+        let sources: UInt32Array =
+            keep.values().iter().map(|is_kept| if is_kept { next.next() } else { None }).collect();
+        let scattered =
+            |argument| take(&evaluate(argument, &kept)?, &sources, None).map_err(failed);
+        column.arguments.iter().map(scattered).collect()
+    }
+
     fn of(&mut self, expression: &Arc<dyn Evaluate>) -> Result<ArrayRef, EvaluateError> {
         let identity = Arc::as_ptr(expression).cast::<()>();
         if let Some((_, values)) = self.known.iter().find(|(known, _)| *known == identity) {

@@ -48,6 +48,9 @@ pub(super) struct WindowLayout {
 
 impl Layout {
     pub(super) fn new(definition: Arc<Definition>) -> Result<Layout, DefinitionError> {
+        if u16::try_from(definition.aggregates.len()).is_err() {
+            return Err(DefinitionError::TooManyAggregates);
+        }
         let window = definition.window;
         let mut order: Vec<usize> = (0..definition.groups.len()).collect();
         if let Some(window) = window {
@@ -90,6 +93,12 @@ impl Layout {
             WindowKind::Session { gap } => Some(gap),
             WindowKind::Tumble { .. } | WindowKind::Hop { .. } => None,
         }
+    }
+
+    /// Returns the indices of the aggregates whose state is a set of distinct values.
+    pub(super) fn value_sets(&self) -> impl Iterator<Item = usize> {
+        let aggregates = self.definition.aggregates.iter().enumerate();
+        aggregates.filter(|(_, column)| column.call.keeps_values()).map(|(index, _)| index)
     }
 
     /// Returns the position of the window among the key columns.
@@ -321,7 +330,7 @@ impl WindowLayout {
     }
 }
 
-fn micros(duration: Duration) -> i64 {
+pub(super) fn micros(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }
 

@@ -251,6 +251,15 @@ impl Merge {
             }
             return Ok(());
         }
+        self.merge_resident(resident, slots)
+    }
+
+    /// Like [`Merge::add_resident`], but keeps the states, so that values can be added to them.
+    pub(super) fn merge_resident(
+        &mut self,
+        resident: &Resident,
+        slots: &[u32],
+    ) -> Result<(), FoldError> {
         let mut into = Vec::new();
         self.groups.table.intern_from(&resident.table, slots, &mut into);
         self.groups.grow();
@@ -264,7 +273,7 @@ impl Merge {
         Ok(())
     }
 
-    /// Adds a group in the stored encoding.
+    /// Adds a group in the stored encoding, without any distinct values that are stored apart.
     ///
     /// # Errors
     /// Fails if the bytes are not a group of this definition.
@@ -283,7 +292,8 @@ impl Merge {
     pub fn collected(&self) -> Collected {
         let is_session = self.layout.session_gap().is_some();
         let groups = self.groups.slots().into_iter().map(|slot| {
-            let header = GroupHeader { changed_at: 0, last: self.groups.lasts[slot as usize] };
+            let last = self.groups.lasts[slot as usize];
+            let header = GroupHeader { changed_at: 0, last, spilled: false };
             let mut value = Vec::new();
             header.put(is_session, &mut value);
             self.groups.states.iter().for_each(|states| states.encode(slot, &mut value));

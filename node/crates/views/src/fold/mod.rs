@@ -14,6 +14,7 @@
 //!   checkpoint boundaries.
 //! - Every event is counted exactly once, as folded, filtered, expired or quarantined.
 
+mod ahead;
 mod apply;
 mod assemble;
 mod checkpoint;
@@ -27,8 +28,10 @@ mod resident;
 mod row;
 mod selection;
 mod session;
+mod spill;
 mod state;
 mod stored;
+mod watermark;
 
 #[cfg(test)]
 mod tests;

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 
 use alluvium_core::ids::Offset;
 
+use super::ahead::Superseded;
 use super::error::{DefinitionError, FoldError};
 use super::merge::Merge;
 use super::resident::{GroupHeader, SlotStatus};
@@ -38,6 +39,14 @@ pub struct Changes {
 /// A callback that receives the key, value and header of a stored group.
 type VisitStored<'a> = dyn FnMut(&[u8], &[u8], GroupHeader) -> Result<(), FoldError> + 'a;
 
+/// What a read needs besides the resident groups.
+#[derive(Clone, Copy)]
+pub(super) struct Source<'a> {
+    pub stored: &'a dyn StoredGroups,
+    /// The groups to leave out.
+    pub superseded: Option<&'a Superseded<'a>>,
+}
+
 impl ViewState {
     /// Adds groups to `into`, excluding those past retention. For hopping windows, `keys` refers to
     /// assembled windows rather than panes.
@@ -50,24 +59,33 @@ impl ViewState {
         stored: &dyn StoredGroups,
         into: &mut Merge,
     ) -> Result<(), FoldError> {
+        self.read_from(keys, Source { stored, superseded: None }, into)
+    }
+
+    pub(super) fn read_from(
+        &self,
+        keys: &Keys,
+        source: Source<'_>,
+        into: &mut Merge,
+    ) -> Result<(), FoldError> {
         self.check()?;
         into.raise_cutoff(self.cutoff());
         match keys {
-            Keys::All => self.read_range(&KeyRange::all(), stored, into),
+            Keys::All => self.read_range(&KeyRange::all(), source, into),
             Keys::Range(range) => {
                 let range = into.restrict(range);
-                self.read_range(&range, stored, into)
+                self.read_range(&range, source, into)
             }
             Keys::These(keys) => {
                 for range in into.restrict_to(keys) {
-                    self.read_range(&range, stored, into)?;
+                    self.read_range(&range, source, into)?;
                 }
                 let keys: Vec<&[u8]> = if into.has_panes() {
                     Vec::new()
                 } else {
                     keys.iter().map(Vec::as_slice).collect()
                 };
-                self.read_keys(&keys, stored, into)
+                self.read_keys(&keys, source, into)
             }
         }
     }
@@ -107,9 +125,10 @@ impl ViewState {
             next = last;
         }
         slots.retain(|&slot| changed_at(slot) <= next);
-        into.add_resident(&self.resident, &slots)?;
+        let source = Source { stored, superseded: None };
+        self.add_slots(slots, source, into)?;
         for (_, key, value) in groups.iter().filter(|(changed_at, ..)| *changed_at <= next) {
-            into.add_stored(key, value)?;
+            self.add_group(key, value, source, into)?;
         }
         let (removed, removed_from) = self.sessions.removed_between(since.0, next);
         Ok(Changes { next: Offset(next), removed, removed_from: Offset(removed_from) })
@@ -122,19 +141,58 @@ impl ViewState {
     fn read_range(
         &self,
         range: &KeyRange,
-        stored: &dyn StoredGroups,
+        source: Source<'_>,
         into: &mut Merge,
     ) -> Result<(), FoldError> {
-        into.add_resident(&self.resident, &self.visible(range, into.filter())?)?;
-        self.scan(range, stored, &mut |key, value, _| {
-            if into.passes(key)? { into.add_stored(key, value) } else { Ok(()) }
+        self.add_slots(self.visible(range, into.filter())?, source, into)?;
+        self.scan(range, source.stored, &mut |key, value, _| {
+            if into.passes(key)? { self.add_group(key, value, source, into) } else { Ok(()) }
         })
+    }
+
+    /// Adds resident groups with their spilled values.
+    fn add_slots(
+        &self,
+        mut slots: Vec<u32>,
+        source: Source<'_>,
+        into: &mut Merge,
+    ) -> Result<(), FoldError> {
+        let (resident, mut buffer) = (&self.resident, Vec::new());
+        if let Some(superseded) = source.superseded {
+            slots.retain(|&slot| {
+                !superseded.contains(resident.table.key_in(slot, &mut buffer), resident.last(slot))
+            });
+        }
+        let spilled: Vec<u32> =
+            slots.extract_if(.., |slot| resident.slots[*slot as usize].spilled).collect();
+        into.add_resident(resident, &slots)?;
+        for slot in spilled {
+            into.merge_resident(resident, &[slot])?;
+            self.read_spilled(resident.table.key_in(slot, &mut buffer), source.stored, into)?;
+        }
+        Ok(())
+    }
+
+    /// Adds a stored group with its spilled values.
+    fn add_group(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        source: Source<'_>,
+        into: &mut Merge,
+    ) -> Result<(), FoldError> {
+        let header = GroupHeader::take(self.layout.session_gap().is_some(), &mut &*value)?;
+        if source.superseded.is_some_and(|superseded| superseded.contains(key, header.last)) {
+            return Ok(());
+        }
+        into.add_stored(key, value)?;
+        if header.spilled { self.read_spilled(key, source.stored, into) } else { Ok(()) }
     }
 
     fn read_keys(
         &self,
         keys: &[&[u8]],
-        stored: &dyn StoredGroups,
+        source: Source<'_>,
         into: &mut Merge,
     ) -> Result<(), FoldError> {
         let mut slots = Vec::new();
@@ -148,7 +206,7 @@ impl ViewState {
         }
         slots.sort_unstable();
         slots.dedup();
-        into.add_resident(&self.resident, &slots)?;
+        self.add_slots(slots, source, into)?;
         if self.non_resident == 0 {
             return Ok(());
         }
@@ -156,11 +214,11 @@ impl ViewState {
         missing.dedup();
         missing.retain(|key| !self.sessions.is_removed(key));
         let is_session = self.layout.session_gap().is_some();
-        for (key, value) in missing.iter().zip(stored.get(&missing)?) {
+        for (key, value) in missing.iter().zip(source.stored.get(&missing)?) {
             let Some(value) = value else { continue };
             let header = GroupHeader::take(is_session, &mut value.as_slice())?;
             if !self.layout.is_dropped(key, header.last, self.cutoff()) {
-                into.add_stored(key, &value)?;
+                self.add_group(key, &value, source, into)?;
             }
         }
         Ok(())
@@ -191,7 +249,7 @@ impl ViewState {
     }
 
     fn is_visible(&self, number: u32, key: &[u8]) -> bool {
-        let last = self.resident.lasts.as_ref().map_or(0, |lasts| lasts[number as usize]);
+        let last = self.resident.last(number);
         self.resident.slots[number as usize].changed_at != 0
             && !self.layout.is_dropped(key, last, self.cutoff())
     }

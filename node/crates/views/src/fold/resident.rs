@@ -5,6 +5,8 @@
 //! The bytes depend only on the group's events and their offsets, not on batch boundaries or on
 //! when the group was stored, evicted and reloaded.
 
+use std::collections::BTreeMap;
+
 use super::error::FoldError;
 use super::layout::Layout;
 use super::stored::group_hash;
@@ -13,6 +15,8 @@ use crate::group::{Encoded, GroupTable};
 
 /// The version of the stored group encoding.
 const GROUP_VERSION: u8 = 1;
+/// The version of a group whose distinct values are stored apart from it; see [`super::spill`].
+const SPILLED_VERSION: u8 = 2;
 
 /// The metadata of a resident group.
 #[derive(Clone, Copy, Debug)]
@@ -22,6 +26,8 @@ pub(super) struct Slot {
     /// The clock value of the last `fold` call that used the group.
     pub used: u32,
     pub status: SlotStatus,
+    /// True if the group has distinct values in storage, in addition to those in memory.
+    pub spilled: bool,
 }
 
 /// The status of a resident group relative to storage.
@@ -62,6 +68,8 @@ pub(super) struct GroupHeader {
     pub changed_at: u64,
     /// The time of a session's last event, or 0 for other groups.
     pub last: i64,
+    /// True if the distinct values are stored apart from the group.
+    pub spilled: bool,
 }
 
 impl GroupHeader {
@@ -69,11 +77,13 @@ impl GroupHeader {
     pub(super) fn take(is_session: bool, value: &mut &[u8]) -> Result<GroupHeader, FoldError> {
         let damaged = || FoldError::Damaged { reason: "it is too short".into() };
         let (&version, rest) = value.split_first().ok_or_else(damaged)?;
-        if version != GROUP_VERSION {
+        let spilled = version == SPILLED_VERSION;
+        if version != GROUP_VERSION && !spilled {
             return Err(FoldError::Damaged { reason: format!("its version is {version}") });
         }
         let (changed_at, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
-        let mut header = GroupHeader { changed_at: u64::from_le_bytes(*changed_at), last: 0 };
+        let mut header =
+            GroupHeader { changed_at: u64::from_le_bytes(*changed_at), last: 0, spilled };
         *value = rest;
         if is_session {
             let (last, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
@@ -85,7 +95,7 @@ impl GroupHeader {
 
     /// Appends the encoded header.
     pub(super) fn put(self, is_session: bool, out: &mut Vec<u8>) {
-        out.push(GROUP_VERSION);
+        out.push(if self.spilled { SPILLED_VERSION } else { GROUP_VERSION });
         out.extend_from_slice(&self.changed_at.to_le_bytes());
         if is_session {
             out.extend_from_slice(&self.last.to_le_bytes());
@@ -123,7 +133,10 @@ impl Resident {
         if len == self.slots.len() {
             return;
         }
-        self.slots.resize(len, Slot { changed_at: 0, used: clock, status: SlotStatus::Clean });
+        self.slots.resize(
+            len,
+            Slot { changed_at: 0, used: clock, status: SlotStatus::Clean, spilled: false },
+        );
         self.hashes.resize(len, 0);
         if let Some(lasts) = &mut self.lasts {
             lasts.resize(len, 0);
@@ -136,8 +149,8 @@ impl Resident {
     /// Appends the stored encoding of a group.
     pub(super) fn value(&self, slot: u32, out: &mut Vec<u8>) {
         let last = self.lasts.as_ref().map(|lasts| lasts[slot as usize]);
-        let changed_at = self.slots[slot as usize].changed_at;
-        GroupHeader { changed_at, last: last.unwrap_or(0) }.put(last.is_some(), out);
+        let Slot { changed_at, spilled, .. } = self.slots[slot as usize];
+        GroupHeader { changed_at, last: last.unwrap_or(0), spilled }.put(last.is_some(), out);
         for states in &self.states {
             states.encode(slot, out);
         }
@@ -155,6 +168,7 @@ impl Resident {
         let header = GroupHeader::take(self.lasts.is_some(), &mut rest)?;
         merge_states(&mut self.states, slot, rest)?;
         self.slots[slot as usize].changed_at = header.changed_at;
+        self.slots[slot as usize].spilled = header.spilled;
         if let Some(lasts) = &mut self.lasts {
             lasts[slot as usize] = header.last;
         }
@@ -203,6 +217,22 @@ impl Resident {
         if let Some(lasts) = &mut self.lasts {
             *lasts = kept.iter().map(|&slot| lasts[slot as usize]).collect();
         }
+    }
+
+    /// Returns the slot of each key.
+    pub(super) fn by_key(&self) -> BTreeMap<Vec<u8>, u32> {
+        let live = (0..).zip(&self.slots).filter(|(_, slot)| slot.status != SlotStatus::Gone);
+        live.map(|(number, _)| {
+            let mut key = Vec::new();
+            self.table.key(number, &mut key);
+            (key, number)
+        })
+        .collect()
+    }
+
+    /// Returns the time of a session's last event, or 0 for other groups.
+    pub(super) fn last(&self, slot: u32) -> i64 {
+        self.lasts.as_ref().map_or(0, |lasts| lasts[slot as usize])
     }
 
     /// Returns the slots of the dirty groups.

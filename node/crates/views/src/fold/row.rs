@@ -47,6 +47,8 @@ impl Counts {
 /// The progress recorded in a stored row, readable without opening the view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredProgress {
+    /// The offset of the view's first event.
+    pub start: Offset,
     /// The offset of the next event to fold.
     pub next: Offset,
     /// The wrapping sum of [`super::group_hash`] over the stored groups.
@@ -62,7 +64,7 @@ impl StoredProgress {
         let fingerprint = row.get(2..10).ok_or(CorruptState::Malformed)?;
         let fingerprint = u64::from_le_bytes(fingerprint.try_into().expect("eight bytes"));
         let row = MetadataRow::decode(row, fingerprint)?;
-        Ok(StoredProgress { next: row.next, digest: row.digest })
+        Ok(StoredProgress { start: row.start, next: row.next, digest: row.digest })
     }
 }
 
@@ -72,7 +74,7 @@ pub(super) struct MetadataRow {
     pub fingerprint: u64,
     pub start: Offset,
     pub next: Offset,
-    /// The latest event time, in microseconds.
+    /// The latest event time that moved the watermark, in microseconds.
     pub newest: Option<i64>,
     /// The cutoff up to which windows have been dropped.
     pub dropped: Option<i64>,

@@ -11,8 +11,6 @@
 use std::collections::{BTreeMap, HashSet};
 use std::ops::ControlFlow;
 
-use arrow::array::RecordBatch;
-
 use super::error::FoldError;
 use super::evaluate::EvaluatedBatch;
 use super::resident::{Copied, SlotStatus};
@@ -33,14 +31,16 @@ const INDEX_BYTES: usize = 64;
 pub(super) struct Sessions {
     /// Stored keys that have been removed, with their contribution to the digest.
     pub removed: Vec<(Vec<u8>, u128)>,
-    /// The removed keys of the in-flight checkpoint.
+    /// The ranges of the spilled values of removed sessions.
+    pub unspilled: Vec<KeyRange>,
+    /// The removed and dropped keys of the in-flight checkpoint, sorted.
     pub leaving: Vec<Vec<u8>>,
     /// Removed keys in order, each with the offset after the event that removed it.
     gone: Vec<(u64, Vec<u8>)>,
     /// `gone` is complete from this offset on.
     gone_from: u64,
     /// The resident sessions by key. Rebuilt after slots change.
-    index: Option<BTreeMap<Vec<u8>, u32>>,
+    pub index: Option<BTreeMap<Vec<u8>, u32>>,
     /// For each group, the start time from which all its sessions are resident.
     known: BTreeMap<Vec<u8>, i64>,
 }
@@ -69,7 +69,8 @@ impl Sessions {
     }
 
     pub(super) fn is_removed(&self, key: &[u8]) -> bool {
-        self.removed_keys().any(|removed| removed == key)
+        self.removed.iter().any(|(removed, _)| removed == key)
+            || self.leaving.binary_search_by(|leaving| leaving.as_slice().cmp(key)).is_ok()
     }
 
     /// Returns the keys removed by events in `[since, next)`, and the offset from which removals
@@ -106,10 +107,13 @@ impl Sessions {
 
 /// The undo log for an update that exceeds a size limit.
 struct Undo {
+    /// False if no aggregate has a size limit. No copies are then made.
+    is_needed: bool,
     touched: HashSet<u32>,
     copies: Vec<Copied>,
     groups: u64,
     removed: usize,
+    unspilled: usize,
     gone: usize,
 }
 
@@ -135,25 +139,31 @@ impl ViewState {
     /// changes nothing.
     pub(super) fn apply_sessions(
         &mut self,
-        rows: &RecordBatch,
+
         batch: &EvaluatedBatch,
         stored: &dyn StoredGroups,
     ) -> Result<Option<StateError>, FoldError> {
         self.sessions.forget();
         let mut undo = Undo {
+            is_needed: self.resident.states.iter().any(|states| states.is_bounded()),
             touched: HashSet::new(),
             copies: Vec::new(),
             groups: self.row.groups,
             removed: self.sessions.removed.len(),
+            unspilled: self.sessions.unspilled.len(),
             gone: self.sessions.gone.len(),
         };
-        let failed = self.join_all(rows, batch, stored, &mut undo)?;
-        if failed.is_some() {
+        let failed = self.join_all(batch, stored, &mut undo)?;
+        if let Some(error) = &failed {
+            if !undo.is_needed {
+                return Err(error.clone().into());
+            }
             let touched: Vec<u32> = undo.touched.into_iter().collect();
             self.resident.replace(&touched, undo.copies)?;
             self.dirty = self.resident.dirty();
             self.row.groups = undo.groups;
             self.sessions.removed.truncate(undo.removed);
+            self.sessions.unspilled.truncate(undo.unspilled);
             self.sessions.gone.truncate(undo.gone);
             self.sessions.index = None;
         }
@@ -162,7 +172,7 @@ impl ViewState {
 
     fn join_all(
         &mut self,
-        rows: &RecordBatch,
+
         batch: &EvaluatedBatch,
         stored: &dyn StoredGroups,
         undo: &mut Undo,
@@ -173,7 +183,7 @@ impl ViewState {
         else {
             unreachable!("the key of a session is not a number")
         };
-        let before = self.newest_before(rows);
+        let before = batch.marks.before_each(self.row.newest, batch.rows);
         let mut slots = Vec::with_capacity(batch.rows);
         let (mut updated, mut key_start) = (0, 0);
         for (row, &end) in ends.iter().enumerate() {
@@ -186,7 +196,7 @@ impl ViewState {
                 continue;
             };
             let (prefix, _) = self.layout.session_in(key)?;
-            let cutoff = window.cutoff(before[batch.place(row)]);
+            let cutoff = window.cutoff(before[row]);
             let arrival = Arrival { prefix, time, offset, cutoff };
             self.load_nearby(&arrival, stored)?;
             let near = self.near(&arrival)?;
@@ -197,11 +207,11 @@ impl ViewState {
                     return Ok(Some(error));
                 }
                 updated = slots.len();
-                if let Some(error) = self.merge_sessions(first, second, offset, undo)? {
+                if let Some(error) = self.merge_sessions(first, second, offset, stored, undo)? {
                     return Ok(Some(error));
                 }
             }
-            slots.push(self.join(&arrival, &near, key, undo)?);
+            slots.push(self.join(&arrival, &near, key, stored, undo)?);
         }
         self.update_rows(&slots, batch, updated)
     }
@@ -254,23 +264,14 @@ impl ViewState {
     }
 
     fn keep_copy(&self, slot: u32, undo: &mut Undo) {
-        if undo.touched.insert(slot) {
+        if undo.is_needed && undo.touched.insert(slot) {
             undo.copies.extend(self.resident.copy(&[slot]));
         }
     }
 
     fn index_mut(&mut self) -> &mut BTreeMap<Vec<u8>, u32> {
         let resident = &self.resident;
-        self.sessions.index.get_or_insert_with(|| {
-            let slots = (0..).zip(&resident.slots);
-            let live = slots.filter(|(_, slot)| slot.status != SlotStatus::Gone);
-            live.map(|(number, _)| {
-                let mut key = Vec::new();
-                resident.table.key(number, &mut key);
-                (key, number)
-            })
-            .collect()
-        })
+        self.sessions.index.get_or_insert_with(|| resident.by_key())
     }
 
     /// Loads the stored sessions that may be within the gap of an event.
@@ -348,7 +349,7 @@ impl ViewState {
         for (key, &slot) in index.range(range) {
             let (prefix, start) = self.layout.session_in(key)?;
             let (true, Some(start)) = (prefix == arrival.prefix, start) else { break };
-            let last = self.last(slot);
+            let last = self.resident.last(slot);
             let is_gone = self.layout.is_dropped(key, last, arrival.cutoff);
             if start <= arrival.time {
                 near.before =
@@ -358,10 +359,6 @@ impl ViewState {
             near.after = Some(slot).filter(|_| !is_gone);
         }
         Ok(near)
-    }
-
-    fn last(&self, slot: u32) -> i64 {
-        self.resident.lasts.as_ref().map_or(0, |lasts| lasts[slot as usize])
     }
 
     fn set_last(&mut self, slot: u32, last: i64) {
@@ -376,11 +373,15 @@ impl ViewState {
         first: u32,
         second: u32,
         offset: u64,
+        stored: &dyn StoredGroups,
         undo: &mut Undo,
     ) -> Result<Option<StateError>, FoldError> {
         for slot in [first, second] {
             self.keep_copy(slot, undo);
         }
+        let mut key = Vec::new();
+        self.resident.table.key(second, &mut key);
+        self.unspill(second, &key, stored)?;
         let mut bytes = Vec::new();
         for states in &mut self.resident.states {
             bytes.clear();
@@ -389,9 +390,8 @@ impl ViewState {
                 return Ok(Some(error));
             }
         }
-        self.set_last(first, self.last(first).max(self.last(second)));
-        let mut key = Vec::new();
-        self.resident.table.key(second, &mut key);
+        self.set_last(first, self.resident.last(first).max(self.resident.last(second)));
+
         self.index_mut().remove(&key);
         self.resident.table.remove(second);
         self.resident.slots[second as usize].status = SlotStatus::Gone;
@@ -407,18 +407,20 @@ impl ViewState {
         arrival: &Arrival<'_>,
         near: &Neighbors,
         key: &[u8],
+        stored: &dyn StoredGroups,
         undo: &mut Undo,
     ) -> Result<u32, FoldError> {
         let slot = match (near.before, near.after) {
             (Some(slot), _) => {
                 self.keep_copy(slot, undo);
-                self.set_last(slot, self.last(slot).max(arrival.time));
+                self.set_last(slot, self.resident.last(slot).max(arrival.time));
                 slot
             }
             (None, Some(slot)) => {
                 self.keep_copy(slot, undo);
                 let mut old = Vec::new();
                 self.resident.table.key(slot, &mut old);
+                self.unspill(slot, &old, stored)?;
                 self.index_mut().remove(&old);
                 self.resident.table.rename(slot, key);
                 let hash = std::mem::take(&mut self.resident.hashes[slot as usize]);

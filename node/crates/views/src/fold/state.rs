@@ -9,18 +9,18 @@
 //!
 //! - The state stored by a checkpoint depends only on the events before it.
 //! - Every event since the view's start is counted once in [`Counts`].
+//! - Filtered and quarantined events do not move the watermark.
 //! - A dirty group is never evicted.
 
 use std::sync::Arc;
 
 use alluvium_core::ids::Offset;
 use alluvium_core::view::OnError;
-use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch, UInt32Array};
-use arrow::compute::{max, take_record_batch};
-use arrow::datatypes::TimestampMicrosecondType;
+use arrow::array::{BooleanArray, RecordBatch, UInt32Array};
+use arrow::compute::take_record_batch;
 
 use super::definition::Definition;
-use super::error::{CorruptState, FoldError};
+use super::error::{CorruptState, DefinitionError, FoldError};
 use super::evaluate::EvaluatedBatch;
 use super::layout::Layout;
 use super::resident::{Resident, SlotStatus};
@@ -58,7 +58,7 @@ pub struct Progress {
     pub next: Offset,
     /// The watermark of the events before `next`, in microseconds. No earlier event is expected.
     pub watermark: Option<i64>,
-    /// The latest event time seen, in microseconds.
+    /// The latest event time that moved the watermark, in microseconds.
     pub newest: Option<i64>,
     /// The events by outcome. The total is `next - start`.
     pub counts: Counts,
@@ -92,6 +92,8 @@ pub struct ViewState {
     pub(super) quarantined: Vec<Quarantined>,
     /// The quarantined events of the in-flight checkpoint.
     pub(super) leaving: Vec<Quarantined>,
+    /// The distinct values of the in-flight checkpoint, sorted.
+    pub(super) leaving_values: Vec<Vec<u8>>,
     pub(super) sessions: Sessions,
     /// The number of `fold` calls, used as the LRU clock.
     pub(super) clock: u32,
@@ -119,10 +121,19 @@ impl ViewState {
             Some(row) => MetadataRow::decode(row, fingerprint)?,
             None => MetadataRow::new(fingerprint, start),
         };
+        Ok(ViewState::at(Arc::new(layout), row, limits)?)
+    }
+
+    /// Creates the state at `row`, with no group in memory.
+    pub(super) fn at(
+        layout: Arc<Layout>,
+        row: MetadataRow,
+        limits: Limits,
+    ) -> Result<ViewState, DefinitionError> {
         let resident = Resident::new(&layout, layout.states()?);
         let first = row.next.0;
         Ok(ViewState {
-            layout: Arc::new(layout),
+            layout,
             limits,
             non_resident: row.groups,
             non_resident_changed: row.next.0,
@@ -132,6 +143,7 @@ impl ViewState {
             in_flight: false,
             quarantined: Vec::new(),
             leaving: Vec::new(),
+            leaving_values: Vec::new(),
             sessions: Sessions::new(first),
             clock: 0,
             broken: false,
@@ -260,50 +272,27 @@ impl ViewState {
         }
         if self.quarantined.len() < QUARANTINED_MAX {
             // Copy the row, because a slice would keep the whole batch in memory.
-            let event = take_record_batch(row, &UInt32Array::from(vec![0]))
+            let event = row
+                .project(&self.layout.definition.shown_columns())
+                .and_then(|row| take_record_batch(&row, &UInt32Array::from(vec![0])))
                 .expect("the row is there to be copied");
             self.quarantined.push(Quarantined { offset, reason, event });
         }
         self.row.counts.quarantined += 1;
-        self.row.newest = self.newest_with(row);
+
         self.row.next = offset.advance(1);
         Ok(())
     }
 
-    /// Returns the event-time column, if there is one.
-    fn event_times<'a>(&self, rows: &'a RecordBatch) -> Option<&'a ArrayRef> {
-        self.layout.definition.event_time.map(|column| rows.column(column))
-    }
-
-    /// Returns the latest event time, including these rows.
-    pub(super) fn newest_with(&self, rows: &RecordBatch) -> Option<i64> {
-        let times = self.event_times(rows)?;
-        self.row.newest.max(max(times.as_primitive::<TimestampMicrosecondType>()))
-    }
-
-    /// Returns the latest event time before each row.
-    pub(super) fn newest_before(&self, rows: &RecordBatch) -> Vec<Option<i64>> {
-        let Some(times) = self.event_times(rows) else {
-            return vec![self.row.newest; rows.num_rows()];
-        };
-        let mut newest = self.row.newest;
-        let times = times.as_primitive::<TimestampMicrosecondType>().iter();
-        times
-            .map(|time| {
-                let latest = newest.max(time);
-                std::mem::replace(&mut newest, latest)
-            })
-            .collect()
-    }
-
-    /// Removes the rows whose window was past retention when they arrived.
+    /// Removes the rows whose window was past retention when they arrived. `newest` is the
+    /// latest event time after the batch.
     pub(super) fn without_expired(
         &self,
-        rows: &RecordBatch,
         batch: EvaluatedBatch,
+        newest: Option<i64>,
     ) -> Result<EvaluatedBatch, FoldError> {
         let Some(window) = &self.layout.window else { return Ok(batch) };
-        let Some(expired_to) = window.expired_to(self.newest_with(rows)) else { return Ok(batch) };
+        let Some(expired_to) = window.expired_to(newest) else { return Ok(batch) };
         let times = window.micros(&batch.groups[self.layout.window_position()])?;
         let is_after = |time: &Option<i64>, expired_to: i64| {
             time.is_none_or(|time| expired_to < window.end(time))
@@ -312,9 +301,9 @@ impl ViewState {
         if times.iter().all(|time| is_after(time, expired_to)) {
             return Ok(batch);
         }
-        let before = self.newest_before(rows);
+        let before = batch.marks.before_each(self.row.newest, batch.rows);
         let keep = times.iter().enumerate().map(|(row, time)| {
-            let expired_to = window.expired_to(before[batch.place(row)]);
+            let expired_to = window.expired_to(before[row]);
             Some(expired_to.is_none_or(|expired_to| is_after(time, expired_to)))
         });
         Ok(batch.keep(&keep.collect::<BooleanArray>()))

@@ -56,6 +56,13 @@ pub trait StoredGroups {
     /// # Errors
     /// Fails if the storage cannot be read.
     fn scan(&self, range: &KeyRange, visit: &mut Visit<'_>) -> Result<(), StoredError>;
+
+    /// Visits the [`Checkpoint::values`] in a range, in any order, until `visit` breaks. Each is
+    /// passed as a key with an empty value.
+    ///
+    /// # Errors
+    /// Fails if the storage cannot be read.
+    fn scan_values(&self, range: &KeyRange, visit: &mut Visit<'_>) -> Result<(), StoredError>;
 }
 
 /// The changes since the previous checkpoint, which must be stored atomically.
@@ -69,6 +76,11 @@ pub struct Checkpoint {
     pub deletes: Vec<Vec<u8>>,
     /// The key ranges of windows past retention.
     pub delete_ranges: Vec<KeyRange>,
+    /// Distinct values of large groups, sorted, to be added to a set apart from the groups. Some
+    /// may be stored already.
+    pub values: Vec<Vec<u8>>,
+    /// The ranges to delete from that set. They contain none of `values`.
+    pub delete_value_ranges: Vec<KeyRange>,
     /// The events quarantined since the previous checkpoint.
     pub quarantined: Vec<Quarantined>,
     /// The offset of the next event to fold.

@@ -24,6 +24,8 @@ mod verifiers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use crate::meta::DroppedStream;
+
 pub(super) use codec::{
     decode_access, decode_access_command, decode_quotas, encode_access, encode_access_command,
     encode_quotas,
@@ -239,6 +241,19 @@ impl Access {
         });
     }
 
+    /// Moves the owner, grants and policies of a table to another name.
+    pub(super) fn rename_table(&mut self, from: &str, to: &str) {
+        if let Some(owner) = self.owners.remove(from) {
+            self.owners.insert(to.to_owned(), owner);
+        }
+        let policies: Vec<_> =
+            self.policies.extract_if(.., |(table, _), _| table == from).collect();
+        self.policies.extend(policies.into_iter().map(|((_, name), it)| ((to.into(), name), it)));
+        let (from, to) = (Object::Table(from.to_owned()), Object::Table(to.to_owned()));
+        let grants: Vec<_> = self.grants.extract_if(.., |(_, object), _| *object == from).collect();
+        self.grants.extend(grants.into_iter().map(|((role, _), it)| ((role, to.clone()), it)));
+    }
+
     fn has_admin(&self) -> bool {
         self.roles.iter().any(|(name, role)| role.login && decide::is_admin(self, name))
     }
@@ -312,6 +327,7 @@ impl Access {
             (false, false) => return Err(InvalidAccess::RoleUnknown { name }),
             (true, _) => {}
         }
+        self.owners.retain(|table, owner| *owner != name || !DroppedStream::is_key(table));
         let owned = self.owners.iter().filter(|(_, owner)| **owner == name);
         let tables: Vec<String> = owned.map(|(table, _)| table.clone()).collect();
         if !tables.is_empty() {

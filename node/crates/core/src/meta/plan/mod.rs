@@ -100,10 +100,22 @@ pub fn plan(
         planner.improve();
     }
     let mut commands = removals(meta, now);
+    commands.extend(purges(meta, now, reports));
     commands
         .extend(meta.version_to_raise_to().map(|version| MetaCommand::RaiseVersion { version }));
     commands.extend(planner.commands());
     commands
+}
+
+/// Purges the dropped streams whose time is up, and those that take space on a full disk: keeping
+/// them there would refuse the events of other streams.
+fn purges(meta: &Meta, now: Time, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<MetaCommand> {
+    let is_full = |node: &NodeId| reports.get(node).is_some_and(|report| report.refuses_events);
+    let due = meta.dropped_streams().values().filter(|dropped| {
+        let mut placements = dropped.stream.groups.iter().filter_map(|it| meta.placement(*it));
+        dropped.purge_at <= now || placements.any(|it| it.replicas.iter().any(is_full))
+    });
+    due.map(|dropped| MetaCommand::PurgeStream { id: dropped.stream.id }).collect()
 }
 
 /// A member's ability to host replicas.
@@ -195,7 +207,7 @@ impl<'a> Planner<'a> {
         }
         let (mut requested, mut goals) = (BTreeMap::new(), BTreeMap::new());
         let mut localities = BTreeMap::new();
-        for stream in meta.streams().values() {
+        for stream in meta.stored_streams() {
             let locality = stream.definition.locality.as_slice();
             localities.extend(stream.groups.iter().map(|&group| (group, locality)));
             goals.extend(stream.groups.iter().map(|&group| (group, stream.definition.survive)));

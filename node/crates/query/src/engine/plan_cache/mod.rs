@@ -29,14 +29,14 @@ use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use datafusion::prelude::SessionConfig;
 
 use super::describe::{ResultShape, StatementDescription};
+use super::frontier::Physical;
 use super::partitioned::is_function_of_rows;
 use super::result::QueryResult;
 use super::{EngineInner, Pinned, Planning};
 use crate::error::SqlError;
-use crate::host::Freshness;
+use crate::host::{Freshness, quarantine_notice};
 use crate::output;
 use crate::parser::parameters::Parameter;
-use crate::views::expand;
 use crate::views::groups::GroupsTable;
 use crate::views::lookup::{Lookup, Planned, without_values};
 use crate::views::lookup_filter::LookupPredicate;
@@ -212,7 +212,9 @@ impl EngineInner {
         let stream = execute_stream(plan, context(config, self.runtime()))?;
         let (schema, batches) = output::plain_stream(stream);
         let as_of = vec![(cached.stream.clone(), read.frontier)];
-        Ok(Some(QueryResult { schema, batches, as_of, tag: cached.tag.clone() }))
+        let notices =
+            Vec::from_iter(quarantine_notice(&cached.view.definition.name, read.quarantined));
+        Ok(Some(QueryResult { schema, batches, as_of, tag: cached.tag.clone(), notices }))
     }
 
     fn cached(&self, query: &CacheableQuery) -> Option<CacheHit> {
@@ -238,19 +240,17 @@ impl EngineInner {
         plan: &LogicalPlan,
         tag: &str,
     ) -> Result<QueryResult, SqlError> {
-        let physical = planning.physical(plan).await?;
+        let Physical { plan: physical, as_of, notices } =
+            self.physical(pinned, planning, plan).await?;
         let physical = match self.try_cache(query, pinned, planning, plan, &physical, tag) {
             // Execution leaves state in a plan, so run a copy of the cached one.
             Cached::Yes => reset_plan_states(physical)?,
             Cached::No => physical,
         };
-        let mut as_of = pinned.as_of();
-        for (stream, frontier) in planning.groups.iter().filter_map(|groups| groups.as_of()) {
-            expand::add_as_of(&mut as_of, stream, frontier);
-        }
+
         let stream = execute_stream(physical, planning.context())?;
         let (schema, batches) = output::plain_stream(stream);
-        Ok(QueryResult { schema, batches, as_of, tag: tag.into() })
+        Ok(QueryResult { schema, batches, as_of, tag: tag.into(), notices })
     }
 
     /// Caches a plan if it is cacheable. `plan` is the unoptimized logical plan.

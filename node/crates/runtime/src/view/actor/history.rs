@@ -3,7 +3,8 @@
 //! A new replica receives only the retained events. The effect of expired events exists only on
 //! nodes that folded them: the owner and other sufficiently old replicas. The view partition
 //! therefore imports the last checkpoint of one of those nodes and continues folding from there.
-//! Until then, queries go to other nodes.
+//! Until then, queries go to other nodes. A generation that replaces one with the same state copies
+//! that state locally instead.
 
 use std::time::Duration;
 
@@ -105,7 +106,16 @@ impl ViewActor {
         self.history.taking = Some(stop);
         let (peers, group) = (self.parts.peers.clone(), self.parts.log.group());
         let stored = self.parts.part.stored().clone();
-        let taken = async move { take(&peers, group, &stored, stopped).await };
+        let predecessor = self.parts.predecessor.filter(|_| self.is_new());
+        let taken = async move {
+            let copy = stored.clone();
+            if let Some(view) = predecessor
+                && blocking(move || copy.copy_from(view)).await??
+            {
+                return Ok(());
+            }
+            take(&peers, group, &stored, stopped).await
+        };
         let taken = self.parts.peers.io().spawn(taken).into_actor(self);
         ctx.spawn(taken.map(|taken, actor, ctx| {
             actor.history.taking = None;
@@ -125,12 +135,17 @@ impl ViewActor {
     fn import_failed(&mut self, error: &ImportError, ctx: &mut Context<Self>) {
         let (view, partition) = (self.parts.part.name(), self.parts.part.partition());
         let asked_enough = TRIES_MAX <= self.history.tries && !self.parts.is_built;
-        if (asked_enough || matches!(error, ImportError::NoSource)) && self.is_new() {
+        // Other nodes may still be copying the state of a predecessor.
+        let is_nowhere = matches!(error, ImportError::NoSource) && self.parts.predecessor.is_none();
+        // Starting from the retained events would silently drop the history of lost state.
+        let is_lost = self.parts.part.stored().is_lost().unwrap_or(true);
+        if (asked_enough || is_nowhere) && self.is_new() && !is_lost {
             tracing::info!(view, %partition, %error, "the view starts from the retained events");
             return self.resume(ctx);
         }
         if self.history.tries == TRIES_MAX {
-            tracing::warn!(view, %partition, %error, "the view's state is not imported yet");
+            let remedy = "if no node has it, restore a backup or run REBUILD VIEW";
+            tracing::warn!(view, %partition, %error, remedy, "the view's state is not imported yet");
         }
         self.history.waits = true;
         ctx.run_later(IMPORT_RETRY_INTERVAL, |actor, ctx| {

@@ -38,8 +38,9 @@ use super::{Condition, Headroom, PendingCheckpoint, ViewPart, reason_of};
 use crate::peer::Peers;
 use crate::ticker::Tick;
 
-/// The delay after a failed checkpoint write, which allows time to free disk space.
-const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The delay after a failed checkpoint write or segment read, which allows time to free disk space
+/// or repair the segment.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The mailbox capacity, for ticks, the actor's own slices and a few commands.
 pub const MAILBOX_MESSAGES_MAX: usize = 64;
@@ -59,6 +60,8 @@ pub struct StopView(pub oneshot::Sender<()>);
 pub struct ViewActorArgs {
     /// The view's generation.
     pub view: ViewId,
+    /// The generation that this one replaces, if its state is the same and can be copied.
+    pub predecessor: Option<ViewId>,
     /// True if the view has caught up with the log at least once in every partition.
     pub is_built: bool,
     /// True if a panic is injected until the view is resumed.
@@ -214,6 +217,12 @@ impl ViewActor {
             Ok(Some(slice)) => slice,
             Ok(None) => return self.caught_up(),
             Err(StoreError::Gone { .. }) => return self.lacks_history(ctx),
+            Err(error @ StoreError::Corrupt { .. }) => {
+                return self.park_briefly(
+                    format!("{error}; it resumes once the segment is repaired"),
+                    ctx,
+                );
+            }
             Err(error) => return self.park(error.to_string()),
         };
         match folded {
@@ -309,6 +318,10 @@ impl ViewActor {
         if is_checkpoint_due(self.ticks, progress.next.since(next), progress.dirty_groups) {
             self.ticks = 0;
             self.parts.part.shrink_to_share();
+            // The last checkpoint of an idle view becomes durable only later.
+            if self.parts.log.held().is_some_and(|held| held < next) {
+                self.hold();
+            }
             self.begin_checkpoint(ctx);
         }
     }
@@ -365,12 +378,18 @@ impl ViewActor {
         if self.history.is_awaited() {
             return;
         }
-        self.park(format!(
+        let reason = format!(
             "its checkpoint could not be written: {reason}; it resumes automatically once a write \
              succeeds"
-        ));
+        );
+        self.park_briefly(reason, ctx);
+    }
+
+    /// Parks for a cause that may go away, and tries again after a delay.
+    fn park_briefly(&mut self, reason: String, ctx: &mut Context<Self>) {
+        self.park(reason);
         self.auto_resume = true;
-        ctx.run_later(WRITE_RETRY_INTERVAL, |actor, ctx| {
+        ctx.run_later(RETRY_INTERVAL, |actor, ctx| {
             if actor.auto_resume {
                 actor.resume(ctx);
             }
@@ -456,6 +475,9 @@ impl Handler<Tick> for ViewActor {
         self.activity.set_lag(lag);
         let applied = self.parts.metrics.events_applied();
         self.applied = (applied, applied != self.applied.0);
+        if let Some(reason) = self.parts.part.take_damage().filter(|_| !self.parked) {
+            self.park(reason);
+        }
         if !self.parked {
             self.checkpoint_if_due(ctx);
         }

@@ -8,6 +8,7 @@
 mod stored;
 #[cfg(test)]
 mod tests;
+mod together;
 
 use std::error::Error;
 use std::ops::ControlFlow;
@@ -15,7 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use alluvium_core::ids::{Offset, PartitionNumber};
-use alluvium_store::{EventBatch, QuarantinedEvent, StoreError, ViewCheckpoint};
+use alluvium_store::{EventBatch, QuarantinedEvent, StoreError};
+use alluvium_views::aggregate::StateError;
 use alluvium_views::fold::{
     Changes, Checkpoint, Definition, FoldError, KeyRange, Keys, Limits, Merge, Progress,
     Quarantined, StoredGroups, StoredProgress, ViewState, group_hash,
@@ -26,6 +28,7 @@ use tokio::sync::watch;
 use super::memory::{Headroom, Share};
 
 pub use self::stored::StoredPart;
+pub use self::together::{PartRead, reach_together, read_together};
 
 /// The position and condition of a view partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +67,8 @@ pub struct ViewPart {
     writing: Mutex<()>,
     /// The number of discarded states, which identifies the one in memory.
     discarded: AtomicU64,
+    /// The damage that a read found, until the actor takes it.
+    damage: Mutex<Option<String>>,
     stored: StoredPart,
     memory: Share,
     status: watch::Sender<PartStatus>,
@@ -111,7 +116,7 @@ pub enum ViewReadError {
         /// The view's name.
         view: String,
     },
-    /// The view's state cannot be read.
+    /// The view's state is damaged.
     #[error("view \"{view}\", partition {partition}: {reason}")]
     Damaged {
         /// The view's name.
@@ -119,6 +124,24 @@ pub enum ViewReadError {
         /// The partition.
         partition: PartitionNumber,
         /// A description of the damage.
+        reason: String,
+    },
+    /// The state is sound, but the groups cannot be computed from it.
+    #[error("view \"{view}\", partition {partition}: {reason}")]
+    Failed {
+        /// The view's name.
+        view: String,
+        /// The partition.
+        partition: PartitionNumber,
+        /// The cause.
+        reason: String,
+    },
+    /// The view cannot be brought to the offset of the views that are read with it.
+    #[error("view \"{view}\" is behind the other views of the statement: {reason}; try again")]
+    Behind {
+        /// The view's name.
+        view: String,
+        /// The cause.
         reason: String,
     },
 }
@@ -150,6 +173,7 @@ impl ViewPart {
             state: RwLock::new(state),
             writing: Mutex::new(()),
             discarded: AtomicU64::new(0),
+            damage: Mutex::new(None),
             stored,
             memory,
             status,
@@ -166,6 +190,8 @@ impl ViewPart {
         let state = open_state(&self.definition, &self.stored, start, &self.memory)?;
         let next = state.progress().next;
         *self.state.write() = state;
+        // Any damage was found in the state that is now replaced.
+        self.damage.lock().take();
         self.status.send_modify(|status| status.next = next);
         Ok(())
     }
@@ -279,18 +305,7 @@ impl ViewPart {
         let checkpoint = &taken.checkpoint;
         let quarantined: Vec<QuarantinedEvent> =
             checkpoint.quarantined.iter().map(quarantined).collect();
-        let delete_ranges: Vec<(Vec<u8>, Option<Vec<u8>>)> =
-            checkpoint.delete_ranges.iter().map(|r| (r.start.clone(), r.end.clone())).collect();
-        self.stored.states.write(
-            self.stored.place,
-            ViewCheckpoint {
-                row: &checkpoint.row,
-                delete_ranges: &delete_ranges,
-                deletes: &checkpoint.deletes,
-                puts: &checkpoint.puts,
-                quarantined: &quarantined,
-            },
-        )
+        self.stored.write(checkpoint, &quarantined)
     }
 
     /// Records that a checkpoint is stored, so groups unchanged since then can be evicted. Returns
@@ -385,15 +400,15 @@ impl ViewPart {
         }
     }
 
-    /// Adds the selected groups to `into` and returns the offset up to which they reflect events.
+    /// Adds the selected groups to `into` and returns the progress that they reflect.
     ///
     /// # Errors
     /// Fails if stored groups cannot be read.
-    pub fn read(&self, keys: &Keys, into: &mut Merge) -> Result<Offset, ViewReadError> {
+    pub fn read(&self, keys: &Keys, into: &mut Merge) -> Result<Progress, ViewReadError> {
         let state = self.state.read();
         self.check_whole()?;
-        state.read(keys, &self.stored, into).map_err(|error| self.damaged(&error))?;
-        Ok(state.progress().next)
+        state.read(keys, &self.stored, into).map_err(|error| self.read_error(&error))?;
+        Ok(state.progress())
     }
 
     /// Adds the groups changed by events at or after `since` to `into`.
@@ -408,7 +423,7 @@ impl ViewPart {
     ) -> Result<Changes, ViewReadError> {
         let state = self.state.read();
         self.check_whole()?;
-        state.changed(since, max, &self.stored, into).map_err(|error| self.damaged(&error))
+        state.changed(since, max, &self.stored, into).map_err(|error| self.read_error(&error))
     }
 
     /// Returns the current state for comparison with the log, and adds its groups to `into`.
@@ -446,11 +461,28 @@ impl ViewPart {
         Ok((stored.digest, sum))
     }
 
-    fn damaged(&self, error: &FoldError) -> ViewReadError {
-        ViewReadError::Damaged {
-            view: self.name.clone(),
-            partition: self.partition(),
-            reason: reason_of(error),
+    /// Returns the damage that a read has found since the last call, so that it can be repaired.
+    pub fn take_damage(&self) -> Option<String> {
+        self.damage.lock().take()
+    }
+
+    /// Converts the failure of a read, and records it if it is damage.
+    fn read_error(&self, error: &FoldError) -> ViewReadError {
+        let (view, partition, reason) = (self.name.clone(), self.partition(), reason_of(error));
+        match error {
+            FoldError::Stored(_)
+            | FoldError::Damaged { .. }
+            | FoldError::State(StateError::Malformed { .. }) => {
+                *self.damage.lock() = Some(reason.clone());
+                ViewReadError::Damaged { view, partition, reason }
+            }
+            FoldError::Poisoned { offset, .. } => {
+                ViewReadError::Parked { view, partition, next: *offset, reason }
+            }
+            FoldError::OutOfOrder { .. }
+            | FoldError::State(_)
+            | FoldError::Definition(_)
+            | FoldError::Broken => ViewReadError::Failed { view, partition, reason },
         }
     }
 }

@@ -3,8 +3,13 @@
 use std::ops::ControlFlow;
 
 use alluvium_core::ids::{Offset, ViewId};
-use alluvium_store::{StoreError, ViewChunk, ViewImport, ViewPartitionId, ViewStates};
-use alluvium_views::fold::{KeyRange, StoredError, StoredGroups, StoredProgress, Visit};
+use alluvium_store::{
+    QuarantinedEvent, StoreError, ViewCheckpoint, ViewChunk, ViewImport, ViewPartitionId,
+    ViewStates,
+};
+use alluvium_views::fold::{
+    Checkpoint, KeyRange, StoredError, StoredGroups, StoredProgress, Visit,
+};
 
 /// A handle to one view partition's rows in the database.
 #[derive(Clone, Debug)]
@@ -61,6 +66,55 @@ impl StoredPart {
     pub fn import(&self) -> Result<ViewImport, StoreError> {
         self.states.import(self.place)
     }
+
+    /// Stores a checkpoint atomically, with its quarantined events as rendered for users.
+    ///
+    /// # Errors
+    /// Fails if the database cannot be written.
+    pub fn write(
+        &self,
+        checkpoint: &Checkpoint,
+        quarantined: &[QuarantinedEvent],
+    ) -> Result<(), StoreError> {
+        let bounds = |ranges: &[KeyRange]| -> Vec<_> {
+            ranges.iter().map(|range| (range.start.clone(), range.end.clone())).collect()
+        };
+        let changes = ViewCheckpoint {
+            row: &checkpoint.row,
+            delete_ranges: &bounds(&checkpoint.delete_ranges),
+            deletes: &checkpoint.deletes,
+            puts: &checkpoint.puts,
+            delete_value_ranges: &bounds(&checkpoint.delete_value_ranges),
+            values: &checkpoint.values,
+            quarantined,
+        };
+        self.states.write(self.place, changes)
+    }
+
+    /// True if the state was lost; see [`ViewStates::is_lost`].
+    ///
+    /// # Errors
+    /// Fails if the database cannot be read.
+    pub fn is_lost(&self) -> Result<bool, StoreError> {
+        self.states.is_lost(self.place)
+    }
+
+    /// Deletes the state and records the loss; see [`ViewStates::mark_lost`].
+    ///
+    /// # Errors
+    /// Fails if the database cannot be written.
+    pub fn mark_lost(&self) -> Result<(), StoreError> {
+        self.states.mark_lost(self.place)
+    }
+
+    /// Replaces the state with the last checkpoint of another generation in the same partition.
+    /// Returns false if that has none.
+    ///
+    /// # Errors
+    /// Fails if the other state is damaged or the database cannot be written.
+    pub fn copy_from(&self, view: ViewId) -> Result<bool, StoreError> {
+        self.states.copy(ViewPartitionId { view, ..self.place }, self.place)
+    }
 }
 
 impl StoredGroups for StoredPart {
@@ -71,6 +125,11 @@ impl StoredGroups for StoredPart {
     fn scan(&self, range: &KeyRange, visit: &mut Visit<'_>) -> Result<(), StoredError> {
         let end = range.end.as_deref();
         self.states.scan(self.place, &range.start, end, visit).map_err(stored_error)
+    }
+
+    fn scan_values(&self, range: &KeyRange, visit: &mut Visit<'_>) -> Result<(), StoredError> {
+        let end = range.end.as_deref();
+        self.states.scan_values(self.place, &range.start, end, visit).map_err(stored_error)
     }
 }
 

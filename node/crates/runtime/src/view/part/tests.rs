@@ -1,5 +1,5 @@
-//! Tests that checkpoints of a discarded state are not written, and that quarantined events are
-//! visible before they are stored.
+//! Tests that checkpoints of a discarded state are not written, that quarantined events are visible
+//! before they are stored, and that views are read at one offset.
 
 use std::path::Path;
 use std::time::Duration;
@@ -74,8 +74,10 @@ fn definition() -> Arc<Definition> {
         }],
         window: None,
         event_time: None,
+        appended_at: None,
         options: ViewOptions::default(),
         fingerprint: 1,
+        identity: 1,
     })
 }
 
@@ -148,4 +150,38 @@ fn a_checkpoint_that_comes_late_is_left_out() {
     store.views().remove_partition(PLACE).unwrap();
     part.write(&late).unwrap();
     assert_eq!(stored_next(&part), None);
+}
+
+#[test]
+fn a_view_that_lags_is_read_at_the_offset_of_the_foremost() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, behind) = open(dir.path());
+    let stored = StoredPart::new(store.views(), ViewPartitionId { view: ViewId(2), ..PLACE });
+    let memory = GroupMemory::new(1 << 20).join();
+    let ahead = ViewPart::open("ahead", &definition(), stored, Offset::ZERO, memory).unwrap();
+    let numbers = [1, 2, 1, -1, 3];
+    fold(&ahead, 0, &numbers);
+    fold(&behind, 0, &numbers[..2]);
+
+    let [mut first, mut second] = [(); 2].map(|()| Merge::new(definition()).unwrap());
+    let mut reads = [
+        PartRead { part: &ahead, keys: &Keys::All, into: &mut first },
+        PartRead { part: &behind, keys: &Keys::All, into: &mut second },
+    ];
+    let found = together::read_with(&mut reads, |columns, offsets| {
+        assert_eq!(offsets, Offset(2)..Offset(5));
+        let missing: ArrayRef = Arc::new(Int64Array::from(numbers[2..].to_vec()));
+        Ok(vec![RecordBatch::try_new(columns.clone(), vec![missing]).unwrap()])
+    });
+    for progress in found.unwrap() {
+        assert_eq!((progress.next, progress.counts.quarantined), (Offset(5), 1));
+    }
+    for merge in [first, second] {
+        let groups = merge.finish().unwrap();
+        let column = |index| groups[0].column(index).as_primitive::<Int64Type>().values().to_vec();
+        let mut counts: Vec<_> = column(0).into_iter().zip(column(1)).collect();
+        counts.sort_unstable();
+        assert_eq!(counts, [(1, 2), (2, 1), (3, 1)]);
+    }
+    assert_eq!(behind.progress().next, Offset(2));
 }

@@ -78,6 +78,10 @@ impl StoredGroups for EmptyStore {
     fn scan(&self, _range: &KeyRange, _visit: &mut Visit<'_>) -> Result<(), StoredError> {
         Ok(())
     }
+
+    fn scan_values(&self, _range: &KeyRange, _visit: &mut Visit<'_>) -> Result<(), StoredError> {
+        Ok(())
+    }
 }
 
 #[derive(Debug)]
@@ -137,6 +141,8 @@ fn definition() -> Definition {
         event_time: None,
         options: ViewOptions::default(),
         fingerprint: 1,
+        appended_at: None,
+        identity: 1,
     }
 }
 
@@ -255,7 +261,12 @@ impl ViewReader for FakeReader {
             let reason = "waits for ever".into();
             return Err(HostError::Unavailable { reason }.into());
         }
-        Ok(GroupsRead { groups: merge.finish().unwrap(), frontier, watermark: self.watermark() })
+        Ok(GroupsRead {
+            groups: merge.finish().unwrap(),
+            frontier,
+            watermark: self.watermark(),
+            quarantined: 0,
+        })
     }
 
     async fn changed(

@@ -148,7 +148,9 @@ class Editor {
       fill(this.outcome, this.trouble(error, sql, start));
     } else {
       fill(this.status, `${answer.tag} in ${duration(elapsed)}`);
-      fill(this.outcome, result(answer, elapsed));
+      const notices = (answer.notices ?? []).map((notice) =>
+        h("p", { class: "notice", role: "status" }, `Warning: ${notice}`));
+      fill(this.outcome, notices, result(answer, elapsed));
     }
   }
 

@@ -345,6 +345,10 @@ impl Session {
         max: u64,
         sql: &str,
     ) -> Result<bool, SessionError> {
+        // Taken, so that a portal which is fetched in parts warns once.
+        for notice in std::mem::take(&mut open.running.notices) {
+            self.wire.out.notice(&Fault::warning(notice));
+        }
         // The row limit does not apply to a result that has only a command tag.
         let max = if open.columns.is_some() { max } else { 0 };
         let mut sent = 0;

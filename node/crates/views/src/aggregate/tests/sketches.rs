@@ -1,4 +1,4 @@
-//! Tests of the error bounds of sketches and the size limits of distinct sets.
+//! Tests of the error bounds of sketches and of large distinct sets.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -6,9 +6,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array};
 use arrow::datatypes::{DataType, Float64Type, Int64Type, UInt64Type};
 
-use super::super::{
-    Aggregate, AggregateMode, COUNTERS_MIN, DISTINCT_VALUES_MAX, RELATIVE_ERROR_MAX, StateError,
-};
+use super::super::{Aggregate, AggregateMode, COUNTERS_MIN, RELATIVE_ERROR_MAX, StateError};
 use super::{call, encoded, merge_all, states};
 
 /// Returns a SplitMix64 pseudo-random sequence.
@@ -146,18 +144,11 @@ fn frequent_items_are_found_among_many() {
 }
 
 #[test]
-fn distinct_values_are_bounded() {
+fn distinct_values_have_no_limit() {
     let call = call(Aggregate::Count, true, &[DataType::Int64]);
     let mut states = states(&call, 2);
-    let column = [integers(0..DISTINCT_VALUES_MAX as i64)];
-    let slots = vec![1; DISTINCT_VALUES_MAX];
-    assert!(states.has_capacity(&slots, &column, None));
-    states.update(&slots, &column, None).unwrap();
-    assert!(!states.has_capacity(&[1], &[integers([7].into_iter())], None));
-    states.update(&[1], &[integers([7].into_iter())], None).unwrap();
-    let error = states.update(&[1], &[integers([-1].into_iter())], None).unwrap_err();
-    assert!(error.to_string().contains("100000 values"), "{error}");
-    assert!(error.to_string().contains("approx_distinct"), "{error}");
+    states.update(&vec![1; 150_000], &[integers(0..150_000)], None).unwrap();
+    assert_eq!([0, 1].map(|slot| states.is_large(slot)), [false, true]);
     let counts = states.finish(&[0, 1]).unwrap();
-    assert_eq!(counts.as_primitive::<Int64Type>().values(), &[0, DISTINCT_VALUES_MAX as i64]);
+    assert_eq!(counts.as_primitive::<Int64Type>().values(), &[0, 150_000]);
 }

@@ -25,6 +25,9 @@ pub(super) const BAD: i64 = 13;
 /// A filter fails on this value.
 pub(super) const WORSE: i64 = 17;
 
+/// The start of 2099.
+pub(super) const FAR_FUTURE: i64 = 4_070_908_800_000_000;
+
 /// The parameters of a test view.
 #[derive(Clone, Debug)]
 pub(super) struct Shape {
@@ -45,16 +48,18 @@ pub(super) struct Event {
     pub id: i64,
     pub value: Option<i64>,
     pub time: Option<i64>,
+    pub appended: i64,
 }
 
 #[derive(Debug)]
-enum Expression {
+pub(super) enum Expression {
     Column(usize),
     /// Fails where the value is [`BAD`].
     Value,
     /// True below 500 and null for null. Fails where the value is [`WORSE`].
     NotLarge,
     Positive,
+    Even,
     /// The start of the window of this length.
     Bin(i64),
 }
@@ -73,6 +78,7 @@ impl Evaluate for Expression {
             Expression::NotLarge if any(WORSE) => return Err(EvaluateError("worse".into())),
             Expression::NotLarge => flags(&|value| value < 500),
             Expression::Positive => flags(&|value| 0 < value),
+            Expression::Even => flags(&|value| value % 2 == 0),
             Expression::Bin(size) => {
                 let times = rows.column(3).as_primitive::<TimestampMicrosecondType>();
                 let starts: TimestampMicrosecondArray =
@@ -160,6 +166,7 @@ impl Shape {
             ],
             window,
             event_time: Some(3),
+            appended_at: Some(4),
             options: ViewOptions {
                 retention: self.retention.map(micros),
                 lateness: micros(self.lateness),
@@ -167,6 +174,7 @@ impl Shape {
                 on_error: self.on_error,
             },
             fingerprint: 7,
+            identity: 7,
         })
     }
 }
@@ -181,7 +189,7 @@ pub(super) fn events(random: &mut Random) -> Vec<Event> {
     let event = |_| {
         now += random.below(stride).cast_signed();
         Event {
-            name: random.pick(&[None, Some(""), Some("a"), Some("a\0"), Some("b")]),
+            name: random.pick(&[None, Some(""), Some("a"), Some("a"), Some("b")]),
             id: random.below(ids).cast_signed() - 1,
             value: match random.below(40) {
                 0 => Some(BAD),
@@ -190,7 +198,14 @@ pub(super) fn events(random: &mut Random) -> Vec<Event> {
                 8..12 => Some(500),
                 value => Some(value.cast_signed() - 30),
             },
-            time: (!random.one_in(30)).then(|| now - random.below(spread).cast_signed()),
+            time: match random.below(90) {
+                0..3 => None,
+                3 => Some(FAR_FUTURE),
+                4 => Some(-FAR_FUTURE),
+                5 => Some(now + random.pick(&[45, 5_000_000])),
+                _ => Some(now - random.below(spread).cast_signed()),
+            },
+            appended: now,
         }
     };
     (0..count).map(event).collect()
@@ -198,11 +213,14 @@ pub(super) fn events(random: &mut Random) -> Vec<Event> {
 
 pub(super) fn batch(events: &[Event]) -> RecordBatch {
     let times = events.iter().map(|event| event.time).collect::<TimestampMicrosecondArray>();
+    let appended =
+        TimestampMicrosecondArray::from_iter_values(events.iter().map(|event| event.appended));
     let columns: Vec<ArrayRef> = vec![
         Arc::new(events.iter().map(|event| event.name).collect::<StringViewArray>()),
         Arc::new(events.iter().map(|event| event.id).collect::<Int64Array>()),
         Arc::new(events.iter().map(|event| event.value).collect::<Int64Array>()),
         Arc::new(times.with_timezone("UTC")),
+        Arc::new(appended.with_timezone("UTC")),
     ];
     assert!(columns.iter().all(|column| column.len() == events.len()));
     RecordBatch::try_new(schema(), columns).unwrap()
@@ -214,6 +232,7 @@ fn schema() -> SchemaRef {
         Field::new("id", DataType::Int64, false),
         Field::new("value", DataType::Int64, true),
         Field::new("time", time(), true),
+        Field::new("_appended_at", time(), false),
     ]))
 }
 

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use alluvium_core::ids::Offset;
 use alluvium_core::view::OnError;
 
-use super::case::{BAD, Event, Shape, batch};
+use super::case::{BAD, Event, Expression, Shape, batch};
 use super::live::{START, Stored, UNLIMITED, read, result_rows};
 use crate::fold::{
     Changes, CorruptState, Definition, FoldError, Keys, Limits, Merge, ViewState, WindowKind,
 };
 
-fn shape() -> Shape {
+pub(super) fn shape() -> Shape {
     Shape {
         by_name: true,
         by_id: false,
@@ -25,15 +25,15 @@ fn shape() -> Shape {
     }
 }
 
-fn event(name: &'static str, value: i64, time: i64) -> Event {
-    Event { name: Some(name), id: 0, value: Some(value), time: Some(time) }
+pub(super) fn event(name: &'static str, value: i64, time: i64) -> Event {
+    Event { name: Some(name), id: 0, value: Some(value), time: Some(time), appended: time }
 }
 
-fn open(definition: &Arc<Definition>, row: Option<&[u8]>) -> ViewState {
+pub(super) fn open(definition: &Arc<Definition>, row: Option<&[u8]>) -> ViewState {
     ViewState::open(Arc::clone(definition), START, row, UNLIMITED).unwrap()
 }
 
-fn fold(state: &mut ViewState, stored: &Stored, events: &[Event]) {
+pub(super) fn fold(state: &mut ViewState, stored: &Stored, events: &[Event]) {
     state.fold(state.progress().next, &batch(events), stored).unwrap();
 }
 
@@ -212,4 +212,18 @@ fn a_damaged_group_breaks_the_state_until_it_is_opened_again() {
     let mut state = open(&definition, whole.row.as_deref());
     fold(&mut state, &whole, &[event("a", 2, 2)]);
     assert_eq!(read(&state, &whole, &Keys::All)[0].3[0], "1,2");
+}
+
+#[test]
+fn arguments_are_not_evaluated_where_the_filter_is_false() {
+    let mut definition = (*Shape { filtered: true, ..shape() }.definition()).clone();
+    // The argument fails on `BAD`, which this filter excludes.
+    for column in &mut definition.aggregates {
+        column.filter = Some(Arc::new(Expression::Even));
+    }
+    let (mut state, stored) = (open(&Arc::new(definition), None), Stored::default());
+    fold(&mut state, &stored, &[BAD, 2, 500, 3, BAD, 4].map(|value| event("a", value, 1)));
+    fold(&mut state, &stored, &[event("a", BAD, 1)]);
+    assert_eq!(read(&state, &stored, &Keys::All)[0].3, ["2,4", "2,4"]);
+    assert_eq!(state.progress().counts.folded, 6);
 }

@@ -14,8 +14,8 @@ use super::case::{Event, Shape, batch, events};
 use super::oracle::{Oracle, ResultRow};
 use super::random::Random;
 use crate::fold::{
-    Checkpoint, Definition, KeyRange, Keys, Limits, Merge, StoredError, StoredGroups, ViewState,
-    Visit, group_hash,
+    Checkpoint, Definition, KeyRange, Keys, Limits, Merge, Progress, StoredError, StoredGroups,
+    ViewState, Visit, group_hash,
 };
 
 /// The number of cases per run.
@@ -28,6 +28,7 @@ pub(super) const UNLIMITED: Limits = Limits { resident_bytes_max: usize::MAX };
 pub(super) struct Stored {
     pub row: Option<Vec<u8>>,
     pub groups: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub values: BTreeSet<Vec<u8>>,
     pub quarantined: Vec<(u64, String)>,
 }
 
@@ -45,6 +46,12 @@ impl StoredGroups for Stored {
         }
         Ok(())
     }
+
+    fn scan_values(&self, range: &KeyRange, visit: &mut Visit<'_>) -> Result<(), StoredError> {
+        let from = self.values.range(range.start.clone()..);
+        let _ = from.take_while(|row| range.contains(row)).try_for_each(|row| visit(row, &[]));
+        Ok(())
+    }
 }
 
 impl Stored {
@@ -55,6 +62,11 @@ impl Stored {
         for range in &checkpoint.delete_ranges {
             self.groups.retain(|key, _| !range.contains(key));
         }
+        for range in &checkpoint.delete_value_ranges {
+            self.values.retain(|row| !range.contains(row));
+            assert!(!checkpoint.values.iter().any(|row| range.contains(row)), "put and deleted");
+        }
+        self.values.extend(checkpoint.values);
         let puts = checkpoint.puts.len();
         let keys: BTreeSet<_> = checkpoint.puts.iter().map(|(key, _)| key.clone()).collect();
         assert_eq!(keys.len(), puts, "a group is put once");
@@ -84,8 +96,46 @@ impl Live {
         self.state.fault = self.fault;
     }
 
-    fn checkpoint(&mut self) {
+    /// Folds some of the remaining events, and checks that reading ahead predicts the result.
+    fn fold(&mut self, events: &[Event]) {
+        let next = self.state.progress().next;
+        let rest = &events[usize::try_from(next.since(START)).unwrap()..];
+        let most = self.random.pick(&[1, 3, 40]);
+        let count = 1 + usize::try_from(self.random.below(most)).unwrap();
+        let rows = batch(&rest[..count.min(rest.len())]);
+        if !self.random.one_in(3) {
+            self.state.fold(next, &rows, &self.stored).unwrap();
+            return;
+        }
+        let half = rows.num_rows() / 2;
+        let ahead = [rows.slice(0, half), rows.slice(half, rows.num_rows() - half)];
+        let keys = self.some_keys();
+        let mut merge =
+            self.random.pick(&[Merge::new, Merge::disjoint])(Arc::clone(&self.definition)).unwrap();
+        let predicted = self.state.read_ahead(&ahead, &keys, &self.stored, &mut merge).unwrap();
+        self.state.fold(next, &rows, &self.stored).unwrap();
+        assert_eq!(result_rows(&merge.finish().unwrap()), read(&self.state, &self.stored, &keys));
+        let of = |progress: Progress| (progress.next, progress.watermark, progress.counts);
+        assert_eq!(of(predicted), of(self.state.progress()));
+    }
+
+    fn some_keys(&mut self) -> Keys {
+        let keys: Vec<Vec<u8>> =
+            self.stored.groups.keys().filter(|_| self.random.one_in(2)).cloned().collect();
+        match (self.random.below(4), keys.first()) {
+            (0, Some(start)) => Keys::Range(KeyRange { start: start.clone(), end: None }),
+            (1, Some(_)) => Keys::These(keys),
+            _ => Keys::All,
+        }
+    }
+
+    fn checkpoint(&mut self, events: &[Event]) {
         let checkpoint = self.state.checkpoint(&self.stored).unwrap();
+        let progress = self.state.progress();
+        if self.random.one_in(3) {
+            // The fold goes on while the checkpoint is being written.
+            self.fold(events);
+        }
         if self.random.one_in(8) {
             // Simulate a crash before the checkpoint is written.
             return self.open();
@@ -98,7 +148,6 @@ impl Live {
             assert_eq!(now, read(&self.state, &before, &Keys::All));
         }
         self.state.stored();
-        let progress = self.state.progress();
         assert_eq!(progress.groups, self.stored.groups.len() as u64);
         let hashes = self.stored.groups.iter().map(|(key, value)| group_hash(key, value));
         assert_eq!(progress.digest, hashes.fold(0, u128::wrapping_add));
@@ -113,21 +162,16 @@ impl Live {
                 return;
             }
             match self.random.below(8) {
-                0 => self.checkpoint(),
+                0 => self.checkpoint(events),
                 1 if self.random.one_in(3) => self.open(),
-                _ => {
-                    let most = self.random.pick(&[1, 3, 40]);
-                    let count = 1 + usize::try_from(self.random.below(most)).unwrap();
-                    let rows = batch(&events[at..(at + count).min(events.len())]);
-                    self.state.fold(progress.next, &rows, &self.stored).unwrap();
-                }
+                _ => self.fold(events),
             }
         }
     }
 }
 
 /// Folds all events in one batch and stores one checkpoint.
-fn replay(definition: &Arc<Definition>, events: &[Event]) -> Stored {
+pub(super) fn replay(definition: &Arc<Definition>, events: &[Event]) -> Stored {
     let mut stored = Stored::default();
     let mut state = ViewState::open(Arc::clone(definition), START, None, UNLIMITED).unwrap();
     state.fold(START, &batch(events), &stored).unwrap();
@@ -189,6 +233,7 @@ pub(super) fn run(seed: u64, fault: Option<Fault>) {
 
     let oracle = Oracle::of(&shape, &events);
     assert_eq!(live.state.progress().counts, oracle.counts);
+    assert_eq!(live.state.progress().newest, oracle.newest);
     let result = oracle.result();
     assert_eq!(read(&live.state, &live.stored, &Keys::All), result, "{shape:?}");
     read_some(&mut live, &result);

@@ -6,12 +6,14 @@
 //! equal those that [`oracle`] computes row by row.
 
 mod case;
+mod distinct;
 mod examples;
 mod live;
 mod oracle;
 mod random;
 mod selection;
 mod tally;
+mod watermark;
 
 use super::definition::AggregateColumn;
 use crate::aggregate::States;

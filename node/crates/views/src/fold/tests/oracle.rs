@@ -25,7 +25,7 @@ struct Group {
 pub(super) struct Oracle<'a> {
     shape: &'a Shape,
     groups: Vec<Group>,
-    newest: Option<i64>,
+    pub newest: Option<i64>,
     pub counts: Counts,
 }
 
@@ -35,7 +35,6 @@ impl Oracle<'_> {
         let mut oracle = Oracle { shape, groups: Vec::new(), newest: None, counts };
         for event in events {
             oracle.fold(event);
-            oracle.newest = oracle.newest.max(event.time);
         }
         oracle
     }
@@ -81,6 +80,12 @@ impl Oracle<'_> {
         self.groups = rest;
         self.groups.push(added);
         self.counts.folded += 1;
+        let allowance = self.shape.retention.map_or(60_000_000, |retention| retention / 2);
+        if let Some(time) = event.time
+            && time - event.appended <= 86_400_000_000
+        {
+            self.newest = self.newest.max(Some(time.min(event.appended + allowance)));
+        }
     }
 
     fn is_near(&self, group: &Group, added: &Group) -> bool {

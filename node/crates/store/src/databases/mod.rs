@@ -3,8 +3,11 @@
 //! The log database (`raft`) has a WAL, which is synced before anything is acknowledged. The state
 //! database (`state`) has none: its contents can be rebuilt from the event log, and callers that
 //! need durability flush it.
-//!
-//! Invariant: after a crash, `raft` either contains every synced batch in full or fails to open.
+//! Any corruption that RocksDB reports is recorded as [`crate::Corruption`], whichever caller meets
+//! it.
+
+pub(crate) mod log_tail;
+pub(crate) mod salvage;
 
 use std::path::Path;
 
@@ -15,11 +18,11 @@ use rocksdb::{
     ReadOptions, ReadTier, WriteBatch, WriteBufferManager, WriteOptions,
 };
 
+use self::log_tail::Access;
+use crate::corruption::{Database, Findings};
 use crate::error::StoreError;
-use crate::keys;
-use crate::nice;
 use crate::options::StoreOptions;
-use crate::page_cache;
+use crate::{keys, nice, page_cache};
 
 const LOG: &str = "log";
 const META: &str = "meta";
@@ -85,6 +88,9 @@ pub(crate) struct Databases {
     state: DB,
     /// The log memtable size, after adjusting it to the disk's reserve.
     log_memtable_bytes: u64,
+    pub(crate) findings: Findings,
+    /// The number of synced writes that were missing when the log was opened.
+    pub(crate) lost_writes: u64,
     // Dropped last: the databases charge their memory to it until they are closed.
     memtables: WriteBufferManager,
 }
@@ -96,6 +102,16 @@ pub(crate) type Row<'a> = (&'a [u8], &'a [u8]);
 pub(crate) struct Rows<'a> {
     rows: DBRawIterator<'a>,
     started: bool,
+    database: Database,
+    findings: &'a Findings,
+}
+
+/// A column family of either database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Family {
+    Log,
+    Meta,
+    State,
 }
 
 impl Databases {
@@ -117,9 +133,57 @@ impl Databases {
         let env = environment()?;
         let tables = table_options(&cache, LOG_BLOCK_BYTES);
         let common = common_options(&env, &memtables, options.flush_bytes_per_second);
-        let raft = open_raft(&dir.join("raft"), options, common.clone(), &tables)?;
+        let open = |mode, access| {
+            open_raft(&dir.join("raft"), options, common.clone(), &tables, (mode, access))
+        };
+        let (raft, lost_writes) = log_tail::recover(dir, options.lost_writes_max, open)?;
+        let findings = Findings::new(dir);
+        salvage::run(dir, &findings, |path| open_state(path, &common, &cache))?;
         let state = open_state(&dir.join("state"), &common, &cache)?;
-        Ok(Databases { raft, state, log_memtable_bytes: log_memtable_bytes as u64, memtables })
+        let log_memtable_bytes = log_memtable_bytes as u64;
+        Ok(Databases { raft, state, log_memtable_bytes, findings, lost_writes, memtables })
+    }
+
+    fn failed(
+        &self,
+        database: Database,
+        action: &'static str,
+    ) -> impl FnOnce(rocksdb::Error) -> StoreError {
+        move |error| self.findings.convert(database, action, error)
+    }
+
+    fn rows<'a>(&'a self, database: Database, rows: DBRawIterator<'a>) -> Rows<'a> {
+        Rows { rows, started: false, database, findings: &self.findings }
+    }
+
+    /// Reads about `bytes_max` of rows from `first` on, without caching them. Returns the bytes
+    /// read and the next key, if there is one.
+    pub(crate) fn read_through(
+        &self,
+        family: Family,
+        first: &[u8],
+        bytes_max: usize,
+    ) -> Result<(usize, Option<Vec<u8>>), StoreError> {
+        let mut options = ReadOptions::default();
+        options.set_iterate_lower_bound(first);
+        options.fill_cache(false);
+        let mut rows = match family {
+            Family::Log => {
+                self.rows(Database::Log, self.raft.raw_iterator_cf_opt(self.log(), options))
+            }
+            Family::Meta => {
+                self.rows(Database::Log, self.raft.raw_iterator_cf_opt(self.meta(), options))
+            }
+            Family::State => self.rows(Database::State, self.state.raw_iterator_opt(options)),
+        };
+        let mut bytes = 0;
+        while let Some((key, value)) = rows.next()? {
+            if bytes_max <= bytes {
+                return Ok((bytes, Some(key.to_vec())));
+            }
+            bytes += key.len() + value.len();
+        }
+        Ok((bytes, None))
     }
 
     /// Returns the column family of log entries.
@@ -135,17 +199,24 @@ impl Databases {
     pub(crate) fn write(&self, batch: WriteBatch, sync: Sync) -> Result<(), StoreError> {
         let mut options = WriteOptions::default();
         options.set_sync(sync == Sync::Yes);
-        self.raft.write_opt(batch, &options).map_err(StoreError::database("write the log database"))
+        let written = self
+            .raft
+            .write_opt(batch, &options)
+            .map_err(self.failed(Database::Log, "write the log database"));
+        // A failed write ends the process, so the next one must find out about any corruption.
+        written.inspect_err(|_| self.findings.persist())
     }
 
     pub(crate) fn get_meta(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.raft.get_cf(self.meta(), key).map_err(StoreError::database("read the log database"))
+        self.raft
+            .get_cf(self.meta(), key)
+            .map_err(self.failed(Database::Log, "read the log database"))
     }
 
     /// Scans `[first, after)` in the `meta` column family.
     pub(crate) fn meta_rows(&self, first: &[u8], after: &[u8]) -> Rows<'_> {
         let options = range(first, after);
-        Rows { rows: self.raft.raw_iterator_cf_opt(self.meta(), options), started: false }
+        self.rows(Database::Log, self.raft.raw_iterator_cf_opt(self.meta(), options))
     }
 
     /// Scans the log entries of a group, starting at `first`.
@@ -155,7 +226,7 @@ impl Databases {
         // A restart reads the group's entire log once, sequentially.
         options.set_readahead_size(2 << 20);
         options.fill_cache(false);
-        Rows { rows: self.raft.raw_iterator_cf_opt(self.log(), options), started: false }
+        self.rows(Database::Log, self.raft.raw_iterator_cf_opt(self.log(), options))
     }
 
     /// Returns the index of a group's last stored entry.
@@ -164,19 +235,21 @@ impl Databases {
         let mut rows =
             self.raft.raw_iterator_cf_opt(self.log(), range(&first, &after_group(group)));
         rows.seek_to_last();
-        rows.status().map_err(StoreError::database("read the log"))?;
+        rows.status().map_err(self.failed(Database::Log, "read the log"))?;
         Ok(rows.key().and_then(keys::log::decode).map(|(_, index)| index))
     }
 
     pub(crate) fn get_state(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.state.get(key).map_err(StoreError::database("read the state database"))
+        self.state.get(key).map_err(self.failed(Database::State, "read the state database"))
     }
 
     /// Reads a key from flushed data only, returning the value that would survive a crash.
     pub(crate) fn get_durable_state(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let mut options = ReadOptions::default();
         options.set_read_tier(ReadTier::Persisted);
-        self.state.get_opt(key, &options).map_err(StoreError::database("read the state database"))
+        self.state
+            .get_opt(key, &options)
+            .map_err(self.failed(Database::State, "read the state database"))
     }
 
     /// Reads several keys from the state database in one batch, which is faster than separate
@@ -186,12 +259,17 @@ impl Databases {
         keys: &[Vec<u8>],
     ) -> Vec<Result<Option<DBPinnableSlice<'_>>, rocksdb::Error>> {
         let family = self.state.cf_handle(STATE).expect("the column family was opened");
-        self.state.batched_multi_get_cf(family, keys, keys.is_sorted())
+        let found = self.state.batched_multi_get_cf(family, keys, keys.is_sorted());
+        found
+            .iter()
+            .filter_map(|it| it.as_ref().err())
+            .for_each(|error| self.findings.note(Database::State, error));
+        found
     }
 
     /// Scans `[first, after)` in the state database.
     pub(crate) fn state_rows(&self, first: &[u8], after: &[u8]) -> Rows<'_> {
-        Rows { rows: self.state.raw_iterator_opt(range(first, after)), started: false }
+        self.rows(Database::State, self.state.raw_iterator_opt(range(first, after)))
     }
 
     /// Like [`Databases::state_rows`], but does not fill the block cache, so that a large scan does
@@ -199,7 +277,7 @@ impl Databases {
     pub(crate) fn state_rows_once(&self, first: &[u8], after: &[u8]) -> Rows<'_> {
         let mut options = range(first, after);
         options.fill_cache(false);
-        Rows { rows: self.state.raw_iterator_opt(options), started: false }
+        self.rows(Database::State, self.state.raw_iterator_opt(options))
     }
 
     /// Writes to the state database. The write is durable after [`Databases::flush_state`].
@@ -208,18 +286,20 @@ impl Databases {
         options.disable_wal(true);
         self.state
             .write_opt(batch, &options)
-            .map_err(StoreError::database("write the state database"))
+            .map_err(self.failed(Database::State, "write the state database"))
     }
 
     pub(crate) fn flush_state(&self) -> Result<(), StoreError> {
-        self.state.flush().map_err(StoreError::database("flush the state database"))
+        self.state.flush().map_err(self.failed(Database::State, "flush the state database"))
     }
 
     /// Starts a flush of the state database without waiting for it.
     pub(crate) fn begin_flush_state(&self) -> Result<(), StoreError> {
         let mut options = FlushOptions::default();
         options.set_wait(false);
-        self.state.flush_opt(&options).map_err(StoreError::database("flush the state database"))
+        self.state
+            .flush_opt(&options)
+            .map_err(self.failed(Database::State, "flush the state database"))
     }
 
     /// Deletes the state database's files that contain only keys in `[first, after)`. This ignores
@@ -227,7 +307,7 @@ impl Databases {
     pub(crate) fn drop_state_files(&self, first: &[u8], after: &[u8]) -> Result<(), StoreError> {
         self.state
             .delete_file_in_range(first, after)
-            .map_err(StoreError::database("drop files of the state database"))
+            .map_err(self.failed(Database::State, "drop files of the state database"))
     }
 
     /// Returns the total size of all memtables.
@@ -257,7 +337,9 @@ impl Rows<'_> {
     pub(crate) fn skip_to(&mut self, key: &[u8]) -> Result<Option<Row<'_>>, StoreError> {
         self.rows.seek(key);
         self.started = true;
-        self.rows.status().map_err(StoreError::database("read a range"))?;
+        self.rows
+            .status()
+            .map_err(|error| self.findings.convert(self.database, "read a range", error))?;
         Ok(self.rows.item())
     }
 
@@ -270,7 +352,9 @@ impl Rows<'_> {
             self.started = true;
         }
         // Only the status distinguishes a corrupt iterator from an exhausted one.
-        self.rows.status().map_err(StoreError::database("read a range"))?;
+        self.rows
+            .status()
+            .map_err(|error| self.findings.convert(self.database, "read a range", error))?;
         Ok(self.rows.item())
     }
 }
@@ -353,10 +437,9 @@ fn open_raft(
     options: &StoreOptions,
     mut database: Options,
     tables: &BlockBasedOptions,
+    (mode, access): (DBRecoveryMode, Access),
 ) -> Result<DB, StoreError> {
-    // A torn last batch was never acknowledged and is dropped. Earlier corruption fails the open,
-    // whereas the default mode would silently discard everything after it.
-    database.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
+    database.set_wal_recovery_mode(mode);
     database.set_track_and_verify_wals_in_manifest(true);
     // Bounds WAL replay at restart: RocksDB flushes any memtable that pins an old WAL file.
     let log_files_bytes = 2 * options.log_memtable_bytes as u64;
@@ -395,8 +478,11 @@ fn open_raft(
     meta.set_compression_type(DBCompressionType::Lz4);
 
     let families = [ColumnFamilyDescriptor::new(LOG, log), ColumnFamilyDescriptor::new(META, meta)];
-    DB::open_cf_descriptors(&database, path, families)
-        .map_err(StoreError::database("open the log database"))
+    let opened = match access {
+        Access::Write => DB::open_cf_descriptors(&database, path, families),
+        Access::Inspect => DB::open_cf_descriptors_read_only(&database, path, families, false),
+    };
+    opened.map_err(StoreError::opening("open the log database"))
 }
 
 fn open_state(path: &Path, database: &Options, cache: &Cache) -> Result<DB, StoreError> {
@@ -411,7 +497,7 @@ fn open_state(path: &Path, database: &Options, cache: &Cache) -> Result<DB, Stor
     state.set_memtable_whole_key_filtering(true);
     let families = [ColumnFamilyDescriptor::new(STATE, state)];
     DB::open_cf_descriptors(database, path, families)
-        .map_err(StoreError::database("open the state database"))
+        .map_err(StoreError::opening("open the state database"))
 }
 
 #[cfg(all(test, target_arch = "x86_64", target_feature = "sse4.2"))]

@@ -1,0 +1,43 @@
+//! Many partitions within little memory, and many segments within few open files.
+
+use anyhow::Result;
+use cluster_e2e::node::Node;
+use cluster_e2e::node::NodeOptions;
+
+use crate::steps::{SEAL_AT_ONCE, WAIT_MAX, number, run, wait_sealed};
+
+/// The tails fill their share of memory while each is still below a megabyte.
+#[tokio::test]
+async fn appends_go_on_when_many_small_tails_fill_memory() -> Result<()> {
+    let options = NodeOptions::default().set("ALLUVIUM_MEMORY_BYTES", 512 << 20);
+    let node = Node::start(options.set("ALLUVIUM_SEGMENT_AGE", "1h")).await?;
+    let client = node.client().await?;
+    run(&client, &["CREATE STREAM s (k BIGINT, t TEXT) PARTITION BY (k) WITH (partitions = 256)"])
+        .await?;
+    for _ in 0..70 {
+        let insert = "INSERT INTO s SELECT value, repeat('x', 900) FROM range(4000)";
+        tokio::time::timeout(WAIT_MAX, client.query(insert)).await??;
+    }
+    assert_eq!(number(&client, "SELECT count(*) FROM s").await?, 280_000);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_soft_limit_of_1024_files_is_raised() -> Result<()> {
+    let options = NodeOptions { open_files: Some(1_024), ..NodeOptions::default() };
+    let node = Node::start(options.set(SEAL_AT_ONCE.0, SEAL_AT_ONCE.1)).await?;
+    let limits = std::fs::read_to_string(format!("/proc/{}/limits", node.pid()?))?;
+    let files = limits.lines().find_map(|line| line.strip_prefix("Max open files")).unwrap();
+    let files: Vec<&str> = files.split_whitespace().collect();
+    assert_eq!(files[0], files[1], "the soft limit is the hard one");
+
+    let client = node.client().await?;
+    run(&client, &["CREATE STREAM s (k BIGINT) PARTITION BY (k) WITH (partitions = 400)"]).await?;
+    for _ in 0..3 {
+        run(&client, &["INSERT INTO s SELECT value FROM range(8000)"]).await?;
+        wait_sealed(&client, "s").await?;
+    }
+    assert!(1_024 < number(&client, "SELECT count(*) FROM system.segments").await?);
+    assert_eq!(number(&client, "SELECT count(*) FROM s WHERE k % 2 = 0").await?, 12_000);
+    Ok(())
+}

@@ -1,0 +1,68 @@
+//! Steps that several tests share.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use cluster_e2e::client::Client;
+use cluster_e2e::cluster::status::poll;
+use cluster_e2e::node::{self, Node, NodeOptions};
+use cluster_e2e::process_group;
+
+/// Timeout for each wait.
+pub const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// The setting that seals each statement's events at once.
+pub const SEAL_AT_ONCE: (&str, &str) = ("ALLUVIUM_SEGMENT_AGE", "100ms");
+
+/// Starts a node that seals at once, and connects to it.
+pub async fn sealing_node() -> Result<(Node, Client)> {
+    let node = Node::start(NodeOptions::default().set(SEAL_AT_ONCE.0, SEAL_AT_ONCE.1)).await?;
+    let client = node.client().await?;
+    Ok((node, client))
+}
+
+/// Runs statements in order.
+pub async fn run(client: &Client, statements: &[&str]) -> Result<()> {
+    for sql in statements {
+        client.query(sql).await.with_context(|| (*sql).to_owned())?;
+    }
+    Ok(())
+}
+
+/// Returns the number that a query selects.
+pub async fn number(client: &Client, sql: &str) -> Result<i64> {
+    client.query(sql).await.with_context(|| sql.to_owned())?.single()
+}
+
+/// Waits until a query selects the expected number.
+pub async fn wait_for(client: &Client, sql: &str, expected: i64) -> Result<()> {
+    poll(WAIT_MAX, async || match number(client, sql).await? {
+        found if found == expected => Ok(Some(())),
+        found => bail!("{sql} gives {found}, not {expected}"),
+    })
+    .await
+}
+
+/// Waits until the node has sealed all events of a stream.
+pub async fn wait_sealed(client: &Client, stream: &str) -> Result<()> {
+    let sql = format!(
+        "SELECT count(*) FROM system.streams \
+         WHERE name = '{stream}' AND 0 < segments AND tail_bytes = 0"
+    );
+    wait_for(client, &sql, 1).await
+}
+
+/// Asserts that a statement is refused with a message that contains `cause`.
+pub async fn assert_refused(client: &Client, sql: &str, cause: &str) {
+    let status = client.query(sql).await.expect_err(sql);
+    assert!(status.message().contains(cause), "no mention of {cause}: {status:?}");
+}
+
+/// Runs an `alluvium` command that must succeed, and returns its output.
+pub async fn command(words: &[&str], address: Option<&str>) -> Result<String> {
+    let mut command = tokio::process::Command::new(node::binary()?);
+    command.args(words).env_remove("ALLUVIUM_BIN").envs(address.map(|it| ("ALLUVIUM_ADDR", it)));
+    let (status, output) = process_group::run(&mut command, WAIT_MAX).await?;
+    anyhow::ensure!(status.success(), "alluvium {words:?}: {status}\n{output}");
+    Ok(output)
+}

@@ -1,0 +1,216 @@
+//! Restores one stream of a backup into a running cluster.
+//!
+//! The events form one sequence, partition after partition, and are appended by a producer that is
+//! named after the backup and the stream. A batch's position is the number of events up to its end.
+//! Batches depend only on the files, so a repeated run continues where the last one stopped.
+
+use alluvium_client::appender::{AppendFailed, Appender, Batch, ProducerLife};
+use alluvium_client::{Client, Freshness, Rows, Summary};
+use alluvium_core::meta::check_name;
+use alluvium_core::schema::HIDDEN_COLUMNS;
+use alluvium_core::stream::StreamDefinition;
+use alluvium_formats::columns::{log_schema, segment_schema};
+use alluvium_formats::sql::ddl;
+use arrow::datatypes::SchemaRef;
+use arrow::record_batch::RecordBatch;
+use bytes::Bytes;
+use serde_json::json;
+
+use super::RestoreArgs;
+use super::folder::Folder;
+use super::manifest::{FileEntry, Manifest, StreamEntry};
+use crate::error::{CliError, say_notice};
+use crate::ingest::batches::Batches;
+use crate::ingest::input::RowSource;
+use crate::ingest::stream_schema;
+use crate::output::Output;
+use crate::status::format_count;
+
+/// Rows per batch. An interrupted restore can be continued only with the same value.
+const BATCH_ROWS: u64 = 10_000;
+
+/// The events of a file, or why they cannot be decoded.
+pub type Events = Box<dyn Iterator<Item = Result<RecordBatch, String>>>;
+
+/// Decodes the contents of a file with the given segment schema. The binary supplies it.
+pub type Decode = fn(Bytes, &SchemaRef) -> Result<Events, String>;
+
+/// Restores the stream `name` and returns the manifest of the backup.
+pub async fn restore(args: &RestoreArgs, name: &str, decode: Decode) -> Result<Manifest, CliError> {
+    let target = args.new_name.as_deref().unwrap_or(name);
+    check_name(target).map_err(|error| CliError::Usage(error.to_string()))?;
+    let folder = Folder::open(&args.folder).await?;
+    let manifest = folder.choose(args.backup.as_deref()).await?;
+    let catalog = manifest.catalog()?;
+    let entry = manifest.streams.iter().find(|stream| stream.name == name);
+    let Some((entry, stream)) = entry.zip(catalog.streams().get(name)) else {
+        return Err(CliError::Failed(format!(
+            "{} has no stream \"{name}\"; `alluvium backup list -o json` shows its streams",
+            manifest.id
+        )));
+    };
+    let definition = StreamDefinition { name: target.into(), ..stream.definition.clone() };
+    let client = args.connect.connect().await?;
+    let producer =
+        format!("restore:{}:{name}:{:08x}", manifest.id, crc32fast::hash(target.as_bytes()));
+    let session = open(&client, &definition, &producer).await?;
+    let appender = Appender::new(&client, target, session);
+    let schema = segment_schema(&log_schema(&definition.schema));
+    let mut run = Run { folder: &folder, schema, decode, appender, session };
+    run.append_all(entry).await?;
+    Ok(manifest)
+}
+
+/// Describes a finished restore.
+pub(super) fn report(
+    manifest: &Manifest,
+    name: &str,
+    args: &RestoreArgs,
+    output: Output,
+) -> String {
+    let (id, target) = (&manifest.id, args.new_name.as_deref().unwrap_or(name));
+    let entry = manifest.streams.iter().find(|stream| stream.name == name);
+    let events = entry.map_or(0, StreamEntry::event_count);
+    match output {
+        Output::Json => format!(
+            "{}\n",
+            json!({ "backup": id, "stream": name, "restored_as": target, "event_count": events })
+        ),
+        Output::Table => format!(
+            "restored stream {name} of {id} as {target}: {} events\nits offsets and append times \
+             are new; its views, grants, policies and producers were not restored\n",
+            format_count(events)
+        ),
+    }
+}
+
+/// Creates the stream and opens the producer. An existing stream is accepted if the producer has
+/// appended to it, or if it is as a run that stopped before its first batch would have left it.
+async fn open(
+    client: &Client,
+    definition: &StreamDefinition,
+    producer: &str,
+) -> Result<ProducerLife, CliError> {
+    let name = &definition.name;
+    let listed = format!("SELECT 1 FROM system.streams WHERE name = '{name}'");
+    if execute(client, &listed).await?.row_count == 0 {
+        execute(client, &ddl::create_stream(definition)).await?;
+        return Ok(client.open_producer(producer, name).await?);
+    }
+    let (partitions, retention) =
+        (definition.partitions, ddl::retention_text(definition.retention));
+    let alike = format!("{listed} AND partitions = {partitions} AND retention = '{retention}'");
+    if execute(client, &alike).await?.row_count != 0 {
+        let session = client.open_producer(producer, name).await?;
+        let has_begun = session.next_sequence != 0 || session.next_position.is_some();
+        if has_begun || is_untouched(client, definition).await? {
+            return Ok(session);
+        }
+    }
+    Err(CliError::Failed(format!(
+        "stream \"{name}\" already exists and is not an interrupted restore of this backup; choose \
+         another name with --as, or the backup of the interrupted restore with --backup"
+    )))
+}
+
+/// Returns true if the existing stream has the columns of `definition` and never had an event.
+async fn is_untouched(client: &Client, definition: &StreamDefinition) -> Result<bool, CliError> {
+    let name = &definition.name;
+    let read = execute(client, &format!("SELECT 1 FROM \"{name}\" LIMIT 1")).await?;
+    let mut ends = read.as_of.iter().flat_map(|frontier| frontier.offsets.values());
+    let is_empty = read.row_count == 0 && ends.all(|end| *end == 0);
+    Ok(is_empty && stream_schema(client, name).await? == definition.schema)
+}
+
+async fn execute(client: &Client, sql: &str) -> Result<Summary, CliError> {
+    let (_, summary) = client.query(sql, &Freshness::Latest).await?.collect().await?;
+    Ok(summary)
+}
+
+struct Run<'a> {
+    folder: &'a Folder,
+    /// The schema of the files.
+    schema: SchemaRef,
+    decode: Decode,
+    appender: Appender,
+    /// The producer's session, advanced with each batch that is sent.
+    session: ProducerLife,
+}
+
+impl Run<'_> {
+    async fn append_all(&mut self, stream: &StreamEntry) -> Result<(), CliError> {
+        let mut end = 0;
+        for partition in &stream.partitions {
+            for file in &partition.files {
+                end += file.end.saturating_sub(file.first.max(partition.start));
+                if self.session.position < end {
+                    self.append_file(file, end).await?;
+                }
+            }
+        }
+        if let Some(notice) = self.appender.notices().first() {
+            say_notice(notice);
+        }
+        Ok(())
+    }
+
+    /// Appends the events that the stream lacks from a file whose last event has position `end`.
+    async fn append_file(&mut self, file: &FileEntry, end: u64) -> Result<(), CliError> {
+        let (mut reader, mut contents) = (self.folder.read(file)?, Vec::new());
+        while let Some(piece) = reader.next().await? {
+            contents.extend_from_slice(&piece);
+        }
+        let events = (self.decode)(contents.into(), &self.schema)
+            .map_err(|reason| unreadable(file, &reason))?;
+        let mut batches = Batches::new(FileEvents { file, events }, BATCH_ROWS);
+        let skipped = file.end - file.first - (end - self.session.position);
+        batches.skip(skipped)?;
+        if let Some(next) = self.session.next_position.take() {
+            batches.end_next_at(skipped + next.saturating_sub(self.session.position));
+        }
+        while let Some(encoded) = batches.next_batch()? {
+            self.session.position += encoded.event_count;
+            let ProducerLife { next_sequence: sequence, position, .. } = self.session;
+            let batch = Batch { sequence, position, event_count: encoded.event_count };
+            self.appender.append(batch, Rows::ArrowIpc(encoded.rows)).await.map_err(interrupted)?;
+            self.session.next_sequence += 1;
+        }
+        while self.appender.next_ack().await.map_err(interrupted)?.is_some() {}
+        if self.session.position != end {
+            return Err(unreadable(file, "its number of events does not match the manifest"));
+        }
+        Ok(())
+    }
+}
+
+struct FileEvents<'a> {
+    file: &'a FileEntry,
+    events: Events,
+}
+
+impl RowSource for FileEvents<'_> {
+    fn next(&mut self) -> Result<Option<RecordBatch>, CliError> {
+        let rows =
+            self.events.next().transpose().map_err(|reason| unreadable(self.file, &reason))?;
+        Ok(rows.map(|mut rows| {
+            for name in HIDDEN_COLUMNS {
+                if let Ok(place) = rows.schema_ref().index_of(name) {
+                    rows.remove_column(place);
+                }
+            }
+            rows
+        }))
+    }
+}
+
+fn unreadable(file: &FileEntry, reason: &str) -> CliError {
+    CliError::Failed(format!("read {}: {reason}; restore from another backup", file.file))
+}
+
+fn interrupted(failed: AppendFailed) -> CliError {
+    let AppendFailed { batch, reason } = failed;
+    let restored = format_count(batch.position - batch.event_count);
+    CliError::Failed(format!(
+        "{reason}; {restored} events are restored, run the command again to continue"
+    ))
+}

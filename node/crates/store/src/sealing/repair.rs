@@ -1,0 +1,107 @@
+//! Rewrites a damaged segment from the files of another replica.
+//! If that replica has the same file, a copy takes the damaged file's place. But replicas seal and
+//! merge independently, so its files may hold the same events between different boundaries. The
+//! events are then encoded again, and the result replaces the segment like the output of a merge.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use alluvium_core::ids::Offset;
+
+use super::{merge, seal};
+use crate::error::StoreError;
+use crate::partition_log::PartitionLog;
+use crate::segment::encode::{Content, Encoder};
+use crate::segment::{Segment, manifest};
+use crate::snapshot::SegmentOffer;
+
+impl PartitionLog {
+    /// Replaces `damaged` with the same events from `sources`, which are consecutive files of
+    /// another replica and their local copies. `start` is the first offset that the other replica
+    /// retains. Blocks.
+    ///
+    /// # Errors
+    /// Fails if a source is corrupt or the sources lack events that this replica retains.
+    pub fn repair(
+        self: &Arc<Self>,
+        damaged: &Arc<Segment>,
+        start: Offset,
+        sources: &[(SegmentOffer, PathBuf)],
+    ) -> Result<(), StoreError> {
+        if let [(offer, copy)] = sources
+            && offer.matches(damaged)
+        {
+            return self.replace_file(damaged, copy);
+        }
+        let first =
+            sources.first().map_or(damaged.end, |(offer, _)| offer.first).max(damaged.first);
+        if damaged.first < first {
+            // The other replica has deleted events that only a view holds here. That view imports
+            // its state instead.
+            self.override_holds(start);
+            merge::expire(self)?;
+            if self.view().start < first {
+                return Err(self.rows_error(format!("the other replica starts at {first}")));
+            }
+        }
+        if damaged.end <= first {
+            return Ok(());
+        }
+        let id = self.shared().take_segment_id();
+        let write = |path: &PathBuf| self.encode_range(first, damaged.end, sources, path);
+        let content = seal::write_file(self.shared(), self.group(), id, write)?;
+        let repaired =
+            Arc::new(seal::segment(self, id, first, damaged.end, damaged.level, content));
+        let swapped = merge::swap(self, vec![Arc::clone(damaged)], &repaired);
+        if !matches!(swapped, Ok(true)) {
+            repaired.condemn();
+        }
+        swapped.map(drop)
+    }
+
+    fn replace_file(&self, damaged: &Segment, copy: &Path) -> Result<(), StoreError> {
+        let file = std::fs::File::open(copy).map_err(StoreError::io("open", copy))?;
+        file.sync_all().map_err(StoreError::io("sync", copy))?;
+        // Only a copy that matches the checksum may overwrite what is left of the original.
+        let mut copied =
+            manifest::decode(self.group(), damaged.id, Path::new(""), &manifest::encode(damaged))
+                .map_err(|malformed| self.rows_error(malformed.to_string()))?;
+        copied.move_to(copy.to_path_buf());
+        copied.verify()?;
+        std::fs::rename(copy, &damaged.path).map_err(StoreError::io("rename", copy))?;
+        crate::files::sync_dir(&self.shared().segment_dir(self.group()))?;
+        damaged.verify()
+    }
+
+    fn encode_range(
+        &self,
+        first: Offset,
+        end: Offset,
+        sources: &[(SegmentOffer, PathBuf)],
+        path: &Path,
+    ) -> Result<Content, StoreError> {
+        let group = self.group();
+        let mut encoder = Encoder::create(group, path, self.schema(), merge::has_space(self))?;
+        let mut next = first;
+        for (offer, copy) in sources {
+            let mut source = manifest::decode(group, offer.id, Path::new(""), &offer.row)
+                .map_err(|malformed| self.rows_error(malformed.to_string()))?;
+            source.move_to(copy.clone());
+            let mut at = source.first;
+            for batch in source.read(self.schema())? {
+                let batch = batch?;
+                let after = at.advance(batch.num_rows() as u64);
+                if at <= next && next < after.min(end) {
+                    let rows = |to: Offset, from| usize::try_from(to.since(from)).expect("a batch");
+                    encoder.write(&batch.slice(rows(next, at), rows(after.min(end), next)))?;
+                    next = after.min(end);
+                }
+                at = after;
+            }
+        }
+        if next != end {
+            return Err(self.rows_error(format!("the other replica lacks {next}..{end}")));
+        }
+        encoder.finish()
+    }
+}

@@ -1,0 +1,116 @@
+//! `alluvium recover`: makes a cluster of one node from a data directory that can no longer reach a
+//! quorum, or whose log has lost its end.
+//!
+//! Every entry in the directory counts as committed, since any of them may have been acknowledged.
+//! The cluster gets a new id, so that no former member can rejoin it with a log that has diverged.
+
+use std::fmt::Write;
+use std::sync::Arc;
+
+use alluvium_base::clock::{self, Stopwatch};
+use alluvium_cli::error::CliError;
+use alluvium_cli::output::moment;
+use alluvium_cli::recover::RecoverArgs;
+use alluvium_core::ids::{GroupId, NodeId};
+use alluvium_core::meta::{FIRST_NODE, Meta};
+use alluvium_core::partition::Partition;
+use alluvium_core::replica::{Machine, Members};
+use alluvium_store::{Identity, Replacement, Store, StoreOptions};
+use anyhow::Context;
+
+use crate::recovery::{replay, views_ahead};
+
+/// Recovers a data directory and returns the report for the operator.
+pub fn recover(args: &RecoverArgs) -> Result<String, CliError> {
+    run(args).map_err(|error| CliError::Failed(format!("{error:#}")))
+}
+
+fn run(args: &RecoverArgs) -> anyhow::Result<String> {
+    let dir = args.data_dir.display();
+    let identity = Replacement(&args.data_dir).identity()?;
+    let identity =
+        identity.with_context(|| format!("{dir} is not the data directory of a node"))?;
+    // Opening a log that has lost its end discards the rest of it.
+    let lost_writes_max = if args.dry_run { 0 } else { u64::MAX };
+    let options = StoreOptions {
+        lost_writes_max,
+        merge: false,
+        ..StoreOptions::new(Arc::new(Stopwatch::start()))
+    };
+    let store = Store::open(&args.data_dir, options)?;
+    let (meta, catalog) = replay::<Meta>(&store, GroupId::META).context("read the catalog")?;
+    let mut report = describe(&store, &catalog, identity.node_id)?;
+    let ahead = views_ahead(&store, &catalog)?;
+    for view in &ahead {
+        writeln!(
+            report,
+            "view \"{}\", partition {}: folded again, without the missing events",
+            view.name, view.id.partition
+        )?;
+    }
+    if args.dry_run {
+        return Ok(report + "nothing was changed\n");
+    }
+
+    store.begin_recovery()?;
+    ahead.iter().try_for_each(|view| store.views().mark_lost(view.id))?;
+    let members = Members::of_voters([FIRST_NODE]);
+    let groups: Vec<GroupId> = catalog.placements().keys().copied().collect();
+    for group in groups.iter().filter(|group| **group != GroupId::META) {
+        // The report names the partitions that do not load.
+        if let Ok(stored) = store.load(*group) {
+            store.force_members(*group, &stored.restored, &members)?;
+        }
+    }
+    store.force_catalog(&meta.restored, catalog.for_restored_cluster().checkpoint(), &members)?;
+    let identity = Identity { cluster_id: clock::random_wide(), node_id: FIRST_NODE, ..identity };
+    store.finish_recovery(&groups, &identity)?;
+    store.close()?;
+    writeln!(
+        report,
+        "{dir} now holds a new cluster of one node; start it with: alluvium start --data-dir {dir}"
+    )?;
+    Ok(report + "other nodes join it with empty data directories\n")
+}
+
+/// Describes what each partition holds, and what it may lack.
+fn describe(store: &Store, catalog: &Meta, node: NodeId) -> anyhow::Result<String> {
+    let mut report = String::new();
+    let lost = store.lost_writes();
+    if lost != 0 {
+        writeln!(report, "the last {lost} synced writes of the log are lost")?;
+    }
+    let (streams, views) = (catalog.streams().len(), catalog.views().len());
+    writeln!(
+        report,
+        "catalog: {streams} streams and {views} views; changes that had not reached {node} are missing"
+    )?;
+    let held = store.groups()?;
+    for stream in catalog.streams().values() {
+        for (number, group) in stream.partitions() {
+            let state = match held.contains(&group).then(|| replay::<Partition>(store, group)) {
+                None => format!("ALL events are missing: {node} has no replica"),
+                Some(Err(error)) => format!("ALL events are unreadable: {error}"),
+                Some(Ok((stored, partition))) => {
+                    let (start, end) = (partition.start().0, partition.end().0);
+                    let mut state = format!(
+                        "has offsets [{start}, {end}); events from offset {end} on may be missing"
+                    );
+                    if start < end {
+                        write!(state, "; the last entry is of {}", moment(partition.time()))?;
+                    }
+                    for damaged in stored.segments.iter().filter(|it| it.verify().is_err()) {
+                        write!(
+                            state,
+                            "; offsets [{}, {}) are damaged",
+                            damaged.first.0, damaged.end.0
+                        )?;
+                    }
+                    state
+                }
+            };
+            writeln!(report, "stream \"{}\", partition {number}: {state}", stream.definition.name)?;
+        }
+    }
+    Ok(report)
+}
