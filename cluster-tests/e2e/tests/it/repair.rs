@@ -115,15 +115,15 @@ async fn a_damaged_owner_is_reported_and_hands_over_until_it_is_repaired() -> Re
 async fn corrupt_view_state_is_rebuilt_by_the_same_process() -> Result<()> {
     let (mut node, client) = sealing_node().await?;
     let rows = fill(&client).await?;
-    run(&client, &[VIEW]).await?;
+    // With a group per event, the middle of the largest file holds nothing but groups.
+    let view = "CREATE MATERIALIZED VIEW v AS SELECT note, count(*) AS c FROM s GROUP BY 1";
+    run(&client, &[view]).await?;
     wait_for(&client, "SELECT sum(c) FROM v", 5_000).await?;
     node.terminate(WAIT_MAX).await?;
     let mut tables = rot::files(&node.data_dir().join("state"))?;
     tables.retain(|path| path.extension().is_some_and(|it| it == "sst"));
-    assert!(!tables.is_empty(), "the state was not flushed");
-    for table in tables {
-        Flip::new(&table, |_| 10, 3)?;
-    }
+    let largest = tables.iter().max_by_key(|path| path.metadata().unwrap().len());
+    let flip = Flip::new(largest.expect("the state was flushed"), |length| length / 2, 3)?;
 
     node.restart().await?;
     // The node may restart in place, and then listens on other ports.
@@ -132,7 +132,7 @@ async fn corrupt_view_state_is_rebuilt_by_the_same_process() -> Result<()> {
         let total = number(&client, "SELECT sum(c) FROM v").await?;
         assert_eq!(total, 5_000);
         assert!(client.query(ALL).await?.lines()? == rows);
-        Ok(Some(()))
+        Ok(flip.is_gone().then_some(()))
     })
     .await?;
     assert_eq!(node.has_ended()?, None);

@@ -1,5 +1,7 @@
 //! Many partitions within little memory, and many segments within few open files.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use cluster_e2e::node::Node;
 use cluster_e2e::node::NodeOptions;
@@ -16,7 +18,14 @@ async fn appends_go_on_when_many_small_tails_fill_memory() -> Result<()> {
         .await?;
     for _ in 0..70 {
         let insert = "INSERT INTO s SELECT value, repeat('x', 900) FROM range(4000)";
-        tokio::time::timeout(WAIT_MAX, client.query(insert)).await??;
+        // The node may shed a statement while it seals, but it must take the retry.
+        let append = async {
+            while let Err(error) = client.query(insert).await {
+                assert!(format!("{error:#}").contains("faster than they can be sealed"), "{error}");
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        tokio::time::timeout(WAIT_MAX, append).await?;
     }
     assert_eq!(number(&client, "SELECT count(*) FROM s").await?, 280_000);
     Ok(())

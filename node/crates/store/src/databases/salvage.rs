@@ -1,7 +1,7 @@
 //! Replaces a corrupt state database with a copy of what is still readable.
 //!
-//! The checkpoints of the groups must all be readable. A view partition that is not is marked as
-//! lost, and is folded again from the log or imported from another node.
+//! The checkpoints and the progress rows must all be readable. A view partition with other
+//! unreadable rows is marked as lost, and is folded again or imported from another node.
 
 use std::path::Path;
 
