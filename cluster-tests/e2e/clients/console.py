@@ -266,6 +266,9 @@ def tail(console):
         frontier = ingest(first, 10)
     expect(alpe.locator('[data-name="rides"]')).to_have_text("290")
     status = page.locator("#tail-status")
+    # The other partitions' changes may arrive after that of "Alpe".
+    for partition, end in frontier.items():
+        expect(status).to_contain_text(re.compile(rf"[=,]{partition}:{end}(?!\d)"))
     assert reflects(status.inner_text(), frontier), (status.inner_text(), frontier)
     expect(page.locator("#tail-status")).to_contain_text("live")
     console.shot("tail")

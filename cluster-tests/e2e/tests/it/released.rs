@@ -187,13 +187,20 @@ async fn check_results(session: &Session, cases: &Value) -> Result<()> {
 }
 
 /// Checks that `AUDIT VIEW` finds each view equal to the log, or gives the recorded verdicts.
+/// Release `2a75aba` said `equal` despite quarantined events, which is now a wrong result.
 async fn check_audits(session: &Session, audits: &Value) -> Result<()> {
     for (view, expected) in audits.as_object().context("the audits are not an object")? {
         let rows = session.rows(&format!("AUDIT VIEW {view}")).await?;
         let mut verdicts: Vec<_> = rows.iter().map(|row| row["verdict"].as_str()).collect();
         verdicts.sort_unstable();
         verdicts.dedup();
-        let is_good = verdicts == [Some("equal")] || json!(verdicts) == *expected;
+        let sql = format!("SELECT 1 FROM system.views WHERE view = '{view}' AND quarantined > 0");
+        let is_good = if *expected == json!(["equal"]) && !session.rows(&sql).await?.is_empty() {
+            verdicts.retain(|verdict| *verdict != Some("equal"));
+            verdicts == [Some("equal except quarantined")]
+        } else {
+            verdicts == [Some("equal")] || json!(verdicts) == *expected
+        };
         ensure!(is_good, "AUDIT VIEW {view} gives {verdicts:?}, expected {expected}");
     }
     Ok(())

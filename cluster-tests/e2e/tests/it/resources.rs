@@ -20,9 +20,10 @@ async fn appends_go_on_when_many_small_tails_fill_memory() -> Result<()> {
         let insert = "INSERT INTO s SELECT value, repeat('x', 900) FROM range(4000)";
         // The node may shed a statement while it seals, but it must take the retry.
         let append = async {
+            let mut retries = tokio::time::interval(Duration::from_millis(50));
             while let Err(error) = client.query(insert).await {
                 assert!(format!("{error:#}").contains("faster than they can be sealed"), "{error}");
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                retries.tick().await;
             }
         };
         tokio::time::timeout(WAIT_MAX, append).await?;

@@ -133,8 +133,10 @@ fn flip_a_byte(path: &Path, at: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_audit_names_a_flipped_byte_and_a_rebuild_heals_it() {
-    let mut node = Node::start(NodeOptions::default()).await.unwrap();
+async fn an_audit_names_a_flipped_byte_and_the_view_heals() {
+    // Without the scrub, the audit is the first to read the damage.
+    let options = NodeOptions::default().set("ALLUVIUM_SCRUB_BYTES", 0);
+    let mut node = Node::start(options).await.unwrap();
     let client = node.client().await.unwrap();
     client
         .query("CREATE STREAM sales (id BIGINT NOT NULL, amount DOUBLE PRECISION)")
@@ -155,6 +157,7 @@ async fn an_audit_names_a_flipped_byte_and_a_rebuild_heals_it() {
     let table = largest_table(node.data_dir());
     let bytes = table.metadata().unwrap().len();
     flip_a_byte(&table, bytes / 2);
+    let damaged = std::fs::read(&table).unwrap();
     node.restart().await.unwrap();
     let client = node.client().await.unwrap();
     let found = view.audit(&client).await.unwrap();
@@ -163,7 +166,16 @@ async fn an_audit_names_a_flipped_byte_and_a_rebuild_heals_it() {
         matches!(found.as_slice(), [one] if one.contains(name)),
         "not the one partition with {name}: {found:?}"
     );
-    client.query("REBUILD VIEW by_id").await.unwrap();
+    // The node restarts in place to replace the file, and then listens on other ports.
+    let repaired = status::poll(FOLD_WAIT_MAX, async || {
+        if std::fs::read(&table).is_ok_and(|bytes| bytes == damaged) {
+            return Ok(None);
+        }
+        let client = Client::connect(&node.current_addresses()?.client).await?;
+        client.query("SELECT count(*) FROM by_id").await?;
+        Ok(Some(client))
+    });
+    let client = repaired.await.unwrap();
     assert_eq!(view.check(&client, FOLD_WAIT_MAX).await.unwrap(), Vec::<String>::new());
 }
 

@@ -2,7 +2,8 @@
 //!
 //! RocksDB stops accepting writes once a compaction meets a corrupt block, so the database must be
 //! replaced while it is closed. A marker file carries the finding to the next process: for the
-//! state database see [`crate::databases::salvage`], and for the log database [`crate::replacement`].
+//! state database see [`crate::databases::salvage`], and for the log database
+//! [`crate::replacement`].
 
 use std::path::{Path, PathBuf};
 

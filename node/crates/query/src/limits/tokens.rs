@@ -9,8 +9,6 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use super::{BYTES_MAX, Exceeded, count};
 use crate::error::SqlError;
 
-use crate::parser::parameters::Parameter;
-
 /// Maximum number of operators in one expression, or of inputs in one UNION or JOIN.
 const CHAIN_MAX: usize = 1_000;
 
@@ -144,14 +142,15 @@ pub(crate) fn check_chains(tokens: &[TokenWithSpan]) -> Result<(), SqlError> {
 }
 
 /// Rejects a statement that would be too large with a value in place of each placeholder.
-pub(crate) fn check_parameters(
+/// `text_of` returns the value of the parameter with an index, counted from zero.
+pub(crate) fn check_parameters<'a>(
     tokens: &[TokenWithSpan],
-    values: &[Parameter],
+    text_of: impl Fn(usize) -> Option<&'a str>,
 ) -> Result<(), SqlError> {
     let bytes = tokens.iter().filter_map(|token| {
         let Token::Placeholder(name) = &token.token else { return None };
         let number: usize = name.strip_prefix('$')?.parse().ok()?;
-        Some(count(values.get(number.checked_sub(1)?)?.text.as_ref()?.len()))
+        Some(count(text_of(number.checked_sub(1)?)?.len()))
     });
     if BYTES_MAX < bytes.sum() { Err(Exceeded::Bytes.into()) } else { Ok(()) }
 }

@@ -106,7 +106,7 @@ pub(crate) fn parse(sql: &str, parameters: Placeholders<'_>) -> Result<Statement
     }
     let has_parameters = 0 < parameters::count(&tokens)?;
     if let Placeholders::Values(values) = parameters {
-        check_parameters(&tokens, values)?;
+        check_parameters(&tokens, |index| values.get(index)?.text.as_deref())?;
     }
     let tokens = parameters.put_into(spell_table(&words, tokens))?;
     let mut statement = parse_words(&words, tokens)?;

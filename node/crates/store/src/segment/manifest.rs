@@ -173,7 +173,7 @@ mod tests {
             checksums: Checksums { file: 1, footer: 2, footer_bytes: 3 },
             condemned: AtomicBool::new(false),
             blocks: OnceLock::new(),
-            health: Health::new(GroupId(1), "unused".into()),
+            health: Health::new(GroupId(7), Path::new(DIR).join(file_name(SegmentId(12)))),
         }
     }
 

@@ -6,6 +6,7 @@ use super::error::FoldError;
 use super::evaluate::EvaluatedBatch;
 use super::state::ViewState;
 use super::stored::StoredGroups;
+use super::watermark::Marks;
 use crate::aggregate::StateError;
 
 impl ViewState {
@@ -19,7 +20,13 @@ impl ViewState {
         careful: bool,
     ) -> Result<Option<StateError>, FoldError> {
         let matched = batch.rows;
-        let newest = batch.marks.after(self.row.newest);
+        let definition = &self.layout.definition;
+        // Without retention a watermark drops nothing, so filtered rows may close windows.
+        let newest = if definition.options.retention.is_none() && matched < rows.num_rows() {
+            Marks::of(definition, rows).after(self.row.newest)
+        } else {
+            batch.marks.after(self.row.newest)
+        };
         let batch = self.without_expired(batch, newest)?;
         let failed = if self.layout.session_gap().is_some() {
             self.apply_sessions(&batch, stored)?

@@ -9,7 +9,7 @@
 //!
 //! - The state stored by a checkpoint depends only on the events before it.
 //! - Every event since the view's start is counted once in [`Counts`].
-//! - Filtered and quarantined events do not move the watermark.
+//! - Quarantined events do not move the watermark. Nor do filtered ones, if the view has retention.
 //! - A dirty group is never evicted.
 
 use std::sync::Arc;

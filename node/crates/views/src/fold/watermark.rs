@@ -24,7 +24,7 @@ const ALLOWANCE_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Marks(pub Option<TimestampMicrosecondArray>);
 
 impl Marks {
-    /// Computes the marks of rows that passed the view's filter.
+    /// Computes the mark of each row.
     pub(super) fn of(definition: &Definition, rows: &RecordBatch) -> Marks {
         let column = |index: usize| rows.column(index).as_primitive::<TimestampMicrosecondType>();
         let times = definition.event_time.map(column);

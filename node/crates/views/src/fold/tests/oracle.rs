@@ -44,7 +44,12 @@ impl Oracle<'_> {
             match event.value {
                 Some(WORSE) => return self.counts.quarantined += 1,
                 Some(value) if value < 500 => {}
-                Some(_) | None => return self.counts.filtered += 1,
+                Some(_) | None => {
+                    if self.shape.retention.is_none() {
+                        self.move_watermark(event);
+                    }
+                    return self.counts.filtered += 1;
+                }
             }
         }
         if event.value == Some(BAD) {
@@ -80,6 +85,10 @@ impl Oracle<'_> {
         self.groups = rest;
         self.groups.push(added);
         self.counts.folded += 1;
+        self.move_watermark(event);
+    }
+
+    fn move_watermark(&mut self, event: &Event) {
         let allowance = self.shape.retention.map_or(60_000_000, |retention| retention / 2);
         if let Some(time) = event.time
             && time - event.appended <= 86_400_000_000
