@@ -118,7 +118,8 @@ async fn corrupt_view_state_is_rebuilt_by_the_same_process() -> Result<()> {
     // With a group per event, the middle of the largest file holds nothing but groups.
     let view = "CREATE MATERIALIZED VIEW v AS SELECT note, count(*) AS c FROM s GROUP BY 1";
     run(&client, &[view]).await?;
-    wait_for(&client, "SELECT sum(c) FROM v", 5_000).await?;
+    // A read can run ahead of the fold, so it does not show that there is state to flush.
+    wait_for(&client, "SELECT groups FROM system.views WHERE view = 'v'", 5_000).await?;
     node.terminate(WAIT_MAX).await?;
     let mut tables = rot::files(&node.data_dir().join("state"))?;
     tables.retain(|path| path.extension().is_some_and(|it| it == "sst"));

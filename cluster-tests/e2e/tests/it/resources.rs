@@ -16,8 +16,10 @@ async fn appends_go_on_when_many_small_tails_fill_memory() -> Result<()> {
     let client = node.client().await?;
     run(&client, &["CREATE STREAM s (k BIGINT, t TEXT) PARTITION BY (k) WITH (partitions = 256)"])
         .await?;
-    for _ in 0..70 {
-        let insert = "INSERT INTO s SELECT value, repeat('x', 900) FROM range(4000)";
+    for first in (0..280_000).step_by(4_000) {
+        // New keys in each batch fill the tails evenly.
+        let insert =
+            &format!("INSERT INTO s SELECT {first} + value, repeat('x', 900) FROM range(4000)");
         // The node may shed a statement while it seals, but it must take the retry.
         let append = async {
             let mut retries = tokio::time::interval(Duration::from_millis(50));
