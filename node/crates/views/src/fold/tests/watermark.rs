@@ -49,7 +49,7 @@ fn a_fast_clock_moves_the_watermark_by_the_allowance() {
 }
 
 #[test]
-fn filtered_and_quarantined_events_do_not_move_the_watermark() {
+fn with_retention_filtered_and_quarantined_events_do_not_move_the_watermark() {
     let later = |value| event("a", value, NOW + 5 * HOUR);
     assert_eq!(fold_around(HOUR, later(500)).progress().watermark, Some(NOW - 1));
     let state = fold_around(HOUR, later(BAD));
