@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-
 use cluster_fuzz::Target;
 
 use crate::ids::{Epoch, GroupId, Index, NodeId, Offset, ProducerId, Sequence, StreamId};
@@ -19,7 +18,7 @@ use crate::replica::Machine;
 use crate::schema::{Column, ColumnType, StreamSchema};
 use crate::stream::{StreamDefinition, Survive};
 use crate::time::Time;
-use crate::view::{ViewDefinition, ViewOptions};
+use crate::view::{Dialect, ViewDefinition, ViewOptions};
 
 fn stream() -> StreamDefinition {
     StreamDefinition {
@@ -44,6 +43,7 @@ fn meta_commands() -> Vec<MetaCommand> {
         reads: vec!["orders".into()],
         folds: Some(StreamId(1)),
         options: ViewOptions::default(),
+        dialect: Dialect::Postgres { time_zone: "Europe/Berlin".into() },
     };
     let verifiers = Verifiers {
         iterations: 4_096,

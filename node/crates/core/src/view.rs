@@ -35,6 +35,19 @@ pub struct ViewOptions {
     pub on_error: OnError,
 }
 
+/// The rules by which a view's query is evaluated. They are fixed when the view is created.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Dialect {
+    /// The rules before [`crate::meta::POSTGRES_DIALECT`]. Integers wrap, for example.
+    #[default]
+    Original,
+    /// PostgreSQL's rules.
+    Postgres {
+        /// The zone that takes the place of a session's `TimeZone`.
+        time_zone: String,
+    },
+}
+
 /// A validated `CREATE VIEW` statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ViewDefinition {
@@ -50,6 +63,8 @@ pub struct ViewDefinition {
     pub folds: Option<StreamId>,
     /// The `WITH (…)` options.
     pub options: ViewOptions,
+    /// The rules by which the query is evaluated.
+    pub dialect: Dialect,
 }
 
 /// One generation of a view.

@@ -25,6 +25,7 @@
 
 pub mod catalog;
 mod copy;
+mod dialect;
 pub mod distributed;
 mod engine;
 mod error;
@@ -41,6 +42,7 @@ mod rewrite;
 pub mod rights;
 mod scan;
 mod session;
+pub mod settings;
 pub mod tasks;
 pub mod testing;
 pub mod views;

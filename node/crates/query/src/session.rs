@@ -17,6 +17,7 @@ use datafusion::prelude::SessionConfig;
 use object_store::memory::InMemory;
 
 use crate::catalog::{CATALOG, PUBLIC, pg_catalog};
+use crate::dialect;
 use crate::distributed::{Functions, RemotePushdown};
 use crate::error::SqlError;
 use crate::functions::{aggregates, date_bin, size_limit, window};
@@ -90,6 +91,22 @@ pub enum EngineError {
 
 /// Builds the session state that every statement starts from.
 pub(crate) fn base(options: &EngineOptions) -> Result<SessionState, EngineError> {
+    let known = Arc::default();
+    let mut state = build(options, &known)?;
+    dialect::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
+    known.get_or_init(|| Functions::of(&state));
+    Ok(state)
+}
+
+/// Builds the state that compiles views of the original dialect. It must keep their results.
+pub(crate) fn original(options: &EngineOptions) -> Result<SessionState, EngineError> {
+    build(options, &Arc::default())
+}
+
+fn build(
+    options: &EngineOptions,
+    known: &Arc<OnceLock<Functions>>,
+) -> Result<SessionState, EngineError> {
     for (option, value) in [
         ("memory_bytes_max", options.memory_bytes_max),
         ("target_partitions", options.target_partitions),
@@ -100,13 +117,12 @@ pub(crate) fn base(options: &EngineOptions) -> Result<SessionState, EngineError>
         }
     }
     let runtime = runtime(options).map_err(EngineError::Start)?;
-    let known = Arc::default();
     let mut state = SessionStateBuilder::new()
         .with_config(config(options))
         .with_runtime_env(Arc::new(runtime))
         .with_default_features()
         .with_optimizer_rules(logical_rules())
-        .with_physical_optimizer_rules(physical_rules(&known, options.shuffled_rows_min))
+        .with_physical_optimizer_rules(physical_rules(known, options.shuffled_rows_min))
         .build();
     state
         .register_function_rewrite(Arc::new(Literals))
@@ -120,7 +136,6 @@ pub(crate) fn base(options: &EngineOptions) -> Result<SessionState, EngineError>
     size_limit::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
     pg_catalog::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
     window::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
-    known.get_or_init(|| Functions::of(&state));
     Ok(state)
 }
 

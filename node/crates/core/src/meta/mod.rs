@@ -65,5 +65,5 @@ pub use names::{
 pub use outcome::{MetaOutcome, TableKind};
 pub use placement::Placement;
 pub use plan::{NodeReport, plan};
-pub use version::{ClusterVersionTooLow, KEEPS_HISTORY};
+pub use version::{ClusterVersionTooLow, KEEPS_HISTORY, POSTGRES_DIALECT};
 pub use view_codec::{InvalidView, check_view};

@@ -9,6 +9,7 @@
 
 use super::catalog::Meta;
 use super::command::MetaCommand;
+use crate::view::Dialect;
 
 /// The version of a new cluster.
 pub(super) const FIRST_VERSION: u32 = 1;
@@ -22,6 +23,10 @@ const STREAMS_WITH_LOCALITY: u32 = 3;
 /// From this version on, dropped streams can be brought back, named producers never expire, and a
 /// replaced view inherits the history of its predecessor.
 pub const KEEPS_HISTORY: u32 = 4;
+
+/// From this version on, a view records its dialect and time zone, views can be renamed, and the
+/// catalog has schemas and `UUID` columns.
+pub const POSTGRES_DIALECT: u32 = 5;
 
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -73,6 +78,9 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         MetaCommand::PurgeStream { .. } => ("purge stream", KEEPS_HISTORY),
         MetaCommand::DropProducer { .. } => ("drop producer", KEEPS_HISTORY),
         MetaCommand::OpenProducer { .. } => ("open producer", FIRST_VERSION),
+        MetaCommand::CreateView { definition, .. } if definition.dialect != Dialect::Original => {
+            ("create view in PostgreSQL's dialect", POSTGRES_DIALECT)
+        }
         MetaCommand::CreateView { .. } => ("create view", FIRST_VERSION),
         MetaCommand::SwitchView { .. } => ("switch view", FIRST_VERSION),
         MetaCommand::DropView { .. } => ("drop view", FIRST_VERSION),

@@ -5,7 +5,8 @@
 //! ```text
 //! definition: name text | query text | materialized flag | reads: list of text
 //!             | folds: optional u64 | retention: optional u64 | lateness u64
-//!             | emit_final_after: optional u64 | on_error u8, 1 quarantine, 2 park
+//!             | emit_final_after: optional u64 | dialect | on_error u8, 1 quarantine, 2 park
+//! dialect:    nothing for the original one, or: 3 u8 | time_zone text
 //! view:       id u64 | created_at i64 | definition
 //! ```
 //!
@@ -17,7 +18,7 @@ use super::names::{InvalidName, check_name};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{StreamId, ViewId};
 use crate::time::Time;
-use crate::view::{OnError, QUERY_BYTES_MAX, View, ViewDefinition, ViewOptions};
+use crate::view::{Dialect, OnError, QUERY_BYTES_MAX, View, ViewDefinition, ViewOptions};
 
 /// Maximum number of streams and views that one view reads: more than any practical join, yet cheap
 /// to scan on every catalog change.
@@ -30,6 +31,7 @@ pub const OPTION_DURATION_MAX: Duration = Duration::from_secs(365_250 * 24 * 3_6
 const READ_BYTES_MIN: usize = 5;
 const QUARANTINE: u8 = 1;
 const PARK: u8 = 2;
+const POSTGRES: u8 = 3;
 
 /// A view validation error. It is permanent: the definition must be changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -92,7 +94,8 @@ pub enum InvalidView {
 
 /// Validates a view definition.
 pub fn check_view(definition: &ViewDefinition) -> Result<(), InvalidView> {
-    let ViewDefinition { name, query, materialized, reads, folds, options } = definition;
+    let ViewDefinition { name, query, materialized, reads, folds, options, dialect: _ } =
+        definition;
     check_name(name)?;
     let named = || name.clone();
     if query.is_empty() {
@@ -142,6 +145,10 @@ pub fn encode_view_definition(writer: &mut Writer, definition: &ViewDefinition) 
     encode_optional(writer, options.retention.map(micros));
     writer.u64(micros(options.lateness));
     encode_optional(writer, options.emit_final_after.map(micros));
+    if let Dialect::Postgres { time_zone } = &definition.dialect {
+        writer.u8(POSTGRES);
+        writer.text(time_zone);
+    }
     writer.u8(match options.on_error {
         OnError::Quarantine => QUARANTINE,
         OnError::Park => PARK,
@@ -161,8 +168,13 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
     let retention = decode_optional(reader)?.map(Duration::from_micros);
     let lateness = Duration::from_micros(reader.u64()?);
     let emit_final_after = decode_optional(reader)?.map(Duration::from_micros);
-    let at = reader.position();
-    let on_error = match reader.u8()? {
+    let (mut at, mut tag) = (reader.position(), reader.u8()?);
+    let mut dialect = Dialect::Original;
+    if tag == POSTGRES {
+        dialect = Dialect::Postgres { time_zone: reader.text()?.to_owned() };
+        (at, tag) = (reader.position(), reader.u8()?);
+    }
+    let on_error = match tag {
         QUARANTINE => OnError::Quarantine,
         PARK => OnError::Park,
         found => {
@@ -171,7 +183,7 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
         }
     };
     let options = ViewOptions { retention, lateness, emit_final_after, on_error };
-    let definition = ViewDefinition { name, query, materialized, reads, folds, options };
+    let definition = ViewDefinition { name, query, materialized, reads, folds, options, dialect };
     check_view(&definition).map_err(|invalid| Malformed::inconsistent(invalid.to_string()))?;
     Ok(definition)
 }

@@ -10,7 +10,7 @@ use alluvium_core::replica::Machine as _;
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::{PARTITIONS_MAX, StreamDefinition};
 use alluvium_core::time::Time;
-use alluvium_core::view::{QUERY_BYTES_MAX, ViewDefinition, ViewOptions};
+use alluvium_core::view::{Dialect, QUERY_BYTES_MAX, ViewDefinition, ViewOptions};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::option;
@@ -220,6 +220,7 @@ fn wide_view(count: usize) -> MetaCommand {
         reads: reads(count),
         folds: None,
         options: ViewOptions::default(),
+        dialect: Dialect::Original,
     };
     MetaCommand::CreateView {
         definition,

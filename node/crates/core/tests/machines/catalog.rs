@@ -12,7 +12,7 @@ use alluvium_core::replica::Machine as _;
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::{StreamDefinition, Survive};
 use alluvium_core::time::Time;
-use alluvium_core::view::{OnError, View, ViewDefinition, ViewEntry, ViewOptions};
+use alluvium_core::view::{Dialect, OnError, View, ViewDefinition, ViewEntry, ViewOptions};
 use bytes::Bytes;
 use proptest::collection::{btree_set, vec};
 use proptest::option;
@@ -104,8 +104,10 @@ fn options() -> impl Strategy<Value = ViewOptions> {
 /// Generates views from a few names that overlap with the streams' names, to provoke conflicts.
 fn views() -> impl Strategy<Value = ViewDefinition> {
     let reads = btree_set("[a-f]", 1..3);
-    ("[c-f]", "[ -~]{1,20}", reads, any::<bool>(), option::of(1..4_u64), options()).prop_map(
-        |(name, query, reads, materialized, folds, options)| ViewDefinition {
+    let (folds, zone) = (option::of(1..4_u64), option::of("[A-Z]{3}"));
+    ("[c-f]", "[ -~]{1,20}", reads, any::<bool>(), folds, options(), zone).prop_map(
+        |(name, query, reads, materialized, folds, options, zone)| ViewDefinition {
+            dialect: zone.map_or(Dialect::Original, |time_zone| Dialect::Postgres { time_zone }),
             name,
             query,
             materialized: materialized || folds.is_some(),

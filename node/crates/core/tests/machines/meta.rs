@@ -51,7 +51,7 @@ use alluvium_core::replica::Machine as _;
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::{Stream, StreamDefinition, Survive};
 use alluvium_core::time::Time;
-use alluvium_core::view::{OnError, View, ViewDefinition, ViewEntry, ViewOptions};
+use alluvium_core::view::{Dialect, OnError, View, ViewDefinition, ViewEntry, ViewOptions};
 use bytes::Bytes;
 use goldenscript::ArgumentConsumer;
 
@@ -371,7 +371,8 @@ fn view(args: &mut ArgumentConsumer<'_>) -> Result<ViewDefinition, Box<dyn Error
     let query = args.take_key("query").map_or("x".repeat(bytes), str::to_owned);
     let name = positional(args, "NAME")?;
     let reads = std::iter::from_fn(|| args.next_pos().map(str::to_owned)).collect();
-    Ok(ViewDefinition { name, query, materialized, reads, folds: folds.map(StreamId), options })
+    let (folds, dialect) = (folds.map(StreamId), Dialect::Original);
+    Ok(ViewDefinition { name, query, materialized, reads, folds, options, dialect })
 }
 
 fn create(args: &mut ArgumentConsumer<'_>) -> Result<MetaCommand, Box<dyn Error>> {
@@ -415,7 +416,7 @@ fn show_stream(stream: &Stream) -> String {
 }
 
 fn show_view(view: &View) -> String {
-    let ViewDefinition { name, query, materialized, reads, folds, options } = &view.definition;
+    let ViewDefinition { name, query, materialized, reads, folds, options, .. } = &view.definition;
     let mut text = format!("{name} as {} at {}", view.id, view.created_at);
     match (folds, materialized) {
         (Some(stream), _) => write!(text, ", folds {stream}").unwrap(),

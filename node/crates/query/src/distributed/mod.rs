@@ -47,7 +47,7 @@ pub(crate) use self::scan::{DistributedScanExec, StreamLayout};
 pub(crate) use self::shuffle::Shuffles;
 
 /// The version of the fragment encoding. Increment it whenever the encoding changes.
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 
 /// Maximum nesting depth of joins in a fragment. Joins above this depth run on the coordinator.
 pub const DEPTH_MAX: usize = 8;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use alluvium_core::schema::ColumnType;
 use alluvium_formats::columns;
 use arrow::datatypes::{Schema, SchemaRef};
+use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast;
@@ -130,7 +131,8 @@ impl EngineInner {
         let rows = match parser::parse(sql, Placeholders::Values(&nulls))? {
             Statement::Read(read) => {
                 let named = partitioned::named(&read.statement);
-                let plan = self.plan_over_empty_tables(read).await?;
+                let (state, plan) = self.plan_over_empty_tables(read).await?;
+                let plan = output::unions_to_text(self.resolve(&state, plan)?)?;
                 let streams = self.host.catalog();
                 let is_stream = |name: &String| streams.contains_key(name);
                 rows_of = named.filter(|name| is_stream(name) && partitioned::is_row_wise(&plan));
@@ -164,7 +166,7 @@ impl EngineInner {
             return Ok((0..count).filter_map(known_of).collect());
         }
         let planned = match parser::parse(sql, Placeholders::Typed(known))? {
-            Statement::Read(read) => self.plan_over_empty_tables(read).await,
+            Statement::Read(read) => self.plan_over_empty_tables(read).await.map(|(_, plan)| plan),
             Statement::Insert { insert, names_hidden } => {
                 self.plan_insert_over_empty_tables(*insert, names_hidden).await
             }
@@ -218,7 +220,10 @@ impl EngineInner {
     }
 
     /// Plans a query over empty tables.
-    async fn plan_over_empty_tables(&self, read: Read) -> Result<LogicalPlan, SqlError> {
+    async fn plan_over_empty_tables(
+        &self,
+        read: Read,
+    ) -> Result<(SessionState, LogicalPlan), SqlError> {
         let Read { mut statement, names_hidden, .. } = read;
         let references = self.base.resolve_table_references(&statement)?;
         let listed = self.listed();
@@ -229,8 +234,8 @@ impl EngineInner {
             shown = HiddenColumns::Included;
         }
         let state = self.listing(&listed, shown, &references, Tables::new())?;
-        let plan = self.plan(&state, statement).await?;
-        output::unions_to_text(plan)
+        let plan = self.plan_unresolved(&state, statement).await?;
+        Ok((state, plan))
     }
 
     async fn plan_insert_over_empty_tables(
@@ -250,7 +255,7 @@ impl EngineInner {
         references.retain(|reference| !is_target(reference));
         self.check_references(&references, &listed)?;
         let state = self.listing(&listed, shown, &references, tables)?;
-        self.plan(&state, parsed).await
+        self.plan_unresolved(&state, parsed).await
     }
 }
 

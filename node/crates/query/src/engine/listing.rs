@@ -15,6 +15,7 @@ use crate::catalog::pg_catalog::relations::{
 use crate::catalog::{
     COLUMNS, Catalog, INFORMATION, OneCatalog, PG_CATALOG, Tables, pg_catalog, system,
 };
+use crate::dialect;
 use crate::error::SqlError;
 use crate::host::Freshness;
 use crate::rewrite::duplicate_aggregates::DuplicateAggregates;
@@ -47,7 +48,7 @@ impl EngineInner {
         self.list(listed, hidden, &mut public);
         let system = self.empty_system_tables()?;
         let pg_catalog = self.add_pg_catalog(listed, references, &mut public)?;
-        Ok(self.state_over(public, system, target, pg_catalog))
+        self.state_over(public, system, target, pg_catalog)
     }
 
     /// Returns a session state that contains exactly these tables.
@@ -57,7 +58,7 @@ impl EngineInner {
         system: Tables,
         target: Tables,
         pg_catalog: Tables,
-    ) -> SessionState {
+    ) -> Result<SessionState, SqlError> {
         let mut state = SessionState::clone(&self.base);
         let catalog = Arc::new(Catalog::new(public, system, target, pg_catalog));
         state.register_catalog_list(Arc::new(OneCatalog(catalog)));
@@ -65,7 +66,8 @@ impl EngineInner {
         registered.expect("registering an expression planner cannot fail");
         state.mark_start_execution();
         crate::limits::start(&mut state);
-        state
+        dialect::prepare(&mut state, Arc::clone(&self.settings))?;
+        Ok(state)
     }
 
     /// Adds an empty table for every stream and view that the caller may read.

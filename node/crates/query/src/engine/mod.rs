@@ -43,6 +43,7 @@ use self::memory_quota::Runtimes;
 use self::plan_cache::{CacheableQuery, CachedPlan, PlanCache};
 use crate::catalog::{CATALOG, INFORMATION, PUBLIC, SYSTEM, TARGET, Tables, system};
 use crate::copy::CopyIn;
+use crate::dialect::{self, planned_table};
 use crate::distributed::Shuffles;
 use crate::error::SqlError;
 use crate::host::{Freshness, Host, PartitionPin};
@@ -55,6 +56,7 @@ use crate::scan::segments::Footers;
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable};
 use crate::session::{EngineError, EngineOptions};
+use crate::settings::SessionSettings;
 use crate::views::expand::ReferencedView;
 use crate::views::groups::GroupsTable;
 use crate::views::{ViewCompiler, window_rewrite};
@@ -80,7 +82,7 @@ pub(crate) trait Run: Describe + ServeFragments + Send + Sync + std::fmt::Debug 
 
     fn copy_in(&self, sql: &str) -> Result<CopyIn, SqlError>;
 
-    fn for_caller(&self, caller: Caller) -> Arc<dyn Run>;
+    fn for_session(&self, caller: Caller, settings: Arc<SessionSettings>) -> Arc<dyn Run>;
 
     fn host(&self) -> &Arc<dyn Host>;
 }
@@ -90,6 +92,7 @@ pub(crate) trait Run: Describe + ServeFragments + Send + Sync + std::fmt::Debug 
 pub(crate) struct EngineInner {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) caller: Caller,
+    pub(crate) settings: Arc<SessionSettings>,
     pub(crate) base: Arc<SessionState>,
     pub(crate) compiler: ViewCompiler,
     pub(crate) footers: Arc<Footers>,
@@ -139,6 +142,7 @@ impl Engine {
         let inner = EngineInner {
             host,
             caller: Caller::Unrestricted,
+            settings: Arc::default(),
             base: Arc::new(compiler.base().clone()),
             compiler,
             footers: Arc::new(Footers::new(options.footer_bytes_max)),
@@ -154,7 +158,13 @@ impl Engine {
     /// Returns an engine that runs statements as `caller`. A new engine is unrestricted.
     #[must_use]
     pub fn for_caller(&self, caller: Caller) -> Engine {
-        Engine { inner: self.inner.for_caller(caller) }
+        self.for_session(caller, Arc::default())
+    }
+
+    /// Returns an engine that runs statements as `caller` and under a session's settings.
+    #[must_use]
+    pub fn for_session(&self, caller: Caller, settings: Arc<SessionSettings>) -> Engine {
+        Engine { inner: self.inner.for_session(caller, settings) }
     }
 
     /// Runs exactly one statement. The result's rows are computed as they are polled.
@@ -202,8 +212,8 @@ impl Run for EngineInner {
         CopyIn::parse(sql, &catalog, &|stream| Ok(rights.on_table(Privilege::Insert, stream)?))
     }
 
-    fn for_caller(&self, caller: Caller) -> Arc<dyn Run> {
-        Arc::new(EngineInner { caller, ..self.clone() })
+    fn for_session(&self, caller: Caller, settings: Arc<SessionSettings>) -> Arc<dyn Run> {
+        Arc::new(EngineInner { caller, settings, ..self.clone() })
     }
 
     fn host(&self) -> &Arc<dyn Host> {
@@ -249,7 +259,7 @@ impl EngineInner {
         freshness: Freshness,
     ) -> Result<QueryResult, SqlError> {
         self.check_length(sql)?;
-        let query = CacheableQuery::new(sql, parameters, &self.caller);
+        let query = CacheableQuery::new(sql, parameters, &self.caller, &self.settings);
         if let Some(query) = &query
             && let Some(answer) = Box::pin(self.run_cached(query, &freshness)).await?
         {
@@ -407,7 +417,7 @@ impl EngineInner {
             }
         }
         let pg_catalog = self.add_pg_catalog(pinned, references, &mut public)?;
-        let mut state = self.state_over(public, system, target, pg_catalog);
+        let mut state = self.state_over(public, system, target, pg_catalog)?;
         if pinned.pins.is_empty() && !groups.is_empty() {
             // The number of groups is roughly known, and a few groups do not need every core.
             let execution = &mut state.config_mut().options_mut().execution;
@@ -420,14 +430,32 @@ impl EngineInner {
         Arc::clone(&self.footers)
     }
 
-    pub(crate) async fn plan(
+    /// Plans a statement without coercing its types, so that its parameters may be untyped.
+    pub(crate) async fn plan_unresolved(
         &self,
         state: &SessionState,
         mut statement: Parsed,
     ) -> Result<LogicalPlan, SqlError> {
         duplicate_columns::rename(&mut statement);
-        let plan = state.statement_to_plan(statement).await?;
-        crate::limits::check_plan(&plan)?;
+        dialect::plan(state, statement).await
+    }
+
+    pub(crate) async fn plan(
+        &self,
+        state: &SessionState,
+        statement: Parsed,
+    ) -> Result<LogicalPlan, SqlError> {
+        let plan = self.plan_unresolved(state, statement).await?;
+        self.resolve(state, plan)
+    }
+
+    /// Completes a plan from [`Self::plan_unresolved`].
+    pub(crate) fn resolve(
+        &self,
+        state: &SessionState,
+        plan: LogicalPlan,
+    ) -> Result<LogicalPlan, SqlError> {
+        let plan = planned_table::inline(dialect::resolve(state, plan)?)?;
         let plan = window_rewrite::rewrite(plan)?;
         let plan = scalar_subquery::rewrite(set_operations::rewrite(plan)?)?;
         // The parser's allow-list already enforces this. Check again as defense in depth.

@@ -6,15 +6,16 @@ use alluvium_core::meta::access::RowsVisible;
 use alluvium_formats::columns;
 use arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, TableReference};
-use datafusion::datasource::{TableProvider, ViewTable, provider_as_source};
+use datafusion::datasource::{TableProvider, provider_as_source};
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlanBuilder, lit};
 
 use super::EngineInner;
 use crate::catalog::{CATALOG, PUBLIC};
+use crate::dialect::planned_table::PlannedTable;
 use crate::error::SqlError;
-use crate::parser;
 use crate::rights::Rights;
 use crate::scan::table::visible;
+use crate::{dialect, parser};
 
 impl EngineInner {
     /// Restricts a table to the rows that the caller may see.
@@ -40,7 +41,7 @@ impl EngineInner {
             });
         }
         let plan = scan.filter(passes.unwrap_or_else(|| lit(false)))?.build()?;
-        Ok(Arc::new(ViewTable::new(plan, None)))
+        Ok(Arc::new(PlannedTable::new(dialect::resolve(&self.base, plan)?, None)))
     }
 
     /// Validates the condition of a policy against its table, which must exist.

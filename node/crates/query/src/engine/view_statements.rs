@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use alluvium_core::stream::StreamCatalog;
-use alluvium_core::view::{OnError, ViewCatalog, ViewDefinition};
+use alluvium_core::view::{Dialect, OnError, ViewCatalog, ViewDefinition};
 use alluvium_formats::sql::ddl::retention_text;
 use alluvium_formats::{columns, suggest};
 use alluvium_views::plan::ViewPlan;
@@ -15,6 +15,7 @@ use super::view_history::Succession;
 use super::{EngineInner, Pinned, QueryResult};
 use crate::catalog::Tables;
 use crate::catalog::system::{self, Rows, flag, maybe_text, text, time};
+use crate::dialect::planned_table::PlannedTable;
 use crate::error::SqlError;
 use crate::host::{HostError, ViewChange};
 use crate::parser::view::{HistoryLoss, ViewStatement};
@@ -22,7 +23,7 @@ use crate::rights::Rights;
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable};
 use crate::views::compile::CompiledView;
-use crate::views::expand::{self, ReferencedView, ViewTable};
+use crate::views::expand::{self, ReferencedView};
 use crate::views::groups::GroupsTable;
 use crate::views::validation;
 
@@ -93,7 +94,7 @@ impl EngineInner {
             crate::limits::check_plan(&plan)?;
             let name = &view.definition.name;
             if pinned.direct.contains(name) {
-                let table = Arc::new(ViewTable::new(view, plan.clone()));
+                let table = Arc::new(PlannedTable::new(plan.clone(), Some(&view.definition.query)));
                 public.insert(name.clone(), self.rows_for(&pinned.rights, name, table)?);
             }
             plans.insert(name.clone(), plan);
@@ -108,7 +109,10 @@ impl EngineInner {
             let view = &entry.current;
             // Omit views that no longer compile, since they cannot be read.
             if let Ok(compiled) = self.compiler.compiled(view, &pinned.catalog, &pinned.views) {
-                let table = ViewTable::new(view, compiled.plan.logical().clone());
+                let table = PlannedTable::new(
+                    compiled.plan.logical().clone(),
+                    Some(&view.definition.query),
+                );
                 public.insert(name.clone(), Arc::new(table));
             }
         }
@@ -163,6 +167,7 @@ impl EngineInner {
             }
             return Err(HostError::NameTaken { name, what: "view" }.into());
         }
+        definition.dialect = Dialect::Postgres { time_zone: self.settings.time_zone.clone() };
         self.check_view_reads(&definition.query)?;
         let compiled = self.compiler.compile(&definition, &catalog, &views)?;
         self.check_view_rows(&compiled.reads)?;

@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use alluvium_core::view::{OnError, QUERY_BYTES_MAX, ViewDefinition, ViewOptions};
+use alluvium_core::view::{Dialect, OnError, QUERY_BYTES_MAX, ViewDefinition, ViewOptions};
 use alluvium_formats::sql::dialect::Sql;
 use alluvium_formats::sql::script::byte_finder;
 use alluvium_formats::suggest;
@@ -186,8 +186,15 @@ fn parse_create(sql: &str, mut tokens: Vec<TokenWithSpan>) -> Result<ViewStateme
             query.len()
         )));
     }
-    let definition =
-        ViewDefinition { name, query, materialized, reads: Vec::new(), folds: None, options };
+    let definition = ViewDefinition {
+        name,
+        query,
+        materialized,
+        reads: Vec::new(),
+        folds: None,
+        options,
+        dialect: Dialect::Original,
+    };
     Ok(ViewStatement::Create { definition: Box::new(definition), if_not_exists, or_replace, loss })
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::stream::StreamCatalog;
-use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
+use alluvium_core::view::{Dialect, View, ViewCatalog, ViewDefinition};
 use alluvium_formats::columns;
 use alluvium_views::fold::EvaluateError;
 use alluvium_views::plan::{Maintained, ViewPlan, ViewPlanner};
@@ -15,24 +15,26 @@ use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::catalog::TableProvider;
 use datafusion::common::{Column, DFSchema, TableReference};
 use datafusion::datasource::provider_as_source;
-use datafusion::execution::SessionState;
 use datafusion::execution::context::SQLOptions;
+use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use futures::FutureExt;
 
 use crate::catalog::{CATALOG, Catalog, OneCatalog, PUBLIC, Tables};
 use crate::error::SqlError;
-use crate::output;
 use crate::parser::parameters::Placeholders;
 use crate::parser::{self, Read, Statement};
+use crate::rewrite::duplicate_aggregates::DuplicateAggregates;
 use crate::rewrite::hidden_columns;
 use crate::scan::table::visible;
 use crate::session::{self, EngineError, EngineOptions};
+use crate::settings::SessionSettings;
 use crate::views::explain::{self, ExplainRow};
 use crate::views::maintained_part::{self, MaintainedPart};
 use crate::views::placeholder::{Placeholder, PlaceholderKind};
 use crate::views::row_wise::RowWise;
 use crate::views::{analysis, validation};
+use crate::{dialect, output};
 
 /// Maximum nesting depth of views.
 const DEPTH_MAX: usize = 16;
@@ -68,6 +70,8 @@ struct Task<'a> {
 #[derive(Debug)]
 struct Base {
     state: SessionState,
+    /// The state for views of [`Dialect::Original`].
+    original: SessionState,
     compiled: Mutex<BTreeMap<ViewId, Arc<CompiledView>>>,
 }
 
@@ -123,7 +127,11 @@ impl ViewCompiler {
     /// # Errors
     /// Fails if DataFusion cannot be initialized.
     pub fn new(options: &EngineOptions) -> Result<ViewCompiler, EngineError> {
-        let base = Base { state: session::base(options)?, compiled: Mutex::default() };
+        let base = Base {
+            state: session::base(options)?,
+            original: session::original(options)?,
+            compiled: Mutex::default(),
+        };
         Ok(ViewCompiler { inner: Arc::new(base) })
     }
 
@@ -173,7 +181,7 @@ impl Compile for Base {
                 "a view must be defined by a query: expected SELECT or WITH after AS",
             ));
         }
-        let Planned { plan, reads } = self.plan(read, task)?;
+        let Planned { plan, reads, state } = self.plan(read, task)?;
         unique_columns(&plan)?;
         if !task.definition.materialized {
             return Ok(Arc::new(at_read(plan, reads)));
@@ -181,8 +189,8 @@ impl Compile for Base {
         validation::deterministic(&plan)?;
         match analysis::maintainable(&plan)? {
             Some(part) => {
-                let built = maintained_part::build(&self.state, &part, &task.definition.options)?;
-                Ok(Arc::new(self.finishing(plan, &part, built, reads)?))
+                let built = maintained_part::build(&state, &part, &task.definition.options)?;
+                Ok(Arc::new(Self::finishing(&state, plan, &part, built, reads)?))
             }
             None if reads.is_empty() => Err(SqlError::unsupported(
                 "this query reads no stream and no view, so there is nothing to maintain: use \
@@ -221,6 +229,7 @@ impl Compile for Base {
 /// An analyzed plan over placeholders.
 struct Planned {
     plan: LogicalPlan,
+    state: SessionState,
     reads: Vec<String>,
 }
 
@@ -240,25 +249,37 @@ impl Base {
             }
         }
         let reads: Vec<String> = tables.keys().cloned().collect();
-        let mut state = self.state.clone();
-        crate::limits::start(&mut state);
         let catalog = Arc::new(Catalog::new(tables, Tables::new(), Tables::new(), Tables::new()));
-        state.register_catalog_list(Arc::new(OneCatalog(catalog)));
-        // All tables are in memory, so planning never waits.
-        let plan = state
-            .statement_to_plan(statement)
-            .now_or_never()
-            .ok_or_else(|| SqlError::internal("planning a view blocked unexpectedly"))??;
-        crate::limits::check_plan(&plan)?;
+        let over_tables = |state: &SessionState| {
+            let mut state = state.clone();
+            crate::limits::start(&mut state);
+            state.register_catalog_list(Arc::new(OneCatalog(Arc::clone(&catalog))));
+            state
+        };
+        let (state, plan) = match &task.definition.dialect {
+            Dialect::Original => {
+                let state = over_tables(&self.original);
+                let plan = at_once(state.statement_to_plan(statement))??;
+                crate::limits::check_plan(&plan)?;
+                let (plan, config) = (output::unions_to_text(plan)?, state.config_options());
+                let plan = state.analyzer().execute_and_check(plan, config, |_, _| {})?;
+                (state, plan)
+            }
+            Dialect::Postgres { time_zone } => {
+                let mut state = over_tables(&self.state);
+                state.register_expr_planner(Arc::new(DuplicateAggregates::default()))?;
+                dialect::prepare(&mut state, Arc::new(SessionSettings::in_zone(time_zone)))?;
+                let plan = at_once(dialect::plan(&state, statement))??;
+                let plan = output::unions_to_text(dialect::resolve(&state, plan)?)?;
+                (state, plan)
+            }
+        };
         let read_only = SQLOptions::new()
             .with_allow_ddl(false)
             .with_allow_dml(false)
             .with_allow_statements(false);
         read_only.verify_plan(&plan)?;
-        let plan = output::unions_to_text(plan)?;
-        let config = state.config_options();
-        let plan = state.analyzer().execute_and_check(plan, config, |_, _| {})?;
-        Ok(Planned { plan, reads })
+        Ok(Planned { plan, state, reads })
     }
 
     fn table(
@@ -306,7 +327,7 @@ impl Base {
     /// Builds the compiled view, replacing the maintained part of the plan with a scan of its
     /// groups.
     fn finishing(
-        &self,
+        state: &SessionState,
         plan: LogicalPlan,
         part: &LogicalPlan,
         built: MaintainedPart,
@@ -318,7 +339,7 @@ impl Base {
         let group_schema = definition.group_schema();
         let groups = groups_scan(&built.schema, &group_schema)?;
         let plan = analysis::replace(plan, part, &groups)?;
-        let rows = RowWise::of(&self.state, &plan, &group_schema)?;
+        let rows = RowWise::of(state, &plan, &group_schema)?;
         let mut explanation = explain::maintained(&built);
         explanation.extend(explain::finishing(&plan));
         let schema = output::plain_schema(&arrow_schema(plan.schema()));
@@ -336,6 +357,13 @@ impl Base {
             plan: Arc::new(ReadPlan { plan, rows, part: Some(part.clone()) }),
         })
     }
+}
+
+/// Completes the planning of a view. All of its tables are in memory, so planning never waits.
+fn at_once<T>(planning: impl Future<Output = T>) -> Result<T, SqlError> {
+    planning
+        .now_or_never()
+        .ok_or_else(|| SqlError::internal("planning a view blocked unexpectedly"))
 }
 
 fn at_read(plan: LogicalPlan, reads: Vec<String>) -> CompiledView {

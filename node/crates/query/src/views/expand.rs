@@ -1,21 +1,18 @@
 //! View expansion: binds the placeholders in a view's plan to the tables of one statement.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_core::view::View;
 use arrow::datatypes::SchemaRef;
-use async_trait::async_trait;
-use datafusion::catalog::{Session, TableProvider};
+use datafusion::catalog::TableProvider;
 use datafusion::common::tree_node::Transformed;
-use datafusion::datasource::{TableType, provider_as_source};
+use datafusion::datasource::provider_as_source;
 use datafusion::error::{DataFusionError, Result};
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, TableScan};
-use datafusion::physical_plan::ExecutionPlan;
+use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder, TableScan};
 
 use crate::error::SqlError;
-use crate::views::compile::{CompiledView, arrow_schema};
+use crate::views::compile::CompiledView;
 use crate::views::groups::GroupsTable;
 use crate::views::placeholder::{PlaceholderKind, stands_for};
 
@@ -24,51 +21,6 @@ use crate::views::placeholder::{PlaceholderKind, stands_for};
 pub(crate) struct ReferencedView {
     pub(crate) view: Arc<View>,
     pub(crate) compiled: Arc<CompiledView>,
-}
-
-/// A view as a table. The planner inlines its plan at each reference.
-#[derive(Debug)]
-pub(crate) struct ViewTable {
-    plan: LogicalPlan,
-    schema: SchemaRef,
-    query: String,
-}
-
-impl ViewTable {
-    /// Creates the table. `plan` may contain placeholders if the table is only listed.
-    pub(crate) fn new(view: &View, plan: LogicalPlan) -> ViewTable {
-        let schema = arrow_schema(plan.schema());
-        ViewTable { plan, schema, query: view.definition.query.clone() }
-    }
-}
-
-#[async_trait]
-impl TableProvider for ViewTable {
-    fn schema(&self) -> SchemaRef {
-        Arc::clone(&self.schema)
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::View
-    }
-
-    fn get_table_definition(&self) -> Option<&str> {
-        Some(&self.query)
-    }
-
-    fn get_logical_plan(&'_ self) -> Option<Cow<'_, LogicalPlan>> {
-        Some(Cow::Borrowed(&self.plan))
-    }
-
-    async fn scan(
-        &self,
-        _: &dyn Session,
-        _: Option<&Vec<usize>>,
-        _: &[Expr],
-        _: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        Err(SqlError::internal("a view was scanned before it was expanded").into())
-    }
 }
 
 /// Returns the table for a stream, given its name and the required schema.

@@ -21,15 +21,14 @@ impl StatementService {
         asked: StatementRequest,
         known: Vec<Option<ColumnType>>,
     ) -> Result<StatementDescription, StatementError> {
-        if let Some(described) = self.engine(&asked.requester.caller).described(&asked.sql, &known)
-        {
+        if let Some(described) = self.engine_for(&asked).described(&asked.sql, &known) {
             return Ok(described);
         }
         let place = self.admit(&asked.sql, asked.protocol, &asked.requester)?;
         let (mut reply, described) = oneshot::channel();
         let service = self.clone();
         self.runtime.spawn(async move {
-            let engine = service.engine(&asked.requester.caller);
+            let engine = service.engine_for(&asked);
             let work = with_deadline(&place, asked.timeout, engine.describe(&asked.sql, &known));
             let ended = tokio::select! {
                 biased;

@@ -25,6 +25,7 @@ use alluvium_core::meta::access::Quota;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::stream::Frontier;
 use alluvium_query::host::Freshness;
+use alluvium_query::settings::SessionSettings;
 use alluvium_query::{Engine, Parameter, SqlError};
 use alluvium_runtime::ingest::streams::Streams;
 use arrow::datatypes::{Field, Schema, SchemaRef};
@@ -91,6 +92,8 @@ pub struct StatementRequest {
     pub protocol: Protocol,
     /// The client that sent the request.
     pub requester: ClientContext,
+    /// The settings of the client's session.
+    pub settings: Arc<SessionSettings>,
 }
 
 impl StatementRequest {
@@ -109,6 +112,7 @@ impl StatementRequest {
             exact_schema: false,
             protocol,
             requester,
+            settings: Arc::default(),
         }
     }
 }
@@ -167,6 +171,11 @@ impl StatementService {
     /// Returns the SQL engine with the privileges of `caller`.
     pub fn engine(&self, caller: &Caller) -> Engine {
         self.engine.for_caller(caller.clone())
+    }
+
+    /// Returns the SQL engine with the privileges and settings of a request.
+    pub fn engine_for(&self, asked: &StatementRequest) -> Engine {
+        self.engine.for_session(asked.requester.caller.clone(), Arc::clone(&asked.settings))
     }
 
     /// Registers a statement as running, unless the node's limit or the user's quota is reached.
@@ -241,7 +250,7 @@ async fn execute(
     head: &mut Option<oneshot::Sender<Result<ResultHeader, StatementError>>>,
     parts: &Parts,
 ) -> Result<(), StatementError> {
-    let engine = service.engine(&asked.requester.caller);
+    let engine = service.engine_for(asked);
     let planning = trace::planning();
     let answer = engine.run_with(&asked.sql, &asked.parameters, asked.freshness.clone()).await;
     drop(planning);

@@ -37,6 +37,7 @@ use crate::error::SqlError;
 use crate::host::{Freshness, quarantine_notice};
 use crate::output;
 use crate::parser::parameters::Parameter;
+use crate::settings::SessionSettings;
 use crate::views::groups::GroupsTable;
 use crate::views::lookup::{Lookup, Planned, without_values};
 use crate::views::lookup_filter::LookupPredicate;
@@ -62,6 +63,7 @@ struct Key {
     /// The parameter values or, for a generic plan, their types.
     parameters: String,
     caller: String,
+    settings: Arc<SessionSettings>,
 }
 
 /// An LRU cache of plans or descriptions.
@@ -126,7 +128,12 @@ impl CatalogVersion {
 
 impl Key {
     /// Returns `None` if the query is too long to cache.
-    fn new(sql: &str, parameters: String, caller: &Caller) -> Option<Key> {
+    fn new(
+        sql: &str,
+        parameters: String,
+        caller: &Caller,
+        settings: &Arc<SessionSettings>,
+    ) -> Option<Key> {
         if TEXT_BYTES_MAX < sql.len() + parameters.len() {
             return None;
         }
@@ -135,7 +142,7 @@ impl Key {
             // The prefix keeps every role distinct from the unrestricted caller.
             Caller::Role(role) => format!("\0{role}"),
         };
-        Some(Key { sql: sql.into(), parameters, caller })
+        Some(Key { sql: sql.into(), parameters, caller, settings: Arc::clone(settings) })
     }
 }
 
@@ -145,9 +152,10 @@ impl CacheableQuery {
         sql: &str,
         parameters: &[Parameter],
         caller: &Caller,
+        settings: &Arc<SessionSettings>,
     ) -> Option<CacheableQuery> {
         let written = if parameters.is_empty() { String::new() } else { format!("{parameters:?}") };
-        let key = Key::new(sql, written, caller)?;
+        let key = Key::new(sql, written, caller, settings)?;
         Some(CacheableQuery { key, parameters: parameters.to_vec() })
     }
 
@@ -303,7 +311,7 @@ impl EngineInner {
         sql: &str,
         known: &[Option<ColumnType>],
     ) -> Option<StatementDescription> {
-        let key = Key::new(sql, format!("{known:?}"), &self.caller)?;
+        let key = Key::new(sql, format!("{known:?}"), &self.caller, &self.settings)?;
         let described = self.descriptions.get(&key, &self.catalog_version())?;
         Some(StatementDescription::clone(&described))
     }
@@ -322,7 +330,7 @@ impl EngineInner {
         {
             return;
         }
-        if let Some(key) = Key::new(sql, format!("{known:?}"), &self.caller) {
+        if let Some(key) = Key::new(sql, format!("{known:?}"), &self.caller, &self.settings) {
             self.descriptions.insert(key, version, described.clone());
         }
     }

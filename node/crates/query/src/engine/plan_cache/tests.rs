@@ -19,6 +19,7 @@ fn statements(dir: &Path) -> EngineInner {
     EngineInner {
         host: Arc::new(MemHost::new(dir)),
         caller: Caller::Unrestricted,
+        settings: Arc::default(),
         base: Arc::new(compiler.base().clone()),
         compiler,
         footers: Arc::new(Footers::new(options.footer_bytes_max)),
@@ -117,7 +118,8 @@ async fn a_lookup_is_planned_once_for_all_values() {
         [parameter(ColumnType::Text, Some(shop)), parameter(ColumnType::BigInt, Some(id))]
     };
     let is_cached = |parameters: &[Parameter]| {
-        let query = CacheableQuery::new(sql, parameters, &Caller::Unrestricted).unwrap();
+        let query =
+            CacheableQuery::new(sql, parameters, &Caller::Unrestricted, &Arc::default()).unwrap();
         statements.cached(&query).is_some()
     };
     assert!(!is_cached(&values_of("b", "2")));
@@ -181,7 +183,8 @@ async fn times_decimals_and_flags_share_a_plan_too() {
         let sql = format!("SELECT * FROM b WHERE {column} = $1");
         for (index, text) in values.iter().copied().enumerate() {
             let bound = [parameter(column_type.clone(), Some(text))];
-            let query = CacheableQuery::new(&sql, &bound, &Caller::Unrestricted).unwrap();
+            let query =
+                CacheableQuery::new(&sql, &bound, &Caller::Unrestricted, &Arc::default()).unwrap();
             let is_cached = statements.cached(&query).is_some();
             assert!(is_cached || index != 1, "{sql} {text} missed the plan cache");
             let uncached = EngineInner { plans: Arc::default(), ..statements.clone() };

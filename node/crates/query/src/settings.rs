@@ -1,0 +1,55 @@
+//! The settings of a client's session that change what a statement means.
+
+use std::sync::Arc;
+
+use datafusion::execution::SessionState;
+
+/// The zone of a session that has not chosen one, and of stored `TIMESTAMPTZ` values.
+pub const UTC: &str = "UTC";
+
+/// The settings under which a statement is planned.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct SessionSettings {
+    /// The zone in which `TIMESTAMPTZ` values are converted from and to local times.
+    pub time_zone: String,
+    /// The schemas in which unqualified names are looked up, in order.
+    pub search_path: Vec<String>,
+    /// How result columns without an alias are named.
+    pub column_names: ColumnNames,
+    /// True to refuse every statement that changes something.
+    pub read_only: bool,
+}
+
+/// The naming of result columns that have no alias.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum ColumnNames {
+    /// After the whole expression, as in `count(*)`.
+    #[default]
+    Expression,
+    /// As PostgreSQL names them, as in `count` and `?column?`.
+    Postgres,
+}
+
+impl Default for SessionSettings {
+    fn default() -> SessionSettings {
+        SessionSettings {
+            time_zone: UTC.into(),
+            search_path: vec!["public".into()],
+            column_names: ColumnNames::default(),
+            read_only: false,
+        }
+    }
+}
+
+impl SessionSettings {
+    /// Returns the default settings in another zone.
+    #[must_use]
+    pub fn in_zone(time_zone: &str) -> SessionSettings {
+        SessionSettings { time_zone: time_zone.into(), ..SessionSettings::default() }
+    }
+
+    /// Returns the settings of the statement that `state` plans.
+    pub(crate) fn of(state: &SessionState) -> Arc<SessionSettings> {
+        state.config().get_extension().unwrap_or_default()
+    }
+}
