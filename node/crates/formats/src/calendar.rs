@@ -7,6 +7,15 @@
 
 use std::fmt;
 
+/// The number of microseconds in a second.
+pub const MICROS_PER_SECOND: i64 = 1_000_000;
+
+/// The number of seconds in a day on which the clocks do not change.
+pub const SECONDS_PER_DAY: i64 = 86_400;
+
+/// The number of microseconds in such a day.
+pub const MICROS_PER_DAY: i64 = SECONDS_PER_DAY * MICROS_PER_SECOND;
+
 /// The number of days in 400 years.
 const DAYS_PER_ERA: i64 = 146_097;
 
@@ -15,7 +24,7 @@ const DAYS_BEFORE_EPOCH: i64 = 719_468;
 
 /// A calendar date. It is displayed as `YYYY-MM-DD`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Date {
+pub struct Date {
     /// The astronomical year number, in which year 0 is 1 BC.
     pub year: i64,
     /// The month, from 1 to 12.
@@ -27,6 +36,7 @@ pub(crate) struct Date {
 impl Date {
     /// Returns the date that is `days` days after 1970-01-01.
     #[inline]
+    #[must_use]
     pub fn from_days(days: i64) -> Date {
         let shifted = days + DAYS_BEFORE_EPOCH;
         let era = shifted.div_euclid(DAYS_PER_ERA);
@@ -43,6 +53,7 @@ impl Date {
 
     /// Returns the number of days since 1970-01-01. The date must be valid.
     #[inline]
+    #[must_use]
     pub fn to_days(self) -> i64 {
         let Date { year, month, day } = self;
         let year = if month <= 2 { year - 1 } else { year };

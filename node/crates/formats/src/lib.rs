@@ -13,7 +13,7 @@
 //! 5. [`sql`]: utilities for SQL text.
 #![forbid(unsafe_code)]
 
-mod calendar;
+pub mod calendar;
 pub mod columns;
 pub mod files;
 pub mod postgres;
@@ -22,3 +22,4 @@ pub mod rows;
 pub mod sql;
 pub mod suggest;
 pub mod wire;
+pub mod zone;

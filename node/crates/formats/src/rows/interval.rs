@@ -4,23 +4,27 @@
 //! |---|---|
 //! | quantities and units | `1 year 2 mons -3 days`, `1.5 hours`, `90 min`, `1 day ago` |
 //! | with a time | `2 days 03:04:05.678`, `-01:30` |
+//! | SQL standard | `1-2`, `3 04:05:06` |
 //! | ISO 8601 | `P1Y2M3DT4H5M6.7S` |
 //!
 //! Months, days and nanoseconds are stored separately, because months and days vary in length. A
-//! fractional day is converted to a time; fractional months and years are rejected.
+//! fractional day is converted to a time, a fractional month to days at 30 days a month, and a
+//! fractional year is rounded to months.
 
 use arrow::datatypes::IntervalMonthDayNano;
 
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
 const SECONDS_PER_DAY: i128 = 86_400;
+const DAYS_PER_MONTH: i128 = 30;
 
 /// Parses an interval.
-pub(super) fn interval(text: &str) -> Option<IntervalMonthDayNano> {
+#[must_use]
+pub fn interval(text: &str) -> Option<IntervalMonthDayNano> {
     let text = text.trim();
     let mut sum = Sum::default();
     match text.strip_prefix('P') {
         Some(iso) => sum.add_iso(iso)?,
-        None => sum.add_words(text)?,
+        None => sum.add_words(text.strip_prefix('@').unwrap_or(text))?,
     }
     let months = i32::try_from(sum.months).ok()?;
     let days = i32::try_from(sum.days).ok()?;
@@ -47,14 +51,29 @@ impl Sum {
         let mut words = text.split_ascii_whitespace().peekable();
         words.peek()?;
         while let Some(word) = words.next() {
-            if word == "ago" && words.peek().is_none() {
+            if word.eq_ignore_ascii_case("ago") && words.peek().is_none() {
                 *self = Sum { months: -self.months, days: -self.days, nanos: -self.nanos };
             } else if word.contains(':') {
                 self.nanos += time(word)?;
+            } else if let Some(months) = years_and_months(word) {
+                self.months += months;
             } else {
-                let (quantity, rest) = take_quantity(word)?;
-                let unit = if rest.is_empty() { words.next()? } else { rest };
-                self.add(quantity, unit_of(unit)?)?;
+                // A word may hold several quantities, as in `1h30m`.
+                let mut rest = word.trim_end_matches(',');
+                loop {
+                    let (quantity, after) = take_quantity(rest)?;
+                    let letters = after.bytes().take_while(u8::is_ascii_alphabetic).count();
+                    let unit = match after {
+                        "" if words.peek()?.contains(':') => "days",
+                        "" => words.next()?.trim_end_matches(','),
+                        _ => &after[..letters],
+                    };
+                    self.add(quantity, unit_of(unit)?);
+                    rest = &after[letters..];
+                    if rest.is_empty() {
+                        break;
+                    }
+                }
             }
         }
         Some(())
@@ -93,30 +112,38 @@ impl Sum {
         while !rest.is_empty() {
             let (quantity, after) = take_quantity(rest)?;
             let designator = after.chars().next()?;
-            self.add(quantity, unit(designator)?)?;
+            self.add(quantity, unit(designator)?);
             rest = &after[designator.len_utf8()..];
         }
         Some(())
     }
 
     /// Adds a quantity given in billionths of `unit`.
-    fn add(&mut self, quantity: i128, unit: Unit) -> Option<()> {
+    fn add(&mut self, quantity: i128, unit: Unit) {
         let (whole, fraction) = (quantity / NANOS_PER_SECOND, quantity % NANOS_PER_SECOND);
         match unit {
-            Unit::Months(_) if fraction != 0 => return None,
-            Unit::Months(months) => self.months += whole * months,
+            Unit::Months(1) => {
+                self.months += whole;
+                self.add(fraction * DAYS_PER_MONTH, Unit::Days(1));
+            }
+            Unit::Months(months) => {
+                let half = quantity.signum() * NANOS_PER_SECOND / 2;
+                self.months += (quantity * months + half) / NANOS_PER_SECOND;
+            }
             Unit::Days(days) => {
-                self.days += whole * days;
-                self.nanos += fraction * days * SECONDS_PER_DAY;
+                self.days += quantity * days / NANOS_PER_SECOND;
+                self.nanos += quantity * days % NANOS_PER_SECOND * SECONDS_PER_DAY;
             }
             Unit::Nanos(nanos) => self.nanos += whole * nanos + fraction * nanos / NANOS_PER_SECOND,
         }
-        Some(())
     }
 }
 
 fn unit_of(name: &str) -> Option<Unit> {
     Some(match name.to_ascii_lowercase().as_str() {
+        "millennium" | "millennia" => Unit::Months(12_000),
+        "century" | "centuries" => Unit::Months(1_200),
+        "decade" | "decades" => Unit::Months(120),
         "y" | "yr" | "yrs" | "year" | "years" => Unit::Months(12),
         "mon" | "mons" | "month" | "months" => Unit::Months(1),
         "w" | "week" | "weeks" => Unit::Days(7),
@@ -129,6 +156,14 @@ fn unit_of(name: &str) -> Option<Unit> {
         "ns" | "nanosecond" | "nanoseconds" => Unit::Nanos(1),
         _ => return None,
     })
+}
+
+/// Parses `[-]years-months` into months.
+fn years_and_months(word: &str) -> Option<i128> {
+    let (is_negative, word) = take_sign(word);
+    let (years, months) = word.split_once('-')?;
+    let months = digits(years)? * 12 + digits(months).filter(|months| *months < 12)?;
+    Some(if is_negative { -months } else { months })
 }
 
 /// Parses `[-]hours:minutes[:seconds]` into nanoseconds.
@@ -156,7 +191,8 @@ fn take_quantity(text: &str) -> Option<(i128, &str)> {
     let (is_negative, text) = take_sign(text);
     let whole_bytes = text.bytes().take_while(u8::is_ascii_digit).count();
     let (whole, rest) = text.split_at(whole_bytes);
-    let mut quantity: i128 = digits(whole)? * NANOS_PER_SECOND;
+    let whole = if text.starts_with('.') { 0 } else { digits(whole)? };
+    let mut quantity = whole * NANOS_PER_SECOND;
     let mut after = rest;
     if let Some(rest) = rest.strip_prefix('.') {
         let fraction_bytes = rest.bytes().take_while(u8::is_ascii_digit).count();
@@ -209,7 +245,12 @@ mod tests {
             ("PT", None),
             ("1", None),
             ("day", None),
-            ("1.5 months", None),
+            ("1.5 months", Some((1, 15, 0))),
+            ("-1.3 years", Some((-16, 0, 0))),
+            (".5 weeks", Some((0, 3, 43_200 * second))),
+            ("@ 1h30m ago", Some((0, 0, -5_400 * second))),
+            ("1-2 3 00:01", Some((14, 3, 60 * second))),
+            ("1 decade, 2 days", Some((120, 2, 0))),
             ("1 parsec", None),
             ("1:2:3:4", None),
             ("00:60", None),

@@ -35,6 +35,7 @@ pub use self::batches::{concat, keep};
 pub use self::checksum::Checksum;
 pub use self::conform::conform;
 pub use self::error::InvalidRows;
+pub use self::interval::interval;
 pub use self::ipc::{MessageValidator, decode_ipc, decode_ipc_joined};
 pub use self::json::{decode_json, decode_json_joined, is_json};
 pub use self::payload::{

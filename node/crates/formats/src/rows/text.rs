@@ -12,11 +12,7 @@
 //! A timestamp with a zone is converted to UTC; one without is taken literally. Sub-microsecond
 //! digits are dropped.
 
-use crate::calendar::Date;
-
-const MICROS_PER_SECOND: i64 = 1_000_000;
-const SECONDS_PER_DAY: i64 = 86_400;
-const MICROS_PER_DAY: i64 = SECONDS_PER_DAY * MICROS_PER_SECOND;
+use crate::calendar::{Date, MICROS_PER_DAY, MICROS_PER_SECOND};
 
 /// Parses a boolean.
 pub(super) fn boolean(text: &str) -> Option<bool> {
