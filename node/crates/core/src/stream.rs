@@ -45,7 +45,7 @@ impl Survive {
 /// A validated `CREATE STREAM` statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamDefinition {
-    /// The name, which matches `^[a-z][a-z0-9_]{0,62}$`.
+    /// The catalog name, as in [`crate::meta::check_table_name`].
     pub name: String,
     /// The columns.
     pub schema: StreamSchema,

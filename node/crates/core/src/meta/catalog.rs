@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::access::{Access, AccessCommand, InvalidAccess};
+use super::access::{Access, AccessCommand, InvalidAccess, SCHEMA_KEY_PREFIX, schema_key};
 use super::checkpoint;
 use super::command::{self, MetaCommand};
 use super::dropped::DroppedStream;
@@ -16,6 +16,7 @@ use super::members::{Member, Members, Registration};
 use super::names::is_anonymous_producer;
 use super::outcome::{MetaOutcome, TableKind};
 use super::placement::{Placement, Placements, Report, unmet_goal};
+use super::rename::RenameView;
 use super::version::KEEPS_HISTORY;
 use super::views::{CreateView, Views};
 use crate::codec::Malformed;
@@ -24,6 +25,9 @@ use crate::replica::{CorruptCheckpoint, CorruptCommand, Machine};
 use crate::stream::{Stream, StreamDefinition};
 use crate::time::Time;
 use crate::view::ViewEntry;
+
+/// The ids of the created schemas, by name. No stream has the same id as a schema.
+pub type SchemaCatalog = Arc<BTreeMap<String, u64>>;
 
 pub(super) const FIRST_ID: u64 = 1;
 const FIRST_EPOCH: Epoch = Epoch(1);
@@ -49,6 +53,7 @@ pub struct Meta {
     pub(super) next_stream: u64,
     pub(super) next_group: u64,
     pub(super) next_producer: u64,
+    pub(super) schemas: SchemaCatalog,
     pub(super) streams: BTreeMap<String, Arc<Stream>>,
     pub(super) dropped: BTreeMap<StreamId, DroppedStream>,
     pub(super) producers: BTreeMap<String, Producer>,
@@ -74,6 +79,7 @@ impl Default for Meta {
             // Group 0 is the meta group itself.
             next_group: GroupId::META.0 + 1,
             next_producer: FIRST_ID,
+            schemas: SchemaCatalog::default(),
             streams: BTreeMap::new(),
             dropped: BTreeMap::new(),
             producers: BTreeMap::new(),
@@ -296,6 +302,9 @@ impl Meta {
     }
 
     fn execute(&mut self, index: Index, command: MetaCommand) -> MetaOutcome {
+        if let Some(missing) = command.new_table_name().and_then(|name| self.missing_schema(name)) {
+            return MetaOutcome::SchemaRefused(missing);
+        }
         match command {
             MetaCommand::CreateStream { definition, if_not_exists, created_at } => {
                 self.create_stream(definition, if_not_exists, created_at)
@@ -343,13 +352,31 @@ impl Meta {
                 self.placements.moved(group, report, &self.members)
             }
             MetaCommand::RaiseVersion { version } => self.members.raise_version(version),
+            MetaCommand::CreateSchema { name, if_not_exists } => {
+                self.create_schema(name, if_not_exists)
+            }
+            MetaCommand::DropSchema { name, if_exists } => self.drop_schema(name, if_exists),
+            MetaCommand::RenameView(rename) => self.rename_view(&rename),
             MetaCommand::Access(command) => self.change_access(command),
             MetaCommand::Owned { owner, create } => self.create_owned(index, &owner, *create),
         }
     }
 
+    fn rename_view(&mut self, rename: &RenameView) -> MetaOutcome {
+        let outcome = self.views.rename(rename, &self.streams);
+        if outcome == MetaOutcome::ViewRenamed {
+            Arc::make_mut(&mut self.access).rename_table(&rename.name, &rename.new_name);
+        }
+        outcome
+    }
+
+    /// Returns true if `key` is the [`schema_key`] of an existing schema.
+    pub(super) fn is_schema_key(&self, key: &str) -> bool {
+        key.strip_prefix(SCHEMA_KEY_PREFIX).is_some_and(|name| self.schemas.contains_key(name))
+    }
+
     fn change_access(&mut self, command: AccessCommand) -> MetaOutcome {
-        let is_table = |name: &str| self.streams.contains_key(name) || self.views.has(name);
+        let is_table = |name: &str| self.is_table(name) || self.is_schema_key(name);
         match self.access.execute(command, &is_table) {
             Ok(next) if next == *self.access => MetaOutcome::NothingToDo,
             Ok(next) => {
@@ -360,13 +387,16 @@ impl Meta {
         }
     }
 
-    /// Creates a stream or view owned by `owner`. A replaced view keeps its previous owner.
+    /// Creates an object owned by `owner`. A replaced view keeps its previous owner.
     fn create_owned(&mut self, index: Index, owner: &str, create: MetaCommand) -> MetaOutcome {
         if !self.access.roles().contains_key(owner) {
             let name = owner.to_owned();
             return MetaOutcome::AccessRefused(InvalidAccess::RoleUnknown { name });
         }
         let outcome = self.execute(index, create);
+        if let MetaOutcome::SchemaCreated { name } = &outcome {
+            Arc::make_mut(&mut self.access).own(&schema_key(name), owner);
+        }
         if let MetaOutcome::StreamCreated(stream) = &outcome {
             Arc::make_mut(&mut self.access).own(&stream.definition.name, owner);
         }

@@ -3,13 +3,14 @@
 //! Layout, in the notation of [`crate::codec`]:
 //!
 //! ```text
-//! version u8 = 6 to 9 | next stream id u64 | next group id u64 | next producer id u64
+//! version u8 = 6 to 10 | next stream id u64 | next group id u64 | next producer id u64
 //! stream count u32   | each, in name order: id u64 | created_at i64 | groups: list of u64
 //!                                           | definition
 //! producer count u32 | each, in name order: name text | id u64 | epoch u32
 //! views, as in `super::views`
 //! members, as in `super::member_codec`
 //! placements, as in `super::placement`
+//! version 10: schemas, as in `super::schemas`
 //! access, as in `super::access`
 //! surviving count u32 | each stream with a zone or region goal: id u64 | survive
 //! version 7: quotas, as in `super::access`
@@ -19,9 +20,9 @@
 //!
 //! The dropped streams follow the named ones in the list of streams.
 //!
-//! Version 7 is written only if a role has a quota, version 8 only if a stream has a locality, and
-//! version 9 only while a dropped stream is kept, so nodes without those features can read all
-//! other checkpoints. Older versions remain readable:
+//! Version 7 is written only if a role has a quota, version 8 only if a stream has a locality,
+//! version 9 only while a dropped stream is kept, and version 10 only while a created schema
+//! exists, so nodes without those features can read all other checkpoints. Older versions remain readable:
 //!
 //! | version | lacks | default |
 //! |---|---|---|
@@ -42,13 +43,15 @@ use super::definition::{decode_definition, decode_survive, encode_definition, en
 use super::dropped::DroppedStream;
 use super::member_codec::{decode_locality, decode_members, encode_locality, encode_members};
 use super::placement::{Placements, WithAsOf};
+use super::schemas::{decode_schemas, encode_schemas};
 use super::views::{Views, WithPartitions};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{Epoch, GroupId, ProducerId, StreamId};
 use crate::stream::{Stream, Survive};
 use crate::time::Time;
 
-const VERSION: u8 = 9;
+const VERSION: u8 = 10;
+const VERSION_WITHOUT_SCHEMAS: u8 = 9;
 const VERSION_WITHOUT_DROPPED: u8 = 8;
 const VERSION_WITHOUT_LOCALITY: u8 = 7;
 const VERSION_WITHOUT_QUOTAS: u8 = 6;
@@ -65,8 +68,10 @@ type Streams = BTreeMap<StreamId, Stream>;
 pub(super) fn encode(meta: &Meta) -> Bytes {
     let mut writer = Writer::new();
     let local = || meta.stored_streams().filter(|it| !it.definition.locality.is_empty());
-    let version = if !meta.dropped.is_empty() {
+    let version = if !meta.schemas.is_empty() {
         VERSION
+    } else if !meta.dropped.is_empty() {
+        VERSION_WITHOUT_SCHEMAS
     } else if local().next().is_some() {
         VERSION_WITHOUT_DROPPED
     } else if meta.access.roles().values().any(|role| !role.quotas.is_empty()) {
@@ -89,6 +94,9 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
     meta.views.encode(&mut writer);
     encode_members(&mut writer, &meta.members);
     meta.placements.encode(&mut writer);
+    if VERSION_WITHOUT_SCHEMAS < version {
+        encode_schemas(&mut writer, &meta.schemas);
+    }
     encode_access(&mut writer, &meta.access);
     let surviving = || meta.stored_streams().filter(|it| it.definition.survive != Survive::Node);
     writer.count(surviving().count());
@@ -162,10 +170,17 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
     } else {
         meta.placements = Placements::on_first_node(groups);
     }
+    if VERSION_WITHOUT_SCHEMAS < version {
+        meta.schemas = decode_schemas(&mut reader)?;
+    }
     if VERSION_WITHOUT_ACCESS < version {
         let is_stream = |name: &str| streams.values().any(|it| it.definition.name == name);
-        let is_table =
-            |name: &str| is_stream(name) || meta.is_table(name) || DroppedStream::is_key(name);
+        let is_table = |name: &str| {
+            is_stream(name)
+                || meta.is_table(name)
+                || DroppedStream::is_key(name)
+                || meta.is_schema_key(name)
+        };
         meta.access = Arc::new(decode_access(&mut reader, &is_table)?);
     }
     if VERSION_WITHOUT_SURVIVE < version {
@@ -188,6 +203,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
         }
     }
     check_ids(&meta)?;
+    meta.check_schemas()?;
     meta.views.check(&meta.streams)?;
     Ok(meta)
 }

@@ -23,13 +23,16 @@
 //! kind 17, raise version:    version u32
 //! kind 18, moved:            group u64 | voters: nodes | as_of u64 | by u64
 //! kind 19, access:           access command, as in `access::codec`
-//! kind 20, owned:            owner text | create stream or create view, as bytes
+//! kind 20, owned:            owner text | create schema, stream or view, as bytes
 //! kind 21, create stream with a zone or region goal: survive | as kind 1
 //! kind 22, create stream with a locality: survive | locality | as kind 1
 //! kind 23, drop stream, keeping it: if_exists flag | name text | dropped_at i64 | purge_at i64
 //! kind 24, undrop stream:           id u64 | name text
 //! kind 25, purge stream:            id u64
 //! kind 26, drop producer:           if_exists flag | name text
+//! kind 27, create schema:           if_not_exists flag | name text
+//! kind 28, drop schema:             if_exists flag | name text
+//! kind 29, rename view:             as in `rename`
 //! ```
 //!
 //! `member_codec` defines registration, state and nodes.
@@ -46,7 +49,8 @@ use super::member_codec::{
     encode_state,
 };
 use super::members::{Addresses, Locality, MemberState, Registration};
-use super::names::{check_name, check_producer_name};
+use super::names::{check_producer_name, check_schema_name, check_table_name};
+use super::rename::RenameView;
 use super::view_codec::{decode_view_definition, encode_view_definition};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{GroupId, Index, NodeId, PartitionNumber, StreamId, ViewId};
@@ -245,11 +249,27 @@ pub enum MetaCommand {
     },
     /// Changes roles, grants, owners or policies.
     Access(AccessCommand),
-    /// Creates a stream or view with an owning role.
+    /// Creates a schema.
+    CreateSchema {
+        /// The schema's name.
+        name: String,
+        /// If true, an existing schema with this name is not an error.
+        if_not_exists: bool,
+    },
+    /// Drops a schema that has no streams or views.
+    DropSchema {
+        /// The schema's name.
+        name: String,
+        /// If true, a missing schema is not an error.
+        if_exists: bool,
+    },
+    /// Renames a view.
+    RenameView(RenameView),
+    /// Creates a schema, stream or view with an owning role.
     Owned {
         /// The owning role.
         owner: String,
-        /// [`MetaCommand::CreateStream`] or [`MetaCommand::CreateView`].
+        /// The command that creates it.
         create: Box<MetaCommand>,
     },
 }
@@ -281,8 +301,23 @@ const KIND_DROP_STREAM_KEEPING: u8 = 23;
 const KIND_UNDROP_STREAM: u8 = 24;
 const KIND_PURGE_STREAM: u8 = 25;
 const KIND_DROP_PRODUCER: u8 = 26;
+const KIND_CREATE_SCHEMA: u8 = 27;
+const KIND_DROP_SCHEMA: u8 = 28;
+const KIND_RENAME_VIEW: u8 = 29;
 
 impl MetaCommand {
+    /// Returns the name that the command gives to a stream or view.
+    pub(super) fn new_table_name(&self) -> Option<&str> {
+        #[allow(clippy::wildcard_enum_match_arm, reason = "few commands name a table")]
+        match self {
+            MetaCommand::CreateStream { definition, .. } => Some(&definition.name),
+            MetaCommand::CreateView { definition, .. } => Some(&definition.name),
+            MetaCommand::UndropStream { name, .. } => Some(name),
+            MetaCommand::RenameView(rename) => Some(&rename.new_name),
+            _ => None,
+        }
+    }
+
     /// Encodes the command.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -327,6 +362,9 @@ impl MetaCommand {
             MetaCommand::RaiseVersion { .. } => KIND_RAISE_VERSION,
             MetaCommand::Access(_) => KIND_ACCESS,
             MetaCommand::Owned { .. } => KIND_OWNED,
+            MetaCommand::CreateSchema { .. } => KIND_CREATE_SCHEMA,
+            MetaCommand::DropSchema { .. } => KIND_DROP_SCHEMA,
+            MetaCommand::RenameView(_) => KIND_RENAME_VIEW,
         }
     }
 
@@ -339,6 +377,7 @@ impl MetaCommand {
             }
             MetaCommand::DropStream { name, if_exists }
             | MetaCommand::DropProducer { name, if_exists }
+            | MetaCommand::DropSchema { name, if_exists }
             | MetaCommand::DropView { name, if_exists } => {
                 writer.flag(*if_exists);
                 writer.text(name);
@@ -371,6 +410,11 @@ impl MetaCommand {
                 writer.i64(created_at.0);
                 writer.text(name);
             }
+            MetaCommand::CreateSchema { name, if_not_exists } => {
+                writer.flag(*if_not_exists);
+                writer.text(name);
+            }
+            MetaCommand::RenameView(rename) => rename.encode(writer),
             MetaCommand::Access(command) => encode_access_command(writer, command),
             MetaCommand::Owned { owner, create } => {
                 writer.text(owner);
@@ -446,6 +490,17 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
         KIND_JOIN..=KIND_MOVED => decode_cluster_command(kind, &mut reader)?,
         KIND_ACCESS => MetaCommand::Access(decode_access_command(&mut reader)?),
         KIND_OWNED => decode_owned(&mut reader)?,
+        KIND_CREATE_SCHEMA => {
+            let (if_not_exists, name) = (reader.flag()?, reader.text()?.to_owned());
+            check_schema_name(&name)
+                .map_err(|invalid| Malformed::inconsistent(invalid.to_string()))?;
+            MetaCommand::CreateSchema { name, if_not_exists }
+        }
+        KIND_DROP_SCHEMA => {
+            let if_exists = reader.flag()?;
+            MetaCommand::DropSchema { name: reader.text()?.to_owned(), if_exists }
+        }
+        KIND_RENAME_VIEW => MetaCommand::RenameView(RenameView::decode(&mut reader)?),
         KIND_DROP_STREAM_KEEPING..=KIND_DROP_PRODUCER => decode_drop_command(kind, &mut reader)?,
         found => {
             let what = "kind of meta command";
@@ -461,7 +516,7 @@ fn decode_owned(reader: &mut Reader<'_>) -> Result<MetaCommand, Malformed> {
     let owner = reader.text()?.to_owned();
     let bytes = reader.bytes()?;
     match bytes.get(1) {
-        Some(&(KIND_CREATE_STREAM | KIND_CREATE_VIEW)) => {}
+        Some(&(KIND_CREATE_SCHEMA | KIND_CREATE_STREAM | KIND_CREATE_VIEW)) => {}
         Some(&(KIND_CREATE_SURVIVING | KIND_CREATE_LOCAL)) => {}
         _ => return Err(Malformed::inconsistent("only streams and views have an owner")),
     }
@@ -528,7 +583,8 @@ fn decode_drop_command(kind: u8, reader: &mut Reader<'_>) -> Result<MetaCommand,
         }
         KIND_UNDROP_STREAM => {
             let (id, name) = (StreamId(reader.u64()?), reader.text()?.to_owned());
-            check_name(&name).map_err(|invalid| Malformed::inconsistent(invalid.to_string()))?;
+            check_table_name(&name)
+                .map_err(|invalid| Malformed::inconsistent(invalid.to_string()))?;
             MetaCommand::UndropStream { id, name }
         }
         KIND_PURGE_STREAM => MetaCommand::PurgeStream { id: StreamId(reader.u64()?) },

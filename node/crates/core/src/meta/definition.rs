@@ -14,7 +14,7 @@
 use std::time::Duration;
 
 use super::member_codec::{decode_locality, encode_locality};
-use super::names::check_name;
+use super::names::check_table_name;
 use crate::codec::{Malformed, Reader, Writer};
 use crate::schema::{Column, ColumnType, StreamSchema};
 use crate::stream::{PARTITIONS_MAX, StreamDefinition, Survive};
@@ -46,7 +46,7 @@ const TAG_STRUCT: u8 = 17;
 /// Validates the name, column indexes, partition and replica counts, and type nesting depth.
 pub fn check_definition(definition: &StreamDefinition) -> Result<(), Malformed> {
     let name = &definition.name;
-    check_name(name).map_err(|invalid| Malformed::inconsistent(invalid.to_string()))?;
+    check_table_name(name).map_err(|invalid| Malformed::inconsistent(invalid.to_string()))?;
     let columns = definition.schema.columns();
     let indexes = definition.partition_by.iter().chain(&definition.event_time);
     if let Some(index) = indexes.into_iter().find(|&&index| columns.len() <= index) {

@@ -3,7 +3,7 @@
 //!
 //! The meta group plays the role of Kafka's KRaft controller quorum. Its state, [`Meta`], holds:
 //!
-//! - the streams and views, and the Raft group of each partition;
+//! - the schemas, streams and views, and the Raft group of each partition;
 //! - the id and current epoch of each named producer;
 //! - the cluster's members and the cluster version;
 //! - the actual and desired replicas, and the preferred leader, of each group;
@@ -26,8 +26,8 @@
 //!
 //! | modules | subject |
 //! |---|---|
-//! | [`command`], `admission`, [`outcome`] | log entries, their validation and their results |
-//! | [`catalog`], `dropped`, `views`, [`members`], [`access`] | the state and its transitions |
+//! | [`command`], `rename`, `admission`, [`outcome`] | log entries, their validation and their results |
+//! | [`catalog`], `schemas`, `dropped`, `views`, [`members`], [`access`] | the state and its transitions |
 //! | [`placement`], [`locality`], `learners`, [`plan`](mod@plan) | replica placement |
 //! | [`version`] | feature gates for rolling upgrades |
 //! | [`names`] | name validation |
@@ -48,22 +48,27 @@ pub mod names;
 pub mod outcome;
 pub mod placement;
 pub mod plan;
+mod rename;
+mod schemas;
 pub mod version;
 pub mod view_codec;
 mod views;
 
 pub use admission::NotAdmitted;
-pub use catalog::{ANONYMOUS_PRODUCERS_MAX, Meta};
+pub use catalog::{ANONYMOUS_PRODUCERS_MAX, Meta, SchemaCatalog};
 pub use command::MetaCommand;
 pub use dropped::DroppedStream;
 pub use member_codec::{InvalidMember, check_locality, check_member};
 pub use members::{Addresses, FIRST_NODE, Locality, Member, MemberState};
 pub use names::{
-    InvalidName, anonymous_producer_name, check_member_name, check_name, check_producer_name,
-    check_role_name, is_anonymous_producer,
+    InvalidName, PUBLIC, anonymous_producer_name, check_member_name, check_name,
+    check_producer_name, check_role_name, check_schema_name, check_table_name,
+    is_anonymous_producer, split_table_name, table_name,
 };
-pub use outcome::{MetaOutcome, TableKind};
+pub use outcome::{MetaOutcome, SchemaRefusal, TableKind};
 pub use placement::Placement;
 pub use plan::{NodeReport, plan};
+pub use rename::RenameView;
+pub use schemas::SCHEMAS_MAX;
 pub use version::{ClusterVersionTooLow, KEEPS_HISTORY, POSTGRES_DIALECT};
 pub use view_codec::{InvalidView, check_view};

@@ -1,4 +1,7 @@
-//! Validation of stream, producer, role and node names.
+//! Validation of schema, stream, producer, role and node names.
+
+/// The schema that always exists. The catalog names of its tables have no prefix.
+pub const PUBLIC: &str = "public";
 
 /// Maximum length of a stream name, the same as for a PostgreSQL identifier.
 pub const NAME_BYTES_MAX: usize = 63;
@@ -41,6 +44,12 @@ pub enum InvalidName {
         /// A description of the valid characters.
         allowed: &'static str,
     },
+    /// The name is that of a built-in schema, or starts with `pg_`.
+    #[error("schema name \"{name}\" is reserved; choose another")]
+    Reserved {
+        /// The name.
+        name: String,
+    },
 }
 
 /// Checks the name of a stream: `^[a-z][a-z0-9_]{0,62}$`, so that it never needs quotes in SQL.
@@ -51,6 +60,34 @@ pub fn check_name(name: &str) -> Result<(), InvalidName> {
     }
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
     check_characters(name, is_allowed, "a to z, 0 to 9 and _")
+}
+
+/// Checks the name of a schema that can be created. It follows the rules of [`check_name`].
+pub fn check_schema_name(name: &str) -> Result<(), InvalidName> {
+    check_name(name)?;
+    if [PUBLIC, "system", "information_schema"].contains(&name) || name.starts_with("pg_") {
+        return Err(InvalidName::Reserved { name: name.into() });
+    }
+    Ok(())
+}
+
+/// Checks the catalog name of a stream or view: `name` in [`PUBLIC`], and otherwise `schema.name`.
+pub fn check_table_name(table: &str) -> Result<(), InvalidName> {
+    let Some((schema, name)) = table.split_once('.') else { return check_name(table) };
+    check_schema_name(schema)?;
+    check_name(name)
+}
+
+/// Returns the catalog name of the stream or view `name` in `schema`.
+#[must_use]
+pub fn table_name(schema: &str, name: &str) -> String {
+    if schema == PUBLIC { name.to_owned() } else { format!("{schema}.{name}") }
+}
+
+/// Splits a catalog name into the schema and the name within it.
+#[must_use]
+pub fn split_table_name(table: &str) -> (&str, &str) {
+    table.split_once('.').unwrap_or((PUBLIC, table))
 }
 
 /// Checks the name of a producer: `^[a-zA-Z0-9][a-zA-Z0-9_.:-]{0,127}$`.

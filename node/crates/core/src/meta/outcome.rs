@@ -193,6 +193,51 @@ pub enum MetaOutcome {
     AccessChanged,
     /// The access command was rejected; nothing changed.
     AccessRefused(InvalidAccess),
+    /// The schema was created.
+    SchemaCreated {
+        /// The name.
+        name: String,
+    },
+    /// The schema was dropped.
+    SchemaDropped,
+    /// The command does not fit the existing schemas; nothing changed.
+    SchemaRefused(SchemaRefusal),
+    /// The view has its new name.
+    ViewRenamed,
+    /// The view or its readers changed after the rename was prepared; nothing changed.
+    RenameOutdated {
+        /// The view.
+        name: String,
+    },
+}
+
+/// The reason why a command does not fit the existing schemas.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SchemaRefusal {
+    /// The name is taken.
+    #[error("schema \"{name}\" exists already")]
+    Exists {
+        /// The schema.
+        name: String,
+    },
+    /// There is no such schema.
+    #[error("schema \"{name}\" does not exist")]
+    Unknown {
+        /// The schema.
+        name: String,
+    },
+    /// The schema cannot be dropped.
+    #[error("schema \"{name}\" has streams or views; drop them first, or add CASCADE")]
+    NotEmpty {
+        /// The schema.
+        name: String,
+    },
+    /// No further schema can be created.
+    #[error("the limit of {count_max} schemas has been reached")]
+    TooMany {
+        /// The limit.
+        count_max: usize,
+    },
 }
 
 /// The kind of object that a table name refers to.

@@ -9,6 +9,7 @@
 
 use super::catalog::Meta;
 use super::command::MetaCommand;
+use super::names::{PUBLIC, split_table_name};
 use crate::view::Dialect;
 
 /// The version of a new cluster.
@@ -67,6 +68,9 @@ fn check(spoken: u32, command: &MetaCommand) -> Result<(), ClusterVersionTooLow>
 /// Returns a command's name and minimum cluster version. If an encoding inside a command is
 /// extended, the extended encoding counts as a separate kind of command.
 fn required_version(command: &MetaCommand) -> (&'static str, u32) {
+    if command.new_table_name().is_some_and(|name| split_table_name(name).0 != PUBLIC) {
+        return ("use a schema", POSTGRES_DIALECT);
+    }
     match command {
         MetaCommand::CreateStream { definition, .. } if !definition.locality.is_empty() => {
             ("create stream with a locality", STREAMS_WITH_LOCALITY)
@@ -95,6 +99,12 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         MetaCommand::Moved { .. } => ("moved", FIRST_VERSION),
         MetaCommand::PartCaughtUp { .. } => ("part caught up", FIRST_VERSION),
         MetaCommand::RaiseVersion { .. } => ("raise version", FIRST_VERSION),
+        MetaCommand::CreateSchema { .. } => ("create schema", POSTGRES_DIALECT),
+        MetaCommand::DropSchema { .. } => ("drop schema", POSTGRES_DIALECT),
+        MetaCommand::RenameView(_) => ("rename view", POSTGRES_DIALECT),
+        MetaCommand::Access(command) if command.names_schema() => {
+            ("change access to a schema", POSTGRES_DIALECT)
+        }
         MetaCommand::Access(_) => ("change access", FIRST_VERSION),
         // The wrapper is in the first version, but the wrapped command may be newer.
         MetaCommand::Owned { create, .. } => required_version(create),

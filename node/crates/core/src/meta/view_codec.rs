@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use super::names::{InvalidName, check_name};
+use super::names::{InvalidName, check_table_name};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{StreamId, ViewId};
 use crate::time::Time;
@@ -96,7 +96,7 @@ pub enum InvalidView {
 pub fn check_view(definition: &ViewDefinition) -> Result<(), InvalidView> {
     let ViewDefinition { name, query, materialized, reads, folds, options, dialect: _ } =
         definition;
-    check_name(name)?;
+    check_table_name(name)?;
     let named = || name.clone();
     if query.is_empty() {
         return Err(InvalidView::NoQuery { name: named() });
@@ -107,7 +107,7 @@ pub fn check_view(definition: &ViewDefinition) -> Result<(), InvalidView> {
     if READS_MAX < reads.len() {
         return Err(InvalidView::TooManyReads { name: named(), count: reads.len() });
     }
-    reads.iter().try_for_each(|read| check_name(read))?;
+    reads.iter().try_for_each(|read| check_table_name(read))?;
     if !reads.is_sorted_by(|before, after| before < after) {
         return Err(InvalidView::ReadsUnordered { name: named() });
     }

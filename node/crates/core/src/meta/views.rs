@@ -30,6 +30,7 @@ use std::sync::Arc;
 
 use super::catalog::{FIRST_ID, allocate_id};
 use super::outcome::{MetaOutcome, TableKind};
+use super::rename::RenameView;
 use super::view_codec::{decode_view, encode_view};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{PartitionNumber, ViewId};
@@ -75,10 +76,6 @@ impl Default for Views {
 impl Views {
     pub fn entries(&self) -> &BTreeMap<String, ViewEntry> {
         &self.entries
-    }
-
-    pub fn has(&self, name: &str) -> bool {
-        self.entries.contains_key(name)
     }
 
     /// Returns the sorted names of the views that read `name` in any of their generations.
@@ -234,6 +231,38 @@ impl Views {
             (false, false, true) => MetaOutcome::NothingToDo,
             (false, false, false) => MetaOutcome::ViewUnknown { name },
         }
+    }
+
+    /// Renames a view, and updates the generations that read it.
+    pub fn rename(&mut self, rename: &RenameView, streams: &Streams) -> MetaOutcome {
+        let (name, new_name) = (rename.name.clone(), rename.new_name.clone());
+        match self.entries.get(&new_name) {
+            // The command is a retry.
+            Some(entry) if entry.current.id == rename.id => return MetaOutcome::NothingToDo,
+            Some(_) => return MetaOutcome::ViewExists { name: new_name },
+            None if streams.contains_key(&new_name) => {
+                return MetaOutcome::NameTaken { name: new_name, what: TableKind::Stream };
+            }
+            None => {}
+        }
+        let Some(entry) = self.entries.get(&name) else {
+            return MetaOutcome::ViewUnknown { name };
+        };
+        let all = self.entries.values().flat_map(generations);
+        let readers: BTreeSet<ViewId> =
+            all.filter(|view| view.definition.reads.contains(&name)).map(|view| view.id).collect();
+        if entry.current.id != rename.id || !readers.iter().eq(rename.readers.keys()) {
+            return MetaOutcome::RenameOutdated { name };
+        }
+        for entry in self.entries.values_mut() {
+            let all = std::iter::once(&mut entry.current).chain(&mut entry.next);
+            for view in all.filter(|view| rename.concerns(view)) {
+                rename.apply_to(Arc::make_mut(view));
+            }
+        }
+        let renamed = self.entries.remove(&name);
+        self.entries.extend(renamed.map(|entry| (new_name, entry)));
+        MetaOutcome::ViewRenamed
     }
 
     fn remove(&mut self, name: String) -> MetaOutcome {

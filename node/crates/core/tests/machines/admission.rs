@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use alluvium_core::ids::{Index, NodeId};
 use alluvium_core::meta::access::{AccessCommand, CONDITION_BYTES_MAX, Granted};
-use alluvium_core::meta::{KEEPS_HISTORY, Meta, MetaCommand, MetaOutcome, NotAdmitted};
+use alluvium_core::meta::{Meta, MetaCommand, MetaOutcome, NotAdmitted, POSTGRES_DIALECT};
 use alluvium_core::replica::Machine as _;
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::{PARTITIONS_MAX, StreamDefinition};
@@ -39,7 +39,8 @@ impl Edge {
 
     fn name(self) -> String {
         let odd =
-            ["", " ", "A", "é", "a\0", "dropped:1", "admin", "audit", "_offset"].map(String::from);
+            ["", " ", "A", "é", "a\0", "a.b", "public.a", "dropped:1", "admin", "audit", "_offset"]
+                .map(String::from);
         self.pick(&[&odd[..], &[63, 64, 300, 70_000].map(|length| "a".repeat(length))].concat())
     }
 
@@ -134,7 +135,10 @@ fn strain(command: &mut MetaCommand, edge: Edge) {
         | MetaCommand::DropView { name, .. }
         | MetaCommand::RebuildView { name, .. }
         | MetaCommand::ResumeView { name }
+        | MetaCommand::CreateSchema { name, .. }
+        | MetaCommand::DropSchema { name, .. }
         | MetaCommand::CancelView { name } => *name = edge.name(),
+        MetaCommand::RenameView(rename) => rename.new_name = edge.name(),
         MetaCommand::PurgeStream { id } => id.0 = edge.pick(&[0, u64::MAX]),
         MetaCommand::Join { name, addresses, locality, versions, .. }
         | MetaCommand::Announce { name, addresses, locality, versions, .. } => match edge.field % 4
@@ -177,7 +181,7 @@ fn every_admitted_command_applies_and_its_state_is_restored() {
     let (mut kinds, mut refused) = (BTreeSet::from([KIND_LEGACY]), 0);
     for case in 0..300 {
         let mut meta = Meta::default();
-        let raise = MetaCommand::RaiseVersion { version: 1 + case % KEEPS_HISTORY };
+        let raise = MetaCommand::RaiseVersion { version: 1 + case % POSTGRES_DIALECT };
         let log = [(raise, None)].into_iter().chain(logs.new_tree(&mut runner).unwrap().current());
         for (index, (mut command, edge)) in (1..).map(Index).zip(log) {
             if let Some(edge) = edge {

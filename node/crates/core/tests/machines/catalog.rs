@@ -7,7 +7,9 @@ use alluvium_core::codec::Reader;
 use alluvium_core::ids::{Index, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::definition::decode_definition;
 use alluvium_core::meta::view_codec::decode_view_definition;
-use alluvium_core::meta::{FIRST_NODE, Meta, MetaCommand, MetaOutcome, Placement, check_view};
+use alluvium_core::meta::{
+    FIRST_NODE, Meta, MetaCommand, MetaOutcome, Placement, RenameView, check_view,
+};
 use alluvium_core::replica::Machine as _;
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::{StreamDefinition, Survive};
@@ -160,13 +162,28 @@ fn drop_commands() -> impl Strategy<Value = MetaCommand> {
     ]
 }
 
+/// Generates the commands that create and drop schemas, and move views between them.
+fn naming_commands() -> impl Strategy<Value = MetaCommand> {
+    let (name, id) = (|| r"(s\.)?[c-f]", || (1..4_u64).prop_map(ViewId));
+    let readers = proptest::collection::btree_map(id(), "[a-z]{3}", 0..2);
+    prop_oneof![
+        2 => ("[st]", any::<bool>())
+            .prop_map(|(name, if_not_exists)| MetaCommand::CreateSchema { name, if_not_exists }),
+        1 => ("[st]", any::<bool>())
+            .prop_map(|(name, if_exists)| MetaCommand::DropSchema { name, if_exists }),
+        4 => (name(), id(), name(), readers).prop_map(|(name, id, new_name, readers)| {
+            MetaCommand::RenameView(RenameView { name, id, new_name, readers })
+        }),
+    ]
+}
+
 /// Generates valid commands of every kind except those of access control.
 pub fn meta_commands() -> impl Strategy<Value = MetaCommand> {
     prop_oneof![
         2 => stream_commands(),
         3 => view_commands(),
         3 => cluster_commands(),
-        1 => drop_commands(),
+        1 => drop_commands(), 1 => naming_commands(),
     ]
 }
 
@@ -220,6 +237,11 @@ fn began_and_ended(outcome: &MetaOutcome) -> (Vec<ViewId>, Vec<ViewId>) {
         | MetaOutcome::VersionRaised { .. }
         | MetaOutcome::VersionRefused { .. }
         | MetaOutcome::AccessChanged
+        | MetaOutcome::SchemaCreated { .. }
+        | MetaOutcome::SchemaDropped
+        | MetaOutcome::SchemaRefused(_)
+        | MetaOutcome::ViewRenamed
+        | MetaOutcome::RenameOutdated { .. }
         | MetaOutcome::AccessRefused(_)
         | MetaOutcome::GoalUnsatisfiable { .. } => (Vec::new(), Vec::new()),
     }

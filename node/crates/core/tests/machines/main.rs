@@ -12,6 +12,7 @@ mod partition;
 mod planner;
 mod random;
 mod routing;
+mod schemas;
 #[path = "../scripts/mod.rs"]
 mod scripts;
 

@@ -305,6 +305,11 @@ fn show_outcome(outcome: MetaOutcome) -> String {
             format!("version {version} refused: {reason}")
         }
         MetaOutcome::AccessChanged => "access changed".into(),
+        MetaOutcome::SchemaCreated { name } => format!("created schema {name}"),
+        MetaOutcome::SchemaDropped => "schema dropped".into(),
+        MetaOutcome::SchemaRefused(refusal) => format!("refused: {refusal}"),
+        MetaOutcome::ViewRenamed => "renamed".into(),
+        MetaOutcome::RenameOutdated { name } => format!("{name} has changed"),
         MetaOutcome::AccessRefused(invalid) => format!("access refused: {invalid}"),
     }
 }

@@ -61,6 +61,7 @@ pub(crate) fn grants(
     for ((role, object), privileges) in rights.access().grants() {
         let (kind, name) = match object {
             Object::Cluster => ("cluster", String::new()),
+            Object::Schema(name) => ("schema", name.clone()),
             Object::Table(name) if DroppedStream::is_key(name) => continue,
             Object::Table(name) => (kind_of(name), name.clone()),
         };

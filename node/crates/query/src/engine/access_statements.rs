@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use alluvium_core::meta::access::caller::Caller;
-use alluvium_core::meta::access::{AccessCommand, Granted, Object, Privilege};
+use alluvium_core::meta::access::{AccessCommand, Granted, Object, Privilege, schema_key};
 use datafusion::execution::runtime_env::RuntimeEnv;
 
 use super::{EngineInner, QueryResult};
 use crate::catalog::access_tables::{grants, users};
 use crate::error::SqlError;
-use crate::parser::access::AccessStatement;
-use crate::parser::access::ShowTarget;
+use crate::parser::access::{AccessStatement, ShowTarget};
 use crate::rights::Rights;
 
 impl EngineInner {
@@ -93,6 +92,7 @@ fn check(rights: &Rights, statement: &AccessStatement) -> Result<(), SqlError> {
                     for object in objects {
                         match object {
                             Object::Cluster => admin()?,
+                            Object::Schema(schema) => rights.owns(&schema_key(schema))?,
                             Object::Table(table) => rights.owns(table)?,
                         }
                     }

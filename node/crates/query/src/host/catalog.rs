@@ -1,7 +1,7 @@
 //! The part of the host interface that reads and changes the catalog.
 
 use alluvium_core::ids::StreamId;
-use alluvium_core::meta::DroppedStream;
+use alluvium_core::meta::{DroppedStream, RenameView, SchemaCatalog};
 use alluvium_core::stream::{StreamCatalog, StreamDefinition};
 use alluvium_core::view::{ViewCatalog, ViewDefinition};
 use async_trait::async_trait;
@@ -68,4 +68,21 @@ pub trait CatalogHost: Send + Sync {
         let _ = (name, if_exists);
         Err(without_views())
     }
+
+    /// Renames a view. Its state, owner, grants and policies follow.
+    async fn rename_view(&self, rename: RenameView) -> Result<(), HostError>;
+
+    /// Returns the created schemas.
+    fn schemas(&self) -> SchemaCatalog;
+
+    /// Creates a schema owned by `owner`. With `if_not_exists`, an existing schema is not an error.
+    async fn create_schema(
+        &self,
+        name: &str,
+        if_not_exists: bool,
+        owner: Option<String>,
+    ) -> Result<(), HostError>;
+
+    /// Drops an empty schema. With `if_exists`, a missing schema is not an error.
+    async fn drop_schema(&self, name: &str, if_exists: bool) -> Result<(), HostError>;
 }

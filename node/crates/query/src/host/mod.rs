@@ -14,6 +14,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use alluvium_core::ids::StreamId;
+use alluvium_core::meta::SchemaRefusal;
 use alluvium_core::stream::Frontier;
 
 use self::roles::RoleHost;
@@ -94,6 +95,9 @@ pub enum HostError {
         /// The names of the dependent views.
         dependants: Vec<String>,
     },
+    /// The change does not fit the existing schemas.
+    #[error(transparent)]
+    Schema(#[from] SchemaRefusal),
     /// No query with this id is running.
     #[error("query \"{id}\" is not running; system.queries lists the running queries")]
     UnknownQuery {
@@ -147,11 +151,14 @@ impl From<HostError> for SqlError {
         match error {
             HostError::UnknownStream { .. }
             | HostError::UnknownView { .. }
+            | HostError::Schema(SchemaRefusal::Unknown { .. })
             | HostError::UnknownQuery { .. } => SqlError::NotFound { reason },
-            HostError::StreamExists { .. } | HostError::NameTaken { .. } => {
-                SqlError::AlreadyExists { reason }
-            }
-            HostError::Invalid { .. } | HostError::HasDependants { .. } => {
+            HostError::StreamExists { .. }
+            | HostError::NameTaken { .. }
+            | HostError::Schema(SchemaRefusal::Exists { .. }) => SqlError::AlreadyExists { reason },
+            HostError::Invalid { .. }
+            | HostError::HasDependants { .. }
+            | HostError::Schema(SchemaRefusal::NotEmpty { .. } | SchemaRefusal::TooMany { .. }) => {
                 SqlError::InvalidArgument { reason }
             }
             HostError::Busy { retry_after, .. } => {

@@ -5,6 +5,7 @@
 //! node's layout (log columns, `_offset`, `_appended_at`, exact statistics), so the tests exercise
 //! the production scan code. The host has no durability, replication or producers.
 
+mod names;
 mod pins;
 mod roles;
 mod view_rows;
@@ -17,8 +18,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId};
-use alluvium_core::meta::DroppedStream;
 use alluvium_core::meta::access::Access;
+use alluvium_core::meta::{DroppedStream, RenameView, SchemaCatalog};
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
@@ -64,6 +65,7 @@ pub struct MemHost {
 struct Streams {
     by_name: BTreeMap<String, MemStream>,
     dropped: BTreeMap<StreamId, (DroppedStream, MemStream)>,
+    schemas: SchemaCatalog,
     stream_id: u64,
     group_id: u64,
     segment_id: u64,
@@ -397,6 +399,28 @@ impl CatalogHost for MemHost {
     async fn drop_producer(&self, name: &str, if_exists: bool) -> Result<(), HostError> {
         let reason = format!("producer \"{name}\" does not exist");
         if if_exists { Ok(()) } else { Err(HostError::Invalid { reason }) }
+    }
+
+    async fn rename_view(&self, rename: RenameView) -> Result<(), HostError> {
+        self.lock().rename_view(&rename);
+        Ok(())
+    }
+
+    fn schemas(&self) -> SchemaCatalog {
+        Arc::clone(&self.lock().schemas)
+    }
+
+    async fn create_schema(
+        &self,
+        name: &str,
+        if_not_exists: bool,
+        _owner: Option<String>,
+    ) -> Result<(), HostError> {
+        Ok(self.lock().create_schema(name, if_not_exists)?)
+    }
+
+    async fn drop_schema(&self, name: &str, if_exists: bool) -> Result<(), HostError> {
+        Ok(self.lock().drop_schema(name, if_exists)?)
     }
 }
 

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use alluvium_base::metrics::ReplicationMetrics;
 use alluvium_core::ids::{GroupId, NodeId, ProducerId};
 use alluvium_core::meta::access::Access;
-use alluvium_core::meta::{DroppedStream, Member, MemberState, Meta, Placement};
+use alluvium_core::meta::{DroppedStream, Member, MemberState, Meta, Placement, SchemaCatalog};
 use alluvium_core::replica::Sites;
 use alluvium_core::stream::Survive;
 use arc_swap::ArcSwap;
@@ -42,6 +42,8 @@ pub struct ClusterSnapshot {
     pub named_producers: BTreeSet<ProducerId>,
     /// The dropped streams that can be brought back.
     pub dropped: Vec<DroppedStream>,
+    /// The created schemas.
+    pub schemas: SchemaCatalog,
 }
 
 /// Shared cluster state. Changes are announced through [`Cluster::changes`].
@@ -93,6 +95,7 @@ impl ClusterSnapshot {
             version: meta.cluster_version(),
             named_producers: meta.named_producers().collect(),
             dropped: meta.dropped_streams().values().cloned().collect(),
+            schemas: meta.schemas().clone(),
         }
     }
 }

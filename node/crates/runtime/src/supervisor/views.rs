@@ -131,10 +131,11 @@ impl Supervisor {
         let Some(running) = self.views.served.generation(view.id) else {
             return Arc::new(self.start_view(view, catalog));
         };
-        if self.has_its_parts(&running) {
+        if running.view == *view && self.has_its_parts(&running) {
             return running;
         }
-        let (view, compiled) = (running.view.clone(), running.compiled.clone());
+        // A rename changes the definition of a generation, but not what it computes.
+        let (view, compiled) = (view.clone(), running.compiled.clone());
         let parts = match &compiled {
             Ok(compiled) => self.start_parts(&view, compiled, &running.parts),
             Err(_) => Vec::new(),

@@ -13,7 +13,9 @@ use alluvium_base::clock;
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::access::caller::{Caller, Secret};
 use alluvium_core::meta::access::{Access, AccessCommand, Verifiers};
-use alluvium_core::meta::{DroppedStream, KEEPS_HISTORY, MetaCommand, MetaOutcome, TableKind};
+use alluvium_core::meta::{
+    DroppedStream, KEEPS_HISTORY, MetaCommand, MetaOutcome, RenameView, SchemaCatalog, TableKind,
+};
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_query::host::roles::RoleHost;
@@ -177,8 +179,15 @@ fn accepted(outcome: MetaOutcome) -> Result<MetaOutcome, HostError> {
         | MetaOutcome::MemberChanged { .. }
         | MetaOutcome::Placed { .. }
         | MetaOutcome::VersionRaised { .. }
+        | MetaOutcome::SchemaCreated { .. }
+        | MetaOutcome::SchemaDropped
+        | MetaOutcome::ViewRenamed
         | MetaOutcome::AccessChanged) => Ok(done),
         MetaOutcome::AccessRefused(refused) => invalid(refused.to_string()),
+        MetaOutcome::SchemaRefused(refusal) => Err(refusal.into()),
+        MetaOutcome::RenameOutdated { name } => {
+            invalid(format!("view \"{name}\" or a view that reads it has just changed; try again"))
+        }
     }
 }
 
@@ -281,6 +290,28 @@ impl CatalogHost for NodeHost {
     async fn drop_view(&self, name: &str, if_exists: bool) -> Result<(), HostError> {
         let name = name.to_string();
         self.change_views(MetaCommand::DropView { name, if_exists }).await
+    }
+
+    async fn rename_view(&self, rename: RenameView) -> Result<(), HostError> {
+        self.change_views(MetaCommand::RenameView(rename)).await
+    }
+
+    fn schemas(&self) -> SchemaCatalog {
+        self.cluster.known().schemas.clone()
+    }
+
+    async fn create_schema(
+        &self,
+        name: &str,
+        if_not_exists: bool,
+        owner: Option<String>,
+    ) -> Result<(), HostError> {
+        let create = MetaCommand::CreateSchema { name: name.to_owned(), if_not_exists };
+        self.change(owned(owner, create)).await.map(drop)
+    }
+
+    async fn drop_schema(&self, name: &str, if_exists: bool) -> Result<(), HostError> {
+        self.change(MetaCommand::DropSchema { name: name.to_owned(), if_exists }).await.map(drop)
     }
 }
 

@@ -10,7 +10,7 @@
 //!         policy count u32 | each: table text | name text | roles: texts | condition text
 //! verifiers:  iterations u32 | salt bytes | stored key 32 bytes | server key 32 bytes
 //!             | argon2 text
-//! object:     u8: 0 the cluster, 1 a table: name text
+//! object:     u8: 0 the cluster, 1 a table: name text, 2 a schema: name text
 //! privileges: list of u8: 1 select, 2 insert, 3 create, 4 operate, 5 admin
 //! granted:    u8: 1 privileges | objects: list; 2 roles: texts
 //! ```
@@ -30,7 +30,7 @@ use super::verifiers::{
 };
 use super::{
     ADMIN, Access, AccessCommand, CONDITION_BYTES_MAX, Granted, OPERATOR, Object, Policy,
-    Privilege, QuotaChanges, Role, check_privileges, decide,
+    Privilege, QuotaChanges, Role, check_privileges, decide, schema_key,
 };
 use crate::codec::{Malformed, Reader, Writer};
 use crate::meta::names::check_role_name;
@@ -41,6 +41,7 @@ const PAIR_BYTES_MIN: usize = 8;
 
 const OBJECT_CLUSTER: u8 = 0;
 const OBJECT_TABLE: u8 = 1;
+const OBJECT_SCHEMA: u8 = 2;
 const GRANTED_PRIVILEGES: u8 = 1;
 const GRANTED_ROLES: u8 = 2;
 
@@ -177,11 +178,12 @@ fn check(access: &Access, is_table: &dyn Fn(&str) -> bool) -> Result<(), Malform
         .check_roles(granted.chain(access.owners.values()).chain(named))
         .map_err(|error| Malformed::inconsistent(error.to_string()))?;
     let granted = access.grants.keys().filter_map(|(_, object)| match object {
-        Object::Table(name) => Some(name),
+        Object::Table(name) => Some(name.clone()),
+        Object::Schema(name) => Some(schema_key(name)),
         Object::Cluster => None,
     });
     let with_policies = access.policies.keys().map(|(table, _)| table);
-    let mut tables = granted.chain(access.owners.keys()).chain(with_policies);
+    let mut tables = granted.chain(access.owners.keys().chain(with_policies).cloned());
     if let Some(missing) = tables.find(|table| !is_table(table)) {
         return broken(format!("privileges on \"{missing}\", which does not exist"));
     }
@@ -368,6 +370,10 @@ fn key<const N: usize>(reader: &mut Reader<'_>) -> Result<[u8; N], Malformed> {
 fn encode_object(writer: &mut Writer, object: &Object) {
     match object {
         Object::Cluster => writer.u8(OBJECT_CLUSTER),
+        Object::Schema(name) => {
+            writer.u8(OBJECT_SCHEMA);
+            writer.text(name);
+        }
         Object::Table(name) => {
             writer.u8(OBJECT_TABLE);
             writer.text(name);
@@ -379,6 +385,7 @@ fn decode_object(reader: &mut Reader<'_>) -> Result<Object, Malformed> {
     let at = reader.position();
     match reader.u8()? {
         OBJECT_CLUSTER => Ok(Object::Cluster),
+        OBJECT_SCHEMA => Ok(Object::Schema(reader.text()?.to_owned())),
         OBJECT_TABLE => Ok(Object::Table(reader.text()?.to_owned())),
         found => unknown("kind of object", found, at),
     }

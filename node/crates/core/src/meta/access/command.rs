@@ -79,13 +79,25 @@ pub enum AccessCommand {
         /// If true, a missing policy is not an error.
         if_exists: bool,
     },
-    /// Makes a role the owner of a table.
+    /// Makes a role the owner of a table or schema.
     SetOwner {
-        /// The stream or view.
+        /// The stream or view, or the [`super::schema_key`] of the schema.
         table: String,
         /// The role.
         owner: String,
     },
+}
+
+impl AccessCommand {
+    /// Returns true if the command grants or revokes a privilege on a schema.
+    pub(in crate::meta) fn names_schema(&self) -> bool {
+        let (AccessCommand::Grant { granted, .. } | AccessCommand::Revoke { granted, .. }) = self
+        else {
+            return false;
+        };
+        let Granted::Privileges(_, objects) = granted else { return false };
+        objects.iter().any(|object| matches!(object, Object::Schema(_)))
+    }
 }
 
 /// The reason that an access command was rejected. Retrying does not help.

@@ -4,7 +4,7 @@
 //!
 //! - An admin (a member of the role `admin`, or a role with ADMIN on the cluster) may do
 //!   everything.
-//! - The owner of a stream or view may do everything with it.
+//! - The owner of a schema, stream or view may do everything with it.
 //! - The role `operator` has OPERATE on the cluster.
 //! - A role has the privileges granted to it and to the roles it is a member of.
 //!
@@ -13,7 +13,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{ADMIN, AUDIT, Access, OPERATOR, Object, Privilege, RowsVisible};
+use super::{ADMIN, AUDIT, Access, OPERATOR, Object, Privilege, RowsVisible, schema_key};
 
 /// A permission error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -82,6 +82,9 @@ pub fn allows(
     }
     let is_owner = match object {
         Object::Table(table) => access.owner(table).is_some_and(|owner| roles.contains(owner)),
+        Object::Schema(schema) => {
+            access.owner(&schema_key(schema)).is_some_and(|owner| roles.contains(owner))
+        }
         Object::Cluster => false,
     };
     let is_operating = match privilege {
@@ -128,7 +131,7 @@ pub fn rows_visible(access: &Access, role: &str, table: &str) -> RowsVisible {
 fn is_audit(object: &Object) -> bool {
     match object {
         Object::Table(table) => table == AUDIT,
-        Object::Cluster => false,
+        Object::Cluster | Object::Schema(_) => false,
     }
 }
 

@@ -44,6 +44,9 @@ pub const OPERATOR: &str = "operator";
 /// The audit log stream. Only nodes append to it, and it cannot be dropped.
 pub const AUDIT: &str = "audit";
 
+/// The start of a [`schema_key`]. No table name contains a space.
+pub(super) const SCHEMA_KEY_PREFIX: &str = "schema ";
+
 /// Maximum number of roles. Every node holds all of them in memory and in its checkpoints.
 pub const ROLES_MAX: usize = 10_000;
 
@@ -60,7 +63,7 @@ pub enum Privilege {
     Select,
     /// Append to a stream.
     Insert,
-    /// Create streams and views.
+    /// Create streams and views in a schema. On the cluster: in `public`, and create schemas.
     Create,
     /// Drain, resume and decommission nodes, and see other users' activity.
     Operate,
@@ -107,12 +110,15 @@ pub enum Object {
     Cluster,
     /// A stream or a view, by its name.
     Table(String),
+    /// A created schema, by its name.
+    Schema(String),
 }
 
 impl fmt::Display for Object {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Object::Cluster => f.write_str("the cluster"),
+            Object::Schema(name) => write!(f, "schema \"{name}\""),
             Object::Table(name) => write!(f, "\"{name}\""),
         }
     }
@@ -237,8 +243,15 @@ impl Access {
         self.policies.retain(|(of, _), _| of != table);
         self.grants.retain(|(_, object), _| match object {
             Object::Table(name) => name != table,
-            Object::Cluster => true,
+            Object::Cluster | Object::Schema(_) => true,
         });
+    }
+
+    /// Removes the owner and grants of a dropped schema.
+    pub(super) fn forget_schema(&mut self, schema: &str) {
+        self.forget_table(&schema_key(schema));
+        let dropped = Object::Schema(schema.to_owned());
+        self.grants.retain(|(_, object), _| *object != dropped);
     }
 
     /// Moves the owner, grants and policies of a table to another name.
@@ -440,6 +453,7 @@ impl Access {
                     check_privileges(privileges, object)?;
                     match object {
                         Object::Table(name) => check_table(name, is_table)?,
+                        Object::Schema(name) => check_table(&schema_key(name), is_table)?,
                         Object::Cluster => {}
                     }
                 }
@@ -465,6 +479,12 @@ pub fn is_built_in(name: &str) -> bool {
     name == ADMIN || name == OPERATOR
 }
 
+/// Returns the name under which the owner of a schema is kept among the owners of tables.
+#[must_use]
+pub fn schema_key(schema: &str) -> String {
+    format!("{SCHEMA_KEY_PREFIX}{schema}")
+}
+
 fn check_table(name: &str, is_table: &dyn Fn(&str) -> bool) -> Result<(), InvalidAccess> {
     match is_table(name) {
         true => Ok(()),
@@ -476,11 +496,12 @@ pub(super) fn check_privileges(
     privileges: &BTreeSet<Privilege>,
     object: &Object,
 ) -> Result<(), InvalidAccess> {
-    let of_tables = match object {
-        Object::Table(_) => true,
-        Object::Cluster => false,
+    let applies = |privilege: Privilege| match object {
+        Object::Table(_) => privilege.is_of_tables(),
+        Object::Cluster => !privilege.is_of_tables(),
+        Object::Schema(_) => privilege == Privilege::Create,
     };
-    match privileges.iter().find(|privilege| privilege.is_of_tables() != of_tables) {
+    match privileges.iter().find(|privilege| !applies(**privilege)) {
         None => Ok(()),
         Some(&privilege) => {
             Err(InvalidAccess::PrivilegeNotApplicable { privilege, object: object.clone() })

@@ -1,0 +1,46 @@
+//! Schemas and renamed views of [`MemHost`](super::MemHost).
+
+use std::sync::Arc;
+
+use alluvium_core::meta::{RenameView, SchemaRefusal, split_table_name};
+
+use super::Streams;
+
+impl Streams {
+    pub(super) fn create_schema(
+        &mut self,
+        name: &str,
+        if_not_exists: bool,
+    ) -> Result<(), SchemaRefusal> {
+        if self.schemas.contains_key(name) {
+            return if if_not_exists {
+                Ok(())
+            } else {
+                Err(SchemaRefusal::Exists { name: name.into() })
+            };
+        }
+        self.stream_id += 1;
+        Arc::make_mut(&mut self.schemas).insert(name.into(), self.stream_id);
+        Ok(())
+    }
+
+    pub(super) fn drop_schema(&mut self, name: &str, if_exists: bool) -> Result<(), SchemaRefusal> {
+        let mut tables = self.by_name.keys().chain(self.views.keys());
+        if tables.any(|table| split_table_name(table).0 == name) {
+            return Err(SchemaRefusal::NotEmpty { name: name.into() });
+        }
+        match Arc::make_mut(&mut self.schemas).remove(name) {
+            None if !if_exists => Err(SchemaRefusal::Unknown { name: name.into() }),
+            None | Some(_) => Ok(()),
+        }
+    }
+
+    pub(super) fn rename_view(&mut self, rename: &RenameView) {
+        let views = self.views.values_mut().map(|kept| &mut kept.entry.current);
+        for view in views.filter(|view| rename.concerns(view)) {
+            rename.apply_to(Arc::make_mut(view));
+        }
+        let renamed = self.views.remove(&rename.name);
+        self.views.extend(renamed.map(|kept| (rename.new_name.clone(), kept)));
+    }
+}
