@@ -91,6 +91,7 @@ pub fn try_hosts() {
 pub fn try_clients() {
     let packages = [
         (has_program("psql"), "postgresql-client"),
+        (has_postgres_server(), "postgresql"),
         (has_program("chromium"), "chromium"),
         (has_program("faketime"), "faketime"),
         (has_program("strace"), "strace"),
@@ -162,6 +163,12 @@ fn has_program(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let sbin = ["/usr/local/sbin", "/usr/sbin", "/sbin"].map(PathBuf::from);
     std::env::split_paths(&path).chain(sbin).any(|dir| dir.join(program).is_file())
+}
+
+/// Returns true if Debian's PostgreSQL server is installed, whose programs are not on `PATH`.
+fn has_postgres_server() -> bool {
+    let versions = Path::new("/usr/lib/postgresql");
+    names_in(versions).iter().any(|version| versions.join(version).join("bin/initdb").is_file())
 }
 
 /// Returns true if pkg-config finds the development files of a library.
