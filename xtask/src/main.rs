@@ -8,6 +8,7 @@
 mod cargo;
 mod cluster;
 mod demo;
+mod differential;
 mod features;
 mod fuzz;
 mod lint;
@@ -42,6 +43,8 @@ Usage: cargo xtask COMMAND
   sbom                            Print a software bill of materials in CycloneDX format
   fuzz [--minutes N | --seconds N] [--jobs N] [--only TARGET] [--guided]
                                   Fuzz the parsers and decoders, one minute per target by default
+  differential [--statements N] [--seed N]
+                                  Compare the results of random statements with PostgreSQL's
   sim [--cluster] [--seed N | --seeds A..B]
                                   Simulate one Raft group, or a whole cluster, deterministically
   chaos node [--rounds N]         Kill a node under load, then verify its data
@@ -53,8 +56,19 @@ Usage: cargo xtask COMMAND
 ";
 
 /// The names of all commands. Tidy rejects a document that mentions any other.
-const COMMANDS: [&str; 11] = [
-    "demo", "test", "tidy", "lint", "features", "release", "sbom", "fuzz", "sim", "chaos", "bench",
+const COMMANDS: [&str; 12] = [
+    "demo",
+    "test",
+    "tidy",
+    "lint",
+    "features",
+    "release",
+    "sbom",
+    "fuzz",
+    "differential",
+    "sim",
+    "chaos",
+    "bench",
 ];
 
 fn main() -> ExitCode {
@@ -88,6 +102,7 @@ fn dispatch(args: &[String]) -> Result<()> {
         "release" => release::run(&root, rest),
         "sbom" => sbom::run(&root),
         "fuzz" => fuzz::run(&root, rest),
+        "differential" => differential::run(&root, rest),
         "sim" => cluster::sim(&root, rest),
         "chaos" => cluster::chaos(&root, rest),
         "bench" => cluster::bench(&root, rest),

@@ -35,6 +35,11 @@ pub fn ensure_build() -> Result<()> {
     Ok(())
 }
 
+/// Installs the PostgreSQL server whose results the differential test expects.
+pub fn ensure_postgres_server() -> Result<()> {
+    install(&missing(&[(has_postgres_server(), "postgresql")]))
+}
+
 /// Adds rustfmt and clippy to the toolchain.
 pub fn ensure_components() -> Result<()> {
     for (command, component) in [("fmt", "rustfmt"), ("clippy", "clippy")] {

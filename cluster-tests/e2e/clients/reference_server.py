@@ -30,7 +30,7 @@ SETTINGS = {
     "timezone": "UTC",
     "fsync": "off",
     "jit": "off",
-    # Tests make statements fail on purpose, and each failure would grow the log.
+    # Tests make statements fail on purpose, and each failure would be printed.
     "log_min_messages": "fatal",
 }
 
@@ -65,11 +65,11 @@ def reference_server() -> Iterator[ReferenceServer]:
     directory = programs()
     with tempfile.TemporaryDirectory(prefix="reference-") as data:
         options: dict[str, Any] = {"cwd": data, **_unprivileged_owner(data)}
-        initdb = [directory / "initdb", "--pgdata=.", "--username=postgres", "--auth=trust"]
+        initdb = [f"{directory}/initdb", "--pgdata=.", "--username=postgres", "--auth=trust"]
         initdb += ["--encoding=UTF8", "--locale=C.UTF-8", "--no-sync"]
         subprocess.run(initdb, check=True, stdout=subprocess.DEVNULL, **options)
         port = _free_port()
-        command = [directory / "postgres", "-D", data, "-p", str(port)]
+        command = [f"{directory}/postgres", "-D", data, "-p", str(port)]
         command += [f"--{name}={value}" for name, value in SETTINGS.items()]
         with subprocess.Popen(command, preexec_fn=die_with_parent, **options) as process:
             try:
@@ -96,7 +96,7 @@ def _free_port() -> int:
 
 
 def _wait_until_ready(process: subprocess.Popen[Any], directory: Path, port: int) -> None:
-    probe = [str(directory / "pg_isready"), "--quiet", "--host=127.0.0.1", f"--port={port}"]
+    probe = [f"{directory}/pg_isready", "--quiet", "--host=127.0.0.1", f"--port={port}"]
     deadline = time.monotonic() + START_SECONDS_MAX
     while subprocess.run([*probe, "--username=postgres"]).returncode != 0:
         if process.poll() is not None or deadline < time.monotonic():

@@ -21,6 +21,7 @@ mod cluster;
 mod connections;
 mod corruption;
 mod degraded_node;
+mod differential;
 mod event_times;
 mod forwarding;
 mod full_disk;
