@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_base::process::open_file_limit;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
@@ -102,6 +103,16 @@ fn is_connection_error(error: &io::Error) -> bool {
     )
 }
 
+/// Makes the kernel probe an idle connection, so that load balancers keep it and so that it ends
+/// within two minutes if the client's host is gone. The PostgreSQL protocol has no pings.
+fn keep_alive(stream: &TcpStream) -> io::Result<()> {
+    let probes = TcpKeepalive::new()
+        .with_time(Duration::from_secs(60))
+        .with_interval(Duration::from_secs(10))
+        .with_retries(6);
+    SockRef::from(stream).set_tcp_keepalive(&probes)
+}
+
 async fn receive(
     stream: TcpStream,
     remote: SocketAddr,
@@ -111,6 +122,7 @@ async fn receive(
 ) -> io::Result<Conn> {
     // Disable Nagle's algorithm, which would hold a short response until the client's delayed ACK.
     stream.set_nodelay(true)?;
+    keep_alive(&stream)?;
     match (kind, tls.encrypts(kind)) {
         (ListenerKind::Clients | ListenerKind::Peers | ListenerKind::Http, true) => {
             tls.encrypt(stream, remote, Some(permit), kind).await

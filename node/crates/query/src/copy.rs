@@ -1,21 +1,26 @@
-//! `COPY stream [(columns)] FROM STDIN [WITH (…)]` in PostgreSQL's text, CSV and binary formats.
+//! `COPY … FROM STDIN` and `COPY … TO STDOUT` in PostgreSQL's text, CSV and binary formats.
 //!
 //! The decoder accepts input in chunks of any size and produces batches in the stream's log schema.
-//! It never accesses files: `COPY … FROM 'file'` and `COPY … TO` are rejected.
+//! [`CopyOut`] is the encoder. Neither accesses files: `FROM 'file'` and `TO 'file'` are rejected.
 
 mod binary;
+pub(crate) mod local_times;
 mod options;
+mod out;
 mod text;
 
 use std::sync::Arc;
 
 use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::Stream;
+use alluvium_formats::zone::Zone;
 use alluvium_formats::{columns, rows};
 use arrow::array::{ArrayRef, RecordBatch, StringBuilder};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
 use crate::error::SqlError;
+
+pub use self::out::CopyOut;
 
 /// Maximum number of rows in a batch.
 const BATCH_ROWS: usize = 20_000;
@@ -26,7 +31,7 @@ const BATCH_BYTES: usize = 4 << 20;
 /// Maximum size of a row, equal to the size limit of one append.
 const ROW_BYTES_MAX: usize = 8 << 20;
 
-/// The format of the input rows.
+/// The format of the rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CopyFormat {
     /// PostgreSQL's text format, with tab delimiters and backslash escapes.
@@ -43,6 +48,12 @@ pub struct CopyIn {
     pub(crate) stream: Arc<Stream>,
     /// Column indexes in the stream's schema, in input order.
     pub(crate) columns: Vec<usize>,
+    pub(crate) layout: Layout,
+}
+
+/// The format of the rows and its options.
+#[derive(Clone, Debug)]
+pub(crate) struct Layout {
     pub(crate) format: CopyFormat,
     pub(crate) delimiter: u8,
     pub(crate) quote: u8,
@@ -64,7 +75,7 @@ impl CopyIn {
 
     /// Returns true if the input uses the binary format.
     pub fn is_binary(&self) -> bool {
-        self.format == CopyFormat::Binary
+        self.layout.format == CopyFormat::Binary
     }
 
     fn column_type(&self, index: usize) -> &ColumnType {
@@ -77,6 +88,8 @@ impl CopyIn {
 pub struct CopyRows {
     copy: CopyIn,
     log: SchemaRef,
+    /// The zone of `TIMESTAMPTZ` values that name none.
+    zone: Zone,
     input: Vec<u8>,
     buffer: RowBuffer,
     /// Number of rows already returned in batches.
@@ -122,6 +135,7 @@ impl CopyRows {
         CopyRows {
             copy,
             log,
+            zone: Zone::UTC,
             input: Vec::new(),
             buffer,
             done: 0,
@@ -129,6 +143,12 @@ impl CopyRows {
             is_finished: false,
             has_read_header: false,
         }
+    }
+
+    /// Reads `TIMESTAMPTZ` values without an offset as local times of `zone` instead of UTC.
+    #[must_use]
+    pub fn in_zone(self, zone: Zone) -> CopyRows {
+        CopyRows { zone, ..self }
     }
 
     /// Decodes the next chunk of input and returns the batches that it completes.
@@ -154,7 +174,7 @@ impl CopyRows {
         let input = std::mem::take(&mut self.input);
         let mut rest = input.as_slice();
         while !self.is_finished {
-            let taken = match self.copy.format {
+            let taken = match self.copy.layout.format {
                 CopyFormat::Binary => binary::next(&self.copy, rest, &mut self.has_read_header),
                 CopyFormat::Csv | CopyFormat::Text => text::next(&self.copy, rest, is_end),
             };
@@ -164,7 +184,7 @@ impl CopyRows {
                 Parsed::End => self.is_finished = true,
                 Parsed::Row(length, row) => {
                     rest = &rest[length..];
-                    let is_header = self.line == 0 && self.copy.has_header;
+                    let is_header = self.line == 0 && self.copy.layout.has_header;
                     if !is_header {
                         self.collect(&row)?;
                     }
@@ -211,9 +231,9 @@ impl CopyRows {
         let arrays = buffer.columns.iter_mut();
         let arrays: Vec<ArrayRef> =
             arrays.map(|column| Arc::new(column.finish()) as ArrayRef).collect();
-        let batch = RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)
+        let texts = RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)
             .map_err(|error| SqlError::internal(error.to_string()))?;
-        let batch = rows::conform(&self.log, schema, batch).map_err(|error| {
+        let batch = rows::conform(&self.log, schema, texts.clone()).map_err(|error| {
             let done = self.done;
             SqlError::invalid(match done {
                 0 => format!("COPY: {error}"),
@@ -221,7 +241,8 @@ impl CopyRows {
             })
         })?;
         self.done += u64::try_from(batch.num_rows()).expect("a usize has at most 64 bits");
-        Ok(batch)
+        local_times::to_utc(batch, &texts, self.zone)
+            .map_err(|error| SqlError::internal(error.to_string()))
     }
 }
 

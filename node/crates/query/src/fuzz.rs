@@ -10,7 +10,7 @@ use cluster_fuzz::Target;
 
 use crate::host::Freshness;
 use crate::testing::MemHost;
-use crate::{Engine, EngineOptions};
+use crate::{CopyOut, Engine, EngineOptions};
 
 const WORLD: [&str; 3] = [
     "CREATE STREAM rides (id BIGINT, rider VARCHAR, price NUMERIC(9, 2), at TIMESTAMP, tags TEXT[])",
@@ -19,7 +19,9 @@ const WORLD: [&str; 3] = [
 ];
 
 /// Seed statements that cover each statement kind and the main expression forms.
-const STATEMENTS: [&str; 16] = [
+const STATEMENTS: [&str; 18] = [
+    "COPY (SELECT (id) FROM rides) TO STDOUT (FORMAT csv, HEADER, FORCE_QUOTE (id))",
+    "COPY rides (id, rider) FROM STDIN WITH DELIMITER '|' NULL AS ''",
     "SELECT rider, sum(price) FILTER (WHERE id > 1) FROM rides GROUP BY rider HAVING count(*) > 2",
     "SELECT id, rank() OVER (PARTITION BY rider ORDER BY price DESC) AS place FROM rides LIMIT 10",
     "WITH x AS (SELECT * FROM rides) SELECT x.id, b.n FROM x JOIN best b ON x.rider = b.rider",
@@ -74,6 +76,7 @@ fn statement() {
         for sql in statements {
             // Success and failure are both acceptable.
             let _ = runtime.block_on(engine.describe(&sql, &[]));
+            let _ = (CopyOut::parse(&sql), engine.copy_in(&sql));
         }
     });
 }

@@ -1,8 +1,15 @@
 //! The settings of a client's session that change what a statement means.
 
+mod table;
+mod values;
+
 use std::sync::Arc;
 
 use datafusion::execution::SessionState;
+
+pub(crate) use self::table::SERVER_VERSION;
+pub use self::table::{SETTINGS, Setting, SettingError};
+pub use self::values::{SessionHandle, SettingChange, SettingValues};
 
 /// The zone of a session that has not chosen one, and of stored `TIMESTAMPTZ` values.
 pub const UTC: &str = "UTC";
@@ -18,6 +25,8 @@ pub struct SessionSettings {
     pub column_names: ColumnNames,
     /// True to refuse every statement that changes something.
     pub read_only: bool,
+    /// The session that `current_setting` reads and `set_config` changes.
+    pub session: SessionHandle,
 }
 
 /// The naming of result columns that have no alias.
@@ -37,6 +46,7 @@ impl Default for SessionSettings {
             search_path: vec!["public".into()],
             column_names: ColumnNames::default(),
             read_only: false,
+            session: SessionHandle::default(),
         }
     }
 }
@@ -46,6 +56,22 @@ impl SessionSettings {
     #[must_use]
     pub fn in_zone(time_zone: &str) -> SessionSettings {
         SessionSettings { time_zone: time_zone.into(), ..SessionSettings::default() }
+    }
+
+    /// Returns the settings of a session whose settings have these values.
+    #[must_use]
+    pub fn of_session(session: SessionHandle) -> SessionSettings {
+        let values = session.values();
+        let mut search_path = table::names(values.known("search_path")).unwrap_or_default();
+        // Users have no schemas of their own.
+        search_path.retain(|schema| schema != "$user");
+        let column_names = match values.known("alluvium.column_names") {
+            "postgres" => ColumnNames::Postgres,
+            _ => ColumnNames::Expression,
+        };
+        let time_zone = values.known("TimeZone").to_owned();
+        let read_only = values.is_read_only();
+        SessionSettings { time_zone, search_path, column_names, read_only, session }
     }
 
     /// Returns the settings of the statement that `state` plans.

@@ -4,7 +4,7 @@ use alluvium_formats::postgres::binary;
 
 use super::{CopyIn, Parsed};
 
-const SIGNATURE: &[u8; 11] = b"PGCOPY\n\xff\r\n\0";
+pub(super) const SIGNATURE: &[u8; 11] = b"PGCOPY\n\xff\r\n\0";
 
 /// Parses the header on the first call, and one row on each later call.
 pub(super) fn next(

@@ -1,11 +1,11 @@
 //! The parser for the `COPY` statement: target stream, columns and format options.
 
-use alluvium_core::stream::StreamCatalog;
-use alluvium_formats::sql::dialect::Sql;
-use alluvium_formats::suggest;
-use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use alluvium_core::stream::{Stream, StreamCatalog};
 
-use super::{CopyFormat, CopyIn};
+use alluvium_formats::suggest;
+use datafusion::sql::sqlparser::tokenizer::Token;
+
+use super::{CopyFormat, CopyIn, Layout};
 use crate::error::SqlError;
 
 impl CopyIn {
@@ -16,14 +16,9 @@ impl CopyIn {
         catalog: &StreamCatalog,
         check: &dyn Fn(&str) -> Result<(), SqlError>,
     ) -> Result<CopyIn, SqlError> {
-        let tokens = Tokenizer::new(&Sql, sql).tokenize();
-        let tokens = tokens.map_err(|error| SqlError::syntax(error.to_string()))?;
-        let tokens = tokens.into_iter().filter(|token| !matches!(token, Token::Whitespace(_)));
-        let mut words = Tokens { tokens: tokens.collect(), at: 0 };
+        let mut words = Tokens::new(sql)?;
         words.expect("COPY")?;
-        if words.consume(&Token::LParen) {
-            return Err(SqlError::unsupported("COPY (query) is not supported: send the query"));
-        }
+
         let mut name = words.name()?;
         while words.consume(&Token::Period) {
             name = words.name()?;
@@ -32,35 +27,21 @@ impl CopyIn {
         let stream = catalog
             .get(&name)
             .ok_or_else(|| SqlError::unknown_stream(&name, catalog.keys().map(String::as_str)))?;
-        let mut copy = CopyIn {
-            stream: stream.clone(),
-            columns: Vec::new(),
-            format: CopyFormat::Text,
-            delimiter: b'\t',
-            quote: b'"',
-            escape: b'"',
-            null: "\\N".into(),
-            has_header: false,
-        };
-        copy.columns = words.columns(&copy)?;
-        if words.consume_word("TO") {
-            return Err(SqlError::unsupported("COPY … TO is not supported: send a query"));
-        }
+        let columns = words.columns(stream)?;
         words.expect("FROM")?;
         if !words.consume_word("STDIN") {
             return Err(SqlError::unsupported(
                 "COPY supports only FROM STDIN (psql's \\copy sends a file)",
             ));
         }
-        words.options(&mut copy)?;
-        copy.check()?;
-        Ok(copy)
+        let layout = words.layout(None)?;
+        Ok(CopyIn { stream: stream.clone(), columns, layout })
     }
+}
 
+impl Layout {
     fn check(&self) -> Result<(), SqlError> {
-        let plain =
-            |byte: u8| byte != b'\n' && byte != b'\r' && byte != b'\\' && byte != self.quote;
-        if !plain(self.delimiter) {
+        if [b'\n', b'\r', b'\\', self.quote].contains(&self.delimiter) {
             return Err(SqlError::invalid(
                 "COPY: the delimiter must not be a line break, a backslash or the quote character",
             ));
@@ -69,35 +50,61 @@ impl CopyIn {
     }
 }
 
+/// The columns that the option `FORCE_QUOTE` names.
+#[derive(Clone, Debug)]
+pub(super) enum Quoted {
+    All,
+    Columns(Vec<String>),
+}
+
 /// Explicitly given options. The others default according to the format.
 #[derive(Default)]
 struct GivenOptions {
+    format: Option<CopyFormat>,
+    has_header: bool,
     delimiter: Option<u8>,
     quote: Option<u8>,
     escape: Option<u8>,
     null: Option<String>,
 }
 
-struct Tokens {
+/// A cursor over the tokens of a statement.
+pub(super) struct Tokens {
     tokens: Vec<Token>,
     at: usize,
 }
 
 impl Tokens {
-    fn consume(&mut self, token: &Token) -> bool {
+    pub(super) fn new(sql: &str) -> Result<Tokens, SqlError> {
+        Ok(Tokens { tokens: crate::parser::tokens(sql)?, at: 0 })
+    }
+
+    /// Parses the rest of a list of names in parentheses.
+    pub(super) fn names(&mut self) -> Result<Vec<String>, SqlError> {
+        let mut names = vec![self.name()?];
+        while self.consume(&Token::Comma) {
+            names.push(self.name()?);
+        }
+        if !self.consume(&Token::RParen) {
+            return Err(SqlError::syntax(format!("COPY: , or ) was expected{}", self.here())));
+        }
+        Ok(names)
+    }
+
+    pub(super) fn consume(&mut self, token: &Token) -> bool {
         let is_present = self.tokens.get(self.at) == Some(token);
         self.at += usize::from(is_present);
         is_present
     }
 
-    fn consume_word(&mut self, word: &str) -> bool {
+    pub(super) fn consume_word(&mut self, word: &str) -> bool {
         let is_present = matches!(self.tokens.get(self.at), Some(Token::Word(there))
             if there.value.eq_ignore_ascii_case(word));
         self.at += usize::from(is_present);
         is_present
     }
 
-    fn expect(&mut self, word: &str) -> Result<(), SqlError> {
+    pub(super) fn expect(&mut self, word: &str) -> Result<(), SqlError> {
         if self.consume_word(word) {
             return Ok(());
         }
@@ -111,7 +118,7 @@ impl Tokens {
         }
     }
 
-    fn name(&mut self) -> Result<String, SqlError> {
+    pub(super) fn name(&mut self) -> Result<String, SqlError> {
         let Some(Token::Word(word)) = self.tokens.get(self.at) else {
             return Err(SqlError::syntax(format!("COPY: a name was expected{}", self.here())));
         };
@@ -120,14 +127,13 @@ impl Tokens {
         Ok(if is_quoted { word.value.clone() } else { word.value.to_lowercase() })
     }
 
-    fn columns(&mut self, copy: &CopyIn) -> Result<Vec<usize>, SqlError> {
-        let columns = copy.stream.definition.schema.columns();
+    fn columns(&mut self, stream: &Stream) -> Result<Vec<usize>, SqlError> {
+        let columns = stream.definition.schema.columns();
         if !self.consume(&Token::LParen) {
             return Ok((0..columns.len()).collect());
         }
         let mut indexes = Vec::new();
-        loop {
-            let name = self.name()?;
+        for name in self.names()? {
             let index = columns.iter().position(|column| column.name == name);
             let index = index.ok_or_else(|| {
                 let hint = suggest::hint(&name, columns.iter().map(|column| column.name.as_str()));
@@ -137,53 +143,74 @@ impl Tokens {
                 return Err(SqlError::invalid(format!("COPY: column \"{name}\" is named twice")));
             }
             indexes.push(index);
-            if self.consume(&Token::RParen) {
-                return Ok(indexes);
-            }
-            if !self.consume(&Token::Comma) {
-                return Err(SqlError::syntax(format!("COPY: , or ) was expected{}", self.here())));
-            }
         }
+        Ok(indexes)
     }
 
-    fn options(&mut self, copy: &mut CopyIn) -> Result<(), SqlError> {
+    /// Parses the options that end a statement. `FORCE_QUOTE` is accepted only if there is a
+    /// `quoted` to receive it.
+    pub(super) fn layout(&mut self, mut quoted: Option<&mut Quoted>) -> Result<Layout, SqlError> {
         self.consume_word("WITH");
         let in_parentheses = self.consume(&Token::LParen);
         let mut given = GivenOptions::default();
-        loop {
-            let is_finished = if in_parentheses {
-                self.consume(&Token::RParen)
+        while if in_parentheses { !self.consume(&Token::RParen) } else { !self.is_at_end() } {
+            if let Some(quoted) = &mut quoted
+                && self.consume_word("FORCE_QUOTE")
+            {
+                **quoted = self.quoted()?;
             } else {
-                matches!(self.tokens.get(self.at), Some(Token::SemiColon | Token::EOF) | None)
-            };
-            if is_finished {
-                break;
+                self.option(&mut given)?;
             }
-            self.option(copy, &mut given)?;
             if in_parentheses {
                 self.consume(&Token::Comma);
             }
         }
-        let (delimiter, null) = match copy.format {
+        if !self.is_at_end() {
+            return Err(SqlError::unsupported(
+                "COPY takes nothing after its options, not even WHERE",
+            ));
+        }
+        let format = given.format.unwrap_or(CopyFormat::Text);
+        let (delimiter, null) = match format {
             CopyFormat::Csv => (b',', ""),
             CopyFormat::Text | CopyFormat::Binary => (b'\t', "\\N"),
         };
-        copy.delimiter = given.delimiter.unwrap_or(delimiter);
-        copy.null = given.null.unwrap_or_else(|| null.into());
-        copy.quote = given.quote.unwrap_or(b'"');
-        copy.escape = given.escape.unwrap_or(copy.quote);
-        Ok(())
+        let quote = given.quote.unwrap_or(b'"');
+        let layout = Layout {
+            format,
+            delimiter: given.delimiter.unwrap_or(delimiter),
+            quote,
+            escape: given.escape.unwrap_or(quote),
+            null: given.null.unwrap_or_else(|| null.into()),
+            has_header: given.has_header,
+        };
+        layout.check()?;
+        Ok(layout)
     }
 
-    fn option(&mut self, copy: &mut CopyIn, given: &mut GivenOptions) -> Result<(), SqlError> {
+    fn is_at_end(&self) -> bool {
+        self.tokens.len() <= self.at
+    }
+
+    fn quoted(&mut self) -> Result<Quoted, SqlError> {
+        if self.consume(&Token::Mul) {
+            return Ok(Quoted::All);
+        }
+        if !self.consume(&Token::LParen) {
+            return Err(SqlError::syntax(format!("COPY: * or ( was expected{}", self.here())));
+        }
+        Ok(Quoted::Columns(self.names()?))
+    }
+
+    fn option(&mut self, given: &mut GivenOptions) -> Result<(), SqlError> {
         match self.name()?.as_str() {
             "format" => {
                 let name = self.word_or_text()?;
-                copy.format = format(&name.to_lowercase())?;
+                given.format = Some(format(&name.to_lowercase())?);
             }
-            "csv" => copy.format = CopyFormat::Csv,
-            "binary" => copy.format = CopyFormat::Binary,
-            "header" => copy.has_header = self.flag()?,
+            "csv" => given.format = Some(CopyFormat::Csv),
+            "binary" => given.format = Some(CopyFormat::Binary),
+            "header" => given.has_header = self.flag()?,
             "delimiter" => given.delimiter = Some(self.letter()?),
             "null" => given.null = Some(self.text()?),
             "quote" => given.quote = Some(self.letter()?),
@@ -200,7 +227,7 @@ impl Tokens {
             other => {
                 return Err(SqlError::unsupported(format!(
                     "COPY has no option {other}; the options are FORMAT, HEADER, DELIMITER, NULL, \
-                     QUOTE, ESCAPE and ENCODING"
+                     QUOTE, ESCAPE, ENCODING and, for TO, FORCE_QUOTE"
                 )));
             }
         }

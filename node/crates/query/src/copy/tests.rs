@@ -120,6 +120,6 @@ fn errors_report_their_line() {
     assert_eq!(message(csv, b"1,x,2\n1,\"x,2"), "COPY, line 2: a quote is not closed");
     assert!(message(csv, b"q,x,2\n").contains("column \"a\""), "{}", message(csv, b"q,x,2\n"));
     assert!(message("COPY t FROM '/etc/passwd'", b"").contains("FROM STDIN"));
-    assert!(message("COPY t TO STDOUT", b"").contains("COPY … TO"));
+    assert!(message("COPY t FROM STDIN WHERE a > 1", b"").contains("no option where"));
     assert!(message("COPY nowhere FROM STDIN", b"").contains("does not exist"));
 }

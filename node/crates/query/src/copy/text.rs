@@ -7,7 +7,7 @@ pub(super) fn next(copy: &CopyIn, input: &[u8], is_end: bool) -> Result<Parsed, 
     if input.is_empty() {
         return Ok(Parsed::Incomplete);
     }
-    match copy.format {
+    match copy.layout.format {
         CopyFormat::Csv => csv(copy, input, is_end),
         CopyFormat::Text | CopyFormat::Binary => text(copy, input, is_end),
     }
@@ -30,12 +30,12 @@ fn text(copy: &CopyIn, input: &[u8], is_end: bool) -> Result<Parsed, String> {
     loop {
         match line.get(at) {
             Some(b'\\') if at + 1 < line.len() => at += escaped(&line[at + 1..], &mut value) + 1,
-            Some(byte) if *byte != copy.delimiter => {
+            Some(byte) if *byte != copy.layout.delimiter => {
                 value.push(*byte);
                 at += 1;
             }
             end => {
-                let is_null = &line[raw_start..at] == copy.null.as_bytes();
+                let is_null = &line[raw_start..at] == copy.layout.null.as_bytes();
                 row.push(if is_null { None } else { Some(utf8(std::mem::take(&mut value))?) });
                 value.clear();
                 if end.is_none() {
@@ -95,14 +95,14 @@ fn csv(copy: &CopyIn, input: &[u8], is_end: bool) -> Result<Parsed, String> {
             return Ok(Parsed::Row(at, row));
         };
         at += 1;
-        if byte == copy.quote && (value.is_empty() || was_quoted) {
+        if byte == copy.layout.quote && (value.is_empty() || was_quoted) {
             was_quoted = true;
             match quoted(copy, &input[at..], &mut value) {
                 Some(length) => at += length,
                 None if is_end => return Err("a quote is not closed".into()),
                 None => return Ok(Parsed::Incomplete),
             }
-        } else if byte == copy.delimiter {
+        } else if byte == copy.layout.delimiter {
             push(copy, &mut row, &mut value, was_quoted)?;
             was_quoted = false;
         } else if byte == b'\n' {
@@ -133,11 +133,11 @@ fn quoted(copy: &CopyIn, rest: &[u8], value: &mut Vec<u8>) -> Option<usize> {
         let byte = *rest.get(at)?;
         at += 1;
         let after = rest.get(at);
-        let escapes = |byte: &u8| *byte == copy.quote || *byte == copy.escape;
-        if byte == copy.escape && after.is_some_and(escapes) {
+        let escapes = |byte: &u8| *byte == copy.layout.quote || *byte == copy.layout.escape;
+        if byte == copy.layout.escape && after.is_some_and(escapes) {
             value.push(*after?);
             at += 1;
-        } else if byte == copy.quote {
+        } else if byte == copy.layout.quote {
             // At the end of a chunk this may be the first half of a doubled quote. The caller then
             // needs more input and parses the row again.
             return Some(at);
@@ -153,7 +153,7 @@ fn push(
     value: &mut Vec<u8>,
     was_quoted: bool,
 ) -> Result<(), String> {
-    let is_null = !was_quoted && value.as_slice() == copy.null.as_bytes();
+    let is_null = !was_quoted && value.as_slice() == copy.layout.null.as_bytes();
     let text = utf8(std::mem::take(value))?;
     row.push((!is_null).then_some(text));
     Ok(())

@@ -10,6 +10,7 @@
 mod numbers;
 pub(crate) mod planned_table;
 mod relations;
+mod session;
 mod text;
 mod time;
 
@@ -49,7 +50,8 @@ impl Rules {
     };
 }
 
-const SUBJECTS: [Rules; 4] = [relations::RULES, text::RULES, time::RULES, numbers::RULES];
+const SUBJECTS: [Rules; 5] =
+    [session::RULES, relations::RULES, text::RULES, time::RULES, numbers::RULES];
 
 /// Adds the dialect's functions and planners to the shared state.
 pub(crate) fn register(state: &mut SessionState) -> Result<()> {
@@ -83,7 +85,8 @@ pub(crate) fn resolve(state: &SessionState, plan: LogicalPlan) -> Result<Logical
     Ok(SUBJECTS.iter().try_fold(plan, |plan, rules| (rules.after_coercion)(plan, state))?)
 }
 
-fn syntax_of(statement: &mut Parsed) -> Option<&mut ast::Statement> {
+/// Returns the syntax tree of a statement, or of the statement that it explains.
+pub(crate) fn syntax_of(statement: &mut Parsed) -> Option<&mut ast::Statement> {
     match statement {
         Parsed::Statement(statement) => Some(statement),
         Parsed::Explain(explain) => syntax_of(&mut explain.statement),

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use alluvium_core::schema::ColumnType;
-use alluvium_formats::columns;
 use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan};
@@ -19,12 +18,13 @@ use futures::future::BoxFuture;
 use super::{Engine, EngineInner, is_target, partitioned};
 use crate::catalog::Tables;
 use crate::error::SqlError;
-use crate::output;
+use crate::parameter_types::ParameterTypes;
 use crate::parser::parameters::{Parameter, Placeholders};
 use crate::parser::{self, Read, Statement};
 use crate::rewrite::hidden_columns;
 use crate::scan::table::HiddenColumns;
 use crate::views::arrow_schema;
+use crate::{dialect, output};
 
 /// The parameters and result of a statement.
 #[derive(Clone, Debug)]
@@ -158,36 +158,29 @@ impl EngineInner {
         count: usize,
         known: &[Option<ColumnType>],
     ) -> Result<Vec<ColumnType>, SqlError> {
-        if count == 0 {
-            return Ok(Vec::new());
+        let mut types = ParameterTypes::new(count, known);
+        if !types.is_complete() {
+            parse_for_inference(sql, &mut types)?;
         }
-        let known_of = |index: usize| known.get(index).cloned().flatten();
-        if (0..count).all(|index| known_of(index).is_some()) {
-            return Ok((0..count).filter_map(known_of).collect());
+        while !types.is_complete() {
+            let planned = match parse_for_inference(sql, &mut types)? {
+                Statement::Read(read) => {
+                    self.plan_over_empty_tables(read).await.map(|(_, plan)| plan)
+                }
+                Statement::Insert { insert, names_hidden } => {
+                    self.plan_insert_over_empty_tables(*insert, names_hidden).await
+                }
+                _ => break,
+            };
+            match planned {
+                Ok(plan) => types.read_plan(&plan)?,
+                Err(_) if types.assume_text_arguments() => continue,
+                // The error may be due to a missing type. If not, it recurs once all are known.
+                Err(_) => {}
+            }
+            break;
         }
-        let planned = match parser::parse(sql, Placeholders::Typed(known))? {
-            Statement::Read(read) => self.plan_over_empty_tables(read).await.map(|(_, plan)| plan),
-            Statement::Insert { insert, names_hidden } => {
-                self.plan_insert_over_empty_tables(*insert, names_hidden).await
-            }
-            Statement::CreateStream { .. }
-            | Statement::Stream(_)
-            | Statement::ShowStreams
-            | Statement::Describe { .. }
-            | Statement::KillQuery { .. }
-            | Statement::View(_)
-            | Statement::Access(_) => {
-                return Err(SqlError::unsupported("only queries and INSERT have parameters"));
-            }
-        };
-        // Ignore planning errors: they may be due to a missing type and disappear once it is text.
-        let found = planned.ok().and_then(|plan| plan.get_parameter_types().ok());
-        let found_of = |index: usize| {
-            let found = found.as_ref()?.get(&format!("${}", index + 1))?.as_ref()?;
-            columns::column_type_of(found)
-        };
-        let type_of = |index| known_of(index).or_else(|| found_of(index));
-        Ok((0..count).map(|index| type_of(index).unwrap_or(ColumnType::Text)).collect())
+        Ok(types.finish())
     }
 
     /// Returns the result schema of a plan.
@@ -257,6 +250,21 @@ impl EngineInner {
         let state = self.listing(&listed, shown, &references, tables)?;
         self.plan_unresolved(&state, parsed).await
     }
+}
+
+/// Parses a statement with the parameter types known so far, and learns from its syntax.
+fn parse_for_inference(sql: &str, types: &mut ParameterTypes) -> Result<Statement, SqlError> {
+    let mut statement = parser::parse(sql, Placeholders::Typed(types.known()))?;
+    match &mut statement {
+        Statement::Read(read) => {
+            if let Some(syntax) = dialect::syntax_of(&mut read.statement) {
+                types.read_syntax(syntax);
+            }
+        }
+        Statement::Insert { insert, .. } => types.read_syntax(insert),
+        _ => return Err(SqlError::unsupported("only queries and INSERT have parameters")),
+    }
+    Ok(statement)
 }
 
 fn is_rounded(expr: &Expr) -> bool {

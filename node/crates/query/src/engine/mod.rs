@@ -10,6 +10,7 @@ pub(crate) mod listing;
 pub(crate) mod memory_quota;
 pub(crate) mod partitioned;
 pub(crate) mod plan_cache;
+mod read_only;
 pub(crate) mod result;
 pub(crate) mod row_policy;
 pub(crate) mod stream_statements;
@@ -208,6 +209,9 @@ impl Run for EngineInner {
     }
 
     fn copy_in(&self, sql: &str) -> Result<CopyIn, SqlError> {
+        if self.settings.read_only {
+            return Err(read_only::refusal("COPY FROM"));
+        }
         let (catalog, rights) = (self.host.catalog(), self.rights());
         CopyIn::parse(sql, &catalog, &|stream| Ok(rights.on_table(Privilege::Insert, stream)?))
     }
@@ -265,7 +269,9 @@ impl EngineInner {
         {
             return Ok(answer);
         }
-        match parser::parse(sql, Placeholders::Values(parameters))? {
+        let statement = parser::parse(sql, Placeholders::Values(parameters))?;
+        self.check_may_run(&statement, sql)?;
+        match statement {
             Statement::Read(read) => Box::pin(self.read(read, &freshness, query)).await,
             Statement::Insert { insert, names_hidden } => {
                 Box::pin(self.insert(*insert, names_hidden, &freshness)).await

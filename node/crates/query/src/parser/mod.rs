@@ -145,6 +145,13 @@ fn parse_words(words: &[&str], tokens: Vec<TokenWithSpan>) -> Result<Statement, 
     }
 }
 
+/// Returns true if the text begins like a query, so that running it cannot change anything.
+pub fn starts_query(sql: &str) -> bool {
+    let first = tokens(sql).unwrap_or_default().into_iter().find(|token| *token != Token::LParen);
+    let Some(Token::Word(word)) = first else { return false };
+    ["SELECT", "WITH", "VALUES", "FROM", "TABLE"].contains(&word.value.to_uppercase().as_str())
+}
+
 /// Returns the number of parameters in a statement.
 pub(crate) fn parameter_count(sql: &str) -> Result<usize, SqlError> {
     parameters::count(&tokenize(sql)?)

@@ -137,7 +137,7 @@ fn literal(column_type: &ColumnType, text: Option<&str>) -> Result<String, SqlEr
         ColumnType::Text | ColumnType::Json => return Ok(quoted(text)),
         // DataFusion's cast would return the bytes of the text instead of decoding the hex digits.
         ColumnType::Bytes => return bytes(text),
-        ColumnType::List(item) => return list(column_type, item, text),
+        ColumnType::List(item) => return list(item, text),
         ColumnType::Struct(_) => {
             return Err(SqlError::unsupported("a parameter cannot be a struct"));
         }
@@ -155,13 +155,40 @@ fn literal(column_type: &ColumnType, text: Option<&str>) -> Result<String, SqlEr
         | ColumnType::Interval => text.trim(),
     };
     if let ColumnType::Numeric { .. } = column_type {
-        return Ok(format!("CAST({} AS {})", quoted(text), numeric_of(text)));
+        let text = without_exponent(text)?;
+        return Ok(format!("CAST({} AS {})", quoted(&text), numeric_of(&text)));
     }
     Ok(format!("CAST({} AS {column_type})", quoted(text)))
 }
 
 fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
+}
+
+/// Writes a number such as `1.5E-7` with its digits alone. Other text is returned as it is.
+pub(crate) fn without_exponent(text: &str) -> Result<String, SqlError> {
+    let Some((number, Ok(exponent))) =
+        text.split_once(['e', 'E']).map(|(number, exponent)| (number, exponent.parse::<i16>()))
+    else {
+        return Ok(text.to_owned());
+    };
+    let unsigned = number.trim_start_matches(['+', '-']);
+    let sign = &number[..number.len() - unsigned.len()];
+    let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
+    let digits = format!("{whole}{fraction}");
+    if digits.is_empty() || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
+        return Ok(text.to_owned());
+    }
+    let shift = usize::from(exponent.unsigned_abs());
+    if 38 < shift {
+        return Err(SqlError::invalid(format!("{text} is out of range: NUMERIC has 38 digits")));
+    }
+    let padded = format!("{0}{digits}{0}", "0".repeat(shift));
+    let point = if exponent < 0 { whole.len() } else { whole.len() + 2 * shift };
+    let end = point.max(shift + digits.len());
+    let (whole, fraction) = (padded[..point].trim_start_matches('0'), &padded[point..end]);
+    let point = if fraction.is_empty() { "" } else { "." };
+    Ok(format!("{sign}{whole:0>1}{point}{fraction}"))
 }
 
 /// Returns the narrowest NUMERIC that holds the number as written. Clients send no precision.
@@ -175,6 +202,10 @@ pub(crate) fn numeric_of(text: &str) -> ColumnType {
 }
 
 fn bytes(text: &str) -> Result<String, SqlError> {
+    if !text.contains('\\') {
+        let hex: String = text.bytes().map(|byte| format!("{byte:02x}")).collect();
+        return Ok(format!("X'{hex}'"));
+    }
     let hex = text.strip_prefix("\\x").unwrap_or_default();
     let is_hex = hex.bytes().all(|digit| digit.is_ascii_hexdigit()) && hex.len().is_multiple_of(2);
     if !text.starts_with("\\x") || !is_hex {
@@ -183,11 +214,27 @@ fn bytes(text: &str) -> Result<String, SqlError> {
     Ok(format!("X'{hex}'"))
 }
 
-fn list(whole: &ColumnType, item: &ColumnType, text: &str) -> Result<String, SqlError> {
-    let items = array_items(text)?.into_iter();
-    let items = items.map(|value| literal(item, value.as_deref()));
+fn list(item: &ColumnType, text: &str) -> Result<String, SqlError> {
+    let values = array_items(text)?;
+    let items = values.iter().map(|value| literal(item, value.as_deref()));
     let items = items.collect::<Result<Vec<String>, SqlError>>()?;
-    Ok(format!("CAST(ARRAY[{}] AS {whole})", items.join(", ")))
+    let item = match item {
+        ColumnType::Numeric { .. } => common_numeric(&values)?,
+        other => other.clone(),
+    };
+    Ok(format!("CAST(ARRAY[{}] AS {item}[])", items.join(", ")))
+}
+
+/// Returns the narrowest NUMERIC that holds all the numbers as written.
+fn common_numeric(values: &[Option<String>]) -> Result<ColumnType, SqlError> {
+    let (mut whole_max, mut scale_max) = (1, 0);
+    for text in values.iter().flatten() {
+        if let ColumnType::Numeric { precision, scale } = numeric_of(&without_exponent(text)?) {
+            whole_max = whole_max.max(precision - scale);
+            scale_max = scale_max.max(scale);
+        }
+    }
+    Ok(ColumnType::Numeric { precision: (whole_max + scale_max).min(38), scale: scale_max })
 }
 
 /// Parses the elements of an array literal such as `{1,2,NULL,"a b"}`.
@@ -237,6 +284,21 @@ mod tests {
         let numeric = ColumnType::Numeric { precision: 38, scale: 10 };
         let text = put("$1", &[(numeric, Some("-35.95"))]).unwrap();
         assert_eq!(text, "CAST ( '-35.95' AS NUMERIC ( 4 , 2 ) )");
+    }
+
+    #[test]
+    fn exponents_are_written_out() {
+        for (text, plain) in [
+            ("1E-7", "0.0000001"),
+            ("-1.25e+3", "-1250"),
+            ("12.345E1", "123.45"),
+            ("1234.50e-2", "12.3450"),
+            ("0E-3", "0.000"),
+            ("one", "one"),
+        ] {
+            assert_eq!(without_exponent(text).unwrap(), plain);
+        }
+        assert!(without_exponent("1e39").is_err());
     }
 
     #[test]

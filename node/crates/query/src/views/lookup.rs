@@ -209,6 +209,7 @@ fn cast_value(column_type: &ColumnType, text: &str, data_type: &DataType) -> Opt
         // A TIMESTAMP literal has nanosecond precision, but a column has microsecond precision.
         ColumnType::Timestamp => DataType::Timestamp(TimeUnit::Nanosecond, None),
         ColumnType::TimestampTz => DataType::Timestamp(TimeUnit::Nanosecond, Some(UTC.into())),
+        ColumnType::Numeric { .. } if text.contains(['e', 'E']) => return None,
         ColumnType::Numeric { .. } => log_type(&numeric_of(text)),
         other => log_type(other),
     };

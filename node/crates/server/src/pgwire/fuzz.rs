@@ -3,8 +3,11 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use cluster_fuzz::Target;
 
+use super::command::SessionCommand;
 use super::message::{MESSAGE_BYTES_MAX, take};
-use super::{login, startup};
+use super::startup::StartupMessage;
+use super::{command, login, startup};
+use alluvium_query::settings::{SessionHandle, SessionSettings, SettingValues};
 
 /// Encodes a message as its type, length and body.
 fn message(kind: u8, body: &[u8]) -> Vec<u8> {
@@ -25,7 +28,7 @@ fn pg_message() {
         message(b'S', b""),
     ];
     let seeds = vec![
-        b"user\0ann\0database\0x\0\0".to_vec(),
+        b"user\0ann\0options\0-c jit=off\0\0".to_vec(),
         b"SCRAM-SHA-256\0\0\0\0\x18n,,n=,r=fyko+d2lbbFgONRv".to_vec(),
         message(b'Q', b"SELECT 1; SELECT 2\0"),
         asked.concat(),
@@ -34,11 +37,37 @@ fn pg_message() {
     // The heap allowance covers the fields that a 16-bit count yields before input runs out.
     let target = Target::new("pg_message", env!("CARGO_MANIFEST_DIR")).heap(64, 64 << 10);
     target.run(seeds, |input| {
-        let _ = startup::options(input);
+        let _ = StartupMessage { options: startup::options(input), is_newer: false }.settings();
         let _ = login::client_first(Bytes::copy_from_slice(input));
         let mut rest = BytesMut::from(input);
         while let Ok(Some(_message)) = take(&mut rest, MESSAGE_BYTES_MAX) {
             assert!(rest.len() < input.len(), "a message takes bytes");
+        }
+    });
+}
+
+#[test]
+fn pg_command() {
+    let seeds = [
+        "SET LOCAL search_path TO \"A\", 'b', c",
+        "SET TIME ZONE INTERVAL '-03:30' HOUR TO MINUTE",
+        "SET statement_timeout = '1.5 s'",
+        "SET DateStyle = ISO, DMY",
+        "START TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY",
+        "ROLLBACK WORK TO SAVEPOINT a",
+        "DECLARE c BINARY NO SCROLL CURSOR WITH HOLD FOR SELECT 1",
+        "FETCH FORWARD 10 FROM c",
+    ];
+    let seeds = seeds.map(|sql| sql.as_bytes().to_vec()).to_vec();
+    // Each character may become a token.
+    let target = Target::new("pg_command", env!("CARGO_MANIFEST_DIR")).heap(1 << 10, 64 << 10);
+    target.run(seeds, |input| {
+        let mut values = SettingValues::default();
+        if let Ok(Some(SessionCommand::Set(change))) =
+            command::read(&String::from_utf8_lossy(input))
+            && values.set(&change.name, &change.value.unwrap_or_default()).is_ok()
+        {
+            assert!(!SessionSettings::of_session(SessionHandle::new(values)).time_zone.is_empty());
         }
     });
 }

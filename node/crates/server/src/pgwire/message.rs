@@ -214,11 +214,11 @@ impl Backend {
         });
     }
 
-    /// Writes `NegotiateProtocolVersion` with the newest supported minor version and the
+    /// Writes `NegotiateProtocolVersion` with the newest supported version, 3.0, and the
     /// unrecognized options.
     pub fn negotiate(&mut self, options: &[String]) {
         self.message(b'v', |body| {
-            body.put_i32(0);
+            body.put_i32(3 << 16);
             body.put_i32(i32::try_from(options.len()).unwrap_or(0));
             options.iter().for_each(|option| put_text(body, option));
         });
@@ -261,12 +261,17 @@ impl Backend {
         });
     }
 
-    pub fn copy_in(&mut self, columns: usize, is_binary: bool) {
-        self.message(b'G', |body| {
+    /// Writes `CopyInResponse` (`kind` is `G`) or `CopyOutResponse` (`H`).
+    pub fn copy_response(&mut self, kind: u8, columns: usize, is_binary: bool) {
+        self.message(kind, |body| {
             body.put_u8(u8::from(is_binary));
             body.put_u16(u16::try_from(columns).unwrap_or(u16::MAX));
             (0..columns).for_each(|_| body.put_i16(i16::from(is_binary)));
         });
+    }
+
+    pub fn copy_data(&mut self, data: &[u8]) {
+        self.message(b'd', |body| body.put_slice(data));
     }
 
     pub fn error(&mut self, fault: &Fault) {

@@ -1,27 +1,28 @@
 //! The PostgreSQL wire protocol, version 3: simple and extended queries, portals with row limits,
-//! `COPY … FROM STDIN`, and cancel requests.
+//! cursors, `COPY` in both directions, and cancel requests.
 //!
 //! `message` encodes and decodes messages, `connection` buffers them, `session` holds a client's
-//! state, `session_command` handles statements about the session itself, and `values` encodes rows.
+//! state, `command` parses statements about the session itself, and `values` encodes rows.
 //! All other statements go to the engine through [`alluvium_service::statement`].
 //!
-//! Transaction commands are accepted but have no effect, as a notice tells the client: each
-//! statement commits on its own. If authentication is required, `login` performs it. If the node
-//! has a certificate, unencrypted connections are rejected.
+//! A transaction governs only the session's own state, as a notice tells the client: each statement
+//! commits on its own. If authentication is required, `login` performs it. If the node has a
+//! certificate, unencrypted connections are rejected.
 //!
 //! The protocol is implemented here because the available libraries enable otherwise unneeded
 //! features in the engine's dependencies, and bring a catalog that allows writes and file access
 //! and has no limits.
 
+mod command;
 mod connection;
-mod copy;
 #[cfg(test)]
 mod fuzz;
 mod login;
 mod message;
 mod session;
-mod session_command;
+
 mod startup;
+mod style;
 mod values;
 
 use std::collections::BTreeMap;
@@ -138,6 +139,10 @@ impl Client {
     }
 
     async fn session(self, mut wire: Wire, hello: startup::StartupMessage) -> io::Result<()> {
+        let extensions = hello.extensions();
+        if hello.is_newer || !extensions.is_empty() {
+            wire.out.negotiate(&extensions);
+        }
         let refused = match self.state.node() {
             _ if !wire.is_encrypted() && self.state.tls().encrypts(ListenerKind::Postgres) => {
                 let reason = "this node accepts encrypted connections only: use sslmode=require, \
@@ -168,7 +173,7 @@ impl Client {
                     let (key, cancelled) = self.keys.give();
                     let session =
                         Session::new(node.clone(), caller, wire, cancelled, self.stopped.clone());
-                    let ended = session.serve(hello, key).await;
+                    let ended = session.serve(&hello, key).await;
                     self.keys.0.lock().remove(&key);
                     return ended;
                 }

@@ -13,6 +13,7 @@ use arrow::record_batch::RecordBatch;
 use bytes::{BufMut, BytesMut};
 
 use super::message::{Backend, FieldDescription};
+use super::style::Style;
 
 /// The days from 1970-01-01 to 2000-01-01, the epoch of binary dates and timestamps.
 const EPOCH_DAYS: i32 = 10_957;
@@ -68,25 +69,44 @@ impl Columns {
     }
 
     /// Writes a `DataRow`.
-    pub fn row(&self, batch: &RecordBatch, row: usize, out: &mut Backend) {
+    pub fn row(&self, batch: &RecordBatch, row: usize, style: &Style, out: &mut Backend) {
         out.message(b'D', |body| {
             body.put_u16(u16::try_from(batch.num_columns()).unwrap_or(u16::MAX));
             for (place, column) in batch.columns().iter().enumerate() {
-                if column.is_null(row) || *column.data_type() == DataType::Null {
-                    body.put_i32(-1);
-                    continue;
-                }
                 let at = body.len();
-                body.put_i32(0);
-                let cell = cell(column.as_ref(), row);
-                match self.formats[place] {
-                    Format::Text => text(&cell, body),
-                    Format::Binary => binary(&cell, self.types[place].oid, body),
+                body.put_i32(-1);
+                if self.put_value(place, column, row, style, body) {
+                    let length = i32::try_from(body.len() - at - 4).unwrap_or(i32::MAX);
+                    body[at..at + 4].copy_from_slice(&length.to_be_bytes());
                 }
-                let length = i32::try_from(body.len() - at - 4).unwrap_or(i32::MAX);
-                body[at..at + 4].copy_from_slice(&length.to_be_bytes());
             }
         });
+    }
+
+    /// Writes one value of the column at `place`. Returns false, writing nothing, if it is null.
+    pub fn put_value(
+        &self,
+        place: usize,
+        column: &ArrayRef,
+        row: usize,
+        style: &Style,
+        out: &mut BytesMut,
+    ) -> bool {
+        if column.is_null(row) || *column.data_type() == DataType::Null {
+            return false;
+        }
+        let cell = cell(column.as_ref(), row);
+        match self.formats[place] {
+            Format::Text => text(&cell, style, out),
+            Format::Binary => binary(&cell, self.types[place].oid, style, out),
+        }
+        true
+    }
+
+    /// Describes the columns as other types with the same encodings.
+    pub fn with_oids(mut self, oids: &[u32]) -> Columns {
+        self.types.iter_mut().zip(oids).for_each(|(pg_type, oid)| pg_type.oid = *oid);
+        self
     }
 }
 
@@ -114,7 +134,8 @@ enum Cell<'a> {
     /// A decimal number as text.
     Numeric(String),
     List(ArrayRef),
-    Json(String),
+    /// A struct, or a list of lists or structs, as the only element of an array.
+    Json(ArrayRef),
     Other(String),
 }
 
@@ -161,22 +182,22 @@ fn cell(array: &dyn Array, row: usize) -> Cell<'_> {
             let value: i256 = array.as_primitive::<Decimal256Type>().value(row);
             Cell::Numeric(Decimal256Type::format_decimal(value, precision, scale))
         }
-        DataType::List(item) => list(item, array.as_list::<i32>().value(row)),
-        DataType::LargeList(item) => list(item, array.as_list::<i64>().value(row)),
-        DataType::FixedSizeList(item, _) => list(item, array.as_fixed_size_list().value(row)),
-        DataType::Struct(_) => Cell::Json(json(array, row)),
+        DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _) => {
+            let is_nested =
+                item.data_type().is_list() || matches!(item.data_type(), DataType::Struct(_));
+            if is_nested { Cell::Json(array.slice(row, 1)) } else { Cell::List(items(array, row)) }
+        }
+        DataType::Struct(_) => Cell::Json(array.slice(row, 1)),
         _ => other(array, row),
     }
 }
 
-/// Returns an array for a list of scalars, and JSON for a list of lists or structs.
-fn list(item: &Field, values: ArrayRef) -> Cell<'static> {
-    match item.data_type() {
-        DataType::List(_)
-        | DataType::LargeList(_)
-        | DataType::FixedSizeList(..)
-        | DataType::Struct(_) => Cell::Json(json_list(&values)),
-        _ => Cell::List(values),
+/// Returns the elements of a list of any layout.
+fn items(array: &dyn Array, row: usize) -> ArrayRef {
+    match array.data_type() {
+        DataType::LargeList(_) => array.as_list::<i64>().value(row),
+        DataType::FixedSizeList(..) => array.as_fixed_size_list().value(row),
+        _ => array.as_list::<i32>().value(row),
     }
 }
 
@@ -206,14 +227,14 @@ fn other(array: &dyn Array, row: usize) -> Cell<'static> {
     Cell::Other(text.unwrap_or_else(|error| error.to_string()))
 }
 
-fn text(cell: &Cell<'_>, out: &mut BytesMut) {
+fn text(cell: &Cell<'_>, style: &Style, out: &mut BytesMut) {
     match cell {
         Cell::Bool(value) => out.put_u8(if *value { b't' } else { b'f' }),
         Cell::Text(text) => out.put_slice(text.as_bytes()),
         Cell::Int(value) => put(out, format_args!("{value}")),
         Cell::UInt(value) => put(out, format_args!("{value}")),
-        Cell::Real(value) => numbers::put_float(out, f64::from(*value), *value),
-        Cell::Double(value) => numbers::put_float(out, *value, *value),
+        Cell::Real(value) => style.put_float(out, *value, f32::DIGITS),
+        Cell::Double(value) => style.put_float(out, *value, f64::DIGITS),
         Cell::Bytes(bytes) => {
             out.put_slice(b"\\x");
             bytes.iter().for_each(|byte| put(out, format_args!("{byte:02x}")));
@@ -221,16 +242,12 @@ fn text(cell: &Cell<'_>, out: &mut BytesMut) {
         Cell::Date(days) => numbers::put_date(out, i64::from(*days)),
         Cell::Time(micros) => numbers::put_clock(out, *micros),
         Cell::Timestamp(micros) => numbers::put_timestamp(out, *micros),
-        Cell::TimestampTz(micros) => {
-            numbers::put_timestamp(out, *micros);
-            out.put_slice(b"+00");
-        }
-        Cell::Interval { months, days, micros } => {
-            numbers::put_interval(out, *months, *days, *micros);
-        }
+        Cell::TimestampTz(micros) => style.put_timestamptz(out, *micros),
+        Cell::Interval { months, days, micros } => style.put_interval(out, *months, *days, *micros),
         Cell::Numeric(digits) => out.put_slice(digits.as_bytes()),
-        Cell::List(values) => put_list(values, out),
-        Cell::Json(text) | Cell::Other(text) => out.put_slice(text.as_bytes()),
+        Cell::List(values) => put_list(values, style, out),
+        Cell::Json(value) => out.put_slice(json(value, style).as_bytes()),
+        Cell::Other(text) => out.put_slice(text.as_bytes()),
     }
 }
 
@@ -241,7 +258,7 @@ fn put(out: &mut BytesMut, text: std::fmt::Arguments<'_>) {
 }
 
 /// Writes an array literal such as `{1,NULL,"a b"}`.
-fn put_list(values: &ArrayRef, out: &mut BytesMut) {
+fn put_list(values: &ArrayRef, style: &Style, out: &mut BytesMut) {
     out.put_u8(b'{');
     for row in 0..values.len() {
         if row != 0 {
@@ -252,7 +269,7 @@ fn put_list(values: &ArrayRef, out: &mut BytesMut) {
             continue;
         }
         let mut item = BytesMut::new();
-        text(&cell(values.as_ref(), row), &mut item);
+        text(&cell(values.as_ref(), row), style, &mut item);
         let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"+-.:_".contains(byte);
         if !item.is_empty() && item.iter().all(is_plain) && !item.eq_ignore_ascii_case(b"null") {
             out.put_slice(&item);
@@ -270,7 +287,7 @@ fn put_list(values: &ArrayRef, out: &mut BytesMut) {
     out.put_u8(b'}');
 }
 
-fn binary(cell: &Cell<'_>, oid: u32, out: &mut BytesMut) {
+fn binary(cell: &Cell<'_>, oid: u32, style: &Style, out: &mut BytesMut) {
     match cell {
         Cell::Bool(value) => out.put_u8(u8::from(*value)),
         Cell::Int(value) => match oid {
@@ -294,12 +311,13 @@ fn binary(cell: &Cell<'_>, oid: u32, out: &mut BytesMut) {
             out.put_i32(*months);
         }
         Cell::Numeric(digits) => numbers::put_numeric(out, digits),
-        Cell::List(values) => binary_list(values, out),
-        Cell::Json(text) | Cell::Other(text) => out.put_slice(text.as_bytes()),
+        Cell::List(values) => binary_list(values, style, out),
+        Cell::Json(value) => out.put_slice(json(value, style).as_bytes()),
+        Cell::Other(text) => out.put_slice(text.as_bytes()),
     }
 }
 
-fn binary_list(values: &ArrayRef, out: &mut BytesMut) {
+fn binary_list(values: &ArrayRef, style: &Style, out: &mut BytesMut) {
     let item = pg_type(&Field::new("item", values.data_type().clone(), true)).oid;
     let count = i32::try_from(values.len()).unwrap_or(i32::MAX);
     out.put_i32(i32::from(count != 0));
@@ -317,38 +335,38 @@ fn binary_list(values: &ArrayRef, out: &mut BytesMut) {
         }
         let at = out.len();
         out.put_i32(0);
-        binary(&cell(values.as_ref(), row), item, out);
+        binary(&cell(values.as_ref(), row), item, style, out);
         let length = i32::try_from(out.len() - at - 4).unwrap_or(i32::MAX);
         out[at..at + 4].copy_from_slice(&length.to_be_bytes());
     }
 }
 
-/// Formats a struct as a JSON object.
-fn json(array: &dyn Array, row: usize) -> String {
-    let fields = array.as_struct();
+/// Formats the only element of an array of structs or lists as JSON.
+fn json(value: &ArrayRef, style: &Style) -> String {
+    let Some(fields) = value.as_struct_opt() else { return json_list(&items(value, 0), style) };
     let members = fields.fields().iter().zip(fields.columns()).map(|(field, column)| {
-        format!("{}:{}", quoted(field.name()), json_value(column.as_ref(), row))
+        format!("{}:{}", quoted(field.name()), json_value(column.as_ref(), 0, style))
     });
     format!("{{{}}}", members.collect::<Vec<_>>().join(","))
 }
 
-fn json_list(values: &ArrayRef) -> String {
-    let items = (0..values.len()).map(|row| json_value(values.as_ref(), row));
+fn json_list(values: &ArrayRef, style: &Style) -> String {
+    let items = (0..values.len()).map(|row| json_value(values.as_ref(), row, style));
     format!("[{}]", items.collect::<Vec<_>>().join(","))
 }
 
-fn json_value(array: &dyn Array, row: usize) -> String {
+fn json_value(array: &dyn Array, row: usize, style: &Style) -> String {
     if array.is_null(row) || *array.data_type() == DataType::Null {
         return "null".into();
     }
     let cell = cell(array, row);
     match &cell {
-        Cell::Json(text) => text.clone(),
-        Cell::List(values) => json_list(values),
+        Cell::Json(value) => json(value, style),
+        Cell::List(values) => json_list(values, style),
         Cell::Bool(value) => value.to_string(),
-        Cell::Int(_) | Cell::UInt(_) | Cell::Numeric(_) => written(&cell),
-        Cell::Real(value) if value.is_finite() => written(&cell),
-        Cell::Double(value) if value.is_finite() => written(&cell),
+        Cell::Int(_) | Cell::UInt(_) | Cell::Numeric(_) => written(&cell, style),
+        Cell::Real(value) if value.is_finite() => written(&cell, style),
+        Cell::Double(value) if value.is_finite() => written(&cell, style),
         Cell::Real(_)
         | Cell::Double(_)
         | Cell::Text(_)
@@ -358,13 +376,13 @@ fn json_value(array: &dyn Array, row: usize) -> String {
         | Cell::Timestamp(_)
         | Cell::TimestampTz(_)
         | Cell::Interval { .. }
-        | Cell::Other(_) => quoted(&written(&cell)),
+        | Cell::Other(_) => quoted(&written(&cell, style)),
     }
 }
 
-fn written(cell: &Cell<'_>) -> String {
+fn written(cell: &Cell<'_>, style: &Style) -> String {
     let mut out = BytesMut::new();
-    text(cell, &mut out);
+    text(cell, style, &mut out);
     String::from_utf8_lossy(&out).into_owned()
 }
 

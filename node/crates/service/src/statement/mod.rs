@@ -23,6 +23,7 @@ use alluvium_base::metrics::Metrics;
 use alluvium_base::trace;
 use alluvium_core::meta::access::Quota;
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::Frontier;
 use alluvium_query::host::Freshness;
 use alluvium_query::settings::SessionSettings;
@@ -268,8 +269,7 @@ async fn execute(
     trace::record_statement_kind(&tag);
     let _executing = trace::executing();
     let is_described = !asked.exact_schema;
-    let schema =
-        if is_described { described_schema(&schema, asked.told.as_ref())? } else { schema };
+    let schema = if is_described { described_schema(&schema, asked)? } else { schema };
     place.answers();
     // If the first batch is ready, let the handler send it together with the schema.
     let mut begun = batches.next().now_or_never();
@@ -299,8 +299,17 @@ pub fn nullable(schema: &SchemaRef) -> SchemaRef {
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))
 }
 
-fn described_schema(schema: &SchemaRef, told: Option<&SchemaRef>) -> Result<SchemaRef, SqlError> {
-    match told {
+fn described_schema(schema: &SchemaRef, asked: &StatementRequest) -> Result<SchemaRef, SqlError> {
+    match &asked.told {
+        Some(told) if told.fields().len() == schema.fields().len() && scale_varies(asked) => {
+            let fields = told.fields().iter().zip(schema.fields()).map(|(told, planned)| {
+                let are_decimals =
+                    told.data_type().is_decimal() && planned.data_type().is_decimal();
+                let data_type = if are_decimals { planned } else { told }.data_type();
+                Field::clone(told).with_data_type(data_type.clone())
+            });
+            Ok(Arc::new(Schema::new(fields.collect::<Vec<_>>())))
+        }
         Some(told) if told.fields().len() == schema.fields().len() => Ok(told.clone()),
         Some(_) => {
             let reason = "the columns of the statement have changed; prepare it again".into();
@@ -308,6 +317,13 @@ fn described_schema(schema: &SchemaRef, told: Option<&SchemaRef>) -> Result<Sche
         }
         None => Ok(nullable(schema)),
     }
+}
+
+/// Returns true if the scale of decimal results depends on the values of parameters, and the
+/// protocol sends each number with a scale of its own.
+fn scale_varies(asked: &StatementRequest) -> bool {
+    let is_numeric = |it: &Parameter| matches!(it.column_type, ColumnType::Numeric { .. });
+    asked.protocol == Protocol::Postgres && asked.parameters.iter().any(is_numeric)
 }
 
 /// Casts a batch to the schema that was described to the client. The types rarely differ.

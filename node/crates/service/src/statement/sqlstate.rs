@@ -34,6 +34,7 @@ fn of_sql(error: &SqlError) -> &'static str {
         ErrorKind::NotFound => "42P01",
         ErrorKind::AlreadyExists => "42P07",
         ErrorKind::Unsupported => "0A000",
+        ErrorKind::InvalidArgument if says("in a read-only transaction") => "25006",
         ErrorKind::InvalidArgument if says("divide by zero") => "22012",
         ErrorKind::InvalidArgument if says("cannot cast") || says("is no ") => "22P02",
         ErrorKind::InvalidArgument if UNKNOWN_NAME_PHRASES.into_iter().any(says) => "22P02",

@@ -16,5 +16,4 @@ pub(crate) mod tables;
 pub(crate) use self::functions::register;
 pub(crate) use self::tables::{columns, is_table, table};
 
-/// The PostgreSQL version reported to clients, which use it to choose their catalog queries.
-pub const SERVER_VERSION: &str = "15.0";
+use crate::settings::SERVER_VERSION;

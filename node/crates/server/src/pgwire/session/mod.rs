@@ -3,56 +3,54 @@
 //! Each message is handled before the next is read. Rows are streamed, and at most
 //! [`super::connection::OUTPUT_BYTES`] plus two batches are buffered for a slow client.
 
+mod commands;
+mod copy_in;
+mod copy_out;
+mod cursors;
 mod portals;
+mod results;
+mod settings;
+mod transaction;
+mod type_lookup;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use alluvium_base::trace;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_formats::sql::script::split_statements;
-use alluvium_query::Parameter;
-use alluvium_service::client::{ClientContext, Protocol};
+use alluvium_service::client::ClientContext;
 use alluvium_service::node::Node;
-use alluvium_service::statement::{RunningStatement, StatementError, StatementRequest, sqlstate};
-use arrow::array::StringArray;
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use arrow::record_batch::RecordBatch;
+use alluvium_service::statement::{StatementError, sqlstate};
 use tokio::sync::watch;
-use tracing::Instrument;
 
+use self::commands::Bound;
 use self::portals::{Portal, Prepared};
+use self::settings::Settings;
+use self::transaction::{Status, Transaction};
+use super::command::{self, SessionCommand};
 use super::connection::Wire;
 use super::message::{Fault, Frontend, Target};
-use super::session_command::{self, SessionCommand, Settings};
 use super::startup::StartupMessage;
-use super::values::Columns;
 
 /// An authenticated client session.
 pub struct Session {
-    pub(super) node: Arc<Node>,
-    pub(super) caller: Caller,
-    pub(super) wire: Wire,
+    node: Arc<Node>,
+    caller: Caller,
+    wire: Wire,
     settings: Settings,
     statements: BTreeMap<String, Arc<Prepared>>,
     portals: BTreeMap<String, Portal>,
+    /// The number of cursors that the session has declared.
+    cursor_count: u64,
     transaction: Transaction,
     /// True after an extended query error, while messages are discarded up to the next `Sync`.
     is_skipping: bool,
     /// True if a message has arrived since the last `ReadyForQuery`.
     is_busy: bool,
     /// Signals a cancel request for the running statement.
-    pub(super) cancelled: watch::Receiver<()>,
+    cancelled: watch::Receiver<()>,
     stopped: watch::Receiver<bool>,
-}
-
-/// The transaction status reported to the client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Transaction {
-    None,
-    Open { has_changed: bool },
-    Failed,
 }
 
 /// An error in handling a message.
@@ -85,15 +83,14 @@ impl SessionError {
         }
         self
     }
-}
 
-/// A result that is being sent.
-struct OpenResult {
-    running: RunningStatement,
-    columns: Option<Columns>,
-    /// A partly sent batch and the number of its rows already sent.
-    left: Option<(RecordBatch, usize)>,
-    row_count: u64,
+    /// Removes the error position, which refers to text that is not in the client's query.
+    fn without_place(mut self) -> SessionError {
+        if let SessionError::Fault(fault) = &mut self {
+            fault.place = None;
+        }
+        self
+    }
 }
 
 impl Session {
@@ -111,7 +108,8 @@ impl Session {
             settings: Settings::default(),
             statements: BTreeMap::new(),
             portals: BTreeMap::new(),
-            transaction: Transaction::None,
+            cursor_count: 0,
+            transaction: Transaction::default(),
             is_skipping: false,
             is_busy: false,
             cancelled,
@@ -120,69 +118,84 @@ impl Session {
     }
 
     /// Returns the caller and its network address.
-    pub(super) fn requester(&self) -> ClientContext {
+    fn requester(&self) -> ClientContext {
         ClientContext { caller: self.caller.clone(), client: Some(self.wire.caller().remote) }
     }
 
     /// Handles messages until the client disconnects or the node shuts down.
-    pub async fn serve(mut self, start: StartupMessage, key: (i32, i32)) -> io::Result<()> {
-        self.greet(start, key).await?;
+    pub async fn serve(mut self, start: &StartupMessage, key: (i32, i32)) -> io::Result<()> {
+        self.wire.out.authentication_ok();
+        let out = &mut self.wire.out;
+        match start.settings().and_then(|requested| Settings::at_start(&requested, out)) {
+            Ok(settings) => self.settings = settings,
+            Err(fault) => return self.close(&fault).await,
+        }
+        self.settings.report(&mut self.wire.out);
+        self.wire.out.key(key.0, key.1);
+        self.ready().await?;
         let mut stopped = self.stopped.clone();
         loop {
+            let idle = self.idle_too_long();
             let message = tokio::select! {
                 biased;
                 // A dropped sender also means stop. The borrowed value is released immediately.
-                () = async { drop(stopped.wait_for(|stopped| *stopped).await) } => None,
-                message = self.wire.next() => Some(message),
-            };
-            let Some(message) = message else {
-                self.wire.out.error(&Fault::fatal("57P01", "the node is stopping"));
-                return self.wire.flush().await;
-            };
-            let message = match message {
-                Ok(Some(Frontend::Terminate) | None) => return Ok(()),
-                Ok(Some(message)) => message,
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    self.wire.out.error(&Fault::fatal("08P01", error.to_string()));
-                    return self.wire.flush().await;
+                () = async { drop(stopped.wait_for(|stopped| *stopped).await) } => {
+                    Err(Fault::fatal("57P01", "the node is stopping"))
                 }
-                Err(error) => return Err(error),
+                message = self.wire.next() => Ok(message),
+                fault = idle => Err(fault),
             };
-            self.handle(message).await?;
+            match message {
+                Ok(Ok(Some(Frontend::Terminate) | None)) => return Ok(()),
+                Ok(Ok(Some(message))) => self.handle(message).await?,
+                Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
+                    return self.close(&Fault::fatal("08P01", error.to_string())).await;
+                }
+                Ok(Err(error)) => return Err(error),
+                Err(fault) => return self.close(&fault).await,
+            }
         }
     }
 
-    async fn greet(
-        &mut self,
-        start: StartupMessage,
-        (process, secret): (i32, i32),
-    ) -> io::Result<()> {
-        let is_ours = |name: &str| name.starts_with("_pq_.");
-        let unknown = start.options.iter().filter(|(name, _)| is_ours(name));
-        let unknown: Vec<String> = unknown.map(|(name, _)| name.clone()).collect();
-        if start.is_newer || !unknown.is_empty() {
-            self.wire.out.negotiate(&unknown);
+    /// Sends the error that ends the session.
+    async fn close(&mut self, fault: &Fault) -> io::Result<()> {
+        self.wire.out.error(fault);
+        self.wire.flush().await
+    }
+
+    /// Completes when the session has been idle for as long as the client allows.
+    fn idle_too_long(&self) -> impl Future<Output = Fault> + use<> {
+        let current = &self.settings.current;
+        let (timeout, state, name) = match self.transaction.status {
+            Status::Idle => (current.idle_timeout, "57P05", "idle_session_timeout"),
+            Status::Open | Status::Failed => (
+                current.idle_in_transaction_timeout,
+                "25P03",
+                "idle_in_transaction_session_timeout",
+            ),
+        };
+        let timeout = timeout.filter(|_| !self.is_busy);
+        async move {
+            let Some(timeout) = timeout else { return std::future::pending().await };
+            tokio::time::sleep(timeout).await;
+            Fault::fatal(state, format!("the session was idle for longer than its {name}"))
         }
-        for (name, value) in &start.options {
-            // Ignore settings that `SET` would reject, because drivers send their own time zone.
-            let _ = self.settings.set(&name.to_lowercase(), value);
+    }
+
+    /// Writes a notice, unless the client has asked not to get such.
+    fn notify(&mut self, notice: &Fault) {
+        if self.settings.shows(notice) {
+            self.wire.out.notice(notice);
         }
-        let out = &mut self.wire.out;
-        out.authentication_ok();
-        for (name, value) in self.settings.reported() {
-            out.parameter_status(name, &value);
-        }
-        out.key(process, secret);
-        self.ready().await
     }
 
     async fn ready(&mut self) -> io::Result<()> {
-        let status = match self.transaction {
-            Transaction::None => b'I',
-            Transaction::Open { .. } => b'T',
-            Transaction::Failed => b'E',
-        };
-        self.wire.out.ready(status);
+        self.transaction.is_script = false;
+        if self.transaction.status == Status::Idle {
+            self.finish_transaction(true);
+        }
+        self.settings.report(&mut self.wire.out);
+        self.wire.out.ready(self.transaction.status as u8);
         self.is_busy = false;
         self.wire.flush().await
     }
@@ -217,9 +230,7 @@ impl Session {
             Frontend::Flush => self.wire.flush().await.map_err(SessionError::from),
             Frontend::Sync => {
                 self.is_skipping = false;
-                if self.transaction == Transaction::None {
-                    self.portals.clear();
-                }
+
                 return self.ready().await;
             }
             // Leftover messages of a failed `COPY`.
@@ -238,42 +249,21 @@ impl Session {
             Err(SessionError::Io(error)) => return Err(error),
             Err(SessionError::Fault(fault)) => {
                 self.wire.out.error(&fault);
-                if matches!(self.transaction, Transaction::Open { .. }) {
-                    self.transaction = Transaction::Failed;
+                self.fail_transaction();
+                if !is_simple {
+                    // The client may wait for this before it sends `Sync`, and its `Flush` is skipped.
+                    self.is_skipping = true;
+                    return self.wire.flush().await;
                 }
-                self.is_skipping = !is_simple;
             }
         }
         if is_simple { self.ready().await } else { self.wire.flush_if_long().await }
     }
 
-    /// Converts a statement error to an error response.
-    pub(super) fn fault(&self, sql: &str, error: &StatementError) -> Fault {
-        let message = error.to_string();
-        let place = sqlstate::error_position(sql, &message);
-        Fault { place, ..Fault::error(sqlstate::sql_state(error), message) }
-    }
-
-    /// Rejects all statements in a failed transaction except those that end it.
-    fn check_transaction(&self, kind: Option<&SessionCommand>) -> Result<(), Fault> {
-        let ends = matches!(
-            kind,
-            Some(
-                SessionCommand::Commit
-                    | SessionCommand::Rollback
-                    | SessionCommand::NoOp("ROLLBACK")
-            )
-        );
-        if self.transaction == Transaction::Failed && !ends {
-            let message = "current transaction is aborted; end it with COMMIT or ROLLBACK";
-            return Err(Fault::error("25P02", message));
-        }
-        Ok(())
-    }
-
     async fn simple(&mut self, sql: &str) -> Result<(), SessionError> {
         let statements = split_statements(sql).map_err(|error| StatementError::Sql(error.into()));
-        let statements = statements.map_err(|error| self.fault(sql, &error))?;
+        let statements = statements.map_err(|error| fault(sql, &error))?;
+        self.transaction.is_script = 1 < statements.len();
         if statements.is_empty() {
             self.wire.out.bare(b'I');
         }
@@ -287,188 +277,37 @@ impl Session {
         Ok(())
     }
 
-    async fn one(&mut self, statement: &str) -> Result<(), SessionError> {
-        let local = session_command::read(statement);
-        self.check_transaction(local.as_ref())?;
-        if let Some(local) = local {
-            if let SessionCommand::Show { name } = &local {
-                Columns::new(&show_schema(name), &[])
-                    .map_err(protocol_violation)?
-                    .describe(&mut self.wire.out);
-            }
-            return self.local(local, statement).await;
-        }
-        let mut open = self.open(statement, Vec::new(), None).await?;
-        if let Some(columns) = self.columns(&open, &[])? {
-            columns.describe(&mut self.wire.out);
-            open.columns = Some(columns);
-        }
-        self.rows(&mut open, 0, statement).await?;
-        self.complete(&open);
-        Ok(())
-    }
-
-    /// Returns the columns of a result, or `None` if it has only a command tag.
-    fn columns(&self, open: &OpenResult, formats: &[i16]) -> Result<Option<Columns>, Fault> {
-        let RunningStatement { schema, tag, .. } = &open.running;
-        if schema.fields().is_empty() || tag.starts_with("INSERT") {
-            return Ok(None);
-        }
-        Columns::new(schema, formats).map(Some).map_err(protocol_violation)
-    }
-
-    async fn open(
-        &mut self,
-        sql: &str,
-        parameters: Vec<Parameter>,
-        told: Option<SchemaRef>,
-    ) -> Result<OpenResult, SessionError> {
-        let timeout = self.settings.statement_timeout();
-        let asked = StatementRequest::new(sql, Protocol::Postgres, self.requester());
-        let asked = StatementRequest { parameters, timeout, told, ..asked };
-        // The protocol cannot carry a client's trace context.
-        let span = trace::call("PostgreSQL", || None);
-        let running = tokio::select! {
-            biased;
-            running = self.node.statements.run(asked).instrument(span) => running,
-            _ = self.cancelled.changed() => Err(StatementError::Cancelled),
-            gone = self.wire.gone() => return Err(gone.into()),
-        };
-        let running = running.map_err(|error| self.fault(sql, &error))?;
-        Ok(OpenResult { running, columns: None, left: None, row_count: 0 })
-    }
-
-    /// Writes up to `max` rows, or all rows if `max` is 0. Returns true if the result is complete.
-    async fn rows(
-        &mut self,
-        open: &mut OpenResult,
-        max: u64,
-        sql: &str,
-    ) -> Result<bool, SessionError> {
-        // Taken, so that a portal which is fetched in parts warns once.
-        for notice in std::mem::take(&mut open.running.notices) {
-            self.wire.out.notice(&Fault::warning(notice));
-        }
-        // The row limit does not apply to a result that has only a command tag.
-        let max = if open.columns.is_some() { max } else { 0 };
-        let mut sent = 0;
-        loop {
-            if max != 0 && sent == max {
-                return Ok(false);
-            }
-            let (batch, first) = match open.left.take() {
-                Some(left) => left,
-                None => {
-                    let next = tokio::select! {
-                        biased;
-                        // Check cancellation first, because with a slow client a batch is always
-                        // ready.
-                        _ = self.cancelled.changed() => Some(Err(StatementError::Cancelled)),
-                        next = open.running.batches.recv() => next,
-                        gone = self.wire.gone() => return Err(gone.into()),
-                    };
-                    match next {
-                        None => return Ok(true),
-                        Some(Err(error)) => return Err(self.fault(sql, &error).into()),
-                        Some(Ok(batch)) => (batch, 0),
-                    }
-                }
+    async fn one(&mut self, sql: &str) -> Result<(), SessionError> {
+        let command = command::read(sql)?;
+        self.transaction.check(command.as_ref())?;
+        if let Some(command) = command {
+            let cursor = match &command {
+                SessionCommand::Fetch(fetch) => self.portals.get(&fetch.cursor),
+                _ => None,
             };
-            let mut row = first;
-            while row < batch.num_rows() && (max == 0 || sent < max) {
-                if let Some(columns) = &open.columns {
-                    columns.row(&batch, row, &mut self.wire.out);
-                    self.wire.flush_if_long().await?;
-                }
-                row += 1;
-                sent += 1;
+            let formats = cursor.filter(|it| it.cursor.is_some()).map(|it| it.formats.clone());
+            let formats = &formats.unwrap_or_default();
+            if let Some(columns) = self.command_columns(&command, formats)? {
+                columns.describe(&mut self.wire.out);
             }
-            open.row_count += u64::try_from(row - first).expect("a usize has at most 64 bits");
-            if row < batch.num_rows() {
-                open.left = Some((batch, row));
-            }
+            return self.run_command(&command, Bound { sql, parameters: &[], formats }).await;
         }
-    }
-
-    fn complete(&mut self, open: &OpenResult) {
-        let tag = &open.running.tag;
-        let changes = !matches!(tag.as_str(), "SELECT" | "EXPLAIN");
-        if let Transaction::Open { has_changed } = &mut self.transaction {
-            *has_changed |= changes;
+        let mut open = self.open(self.request(sql)).await?;
+        let columns = portals::columns(open.schema(), &[])?;
+        if let Some(columns) = &columns {
+            columns.describe(&mut self.wire.out);
         }
-        match tag.as_str() {
-            "SELECT" => self.wire.out.complete(&format!("SELECT {}", open.row_count)),
-            other => self.wire.out.complete(other),
-        }
-    }
-
-    async fn local(&mut self, local: SessionCommand, sql: &str) -> Result<(), SessionError> {
-        let out = &mut self.wire.out;
-        match local {
-            SessionCommand::Begin => {
-                let message = "transactions are not supported; each statement commits on its own";
-                out.notice(&Fault::notice(message));
-                self.transaction = Transaction::Open { has_changed: false };
-                out.complete("BEGIN");
-            }
-            SessionCommand::Commit => {
-                let is_failed = self.transaction == Transaction::Failed;
-                self.transaction = Transaction::None;
-                out.complete(if is_failed { "ROLLBACK" } else { "COMMIT" });
-            }
-            SessionCommand::Rollback => {
-                if self.transaction == (Transaction::Open { has_changed: true }) {
-                    let message = "nothing is rolled back: statements since BEGIN have committed";
-                    out.notice(&Fault { severity: "WARNING", ..Fault::notice(message) });
-                }
-                self.transaction = Transaction::None;
-                out.complete("ROLLBACK");
-            }
-            SessionCommand::NoOp(tag) => out.complete(tag),
-            SessionCommand::Set { name, value } => {
-                self.settings.set(&name, &value)?;
-                if name == "application_name" {
-                    out.parameter_status("application_name", &value);
-                }
-                out.complete("SET");
-            }
-            SessionCommand::Show { name } => {
-                let value = self.settings.get(&name).ok_or_else(|| {
-                    Fault::error("42704", format!("unrecognized setting \"{name}\""))
-                })?;
-                let schema = show_schema(&name);
-                let columns = Columns::new(&schema, &[]).map_err(protocol_violation)?;
-                let value = Arc::new(StringArray::from(vec![value]));
-                let batch = RecordBatch::try_new(schema, vec![value]);
-                columns.row(&batch.map_err(protocol_violation)?, 0, out);
-                out.complete("SHOW");
-            }
-            SessionCommand::DeallocateAll(tag) => {
-                self.statements.clear();
-                out.complete(tag);
-            }
-            SessionCommand::Deallocate { name } => {
-                if self.statements.remove(&name).is_none() {
-                    let message = format!("prepared statement \"{name}\" does not exist");
-                    return Err(Fault::error("26000", message).into());
-                }
-                out.complete("DEALLOCATE");
-            }
-            SessionCommand::Copy => {
-                let tag = self.copy(sql).await?;
-                if let Transaction::Open { has_changed } = &mut self.transaction {
-                    *has_changed = true;
-                }
-                self.wire.out.complete(&tag);
-            }
-        }
+        let count = self.rows(&mut open, columns.as_ref(), u64::MAX).await?;
+        self.wire.out.complete(&open.tag(count));
         Ok(())
     }
 }
 
-/// Returns the one-column schema of `SHOW name`.
-fn show_schema(name: &str) -> SchemaRef {
-    Arc::new(Schema::new(vec![Field::new(name, DataType::Utf8, false)]))
+/// Converts the error of the statement `sql` to an error response.
+fn fault(sql: &str, error: &StatementError) -> Fault {
+    let message = error.to_string();
+    let place = sqlstate::error_position(sql, &message);
+    Fault { place, ..Fault::error(sqlstate::sql_state(error), message) }
 }
 
 /// Returns a protocol violation error.

@@ -12,14 +12,14 @@ use alluvium_service::statement::StatementError;
 use arrow::record_batch::RecordBatch;
 use tracing::Instrument;
 
-use super::message::{Fault, Frontend};
-use super::session::{Session, SessionError};
+use super::{Session, SessionError, fault};
+use crate::pgwire::message::{Fault, Frontend};
 
 impl Session {
-    /// Appends rows until `CopyDone` and returns the command tag. Rows appended before a failure
+    /// Appends rows until `CopyDone` and returns their number. Rows appended before a failure
     /// remain, and the error reports their count.
-    pub(super) async fn copy(&mut self, sql: &str) -> Result<String, SessionError> {
-        let engine = self.node.statements.engine(&self.caller);
+    pub(super) async fn copy_in(&mut self, sql: &str) -> Result<u64, SessionError> {
+        let engine = self.node.statements.engine_for(&self.request(sql));
         let mut copy = engine.copy_in(sql);
         if matches!(copy, Err(SqlError::NotFound { .. } | SqlError::Denied { .. })) {
             let caught_up = engine.host().catch_up().await.map_err(SqlError::from);
@@ -32,14 +32,15 @@ impl Session {
                 sql,
                 Err(&error),
             );
-            self.fault(sql, &StatementError::from(error))
+            fault(sql, &StatementError::from(error))
         })?;
         let place = self.node.statements.admit(sql, Protocol::Postgres, &self.requester());
-        let place = place.map_err(|error| self.fault(sql, &error))?;
-        self.wire.out.copy_in(copy.column_count(), copy.is_binary());
+        let place = place.map_err(|error| fault(sql, &error))?;
+        self.transaction.has_queried = true;
+        self.wire.out.copy_response(b'G', copy.column_count(), copy.is_binary());
         self.wire.flush().await?;
         let stream = copy.stream().clone();
-        let mut rows = CopyRows::new(copy);
+        let mut rows = CopyRows::new(copy).in_zone(self.settings.current.style.zone);
         let (mut count, mut warned) = (0, BTreeSet::new());
         loop {
             let message = tokio::select! {
@@ -49,7 +50,7 @@ impl Session {
                 message = self.wire.next() => Some(message?),
             };
             let Some(message) = message else {
-                let mut fault = self.fault(sql, &StatementError::Cancelled);
+                let mut fault = fault(sql, &StatementError::Cancelled);
                 fault.message.push_str(&appended_suffix(count));
                 return Err(fault.into());
             };
@@ -77,10 +78,10 @@ impl Session {
             };
             if let Err(error) = appended {
                 let error = StatementError::from(error.after_rows(count));
-                return Err(self.fault(sql, &error).into());
+                return Err(fault(sql, &error).into());
             }
             if is_over {
-                return Ok(format!("COPY {count}"));
+                return Ok(count);
             }
         }
     }
@@ -104,10 +105,11 @@ impl Session {
             let ack = appended.instrument(span).await.map_err(sql_error)?;
             for notice in ack.notices {
                 if warned.insert(notice.clone()) {
-                    self.wire.out.notice(&Fault::warning(notice));
+                    self.notify(&Fault::warning(notice));
                 }
             }
             *count += rows;
+            self.transaction.write_count += 1;
         }
         Ok(())
     }

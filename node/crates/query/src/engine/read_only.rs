@@ -1,0 +1,53 @@
+//! The refusal of statements that change something in a read-only transaction.
+
+use datafusion::sql::sqlparser::tokenizer::Token;
+
+use super::EngineInner;
+use crate::error::SqlError;
+use crate::parser::{self, Statement};
+
+impl EngineInner {
+    /// Refuses a statement if the session is read-only and the statement is not known to only read.
+    pub(super) fn check_may_run(&self, statement: &Statement, sql: &str) -> Result<(), SqlError> {
+        if self.settings.read_only && !only_reads(statement) {
+            return Err(refusal(&command_name(sql)?));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the error for a command that may not run.
+pub(super) fn refusal(command: &str) -> SqlError {
+    SqlError::invalid(format!("cannot execute {command} in a read-only transaction"))
+}
+
+fn only_reads(statement: &Statement) -> bool {
+    match statement {
+        Statement::Read(_)
+        | Statement::ShowStreams
+        | Statement::Describe { .. }
+        | Statement::KillQuery { .. } => true,
+        Statement::View(statement) => statement.has_rows(),
+        Statement::Access(statement) => statement.has_rows(),
+        _ => false,
+    }
+}
+
+/// Returns the words that name a statement's kind, such as `INSERT` or `DROP MATERIALIZED VIEW`.
+fn command_name(sql: &str) -> Result<String, SqlError> {
+    let mut name = Vec::new();
+    for token in parser::tokens(sql)? {
+        let Token::Word(word) = token else { break };
+        let word = word.value.to_uppercase();
+        if ["OR", "REPLACE"].contains(&word.as_str()) {
+            continue;
+        }
+        let stands_alone = ["INSERT", "GRANT", "REVOKE"].contains(&word.as_str());
+        let is_last = stands_alone || (!name.is_empty() && word != "MATERIALIZED");
+        name.push(word);
+        if is_last {
+            break;
+        }
+    }
+    Ok(name.join(" "))
+}

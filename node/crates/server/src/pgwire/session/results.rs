@@ -1,0 +1,149 @@
+//! Runs statements in the engine and sends their rows.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_base::trace;
+use alluvium_query::settings::SessionSettings;
+use alluvium_service::client::Protocol;
+use alluvium_service::statement::{RunningStatement, StatementError, StatementRequest};
+use arrow::datatypes::SchemaRef;
+use arrow::record_batch::RecordBatch;
+use tokio::time::Instant;
+use tracing::Instrument;
+
+use super::{Session, SessionError, fault};
+use crate::pgwire::message::Fault;
+use crate::pgwire::values::Columns;
+
+/// The first words of the command tags of statements that change nothing.
+const READING_TAGS: [&str; 6] = ["SELECT", "EXPLAIN", "SHOW", "DESCRIBE", "AUDIT", "KILL"];
+
+/// A result that is being sent.
+pub(super) struct OpenResult {
+    sql: String,
+    settings: Arc<SessionSettings>,
+    running: RunningStatement,
+    /// The unsent rows of the last batch.
+    left: Option<RecordBatch>,
+    /// The number of rows that have been taken.
+    pub(super) row_count: u64,
+    pub(super) has_failed: bool,
+    /// When waiting for rows ends, and the timeout that this stems from.
+    pub(super) deadline: Option<(Instant, Duration)>,
+}
+
+impl OpenResult {
+    /// Returns the columns, or `None` if the result has only a command tag.
+    pub(super) fn schema(&self) -> Option<SchemaRef> {
+        let RunningStatement { schema, tag, .. } = &self.running;
+        (!schema.fields().is_empty() && !tag.starts_with("INSERT")).then(|| schema.clone())
+    }
+
+    /// Returns the command tag, given the number of rows that were sent.
+    pub(super) fn tag(&self, row_count: u64) -> String {
+        match self.running.tag.as_str() {
+            "SELECT" => format!("SELECT {row_count}"),
+            other => other.into(),
+        }
+    }
+}
+
+impl Session {
+    /// Returns a request to run a statement under the session's current settings.
+    pub(super) fn request(&self, sql: &str) -> StatementRequest {
+        StatementRequest {
+            timeout: self.settings.current.statement_timeout,
+            settings: Arc::clone(&self.settings.current.engine),
+            ..StatementRequest::new(sql, Protocol::Postgres, self.requester())
+        }
+    }
+
+    /// Starts a statement and returns once the columns of its result are known.
+    pub(super) async fn open(
+        &mut self,
+        request: StatementRequest,
+    ) -> Result<OpenResult, SessionError> {
+        let (sql, settings) = (request.sql.clone(), Arc::clone(&request.settings));
+        self.transaction.has_queried = true;
+        // The protocol cannot carry a client's trace context.
+        let span = trace::call("PostgreSQL", || None);
+        let running = tokio::select! {
+            biased;
+            running = self.node.statements.run(request).instrument(span) => running,
+            _ = self.cancelled.changed() => Err(StatementError::Cancelled),
+            gone = self.wire.gone() => return Err(gone.into()),
+        };
+        let mut running = running.map_err(|error| fault(&sql, &error))?;
+        if !READING_TAGS.iter().any(|tag| running.tag.starts_with(tag)) {
+            self.transaction.write_count += 1;
+        }
+        for notice in std::mem::take(&mut running.notices) {
+            self.notify(&Fault::warning(notice));
+        }
+        let (left, deadline) = (None, None);
+        Ok(OpenResult { sql, settings, running, left, row_count: 0, has_failed: false, deadline })
+    }
+
+    /// Takes up to `max` rows and returns their number. Writes them if `columns` are given.
+    pub(super) async fn rows(
+        &mut self,
+        open: &mut OpenResult,
+        columns: Option<&Columns>,
+        max: u64,
+    ) -> Result<u64, SessionError> {
+        let first = open.row_count;
+        while let Some(batch) = self.next_rows(open, max - (open.row_count - first)).await? {
+            let Some(columns) = columns else { continue };
+            for row in 0..batch.num_rows() {
+                columns.row(&batch, row, &self.settings.current.style, &mut self.wire.out);
+                self.wire.flush_if_long().await?;
+            }
+        }
+        Ok(open.row_count - first)
+    }
+
+    /// Takes a batch of at most `max` rows. If there is none, or if `max` is 0, applies the changes
+    /// that the statement has requested with `set_config`.
+    pub(super) async fn next_rows(
+        &mut self,
+        open: &mut OpenResult,
+        max: u64,
+    ) -> Result<Option<RecordBatch>, SessionError> {
+        let batch = match open.left.take_if(|_| max != 0) {
+            None if max != 0 => self.receive(open).await.inspect_err(|_| open.has_failed = true)?,
+            left => left,
+        };
+        let Some(mut batch) = batch else {
+            open.settings.session.take_changes().iter().try_for_each(|change| self.set(change))?;
+            return Ok(None);
+        };
+        if let Some(max) = usize::try_from(max).ok().filter(|max| *max < batch.num_rows()) {
+            open.left = Some(batch.slice(max, batch.num_rows() - max));
+            batch = batch.slice(0, max);
+        }
+        open.row_count += u64::try_from(batch.num_rows()).expect("a usize has at most 64 bits");
+        Ok(Some(batch))
+    }
+
+    async fn receive(
+        &mut self,
+        open: &mut OpenResult,
+    ) -> Result<Option<RecordBatch>, SessionError> {
+        let deadline = open.deadline;
+        let late = async {
+            let Some((at, after)) = deadline else { return std::future::pending().await };
+            tokio::time::sleep_until(at).await;
+            StatementError::Deadline { after }
+        };
+        let next = tokio::select! {
+            // With a slow client a batch is always ready, so check the reasons to stop first.
+            biased;
+            _ = self.cancelled.changed() => Some(Err(StatementError::Cancelled)),
+            late = late => Some(Err(late)),
+            next = open.running.batches.recv() => next,
+            gone = self.wire.gone() => return Err(gone.into()),
+        };
+        next.transpose().map_err(|error| fault(&open.sql, &error).into())
+    }
+}

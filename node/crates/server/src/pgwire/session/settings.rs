@@ -1,0 +1,195 @@
+//! The settings of a session over time: at its start, within a transaction and after it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_query::settings::{
+    SessionHandle, SessionSettings, Setting, SettingChange, SettingError, SettingValues,
+};
+
+use crate::pgwire::message::{Backend, Fault};
+use crate::pgwire::style::Style;
+
+/// The setting that holds the access mode of the current transaction.
+pub(super) const READ_ONLY: &str = "transaction_read_only";
+
+/// The settings whose values the client learns from `ParameterStatus` messages.
+const REPORTED: [&str; 13] = [
+    "application_name",
+    "client_encoding",
+    "DateStyle",
+    "default_transaction_read_only",
+    "in_hot_standby",
+    "integer_datetimes",
+    "IntervalStyle",
+    "is_superuser",
+    "server_encoding",
+    "server_version",
+    "session_authorization",
+    "standard_conforming_strings",
+    "TimeZone",
+];
+
+/// The settings of a session.
+#[derive(Debug, Default)]
+pub(super) struct Settings {
+    /// The values to which `RESET` returns.
+    initial: SettingValues,
+    /// The values to which a rollback returns.
+    committed: SettingValues,
+    /// The values that a commit keeps: the current ones without those of `SET LOCAL`.
+    lasting: SettingValues,
+    /// The values that the client has been told.
+    reported: Option<SettingValues>,
+    pub(super) current: Effective,
+}
+
+/// The current values, in the forms in which they are used.
+#[derive(Debug)]
+pub(super) struct Effective {
+    pub(super) engine: Arc<SessionSettings>,
+    pub(super) style: Style,
+    pub(super) statement_timeout: Option<Duration>,
+    pub(super) idle_timeout: Option<Duration>,
+    pub(super) idle_in_transaction_timeout: Option<Duration>,
+}
+
+/// The settings at a savepoint.
+#[derive(Clone, Debug)]
+pub(super) struct SavedSettings {
+    lasting: SettingValues,
+    current: SettingValues,
+}
+
+impl Effective {
+    fn of(values: SettingValues) -> Effective {
+        Effective {
+            style: Style::of(&values),
+            statement_timeout: values.timeout("statement_timeout"),
+            idle_timeout: values.timeout("idle_session_timeout"),
+            idle_in_transaction_timeout: values.timeout("idle_in_transaction_session_timeout"),
+            engine: Arc::new(SessionSettings::of_session(SessionHandle::new(values))),
+        }
+    }
+}
+
+impl Default for Effective {
+    fn default() -> Effective {
+        Effective::of(SettingValues::default())
+    }
+}
+
+impl Settings {
+    /// Applies the settings of a startup message, and writes warnings about them.
+    pub(super) fn at_start(
+        requested: &[(String, String)],
+        out: &mut Backend,
+    ) -> Result<Settings, Fault> {
+        let mut values = SettingValues::default();
+        for (name, value) in requested {
+            match values.set(name, value) {
+                Ok(()) => {}
+                // libpq derives the encoding from the locale, and adopts the one that is reported.
+                Err(SettingError::Unsupported(reason)) if name == "client_encoding" => {
+                    out.notice(&Fault::warning(reason));
+                }
+                Err(error) => return Err(Fault { severity: "FATAL", ..error.into() }),
+            }
+        }
+        Ok(Settings {
+            initial: values.clone(),
+            committed: values.clone(),
+            lasting: values.clone(),
+            reported: None,
+            current: Effective::of(values),
+        })
+    }
+
+    pub(super) fn values(&self) -> &SettingValues {
+        self.current.engine.session.values()
+    }
+
+    pub(super) fn change(&mut self, change: &SettingChange) -> Result<(), Fault> {
+        let name = &change.name;
+        let value = change.value.as_deref().or(self.initial.get(name)).unwrap_or_default();
+        let mut values = self.values().clone();
+        values.set(name, value)?;
+        let is_access_mode = Setting::find(name).is_some_and(|it| it.name == READ_ONLY);
+        if !change.is_local && !is_access_mode {
+            self.lasting.set(name, value)?;
+        }
+        self.adopt(values);
+        Ok(())
+    }
+
+    /// Fixes the access mode until the transaction ends.
+    pub(super) fn set_read_only(&mut self, is_read_only: bool) -> Result<(), Fault> {
+        let value = Some(is_read_only.to_string());
+        self.change(&SettingChange { name: READ_ONLY.into(), value, is_local: true })
+    }
+
+    /// Returns all settings to their values at the start of the session.
+    pub(super) fn reset(&mut self) {
+        self.lasting = self.initial.clone();
+        self.adopt(self.initial.clone());
+    }
+
+    pub(super) fn commit(&mut self) {
+        self.committed = self.lasting.clone();
+        self.adopt(self.lasting.clone());
+    }
+
+    pub(super) fn roll_back(&mut self) {
+        self.lasting = self.committed.clone();
+        self.adopt(self.committed.clone());
+    }
+
+    pub(super) fn save(&self) -> SavedSettings {
+        SavedSettings { lasting: self.lasting.clone(), current: self.values().clone() }
+    }
+
+    pub(super) fn restore(&mut self, saved: SavedSettings) {
+        self.lasting = saved.lasting;
+        self.adopt(saved.current);
+    }
+
+    /// Writes a `ParameterStatus` for each value that the client has not been told yet.
+    pub(super) fn report(&mut self, out: &mut Backend) {
+        let values = self.values();
+        if self.reported.as_ref() == Some(values) {
+            return;
+        }
+        for name in REPORTED {
+            let value = values.known(name);
+            if self.reported.as_ref().is_none_or(|told| told.known(name) != value) {
+                out.parameter_status(name, value);
+            }
+        }
+        self.reported = Some(values.clone());
+    }
+
+    /// Returns true unless `client_min_messages` hides a notice.
+    pub(super) fn shows(&self, notice: &Fault) -> bool {
+        match self.values().known("client_min_messages") {
+            "error" => false,
+            "warning" => notice.severity == "WARNING",
+            _ => true,
+        }
+    }
+
+    fn adopt(&mut self, values: SettingValues) {
+        if values != *self.values() {
+            self.current = Effective::of(values);
+        }
+    }
+}
+
+impl From<SettingError> for Fault {
+    fn from(error: SettingError) -> Fault {
+        match error {
+            SettingError::Unknown(reason) => Fault::error("42704", reason),
+            SettingError::Invalid(reason) => Fault::error("22023", reason),
+            SettingError::Unsupported(reason) => Fault::error("0A000", reason),
+        }
+    }
+}
