@@ -6,6 +6,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 
@@ -27,6 +28,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--first", type=int, default=0, help="the number of the first statement")
     parser.add_argument("--connections", type=int, default=4)
     parser.add_argument("--defects", type=int, default=20, help="stop after this many")
+    parser.add_argument("--zone", help="run every statement in this time zone")
     parser.add_argument("--print-rows", action="store_true", help="print the tables as SQL")
     return parser.parse_args()
 
@@ -43,6 +45,7 @@ def run_round(arguments: argparse.Namespace, numbers: range, report: Report) -> 
                 if stopping.is_set() or arguments.defects <= report.defects:
                     return
                 case = queries.case(arguments.seed, number)
+                case = replace(case, zone=arguments.zone or case.zone)
                 verdict = judge(session, case)
                 report.count(case.route, verdict)
                 if verdict.outcome.is_defect:
