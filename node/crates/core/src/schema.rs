@@ -38,6 +38,8 @@ pub enum ColumnType {
     Interval,
     /// `JSON`: text that is validated as JSON on ingestion.
     Json,
+    /// `UUID`: stored as lower-case text with hyphens, which sorts like its 16 bytes.
+    Uuid,
     /// `T[]`
     List(Box<ColumnType>),
     /// `STRUCT<a T, b U>`
@@ -140,6 +142,14 @@ impl StreamSchema {
 }
 
 impl ColumnType {
+    /// Returns true if this is `UUID`, or a list or struct with a `UUID` at any depth.
+    pub fn has_uuid(&self) -> bool {
+        if let ColumnType::Struct(fields) = self {
+            return fields.iter().any(|field| field.column_type.has_uuid());
+        }
+        *self == ColumnType::Uuid || matches!(self, ColumnType::List(item) if item.has_uuid())
+    }
+
     fn check(&self, name: &str) -> Result<(), InvalidSchema> {
         match self {
             &ColumnType::Numeric { precision, scale } => {
@@ -165,7 +175,7 @@ impl ColumnType {
             | ColumnType::Timestamp
             | ColumnType::TimestampTz
             | ColumnType::Interval
-            | ColumnType::Json => Ok(()),
+            | ColumnType::Json | ColumnType::Uuid => Ok(()),
         }
     }
 }
@@ -188,7 +198,7 @@ impl std::fmt::Display for ColumnType {
             ColumnType::Timestamp => f.write_str("TIMESTAMP"),
             ColumnType::TimestampTz => f.write_str("TIMESTAMPTZ"),
             ColumnType::Interval => f.write_str("INTERVAL"),
-            ColumnType::Json => f.write_str("JSON"),
+            ColumnType::Json => f.write_str("JSON"), ColumnType::Uuid => f.write_str("UUID"),
             ColumnType::List(item) => write!(f, "{item}[]"),
             ColumnType::Struct(fields) => {
                 f.write_str("STRUCT<")?;

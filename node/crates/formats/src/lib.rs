@@ -21,5 +21,6 @@ pub mod print;
 pub mod rows;
 pub mod sql;
 pub mod suggest;
+pub mod uuid;
 pub mod wire;
 pub mod zone;

@@ -30,7 +30,7 @@ fn schema() -> (StreamSchema, SchemaRef) {
     let columns = vec![
         column("id", ColumnType::BigInt),
         column("name", ColumnType::Text),
-        column("tags", tags),
+        column("tags", tags), column("key", ColumnType::Uuid),
     ];
     let schema = StreamSchema::new(columns).unwrap();
     let log = columns::log_schema(&schema);
@@ -53,7 +53,8 @@ fn append_request() {
     writer.write(&batch()).unwrap();
     writer.finish().unwrap();
     drop(writer);
-    let json = b"{\"id\": 1, \"name\": \"a\\u00e9\", \"tags\": [\"x\", null]}\n{\"id\": 2}\n";
+    let json = b"{\"id\": 1, \"name\": \"a\\u00e9\", \"tags\": [\"x\", null]}\n\
+        {\"id\": 2, \"key\": \"{0F8FAD5B-D9CB-469F-A165-70867728950E}\"}\n";
     let producer =
         Some(proto::ProducerStamp { producer_id: 1, epoch: 2, sequence: 3, position: 4 });
     let bodies = [

@@ -42,6 +42,7 @@ const TAG_INTERVAL: u8 = 14;
 const TAG_JSON: u8 = 15;
 const TAG_LIST: u8 = 16;
 const TAG_STRUCT: u8 = 17;
+const TAG_UUID: u8 = 18;
 
 /// Validates the name, column indexes, partition and replica counts, and type nesting depth.
 pub fn check_definition(definition: &StreamDefinition) -> Result<(), Malformed> {
@@ -186,7 +187,7 @@ fn depth_of(column_type: &ColumnType) -> usize {
         | ColumnType::Timestamp
         | ColumnType::TimestampTz
         | ColumnType::Interval
-        | ColumnType::Json => 0,
+        | ColumnType::Json | ColumnType::Uuid => 0,
     }
 }
 
@@ -217,7 +218,7 @@ fn encode_type(writer: &mut Writer, column_type: &ColumnType) {
         ColumnType::Timestamp => writer.u8(TAG_TIMESTAMP),
         ColumnType::TimestampTz => writer.u8(TAG_TIMESTAMP_TZ),
         ColumnType::Interval => writer.u8(TAG_INTERVAL),
-        ColumnType::Json => writer.u8(TAG_JSON),
+        ColumnType::Json => writer.u8(TAG_JSON), ColumnType::Uuid => writer.u8(TAG_UUID),
         ColumnType::List(item) => {
             writer.u8(TAG_LIST);
             encode_type(writer, item);
@@ -263,7 +264,7 @@ fn decode_type(reader: &mut Reader<'_>, depth: usize) -> Result<ColumnType, Malf
         TAG_TIMESTAMP => ColumnType::Timestamp,
         TAG_TIMESTAMP_TZ => ColumnType::TimestampTz,
         TAG_INTERVAL => ColumnType::Interval,
-        TAG_JSON => ColumnType::Json,
+        TAG_JSON => ColumnType::Json, TAG_UUID => ColumnType::Uuid,
         TAG_LIST => ColumnType::List(Box::new(decode_type(reader, depth + 1)?)),
         TAG_STRUCT => ColumnType::Struct(decode_columns(reader, depth + 1)?),
         found => {

@@ -72,6 +72,9 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         return ("use a schema", POSTGRES_DIALECT);
     }
     match command {
+        MetaCommand::CreateStream { definition, .. }
+            if definition.schema.columns().iter().any(|column| column.column_type.has_uuid()) =>
+        { ("create stream with a UUID column", POSTGRES_DIALECT) }
         MetaCommand::CreateStream { definition, .. } if !definition.locality.is_empty() => {
             ("create stream with a locality", STREAMS_WITH_LOCALITY)
         }
@@ -119,7 +122,7 @@ mod tests {
     use crate::time::Time;
 
     #[test]
-    fn a_stream_locality_requires_its_cluster_version() {
+    fn localities_and_uuid_columns_require_their_cluster_versions() {
         let column = Column { name: "n".into(), column_type: ColumnType::BigInt, nullable: true };
         let mut definition = StreamDefinition {
             name: "s".into(),
@@ -142,6 +145,15 @@ mod tests {
         let refused = check(STREAMS_WITH_LOCALITY - 1, &create(&definition)).unwrap_err();
         assert_eq!(refused.needed, STREAMS_WITH_LOCALITY);
         assert_eq!(check(STREAMS_WITH_LOCALITY, &create(&definition)), Ok(()));
+
+        let id = Column { name: "id".into(), column_type: ColumnType::Uuid, nullable: true };
+        let nested = ColumnType::List(Box::new(ColumnType::Struct(vec![id.clone()])));
+        for column in [id.clone(), Column { column_type: nested, ..id }] {
+            definition.schema = StreamSchema::new(vec![column]).unwrap();
+            let refused = check(POSTGRES_DIALECT - 1, &create(&definition)).unwrap_err();
+            assert_eq!(refused.needed, POSTGRES_DIALECT);
+            assert_eq!(check(POSTGRES_DIALECT, &create(&definition)), Ok(()));
+        }
     }
 
     #[test]

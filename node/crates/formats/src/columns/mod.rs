@@ -33,6 +33,9 @@ pub const APPENDED_AT: &str = "_appended_at";
 pub const TYPE_KEY: &str = "alluvium.type";
 /// The value of [`TYPE_KEY`] of a JSON column.
 pub const TYPE_JSON: &str = "json";
+/// The value of [`TYPE_KEY`] of a UUID column. A list of UUIDs has it on its own field, because the
+/// SQL engine loses the metadata of items.
+pub const TYPE_UUID: &str = "uuid";
 
 /// The time zone of every `TIMESTAMPTZ` column.
 pub const UTC: &str = "UTC";
@@ -77,7 +80,7 @@ pub fn log_type(column_type: &ColumnType) -> DataType {
         &ColumnType::Numeric { precision, scale } => {
             DataType::Decimal128(precision, i8::try_from(scale).expect("a scale is at most 38"))
         }
-        ColumnType::Text | ColumnType::Json => DataType::Utf8,
+        ColumnType::Text | ColumnType::Json | ColumnType::Uuid => DataType::Utf8,
         ColumnType::Bytes => DataType::Binary,
         ColumnType::Date => DataType::Date32,
         ColumnType::Time => DataType::Time64(TimeUnit::Microsecond),
@@ -147,31 +150,47 @@ pub fn column_type_of(data_type: &DataType) -> Option<ColumnType> {
     Some(column_type)
 }
 
-/// Like [`column_type_of`], but recognizes JSON columns by their field metadata.
+/// Like [`column_type_of`], but recognizes JSON and UUID columns by their field metadata.
 #[must_use]
 pub fn column_type_of_field(field: &Field) -> Option<ColumnType> {
-    let column_type = column_type_of(field.data_type())?;
-    let is_json = field.metadata().get(TYPE_KEY).is_some_and(|value| value == TYPE_JSON);
-    match column_type {
-        ColumnType::Text if is_json => Some(ColumnType::Json),
-        other => Some(other),
+    let marked = field.metadata().get(TYPE_KEY).map(String::as_str);
+    match (column_type_of(field.data_type())?, marked) {
+        (ColumnType::Text, Some(TYPE_JSON)) => Some(ColumnType::Json),
+        (other, Some(TYPE_UUID)) => Some(with_uuids(other)),
+        (other, _) => Some(other),
     }
+}
+
+/// Replaces text with UUID, also as the item type of lists.
+fn with_uuids(column_type: ColumnType) -> ColumnType {
+    if let ColumnType::List(item) = column_type {
+        return ColumnType::List(Box::new(with_uuids(*item)));
+    }
+    if column_type == ColumnType::Text { ColumnType::Uuid } else { column_type }
 }
 
 fn fields(columns: &[Column]) -> Vec<Field> {
     columns.iter().map(|column| field(&column.name, &column.column_type, column.nullable)).collect()
 }
 
-fn field(name: &str, column_type: &ColumnType, nullable: bool) -> Field {
-    let field = Field::new(name, log_type(column_type), nullable);
-    if *column_type == ColumnType::Json {
-        return field.with_metadata(HashMap::from([(TYPE_KEY.into(), TYPE_JSON.into())]));
+/// Returns the field of a column in the log.
+#[must_use]
+pub fn field(name: &str, column_type: &ColumnType, nullable: bool) -> Field {
+    let mut innermost = column_type;
+    while let ColumnType::List(item) = innermost {
+        innermost = item;
     }
-    field
+    let field = item_field(column_type).with_name(name).with_nullable(nullable);
+    if *innermost == ColumnType::Uuid { marked(field, TYPE_UUID) } else { field }
 }
 
 fn item_field(item: &ColumnType) -> Field {
-    field(Field::LIST_FIELD_DEFAULT_NAME, item, true)
+    let field = Field::new_list_field(log_type(item), true);
+    if *item == ColumnType::Json { marked(field, TYPE_JSON) } else { field }
+}
+
+fn marked(field: Field, mark: &str) -> Field {
+    field.with_metadata(HashMap::from([(TYPE_KEY.into(), mark.into())]))
 }
 
 fn offset_field() -> Field {

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use alluvium_core::schema::StreamSchema;
+use alluvium_core::schema::{StreamSchema, ColumnType};
 use arrow::array::RecordBatch;
 use arrow::compute::{CastOptions, can_cast_types, cast_with_options, concat_batches};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
@@ -287,7 +287,7 @@ fn cast_checked(log: &SchemaRef, batch: RecordBatch) -> Result<RecordBatch, Stri
     let mut arrays = Vec::with_capacity(batch.num_columns());
     for (field, column) in batch.schema().fields().iter().zip(batch.columns()) {
         let wanted = match log.field_with_name(field.name()) {
-            Ok(wanted) if !is_left_to_conform(field.data_type(), wanted.data_type()) => wanted,
+            Ok(wanted) if !is_left_to_conform(field.data_type(), wanted) => wanted,
             _ => {
                 fields.push(Field::clone(field));
                 arrays.push(Arc::clone(column));
@@ -311,10 +311,13 @@ fn cast_checked(log: &SchemaRef, batch: RecordBatch) -> Result<RecordBatch, Stri
 }
 
 /// Returns true if the column is left to [`rows::conform`], which accepts each value or reports its
-/// row. An Arrow cast would truncate numbers and wrap scalars in lists.
-fn is_left_to_conform(found: &DataType, wanted: &DataType) -> bool {
+/// row. An Arrow cast would truncate numbers, wrap scalars in lists and read the bytes of a
+/// UUID as text.
+fn is_left_to_conform(found: &DataType, wanted: &Field) -> bool {
+    let is_uuid = columns::column_type_of_field(wanted) == Some(ColumnType::Uuid);
+    let wanted = wanted.data_type();
     let are_numbers = found.is_numeric() && wanted.is_numeric();
-    found == wanted || found.is_string() || are_numbers || wanted.is_nested()
+    found == wanted || found.is_string() || are_numbers || wanted.is_nested() || is_uuid
 }
 
 /// An open file or standard input.

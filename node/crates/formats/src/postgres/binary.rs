@@ -3,6 +3,7 @@
 use alluvium_core::schema::ColumnType;
 
 use crate::calendar::Date;
+use crate::uuid::Uuid;
 
 const MICROS_PER_DAY: i64 = 86_400_000_000;
 /// Days from 1970-01-01 to PostgreSQL's epoch, 2000-01-01.
@@ -24,7 +25,7 @@ pub fn text_of(column_type: &ColumnType, bytes: &[u8]) -> Result<String, String>
         ColumnType::Real => float(bytes).ok_or_else(invalid)?,
         ColumnType::Double => float(bytes).ok_or_else(invalid)?,
         ColumnType::Numeric { .. } => numeric(bytes).ok_or_else(invalid)?,
-        ColumnType::Text => utf8(bytes)?,
+        ColumnType::Text => utf8(bytes)?, ColumnType::Uuid => Uuid::from_bytes(bytes).ok_or_else(invalid)?.to_string(),
         // `jsonb` has a version byte before the text; `json` does not.
         ColumnType::Json => utf8(bytes.strip_prefix(&[1]).unwrap_or(bytes))?,
         ColumnType::Bytes => {

@@ -46,9 +46,11 @@ const fn known(
 
 /// The OID of `text`, the fallback for all other types.
 const TEXT: u32 = 25;
+/// The OID of `uuid`.
+pub const UUID: u32 = 2950;
 
 /// The supported types, excluding array types.
-pub const PG_TYPES: [PgTypeRow; 25] = [
+pub const PG_TYPES: [PgTypeRow; 26] = [
     known(16, "bool", "boolean", 1, "B", 1000),
     known(17, "bytea", "bytea", -1, "U", 1001),
     known(18, "char", "\"char\"", 1, "Z", 1002),
@@ -73,7 +75,8 @@ pub const PG_TYPES: [PgTypeRow; 25] = [
     known(1700, "numeric", "numeric", -1, "N", 1231),
     known(2205, "regclass", "regclass", 4, "N", 2210),
     known(2206, "regtype", "regtype", 4, "N", 2211),
-    known(3802, "jsonb", "jsonb", -1, "U", 3807),
+    known(UUID, "uuid", "uuid", 16, "U", 2951),
+known(3802, "jsonb", "jsonb", -1, "U", 3807),
 ];
 
 /// Returns the type of a result or table column. Types without a PostgreSQL equivalent map to
@@ -96,7 +99,7 @@ pub fn of(column_type: &ColumnType) -> PgType {
             return PgType { modifier, ..plain(1700) };
         }
         ColumnType::Text => TEXT,
-        ColumnType::Bytes => 17,
+        ColumnType::Bytes => 17, ColumnType::Uuid => UUID,
         ColumnType::Date => 1082,
         ColumnType::Time => 1083,
         ColumnType::Timestamp => 1114,
@@ -138,7 +141,7 @@ pub fn column_type_of(oid: u32) -> Option<ColumnType> {
         23 | 26 => ColumnType::Integer,
         18 | 19 | TEXT | 1042 | 1043 => ColumnType::Text,
         114 | 3802 => ColumnType::Json,
-        700 => ColumnType::Real,
+        UUID => ColumnType::Uuid, 700 => ColumnType::Real,
         701 => ColumnType::Double,
         1082 => ColumnType::Date,
         1083 => ColumnType::Time,

@@ -3,22 +3,18 @@
 use std::sync::Arc;
 
 use alluvium_core::schema::{Column, ColumnType};
-use arrow::array::{
-    Array, ArrayRef, AsArray as _, ListArray, StringArray, StructArray, new_null_array,
-};
+use arrow::array::{Array, ArrayRef, AsArray as _, ListArray, StringArray, StructArray, new_null_array, BinaryArray, StringBuilder};
 use arrow::buffer::{OffsetBuffer, ScalarBuffer};
 use arrow::compute::{CastOptions, can_cast_types, cast_with_options};
-use arrow::datatypes::{
-    DataType, Decimal128Type, FieldRef, Fields, Float64Type, TimeUnit, TimestampMicrosecondType,
-    TimestampNanosecondType,
-};
+use arrow::datatypes::{DataType, Decimal128Type, FieldRef, Fields, Float64Type, TimeUnit, TimestampMicrosecondType, TimestampNanosecondType};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 
+use crate::columns::log_type;
+use crate::uuid::{TEXT_BYTES, Uuid};
 use super::conform::conform_columns;
 use super::json::{self, check_value};
 use super::value_error::{ValueError, ValueErrorKind};
 use super::values::{Values, clip};
-use crate::columns::log_type;
 
 type CastResult = Result<ArrayRef, Box<ValueError>>;
 
@@ -45,6 +41,10 @@ pub(super) fn cast_column(array: &ArrayRef, column_type: &ColumnType) -> CastRes
             check_json(texts.as_string())?;
             Ok(texts)
         }
+        (ColumnType::Uuid, _) if is_binary(array.data_type()) => {
+            uuids_of_bytes(cast(array, &DataType::Binary, column_type)?.as_binary())
+        }
+        (ColumnType::Uuid, _) => { read_texts(cast_scalar(array, column_type, &target)?.as_string(), column_type) }
         (ColumnType::Numeric { precision, .. }, _) => {
             let fitted = cast_scalar(array, column_type, &target)?;
             // Arrow checks decimal precision neither when casting nor when decoding.
@@ -226,6 +226,21 @@ fn read_texts(texts: &StringArray, column_type: &ColumnType) -> CastResult {
         }
     }
     Ok(values.finish())
+}
+
+fn uuids_of_bytes(values: &BinaryArray) -> CastResult {
+    let mut texts = StringBuilder::with_capacity(values.len(), 0);
+    for (row, bytes) in values.iter().enumerate() {
+        let Some(bytes) = bytes else {
+            texts.append_null();
+            continue;
+        };
+        let uuid = Uuid::from_bytes(bytes).ok_or_else(|| {
+            ValueError::value(row, format!("a UUID has 16 bytes, not {}", bytes.len()))
+        })?;
+        texts.append_value(uuid.encode(&mut [0; TEXT_BYTES]));
+    }
+    Ok(Arc::new(texts.finish()))
 }
 
 fn check_json(texts: &StringArray) -> Result<(), Box<ValueError>> {

@@ -13,6 +13,7 @@ mod relations;
 mod session;
 mod text;
 mod time;
+pub(crate) mod uuid;
 
 use std::sync::Arc;
 
@@ -50,8 +51,8 @@ impl Rules {
     };
 }
 
-const SUBJECTS: [Rules; 5] =
-    [session::RULES, relations::RULES, text::RULES, time::RULES, numbers::RULES];
+const SUBJECTS: [Rules; 6] =
+    [session::RULES, relations::RULES, text::RULES, time::RULES, numbers::RULES, uuid::RULES];
 
 /// Adds the dialect's functions and planners to the shared state.
 pub(crate) fn register(state: &mut SessionState) -> Result<()> {

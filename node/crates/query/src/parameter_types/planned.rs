@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use alluvium_core::schema::ColumnType;
-use alluvium_formats::columns::column_type_of;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result};
-use datafusion::logical_expr::utils::merge_schema;
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator};
+use datafusion::logical_expr::utils::merge_schema;
 
+use crate::dialect::uuid;
 use super::{ParameterTypes, index_of};
 
 /// The functions whose arguments all have one type.
@@ -43,7 +43,7 @@ impl Uses {
         match expr {
             Expr::Placeholder(placeholder) => {
                 let field = placeholder.field.as_ref();
-                self.add(expr, field.and_then(|field| column_type_of(field.data_type())));
+                self.add(expr, field.and_then(|field| uuid::type_of(field)));
             }
             Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
                 for (operand, other) in [(left, right), (right, left)] {
@@ -122,5 +122,5 @@ fn is_parameter(expr: &Expr) -> bool {
 }
 
 fn type_of(expr: &Expr, schema: &DFSchema) -> Option<ColumnType> {
-    column_type_of(&expr.get_type(schema).ok()?)
+    uuid::type_of(&expr.to_field(schema).ok()?.1)
 }

@@ -14,7 +14,7 @@ use crate::error::SqlError;
 /// Maximum nesting depth of types.
 const NESTING_MAX: u32 = 16;
 
-const NAMES: [&str; 24] = [
+const NAMES: [&str; 25] = [
     "BOOLEAN",
     "SMALLINT",
     "INTEGER",
@@ -36,8 +36,7 @@ const NAMES: [&str; 24] = [
     "TIMESTAMPTZ",
     "INTERVAL",
     "JSON",
-    "JSONB",
-    "ARRAY",
+    "JSONB", "UUID", "ARRAY",
     "STRUCT",
 ];
 
@@ -125,7 +124,7 @@ impl Types {
                 ColumnType::List(Box::new(item))
             }
             "STRUCT" | "ROW" => self.fields(parser)?,
-            "UUID" => return Err(SqlError::unsupported("there is no type UUID; use TEXT")),
+            "UUID" => ColumnType::Uuid,
             _ => {
                 let hint = suggest::hint(&name, NAMES.into_iter());
                 return Err(SqlError::invalid(format!(

@@ -8,6 +8,7 @@ pub(crate) mod access;
 pub(crate) mod column_type;
 pub(crate) mod like_escape;
 pub(crate) mod parameters;
+pub(crate) mod pg_calls;
 pub(crate) mod pg_empty_tables;
 pub(crate) mod pg_syntax;
 #[cfg(test)]
@@ -224,12 +225,12 @@ fn parse_tokens(tokens: Vec<TokenWithSpan>) -> Result<Parsed, SqlError> {
 fn parse_read(tokens: Vec<TokenWithSpan>, tag: &'static str) -> Result<Statement, SqlError> {
     let names_hidden = names_hidden(&tokens);
     let words = leading_words(&tokens);
-    let statement = parse_tokens(pg_syntax::rewrite(tokens))?;
+    let mut statement = parse_tokens(pg_syntax::rewrite(tokens))?;
     if !is_read(&statement) {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         return Err(refusal(&words));
     }
-    let mut statement = pg_empty_tables::simplify(statement);
+    pg_calls::rewrite(&mut statement); let mut statement = pg_empty_tables::simplify(statement);
     like_escape::spell_escapes(&mut statement);
     Ok(Statement::Read(Read { statement, names_hidden, tag }))
 }

@@ -11,14 +11,11 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement as Parsed;
-use datafusion::sql::sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments,
-    GroupByExpr, Ident, Join, JoinOperator, ObjectName, Query, Select, SelectItem, SetExpr,
-    Statement, TableFactor, TableWithJoins, Value, VisitMut, VisitorMut,
-};
+use datafusion::sql::sqlparser::ast::{Expr, FunctionArguments, GroupByExpr, Ident, Join, JoinOperator, ObjectName, Query, Select, SelectItem, SetExpr, Statement, TableFactor, TableWithJoins, Value, VisitMut, VisitorMut, BinaryOperator};
 
 use crate::catalog::PG_CATALOG;
 use crate::catalog::pg_catalog::tables;
+use super::pg_calls::{call, arguments};
 
 /// Simplifies a statement. One that references no `pg_catalog` table is returned unchanged.
 pub(super) fn simplify(mut statement: Parsed) -> Parsed {
@@ -127,7 +124,25 @@ fn holds_nothing(select: &Select, empty_names: &[String]) -> bool {
         .projection
         .iter()
         .all(|item| matches!(item, SelectItem::UnnamedExpr(_) | SelectItem::ExprWithAlias { .. }));
-    has_empty && is_listed && !is_one_group(select)
+    let has_empty = has_empty || select.selection.as_ref().is_some_and(is_never_true); has_empty && is_listed && !is_one_group(select)
+}
+
+/// Returns true if the condition requires a value in a column that is always null.
+fn is_never_true(mut condition: &Expr) -> bool {
+    let needs_value = |test: &Expr| matches!(test, Expr::IsNotNull(value) if is_always_null(value));
+    while let Expr::BinaryOp { left, op: BinaryOperator::And, right } = condition {
+        if needs_value(right) {
+            return true;
+        }
+        condition = left;
+    }
+    needs_value(condition)
+}
+
+/// Returns true for the catalog columns with options and privileges that psql expands.
+fn is_always_null(expr: &Expr) -> bool {
+    matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
+        && ["reloptions", "attacl", "attfdwoptions"].contains(&name_of(expr, 0).as_str())
 }
 
 /// Returns true if the `SELECT` returns one row even for empty input.
@@ -191,7 +206,7 @@ fn is_empty_table(table: &TableFactor, empty_names: &[String]) -> bool {
     match table {
         TableFactor::Table { name, args: None, .. } => table_of(name)
             .is_some_and(|name| tables::is_empty(&name) || empty_names.contains(&name)),
-        TableFactor::Derived { subquery, .. } => is_emptied(subquery),
+        TableFactor::Derived { subquery, .. } => is_emptied(subquery), TableFactor::UNNEST { array_exprs, .. } => array_exprs.iter().all(is_always_null),
         TableFactor::NestedJoin { table_with_joins, .. } => {
             is_empty_join(table_with_joins, empty_names)
         }
@@ -277,6 +292,12 @@ fn value_of(expr: &mut Expr) -> Option<Expr> {
             aggregate(query, "array_agg");
             Some(Expr::Subquery(query.clone()))
         }
+// An emptied `ARRAY(…)` is an untyped null, which the list functions do not accept.
+Expr::BinaryOp { left, op: BinaryOperator::StringConcat, right } if is_always_null(left) && **right == null() => Some(Expr::clone(left)),
+Expr::Function(_) => {
+    let is_empty = **arguments(expr, "array_to_string")?.first()? == null();
+    is_empty.then(|| Expr::value(Value::SingleQuotedString(String::new())))
+}
         _ => None,
     }
 }
@@ -300,22 +321,7 @@ fn aggregate(query: &mut Query, name: &str) {
     else {
         return;
     };
-    let argument = FunctionArg::Unnamed(FunctionArgExpr::Expr(expr.clone()));
-    let list = FunctionArgumentList {
-        duplicate_treatment: None,
-        args: vec![argument],
-        clauses: Vec::new(),
-    };
-    *expr = Expr::Function(Function {
-        name: ObjectName::from(vec![Ident::new(name)]),
-        uses_odbc_syntax: false,
-        parameters: FunctionArguments::None,
-        args: FunctionArguments::List(list),
-        filter: None,
-        null_treatment: None,
-        over: None,
-        within_group: Vec::new(),
-    });
+    *expr = call(name, expr.clone());
     query.order_by = None;
     query.limit_clause = None;
 }

@@ -13,6 +13,7 @@
 //! | `pg_get_keywords()` | the table of that name |
 //! | Grafana's `IN (SELECT …)` that splits `search_path` | `IN (current_schema())` |
 //! | `::oid`, `::xid` | `::INTEGER` |
+//! | `typreceive != 0` | `typreceive != '-'`, since functions are named, not numbered |
 //!
 //! The rewrite works on tokens, so that source locations are preserved.
 
@@ -29,7 +30,7 @@ const PG_CLASS: i32 = 1_259;
 
 /// Rewrites a token list, which must not include whitespace.
 pub(super) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-    let mut plain = Vec::with_capacity(tokens.len());
+     let mut plain = Vec::with_capacity(tokens.len());
     // For each open parenthesis, true if it belongs to a `CAST`.
     let mut casts = Vec::new();
     let mut at = 0;
@@ -84,6 +85,13 @@ fn step(rest: &[TokenWithSpan], in_cast: bool, plain: &mut Vec<TokenWithSpan>) -
         plain.extend(spelled("IN (current_schema())", rest[0].span));
         return 1 + length;
     }
+    if ["typinput", "typoutput", "typreceive", "typsend"].into_iter().any(|name| is(0, name))
+        && matches!(token(1), Some(Token::Eq | Token::Neq))
+        && matches!(token(2), Some(Token::Number(digits, _)) if digits == "0")
+    {
+        plain.extend(rest[..2].iter().cloned().chain(spelled("'-'", rest[2].span)));
+        return 3;
+    }
     if token(0) == Some(&Token::DoubleColon) {
         return cast(rest, plain, 1);
     }
@@ -91,7 +99,7 @@ fn step(rest: &[TokenWithSpan], in_cast: bool, plain: &mut Vec<TokenWithSpan>) -
     if in_cast && is(0, "as") {
         let length = if is(1, PG_CATALOG) && dot(2) { 4 } else { 2 };
         let is_type = token(length) == Some(&Token::RParen)
-            && token(length - 1).and_then(plain_type).is_some();
+            && (length == 4 || token(length - 1).and_then(plain_type).is_some());
         if is_type {
             return cast(rest, plain, 1);
         }
@@ -119,6 +127,8 @@ fn search_path(tokens: &[TokenWithSpan]) -> Option<usize> {
         && ["search_path", "\"$user\""].into_iter().all(has_text);
     is_it.then_some(end + 1)
 }
+
+
 
 /// Tokenizes `text`, giving all tokens the same span.
 fn spelled(text: &str, span: Span) -> impl Iterator<Item = TokenWithSpan> {

@@ -11,14 +11,15 @@ use std::sync::Arc;
 
 use alluvium_core::schema::ColumnType;
 use alluvium_formats::columns::{UTC, log_type};
+use alluvium_formats::uuid::Uuid;
 use alluvium_views::fold::{Definition, Selection};
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::ScalarValue;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, LogicalPlan, Operator, binary_expr, ident};
-use datafusion::physical_expr::expressions::{BinaryExpr, Column, Literal, NotExpr};
 use datafusion::physical_expr::{PhysicalExpr, conjunction, split_conjunction};
+use datafusion::physical_expr::expressions::{BinaryExpr, Column, Literal, NotExpr};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::sql::sqlparser::tokenizer::Token;
@@ -175,6 +176,10 @@ fn value_of(parameter: &Parameter, data_type: &DataType) -> Option<ScalarValue> 
             // Leave characters that may be escaped in a string literal to the planner.
             let is_plain = data_type.is_string() && !text.contains(['\'', '\\', '\0']);
             return if is_plain { ScalarValue::from(text).cast_to(data_type).ok() } else { None };
+        }
+        ColumnType::Uuid => {
+            let canonical = Uuid::parse(text).filter(|_| data_type.is_string())?.to_string();
+            return ScalarValue::from(canonical).cast_to(data_type).ok();
         }
         ColumnType::SmallInt => DataType::Int16,
         ColumnType::Integer => DataType::Int32,

@@ -67,7 +67,7 @@ fn instead(name: &str) -> &'static str {
             "a view can use only the times in its events. Compare with the current time when you \
              read the view (SELECT … FROM v WHERE … now()), or in a CREATE VIEW over it"
         }
-        "random" | "uuid" => "let the producer write the value into the event",
+        "random" | "uuid" | "gen_random_uuid" => "let the producer write the value into the event",
         _ => "use it when you read the view, or in a CREATE VIEW over it",
     }
 }

@@ -1,4 +1,4 @@
-//! Minimal versions of the catalog queries that Grafana and DBeaver send.
+//! Minimal versions of the catalog queries that tools and drivers send.
 
 use crate::world::World;
 
@@ -40,5 +40,31 @@ async fn tools_find_streams_columns_and_types() {
     ];
     for (sql, expected) in cases {
         assert_eq!(world.rows(&sql.replace("ON_PATH", &on_path)).await, expected, "{sql}");
+    }
+}
+
+#[tokio::test]
+async fn drivers_find_the_version_types_and_view_definitions() {
+    let world = World::new();
+    world.script("CREATE STREAM s (n INT); CREATE VIEW v AS SELECT n FROM s").await;
+    assert!(world.csv("SELECT version()").await.starts_with("version\nPostgreSQL 15.0 ("));
+    for (sql, expected) in [
+        (
+            "SELECT typreceive FROM pg_type WHERE (typreceive != 0 OR typsend != 0) \
+             AND oid IN (20, 1184, 2950, 2951) ORDER BY oid",
+            "int8recv\ntimestamptz_recv\nuuid_recv\narray_recv\n",
+        ),
+        ("SELECT pg_get_viewdef('v')", " SELECT n FROM s;\n"),
+        ("SELECT pg_get_viewdef('v'::regclass, true)", " SELECT n FROM s;\n"),
+        (
+            "SELECT relname, pg_get_viewdef(oid) FROM pg_class WHERE relnamespace = 2200 ORDER BY 1",
+            "s,\nv, SELECT n FROM s;\n",
+        ),
+        (
+            "SELECT pg_size_pretty(10239), pg_size_pretty(10240), pg_size_pretty(-20447232)",
+            "10239 bytes,10 kB,-20 MB\n",
+        ),
+    ] {
+        assert_eq!(world.rows(sql).await, expected, "{sql}");
     }
 }

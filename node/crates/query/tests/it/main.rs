@@ -23,6 +23,7 @@ mod runtime_filters;
 mod snapshots;
 mod statements;
 mod types;
+mod uuid;
 mod view_audit;
 mod view_properties;
 mod view_statements;

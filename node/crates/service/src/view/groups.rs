@@ -10,13 +10,13 @@ use std::sync::Arc;
 use alluvium_core::ids::ViewId;
 use alluvium_core::schema::{Column, StreamSchema};
 use alluvium_core::stream::Stream;
-use alluvium_formats::columns::{column_type_of, log_schema};
+use alluvium_formats::columns::{column_type_of_field, log_schema};
 use alluvium_formats::rows::{InvalidRows, decode_ipc, decode_json};
 use alluvium_views::fold::{Definition, DefinitionError, Evaluate, EvaluateError, KeyRange, Keys};
 use alluvium_views::group::KeyCodec;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow::compute::{CastOptions, cast_with_options, filter_record_batch, prep_null_mask_filter};
-use arrow::datatypes::{DataType, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Schema, SchemaRef, FieldRef};
 use arrow::ipc::reader::StreamReader;
 use bytes::Bytes;
 use serde::de::IgnoredAny;
@@ -66,8 +66,8 @@ struct KeyPart {
     name: Option<String>,
     /// The column's index in the view.
     shown: Option<usize>,
-    data_type: DataType,
-    /// The column's index among the group columns.
+    field: FieldRef,
+ /// The column's index among the group columns.
     group: usize,
 }
 
@@ -169,11 +169,11 @@ impl ViewGroups {
         (schema, shows): (SchemaRef, Vec<Option<usize>>),
         finish: Arc<dyn Finish>,
     ) -> Result<ViewGroups, DefinitionError> {
-        let part = |group: usize| {
+        let group_schema = definition.group_schema(); let part = |group: usize| {
             let shown = shows.iter().position(|shown| *shown == Some(group));
-            let data_type = definition.groups[group].data_type.clone();
+            let field = Arc::clone(&group_schema.fields()[group]);
             let name = shown.map(|index| schema.field(index).name().clone());
-            KeyPart { name, shown, data_type, group }
+            KeyPart { name, shown, field, group }
         };
         let keys: Vec<KeyPart> = definition.key_order()?.into_iter().map(part).collect();
         let key_schemas = (0..=keys.len()).map(|count| key_schema(&keys[..count])).collect();
@@ -226,7 +226,7 @@ impl ViewGroups {
             return Ok(groups.slice(0, 0));
         }
         let shown = self.keys.iter().filter_map(|part| Some((part, part.shown?)));
-        let values = shown.map(|(part, index)| cast(rows.column(index), &part.data_type));
+        let values = shown.map(|(part, index)| cast(rows.column(index), part.field.data_type()));
         let values = values.collect::<Result<Vec<_>, _>>()?;
         let shown: BTreeSet<Vec<u8>> = self.encode(&values, rows.num_rows())?.into_iter().collect();
         let keys = self.keys_of(groups)?;
@@ -342,12 +342,12 @@ impl ViewGroups {
         };
         let strict = CastOptions { safe: false, ..CastOptions::default() };
         let columns = parts.iter().zip(rows.columns()).map(|(part, values)| {
-            if *values.data_type() == part.data_type {
+            if *values.data_type() == *part.field.data_type() {
                 return Ok(ArrayRef::clone(values));
             }
-            cast_with_options(values, &part.data_type, &strict).map_err(|error| KeyError::Type {
+            cast_with_options(values, part.field.data_type(), &strict).map_err(|error| KeyError::Type {
                 column: part.name.clone().unwrap_or_default(),
-                expected: part.data_type.to_string(),
+                expected: part.field.data_type().to_string(),
                 reason: error.to_string(),
             })
         });
@@ -413,7 +413,7 @@ pub fn nullable(schema: &SchemaRef) -> SchemaRef {
 /// has a type that clients cannot send.
 fn key_schema(parts: &[KeyPart]) -> Option<KeySchema> {
     let columns = parts.iter().map(|part| {
-        let column_type = column_type_of(&part.data_type)?;
+        let column_type = column_type_of_field(&part.field)?;
         Some(Column { name: part.name.clone()?, column_type, nullable: true })
     });
     let schema = StreamSchema::new(columns.collect::<Option<Vec<_>>>()?).ok()?;

@@ -1,5 +1,6 @@
 //! The executable definition of a view's maintained part.
 
+use std::collections::HashMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -7,10 +8,10 @@ use alluvium_core::view::ViewOptions;
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
-use super::error::DefinitionError;
-use super::layout::Layout;
 use crate::aggregate::AggregateCall;
 use crate::group::KeyCodec;
+use super::error::DefinitionError;
+use super::layout::Layout;
 
 /// A deterministic expression over rows.
 pub trait Evaluate: Send + Sync + Debug {
@@ -46,7 +47,9 @@ pub struct GroupBy {
     pub data_type: DataType,
     /// True if the key can be null.
     pub nullable: bool,
-    /// The expression that computes the key of an event.
+    /// The metadata of the column's field, which tells a UUID from other text.
+ pub metadata: HashMap<String, String>,
+ /// The expression that computes the key of an event.
     pub expression: Arc<dyn Evaluate>,
 }
 
@@ -132,7 +135,7 @@ impl Definition {
         let groups = self
             .groups
             .iter()
-            .map(|group| Field::new(&group.name, group.data_type.clone(), group.nullable));
+            .map(|group| { Field::new(&group.name, group.data_type.clone(), group.nullable).with_metadata(group.metadata.clone()) });
         let aggregates = self.aggregates.iter().map(|column| {
             Field::new(&column.name, column.call.output_type.clone(), column.nullable)
         });

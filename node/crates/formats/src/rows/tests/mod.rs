@@ -7,6 +7,7 @@ mod json;
 mod payload;
 mod random;
 mod split;
+mod uuid;
 
 use std::sync::Arc;
 

@@ -21,8 +21,9 @@ pub(super) const USER: &str = "alluvium";
 const USER_OID: i32 = 10;
 const DATABASE_OID: i32 = 5;
 const HEAP_OID: i32 = 2;
+const TABLESPACE_OID: i32 = 1_663;
 
-const FILLED: [&str; 14] = [
+const FILLED: [&str; 15] = [
     "pg_am",
     "pg_attribute",
     "pg_class",
@@ -35,9 +36,7 @@ const FILLED: [&str; 14] = [
     "pg_tables",
     "pg_tablespace",
     "pg_type",
-    "pg_user",
-    "pg_views",
-];
+    "pg_user", "pg_view_queries", "pg_views", ];
 
 /// Tables for unsupported features, with the columns that clients use. The type codes are `o` for
 /// an OID, `i` for INTEGER, `s` for SMALLINT, `b` for BOOLEAN and `t` for text. An upper-case code
@@ -117,7 +116,7 @@ pub(crate) fn table(name: &str, relations: &[Relation]) -> Result<RecordBatch, S
         "pg_tables" => tables(relations),
         "pg_tablespace" => tablespaces(),
         "pg_type" => types(),
-        "pg_views" => views(relations, Kind::View),
+        "pg_view_queries" => view_queries(relations), "pg_views" => views(relations, Kind::View),
         _ => match EMPTY.iter().find(|(empty, _)| *empty == name) {
             Some((_, columns)) => empty(columns),
             None => {
@@ -287,8 +286,8 @@ fn types() -> Result<RecordBatch, SqlError> {
     }
     let count = rows.len();
     let input = |suffix: &str| {
-        let names = rows.iter().map(|row| if row.4 == 0 { row.1.as_str() } else { "array_" });
-        text(names.map(|name| format!("{name}{suffix}")))
+        let names = rows.iter().map(|row| if row.4 == 0 { row.1.as_str() } else { "array" });
+        text(names.map(|name| type_function(name, suffix)))
     };
     Rows::default()
         .add("oid", ids(rows.iter().map(|row| row.0)))
@@ -314,8 +313,19 @@ fn types() -> Result<RecordBatch, SqlError> {
         .add("typtypmod", same(count, -1))
         .add("typndims", same(count, 0))
         .add("typcollation", same(count, 0))
-        .add("typdefault", maybe_text((0..count).map(|_| None)))
+        .add("typdefault", maybe_text((0..count).map(|_| None))) .add("typacl", no_texts(count))
         .build()
+}
+
+/// Returns PostgreSQL's name for a function that reads or writes a type. ADBC recognizes types by
+/// these names.
+fn type_function(type_name: &str, suffix: &str) -> String {
+    const WITH_UNDERSCORE: [&str; 10] = [
+        "array", "date", "interval", "json", "jsonb", "numeric", "time", "timestamp",
+        "timestamptz", "uuid",
+    ];
+    let separator = if WITH_UNDERSCORE.contains(&type_name) { "_" } else { "" };
+    format!("{type_name}{separator}{suffix}")
 }
 
 fn databases() -> Result<RecordBatch, SqlError> {
@@ -331,7 +341,7 @@ fn databases() -> Result<RecordBatch, SqlError> {
         .add("datistemplate", all_flags(1, false))
         .add("datallowconn", all_flags(1, true))
         .add("datconnlimit", same(1, -1))
-        .add("dattablespace", same(1, 0))
+        .add("dattablespace", same(1, TABLESPACE_OID))
         .add("datacl", no_texts(1))
         .build()
 }
@@ -363,7 +373,7 @@ fn access_methods() -> Result<RecordBatch, SqlError> {
 
 fn tablespaces() -> Result<RecordBatch, SqlError> {
     Rows::default()
-        .add("oid", same(1, 1_663))
+        .add("oid", same(1, TABLESPACE_OID))
         .add("spcname", words(1, "pg_default"))
         .add("spcowner", same(1, USER_OID))
         .build()
@@ -405,6 +415,17 @@ fn views(relations: &[Relation], kind: Kind) -> Result<RecordBatch, SqlError> {
         .add(name, text(views.iter().map(|view| view.name.clone())))
         .add(owner, words(views.len(), USER))
         .add("definition", maybe_text(views.iter().map(|view| view.query.clone())))
+        .build()
+}
+
+/// Builds the table that `pg_get_viewdef` reads. PostgreSQL has no such table.
+fn view_queries(relations: &[Relation]) -> Result<RecordBatch, SqlError> {
+    let views = || relations.iter().filter(|one| one.query.is_some());
+    Rows::default()
+        .add("view_oid", ids(views().map(|view| view.oid)))
+        .add("view_name", text(views().map(|view| view.name.clone())))
+        .add("view_path", text(views().map(|view| format!("{}.{}", schema_of(view), view.name))))
+        .add("view_query", maybe_text(views().map(|view| Some(format!(" {};", view.query.as_ref()?)))))
         .build()
 }
 

@@ -1,6 +1,7 @@
 //! Tests that checkpoints of a discarded state are not written, that quarantined events are visible
 //! before they are stored, and that views are read at one offset.
 
+use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ use alluvium_views::fold::{AggregateColumn, Evaluate, EvaluateError, GroupBy};
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema};
 
-use super::*;
 use crate::view::GroupMemory;
+use super::*;
 
 const PLACE: ViewPartitionId = ViewPartitionId { view: ViewId(1), partition: PartitionNumber(0) };
 
@@ -59,6 +60,7 @@ fn definition() -> Arc<Definition> {
         name: "number".into(),
         data_type: DataType::Int64,
         nullable: false,
+metadata: HashMap::new(),
         expression: Arc::new(Number),
     };
     Arc::new(Definition {

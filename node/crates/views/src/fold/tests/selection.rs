@@ -1,27 +1,21 @@
 //! Tests that reading with a selection equals a full read followed by a row-by-row filter.
 
 use std::cmp::Ordering;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use alluvium_core::ids::Offset;
 use alluvium_core::view::ViewOptions;
-use arrow::array::{
-    Array, ArrayRef, AsArray, BinaryViewArray, BooleanArray, Date32Array, Decimal128Array,
-    Float64Array, Int64Array, RecordBatch, StringViewArray, TimestampMicrosecondArray, UInt32Array,
-    make_comparator,
-};
+use arrow::array::{Array, ArrayRef, AsArray, BinaryViewArray, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, RecordBatch, StringViewArray, TimestampMicrosecondArray, UInt32Array, make_comparator};
 use arrow::compute::{SortOptions, take_record_batch};
 use arrow::datatypes::{DataType, Field, Schema, TimestampMicrosecondType};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use proptest::prelude::*;
 
+use crate::aggregate::{Aggregate, AggregateCall, AggregateMode};
+use crate::fold::{AggregateColumn, Comparison, Condition, Definition, Evaluate, EvaluateError, GroupBy, Keys, Merge, Selection, ViewState, Window, WindowKind};
 use super::live::{START, Stored, UNLIMITED};
 use super::random::Random;
-use crate::aggregate::{Aggregate, AggregateCall, AggregateMode};
-use crate::fold::{
-    AggregateColumn, Comparison, Condition, Definition, Evaluate, EvaluateError, GroupBy, Keys,
-    Merge, Selection, ViewState, Window, WindowKind,
-};
 
 const SIZE: i64 = 60;
 
@@ -103,6 +97,7 @@ fn definition(random: &mut Random, rows: &RecordBatch) -> Arc<Definition> {
             name: format!("c{place}"),
             data_type: rows.column(place).data_type().clone(),
             nullable: true,
+metadata: HashMap::new(),
             expression: Arc::new(Column { place, window }),
         }
     });
@@ -314,6 +309,7 @@ fn a_range_of_windows_and_a_value_become_keys() {
         name: format!("c{place}"),
         data_type: rows.column(place).data_type().clone(),
         nullable: true,
+metadata: HashMap::new(),
         expression: Arc::new(Column { place, window }),
     };
     let definition = Arc::new(Definition {
