@@ -175,7 +175,8 @@ impl ColumnType {
             | ColumnType::Timestamp
             | ColumnType::TimestampTz
             | ColumnType::Interval
-            | ColumnType::Json | ColumnType::Uuid => Ok(()),
+            | ColumnType::Json
+            | ColumnType::Uuid => Ok(()),
         }
     }
 }
@@ -198,7 +199,8 @@ impl std::fmt::Display for ColumnType {
             ColumnType::Timestamp => f.write_str("TIMESTAMP"),
             ColumnType::TimestampTz => f.write_str("TIMESTAMPTZ"),
             ColumnType::Interval => f.write_str("INTERVAL"),
-            ColumnType::Json => f.write_str("JSON"), ColumnType::Uuid => f.write_str("UUID"),
+            ColumnType::Json => f.write_str("JSON"),
+            ColumnType::Uuid => f.write_str("UUID"),
             ColumnType::List(item) => write!(f, "{item}[]"),
             ColumnType::Struct(fields) => {
                 f.write_str("STRUCT<")?;

@@ -30,7 +30,8 @@ fn schema() -> (StreamSchema, SchemaRef) {
     let columns = vec![
         column("id", ColumnType::BigInt),
         column("name", ColumnType::Text),
-        column("tags", tags), column("key", ColumnType::Uuid),
+        column("tags", tags),
+        column("key", ColumnType::Uuid),
     ];
     let schema = StreamSchema::new(columns).unwrap();
     let log = columns::log_schema(&schema);

@@ -13,7 +13,10 @@ use std::time::{Duration, Instant};
 use alluvium_core::ids::Offset;
 use alluvium_core::view::ViewOptions;
 use alluvium_views::aggregate::{Aggregate, AggregateCall, AggregateMode};
-use alluvium_views::fold::{AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, KeyRange, Keys, Limits, Merge, StoredError, StoredGroups, ViewState, Visit};
+use alluvium_views::fold::{
+    AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, KeyRange, Keys, Limits, Merge,
+    StoredError, StoredGroups, ViewState, Visit,
+};
 use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringViewArray};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
@@ -132,7 +135,7 @@ fn definition(text: bool) -> Arc<Definition> {
         name: "key".into(),
         data_type: schema.field(0).data_type().clone(),
         nullable: false,
-metadata: HashMap::new(),
+        metadata: HashMap::new(),
         expression: Arc::new(Column(0)),
     };
     let aggregates = [Aggregate::Count, Aggregate::Sum, Aggregate::Min, Aggregate::Max];

@@ -187,7 +187,8 @@ fn depth_of(column_type: &ColumnType) -> usize {
         | ColumnType::Timestamp
         | ColumnType::TimestampTz
         | ColumnType::Interval
-        | ColumnType::Json | ColumnType::Uuid => 0,
+        | ColumnType::Json
+        | ColumnType::Uuid => 0,
     }
 }
 
@@ -218,7 +219,8 @@ fn encode_type(writer: &mut Writer, column_type: &ColumnType) {
         ColumnType::Timestamp => writer.u8(TAG_TIMESTAMP),
         ColumnType::TimestampTz => writer.u8(TAG_TIMESTAMP_TZ),
         ColumnType::Interval => writer.u8(TAG_INTERVAL),
-        ColumnType::Json => writer.u8(TAG_JSON), ColumnType::Uuid => writer.u8(TAG_UUID),
+        ColumnType::Json => writer.u8(TAG_JSON),
+        ColumnType::Uuid => writer.u8(TAG_UUID),
         ColumnType::List(item) => {
             writer.u8(TAG_LIST);
             encode_type(writer, item);
@@ -264,7 +266,8 @@ fn decode_type(reader: &mut Reader<'_>, depth: usize) -> Result<ColumnType, Malf
         TAG_TIMESTAMP => ColumnType::Timestamp,
         TAG_TIMESTAMP_TZ => ColumnType::TimestampTz,
         TAG_INTERVAL => ColumnType::Interval,
-        TAG_JSON => ColumnType::Json, TAG_UUID => ColumnType::Uuid,
+        TAG_JSON => ColumnType::Json,
+        TAG_UUID => ColumnType::Uuid,
         TAG_LIST => ColumnType::List(Box::new(decode_type(reader, depth + 1)?)),
         TAG_STRUCT => ColumnType::Struct(decode_columns(reader, depth + 1)?),
         found => {

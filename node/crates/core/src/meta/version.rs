@@ -74,7 +74,9 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
     match command {
         MetaCommand::CreateStream { definition, .. }
             if definition.schema.columns().iter().any(|column| column.column_type.has_uuid()) =>
-        { ("create stream with a UUID column", POSTGRES_DIALECT) }
+        {
+            ("create stream with a UUID column", POSTGRES_DIALECT)
+        }
         MetaCommand::CreateStream { definition, .. } if !definition.locality.is_empty() => {
             ("create stream with a locality", STREAMS_WITH_LOCALITY)
         }

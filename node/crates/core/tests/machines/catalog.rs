@@ -39,7 +39,8 @@ fn column_types() -> impl Strategy<Value = ColumnType> {
         Just(ColumnType::Timestamp),
         Just(ColumnType::TimestampTz),
         Just(ColumnType::Interval),
-        Just(ColumnType::Json), Just(ColumnType::Uuid),
+        Just(ColumnType::Json),
+        Just(ColumnType::Uuid),
     ];
     leaf.prop_recursive(3, 12, 3, |inner| {
         let fields = vec((inner.clone(), any::<bool>()), 1..4).prop_map(columns);

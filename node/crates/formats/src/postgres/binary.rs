@@ -25,7 +25,8 @@ pub fn text_of(column_type: &ColumnType, bytes: &[u8]) -> Result<String, String>
         ColumnType::Real => float(bytes).ok_or_else(invalid)?,
         ColumnType::Double => float(bytes).ok_or_else(invalid)?,
         ColumnType::Numeric { .. } => numeric(bytes).ok_or_else(invalid)?,
-        ColumnType::Text => utf8(bytes)?, ColumnType::Uuid => Uuid::from_bytes(bytes).ok_or_else(invalid)?.to_string(),
+        ColumnType::Text => utf8(bytes)?,
+        ColumnType::Uuid => Uuid::from_bytes(bytes).ok_or_else(invalid)?.to_string(),
         // `jsonb` has a version byte before the text; `json` does not.
         ColumnType::Json => utf8(bytes.strip_prefix(&[1]).unwrap_or(bytes))?,
         ColumnType::Bytes => {

@@ -76,7 +76,7 @@ pub const PG_TYPES: [PgTypeRow; 26] = [
     known(2205, "regclass", "regclass", 4, "N", 2210),
     known(2206, "regtype", "regtype", 4, "N", 2211),
     known(UUID, "uuid", "uuid", 16, "U", 2951),
-known(3802, "jsonb", "jsonb", -1, "U", 3807),
+    known(3802, "jsonb", "jsonb", -1, "U", 3807),
 ];
 
 /// Returns the type of a result or table column. Types without a PostgreSQL equivalent map to
@@ -99,7 +99,8 @@ pub fn of(column_type: &ColumnType) -> PgType {
             return PgType { modifier, ..plain(1700) };
         }
         ColumnType::Text => TEXT,
-        ColumnType::Bytes => 17, ColumnType::Uuid => UUID,
+        ColumnType::Bytes => 17,
+        ColumnType::Uuid => UUID,
         ColumnType::Date => 1082,
         ColumnType::Time => 1083,
         ColumnType::Timestamp => 1114,
@@ -141,7 +142,8 @@ pub fn column_type_of(oid: u32) -> Option<ColumnType> {
         23 | 26 => ColumnType::Integer,
         18 | 19 | TEXT | 1042 | 1043 => ColumnType::Text,
         114 | 3802 => ColumnType::Json,
-        UUID => ColumnType::Uuid, 700 => ColumnType::Real,
+        UUID => ColumnType::Uuid,
+        700 => ColumnType::Real,
         701 => ColumnType::Double,
         1082 => ColumnType::Date,
         1083 => ColumnType::Time,

@@ -3,18 +3,24 @@
 use std::sync::Arc;
 
 use alluvium_core::schema::{Column, ColumnType};
-use arrow::array::{Array, ArrayRef, AsArray as _, ListArray, StringArray, StructArray, new_null_array, BinaryArray, StringBuilder};
+use arrow::array::{
+    Array, ArrayRef, AsArray as _, BinaryArray, ListArray, StringArray, StringBuilder, StructArray,
+    new_null_array,
+};
 use arrow::buffer::{OffsetBuffer, ScalarBuffer};
 use arrow::compute::{CastOptions, can_cast_types, cast_with_options};
-use arrow::datatypes::{DataType, Decimal128Type, FieldRef, Fields, Float64Type, TimeUnit, TimestampMicrosecondType, TimestampNanosecondType};
+use arrow::datatypes::{
+    DataType, Decimal128Type, FieldRef, Fields, Float64Type, TimeUnit, TimestampMicrosecondType,
+    TimestampNanosecondType,
+};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 
-use crate::columns::log_type;
-use crate::uuid::{TEXT_BYTES, Uuid};
 use super::conform::conform_columns;
 use super::json::{self, check_value};
 use super::value_error::{ValueError, ValueErrorKind};
 use super::values::{Values, clip};
+use crate::columns::log_type;
+use crate::uuid::{TEXT_BYTES, Uuid};
 
 type CastResult = Result<ArrayRef, Box<ValueError>>;
 
@@ -44,7 +50,9 @@ pub(super) fn cast_column(array: &ArrayRef, column_type: &ColumnType) -> CastRes
         (ColumnType::Uuid, _) if is_binary(array.data_type()) => {
             uuids_of_bytes(cast(array, &DataType::Binary, column_type)?.as_binary())
         }
-        (ColumnType::Uuid, _) => { read_texts(cast_scalar(array, column_type, &target)?.as_string(), column_type) }
+        (ColumnType::Uuid, _) => {
+            read_texts(cast_scalar(array, column_type, &target)?.as_string(), column_type)
+        }
         (ColumnType::Numeric { precision, .. }, _) => {
             let fitted = cast_scalar(array, column_type, &target)?;
             // Arrow checks decimal precision neither when casting nor when decoding.

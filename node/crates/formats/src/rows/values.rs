@@ -3,14 +3,19 @@
 use std::sync::Arc;
 
 use alluvium_core::schema::ColumnType;
-use arrow::array::{ArrayRef, BinaryBuilder, BooleanBuilder, Decimal128Builder, PrimitiveBuilder, StringBuilder};
-use arrow::datatypes::{Date32Type, Float32Type, Float64Type, Int16Type, Int32Type, Int64Type, IntervalMonthDayNanoType, Time64MicrosecondType, TimestampMicrosecondType};
+use arrow::array::{
+    ArrayRef, BinaryBuilder, BooleanBuilder, Decimal128Builder, PrimitiveBuilder, StringBuilder,
+};
+use arrow::datatypes::{
+    Date32Type, Float32Type, Float64Type, Int16Type, Int32Type, Int64Type,
+    IntervalMonthDayNanoType, Time64MicrosecondType, TimestampMicrosecondType,
+};
 
-use crate::columns::log_type;
-use crate::uuid::{TEXT_BYTES, Uuid};
-use super::text;
 use super::interval::interval;
 use super::number::{self, BadNumber};
+use super::text;
+use crate::columns::log_type;
+use crate::uuid::{TEXT_BYTES, Uuid};
 
 /// An array builder. The column type alone determines the variant.
 pub(super) enum Values {
@@ -21,7 +26,8 @@ pub(super) enum Values {
     Real(PrimitiveBuilder<Float32Type>),
     Double(PrimitiveBuilder<Float64Type>),
     Numeric { values: Decimal128Builder, precision: u8, scale: u8 },
-    Text(StringBuilder), Uuid(StringBuilder),
+    Text(StringBuilder),
+    Uuid(StringBuilder),
     Bytes(BinaryBuilder),
     Date(PrimitiveBuilder<Date32Type>),
     Time(PrimitiveBuilder<Time64MicrosecondType>),
@@ -54,7 +60,10 @@ impl Values {
             ColumnType::Text | ColumnType::Json => {
                 Values::Text(StringBuilder::with_capacity(capacity, bytes))
             }
-            ColumnType::Uuid => Values::Uuid(StringBuilder::with_capacity(capacity, capacity * TEXT_BYTES)), ColumnType::Bytes => Values::Bytes(BinaryBuilder::with_capacity(capacity, bytes)),
+            ColumnType::Uuid => {
+                Values::Uuid(StringBuilder::with_capacity(capacity, capacity * TEXT_BYTES))
+            }
+            ColumnType::Bytes => Values::Bytes(BinaryBuilder::with_capacity(capacity, bytes)),
             ColumnType::Date => Values::Date(PrimitiveBuilder::with_capacity(capacity)),
             ColumnType::Time => Values::Time(PrimitiveBuilder::with_capacity(capacity)),
             ColumnType::Timestamp | ColumnType::TimestampTz => {
@@ -88,7 +97,10 @@ impl Values {
     /// Parses a string as the column's type and appends it.
     pub fn push_text(&mut self, text: &str) -> Result<(), Reason> {
         match self {
-            Values::Text(values) => values.append_value(text), Values::Uuid(values) => { values.append_value(read(text, "UUID", Uuid::parse)?.encode(&mut [0; TEXT_BYTES])); }
+            Values::Text(values) => values.append_value(text),
+            Values::Uuid(values) => {
+                values.append_value(read(text, "UUID", Uuid::parse)?.encode(&mut [0; TEXT_BYTES]));
+            }
             Values::Boolean(values) => values.append_value(read(text, "BOOLEAN", text::boolean)?),
             Values::Bytes(values) => {
                 values.append_value(read(text, "BYTEA (\\x and hex)", text::bytes)?);
@@ -141,7 +153,8 @@ impl Values {
                 values.append_value(number::integer(digits.as_bytes()).map_err(bad("TIMESTAMP"))?);
             }
             Values::Boolean(_) => return Err(not_a("number", digits, "BOOLEAN")),
-            Values::Text(_) => return Err(not_a("number", digits, "TEXT")), Values::Uuid(_) => return Err(not_a("number", digits, "UUID")),
+            Values::Text(_) => return Err(not_a("number", digits, "TEXT")),
+            Values::Uuid(_) => return Err(not_a("number", digits, "UUID")),
             Values::Bytes(_) => return Err(not_a("number", digits, "BYTEA")),
             Values::Date(_) => return Err(not_a("number", digits, "DATE")),
             Values::Time(_) => return Err(not_a("number", digits, "TIME")),
@@ -163,7 +176,9 @@ impl Values {
             | Values::Real(_)
             | Values::Double(_)
             | Values::Numeric { .. }
-            | Values::Text(_) | Values::Uuid(_) | Values::Bytes(_)
+            | Values::Text(_)
+            | Values::Uuid(_)
+            | Values::Bytes(_)
             | Values::Date(_)
             | Values::Time(_)
             | Values::Timestamp(_)

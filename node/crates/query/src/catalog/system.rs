@@ -9,17 +9,22 @@ use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::stream::{Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::time::Time;
 use alluvium_core::view::ViewCatalog;
-use alluvium_formats::suggest;
 use alluvium_formats::sql::ddl::{locality_text, retention_text};
-use arrow::array::{ArrayRef, BooleanArray, Int32Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
+use alluvium_formats::suggest;
+use arrow::array::{
+    ArrayRef, BooleanArray, Int32Array, Int64Array, RecordBatch, StringArray,
+    TimestampMicrosecondArray,
+};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 
+use super::access_tables;
 use crate::dialect::uuid;
 use crate::error::SqlError;
-use crate::host::{Host, MoveRow, NodeRow, PartitionRow, ProducerRow, QuarantineRow, QueryRow, SegmentRow, ViewRow};
+use crate::host::{
+    Host, MoveRow, NodeRow, PartitionRow, ProducerRow, QuarantineRow, QueryRow, SegmentRow, ViewRow,
+};
 use crate::integers::{to_i32, to_i64};
 use crate::rights::Rights;
-use super::access_tables;
 
 /// The tables of schema `system`. A table's position determines its oid, so new ones go last.
 pub(crate) const TABLES: [&str; 13] = [
@@ -365,7 +370,8 @@ pub(crate) fn describe_columns(
     roles: Vec<Option<String>>,
 ) -> Result<RecordBatch, SqlError> {
     let type_name = |field: &Arc<Field>| {
-        let known = uuid::type_of(field); known.map_or_else(|| field.data_type().to_string(), |known| known.to_string())
+        let known = uuid::type_of(field);
+        known.map_or_else(|| field.data_type().to_string(), |known| known.to_string())
     };
     let fields = schema.fields();
     Rows::default()

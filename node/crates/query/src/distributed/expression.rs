@@ -14,12 +14,15 @@ use datafusion::common::ScalarValue;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::format::DEFAULT_CAST_OPTIONS;
 use datafusion::logical_expr::{Operator, ScalarUDF};
+use datafusion::physical_expr::expressions::{
+    BinaryExpr, CaseExpr, CastExpr, Column, InListExpr, IsNotNullExpr, IsNullExpr, LikeExpr,
+    Literal, NegativeExpr, NotExpr, TryCastExpr,
+};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
-use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Column, InListExpr, IsNotNullExpr, IsNullExpr, LikeExpr, Literal, NegativeExpr, NotExpr, TryCastExpr};
 
+use super::Functions;
 use crate::dialect::uuid;
 use crate::error::SqlError;
-use super::Functions;
 
 pub(crate) type Expression = Arc<dyn PhysicalExpr>;
 
@@ -124,8 +127,10 @@ fn write_kind<'a>(
         return Some(Vec::new());
     }
     if let Some(literal) = expr.downcast_ref::<Literal>() {
-// The encoding has no room for the mark of a UUID.
-if uuid::is_marked(&*literal.return_field(&Schema::empty()).ok()?) { return None; }
+        // The encoding has no room for the mark of a UUID.
+        if uuid::is_marked(&*literal.return_field(&Schema::empty()).ok()?) {
+            return None;
+        }
         to.u8(1);
         let column = ("value", literal.value().to_array().ok()?, true);
         let row = RecordBatch::try_from_iter_with_nullable([column]).ok()?;

@@ -36,7 +36,9 @@ const NAMES: [&str; 25] = [
     "TIMESTAMPTZ",
     "INTERVAL",
     "JSON",
-    "JSONB", "UUID", "ARRAY",
+    "JSONB",
+    "UUID",
+    "ARRAY",
     "STRUCT",
 ];
 

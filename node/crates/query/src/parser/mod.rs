@@ -230,7 +230,8 @@ fn parse_read(tokens: Vec<TokenWithSpan>, tag: &'static str) -> Result<Statement
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         return Err(refusal(&words));
     }
-    pg_calls::rewrite(&mut statement); let mut statement = pg_empty_tables::simplify(statement);
+    pg_calls::rewrite(&mut statement);
+    let mut statement = pg_empty_tables::simplify(statement);
     like_escape::spell_escapes(&mut statement);
     Ok(Statement::Read(Read { statement, names_hidden, tag }))
 }

@@ -152,7 +152,8 @@ fn literal(column_type: &ColumnType, text: Option<&str>) -> Result<String, SqlEr
         | ColumnType::Time
         | ColumnType::Timestamp
         | ColumnType::TimestampTz
-        | ColumnType::Uuid | ColumnType::Interval => text.trim(),
+        | ColumnType::Uuid
+        | ColumnType::Interval => text.trim(),
     };
     if let ColumnType::Numeric { .. } = column_type {
         let text = without_exponent(text)?;

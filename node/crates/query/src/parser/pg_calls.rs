@@ -83,8 +83,7 @@ fn view_definition(expr: &Expr) -> Option<Expr> {
     let is_name = matches!(view, Expr::Value(value)
         if matches!(&value.value, Value::SingleQuotedString(text) if text.parse::<i32>().is_err()));
     let condition = if is_name { "$1 IN (view_name, view_path)" } else { "view_oid = $1::INTEGER" };
-    let sql =
-        format!("(SELECT max(view_query) FROM pg_catalog.pg_view_queries WHERE {condition})");
+    let sql = format!("(SELECT max(view_query) FROM pg_catalog.pg_view_queries WHERE {condition})");
     let mut subquery = Parser::new(&Sql).try_with_sql(&sql).ok()?.parse_expr().ok()?;
     let _ = visit_expressions_mut(&mut subquery, |part| {
         if matches!(part, Expr::Value(value) if matches!(value.value, Value::Placeholder(_))) {

@@ -11,11 +11,15 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement as Parsed;
-use datafusion::sql::sqlparser::ast::{Expr, FunctionArguments, GroupByExpr, Ident, Join, JoinOperator, ObjectName, Query, Select, SelectItem, SetExpr, Statement, TableFactor, TableWithJoins, Value, VisitMut, VisitorMut, BinaryOperator};
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, Expr, FunctionArguments, GroupByExpr, Ident, Join, JoinOperator, ObjectName,
+    Query, Select, SelectItem, SetExpr, Statement, TableFactor, TableWithJoins, Value, VisitMut,
+    VisitorMut,
+};
 
+use super::pg_calls::{arguments, call};
 use crate::catalog::PG_CATALOG;
 use crate::catalog::pg_catalog::tables;
-use super::pg_calls::{call, arguments};
 
 /// Simplifies a statement. One that references no `pg_catalog` table is returned unchanged.
 pub(super) fn simplify(mut statement: Parsed) -> Parsed {
@@ -124,7 +128,8 @@ fn holds_nothing(select: &Select, empty_names: &[String]) -> bool {
         .projection
         .iter()
         .all(|item| matches!(item, SelectItem::UnnamedExpr(_) | SelectItem::ExprWithAlias { .. }));
-    let has_empty = has_empty || select.selection.as_ref().is_some_and(is_never_true); has_empty && is_listed && !is_one_group(select)
+    let has_empty = has_empty || select.selection.as_ref().is_some_and(is_never_true);
+    has_empty && is_listed && !is_one_group(select)
 }
 
 /// Returns true if the condition requires a value in a column that is always null.
@@ -206,7 +211,8 @@ fn is_empty_table(table: &TableFactor, empty_names: &[String]) -> bool {
     match table {
         TableFactor::Table { name, args: None, .. } => table_of(name)
             .is_some_and(|name| tables::is_empty(&name) || empty_names.contains(&name)),
-        TableFactor::Derived { subquery, .. } => is_emptied(subquery), TableFactor::UNNEST { array_exprs, .. } => array_exprs.iter().all(is_always_null),
+        TableFactor::Derived { subquery, .. } => is_emptied(subquery),
+        TableFactor::UNNEST { array_exprs, .. } => array_exprs.iter().all(is_always_null),
         TableFactor::NestedJoin { table_with_joins, .. } => {
             is_empty_join(table_with_joins, empty_names)
         }
@@ -292,12 +298,16 @@ fn value_of(expr: &mut Expr) -> Option<Expr> {
             aggregate(query, "array_agg");
             Some(Expr::Subquery(query.clone()))
         }
-// An emptied `ARRAY(…)` is an untyped null, which the list functions do not accept.
-Expr::BinaryOp { left, op: BinaryOperator::StringConcat, right } if is_always_null(left) && **right == null() => Some(Expr::clone(left)),
-Expr::Function(_) => {
-    let is_empty = **arguments(expr, "array_to_string")?.first()? == null();
-    is_empty.then(|| Expr::value(Value::SingleQuotedString(String::new())))
-}
+        // An emptied `ARRAY(…)` is an untyped null, which the list functions do not accept.
+        Expr::BinaryOp { left, op: BinaryOperator::StringConcat, right }
+            if is_always_null(left) && **right == null() =>
+        {
+            Some(Expr::clone(left))
+        }
+        Expr::Function(_) => {
+            let is_empty = **arguments(expr, "array_to_string")?.first()? == null();
+            is_empty.then(|| Expr::value(Value::SingleQuotedString(String::new())))
+        }
         _ => None,
     }
 }

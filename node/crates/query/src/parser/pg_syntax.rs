@@ -30,7 +30,7 @@ const PG_CLASS: i32 = 1_259;
 
 /// Rewrites a token list, which must not include whitespace.
 pub(super) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-     let mut plain = Vec::with_capacity(tokens.len());
+    let mut plain = Vec::with_capacity(tokens.len());
     // For each open parenthesis, true if it belongs to a `CAST`.
     let mut casts = Vec::new();
     let mut at = 0;
@@ -127,8 +127,6 @@ fn search_path(tokens: &[TokenWithSpan]) -> Option<usize> {
         && ["search_path", "\"$user\""].into_iter().all(has_text);
     is_it.then_some(end + 1)
 }
-
-
 
 /// Tokenizes `text`, giving all tokens the same span.
 fn spelled(text: &str, span: Span) -> impl Iterator<Item = TokenWithSpan> {

@@ -394,7 +394,8 @@ fn groups_scan(part: &DFSchema, groups: &SchemaRef) -> Result<LogicalPlan, SqlEr
         } else {
             datafusion::logical_expr::cast(column, field.data_type().clone())
         };
-        let column = dialect::uuid::marked_like(field, group, column); columns.push(column.alias_qualified(qualifier.cloned(), field.name()));
+        let column = dialect::uuid::marked_like(field, group, column);
+        columns.push(column.alias_qualified(qualifier.cloned(), field.name()));
     }
     Ok(scan.project(columns)?.build()?)
 }

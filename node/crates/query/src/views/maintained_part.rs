@@ -6,26 +6,28 @@ use std::sync::Arc;
 use alluvium_core::stream::Stream;
 use alluvium_core::view::ViewOptions;
 use alluvium_formats::columns::{APPENDED_AT, scan_schema};
-use alluvium_views::fold::{AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, Window, WindowKind};
+use alluvium_views::fold::{
+    AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, Window, WindowKind,
+};
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
-use datafusion::common::{Column, DFSchema, DFSchemaRef};
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::{Column, DFSchema, DFSchemaRef};
 use datafusion::execution::{FunctionRegistry, SessionState};
-use datafusion::logical_expr::{Distinct, Expr, ExprSchemable, LogicalPlan};
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::utils::conjunction;
+use datafusion::logical_expr::{Distinct, Expr, ExprSchemable, LogicalPlan};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
-use datafusion::physical_expr::{PhysicalExpr, expressions};
 use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_expr::{PhysicalExpr, expressions};
 
 use crate::dialect::uuid;
 use crate::error::SqlError;
 use crate::functions::window;
-use crate::views::validation;
 use crate::views::aggregate_calls::{Call, call_of};
 use crate::views::flatten::flatten;
 use crate::views::placeholder::stream_of;
+use crate::views::validation;
 
 /// The version of the stored group layout. Increment it whenever the layout changes.
 const LAYOUT_VERSION: u64 = 1;
@@ -147,7 +149,8 @@ pub(crate) fn build(
             name: names[index].clone(),
             data_type: expression.data_type(&input)?,
             nullable: shape.schema.field(index).is_nullable(),
-            metadata: uuid::mark_of(shape.schema.field(index)), expression: Arc::new(expression),
+            metadata: uuid::mark_of(shape.schema.field(index)),
+            expression: Arc::new(expression),
         })
     });
     let group_columns = group_columns.collect::<Result<Vec<GroupBy>, SqlError>>()?;

@@ -96,7 +96,6 @@ async fn create_stream_is_checked() {
         ("CREATE STREAM t (a INT", Syntax, "expected: )"),
         ("CREATE STREAM t (a INTT)", InvalidArgument, "\"INTT\" is not a type"),
         ("CREATE STREAM t (a TIMESTAMPZ)", InvalidArgument, "did you mean \"TIMESTAMP\"?"),
-        
         ("CREATE STREAM t (a INT, a TEXT)", InvalidArgument, "column \"a\" is given twice"),
         ("CREATE STREAM t (_offset INT)", InvalidArgument, "is reserved for a system column"),
         ("CREATE STREAM t (a NUMERIC(40, 2))", InvalidArgument, "precision"),

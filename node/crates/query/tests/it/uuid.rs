@@ -63,11 +63,15 @@ async fn uuids_are_compared_by_value() {
         ("n = 1 AND #B IN (SELECT id FROM t)", "1"),
         ("EXISTS (SELECT 1 FROM t AS u WHERE u.n = t.n AND t.id = #B)", "2"),
         ("id = (SELECT min(id) FROM t)", "1 3"),
-        ("id IN (SELECT name FROM t)", "2"), ("id IN (SELECT id FROM t INTERSECT SELECT #A)", "1 3"), ("n IN (SELECT u.n FROM t AS u JOIN t AS v ON u.id = v.name::uuid)", "2"), ("id::text = #A", ""),
+        ("id IN (SELECT name FROM t)", "2"),
+        ("id IN (SELECT id FROM t INTERSECT SELECT #A)", "1 3"),
+        ("n IN (SELECT u.n FROM t AS u JOIN t AS v ON u.id = v.name::uuid)", "2"),
+        ("id::text = #A", ""),
         ("id::text LIKE '0f8f%'", "1 3"),
         ("TRY_CAST(n::text AS UUID) IS NULL", "1 2 3 4"),
     ] {
-        let found = world.rows(&spelled(&format!("SELECT n FROM t WHERE {condition} ORDER BY n"))).await;
+        let found =
+            world.rows(&spelled(&format!("SELECT n FROM t WHERE {condition} ORDER BY n"))).await;
         assert_eq!(found.trim().replace('\n', " "), expected, "{condition}");
     }
 }
@@ -88,7 +92,11 @@ async fn results_have_the_type_that_was_described() {
         ("SELECT #A UNION ALL SELECT id FROM t WHERE n = 2 ORDER BY 1", &ColumnType::Uuid, A),
         ("SELECT u.id FROM t JOIN t AS u USING (id) ORDER BY 1", &ColumnType::Uuid, A),
         ("SELECT k FROM (SELECT #A::uuid AS k, n FROM t) GROUP BY k", &ColumnType::Uuid, A),
-        ("SELECT k FROM (VALUES (#B), (#A::uuid), (NULL)) AS v (k) ORDER BY k", &ColumnType::Uuid, A),
+        (
+            "SELECT k FROM (VALUES (#B), (#A::uuid), (NULL)) AS v (k) ORDER BY k",
+            &ColumnType::Uuid,
+            A,
+        ),
         ("SELECT (SELECT id FROM t WHERE n = 1)", &ColumnType::Uuid, A),
         ("SELECT ids[2] FROM t WHERE n = 1", &ColumnType::Uuid, B),
         ("SELECT unnest(ids) FROM t WHERE n = 3", &ColumnType::Uuid, B),
@@ -101,7 +109,8 @@ async fn results_have_the_type_that_was_described() {
         let sql = spelled(sql);
         let rows = world.rows(&sql).await;
         assert!(rows.lines().next().is_some_and(|row| row.contains(first)), "{sql}: {rows}");
-        let ResultShape::Of(described) = world.engine.describe(&sql, &[]).await.unwrap().rows else {
+        let ResultShape::Of(described) = world.engine.describe(&sql, &[]).await.unwrap().rows
+        else {
             panic!("{sql} has no result");
         };
         for schema in [described, world.run(&sql).await.unwrap().schema] {

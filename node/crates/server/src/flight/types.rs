@@ -33,7 +33,8 @@ pub(super) static TYPE_INFO: LazyLock<XdbcTypeInfoData> = LazyLock::new(|| {
     }
     for (column_type, data_type) in [
         (ColumnType::Text, XdbcDataType::XdbcVarchar),
-        (ColumnType::Json, XdbcDataType::XdbcLongvarchar), (ColumnType::Uuid, XdbcDataType::XdbcChar),
+        (ColumnType::Json, XdbcDataType::XdbcLongvarchar),
+        (ColumnType::Uuid, XdbcDataType::XdbcChar),
     ] {
         let text = quoted("'", &column_type, data_type);
         types.append(XdbcTypeInfo { case_sensitive: true, searchable: Searchable::Full, ..text });

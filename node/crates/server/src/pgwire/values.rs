@@ -1,10 +1,15 @@
 //! Encodes result values in PostgreSQL's text and binary formats.
 
 use alluvium_formats::postgres::numbers;
-use alluvium_formats::postgres::types::{PgType, pg_type, PG_TYPES, UUID};
+use alluvium_formats::postgres::types::{PG_TYPES, PgType, UUID, pg_type};
 use alluvium_formats::uuid::Uuid;
 use arrow::array::{Array, ArrayRef, AsArray};
-use arrow::datatypes::{DataType, Date32Type, Decimal128Type, Decimal256Type, DecimalType, Field, Float16Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, IntervalDayTimeType, IntervalMonthDayNanoType, IntervalUnit, IntervalYearMonthType, SchemaRef, UInt8Type, UInt16Type, UInt32Type, UInt64Type, i256};
+use arrow::datatypes::{
+    DataType, Date32Type, Decimal128Type, Decimal256Type, DecimalType, Field, Float16Type,
+    Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, IntervalDayTimeType,
+    IntervalMonthDayNanoType, IntervalUnit, IntervalYearMonthType, SchemaRef, UInt8Type,
+    UInt16Type, UInt32Type, UInt64Type, i256,
+};
 use arrow::record_batch::RecordBatch;
 use bytes::{BufMut, BytesMut};
 
@@ -295,8 +300,10 @@ fn binary(cell: &Cell<'_>, oid: u32, style: &Style, out: &mut BytesMut) {
         Cell::Real(value) => out.put_f32(*value),
         Cell::Double(value) => out.put_f64(*value),
         Cell::Text(text) => match (oid == UUID).then(|| Uuid::parse(text)).flatten() {
- Some(Uuid(bytes)) => out.put_slice(&bytes), None => out.put_slice(text.as_bytes()), },
-Cell::Bytes(bytes) => out.put_slice(bytes),
+            Some(Uuid(bytes)) => out.put_slice(&bytes),
+            None => out.put_slice(text.as_bytes()),
+        },
+        Cell::Bytes(bytes) => out.put_slice(bytes),
         Cell::Date(days) => out.put_i32(days.saturating_sub(EPOCH_DAYS)),
         Cell::Time(micros) => out.put_i64(*micros),
         Cell::Timestamp(micros) | Cell::TimestampTz(micros) => {
@@ -308,7 +315,7 @@ Cell::Bytes(bytes) => out.put_slice(bytes),
             out.put_i32(*months);
         }
         Cell::Numeric(digits) => numbers::put_numeric(out, digits),
-Cell::List(values) => binary_list(values, oid, style, out),
+        Cell::List(values) => binary_list(values, oid, style, out),
         Cell::Json(value) => out.put_slice(json(value, style).as_bytes()),
         Cell::Other(text) => out.put_slice(text.as_bytes()),
     }
@@ -316,7 +323,8 @@ Cell::List(values) => binary_list(values, oid, style, out),
 
 fn binary_list(values: &ArrayRef, oid: u32, style: &Style, out: &mut BytesMut) {
     let item = PG_TYPES.iter().find(|known| known.array == oid).map(|known| known.oid);
-    let item = item.unwrap_or_else(|| pg_type(&Field::new("item", values.data_type().clone(), true)).oid);
+    let item =
+        item.unwrap_or_else(|| pg_type(&Field::new("item", values.data_type().clone(), true)).oid);
     let count = i32::try_from(values.len()).unwrap_or(i32::MAX);
     out.put_i32(i32::from(count != 0));
     out.put_i32(i32::from(values.null_count() != 0));

@@ -16,7 +16,7 @@ use alluvium_views::fold::{Definition, DefinitionError, Evaluate, EvaluateError,
 use alluvium_views::group::KeyCodec;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow::compute::{CastOptions, cast_with_options, filter_record_batch, prep_null_mask_filter};
-use arrow::datatypes::{DataType, Schema, SchemaRef, FieldRef};
+use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
 use arrow::ipc::reader::StreamReader;
 use bytes::Bytes;
 use serde::de::IgnoredAny;
@@ -67,7 +67,7 @@ struct KeyPart {
     /// The column's index in the view.
     shown: Option<usize>,
     field: FieldRef,
- /// The column's index among the group columns.
+    /// The column's index among the group columns.
     group: usize,
 }
 
@@ -169,7 +169,8 @@ impl ViewGroups {
         (schema, shows): (SchemaRef, Vec<Option<usize>>),
         finish: Arc<dyn Finish>,
     ) -> Result<ViewGroups, DefinitionError> {
-        let group_schema = definition.group_schema(); let part = |group: usize| {
+        let group_schema = definition.group_schema();
+        let part = |group: usize| {
             let shown = shows.iter().position(|shown| *shown == Some(group));
             let field = Arc::clone(&group_schema.fields()[group]);
             let name = shown.map(|index| schema.field(index).name().clone());
@@ -345,10 +346,12 @@ impl ViewGroups {
             if *values.data_type() == *part.field.data_type() {
                 return Ok(ArrayRef::clone(values));
             }
-            cast_with_options(values, part.field.data_type(), &strict).map_err(|error| KeyError::Type {
-                column: part.name.clone().unwrap_or_default(),
-                expected: part.field.data_type().to_string(),
-                reason: error.to_string(),
+            cast_with_options(values, part.field.data_type(), &strict).map_err(|error| {
+                KeyError::Type {
+                    column: part.name.clone().unwrap_or_default(),
+                    expected: part.field.data_type().to_string(),
+                    reason: error.to_string(),
+                }
             })
         });
         columns.collect()

@@ -8,10 +8,10 @@ use alluvium_core::view::ViewOptions;
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
-use crate::aggregate::AggregateCall;
-use crate::group::KeyCodec;
 use super::error::DefinitionError;
 use super::layout::Layout;
+use crate::aggregate::AggregateCall;
+use crate::group::KeyCodec;
 
 /// A deterministic expression over rows.
 pub trait Evaluate: Send + Sync + Debug {
@@ -48,8 +48,8 @@ pub struct GroupBy {
     /// True if the key can be null.
     pub nullable: bool,
     /// The metadata of the column's field, which tells a UUID from other text.
- pub metadata: HashMap<String, String>,
- /// The expression that computes the key of an event.
+    pub metadata: HashMap<String, String>,
+    /// The expression that computes the key of an event.
     pub expression: Arc<dyn Evaluate>,
 }
 
@@ -132,10 +132,10 @@ impl Definition {
     /// Returns the schema of the groups: the grouping keys, then the aggregates.
     #[must_use]
     pub fn group_schema(&self) -> SchemaRef {
-        let groups = self
-            .groups
-            .iter()
-            .map(|group| { Field::new(&group.name, group.data_type.clone(), group.nullable).with_metadata(group.metadata.clone()) });
+        let groups = self.groups.iter().map(|group| {
+            Field::new(&group.name, group.data_type.clone(), group.nullable)
+                .with_metadata(group.metadata.clone())
+        });
         let aggregates = self.aggregates.iter().map(|column| {
             Field::new(&column.name, column.call.output_type.clone(), column.nullable)
         });

@@ -5,19 +5,25 @@ use std::sync::Arc;
 
 use alluvium_formats::postgres::types;
 use alluvium_formats::sql::dialect::Sql;
-use arrow::array::{ArrayRef, AsArray, BooleanArray, Int32Array, Int64Array, ListArray, ListBuilder, StringArray, StringBuilder};
+use arrow::array::{
+    ArrayRef, AsArray, BooleanArray, Int32Array, Int64Array, ListArray, ListBuilder, StringArray,
+    StringBuilder,
+};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Int32Type, Int64Type};
 use datafusion::common::exec_err;
 use datafusion::error::Result;
 use datafusion::execution::{FunctionRegistry, SessionState};
-use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility};
+use datafusion::logical_expr::{
+    ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature,
+    Volatility,
+};
 use datafusion::sql::sqlparser::parser::Parser;
 
-use crate::catalog::{CATALOG, folded};
 use super::relations::{PUBLIC_OID, SYSTEM_TABLE_OIDS};
 use super::tables::USER;
+use crate::catalog::{CATALOG, folded};
 
 /// Registers the functions, replacing DataFusion's `version`.
 pub(crate) fn register(state: &mut SessionState) -> Result<()> {
@@ -38,7 +44,6 @@ pub(crate) fn register(state: &mut SessionState) -> Result<()> {
         ("pg_get_indexdef", none),
         ("pg_get_constraintdef", none),
         ("pg_get_expr", none),
-        
         ("pg_get_ruledef", none),
         ("pg_get_triggerdef", none),
         ("pg_get_functiondef", none),
@@ -62,7 +67,11 @@ pub(crate) fn register(state: &mut SessionState) -> Result<()> {
         ("pg_backend_pid", Behavior::Number(Some(0))),
         ("pg_relation_size", Behavior::Number(None)),
         ("pg_total_relation_size", Behavior::Number(None)),
-        ("pg_table_size", Behavior::Number(None)), ("pg_indexes_size", Behavior::Number(None)), ("pg_database_size", Behavior::Number(None)), ("pg_size_pretty", Behavior::PrettySize), ("pg_stat_get_numscans", Behavior::Number(None)),
+        ("pg_table_size", Behavior::Number(None)),
+        ("pg_indexes_size", Behavior::Number(None)),
+        ("pg_database_size", Behavior::Number(None)),
+        ("pg_size_pretty", Behavior::PrettySize),
+        ("pg_stat_get_numscans", Behavior::Number(None)),
         ("array_upper", Behavior::LastIndex),
         ("parse_ident", Behavior::NameParts),
         ("pg_table_is_visible", Behavior::IsVisible),
@@ -114,8 +123,8 @@ enum Behavior {
     /// Quotes an identifier if necessary.
     QuotedName,
     /// Formats a number of bytes with a unit.
- PrettySize,
- /// Splits a qualified name into normalized identifiers.
+    PrettySize,
+    /// Splits a qualified name into normalized identifiers.
     NameParts,
     /// Returns the index of a list's last element, or null for an empty list.
     LastIndex,
@@ -132,9 +141,11 @@ impl ScalarUDFImpl for Function {
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
         Ok(match self.behavior {
-            Behavior::Text(_) | Behavior::TypeName | Behavior::Setting | Behavior::PrettySize | Behavior::QuotedName => {
-                DataType::Utf8
-            }
+            Behavior::Text(_)
+            | Behavior::TypeName
+            | Behavior::Setting
+            | Behavior::PrettySize
+            | Behavior::QuotedName => DataType::Utf8,
             Behavior::Flag(_) | Behavior::IsVisible => DataType::Boolean,
             Behavior::Number(_) | Behavior::TypeOid => DataType::Int32,
             Behavior::LastIndex => DataType::Int64,
@@ -199,7 +210,8 @@ impl Behavior {
                 }
                 Arc::new(lists.finish())
             }
-            Behavior::LastIndex => last_indexes(args, row_count)?, Behavior::PrettySize => pretty_sizes(args)?,
+            Behavior::LastIndex => last_indexes(args, row_count)?,
+            Behavior::PrettySize => pretty_sizes(args)?,
             Behavior::Schemas => schemas(args, row_count)?,
             Behavior::Setting => {
                 let names = texts(0)?;
@@ -270,7 +282,8 @@ fn last_indexes(args: &[ArrayRef], row_count: usize) -> Result<ArrayRef> {
 fn pretty_sizes(args: &[ArrayRef]) -> Result<ArrayRef> {
     let [sizes] = args else { return exec_err!("pg_size_pretty takes one number of bytes") };
     let pretty = |bytes: i64| {
-        let in_unit = |shift: usize| (u128::from(bytes.unsigned_abs()) * 2 + (1 << shift)) >> (shift + 1);
+        let in_unit =
+            |shift: usize| (u128::from(bytes.unsigned_abs()) * 2 + (1 << shift)) >> (shift + 1);
         let units = ["bytes", "kB", "MB", "GB", "TB", "PB"].into_iter().zip((0..).step_by(10));
         let mut sizes = units.map(|(unit, shift)| (in_unit(shift), unit));
         let (size, unit) = sizes.find(|(size, _)| *size < 10_240)?;

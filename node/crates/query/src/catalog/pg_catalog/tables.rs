@@ -36,7 +36,10 @@ const FILLED: [&str; 15] = [
     "pg_tables",
     "pg_tablespace",
     "pg_type",
-    "pg_user", "pg_view_queries", "pg_views", ];
+    "pg_user",
+    "pg_view_queries",
+    "pg_views",
+];
 
 /// Tables for unsupported features, with the columns that clients use. The type codes are `o` for
 /// an OID, `i` for INTEGER, `s` for SMALLINT, `b` for BOOLEAN and `t` for text. An upper-case code
@@ -116,7 +119,8 @@ pub(crate) fn table(name: &str, relations: &[Relation]) -> Result<RecordBatch, S
         "pg_tables" => tables(relations),
         "pg_tablespace" => tablespaces(),
         "pg_type" => types(),
-        "pg_view_queries" => view_queries(relations), "pg_views" => views(relations, Kind::View),
+        "pg_view_queries" => view_queries(relations),
+        "pg_views" => views(relations, Kind::View),
         _ => match EMPTY.iter().find(|(empty, _)| *empty == name) {
             Some((_, columns)) => empty(columns),
             None => {
@@ -313,7 +317,8 @@ fn types() -> Result<RecordBatch, SqlError> {
         .add("typtypmod", same(count, -1))
         .add("typndims", same(count, 0))
         .add("typcollation", same(count, 0))
-        .add("typdefault", maybe_text((0..count).map(|_| None))) .add("typacl", no_texts(count))
+        .add("typdefault", maybe_text((0..count).map(|_| None)))
+        .add("typacl", no_texts(count))
         .build()
 }
 
@@ -321,8 +326,16 @@ fn types() -> Result<RecordBatch, SqlError> {
 /// these names.
 fn type_function(type_name: &str, suffix: &str) -> String {
     const WITH_UNDERSCORE: [&str; 10] = [
-        "array", "date", "interval", "json", "jsonb", "numeric", "time", "timestamp",
-        "timestamptz", "uuid",
+        "array",
+        "date",
+        "interval",
+        "json",
+        "jsonb",
+        "numeric",
+        "time",
+        "timestamp",
+        "timestamptz",
+        "uuid",
     ];
     let separator = if WITH_UNDERSCORE.contains(&type_name) { "_" } else { "" };
     format!("{type_name}{separator}{suffix}")
@@ -425,7 +438,10 @@ fn view_queries(relations: &[Relation]) -> Result<RecordBatch, SqlError> {
         .add("view_oid", ids(views().map(|view| view.oid)))
         .add("view_name", text(views().map(|view| view.name.clone())))
         .add("view_path", text(views().map(|view| format!("{}.{}", schema_of(view), view.name))))
-        .add("view_query", maybe_text(views().map(|view| Some(format!(" {};", view.query.as_ref()?)))))
+        .add(
+            "view_query",
+            maybe_text(views().map(|view| Some(format!(" {};", view.query.as_ref()?)))),
+        )
         .build()
 }
 

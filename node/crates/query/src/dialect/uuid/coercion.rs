@@ -6,25 +6,39 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field};
-use datafusion::common::{DFSchema, Result, ScalarValue, JoinConstraint};
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{DFSchema, JoinConstraint, Result, ScalarValue};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::{Case, Cast, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, TryCast, Union, cast};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{
+    Case, Cast, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, Operator, Subquery,
+    TryCast, Union, cast,
+};
 
-use super::is_marked;
 use super::functions::{self, Conversion};
+use super::is_marked;
 
 /// Functions that return one of their arguments, or a list of them.
 const CHOOSING: [&str; 9] = [
-    "coalesce", "nullif", "nvl", "greatest", "least", "make_array", "array_append",
-    "array_prepend", "array_concat",
+    "coalesce",
+    "nullif",
+    "nvl",
+    "greatest",
+    "least",
+    "make_array",
+    "array_append",
+    "array_prepend",
+    "array_concat",
 ];
 
 /// Functions that compare their first two arguments, or the items of those that are lists.
 const COMPARING: [&str; 6] = [
-    "array_has", "array_has_all", "array_has_any", "array_position", "array_positions",
+    "array_has",
+    "array_has_all",
+    "array_has_any",
+    "array_position",
+    "array_positions",
     "array_remove_all",
 ];
 
@@ -33,24 +47,31 @@ pub(super) fn coerce(plan: LogicalPlan, _: &SessionState) -> Result<LogicalPlan>
     if !mentions_uuid(&plan)? {
         return Ok(plan);
     }
-    let coerced = plan.transform_up_with_subqueries(|mut node| { if let LogicalPlan::Union(union) = node {
+    let coerced = plan.transform_up_with_subqueries(|mut node| {
+        if let LogicalPlan::Union(union) = node {
             return coerce_union(union).map(Transformed::yes);
         }
         let schema = merge_schema(&node.inputs());
         // `INTERSECT` and `EXCEPT` are planned as joins on pairs of columns.
-if let LogicalPlan::Join(join) = &mut node && join.join_constraint == JoinConstraint::On {
-    for (left, right) in &mut join.on {
-        let (is_left, is_right) = (has(left, join.left.schema(), is_marked), has(right, join.right.schema(), is_marked));
-        if is_left != is_right {
-            convert(left, join.left.schema())?;
-            convert(right, join.right.schema())?;
+        if let LogicalPlan::Join(join) = &mut node
+            && join.join_constraint == JoinConstraint::On
+        {
+            for (left, right) in &mut join.on {
+                let (is_left, is_right) = (
+                    has(left, join.left.schema(), is_marked),
+                    has(right, join.right.schema(), is_marked),
+                );
+                if is_left != is_right {
+                    convert(left, join.left.schema())?;
+                    convert(right, join.right.schema())?;
+                }
+            }
         }
-    }
-}
-let names = NamePreserver::new(&node);
+        let names = NamePreserver::new(&node);
         let node = node.map_expressions(|expr| {
             let name = names.save(&expr);
-            let coerced = expr.transform_up(|expr| coerce_expr(expr, &schema).map(Transformed::yes));
+            let coerced =
+                expr.transform_up(|expr| coerce_expr(expr, &schema).map(Transformed::yes));
             Ok(coerced?.update_data(|expr| name.restore(expr)))
         })?;
         mark_unnested(node.data.recompute_schema()?).map(Transformed::yes)
@@ -60,8 +81,9 @@ let names = NamePreserver::new(&node);
 
 fn mentions_uuid(plan: &LogicalPlan) -> Result<bool> {
     let makers = [Conversion::Parse.name(), Conversion::TryParse.name(), functions::RANDOM];
-    let is_maker =
-        |expr: &Expr| Ok(matches!(expr, Expr::ScalarFunction(call) if makers.contains(&call.name())));
+    let is_maker = |expr: &Expr| {
+        Ok(matches!(expr, Expr::ScalarFunction(call) if makers.contains(&call.name())))
+    };
     let until = |found| if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue };
     let searched = plan.apply_with_subqueries(|node| {
         if node.schema().fields().iter().any(|field| contains_uuid(field)) {
@@ -74,10 +96,12 @@ fn mentions_uuid(plan: &LogicalPlan) -> Result<bool> {
 
 fn contains_uuid(field: &Field) -> bool {
     match field.data_type() {
-        _ if is_marked(field) => true, DataType::List(item) => contains_uuid(item), DataType::Struct(fields) => fields.iter().any(|field| contains_uuid(field)), _ => false,
+        _ if is_marked(field) => true,
+        DataType::List(item) => contains_uuid(item),
+        DataType::Struct(fields) => fields.iter().any(|field| contains_uuid(field)),
+        _ => false,
     }
 }
-
 
 fn is_uuid_list(field: &Field) -> bool {
     is_marked(field) && field.data_type().is_nested()

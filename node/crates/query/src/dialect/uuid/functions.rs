@@ -9,10 +9,13 @@ use arrow::array::{Array as _, ArrayRef, AsArray as _, ListArray, StringViewBuil
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::{Result, exec_datafusion_err, plan_err, ScalarValue};
 use datafusion::common::utils::take_function_args;
+use datafusion::common::{Result, ScalarValue, exec_datafusion_err, plan_err};
 use datafusion::execution::{FunctionRegistry as _, SessionState};
-use datafusion::logical_expr::{ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+    Volatility,
+};
 
 /// The name of the function that returns a random UUID.
 pub(super) const RANDOM: &str = "gen_random_uuid";
@@ -110,7 +113,6 @@ impl ScalarUDFImpl for Convert {
         self.conversion.name()
     }
 
-
     fn signature(&self) -> &Signature {
         &self.signature
     }
@@ -119,7 +121,9 @@ impl ScalarUDFImpl for Convert {
         match take_function_args(self.name(), types)? {
             [same] if self.conversion == Conversion::Print || same.is_string() => Ok(same.clone()),
             [other] if is_text(other) => Ok(DataType::Utf8View),
-            [DataType::List(item)] if is_text(item.data_type()) => { Ok(DataType::new_list(DataType::Utf8, true)) }
+            [DataType::List(item)] if is_text(item.data_type()) => {
+                Ok(DataType::new_list(DataType::Utf8, true))
+            }
             [other] => match columns::column_type_of(other) {
                 Some(known) => plan_err!("cannot convert {known} to UUID; only text can be"),
                 None => plan_err!("cannot convert this value to UUID; cast it to text first"),
@@ -142,7 +146,9 @@ impl ScalarUDFImpl for Convert {
         let [value] = take_function_args(self.name(), &args.args)?;
         let to = args.return_field.data_type();
         Ok(match value {
-            ColumnarValue::Array(values) => ColumnarValue::Array(self.conversion.apply(values, to)?),
+            ColumnarValue::Array(values) => {
+                ColumnarValue::Array(self.conversion.apply(values, to)?)
+            }
             ColumnarValue::Scalar(value) => {
                 let converted = self.conversion.apply(&value.to_array()?, to)?;
                 ColumnarValue::Scalar(ScalarValue::try_from_array(&converted, 0)?)

@@ -10,15 +10,11 @@ mod functions;
 
 use std::collections::HashMap;
 
-
 use alluvium_core::schema::ColumnType;
 use alluvium_formats::columns::{TYPE_KEY, TYPE_UUID, column_type_of, column_type_of_field};
 use arrow::datatypes::Field;
 
-
 use datafusion::logical_expr::Expr;
-
-
 
 use self::functions::Conversion;
 use super::Rules;

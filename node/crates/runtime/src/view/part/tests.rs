@@ -15,8 +15,8 @@ use alluvium_views::fold::{AggregateColumn, Evaluate, EvaluateError, GroupBy};
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema};
 
-use crate::view::GroupMemory;
 use super::*;
+use crate::view::GroupMemory;
 
 const PLACE: ViewPartitionId = ViewPartitionId { view: ViewId(1), partition: PartitionNumber(0) };
 
@@ -60,7 +60,7 @@ fn definition() -> Arc<Definition> {
         name: "number".into(),
         data_type: DataType::Int64,
         nullable: false,
-metadata: HashMap::new(),
+        metadata: HashMap::new(),
         expression: Arc::new(Number),
     };
     Arc::new(Definition {

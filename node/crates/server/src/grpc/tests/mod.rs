@@ -13,13 +13,18 @@ use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::{Frontier, Stream, StreamDefinition, Survive};
 use alluvium_core::time::Time;
 use alluvium_core::view::ViewOptions;
-use alluvium_query::{EngineOptions, SqlError};
 use alluvium_query::host::{Freshness, HostError};
 use alluvium_query::views::ViewCompiler;
+use alluvium_query::{EngineOptions, SqlError};
 use alluvium_service::view::*;
 use alluvium_views::aggregate::{Aggregate, AggregateCall, AggregateMode};
-use alluvium_views::fold::{AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, KeyRange, Keys, Limits, Merge, StoredError, StoredGroups, ViewState, Visit, Window, WindowKind};
-use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, StringViewArray, TimestampMicrosecondArray};
+use alluvium_views::fold::{
+    AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, KeyRange, Keys, Limits, Merge,
+    StoredError, StoredGroups, ViewState, Visit, Window, WindowKind,
+};
+use arrow::array::{
+    ArrayRef, AsArray, Int64Array, RecordBatch, StringViewArray, TimestampMicrosecondArray,
+};
 use arrow::compute::kernels::cmp::lt_eq;
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef, TimeUnit};
 use async_trait::async_trait;
@@ -106,7 +111,7 @@ fn definition() -> Definition {
         name: name.into(),
         data_type,
         nullable: true,
-metadata: HashMap::new(),
+        metadata: HashMap::new(),
         expression: Arc::new(ColumnAt(place)),
     };
     let aggregate = |name: &str, aggregate, arguments: Vec<usize>| AggregateColumn {

@@ -5,14 +5,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::view::{OnError, ViewOptions};
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, RecordBatch, StringViewArray, TimestampMicrosecondArray};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanArray, Int64Array, RecordBatch, StringViewArray,
+    TimestampMicrosecondArray,
+};
 use arrow::compute::kernels::arity::unary;
-use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef, TimeUnit, TimestampMicrosecondType};
+use arrow::datatypes::{
+    DataType, Field, Int64Type, Schema, SchemaRef, TimeUnit, TimestampMicrosecondType,
+};
 
-use crate::aggregate::{Aggregate, AggregateCall, AggregateMode};
-use crate::fold::{AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, Window, WindowKind};
 use super::random::Random;
 use super::tally::PREFIX;
+use crate::aggregate::{Aggregate, AggregateCall, AggregateMode};
+use crate::fold::{
+    AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, Window, WindowKind,
+};
 
 /// An expression fails on this value.
 pub(super) const BAD: i64 = 13;
@@ -115,7 +122,8 @@ impl Shape {
         let mut groups = Vec::new();
         let mut group = |name: &str, data_type, nullable, expression: Expression| {
             let expression = Arc::new(expression);
-            let metadata = HashMap::new(); groups.push(GroupBy { name: name.into(), data_type, nullable, metadata, expression });
+            let metadata = HashMap::new();
+            groups.push(GroupBy { name: name.into(), data_type, nullable, metadata, expression });
         };
         if self.by_name {
             group("name", DataType::Utf8View, true, Expression::Column(0));

@@ -6,16 +6,23 @@ use std::sync::Arc;
 
 use alluvium_core::ids::Offset;
 use alluvium_core::view::ViewOptions;
-use arrow::array::{Array, ArrayRef, AsArray, BinaryViewArray, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, RecordBatch, StringViewArray, TimestampMicrosecondArray, UInt32Array, make_comparator};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BinaryViewArray, BooleanArray, Date32Array, Decimal128Array,
+    Float64Array, Int64Array, RecordBatch, StringViewArray, TimestampMicrosecondArray, UInt32Array,
+    make_comparator,
+};
 use arrow::compute::{SortOptions, take_record_batch};
 use arrow::datatypes::{DataType, Field, Schema, TimestampMicrosecondType};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use proptest::prelude::*;
 
-use crate::aggregate::{Aggregate, AggregateCall, AggregateMode};
-use crate::fold::{AggregateColumn, Comparison, Condition, Definition, Evaluate, EvaluateError, GroupBy, Keys, Merge, Selection, ViewState, Window, WindowKind};
 use super::live::{START, Stored, UNLIMITED};
 use super::random::Random;
+use crate::aggregate::{Aggregate, AggregateCall, AggregateMode};
+use crate::fold::{
+    AggregateColumn, Comparison, Condition, Definition, Evaluate, EvaluateError, GroupBy, Keys,
+    Merge, Selection, ViewState, Window, WindowKind,
+};
 
 const SIZE: i64 = 60;
 
@@ -97,7 +104,7 @@ fn definition(random: &mut Random, rows: &RecordBatch) -> Arc<Definition> {
             name: format!("c{place}"),
             data_type: rows.column(place).data_type().clone(),
             nullable: true,
-metadata: HashMap::new(),
+            metadata: HashMap::new(),
             expression: Arc::new(Column { place, window }),
         }
     });
@@ -309,7 +316,7 @@ fn a_range_of_windows_and_a_value_become_keys() {
         name: format!("c{place}"),
         data_type: rows.column(place).data_type().clone(),
         nullable: true,
-metadata: HashMap::new(),
+        metadata: HashMap::new(),
         expression: Arc::new(Column { place, window }),
     };
     let definition = Arc::new(Definition {
