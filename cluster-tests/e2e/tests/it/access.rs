@@ -167,6 +167,18 @@ async fn a_handshake_token_replaces_the_password() {
 }
 
 #[tokio::test]
+async fn unpadded_credentials_get_a_token_that_survives_a_restart() {
+    let mut guarded = Guarded::start().await;
+    guarded.admin.query("ALTER USER reader PASSWORD 'twelve bytes'").await.unwrap();
+    let padded = Authorization::basic("reader", "twelve bytes").header().unwrap().to_owned();
+    let token = guarded.token(padded.strip_suffix("==").unwrap()).await.expect("a token");
+    guarded.node.kill().await.unwrap();
+    guarded.node.restart().await.unwrap();
+    guarded.channel = channel(&guarded.node, guarded.certs.path(), None).await;
+    assert_eq!(guarded.status(LOOKUP, Some(&token), vec![lookup()]).await.code(), Code::Ok);
+}
+
+#[tokio::test]
 async fn a_certificate_gets_no_token_that_would_outlast_it() {
     let guarded = Guarded::start().await;
     let read = |name| std::fs::read(guarded.certs.path().join(name)).unwrap();

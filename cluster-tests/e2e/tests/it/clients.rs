@@ -95,6 +95,11 @@ async fn opentelemetry() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn opentelemetry_over_http() -> Result<()> {
+    with_node(async |at| run("otlp_http.py", &[&at.http, &at.client]).await).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn result_limits_apply_to_every_protocol() -> Result<()> {
     let (node, _client) = node_with(&[("answer_rows", "20000"), ("answer_bytes", "1MB")]).await;
     let at = node.addresses()?;

@@ -31,7 +31,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::types::TYPE_INFO;
 use super::{FlightSql, FlightStream, Statement, flight_info, internal, one_batch, run_status};
-use crate::grpc::{caller, requester};
+use crate::grpc::requester;
 use crate::notices::CallNotices;
 
 const CATALOG: &str = "alluvium";
@@ -164,9 +164,9 @@ impl FlightSqlService for FlightSql {
             Response::new(Box::pin(futures::stream::iter([Ok(hello)])));
         let header =
             request.metadata().get("authorization").and_then(|header| header.to_str().ok());
-        let header = header.filter(|header| alluvium_service::auth::is_password(header));
-        let token = header.and_then(|_| self.node.guard.issue_token(&caller(&request)));
-        if let Some(token) = token {
+        let header = header.unwrap_or_default().to_owned();
+        let token = self.node.guard.issue_token(&header).await;
+        if let Some(token) = token.map_err(|error| crate::grpc::status::auth_status(&error))? {
             let bearer: MetadataValue<Ascii> =
                 format!("Bearer {token}").parse().map_err(internal)?;
             response.metadata_mut().insert("authorization", bearer);

@@ -79,7 +79,8 @@ pub fn not_here_status(error: &NotLocalOwner) -> Status {
 /// `ResourceExhausted` and `Unknown`. Duplicate telemetry is preferable to lost telemetry.
 pub fn export_status(status: Status) -> Status {
     let is_retryable = status.metadata().contains_key(RETRY_AFTER_HEADER);
-    if is_retryable || status.code() == Code::Unknown {
+    // A full disk comes without a delay, but the export succeeds as soon as there is room.
+    if is_retryable || matches!(status.code(), Code::Unknown | Code::ResourceExhausted) {
         return Status::unavailable(status.message());
     }
     status
@@ -245,7 +246,7 @@ mod tests {
             (append_status(&AppendError::Busy { reason: "too much waits" }), Code::Unavailable),
             (append_status(&AppendError::Lost), Code::Unavailable),
             (append_status(&AppendError::InDoubt), Code::Unavailable),
-            (append_status(&AppendError::DiskFull), Code::ResourceExhausted),
+            (append_status(&AppendError::DiskFull), Code::Unavailable),
             (run_status(&StatementError::Cancelled), Code::Cancelled),
         ];
         for (status, expected) in cases {

@@ -24,12 +24,13 @@ use alluvium_proto::v1::ingest_server::IngestServer;
 use alluvium_proto::v1::query_server::QueryServer;
 use alluvium_service::auth::rules::{self, Rule};
 use alluvium_service::auth::{Authenticator, Origin};
-use tonic::Status;
+use futures::TryFutureExt;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
 use tonic::service::Routes;
+use tonic::{Code, Status};
 use tracing::{Instrument, Span};
 
 use super::idle;
@@ -100,6 +101,8 @@ impl Dispatcher {
             self.query.call(request)
         } else if request.uri().path() == DO_PUT {
             self.put(request)
+        } else if service.starts_with("opentelemetry.") {
+            Box::pin(self.others.call(request).map_ok(too_large_for_good))
         } else {
             Box::pin(self.others.call(request))
         };
@@ -225,6 +228,17 @@ fn mark_authenticated(request: &Request<Body>) {
 fn origin(request: &Request<Body>) -> Origin {
     let caller = channel::caller_of(request.extensions());
     caller.map(Origin::of).unwrap_or_default()
+}
+
+/// Reports an oversized OTLP message with the code that OTLP prescribes. Exporters would send it
+/// again and again on `OutOfRange`, which is the code for the other services.
+fn too_large_for_good(mut response: Response<Body>) -> Response<Body> {
+    if let Some(code) = response.headers_mut().get_mut(Status::GRPC_STATUS)
+        && Code::from_bytes(code.as_bytes()) == Code::OutOfRange
+    {
+        *code = (Code::ResourceExhausted as i32).into();
+    }
+    response
 }
 
 fn refused(status: Status) -> ResponseFuture {

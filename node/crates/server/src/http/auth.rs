@@ -84,8 +84,14 @@ pub async fn admit(
 async fn run_traced(request: Request, next: Next, rule: Option<Rule>) -> Response {
     let name = match rule {
         Some(Rule::Statement) => "POST /v1/sql",
-        Some(Rule::Insert) => "POST /v1/streams/{name}/events",
-        None | Some(Rule::Open | Rule::User | Rule::Select | Rule::Operate | Rule::Admin) => {
+        // OTLP is not traced, so that a cluster can collect its own traces.
+        Some(Rule::Insert) if request.uri().path().starts_with("/v1/streams/") => {
+            "POST /v1/streams/{name}/events"
+        }
+        None
+        | Some(
+            Rule::Open | Rule::User | Rule::Select | Rule::Insert | Rule::Operate | Rule::Admin,
+        ) => {
             return next.run(request).await;
         }
     };

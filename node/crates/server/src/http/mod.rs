@@ -13,6 +13,7 @@ mod events;
 mod failure;
 mod ipc;
 mod origin;
+mod otlp;
 mod sql;
 
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 
 use self::failure::Failure;
+use crate::otlp::EXPORT_MESSAGE_BYTES_MAX;
 use crate::state::ServerState;
 
 /// The maximum size of a statement with its parameters.
@@ -42,11 +44,15 @@ const OPENAPI: &str = include_str!("openapi.json");
 pub fn router(state: Arc<ServerState>) -> Router {
     let sql = post(sql::sql).layer(DefaultBodyLimit::max(STATEMENT_BYTES_MAX));
     let events = post(events::events).layer(DefaultBodyLimit::max(EVENTS_BYTES_MAX));
+    let telemetry = DefaultBodyLimit::max(EXPORT_MESSAGE_BYTES_MAX);
     let for_own_pages = Router::new()
         .route("/debug/actors", get(actors))
         .route("/v1/sql", sql)
         .route("/v1/streams/{name}/events", events)
         .route("/v1/views/{name}/changes", get(changes::changes))
+        .route("/v1/logs", post(otlp::logs).layer(telemetry))
+        .route("/v1/metrics", post(otlp::metrics).layer(telemetry))
+        .route("/v1/traces", post(otlp::traces).layer(telemetry))
         .merge(console::router())
         .route_layer(from_fn_with_state(state.clone(), origin::check));
     Router::new()

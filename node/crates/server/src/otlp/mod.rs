@@ -7,6 +7,7 @@
 //!
 //! OTLP has no producer sequences, so a retried request is appended again.
 
+pub(crate) mod encoding;
 mod json;
 mod logs;
 mod metrics;

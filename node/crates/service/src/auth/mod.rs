@@ -18,26 +18,28 @@ pub mod jwt;
 mod password;
 pub mod rules;
 pub mod scram;
+mod token;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use alluvium_base::clock;
 use alluvium_core::meta::access::caller::{Caller, Secret};
 use alluvium_core::meta::access::{ADMIN, Role, Verifiers};
 use alluvium_net::connection::identity;
 use alluvium_query::rights::Rights;
 use alluvium_runtime::cluster::Cluster;
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use self::audit::Audit;
-use self::cache::{Fingerprint, PasswordCache, TokenCache, TokenOwner};
+use self::cache::{Fingerprint, PasswordCache};
 use self::jwt::{Jwt, JwtError};
 
 /// Limits concurrent password checks. Each takes tens of milliseconds of CPU time and 19 MiB.
@@ -46,6 +48,15 @@ static CHECKS: Semaphore = Semaphore::const_new(2);
 /// Limits concurrent hashing of new passwords. It is separate from [`CHECKS`] so that a guessing
 /// attack cannot block password changes.
 static HASHES: Semaphore = Semaphore::const_new(1);
+
+/// Limits the concurrent making of session tokens. Each takes a few milliseconds of CPU time.
+static TOKENS: Semaphore = Semaphore::const_new(1);
+
+/// Base64 with or without padding. Arrow's Go client, and so ADBC, sends none.
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::STANDARD,
+    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
+);
 
 /// A password check, which resolves to true if the password is correct.
 type Check = BoxFuture<'static, Result<bool, AuthError>>;
@@ -108,8 +119,8 @@ pub enum AuthError {
     /// The credentials are wrong. An unknown user gets the same error.
     #[error("the user or the password is wrong")]
     Wrong,
-    /// The session token has expired or was not issued by this node.
-    #[error("the token is unknown here or too old; shake hands again")]
+    /// The session token has expired, or its user has a new password.
+    #[error("the token is invalid or too old, or the password has changed; log in again")]
     Token,
     /// The token of an external issuer was rejected.
     #[error("the token is not taken: {0}")]
@@ -133,7 +144,6 @@ pub struct Authenticator {
     /// The password checks in flight, keyed by the fingerprint of their credentials.
     checks: Mutex<BTreeMap<Fingerprint, WeakShared<Check>>>,
     passwords: PasswordCache,
-    tokens: TokenCache,
 }
 
 impl Authenticator {
@@ -153,7 +163,6 @@ impl Authenticator {
             waiting: Waiting::default(),
             checks: Mutex::default(),
             passwords: PasswordCache::default(),
-            tokens: TokenCache::default(),
         }
     }
 
@@ -203,14 +212,13 @@ impl Authenticator {
             return Err(AuthError::Readable);
         }
         if let Some(token) = of_scheme(authorization, "Bearer") {
-            // A JWT contains dots, whereas this node's session tokens do not.
+            // A JWT contains dots, whereas session tokens do not.
             if let Some(jwt) = self.jwt.as_ref().filter(|_| token.contains('.')) {
                 let user = jwt.user(token).map_err(AuthError::Jwt)?;
                 return self.user(&user).ok_or(AuthError::Jwt(JwtError::User));
             }
-            let TokenOwner { user, hash } = self.tokens.owner(token).ok_or(AuthError::Token)?;
-            let is_same_user = self.hash_of(&user) == hash;
-            return self.user(&user).filter(|_| is_same_user).ok_or(AuthError::Token);
+            let user = token::user(token, clock::now(), |user| self.verifiers_of(user));
+            return user.map(|user| Caller::Role(user.into())).ok_or(AuthError::Token);
         }
         let (user, password) = basic(authorization).ok_or(AuthError::Malformed)?;
         self.check_password(&user, password, origin).await
@@ -274,12 +282,15 @@ impl Authenticator {
         Ok(CheckSlot { waiting: self.waiting.clone(), from })
     }
 
-    /// Issues a temporary session token. Returns `None` for an anonymous caller.
-    pub fn issue_token(&self, caller: &Caller) -> Option<String> {
-        match caller {
-            Caller::Unrestricted => None,
-            Caller::Role(role) => Some(self.tokens.issue(role, self.hash_of(role))),
-        }
+    /// Issues a session token in exchange for an `authorization` header that was admitted. Returns
+    /// `None` if the header holds no password, or if clients need not authenticate.
+    pub async fn issue_token(&self, authorization: &str) -> Result<Option<String>, AuthError> {
+        let Some((user, password)) = basic(authorization).filter(|_| self.is_required) else {
+            return Ok(None);
+        };
+        let verifiers = self.verifiers_of(&user).ok_or(AuthError::Wrong)?;
+        let issue = move || token::issue(&user, &password, &verifiers, clock::now());
+        run_limited(&TOKENS, issue).await?.map(Some).ok_or(AuthError::Wrong)
     }
 
     /// Returns the caller for a user name, or `None` if the role does not exist or may not log in.
@@ -297,13 +308,6 @@ impl Authenticator {
     pub fn mock_salt(&self, name: &str) -> Vec<u8> {
         let admin = self.role(ADMIN).and_then(|role| role.verifiers);
         self.passwords.salt(name, admin.as_ref().map(|verifiers| &verifiers.server_key))
-    }
-
-    /// Returns the password hash to which a token is bound. A later user of the same name has a
-    /// different hash.
-    fn hash_of(&self, name: &str) -> String {
-        let verifiers = self.role(name).and_then(|role| role.verifiers);
-        verifiers.map(|verifiers| verifiers.argon2).unwrap_or_default()
     }
 
     fn role(&self, name: &str) -> Option<Role> {
@@ -352,11 +356,6 @@ async fn run_limited<T: Send + 'static>(
 fn of_scheme<'a>(authorization: &'a str, scheme: &str) -> Option<&'a str> {
     let (header, rest) = authorization.split_once(' ')?;
     header.eq_ignore_ascii_case(scheme).then(|| rest.trim())
-}
-
-/// True if an `authorization` header holds a user name and a password.
-pub fn is_password(authorization: &str) -> bool {
-    basic(authorization).is_some()
 }
 
 /// Parses the user name and password of a `Basic` header.

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use std::sync::LazyLock;
 
 use alluvium_base::clock;
-use alluvium_base::crypto::{hmac, pbkdf2, sha256};
+use alluvium_base::crypto::{constant_time_eq, hmac, pbkdf2, sha256};
 use alluvium_core::meta::access::caller::Secret;
 use alluvium_core::meta::access::{KEY_BYTES, Verifiers};
 use argon2::Argon2;
@@ -20,7 +20,7 @@ pub fn make(password: &Secret) -> Option<Verifiers> {
     let salt = clock::random_wide().to_be_bytes();
     let argon2_salt = SaltString::encode_b64(&clock::random_wide().to_be_bytes()).ok()?;
     let hash = Argon2::default().hash_password(password.expose().as_bytes(), &argon2_salt).ok()?;
-    let (stored_key, server_key) = scram_keys(password, &salt, ITERATIONS);
+    let (stored_key, server_key) = scram_keys(&prepared(password), &salt, ITERATIONS);
     Some(Verifiers {
         iterations: ITERATIONS,
         salt: salt.to_vec(),
@@ -41,6 +41,25 @@ pub fn verify(password: &Secret, hash: Option<&str>) -> bool {
     fits && hash.is_some()
 }
 
+/// Returns the `ClientKey` of RFC 5802 if the password is that of `verifiers`.
+pub(super) fn verified_client_key(
+    password: &Secret,
+    verifiers: &Verifiers,
+) -> Option<[u8; KEY_BYTES]> {
+    // Verifiers that older releases stored are of the password as it was given.
+    [&prepared(password), password]
+        .into_iter()
+        .map(|password| client_key(password, &verifiers.salt, verifiers.iterations))
+        .find(|key| constant_time_eq(&sha256(key), &verifiers.stored_key))
+}
+
+/// Normalizes a password by SASLprep (RFC 4013), as SCRAM clients do. As in PostgreSQL, a password
+/// that SASLprep rejects or empties is used as it is.
+fn prepared(password: &Secret) -> Secret {
+    let prepared = stringprep::saslprep(password.expose()).ok().filter(|text| !text.is_empty());
+    Secret::new(prepared.as_deref().unwrap_or(password.expose()))
+}
+
 /// Returns the `StoredKey` and `ServerKey` of RFC 5802.
 fn scram_keys(
     password: &Secret,
@@ -53,7 +72,6 @@ fn scram_keys(
 }
 
 /// Returns the `ClientKey` of RFC 5802.
-#[cfg(test)]
 pub(super) fn client_key(password: &Secret, salt: &[u8], iterations: u32) -> [u8; KEY_BYTES] {
     hmac(&salted_password(password, salt, iterations), b"Client Key")
 }
@@ -99,5 +117,15 @@ mod tests {
         assert!(!verify(&Secret::new("correct horses"), Some(&verifiers.argon2)));
         assert!(!verify(&Secret::new("nobody"), None));
         assert!(!verify(&Secret::new("x"), Some("no hash")));
+    }
+
+    #[test]
+    fn scram_verifiers_are_of_the_normalized_password() {
+        let cases = [("m²", "m2"), ("a\u{a0}b！", "a b!"), ("a\u{308}", "ä"), ("²\u{7}", "²\u{7}")];
+        for (given, sent) in cases {
+            let verifiers = make(&Secret::new(given)).unwrap();
+            let (stored_key, _) = scram_keys(&Secret::new(sent), &verifiers.salt, ITERATIONS);
+            assert_eq!(verifiers.stored_key, stored_key, "{given}");
+        }
     }
 }
