@@ -36,7 +36,7 @@ use alluvium_service::append::AppendService;
 use alluvium_service::auth::Authenticator;
 use alluvium_service::auth::audit::Audit;
 use alluvium_service::auth::jwt::Jwt;
-use alluvium_service::node::{Addresses, Node, NodeIdentity};
+use alluvium_service::node::{Addresses, Node, NodeIdentity, view_upgrade};
 use alluvium_service::query_host::NodeHost;
 use alluvium_service::statement::StatementService;
 use alluvium_service::statement::throttle::Throttle;
@@ -177,6 +177,7 @@ impl Starting<'_> {
         let started = self.finish(identity, parts, guard, syncs)?;
         io.spawn(healing::save_peers(started.node.clone()));
         io.spawn(healing::retire_former_ids(started.node.clone()));
+        started.node.query_runtime.spawn(view_upgrade::run(started.node.clone()));
         if let Some(recorder) = recorder {
             io.spawn(recorder.run(started.node.appends.clone()));
         }

@@ -55,6 +55,7 @@ mod tutorial;
 mod view_history;
 mod view_isolation;
 mod view_replacement;
+mod view_upgrade;
 mod views;
 mod views_without_sql;
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use cluster_fuzz::Target;
 
-use crate::ids::{Epoch, GroupId, Index, NodeId, Offset, ProducerId, Sequence, StreamId};
+use crate::ids::{Epoch, GroupId, Index, NodeId, Offset, ProducerId, Sequence, StreamId, ViewId};
 use crate::meta::access::{
     AccessCommand, Granted, Object, Policy, Privilege, Quota, QuotaChanges, Verifiers,
 };
@@ -72,6 +72,7 @@ fn meta_commands() -> Vec<MetaCommand> {
             created_at: at,
         },
         MetaCommand::RebuildView { name: "totals".into(), created_at: at },
+        MetaCommand::UpgradeView { name: "totals".into(), id: ViewId(1), created_at: at },
         MetaCommand::Join { token: 9, name, addresses, locality, versions: (1, 1), at },
         MetaCommand::SetMemberState { node: NodeId(1), state: MemberState::Draining, at },
         MetaCommand::SetAlive { node: NodeId(1), alive: false, at },

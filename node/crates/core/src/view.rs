@@ -48,6 +48,17 @@ pub enum Dialect {
     },
 }
 
+impl Dialect {
+    /// Returns the zone in which a query is evaluated. The original dialect knows only UTC.
+    #[must_use]
+    pub fn time_zone(&self) -> &str {
+        match self {
+            Dialect::Original => "UTC",
+            Dialect::Postgres { time_zone } => time_zone,
+        }
+    }
+}
+
 /// A validated `CREATE VIEW` statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ViewDefinition {
@@ -65,6 +76,15 @@ pub struct ViewDefinition {
     pub options: ViewOptions,
     /// The rules by which the query is evaluated.
     pub dialect: Dialect,
+}
+
+impl ViewDefinition {
+    /// Returns the same view in PostgreSQL's dialect, or `None` if it has that dialect.
+    #[must_use]
+    pub fn upgraded(&self) -> Option<ViewDefinition> {
+        let dialect = Dialect::Postgres { time_zone: self.dialect.time_zone().into() };
+        (self.dialect == Dialect::Original).then(|| ViewDefinition { dialect, ..self.clone() })
+    }
 }
 
 /// One generation of a view.

@@ -31,6 +31,9 @@ pub trait ViewPlan: Debug + Send + Sync {
     /// Returns the columns of the view.
     fn schema(&self) -> &SchemaRef;
 
+    /// True if the view follows the original dialect where PostgreSQL's may give another result.
+    fn is_outdated(&self) -> bool;
+
     /// True if each row of the view is computed from one group alone. Only such a view supports
     /// lookups and subscriptions.
     fn is_row_wise(&self) -> bool;

@@ -329,6 +329,9 @@ impl Meta {
                 self.views.drop_view(name, if_exists, &self.streams)
             }
             MetaCommand::RebuildView { name, created_at } => self.views.rebuild(name, created_at),
+            MetaCommand::UpgradeView { name, id, created_at } => {
+                self.views.upgrade(&name, id, created_at)
+            }
             MetaCommand::ResumeView { name } => self.views.resume(name),
             MetaCommand::CancelView { name } => self.views.cancel(name),
             MetaCommand::Join { token, name, addresses, locality, versions, at } => {

@@ -33,6 +33,7 @@
 //! kind 27, create schema:           if_not_exists flag | name text
 //! kind 28, drop schema:             if_exists flag | name text
 //! kind 29, rename view:             as in `rename`
+//! kind 30, upgrade view:            created_at i64 | name text | id u64
 //! ```
 //!
 //! `member_codec` defines registration, state and nodes.
@@ -146,6 +147,16 @@ pub enum MetaCommand {
     RebuildView {
         /// The view's name.
         name: String,
+        /// The proposer's time.
+        created_at: Time,
+    },
+    /// Builds a generation in PostgreSQL's dialect to replace one in the original dialect. It does
+    /// nothing unless `id` is the view's only generation.
+    UpgradeView {
+        /// The view's name.
+        name: String,
+        /// The generation to replace.
+        id: ViewId,
         /// The proposer's time.
         created_at: Time,
     },
@@ -304,6 +315,7 @@ const KIND_DROP_PRODUCER: u8 = 26;
 const KIND_CREATE_SCHEMA: u8 = 27;
 const KIND_DROP_SCHEMA: u8 = 28;
 const KIND_RENAME_VIEW: u8 = 29;
+const KIND_UPGRADE_VIEW: u8 = 30;
 
 impl MetaCommand {
     /// Returns the name that the command gives to a stream or view.
@@ -350,6 +362,7 @@ impl MetaCommand {
             MetaCommand::SwitchView { .. } => KIND_SWITCH_VIEW,
             MetaCommand::DropView { .. } => KIND_DROP_VIEW,
             MetaCommand::RebuildView { .. } => KIND_REBUILD_VIEW,
+            MetaCommand::UpgradeView { .. } => KIND_UPGRADE_VIEW,
             MetaCommand::ResumeView { .. } => KIND_RESUME_VIEW,
             MetaCommand::CancelView { .. } => KIND_CANCEL_VIEW,
             MetaCommand::Join { .. } => KIND_JOIN,
@@ -415,6 +428,11 @@ impl MetaCommand {
                 writer.text(name);
             }
             MetaCommand::RenameView(rename) => rename.encode(writer),
+            MetaCommand::UpgradeView { name, id, created_at } => {
+                writer.i64(created_at.0);
+                writer.text(name);
+                writer.u64(id.0);
+            }
             MetaCommand::Access(command) => encode_access_command(writer, command),
             MetaCommand::Owned { owner, create } => {
                 writer.text(owner);
@@ -484,9 +502,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
     let at = reader.position();
     let kind = reader.u8()?;
     let command = match kind {
-        KIND_CREATE_STREAM..=KIND_CANCEL_VIEW | KIND_CREATE_SURVIVING..=KIND_CREATE_LOCAL => {
-            decode_table_command(kind, &mut reader)?
-        }
+        KIND_CREATE_STREAM..=KIND_CANCEL_VIEW
+        | KIND_CREATE_SURVIVING..=KIND_CREATE_LOCAL
+        | KIND_UPGRADE_VIEW => decode_table_command(kind, &mut reader)?,
         KIND_JOIN..=KIND_MOVED => decode_cluster_command(kind, &mut reader)?,
         KIND_ACCESS => MetaCommand::Access(decode_access_command(&mut reader)?),
         KIND_OWNED => decode_owned(&mut reader)?,
@@ -565,6 +583,10 @@ fn decode_table_command(kind: u8, reader: &mut Reader<'_>) -> Result<MetaCommand
         KIND_REBUILD_VIEW => {
             let created_at = Time(reader.i64()?);
             MetaCommand::RebuildView { name: reader.text()?.to_owned(), created_at }
+        }
+        KIND_UPGRADE_VIEW => {
+            let (created_at, name) = (Time(reader.i64()?), reader.text()?.to_owned());
+            MetaCommand::UpgradeView { name, id: ViewId(reader.u64()?), created_at }
         }
         KIND_RESUME_VIEW => MetaCommand::ResumeView { name: reader.text()?.to_owned() },
         KIND_CANCEL_VIEW => MetaCommand::CancelView { name: reader.text()?.to_owned() },

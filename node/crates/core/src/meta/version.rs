@@ -94,6 +94,7 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         MetaCommand::SwitchView { .. } => ("switch view", FIRST_VERSION),
         MetaCommand::DropView { .. } => ("drop view", FIRST_VERSION),
         MetaCommand::RebuildView { .. } => ("rebuild view", FIRST_VERSION),
+        MetaCommand::UpgradeView { .. } => ("upgrade view", POSTGRES_DIALECT),
         MetaCommand::ResumeView { .. } => ("resume view", FIRST_VERSION),
         MetaCommand::CancelView { .. } => ("cancel view", FIRST_VERSION),
         MetaCommand::Join { .. } => ("join", FIRST_VERSION),

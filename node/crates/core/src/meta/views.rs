@@ -200,6 +200,20 @@ impl Views {
         MetaOutcome::ViewBuilding { next, abandoned }
     }
 
+    /// Starts to rebuild generation `id` in PostgreSQL's dialect, unless the view has changed since
+    /// the proposer checked it.
+    pub fn upgrade(&mut self, name: &str, id: ViewId, created_at: Time) -> MetaOutcome {
+        let only = self.entries.get(name).filter(|entry| entry.next.is_none());
+        let checked =
+            only.map(|entry| &entry.current).filter(|view| view.id == id && needs_building(view));
+        let Some(definition) = checked.and_then(|view| view.definition.upgraded()) else {
+            return MetaOutcome::NothingToDo;
+        };
+        let next = self.begin(definition, created_at);
+        self.entries.get_mut(name).expect("checked above").next = Some(next.clone());
+        MetaOutcome::ViewBuilding { next, abandoned: None }
+    }
+
     pub fn resume(&mut self, name: String) -> MetaOutcome {
         let Some(entry) = self.entries.get_mut(&name) else {
             return MetaOutcome::ViewUnknown { name };

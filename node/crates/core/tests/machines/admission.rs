@@ -134,6 +134,7 @@ fn strain(command: &mut MetaCommand, edge: Edge) {
         | MetaCommand::SwitchView { name, .. }
         | MetaCommand::DropView { name, .. }
         | MetaCommand::RebuildView { name, .. }
+        | MetaCommand::UpgradeView { name, .. }
         | MetaCommand::ResumeView { name }
         | MetaCommand::CreateSchema { name, .. }
         | MetaCommand::DropSchema { name, .. }

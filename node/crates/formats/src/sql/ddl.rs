@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use alluvium_core::stream::{StreamDefinition, Survive};
-use alluvium_core::view::{OnError, ViewDefinition};
+use alluvium_core::view::{Dialect, OnError, ViewDefinition};
 
 /// Renders `CREATE STREAM …`, omitting optional settings that have their default value.
 #[must_use]
@@ -37,7 +37,7 @@ pub fn create_stream(definition: &StreamDefinition) -> String {
 /// Renders `CREATE [MATERIALIZED] VIEW …`.
 #[must_use]
 pub fn create_view(definition: &ViewDefinition) -> String {
-    let ViewDefinition { name, query, materialized, options, .. } = definition;
+    let ViewDefinition { name, query, materialized, options, dialect, .. } = definition;
     let kind = if *materialized { "MATERIALIZED VIEW" } else { "VIEW" };
     let length = |length| {
         let text = retention_text(Some(length));
@@ -50,6 +50,8 @@ pub fn create_view(definition: &ViewDefinition) -> String {
         ("lateness", lateness.map(length)),
         ("emit_final_after", options.emit_final_after.map(length)),
         ("on_error", on_error),
+        ("time_zone", Some(dialect.time_zone()).filter(|zone| *zone != "UTC").map(text_of)),
+        ("dialect", (*dialect == Dialect::Original).then(|| text_of("original"))),
     ]);
     format!("CREATE {kind} {name}{with} AS {query}")
 }

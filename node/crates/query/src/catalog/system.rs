@@ -21,7 +21,8 @@ use super::access_tables;
 use crate::dialect::uuid;
 use crate::error::SqlError;
 use crate::host::{
-    Host, MoveRow, NodeRow, PartitionRow, ProducerRow, QuarantineRow, QueryRow, SegmentRow, ViewRow,
+    Host, MoveRow, NodeRow, PartitionRow, ProducerRow, QuarantineRow, QueryRow, SegmentRow,
+    ViewRow, outdated_notice,
 };
 use crate::integers::{to_i32, to_i64};
 use crate::rights::Rights;
@@ -288,6 +289,7 @@ fn segments(rows: &[SegmentRow]) -> Result<RecordBatch, SqlError> {
 }
 
 fn views(rows: &[ViewRow]) -> Result<RecordBatch, SqlError> {
+    let notice = |row: &ViewRow| row.is_outdated.then(|| outdated_notice(&row.view));
     let count = |field: fn(&ViewRow) -> u64| big(rows.iter().map(|row| signed(field(row))));
     Rows::default()
         .add("view", text(rows.iter().map(|row| row.view.clone())))
@@ -306,6 +308,8 @@ fn views(rows: &[ViewRow]) -> Result<RecordBatch, SqlError> {
         .add("watermark", time(rows.iter().map(|row| row.watermark)))
         .add("last_error", maybe_text(rows.iter().map(|row| row.last_error.clone())))
         .add("id", count(|row| row.id))
+        .add("time_zone", text(rows.iter().map(|row| row.time_zone.clone())))
+        .add("notice", maybe_text(rows.iter().map(notice)))
         .build()
 }
 

@@ -17,9 +17,9 @@ pub(crate) mod uuid;
 
 use std::sync::Arc;
 
-use datafusion::common::Result;
+use datafusion::common::{DFSchema, Result};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast;
 
@@ -84,6 +84,27 @@ pub(crate) fn resolve(state: &SessionState, plan: LogicalPlan) -> Result<Logical
         SUBJECTS.iter().try_fold(plan, |plan, rules| (rules.before_coercion)(plan, state))?;
     let plan = state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {})?;
     Ok(SUBJECTS.iter().try_fold(plan, |plan, rules| (rules.after_coercion)(plan, state))?)
+}
+
+/// Returns the state that plans conditions which stand outside a statement. It has the default
+/// settings: a reader must not be able to change which rows a policy shows.
+pub(crate) fn condition_state(base: &SessionState) -> Result<SessionState> {
+    let mut state = base.clone();
+    limits::start(&mut state);
+    prepare(&mut state, Arc::default())?;
+    Ok(state)
+}
+
+/// Plans a condition on the columns of `schema`.
+pub(crate) fn condition(state: &SessionState, text: &str, schema: &DFSchema) -> Result<Expr> {
+    let condition = state.sql_to_expr(text, &state.config_options().sql_parser.dialect)?;
+    // The rules rewrite statements, and this one consists of nothing but an expression.
+    let mut statement = ast::Statement::Assert { condition, message: None };
+    SUBJECTS.iter().try_for_each(|rules| (rules.syntax)(&mut statement, state))?;
+    let ast::Statement::Assert { condition: expr, .. } = statement else {
+        return Err(SqlError::internal("a rule replaced the statement around a condition").into());
+    };
+    state.create_logical_expr_from_sql_expr(ast::ExprWithAlias { expr, alias: None }, schema)
 }
 
 /// Returns the syntax tree of a statement, or of the statement that it explains.

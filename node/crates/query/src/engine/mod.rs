@@ -17,6 +17,7 @@ pub(crate) mod stream_statements;
 pub(crate) mod view_audit;
 mod view_history;
 pub(crate) mod view_statements;
+mod view_upgrade;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,6 +43,7 @@ use self::describe::{Describe, StatementDescription};
 use self::fragment::ServeFragments;
 use self::memory_quota::Runtimes;
 use self::plan_cache::{CacheableQuery, CachedPlan, PlanCache};
+use self::view_upgrade::CheckUpgrade;
 use crate::catalog::{CATALOG, INFORMATION, PUBLIC, SYSTEM, TARGET, Tables, system};
 use crate::copy::CopyIn;
 use crate::dialect::{self, planned_table};
@@ -73,7 +75,9 @@ pub struct Engine {
     pub(crate) inner: Arc<dyn Run>,
 }
 
-pub(crate) trait Run: Describe + ServeFragments + Send + Sync + std::fmt::Debug {
+pub(crate) trait Run:
+    Describe + CheckUpgrade + ServeFragments + Send + Sync + std::fmt::Debug
+{
     fn run<'a>(
         &'a self,
         sql: &'a str,

@@ -7,6 +7,7 @@ use alluvium_formats::columns;
 use arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, TableReference};
 use datafusion::datasource::{TableProvider, provider_as_source};
+use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlanBuilder, lit};
 
 use super::EngineInner;
@@ -32,16 +33,17 @@ impl EngineInner {
         let reference = TableReference::full(CATALOG, PUBLIC, name);
         let scan = LogicalPlanBuilder::scan(reference, provider_as_source(table), None)?;
         let schema = Arc::clone(scan.schema());
+        let state = dialect::condition_state(&self.base)?;
         let mut passes: Option<Expr> = None;
         for condition in &conditions {
-            let condition = self.condition(condition, &schema)?;
+            let condition = parse(&state, condition, &schema)?;
             passes = Some(match passes {
                 None => condition,
                 Some(before) => before.or(condition),
             });
         }
         let plan = scan.filter(passes.unwrap_or_else(|| lit(false)))?.build()?;
-        Ok(Arc::new(PlannedTable::new(dialect::resolve(&self.base, plan)?, None)))
+        Ok(Arc::new(PlannedTable::new(dialect::resolve(&state, plan)?, None)))
     }
 
     /// Validates the condition of a policy against its table, which must exist.
@@ -51,18 +53,18 @@ impl EngineInner {
             None => Arc::clone(&self.compiled_view(table)?.schema),
         };
         let schema = DFSchema::try_from(schema)?;
-        self.condition(condition, &schema).map(|_| ())
+        parse(&dialect::condition_state(&self.base)?, condition, &schema).map(|_| ())
     }
+}
 
-    fn condition(&self, text: &str, schema: &DFSchema) -> Result<Expr, SqlError> {
-        parser::check_expression(text)?;
-        let expression = self.base.create_logical_expr(text, schema)?;
-        let found = expression.get_type(schema)?;
-        if found != DataType::Boolean {
-            return Err(SqlError::invalid(format!(
-                "the condition of a policy must be boolean, not {found}"
-            )));
-        }
-        Ok(expression)
+fn parse(state: &SessionState, text: &str, schema: &DFSchema) -> Result<Expr, SqlError> {
+    parser::check_expression(text)?;
+    let expression = dialect::condition(state, text, schema)?;
+    let found = expression.get_type(schema)?;
+    if found != DataType::Boolean {
+        return Err(SqlError::invalid(format!(
+            "the condition of a policy must be boolean, not {found}"
+        )));
     }
+    Ok(expression)
 }

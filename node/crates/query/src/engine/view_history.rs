@@ -54,6 +54,15 @@ impl EngineInner {
         self.deleted(view, known).await?.map(|deleted| deleted.lose(loss)).transpose()
     }
 
+    /// Returns true if the stream still has every event that the view includes.
+    pub(super) async fn has_all_events(
+        &self,
+        view: &View,
+        known: &CompiledView,
+    ) -> Result<bool, SqlError> {
+        Ok(self.deleted(view, known).await?.is_none())
+    }
+
     /// Checks that `view`, which compiles to `known`, may be replaced by `definition`.
     pub(super) async fn check_replacement(
         &self,
@@ -66,13 +75,13 @@ impl EngineInner {
         let Some(deleted) = self.deleted(view, known).await? else {
             return Ok(Succession::Build { notice: None });
         };
-        let state = |view: &CompiledView| {
-            view.maintained.as_ref().map(|part| (part.stream.id, part.definition.identity))
-        };
         let likeness = if view.definition == *definition {
             Likeness::Identical
-        } else if state(known) == state(compiled) {
+        } else if known.state() == compiled.state() {
             Likeness::SameState
+        } else if view.definition.upgraded().as_ref() == Some(definition) {
+            // A script that creates its views again must not fail because one keeps its old meaning.
+            Likeness::Identical
         } else {
             Likeness::Different
         };

@@ -17,11 +17,12 @@ use crate::catalog::Tables;
 use crate::catalog::system::{self, Rows, flag, maybe_text, text, time};
 use crate::dialect::planned_table::PlannedTable;
 use crate::error::SqlError;
-use crate::host::{HostError, ViewChange};
+use crate::host::{HostError, ViewChange, outdated_notice};
 use crate::parser::view::{HistoryLoss, ViewStatement};
 use crate::rights::Rights;
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable};
+use crate::settings::UTC;
 use crate::views::compile::CompiledView;
 use crate::views::expand::{self, ReferencedView};
 use crate::views::groups::GroupsTable;
@@ -123,7 +124,8 @@ impl EngineInner {
         statement: ViewStatement,
     ) -> Result<QueryResult, SqlError> {
         match statement {
-            ViewStatement::Create { definition, if_not_exists, or_replace, loss } => {
+            ViewStatement::Create { mut definition, dialect, if_not_exists, or_replace, loss } => {
+                definition.dialect = dialect.unwrap_or_else(|| self.default_dialect());
                 self.create_view(*definition, if_not_exists, or_replace, loss).await
             }
             ViewStatement::Drop { name, materialized, if_exists } => {
@@ -167,7 +169,7 @@ impl EngineInner {
             }
             return Err(HostError::NameTaken { name, what: "view" }.into());
         }
-        definition.dialect = Dialect::Postgres { time_zone: self.settings.time_zone.clone() };
+
         self.check_view_reads(&definition.query)?;
         let compiled = self.compiler.compile(&definition, &catalog, &views)?;
         self.check_view_rows(&compiled.reads)?;
@@ -177,6 +179,9 @@ impl EngineInner {
         definition.reads = compiled.reads.clone();
         definition.folds = compiled.maintained.as_ref().map(|part| part.stream.id);
         let mut done = QueryResult::done(tag);
+        if compiled.is_outdated {
+            done.notices.push(outdated_notice(&name));
+        }
         if let Some(entry) = there {
             let known = self.compiler.compiled(&entry.current, &catalog, &views)?;
             let is_materialized = entry.current.definition.materialized;
@@ -198,6 +203,16 @@ impl EngineInner {
         let owner = self.caller.owner();
         self.host.create_view(definition, if_not_exists, or_replace, owner).await?;
         Ok(done)
+    }
+
+    /// Returns the dialect of a view whose statement names none.
+    fn default_dialect(&self) -> Dialect {
+        let time_zone = self.settings.time_zone.clone();
+        // During a rolling upgrade, older nodes must be able to maintain the view.
+        if time_zone == UTC && !self.host.has_postgres_dialect() {
+            return Dialect::Original;
+        }
+        Dialect::Postgres { time_zone }
     }
 
     async fn drop_view(
@@ -290,7 +305,7 @@ impl EngineInner {
 
 /// Runs the checks that apply only to new materialized views. The compiler omits them so that
 /// existing views keep working.
-fn check_new(compiled: &CompiledView) -> Result<(), SqlError> {
+pub(super) fn check_new(compiled: &CompiledView) -> Result<(), SqlError> {
     let part = compiled.maintained.as_ref();
     let one_group = part.is_some_and(|part| part.definition.groups.is_empty());
     validation::ordered_limits(compiled.plan.logical(), one_group)?;

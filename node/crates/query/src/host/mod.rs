@@ -28,7 +28,7 @@ pub use self::system::{
     ViewRow,
 };
 pub use self::views::{
-    ViewChange, ViewHistory, ViewHost, ViewPartition, ViewRead, quarantine_notice,
+    ViewChange, ViewHistory, ViewHost, ViewPartition, ViewRead, outdated_notice, quarantine_notice,
 };
 
 /// All services that the engine needs from its node. It is implemented for every type that

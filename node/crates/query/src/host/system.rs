@@ -243,6 +243,10 @@ pub struct ViewRow {
     pub last_error: Option<String>,
     /// The id of this generation of the view.
     pub id: u64,
+    /// The zone in which the view's query is evaluated.
+    pub time_zone: String,
+    /// True if the view keeps the original dialect, whose results may differ from PostgreSQL's.
+    pub is_outdated: bool,
 }
 
 /// A row of `system.quarantine`: an event that a view could not fold.

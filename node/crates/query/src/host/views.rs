@@ -24,6 +24,11 @@ pub trait ViewHost: Send + Sync {
         Err(without_views())
     }
 
+    /// Returns false while a node of the cluster knows only the original dialect of views.
+    fn has_postgres_dialect(&self) -> bool {
+        true
+    }
+
     /// Reads the selected groups of a maintained view, merged across the stream's partitions. Waits
     /// until the view has folded the events that `freshness` requires.
     async fn read_view(
@@ -108,6 +113,15 @@ pub fn quarantine_notice(view: &str, count: u64) -> Option<String> {
         2.. => "events",
     };
     Some(format!("view \"{view}\" omits {count} quarantined {events}; see system.quarantine"))
+}
+
+/// Returns the notice about a view that keeps the original dialect.
+#[must_use]
+pub fn outdated_notice(view: &str) -> String {
+    format!(
+        "view \"{view}\" keeps its old meaning, which may differ from PostgreSQL's; see \
+         docs/VIEWS.md, \"Views of older releases\""
+    )
 }
 
 /// How far back the state of a view reaches.

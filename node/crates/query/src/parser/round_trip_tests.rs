@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 mod tests {
+    use alluvium_core::view::Dialect;
     use alluvium_formats::sql::ddl::{create_stream, create_view};
 
     use crate::parser::parameters::Placeholders;
@@ -12,7 +13,11 @@ mod tests {
     fn again(sql: &str) -> String {
         match parser::parse(sql, Placeholders::Values(&[])).unwrap() {
             Statement::CreateStream { definition, .. } => create_stream(&definition),
-            Statement::View(ViewStatement::Create { definition, .. }) => create_view(&definition),
+            Statement::View(ViewStatement::Create { mut definition, dialect, .. }) => {
+                definition.dialect =
+                    dialect.unwrap_or(Dialect::Postgres { time_zone: "UTC".into() });
+                create_view(&definition)
+            }
             _ => panic!("{sql} is not a CREATE statement"),
         }
     }
@@ -33,6 +38,11 @@ mod tests {
                 "locality = 'cloud=aws,region=eu-west-1'",
             ),
             ("CREATE VIEW v AS SELECT 1", "CREATE VIEW v AS SELECT 1"),
+            (
+                "CREATE VIEW v WITH (time_zone = 'asia/tokyo') AS SELECT 1",
+                "time_zone = 'Asia/Tokyo'",
+            ),
+            ("CREATE VIEW v WITH (dialect = 'original') AS SELECT 1", "dialect = 'original'"),
             (
                 "CREATE MATERIALIZED VIEW w WITH (lateness = '90 seconds', on_error = 'park') AS \
                  SELECT n, count(*) FROM a GROUP BY n EMIT FINAL AFTER '0 seconds'",

@@ -3,9 +3,10 @@
 //! ```text
 //! CREATE [OR REPLACE] MATERIALIZED VIEW [IF NOT EXISTS] name
 //!     [WITH (retention = '90 days', lateness = '1 minute', emit_final_after = '5 minutes',
-//!            on_error = 'quarantine' | 'park', accept_history_loss = true)]
+//!            on_error = 'quarantine' | 'park', accept_history_loss = true,
+//!            time_zone = 'Europe/Berlin', dialect = 'postgres' | 'original')]
 //!     AS SELECT … [EMIT FINAL AFTER '5 minutes']
-//! CREATE [OR REPLACE] VIEW [IF NOT EXISTS] name AS SELECT …
+//! CREATE [OR REPLACE] VIEW [IF NOT EXISTS] name [WITH (time_zone = …, dialect = …)] AS SELECT …
 //! DROP [MATERIALIZED] VIEW [IF EXISTS] name
 //! SHOW VIEWS
 //! EXPLAIN | AUDIT | RESUME | CANCEL VIEW name
@@ -18,17 +19,20 @@ use alluvium_core::view::{Dialect, OnError, QUERY_BYTES_MAX, ViewDefinition, Vie
 use alluvium_formats::sql::dialect::Sql;
 use alluvium_formats::sql::script::byte_finder;
 use alluvium_formats::suggest;
+use alluvium_formats::zone::Zone;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, TokenWithSpan};
 
 use super::stream::{end, pairs, parse_length, set_once, stream_name, words};
 use crate::error::SqlError;
 use crate::host::ViewChange;
+use crate::settings::UTC;
 
 /// An option of the statement rather than of the view, so it is not stored.
 const ACCEPT_LOSS: &str = "accept_history_loss";
 
-const OPTIONS: [&str; 5] = ["retention", "lateness", "emit_final_after", "on_error", ACCEPT_LOSS];
+const OPTIONS: [&str; 7] =
+    ["retention", "lateness", "emit_final_after", "on_error", "time_zone", "dialect", ACCEPT_LOSS];
 
 /// The response to a new generation that would lack events which retention has deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +47,8 @@ pub(crate) enum ViewStatement {
     /// The parser leaves `reads` and `folds` of the definition empty.
     Create {
         definition: Box<ViewDefinition>,
+        /// The dialect that the options ask for. It takes the place of that of the definition.
+        dialect: Option<Dialect>,
         if_not_exists: bool,
         or_replace: bool,
         loss: HistoryLoss,
@@ -163,6 +169,7 @@ fn parse_create(sql: &str, mut tokens: Vec<TokenWithSpan>) -> Result<ViewStateme
     }
     let mut given = given.unwrap_or_default();
     let loss = take_loss(&mut given)?;
+    let dialect = take_dialect(&mut given)?;
     let mut options = options(given)?;
     if let Some((_, length)) = clause {
         set_once(&mut options.emit_final_after, length, "EMIT FINAL AFTER")?;
@@ -195,7 +202,13 @@ fn parse_create(sql: &str, mut tokens: Vec<TokenWithSpan>) -> Result<ViewStateme
         options,
         dialect: Dialect::Original,
     };
-    Ok(ViewStatement::Create { definition: Box::new(definition), if_not_exists, or_replace, loss })
+    Ok(ViewStatement::Create {
+        definition: Box::new(definition),
+        dialect,
+        if_not_exists,
+        or_replace,
+        loss,
+    })
 }
 
 /// Removes a trailing `EMIT FINAL AFTER '…'` clause and returns its location and duration.
@@ -245,6 +258,29 @@ fn take_loss(given: &mut Vec<(String, String)>) -> Result<HistoryLoss, SqlError>
             Err(SqlError::invalid(format!("{ACCEPT_LOSS} must be true or false, not '{value}'")))
         }
         [_, _, ..] => Err(SqlError::invalid(format!("option \"{ACCEPT_LOSS}\" is given twice"))),
+    }
+}
+
+/// Removes `dialect` and `time_zone` from the options and returns the dialect that they specify.
+fn take_dialect(given: &mut Vec<(String, String)>) -> Result<Option<Dialect>, SqlError> {
+    let (mut name, mut zone) = (None, None);
+    for (key, value) in given.extract_if(.., |(key, _)| key == "dialect" || key == "time_zone") {
+        set_once(if key == "dialect" { &mut name } else { &mut zone }, value, &key)?;
+    }
+    match (name.map(|name| name.to_lowercase()).as_deref(), zone) {
+        (None, None) => Ok(None),
+        (Some("original"), None) => Ok(Some(Dialect::Original)),
+        (Some("original"), Some(_)) => {
+            Err(SqlError::invalid("the original dialect is always in UTC; leave out time_zone"))
+        }
+        (None | Some("postgres"), zone) => {
+            let zone = Zone::parse(zone.as_deref().unwrap_or(UTC));
+            let zone = zone.map_err(|error| SqlError::invalid(error.to_string()))?;
+            Ok(Some(Dialect::Postgres { time_zone: zone.name() }))
+        }
+        (Some(other), _) => Err(SqlError::invalid(format!(
+            "dialect must be 'postgres' or 'original', not '{other}'"
+        ))),
     }
 }
 

@@ -43,6 +43,8 @@ impl Streams {
                     watermark: progress.watermark.map(Time),
                     last_error: folding.parked.clone(),
                     id: kept.entry.current.id.0,
+                    time_zone: kept.entry.current.definition.dialect.time_zone().into(),
+                    is_outdated: kept.is_outdated,
                 });
             }
         }

@@ -118,6 +118,7 @@ pub(super) struct MemView {
     pub(super) entry: ViewEntry,
     /// The per-partition state, if the view folds a stream.
     pub(super) folding: Option<(Maintained, Vec<Folding>)>,
+    pub(super) is_outdated: bool,
 }
 
 /// One partition of one view.
@@ -211,11 +212,12 @@ impl MemView {
         streams: &Streams,
         compiler: &ViewCompiler,
     ) -> Result<MemView, HostError> {
-        let mut kept = MemView { entry, folding: None };
+        let mut kept = MemView { entry, folding: None, is_outdated: false };
         let catalog = streams.catalog();
         let compiled = compiler
             .compiled(&kept.entry.current, &catalog, &streams.views())
             .map_err(unavailable)?;
+        kept.is_outdated = compiled.is_outdated;
         let Some(maintained) = compiled.maintained.clone() else {
             return Ok(kept);
         };

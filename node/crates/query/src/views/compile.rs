@@ -1,10 +1,9 @@
 //! Compiles a view's query into an incrementally maintained part and a plan that runs at read time.
 
-use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use alluvium_core::ids::ViewId;
+use alluvium_core::ids::StreamId;
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::{Dialect, View, ViewCatalog, ViewDefinition};
 use alluvium_formats::columns;
@@ -20,6 +19,7 @@ use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use futures::FutureExt;
 
+use super::cache::Cache;
 use crate::catalog::{CATALOG, Catalog, OneCatalog, PUBLIC, Tables};
 use crate::error::SqlError;
 use crate::parser::parameters::Placeholders;
@@ -53,6 +53,7 @@ pub struct ViewCompiler {
 trait Compile: Send + Sync + Debug {
     fn compile(&self, task: &Task<'_>) -> Result<Arc<CompiledView>, SqlError>;
     fn cached(&self, view: &View, task: &Task<'_>) -> Result<Arc<CompiledView>, SqlError>;
+    fn with_empty_cache(&self) -> Arc<dyn Compile>;
     fn base(&self) -> &SessionState;
 }
 
@@ -72,7 +73,7 @@ struct Base {
     state: SessionState,
     /// The state for views of [`Dialect::Original`].
     original: SessionState,
-    compiled: Mutex<BTreeMap<ViewId, Arc<CompiledView>>>,
+    compiled: Cache<CompiledView>,
 }
 
 /// A view, ready to be folded and read.
@@ -86,7 +87,16 @@ pub struct CompiledView {
     pub reads: Vec<String>,
     /// The rows of `EXPLAIN VIEW`.
     pub explanation: Vec<ExplainRow>,
+    /// True if the view follows the original dialect where PostgreSQL's may give another result.
+    pub(crate) is_outdated: bool,
     pub(crate) plan: Arc<dyn Plan>,
+}
+
+impl CompiledView {
+    /// Identifies the maintained state. Views for which it is equal can use each other's groups.
+    pub(crate) fn state(&self) -> Option<(StreamId, u64)> {
+        self.maintained.as_ref().map(|part| (part.stream.id, part.definition.identity))
+    }
 }
 
 /// The read-time part of a view. It is behind a trait so that dependent crates do not instantiate
@@ -130,7 +140,7 @@ impl ViewCompiler {
         let base = Base {
             state: session::base(options)?,
             original: session::original(options)?,
-            compiled: Mutex::default(),
+            compiled: Cache::new(),
         };
         Ok(ViewCompiler { inner: Arc::new(base) })
     }
@@ -163,62 +173,44 @@ impl ViewCompiler {
         self.inner.cached(view, &task)
     }
 
+    /// Returns a compiler with its own cache, for views that are not in the cluster's catalog.
+    pub(crate) fn for_trial(&self) -> ViewCompiler {
+        ViewCompiler { inner: self.inner.with_empty_cache() }
+    }
+
     pub(crate) fn base(&self) -> &SessionState {
         self.inner.base()
     }
 }
 
 impl Compile for Base {
+    /// A view of the original dialect gets PostgreSQL's if that leaves its stored state valid.
     fn compile(&self, task: &Task<'_>) -> Result<Arc<CompiledView>, SqlError> {
-        let Statement::Read(read) = parser::parse(&task.definition.query, Placeholders::NONE)?
-        else {
-            return Err(SqlError::syntax(
-                "a view must be defined by a query: expected SELECT or WITH after AS",
-            ));
+        let defined = self.compile_as_defined(task);
+        let Some(definition) = &task.definition.upgraded() else { return defined.map(Arc::new) };
+        let state = match &defined {
+            Ok(defined) => defined.state(),
+            Err(_) if definition.folds.is_none() => None,
+            Err(error) => return Err(error.clone()),
         };
-        if read.tag != "SELECT" {
-            return Err(SqlError::syntax(
-                "a view must be defined by a query: expected SELECT or WITH after AS",
-            ));
-        }
-        let Planned { plan, reads, state } = self.plan(read, task)?;
-        unique_columns(&plan)?;
-        if !task.definition.materialized {
-            return Ok(Arc::new(at_read(plan, reads)));
-        }
-        validation::deterministic(&plan)?;
-        match analysis::maintainable(&plan)? {
-            Some(part) => {
-                let built = maintained_part::build(&state, &part, &task.definition.options)?;
-                Ok(Arc::new(Self::finishing(&state, plan, &part, built, reads)?))
-            }
-            None if reads.is_empty() => Err(SqlError::unsupported(
-                "this query reads no stream and no view, so there is nothing to maintain: use \
-                 CREATE VIEW (without MATERIALIZED)",
-            )),
-            None => {
-                without_options(task.definition)?;
-                Ok(Arc::new(at_read(plan, reads)))
-            }
+        match self.compile_as_defined(&Task { definition, ..*task }) {
+            Ok(upgraded) if upgraded.state() == state => Ok(Arc::new(upgraded)),
+            Ok(_) | Err(_) => Ok(Arc::new(CompiledView { is_outdated: true, ..defined? })),
         }
     }
 
     fn cached(&self, view: &View, task: &Task<'_>) -> Result<Arc<CompiledView>, SqlError> {
-        let lock = || self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(compiled) = lock().get(&view.id) {
-            return Ok(Arc::clone(compiled));
+        if let Some(compiled) = self.compiled.get(view, task.views) {
+            return Ok(compiled);
         }
         let compiled = self.compile(task)?;
-        let mut all = lock();
-        let is_known = |id: &ViewId| {
-            let mut entries = task.views.values();
-            entries.any(|entry| {
-                entry.current.id == *id || entry.next.as_ref().is_some_and(|next| next.id == *id)
-            })
-        };
-        all.retain(|id, _| is_known(id));
-        all.insert(view.id, Arc::clone(&compiled));
+        self.compiled.insert(view, task.views, Arc::clone(&compiled));
         Ok(compiled)
+    }
+
+    fn with_empty_cache(&self) -> Arc<dyn Compile> {
+        let (state, original) = (self.state.clone(), self.original.clone());
+        Arc::new(Base { state, original, compiled: Cache::new() })
     }
 
     fn base(&self) -> &SessionState {
@@ -234,6 +226,40 @@ struct Planned {
 }
 
 impl Base {
+    fn compile_as_defined(&self, task: &Task<'_>) -> Result<CompiledView, SqlError> {
+        let Statement::Read(read) = parser::parse(&task.definition.query, Placeholders::NONE)?
+        else {
+            return Err(SqlError::syntax(
+                "a view must be defined by a query: expected SELECT or WITH after AS",
+            ));
+        };
+        if read.tag != "SELECT" {
+            return Err(SqlError::syntax(
+                "a view must be defined by a query: expected SELECT or WITH after AS",
+            ));
+        }
+        let Planned { plan, reads, state } = self.plan(read, task)?;
+        unique_columns(&plan)?;
+        if !task.definition.materialized {
+            return Ok(at_read(plan, reads));
+        }
+        validation::deterministic(&plan)?;
+        match analysis::maintainable(&plan)? {
+            Some(part) => {
+                let built = maintained_part::build(&state, &part, &task.definition.options)?;
+                Self::finishing(&state, plan, &part, built, reads)
+            }
+            None if reads.is_empty() => Err(SqlError::unsupported(
+                "this query reads no stream and no view, so there is nothing to maintain: use \
+                 CREATE VIEW (without MATERIALIZED)",
+            )),
+            None => {
+                without_options(task.definition)?;
+                Ok(at_read(plan, reads))
+            }
+        }
+    }
+
     fn plan(&self, read: Read, task: &Task<'_>) -> Result<Planned, SqlError> {
         let Read { mut statement, names_hidden, .. } = read;
         if names_hidden {
@@ -354,6 +380,7 @@ impl Base {
             schema,
             reads,
             explanation,
+            is_outdated: false,
             plan: Arc::new(ReadPlan { plan, rows, part: Some(part.clone()) }),
         })
     }
@@ -372,6 +399,7 @@ fn at_read(plan: LogicalPlan, reads: Vec<String>) -> CompiledView {
         schema: output::plain_schema(&arrow_schema(plan.schema())),
         reads,
         explanation: explain::finishing(&plan),
+        is_outdated: false,
         plan: Arc::new(ReadPlan { plan, rows: None, part: None }),
     }
 }
@@ -431,6 +459,10 @@ impl ViewPlan for CompiledView {
 
     fn schema(&self) -> &SchemaRef {
         &self.schema
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.is_outdated
     }
 
     fn is_row_wise(&self) -> bool {

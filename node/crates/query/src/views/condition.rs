@@ -5,11 +5,12 @@ use std::sync::Arc;
 use alluvium_views::fold::Evaluate;
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::DFSchema;
-use datafusion::logical_expr::ExprSchemable;
+use datafusion::logical_expr::{EmptyRelation, ExprSchemable, Filter, LogicalPlan};
 
 use super::compile::ViewCompiler;
 use super::maintained_part::Physical;
 use super::validation;
+use crate::dialect;
 use crate::error::SqlError;
 use crate::parser::check_expression;
 
@@ -31,7 +32,8 @@ impl ViewCompiler {
         }
         check_expression(sql)?;
         let schema = DFSchema::try_from(SchemaRef::clone(columns))?;
-        let condition = self.base().create_logical_expr(sql, &schema)?;
+        let state = dialect::condition_state(self.base())?;
+        let condition = dialect::condition(&state, sql, &schema)?;
         validation::no_subqueries([&condition])?;
         validation::deterministic_expression(&condition)?;
         let found = condition.get_type(&schema)?;
@@ -40,6 +42,12 @@ impl ViewCompiler {
                 "a condition must be boolean, but {condition} is {found}"
             )));
         }
-        Ok(Arc::new(Physical::new(self.base(), condition, &schema)?))
+        let rows = EmptyRelation { produce_one_row: false, schema: Arc::new(schema.clone()) };
+        let filter = Filter::try_new(condition, Arc::new(LogicalPlan::EmptyRelation(rows)))?;
+        let LogicalPlan::Filter(filter) = dialect::resolve(&state, LogicalPlan::Filter(filter))?
+        else {
+            return Err(SqlError::unsupported("a condition must depend on one row alone"));
+        };
+        Ok(Arc::new(Physical::new(&state, filter.predicate, &schema)?))
     }
 }

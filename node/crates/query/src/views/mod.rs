@@ -20,6 +20,7 @@
 
 mod aggregate_calls;
 mod analysis;
+mod cache;
 pub(crate) mod compile;
 mod condition;
 pub(crate) mod expand;

@@ -20,6 +20,7 @@ mod print;
 mod pruning;
 mod remote_fragments;
 mod runtime_filters;
+mod session_zone;
 mod snapshots;
 mod statements;
 mod types;

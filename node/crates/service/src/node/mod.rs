@@ -4,6 +4,7 @@
 //! the node's readiness and health.
 
 pub mod gauges;
+pub mod view_upgrade;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -14,7 +14,8 @@ use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::access::caller::{Caller, Secret};
 use alluvium_core::meta::access::{Access, AccessCommand, Verifiers};
 use alluvium_core::meta::{
-    DroppedStream, KEEPS_HISTORY, MetaCommand, MetaOutcome, RenameView, SchemaCatalog, TableKind,
+    DroppedStream, KEEPS_HISTORY, MetaCommand, MetaOutcome, POSTGRES_DIALECT, RenameView,
+    SchemaCatalog, TableKind,
 };
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
@@ -387,6 +388,10 @@ impl StreamHost for NodeHost {
 
 #[async_trait]
 impl ViewHost for NodeHost {
+    fn has_postgres_dialect(&self) -> bool {
+        POSTGRES_DIALECT <= self.cluster.known().version
+    }
+
     async fn change_view(&self, name: &str, change: ViewChange) -> Result<(), HostError> {
         self.alter(name, change).await
     }

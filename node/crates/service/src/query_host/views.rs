@@ -357,6 +357,8 @@ fn unfolded_row(served: &ServedView) -> ViewRow {
         watermark: None,
         last_error: broken.cloned(),
         id: served.view.id.0,
+        time_zone: served.view.definition.dialect.time_zone().into(),
+        is_outdated: served.compiled.as_ref().is_ok_and(|compiled| compiled.is_outdated()),
     }
 }
 

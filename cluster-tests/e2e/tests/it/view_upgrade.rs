@@ -1,0 +1,46 @@
+//! A view of an older release is rebuilt if its meaning changes and its events are all there.
+//!
+//! `fixtures/README.md` lists the statements behind `original_views.tar.gz`.
+
+use anyhow::{Result, ensure};
+use cluster_e2e::node::{Node, NodeOptions};
+use cluster_e2e::paths;
+
+use crate::steps::{number, run, wait_for};
+
+/// The square of 100,000 in 32 bits.
+const WRAPPED: i64 = 1_410_065_408;
+
+#[tokio::test]
+async fn views_are_kept_or_rebuilt_or_say_that_they_keep_their_meaning() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let archive = paths::package_dir().join("fixtures/original_views.tar.gz");
+    let mut tar = tokio::process::Command::new("tar");
+    tar.args(["--no-same-owner", "-xzf"]).arg(archive).arg("-C").arg(scratch.path());
+    ensure!(tar.status().await?.success(), "cannot unpack the fixture");
+    let options = NodeOptions::default().set("ALLUVIUM_NAME", "fixture");
+    let mut node = Node::start(options.data_dir(&scratch.path().join("data"))).await?;
+
+    // The event that overflows is quarantined, which leaves 3 * 3.
+    wait_for(&node.client().await?, "SELECT n FROM above", 10).await?;
+    node.kill().await?;
+    node.restart().await?;
+    let client = node.client().await?;
+    assert_eq!(number(&client, "SELECT total FROM rebuilt").await?, 9);
+    assert_eq!(number(&client, "SELECT id FROM system.views WHERE view = 'unchanged'").await?, 1);
+    let outdated = "FROM system.views WHERE notice LIKE '%keeps its old meaning%'";
+    assert_eq!(client.query(&format!("SELECT view {outdated}")).await?.texts(0)?, ["outlived"]);
+
+    let replace = |with: &str| {
+        format!(
+            "CREATE OR REPLACE MATERIALIZED VIEW outlived {with} AS \
+             SELECT sum(a * a) AS total FROM expiring"
+        )
+    };
+    run(&client, &[&replace(""), "INSERT INTO expiring VALUES (100000, now()), (2, now())"])
+        .await?;
+    assert_eq!(number(&client, "SELECT total FROM outlived").await?, 2 * WRAPPED + 4);
+    run(&client, &[&replace("WITH (accept_history_loss = true)")]).await?;
+    wait_for(&client, "SELECT total FROM outlived", 4).await?;
+    wait_for(&client, &format!("SELECT count(*) {outdated}"), 0).await
+}
