@@ -3,13 +3,21 @@
 //! All statements share one error type, and the protocol handlers map [`SqlError::kind`] to their
 //! status codes. A message is one paragraph that starts in lower case, without the prefixes that
 //! the libraries add. If a name is not found, the message suggests the closest stream or column.
+//! Types have their SQL names, and text in quotes is the user's and is never changed.
+
+mod library;
+mod quotes;
+mod type_names;
+mod wording;
 
 use std::time::Duration;
 
 use alluvium_formats::sql::script::TokenizeError;
 use alluvium_formats::suggest;
-use datafusion::common::SchemaError;
 use datafusion::error::DataFusionError;
+
+/// Starts the name of a function that replaces one of DataFusion's. Messages omit it.
+pub(crate) const REPLACEMENT_PREFIX: &str = "postgres_";
 
 /// The category of an error, which determines whether the client may retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,6 +161,18 @@ impl SqlError {
         }
     }
 
+    /// Returns the message with nothing between its quotes, where the user's names and values are.
+    pub fn outline(&self) -> String {
+        let message = self.to_string();
+        quotes::parts(&message)
+            .map(
+                |(plain, quoted)| {
+                    if quoted.is_empty() { plain.into() } else { format!("{plain}\"\"") }
+                },
+            )
+            .collect()
+    }
+
     /// Appends `suffix` to the message.
     pub(crate) fn with_suffix(mut self, suffix: &str) -> SqlError {
         match &mut self {
@@ -201,11 +221,11 @@ impl SqlError {
     }
 
     pub(crate) fn invalid(reason: impl Into<String>) -> SqlError {
-        SqlError::InvalidArgument { reason: reason.into() }
+        SqlError::InvalidArgument { reason: type_names::in_sql(&reason.into()) }
     }
 
     pub(crate) fn unsupported(reason: impl Into<String>) -> SqlError {
-        SqlError::Unsupported { reason: reason.into() }
+        SqlError::Unsupported { reason: type_names::in_sql(&reason.into()) }
     }
 
     pub(crate) fn internal(reason: impl Into<String>) -> SqlError {
@@ -227,170 +247,7 @@ impl From<SqlError> for DataFusionError {
 
 impl From<DataFusionError> for SqlError {
     fn from(error: DataFusionError) -> SqlError {
-        translate(&error)
-    }
-}
-
-/// Unwraps a DataFusion error and classifies its cause.
-fn translate(error: &DataFusionError) -> SqlError {
-    match error {
-        DataFusionError::Context(_, inner) | DataFusionError::Diagnostic(_, inner) => {
-            translate(inner)
-        }
-        DataFusionError::Shared(inner) => translate(inner),
-        DataFusionError::Collection(errors) => match errors.first() {
-            Some(first) => translate(first),
-            None => SqlError::internal("DataFusion reported an empty list of errors"),
-        },
-        DataFusionError::SQL(parser, _) => SqlError::syntax(plain(&parser.to_string())),
-        DataFusionError::SchemaError(schema, _) => of_schema(schema),
-        DataFusionError::Plan(text) | DataFusionError::Configuration(text) => of_plan(text),
-        DataFusionError::NotImplemented(text) => SqlError::unsupported(plain(text)),
-        DataFusionError::Execution(text) => SqlError::invalid(plain(text)),
-        DataFusionError::ResourcesExhausted(text) => {
-            SqlError::ResourceExhausted { reason: plain(text), retry_after: None }
-        }
-        // DataFusion reports this limit as an I/O error.
-        DataFusionError::ArrowError(..) | DataFusionError::IoError(_)
-            if error.to_string().contains("max_temp_directory_size") =>
-        {
-            let reason = "spill files have reached the node's spill_bytes limit".into();
-            SqlError::ResourceExhausted { reason, retry_after: None }
-        }
-        DataFusionError::ArrowError(arrow, _) => of_arrow(arrow),
-        DataFusionError::ParquetError(parquet) => {
-            SqlError::Unavailable { reason: format!("read a segment: {parquet}") }
-        }
-        DataFusionError::ObjectStore(store) => {
-            SqlError::Unavailable { reason: format!("read a segment: {store}") }
-        }
-        DataFusionError::IoError(io) => SqlError::Unavailable { reason: format!("read: {io}") },
-        DataFusionError::External(inner) => of_external(inner.as_ref()),
-        DataFusionError::ExecutionJoin(join) if join.is_cancelled() => SqlError::Cancelled,
-        DataFusionError::ExecutionJoin(join) => {
-            SqlError::internal(format!("a task of the statement failed: {join}"))
-        }
-        DataFusionError::Internal(text)
-        | DataFusionError::Substrait(text)
-        | DataFusionError::Ffi(text) => SqlError::internal(plain(text)),
-    }
-}
-
-fn of_schema(schema: &SchemaError) -> SqlError {
-    match schema {
-        SchemaError::FieldNotFound { field, valid_fields } => {
-            let name = field.name();
-            let hint = suggest::hint(name, valid_fields.iter().map(|valid| valid.name()));
-            let reason = format!("column \"{}\" does not exist{hint}", field.flat_name());
-            SqlError::NotFound { reason }
-        }
-        SchemaError::AmbiguousReference { field } => SqlError::invalid(format!(
-            "column \"{}\" is in more than one table; qualify it as table.column",
-            field.name()
-        )),
-        SchemaError::DuplicateQualifiedField { name, .. }
-        | SchemaError::DuplicateUnqualifiedField { name } => SqlError::invalid(format!(
-            "column \"{name}\" appears twice in the result; rename one with AS"
-        )),
-    }
-}
-
-/// Classifies a planning error. DataFusion uses one variant for all of them, so missing objects are
-/// recognized by the message.
-fn of_plan(text: &str) -> SqlError {
-    let reason = plain(text);
-    if let Some(table) =
-        reason.strip_prefix("table '").and_then(|rest| rest.strip_suffix("' not found"))
-    {
-        let name = table.strip_prefix("alluvium.").unwrap_or(table);
-        let name = name.strip_prefix("public.").unwrap_or(name);
-        return SqlError::NotFound { reason: format!("table \"{name}\" does not exist") };
-    }
-    if reason.contains(" not supported: ") {
-        // The planner's read-only check rejected DDL, DML or a `SET`.
-        return SqlError::unsupported(
-            "queries are read-only: INTO and other modifications are not supported",
-        );
-    }
-    if reason.starts_with("invalid function") || reason.starts_with("table function") {
-        return SqlError::NotFound { reason };
-    }
-    SqlError::invalid(reason)
-}
-
-fn of_arrow(arrow: &arrow::error::ArrowError) -> SqlError {
-    use arrow::error::ArrowError;
-    if let ArrowError::ExternalError(inner) = arrow {
-        return of_external(inner.as_ref());
-    }
-    let reason = plain(&arrow.to_string());
-    match arrow {
-        ArrowError::MemoryError(_) => SqlError::ResourceExhausted { reason, retry_after: None },
-        ArrowError::NotYetImplemented(_) => SqlError::unsupported(reason),
-        ArrowError::IoError(..) | ArrowError::ParquetError(_) => {
-            SqlError::Unavailable { reason: format!("read a segment: {reason}") }
-        }
-        // The remaining errors are caused by values: a failed cast, an overflow, a division by
-        // zero.
-        _ => SqlError::invalid(reason),
-    }
-}
-
-fn of_external(inner: &(dyn std::error::Error + Send + Sync + 'static)) -> SqlError {
-    if let Some(ours) = inner.downcast_ref::<SqlError>() {
-        return ours.clone();
-    }
-    if let Some(wrapped) = inner.downcast_ref::<DataFusionError>() {
-        return translate(wrapped);
-    }
-    if let Some(arrow) = inner.downcast_ref::<arrow::error::ArrowError>() {
-        return of_arrow(arrow);
-    }
-    SqlError::internal(plain(&inner.to_string()))
-}
-
-const WRAPPERS: [&str; 16] = [
-    "Error during planning: ",
-    "Invalid or Unsupported Configuration: ",
-    "This feature is not implemented: ",
-    "Execution error: ",
-    "Schema error: ",
-    "SQL error: ",
-    "sql parser error: ",
-    "Resources exhausted: ",
-    "Optimizer rule ",
-    "type_coercion\ncaused by\n",
-    "type_coercion caused by ",
-    "Arrow error: ",
-    "Cast error: ",
-    "Parser error: ",
-    "Compute error: ",
-    "Invalid argument error: ",
-];
-
-/// Strips the libraries' prefixes, joins the lines and lowercases the first letter.
-fn plain(text: &str) -> String {
-    // Drop the backtrace and the library's request to file a bug report.
-    let text = text.split("\n\nbacktrace").next().unwrap_or(text);
-    let text = text.split("\nThis issue was likely caused").next().unwrap_or(text);
-    let mut text = text.trim().trim_end_matches('.');
-    'outer: loop {
-        for wrapper in WRAPPERS {
-            if let Some(rest) = text.strip_prefix(wrapper) {
-                text = rest.trim_start();
-                continue 'outer;
-            }
-        }
-        break;
-    }
-    let joined = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    let mut letters = joined.chars();
-    match (letters.next(), letters.clone().next()) {
-        // Leave keywords such as `NULL` and `CASE` in upper case.
-        (Some(first), Some(second)) if first.is_uppercase() && second.is_lowercase() => {
-            first.to_lowercase().chain(letters).collect()
-        }
-        _ => joined,
+        library::translate(&error)
     }
 }
 

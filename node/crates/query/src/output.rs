@@ -18,6 +18,10 @@ use crate::error::SqlError;
 /// A stream of result batches. Dropping it cancels the statement.
 pub type BatchStream = Pin<Box<dyn Stream<Item = Result<RecordBatch, SqlError>> + Send>>;
 
+/// Starts the part of a column's name that only keeps it apart from others of the same name.
+/// Unicode reserves this noncharacter for internal use.
+pub(crate) const DISTINGUISHER: char = '\u{fdd1}';
+
 /// Returns the output type for an internal type.
 fn plain(data_type: &DataType) -> DataType {
     match data_type {
@@ -44,7 +48,11 @@ fn plain_field(field: &FieldRef) -> FieldRef {
 
 /// Returns the output schema for an internal schema.
 pub(crate) fn plain_schema(schema: &SchemaRef) -> SchemaRef {
-    let fields: Vec<FieldRef> = schema.fields().iter().map(plain_field).collect();
+    let named = |field: FieldRef| match field.name().split_once(DISTINGUISHER) {
+        Some((name, _)) => Arc::new(Field::clone(&field).with_name(name)),
+        None => field,
+    };
+    let fields: Vec<FieldRef> = schema.fields().iter().map(plain_field).map(named).collect();
     Arc::new(Schema::new_with_metadata(fields, schema.metadata().clone()))
 }
 

@@ -59,7 +59,7 @@ use crate::scan::segments::Footers;
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable};
 use crate::session::{EngineError, EngineOptions};
-use crate::settings::SessionSettings;
+use crate::settings::{ColumnNames, SessionSettings};
 use crate::views::expand::ReferencedView;
 use crate::views::groups::GroupsTable;
 use crate::views::{ViewCompiler, window_rewrite};
@@ -446,6 +446,9 @@ impl EngineInner {
         state: &SessionState,
         mut statement: Parsed,
     ) -> Result<LogicalPlan, SqlError> {
+        if self.settings.column_names == ColumnNames::Postgres {
+            dialect::column_names::assign(&mut statement);
+        }
         duplicate_columns::rename(&mut statement);
         dialect::plan(state, statement).await
     }

@@ -104,7 +104,10 @@ impl ScalarUDFImpl for SizeLimited {
         self.plain.simplify(args, info)
     }
 
-    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+    fn invoke_with_args(&self, mut args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        if let (Growth::Pad, Some(length)) = (self.growth, args.args.get_mut(1)) {
+            clamp_at_zero(length);
+        }
         let output_bytes = output_bytes(self.growth, &args.args, args.number_rows)?;
         if OUTPUT_BYTES_MAX < output_bytes {
             let name = self.name();
@@ -119,6 +122,20 @@ impl ScalarUDFImpl for SizeLimited {
 
     fn documentation(&self) -> Option<&Documentation> {
         self.plain.documentation()
+    }
+}
+
+/// Replaces negative lengths by zero, which pads alike. DataFusion would reserve memory for them as
+/// if they were unsigned.
+fn clamp_at_zero(lengths: &mut ColumnarValue) {
+    match lengths {
+        ColumnarValue::Scalar(ScalarValue::Int64(Some(length))) => *length = 0.max(*length),
+        ColumnarValue::Scalar(_) => {}
+        ColumnarValue::Array(array) => {
+            if let Some(lengths) = array.as_primitive_opt::<Int64Type>() {
+                *array = Arc::new(lengths.unary::<_, Int64Type>(|length| length.max(0)));
+            }
+        }
     }
 }
 

@@ -7,6 +7,7 @@
 pub(crate) mod access;
 pub(crate) mod column_type;
 pub(crate) mod like_escape;
+mod operators;
 pub(crate) mod parameters;
 pub(crate) mod pg_calls;
 pub(crate) mod pg_empty_tables;
@@ -20,7 +21,6 @@ pub(crate) mod view;
 use alluvium_core::schema::HIDDEN_COLUMNS;
 use alluvium_core::stream::StreamDefinition;
 use alluvium_formats::sql::dialect::Sql;
-use alluvium_formats::sql::script::tokenize;
 use datafusion::sql::parser::{DFParserBuilder, Statement as Parsed};
 use datafusion::sql::sqlparser::ast;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
@@ -28,13 +28,15 @@ use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use self::access::AccessStatement;
+use self::operators::tokenize;
 use self::parameters::Placeholders;
 use self::stream::StreamStatement;
 use self::view::ViewStatement;
 use crate::error::SqlError;
-pub(crate) use crate::limits::tokens::is_separator;
 use crate::limits::tokens::{check_chains, check_parameters};
 use crate::limits::{parsing, syntax};
+
+pub(crate) use crate::limits::tokens::is_separator;
 
 /// A supported statement.
 #[derive(Debug)]

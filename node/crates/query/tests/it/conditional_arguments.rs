@@ -41,5 +41,5 @@ async fn names_and_errors_of_included_rows_are_unchanged() {
     assert_eq!(world.csv(sql).await, "sum(t.a / t.b) FILTER (WHERE t.b != Int64(0))\n5\n");
     let answer = world.run(&sql.replace("b <> 0", "a <> 0")).await.unwrap();
     let error = answer.collect().await.unwrap_err();
-    assert!(error.to_string().contains("divide by zero"), "{error}");
+    assert!(error.to_string().contains("division by zero"), "{error}");
 }

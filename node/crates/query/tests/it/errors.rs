@@ -27,7 +27,7 @@ async fn errors_say_what_to_do() {
             NotFound,
             "column \"ridr\" does not exist; did you mean \"rider\"?",
         ),
-        ("SELECT nope(1)", NotFound, "invalid function 'nope'"),
+        ("SELECT nope(1)", NotFound, "function \"nope\" does not exist"),
         ("SELECT ride_id + 'x' FROM rides", InvalidArgument, ""),
         (
             "SELECT a.rider, b.rider, rider FROM rides a, rides b",
@@ -35,7 +35,7 @@ async fn errors_say_what_to_do() {
             "more than one table",
         ),
         ("SELECT CAST('x' AS BIGINT)", InvalidArgument, "cannot cast string 'x'"),
-        ("SELECT 1 / 0", InvalidArgument, "divide by zero"),
+        ("SELECT 1 / 0", InvalidArgument, "division by zero"),
         ("KILL QUERY", Syntax, "KILL QUERY takes the id of a query in quotes"),
         ("KILL QUERY 7", Syntax, "KILL QUERY takes the id of a query in quotes"),
         ("KILL QUERY '1-7' '1-8'", Syntax, "KILL QUERY takes the id of a query in quotes"),
@@ -67,6 +67,70 @@ async fn errors_say_what_to_do() {
     }
     let long = format!("SELECT '{}'", "x".repeat(1 << 20));
     check(&world, &long, InvalidArgument, "the limit is 1048576").await;
+}
+
+const EVERY_TYPE: &str = "CREATE STREAM t (s TEXT, i INTEGER, m NUMERIC(6, 2), b BOOLEAN, j JSON, \
+    a INTEGER[], ts TIMESTAMP, tz TIMESTAMPTZ)";
+
+#[tokio::test]
+async fn mistakes_in_expressions_are_told_in_sql() {
+    let world = World::new();
+    world.csv(EVERY_TYPE).await;
+    world.csv("INSERT INTO t (s, i, m) VALUES ('it''s  Int64', 5, 1.5)").await;
+    let cases = [
+        ("lower(i, s)", "function lower(INTEGER, TEXT) does not exist"),
+        ("sum(s)", "function sum(TEXT) does not exist"),
+        ("upper(a)", "function upper(INTEGER[]) does not exist"),
+        ("regexp_match(a, m)", "function regexp_match(INTEGER[], NUMERIC(6, 2)) does not exist"),
+        ("stddev(s)", "function stddev(TEXT) does not exist: stddev takes one number"),
+        ("lowr(s)", "function \"lowr\" does not exist; did you mean \"lower\"?"),
+        ("ARRAY[b, tz]", "ARRAY types BOOLEAN, TIMESTAMPTZ cannot be matched"),
+        ("i[1]", "cannot subscript type INTEGER"),
+        ("substring(s)", "substring needs a position or a pattern"),
+        ("b + a", "operator does not exist: BOOLEAN + INTEGER[]"),
+        ("b = ts", "operator does not exist: BOOLEAN = TIMESTAMP"),
+        ("i AND b", "the arguments of AND and OR must be of type BOOLEAN"),
+        ("NOT i", "the argument of NOT must be of type BOOLEAN, not INTEGER"),
+        ("a LIKE 'x'", "operator does not exist: INTEGER[] LIKE TEXT"),
+        ("b BETWEEN ts AND ts", "operator does not exist: BOOLEAN BETWEEN TIMESTAMP"),
+        ("b IN (ts)", "operator does not exist: BOOLEAN IN (TIMESTAMP)"),
+        ("CASE WHEN b THEN a ELSE b END", "CASE types INTEGER[] and BOOLEAN cannot be matched"),
+        ("i <-> i", "operator \"<->\" is not supported"),
+        ("a['x']", "type INTEGER[] has no fields"),
+        ("s IS NORMALIZED", "expressions of the kind \"IsNormalized\" are not supported"),
+        ("B'101'", "bit strings are not supported"),
+        ("s ~ '('", "invalid regular expression: unclosed group"),
+        ("s::int", "cannot cast string 'it's  Int64' to INTEGER"),
+        ("s::boolean", "to BOOLEAN"),
+        ("'99999'::smallint", "out of range"),
+        ("m::numeric(2, 2)", "overflow"),
+        ("i / 0", "division by zero"),
+        ("s, count(*)", "column \"t.s\" in SELECT must appear in the GROUP BY clause"),
+        ("sum(sum(i))", "aggregate function calls cannot be nested"),
+        ("(SELECT s, i FROM t)", "a subquery must return only one column"),
+        ("lower(*)", "* is not allowed"),
+    ];
+    let statements = [
+        ("SELECT s FROM t WHERE i + i", "a condition must be of type BOOLEAN, not INTEGER"),
+        ("SELECT 1 FROM t x JOIN t y ON x.s", "condition must be of type BOOLEAN, not TEXT"),
+        ("SELECT s FROM t WHERE rank() OVER () > 1", "window functions are not allowed"),
+        ("SELECT ts FROM t UNION SELECT b FROM t", "UNION types TIMESTAMP and BOOLEAN cannot be"),
+        ("INSERT INTO t (i) SELECT a FROM t", "must be of type INTEGER, not INTEGER[]"),
+        ("CREATE MATERIALIZED VIEW v AS SELECT max(a) FROM t", "INTEGER[]"),
+    ];
+    let cases = cases.map(|(list, text)| (format!("SELECT {list} FROM t"), text));
+    let mut wrong = Vec::new();
+    for (sql, text) in cases.into_iter().chain(statements.map(|(sql, text)| (sql.into(), text))) {
+        let freshness = alluvium_query::host::Freshness::Linearizable;
+        let error = world.try_csv(&sql, freshness).await.expect_err(&sql);
+        let has_noise = ["Utf8", "Int32", "Int64", "Decimal", "µs", "nternal", " { "]
+            .iter()
+            .any(|noise| error.outline().contains(noise));
+        if has_noise || error.kind() == ErrorKind::Internal || !error.to_string().contains(text) {
+            wrong.push(format!("{sql}: {error}"));
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 #[tokio::test]

@@ -72,10 +72,7 @@ const REFUSED: &[(&str, &str)] = &[
     ),
     ("CREATE OR REPLACE VIEW n AS SELECT 1", "\"n\" is a materialized view: drop it first"),
     ("CREATE OR REPLACE VIEW top AS SELECT * FROM top", "view \"top\" would read itself"),
-    (
-        "CREATE VIEW two AS SELECT rider, rider FROM rides",
-        "have the same name. Consider aliasing (\"AS\") one of them",
-    ),
+    ("CREATE VIEW two AS SELECT rider, rider FROM rides", "have the same name; rename one with AS"),
     (
         "CREATE VIEW s AS SELECT * FROM system.streams",
         "a view can read only streams and views, and \"system.streams\" is neither",

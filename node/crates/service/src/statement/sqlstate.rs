@@ -4,14 +4,30 @@ use alluvium_query::{ErrorKind, SqlError};
 
 use super::StatementError;
 
-/// Phrases of the errors about unknown names and privileges that have the released SQLSTATE 22P02.
-const UNKNOWN_NAME_PHRASES: [&str; 5] = [
-    "is not a type",
-    "is not a quota",
-    "is not an option of a",
-    "is not a stream: INSERT",
-    "does not apply to",
+/// The codes of invalid arguments, each with the phrases that select it. The first match counts.
+const INVALID_ARGUMENTS: [(&str, &[&str]); 14] = [
+    ("22012", &["division by zero", "divide by zero"]),
+    ("2201B", &["invalid regular expression"]),
+    (OUT_OF_RANGE, &["overflow", "out of range"]),
+    ("22007", &["syntax for type time", "syntax for type date", "syntax for type interval"]),
+    ("22P02", &["cannot cast", "invalid input syntax", "is no "]),
+    // Unknown names and privileges have had this code since the first release.
+    ("22P02", &["is not a type", "is not a quota", "is not an option of a"]),
+    ("22P02", &["is not a stream: INSERT", "does not apply to"]),
+    ("42702", &["is in more than one table"]),
+    ("23502", &["NOT NULL"]),
+    ("42883", &["operator does not exist"]),
+    ("42804", &["cannot be matched", "must be of type", "cannot subscript"]),
+    ("42803", &["in the GROUP BY clause", "aggregate functions are not", "cannot be nested"]),
+    ("42P20", &["window functions are not allowed"]),
+    ("21000", &["more than one row"]),
 ];
+
+const OUT_OF_RANGE: &str = "22003";
+
+/// The words that make a value that is out of range a time.
+const TIME_WORDS: [&str; 8] =
+    ["timestamp", "timestamptz", "date", "time", "interval", "year", "month", "day"];
 
 /// Returns the SQLSTATE code of an error.
 pub fn sql_state(error: &StatementError) -> &'static str {
@@ -22,26 +38,21 @@ pub fn sql_state(error: &StatementError) -> &'static str {
     }
 }
 
-/// Derives the code from the error's kind, refined by phrases in its message. Rewording a message
-/// that contains one of these phrases changes its code.
+/// Derives the code from the error's kind, refined by phrases in its message: only those two reach
+/// another node. Quoted names and values do not count. Rewording a phrase changes the code.
 fn of_sql(error: &SqlError) -> &'static str {
-    let message = error.to_string();
-    let says = |part: &str| message.contains(part);
+    let outline = error.outline();
+    let is_function = outline.starts_with("function ") || outline.starts_with("table function ");
     match error.kind() {
+        _ if outline.contains("read-only transaction") => "25006",
         ErrorKind::Syntax => "42601",
-        ErrorKind::NotFound if message.starts_with("column ") => "42703",
-        ErrorKind::NotFound if says("function") => "42883",
+        ErrorKind::NotFound if outline.starts_with("column ") => "42703",
+        ErrorKind::NotFound if is_function => "42883",
         ErrorKind::NotFound => "42P01",
         ErrorKind::AlreadyExists => "42P07",
         ErrorKind::Unsupported => "0A000",
-        ErrorKind::InvalidArgument if says("in a read-only transaction") => "25006",
-        ErrorKind::InvalidArgument if says("divide by zero") => "22012",
-        ErrorKind::InvalidArgument if says("cannot cast") || says("is no ") => "22P02",
-        ErrorKind::InvalidArgument if UNKNOWN_NAME_PHRASES.into_iter().any(says) => "22P02",
-        ErrorKind::InvalidArgument if says("overflow") || says("out of range") => "22003",
-        ErrorKind::InvalidArgument if says("is in more than one table") => "42702",
-        ErrorKind::InvalidArgument if says("null") && says("NOT NULL") => "23502",
-        ErrorKind::InvalidArgument => "22023",
+        ErrorKind::InvalidArgument if is_function && outline.contains("does not exist") => "42883",
+        ErrorKind::InvalidArgument => of_invalid_argument(&outline),
         ErrorKind::ResourceExhausted => "53200",
         ErrorKind::Unavailable => "57P03",
         ErrorKind::OutOfRange => "22023",
@@ -50,6 +61,17 @@ fn of_sql(error: &SqlError) -> &'static str {
         // PostgreSQL's `statement_completion_unknown`.
         ErrorKind::InDoubt => "40003",
         ErrorKind::Internal => "XX000",
+    }
+}
+
+fn of_invalid_argument(outline: &str) -> &'static str {
+    let says = |phrases: &[&str]| phrases.iter().any(|phrase| outline.contains(phrase));
+    let is_time = |word: &str| TIME_WORDS.iter().any(|time| time.eq_ignore_ascii_case(word));
+    let mut words = outline.split(|letter: char| !letter.is_alphabetic());
+    match INVALID_ARGUMENTS.iter().find(|(_, phrases)| says(phrases)) {
+        Some(&(OUT_OF_RANGE, _)) if words.any(is_time) => "22008",
+        Some((code, _)) => code,
+        None => "22023",
     }
 }
 
@@ -99,5 +121,29 @@ mod tests {
         assert_eq!(error_position(sql, "column \"t\" does not exist"), Some(17));
         assert_eq!(error_position("SELECT at, t", "column \"a.t\" does not exist"), Some(12));
         assert_eq!(error_position("SELECT 1", "out of memory"), None);
+    }
+
+    #[test]
+    fn codes_follow_the_message_but_not_its_quoted_text() {
+        for (reason, code) in [
+            ("division by zero", "22012"),
+            ("cannot cast string 'division by zero' to DATE", "22P02"),
+            ("cannot cast string 'it's an overflow' to INTEGER", "22P02"),
+            ("value \"99999\" is out of range for type SMALLINT", "22003"),
+            ("column \"date\": numeric field overflow", "22003"),
+            ("timestamp out of range", "22008"),
+            ("function lower(INTEGER, TEXT) does not exist", "42883"),
+            ("operator does not exist: DATE + BOOLEAN", "42883"),
+            ("cannot execute INSERT in a read-only transaction", "25006"),
+            ("step cannot be zero", "22023"),
+        ] {
+            assert_eq!(
+                of_sql(&SqlError::InvalidArgument { reason: reason.into() }),
+                code,
+                "{reason}"
+            );
+        }
+        let reason = "stream \"function\" does not exist".into();
+        assert_eq!(of_sql(&SqlError::NotFound { reason }), "42P01");
     }
 }
