@@ -31,7 +31,7 @@ pub const NO_PYTHON: &str = "clients-venv is missing; `cargo xtask test` creates
 const RUN_MAX: Duration = Duration::from_secs(240);
 
 /// Runs a script to completion. A failure includes its output.
-async fn run(script: &str, addresses: &[&str]) -> Result<()> {
+pub async fn run(script: &str, addresses: &[&str]) -> Result<()> {
     let Some(python) = python() else {
         skip(NO_PYTHON);
         return Ok(());
@@ -57,12 +57,12 @@ async fn three_nodes() -> Result<Cluster> {
 }
 
 /// Runs `test` against a node that joined a three-node cluster.
-async fn with_cluster(test: impl AsyncFnOnce(&Addresses) -> Result<()>) -> Result<()> {
+pub async fn with_cluster(test: impl AsyncFnOnce(&Addresses) -> Result<()>) -> Result<()> {
     let cluster = three_nodes().await?;
     test(cluster.addresses(2)).await
 }
 
-async fn is_installed(program: &str) -> bool {
+pub async fn is_installed(program: &str) -> bool {
     let text = Command::new(program).arg("--version").output().await;
     text.is_ok_and(|text| text.status.success())
 }

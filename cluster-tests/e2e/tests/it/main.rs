@@ -39,6 +39,7 @@ mod oversized;
 mod owner_routing;
 mod producers;
 mod protobuf;
+mod psql;
 mod recovery;
 mod released;
 mod remote_fragments;
