@@ -78,6 +78,9 @@ class Scope:
             return node(name, self.pick(grammar.WORDS[name]))
         if name == "wide":
             return node("wide")
+        if name == "jsonarray":
+            column = self.column("json").sql()
+            return node(name, f"CASE WHEN jsonb_typeof({column}) = 'array' THEN {column} END")
         if name == "order":
             return node("order", ", ".join(f"{alias}.id" for alias in self.aliases))
         return self.expression(self.pick(grammar.WITH_EXTREMES) if name == "extreme" else name)

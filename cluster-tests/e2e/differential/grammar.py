@@ -130,7 +130,7 @@ FORMS = {
         $int::text; $bool::text; $date::text; $numeric::numeric(20,2)::text; ($texts)[$index]
         to_char($timestamp, $picture); to_char($timestamptz, $picture); to_char($date, $picture)
         array_to_string($texts, $separator); array_to_string($ints, ',', '*')
-        ($json ->> $key); ($json ->> $small); ($json #>> $path); jsonb_typeof($json)
+        ($json ->> $key); ($jsonarray ->> $small); ($json #>> $path); jsonb_typeof($json)
     """),
     "bool": _list("""
         ($bool AND $bool); ($bool OR $bool); ($bool AND $bool); ($bool OR $bool); (NOT $bool)
@@ -174,7 +174,7 @@ FORMS = {
         ARRAY[$text, $text]; string_to_array($text, $separator); regexp_match($text, $regex)
         array_cat($texts, $texts)
     """),
-    "json": _list("($json -> $key); ($json -> $small); ($json #> $path)"),
+    "json": _list("($json -> $key); ($jsonarray -> $small); ($json #> $path)"),
 }
 
 # Aggregates by the kind of their result. Materialized views can maintain all of these.
