@@ -3,7 +3,7 @@ SELECT
   rank() OVER (ORDER BY avg(CASE WHEN arr_delay <= 15 THEN 1.0 ELSE 0.0 END) DESC) AS place,
   a.name AS carrier,
   count(*) AS flights,
-  round(100 * avg(CASE WHEN arr_delay <= 15 THEN 1.0 ELSE 0.0 END), 1) AS punctual_percent,
+  round(100 * avg(CASE WHEN arr_delay <= 15 THEN 1 ELSE 0 END), 1) AS punctual_percent,
   count(*) - count(departed_at) AS cancelled
 FROM flights f JOIN airlines a ON a.carrier = f.carrier
 GROUP BY a.name
@@ -30,8 +30,8 @@ SELECT
   CAST(extract(hour FROM local_time) AS INTEGER) AS leaving_hour,
   count(*) AS flights,
   round(avg(dep_delay), 1) AS mean_delay,
-  round(100.0 * count(*) FILTER (WHERE dep_delay > 60) / count(*), 1) AS over_an_hour_percent,
-  round(100.0 * count(*) FILTER (WHERE departed_at IS NULL) / count(*), 1) AS cancelled_percent
+  round(100::float8 * count(*) FILTER (WHERE dep_delay > 60) / count(*), 1) AS over_an_hour_percent,
+  round(100::float8 * count(*) FILTER (WHERE departed_at IS NULL) / count(*), 1) AS cancelled_percent
 FROM flights
 GROUP BY CAST(extract(hour FROM local_time) AS INTEGER)
 HAVING count(*) > 1
@@ -48,7 +48,7 @@ SELECT
   END AS weather,
   count(*) AS flights,
   round(avg(f.dep_delay), 1) AS mean_delay,
-  round(100.0 * count(*) FILTER (WHERE f.departed_at IS NULL) / count(*), 1) AS cancelled_percent
+  round(100::float8 * count(*) FILTER (WHERE f.departed_at IS NULL) / count(*), 1) AS cancelled_percent
 FROM flights f
 JOIN weather w ON w.origin = f.origin AND w.observed_at = date_trunc('hour', f.scheduled_at)
 GROUP BY 1

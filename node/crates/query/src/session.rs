@@ -28,6 +28,7 @@ use crate::optimizer::dictionary_like::DictionaryLike;
 use crate::optimizer::direct_aggregate::DirectAggregation;
 use crate::optimizer::eager_aggregation::EagerAggregation;
 use crate::optimizer::fast_expressions::FastExpressions;
+use crate::optimizer::guarded_conditions::GuardedConditions;
 use crate::optimizer::runtime_filter::RuntimeFilterPushdown;
 use crate::optimizer::topk_pushdown::TopKPushdown;
 use crate::rewrite::conditional_arguments::ConditionalArguments;
@@ -155,7 +156,7 @@ fn logical_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
 ///   pass through all rules on the remote node.
 /// - Eager aggregation and top-k pushdown run after projections have been merged into joins, but
 ///   before the joins' dynamic filters are pushed down.
-/// - The last five rules change only how a plan executes. They would hide scans, expressions and
+/// - The last six rules change only how a plan executes. They would hide scans, expressions and
 ///   joins from earlier rules.
 fn physical_rules(
     known: &Arc<OnceLock<Functions>>,
@@ -167,6 +168,7 @@ fn physical_rules(
     rules.insert(index, Arc::new(TopKPushdown));
     rules.insert(index, Arc::new(EagerAggregation));
     rules.push(Arc::new(RuntimeFilterPushdown));
+    rules.push(Arc::new(GuardedConditions));
     rules.push(Arc::new(FastExpressions));
     rules.push(Arc::new(DictionaryLike));
     rules.push(Arc::new(CooperativeJoins));

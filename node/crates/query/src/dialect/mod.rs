@@ -8,7 +8,7 @@
 //! is put into a reader's plan only after that plan is resolved ([`planned_table`]).
 
 pub(crate) mod column_names;
-mod numbers;
+pub(crate) mod numbers;
 pub(crate) mod planned_table;
 mod relations;
 mod session;

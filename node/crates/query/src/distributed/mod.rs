@@ -46,8 +46,9 @@ pub(crate) use self::rule::RemotePushdown;
 pub(crate) use self::scan::{DistributedScanExec, StreamLayout};
 pub(crate) use self::shuffle::Shuffles;
 
-/// The version of the fragment encoding. Increment it whenever the encoding changes.
-const VERSION: u8 = 3;
+/// The version of the fragment encoding. Increment it whenever the encoding, the set of functions
+/// or the state of an aggregate changes.
+const VERSION: u8 = 4;
 
 /// Maximum nesting depth of joins in a fragment. Joins above this depth run on the coordinator.
 pub const DEPTH_MAX: usize = 8;

@@ -22,8 +22,10 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use parquet::arrow::arrow_reader::ArrowReaderOptions;
 use parquet::arrow::async_reader::AsyncFileReader;
+use parquet::basic::Type;
 use parquet::errors::{ParquetError, Result as ParquetResult};
 use parquet::file::metadata::{PageIndexPolicy, ParquetMetaData, ParquetMetaDataReader};
+use parquet::file::page_index::column_index::ColumnIndexMetaData;
 
 use crate::error::SqlError;
 use crate::host::SegmentPin;
@@ -67,7 +69,8 @@ impl Footers {
 
     /// Returns the footer of a segment, parsing it on a cache miss.
     async fn get(&self, reader: &mut SegmentReader) -> ParquetResult<Arc<ParquetMetaData>> {
-        let (path, file_bytes) = (&reader.segment.path.clone(), reader.segment.file_bytes);
+        let segment = reader.segment.clone();
+        let (path, file_bytes) = (&segment.path, segment.file_bytes);
         if let Some(metadata) = self.lookup(path) {
             return Ok(metadata);
         }
@@ -77,7 +80,7 @@ impl Footers {
             .with_page_index_policy(PageIndexPolicy::Optional)
             .load_and_finish(reader, file_bytes)
             .await?;
-        let metadata = Arc::new(metadata);
+        let metadata = Arc::new(without_false_bounds(metadata, &segment)?);
         self.keep(path, &metadata);
         Ok(metadata)
     }
@@ -113,6 +116,33 @@ impl Footers {
             }
         }
     }
+}
+
+/// Removes the bounds of the float columns that may hold NaN. Parquet's bounds ignore it, so
+/// pruning by them would skip it. The segment's own statistics have no bounds for such a column.
+fn without_false_bounds(
+    metadata: ParquetMetaData,
+    segment: &SegmentPin,
+) -> ParquetResult<ParquetMetaData> {
+    let has_bounds =
+        |name: &str| segment.columns.iter().any(|it| it.name == name && it.max.is_some());
+    let columns = metadata.file_metadata().schema_descr().columns().iter().enumerate();
+    let doubtful: Vec<usize> = columns
+        .filter(|(_, column)| matches!(column.physical_type(), Type::FLOAT | Type::DOUBLE))
+        .filter(|(_, column)| !has_bounds(&column.path().string()))
+        .map(|(index, _)| index)
+        .collect();
+    let mut builder = metadata.into_builder();
+    let (mut groups, mut pages) = (builder.take_row_groups(), builder.take_column_index());
+    for index in doubtful {
+        for chunk in groups.iter_mut().filter_map(|group| group.columns_mut().get_mut(index)) {
+            *chunk = chunk.clone().into_builder().clear_statistics().build()?;
+        }
+        for bounds in pages.iter_mut().flatten().filter_map(|group| group.get_mut(index)) {
+            *bounds = ColumnIndexMetaData::NONE;
+        }
+    }
+    Ok(builder.set_row_groups(groups).set_column_index(pages).build())
 }
 
 /// Opens pinned segments for the Parquet scan.

@@ -25,9 +25,9 @@ use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_formats::{columns, rows};
 use alluvium_views::fold::Selection;
-use arrow::array::{ArrayRef, RecordBatch};
+use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::compute::{SortOptions, cast, concat_batches, sort_to_indices, take};
-use arrow::datatypes::{DataType, Field, Schema};
+use arrow::datatypes::{DataType, Field, Float64Type, Schema};
 use async_trait::async_trait;
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
@@ -308,8 +308,17 @@ fn statistics(batch: &RecordBatch) -> Arc<Vec<ColumnStatistics>> {
 }
 
 fn edge(column: &ArrayRef, descending: bool) -> Option<ArrayRef> {
-    let is_unordered =
-        column.data_type().is_nested() || matches!(column.data_type(), DataType::Interval(_));
+    // As in the store, a column with a NaN has no bounds.
+    let doubles = column
+        .data_type()
+        .is_floating()
+        .then(|| arrow::compute::cast(column, &DataType::Float64).ok())
+        .flatten();
+    let has_nan = doubles
+        .is_some_and(|it| it.as_primitive::<Float64Type>().iter().flatten().any(f64::is_nan));
+    let is_unordered = has_nan
+        || column.data_type().is_nested()
+        || matches!(column.data_type(), DataType::Interval(_));
     if is_unordered || column.null_count() == column.len() {
         return None;
     }

@@ -6,6 +6,7 @@ use datafusion::common::ScalarValue;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr::{AggregateFunction, AggregateFunctionParams, NullTreatment};
 
+use crate::dialect::numbers;
 use crate::error::SqlError;
 use crate::functions::aggregates;
 
@@ -35,6 +36,9 @@ pub(crate) fn call_of(
                 arguments.clear();
             }
             Aggregate::Count
+        }
+        "avg" if output_type.is_decimal() && numbers::rounds_mean(&function.func) => {
+            Aggregate::RoundedAvg
         }
         "first_value" | "last_value" => {
             if params.order_by.is_empty() {

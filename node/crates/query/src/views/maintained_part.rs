@@ -16,12 +16,12 @@ use datafusion::common::{Column, DFSchema, DFSchemaRef};
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::utils::conjunction;
-use datafusion::logical_expr::{Distinct, Expr, ExprSchemable, LogicalPlan};
+use datafusion::logical_expr::{Distinct, Expr, ExprSchemable, LogicalPlan, when};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, expressions};
 
-use crate::dialect::uuid;
+use crate::dialect::{numbers, uuid};
 use crate::error::SqlError;
 use crate::functions::window;
 use crate::views::aggregate_calls::{Call, call_of};
@@ -265,7 +265,21 @@ fn call(
     let Expr::AggregateFunction(function) = expr.clone().unalias() else {
         return Err(SqlError::internal(format!("{expr} is not an aggregate function")));
     };
-    let call = call_of(&function, output, &|expr| Ok(expr.get_type(input)?))?;
+    let mut call = call_of(&function, output, &|expr| Ok(expr.get_type(input)?))?;
+    if let Some(filter) = &function.params.filter {
+        // A fold evaluates arguments for the events that the filter excludes, too.
+        for argument in call.arguments.iter_mut().filter(|argument| computes(argument)) {
+            *argument = when(Expr::clone(filter), std::mem::take(argument)).end()?;
+        }
+
+        /// Returns true if an expression has a function of numbers that can fail.
+        fn computes(expr: &Expr) -> bool {
+            let fails = |part: &Expr| {
+                Ok(matches!(part, Expr::ScalarFunction(call) if numbers::can_fail(&call.func)))
+            };
+            expr.exists(fails).unwrap_or(true)
+        }
+    }
     Ok((call, function.params.filter.map(|filter| *filter), text(expr)))
 }
 
@@ -376,7 +390,7 @@ fn names(schema: &DFSchema) -> Vec<String> {
 
 /// Formats an expression as a user would write it.
 pub(crate) fn text(expr: &Expr) -> String {
-    let text = expr.clone().unalias().human_display().to_string();
+    let text = numbers::as_written(expr.clone().unalias()).human_display().to_string();
     // The planner rewrites `count(*)` to `count(1)`.
     text.replace("count(1)", "count(*)").replace("count(Int64(1))", "count(*)")
 }

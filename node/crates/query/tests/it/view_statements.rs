@@ -395,7 +395,7 @@ const MORE_EXAMPLES: &str =
 const MORE_EXAMPLE_QUERIES: &[(&str, &str)] = &[
     (
         "SELECT product_id, n, mean, round(score, 3) FROM product_rating ORDER BY 1",
-        "3,2,4.5,3.667\n4,1,1.0,3.5\n",
+        "3,2,4.5,3.667\n4,1,1.0,3.500\n",
     ),
     ("SELECT review_id, ups, n FROM review_votes ORDER BY 1", "1,1,2\n2,1,1\n"),
     ("SELECT review_id, rnk FROM review_rank ORDER BY rnk", "2,1\n1,2\n"),

@@ -57,7 +57,7 @@ impl AggregateCall {
         match &self.aggregate {
             Aggregate::Count => Some(Grouped::states(Count, self)),
             Aggregate::Sum => self.totals(first?, false),
-            Aggregate::Avg => self.totals(first?, true),
+            Aggregate::Avg | Aggregate::RoundedAvg => self.totals(first?, true),
             Aggregate::Min => self.min_max(first?, false),
             Aggregate::Max => self.min_max(first?, true),
             Aggregate::Variance { sample } => self.variance(*sample, false),
@@ -115,7 +115,9 @@ impl AggregateCall {
         S: Sum + From<T::Native>,
     {
         let output_type = self.output_type.clone();
-        let kernel: Totals<T, S> = Totals { is_mean, scale, output_type, types: PhantomData };
+        let rounds = self.aggregate == Aggregate::RoundedAvg;
+        let kernel: Totals<T, S> =
+            Totals { is_mean, rounds, scale, output_type, types: PhantomData };
         Some(Grouped::states(kernel, self))
     }
 
@@ -173,6 +175,7 @@ impl AggregateCall {
             Aggregate::Count
                 | Aggregate::Sum
                 | Aggregate::Avg
+                | Aggregate::RoundedAvg
                 | Aggregate::Variance { .. }
                 | Aggregate::Deviation { .. }
                 | Aggregate::BitXor

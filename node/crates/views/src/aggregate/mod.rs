@@ -51,8 +51,10 @@ pub enum Aggregate {
     Count,
     /// The sum. Exact for integers and decimals; doubles are added in row order.
     Sum,
-    /// The mean.
+    /// The mean. That of decimals is truncated.
     Avg,
+    /// The mean of decimals, rounded half away from zero. Its state is that of `Avg`.
+    RoundedAvg,
     /// The smallest value.
     Min,
     /// The largest value.

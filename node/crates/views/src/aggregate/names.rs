@@ -31,6 +31,7 @@ impl Aggregate {
             Aggregate::Count
             | Aggregate::Sum
             | Aggregate::Avg
+            | Aggregate::RoundedAvg
             | Aggregate::Variance { .. }
             | Aggregate::Deviation { .. }
             | Aggregate::Covariance { .. }
@@ -53,7 +54,7 @@ impl Aggregate {
         match self {
             Aggregate::Count => Some(DataType::Int64),
             Aggregate::Sum => sum_type(arguments.first()?),
-            Aggregate::Avg => avg_type(arguments.first()?),
+            Aggregate::Avg | Aggregate::RoundedAvg => avg_type(arguments.first()?),
             Aggregate::Variance { .. }
             | Aggregate::Deviation { .. }
             | Aggregate::Covariance { .. }
@@ -85,7 +86,7 @@ impl Aggregate {
         match self {
             Aggregate::Count => "count",
             Aggregate::Sum => "sum",
-            Aggregate::Avg => "avg",
+            Aggregate::Avg | Aggregate::RoundedAvg => "avg",
             Aggregate::Min => "min",
             Aggregate::Max => "max",
             Aggregate::Variance { sample: true } => "var_samp",

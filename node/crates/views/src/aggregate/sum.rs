@@ -32,8 +32,8 @@ pub(super) trait Sum: Copy + Default + Debug + Send + Sync + 'static {
     fn whole(self) -> Option<i128>;
     /// Returns the sum as a double.
     fn double(self) -> f64;
-    /// Returns `self * factor / count`, truncated. `factor` is a power of ten.
-    fn divide(self, factor: i128, count: u64) -> Option<i128>;
+    /// Returns `self * factor / count`, rounded or truncated. `factor` is a power of ten.
+    fn divide(self, factor: i128, count: u64, rounds: bool) -> Option<i128>;
 }
 
 impl Sum for i128 {
@@ -64,8 +64,8 @@ impl Sum for i128 {
         self as f64
     }
 
-    fn divide(self, factor: i128, count: u64) -> Option<i128> {
-        i256::from_i128(self).divide(factor, count)
+    fn divide(self, factor: i128, count: u64, rounds: bool) -> Option<i128> {
+        i256::from_i128(self).divide(factor, count, rounds)
     }
 }
 
@@ -97,9 +97,11 @@ impl Sum for i256 {
         self.to_i128().map_or(f64::NAN, |whole| whole as f64)
     }
 
-    fn divide(self, factor: i128, count: u64) -> Option<i128> {
-        let count = i256::from_i128(i128::from(count));
-        self.checked_mul(i256::from_i128(factor))?.checked_div(count)?.to_i128()
+    fn divide(self, factor: i128, count: u64, rounds: bool) -> Option<i128> {
+        let half = if rounds { i256::from_i128(i128::from(count / 2)) } else { i256::ZERO };
+        let scaled = self.checked_mul(i256::from_i128(factor))?;
+        let scaled = scaled.checked_add(half.wrapping_mul(self.signum()))?;
+        scaled.checked_div(i256::from_i128(i128::from(count)))?.to_i128()
     }
 }
 
@@ -131,7 +133,7 @@ impl Sum for f64 {
         self
     }
 
-    fn divide(self, _factor: i128, _count: u64) -> Option<i128> {
+    fn divide(self, _factor: i128, _count: u64, _rounds: bool) -> Option<i128> {
         None
     }
 }
@@ -148,6 +150,8 @@ pub(super) struct Total<S> {
 pub(super) struct Totals<T, S> {
     /// True for `avg`, false for `sum`.
     pub is_mean: bool,
+    /// True to round a mean of decimals instead of truncating it.
+    pub rounds: bool,
     /// The decimal scale of the input.
     pub scale: i8,
     pub output_type: DataType,
@@ -230,6 +234,8 @@ where
         if self.output_type == DataType::Float64 {
             let doubles = totals.map(|total| {
                 total.map(|total| match self.is_mean {
+                    // The sum of both infinities is a NaN with a sign, which would sort first.
+                    _ if total.sum.double().is_nan() => f64::NAN,
                     true => total.sum.double() / total.count as f64,
                     false => total.sum.double(),
                 })
@@ -258,7 +264,7 @@ impl<T, S: Sum> Totals<T, S> {
             _ => 0,
         };
         let digits = u32::try_from(i32::from(output_scale) - i32::from(self.scale)).ok()?;
-        total.sum.divide(10_i128.checked_pow(digits)?, total.count)
+        total.sum.divide(10_i128.checked_pow(digits)?, total.count, self.rounds)
     }
 
     fn array(&self, wholes: &[Option<i128>]) -> Result<ArrayRef, StateError> {

@@ -1,6 +1,76 @@
 //! PostgreSQL's numbers: exact literals, and arithmetic that fails instead of wrapping.
+//!
+//! Before DataFusion coerces types, this module chooses the common type of numbers that meet
+//! ([`coercion`], [`columns`]) and replaces the operators ([`arithmetic`]). Afterwards it replaces
+//! the casts and functions that DataFusion computes or optimizes wrongly ([`cast`], [`floats`]).
 
+mod arithmetic;
+mod cast;
+mod coercion;
+mod columns;
+mod decimal;
+mod domain;
+mod elements;
+mod extremes;
+mod floats;
+mod functions;
+mod kernels;
+mod literals;
+mod names;
+mod ranks;
+mod rounding;
+mod sum;
+mod traversal;
+mod types;
+
+use datafusion::common::Result;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::{LogicalPlan, ScalarUDF};
+
+pub(crate) use self::arithmetic::as_written;
+pub(crate) use self::sum::rounds_mean;
 use super::Rules;
 
 /// The rules of this module.
-pub(super) const RULES: Rules = Rules { ..Rules::NONE };
+pub(super) const RULES: Rules =
+    Rules { register, syntax: literals::rewrite, before_coercion, after_coercion, ..Rules::NONE };
+
+fn register(state: &mut SessionState) -> Result<()> {
+    state.config_mut().options_mut().sql_parser.parse_float_as_decimal = true;
+    arithmetic::register(state)?;
+    cast::register(state)?;
+    domain::register(state)?;
+    elements::register(state)?;
+    extremes::register(state)?;
+    functions::register(state)?;
+    ranks::register(state)?;
+    sum::register(state)
+}
+
+fn before_coercion(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
+    let floats = rounding::FloatColumns::of(&plan)?;
+    let plan = traversal::rewrite(plan, &columns::rewrite, &|expr, schema| {
+        elements::unwrap(expr)
+            .transform_data(|expr| coercion::rewrite(expr, schema))?
+            .transform_data(|expr| rounding::rewrite(expr, schema, &floats, state))?
+            .transform_data(|expr| functions::rewrite(expr, schema, state))?
+            .transform_data(|expr| arithmetic::rewrite(expr, schema))
+    })?;
+    names::restore(columns::conform_insert(plan)?)
+}
+
+fn after_coercion(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
+    traversal::rewrite(plan, &floats::rewrite_sort, &|expr, schema| {
+        cast::rewrite(expr, schema)?
+            .transform_data(|expr| floats::rewrite(expr, schema))?
+            .transform_data(|expr| domain::rewrite(expr, state))
+    })
+}
+
+/// Returns true for the functions of this module that reject some numbers.
+pub(crate) fn can_fail(function: &ScalarUDF) -> bool {
+    let function = function.inner();
+    function.is::<arithmetic::Arithmetic>()
+        || function.is::<cast::CastAs>()
+        || function.is::<domain::Checked>()
+}
