@@ -68,7 +68,7 @@ impl Zone {
     /// # Errors
     /// Fails if the text has none of the forms in the module's documentation.
     pub fn parse_argument(text: &str) -> Result<Zone, UnknownZone> {
-        let zone = abbreviated(text).or_else(|| place(text));
+        let zone = abbreviated(text).or_else(|| place(text.strip_prefix(':').unwrap_or(text)));
         zone.or_else(|| posix(text)).ok_or_else(|| UnknownZone(text.into()))
     }
 
@@ -87,6 +87,14 @@ impl Zone {
             Rule::Place(place) => place.name().into(),
             Rule::Fixed(east) => format!("<{}>{}", offset_text(east), offset_text(-east)),
         }
+    }
+
+    /// Returns a name that [`Zone::parse_argument`] reads as the same zone. A colon before it tells
+    /// a place from an abbreviation, as in the variable `TZ`.
+    #[must_use]
+    pub fn argument(&self) -> String {
+        let name = self.name();
+        if abbreviated(&name).is_some() { format!(":{name}") } else { name }
     }
 
     /// Returns true if local time is UTC at all times.
@@ -227,6 +235,7 @@ mod tests {
             let zone = Zone::parse(text).unwrap();
             assert_eq!(zone.offset_seconds(at(2024, 7, 1, 0)), minutes * 60, "{text}");
             assert_eq!(Zone::parse(&zone.name()), Ok(zone));
+            assert_eq!(Zone::parse_argument(&zone.argument()), Ok(zone));
         }
         for text in ["", "Mars/Base", "UTC+", "UTC+24", "1:2:3:4", "NaN", "<+03", "+-3"] {
             assert!(Zone::parse(text).is_err(), "{text}");

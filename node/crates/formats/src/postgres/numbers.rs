@@ -90,9 +90,18 @@ pub fn put_float(out: &mut BytesMut, value: f64, shown: impl std::fmt::Display +
     };
 }
 
-/// Writes days since 1970-01-01 as `YYYY-MM-DD`.
+/// Writes days since 1970-01-01 as `YYYY-MM-DD`. A value that begins so must end in [`put_era`].
 pub fn put_date(out: &mut BytesMut, days: i64) {
-    let _ = write!(out, "{}", Date::from_days(days));
+    let date = Date::from_days(days);
+    let year = if date.year < 1 { 1 - date.year } else { date.year };
+    let _ = write!(out, "{}", Date { year, ..date });
+}
+
+/// Writes ` BC` if the day is before the year 1.
+pub fn put_era(out: &mut BytesMut, days: i64) {
+    if days < (Date { year: 1, month: 1, day: 1 }).to_days() {
+        out.put_slice(b" BC");
+    }
 }
 
 /// Writes a time of day without trailing fractional zeros, such as `14:05:09.5`.
@@ -117,17 +126,19 @@ pub fn put_timestamp(out: &mut BytesMut, micros: i64) {
 /// Writes an interval, such as `1 year 2 mons 3 days 04:05:06`.
 pub fn put_interval(out: &mut BytesMut, months: i32, days: i32, micros: i64) {
     let mut parts = Vec::new();
+    // The field after a negative one shows its sign even if it is positive.
+    let mut plus = "";
     let plural = |count: i32| if count == 1 { "" } else { "s" };
     for (count, name) in [(months / 12, "year"), (months % 12, "mon"), (days, "day")] {
         if count != 0 {
-            parts.push(format!("{count} {name}{}", plural(count)));
+            let sign = if 0 < count { plus } else { "" };
+            parts.push(format!("{sign}{count} {name}{}", plural(count)));
+            plus = if count < 0 { "+" } else { "" };
         }
     }
     let mut clock = BytesMut::new();
     if micros != 0 || parts.is_empty() {
-        if micros < 0 {
-            clock.put_u8(b'-');
-        }
+        clock.put_slice(if micros < 0 { "-" } else { plus }.as_bytes());
         put_clock(&mut clock, micros.checked_abs().unwrap_or(i64::MAX));
         parts.push(String::from_utf8_lossy(&clock).into_owned());
     }
@@ -202,6 +213,7 @@ mod tests {
             "1 year 2 mons 1 day -00:01:00"
         );
         assert_eq!(written(|out| put_interval(out, 0, 0, 0)), "00:00:00");
+        assert_eq!(written(|out| put_interval(out, 0, -1, 60_000_000)), "-1 days +00:01:00");
     }
 
     #[test]

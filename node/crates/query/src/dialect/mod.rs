@@ -13,7 +13,7 @@ pub(crate) mod planned_table;
 mod relations;
 mod session;
 mod text;
-mod time;
+pub(crate) mod time;
 pub(crate) mod uuid;
 
 use std::sync::Arc;

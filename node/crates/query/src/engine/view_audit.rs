@@ -269,7 +269,7 @@ fn missing(definition: &Definition, part: &ViewPartition, pin: &PartitionPin) ->
                  events"
                 .into(),
         ),
-        WindowKind::Tumble { .. } | WindowKind::Hop { .. } => None,
+        WindowKind::Tumble { .. } | WindowKind::Zoned { .. } | WindowKind::Hop { .. } => None,
     }
 }
 
@@ -285,7 +285,9 @@ fn retained(
         return Ok(groups.clone());
     };
     let size = match window.kind {
-        WindowKind::Tumble { size } | WindowKind::Hop { size, .. } => size,
+        WindowKind::Tumble { size } | WindowKind::Zoned { size } | WindowKind::Hop { size, .. } => {
+            size
+        }
         // The dropped sessions cannot be derived from the events.
         WindowKind::Session { .. } => return Ok(groups.clone()),
     };

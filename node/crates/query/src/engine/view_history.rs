@@ -149,7 +149,9 @@ fn outlives_events(part: &Maintained) -> bool {
         return true;
     };
     let length = match window.kind {
-        WindowKind::Tumble { size } | WindowKind::Hop { size, .. } => size.unsigned_abs(),
+        WindowKind::Tumble { size } | WindowKind::Zoned { size } | WindowKind::Hop { size, .. } => {
+            size.unsigned_abs()
+        }
         // A session has no maximum length.
         WindowKind::Session { .. } => return true,
     };

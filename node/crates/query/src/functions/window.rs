@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use alluvium_formats::zone::Zone;
 use alluvium_views::fold::WindowKind;
 use arrow::datatypes::{DataType, IntervalMonthDayNanoType, IntervalUnit, TimeUnit};
 use datafusion::common::ScalarValue;
@@ -21,6 +22,9 @@ use crate::error::SqlError;
 /// Maximum number of panes in a hopping window. Each read has to merge them.
 const PANES_MAX: i64 = 10_000;
 const DAY_MICROS: i64 = 86_400_000_000;
+
+/// The weeks from 1970 on in which a zone's changes are looked for. Later years repeat them.
+const ZONE_WEEKS: i64 = 70 * 52;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Kind {
@@ -147,17 +151,23 @@ pub(crate) fn find(
         (Expr::Column(column), Some(event_time)) => column.name == event_time,
         _ => false,
     };
+    let tumbling = |time: &Expr, size: Option<i64>, zone: Option<&Expr>| {
+        let size = size.filter(|_| is_event_time(time))?;
+        let kind = match zone {
+            Some(zone) => WindowKind::Zoned { size: longest(size, zone)? },
+            None => WindowKind::Tumble { size },
+        };
+        Some(WindowKey { kind, expr: expr.clone() })
+    };
     let kind = match (func.name(), args.as_slice()) {
-        ("tumble", [time, size]) | ("date_bin", [size, time] | [size, time, _]) => {
-            match length(size) {
-                Some(size) if is_event_time(time) => WindowKind::Tumble { size },
-                _ => return Ok(None),
-            }
+        ("date_bin", [_, _, origin, ..]) if origin.any_column_refs() => return Ok(None),
+        ("tumble", [time, size, zone @ ..]) | ("date_bin", [size, time, _, zone @ ..]) => {
+            return Ok(tumbling(time, length(size), zone.first()));
         }
-        ("date_trunc", [unit, time]) => match unit_length(unit) {
-            Some(size) if is_event_time(time) => WindowKind::Tumble { size },
-            _ => return Ok(None),
-        },
+        ("date_bin", [size, time]) => return Ok(tumbling(time, length(size), None)),
+        ("date_trunc", [unit, time, zone @ ..]) => {
+            return Ok(tumbling(time, unit_length(unit), zone.first()));
+        }
         ("hop", [time, slide, size]) => {
             if !is_event_time(time) {
                 return Err(not_event_time("hop", event_time));
@@ -173,7 +183,7 @@ pub(crate) fn find(
         _ => return Ok(None),
     };
     let expr = match kind {
-        WindowKind::Tumble { .. } => expr.clone(),
+        WindowKind::Tumble { .. } | WindowKind::Zoned { .. } => expr.clone(),
         WindowKind::Hop { slide, size } => {
             let pane = ScalarValue::IntervalMonthDayNano(Some(
                 IntervalMonthDayNanoType::make_value(0, 0, gcd(slide, size) * 1_000),
@@ -183,6 +193,17 @@ pub(crate) fn find(
         WindowKind::Session { .. } => args[0].clone(),
     };
     Ok(Some(WindowKey { kind, expr }))
+}
+
+/// Returns how long a window of `size` can last in a constant zone: it grows when the clocks are
+/// set back within it.
+fn longest(size: i64, zone: &Expr) -> Option<i64> {
+    let zone = Zone::parse_argument(zone.as_literal()?.try_as_str()??).ok()?;
+    let offset = |week: i64| i64::from(zone.offset_seconds(week * 7 * DAY_MICROS)) * 1_000_000;
+    let setbacks = (0..ZONE_WEEKS).map(|week| offset(week) - offset(week + 1));
+    // Short windows that fill the repeated time exactly occur twice instead of growing.
+    let growth = setbacks.filter(|setback| DAY_MICROS <= size || setback % size != 0).max();
+    size.checked_add(growth.unwrap_or(0).max(0))
 }
 
 /// Returns the window that a call of `hop` or `session` specifies.

@@ -78,6 +78,7 @@ fn window_text(kind: WindowKind, stream: &Stream) -> String {
     let name = name.unwrap_or_default();
     match kind {
         WindowKind::Tumble { size } => format!("windows of {} by {name}", seconds(size)),
+        WindowKind::Zoned { size } => format!("local windows of up to {} by {name}", seconds(size)),
         WindowKind::Hop { slide, size } => {
             format!("windows of {} each {} by {name}", seconds(size), seconds(slide))
         }
@@ -87,7 +88,7 @@ fn window_text(kind: WindowKind, stream: &Stream) -> String {
 
 fn window_reason(kind: WindowKind) -> &'static str {
     match kind {
-        WindowKind::Tumble { .. } => {
+        WindowKind::Tumble { .. } | WindowKind::Zoned { .. } => {
             "late events change their own window; expired windows are deleted as a range"
         }
         WindowKind::Hop { .. } => "stored as panes, which are merged at read time",

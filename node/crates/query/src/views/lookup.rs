@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use alluvium_core::schema::ColumnType;
-use alluvium_formats::columns::{UTC, log_type};
+use alluvium_formats::columns::log_type;
 use alluvium_formats::uuid::Uuid;
 use alluvium_views::fold::{Definition, Selection};
-use arrow::datatypes::{DataType, TimeUnit};
+use arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::error::Result;
@@ -24,6 +24,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
+use crate::dialect::time;
 use crate::parser;
 use crate::parser::parameters::{Parameter, numeric_of};
 use crate::views::key_conditions;
@@ -211,15 +212,15 @@ fn value_of(parameter: &Parameter, data_type: &DataType) -> Option<ScalarValue> 
 fn cast_value(column_type: &ColumnType, text: &str, data_type: &DataType) -> Option<ScalarValue> {
     let text = text.trim();
     let own = match column_type {
-        // A TIMESTAMP literal has nanosecond precision, but a column has microsecond precision.
-        ColumnType::Timestamp => DataType::Timestamp(TimeUnit::Nanosecond, None),
-        ColumnType::TimestampTz => DataType::Timestamp(TimeUnit::Nanosecond, Some(UTC.into())),
+        ColumnType::Date | ColumnType::Timestamp | ColumnType::TimestampTz => {
+            let value = time::value_in_any_zone(text, &log_type(column_type));
+            return value.filter(|value| value.data_type() == *data_type);
+        }
         ColumnType::Numeric { .. } if text.contains(['e', 'E']) => return None,
         ColumnType::Numeric { .. } => log_type(&numeric_of(text)),
         other => log_type(other),
     };
     let is_same_kind = match (&own, data_type) {
-        (DataType::Timestamp(_, own), DataType::Timestamp(_, zone)) => own == zone,
         (DataType::Decimal128(..), DataType::Decimal128(..)) => true,
         (own, other) => own == other,
     };
@@ -290,6 +291,7 @@ fn only_filter(mut plan: &Arc<dyn ExecutionPlan>) -> Option<&FilterExec> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use arrow::datatypes::TimeUnit;
 
     #[test]
     fn only_names_are_compared_with_parameters() {

@@ -296,10 +296,11 @@ fn windows(
         let Some(found) = window::find(expr, event_time, &date_bin)? else {
             continue;
         };
-        let is_tumbling = matches!(found.kind, WindowKind::Tumble { .. });
+        let is_tumbling =
+            matches!(found.kind, WindowKind::Tumble { .. } | WindowKind::Zoned { .. });
         match chosen.map(|window| window.kind) {
             None => {}
-            Some(WindowKind::Tumble { .. }) if !is_tumbling => {}
+            Some(WindowKind::Tumble { .. } | WindowKind::Zoned { .. }) if !is_tumbling => {}
             Some(_) if is_tumbling => continue,
             Some(_) => {
                 return Err(SqlError::unsupported(

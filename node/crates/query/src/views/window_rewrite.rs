@@ -73,7 +73,9 @@ fn write_out(aggregate: Aggregate) -> Result<LogicalPlan, SqlError> {
     let input = Arc::unwrap_or_clone(input);
     let (input, start) = match kind {
         WindowKind::Session { gap } => sessions(input, time, gap, &others)?,
-        WindowKind::Tumble { .. } | WindowKind::Hop { .. } => hops(input, time, kind)?,
+        WindowKind::Tumble { .. } | WindowKind::Zoned { .. } | WindowKind::Hop { .. } => {
+            hops(input, time, kind)?
+        }
     };
     let mut groups = group_expr;
     groups[index] = start;
@@ -155,7 +157,9 @@ struct WindowSize {
 impl WindowSize {
     fn of(kind: WindowKind) -> WindowSize {
         match kind {
-            WindowKind::Tumble { size } => WindowSize { slide: size, size },
+            WindowKind::Tumble { size } | WindowKind::Zoned { size } => {
+                WindowSize { slide: size, size }
+            }
             WindowKind::Hop { slide, size } => WindowSize { slide, size },
             WindowKind::Session { gap } => WindowSize { slide: gap, size: gap },
         }

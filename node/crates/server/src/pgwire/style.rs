@@ -2,6 +2,7 @@
 
 use std::fmt::{Display, LowerExp, Write};
 
+use alluvium_formats::calendar::MICROS_PER_DAY;
 use alluvium_formats::postgres::numbers;
 use alluvium_formats::zone::{Zone, offset_text};
 use alluvium_query::settings::SettingValues;
@@ -32,6 +33,7 @@ impl Style {
             0 => out.put_slice(b"+00"),
             east => out.put_slice(offset_text(east).as_bytes()),
         }
+        numbers::put_era(out, self.zone.to_local(micros).div_euclid(MICROS_PER_DAY));
     }
 
     /// Writes a float whose type holds `digits` decimal digits exactly.

@@ -1,5 +1,6 @@
 //! Encodes result values in PostgreSQL's text and binary formats.
 
+use alluvium_formats::calendar::MICROS_PER_DAY;
 use alluvium_formats::postgres::numbers;
 use alluvium_formats::postgres::types::{PG_TYPES, PgType, UUID, pg_type};
 use alluvium_formats::uuid::Uuid;
@@ -18,7 +19,7 @@ use super::style::Style;
 
 /// The days from 1970-01-01 to 2000-01-01, the epoch of binary dates and timestamps.
 const EPOCH_DAYS: i32 = 10_957;
-const MICROS_PER_DAY: i64 = 86_400_000_000;
+
 const EPOCH_MICROS: i64 = EPOCH_DAYS as i64 * MICROS_PER_DAY;
 
 /// The PostgreSQL types and formats of a result's columns.
@@ -240,9 +241,15 @@ fn text(cell: &Cell<'_>, style: &Style, out: &mut BytesMut) {
             out.put_slice(b"\\x");
             bytes.iter().for_each(|byte| put(out, format_args!("{byte:02x}")));
         }
-        Cell::Date(days) => numbers::put_date(out, i64::from(*days)),
+        Cell::Date(days) => {
+            numbers::put_date(out, i64::from(*days));
+            numbers::put_era(out, i64::from(*days));
+        }
         Cell::Time(micros) => numbers::put_clock(out, *micros),
-        Cell::Timestamp(micros) => numbers::put_timestamp(out, *micros),
+        Cell::Timestamp(micros) => {
+            numbers::put_timestamp(out, *micros);
+            numbers::put_era(out, micros.div_euclid(MICROS_PER_DAY));
+        }
         Cell::TimestampTz(micros) => style.put_timestamptz(out, *micros),
         Cell::Interval { months, days, micros } => style.put_interval(out, *months, *days, *micros),
         Cell::Numeric(digits) => out.put_slice(digits.as_bytes()),

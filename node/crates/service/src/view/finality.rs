@@ -43,7 +43,9 @@ impl Finality {
             return Ok(None);
         };
         let size = match window.kind {
-            WindowKind::Tumble { size } | WindowKind::Hop { size, .. } => size,
+            WindowKind::Tumble { size }
+            | WindowKind::Zoned { size }
+            | WindowKind::Hop { size, .. } => size,
             WindowKind::Session { .. } => {
                 return Err(
                     "uses EMIT FINAL, but a session's row does not show when the session is final",

@@ -18,7 +18,7 @@ pub(super) fn panes(layout: &Layout) -> Option<Panes<'_>> {
     let window = layout.window.as_ref()?;
     match window.kind {
         WindowKind::Hop { slide, size } => Some(Panes { window, slide, size }),
-        WindowKind::Tumble { .. } | WindowKind::Session { .. } => None,
+        WindowKind::Tumble { .. } | WindowKind::Zoned { .. } | WindowKind::Session { .. } => None,
     }
 }
 

@@ -76,6 +76,12 @@ pub enum WindowKind {
         /// The window length.
         size: i64,
     },
+    /// Consecutive windows that follow the clock of a time zone, so that their lengths vary. The
+    /// grouping key is the window's start. Each window is taken to last as long as the longest.
+    Zoned {
+        /// The length of the longest window.
+        size: i64,
+    },
     /// Overlapping windows. They are stored as panes of length `gcd(slide, size)` and assembled at
     /// read time. The key expression returns the start of the pane.
     Hop {

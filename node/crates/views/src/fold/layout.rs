@@ -59,7 +59,9 @@ impl Layout {
             }
             order.retain(|&group| group != window.group);
             match window.kind {
-                WindowKind::Tumble { .. } | WindowKind::Hop { .. } => order.insert(0, window.group),
+                WindowKind::Tumble { .. } | WindowKind::Zoned { .. } | WindowKind::Hop { .. } => {
+                    order.insert(0, window.group)
+                }
                 WindowKind::Session { .. } => order.push(window.group),
             }
         }
@@ -91,7 +93,7 @@ impl Layout {
     pub(super) fn session_gap(&self) -> Option<i64> {
         match self.window.as_ref()?.kind {
             WindowKind::Session { gap } => Some(gap),
-            WindowKind::Tumble { .. } | WindowKind::Hop { .. } => None,
+            WindowKind::Tumble { .. } | WindowKind::Zoned { .. } | WindowKind::Hop { .. } => None,
         }
     }
 
@@ -110,7 +112,9 @@ impl Layout {
     pub(super) fn is_dropped(&self, key: &[u8], last: i64, cutoff: Option<i64>) -> bool {
         let (Some(window), Some(cutoff)) = (&self.window, cutoff) else { return false };
         let time = match window.kind {
-            WindowKind::Tumble { .. } | WindowKind::Hop { .. } => window.start_in(key),
+            WindowKind::Tumble { .. } | WindowKind::Zoned { .. } | WindowKind::Hop { .. } => {
+                window.start_in(key)
+            }
             WindowKind::Session { .. } => Some(last),
         };
         time.is_some_and(|time| window.end(time) <= cutoff)
@@ -124,7 +128,7 @@ impl Layout {
                 let start = window.start_in(key);
                 start.is_some_and(|start| start.saturating_add(size) <= cutoff)
             }
-            WindowKind::Tumble { .. } | WindowKind::Session { .. } => {
+            WindowKind::Tumble { .. } | WindowKind::Zoned { .. } | WindowKind::Session { .. } => {
                 self.is_dropped(key, last, Some(cutoff))
             }
         }
@@ -201,7 +205,7 @@ impl WindowLayout {
             }
         };
         let lengths = match window.kind {
-            WindowKind::Tumble { size } => [size, size],
+            WindowKind::Tumble { size } | WindowKind::Zoned { size } => [size, size],
             WindowKind::Hop { slide, size } => [slide, size],
             WindowKind::Session { gap } => [gap, gap],
         };
@@ -269,7 +273,7 @@ impl WindowLayout {
     /// window that contains it; for a session, the gap after the event at `time`.
     pub(super) fn end(&self, time: i64) -> i64 {
         match self.kind {
-            WindowKind::Tumble { size } => time.saturating_add(size),
+            WindowKind::Tumble { size } | WindowKind::Zoned { size } => time.saturating_add(size),
             WindowKind::Hop { slide, size } => {
                 time.div_euclid(slide).saturating_mul(slide).saturating_add(size)
             }
@@ -289,7 +293,9 @@ impl WindowLayout {
     pub(super) fn cutoff(&self, newest: Option<i64>) -> Option<i64> {
         let expired_to = self.expired_to(newest)?;
         match self.kind {
-            WindowKind::Tumble { .. } | WindowKind::Hop { .. } => Some(expired_to),
+            WindowKind::Tumble { .. } | WindowKind::Zoned { .. } | WindowKind::Hop { .. } => {
+                Some(expired_to)
+            }
             WindowKind::Session { .. } => {
                 let step = (self.retention? / SESSION_SWEEPS).max(SECOND);
                 Some(expired_to.div_euclid(step).saturating_mul(step))
@@ -301,7 +307,9 @@ impl WindowLayout {
     fn key_after(&self, cutoff: i64) -> Vec<u8> {
         // The first start whose window ends after the cutoff.
         let start = match self.kind {
-            WindowKind::Tumble { size } => cutoff.saturating_sub(size).saturating_add(1),
+            WindowKind::Tumble { size } | WindowKind::Zoned { size } => {
+                cutoff.saturating_sub(size).saturating_add(1)
+            }
             WindowKind::Hop { slide, size } => {
                 let last = cutoff.saturating_sub(size).div_euclid(slide);
                 last.saturating_add(1).saturating_mul(slide)

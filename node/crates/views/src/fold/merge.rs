@@ -183,7 +183,7 @@ impl Merge {
         let is_whole_later = match self.layout.window.as_ref().map(|window| window.kind) {
             Some(WindowKind::Hop { .. }) => true,
             Some(WindowKind::Session { .. }) => !self.disjoint,
-            Some(WindowKind::Tumble { .. }) | None => false,
+            Some(WindowKind::Tumble { .. } | WindowKind::Zoned { .. }) | None => false,
         };
         (self.filter, self.whole) = if is_whole_later {
             selection.filter.without(self.layout.window_position())

@@ -1,0 +1,33 @@
+//! The functions on dates, times and intervals.
+
+mod arithmetic;
+mod construct;
+mod convert;
+mod extract;
+mod format;
+mod truncate;
+mod unit;
+
+use datafusion::common::Result;
+use datafusion::execution::SessionState;
+
+pub(super) use self::arithmetic::{
+    ADD, DATE_MINUS, DATE_PLUS, DIVIDE, FROM_RANK, JUSTIFY_INTERVAL, MULTIPLY, RANK,
+};
+pub(super) use self::construct::SERIES;
+pub(super) use self::convert::{
+    DIFFERENCE_INTERVAL, INSTANT_TEXT, ROUND_SECONDS, TIMEZONE, parser_of,
+};
+
+/// Registers all functions.
+pub(super) fn register(state: &mut SessionState) -> Result<()> {
+    let all = [
+        arithmetic::FUNCTIONS,
+        construct::FUNCTIONS,
+        convert::FUNCTIONS,
+        extract::FUNCTIONS,
+        format::FUNCTIONS,
+        truncate::FUNCTIONS,
+    ];
+    all.into_iter().flatten().try_for_each(|function| function.register(state))
+}
