@@ -12,7 +12,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::scratch::Scratch;
-use crate::{process, python, repository};
+use crate::{npm, process, python, repository};
 
 /// The directory with the version pins and ESLint's configuration.
 const CONFIG_DIR: &str = "xtask/lint";
@@ -134,23 +134,11 @@ impl Linter {
 
 /// Installs ESLint with npm, and returns its directory.
 fn install_eslint(root: &Path) -> Result<PathBuf> {
-    let dir = repository::cache_dir()?.join("eslint");
-    fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
-    // The configuration is copied too, because Node resolves its imports relative to the file.
-    for file in ["package.json", "package-lock.json", "eslint.config.mjs"] {
-        fs::copy(root.join(CONFIG_DIR).join(file), dir.join(file))
-            .with_context(|| format!("copy {CONFIG_DIR}/{file}"))?;
-    }
-    let wanted = repository::read(&dir, "package-lock.json")?;
-    // This copy is written last, so an interrupted installation is repeated.
-    let installed = dir.join("node_modules/installed.json");
-    if fs::read_to_string(&installed).ok().as_ref() != Some(&wanted) {
-        println!("Installing ESLint into {}", dir.display());
-        let mut npm = Command::new("npm");
-        npm.args(["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--no-update-notifier"]);
-        process::run(npm.current_dir(&dir)).context("ESLint needs Node.js and npm")?;
-        fs::write(&installed, wanted).with_context(|| format!("write {}", installed.display()))?;
-    }
+    let dir = npm::environment(root, "eslint", CONFIG_DIR)?;
+    // The configuration is copied, because Node resolves its imports relative to the file.
+    let file = "eslint.config.mjs";
+    fs::copy(root.join(CONFIG_DIR).join(file), dir.join(file))
+        .with_context(|| format!("copy {CONFIG_DIR}/{file}"))?;
     Ok(dir)
 }
 

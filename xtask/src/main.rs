@@ -13,6 +13,7 @@ mod features;
 mod fuzz;
 mod lint;
 mod metadata;
+mod npm;
 mod process;
 mod python;
 mod release;

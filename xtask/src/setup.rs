@@ -102,6 +102,10 @@ pub fn try_clients() {
         (has_program("strace"), "strace"),
         (has_program("java"), "default-jre-headless"),
         (Path::new("/usr/share/java/postgresql.jar").is_file(), "libpostgresql-jdbc-java"),
+        (has_program("npm"), "npm"),
+        (has_program("go"), "golang-go"),
+        (has_go_library("jackc/pgx/v4"), "golang-github-jackc-pgx-v4-dev"),
+        (has_go_library("jackc/puddle"), "golang-github-jackc-puddle-dev"),
     ];
     try_install_in_ci("client and fault tests", &packages);
 }
@@ -179,6 +183,11 @@ fn has_postgres_server() -> bool {
 /// Returns true if pkg-config finds the development files of a library.
 fn has_library(name: &str) -> bool {
     succeeds("pkg-config", &["--exists", name])
+}
+
+/// Returns true if Debian's package of a Go library from GitHub is installed.
+fn has_go_library(name: &str) -> bool {
+    Path::new("/usr/share/gocode/src/github.com").join(name).is_dir()
 }
 
 /// Returns true if libclang and its headers are in a directory that bindgen searches.

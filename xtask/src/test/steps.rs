@@ -10,7 +10,7 @@ use anyhow::Result;
 use super::report::Report;
 use crate::cargo::{self, TestBinary};
 use crate::metadata::Package;
-use crate::{cluster, features, fuzz, lint, process, python, setup, tidy, tools};
+use crate::{cluster, features, fuzz, lint, npm, process, python, setup, tidy, tools};
 
 /// The packages that `--light` tests. They need neither RocksDB nor DataFusion.
 const LIGHT_PACKAGES: [&str; 3] = ["alluvium-core", "cluster-sim", "xtask"];
@@ -178,6 +178,11 @@ impl<'a> Runner<'a> {
         let requirements = format!("{dir}/clients/requirements.txt");
         if let Err(error) = python::environment(self.root, "clients-venv", &requirements) {
             println!("warning: the Python clients could not be installed: {error:#}");
+        }
+        if let Err(error) =
+            npm::environment(self.root, "clients-node", &format!("{dir}/clients/node"))
+        {
+            println!("warning: the JavaScript clients could not be installed: {error:#}");
         }
         cargo::build(self.root, &["alluvium"])?;
         // A cluster under load uses every core, and would make a concurrent test time out.

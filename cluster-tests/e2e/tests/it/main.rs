@@ -22,6 +22,7 @@ mod connections;
 mod corruption;
 mod degraded_node;
 mod differential;
+mod drivers;
 mod event_times;
 mod forwarding;
 mod full_disk;
