@@ -174,7 +174,7 @@ impl EngineInner {
             };
             match planned {
                 Ok(plan) => types.read_plan(&plan)?,
-                Err(_) if types.assume_text_arguments() => continue,
+                Err(_) if types.guess() => continue,
                 // The error may be due to a missing type. If not, it recurs once all are known.
                 Err(_) => {}
             }

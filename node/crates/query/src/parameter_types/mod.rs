@@ -12,20 +12,22 @@ use std::collections::BTreeSet;
 use alluvium_core::schema::ColumnType;
 
 /// What is known about the parameters of a statement.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ParameterTypes {
     types: Vec<Option<ColumnType>>,
     /// The parameters of `x = ANY($n)`, which are planned as `x = $n`.
     lists: BTreeSet<usize>,
     /// The parameters that are arguments of functions whose signatures are not listed.
     arguments: BTreeSet<usize>,
+    /// The parameters that are operands of `+`.
+    addends: BTreeSet<usize>,
 }
 
 impl ParameterTypes {
     /// Starts with the declared types of `count` parameters.
     pub(crate) fn new(count: usize, declared: &[Option<ColumnType>]) -> ParameterTypes {
         let types = (0..count).map(|index| declared.get(index).cloned().flatten()).collect();
-        ParameterTypes { types, lists: BTreeSet::new(), arguments: BTreeSet::new() }
+        ParameterTypes { types, ..ParameterTypes::default() }
     }
 
     /// Returns the type of each parameter, if it is known so far.
@@ -38,14 +40,20 @@ impl ParameterTypes {
         self.types.iter().all(Option::is_some)
     }
 
-    /// Takes untyped arguments of functions for text, since some functions cannot be planned
-    /// without the types of their arguments. Returns true if there were any.
-    pub(crate) fn assume_text_arguments(&mut self) -> bool {
-        let before = self.types.clone();
-        for index in std::mem::take(&mut self.arguments) {
-            self.learn(index, ColumnType::Text);
-        }
-        self.types != before
+    /// Guesses types whose absence may have made planning fail. Returns false if there are none.
+    ///
+    /// Some functions cannot be planned without the types of their arguments. And the planner gives
+    /// an addend the type of the other one, which fails for a timestamp.
+    pub(crate) fn guess(&mut self) -> bool {
+        let (arguments, addends) = (self.arguments.clone(), self.addends.clone());
+        self.assume(arguments, &ColumnType::Text) || self.assume(addends, &ColumnType::Interval)
+    }
+
+    /// Gives a type to those of the parameters that have none. Returns true if there were any.
+    fn assume(&mut self, mut indexes: BTreeSet<usize>, column_type: &ColumnType) -> bool {
+        indexes.retain(|index| self.types.get(*index) == Some(&None));
+        indexes.iter().for_each(|index| self.learn(*index, column_type.clone()));
+        !indexes.is_empty()
     }
 
     /// Returns the types of all parameters.

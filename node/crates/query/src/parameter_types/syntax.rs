@@ -105,6 +105,16 @@ impl VisitorMut for Places<'_> {
                 types.expect(left, &Boolean);
                 types.expect(right, &Boolean);
             }
+            Expr::BinaryOp { left, op: BinaryOperator::Plus, right } => {
+                types.addends.extend(parameter(left).into_iter().chain(parameter(right)));
+            }
+            Expr::BinaryOp { left, op: BinaryOperator::Multiply, right } => {
+                for (factor, other) in [(&left, &right), (&right, &left)] {
+                    if matches!(***other, Expr::Interval(_)) {
+                        types.expect(factor, &ColumnType::Double);
+                    }
+                }
+            }
             Expr::UnaryOp { op: UnaryOperator::Not, expr } => types.expect(expr, &Boolean),
             Expr::Case { operand: None, conditions, .. } => {
                 conditions.iter().for_each(|when| types.expect(&when.condition, &Boolean));

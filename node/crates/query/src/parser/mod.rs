@@ -318,7 +318,8 @@ fn refusal(words: &[&str]) -> SqlError {
         }
         ["SET" | "RESET" | "SHOW", ..] => {
             format!(
-                "{first} of settings is not supported: there are no session settings; {STATEMENTS}"
+                "{first} of settings is not supported: only sessions of the PostgreSQL \
+                 protocol have them; {STATEMENTS}"
             )
         }
         ["BEGIN" | "START" | "COMMIT" | "ROLLBACK" | "END" | "SAVEPOINT", ..] => {

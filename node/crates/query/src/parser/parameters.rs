@@ -8,6 +8,7 @@ use alluvium_core::schema::ColumnType;
 use alluvium_formats::rows::{self, BadArray};
 use alluvium_formats::sql::dialect::Sql;
 use datafusion::sql::sqlparser::ast::{Expr, Ident, SelectItem, SetExpr, Statement};
+use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 
 use crate::error::SqlError;
@@ -51,13 +52,32 @@ impl Placeholders<'_> {
                 put.push(token);
                 continue;
             };
-            let text = self.text(index?)?;
+            let text =
+                if ends_with_fetch(&put) { self.row_count(index?)? } else { self.text(index?)? };
             let literal = Tokenizer::new(&Sql, &text).tokenize();
             let literal = literal.map_err(|error| SqlError::syntax(error.message))?;
             let literal = literal.into_iter().filter(|part| !matches!(part, Token::Whitespace(_)));
             put.extend(literal.map(|part| TokenWithSpan::new(part, token.span)));
         }
         Ok(put)
+    }
+
+    /// Returns the SQL text for the count of `FETCH FIRST`, where the parser accepts no cast.
+    fn row_count(self, index: usize) -> Result<String, SqlError> {
+        match self {
+            Placeholders::Typed(_) => Ok(format!("${}", index + 1)),
+            Placeholders::Values(values) => match values.get(index).map(|it| it.text.as_deref()) {
+                Some(Some(text)) => {
+                    text.trim().parse::<u64>().map(|it| it.to_string()).map_err(|_| {
+                        SqlError::invalid(format!(
+                            "FETCH FIRST takes a number of rows, not \"{text}\""
+                        ))
+                    })
+                }
+                Some(None) => Ok("NULL".into()),
+                None => self.text(index),
+            },
+        }
     }
 
     /// Returns the SQL text for the parameter with this zero-based index.
@@ -73,6 +93,16 @@ impl Placeholders<'_> {
             },
         }
     }
+}
+
+/// Returns true if the tokens end with `FETCH FIRST` or `FETCH NEXT`.
+fn ends_with_fetch(tokens: &[TokenWithSpan]) -> bool {
+    let keyword = |token: &TokenWithSpan| match &token.token {
+        Token::Word(word) => word.keyword,
+        _ => Keyword::NoKeyword,
+    };
+    let last = tokens.last_chunk::<2>().map(|pair| pair.each_ref().map(keyword));
+    matches!(last, Some([Keyword::FETCH, Keyword::FIRST | Keyword::NEXT]))
 }
 
 /// Gives unique aliases to bare values in the select list. Two parameters may have the same value,

@@ -278,7 +278,7 @@ fn put_list(values: &ArrayRef, style: &Style, out: &mut BytesMut) {
         }
         let mut item = BytesMut::new();
         text(&cell(values.as_ref(), row), style, &mut item);
-        let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"+-.:_".contains(byte);
+        let is_plain = |byte: &u8| !b"{},\"\\ \t\n\r\x0b\x0c".contains(byte);
         if !item.is_empty() && item.iter().all(is_plain) && !item.eq_ignore_ascii_case(b"null") {
             out.put_slice(&item);
             continue;
