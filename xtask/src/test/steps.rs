@@ -175,9 +175,13 @@ impl<'a> Runner<'a> {
     fn e2e(&self, dir: &str, report: &mut Report) -> Result<()> {
         setup::try_network();
         setup::try_clients();
-        let requirements = format!("{dir}/clients/requirements.txt");
-        if let Err(error) = python::environment(self.root, "clients-venv", &requirements) {
-            println!("warning: the Python clients could not be installed: {error:#}");
+        // dbt needs an older protobuf than the other clients.
+        for (name, file) in [("clients-venv", "requirements"), ("dbt-venv", "dbt-requirements")] {
+            if let Err(error) =
+                python::environment(self.root, name, &format!("{dir}/clients/{file}.txt"))
+            {
+                println!("warning: {name} could not be installed: {error:#}");
+            }
         }
         if let Err(error) =
             npm::environment(self.root, "clients-node", &format!("{dir}/clients/node"))

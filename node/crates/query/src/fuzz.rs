@@ -19,7 +19,7 @@ const WORLD: [&str; 3] = [
 ];
 
 /// Seed statements that cover each statement kind and the main expression forms.
-const STATEMENTS: [&str; 18] = [
+const STATEMENTS: [&str; 21] = [
     "COPY (SELECT (id) FROM rides) TO STDOUT (FORMAT csv, HEADER, FORCE_QUOTE (id))",
     "COPY rides (id, rider) FROM STDIN WITH DELIMITER '|' NULL AS ''",
     "SELECT rider, sum(price) FILTER (WHERE id > 1) FROM rides GROUP BY rider HAVING count(*) > 2",
@@ -37,6 +37,9 @@ const STATEMENTS: [&str; 18] = [
     "CREATE POLICY p ON rides TO ann USING (id = 1)",
     "SELECT relname FROM pg_catalog.pg_class WHERE relname ~ '^(rides)$'",
     "DESCRIBE rides -- a remark",
+    "CREATE SCHEMA s; CREATE TABLE s.t (a INT); CREATE INDEX ON s.t (a); DROP SCHEMA s, u CASCADE",
+    "CREATE VIEW alluvium.s.v (a) AS (SELECT t.* FROM \"s.t\", public.rides) WITH DATA",
+    "ALTER MATERIALIZED VIEW IF EXISTS best RENAME TO b; REFRESH MATERIALIZED VIEW b",
     "SELECT \"_offset\", E'\\n', $$text$$, /* a /* b */ c */ ARRAY[1, 2][1] FROM public.rides",
 ];
 

@@ -6,7 +6,8 @@
 
 use alluvium_client::appender::{AppendFailed, Appender, Batch, ProducerLife};
 use alluvium_client::{Client, Freshness, Rows, Summary};
-use alluvium_core::meta::check_name;
+use alluvium_core::meta::check_table_name;
+use alluvium_core::meta::names::NAME_BYTES_MAX;
 use alluvium_core::schema::HIDDEN_COLUMNS;
 use alluvium_core::stream::StreamDefinition;
 use alluvium_formats::columns::{log_schema, segment_schema};
@@ -38,7 +39,7 @@ pub type Decode = fn(Bytes, &SchemaRef) -> Result<Events, String>;
 /// Restores the stream `name` and returns the manifest of the backup.
 pub async fn restore(args: &RestoreArgs, name: &str, decode: Decode) -> Result<Manifest, CliError> {
     let target = args.new_name.as_deref().unwrap_or(name);
-    check_name(target).map_err(|error| CliError::Usage(error.to_string()))?;
+    check_table_name(target).map_err(|error| CliError::Usage(error.to_string()))?;
     let folder = Folder::open(&args.folder).await?;
     let manifest = folder.choose(args.backup.as_deref()).await?;
     let catalog = manifest.catalog()?;
@@ -51,8 +52,10 @@ pub async fn restore(args: &RestoreArgs, name: &str, decode: Decode) -> Result<M
     };
     let definition = StreamDefinition { name: target.into(), ..stream.definition.clone() };
     let client = args.connect.connect().await?;
-    let producer =
-        format!("restore:{}:{name}:{:08x}", manifest.id, crc32fast::hash(target.as_bytes()));
+    let hash = |name: &str| format!("{:08x}", crc32fast::hash(name.as_bytes()));
+    // With its schema, a name may be too long for the name of a producer.
+    let source = if name.len() <= NAME_BYTES_MAX { name.to_owned() } else { hash(name) };
+    let producer = format!("restore:{}:{source}:{}", manifest.id, hash(target));
     let session = open(&client, &definition, &producer).await?;
     let appender = Appender::new(&client, target, session);
     let schema = segment_schema(&log_schema(&definition.schema));

@@ -1,5 +1,6 @@
 //! Tab completion for the shell, and detection of complete statements.
 
+use alluvium_core::meta::table_name;
 use alluvium_formats::sql::script::{is_unfinished, split_statements};
 use rustyline::completion::{Completer, Pair};
 use rustyline::validate::{ValidationContext, ValidationResult, Validator};
@@ -81,6 +82,7 @@ const KEYWORDS: &[&str] = &[
     "RIGHT",
     "ROW_NUMBER",
     "ROWS",
+    "SCHEMA",
     "SELECT",
     "SHOW",
     "SNAPSHOT",
@@ -182,8 +184,11 @@ pub(super) fn is_quit(trimmed: &str) -> bool {
 impl Names {
     /// Adds a column and its table.
     pub fn add(&mut self, schema: &str, table: &str, column: &str) {
-        let tables = if schema == "system" { &mut self.system } else { &mut self.tables };
-        for (names, name) in [(tables, table), (&mut self.columns, column)] {
+        let (tables, table) = match schema {
+            "system" => (&mut self.system, table.to_owned()),
+            _ => (&mut self.tables, table_name(schema, table)),
+        };
+        for (names, name) in [(tables, table.as_str()), (&mut self.columns, column)] {
             if !names.iter().any(|known| known == name) {
                 names.push(name.to_owned());
             }

@@ -9,6 +9,7 @@ use std::convert::Infallible;
 use std::io::Write;
 
 use alluvium_client::{Begin, Change, Client, Frontier};
+use alluvium_core::meta::table_name;
 use alluvium_formats::print::{Format, Printer, to_text};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
@@ -69,8 +70,16 @@ fn word<'a>(text: &'a str, expected: &str) -> Option<&'a str> {
     (first.eq_ignore_ascii_case(expected) && is_complete).then_some(rest)
 }
 
-/// Splits off a leading identifier, which may be quoted.
+/// Splits off the leading name of a view, which may have a schema, and returns its catalog name.
 fn name(text: &str) -> Result<(String, &str), String> {
+    let (first, rest) = identifier(text)?;
+    let Some(rest) = rest.strip_prefix('.') else { return Ok((first, rest)) };
+    let (view, rest) = identifier(rest)?;
+    Ok((table_name(&first, &view), rest))
+}
+
+/// Splits off a leading identifier, which may be quoted.
+fn identifier(text: &str) -> Result<(String, &str), String> {
     let text = text.trim_start();
     if let Some(quoted) = text.strip_prefix('"') {
         let (name, rest) = quoted.split_once('"').ok_or("unterminated quoted identifier")?;

@@ -1,26 +1,30 @@
-//! The tables that a statement can name: streams and views in `public`, system tables in `system`,
-//! and PostgreSQL's catalog tables in `pg_catalog`.
+//! The tables that a statement can name: streams and views in `public` and in created schemas,
+//! system tables in `system`, and PostgreSQL's catalog tables in `pg_catalog`.
 //!
 //! Each statement gets its own catalog, built from its pins, so that no table can change or
 //! disappear during planning.
 
 pub(crate) mod access_tables;
 pub mod pg_catalog;
+pub(crate) mod search_path;
 pub(crate) mod system;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use alluvium_core::meta::{SchemaCatalog, split_table_name, table_name};
 use async_trait::async_trait;
 use datafusion::catalog::information_schema::InformationSchemaProvider;
 use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, TableProvider};
+use datafusion::common::TableReference;
 use datafusion::error::{DataFusionError, Result};
-use datafusion::sql::sqlparser::ast::Ident;
+use datafusion::sql::planner::object_name_to_table_reference;
+use datafusion::sql::sqlparser::ast::{Ident, ObjectName};
 
 /// The name of the only catalog, as shown in `information_schema`.
 pub(crate) const CATALOG: &str = "alluvium";
-/// The schema of streams and views.
-pub(crate) const PUBLIC: &str = "public";
+pub(crate) use alluvium_core::meta::PUBLIC;
+
 /// The schema of system tables.
 pub(crate) const SYSTEM: &str = "system";
 /// An unlisted schema that holds the target of an `INSERT`, without its hidden columns.
@@ -41,29 +45,41 @@ pub(crate) type Tables = BTreeMap<String, Arc<dyn TableProvider>>;
 /// The catalog of one statement.
 #[derive(Clone, Debug)]
 pub(crate) struct Catalog {
-    schemas: BTreeMap<&'static str, Arc<dyn SchemaProvider>>,
+    schemas: BTreeMap<String, Arc<dyn SchemaProvider>>,
+    created: SchemaCatalog,
 }
 
 impl Catalog {
+    /// Creates the catalog. `tables` holds the streams and views by their catalog names.
     pub(crate) fn new(
-        public: Tables,
+        tables: Tables,
         system: Tables,
         target: Tables,
         pg_catalog: Tables,
     ) -> Catalog {
-        let parts =
-            [(PUBLIC, public), (SYSTEM, system), (TARGET, target), (PG_CATALOG, pg_catalog)];
-        let schemas = parts.into_iter().map(|(name, tables)| {
+        let built_in =
+            [(PUBLIC, Tables::new()), (SYSTEM, system), (TARGET, target), (PG_CATALOG, pg_catalog)];
+        let mut schemas = BTreeMap::from(built_in);
+        for (name, table) in &tables {
+            let (schema, name) = split_table_name(name);
+            schemas.entry(schema).or_default().insert(name.to_owned(), Arc::clone(table));
+        }
+        let schemas = schemas.into_iter().map(|(name, tables)| {
             let schema: Arc<dyn SchemaProvider> = Arc::new(FixedTables { tables });
-            (name, schema)
+            (name.to_owned(), schema)
         });
-        Catalog { schemas: schemas.collect() }
+        Catalog { schemas: schemas.collect(), created: SchemaCatalog::default() }
+    }
+
+    /// Lists the created schemas in `information_schema`.
+    pub(crate) fn listing(self, created: SchemaCatalog) -> Catalog {
+        Catalog { created, ..self }
     }
 }
 
 impl CatalogProvider for Catalog {
     fn schema_names(&self) -> Vec<String> {
-        vec![PUBLIC.into(), SYSTEM.into()]
+        [PUBLIC.into(), SYSTEM.into()].into_iter().chain(self.created.keys().cloned()).collect()
     }
 
     fn schema(&self, name: &str) -> Option<Arc<dyn SchemaProvider>> {
@@ -72,7 +88,9 @@ impl CatalogProvider for Catalog {
                 InformationSchemaProvider::new(Arc::new(OneCatalog(Arc::new(self.clone()))));
             return Some(Arc::new(Information { engine, ours: self.schema(PG_CATALOG)? }));
         }
-        self.schemas.get(name).map(Arc::clone)
+        let empty =
+            || -> Arc<dyn SchemaProvider> { Arc::new(FixedTables { tables: Tables::new() }) };
+        self.schemas.get(name).cloned().or_else(|| self.created.contains_key(name).then(empty))
     }
 }
 
@@ -151,4 +169,27 @@ pub(crate) fn folded(name: &Ident) -> String {
         Some(_) => name.value.clone(),
         None => name.value.to_lowercase(),
     }
+}
+
+/// Returns true if the schema cannot hold streams and views.
+pub(crate) fn is_reserved(schema: &str) -> bool {
+    [SYSTEM, TARGET, PG_CATALOG, INFORMATION].contains(&schema)
+}
+
+/// Returns the catalog name of the stream or view that a reference would denote. A name without a
+/// schema is in `public`, since the search path has been applied before.
+pub(crate) fn table_of(reference: &TableReference) -> Option<String> {
+    let (schema, name) = (reference.schema().unwrap_or(PUBLIC), reference.table());
+    let is_ours = reference.catalog().is_none_or(|catalog| catalog == CATALOG);
+    (is_ours && !is_reserved(schema)).then(|| table_name(schema, name))
+}
+
+/// Like [`table_of`], for a name in a syntax tree.
+pub(crate) fn table_named(name: &ObjectName) -> Option<String> {
+    table_of(&object_name_to_table_reference(name.clone(), true).ok()?)
+}
+
+/// Returns the parts of a name as the planner compares them.
+pub(crate) fn folded_parts(name: &ObjectName) -> Vec<String> {
+    name.0.iter().filter_map(|part| part.as_ident()).map(folded).collect()
 }

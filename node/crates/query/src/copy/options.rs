@@ -7,23 +7,23 @@ use datafusion::sql::sqlparser::tokenizer::Token;
 
 use super::{CopyFormat, CopyIn, Layout};
 use crate::error::SqlError;
+use crate::parser::name::written_name;
 
 impl CopyIn {
-    /// Parses `COPY stream [(columns)] FROM STDIN …`. `check` authorizes the stream before an error
-    /// can reveal anything about it.
+    /// Parses `COPY stream [(columns)] FROM STDIN …`. `find` returns the catalog name of the
+    /// stream, and authorizes it before an error can reveal anything about it.
     pub(crate) fn parse(
         sql: &str,
         catalog: &StreamCatalog,
-        check: &dyn Fn(&str) -> Result<(), SqlError>,
+        find: &dyn Fn(&str) -> Result<String, SqlError>,
     ) -> Result<CopyIn, SqlError> {
         let mut words = Tokens::new(sql)?;
         words.expect("COPY")?;
-
-        let mut name = words.name()?;
+        let mut parts = vec![words.name()?];
         while words.consume(&Token::Period) {
-            name = words.name()?;
+            parts.push(words.name()?);
         }
-        check(&name)?;
+        let name = find(&written_name(&parts)?)?;
         let stream = catalog
             .get(&name)
             .ok_or_else(|| SqlError::unknown_stream(&name, catalog.keys().map(String::as_str)))?;

@@ -15,6 +15,7 @@ mod session;
 mod text;
 pub(crate) mod time;
 pub(crate) mod uuid;
+mod wildcards;
 
 use std::sync::Arc;
 
@@ -52,8 +53,15 @@ impl Rules {
     };
 }
 
-const SUBJECTS: [Rules; 6] =
-    [session::RULES, relations::RULES, text::RULES, time::RULES, numbers::RULES, uuid::RULES];
+const SUBJECTS: [Rules; 7] = [
+    wildcards::RULES,
+    session::RULES,
+    relations::RULES,
+    text::RULES,
+    time::RULES,
+    numbers::RULES,
+    uuid::RULES,
+];
 
 /// Adds the dialect's functions and planners to the shared state.
 pub(crate) fn register(state: &mut SessionState) -> Result<()> {

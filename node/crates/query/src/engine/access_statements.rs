@@ -68,8 +68,7 @@ impl EngineInner {
             | AccessStatement::Grant { .. }
             | AccessStatement::Revoke { .. }
             | AccessStatement::CreatePolicy { .. }
-            | AccessStatement::DropPolicy { .. }
-            | AccessStatement::SetOwner { .. } => {
+            | AccessStatement::DropPolicy { .. } => {
                 Err(SqlError::internal("an access command was not executed"))
             }
         }
@@ -102,8 +101,7 @@ fn check(rights: &Rights, statement: &AccessStatement) -> Result<(), SqlError> {
         AccessStatement::CreatePolicy { table, .. } | AccessStatement::DropPolicy { table, .. } => {
             rights.owns(table)?
         }
-        // Transferring ownership requires authority over the new owner, which only admins have.
-        AccessStatement::SetOwner { .. } => admin()?,
+
         AccessStatement::Show(_) => {}
     }
     Ok(())
@@ -120,8 +118,7 @@ fn tag(statement: &AccessStatement) -> &'static str {
     match statement {
         AccessStatement::CreateRole { tag, .. }
         | AccessStatement::AlterRole { tag, .. }
-        | AccessStatement::DropRole { tag, .. }
-        | AccessStatement::SetOwner { tag, .. } => tag,
+        | AccessStatement::DropRole { tag, .. } => tag,
         AccessStatement::Grant { .. } => "GRANT",
         AccessStatement::Revoke { .. } => "REVOKE",
         AccessStatement::CreatePolicy { .. } => "CREATE POLICY",

@@ -5,13 +5,15 @@
 
 use std::sync::Arc;
 
-use alluvium_core::meta::access::Privilege;
+use alluvium_core::meta::access::{Object, Privilege};
+use alluvium_core::meta::{SchemaRefusal, split_table_name};
 use alluvium_core::stream::Stream;
 use datafusion::common::TableReference;
 
-use super::{EngineInner, Pinned, is_public};
-use crate::catalog::pg_catalog;
+use super::{EngineInner, Pinned};
+use crate::catalog::{PUBLIC, pg_catalog, table_of};
 use crate::error::SqlError;
+use crate::host::HostError;
 use crate::parser::parameters::Placeholders;
 use crate::parser::{self, Statement};
 
@@ -22,8 +24,8 @@ impl EngineInner {
         references: &[TableReference],
         listed: &Pinned,
     ) -> Result<(), SqlError> {
-        for reference in references.iter().filter(|reference| is_public(reference)) {
-            let name = reference.table();
+        for name in references.iter().filter_map(table_of) {
+            let name = name.as_str();
             let is_present = listed.catalog.contains_key(name) || listed.views.contains_key(name);
             if is_present || !self.is_built_in(name) {
                 listed.rights.on_table(Privilege::Select, name)?;
@@ -68,7 +70,9 @@ impl EngineInner {
     /// names are in use anyway, and so may use `IF EXISTS` on an unused name.
     pub(crate) fn check_drop(&self, name: &str, if_exists: bool) -> Result<(), SqlError> {
         let rights = self.rights();
-        let is_free = !self.is_present(name) && rights.on_cluster(Privilege::Create).is_ok();
+        let is_free = !self.is_present(name)
+            && (rights.on_cluster(Privilege::Create).is_ok()
+                || self.check_create_in(split_table_name(name).0).is_ok());
         if if_exists && is_free { Ok(()) } else { Ok(rights.drops(name)?) }
     }
 
@@ -77,10 +81,27 @@ impl EngineInner {
     pub(crate) fn check_create(&self, name: &str, replaces: bool) -> Result<(), SqlError> {
         let rights = self.rights();
         let owned = rights.owns(name);
-        if owned.is_err() {
-            rights.on_cluster(Privilege::Create)?;
+        if owned.is_err() || !self.is_present(name) {
+            self.check_create_in(split_table_name(name).0)?;
         }
         if replaces && self.is_present(name) { Ok(owned?) } else { Ok(()) }
+    }
+
+    /// Checks that a schema exists and that the caller may create streams and views in it.
+    pub(crate) fn check_create_in(&self, schema: &str) -> Result<(), SqlError> {
+        if schema == PUBLIC {
+            return Ok(self.rights().on_cluster(Privilege::Create)?);
+        }
+        self.check_schema(schema)?;
+        Ok(self.rights().allows(Privilege::Create, &Object::Schema(schema.to_owned()))?)
+    }
+
+    /// Checks that a schema has been created. Every role may know that.
+    pub(crate) fn check_schema(&self, name: &str) -> Result<(), SqlError> {
+        if self.host.schemas().contains_key(name) {
+            return Ok(());
+        }
+        Err(HostError::from(SchemaRefusal::Unknown { name: name.to_owned() }).into())
     }
 
     /// Checks that a view's creator may read every row of its sources, because the view exposes

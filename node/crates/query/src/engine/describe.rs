@@ -128,7 +128,7 @@ impl EngineInner {
             .map(|column_type| Parameter { column_type: column_type.clone(), text: None })
             .collect();
         let mut rows_of = None;
-        let rows = match parser::parse(sql, Placeholders::Values(&nulls))? {
+        let rows = match self.parse(sql, Placeholders::Values(&nulls))? {
             Statement::Read(read) => {
                 let named = partitioned::named(&read.statement);
                 let (state, plan) = self.plan_over_empty_tables(read).await?;
@@ -141,6 +141,7 @@ impl EngineInner {
             Statement::Insert { .. }
             | Statement::CreateStream { .. }
             | Statement::Stream(_)
+            | Statement::Catalog(_)
             | Statement::KillQuery { .. } => ResultShape::None,
             Statement::Access(statement) if statement.has_rows() => ResultShape::Some,
             Statement::Access(_) => ResultShape::None,
@@ -160,10 +161,10 @@ impl EngineInner {
     ) -> Result<Vec<ColumnType>, SqlError> {
         let mut types = ParameterTypes::new(count, known);
         if !types.is_complete() {
-            parse_for_inference(sql, &mut types)?;
+            self.parse_for_inference(sql, &mut types)?;
         }
         while !types.is_complete() {
-            let planned = match parse_for_inference(sql, &mut types)? {
+            let planned = match self.parse_for_inference(sql, &mut types)? {
                 Statement::Read(read) => {
                     self.plan_over_empty_tables(read).await.map(|(_, plan)| plan)
                 }
@@ -181,6 +182,25 @@ impl EngineInner {
             break;
         }
         Ok(types.finish())
+    }
+
+    /// Parses a statement with the parameter types known so far, and learns from its syntax.
+    fn parse_for_inference(
+        &self,
+        sql: &str,
+        types: &mut ParameterTypes,
+    ) -> Result<Statement, SqlError> {
+        let mut statement = self.parse(sql, Placeholders::Typed(types.known()))?;
+        match &mut statement {
+            Statement::Read(read) => {
+                if let Some(syntax) = dialect::syntax_of(&mut read.statement) {
+                    types.read_syntax(syntax);
+                }
+            }
+            Statement::Insert { insert, .. } => types.read_syntax(insert),
+            _ => return Err(SqlError::unsupported("only queries and INSERT have parameters")),
+        }
+        Ok(statement)
     }
 
     /// Returns the result schema of a plan.
@@ -250,21 +270,6 @@ impl EngineInner {
         let state = self.listing(&listed, shown, &references, tables)?;
         self.plan_unresolved(&state, parsed).await
     }
-}
-
-/// Parses a statement with the parameter types known so far, and learns from its syntax.
-fn parse_for_inference(sql: &str, types: &mut ParameterTypes) -> Result<Statement, SqlError> {
-    let mut statement = parser::parse(sql, Placeholders::Typed(types.known()))?;
-    match &mut statement {
-        Statement::Read(read) => {
-            if let Some(syntax) = dialect::syntax_of(&mut read.statement) {
-                types.read_syntax(syntax);
-            }
-        }
-        Statement::Insert { insert, .. } => types.read_syntax(insert),
-        _ => return Err(SqlError::unsupported("only queries and INSERT have parameters")),
-    }
-    Ok(statement)
 }
 
 fn is_rounded(expr: &Expr) -> bool {

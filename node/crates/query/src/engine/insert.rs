@@ -22,7 +22,7 @@ use futures::StreamExt;
 
 use super::frontier::Physical;
 use super::{EngineInner, QueryResult, is_target};
-use crate::catalog::{CATALOG, PUBLIC, TARGET, Tables};
+use crate::catalog::{CATALOG, TARGET, Tables, table_named};
 use crate::error::SqlError;
 use crate::host::Freshness;
 use crate::output;
@@ -101,29 +101,20 @@ impl EngineInner {
         let ast::TableObject::TableName(name) = &insert.table else {
             return Err(SqlError::unsupported("the target of INSERT must be the name of a stream"));
         };
-        let parts: Vec<String> =
-            name.0.iter().filter_map(|part| part.as_ident()).map(crate::catalog::folded).collect();
-        let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
-        if let [name] | [PUBLIC, name] | [CATALOG, PUBLIC, name] = parts.as_slice() {
-            self.rights().on_table(Privilege::Insert, name)?;
+        let Some(table) = table_named(name) else {
+            return Err(SqlError::invalid(format!(
+                "\"{name}\" is not a stream: INSERT supports only streams"
+            )));
+        };
+        self.rights().on_table(Privilege::Insert, &table)?;
+        if self.host.views().contains_key(&table) {
+            return Err(SqlError::invalid(format!(
+                "\"{table}\" is a view: insert into the streams that it reads"
+            )));
         }
         let known = self.host.catalog();
-        match parts.as_slice() {
-            [view] | [PUBLIC, view] | [CATALOG, PUBLIC, view]
-                if self.host.views().contains_key(*view) =>
-            {
-                Err(SqlError::invalid(format!(
-                    "\"{view}\" is a view: insert into the streams that it reads"
-                )))
-            }
-            [stream] | [PUBLIC, stream] | [CATALOG, PUBLIC, stream] => match known.get(*stream) {
-                Some(found) => Ok(Arc::clone(found)),
-                None => Err(SqlError::unknown_stream(stream, known.keys().map(String::as_str))),
-            },
-            _ => Err(SqlError::invalid(format!(
-                "\"{name}\" is not a stream: INSERT supports only streams"
-            ))),
-        }
+        let unknown = || SqlError::unknown_stream(&table, known.keys().map(String::as_str));
+        known.get(&table).cloned().ok_or_else(unknown)
     }
 }
 

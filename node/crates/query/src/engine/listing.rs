@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use alluvium_core::meta::split_table_name;
 use alluvium_formats::columns;
 use alluvium_formats::postgres::types;
 use datafusion::common::TableReference;
@@ -12,8 +13,9 @@ use super::{EngineInner, Pinned, in_memory};
 use crate::catalog::pg_catalog::relations::{
     Column, Kind, PUBLIC_OID, Relation, SYSTEM_OID, SYSTEM_TABLE_OIDS, columns_of, oid,
 };
+use crate::catalog::pg_catalog::{self, path_functions};
 use crate::catalog::{
-    COLUMNS, Catalog, INFORMATION, OneCatalog, PG_CATALOG, Tables, pg_catalog, system,
+    COLUMNS, Catalog, INFORMATION, OneCatalog, PG_CATALOG, PUBLIC, SYSTEM, Tables, system,
 };
 use crate::dialect;
 use crate::error::SqlError;
@@ -60,7 +62,20 @@ impl EngineInner {
         pg_catalog: Tables,
     ) -> Result<SessionState, SqlError> {
         let mut state = SessionState::clone(&self.base);
-        let catalog = Arc::new(Catalog::new(public, system, target, pg_catalog));
+        let (created, path) = (self.host.schemas(), self.search_path());
+        if !created.is_empty() || path.schemas() != [PUBLIC] {
+            // An OID can come only from `pg_catalog`.
+            let relations =
+                if pg_catalog.is_empty() { Vec::new() } else { self.relations(&self.listed()) };
+            let visible =
+                relations.iter().filter(|it| path.schema_of(&it.name) == Some(&it.schema));
+            path_functions::register(
+                &mut state,
+                path.schemas(),
+                visible.map(|it| it.oid).collect(),
+            )?;
+        }
+        let catalog = Arc::new(Catalog::new(public, system, target, pg_catalog).listing(created));
         state.register_catalog_list(Arc::new(OneCatalog(catalog)));
         let registered = state.register_expr_planner(Arc::new(DuplicateAggregates::default()));
         registered.expect("registering an expression planner cannot fail");
@@ -118,7 +133,7 @@ impl EngineInner {
                 continue;
             }
             let relations = relations.get_or_insert_with(|| self.relations(pinned));
-            let table = in_memory(pg_catalog::table(name, relations)?)?;
+            let table = in_memory(pg_catalog::table(name, relations, &self.host.schemas())?)?;
             tables.insert(name.into(), Arc::clone(&table));
             if reference.schema().is_none() {
                 public.insert(name.into(), table);
@@ -132,20 +147,28 @@ impl EngineInner {
     /// Returns all relations that the caller may read.
     pub(crate) fn relations(&self, pinned: &Pinned) -> Vec<Relation> {
         let mut relations = Vec::new();
-        let rights = &pinned.rights;
+        let (rights, created) = (&pinned.rights, self.host.schemas());
+        let namespace = |schema: &str| created.get(schema).map_or(PUBLIC_OID, |id| oid(*id, 0));
+        let oid_of = |name: &String| match pinned.views.get(name) {
+            Some(entry) => Some(oid(entry.current.id.0, 1)),
+            None => Some(oid(pinned.catalog.get(name)?.id.0, 0)),
+        };
         for (name, stream) in pinned.catalog.iter().filter(|(name, _)| rights.sees(name)) {
             let columns = stream.definition.schema.columns().iter().map(|column| Column {
                 name: column.name.clone(),
                 pg_type: types::of(&column.column_type),
                 nullable: column.nullable,
             });
+            let (schema, name) = split_table_name(name);
             relations.push(Relation {
                 oid: oid(stream.id.0, 0),
-                namespace: PUBLIC_OID,
-                name: name.clone(),
+                namespace: namespace(schema),
+                schema: schema.into(),
+                name: name.into(),
                 kind: Kind::Table,
                 columns: columns.collect(),
                 query: None,
+                reads: Vec::new(),
             });
         }
         for (name, entry) in pinned.views.iter().filter(|(name, _)| rights.sees(name)) {
@@ -153,13 +176,16 @@ impl EngineInner {
             let compiled = self.compiler.compiled(view, &pinned.catalog, &pinned.views);
             let Ok(compiled) = compiled else { continue };
             let is_materialized = view.definition.materialized;
+            let (schema, name) = split_table_name(name);
             relations.push(Relation {
                 oid: oid(view.id.0, 1),
-                namespace: PUBLIC_OID,
-                name: name.clone(),
+                namespace: namespace(schema),
+                schema: schema.into(),
+                name: name.into(),
                 kind: if is_materialized { Kind::MaterializedView } else { Kind::View },
                 columns: columns_of(&compiled.schema),
                 query: Some(view.definition.query.clone()),
+                reads: view.definition.reads.iter().filter_map(oid_of).collect(),
             });
         }
         for (oid, name) in SYSTEM_TABLE_OIDS.zip(system::TABLES) {
@@ -167,10 +193,12 @@ impl EngineInner {
             relations.push(Relation {
                 oid,
                 namespace: SYSTEM_OID,
+                schema: SYSTEM.into(),
                 name: name.into(),
                 kind: Kind::View,
                 columns: columns_of(&table.schema()),
                 query: None,
+                reads: Vec::new(),
             });
         }
         relations

@@ -2,15 +2,19 @@
 
 pub(crate) mod access_statements;
 pub(crate) mod authorize;
+mod catalog_statements;
 pub(crate) mod describe;
+mod drop_statements;
 pub(crate) mod fragment;
 mod frontier;
 pub(crate) mod insert;
 pub(crate) mod listing;
 pub(crate) mod memory_quota;
+mod names;
 pub(crate) mod partitioned;
 pub(crate) mod plan_cache;
 mod read_only;
+mod rename_view;
 pub(crate) mod result;
 pub(crate) mod row_policy;
 pub(crate) mod stream_statements;
@@ -24,6 +28,7 @@ use std::sync::Arc;
 
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Caller;
+
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog};
 use alluvium_core::view::ViewCatalog;
 use alluvium_formats::columns;
@@ -44,7 +49,7 @@ use self::fragment::ServeFragments;
 use self::memory_quota::Runtimes;
 use self::plan_cache::{CacheableQuery, CachedPlan, PlanCache};
 use self::view_upgrade::CheckUpgrade;
-use crate::catalog::{CATALOG, INFORMATION, PUBLIC, SYSTEM, TARGET, Tables, system};
+use crate::catalog::{INFORMATION, SYSTEM, TARGET, Tables, system, table_of};
 use crate::copy::CopyIn;
 use crate::dialect::{self, planned_table};
 use crate::distributed::Shuffles;
@@ -52,7 +57,7 @@ use crate::error::SqlError;
 use crate::host::{Freshness, Host, PartitionPin};
 use crate::output;
 use crate::parser::parameters::{Parameter, Placeholders};
-use crate::parser::{self, Read, Statement};
+use crate::parser::{Read, Statement};
 use crate::rewrite::{duplicate_columns, hidden_columns, scalar_subquery, set_operations};
 use crate::rights::Rights;
 use crate::scan::segments::Footers;
@@ -217,7 +222,11 @@ impl Run for EngineInner {
             return Err(read_only::refusal("COPY FROM"));
         }
         let (catalog, rights) = (self.host.catalog(), self.rights());
-        CopyIn::parse(sql, &catalog, &|stream| Ok(rights.on_table(Privilege::Insert, stream)?))
+        CopyIn::parse(sql, &catalog, &|written| {
+            let name = self.search_path().find(written)?;
+            rights.on_table(Privilege::Insert, &name)?;
+            Ok(name)
+        })
     }
 
     fn for_session(&self, caller: Caller, settings: Arc<SessionSettings>) -> Arc<dyn Run> {
@@ -273,27 +282,28 @@ impl EngineInner {
         {
             return Ok(answer);
         }
-        let statement = parser::parse(sql, Placeholders::Values(parameters))?;
+        let statement = self.parse(sql, Placeholders::Values(parameters))?;
         self.check_may_run(&statement, sql)?;
         match statement {
             Statement::Read(read) => Box::pin(self.read(read, &freshness, query)).await,
             Statement::Insert { insert, names_hidden } => {
                 Box::pin(self.insert(*insert, names_hidden, &freshness)).await
             }
-            Statement::CreateStream { definition, if_not_exists } => {
+            Statement::CreateStream { definition, if_not_exists, tag } => {
                 self.check_create(&definition.name, false)?;
                 let owner = self.caller.owner();
                 self.host.create_stream(definition, if_not_exists, owner).await?;
-                Ok(QueryResult::done("CREATE STREAM"))
+                Ok(QueryResult::done(tag))
             }
             Statement::Stream(statement) => self.run_stream_statement(statement).await,
+            Statement::Catalog(statement) => Box::pin(self.run_catalog_statement(statement)).await,
             Statement::ShowStreams => {
                 let catalog = self.host.catalog();
                 let host = self.host.as_ref();
                 let rows = system::table(host, &catalog, &self.rights(), "streams").await?;
                 Ok(QueryResult::of(rows, "SHOW STREAMS"))
             }
-            Statement::Describe { name } => self.describe(&name),
+            Statement::Describe { name } => self.describe_table(&name),
             Statement::View(statement) => Box::pin(self.run_view_statement(statement)).await,
             Statement::Access(statement) => Box::pin(self.run_access_statement(statement)).await,
             Statement::KillQuery { id } => {
@@ -304,22 +314,6 @@ impl EngineInner {
                 Ok(QueryResult::done("KILL QUERY"))
             }
         }
-    }
-
-    fn describe(&self, name: &[String]) -> Result<QueryResult, SqlError> {
-        let parts: Vec<&str> = name.iter().map(String::as_str).collect();
-        let batch = match parts.as_slice() {
-            [name] | [PUBLIC, name] => match self.readable(name)? {
-                Some(stream) => system::describe_stream(&stream.definition)?,
-                None => self.describe_view(name)?,
-            },
-            [SYSTEM, table] => system::describe_schema(&system::empty_table(table)?.schema())?,
-            _ => {
-                let reason = format!("table \"{}\" does not exist", name.join("."));
-                return Err(SqlError::NotFound { reason });
-            }
-        };
-        Ok(QueryResult::of(batch, "DESCRIBE"))
     }
 
     async fn read(
@@ -356,10 +350,8 @@ impl EngineInner {
         let mut names = BTreeSet::new();
         let mut named = Vec::new();
         for reference in references {
-            if !is_public(reference) {
-                continue;
-            }
-            let name = reference.table();
+            let Some(name) = table_of(reference) else { continue };
+            let name = name.as_str();
             let is_present = catalog.contains_key(name) || views.contains_key(name);
             // A missing table gets the same error as a missing privilege.
             if is_present || !self.is_built_in(name) {
@@ -491,11 +483,6 @@ impl Pinned {
         let pins = self.pins.iter();
         pins.map(|(stream, pins)| (stream.definition.name.clone(), frontier::ends(pins))).collect()
     }
-}
-
-pub(crate) fn is_public(reference: &TableReference) -> bool {
-    reference.catalog().is_none_or(|catalog| catalog == CATALOG)
-        && reference.schema().is_none_or(|schema| schema == PUBLIC)
 }
 
 pub(crate) fn in_memory(rows: RecordBatch) -> Result<Arc<dyn TableProvider>, SqlError> {

@@ -11,7 +11,7 @@ use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
-use crate::catalog::{CATALOG, PUBLIC};
+use crate::catalog::table_named;
 use crate::parser;
 use crate::parser::parameters::{Parameter, Placeholders};
 
@@ -103,13 +103,7 @@ pub(crate) fn named(statement: &Parsed) -> Option<String> {
     if query.with.is_some() || !from.joins.is_empty() {
         return None;
     }
-    let parts: Vec<String> =
-        name.0.iter().filter_map(|part| part.as_ident()).map(crate::catalog::folded).collect();
-    let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
-    match parts.as_slice() {
-        [name] | [PUBLIC, name] | [CATALOG, PUBLIC, name] => Some((*name).to_owned()),
-        _ => None,
-    }
+    table_named(name)
 }
 
 /// Returns true if each output row is a function of one scanned row.

@@ -1,7 +1,7 @@
-//! Execution of `DROP STREAM`, `UNDROP STREAM` and `DROP PRODUCER`.
+//! Execution of `UNDROP STREAM` and `DROP PRODUCER`.
 
-use alluvium_core::meta::DroppedStream;
 use alluvium_core::meta::access::Privilege;
+use alluvium_core::meta::{DroppedStream, split_table_name};
 
 use crate::engine::{EngineInner, QueryResult};
 use crate::error::SqlError;
@@ -13,10 +13,6 @@ impl EngineInner {
         statement: StreamStatement,
     ) -> Result<QueryResult, SqlError> {
         match statement {
-            StreamStatement::Drop { name, if_exists, purge } => {
-                self.drop_or_purge(&name, if_exists, purge).await?;
-                Ok(QueryResult::done("DROP STREAM"))
-            }
             StreamStatement::Undrop { name, new_name } => {
                 self.undrop(&name, &new_name).await?;
                 Ok(QueryResult::done("UNDROP STREAM"))
@@ -29,38 +25,10 @@ impl EngineInner {
         }
     }
 
-    async fn drop_or_purge(
-        &self,
-        name: &str,
-        if_exists: bool,
-        purge: bool,
-    ) -> Result<(), SqlError> {
-        if purge {
-            // An outdated catalog could select other events than the caller means to delete.
-            self.host.catch_up().await?;
-            let dropped = self.owned_dropped(name);
-            if !dropped.is_empty() && !self.host.catalog().contains_key(name) {
-                for dropped in dropped {
-                    self.host.purge_stream(dropped.stream.id).await?;
-                }
-                return Ok(());
-            }
-        }
-        self.check_drop(name, if_exists)?;
-        let known = self.host.catalog();
-        if self.host.views().contains_key(name) {
-            return Err(SqlError::invalid(format!("\"{name}\" is a view: use DROP VIEW")));
-        }
-        if !if_exists && !known.contains_key(name) {
-            return Err(SqlError::unknown_stream(name, known.keys().map(String::as_str)));
-        }
-        Ok(self.host.drop_stream(name, if_exists, purge).await?)
-    }
-
     async fn undrop(&self, name: &str, new_name: &str) -> Result<(), SqlError> {
         // An outdated catalog could lack the most recent drop.
         self.host.catch_up().await?;
-        self.rights().on_cluster(Privilege::Create)?;
+        self.check_create_in(split_table_name(new_name).0)?;
         let dropped = self.owned_dropped(name).into_iter();
         let Some(latest) = dropped.max_by_key(|it| (it.dropped_at, it.stream.id)) else {
             return Err(SqlError::NotFound {
@@ -83,7 +51,7 @@ impl EngineInner {
 
     /// Returns the dropped streams of this name that the caller owns. To the caller, those of
     /// other roles do not exist.
-    fn owned_dropped(&self, name: &str) -> Vec<DroppedStream> {
+    pub(super) fn owned_dropped(&self, name: &str) -> Vec<DroppedStream> {
         let rights = self.rights();
         let mut dropped = self.host.dropped_streams();
         dropped.retain(|it| it.stream.definition.name == name && rights.owns(&it.key()).is_ok());

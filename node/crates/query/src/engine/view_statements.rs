@@ -26,7 +26,7 @@ use crate::settings::UTC;
 use crate::views::compile::CompiledView;
 use crate::views::expand::{self, ReferencedView};
 use crate::views::groups::GroupsTable;
-use crate::views::validation;
+use crate::views::{query_text, validation};
 
 impl EngineInner {
     /// Adds a view and its source views to `named`, each once. Adds the streams that they scan at
@@ -124,13 +124,18 @@ impl EngineInner {
         statement: ViewStatement,
     ) -> Result<QueryResult, SqlError> {
         match statement {
-            ViewStatement::Create { mut definition, dialect, if_not_exists, or_replace, loss } => {
+            ViewStatement::Create {
+                mut definition,
+                dialect,
+                columns,
+                if_not_exists,
+                or_replace,
+                loss,
+            } => {
                 definition.dialect = dialect.unwrap_or_else(|| self.default_dialect());
-                self.create_view(*definition, if_not_exists, or_replace, loss).await
+                self.create_view(*definition, columns, if_not_exists, or_replace, loss).await
             }
-            ViewStatement::Drop { name, materialized, if_exists } => {
-                self.drop_view(&name, materialized, if_exists).await
-            }
+
             ViewStatement::Show => {
                 let (views, rights) = (self.host.views(), self.rights());
                 Ok(QueryResult::of(show(&views, &rights)?, "SHOW VIEWS"))
@@ -151,6 +156,7 @@ impl EngineInner {
     async fn create_view(
         &self,
         mut definition: ViewDefinition,
+        columns: Vec<String>,
         if_not_exists: bool,
         or_replace: bool,
         loss: HistoryLoss,
@@ -171,6 +177,9 @@ impl EngineInner {
         }
 
         self.check_view_reads(&definition.query)?;
+        if !columns.is_empty() {
+            self.name_columns(&mut definition, columns)?;
+        }
         let compiled = self.compiler.compile(&definition, &catalog, &views)?;
         self.check_view_rows(&compiled.reads)?;
         if definition.materialized {
@@ -215,35 +224,24 @@ impl EngineInner {
         Dialect::Postgres { time_zone }
     }
 
-    async fn drop_view(
+    /// Applies the column list of `CREATE VIEW` to the query. Further columns keep their names.
+    fn name_columns(
         &self,
-        name: &str,
-        materialized: bool,
-        if_exists: bool,
-    ) -> Result<QueryResult, SqlError> {
-        self.check_drop(name, if_exists)?;
-        let views = self.host.views();
-        match views.get(name) {
-            None if self.host.catalog().contains_key(name) => {
-                return Err(SqlError::invalid(format!("\"{name}\" is a stream: use DROP STREAM")));
-            }
-            None if !if_exists => return Err(unknown(name, &views)),
-            None => {}
-            Some(entry) if entry.current.definition.materialized && !materialized => {
-                return Err(SqlError::invalid(format!(
-                    "\"{name}\" is a materialized view: use DROP MATERIALIZED VIEW"
-                )));
-            }
-            Some(entry) if !entry.current.definition.materialized && materialized => {
-                return Err(SqlError::invalid(format!(
-                    "\"{name}\" is not materialized: use DROP VIEW"
-                )));
-            }
-            Some(_) => {}
+        definition: &mut ViewDefinition,
+        mut columns: Vec<String>,
+    ) -> Result<(), SqlError> {
+        // Without the list, the query may be refused for having two columns of one name.
+        let plain = ViewDefinition { materialized: false, ..definition.clone() };
+        if let Ok(compiled) =
+            self.compiler.compile(&plain, &self.host.catalog(), &self.host.views())
+        {
+            let Some(further) = compiled.schema.fields().get(columns.len()..) else {
+                return Err(SqlError::syntax("CREATE VIEW lists more columns than its query has"));
+            };
+            columns.extend(further.iter().map(|field| field.name().clone()));
         }
-        self.host.drop_view(name, if_exists).await?;
-        let tag = if materialized { "DROP MATERIALIZED VIEW" } else { "DROP VIEW" };
-        Ok(QueryResult::done(tag))
+        definition.query = query_text::with_columns(definition, &columns)?;
+        Ok(())
     }
 
     async fn change(

@@ -10,7 +10,7 @@
 //! REVOKE … FROM role, …
 //! CREATE POLICY name ON table TO role, … USING (condition)
 //! DROP POLICY [IF EXISTS] name ON table
-//! ALTER STREAM | VIEW name OWNER TO role
+//! GRANT CREATE ON SCHEMA name, … TO role, …
 //! SHOW USERS | ROLES | GRANTS
 //! quotas: max_queries = 4, max_append_bytes_per_second = '10 MB', max_query_memory = none
 //! ```
@@ -23,14 +23,16 @@ use alluvium_core::meta::access::caller::Secret;
 use alluvium_core::meta::access::{
     AccessCommand, CONDITION_BYTES_MAX, Granted, Object, Policy, Privilege, Quota, QuotaChanges,
 };
-use alluvium_core::meta::check_role_name;
+use alluvium_core::meta::{PUBLIC, check_role_name};
 use alluvium_formats::sql::dialect::Sql;
 use alluvium_formats::sql::script::byte_finder;
 use alluvium_formats::suggest;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use super::stream::{end, identifier, pairs, set_once, stream_name, words};
+use super::name::{simple_name, stream_name};
+use super::stream::{pairs, set_once};
+use super::words::{end, expect, identifier, is_word, list, words};
 use crate::error::SqlError;
 
 /// Maximum length of a password, because key derivation reads all of it.
@@ -77,11 +79,7 @@ pub(crate) enum AccessStatement {
         table: String,
         if_exists: bool,
     },
-    SetOwner {
-        table: String,
-        owner: String,
-        tag: &'static str,
-    },
+
     Show(ShowTarget),
 }
 
@@ -119,9 +117,7 @@ impl AccessStatement {
                 let (name, table, if_exists) = (name.clone(), table.clone(), *if_exists);
                 Some(AccessCommand::DropPolicy { name, table, if_exists })
             }
-            AccessStatement::SetOwner { table, owner, .. } => {
-                Some(AccessCommand::SetOwner { table: table.clone(), owner: owner.clone() })
-            }
+
             AccessStatement::CreateRole { .. }
             | AccessStatement::AlterRole { .. }
             | AccessStatement::Show(_) => None,
@@ -135,7 +131,6 @@ pub(crate) fn is_access_statement(words: &[&str]) -> bool {
         words,
         ["CREATE" | "DROP", "USER" | "ROLE" | "POLICY", ..]
             | ["ALTER", "USER" | "ROLE", ..]
-            | ["ALTER", "STREAM" | "VIEW", _, "OWNER", ..]
             | ["GRANT" | "REVOKE", ..]
             | ["SHOW", "USERS" | "ROLES" | "GRANTS"]
     )
@@ -171,14 +166,7 @@ pub(crate) fn parse(
                 _ => ShowTarget::Grants,
             })
         }
-        ["ALTER", what @ ("STREAM" | "VIEW"), ..] => {
-            parser.next_token();
-            let table = stream_name(&mut parser)?;
-            expect(&mut parser, "OWNER")?;
-            expect(&mut parser, "TO")?;
-            let tag = if *what == "VIEW" { "ALTER VIEW" } else { "ALTER STREAM" };
-            AccessStatement::SetOwner { table, owner: role(&mut parser)?, tag }
-        }
+
         ["DROP", "POLICY", ..] => {
             parser.next_token();
             let if_exists = words(&mut parser, &["IF", "EXISTS"]);
@@ -324,11 +312,18 @@ fn granted(parser: &mut Parser) -> Result<Granted, SqlError> {
     if !words(parser, &["ON"]) {
         return names.into_iter().map(checked).collect::<Result<_, _>>().map(Granted::Roles);
     }
+    // A stream may itself be named "schema".
+    let after = &parser.peek_nth_token_ref(1).token;
+    let has_name =
+        matches!(after, Token::Word(_)) && !is_word(after, "TO") && !is_word(after, "FROM");
+    if has_name && words(parser, &["SCHEMA"]) {
+        return on_schemas(parser, &names);
+    }
     let is_cluster = words(parser, &["CLUSTER"]);
     let objects: BTreeSet<Object> = if is_cluster {
         BTreeSet::from([Object::Cluster])
     } else {
-        tables(parser)?.into_iter().map(Object::Table).collect()
+        list(parser, table)?.into_iter().map(Object::Table).collect()
     };
     let privileges = if all {
         let of_object = |privilege: &Privilege| privilege.is_of_tables() != is_cluster;
@@ -337,6 +332,24 @@ fn granted(parser: &mut Parser) -> Result<Granted, SqlError> {
         names.iter().map(|name| privilege(name)).collect::<Result<_, _>>()?
     };
     Ok(Granted::Privileges(privileges, objects))
+}
+
+/// Parses the names after `ON SCHEMA`.
+fn on_schemas(parser: &mut Parser, privileges: &[String]) -> Result<Granted, SqlError> {
+    let schemas = list(parser, simple_name)?;
+    if privileges.iter().any(|name| name != "create" && name != "all") {
+        return Err(SqlError::unsupported(
+            "the only privilege on a schema is CREATE: every role may use every schema, and needs \
+             SELECT or INSERT on the streams and views in it",
+        ));
+    }
+    if schemas.iter().any(|schema| schema == PUBLIC) {
+        return Err(SqlError::unsupported(
+            "schema \"public\" has no privileges of its own: write CREATE ON CLUSTER",
+        ));
+    }
+    let schemas = schemas.into_iter().map(Object::Schema).collect();
+    Ok(Granted::Privileges([Privilege::Create].into(), schemas))
 }
 
 fn privilege(name: &str) -> Result<Privilege, SqlError> {
@@ -349,14 +362,6 @@ fn privilege(name: &str) -> Result<Privilege, SqlError> {
             "\"{name}\" is not a privilege; privileges are {known} and ALL"
         ))
     })
-}
-
-fn tables(parser: &mut Parser) -> Result<Vec<String>, SqlError> {
-    let mut tables = vec![table(parser)?];
-    while parser.consume_token(&Token::Comma) {
-        tables.push(table(parser)?);
-    }
-    Ok(tables)
 }
 
 /// Parses `orders` or `STREAM orders`. A stream may itself be named "stream".
@@ -392,14 +397,6 @@ fn role(parser: &mut Parser) -> Result<String, SqlError> {
 fn checked(name: String) -> Result<String, SqlError> {
     check_role_name(&name).map_err(|error| SqlError::invalid(error.to_string()))?;
     Ok(name)
-}
-
-fn expect(parser: &mut Parser, word: &str) -> Result<(), SqlError> {
-    if words(parser, &[word]) {
-        return Ok(());
-    }
-    let token = parser.next_token();
-    parser.expected(word, token).map_err(SqlError::from)
 }
 
 /// Parses `CREATE POLICY`, keeping the original text of the condition.

@@ -8,7 +8,8 @@ use alluvium_formats::suggest;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
-use super::stream::{identifier, nullable, words};
+use super::stream::nullable;
+use super::words::{identifier, words};
 use crate::error::SqlError;
 
 /// Maximum nesting depth of types.

@@ -5,8 +5,10 @@
 //! the planner.
 
 pub(crate) mod access;
+pub(crate) mod catalog;
 pub(crate) mod column_type;
 pub(crate) mod like_escape;
+pub(crate) mod name;
 mod operators;
 pub(crate) mod parameters;
 pub(crate) mod pg_calls;
@@ -17,6 +19,7 @@ mod privilege_tests;
 pub(crate) mod round_trip_tests;
 pub(crate) mod stream;
 pub(crate) mod view;
+pub(crate) mod words;
 
 use alluvium_core::schema::HIDDEN_COLUMNS;
 use alluvium_core::stream::StreamDefinition;
@@ -28,6 +31,7 @@ use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use self::access::AccessStatement;
+use self::catalog::CatalogStatement;
 use self::operators::tokenize;
 use self::parameters::Placeholders;
 use self::stream::StreamStatement;
@@ -45,14 +49,16 @@ pub(crate) enum Statement {
     Read(Read),
     /// `INSERT INTO stream …`
     Insert { insert: Box<ast::Insert>, names_hidden: bool },
-    /// `CREATE STREAM`
-    CreateStream { definition: StreamDefinition, if_not_exists: bool },
-    /// A statement that drops or brings back a stream, or drops a producer.
+    /// `CREATE STREAM` or `CREATE TABLE`
+    CreateStream { definition: StreamDefinition, if_not_exists: bool, tag: &'static str },
+    /// A statement about schemas, or about any kind of object.
+    Catalog(CatalogStatement),
+    /// A statement that brings back a stream, or drops a producer.
     Stream(StreamStatement),
     /// `SHOW STREAMS`
     ShowStreams,
-    /// `DESCRIBE x` or `SHOW COLUMNS FROM x`, with the parts of the name.
-    Describe { name: Vec<String> },
+    /// `DESCRIBE x` or `SHOW COLUMNS FROM x`, with the written name.
+    Describe { name: String },
     /// A statement about views.
     View(ViewStatement),
     /// A statement about roles, grants or policies.
@@ -133,8 +139,9 @@ fn spell_table(words: &[&str], mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithS
 
 fn parse_words(words: &[&str], tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
     match words {
-        ["CREATE", "STREAM", ..] => stream::parse_create(tokens),
-        ["DROP", "STREAM", ..] => stream::parse_drop(tokens),
+        ["CREATE", "STREAM", ..] => stream::parse_create(tokens, "CREATE STREAM"),
+        ["CREATE", "TABLE", ..] => stream::parse_create_table(tokens),
+        _ if catalog::is_catalog_statement(words) => catalog::parse(tokens).map(Statement::Catalog),
         ["UNDROP", "STREAM", ..] => stream::parse_undrop(tokens),
         ["DROP", "PRODUCER", ..] => stream::parse_drop_producer(tokens),
         ["SHOW", "STREAMS" | "TABLES"] => Ok(Statement::ShowStreams),
@@ -293,23 +300,24 @@ const STATEMENTS: &str = "statements are SELECT, WITH, VALUES, EXPLAIN, INSERT, 
     STREAM, UNDROP STREAM, DROP PRODUCER, CREATE [MATERIALIZED] VIEW, DROP [MATERIALIZED] VIEW, \
     SHOW STREAMS, SHOW VIEWS, SHOW COLUMNS, DESCRIBE, EXPLAIN VIEW, AUDIT VIEW, REBUILD VIEW, \
     RESUME VIEW, CANCEL VIEW, KILL QUERY, CREATE, ALTER and DROP USER, ROLE and POLICY, GRANT, \
-    REVOKE, SHOW USERS, SHOW ROLES and SHOW GRANTS";
+    REVOKE, SHOW USERS, SHOW ROLES, SHOW GRANTS, CREATE and DROP TABLE and SCHEMA, and ALTER VIEW";
 
 /// Returns the error for an unsupported statement, based on its leading words.
 fn refusal(words: &[&str]) -> SqlError {
     let first = words.first().copied().unwrap_or("this statement");
     let reason = match words {
-        ["CREATE", "OR", ..] | ["CREATE", "TABLE" | "EXTERNAL" | "TEMP" | "TEMPORARY", ..] => {
-            "tables are not supported: create a stream with CREATE STREAM".into()
+        ["CREATE", "OR" | "EXTERNAL" | "TEMP" | "TEMPORARY" | "UNLOGGED", ..] => {
+            "this kind of table or view is not supported: use CREATE STREAM or CREATE VIEW".into()
+        }
+        ["CREATE", "UNIQUE", ..] => {
+            "unique indexes are not supported: events may repeat a value".into()
         }
         ["CREATE", what, ..] => format!("CREATE {what} is not supported; {STATEMENTS}"),
         ["DROP", what, ..] => {
-            format!("DROP {what} is not supported; use DROP STREAM or DROP [MATERIALIZED] VIEW")
+            format!("DROP {what} is not supported; use DROP STREAM, TABLE, VIEW or SCHEMA")
         }
         ["UNDROP", ..] => "only streams can be brought back: UNDROP STREAM name [AS name]".into(),
-        ["ALTER", ..] => {
-            "streams cannot be altered: create another and INSERT … SELECT into it".into()
-        }
+        ["ALTER", ..] => "ALTER applies only to views, roles and the owners of objects".into(),
         ["UPDATE" | "DELETE" | "TRUNCATE" | "MERGE", ..] => {
             format!("{first} is not supported: events are immutable; retention removes old ones")
         }

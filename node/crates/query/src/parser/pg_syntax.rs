@@ -23,10 +23,8 @@ use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan, Tokenizer, Word};
 
 use crate::catalog::PG_CATALOG;
+use crate::catalog::pg_catalog::dependencies::{PG_CLASS, PG_REWRITE};
 use crate::catalog::pg_catalog::tables;
-
-/// PostgreSQL's OID of `pg_class`, used here for every table of `pg_catalog`.
-const PG_CLASS: i32 = 1_259;
 
 /// Rewrites a token list, which must not include whitespace.
 pub(super) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
@@ -181,14 +179,21 @@ fn number_of(name: &Token, plain: &[TokenWithSpan]) -> Option<String> {
     if let Ok(number) = text.parse::<i32>() {
         return Some(number.to_string());
     }
-    let table = text.rsplit('.').next().unwrap_or_default().trim_matches('"');
+    let mut parts = text.rsplit('.').map(|part| part.trim_matches('"').replace('\'', "''"));
+    let table = parts.next().unwrap_or_default();
     // The OIDs of `pg_catalog` tables appear in join conditions, which allow no subquery, and
     // `pg_class` does not list these tables anyway.
-    if tables::is_table(table) {
-        return Some(PG_CLASS.to_string());
+    if tables::is_table(&table) {
+        return Some(if table == "pg_rewrite" { PG_REWRITE } else { PG_CLASS }.to_string());
     }
-    let table = table.replace('\'', "''");
-    Some(format!("(SELECT max(oid) FROM pg_catalog.pg_class WHERE relname = '{table}')"))
+    let class = "SELECT max(c.oid) FROM pg_catalog.pg_class c";
+    Some(match parts.next() {
+        None => format!("({class} WHERE relname = '{table}' AND pg_table_is_visible(c.oid))"),
+        Some(schema) => format!(
+            "({class} JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace \
+             WHERE relname = '{table}' AND nspname = '{schema}')"
+        ),
+    })
 }
 
 /// Returns the standard equivalent of a PostgreSQL-specific type.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use super::Statement;
 use super::access::AccessStatement;
+use super::catalog::CatalogStatement;
 use super::parameters::Placeholders;
 use super::view::ViewStatement;
 use crate::host::ViewChange;
@@ -29,14 +30,18 @@ kinds! {
     Statement::Read(_) => "read",
     Statement::Insert { .. } => "INSERT",
     Statement::CreateStream { .. } => "CREATE STREAM",
-    Statement::Stream(StreamStatement::Drop { .. }) => "DROP STREAM",
+    Statement::Catalog(CatalogStatement::CreateSchema { .. }) => "CREATE SCHEMA",
+    Statement::Catalog(CatalogStatement::CreateIndex { .. }) => "CREATE INDEX",
+    Statement::Catalog(CatalogStatement::Drop(_)) => "DROP",
+    Statement::Catalog(CatalogStatement::Rename(_)) => "RENAME TO",
+    Statement::Catalog(CatalogStatement::SetOwner { .. }) => "OWNER TO",
+    Statement::Catalog(CatalogStatement::Refresh { .. }) => "REFRESH",
     Statement::Stream(StreamStatement::Undrop { .. }) => "UNDROP STREAM",
     Statement::Stream(StreamStatement::DropProducer { .. }) => "DROP PRODUCER",
     Statement::ShowStreams => "SHOW STREAMS",
     Statement::Describe { .. } => "DESCRIBE",
     Statement::KillQuery { .. } => "KILL QUERY",
     Statement::View(ViewStatement::Create { .. }) => "CREATE VIEW",
-    Statement::View(ViewStatement::Drop { .. }) => "DROP VIEW",
     Statement::View(ViewStatement::Show) => "SHOW VIEWS",
     Statement::View(ViewStatement::Explain { .. }) => "EXPLAIN VIEW",
     Statement::View(ViewStatement::Audit { .. }) => "AUDIT VIEW",
@@ -50,7 +55,6 @@ kinds! {
     Statement::Access(AccessStatement::Revoke { .. }) => "REVOKE",
     Statement::Access(AccessStatement::CreatePolicy { .. }) => "CREATE POLICY",
     Statement::Access(AccessStatement::DropPolicy { .. }) => "DROP POLICY",
-    Statement::Access(AccessStatement::SetOwner { .. }) => "OWNER TO",
     Statement::Access(AccessStatement::Show(_)) => "SHOW GRANTS",
 }
 

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use alluvium_core::meta::{Locality, check_locality, check_name, check_producer_name};
+use alluvium_core::meta::{Locality, check_locality, check_producer_name};
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::{PARTITIONS_MAX, StreamDefinition, Survive};
 use alluvium_formats::sql::ddl::UNITS;
@@ -20,6 +20,8 @@ use alluvium_formats::suggest;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
+use super::name::{name_parts, stream_name, written_name};
+use super::words::{end, identifier, is_word, names, words};
 use super::{Statement, column_type};
 use crate::error::SqlError;
 
@@ -32,11 +34,9 @@ const REPLICAS_DEFAULT: u32 = 3;
 const OPTIONS: [&str; 6] =
     ["event_time", "partitions", "retention", "replicas", "survive", "locality"];
 
-/// A statement that drops or brings back a stream, or drops a producer.
+/// A statement that brings back a stream, or drops a producer.
 #[derive(Debug)]
 pub(crate) enum StreamStatement {
-    /// `DROP STREAM [IF EXISTS] name [PURGE]`
-    Drop { name: String, if_exists: bool, purge: bool },
     /// `UNDROP STREAM name [AS new_name]`. Without `AS`, both names are equal.
     Undrop { name: String, new_name: String },
     /// `DROP PRODUCER [IF EXISTS] name`
@@ -67,7 +67,10 @@ impl LowercaseFirst for str {
 }
 
 /// Parses `CREATE STREAM …`. The tokens must not include whitespace.
-pub(crate) fn parse_create(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
+pub(crate) fn parse_create(
+    tokens: Vec<TokenWithSpan>,
+    tag: &'static str,
+) -> Result<Statement, SqlError> {
     let mut parser = after_two_words(tokens);
     let if_not_exists = words(&mut parser, &["IF", "NOT", "EXISTS"]);
     let name = stream_name(&mut parser)?;
@@ -112,17 +115,33 @@ pub(crate) fn parse_create(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlE
         set_option(&mut definition, &key, &value)?;
         seen.push(key);
     }
-    Ok(Statement::CreateStream { definition, if_not_exists })
+    Ok(Statement::CreateStream { definition, if_not_exists, tag })
 }
 
-/// Parses `DROP STREAM [IF EXISTS] name [PURGE]`.
-pub(crate) fn parse_drop(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
-    let mut parser = after_two_words(tokens);
-    let if_exists = words(&mut parser, &["IF", "EXISTS"]);
-    let name = stream_name(&mut parser)?;
-    let purge = words(&mut parser, &["PURGE"]);
-    end(&mut parser, "the end of the statement")?;
-    Ok(Statement::Stream(StreamStatement::Drop { name, if_exists, purge }))
+/// Parses `CREATE TABLE …` as `CREATE STREAM …`, and refuses what a stream cannot provide.
+pub(crate) fn parse_create_table(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
+    // These words are reserved in PostgreSQL, so none of them is the name of a column.
+    let first_of = |reserved: &[&'static str]| {
+        let has = |word: &&str| tokens.iter().any(|token| is_word(&token.token, word));
+        reserved.iter().copied().find(has)
+    };
+    let reason = if let Some(word) = first_of(&["AS", "LIKE"]) {
+        format!(
+            "CREATE TABLE … {word} is not supported: create a materialized view, or list the \
+             columns and then INSERT … SELECT"
+        )
+    } else if let Some(word) = first_of(&["PRIMARY", "UNIQUE"]) {
+        let key = if word == "PRIMARY" { "PRIMARY KEY" } else { word };
+        format!(
+            "{key} is not supported: a table is a stream of events, which may repeat a value; \
+             leave the constraint out"
+        )
+    } else if let Some(word) = first_of(&["REFERENCES", "CHECK", "DEFAULT", "CONSTRAINT"]) {
+        format!("{word} is not supported: the only constraint of a table is NOT NULL")
+    } else {
+        return parse_create(tokens, "CREATE TABLE");
+    };
+    Err(SqlError::unsupported(reason))
 }
 
 /// Parses `UNDROP STREAM name [AS new_name]`.
@@ -172,51 +191,9 @@ pub(crate) fn parse_describe(
     if matches!(second, Token::Word(_)) && !words(&mut parser, &["STREAM"]) {
         let _ = words(&mut parser, &["TABLE"]) || words(&mut parser, &["VIEW"]);
     }
-    let mut name = vec![identifier(&mut parser)?];
-    while parser.consume_token(&Token::Period) {
-        name.push(identifier(&mut parser)?);
-    }
+    let name = written_name(&name_parts(&mut parser)?)?;
     end(&mut parser, "the end of the statement")?;
     Ok(Statement::Describe { name })
-}
-
-/// Consumes the given unquoted words if all of them are next, and returns true in that case.
-pub(crate) fn words(parser: &mut Parser, expected: &[&str]) -> bool {
-    for (index, word) in expected.iter().enumerate() {
-        match parser.peek_nth_token(index).token {
-            Token::Word(found)
-                if found.quote_style.is_none() && found.value.eq_ignore_ascii_case(word) => {}
-            _ => return false,
-        }
-    }
-    for _ in expected {
-        parser.next_token();
-    }
-    true
-}
-
-/// Parses an identifier, lowercasing it unless it is quoted.
-pub(crate) fn identifier(parser: &mut Parser) -> Result<String, SqlError> {
-    let token = parser.next_token();
-    match token.token {
-        Token::Word(word) if word.quote_style.is_some() => Ok(word.value),
-        Token::Word(word) => Ok(word.value.to_lowercase()),
-        _ => parser.expected("a name", token).map_err(SqlError::from),
-    }
-}
-
-pub(crate) fn stream_name(parser: &mut Parser) -> Result<String, SqlError> {
-    let mut name = identifier(parser)?;
-    if parser.consume_token(&Token::Period) {
-        if name != "public" {
-            return Err(SqlError::invalid(format!(
-                "streams and views are in schema \"public\", not in \"{name}\""
-            )));
-        }
-        name = identifier(parser)?;
-    }
-    check_name(&name).map_err(|error| SqlError::invalid(error.to_string()))?;
-    Ok(name)
 }
 
 fn columns(parser: &mut Parser) -> Result<Vec<Column>, SqlError> {
@@ -250,19 +227,6 @@ pub(crate) fn nullable(parser: &mut Parser, column: &str) -> Result<bool, SqlErr
     Ok(nullable)
 }
 
-/// Parses `(a, b)` or a single `a`.
-fn names(parser: &mut Parser) -> Result<Vec<String>, SqlError> {
-    if !parser.consume_token(&Token::LParen) {
-        return Ok(vec![identifier(parser)?]);
-    }
-    let mut names = vec![identifier(parser)?];
-    while parser.consume_token(&Token::Comma) {
-        names.push(identifier(parser)?);
-    }
-    parser.expect_token(&Token::RParen)?;
-    Ok(names)
-}
-
 /// Parses `(key = value, …)`. A value is a string, a number or a word.
 pub(crate) fn pairs(parser: &mut Parser) -> Result<Vec<(String, String)>, SqlError> {
     parser.expect_token(&Token::LParen)?;
@@ -293,14 +257,6 @@ pub(crate) fn set_once<T>(index: &mut Option<T>, value: T, clause: &str) -> Resu
     }
     *index = Some(value);
     Ok(())
-}
-
-pub(crate) fn end(parser: &mut Parser, expected: &str) -> Result<(), SqlError> {
-    let token = parser.next_token();
-    match token.token {
-        Token::EOF => Ok(()),
-        _ => parser.expected(expected, token).map_err(SqlError::from),
-    }
 }
 
 fn index(schema: &StreamSchema, column: &str) -> Result<usize, SqlError> {

@@ -1,13 +1,13 @@
 //! The parser for view statements.
 //!
 //! ```text
-//! CREATE [OR REPLACE] MATERIALIZED VIEW [IF NOT EXISTS] name
+//! CREATE [OR REPLACE] MATERIALIZED VIEW [IF NOT EXISTS] name [(column, …)]
 //!     [WITH (retention = '90 days', lateness = '1 minute', emit_final_after = '5 minutes',
 //!            on_error = 'quarantine' | 'park', accept_history_loss = true,
 //!            time_zone = 'Europe/Berlin', dialect = 'postgres' | 'original')]
-//!     AS SELECT … [EMIT FINAL AFTER '5 minutes']
-//! CREATE [OR REPLACE] VIEW [IF NOT EXISTS] name [WITH (time_zone = …, dialect = …)] AS SELECT …
-//! DROP [MATERIALIZED] VIEW [IF EXISTS] name
+//!     AS SELECT … [EMIT FINAL AFTER '5 minutes'] [WITH DATA]
+//! CREATE [OR REPLACE] VIEW [IF NOT EXISTS] name [(column, …)]
+//!     [WITH (time_zone = …, dialect = …)] AS SELECT …
 //! SHOW VIEWS
 //! EXPLAIN | AUDIT | RESUME | CANCEL VIEW name
 //! REBUILD VIEW name [WITH (accept_history_loss = true)]
@@ -23,7 +23,10 @@ use alluvium_formats::zone::Zone;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, TokenWithSpan};
 
-use super::stream::{end, pairs, parse_length, set_once, stream_name, words};
+use super::catalog::without_data;
+use super::name::stream_name;
+use super::stream::{pairs, parse_length, set_once};
+use super::words::{end, is_word, names, words};
 use crate::error::SqlError;
 use crate::host::ViewChange;
 use crate::settings::UTC;
@@ -49,15 +52,13 @@ pub(crate) enum ViewStatement {
         definition: Box<ViewDefinition>,
         /// The dialect that the options ask for. It takes the place of that of the definition.
         dialect: Option<Dialect>,
+        /// The names of the first columns, if the statement lists any.
+        columns: Vec<String>,
         if_not_exists: bool,
         or_replace: bool,
         loss: HistoryLoss,
     },
-    Drop {
-        name: String,
-        materialized: bool,
-        if_exists: bool,
-    },
+
     Show,
     Explain {
         name: String,
@@ -79,9 +80,7 @@ impl ViewStatement {
             ViewStatement::Show | ViewStatement::Explain { .. } | ViewStatement::Audit { .. } => {
                 true
             }
-            ViewStatement::Create { .. }
-            | ViewStatement::Drop { .. }
-            | ViewStatement::Change { .. } => false,
+            ViewStatement::Create { .. } | ViewStatement::Change { .. } => false,
         }
     }
 }
@@ -90,7 +89,7 @@ impl ViewStatement {
 pub(crate) fn is_view_statement(words: &[&str]) -> bool {
     matches!(
         words,
-        ["CREATE" | "DROP", "VIEW" | "MATERIALIZED", ..]
+        ["CREATE", "VIEW" | "MATERIALIZED", ..]
             | ["CREATE", "OR", "REPLACE", "VIEW" | "MATERIALIZED", ..]
             | ["SHOW", "VIEWS"]
             | ["EXPLAIN" | "AUDIT" | "REBUILD" | "RESUME" | "CANCEL", "VIEW" | "MATERIALIZED", ..]
@@ -111,8 +110,7 @@ pub(crate) fn parse(
         return Ok(ViewStatement::Show);
     }
     parser.next_token();
-    let materialized = view_words(&mut parser)?;
-    let if_exists = leading.first() == Some(&"DROP") && words(&mut parser, &["IF", "EXISTS"]);
+    view_words(&mut parser)?;
     let name = stream_name(&mut parser)?;
     let is_rebuild = leading.first() == Some(&"REBUILD");
     let mut given = Vec::new();
@@ -128,7 +126,6 @@ pub(crate) fn parse(
     end(&mut parser, "the end of the statement")?;
     let change = |change| ViewStatement::Change { name: name.clone(), change, loss };
     Ok(match leading.first().copied() {
-        Some("DROP") => ViewStatement::Drop { name, materialized, if_exists },
         Some("EXPLAIN") => ViewStatement::Explain { name },
         Some("AUDIT") => ViewStatement::Audit { name },
         Some("REBUILD") => change(ViewChange::Rebuild),
@@ -148,6 +145,7 @@ fn view_words(parser: &mut Parser) -> Result<bool, SqlError> {
 }
 
 fn parse_create(sql: &str, mut tokens: Vec<TokenWithSpan>) -> Result<ViewStatement, SqlError> {
+    let with_data = take_with_data(&mut tokens)?;
     let clause = take_emit(&mut tokens)?;
     let mut parser = Parser::new(&Sql).with_tokens_with_locations(tokens);
     parser.next_token(); // CREATE
@@ -158,11 +156,11 @@ fn parse_create(sql: &str, mut tokens: Vec<TokenWithSpan>) -> Result<ViewStateme
         return Err(SqlError::syntax("OR REPLACE and IF NOT EXISTS cannot be combined"));
     }
     let name = stream_name(&mut parser)?;
-    if matches!(parser.peek_token_ref().token, Token::LParen) {
-        return Err(SqlError::unsupported(
-            "a view cannot have a column list; name the columns in its query: SELECT … AS name",
-        ));
-    }
+    let columns = if parser.peek_token_ref().token == Token::LParen {
+        names(&mut parser)?
+    } else {
+        Vec::new()
+    };
     let mut given = None;
     while words(&mut parser, &["WITH"]) {
         set_once(&mut given, pairs(&mut parser)?, "WITH")?;
@@ -183,7 +181,8 @@ fn parse_create(sql: &str, mut tokens: Vec<TokenWithSpan>) -> Result<ViewStateme
             "a plain view has no state, so it takes no options: use CREATE MATERIALIZED VIEW",
         ));
     }
-    let query = query_text(sql, parser.peek_token_ref().span.start, clause.map(|(at, _)| at));
+    let query =
+        query_text(sql, parser.peek_token_ref().span.start, clause.map(|(at, _)| at).or(with_data));
     if query.is_empty() {
         return Err(SqlError::syntax("a query is expected after AS"));
     }
@@ -205,10 +204,27 @@ fn parse_create(sql: &str, mut tokens: Vec<TokenWithSpan>) -> Result<ViewStateme
     Ok(ViewStatement::Create {
         definition: Box::new(definition),
         dialect,
+        columns,
         if_not_exists,
         or_replace,
         loss,
     })
+}
+
+/// Removes a trailing `WITH DATA` and returns its location.
+fn take_with_data(tokens: &mut Vec<TokenWithSpan>) -> Result<Option<Location>, SqlError> {
+    let ends_with = |clause: &[&str]| {
+        let last = tokens.iter().rev().zip(clause.iter().rev());
+        last.filter(|(token, word)| is_word(&token.token, word)).count() == clause.len()
+    };
+    if ends_with(&["WITH", "NO", "DATA"]) {
+        return Err(without_data());
+    }
+    if !ends_with(&["WITH", "DATA"]) {
+        return Ok(None);
+    }
+    tokens.pop();
+    Ok(tokens.pop().map(|with| with.span.start))
 }
 
 /// Removes a trailing `EMIT FINAL AFTER '…'` clause and returns its location and duration.
@@ -216,13 +232,11 @@ fn take_emit(tokens: &mut Vec<TokenWithSpan>) -> Result<Option<(Location, Durati
     let Some(at) = tokens.len().checked_sub(4) else {
         return Ok(None);
     };
-    let is_word = |index: usize, expected: &str| match &tokens[index].token {
-        Token::Word(word) => {
-            word.quote_style.is_none() && word.value.eq_ignore_ascii_case(expected)
-        }
-        _ => false,
-    };
-    if !(is_word(at, "EMIT") && is_word(at + 1, "FINAL") && is_word(at + 2, "AFTER")) {
+    if !tokens[at..]
+        .iter()
+        .zip(["EMIT", "FINAL", "AFTER"])
+        .all(|(it, word)| is_word(&it.token, word))
+    {
         return Ok(None);
     }
     let Token::SingleQuotedString(text) = &tokens[at + 3].token else {

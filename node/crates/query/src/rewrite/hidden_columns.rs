@@ -17,7 +17,7 @@ use datafusion::sql::sqlparser::ast::{
     TableWithJoins, VisitMut, VisitorMut, WildcardAdditionalOptions,
 };
 
-use crate::catalog::{CATALOG, PUBLIC, folded};
+use crate::catalog::{folded, table_named};
 use crate::error::SqlError;
 
 /// Rewrites the wildcards of a statement. `is_stream` returns true for tables with hidden columns.
@@ -318,10 +318,5 @@ pub(crate) fn last_ident(name: &ObjectName) -> Option<&Ident> {
 
 /// Returns true if the name refers to a stream.
 pub(crate) fn is_in(name: &ObjectName, catalog: &BTreeMap<String, Arc<Stream>>) -> bool {
-    let parts: Vec<String> = name.0.iter().filter_map(|part| part.as_ident()).map(folded).collect();
-    let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
-    match parts.as_slice() {
-        [table] | [PUBLIC, table] | [CATALOG, PUBLIC, table] => catalog.contains_key(*table),
-        _ => false,
-    }
+    table_named(name).is_some_and(|table| catalog.contains_key(&table))
 }

@@ -11,3 +11,4 @@ pub(crate) mod interval_arithmetic;
 pub(crate) mod literals;
 pub(crate) mod scalar_subquery;
 pub(crate) mod set_operations;
+pub(crate) mod table_names;

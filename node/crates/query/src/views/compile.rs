@@ -20,7 +20,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use futures::FutureExt;
 
 use super::cache::Cache;
-use crate::catalog::{CATALOG, Catalog, OneCatalog, PUBLIC, Tables};
+use crate::catalog::{Catalog, OneCatalog, Tables, table_of};
 use crate::error::SqlError;
 use crate::parser::parameters::Placeholders;
 use crate::parser::{self, Read, Statement};
@@ -314,14 +314,12 @@ impl Base {
         names_hidden: bool,
         task: &Task<'_>,
     ) -> Result<Option<NamedTable>, SqlError> {
-        let name = reference.table();
-        let is_public = reference.catalog().is_none_or(|catalog| catalog == CATALOG)
-            && reference.schema().is_none_or(|schema| schema == PUBLIC);
-        if !is_public {
+        let Some(name) = table_of(reference) else {
             return Err(SqlError::unsupported(format!(
                 "a view can read only streams and views, and \"{reference}\" is neither"
             )));
-        }
+        };
+        let name = name.as_str();
         if let Some(stream) = task.catalog.get(name) {
             let mut scan = columns::scan_schema(&stream.definition.schema);
             if !names_hidden {

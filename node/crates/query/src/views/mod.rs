@@ -32,6 +32,7 @@ pub(crate) mod lookup;
 pub(crate) mod lookup_filter;
 mod maintained_part;
 mod placeholder;
+pub(crate) mod query_text;
 mod row_wise;
 pub(crate) mod scan;
 pub(crate) mod validation;

@@ -9,7 +9,7 @@ use alluvium_core::meta::access::{AccessCommand, Granted, Object, Policy, Privil
 use alluvium_core::meta::{Meta, MetaCommand};
 use alluvium_core::replica::Machine;
 use alluvium_core::time::Time;
-use alluvium_query::ErrorKind::{self, AlreadyExists, Denied, InvalidArgument, NotFound, Syntax};
+use alluvium_query::ErrorKind::{AlreadyExists, Denied, InvalidArgument, NotFound, Syntax};
 use alluvium_query::host::{CatalogHost, Freshness};
 
 use crate::world::World;
@@ -24,12 +24,6 @@ async fn create_and_drop(world: &World, value: u32) {
         .await;
 }
 
-async fn assert_fails(world: &World, sql: &str, kind: ErrorKind, expected: &str) {
-    let error = world.run(sql).await.unwrap_err();
-    assert_eq!(error.kind(), kind, "{sql}: {error}");
-    assert!(error.to_string().contains(expected), "{sql}: {error}");
-}
-
 #[tokio::test]
 async fn undrop_brings_back_the_most_recently_dropped_stream() {
     let world = World::new();
@@ -38,10 +32,10 @@ async fn undrop_brings_back_the_most_recently_dropped_stream() {
     assert_eq!(world.rows(DROPPED).await, "s,1,true\ns,1,true\n");
     world.csv("UNDROP STREAM s").await;
     assert_eq!(world.rows("SELECT k FROM s").await, "2\n");
-    assert_fails(&world, "UNDROP STREAM s", AlreadyExists, "UNDROP STREAM s AS").await;
+    world.assert_fails("UNDROP STREAM s", AlreadyExists, "UNDROP STREAM s AS").await;
     world.csv("UNDROP STREAM s AS older").await;
     assert_eq!(world.rows("SELECT k FROM older").await, "1\n");
-    assert_fails(&world, "UNDROP STREAM s AS other", NotFound, "system.dropped_streams").await;
+    world.assert_fails("UNDROP STREAM s AS other", NotFound, "system.dropped_streams").await;
 }
 
 #[tokio::test]
@@ -53,16 +47,16 @@ async fn purge_deletes_the_live_stream_or_else_the_dropped_ones() {
     assert_eq!(world.rows(DROPPED).await, "s,1,true\ns,1,true\n");
     world.csv("DROP STREAM s PURGE").await;
     assert_eq!(world.rows(DROPPED).await, "");
-    assert_fails(&world, "DROP STREAM s PURGE", NotFound, "does not exist").await;
+    world.assert_fails("DROP STREAM s PURGE", NotFound, "does not exist").await;
     world.csv("DROP STREAM IF EXISTS s PURGE").await;
 }
 
 #[tokio::test]
 async fn a_producer_is_named_by_an_identifier_or_a_string() {
     let world = World::new();
-    assert_fails(&world, "DROP PRODUCER Loader", InvalidArgument, "\"loader\"").await;
-    assert_fails(&world, "DROP PRODUCER 'Loader-1'", InvalidArgument, "\"Loader-1\"").await;
-    assert_fails(&world, "DROP PRODUCER loader-1", Syntax, "in quotes").await;
+    world.assert_fails("DROP PRODUCER Loader", InvalidArgument, "\"loader\"").await;
+    world.assert_fails("DROP PRODUCER 'Loader-1'", InvalidArgument, "\"Loader-1\"").await;
+    world.assert_fails("DROP PRODUCER loader-1", Syntax, "in quotes").await;
     world.csv("DROP PRODUCER IF EXISTS loader").await;
 }
 

@@ -21,7 +21,7 @@ async fn errors_say_what_to_do() {
         ("SELECT 'a", Syntax, "unterminated string literal"),
         ("SELECT * FROM ride", NotFound, "stream \"ride\" does not exist; did you mean \"rides\"?"),
         ("SELECT * FROM system.stream", NotFound, "did you mean \"streams\"?"),
-        ("SELECT * FROM other.rides", NotFound, "table \"other.rides\" does not exist"),
+        ("SELECT * FROM other.rides", NotFound, "stream \"other.rides\" does not exist"),
         (
             "SELECT ridr FROM rides",
             NotFound,
@@ -45,11 +45,11 @@ async fn errors_say_what_to_do() {
         ("RESET x", Unsupported, "RESET of settings is not supported"),
         ("SHOW ALL", Unsupported, "SHOW of settings is not supported"),
         ("COPY rides TO 'x'", Unsupported, "COPY is not supported"),
-        ("CREATE TABLE t (a INT)", Unsupported, "create a stream with CREATE STREAM"),
+        ("CREATE TEMP TABLE t (a INT)", Unsupported, "use CREATE STREAM"),
         ("CREATE EXTERNAL TABLE t STORED AS CSV LOCATION 'x'", Unsupported, "CREATE STREAM"),
-        ("CREATE INDEX i ON rides (rider)", Unsupported, "CREATE INDEX is not supported"),
+        ("CREATE UNIQUE INDEX i ON rides (rider)", Unsupported, "events may repeat a value"),
         ("CREATE FUNCTION f() RETURNS INT", Unsupported, "CREATE FUNCTION is not supported"),
-        ("DROP TABLE rides", Unsupported, "use DROP STREAM"),
+        ("DROP SEQUENCE rides", Unsupported, "use DROP STREAM"),
         ("UPDATE rides SET rider = 'x'", Unsupported, "events are immutable"),
         ("DELETE FROM rides", Unsupported, "events are immutable"),
         ("BEGIN", Unsupported, "each statement commits on its own"),
@@ -204,11 +204,7 @@ async fn create_stream_is_checked() {
             "\"zone\" twice",
         ),
         ("CREATE STREAM t (a INT) AS SELECT 1", Syntax, "expected: PARTITION BY, WITH"),
-        (
-            "CREATE STREAM other.t (a INT)",
-            InvalidArgument,
-            "streams and views are in schema \"public\"",
-        ),
+        ("CREATE STREAM system.t (a INT)", InvalidArgument, "\"system\" is reserved"),
     ];
     for (sql, kind, text) in cases {
         check(&world, sql, *kind, text).await;

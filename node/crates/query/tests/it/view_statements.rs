@@ -57,7 +57,7 @@ const REFUSED: &[(&str, &str)] = &[
         "CREATE VIEW top2 AS SELECT * FROM tpo",
         "stream \"tpo\" does not exist; did you mean \"top\"?",
     ),
-    ("DROP STREAM n", "\"n\" is a view: use DROP VIEW"),
+    ("DROP STREAM n", "\"n\" is a materialized view: use DROP MATERIALIZED VIEW"),
     ("DROP VIEW rides", "\"rides\" is a stream: use DROP STREAM"),
     ("DROP VIEW n", "\"n\" is a materialized view: use DROP MATERIALIZED VIEW"),
     ("DROP MATERIALIZED VIEW top", "\"top\" is not materialized: use DROP VIEW"),

@@ -6,7 +6,7 @@ use alluvium_core::stream::Frontier;
 use alluvium_formats::print::{Format, to_text};
 use alluvium_query::host::Freshness;
 use alluvium_query::testing::MemHost;
-use alluvium_query::{Engine, EngineOptions, QueryResult, SqlError};
+use alluvium_query::{Engine, EngineOptions, ErrorKind, QueryResult, SqlError};
 use tempfile::TempDir;
 
 pub struct World {
@@ -63,6 +63,13 @@ impl World {
     pub async fn rows(&self, sql: &str) -> String {
         let text = self.csv(sql).await;
         text.split_once('\n').map(|(_, rows)| rows.to_string()).unwrap_or_default()
+    }
+
+    /// Asserts that a statement fails with this kind of error and a message that has `expected`.
+    pub async fn assert_fails(&self, sql: &str, kind: ErrorKind, expected: &str) {
+        let error = self.try_csv(sql, Freshness::Linearizable).await.expect_err(sql);
+        assert_eq!(error.kind(), kind, "{sql}: {error}");
+        assert!(error.to_string().contains(expected), "{sql}: {error}");
     }
 
     pub async fn as_of(&self, sql: &str, stream: &str, frontier: &Frontier) -> String {

@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
 
+use alluvium_core::meta::{PUBLIC, table_name};
 use alluvium_query::{ResultShape, StatementDescription};
 use alluvium_service::client::{ClientContext, Protocol};
 use alluvium_service::statement::{self, StatementRequest};
@@ -35,7 +36,6 @@ use crate::grpc::requester;
 use crate::notices::CallNotices;
 
 const CATALOG: &str = "alluvium";
-const PUBLIC: &str = "public";
 const SCHEMAS: [&str; 2] = [PUBLIC, "system"];
 const TABLE_TYPES: [&str; 4] = ["MATERIALIZED VIEW", "SYSTEM TABLE", "TABLE", "VIEW"];
 
@@ -90,15 +90,16 @@ impl FlightSql {
         command: &CommandGetPrimaryKeys,
     ) -> Result<RecordBatch, Status> {
         let CommandGetPrimaryKeys { catalog, db_schema, table } = command;
+        let schema = db_schema.as_deref().unwrap_or(PUBLIC);
+        let name = table_name(schema, table);
         let is_seen = catalog.as_deref().is_none_or(|name| name == CATALOG)
-            && db_schema.as_deref().is_none_or(|name| name == PUBLIC)
-            && self.node.guard.rights(&requester.caller).sees(table);
-        let view = is_seen.then(|| self.node.view_reader.groups(table).ok()).flatten();
+            && self.node.guard.rights(&requester.caller).sees(&name);
+        let view = is_seen.then(|| self.node.view_reader.groups(&name).ok()).flatten();
         let key = view.as_deref().map(ViewGroups::primary_key).unwrap_or_default();
         let each = |text: &str| Arc::new(StringArray::from(vec![text; key.len()]));
         let columns: Vec<ArrayRef> = vec![
             each(CATALOG),
-            each(PUBLIC),
+            each(schema),
             each(table),
             Arc::new(StringArray::from_iter_values(&key)),
             Arc::new(StringArray::new_null(key.len())),
@@ -129,7 +130,7 @@ impl FlightSql {
                 let mut schema = Schema::empty();
                 if include_schema {
                     let quoted = name.replace('"', "\"\"");
-                    let all = format!("SELECT * FROM {schema_name}.\"{quoted}\"");
+                    let all = format!("SELECT * FROM \"{schema_name}\".\"{quoted}\"");
                     // A table that was dropped concurrently is listed without its columns.
                     let described =
                         self.node.statements.engine(&requester.caller).describe(&all, &[]).await;
@@ -291,10 +292,12 @@ impl FlightSqlService for FlightSql {
     async fn do_get_schemas(
         &self,
         query: CommandGetDbSchemas,
-        _request: Request<Ticket>,
+        request: Request<Ticket>,
     ) -> Result<Response<FlightStream>, Status> {
         let mut schemas = query.into_builder();
-        SCHEMAS.iter().for_each(|name| schemas.append(CATALOG, name));
+        let created = self.node.statements.engine(&requester(&request).caller).host().schemas();
+        let names = SCHEMAS.into_iter().chain(created.keys().map(String::as_str));
+        names.for_each(|name| schemas.append(CATALOG, name));
         Ok(one_batch(schemas.build().map_err(internal)?))
     }
 

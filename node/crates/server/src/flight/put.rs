@@ -8,6 +8,7 @@ use std::panic::AssertUnwindSafe;
 
 use alluvium_core::ids::Sequence;
 use alluvium_core::meta::access::Privilege;
+use alluvium_core::meta::{PUBLIC, table_name};
 use alluvium_core::partition::ProducerSequence;
 use alluvium_formats::{columns, rows};
 use alluvium_query::Parameter;
@@ -93,7 +94,10 @@ impl FlightSql {
         notices: &CallNotices,
         stream: PeekableFlightDataStream,
     ) -> Result<i64, Status> {
-        let name = command.table.as_str();
+        let name = &table_name(
+            command.schema.as_deref().filter(|it| !it.is_empty()).unwrap_or(PUBLIC),
+            &command.table,
+        );
         if command.temporary {
             return Err(Status::unimplemented("temporary streams are not supported"));
         }

@@ -54,6 +54,7 @@ pub(crate) fn register(state: &mut SessionState) -> Result<()> {
         ("pg_get_function_arguments", none),
         ("pg_tablespace_location", none),
         ("pg_is_in_recovery", Behavior::Flag(false)),
+        ("pg_is_other_temp_schema", Behavior::Flag(false)),
         ("pg_relation_is_publishable", Behavior::Flag(false)),
         ("pg_type_is_visible", Behavior::Flag(true)),
         ("pg_function_is_visible", Behavior::Flag(true)),

@@ -9,7 +9,9 @@
 //! The emulation has no state of its own. It presents streams and views as tables and views, and
 //! their types by PostgreSQL's OIDs.
 
+pub(crate) mod dependencies;
 mod functions;
+pub(crate) mod path_functions;
 pub(crate) mod relations;
 pub(crate) mod tables;
 

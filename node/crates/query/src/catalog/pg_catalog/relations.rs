@@ -27,11 +27,14 @@ const FIRST_OID: u64 = 16_384;
 pub(crate) struct Relation {
     pub(crate) oid: i32,
     pub(crate) namespace: i32,
+    pub(crate) schema: String,
     pub(crate) name: String,
     pub(crate) kind: Kind,
     pub(crate) columns: Vec<Column>,
     /// The query of a view.
     pub(crate) query: Option<String>,
+    /// The OIDs of the relations that a view reads.
+    pub(crate) reads: Vec<i32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +62,8 @@ pub(crate) struct Column {
     pub nullable: bool,
 }
 
-/// Returns the OID of a relation. Streams get even OIDs and views odd ones.
+/// Returns the OID of a relation or created schema. Streams and schemas get even OIDs,
+/// and views odd ones.
 pub(crate) fn oid(id: u64, odd: u64) -> i32 {
     let oid = FIRST_OID.saturating_add(id.saturating_mul(2)).saturating_add(odd);
     i32::try_from(oid).unwrap_or(i32::MAX)

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use alluvium_core::meta::SchemaCatalog;
 use alluvium_formats::postgres::types::{OID, PG_TYPES, shown};
 use arrow::array::{
     ArrayRef, BooleanArray, Float32Array, Int16Array, Int32Array, RecordBatch, StringArray,
@@ -9,7 +10,8 @@ use arrow::array::{
 };
 use arrow::datatypes::{DataType, Field};
 
-use super::relations::{Column, Kind, NAMESPACES, PG_CATALOG_OID, PUBLIC_OID, Relation};
+use super::dependencies;
+use super::relations::{Column, Kind, NAMESPACES, PG_CATALOG_OID, Relation, oid};
 use crate::catalog::CATALOG;
 use crate::catalog::system::{Rows, flag, maybe_text, text};
 use crate::error::SqlError;
@@ -23,14 +25,16 @@ const DATABASE_OID: i32 = 5;
 const HEAP_OID: i32 = 2;
 const TABLESPACE_OID: i32 = 1_663;
 
-const FILLED: [&str; 15] = [
+const FILLED: [&str; 17] = [
     "pg_am",
     "pg_attribute",
     "pg_class",
     "pg_database",
+    "pg_depend",
     "pg_matviews",
     "pg_namespace",
     "pg_range",
+    "pg_rewrite",
     "pg_roles",
     "pg_settings",
     "pg_tables",
@@ -44,7 +48,7 @@ const FILLED: [&str; 15] = [
 /// Tables for unsupported features, with the columns that clients use. The type codes are `o` for
 /// an OID, `i` for INTEGER, `s` for SMALLINT, `b` for BOOLEAN and `t` for text. An upper-case code
 /// is a list of that type.
-const EMPTY: [(&str, &str); 32] = [
+const EMPTY: [(&str, &str); 30] = [
     ("pg_attrdef", "oid:o adrelid:o adnum:s adbin:t"),
     ("pg_authid", "oid:o rolname:t"),
     ("pg_auth_members", "roleid:o member:o grantor:o admin_option:b"),
@@ -56,7 +60,6 @@ const EMPTY: [(&str, &str); 32] = [
          conrelid:o contypid:o conindid:o conparentid:o confrelid:o confupdtype:t confdeltype:t \
          confmatchtype:t conislocal:b coninhcount:i connoinherit:b conkey:S confkey:S conbin:t",
     ),
-    ("pg_depend", "classid:o objid:o objsubid:i refclassid:o refobjid:o refobjsubid:i deptype:t"),
     ("pg_description", "objoid:o classoid:o objsubid:i description:t"),
     ("pg_enum", "oid:o enumtypid:o enumsortorder:i enumlabel:t"),
     ("pg_event_trigger", "oid:o evtname:t evtevent:t evtowner:o evtenabled:t"),
@@ -86,7 +89,6 @@ const EMPTY: [(&str, &str); 32] = [
     ("pg_publication", "oid:o pubname:t puballtables:b"),
     ("pg_publication_namespace", "oid:o pnpubid:o pnnspid:o"),
     ("pg_publication_rel", "oid:o prpubid:o prrelid:o"),
-    ("pg_rewrite", "oid:o rulename:t ev_class:o ev_type:t ev_enabled:t is_instead:b"),
     ("pg_sequence", "seqrelid:o seqtypid:o seqstart:i seqincrement:i seqmax:i seqmin:i seqcache:i"),
     ("pg_shdescription", "objoid:o classoid:o description:t"),
     ("pg_stat_activity", "datid:o datname:t pid:i usename:t application_name:t state:t query:t"),
@@ -105,14 +107,20 @@ pub(crate) fn is_empty(name: &str) -> bool {
 }
 
 /// Builds a table of `pg_catalog`.
-pub(crate) fn table(name: &str, relations: &[Relation]) -> Result<RecordBatch, SqlError> {
+pub(crate) fn table(
+    name: &str,
+    relations: &[Relation],
+    schemas: &SchemaCatalog,
+) -> Result<RecordBatch, SqlError> {
     match name {
         "pg_am" => access_methods(),
         "pg_attribute" => attributes(relations),
         "pg_class" => classes(relations),
         "pg_database" => databases(),
+        "pg_depend" => dependencies::depend(relations),
+        "pg_rewrite" => dependencies::rewrite(relations),
         "pg_matviews" => views(relations, Kind::MaterializedView),
-        "pg_namespace" => namespaces(),
+        "pg_namespace" => namespaces(schemas),
         "pg_range" => empty("rngtypid:o rngsubtype:o rngmultitypid:o rngcollation:o"),
         "pg_roles" | "pg_user" => users(name),
         "pg_settings" => settings(),
@@ -152,13 +160,14 @@ fn empty(columns: &str) -> Result<RecordBatch, SqlError> {
     rows.build()
 }
 
-fn namespaces() -> Result<RecordBatch, SqlError> {
-    let count = NAMESPACES.len();
+fn namespaces(schemas: &SchemaCatalog) -> Result<RecordBatch, SqlError> {
+    let created = schemas.iter().map(|(name, id)| (oid(*id, 0), name.as_str()));
+    let all: Vec<(i32, &str)> = NAMESPACES.into_iter().chain(created).collect();
     Rows::default()
-        .add("oid", ids(NAMESPACES.iter().map(|(oid, _)| *oid)))
-        .add("nspname", text(NAMESPACES.iter().map(|(_, name)| name.to_string())))
-        .add("nspowner", same(count, USER_OID))
-        .add("nspacl", no_texts(count))
+        .add("oid", ids(all.iter().map(|(oid, _)| *oid)))
+        .add("nspname", text(all.iter().map(|(_, name)| name.to_string())))
+        .add("nspowner", same(all.len(), USER_OID))
+        .add("nspacl", no_texts(all.len()))
         .build()
 }
 
@@ -445,8 +454,8 @@ fn view_queries(relations: &[Relation]) -> Result<RecordBatch, SqlError> {
         .build()
 }
 
-fn schema_of(relation: &Relation) -> &'static str {
-    if relation.namespace == PUBLIC_OID { "public" } else { "system" }
+fn schema_of(relation: &Relation) -> &str {
+    &relation.schema
 }
 
 fn ids(values: impl Iterator<Item = i32>) -> ArrayRef {

@@ -1,0 +1,101 @@
+//! The lookup of names without a schema, along a session's `search_path`.
+//!
+//! A table on which the caller has no privilege is passed over, so that a lookup does not reveal
+//! whether it exists.
+
+use alluvium_core::meta::access::Privilege;
+
+use alluvium_core::meta::{SchemaCatalog, table_name};
+use alluvium_core::stream::StreamCatalog;
+use alluvium_core::view::ViewCatalog;
+
+use super::{INFORMATION, PG_CATALOG, PUBLIC, SYSTEM, TARGET, is_reserved, pg_catalog, system};
+use crate::error::SqlError;
+use crate::rights::Rights;
+
+const INFORMATION_TABLES: [&str; 6] =
+    ["columns", "parameters", "routines", "schemata", "tables", "views"];
+
+/// A search path over one version of the catalog.
+#[derive(Debug)]
+pub(crate) struct SearchPath {
+    schemas: Vec<String>,
+    streams: StreamCatalog,
+    views: ViewCatalog,
+    rights: Rights,
+}
+
+impl SearchPath {
+    /// Creates the path. Entries of `setting` that name no schema are ignored.
+    pub(crate) fn new(
+        setting: &[String],
+        created: &SchemaCatalog,
+        streams: StreamCatalog,
+        views: ViewCatalog,
+        rights: Rights,
+    ) -> SearchPath {
+        let mut schemas: Vec<String> = Vec::new();
+        for name in setting {
+            let is_built_in = name == PUBLIC || (is_reserved(name) && name != TARGET);
+            if (is_built_in || created.contains_key(name)) && !schemas.iter().any(|it| it == name) {
+                schemas.push(name.to_owned());
+            }
+        }
+        SearchPath { schemas, streams, views, rights }
+    }
+
+    /// Returns the schemas of the path that exist, in order.
+    pub(crate) fn schemas(&self) -> &[String] {
+        &self.schemas
+    }
+
+    /// Returns the first schema of the path that has a table of this name.
+    pub(crate) fn schema_of(&self, name: &str) -> Option<&str> {
+        self.schemas.iter().map(String::as_str).find(|schema| self.has(schema, name))
+    }
+
+    /// Returns the catalog name of the table that a written name refers to. If there is no such
+    /// table, returns the name that it would be created under.
+    pub(crate) fn find(&self, written: &str) -> Result<String, SqlError> {
+        if let Some((schema, name)) = written.split_once('.') {
+            return Ok(table_name(schema, name));
+        }
+        if let Some(schema) = self.schema_of(written) {
+            return Ok(table_name(schema, written));
+        }
+        if pg_catalog::is_table(written) {
+            return Ok(written.to_owned());
+        }
+        self.place(written).map_err(|_| SqlError::NotFound {
+            reason: format!("stream \"{written}\" does not exist in any schema of search_path"),
+        })
+    }
+
+    /// Returns the catalog name of a table that is created under a written name.
+    pub(crate) fn place(&self, written: &str) -> Result<String, SqlError> {
+        let first = || Some((self.schemas.iter().find(|it| !is_reserved(it))?.as_str(), written));
+        match written.split_once('.').or_else(first) {
+            Some((schema, name)) => Ok(table_name(schema, name)),
+            None => Err(SqlError::NotFound {
+                reason: format!(
+                    "no schema has been selected to create \"{written}\" in: name one, or put one \
+                     that exists in search_path"
+                ),
+            }),
+        }
+    }
+
+    fn has(&self, schema: &str, name: &str) -> bool {
+        match schema {
+            SYSTEM => system::TABLES.contains(&name),
+            PG_CATALOG => pg_catalog::is_table(name),
+            INFORMATION => INFORMATION_TABLES.contains(&name),
+            _ => {
+                let table = table_name(schema, name);
+                let may = |privilege| self.rights.on_table(privilege, &table).is_ok();
+                let exists = self.streams.contains_key(&table) || self.views.contains_key(&table);
+                exists && (may(Privilege::Select) || may(Privilege::Insert))
+            }
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Execution of the statements that manage schemas, or that apply to several kinds of object.
+
+use alluvium_core::meta::access::{AccessCommand, Privilege, schema_key};
+use alluvium_core::meta::{check_schema_name, split_table_name};
+use alluvium_formats::suggest;
+
+use super::{EngineInner, QueryResult};
+use crate::catalog::{PUBLIC, SYSTEM, is_reserved, system};
+use crate::error::SqlError;
+use crate::parser::catalog::{CatalogStatement, ObjectKind};
+
+impl EngineInner {
+    pub(crate) async fn run_catalog_statement(
+        &self,
+        statement: CatalogStatement,
+    ) -> Result<QueryResult, SqlError> {
+        match statement {
+            CatalogStatement::CreateSchema { name, if_not_exists, owner } => {
+                self.create_schema(&name, if_not_exists, owner).await?;
+                Ok(QueryResult::done("CREATE SCHEMA"))
+            }
+            CatalogStatement::CreateIndex { table, columns } => self.create_index(&table, &columns),
+            CatalogStatement::Drop(drop) => self.drop_objects(&drop).await,
+            CatalogStatement::Rename(rename) => {
+                self.rename_view(&rename).await?;
+                Ok(QueryResult::done(&format!("ALTER {}", rename.kind.keywords())))
+            }
+            CatalogStatement::SetOwner { kind, name, owner } => {
+                // Transferring ownership requires authority over the new owner.
+                self.rights().on_cluster(Privilege::Admin)?;
+                let table = match kind {
+                    ObjectKind::Schema => self.check_schema(&name).map(|()| schema_key(&name))?,
+                    _ => name,
+                };
+                self.host.change_access(AccessCommand::SetOwner { table, owner }).await?;
+                Ok(QueryResult::done(&format!("ALTER {}", kind.keywords())))
+            }
+            CatalogStatement::Refresh { name } => {
+                self.check_owned(&name)?;
+                if self.kind_of(&name)? != ObjectKind::MaterializedView {
+                    return Err(SqlError::invalid(format!(
+                        "\"{name}\" is not a materialized view"
+                    )));
+                }
+                Ok(QueryResult::done("REFRESH MATERIALIZED VIEW"))
+            }
+        }
+    }
+
+    /// Returns the kind of an existing stream or view.
+    pub(super) fn kind_of(&self, name: &str) -> Result<ObjectKind, SqlError> {
+        let (streams, views) = (self.host.catalog(), self.host.views());
+        match views.get(name) {
+            Some(entry) if entry.current.definition.materialized => {
+                Ok(ObjectKind::MaterializedView)
+            }
+            Some(_) => Ok(ObjectKind::View),
+            None if streams.contains_key(name) => Ok(ObjectKind::Stream),
+            None => {
+                let hint = suggest::hint(name, views.keys().map(String::as_str));
+                Err(SqlError::NotFound { reason: format!("view \"{name}\" does not exist{hint}") })
+            }
+        }
+    }
+
+    /// Runs `DESCRIBE`.
+    pub(super) fn describe_table(&self, name: &str) -> Result<QueryResult, SqlError> {
+        let batch = match split_table_name(name) {
+            (SYSTEM, table) => system::describe_schema(&system::empty_table(table)?.schema())?,
+            (schema, _) if is_reserved(schema) => {
+                return Err(SqlError::NotFound {
+                    reason: format!("table \"{name}\" does not exist"),
+                });
+            }
+            _ => match self.readable(name)? {
+                Some(stream) => system::describe_stream(&stream.definition)?,
+                None => self.describe_view(name)?,
+            },
+        };
+        Ok(QueryResult::of(batch, "DESCRIBE"))
+    }
+
+    async fn create_schema(
+        &self,
+        name: &str,
+        if_not_exists: bool,
+        owner: Option<String>,
+    ) -> Result<(), SqlError> {
+        let rights = self.rights();
+        rights.on_cluster(Privilege::Create)?;
+        if owner.as_ref().is_some_and(|owner| !rights.has_role(owner)) {
+            rights.on_cluster(Privilege::Admin)?;
+        }
+        if name == PUBLIC && if_not_exists {
+            return Ok(());
+        }
+        check_schema_name(name).map_err(|error| SqlError::invalid(error.to_string()))?;
+        let owner = owner.or_else(|| self.caller.owner());
+        Ok(self.host.create_schema(name, if_not_exists, owner).await?)
+    }
+
+    /// Accepts an index without building it. It could not change a result, and tools such as pandas
+    /// create one with every table.
+    fn create_index(&self, table: &str, columns: &[String]) -> Result<QueryResult, SqlError> {
+        self.check_owned(table)?;
+        let has_column: Box<dyn Fn(&str) -> bool> = match self.readable(table)? {
+            Some(stream) => Box::new(move |name| stream.definition.schema.position(name).is_some()),
+            None => {
+                let view = self.compiled_view(table)?;
+                Box::new(move |name| view.schema.index_of(name).is_ok())
+            }
+        };
+        if let Some(name) = columns.iter().find(|name| !has_column(name)) {
+            return Err(SqlError::NotFound { reason: format!("column \"{name}\" does not exist") });
+        }
+        let notice = format!(
+            "no index was built on \"{table}\": a materialized view that groups by these columns \
+             gives fast lookups"
+        );
+        Ok(QueryResult { notices: vec![notice], ..QueryResult::done("CREATE INDEX") })
+    }
+}

@@ -1,0 +1,134 @@
+//! Edits of the query text that a view stores.
+//!
+//! The text is always compiled with `public` as its search path, so it names every other schema.
+//! An edit changes only the names concerned, and keeps the author's layout and comments.
+
+use std::ops::Range;
+
+use alluvium_core::meta::split_table_name;
+use alluvium_core::view::ViewDefinition;
+use alluvium_formats::sql::script::byte_finder;
+use datafusion::sql::parser::Statement as Parsed;
+use datafusion::sql::sqlparser::ast::{self, ObjectName, Spanned};
+use datafusion::sql::sqlparser::tokenizer::{Span, Token};
+
+use crate::catalog::search_path::SearchPath;
+use crate::catalog::table_named;
+use crate::error::SqlError;
+use crate::parser::parameters::Placeholders;
+use crate::parser::{self, Read, Statement};
+use crate::rewrite::table_names::{for_each_table, ident, namesakes, qualify};
+
+/// Returns the query with the schemas that `path` selects.
+pub(crate) fn bind(query: &str, path: &SearchPath) -> Result<String, SqlError> {
+    edit_tables(query, |statement| qualify(statement, path))
+}
+
+/// Returns the query that reads the table `to` in place of `from`. Both are catalog names.
+pub(crate) fn redirect(query: &str, from: &str, to: &str) -> Result<String, SqlError> {
+    let (_, name) = split_table_name(from);
+    edit_tables(query, |statement| {
+        let find = |name: &ObjectName| Ok(table_named(name).unwrap_or_default());
+        // The alias would also match the qualified columns of the namesake.
+        if namesakes(statement, &find)?.contains(name) && is_qualifier(name, query)? {
+            return Err(SqlError::unsupported(format!(
+                "it reads several tables named \"{name}\"; give them aliases first"
+            )));
+        }
+        for_each_table(statement, &mut |mut used| {
+            if find(used.name)? == from {
+                used.refer_to(to);
+                used.keep_known_as(name);
+            }
+            Ok(())
+        })
+    })
+}
+
+/// Returns the query of a view with other names for all of its columns.
+pub(crate) fn with_columns(view: &ViewDefinition, columns: &[String]) -> Result<String, SqlError> {
+    let columns: Vec<String> = columns.iter().map(|column| ident(column).to_string()).collect();
+    // The query may end in a line comment.
+    let mut query = format!("(\n{}\n)", view.query);
+    if !view.materialized && parse(&view.query)?.is_some_and(|statement| is_ordered(&statement)) {
+        // DataFusion removes the ORDER BY of a subquery, unless a limit or an offset needs it.
+        query = format!("({query} OFFSET 0)");
+    }
+    Ok(format!("WITH _query ({}) AS {query} SELECT * FROM _query", columns.join(", ")))
+}
+
+fn is_ordered(statement: &ast::Statement) -> bool {
+    let ast::Statement::Query(query) = statement else { return false };
+    let mut in_parentheses =
+        std::iter::successors(Some(query), |query| match query.body.as_ref() {
+            ast::SetExpr::Query(inner) => Some(inner),
+            _ => None,
+        });
+    in_parentheses.any(|query| query.order_by.is_some())
+}
+
+/// Returns `None` if the text is not a query, which the compiler reports.
+fn parse(query: &str) -> Result<Option<Box<ast::Statement>>, SqlError> {
+    Ok(match parser::parse(query, Placeholders::NONE)? {
+        Statement::Read(Read { statement: Parsed::Statement(statement), .. }) => Some(statement),
+        _ => None,
+    })
+}
+
+fn is_qualifier(name: &str, query: &str) -> Result<bool, SqlError> {
+    Ok(parser::tokens(query)?.windows(2).any(|pair| {
+        matches!(pair, [Token::Word(word), Token::Period] if word.value.eq_ignore_ascii_case(name))
+    }))
+}
+
+/// A table as the text names it.
+struct Mention {
+    span: Span,
+    name: String,
+    alias: Option<String>,
+}
+
+/// Applies to the text what `change` does to the names of tables, including new aliases.
+fn edit_tables(
+    query: &str,
+    change: impl FnOnce(&mut ast::Statement) -> Result<(), SqlError>,
+) -> Result<String, SqlError> {
+    let Some(mut statement) = parse(query)? else { return Ok(query.to_owned()) };
+    let before = mentions(&mut statement)?;
+    change(&mut statement)?;
+    let byte_of = byte_finder(query);
+    let mut edits: Vec<(Range<usize>, String)> = Vec::new();
+    for (old, new) in before.into_iter().zip(mentions(&mut statement)?) {
+        let text = match new.alias.filter(|_| old.alias.is_none()) {
+            Some(alias) => format!("{} AS {alias}", new.name),
+            None if new.name != old.name => new.name,
+            None => continue,
+        };
+        edits.push((byte_of(old.span.start)..byte_of(old.span.end), text));
+    }
+    edits.sort_by_key(|(range, _)| range.start);
+    edits.dedup();
+    let (mut edited, mut copied) = (String::new(), 0);
+    for (range, text) in edits {
+        let Some(kept) = query.get(copied..range.start) else {
+            return Err(SqlError::internal("the table names of a view overlap"));
+        };
+        // A quoted name needs no space around it.
+        let before = if kept.ends_with(char::is_alphanumeric) { " " } else { "" };
+        let is_word_next =
+            query[range.end..].starts_with(|it: char| it.is_alphanumeric() || it == '_');
+        edited.extend([kept, before, &text, if is_word_next { " " } else { "" }]);
+        copied = range.end;
+    }
+    Ok(edited + &query[copied..])
+}
+
+fn mentions(statement: &mut ast::Statement) -> Result<Vec<Mention>, SqlError> {
+    let mut mentions = Vec::new();
+    for_each_table(statement, &mut |used| {
+        let alias = used.alias.as_ref().map(|alias| alias.name.to_string());
+        mentions.push(Mention { span: used.name.span(), name: used.name.to_string(), alias });
+        Ok(())
+    })?;
+    Ok(mentions)
+}
