@@ -8,6 +8,7 @@ use datafusion::execution::memory_pool::FairSpillPool;
 use datafusion::execution::object_store::ObjectStoreUrl;
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::execution::{FunctionRegistry, SessionState, SessionStateBuilder};
+use datafusion::optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
 use datafusion::optimizer::single_distinct_to_groupby::SingleDistinctToGroupBy;
 use datafusion::optimizer::{Optimizer, OptimizerRule};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
@@ -18,6 +19,7 @@ use object_store::memory::InMemory;
 
 use crate::catalog::{CATALOG, PUBLIC, pg_catalog};
 use crate::dialect;
+use crate::dialect::relations::{NullSafeKeys, SeparateInLists};
 use crate::distributed::{Functions, RemotePushdown};
 use crate::error::SqlError;
 use crate::functions::{aggregates, date_bin, size_limit, window};
@@ -146,6 +148,9 @@ fn logical_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     let index = rules.iter().position(|rule| rule.name() == SingleDistinctToGroupBy::new().name());
     let index = index.expect("DataFusion has this rule");
     rules.insert(index, Arc::new(GroupedCountDistinct::new()));
+    let index = rules.iter().position(|rule| rule.name() == ExtractEquijoinPredicate::new().name());
+    rules.insert(index.expect("DataFusion has this rule"), Arc::new(NullSafeKeys));
+    rules.insert(0, Arc::new(SeparateInLists));
     rules.insert(0, Arc::new(ConditionalArguments));
     rules.into_iter().map(guard::logical).collect()
 }

@@ -10,7 +10,7 @@
 pub(crate) mod column_names;
 pub(crate) mod numbers;
 pub(crate) mod planned_table;
-mod relations;
+pub(crate) mod relations;
 mod session;
 mod text;
 pub(crate) mod time;

@@ -12,6 +12,7 @@ use datafusion::common::TableReference;
 
 use super::{EngineInner, Pinned};
 use crate::catalog::{PUBLIC, pg_catalog, table_of};
+use crate::dialect::relations::is_set_returning;
 use crate::error::SqlError;
 use crate::host::HostError;
 use crate::parser::parameters::Placeholders;
@@ -37,7 +38,9 @@ impl EngineInner {
     /// Returns true if an unqualified name may refer to a table function or a `pg_catalog` table,
     /// which need no grant.
     pub(crate) fn is_built_in(&self, name: &str) -> bool {
-        self.base.table_functions().contains_key(name) || pg_catalog::is_table(name)
+        self.base.table_functions().contains_key(name)
+            || is_set_returning(name)
+            || pg_catalog::is_table(name)
     }
 
     /// Rejects a view over tables that its creator may not read, before compilation can reveal

@@ -28,7 +28,7 @@ pub(super) fn start_with(state: &mut SessionState, limit: Duration) {
 }
 
 /// Runs one step of the optimizer, unless the statement has used up its time.
-pub(super) fn timed<T>(options: &ConfigOptions, step: impl FnOnce() -> Result<T>) -> Result<T> {
+pub(crate) fn timed<T>(options: &ConfigOptions, step: impl FnOnce() -> Result<T>) -> Result<T> {
     let Some(clock) = options.extensions.get::<Clock>() else { return step() };
     if clock.limit <= Duration::from_nanos(clock.spent_nanos.load(Ordering::Relaxed)) {
         return Err(SqlError::invalid(format!(

@@ -5,6 +5,7 @@
 //! the planner.
 
 pub(crate) mod access;
+pub(crate) mod between;
 pub(crate) mod catalog;
 pub(crate) mod column_type;
 pub(crate) mod like_escape;
@@ -216,6 +217,7 @@ fn names_hidden(tokens: &[TokenWithSpan]) -> bool {
 }
 
 fn parse_tokens(tokens: Vec<TokenWithSpan>) -> Result<Parsed, SqlError> {
+    let tokens = between::mark_symmetric(tokens);
     let mut statements = parsing::metered(Sql, tokens.len(), |dialect| {
         let parser = DFParserBuilder::new(tokens).with_dialect(dialect);
         Ok(parser.with_recursion_limit(NESTING_MAX).build()?.parse_statements()?)

@@ -9,8 +9,9 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, Select, SelectItem, SelectItemQualifiedWildcardKind, TableFactor, TableWithJoins,
-    VisitMut, VisitorMut, visit_expressions,
+    Expr, Function, FunctionArguments, Ident, Query, Select, SelectItem,
+    SelectItemQualifiedWildcardKind, TableFactor, TableWithJoins, VisitMut, VisitorMut,
+    visit_expressions,
 };
 
 use super::hidden_columns::{last_ident, leaves_out};
@@ -135,6 +136,17 @@ impl VisitorMut for Plain<'_> {
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         let plain = match expr {
+            // These are named without their subquery.
+            Expr::Exists { negated, .. } => {
+                Expr::Identifier(Ident::new(if *negated { "NOT EXISTS" } else { "EXISTS" }))
+            }
+            Expr::InSubquery { expr, negated, .. } => {
+                Expr::InList { expr: expr.clone(), list: Vec::new(), negated: *negated }
+            }
+            Expr::Subquery(query) => subquery_name(query),
+            Expr::Function(Function { name, args: FunctionArguments::Subquery(_), .. }) => {
+                Expr::Identifier(Ident::new(name.to_string()))
+            }
             Expr::Cast { expr: inner, .. } | Expr::Nested(inner) => Expr::clone(inner),
             Expr::TypedString(typed) => Expr::Value(typed.value.clone()),
             Expr::Identifier(name) => Expr::Identifier(Ident::new(folded(name))),
@@ -152,4 +164,24 @@ impl VisitorMut for Plain<'_> {
         *expr = plain;
         ControlFlow::Continue(())
     }
+}
+
+/// Returns what determines the name of a scalar subquery: its column, and that column's table.
+fn subquery_name(query: &Query) -> Expr {
+    let name = match query.body.as_select().map(|select| (select.projection.first(), &select.from))
+    {
+        Some((Some(SelectItem::ExprWithAlias { alias, .. }), _)) => folded(alias),
+        Some((Some(SelectItem::UnnamedExpr(expr)), from)) => {
+            let column = visit_expressions(expr, |part| match part {
+                Expr::Identifier(_) => ControlFlow::Break(()),
+                _ => ControlFlow::Continue(()),
+            });
+            match only_table(from).filter(|_| column.is_break()) {
+                Some(table) => format!("{table}.{expr}"),
+                None => expr.to_string(),
+            }
+        }
+        _ => query.to_string(),
+    };
+    Expr::Identifier(Ident::new(name))
 }

@@ -2,7 +2,8 @@
 //!
 //! A statement that mentions none of these columns gets tables without them and needs no rewrite.
 //! Otherwise the tables expose them, and this module rewrites the wildcards: `*` over one stream
-//! becomes `* EXCEPT (hidden)`, and `*` over a join becomes one wildcard per table.
+//! becomes `* EXCEPT (hidden)`, and `*` over a join becomes one wildcard per table. If a join
+//! merges columns, the dialect spells out `*` later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -18,6 +19,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use crate::catalog::{folded, table_named};
+use crate::dialect::relations::merges;
 use crate::error::SqlError;
 
 /// Rewrites the wildcards of a statement. `is_stream` returns true for tables with hidden columns.
@@ -26,9 +28,20 @@ pub(crate) fn rewrite(
     is_stream: &dyn Fn(&ObjectName) -> bool,
 ) -> Result<(), SqlError> {
     match statement {
-        Parsed::Statement(inner) => walk(inner.as_mut(), is_stream),
+        Parsed::Statement(inner) => walk(inner.as_mut(), is_stream, false),
         Parsed::Explain(explain) => rewrite(&mut explain.statement, is_stream),
         Parsed::CreateExternalTable(_) | Parsed::CopyTo(_) | Parsed::Reset(_) => Ok(()),
+    }
+}
+
+/// Rewrites the wildcards of a view of the original dialect, which does not merge columns itself.
+pub(crate) fn rewrite_original(
+    statement: &mut Parsed,
+    is_stream: &dyn Fn(&ObjectName) -> bool,
+) -> Result<(), SqlError> {
+    match statement {
+        Parsed::Statement(inner) => walk(inner.as_mut(), is_stream, true),
+        other => rewrite(other, is_stream),
     }
 }
 
@@ -38,15 +51,19 @@ pub(crate) fn rewrite_insert(
     is_stream: &dyn Fn(&ObjectName) -> bool,
 ) -> Result<(), SqlError> {
     match &mut insert.source {
-        Some(source) => walk(source.as_mut(), is_stream),
+        Some(source) => walk(source.as_mut(), is_stream, false),
         None => Ok(()),
     }
 }
 
-fn walk(tree: &mut dyn Walk, is_stream: &dyn Fn(&ObjectName) -> bool) -> Result<(), SqlError> {
+fn walk(
+    tree: &mut dyn Walk,
+    is_stream: &dyn Fn(&ObjectName) -> bool,
+    is_original: bool,
+) -> Result<(), SqlError> {
     let mut names = CteNames::default();
     let _ = tree.walk_names(&mut names);
-    let mut wildcards = Wildcards { ctes: names.0, is_stream };
+    let mut wildcards = Wildcards { ctes: names.0, is_stream, is_original };
     match tree.walk_wildcards(&mut wildcards) {
         ControlFlow::Continue(()) => Ok(()),
         ControlFlow::Break(error) => Err(error),
@@ -87,6 +104,7 @@ impl VisitorMut for CteNames {
 struct Wildcards<'a> {
     ctes: BTreeSet<String>,
     is_stream: &'a dyn Fn(&ObjectName) -> bool,
+    is_original: bool,
 }
 
 impl VisitorMut for Wildcards<'_> {
@@ -118,10 +136,13 @@ impl Wildcards<'_> {
         if !sources.iter().any(|source| source.is_stream) {
             return Ok(());
         }
+        let is_expanded_later = !self.is_original && select.from.iter_mut().any(merges);
         let mut items = Vec::with_capacity(select.projection.len());
         for item in std::mem::take(&mut select.projection) {
             match item {
-                SelectItem::Wildcard(options) => expand(options, &sources, &mut items)?,
+                SelectItem::Wildcard(options) if !is_expanded_later => {
+                    expand(options, &sources, &mut items)?;
+                }
                 SelectItem::QualifiedWildcard(
                     SelectItemQualifiedWildcardKind::ObjectName(name),
                     mut options,
@@ -173,13 +194,13 @@ impl Wildcards<'_> {
                 .iter()
                 .filter_map(|column| column.0.last().and_then(|part| part.as_ident()).cloned())
                 .collect(),
-            JoinConstraint::Natural => {
+            JoinConstraint::Natural if self.is_original => {
                 return Err(SqlError::unsupported(
                     "NATURAL JOIN would join on the hidden columns that this statement names; list \
                      the columns with USING (…)",
                 ));
             }
-            JoinConstraint::On(_) | JoinConstraint::None => Vec::new(),
+            JoinConstraint::Natural | JoinConstraint::On(_) | JoinConstraint::None => Vec::new(),
         };
         self.collect_factor(&join.relation, merged, sources)
     }

@@ -263,9 +263,11 @@ impl Base {
     fn plan(&self, read: Read, task: &Task<'_>) -> Result<Planned, SqlError> {
         let Read { mut statement, names_hidden, .. } = read;
         if names_hidden {
-            hidden_columns::rewrite(&mut statement, &|name| {
-                hidden_columns::is_in(name, task.catalog.as_ref())
-            })?;
+            let rewrite = match task.definition.dialect {
+                Dialect::Original => hidden_columns::rewrite_original,
+                Dialect::Postgres { .. } => hidden_columns::rewrite,
+            };
+            rewrite(&mut statement, &|name| hidden_columns::is_in(name, task.catalog.as_ref()))?;
         }
         let references = self.state.resolve_table_references(&statement)?;
         let mut tables = Tables::new();
@@ -341,7 +343,9 @@ impl Base {
             let table = Placeholder::new(PlaceholderKind::View(name.into()), schema);
             return Ok(Some((name.into(), Arc::new(table))));
         }
-        if self.state.table_functions().contains_key(name) {
+        if self.state.table_functions().contains_key(name)
+            || dialect::relations::is_set_returning(name)
+        {
             return Ok(None);
         }
         let known = task.catalog.keys().chain(task.views.keys()).map(String::as_str);

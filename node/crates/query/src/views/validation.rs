@@ -90,7 +90,9 @@ fn limits_arbitrary_rows(plan: &LogicalPlan, one_group: bool) -> Result<bool> {
     let mut takes_any = false;
     plan.apply(|node| {
         if let LogicalPlan::Limit(limit) = node {
-            takes_any |= !is_ordered(&limit.input, one_group);
+            // Rows without columns are all alike.
+            takes_any |=
+                !limit.input.schema().fields().is_empty() && !is_ordered(&limit.input, one_group);
         }
         node.apply_expressions(|expr| {
             expr.apply(|expr| {

@@ -55,8 +55,7 @@ async fn wildcards_exclude_hidden_columns() {
 async fn a_natural_join_ignores_hidden_columns() {
     let world = world().await;
     assert_eq!(world.rows("SELECT v, w FROM a NATURAL JOIN b").await, "two,zwei\n");
-    let error = world.run("SELECT v, a._offset FROM a NATURAL JOIN b").await.unwrap_err();
-    assert!(error.to_string().contains("USING"), "{error}");
+    assert_eq!(world.rows("SELECT *, a._offset FROM a NATURAL JOIN b").await, "2,two,zwei,1\n");
 }
 
 #[tokio::test]

@@ -1,6 +1,55 @@
 //! PostgreSQL's joins, subqueries and table functions.
 
+mod calls;
+mod clauses;
+mod conditions;
+mod in_lists;
+mod null_safe_keys;
+mod ordering;
+mod precedence;
+mod quantified;
+mod rows;
+mod set_returning;
+mod subqueries;
+mod syntax;
+mod using;
+
+use datafusion::common::Result;
+use datafusion::execution::{FunctionRegistry, SessionState};
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::sql::sqlparser::ast::Statement;
+
+pub(crate) use self::in_lists::SeparateInLists;
+pub(crate) use self::null_safe_keys::NullSafeKeys;
+pub(crate) use self::set_returning::is_set_returning;
+pub(crate) use self::using::merges;
 use super::Rules;
 
 /// The rules of this module.
-pub(super) const RULES: Rules = Rules { ..Rules::NONE };
+pub(super) const RULES: Rules = Rules { register, syntax, before_coercion, ..Rules::NONE };
+
+fn register(state: &mut SessionState) -> Result<()> {
+    for function in [subqueries::only_row(), quantified::any_or_null(), null_safe_keys::key()] {
+        state.register_udf(function)?;
+    }
+    let options = state.config_mut().options_mut();
+    // `ordering` removes the sorts of subqueries, after it has seen what depends on them.
+    options.sql_parser.enable_subquery_sort_elimination = false;
+    // This rule cuts off rows that a window function reads outside its frame.
+    options.optimizer.enable_window_limits = false;
+    Ok(())
+}
+
+fn syntax(statement: &mut Statement, state: &SessionState) -> Result<()> {
+    precedence::rewrite(statement)?;
+    clauses::rewrite(statement)?;
+    calls::rewrite(statement, state)?;
+    set_returning::rewrite(statement, state)?;
+    using::rewrite(statement, state)?;
+    conditions::rewrite(statement)
+}
+
+fn before_coercion(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
+    let plan = subqueries::rewrite(ordering::rewrite(plan)?, state)?;
+    rows::rewrite(quantified::unwrap_conditions(plan)?)
+}
