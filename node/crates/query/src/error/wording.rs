@@ -91,6 +91,7 @@ const FUNCTIONS: &[Rule] = &[
 ];
 
 const OPERATORS: &[Rule] = &[
+    (r"ANY in LIKE expression", unsupported, "LIKE ANY is not supported; join the tests with OR"),
     (
         r"Cannot infer common argument type for logical boolean operation (?<operation>.*)",
         invalid,

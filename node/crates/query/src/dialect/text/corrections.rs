@@ -11,10 +11,10 @@ use datafusion::logical_expr::expr::{ScalarFunction, Sort};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Between, BinaryExpr, Cast, Expr, ExprSchemable, LogicalPlan, Operator, TryCast, cast, lit,
+    Between, BinaryExpr, Case, Cast, Expr, ExprSchemable, LogicalPlan, Operator, TryCast, cast, lit,
 };
 
-use super::function::element_of;
+use super::function::{self, Stage, element_of};
 use super::json::planning::{self as json, literal_text};
 use super::{arrays, output, patterns, strings};
 
@@ -89,7 +89,15 @@ fn as_written(expr: &mut Expr, schema: &DFSchema, state: &SessionState) -> Resul
             let is_match = patterns::IS_MATCH.call(args);
             Some(if test.negated { !is_match } else { is_match })
         }
-        Expr::AggregateFunction(call) => return Ok(sort_json(&mut call.params.order_by, schema)),
+        Expr::Case(Case { expr: Some(operand), when_then_expr, .. }) => {
+            let whens = when_then_expr.iter_mut().map(|(when, _)| when);
+            let mut operands: Vec<_> = whens.chain([operand]).map(|it| &mut **it).collect();
+            return Ok(json::compare(&mut operands, schema));
+        }
+        Expr::AggregateFunction(call) => {
+            json::check_aggregate(call.func.name(), &call.params.args, schema)?;
+            return Ok(sort_json(&mut call.params.order_by, schema));
+        }
         Expr::WindowFunction(call) => return Ok(sort_json(&mut call.params.order_by, schema)),
         Expr::ScalarFunction(call) => {
             if written_arguments(call, schema) {
@@ -223,6 +231,9 @@ fn splits_alike(delimiter: &Expr, position: &Expr) -> bool {
 }
 
 fn as_coerced(expr: &mut Expr, schema: &DFSchema, _: &SessionState) -> Result<bool> {
+    if let Expr::ScalarFunction(call) = expr {
+        return Ok(function::resolve(call));
+    }
     let (Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field })) = expr else {
         return Ok(false);
     };
@@ -232,5 +243,8 @@ fn as_coerced(expr: &mut Expr, schema: &DFSchema, _: &SessionState) -> Result<bo
                 .any(|element| !element.is_nested())
     };
     let is_converted = field.data_type().is_string() && has_type(expr, schema, differs);
-    Ok(is_converted.then(|| output::AS_TEXT.wrap(expr)).is_some())
+    if is_converted {
+        **expr = output::AS_TEXT.function(Stage::Resolved).call(vec![std::mem::take(expr)]);
+    }
+    Ok(is_converted)
 }

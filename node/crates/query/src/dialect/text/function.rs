@@ -41,9 +41,8 @@ enum Shown {
 }
 
 /// The definition of an immutable function.
-///
 /// A name that starts with [`REPLACEMENT_PREFIX`] replaces the function that has the rest of the
-/// name. Plans show the whole name, so the two are never mistaken for each other.
+/// name. A [`resolve`]d call has the whole name, so the two are never mistaken for each other.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Definition {
     name: &'static str,
@@ -92,16 +91,20 @@ impl Definition {
         self.name
     }
 
-    /// Returns the function.
-    pub(super) fn function(self) -> Arc<ScalarUDF> {
-        let aliases = Vec::from_iter(self.name.strip_prefix(REPLACEMENT_PREFIX).map(String::from));
+    /// Returns the function for statements to call, and the one that replaces it in a resolved plan.
+    pub(super) fn functions(self) -> [Arc<ScalarUDF>; 2] {
+        [self.function(Stage::Resolved), self.function(Stage::Planned)]
+    }
+
+    /// Returns the function as it appears in a plan at this stage.
+    pub(super) fn function(self, stage: Stage) -> Arc<ScalarUDF> {
         let signature = Signature::user_defined(Volatility::Immutable);
-        Arc::new(ScalarUDF::new_from_impl(Function { definition: self, aliases, signature }))
+        Arc::new(ScalarUDF::new_from_impl(Function { definition: self, stage, signature }))
     }
 
     /// Returns a call of the function.
     pub(super) fn call(self, args: Vec<Expr>) -> Expr {
-        Expr::ScalarFunction(ScalarFunction::new_udf(self.function(), args))
+        Expr::ScalarFunction(ScalarFunction::new_udf(self.function(Stage::Planned), args))
     }
 
     /// Makes `expr` the only argument of a call.
@@ -164,10 +167,31 @@ pub(super) fn element_of(data_type: &DataType) -> Option<&DataType> {
     }
 }
 
+/// Gives a call its own name, once the columns of its plan are named. Returns true if it changed.
+///
+/// DataFusion names the keys of a join as it does columns, so a hidden call would collide with its
+/// argument there.
+pub(super) fn resolve(call: &mut ScalarFunction) -> bool {
+    let Some(&Function { definition, stage: Stage::Planned, .. }) =
+        call.func.inner().downcast_ref()
+    else {
+        return false;
+    };
+    call.func = definition.function(Stage::Resolved);
+    true
+}
+
+/// Whether a call has been through [`resolve`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    Planned,
+    Resolved,
+}
+
 #[derive(Debug)]
 struct Function {
     definition: Definition,
-    aliases: Vec<String>,
+    stage: Stage,
     signature: Signature,
 }
 
@@ -187,24 +211,25 @@ impl Hash for Function {
 
 impl Function {
     fn sql_name(&self) -> &str {
-        self.aliases.first().map_or(self.name(), String::as_str)
+        self.definition.name.trim_start_matches(REPLACEMENT_PREFIX)
     }
 }
 
 impl ScalarUDFImpl for Function {
     fn name(&self) -> &str {
-        self.definition.name
-    }
-
-    fn aliases(&self) -> &[String] {
-        &self.aliases
+        match self.stage {
+            Stage::Planned => self.sql_name(),
+            Stage::Resolved => self.definition.name,
+        }
     }
 
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         let mut names = args.iter().map(|arg| arg.schema_name().to_string());
         let name = match self.definition.shown {
-            Shown::FirstArgument => return Ok(names.next().unwrap_or_default()),
-            Shown::Call => self.sql_name(),
+            Shown::FirstArgument if self.stage == Stage::Planned => {
+                return Ok(names.next().unwrap_or_default());
+            }
+            Shown::Call | Shown::FirstArgument => self.sql_name(),
             Shown::CallOf(name) => name,
         };
         Ok(format!("{name}({})", names.collect::<Vec<_>>().join(",")))

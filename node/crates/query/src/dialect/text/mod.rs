@@ -51,8 +51,8 @@ fn register(state: &mut SessionState) -> Result<()> {
         patterns::FUNCTIONS,
         strings::FUNCTIONS,
     ];
-    for definition in tables.into_iter().flatten() {
-        state.register_udf(definition.function())?;
+    for function in tables.into_iter().flatten().flat_map(|it| it.functions()) {
+        state.register_udf(function)?;
     }
     Ok(())
 }

@@ -68,6 +68,7 @@ impl ExprPlanner for Operators {
 /// Gives an untyped literal the type of the other operand, where DataFusion would take it for text
 /// or for an element.
 fn type_literal(op: &BinaryOperator, literal: &mut Expr, other: &Expr, schema: &DFSchema) {
+    use BinaryOperator as Op;
     let text = literal_text(literal);
     let is_null = literal.as_literal() == Some(&ScalarValue::Null);
     let is_concat = *op == BinaryOperator::StringConcat;
@@ -77,6 +78,9 @@ fn type_literal(op: &BinaryOperator, literal: &mut Expr, other: &Expr, schema: &
     let Ok(wanted) = other.get_type(schema) else { return };
     let fits = match wanted {
         DataType::Boolean => !is_concat,
+        _ if wanted.is_integer() || wanted.is_floating() => {
+            matches!(op, Op::Plus | Op::Minus | Op::Multiply | Op::Divide | Op::Modulo)
+        }
         _ => {
             element_of(&wanted).is_some() && text.is_none_or(|it| it.trim_start().starts_with('{'))
         }

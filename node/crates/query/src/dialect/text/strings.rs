@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 use super::batch::{Kernel, Outcome, Row, Texts};
-use super::function::Definition;
 use super::function::Kind::{Any, Bytes, Integer, Text};
+use super::function::{Definition, Kind};
 use crate::error::SqlError;
 
 /// The length of a line of base64, as in MIME.
@@ -14,16 +14,19 @@ const BASE64_LINE: usize = 76;
 pub(super) const VARCHAR: Definition = Definition::new(
     "text_as_varchar",
     &[Text, Integer],
-    Kernel::Text(|row| Ok(Some(cut(row).into()))),
+    Kernel::Text(|row| Ok(Some(cut(row.text(0), row).into()))),
 )
 .hidden();
 /// The cast to `CHAR(n)`. Spaces at the end have no meaning in that type, so they are removed.
 pub(super) const CHAR: Definition = Definition::new(
     "text_as_char",
     &[Text, Integer],
-    Kernel::Text(|row| Ok(Some(cut(row).trim_end_matches(' ').into()))),
+    Kernel::Text(|row| Ok(Some(cut(row.text(0), row).trim_end_matches(' ').into()))),
 )
 .hidden();
+/// The cast to an array of `VARCHAR(n)`.
+pub(super) const VARCHARS: Definition =
+    Definition::new("texts_as_varchar", &[Kind::Texts, Integer], Kernel::Texts(cut_all)).hidden();
 /// `split_part`, which finds the delimiters from the left even for a negative position.
 pub(super) const SPLIT_PART: Definition =
     Definition::new("split_part_from_left", &[Text, Text, Integer], Kernel::Text(split_part));
@@ -52,6 +55,7 @@ pub(super) const HAS_PREFIX: Definition = Definition::new(
 /// The functions of this module.
 pub(super) const FUNCTIONS: &[Definition] = &[
     VARCHAR,
+    VARCHARS,
     CHAR,
     SPLIT_PART,
     BASE64_LINES,
@@ -72,11 +76,14 @@ pub(super) const FUNCTIONS: &[Definition] = &[
         .with_nulls(),
 ];
 
-/// Returns as many characters of the first argument as the second specifies.
-fn cut(row: Row<'_>) -> &str {
-    let text = row.text(0);
+/// Returns as many characters of a text as the second argument specifies.
+fn cut<'a>(text: &'a str, row: Row<'_>) -> &'a str {
     let length = row.integer(1).and_then(|length| usize::try_from(length).ok()).unwrap_or(0);
     text.char_indices().nth(length).map_or(text, |(end, _)| &text[..end])
+}
+
+fn cut_all(row: Row<'_>) -> Outcome<Texts> {
+    Ok(Some(row.texts(0).map(|text| Some(cut(text?, row).into())).collect()))
 }
 
 fn split_part(row: Row<'_>) -> Outcome<Cow<'_, str>> {

@@ -10,6 +10,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::function::Definition;
+use super::json::build::EMBED;
 use super::json::document::{AS_JSON, AS_JSONB};
 use super::json::planning::no_path_language;
 use super::{patterns, strings};
@@ -36,7 +37,19 @@ fn rewrite_one(expr: &mut Expr) -> Result<(), SqlError> {
             *expr = cast(Expr::Value(typed.value.clone()), typed.data_type.clone());
             return rewrite_one(expr);
         }
-        Expr::Cast { data_type: DataType::Array(array), .. } => check_elements(array)?,
+        Expr::Cast {
+            data_type: DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)),
+            ..
+        } => {
+            if let Some((function, Some(length))) = text_type(element) {
+                if function.name() != strings::VARCHAR.name() {
+                    let reason = format!("a cast to {element}[] is not supported; cast to TEXT[]");
+                    return Err(SqlError::unsupported(reason));
+                }
+                **element = DataType::Text;
+                *expr = call(strings::VARCHARS.name(), vec![take(expr), number(length)]);
+            }
+        }
         Expr::Cast { data_type, .. } => {
             if let Some((function, length)) = text_type(data_type) {
                 *data_type = DataType::Text;
@@ -78,6 +91,9 @@ fn rewrite_one(expr: &mut Expr) -> Result<(), SqlError> {
             if name.starts_with("jsonb_path_") {
                 return Err(no_path_language(&name));
             }
+            if let Some(kind @ ("json" | "jsonb")) = name.strip_suffix("_agg") {
+                aggregate_json(expr, &format!("to_{kind}"));
+            }
         }
         _ => {}
     }
@@ -106,16 +122,16 @@ fn text_type(data_type: &DataType) -> Option<(Definition, Option<u64>)> {
     }
 }
 
-/// Refuses a cast to an array whose elements have a length, which would be ignored.
-fn check_elements(array: &ArrayElemTypeDef) -> Result<(), SqlError> {
-    if let ArrayElemTypeDef::SquareBracket(element, _) | ArrayElemTypeDef::AngleBracket(element) =
-        array
-        && matches!(**element, DataType::Varchar(Some(_)) | DataType::Char(_))
+/// Rewrites `json_agg(x)` to an `array_agg` of JSON values, which is then converted as a whole.
+fn aggregate_json(expr: &mut Expr, convert: &str) {
+    if let Expr::Function(function) = expr
+        && let FunctionArguments::List(list) = &mut function.args
+        && let [FunctionArg::Unnamed(FunctionArgExpr::Expr(value))] = list.args.as_mut_slice()
     {
-        let reason = format!("a cast to {element}[] is not supported; cast to TEXT[]");
-        return Err(SqlError::unsupported(reason));
+        *value = call(EMBED.name(), vec![call(convert, vec![take(value)])]);
+        function.name = ObjectName::from(vec![Ident::new("array_agg")]);
+        *expr = call(convert, vec![take(expr)]);
     }
-    Ok(())
 }
 
 fn take(expr: &mut Expr) -> Expr {

@@ -20,7 +20,7 @@ use crate::dialect::text::output;
 use crate::error::SqlError;
 
 /// Wraps JSON in a struct that stands for its only field.
-pub(super) const EMBED: Definition = Definition::new(
+pub(in crate::dialect::text) const EMBED: Definition = Definition::new(
     "json_embedded",
     &[Text],
     Kernel::Columns(|_| DataType::Struct(embedded()), embed),

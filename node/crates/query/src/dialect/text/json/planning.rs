@@ -218,3 +218,18 @@ pub(in crate::dialect::text) fn embed(
     let json = args.iter_mut().filter(|arg| build::takes_values(function) && is_json(arg, schema));
     json.map(|arg| build::EMBED.wrap(arg)).count() != 0
 }
+
+/// Refuses the least or greatest of extracted values, whose texts would be compared.
+pub(in crate::dialect::text) fn check_aggregate(
+    function: &str,
+    args: &[Expr],
+    schema: &DFSchema,
+) -> Result<(), SqlError> {
+    let is_extracted = |arg: &Expr| !matches!(arg, Expr::Column(_)) && is_json(arg, schema);
+    if ["min", "max"].contains(&function) && args.iter().any(is_extracted) {
+        return Err(SqlError::invalid(format!(
+            "function {function}(JSON) does not exist; cast the value, as in (j->>'n')::numeric"
+        )));
+    }
+    Ok(())
+}

@@ -83,8 +83,13 @@ struct Translator<'a> {
     depth: usize,
     /// True if the whole pattern is a list of alternatives.
     has_branches: bool,
-    /// Whether the first quantifier is greedy, which decides for the whole pattern.
+    /// Whether the pattern prefers long matches. The first quantifier or `|` decides, unless a
+    /// group around it has a quantifier or a `|` of its own.
     is_greedy: Option<bool>,
+    /// The depth of the innermost open group around what decided.
+    decided_in: usize,
+    /// The length of the output when such a group was last closed.
+    decided_until: Option<usize>,
     /// True if the first match that is found may not be the longest or shortest.
     is_ambiguous: bool,
     /// The length of the output after the last `$` that matches only at the end of the text.
@@ -149,6 +154,7 @@ impl<'a> Translator<'a> {
             }
             '|' => {
                 self.has_branches |= self.depth == 0;
+                self.decide(true, self.decided_in == self.depth);
                 self.is_ambiguous = true;
                 self.out.push('|');
             }
@@ -156,6 +162,9 @@ impl<'a> Translator<'a> {
             ')' => {
                 self.depth = self.depth.saturating_sub(1);
                 self.out.push(')');
+                if self.depth < self.decided_in {
+                    (self.decided_in, self.decided_until) = (self.depth, Some(self.out.len()));
+                }
             }
             '*' | '+' | '?' => self.quantifier(letter.encode_utf8(&mut [0; 4])),
             '{' if self.rest.starts_with(|next: char| next.is_ascii_digit()) => {
@@ -207,10 +216,16 @@ impl<'a> Translator<'a> {
         if !text.starts_with('{') || text.contains(',') {
             let is_of_group = self.out.ends_with(')') && !self.out.ends_with(ANY);
             self.is_ambiguous |= is_of_group || self.is_greedy.is_some();
-            self.is_greedy.get_or_insert(!is_lazy);
+            self.decide(!is_lazy, self.decided_until == Some(self.out.len()));
         }
         self.out.push_str(text);
         self.out.extend(is_lazy.then_some('?'));
+    }
+
+    fn decide(&mut self, is_greedy: bool, overrules: bool) {
+        if overrules || self.is_greedy.is_none() {
+            (self.is_greedy, self.decided_in) = (Some(is_greedy), self.depth);
+        }
     }
 
     fn brackets(&mut self) -> Result<(), SqlError> {
@@ -305,7 +320,7 @@ impl<'a> Translator<'a> {
                 Choice::Rest
             }
             _ if ends_at_end || !self.is_ambiguous => Choice::First,
-            _ if self.has_branches || self.is_greedy != Some(false) => Choice::Longest,
+            _ if self.is_greedy != Some(false) => Choice::Longest,
             _ => Choice::Shortest,
         };
         Translation { regex: self.out, options: self.options, choice }
