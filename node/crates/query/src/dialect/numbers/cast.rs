@@ -1,7 +1,7 @@
 //! Replaces the casts that DataFusion computes or optimizes wrongly with a function.
 //!
 //! - Arrow converts between decimals and floats in binary, so it misses the nearest value. It reads
-//!   no exponent in a decimal, and prints floats differently from PostgreSQL.
+//!   no exponent in a decimal.
 //! - The optimizer turns `CAST(x AS t) = c` into `x = c` even if the cast rounds or yields null.
 //! - Pruning applies a cast to the bounds of a column even if it does not preserve their order.
 //!
@@ -9,15 +9,9 @@
 
 use std::sync::{Arc, LazyLock};
 
-use alluvium_formats::postgres::numbers::put_float;
-use arrow::array::{
-    Array, ArrayRef, AsArray, Decimal128Array, Float32Array, StringArray, StringBuilder,
-};
+use arrow::array::{ArrayRef, AsArray, Decimal128Array, Float32Array};
 use arrow::compute::{CastOptions, cast, cast_with_options};
-use arrow::datatypes::{
-    DataType, Decimal128Type, Field, FieldRef, Float32Type, Float64Type, Int64Type,
-};
-use bytes::BytesMut;
+use arrow::datatypes::{DataType, Decimal128Type, Field, FieldRef, Float64Type, Int64Type};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, DataFusionError, Result, ScalarValue};
 use datafusion::execution::{FunctionRegistry, SessionState};
@@ -71,7 +65,7 @@ fn is_wrong(from: &DataType, to: &DataType) -> bool {
         (Decimal128(precision, _), Float32 | Float64) => f64::DIGITS < u32::from(*precision),
         (Decimal128(_, from), Decimal128(_, to)) => to < from,
         (Float32 | Float64, Decimal128(..)) | (Float64, Float32) => true,
-        (Float32 | Float64, text) | (text, Decimal128(..)) if text.is_string() => true,
+        (text, Decimal128(..)) if text.is_string() => true,
         (number, Boolean) => is_number(number),
         (Timestamp(..), Time32(_) | Time64(_)) => true,
         _ => false,
@@ -104,7 +98,7 @@ pub(super) fn convert(values: &ArrayRef, to: &DataType, is_try: bool) -> Result<
             to_decimals(cast(values, &DataType::Utf8View)?.as_string_view().iter(), digits, is_try)?
         }
         (Float64, Float32, _) => to_reals(values, is_try)?,
-        (Float32 | Float64, ..) if to.is_string() => cast(&to_text(values), to)?,
+
         _ => cast_with_options(values, to, &CastOptions { safe: is_try, ..Default::default() })?,
     })
 }
@@ -153,21 +147,6 @@ fn to_reals(doubles: &ArrayRef, is_try: bool) -> Result<ArrayRef> {
             Err(SqlError::invalid(format!("{double:e} is out of range for type real")).into())
         })?;
     Ok(Arc::new(reals))
-}
-
-fn to_text(floats: &ArrayRef) -> StringArray {
-    let (mut texts, mut text) = (StringBuilder::new(), BytesMut::new());
-    for row in 0..floats.len() {
-        text.clear();
-        if let Some(reals) = floats.as_primitive_opt::<Float32Type>() {
-            put_float(&mut text, reals.value(row).into(), reals.value(row));
-        } else {
-            let double = floats.as_primitive::<Float64Type>().value(row);
-            put_float(&mut text, double, double);
-        }
-        texts.append_option(floats.is_valid(row).then(|| String::from_utf8_lossy(&text)));
-    }
-    texts.finish()
 }
 
 /// `cast_as(value, example)` casts the value to the type of the example.
