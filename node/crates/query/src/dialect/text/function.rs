@@ -91,7 +91,7 @@ impl Definition {
         self.name
     }
 
-    /// Returns the function for statements to call, and the one that replaces it in a resolved plan.
+    /// Returns the function for statements to call, and the one for resolved plans.
     pub(super) fn functions(self) -> [Arc<ScalarUDF>; 2] {
         [self.function(Stage::Resolved), self.function(Stage::Planned)]
     }

@@ -131,11 +131,12 @@ fn operand_name(expr: &Expr) -> String {
 
 /// Returns the document and the steps of a chain of `->`, which is followed in one pass.
 fn chain(left: Expr, step: Expr) -> Vec<Expr> {
-    let is_field = |expr: &Expr| matches!(expr, Expr::ScalarFunction(call) if call.name() == extract::FIELD.name());
+    let field = extract::FIELD.name();
+    let is_field = |expr: &Expr| matches!(expr, Expr::ScalarFunction(it) if it.name() == field);
     let left =
         if matches!(&left, Expr::Alias(it) if is_field(&it.expr)) { left.unalias() } else { left };
     let mut args = match left {
-        Expr::ScalarFunction(call) if call.name() == extract::FIELD.name() => call.args,
+        Expr::ScalarFunction(call) if call.name() == field => call.args,
         document => vec![document],
     };
     args.push(step);

@@ -2,7 +2,7 @@
 //!
 //! What means the same in both is copied, so a plain pattern translates to itself. Syntax that only
 //! the `regex` crates have, such as `\p{Greek}`, is copied too, and `\b` and `\B` stay word
-//! boundaries. Back references and lookaround are refused: without them, a search takes linear time.
+//! boundaries. Back references and lookaround are refused: without them, searches take linear time.
 
 use crate::error::SqlError;
 
