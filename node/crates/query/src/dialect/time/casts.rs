@@ -1,5 +1,5 @@
 //! Replaces the casts whose result differs from Arrow's: those from text, those that depend on the
-//! session's zone, and those of a difference to an interval.
+//! session's zone, and those between differences and intervals.
 
 use arrow::array::Array;
 use arrow::datatypes::{DataType, IntervalMonthDayNano};
@@ -7,7 +7,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable, TryCast, cast, lit};
 
-use super::functions::{self, DIFFERENCE_INTERVAL, INSTANT_TEXT};
+use super::functions::{self, DIFFERENCE_INTERVAL, INSTANT_TEXT, INTERVAL_LENGTH};
 use super::session_zone::Session;
 use super::types::Type::{self, Date, Difference, Instant, Interval, Local, Text, Time};
 use super::{clock, input};
@@ -61,6 +61,7 @@ impl Casting<'_> {
             (Difference, Interval) => {
                 session.call(DIFFERENCE_INTERVAL.name, vec![as_its_type()?])?
             }
+            (Interval, Difference) => session.call(INTERVAL_LENGTH.name, vec![as_its_type()?])?,
             _ if is_utc => return Ok(None),
             (Instant, Date | Time | Local) => session.at_zone(as_its_type()?)?,
             (Date | Local, Instant) => {

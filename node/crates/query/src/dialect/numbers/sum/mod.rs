@@ -11,28 +11,40 @@ use std::sync::Arc;
 
 use arrow::datatypes::{
     ArrowPrimitiveType, DataType, Decimal128Type, Decimal256Type, Field, FieldRef, Float64Type,
-    Int64Type,
+    Int64Type, TimeUnit,
 };
 use datafusion::common::Result;
+use datafusion::common::types::NativeType;
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::{AggregateOrderSensitivity, format_state_name};
 use datafusion::logical_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, ReversedUDAF, Signature,
+    Accumulator, AggregateUDF, AggregateUDFImpl, Coercion, GroupsAccumulator, ReversedUDAF,
+    Signature, TypeSignature, TypeSignatureClass,
 };
 
 use self::finish::Finish;
 use self::groups::Groups;
-pub(super) use self::groups::filtered;
 use self::single::{Distinct, Single, SlidingFloats};
 use super::types::Digits;
+
+pub(super) use self::groups::filtered;
 
 /// The most digits of which 2^63 values add up within 128 bits.
 const NARROW_DIGITS_MAX: u8 = 19;
 
 pub(super) fn register(state: &mut SessionState) -> Result<()> {
     for (name, is_mean) in [("sum", false), ("avg", true)] {
-        let total = Total { plain: state.udaf(name)?, is_mean };
+        let plain = state.udaf(name)?;
+        let mut signature = plain.signature().clone();
+        if is_mean && let TypeSignature::OneOf(forms) = &mut signature.type_signature {
+            // The mean of intervals is that of their lengths.
+            let (from, to) = (TypeSignatureClass::Interval, TypeSignatureClass::Duration);
+            let length =
+                Coercion::new_implicit(to, vec![from], NativeType::Duration(TimeUnit::Microsecond));
+            forms.push(TypeSignature::Coercible(vec![length]));
+        }
+        let total = Total { plain, signature, is_mean };
         state.register_udaf(Arc::new(total.into()))?;
     }
     Ok(())
@@ -76,6 +88,7 @@ impl Kind {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Total {
     plain: Arc<AggregateUDF>,
+    signature: Signature,
     is_mean: bool,
 }
 
@@ -97,7 +110,7 @@ impl AggregateUDFImpl for Total {
     }
 
     fn signature(&self) -> &Signature {
-        self.plain.signature()
+        &self.signature
     }
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {

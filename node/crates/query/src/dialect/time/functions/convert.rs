@@ -53,6 +53,7 @@ pub(super) const FUNCTIONS: &[&Function] = &[
     &TIMEZONE,
     &INSTANT_TEXT,
     &DIFFERENCE_INTERVAL,
+    &INTERVAL_LENGTH,
     &ROUND_SECONDS,
     &DATES[0],
     &DATES[1],
@@ -86,6 +87,10 @@ pub(in crate::dialect::time) static INSTANT_TEXT: Function = Function::new(
 /// The cast of a difference of timestamps to an interval of days and a time.
 pub(in crate::dialect::time) static DIFFERENCE_INTERVAL: Function =
     Function::new("interval_of_difference", &[Overload::new(&[Difference], Interval, intervals)]);
+
+/// The cast of an interval to a difference of the same length.
+pub(in crate::dialect::time) static INTERVAL_LENGTH: Function =
+    Function::new("interval_length", &[Overload::new(&[Interval], Difference, lengths)]);
 
 /// Rounds a timestamp to a number of digits after the point, as `TIMESTAMP(p)` does.
 pub(in crate::dialect::time) static ROUND_SECONDS: Function = Function {
@@ -154,6 +159,15 @@ fn intervals(call: &Call) -> Computed {
     call.map::<IntervalMonthDayNanoType>(|row| {
         let (micros, day) = (i128::from(differences(row)), i128::from(MICROS_PER_DAY));
         civil::interval(0, micros / day, micros % day * 1_000)
+    })
+}
+
+fn lengths(call: &Call) -> Computed {
+    let intervals = call.values::<IntervalMonthDayNanoType>(0);
+    call.map::<DurationMicrosecondType>(|row| {
+        (civil::length(intervals(row)) / 1_000)
+            .try_into()
+            .map_err(|_| civil::out_of_range("interval"))
     })
 }
 

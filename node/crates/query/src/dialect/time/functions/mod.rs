@@ -16,7 +16,7 @@ pub(super) use self::arithmetic::{
 };
 pub(super) use self::construct::SERIES;
 pub(super) use self::convert::{
-    DIFFERENCE_INTERVAL, INSTANT_TEXT, ROUND_SECONDS, TIMEZONE, parser_of,
+    DIFFERENCE_INTERVAL, INSTANT_TEXT, INTERVAL_LENGTH, ROUND_SECONDS, TIMEZONE, parser_of,
 };
 
 /// Registers all functions.
