@@ -9,6 +9,7 @@ import ipaddress
 import pathlib
 import select
 import sys
+import time
 import uuid
 
 import psycopg
@@ -51,6 +52,13 @@ def copy_in(db, sql, data):
         copy.write(data)
 
 
+def has_keepalive():
+    """Returns true if the kernel lists an established socket of the node with timer kind 2."""
+    sockets = [line.split() for line in pathlib.Path("/proc/net/tcp").read_text().splitlines()]
+    ours = [it for it in sockets if it[1].endswith(f":{int(PORT):04X}") and it[3] == "01"]
+    return any(it[5].startswith("02:") for it in ours)
+
+
 def start_up(db):
     with connect(max_protocol_version="3.2") as newer:
         assert newer.pgconn.full_protocol_version == 30000
@@ -58,12 +66,14 @@ def start_up(db):
         assert other.info.parameter_status("TimeZone") == "Asia/Tokyo"
         other.execute("SET statement_timeout = 0; RESET ALL")
         assert one(other, "SHOW statement_timeout") == "90s"
-    for options in ("-c no_such_setting=1", "-c TimeZone=Mars/Base", "-c DateStyle=German"):
+    with connect(options="-c no_such_setting=1 -c DateStyle=German") as other:
+        assert other.info.parameter_status("DateStyle") == "ISO, MDY"
+    for options in ("-c TimeZone=Mars/Base", "-c default_transaction_read_only=maybe"):
         fails(None, lambda options=options: connect(options=options))
-    # The kernel lists the node's end of the connection with a keepalive timer, which is kind 2.
-    sockets = [line.split() for line in pathlib.Path("/proc/net/tcp").read_text().splitlines()]
-    timers = [it[5] for it in sockets if it[1].endswith(f":{int(PORT):04X}") and it[3] == "01"]
-    assert any(timer.startswith("02:") for timer in timers), timers
+    # The timer shows only once the last response is acknowledged.
+    deadline = time.monotonic() + 30
+    while not has_keepalive():
+        assert time.monotonic() < deadline, "the node's socket has no keepalive timer"
 
 
 def settings(db):

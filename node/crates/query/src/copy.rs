@@ -4,7 +4,7 @@
 //! [`CopyOut`] is the encoder. Neither accesses files: `FROM 'file'` and `TO 'file'` are rejected.
 
 mod binary;
-pub(crate) mod local_times;
+mod local_times;
 mod options;
 mod out;
 mod text;

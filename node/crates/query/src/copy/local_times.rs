@@ -52,7 +52,7 @@ fn shifted(column: &ArrayRef, is_local: Vec<bool>, zone: Zone) -> ArrayRef {
 }
 
 /// Returns true if the text of a timestamp has an offset or a zone after its date and time.
-pub(crate) fn has_offset(text: &str) -> bool {
+fn has_offset(text: &str) -> bool {
     let time = text.trim().split_once([' ', 'T', 't']).map_or("", |(_, time)| time);
     time.contains(['+', '-', 'Z', 'z']) || time.to_ascii_uppercase().ends_with("UTC")
 }

@@ -179,7 +179,7 @@ fn number_of(name: &Token, plain: &[TokenWithSpan]) -> Option<String> {
     if let Ok(number) = text.parse::<i32>() {
         return Some(number.to_string());
     }
-    let mut parts = text.rsplit('.').map(|part| part.trim_matches('"').replace('\'', "''"));
+    let mut parts = text.rsplit('.').map(|part| part.trim().trim_matches('"').replace('\'', "''"));
     let table = parts.next().unwrap_or_default();
     // The OIDs of `pg_catalog` tables appear in join conditions, which allow no subquery, and
     // `pg_class` does not list these tables anyway.

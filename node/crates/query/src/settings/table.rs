@@ -150,6 +150,9 @@ impl Setting {
             }
             Domain::Text => Ok(value.to_owned()),
             Domain::Word(words) if words.contains(&lower.as_str()) => Ok(lower),
+            Domain::Word(_) if name == "IntervalStyle" => Err(SettingError::Unsupported(format!(
+                "IntervalStyle \"{value}\" is not supported: use postgres or iso_8601"
+            ))),
             Domain::Word(words) => Err(invalid(&words.join(" or "))),
             Domain::Flag => flag(&lower).map(str::to_owned).ok_or_else(|| invalid("on or off")),
             Domain::Integer(min, max) => {

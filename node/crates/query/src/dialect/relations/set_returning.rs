@@ -10,8 +10,8 @@ use std::ops::ControlFlow;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{
-    CastKind, DataType, Expr, FunctionArg, Ident, JoinConstraint, ObjectName, Select, SelectItem,
-    Statement, TableAlias, TableFactor, Value, VisitorMut, visit_expressions,
+    CastKind, DataType, Expr, FunctionArg, FunctionArgExpr, Ident, JoinConstraint, ObjectName,
+    Select, SelectItem, Statement, TableAlias, TableFactor, Value, VisitorMut, visit_expressions,
 };
 
 use super::syntax::{self, Copies, Flow, call, flow, last_name, quoted, refuse, take, walk};
@@ -205,6 +205,7 @@ impl Table<'_> {
 
 impl Sets {
     fn table(&mut self, factor: &mut TableFactor) -> Result<()> {
+        untype_null_bounds(factor);
         let is_built_in = matches!(factor, TableFactor::UNNEST { .. });
         let Some(table) = Table::of(factor)? else { return Ok(()) };
         let has_names =
@@ -259,6 +260,35 @@ impl Sets {
         let query = syntax::select(items.collect(), None);
         *factor = syntax::derived(query, syntax::alias(alias.name, Vec::new()), has_names);
         Ok(())
+    }
+}
+
+/// Removes integer casts from the NULL bounds of a series, which accepts only an untyped NULL. Such
+/// casts stand for the parameters of a statement that is described.
+fn untype_null_bounds(factor: &mut TableFactor) {
+    let TableFactor::Table { name, args: Some(args), .. } = factor else { return };
+    if ![SERIES, RANGE].contains(&last_name(name).as_str()) {
+        return;
+    }
+    for arg in &mut args.args {
+        if let FunctionArg::Unnamed(FunctionArgExpr::Expr(bound)) = arg
+            && is_null_integer(bound)
+        {
+            *bound = Expr::value(Value::Null);
+        }
+    }
+}
+
+fn is_null_integer(expr: &Expr) -> bool {
+    use DataType::{BigInt, Int, Int2, Int4, Int8, Integer, SmallInt};
+    match expr {
+        Expr::Value(value) => value.value == Value::Null,
+        Expr::Cast {
+            expr,
+            data_type: SmallInt(_) | Int(_) | Integer(_) | BigInt(_) | Int2(_) | Int4(_) | Int8(_),
+            ..
+        } => is_null_integer(expr),
+        _ => false,
     }
 }
 

@@ -33,12 +33,12 @@ use super::frontier::Physical;
 use super::partitioned::is_function_of_rows;
 use super::result::QueryResult;
 use super::{EngineInner, Pinned, Planning};
-use crate::copy::local_times::has_offset;
+
 use crate::error::SqlError;
 use crate::host::{Freshness, quarantine_notice};
 use crate::output;
 use crate::parser::parameters::Parameter;
-use crate::settings::{SessionSettings, UTC};
+use crate::settings::SessionSettings;
 use crate::views::groups::GroupsTable;
 use crate::views::lookup::{Lookup, Planned, without_values};
 use crate::views::lookup_filter::LookupPredicate;
@@ -160,16 +160,6 @@ impl CacheableQuery {
         Some(CacheableQuery { key, parameters: parameters.to_vec() })
     }
 
-    /// Returns true if a generic plan may serve these parameters. It reads local times as UTC.
-    fn may_share_plan(&self) -> bool {
-        let is_local_time = |parameter: &Parameter| {
-            parameter.column_type == ColumnType::TimestampTz
-                && !parameter.text.as_deref().is_some_and(has_offset)
-        };
-        !self.parameters.is_empty()
-            && (self.key.settings.time_zone == UTC || !self.parameters.iter().any(is_local_time))
-    }
-
     /// Returns the key of the generic plan for these parameter types.
     fn key_of_types(&self) -> Key {
         let types = self.parameters.iter().map(|parameter| &parameter.column_type);
@@ -238,7 +228,7 @@ impl EngineInner {
 
     fn cached(&self, query: &CacheableQuery) -> Option<CacheHit> {
         let version = self.catalog_version();
-        if query.may_share_plan()
+        if !query.parameters.is_empty()
             && let Some(cached) = self.plans.get(&query.key_of_types(), &version)
             && let Some(lookup) = &cached.lookup
             && let Some((wanted, selection)) = lookup.look_for(&cached.selection, &query.parameters)
@@ -298,8 +288,7 @@ impl EngineInner {
         };
         let definition = groups.definition();
         let planned = Planned { logical: plan, physical, definition, selection };
-        let lookup = Lookup::of(&query.key.sql, &query.parameters, &planned)
-            .filter(|_| query.may_share_plan());
+        let lookup = Lookup::of(&query.key.sql, &query.parameters, &planned);
         let (key, physical) = match &lookup {
             Some(_) => (query.key_of_types(), without_values(physical)),
             None => (query.key, Ok(Arc::clone(physical))),

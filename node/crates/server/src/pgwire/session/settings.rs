@@ -89,9 +89,9 @@ impl Settings {
         for (name, value) in requested {
             match values.set(name, value) {
                 Ok(()) => {}
-                // libpq derives the encoding from the locale, and adopts the one that is reported.
-                Err(SettingError::Unsupported(reason)) if name == "client_encoding" => {
-                    out.notice(&Fault::warning(reason));
+                // Drivers send settings of their own accord, and adopt the values that are reported.
+                Err(SettingError::Unknown(reason) | SettingError::Unsupported(reason)) => {
+                    out.notice(&Fault::warning(format!("start-up setting ignored: {reason}")));
                 }
                 Err(error) => return Err(Fault { severity: "FATAL", ..error.into() }),
             }
