@@ -3,7 +3,8 @@
 //! Arrow compares months, then days, then the time. On justified intervals that is the order of
 //! their lengths, so each interval is justified where it is compared, sorted, joined or grouped.
 //! Results still show the intervals as they were given: a group shows one of its members, and `min`
-//! and `max` run over ranks that can be turned back into intervals.
+//! and `max` run over ranks that can be turned back into intervals. So does `sum`, over
+//! numbers, because Arrow's sum of intervals wraps around.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use datafusion::logical_expr::{
 };
 
 use super::common_type::is_comparison;
-use super::functions::{FROM_RANK, JUSTIFY_INTERVAL, RANK};
+use super::functions::{ADDEND, FROM_RANK, FROM_TOTAL, JUSTIFY_INTERVAL, RANK};
 use super::types::Type;
 use super::walk;
 use crate::error::SqlError;
@@ -38,6 +39,8 @@ pub(super) struct ByLength<'a> {
     justify: Arc<ScalarUDF>,
     rank: Arc<ScalarUDF>,
     from_rank: Arc<ScalarUDF>,
+    addend: Arc<ScalarUDF>,
+    from_total: Arc<ScalarUDF>,
 }
 
 impl ByLength<'_> {
@@ -48,6 +51,8 @@ impl ByLength<'_> {
             justify: state.udf(JUSTIFY_INTERVAL.name)?,
             rank: state.udf(RANK.name)?,
             from_rank: state.udf(FROM_RANK.name)?,
+            addend: state.udf(ADDEND.name)?,
+            from_total: state.udf(FROM_TOTAL.name)?,
         })
     }
 
@@ -192,10 +197,7 @@ impl ByLength<'_> {
                 let schema = aggregate.input.schema();
                 let groups = grouping_set_to_exprlist(&aggregate.group_expr)?;
                 if groups.into_iter().any(|group| is_interval(group, schema))
-                    || aggregate
-                        .aggr_expr
-                        .iter()
-                        .any(|call| self.over_ranks(call, schema).is_some())
+                    || aggregate.aggr_expr.iter().any(|call| self.encoded(call, schema).is_some())
                 {
                     return self.aggregate(aggregate).map(Transformed::yes);
                 }
@@ -203,7 +205,7 @@ impl ByLength<'_> {
             }
             LogicalPlan::Window(window) => {
                 let schema = window.input.schema();
-                if window.window_expr.iter().any(|call| self.over_ranks(call, schema).is_some()) {
+                if window.window_expr.iter().any(|call| self.encoded(call, schema).is_some()) {
                     return self.window(window).map(Transformed::yes);
                 }
                 false
@@ -213,51 +215,44 @@ impl ByLength<'_> {
         Ok(Transformed::new_transformed(node, changed))
     }
 
-    /// Returns the same call over ranks, if it is a `min` or `max` of intervals.
-    fn over_ranks(&self, call: &Expr, schema: &DFSchema) -> Option<Expr> {
-        let is_extreme = |name: &str, args: &[Expr]| {
-            ["min", "max"].contains(&name) && args.iter().all(|arg| is_interval(arg, schema))
+    /// Returns the same call over encoded intervals and the function that decodes its result, if it is
+    /// a `min`, `max` or `sum` of intervals.
+    fn encoded(&self, call: &Expr, schema: &DFSchema) -> Option<(Expr, &ScalarUDF)> {
+        let (name, args) = match call {
+            Expr::Alias(alias) => return self.encoded(&alias.expr, schema),
+            Expr::AggregateFunction(call) => (call.func.name(), &call.params.args),
+            Expr::WindowFunction(call) => (call.fun.name(), &call.params.args),
+            _ => return None,
         };
-        let ranks = |args: &mut Vec<Expr>| *args = vec![self.rank.call(std::mem::take(args))];
-        match call {
-            Expr::Alias(alias) => self.over_ranks(&alias.expr, schema),
-            Expr::AggregateFunction(call) if is_extreme(call.func.name(), &call.params.args) => {
-                let mut call = call.clone();
-                ranks(&mut call.params.args);
-                Some(Expr::AggregateFunction(call))
-            }
-            Expr::WindowFunction(call) if is_extreme(call.fun.name(), &call.params.args) => {
-                let mut call = call.clone();
-                ranks(&mut call.params.args);
-                Some(Expr::WindowFunction(call))
-            }
-            _ => None,
+        let (encode, decode) = match (name, args.as_slice()) {
+            ("min" | "max", [arg]) if is_interval(arg, schema) => (&self.rank, &self.from_rank),
+            ("sum", [arg]) if is_interval(arg, schema) => (&self.addend, &self.from_total),
+            _ => return None,
+        };
+        let (args, mut call) = (vec![encode.call(args.clone())], call.clone());
+        match &mut call {
+            Expr::AggregateFunction(call) => call.params.args = args,
+            Expr::WindowFunction(call) => call.params.args = args,
+            _ => return None,
         }
+        Some((call, decode))
     }
 
-    /// Replaces `min` and `max` among the calls that compute the last columns.
-    fn extremes(&self, calls: &[Expr], input: &DFSchema, columns: &mut [Expr]) -> Vec<Expr> {
+    /// Replaces `min`, `max` and `sum` among the calls that compute the last columns.
+    fn encoded_calls(&self, calls: &[Expr], input: &DFSchema, columns: &mut [Expr]) -> Vec<Expr> {
         let first = columns.len() - calls.len();
         let calls =
-            calls.iter().zip(first..).map(|(call, index)| match self.over_ranks(call, input) {
-                Some(ranked) => self.decoded(ranked, index, &mut columns[index]),
+            calls.iter().zip(first..).map(|(call, index)| match self.encoded(call, input) {
+                Some((call, decode)) => decoded(call, decode, index, &mut columns[index]),
                 None => call.clone(),
             });
         calls.collect()
     }
 
-    /// Names a call that returns a rank, and makes `column` show the interval of that rank.
-    fn decoded(&self, ranked: Expr, index: usize, column: &mut Expr) -> Expr {
-        let (name, (qualifier, shown)) = (format!("_rank_{index}"), column.qualified_name());
-        let rank = Expr::Column(Column::new_unqualified(&name));
-        *column = self.from_rank.call(vec![rank]).alias_qualified(qualifier, shown);
-        ranked.alias(name)
-    }
-
     fn window(&self, window: &Window) -> Result<LogicalPlan> {
         let mut columns: Vec<Expr> =
             window.schema.columns().into_iter().map(Expr::Column).collect();
-        let calls = self.extremes(&window.window_expr, window.input.schema(), &mut columns);
+        let calls = self.encoded_calls(&window.window_expr, window.input.schema(), &mut columns);
         let window = LogicalPlan::Window(Window::try_new(calls, Arc::clone(&window.input))?);
         Projection::try_new(columns, Arc::new(window)).map(LogicalPlan::Projection)
     }
@@ -266,7 +261,7 @@ impl ByLength<'_> {
         let input = aggregate.input.schema();
         let mut columns: Vec<Expr> =
             aggregate.schema.columns().into_iter().map(Expr::Column).collect();
-        let mut calls = self.extremes(&aggregate.aggr_expr, input, &mut columns);
+        let mut calls = self.encoded_calls(&aggregate.aggr_expr, input, &mut columns);
         let mut groups = aggregate.group_expr.clone();
         for (index, group) in groups.iter_mut().enumerate() {
             if let Expr::GroupingSet(set) = group {
@@ -280,7 +275,7 @@ impl ByLength<'_> {
             } else if is_interval(group, input) {
                 let member = self.rank.call(vec![group.clone().unalias()]);
                 let member = self.state.udaf("max")?.call(vec![member]);
-                calls.push(self.decoded(member, index, &mut columns[index]));
+                calls.push(decoded(member, &self.from_rank, index, &mut columns[index]));
                 *group = self
                     .justify
                     .call(vec![group.clone().unalias()])
@@ -291,4 +286,12 @@ impl ByLength<'_> {
         Projection::try_new(columns, Arc::new(LogicalPlan::Aggregate(groups)))
             .map(LogicalPlan::Projection)
     }
+}
+
+/// Names a call that returns an encoded interval, and makes `column` show that interval.
+fn decoded(call: Expr, decode: &ScalarUDF, index: usize, column: &mut Expr) -> Expr {
+    let (name, (qualifier, shown)) = (format!("_encoded_{index}"), column.qualified_name());
+    let encoded = Expr::Column(Column::new_unqualified(&name));
+    *column = decode.call(vec![encoded]).alias_qualified(qualifier, shown);
+    call.alias(name)
 }

@@ -33,7 +33,6 @@ mod walk;
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::LogicalPlan;
@@ -74,5 +73,6 @@ fn after_coercion(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan
     let exprs = |expr, schema: &DFSchema| {
         casts::rewrite(expr, schema, &session)?.transform_data(|expr| session.bind(expr, schema))
     };
-    ByLength::new(state)?.rewrite(walk::rewrite(plan, &exprs, &|node| Ok(Transformed::no(node)))?)
+    ByLength::new(state)?
+        .rewrite(walk::rewrite(plan, &exprs, &|node| operators::in_filter(node, state))?)
 }

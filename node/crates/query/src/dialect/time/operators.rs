@@ -2,15 +2,18 @@
 
 use std::sync::Arc;
 
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{Expr, ExprSchemable, Operator, ScalarUDF, binary_expr, cast};
+use datafusion::logical_expr::{
+    BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, ScalarUDF, binary_expr, cast,
+};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 use super::functions::{DATE_MINUS, DATE_PLUS, DIVIDE, MULTIPLY};
-use super::input;
 use super::types::Type::{self, Date, Difference, Instant, Integer, Interval, Local, Text, Time};
+use super::{input, walk};
 
 /// The planner.
 #[derive(Debug)]
@@ -86,6 +89,26 @@ impl ExprPlanner for Operators {
             _ => return Ok(PlannerResult::Original(expr)),
         }))
     }
+}
+
+/// Turns `date - date` in a filter into a call. DataFusion fails when it estimates the range of that
+/// operator.
+pub(super) fn in_filter(
+    node: LogicalPlan,
+    state: &SessionState,
+) -> Result<Transformed<LogicalPlan>> {
+    if !matches!(node, LogicalPlan::Filter(_) | LogicalPlan::Join(_)) {
+        return Ok(Transformed::no(node));
+    }
+    walk::rewrite_node(node, &|expr, schema| match expr {
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right })
+            if right.get_type(schema)? == Date.arrow()
+                && left.get_type(schema)? == Date.arrow() =>
+        {
+            Ok(Transformed::yes(state.udf(DATE_MINUS.name)?.call(vec![*left, *right])))
+        }
+        other => Ok(Transformed::no(other)),
+    })
 }
 
 /// Casts a text literal that is compared with an interval.

@@ -30,7 +30,10 @@ pub(super) fn rewrite(
 }
 
 /// Applies `rewrite` to the expressions of one node. Its schema is not updated.
-fn rewrite_node(node: LogicalPlan, rewrite: &Rewrite<'_>) -> Result<Transformed<LogicalPlan>> {
+pub(super) fn rewrite_node(
+    node: LogicalPlan,
+    rewrite: &Rewrite<'_>,
+) -> Result<Transformed<LogicalPlan>> {
     let schema = merge_schema(&node.inputs());
     let names = NamePreserver::new(&node);
     let has_names = !matches!(node, LogicalPlan::Values(_));

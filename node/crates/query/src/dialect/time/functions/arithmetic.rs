@@ -2,18 +2,18 @@
 
 use alluvium_formats::calendar::Date;
 use arrow::datatypes::{
-    Date32Type, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType,
-    Time64MicrosecondType,
-};
-
-use crate::dialect::time::call::{Call, Computed};
-use crate::dialect::time::civil::{self, DAYS_PER_MONTH, NANOS_PER_DAY, NANOS_PER_MICRO};
-use crate::dialect::time::overload::{Function, Overload, Shown};
-use crate::dialect::time::types::Type::{
-    self, Double, Instant, Integer, Interval, Local, Text, Time,
+    ArrowPrimitiveType, DataType, Date32Type, Decimal256Type, Float64Type, Int64Type,
+    IntervalMonthDayNano, IntervalMonthDayNanoType, Time64MicrosecondType, i256,
 };
 use arrow::error::ArrowError;
 use datafusion::common::DataFusionError;
+
+use crate::dialect::time::call::{Call, Computed};
+use crate::dialect::time::civil::{self, DAYS_PER_MONTH, NANOS_PER_DAY, NANOS_PER_MICRO};
+use crate::dialect::time::overload::{Function, Overload, Returns, Shown};
+use crate::dialect::time::types::Type::{
+    self, Double, Instant, Integer, Interval, Local, Text, Time,
+};
 
 /// The functions of this module.
 pub(super) const FUNCTIONS: &[&Function] = &[
@@ -28,6 +28,8 @@ pub(super) const FUNCTIONS: &[&Function] = &[
     &JUSTIFY_INTERVAL,
     &RANK,
     &FROM_RANK,
+    &ADDEND,
+    &FROM_TOTAL,
 ];
 
 /// `timestamptz + interval` in a zone.
@@ -54,14 +56,17 @@ pub(in crate::dialect::time) static DATE_PLUS: Function = Function {
     )
 };
 
-/// `date - integer`.
+/// `date - integer`, and `date - date` in conditions.
 pub(in crate::dialect::time) static DATE_MINUS: Function = Function {
     shown: Shown::Infix("-"),
     ..Function::new(
         "date_minus",
-        &[Overload::new(&[Type::Date, Integer], Type::Date, |call| {
-            move_days(call, 0, 1, i64::checked_sub)
-        })],
+        &[
+            Overload::new(&[Type::Date, Integer], Type::Date, |call| {
+                move_days(call, 0, 1, i64::checked_sub)
+            }),
+            Overload::new(&[Type::Date, Type::Date], Integer, days_between),
+        ],
     )
 };
 
@@ -112,6 +117,24 @@ pub(in crate::dialect::time) static RANK: Function =
 pub(in crate::dialect::time) static FROM_RANK: Function =
     Function::new("interval_of_rank", &[Overload::new(&[Text], Interval, from_ranks)]);
 
+/// Packs the fields of an interval into one number, with room for each field of a sum.
+pub(in crate::dialect::time) static ADDEND: Function = Function::new(
+    "interval_addend",
+    &[Overload::returning(
+        &[Interval],
+        Returns::Chosen(|_| Ok(Decimal256Type::DATA_TYPE)),
+        addends,
+    )],
+);
+
+/// Unpacks a sum of [`ADDEND`]s.
+pub(in crate::dialect::time) static FROM_TOTAL: Function =
+    Function::new("interval_of_total", &[Overload::new(&[Type::Exact], Interval, from_totals)]);
+
+/// The bits of the nanoseconds and of the days in an [`ADDEND`]: enough for 2^40 intervals.
+const NANO_BITS: u8 = 104;
+const DAY_BITS: u8 = 72;
+
 fn add(call: &Call) -> Computed {
     let (times, steps) = (call.times(0), call.values::<IntervalMonthDayNanoType>(1));
     let zones = call.zones(2)?;
@@ -129,6 +152,11 @@ fn move_days(
         let day = apply(days(row).into(), counts(row)).and_then(civil::checked_day);
         day.and_then(|day| day.try_into().ok()).ok_or_else(|| civil::out_of_range("date"))
     })
+}
+
+fn days_between(call: &Call) -> Computed {
+    let [ends, starts] = [0, 1].map(|index| call.values::<Date32Type>(index));
+    call.map::<Int64Type>(|row| Ok(i64::from(ends(row)) - i64::from(starts(row))))
 }
 
 fn on_day(call: &Call, date: usize, time: usize) -> Computed {
@@ -238,5 +266,34 @@ fn from_ranks(call: &Call) -> Computed {
     let ranks = call.texts(0)?;
     call.map::<IntervalMonthDayNanoType>(|row| {
         decode(ranks.at(row)).ok_or_else(|| civil::out_of_range("interval"))
+    })
+}
+
+fn addends(call: &Call) -> Computed {
+    let intervals = call.values::<IntervalMonthDayNanoType>(0);
+    call.map::<Decimal256Type>(|row| {
+        let IntervalMonthDayNano { months, days, nanoseconds } = intervals(row);
+        let calendar = (i128::from(months) << DAY_BITS) + i128::from(days);
+        Ok((i256::from_i128(calendar) << NANO_BITS)
+            .wrapping_add(i256::from_i128(nanoseconds.into())))
+    })
+}
+
+/// Hours beyond the 292 years that the time of an interval holds become days.
+fn from_totals(call: &Call) -> Computed {
+    if !matches!(call.data_type(0), DataType::Decimal256(..)) {
+        return Err(civil::out_of_range("interval"));
+    }
+    let totals = call.values::<Decimal256Type>(0);
+    let split = |packed: i256, bits: u8| {
+        let low = packed.as_i128() << (128 - bits) >> (128 - bits);
+        (packed.wrapping_sub(i256::from_i128(low)) >> bits, low)
+    };
+    call.map::<IntervalMonthDayNanoType>(|row| {
+        let (calendar, nanos) = split(totals(row), NANO_BITS);
+        let (months, days) = split(calendar, DAY_BITS);
+        let (months, day) = (months.as_i128(), i128::from(NANOS_PER_DAY));
+        civil::interval(months, days, nanos)
+            .or_else(|_| civil::interval(months, days + nanos / day, nanos % day))
     })
 }

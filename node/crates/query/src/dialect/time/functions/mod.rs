@@ -12,7 +12,8 @@ use datafusion::common::Result;
 use datafusion::execution::SessionState;
 
 pub(super) use self::arithmetic::{
-    ADD, DATE_MINUS, DATE_PLUS, DIVIDE, FROM_RANK, JUSTIFY_INTERVAL, MULTIPLY, RANK,
+    ADD, ADDEND, DATE_MINUS, DATE_PLUS, DIVIDE, FROM_RANK, FROM_TOTAL, JUSTIFY_INTERVAL, MULTIPLY,
+    RANK,
 };
 pub(super) use self::construct::SERIES;
 pub(super) use self::convert::{
