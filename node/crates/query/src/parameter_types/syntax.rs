@@ -89,7 +89,10 @@ impl VisitorMut for Places<'_> {
                 _ => None,
             });
             let args: Vec<&Expr> = args.flatten().collect();
-            let is_number = |arg: &&Expr| matches!(arg, Expr::Value(it) if matches!(it.value, Value::Number(..)));
+            let is_number = |arg: &&Expr| match arg {
+                Expr::Value(it) => matches!(it.value, Value::Number(..)),
+                _ => false,
+            };
             if args.iter().any(is_number) {
                 args.into_iter().for_each(|arg| self.0.expect(arg, &ColumnType::BigInt));
             }

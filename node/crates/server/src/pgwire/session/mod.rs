@@ -251,7 +251,7 @@ impl Session {
                 self.wire.out.error(&fault);
                 self.fail_transaction();
                 if !is_simple {
-                    // The client may wait for this before it sends `Sync`, and its `Flush` is skipped.
+                    // The client may wait for this before its `Sync`, and its `Flush` is skipped.
                     self.is_skipping = true;
                     return self.wire.flush().await;
                 }

@@ -89,7 +89,7 @@ impl Settings {
         for (name, value) in requested {
             match values.set(name, value) {
                 Ok(()) => {}
-                // Drivers send settings of their own accord, and adopt the values that are reported.
+                // Drivers send settings unasked, and adopt the values that are reported.
                 Err(SettingError::Unknown(reason) | SettingError::Unsupported(reason)) => {
                     out.notice(&Fault::warning(format!("start-up setting ignored: {reason}")));
                 }
