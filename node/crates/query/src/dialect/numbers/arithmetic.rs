@@ -11,6 +11,7 @@ use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, Result, ScalarValue, plan_datafusion_err, plan_err};
 use datafusion::execution::{FunctionRegistry, SessionState};
+use datafusion::logical_expr::interval_arithmetic::Interval;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{
     BinaryExpr, ColumnarValue, Expr, ExprSchemable, Operator, ReturnFieldArgs, ScalarFunctionArgs,
@@ -161,6 +162,14 @@ impl ScalarUDFImpl for Arithmetic {
         true
     }
 
+    /// The default bounds have no type, which keeps `abs` of the result from being a sort key.
+    fn evaluate_bounds(&self, inputs: &[&Interval]) -> Result<Interval> {
+        let result = inputs[1..].chunks_exact(2).try_fold(inputs[0].data_type(), |left, pair| {
+            Some(step(&left, Some(pair[0].lower()), &pair[1].data_type()).ok()?.1)
+        });
+        Interval::make_unbounded(&result.unwrap_or(DataType::Float64))
+    }
+
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let mut left = Operand::new(&args.args[0])?;
         for pair in args.args[1..].chunks_exact(2) {
@@ -201,6 +210,10 @@ impl ScalarUDFImpl for Negate {
 
     fn is_strict(&self) -> bool {
         true
+    }
+
+    fn evaluate_bounds(&self, inputs: &[&Interval]) -> Result<Interval> {
+        Interval::make_unbounded(&inputs[0].data_type())
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {

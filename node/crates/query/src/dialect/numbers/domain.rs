@@ -7,6 +7,7 @@ use arrow::datatypes::{DataType, FieldRef, Float64Type};
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::execution::{FunctionRegistry, SessionState};
+use datafusion::logical_expr::interval_arithmetic::Interval;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
 };
@@ -82,6 +83,10 @@ impl ScalarUDFImpl for Checked {
 
     fn is_strict(&self) -> bool {
         true
+    }
+
+    fn evaluate_bounds(&self, _inputs: &[&Interval]) -> Result<Interval> {
+        Interval::make_unbounded(&DataType::Float64)
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {

@@ -72,6 +72,10 @@ pub(super) fn rewrite(
     let Some(Ok(number)) = call.args.first().map(|number| number.get_type(schema)) else {
         return Ok(Transformed::no(expr));
     };
+    let is_real = number == DataType::Float32 && call.args.len() == 1;
+    if is_real {
+        cast_to(&mut call.args[0], &DataType::Float64);
+    }
     let result = match (call.func.name(), call.args.as_mut_slice()) {
         ("round", [value]) if number.is_floating() && floats.are_in(value) => {
             call.func = state.udf("nearest_integer")?;
@@ -91,7 +95,7 @@ pub(super) fn rewrite(
     };
     Ok(match result {
         Some(result) => Transformed::yes(cast(expr, result)),
-        None => Transformed::no(expr),
+        None => Transformed::new_transformed(expr, is_real),
     })
 }
 
