@@ -4,8 +4,10 @@
 //! aggregate keeps its name, and the others get distinct ones.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::{Mutex, PoisonError};
 
+use datafusion::common::tree_node::TreeNode;
 use datafusion::error::Result;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr::{AggregateFunction, AggregateFunctionParams};
@@ -35,6 +37,9 @@ impl ExprPlanner for DuplicateAggregates {
         let AggregateFunction { func, params } = aggregate;
         let AggregateFunctionParams { args, distinct, filter, order_by, null_treatment } = params;
         let args = if keeps_name { args } else { args.into_iter().map(named).collect() };
+        let filter = filter.map(|filter| {
+            if keeps_name || !has_subquery(&filter) { filter } else { Box::new(named(*filter)) }
+        });
         let expr = RawAggregateExpr { func, args, distinct, filter, order_by, null_treatment };
         Ok(PlannerResult::Original(expr))
     }
@@ -46,6 +51,24 @@ fn named(arg: Expr) -> Expr {
     if matches!(arg, Expr::Literal(..)) {
         return arg;
     }
-    let name = format!("({arg})");
+    // The text of an expression leaves out its subqueries.
+    let name = if has_subquery(&arg) {
+        format!("({arg} {:x})", BuildHasherDefault::<DefaultHasher>::default().hash_one(&arg))
+    } else {
+        format!("({arg})")
+    };
     arg.alias(name)
+}
+
+fn has_subquery(expr: &Expr) -> bool {
+    let is_subquery = |part: &Expr| {
+        Ok(matches!(
+            part,
+            Expr::ScalarSubquery(_)
+                | Expr::Exists(_)
+                | Expr::InSubquery(_)
+                | Expr::SetComparison(_)
+        ))
+    };
+    expr.exists(is_subquery).unwrap_or(false)
 }

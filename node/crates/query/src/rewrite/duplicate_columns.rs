@@ -171,6 +171,10 @@ fn subquery_name(query: &Query) -> Expr {
     let name = match query.body.as_select().map(|select| (select.projection.first(), &select.from))
     {
         Some((Some(SelectItem::ExprWithAlias { alias, .. }), _)) => folded(alias),
+        Some((Some(SelectItem::UnnamedExpr(Expr::Identifier(column))), _)) => folded(column),
+        Some((Some(SelectItem::UnnamedExpr(Expr::CompoundIdentifier(names))), _)) => {
+            names.last().map(folded).unwrap_or_default()
+        }
         Some((Some(SelectItem::UnnamedExpr(expr)), from)) => {
             let column = visit_expressions(expr, |part| match part {
                 Expr::Identifier(_) => ControlFlow::Break(()),
