@@ -215,8 +215,8 @@ impl ByLength<'_> {
         Ok(Transformed::new_transformed(node, changed))
     }
 
-    /// Returns the same call over encoded intervals and the function that decodes its result, if it is
-    /// a `min`, `max` or `sum` of intervals.
+    /// Returns a `min`, `max` or `sum` of intervals as a call over their encodings, and the
+    /// function that decodes its result.
     fn encoded(&self, call: &Expr, schema: &DFSchema) -> Option<(Expr, &ScalarUDF)> {
         let (name, args) = match call {
             Expr::Alias(alias) => return self.encoded(&alias.expr, schema),

@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, TimeUnit};
+use arrow::datatypes::DataType::{self, Timestamp};
+use arrow::datatypes::TimeUnit::{Microsecond, Nanosecond};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::{InList, InSubquery, SetComparison};
@@ -153,7 +154,7 @@ fn skip_nanos(operand: &mut Expr, to: &DataType, schema: &DFSchema) -> bool {
     };
     let is_needless = matches!(
         (field.data_type(), to),
-        (DataType::Timestamp(TimeUnit::Nanosecond, inner), DataType::Timestamp(TimeUnit::Microsecond, outer))
+        (Timestamp(Nanosecond, inner), Timestamp(Microsecond, outer))
             if inner == outer
     ) && expr.get_type(schema).is_ok_and(|from| !from.is_numeric());
     if is_needless {

@@ -91,8 +91,7 @@ impl ExprPlanner for Operators {
     }
 }
 
-/// Turns `date - date` in a filter into a call. DataFusion fails when it estimates the range of that
-/// operator.
+/// Turns `date - date` in a filter into a call. DataFusion fails to estimate its range.
 pub(super) fn in_filter(
     node: LogicalPlan,
     state: &SessionState,

@@ -9,8 +9,8 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 /// A rewrite of one expression, whose operands have already been rewritten.
 pub(super) type Rewrite<'a> = dyn Fn(Expr, &DFSchema) -> Result<Transformed<Expr>> + 'a;
 
-/// Applies `exprs` to every expression of a plan and of its subqueries, from the bottom up, and then
-/// `nodes` to the node that has them.
+/// Applies `exprs` to every expression of a plan and of its subqueries, from the bottom up, and
+/// then `nodes` to the node that has them.
 pub(super) fn rewrite(
     plan: LogicalPlan,
     exprs: &Rewrite<'_>,

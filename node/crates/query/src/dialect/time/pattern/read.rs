@@ -31,13 +31,8 @@ pub(super) fn read(items: &[Item], text: &str) -> Computed<(i64, Option<Zone>)> 
             Item::Literal(letter) => rest = skip(letter, rest, next),
             Item::Field(field, style) => {
                 check_readable(field)?;
-                rest = fields.take(field, style, next, rest.trim_start()).ok_or_else(|| {
-                    let (text, rest): (String, String) = (text.chars().take(64).collect(), rest.chars().take(16).collect());
-                    SqlError::invalid(format!(
-                        "invalid value \"{rest}\" in \"{text}\": it does not match its field in the pattern"
-                    ))
-                })?;
-                rest = rest.trim_start();
+                let after = fields.take(field, style, next, rest.trim_start());
+                rest = after.ok_or_else(|| mismatch(text, rest))?.trim_start();
             }
         }
     }
@@ -47,6 +42,13 @@ pub(super) fn read(items: &[Item], text: &str) -> Computed<(i64, Option<Zone>)> 
     })
 }
 
+fn mismatch(text: &str, rest: &str) -> SqlError {
+    let [text, rest]: [String; 2] = [text, rest].map(|it| it.chars().take(64).collect());
+    SqlError::invalid(format!(
+        "invalid value \"{rest}\" in \"{text}\": it does not match its field in the pattern"
+    ))
+}
+
 fn check_readable(field: Field) -> Computed<()> {
     use Number::{Century, WeekOfMonth, YearWithComma};
     match field {
@@ -54,7 +56,7 @@ fn check_readable(field: Field) -> Computed<()> {
         | Field::Offset
         | Field::RomanMonth
         | Field::Number(Century | WeekOfMonth | YearWithComma, _) => Err(SqlError::unsupported(
-            "TZ, OF, RM, CC, W and Y,YYY are supported only in to_char: use TZH:TZM, MM, DD or YYYY",
+            "TZ, OF, RM, CC, W and Y,YYY work only in to_char: use TZH:TZM, MM, DD or YYYY",
         )),
         _ => Ok(()),
     }
