@@ -4,6 +4,7 @@ mod calls;
 mod clauses;
 mod conditions;
 mod in_lists;
+mod list_items;
 mod null_safe_keys;
 mod ordering;
 mod precedence;
@@ -26,10 +27,21 @@ pub(crate) use self::using::merges;
 use super::Rules;
 
 /// The rules of this module.
-pub(super) const RULES: Rules = Rules { register, syntax, before_coercion, ..Rules::NONE };
+pub(super) const RULES: Rules = Rules {
+    register,
+    syntax,
+    before_coercion,
+    after_coercion: |plan, _| list_items::rewrite(plan),
+    ..Rules::NONE
+};
 
 fn register(state: &mut SessionState) -> Result<()> {
-    for function in [subqueries::only_row(), quantified::any_or_null(), null_safe_keys::key()] {
+    for function in [
+        subqueries::only_row(),
+        quantified::any_or_null(),
+        list_items::each_row(),
+        null_safe_keys::key(),
+    ] {
         state.register_udf(function)?;
     }
     let options = state.config_mut().options_mut();
