@@ -216,6 +216,8 @@ fn config(options: &EngineOptions) -> SessionConfig {
     all.optimizer.hash_join_single_partition_threshold = 64 << 20;
     // An array indexed by key is faster to fill than a hash table, even when it is sparse.
     all.execution.perfect_hash_join_min_key_density = 0.05;
+    // This check fails if a condition such as IS TRUE is nullable only in the physical plan.
+    all.execution.skip_physical_aggregate_schema_check = true;
     // A rule that exceeds a planning limit must end the statement.
     all.optimizer.skip_failed_rules = false;
     all.explain.show_sizes = false;

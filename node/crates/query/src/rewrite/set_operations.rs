@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, NullEquality};
 use datafusion::error::Result;
@@ -13,7 +14,7 @@ use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::binary::BinaryTypeCoercer;
 use datafusion::logical_expr::{
     Distinct, Expr, ExprFunctionExt, ExprSchemable, Join, JoinType, LogicalPlan,
-    LogicalPlanBuilder, Operator,
+    LogicalPlanBuilder, Operator, cast, lit,
 };
 
 use crate::error::SqlError;
@@ -50,8 +51,9 @@ fn counted(join: Join) -> Result<LogicalPlan> {
         let right_type = right.get_type(join.right.schema())?;
         let types = BinaryTypeCoercer::new(&left_type, &Operator::Eq, &right_type);
         let (left_type, right_type) = types.get_input_types()?;
-        left_keys.push(left.clone().cast_to(&left_type, join.left.schema())?);
-        right_keys.push(right.clone().cast_to(&right_type, join.right.schema())?);
+        left_keys.push(one_zero(left.clone().cast_to(&left_type, join.left.schema())?, &left_type));
+        right_keys
+            .push(one_zero(right.clone().cast_to(&right_type, join.right.schema())?, &right_type));
     }
     let (copy, other_copy) = (free_name(COPY, &join), free_name(OTHER_COPY, &join));
     let mut on = join.on;
@@ -68,6 +70,11 @@ fn counted(join: Join) -> Result<LogicalPlan> {
     )?;
     let columns = columns.into_iter().map(Expr::Column);
     LogicalPlanBuilder::from(LogicalPlan::Join(counted)).project(columns)?.build()
+}
+
+/// Turns -0 into 0, because a window tells them apart and a join does not.
+fn one_zero(key: Expr, key_type: &DataType) -> Expr {
+    if key_type.is_floating() { cast(key, DataType::Float64) + lit(0.0) } else { key }
 }
 
 /// Prefixes `name` with underscores until neither input has a column of that name.

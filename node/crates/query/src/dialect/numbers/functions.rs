@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::Transformed;
+use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::{Expr, ExprSchemable, ScalarUDF, cast, lit};
@@ -17,16 +17,35 @@ const OF_DOUBLES: [&str; 23] = [
     "tanh",
 ];
 
-/// Adds PostgreSQL's names of functions that DataFusion has under others.
+/// Adds PostgreSQL's other name of `ceil`.
 pub(super) fn register(state: &mut SessionState) -> Result<()> {
-    for (name, alias) in [("ceil", "ceiling"), ("signum", "sign")] {
-        let function = ScalarUDF::clone(&*state.udf(name)?).with_aliases([alias]);
-        state.register_udf(Arc::new(function))?;
-    }
+    let ceiling = ScalarUDF::clone(&*state.udf("ceil")?).with_aliases(["ceiling"]);
+    state.register_udf(Arc::new(ceiling))?;
     Ok(())
 }
 
-/// Casts the arguments and the result of a call, and makes unsigned values signed.
+/// Makes the unsigned operands of an expression signed, so that their differences cannot wrap. An
+/// unsigned result such as that of `approx_distinct` keeps its type, which clients rely on.
+pub(super) fn sign_operands(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    if matches!(expr, Expr::Alias(_) | Expr::Cast(_) | Expr::GroupingSet(_)) {
+        return Ok(Transformed::no(expr));
+    }
+    expr.map_children(|operand| {
+        let is_source = matches!(
+            operand,
+            Expr::Column(_)
+                | Expr::OuterReferenceColumn(..)
+                | Expr::ScalarFunction(_)
+                | Expr::ScalarSubquery(_)
+        );
+        if is_source && matches!(operand.get_type(schema), Ok(DataType::UInt64)) {
+            return Ok(Transformed::yes(cast(operand, DataType::Int64)));
+        }
+        Ok(Transformed::no(operand))
+    })
+}
+
+/// Casts the arguments and the result of a call, and makes unsigned literals signed.
 pub(super) fn rewrite(
     mut expr: Expr,
     schema: &DFSchema,
@@ -56,12 +75,7 @@ pub(super) fn rewrite(
                 state.udaf(if call.fun.name() == "bool_and" { "min" } else { "max" })?.into();
             Ok(Transformed::yes(expr))
         }
-        Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::ScalarFunction(_) => {
-            Ok(match expr.get_type(schema) {
-                Ok(DataType::UInt64) => Transformed::yes(cast(expr, DataType::Int64)),
-                Ok(_) | Err(_) => Transformed::no(expr),
-            })
-        }
+
         _ => Ok(Transformed::no(expr)),
     }
 }

@@ -19,6 +19,8 @@ mod literals;
 mod names;
 mod ranks;
 mod rounding;
+mod sign;
+mod sliding;
 mod sum;
 mod traversal;
 mod types;
@@ -44,6 +46,7 @@ fn register(state: &mut SessionState) -> Result<()> {
     extremes::register(state)?;
     functions::register(state)?;
     ranks::register(state)?;
+    sign::register(state)?;
     sum::register(state)
 }
 
@@ -51,6 +54,7 @@ fn before_coercion(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPla
     let floats = rounding::FloatColumns::of(&plan)?;
     let plan = traversal::rewrite(plan, &columns::rewrite, &|expr, schema| {
         elements::unwrap(expr)
+            .transform_data(|expr| functions::sign_operands(expr, schema))?
             .transform_data(|expr| coercion::rewrite(expr, schema))?
             .transform_data(|expr| rounding::rewrite(expr, schema, &floats, state))?
             .transform_data(|expr| functions::rewrite(expr, schema, state))?
@@ -63,6 +67,7 @@ fn after_coercion(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan
     traversal::rewrite(plan, &floats::rewrite_sort, &|expr, schema| {
         cast::rewrite(expr, schema)?
             .transform_data(|expr| floats::rewrite(expr, schema))?
+            .transform_data(|expr| Ok(sliding::rewrite(expr)))?
             .transform_data(|expr| domain::rewrite(expr, state))
     })
 }

@@ -32,6 +32,10 @@ pub(super) const SUBSTITUTE: Definition = Definition::new(
     Kernel::Columns(DataType::clone, substitute),
 )
 .optional(&[Kind::Element]);
+/// Returns its argument without the elements that Arrow lets a null array keep. `CASE` leaves such
+/// elements, and `array_append` would show them.
+pub(super) const COMPACTED: Definition =
+    Definition::new("array_compacted", &[Kind::Array], Kernel::Columns(DataType::clone, compact));
 /// `array_dims`.
 pub(super) const BOUNDS: Definition =
     Definition::new("array_bounds", &[Kind::Array], Kernel::Text(bounds));
@@ -47,6 +51,7 @@ pub(super) const FUNCTIONS: &[Definition] = &[
     CONTAINS,
     OVERLAPS,
     SUBSTITUTE,
+    COMPACTED,
     BOUNDS,
     DIMENSIONS,
     Definition::new("array_lower", &[Kind::Array, Kind::Integer], Kernel::Integer(lower)),
@@ -112,6 +117,20 @@ fn substitute(batch: &Batch<'_>) -> Result<ArrayRef> {
     let offsets = OffsetBuffer::from_lengths(lengths);
     let nulls = NullBuffer::from_iter(batch.rows().map(|row| !row.is_null(0)));
     Ok(Arc::new(ListArray::try_new(field, offsets, interleave(&sources, &picks)?, Some(nulls))?))
+}
+
+fn compact(batch: &Batch<'_>) -> Result<ArrayRef> {
+    let lists = batch.column(0);
+    let DataType::List(field) = lists.data_type() else { return Ok(Arc::clone(lists)) };
+    if lists.null_count() == 0 {
+        return Ok(Arc::clone(lists));
+    }
+    let ranges = || batch.rows().map(|row| row.elements(0).map_or(0..0, |(_, range)| range));
+    let picks: Vec<_> = ranges().flatten().map(|at| (0, at)).collect();
+    let elements = interleave(&[all_elements(lists).as_ref()], &picks)?;
+    let offsets = OffsetBuffer::from_lengths(ranges().map(|range| range.len()));
+    let nulls = NullBuffer::from_iter(batch.rows().map(|row| !row.is_null(0)));
+    Ok(Arc::new(ListArray::try_new(Arc::clone(field), offsets, elements, Some(nulls))?))
 }
 
 /// Returns the length of each dimension. An empty array has none.

@@ -159,8 +159,10 @@ fn written_arguments(call: &mut ScalarFunction, schema: &DFSchema) -> bool {
         ("concat" | "concat_ws", args) => {
             // Bytes alone are joined as bytes.
             let is_bytes = args.iter().all(|arg| has_type(arg, schema, DataType::is_binary));
-            let special =
-                args.iter_mut().filter(|arg| !is_bytes && has_type(arg, schema, is_special));
+            // A boolean stays `true`, as programs expect of this function. PostgreSQL writes `t`.
+            let special = args
+                .iter_mut()
+                .filter(|arg| !is_bytes && has_type(arg, schema, DataType::is_binary));
             special.map(|arg| output::AS_TEXT.wrap(arg)).count() != 0
         }
         ("array_to_string", [list, ..]) => {
@@ -168,6 +170,12 @@ fn written_arguments(call: &mut ScalarFunction, schema: &DFSchema) -> bool {
                 element_of(found).is_some_and(|it| is_special(it) || it.is_floating())
             });
             is_converted.then(|| output::AS_TEXTS.wrap(list)).is_some()
+        }
+        ("array_append", [list, _]) | ("array_prepend", [_, list])
+            if has_type(list, schema, |found| matches!(found, DataType::List(_))) =>
+        {
+            arrays::COMPACTED.wrap(list);
+            true
         }
         ("decode", [text, format])
             if literal_text(format) == Some("base64")
