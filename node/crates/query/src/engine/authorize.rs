@@ -99,11 +99,12 @@ impl EngineInner {
         Ok(self.rights().allows(Privilege::Create, &Object::Schema(schema.to_owned()))?)
     }
 
-    /// Checks that a schema has been created. Every role may know that.
+    /// Checks that a schema has been created. A caller without `CREATE` is denied a missing one.
     pub(crate) fn check_schema(&self, name: &str) -> Result<(), SqlError> {
         if self.host.schemas().contains_key(name) {
             return Ok(());
         }
+        self.rights().on_cluster(Privilege::Create)?;
         Err(HostError::from(SchemaRefusal::Unknown { name: name.to_owned() }).into())
     }
 
