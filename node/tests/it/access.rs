@@ -11,6 +11,9 @@ use super::node::{Node, alluvium, data_dir, text};
 /// The password of the first admin.
 pub const ADMIN_PASSWORD: &str = "a long sentence of the admin";
 
+/// An OTLP request without records.
+const EMPTY_EXPORT: &str = "{}";
+
 /// Starts a node that requires authentication, with the first admin's password in a file.
 pub fn guarded(dir: &Path) -> Node {
     guarded_with(dir, &[])
@@ -46,9 +49,10 @@ fn send(node: &Node, head: &str, user: Option<&str>, accept: &str, body: &str) -
         format!("authorization: Basic {}\r\n", base64(&format!("{user}:{password}")))
     });
     let length = body.len();
+    let content_type = if body == EMPTY_EXPORT { "content-type: application/json\r\n" } else { "" };
     let text = format!(
         "{head} HTTP/1.1\r\nhost: x\r\nconnection: close\r\naccept: {accept}\r\n{authorization}\
-         content-length: {length}\r\n\r\n{body}"
+         {content_type}content-length: {length}\r\n\r\n{body}"
     );
     stream.write_all(text.as_bytes()).expect("send the request");
     stream
@@ -147,12 +151,21 @@ fn routes_enforce_the_documented_rules() {
     let (_dir, path) = data_dir();
     let node = guarded(&path);
     create_fixtures(&node);
+    for signal in ["logs", "metrics", "traces"] {
+        assert_eq!(
+            request(&node, &format!("POST /v1/{signal}"), Some("admin"), EMPTY_EXPORT).0,
+            200
+        );
+        let grant = format!("GRANT INSERT ON otel_{signal} TO writer");
+        assert_eq!(sql(&node, Some("admin"), &grant).0, 200);
+    }
     let rows = table("| call | needs |");
     let routes = rows.iter().filter(|row| row[0].contains(' '));
     let mut wrong = Vec::new();
     for route in routes.clone() {
         let (head, needs) = (route[0].as_str(), route[1].as_str());
         let (name, body) = match needs {
+            "Insert" if !head.contains("{name}") => ("", EMPTY_EXPORT),
             "Insert" => ("rides", "{\"id\": 3, \"km\": 1.0}\n"),
             "Statement" => ("", "SELECT 1"),
             _ => ("best", ""),

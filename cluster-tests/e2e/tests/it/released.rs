@@ -177,13 +177,33 @@ async fn check_results(session: &Session, cases: &Value) -> Result<()> {
     let mut failures = Vec::new();
     for case in array(cases)? {
         let (sql, user) = (string(&case["sql"])?, string(&case["user"])?);
-        let (found, expected) = (session.observe(sql, user).await?, &case["answer"]);
+        let (mut found, expected) = (session.observe(sql, user).await?, &case["answer"]);
+        undo_corrections(&mut found, expected);
         if !same(&found, expected) {
             failures.push(format!("{sql} (as {user}): {}", difference(&found, expected)));
         }
     }
     ensure!(failures.is_empty(), "{} results differ:\n{}", failures.len(), failures.join("\n"));
     Ok(())
+}
+
+/// Converts the two results that release `2a75aba` got wrong to the form in which it recorded them:
+/// ranks were unsigned, and the mean of decimals was cut off after six places.
+fn undo_corrections(found: &mut Value, expected: &Value) {
+    let columns = expected["columns"].as_array().into_iter().flatten();
+    for (index, column) in columns.enumerate() {
+        let change = (column[0].as_str(), column[1].as_str(), found["columns"][index][1].as_str());
+        match change {
+            (Some("place"), Some("NUMERIC(20, 0)"), Some("BIGINT")) => {}
+            (Some("avg_exact"), Some("NUMERIC(14, 6)"), Some("NUMERIC(28, 20)")) => {
+                for row in found["rows"].as_array_mut().into_iter().flatten() {
+                    row[index] = json!(row[index].as_f64().map(|mean| (mean * 1e6).trunc() / 1e6));
+                }
+            }
+            _ => continue,
+        }
+        found["columns"][index][1] = column[1].clone();
+    }
 }
 
 /// Checks that `AUDIT VIEW` finds each view equal to the log, or gives the recorded verdicts.

@@ -2,11 +2,13 @@
 //!
 //! `fixtures/README.md` lists the statements behind `original_views.tar.gz`.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use cluster_e2e::node::{Node, NodeOptions};
 use cluster_e2e::paths;
 
-use crate::steps::{number, run, wait_for};
+use crate::steps::{WAIT_MAX, number, run, wait_for};
 
 /// The square of 100,000 in 32 bits.
 const WRAPPED: i64 = 1_410_065_408;
@@ -43,4 +45,22 @@ async fn views_are_kept_or_rebuilt_or_say_that_they_keep_their_meaning() -> Resu
     run(&client, &[&replace("WITH (accept_history_loss = true)")]).await?;
     wait_for(&client, "SELECT total FROM outlived", 4).await?;
     wait_for(&client, &format!("SELECT count(*) {outdated}"), 0).await
+}
+
+#[tokio::test]
+async fn a_rebuild_that_parks_is_cancelled() -> Result<()> {
+    let (node, client) = crate::node().await;
+    let view = "CREATE MATERIALIZED VIEW v WITH (dialect = 'original', on_error = 'park') AS \
+                SELECT sum(a * a) AS total FROM s";
+    run(&client, &["CREATE STREAM s (a INTEGER)", "INSERT INTO s VALUES (100000)", view]).await?;
+    let mut polls = tokio::time::interval(Duration::from_millis(50));
+    let cancelled = async {
+        while !node.log().contains("its rebuild has parked") {
+            polls.tick().await;
+        }
+    };
+    tokio::time::timeout(WAIT_MAX, cancelled).await?;
+    wait_for(&client, "SELECT count(*) FROM system.views", 1).await?;
+    assert_eq!(number(&client, "SELECT total FROM v").await?, WRAPPED);
+    Ok(())
 }

@@ -19,6 +19,7 @@
 //!    `INSERT` and the plan cache.
 //! 4. `scan`: reading segments and tails. `catalog` holds the system tables and `pg_catalog`.
 //! 5. `session`: the DataFusion setup, which registers `rewrite`, `optimizer` and `functions`.
+//!    `dialect` adds the rules that give PostgreSQL's results.
 //! 6. [`distributed`]: plan fragments that run on other nodes.
 //! 7. [`views`]: compiling view definitions and reading views.
 #![forbid(unsafe_code)]
@@ -46,6 +47,7 @@ mod session;
 pub mod settings;
 pub mod tasks;
 pub mod testing;
+mod uuid_mark;
 pub mod views;
 
 pub use self::engine::describe::{ResultShape, StatementDescription};

@@ -22,7 +22,8 @@
 //!
 //! Version 7 is written only if a role has a quota, version 8 only if a stream has a locality,
 //! version 9 only while a dropped stream is kept, and version 10 only while a created schema
-//! exists, so nodes without those features can read all other checkpoints. Older versions remain readable:
+//! exists, so nodes without those features can read all other checkpoints. Older versions remain
+//! readable:
 //!
 //! | version | lacks | default |
 //! |---|---|---|
@@ -150,12 +151,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
         let stream = decode_stream(&mut reader)?;
         streams.insert(stream.id, stream);
     }
-    for _ in 0..reader.count(16)? {
-        let name = reader.text()?.to_owned();
-        let producer = Producer { id: ProducerId(reader.u64()?), epoch: Epoch(reader.u32()?) };
-        meta.producer_names.insert(producer.id, name.clone());
-        meta.producers.insert(name, producer);
-    }
+    decode_producers(&mut reader, &mut meta)?;
     match version {
         VERSION_WITHOUT_VIEWS => {}
         VERSION_WITHOUT_MEMBERS => meta.views = Views::decode(&mut reader, WithPartitions::No)?,
@@ -206,6 +202,16 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
     meta.check_schemas()?;
     meta.views.check(&meta.streams)?;
     Ok(meta)
+}
+
+fn decode_producers(reader: &mut Reader<'_>, meta: &mut Meta) -> Result<(), Malformed> {
+    for _ in 0..reader.count(16)? {
+        let name = reader.text()?.to_owned();
+        let producer = Producer { id: ProducerId(reader.u64()?), epoch: Epoch(reader.u32()?) };
+        meta.producer_names.insert(producer.id, name.clone());
+        meta.producers.insert(name, producer);
+    }
+    Ok(())
 }
 
 fn decode_surviving(reader: &mut Reader<'_>, streams: &mut Streams) -> Result<(), Malformed> {

@@ -1,8 +1,8 @@
 //! Schemas: the namespaces of streams and views.
 //!
 //! A table outside [`PUBLIC`] has the catalog name `schema.name`, so everything that refers to
-//! tables by name works for all schemas alike. The owner of a schema is kept under a key of its own,
-//! next to the owners of tables.
+//! tables by name works for all schemas alike. The owner of a schema is kept under a key of its
+//! own, next to the owners of tables.
 //!
 //! Invariant: the schema of every named stream and view exists.
 //!

@@ -141,6 +141,9 @@ fn view_commands() -> impl Strategy<Value = MetaCommand> {
             .prop_map(|(name, if_exists)| MetaCommand::DropView { name, if_exists }),
         2 => (name(), any::<i64>())
             .prop_map(|(name, at)| MetaCommand::RebuildView { name, created_at: Time(at) }),
+        2 => (name(), 1..6_u64).prop_map(|(name, id)| {
+            MetaCommand::UpgradeView { name, id: ViewId(id), created_at: Time(0) }
+        }),
         1 => name().prop_map(|name| MetaCommand::ResumeView { name }),
         1 => name().prop_map(|name| MetaCommand::CancelView { name }),
     ]

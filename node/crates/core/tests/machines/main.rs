@@ -4,6 +4,7 @@
 mod access;
 mod admission;
 mod catalog;
+mod dialects;
 mod dropped;
 mod expiry;
 mod members;

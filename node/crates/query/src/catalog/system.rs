@@ -18,7 +18,6 @@ use arrow::array::{
 use arrow::datatypes::{Field, Schema, SchemaRef};
 
 use super::access_tables;
-use crate::dialect::uuid;
 use crate::error::SqlError;
 use crate::host::{
     Host, MoveRow, NodeRow, PartitionRow, ProducerRow, QuarantineRow, QueryRow, SegmentRow,
@@ -26,6 +25,7 @@ use crate::host::{
 };
 use crate::integers::{to_i32, to_i64};
 use crate::rights::Rights;
+use crate::uuid_mark;
 
 /// The tables of schema `system`. A table's position determines its oid, so new ones go last.
 pub(crate) const TABLES: [&str; 13] = [
@@ -374,7 +374,7 @@ pub(crate) fn describe_columns(
     roles: Vec<Option<String>>,
 ) -> Result<RecordBatch, SqlError> {
     let type_name = |field: &Arc<Field>| {
-        let known = uuid::type_of(field);
+        let known = uuid_mark::type_of(field);
         known.map_or_else(|| field.data_type().to_string(), |known| known.to_string())
     };
     let fields = schema.fields();

@@ -28,7 +28,7 @@ fn catalog() -> (tempfile::TempDir, StreamCatalog) {
 /// shown as ∅.
 fn read(sql: &str, input: &[u8]) -> Result<String, SqlError> {
     let (_dir, catalog) = catalog();
-    let copy = CopyIn::parse(sql, &catalog, &|name| Ok(name.into()))?;
+    let copy = CopyIn::parse(sql, &catalog, &|name| Ok(name.trim_start_matches("public.").into()))?;
     let mut texts = Vec::new();
     for size in [1, 2, 3, 7, input.len().max(1)] {
         let mut rows = CopyRows::new(copy.clone());

@@ -80,7 +80,7 @@ impl EngineInner {
         } else if known.state() == compiled.state() {
             Likeness::SameState
         } else if view.definition.upgraded().as_ref() == Some(definition) {
-            // A script that creates its views again must not fail because one keeps its old meaning.
+            // A script that creates its views again must not fail on one with its old meaning.
             Likeness::Identical
         } else {
             Likeness::Different

@@ -29,10 +29,8 @@ pub(crate) fn call_of(
     let meaning = aggregates::meaning(name, &|index| constant(params, index), arguments.len())?;
     let aggregate = match name {
         "count" => {
-            if arguments
-                .iter()
-                .all(|argument| matches!(argument, Expr::Literal(value, _) if !value.is_null()))
-            {
+            let is_constant = |it: &Expr| matches!(it, Expr::Literal(value, _) if !value.is_null());
+            if arguments.iter().all(is_constant) {
                 arguments.clear();
             }
             Aggregate::Count

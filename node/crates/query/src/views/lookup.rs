@@ -333,6 +333,9 @@ mod tests {
         let second = Some(ScalarValue::TimestampMicrosecond(Some(1_000_001), None));
         let text = Some("1970-01-01 00:00:01.000001");
         assert_eq!(value(ColumnType::Timestamp, text, micros.clone()), second);
+        // A parameter is rounded to microseconds, like a literal.
+        let rounded = Some("1970-01-01 00:00:00.9999999");
+        assert_eq!(value(ColumnType::Timestamp, rounded, micros.clone()), second);
         for (column_type, text, data_type) in [
             (ColumnType::BigInt, None, DataType::Int64),
             (ColumnType::BigInt, Some("05"), DataType::Int64),
@@ -348,7 +351,6 @@ mod tests {
             (numeric.clone(), Some("123456789.5"), price.clone()),
             (numeric, Some("5"), DataType::Int64),
             (ColumnType::BigInt, Some("5"), price),
-            (ColumnType::Timestamp, Some("1970-01-01 00:00:01.0000015"), micros.clone()),
             (ColumnType::TimestampTz, Some("1970-01-01 00:00:01"), micros.clone()),
             (ColumnType::Date, Some("1970-01-01"), micros),
             (ColumnType::Date, Some("1970-01-32"), DataType::Date32),

@@ -9,7 +9,7 @@ use alluvium_formats::columns::{APPENDED_AT, scan_schema};
 use alluvium_views::fold::{
     AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, Window, WindowKind,
 };
-use arrow::array::{ArrayRef, RecordBatch};
+use arrow::array::{ArrayRef, RecordBatch, new_empty_array};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, DFSchemaRef};
@@ -81,7 +81,11 @@ impl Physical {
 
 impl Evaluate for Physical {
     fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
-        let value = self.0.evaluate(rows).and_then(|value| value.into_array(rows.num_rows()));
+        let value = match rows.num_rows() {
+            // Some functions, such as `array_min`, fail on a batch without rows.
+            0 => self.0.data_type(rows.schema_ref()).map(|data_type| new_empty_array(&data_type)),
+            count => self.0.evaluate(rows).and_then(|value| value.into_array(count)),
+        };
         value.map_err(|error| EvaluateError(SqlError::from(error).to_string()))
     }
 
@@ -129,8 +133,7 @@ pub(crate) fn build(
     let filters = flat.filters.into_iter().map(unqualified).collect::<Result<Vec<_>, _>>()?;
     let rest = exprs.split_off(shape.groups.len());
     let groups: Vec<Expr> = exprs.into_iter().map(Expr::unalias).collect();
-    let disjoint = is_disjoint(&stream, &groups);
-    let event_time = event_time(&stream);
+    let (disjoint, event_time) = (is_disjoint(&stream, &groups), event_time(&stream));
     let texts = texts(&groups, &filters, &shape.calls);
     let (groups, window) = windows(state, groups, event_time.as_deref())?;
     check_options(options, window.is_some())?;

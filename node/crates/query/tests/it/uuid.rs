@@ -24,7 +24,7 @@ async fn world() -> World {
             "CREATE STREAM t (n INT, id UUID, ids UUID[], name TEXT) PARTITION BY (id) \
              WITH (partitions = 4); \
              CREATE MATERIALIZED VIEW per_id AS SELECT id, count(*) AS events, \
-             first_value(id ORDER BY n) AS first FROM t GROUP BY id; \
+             first_value(id ORDER BY n) AS first, max(id) AS last FROM t GROUP BY id; \
              CREATE MATERIALIZED VIEW of_a AS SELECT name::uuid AS named, count(*) AS events \
              FROM t WHERE id = #A GROUP BY 1; \
              INSERT INTO t VALUES (1, #A, ARRAY[#A, #B], #B), (2, #B::uuid, NULL, #B)",
@@ -101,6 +101,9 @@ async fn results_have_the_type_that_was_described() {
         ("SELECT ids[2] FROM t WHERE n = 1", &ColumnType::Uuid, B),
         ("SELECT unnest(ids) FROM t WHERE n = 3", &ColumnType::Uuid, B),
         ("SELECT ids FROM t WHERE n = 3", &list, B),
+        ("SELECT array_agg(id ORDER BY n) FROM t", &list, B),
+        ("SELECT max(id) FROM t GROUP BY name HAVING min(id) = #A", &ColumnType::Uuid, B),
+        ("SELECT last FROM per_id WHERE id = #B", &ColumnType::Uuid, B),
         ("SELECT ARRAY[id] FROM t WHERE n = 1", &list, A),
         ("SELECT id FROM per_id WHERE id = #A", &ColumnType::Uuid, A),
         ("SELECT first FROM per_id WHERE id = #B GROUP BY 1", &ColumnType::Uuid, B),

@@ -11,7 +11,7 @@ async fn totals() -> World {
     world
         .script(
             "CREATE STREAM s (k BIGINT); INSERT INTO s VALUES (1), (1), (2);
-             CREATE MATERIALIZED VIEW totals (key) AS 
+             CREATE MATERIALIZED VIEW totals (key) AS
                  (SELECT k, count(*) AS n FROM s GROUP BY k) WITH DATA",
         )
         .await;

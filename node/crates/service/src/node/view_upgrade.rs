@@ -2,6 +2,9 @@
 //!
 //! The meta group's leader does this once every node knows that dialect. It tries each generation
 //! once, so a build that an operator cancels is not started again until the leader changes.
+//!
+//! A parked generation holds back its stream's retention. A parked view is therefore not rebuilt,
+//! and a rebuild that parks is cancelled by a node that sees it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,6 +16,7 @@ use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::{MetaCommand, POSTGRES_DIALECT};
 use alluvium_core::view::View;
 use alluvium_query::{ErrorKind, SqlError};
+use alluvium_runtime::view::{Condition, ServedView};
 
 use super::Node;
 
@@ -23,6 +27,7 @@ pub async fn run(node: Arc<Node>) {
     let mut tried = BTreeSet::new();
     while !node.is_stopping() {
         tokio::time::sleep(CHECK_INTERVAL).await;
+        cancel_parked(&node).await;
         let Some(view) = outdated(&node).into_iter().find(|view| !tried.contains(&view.id)) else {
             continue;
         };
@@ -52,7 +57,9 @@ fn outdated(node: &Node) -> Vec<Arc<View>> {
         return Vec::new();
     }
     let views = node.views.all();
-    let settled = views.values().filter(|served| served.entry.built && served.next.is_none());
+    let settled = views.values().filter(|served| {
+        served.entry.built && served.next.is_none() && !is_parked(&served.current)
+    });
     let outdated = settled.map(|served| &served.current).filter(|served| {
         let compiled = served.compiled.as_ref();
         compiled.is_ok_and(|compiled| compiled.is_outdated() && compiled.maintained().is_some())
@@ -66,4 +73,20 @@ async fn upgrade(node: &Node, view: &View) -> Result<(), SqlError> {
     let changed =
         node.meta.change(MetaCommand::UpgradeView { name, id, created_at: clock::now() }).await;
     changed.map(drop).map_err(|error| SqlError::Unavailable { reason: error.to_string() })
+}
+
+/// Cancels the rebuilds that have parked on this node. A failure is retried at the next check.
+async fn cancel_parked(node: &Node) {
+    for (name, served) in node.views.all().iter() {
+        let Some(next) = served.next.as_ref().filter(|next| is_parked(next)) else { continue };
+        if served.current.view.definition.upgraded().as_ref() == Some(&next.view.definition)
+            && node.meta.change(MetaCommand::CancelView { name: name.clone() }).await.is_ok()
+        {
+            tracing::warn!(view = name, "the view keeps its old meaning: its rebuild has parked");
+        }
+    }
+}
+
+fn is_parked(view: &ServedView) -> bool {
+    view.running().any(|part| matches!(part.status().condition, Condition::Parked { .. }))
 }

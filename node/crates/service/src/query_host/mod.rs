@@ -99,7 +99,15 @@ impl NodeHost {
     }
 
     async fn change(&self, command: MetaCommand) -> Result<MetaOutcome, HostError> {
-        let outcome = self.meta.change(command).await.map_err(|error| match error {
+        let mut outcome = self.meta.change(command.clone()).await;
+        // A leader of an older release calls a newer command corrupt. The version says more.
+        if matches!(outcome, Err(ChangeError::Refused { .. }))
+            && let Ok(catalog) = self.meta.catalog().await
+            && let Err(too_low) = catalog.check_cluster_version(&command)
+        {
+            outcome = Err(ChangeError::ClusterVersionTooLow(too_low));
+        }
+        let outcome = outcome.map_err(|error| match error {
             ChangeError::Invalid { reason } => HostError::Invalid { reason },
             ChangeError::Busy => {
                 HostError::Busy { reason: error.to_string(), retry_after: RETRY_AFTER }

@@ -7,7 +7,9 @@ use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::InList;
-use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, lit};
+use datafusion::logical_expr::{
+    BinaryExpr, Distinct, Expr, ExprSchemable, LogicalPlan, Operator, lit,
+};
 
 use super::arithmetic;
 
@@ -42,8 +44,14 @@ pub(super) fn rewrite(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<E
     Ok(Transformed::new_transformed(expr, is_changed))
 }
 
-/// Leaves the order of the zeros to the next key of a sort.
+/// Leaves the order of the zeros to the next key of a sort, or of `DISTINCT ON`.
 pub(super) fn rewrite_sort(mut node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    if let LogicalPlan::Distinct(Distinct::On(distinct)) = &mut node {
+        let order = distinct.sort_expr.iter_mut().flatten().map(|key| &mut key.expr);
+        let is_changed =
+            merge_zeros(distinct.on_expr.iter_mut().chain(order), distinct.input.schema());
+        return Ok(Transformed::new_transformed(node, is_changed));
+    }
     let LogicalPlan::Sort(sort) = &mut node else { return Ok(Transformed::no(node)) };
     let keys = sort.expr.iter_mut().rev().skip(1).map(|key| &mut key.expr);
     let is_changed = merge_zeros(keys, sort.input.schema());

@@ -24,6 +24,7 @@ mod sliding;
 mod sum;
 mod traversal;
 mod types;
+mod unordered;
 
 use datafusion::common::Result;
 use datafusion::execution::SessionState;
@@ -47,6 +48,7 @@ fn register(state: &mut SessionState) -> Result<()> {
     functions::register(state)?;
     ranks::register(state)?;
     sign::register(state)?;
+    unordered::register(state)?;
     sum::register(state)
 }
 

@@ -115,7 +115,8 @@ fn has_type(expr: &Expr, schema: &DFSchema, test: impl Fn(&DataType) -> bool) ->
 }
 
 fn sort_json(keys: &mut [Sort], schema: &DFSchema) -> bool {
-    keys.iter_mut().fold(false, |any, key| json::compare(&mut [&mut key.expr], schema) || any)
+    let changed = keys.iter_mut().map(|key| json::compare(&mut [&mut key.expr], schema));
+    changed.filter(|is_changed| *is_changed).count() != 0
 }
 
 fn written_cast(operand: &mut Expr, target: &DataType, schema: &DFSchema) -> bool {

@@ -75,17 +75,7 @@ fn rewrite_one(expr: &mut Expr) -> Result<(), SqlError> {
             });
             *expr = call("substr", [take(text)].into_iter().chain(bounds).collect());
         }
-        Expr::CompoundFieldAccess { access_chain, .. } => {
-            for access in access_chain {
-                if let AccessExpr::Subscript(Subscript::Slice {
-                    lower_bound, upper_bound, ..
-                }) = access
-                {
-                    lower_bound.get_or_insert_with(|| number(1));
-                    upper_bound.get_or_insert_with(|| number(i32::MAX.unsigned_abs().into()));
-                }
-            }
-        }
+        Expr::CompoundFieldAccess { access_chain, .. } => close_slices(access_chain),
         Expr::Function(function) => {
             let name = function.name.to_string().to_lowercase();
             if name.starts_with("jsonb_path_") {
@@ -98,6 +88,16 @@ fn rewrite_one(expr: &mut Expr) -> Result<(), SqlError> {
         _ => {}
     }
     Ok(())
+}
+
+/// Gives the slices `a[2:]` and `a[:2]` their missing bound.
+fn close_slices(accesses: &mut [AccessExpr]) {
+    for access in accesses {
+        if let AccessExpr::Subscript(Subscript::Slice { lower_bound, upper_bound, .. }) = access {
+            lower_bound.get_or_insert_with(|| number(1));
+            upper_bound.get_or_insert_with(|| number(i32::MAX.unsigned_abs().into()));
+        }
+    }
 }
 
 /// Returns the function that converts text to a type, and the length that the type declares.

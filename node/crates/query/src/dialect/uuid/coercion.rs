@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{DFSchema, JoinConstraint, Result, ScalarValue};
+use datafusion::common::{DFSchema, JoinConstraint, Result, ScalarValue, plan_err};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Case, Cast, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, Operator, Subquery,
-    TryCast, Union, cast,
+    Case, Cast, Expr, ExprSchemable as _, Join, LogicalPlan, LogicalPlanBuilder, Operator,
+    Subquery, TryCast, Union, cast,
 };
 
 use super::functions::{self, Conversion};
@@ -33,7 +33,9 @@ const CHOOSING: [&str; 9] = [
 ];
 
 /// Functions that compare their first two arguments, or the items of those that are lists.
-const COMPARING: [&str; 6] = [
+const COMPARING: [&str; 8] = [
+    "array_includes",
+    "array_overlaps",
     "array_has",
     "array_has_all",
     "array_has_any",
@@ -52,20 +54,8 @@ pub(super) fn coerce(plan: LogicalPlan, _: &SessionState) -> Result<LogicalPlan>
             return coerce_union(union).map(Transformed::yes);
         }
         let schema = merge_schema(&node.inputs());
-        // `INTERSECT` and `EXCEPT` are planned as joins on pairs of columns.
-        if let LogicalPlan::Join(join) = &mut node
-            && join.join_constraint == JoinConstraint::On
-        {
-            for (left, right) in &mut join.on {
-                let (is_left, is_right) = (
-                    has(left, join.left.schema(), is_marked),
-                    has(right, join.right.schema(), is_marked),
-                );
-                if is_left != is_right {
-                    convert(left, join.left.schema())?;
-                    convert(right, join.right.schema())?;
-                }
-            }
+        if let LogicalPlan::Join(join) = &mut node {
+            coerce_join(join)?;
         }
         let names = NamePreserver::new(&node);
         let node = node.map_expressions(|expr| {
@@ -74,7 +64,7 @@ pub(super) fn coerce(plan: LogicalPlan, _: &SessionState) -> Result<LogicalPlan>
                 expr.transform_up(|expr| coerce_expr(expr, &schema).map(Transformed::yes));
             Ok(coerced?.update_data(|expr| name.restore(expr)))
         })?;
-        mark_unnested(node.data.recompute_schema()?).map(Transformed::yes)
+        mark_results(node.data.recompute_schema()?).map(Transformed::yes)
     })?;
     Ok(coerced.data)
 }
@@ -232,12 +222,52 @@ fn coerce_union(union: Union) -> Result<LogicalPlan> {
     Union::try_new_with_loose_types(inputs).map(LogicalPlan::Union)
 }
 
-/// Marks the items of unnested lists of UUIDs.
-fn mark_unnested(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let LogicalPlan::Unnest(unnest) = &plan else { return Ok(plan) };
-    let sources = unnest.dependency_indices.iter().map(|index| unnest.input.schema().field(*index));
-    let wanted: Vec<bool> = sources.map(|source| is_marked(source)).collect();
+/// Converts the pairs of columns that `INTERSECT`, `EXCEPT` and `USING` compare.
+fn coerce_join(join: &mut Join) -> Result<()> {
+    let (left_schema, right_schema) = (join.left.schema(), join.right.schema());
+    for (left, right) in &mut join.on {
+        if has(left, left_schema, is_marked) == has(right, right_schema, is_marked) {
+            continue;
+        }
+        if join.join_constraint == JoinConstraint::Using {
+            return plan_err!(
+                "USING cannot join a UUID with another type; use ON {left} = {right}"
+            );
+        }
+        convert(left, left_schema)?;
+        convert(right, right_schema)?;
+    }
+    Ok(())
+}
+
+/// Marks the UUIDs that `unnest` and aggregate functions return, which they leave unmarked.
+fn mark_results(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let wanted: Vec<bool> = match &plan {
+        LogicalPlan::Unnest(unnest) => {
+            let source = |index: &usize| unnest.input.schema().field(*index);
+            unnest.dependency_indices.iter().map(|index| is_marked(source(index))).collect()
+        }
+        LogicalPlan::Aggregate(aggregate) => {
+            let calls = aggregate.aggr_expr.iter();
+            let keys = std::iter::repeat_n(false, aggregate.schema.fields().len() - calls.len());
+            keys.chain(calls.map(|call| keeps_uuids(call, aggregate.input.schema()))).collect()
+        }
+        _ => return Ok(plan),
+    };
     with_uuids(plan, &wanted)
+}
+
+/// Returns true for an aggregate call that returns some of its UUIDs.
+fn keeps_uuids(call: &Expr, schema: &DFSchema) -> bool {
+    match call {
+        Expr::Alias(alias) => keeps_uuids(&alias.expr, schema),
+        Expr::AggregateFunction(call) => {
+            let is_scalar = |field: &Field| is_marked(field) && !is_uuid_list(field);
+            ["array_agg", "min", "max"].contains(&call.func.name())
+                && call.params.args.first().is_some_and(|value| has(value, schema, is_scalar))
+        }
+        _ => false,
+    }
 }
 
 /// Converts the `wanted` columns of a plan to UUIDs.

@@ -4,7 +4,7 @@
 //! rows as they are fetched, and keeps none of them, so it moves only forward. The node's time
 //! limit applies to its whole life, and the session's to each `FETCH`.
 
-use tokio::time::Instant;
+use alluvium_base::clock::Stopwatch;
 
 use super::commands::Bound;
 use super::portals::Portal;
@@ -92,7 +92,7 @@ impl Session {
             Fault::error("55000", "cursor can only scan forward; declare it again to start over")
         })?;
         let timeout = self.settings.current.statement_timeout;
-        open.deadline = timeout.map(|timeout| (Instant::now() + timeout, timeout));
+        open.deadline = timeout.map(|timeout| (Stopwatch::start(), timeout));
         self.rows(open, None, skipped).await?;
         let columns = Some(&columns).filter(|_| fetch.returns_rows);
         let max_rows = if fetch.returns_rows { wanted.min(max_rows) } else { wanted };

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use alluvium_base::clock::Stopwatch;
 use alluvium_base::trace;
 use alluvium_query::settings::SessionSettings;
 use alluvium_service::client::Protocol;
 use alluvium_service::statement::{RunningStatement, StatementError, StatementRequest};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
-use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::{Session, SessionError, fault};
@@ -29,8 +29,8 @@ pub(super) struct OpenResult {
     /// The number of rows that have been taken.
     pub(super) row_count: u64,
     pub(super) has_failed: bool,
-    /// When waiting for rows ends, and the timeout that this stems from.
-    pub(super) deadline: Option<(Instant, Duration)>,
+    /// The time for which the client has waited for rows, and the limit on it.
+    pub(super) deadline: Option<(Stopwatch, Duration)>,
 }
 
 impl OpenResult {
@@ -132,8 +132,8 @@ impl Session {
     ) -> Result<Option<RecordBatch>, SessionError> {
         let deadline = open.deadline;
         let late = async {
-            let Some((at, after)) = deadline else { return std::future::pending().await };
-            tokio::time::sleep_until(at).await;
+            let Some((since, after)) = deadline else { return std::future::pending().await };
+            tokio::time::sleep(after.saturating_sub(since.elapsed())).await;
             StatementError::Deadline { after }
         };
         let next = tokio::select! {

@@ -131,7 +131,7 @@ impl Shape {
         let window = self.window.map(|kind| Window { group: usize::from(self.by_name), kind });
         match self.window {
             None => {}
-            Some(WindowKind::Tumble { size }) => {
+            Some(WindowKind::Tumble { size } | WindowKind::Zoned { size }) => {
                 group("window", time(), true, Expression::Bin(size))
             }
             Some(WindowKind::Hop { .. }) => group("window", time(), true, Expression::Bin(20)),

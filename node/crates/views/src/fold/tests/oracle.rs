@@ -111,7 +111,9 @@ impl Oracle<'_> {
 
     fn start(&self, time: Option<i64>) -> Option<i64> {
         match self.shape.window? {
-            WindowKind::Tumble { size } => Some(time?.div_euclid(size) * size),
+            WindowKind::Tumble { size } | WindowKind::Zoned { size } => {
+                Some(time?.div_euclid(size) * size)
+            }
             WindowKind::Hop { .. } => Some(time?.div_euclid(20) * 20),
             WindowKind::Session { .. } => time,
         }
@@ -120,7 +122,9 @@ impl Oracle<'_> {
     /// Returns the end of the last window that contains an event at `time`.
     fn end(&self, time: Option<i64>) -> Option<i64> {
         match self.shape.window? {
-            WindowKind::Tumble { size } => Some(time?.div_euclid(size) * size + size),
+            WindowKind::Tumble { size } | WindowKind::Zoned { size } => {
+                Some(time?.div_euclid(size) * size + size)
+            }
             WindowKind::Hop { slide, size } => Some(time?.div_euclid(slide) * slide + size),
             WindowKind::Session { gap } => Some(time? + gap),
         }
@@ -133,7 +137,9 @@ impl Oracle<'_> {
     fn cutoff(&self) -> Option<i64> {
         let line = self.expired_to()?;
         match self.shape.window? {
-            WindowKind::Tumble { .. } | WindowKind::Hop { .. } => Some(line),
+            WindowKind::Tumble { .. } | WindowKind::Zoned { .. } | WindowKind::Hop { .. } => {
+                Some(line)
+            }
             WindowKind::Session { .. } => {
                 let step = (self.shape.retention? / 16).max(1_000_000);
                 Some(line.div_euclid(step) * step)

@@ -96,7 +96,7 @@ fn definition(random: &mut Random, rows: &RecordBatch) -> Arc<Definition> {
     let phase = random.pick(&[0, 0, 7]);
     let groups = places.iter().map(|&place| {
         let window = window.filter(|_| place == TIME).and_then(|kind| match kind {
-            WindowKind::Tumble { size } => Some((phase, size)),
+            WindowKind::Tumble { size } | WindowKind::Zoned { size } => Some((phase, size)),
             WindowKind::Hop { slide, .. } => Some((0, slide)),
             WindowKind::Session { .. } => None,
         });
