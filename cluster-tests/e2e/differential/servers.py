@@ -1,6 +1,7 @@
 """Starts the servers that are compared, and loads the same rows into each."""
 
 import json
+import os
 import subprocess
 import tempfile
 import time
@@ -54,9 +55,13 @@ def _node(binary: Path, segment_age: str) -> Iterator[str]:
         command += [f"--{it}listen=127.0.0.1:0" for it in ("", "peer-", "http-", "pg-")]
         command += [f"--segment-age={segment_age}", "--log=error"]
         log = Path(directory, "log")
+        # A node takes each variable with this prefix for one of its settings.
+        env = {key: value for key, value in os.environ.items() if not key.startswith("ALLUVIUM_")}
         with (
             log.open("wb") as stderr,
-            subprocess.Popen(command, stderr=stderr, preexec_fn=die_with_parent) as process,
+            subprocess.Popen(
+                command, stderr=stderr, env=env, preexec_fn=die_with_parent
+            ) as process,
         ):
             try:
                 _wait("the node is ready", lambda: ready.exists() or process.poll() is not None)

@@ -334,7 +334,7 @@ mod tests {
         let text = Some("1970-01-01 00:00:01.000001");
         assert_eq!(value(ColumnType::Timestamp, text, micros.clone()), second);
         // A parameter is rounded to microseconds, like a literal.
-        let rounded = Some("1970-01-01 00:00:00.9999999");
+        let rounded = Some("1970-01-01 00:00:01.0000009");
         assert_eq!(value(ColumnType::Timestamp, rounded, micros.clone()), second);
         for (column_type, text, data_type) in [
             (ColumnType::BigInt, None, DataType::Int64),
