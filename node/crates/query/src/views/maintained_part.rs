@@ -15,7 +15,7 @@ use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, DFSchemaRef};
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::simplify::SimplifyContext;
-use datafusion::logical_expr::utils::conjunction;
+use datafusion::logical_expr::utils::{conjunction, grouping_set_to_exprlist};
 use datafusion::logical_expr::{Distinct, Expr, ExprSchemable, LogicalPlan, when};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::physical_expr::utils::collect_columns;
@@ -237,15 +237,17 @@ fn shape(part: &LogicalPlan) -> Result<Shape<'_>, SqlError> {
                      in a materialized view, and roll them up when you read it",
                 ));
             }
-            let groups = aggregate.group_expr.len();
+            // The schema has a repeated key, as in `GROUP BY k, k`, only once.
+            let groups: Vec<Expr> =
+                grouping_set_to_exprlist(&aggregate.group_expr)?.into_iter().cloned().collect();
             let mut calls = Vec::new();
-            for (index, expr) in (groups..).zip(&aggregate.aggr_expr) {
+            for (index, expr) in (groups.len()..).zip(&aggregate.aggr_expr) {
                 let output = aggregate.schema.field(index).data_type();
                 calls.push(call(expr, output, aggregate.input.schema())?);
             }
             Ok(Shape {
                 input: &aggregate.input,
-                groups: aggregate.group_expr.clone(),
+                groups,
                 calls,
                 schema: Arc::clone(&aggregate.schema),
             })
