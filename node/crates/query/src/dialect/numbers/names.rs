@@ -1,6 +1,6 @@
 //! Keeps the released names of result columns that contain a decimal literal.
 //!
-//! Such literals used to be floats, so `SELECT x * 1.50` names its column `t.x * Float64(1.5)`.
+//! A name spells such a literal as a float: `SELECT x * 1.50` has the column `t.x * Float64(1.5)`.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
