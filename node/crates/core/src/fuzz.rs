@@ -105,8 +105,7 @@ fn meta_commands() -> Vec<MetaCommand> {
 }
 
 fn schema() -> StreamSchema {
-    let column =
-        |name: &str, column_type| Column { name: name.into(), column_type, nullable: true };
+    let column = |name: &str, column_type| Column::new(name, column_type, true);
     let inner = vec![column("a", ColumnType::Text), column("b", ColumnType::Date)];
     let numeric = ColumnType::Numeric { precision: 9, scale: 2 };
     StreamSchema::new(vec![

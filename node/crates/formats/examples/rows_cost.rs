@@ -69,8 +69,7 @@ fn time<T>(mut step: impl FnMut() -> T) -> Duration {
 }
 
 fn schema() -> StreamSchema {
-    let column =
-        |name: &str, column_type| Column { name: name.into(), column_type, nullable: true };
+    let column = |name: &str, column_type| Column::new(name, column_type, true);
     StreamSchema::new(vec![
         column("at", ColumnType::TimestampTz),
         column("client", ColumnType::Text),

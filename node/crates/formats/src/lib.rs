@@ -6,7 +6,8 @@
 //!
 //! Suggested reading order:
 //!
-//! 1. [`columns`]: the Arrow schema of a stream in the log, in segments and in scans.
+//! 1. [`columns`]: the Arrow schema of a stream in the log, in segments and in scans. [`layout`]
+//!    reads events that were stored before the stream was altered.
 //! 2. [`rows`]: decoding, validating and partitioning the rows of an append.
 //! 3. [`files`] and [`print`](mod@print): reading files for ingestion and printing query results.
 //! 4. [`wire`] and [`postgres`]: Arrow IPC and PostgreSQL encodings of results and parameters.
@@ -16,6 +17,7 @@
 pub mod calendar;
 pub mod columns;
 pub mod files;
+pub mod layout;
 pub mod postgres;
 pub mod print;
 pub mod rows;

@@ -24,8 +24,7 @@ use crate::grpc::convert;
 const UNPACKED_BYTES: usize = 2 * rows::UNPACKED_BYTES_MAX;
 
 fn schema() -> (StreamSchema, SchemaRef) {
-    let column =
-        |name: &str, column_type| Column { name: name.into(), column_type, nullable: true };
+    let column = |name: &str, column_type| Column::new(name, column_type, true);
     let tags = ColumnType::List(Box::new(ColumnType::Text));
     let columns = vec![
         column("id", ColumnType::BigInt),

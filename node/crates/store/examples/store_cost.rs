@@ -356,7 +356,7 @@ fn seal(store: &Store, log: &Arc<PartitionLog>, index: u64, end: Offset) {
 }
 
 fn stream(group: GroupId) -> Arc<Stream> {
-    let column = Column { name: "n".into(), column_type: ColumnType::BigInt, nullable: true };
+    let column = Column::new("n", ColumnType::BigInt, true);
     Arc::new(Stream {
         id: StreamId(group.0),
         definition: StreamDefinition {

@@ -146,7 +146,7 @@ impl World<ClusterScenario> {
     }
 
     fn stream_definition(&self, index: usize) -> StreamDefinition {
-        let id = Column { name: "id".into(), column_type: ColumnType::BigInt, nullable: false };
+        let id = Column::new("id", ColumnType::BigInt, false);
         let survives_zone = self.config.zone_count != 0 && index == 0;
         StreamDefinition {
             name: stream_name(index),

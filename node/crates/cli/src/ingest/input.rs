@@ -82,7 +82,7 @@ pub fn stream_schema(schema: &Schema) -> Result<StreamSchema, CliError> {
             return Err(garbled(format!("column \"{}\" is {}", field.name(), field.data_type())));
         };
         let (name, nullable) = (field.name().clone(), field.is_nullable());
-        found.push(Column { name, column_type, nullable });
+        found.push(Column::new(name, column_type, nullable));
     }
     StreamSchema::new(found).map_err(|error| garbled(error.to_string()))
 }
@@ -194,8 +194,7 @@ mod tests {
     use super::*;
 
     fn schema() -> StreamSchema {
-        let column =
-            |name: &str, column_type| Column { name: name.into(), column_type, nullable: true };
+        let column = |name: &str, column_type| Column::new(name, column_type, true);
         StreamSchema::new(vec![column("n", ColumnType::BigInt), column("t", ColumnType::Text)])
             .unwrap()
     }

@@ -360,6 +360,7 @@ impl Meta {
             }
             MetaCommand::DropSchema { name, if_exists } => self.drop_schema(name, if_exists),
             MetaCommand::RenameView(rename) => self.rename_view(&rename),
+            MetaCommand::AlterStream(alter) => self.alter_stream(&alter),
             MetaCommand::Access(command) => self.change_access(command),
             MetaCommand::Owned { owner, create } => self.create_owned(index, &owner, *create),
         }

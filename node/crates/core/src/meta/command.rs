@@ -34,6 +34,7 @@
 //! kind 28, drop schema:             if_exists flag | name text
 //! kind 29, rename view:             as in `rename`
 //! kind 30, upgrade view:            created_at i64 | name text | id u64
+//! kind 31, alter stream:            as in `alter`
 //! ```
 //!
 //! `member_codec` defines registration, state and nodes.
@@ -41,6 +42,7 @@
 use bytes::Bytes;
 
 use super::access::{AccessCommand, decode_access_command, encode_access_command};
+use super::alter::AlterStream;
 use super::definition::{
     decode_definition, decode_placement_options, decode_survive, encode_definition,
     encode_placement_options,
@@ -276,6 +278,8 @@ pub enum MetaCommand {
     },
     /// Renames a view.
     RenameView(RenameView),
+    /// Changes a stream's definition.
+    AlterStream(AlterStream),
     /// Creates a schema, stream or view with an owning role.
     Owned {
         /// The owning role.
@@ -316,6 +320,7 @@ const KIND_CREATE_SCHEMA: u8 = 27;
 const KIND_DROP_SCHEMA: u8 = 28;
 const KIND_RENAME_VIEW: u8 = 29;
 const KIND_UPGRADE_VIEW: u8 = 30;
+const KIND_ALTER_STREAM: u8 = 31;
 
 impl MetaCommand {
     /// Returns the name that the command gives to a stream or view.
@@ -326,6 +331,7 @@ impl MetaCommand {
             MetaCommand::CreateView { definition, .. } => Some(&definition.name),
             MetaCommand::UndropStream { name, .. } => Some(name),
             MetaCommand::RenameView(rename) => Some(&rename.new_name),
+            MetaCommand::AlterStream(alter) => Some(&alter.definition.name),
             _ => None,
         }
     }
@@ -378,6 +384,7 @@ impl MetaCommand {
             MetaCommand::CreateSchema { .. } => KIND_CREATE_SCHEMA,
             MetaCommand::DropSchema { .. } => KIND_DROP_SCHEMA,
             MetaCommand::RenameView(_) => KIND_RENAME_VIEW,
+            MetaCommand::AlterStream(_) => KIND_ALTER_STREAM,
         }
     }
 
@@ -428,6 +435,7 @@ impl MetaCommand {
                 writer.text(name);
             }
             MetaCommand::RenameView(rename) => rename.encode(writer),
+            MetaCommand::AlterStream(alter) => alter.encode(writer),
             MetaCommand::UpgradeView { name, id, created_at } => {
                 writer.i64(created_at.0);
                 writer.text(name);
@@ -519,6 +527,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
             MetaCommand::DropSchema { name: reader.text()?.to_owned(), if_exists }
         }
         KIND_RENAME_VIEW => MetaCommand::RenameView(RenameView::decode(&mut reader)?),
+        KIND_ALTER_STREAM => MetaCommand::AlterStream(AlterStream::decode(&mut reader)?),
         KIND_DROP_STREAM_KEEPING..=KIND_DROP_PRODUCER => decode_drop_command(kind, &mut reader)?,
         found => {
             let what = "kind of meta command";

@@ -67,7 +67,7 @@ mod tests {
             token: u128::from(node.0),
         });
         let members = members.map(|member| (member.node, member)).collect();
-        let column = Column { name: "n".into(), column_type: ColumnType::BigInt, nullable: true };
+        let column = Column::new("n", ColumnType::BigInt, true);
         let definition = StreamDefinition {
             name: "s".into(),
             schema: StreamSchema::new(vec![column]).unwrap(),

@@ -26,15 +26,16 @@
 //!
 //! | modules | subject |
 //! |---|---|
-//! | [`command`], `rename`, `admission`, [`outcome`] | log entries, their validation and their results |
+//! | [`command`], `alter`, `rename`, `admission`, [`outcome`] | log entries, their validation and their results |
 //! | [`catalog`], `schemas`, `dropped`, `views`, [`members`], [`access`] | the state and its transitions |
 //! | [`placement`], [`locality`], `learners`, [`plan`](mod@plan) | replica placement |
 //! | [`version`] | feature gates for rolling upgrades |
 //! | [`names`] | name validation |
-//! | [`definition`], [`view_codec`], [`member_codec`], `checkpoint` | encodings |
+//! | [`definition`], `schema_codec`, [`view_codec`], [`member_codec`], `checkpoint` | encodings |
 
 pub mod access;
 mod admission;
+mod alter;
 pub mod catalog;
 mod checkpoint;
 pub mod command;
@@ -49,12 +50,14 @@ pub mod outcome;
 pub mod placement;
 pub mod plan;
 mod rename;
+mod schema_codec;
 mod schemas;
 pub mod version;
 pub mod view_codec;
 mod views;
 
 pub use admission::NotAdmitted;
+pub use alter::AlterStream;
 pub use catalog::{ANONYMOUS_PRODUCERS_MAX, Meta, SchemaCatalog};
 pub use command::MetaCommand;
 pub use dropped::DroppedStream;
@@ -70,5 +73,5 @@ pub use placement::Placement;
 pub use plan::{NodeReport, plan};
 pub use rename::RenameView;
 pub use schemas::SCHEMAS_MAX;
-pub use version::{ClusterVersionTooLow, KEEPS_HISTORY, POSTGRES_DIALECT};
+pub use version::{ClusterVersionTooLow, KEEPS_HISTORY, POSTGRES_DIALECT, SCHEMA_CHANGES};
 pub use view_codec::{InvalidView, check_view};

@@ -202,6 +202,13 @@ pub enum MetaOutcome {
     SchemaDropped,
     /// The command does not fit the existing schemas; nothing changed.
     SchemaRefused(SchemaRefusal),
+    /// The stream has its new definition.
+    StreamAltered,
+    /// The stream or its readers changed after the change was prepared; nothing changed.
+    AlterOutdated {
+        /// The stream.
+        name: String,
+    },
     /// The view has its new name.
     ViewRenamed,
     /// The view or its readers changed after the rename was prepared; nothing changed.

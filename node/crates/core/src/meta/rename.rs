@@ -40,24 +40,14 @@ impl RenameView {
 
     /// Changes a generation of the renamed view, or of a view that reads it.
     pub fn apply_to(&self, view: &mut View) {
-        let definition = &mut view.definition;
-        let names = std::iter::once(&mut definition.name).chain(&mut definition.reads);
-        names.filter(|name| **name == self.name).for_each(|name| name.clone_from(&self.new_name));
-        definition.reads.sort();
-        if let Some(query) = self.readers.get(&view.id) {
-            definition.query.clone_from(query);
-        }
+        redirect(view, (&self.name, &self.new_name), &self.readers);
     }
 
     pub(super) fn encode(&self, writer: &mut Writer) {
         writer.text(&self.name);
         writer.u64(self.id.0);
         writer.text(&self.new_name);
-        writer.count(self.readers.len());
-        for (id, query) in &self.readers {
-            writer.u64(id.0);
-            writer.text(query);
-        }
+        encode_readers(writer, &self.readers);
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<RenameView, Malformed> {
@@ -65,16 +55,49 @@ impl RenameView {
         let new_name = reader.text()?.to_owned();
         check_table_name(&new_name)
             .map_err(|invalid| Malformed::inconsistent(invalid.to_string()))?;
-        let mut readers = BTreeMap::new();
-        for _ in 0..reader.count(READER_BYTES_MIN)? {
-            let (id, query) = (ViewId(reader.u64()?), reader.text()?);
-            if query.is_empty() || QUERY_BYTES_MAX < query.len() {
-                return Err(Malformed::inconsistent(format!(
-                    "a view that reads \"{name}\" must have a query of 1 to {QUERY_BYTES_MAX} bytes"
-                )));
-            }
-            readers.insert(id, query.to_owned());
-        }
+        let readers = decode_readers(reader, &name)?;
         Ok(RenameView { name, id, new_name, readers })
+    }
+}
+
+/// Writes the new query of each generation that reads a table.
+pub(super) fn encode_readers(writer: &mut Writer, readers: &BTreeMap<ViewId, String>) {
+    writer.count(readers.len());
+    for (id, query) in readers {
+        writer.u64(id.0);
+        writer.text(query);
+    }
+}
+
+/// Reads the output of [`encode_readers`] for the table `name`.
+pub(super) fn decode_readers(
+    reader: &mut Reader<'_>,
+    name: &str,
+) -> Result<BTreeMap<ViewId, String>, Malformed> {
+    let mut readers = BTreeMap::new();
+    for _ in 0..reader.count(READER_BYTES_MIN)? {
+        let (id, query) = (ViewId(reader.u64()?), reader.text()?);
+        if query.is_empty() || QUERY_BYTES_MAX < query.len() {
+            return Err(Malformed::inconsistent(format!(
+                "a view that reads \"{name}\" must have a query of 1 to {QUERY_BYTES_MAX} bytes"
+            )));
+        }
+        readers.insert(id, query.to_owned());
+    }
+    Ok(readers)
+}
+
+/// Makes a generation know the table `from` as `to`, and gives it its query from `readers`.
+pub(super) fn redirect(
+    view: &mut View,
+    (from, to): (&str, &str),
+    readers: &BTreeMap<ViewId, String>,
+) {
+    let definition = &mut view.definition;
+    let names = std::iter::once(&mut definition.name).chain(&mut definition.reads);
+    names.filter(|name| *name == from).for_each(|name| to.clone_into(name));
+    definition.reads.sort();
+    if let Some(query) = readers.get(&view.id) {
+        definition.query.clone_from(query);
     }
 }

@@ -29,6 +29,9 @@ pub const KEEPS_HISTORY: u32 = 4;
 /// catalog has schemas and `UUID` columns.
 pub const POSTGRES_DIALECT: u32 = 5;
 
+/// From this version on, streams can be altered, and have column options and an input policy.
+pub const SCHEMA_CHANGES: u32 = 6;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -68,10 +71,14 @@ fn check(spoken: u32, command: &MetaCommand) -> Result<(), ClusterVersionTooLow>
 /// Returns a command's name and minimum cluster version. If an encoding inside a command is
 /// extended, the extended encoding counts as a separate kind of command.
 fn required_version(command: &MetaCommand) -> (&'static str, u32) {
-    if command.new_table_name().is_some_and(|name| split_table_name(name).0 != PUBLIC) {
-        return ("use a schema", POSTGRES_DIALECT);
-    }
+    let uses_schema =
+        command.new_table_name().is_some_and(|name| split_table_name(name).0 != PUBLIC);
     match command {
+        MetaCommand::AlterStream(_) => ("alter stream", SCHEMA_CHANGES),
+        MetaCommand::CreateStream { definition, .. } if !definition.schema.is_plain() => {
+            ("create stream with column options or an input policy", SCHEMA_CHANGES)
+        }
+        _ if uses_schema => ("use a schema", POSTGRES_DIALECT),
         MetaCommand::CreateStream { definition, .. }
             if definition.schema.columns().iter().any(|column| column.column_type.has_uuid()) =>
         {
@@ -126,7 +133,7 @@ mod tests {
 
     #[test]
     fn localities_and_uuid_columns_require_their_cluster_versions() {
-        let column = Column { name: "n".into(), column_type: ColumnType::BigInt, nullable: true };
+        let column = Column::new("n", ColumnType::BigInt, true);
         let mut definition = StreamDefinition {
             name: "s".into(),
             schema: StreamSchema::new(vec![column]).unwrap(),
@@ -149,7 +156,7 @@ mod tests {
         assert_eq!(refused.needed, STREAMS_WITH_LOCALITY);
         assert_eq!(check(STREAMS_WITH_LOCALITY, &create(&definition)), Ok(()));
 
-        let id = Column { name: "id".into(), column_type: ColumnType::Uuid, nullable: true };
+        let id = Column::new("id", ColumnType::Uuid, true);
         let nested = ColumnType::List(Box::new(ColumnType::Struct(vec![id.clone()])));
         for column in [id.clone(), Column { column_type: nested, ..id }] {
             definition.schema = StreamSchema::new(vec![column]).unwrap();

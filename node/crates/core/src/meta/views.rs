@@ -262,21 +262,28 @@ impl Views {
         let Some(entry) = self.entries.get(&name) else {
             return MetaOutcome::ViewUnknown { name };
         };
-        let all = self.entries.values().flat_map(generations);
-        let readers: BTreeSet<ViewId> =
-            all.filter(|view| view.definition.reads.contains(&name)).map(|view| view.id).collect();
+        let readers = self.readers(&name);
         if entry.current.id != rename.id || !readers.iter().eq(rename.readers.keys()) {
             return MetaOutcome::RenameOutdated { name };
         }
-        for entry in self.entries.values_mut() {
-            let all = std::iter::once(&mut entry.current).chain(&mut entry.next);
-            for view in all.filter(|view| rename.concerns(view)) {
-                rename.apply_to(Arc::make_mut(view));
-            }
-        }
+        self.change_each(|view| rename.concerns(view), |view| rename.apply_to(view));
         let renamed = self.entries.remove(&name);
         self.entries.extend(renamed.map(|entry| (new_name, entry)));
         MetaOutcome::ViewRenamed
+    }
+
+    /// Returns the generations that read a stream or view.
+    pub fn readers(&self, table: &String) -> BTreeSet<ViewId> {
+        let all = self.entries.values().flat_map(generations);
+        all.filter(|view| view.definition.reads.contains(table)).map(|view| view.id).collect()
+    }
+
+    /// Changes the generations that `concerns` selects. They keep their ids, and so their state.
+    pub fn change_each(&mut self, concerns: impl Fn(&View) -> bool, change: impl Fn(&mut View)) {
+        for entry in self.entries.values_mut() {
+            let all = std::iter::once(&mut entry.current).chain(&mut entry.next);
+            all.filter(|view| concerns(view)).for_each(|view| change(Arc::make_mut(view)));
+        }
     }
 
     fn remove(&mut self, name: String) -> MetaOutcome {

@@ -213,7 +213,7 @@ fn verifiers(byte: u8) -> Verifiers {
 
 /// Returns the command that creates a stream of one column and one partition.
 pub fn create(name: &str) -> MetaCommand {
-    let column = Column { name: "id".into(), column_type: ColumnType::BigInt, nullable: false };
+    let column = Column::new("id", ColumnType::BigInt, false);
     let definition = StreamDefinition {
         name: name.into(),
         schema: StreamSchema::new(vec![column]).expect("one column"),

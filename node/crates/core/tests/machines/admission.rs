@@ -56,7 +56,7 @@ impl Edge {
 
 fn nested(depth: usize) -> StreamSchema {
     let column_type = (0..depth).fold(ColumnType::Integer, |item, _| ColumnType::List(item.into()));
-    StreamSchema::new(vec![Column { name: "x".into(), column_type, nullable: true }]).unwrap()
+    StreamSchema::new(vec![Column::new("x", column_type, true)]).unwrap()
 }
 
 fn reads(count: usize) -> Vec<String> {

@@ -54,10 +54,8 @@ fn column_types() -> impl Strategy<Value = ColumnType> {
 fn columns(types: Vec<(ColumnType, bool)>) -> Vec<Column> {
     let named = types.into_iter().enumerate();
     named
-        .map(|(place, (column_type, nullable))| Column {
-            name: format!("c{place}"),
-            column_type,
-            nullable,
+        .map(|(place, (column_type, nullable))| {
+            Column::new(format!("c{place}"), column_type, nullable)
         })
         .collect()
 }

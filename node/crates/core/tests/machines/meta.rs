@@ -381,8 +381,7 @@ fn view(args: &mut ArgumentConsumer<'_>) -> Result<ViewDefinition, Box<dyn Error
 }
 
 fn create(args: &mut ArgumentConsumer<'_>) -> Result<MetaCommand, Box<dyn Error>> {
-    let column =
-        |name: &str, column_type, nullable| Column { name: name.into(), column_type, nullable };
+    let column = |name: &str, column_type, nullable| Column::new(name, column_type, nullable);
     let schema = StreamSchema::new(vec![
         column("id", ColumnType::BigInt, false),
         column("tags", ColumnType::List(Box::new(ColumnType::Text)), true),

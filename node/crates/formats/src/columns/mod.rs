@@ -51,7 +51,7 @@ pub fn log_schema(schema: &StreamSchema) -> SchemaRef {
 pub fn segment_schema(log: &SchemaRef) -> SchemaRef {
     let hidden = [offset_field(), appended_at_field()];
     let fields: Vec<_> = log.fields().iter().cloned().chain(hidden.map(Arc::new)).collect();
-    Arc::new(Schema::new(fields))
+    Arc::new(Schema::new_with_metadata(fields, log.metadata().clone()))
 }
 
 /// Returns the schema that SQL queries see.
@@ -131,11 +131,7 @@ pub fn column_type_of(data_type: &DataType) -> Option<ColumnType> {
         DataType::Struct(fields) => {
             let columns = fields.iter().map(|field| {
                 let column_type = column_type_of_field(field)?;
-                Some(Column {
-                    name: field.name().clone(),
-                    column_type,
-                    nullable: field.is_nullable(),
-                })
+                Some(Column::new(field.name().clone(), column_type, field.is_nullable()))
             });
             ColumnType::Struct(columns.collect::<Option<_>>()?)
         }

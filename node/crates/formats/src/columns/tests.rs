@@ -14,8 +14,7 @@ use super::{
 };
 
 fn schema() -> StreamSchema {
-    let column =
-        |name: &str, column_type, nullable| Column { name: name.into(), column_type, nullable };
+    let column = |name: &str, column_type, nullable| Column::new(name, column_type, nullable);
     StreamSchema::new(vec![
         column("id", ColumnType::BigInt, false),
         column("note", ColumnType::Text, true),
@@ -80,7 +79,7 @@ fn rows_convert_between_schemas() {
 
 #[test]
 fn log_types_round_trip() {
-    let fields = vec![Column { name: "a".into(), column_type: ColumnType::Date, nullable: true }];
+    let fields = vec![Column::new("a", ColumnType::Date, true)];
     let types = [
         ColumnType::Boolean,
         ColumnType::SmallInt,

@@ -59,7 +59,7 @@ pub fn infer(
                     field.data_type()
                 ))
             })?;
-            Ok(Column { name: field.name().clone(), column_type, nullable: true })
+            Ok(Column::new(field.name().clone(), column_type, true))
         })
         .collect::<Result<Vec<Column>, FileError>>()?;
     StreamSchema::new(columns).map_err(|error| input.invalid(error))

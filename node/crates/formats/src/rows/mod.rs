@@ -39,7 +39,8 @@ pub use self::interval::interval;
 pub use self::ipc::{MessageValidator, decode_ipc, decode_ipc_joined};
 pub use self::json::{decode_json, decode_json_joined, is_json};
 pub use self::payload::{
-    CorruptPayload, PayloadReader, decode_payload, decode_sent_payload, encode_payload, own_bytes,
+    CorruptPayload, PayloadReader, decode_any_payload, decode_payload, decode_sent_payload,
+    encode_payload, own_bytes,
 };
 pub use self::split::{partitions_of, split, split_by_partition};
 pub use self::to_json::to_json;

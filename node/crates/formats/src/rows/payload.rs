@@ -51,14 +51,24 @@ impl PayloadReader {
         PayloadReader { schema, head: head.into() }
     }
 
-    /// Equivalent to [`decode_payload`].
+    /// Decodes a payload. Rows of another schema version keep their own schema.
     pub fn decode(&self, payload: &Bytes) -> Result<RecordBatch, CorruptPayload> {
-        let rows = self.decode_after_schema(payload);
+        if let Some(rows) = self.decode_after_schema(payload) {
+            return Ok(rows);
+        }
+        if payload.is_empty() {
+            return decode_payload(payload.clone(), &self.schema);
+        }
+        let rows = decode_any_payload(payload.clone())?;
         // Another version of Arrow may encode the same schema differently.
-        rows.map_or_else(|| decode_payload(payload.clone(), &self.schema), Ok)
+        if rows.schema_ref().metadata() == self.schema.metadata() {
+            with_schema(rows, &self.schema)
+        } else {
+            Ok(rows)
+        }
     }
 
-    /// Equivalent to [`decode_sent_payload`].
+    /// Like [`Self::decode`], with the checks of [`decode_sent_payload`].
     pub fn decode_sent(&self, payload: &Bytes) -> Result<RecordBatch, CorruptPayload> {
         check_sent(payload)?;
         self.decode(payload)
@@ -89,19 +99,25 @@ pub fn decode_payload(payload: Bytes, schema: &SchemaRef) -> Result<RecordBatch,
     if payload.is_empty() {
         return Ok(RecordBatch::new_empty(SchemaRef::clone(schema)));
     }
-    let corrupt = |reason: String| CorruptPayload { reason };
-    let mut buffer = Buffer::from(payload);
-    let mut decoder = StreamDecoder::new();
-    let batch = decoder
-        .decode(&mut buffer)
-        .map_err(|error| corrupt(error.to_string()))?
-        .ok_or_else(|| corrupt("the record batch is missing".into()))?;
-    if batch.schema_ref().fields() != schema.fields() {
-        return Err(corrupt("the rows have a different schema".into()));
+    with_schema(decode_any_payload(payload)?, schema)
+}
+
+/// Decodes a payload that is not empty, with the schema that it carries.
+pub fn decode_any_payload(payload: Bytes) -> Result<RecordBatch, CorruptPayload> {
+    let batch = StreamDecoder::new().decode(&mut Buffer::from(payload)).map_err(corrupt)?;
+    batch.ok_or_else(|| corrupt("the record batch is missing"))
+}
+
+fn with_schema(rows: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, CorruptPayload> {
+    if rows.schema_ref().fields() != schema.fields() {
+        return Err(corrupt("the rows have a different schema"));
     }
-    let (_, columns, _) = batch.into_parts();
-    RecordBatch::try_new(SchemaRef::clone(schema), columns)
-        .map_err(|error| corrupt(error.to_string()))
+    let (_, columns, _) = rows.into_parts();
+    RecordBatch::try_new(SchemaRef::clone(schema), columns).map_err(corrupt)
+}
+
+fn corrupt(reason: impl ToString) -> CorruptPayload {
+    CorruptPayload { reason: reason.to_string() }
 }
 
 /// Decodes a payload received from another node. The IPC metadata is validated first, because the
@@ -115,7 +131,7 @@ pub fn decode_sent_payload(
 }
 
 fn check_sent(payload: &[u8]) -> Result<(), CorruptPayload> {
-    check_messages(payload).map_err(|error| CorruptPayload { reason: error.to_string() })
+    check_messages(payload).map_err(corrupt)
 }
 
 /// Starts an IPC stream by writing the schema.

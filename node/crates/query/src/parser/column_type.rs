@@ -204,7 +204,7 @@ impl Types {
             let _ = parser.consume_token(&Token::Colon);
             let column_type = self.read(parser)?;
             let nullable = if self.closing == 0 { nullable(parser, &name)? } else { true };
-            fields.push(Column { name, column_type, nullable });
+            fields.push(Column::new(name, column_type, nullable));
             if self.closing != 0 || !parser.consume_token(&Token::Comma) {
                 break;
             }

@@ -203,7 +203,7 @@ fn columns(parser: &mut Parser) -> Result<Vec<Column>, SqlError> {
         let name = identifier(parser)?;
         let column_type = column_type::column_type(parser)?;
         let nullable = nullable(parser, &name)?;
-        columns.push(Column { name, column_type, nullable });
+        columns.push(Column::new(name, column_type, nullable));
         if !parser.consume_token(&Token::Comma) {
             break;
         }

@@ -14,8 +14,7 @@ use arrow::datatypes::{DataType, Field, Int64Type, Schema};
 use tempfile::TempDir;
 
 fn schema() -> StreamSchema {
-    let column =
-        |name: &str, column_type, nullable| Column { name: name.into(), column_type, nullable };
+    let column = |name: &str, column_type, nullable| Column::new(name, column_type, nullable);
     StreamSchema::new(vec![
         column("id", ColumnType::BigInt, false),
         column("name", ColumnType::Text, true),
@@ -149,8 +148,7 @@ fn errors_name_the_invalid_input() {
 /// The shell's machine-readable output can be appended again without loss.
 #[test]
 fn printed_rows_round_trip() {
-    let column =
-        |name: &str, column_type| Column { name: name.into(), column_type, nullable: true };
+    let column = |name: &str, column_type| Column::new(name, column_type, true);
     let list = |item| ColumnType::List(Box::new(item));
     let place = vec![column("city", ColumnType::Text), column("raw", ColumnType::Bytes)];
     let schema = StreamSchema::new(vec![
@@ -221,8 +219,7 @@ fn row_numbers_count_across_chunks() {
 fn csv_has_values_of_every_type() {
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("a.csv");
-    let column =
-        |name: &str, column_type| Column { name: name.into(), column_type, nullable: true };
+    let column = |name: &str, column_type| Column::new(name, column_type, true);
     let tags = ColumnType::List(Box::new(ColumnType::Text));
     let schema = StreamSchema::new(vec![
         column("flag", ColumnType::Boolean),

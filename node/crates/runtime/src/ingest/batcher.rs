@@ -131,6 +131,7 @@ impl Driver {
         self.metrics.append_received(rows.num_rows() as u64, rows::own_bytes(&rows) as u64);
         let definition = &self.stream.stream.definition;
         let partitions = rows::partitions_of(definition, &rows, self.stream.next_turn());
+        let rows = self.stream.layout.to_stored(rows);
         let mut answers = Vec::new();
         for (number, rows) in rows::split_by_partition(definition, &rows, &partitions) {
             let (reply, answer) = oneshot::channel();

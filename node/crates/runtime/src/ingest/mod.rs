@@ -293,6 +293,7 @@ impl Ingest {
         };
         let event_count = batch.num_rows() as u64;
         self.metrics.append_received(event_count, rows::own_bytes(&batch) as u64);
+        let batch = stream.layout.to_stored(batch);
         let split = rows::split(definition, &batch, turn);
         let parts = with_empty_parts(split, &stream, stamp);
         let notice = expired_notice(&stream.stream, &batch, clock::now());

@@ -3,13 +3,15 @@
 //! The supervisor publishes it after each catalog change. Appends and queries read it without
 //! locks.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use alluvium_core::ids::{GroupId, NodeId, Offset, PartitionNumber};
+use alluvium_core::ids::{GroupId, NodeId, Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::DroppedStream;
 use alluvium_core::stream::{Stream, StreamCatalog};
+use alluvium_formats::layout::Layout;
 use arc_swap::ArcSwap;
 use arrow::datatypes::SchemaRef;
 
@@ -25,6 +27,8 @@ pub struct ServedStream {
     pub log_schema: SchemaRef,
     /// The Arrow schema for queries, including hidden columns.
     pub scan_schema: SchemaRef,
+    /// The form in which events are stored.
+    pub layout: Arc<Layout>,
     /// The handles, indexed by partition number.
     pub partitions: Vec<Arc<PartitionHandle>>,
     /// The batcher for small appends.
@@ -36,9 +40,10 @@ impl ServedStream {
     /// Creates a served stream. `partitions` must be ordered by number.
     pub fn new(stream: Arc<Stream>, partitions: Vec<Arc<PartitionHandle>>) -> ServedStream {
         let log_schema = alluvium_formats::columns::log_schema(&stream.definition.schema);
-        let scan_schema = alluvium_formats::columns::scan_schema(&stream.definition.schema);
+        let layout = Arc::new(Layout::new(&stream.definition.schema));
+        let scan_schema = layout.scan().clone();
         let (batcher, turn) = (AppendBatcher::default(), AtomicU32::new(0));
-        ServedStream { stream, log_schema, scan_schema, partitions, batcher, turn }
+        ServedStream { stream, log_schema, scan_schema, layout, partitions, batcher, turn }
     }
 
     /// Returns the reason the stream rejects appends if, according to the catalog, it lacks a site.
@@ -112,6 +117,25 @@ impl Streams {
     /// Looks up a stream by name.
     pub fn get(&self, name: &str) -> Option<Arc<ServedStream>> {
         self.served.load().get(name).cloned()
+    }
+
+    /// Returns the present name of the stream that appends to `name` reach. A renamed stream keeps
+    /// its former names for old producers, until another stream takes them.
+    pub fn present_name<'a>(&self, name: &'a str) -> Cow<'a, str> {
+        let served = self.served.load();
+        if served.contains_key(name) {
+            return Cow::Borrowed(name);
+        }
+        let had_name = |it: &&Arc<ServedStream>| {
+            it.stream.definition.schema.former_stream_names().iter().any(|former| former == name)
+        };
+        let newest = served.values().filter(had_name).max_by_key(|it| it.stream.id);
+        newest.map_or(Cow::Borrowed(name), |it| Cow::Owned(it.stream.definition.name.clone()))
+    }
+
+    /// Looks up a stream by id, whether or not it is dropped.
+    pub fn by_id(&self, id: StreamId) -> Option<Arc<ServedStream>> {
+        self.stored.load().values().find(|served| served.stream.id == id).cloned()
     }
 
     /// Looks up a partition by its group.

@@ -12,7 +12,7 @@ const BUSY: AppendError = AppendError::Busy { reason: "it is" };
 
 /// Returns a stream with two partitions and no key.
 fn keyless_stream() -> ServedStream {
-    let column = Column { name: "n".into(), column_type: ColumnType::BigInt, nullable: true };
+    let column = Column::new("n", ColumnType::BigInt, true);
     let definition = StreamDefinition {
         name: "events".into(),
         schema: StreamSchema::new(vec![column]).unwrap(),
@@ -83,7 +83,7 @@ async fn a_partial_append_is_retryable_only_with_a_sequence() {
 
 #[test]
 fn only_events_past_the_retention_cause_a_notice() {
-    let column = Column { name: "at".into(), column_type: ColumnType::TimestampTz, nullable: true };
+    let column = Column::new("at", ColumnType::TimestampTz, true);
     let mut stream = Stream::clone(&keyless_stream().stream);
     stream.definition.schema = StreamSchema::new(vec![column]).unwrap();
     let log = alluvium_formats::columns::log_schema(&stream.definition.schema);

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     fn definition() -> StreamDefinition {
-        let column = Column { name: "n".into(), column_type: ColumnType::BigInt, nullable: true };
+        let column = Column::new("n", ColumnType::BigInt, true);
         StreamDefinition {
             name: "s".into(),
             schema: StreamSchema::new(vec![column]).unwrap(),

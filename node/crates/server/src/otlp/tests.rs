@@ -37,7 +37,7 @@ fn schema(signal: Signal) -> StreamSchema {
             "DOUBLE PRECISION" => ColumnType::Double,
             other => panic!("{other}"),
         };
-        Column { name: name.into(), column_type, nullable: !rest.ends_with("NOT NULL") }
+        Column::new(name, column_type, !rest.ends_with("NOT NULL"))
     });
     StreamSchema::new(columns.collect()).unwrap()
 }

@@ -158,7 +158,7 @@ mod tests {
 
     /// Creates a stream with one partition.
     fn stream(name: &str, group: GroupId, replicas: u32) -> (String, Arc<Stream>) {
-        let column = Column { name: "n".into(), column_type: ColumnType::BigInt, nullable: true };
+        let column = Column::new("n", ColumnType::BigInt, true);
         let definition = StreamDefinition {
             name: name.into(),
             schema: StreamSchema::new(vec![column]).unwrap(),

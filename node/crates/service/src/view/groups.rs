@@ -417,7 +417,7 @@ pub fn nullable(schema: &SchemaRef) -> SchemaRef {
 fn key_schema(parts: &[KeyPart]) -> Option<KeySchema> {
     let columns = parts.iter().map(|part| {
         let column_type = column_type_of_field(&part.field)?;
-        Some(Column { name: part.name.clone()?, column_type, nullable: true })
+        Some(Column::new(part.name.clone()?, column_type, true))
     });
     let schema = StreamSchema::new(columns.collect::<Option<Vec<_>>>()?).ok()?;
     Some(KeySchema { log: log_schema(&schema), schema })

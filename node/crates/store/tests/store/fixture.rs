@@ -280,8 +280,7 @@ fn copy_files(
 }
 
 pub fn stream() -> Arc<Stream> {
-    let column =
-        |name: &str, column_type, nullable| Column { name: name.into(), column_type, nullable };
+    let column = |name: &str, column_type, nullable| Column::new(name, column_type, nullable);
     let columns = vec![
         column("n", ColumnType::BigInt, false),
         column("ts", ColumnType::Timestamp, true),

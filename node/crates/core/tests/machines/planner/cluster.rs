@@ -118,7 +118,7 @@ impl Cluster {
         survive: Survive,
         locality: Locality,
     ) -> MetaOutcome {
-        let id = Column { name: "id".into(), column_type: ColumnType::BigInt, nullable: false };
+        let id = Column::new("id", ColumnType::BigInt, false);
         let definition = StreamDefinition {
             name: format!("s{}", self.applied),
             schema: StreamSchema::new(vec![id]).unwrap(),

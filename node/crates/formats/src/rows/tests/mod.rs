@@ -24,7 +24,7 @@ use crate::columns::log_schema;
 /// Returns a column. A trailing `!` in the name makes it NOT NULL.
 fn column(name: &str, column_type: ColumnType) -> Column {
     let nullable = !name.ends_with('!');
-    Column { name: name.trim_end_matches('!').into(), column_type, nullable }
+    Column::new(name.trim_end_matches('!'), column_type, nullable)
 }
 
 fn schema<const N: usize>(columns: [(&str, ColumnType); N]) -> StreamSchema {

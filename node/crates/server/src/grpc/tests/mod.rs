@@ -149,7 +149,7 @@ fn definition() -> Definition {
 }
 
 fn stream() -> Arc<Stream> {
-    let column = Column { name: "city".into(), column_type: ColumnType::Text, nullable: true };
+    let column = Column::new("city", ColumnType::Text, true);
     Arc::new(Stream {
         id: StreamId(1),
         definition: StreamDefinition {

@@ -61,10 +61,8 @@ pub(super) fn new(metrics: Arc<Metrics>) -> (Queue, Recorder) {
 
 /// Returns the definition of the audit stream.
 pub fn definition() -> StreamDefinition {
-    let column = |name: &str, column_type: ColumnType, nullable: bool| Column {
-        name: name.into(),
-        column_type,
-        nullable,
+    let column = |name: &str, column_type: ColumnType, nullable: bool| {
+        Column::new(name, column_type, nullable)
     };
     let columns = vec![
         column("happened_at", ColumnType::TimestampTz, false),

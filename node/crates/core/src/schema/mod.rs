@@ -1,5 +1,13 @@
 //! Stream schemas as the catalog stores them, independent of any library's types.
 
+mod alter;
+mod options;
+
+use bytes::Bytes;
+
+pub use self::alter::{FORMER_NAMES_MAX, InvalidChange, SchemaChange};
+pub use self::options::{ColumnOptions, Computed, EpochUnit, InputPolicy, UnknownFields};
+
 /// The type of a column. The SQL name of each is its PostgreSQL name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ColumnType {
@@ -55,12 +63,43 @@ pub struct Column {
     pub column_type: ColumnType,
     /// False for `NOT NULL`.
     pub nullable: bool,
+    /// The rules for the column's input. A field of a struct has none.
+    pub options: ColumnOptions,
+}
+
+impl Column {
+    /// Creates a column without options.
+    pub fn new(name: impl Into<String>, column_type: ColumnType, nullable: bool) -> Column {
+        Column { name: name.into(), column_type, nullable, options: ColumnOptions::default() }
+    }
 }
 
 /// The columns of a stream in the order of its definition. Never empty, names unique.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamSchema {
     columns: Vec<Column>,
+    input: InputPolicy,
+    history: History,
+}
+
+/// What `ALTER STREAM` has left behind, so that stored events and old producers still fit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct History {
+    pub(crate) version: u32,
+    /// One entry for each column.
+    pub(crate) stored: Vec<StoredColumn>,
+    pub(crate) dropped_names: Vec<String>,
+    pub(crate) former_stream_names: Vec<String>,
+}
+
+/// The identity of a column in log entries and segments.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredColumn {
+    /// The name under which values are stored. It never changes, and no later column gets it.
+    pub name: String,
+    /// The value in the events that were appended before the column was added, as the log payload
+    /// of one row. `None` stands for null.
+    pub missing_value: Option<Bytes>,
 }
 
 /// The names of the system columns that every stream has in addition to its own.
@@ -92,6 +131,12 @@ pub enum InvalidSchema {
     #[error("column name \"{name}\" is reserved for a system column")]
     Reserved {
         /// The reserved name.
+        name: String,
+    },
+    /// The column that should keep unknown fields is not fit for that.
+    #[error("column \"{name}\" keeps unknown fields, so it must be a JSON column of the stream")]
+    KeepColumn {
+        /// The column's name.
         name: String,
     },
     /// Precision or scale out of range.
@@ -127,7 +172,62 @@ impl StreamSchema {
             }
             column.column_type.check(&column.name)?;
         }
-        Ok(StreamSchema { columns })
+        let stored =
+            |column: &Column| StoredColumn { name: column.name.clone(), missing_value: None };
+        let history =
+            History { stored: columns.iter().map(stored).collect(), ..History::default() };
+        Ok(StreamSchema { columns, input: InputPolicy::default(), history })
+    }
+
+    /// Returns the schema with another input policy.
+    pub fn with_input(self, input: InputPolicy) -> Result<StreamSchema, InvalidSchema> {
+        if let UnknownFields::Keep { column: name } = &input.unknown_fields {
+            let column = self.position(name).map(|index| &self.columns[index]);
+            if column.is_none_or(|column| column.column_type != ColumnType::Json) {
+                return Err(InvalidSchema::KeepColumn { name: name.clone() });
+            }
+        }
+        Ok(StreamSchema { input, ..self })
+    }
+
+    pub(crate) fn with_history(self, history: History) -> StreamSchema {
+        StreamSchema { history, ..self }
+    }
+
+    pub(crate) fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// Returns the treatment of input that does not fit the columns.
+    pub fn input(&self) -> &InputPolicy {
+        &self.input
+    }
+
+    /// Returns the version of the stream's definition. It starts at 0, and every change raises it.
+    pub fn version(&self) -> u32 {
+        self.history.version
+    }
+
+    /// Returns the stored form of each column, in order.
+    pub fn stored_columns(&self) -> &[StoredColumn] {
+        &self.history.stored
+    }
+
+    /// Returns the names of dropped columns. Old producers still send them, and they are ignored.
+    pub fn dropped_names(&self) -> &[String] {
+        &self.history.dropped_names
+    }
+
+    /// Returns the names that the stream had before it was renamed, oldest first.
+    pub fn former_stream_names(&self) -> &[String] {
+        &self.history.former_stream_names
+    }
+
+    /// Returns true if the schema consists of names, types and nullability alone.
+    pub fn is_plain(&self) -> bool {
+        self.version() == 0
+            && self.input == InputPolicy::default()
+            && self.columns.iter().all(|column| column.options == ColumnOptions::default())
     }
 
     /// Returns the columns in order.

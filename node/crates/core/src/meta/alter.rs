@@ -1,0 +1,111 @@
+//! The command that changes a stream's definition, and its encoding.
+//!
+//! The proposer computes the new definition, and the queries with which the stream's views keep
+//! their meaning. The command takes effect only if neither the stream nor the set of its views has
+//! changed since.
+//!
+//! Layout, in the notation of [`crate::codec`]:
+//!
+//! ```text
+//! id u64 | based on u32 | survive | locality | definition | readers, as in `rename`
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::definition::{decode_whole_definition, encode_whole_definition};
+use super::placement::unmet_goal;
+use super::rename::{decode_readers, encode_readers, redirect};
+use super::{Meta, MetaOutcome, TableKind};
+use crate::codec::{Malformed, Reader, Writer};
+use crate::ids::{StreamId, ViewId};
+use crate::stream::{Stream, StreamDefinition};
+use crate::view::View;
+
+/// Replaces the definition of a stream. Its partitions and its views keep their state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AlterStream {
+    /// The stream.
+    pub id: StreamId,
+    /// The schema version from which the new definition was derived.
+    pub based_on: u32,
+    /// The new definition, with a later schema version.
+    pub definition: StreamDefinition,
+    /// The new query of each generation that reads the stream.
+    pub readers: BTreeMap<ViewId, String>,
+}
+
+impl AlterStream {
+    /// Changes a generation that reads the stream, whose name was `name`.
+    pub fn apply_to(&self, view: &mut View, name: &str) {
+        redirect(view, (name, &self.definition.name), &self.readers);
+    }
+
+    pub(super) fn encode(&self, writer: &mut Writer) {
+        writer.u64(self.id.0);
+        writer.u32(self.based_on);
+        encode_whole_definition(writer, &self.definition);
+        encode_readers(writer, &self.readers);
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<AlterStream, Malformed> {
+        let (id, based_on) = (StreamId(reader.u64()?), reader.u32()?);
+        let definition = decode_whole_definition(reader)?;
+        if definition.schema.version() <= based_on {
+            return Err(Malformed::inconsistent("a change must raise the version of its stream"));
+        }
+        let readers = decode_readers(reader, &definition.name)?;
+        Ok(AlterStream { id, based_on, definition, readers })
+    }
+}
+
+impl Meta {
+    pub(super) fn alter_stream(&mut self, alter: &AlterStream) -> MetaOutcome {
+        let new = &alter.definition;
+        let Some(stream) = self.streams.values().find(|stream| stream.id == alter.id).cloned()
+        else {
+            return MetaOutcome::AlterOutdated { name: new.name.clone() };
+        };
+        if let Some(refusal) = self.refuse_alter(&stream.definition, alter) {
+            return refusal;
+        }
+        let name = &stream.definition.name;
+        self.views.change_each(
+            |view| alter.readers.contains_key(&view.id),
+            |view| alter.apply_to(view, name),
+        );
+        if *name != new.name {
+            Arc::make_mut(&mut self.access).rename_table(name, &new.name);
+            self.streams.remove(name);
+        }
+        let altered = Stream { definition: new.clone(), ..Stream::clone(&stream) };
+        self.streams.insert(new.name.clone(), Arc::new(altered));
+        MetaOutcome::StreamAltered
+    }
+
+    fn refuse_alter(&self, old: &StreamDefinition, alter: &AlterStream) -> Option<MetaOutcome> {
+        let new = &alter.definition;
+        if old == new {
+            // The command is a retry.
+            return Some(MetaOutcome::NothingToDo);
+        }
+        let readers = self.views.readers(&old.name);
+        if old.schema.version() != alter.based_on || !readers.iter().eq(alter.readers.keys()) {
+            return Some(MetaOutcome::AlterOutdated { name: old.name.clone() });
+        }
+        if (old.partitions, old.survive, &old.locality)
+            != (new.partitions, new.survive, &new.locality)
+        {
+            let reason = "the partitions, survival goal and locality of a stream are fixed".into();
+            return Some(MetaOutcome::Invalid { reason });
+        }
+        if self.view(&new.name).is_some() {
+            return Some(MetaOutcome::NameTaken { name: new.name.clone(), what: TableKind::View });
+        }
+        if old.name != new.name && self.streams.contains_key(&new.name) {
+            return Some(MetaOutcome::StreamExists { name: new.name.clone() });
+        }
+        let unmet = unmet_goal(new, &self.members).filter(|_| old.replicas != new.replicas);
+        unmet.map(|reason| MetaOutcome::GoalUnsatisfiable { reason })
+    }
+}
