@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use alluvium_client::ClientError;
+use alluvium_formats::print::escaped_lines;
 
 /// The exit status of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,10 +105,11 @@ fn is_broken_pipe(error: &std::io::Error) -> bool {
     error.kind() == std::io::ErrorKind::BrokenPipe
 }
 
-/// Prints a line to standard error, apart from the command's output.
+/// Prints a line to standard error, apart from the command's output. Messages quote names and
+/// values, so control characters are escaped.
 pub(crate) fn say(line: &str) {
     // A failure to write to standard error cannot be reported.
-    let _ = writeln!(std::io::stderr().lock(), "{line}");
+    let _ = writeln!(std::io::stderr().lock(), "{}", escaped_lines(line));
 }
 
 /// Prints a notice from the node to standard error.

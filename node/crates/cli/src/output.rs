@@ -1,8 +1,9 @@
 //! The `--format` flag, and the formatting and printing that commands share.
 
-use std::io::Write;
+use std::io::{self, IsTerminal, Write};
 
 use alluvium_core::time::Time;
+use alluvium_formats::print::escaped_lines;
 use clap::{Args, ValueEnum};
 use comfy_table::{Table, presets};
 use serde_json::Value;
@@ -26,9 +27,30 @@ pub enum Output {
     Json,
 }
 
+/// Returns standard output. A terminal gets control characters as escapes; a pipe or a file gets
+/// exactly what is written.
+pub(crate) fn stdout() -> Box<dyn Write> {
+    let out = io::stdout().lock();
+    if out.is_terminal() { Box::new(Escaping(out)) } else { Box::new(out) }
+}
+
+/// A writer that escapes control characters. Each write must consist of whole characters.
+struct Escaping<W>(W);
+
+impl<W: Write> Write for Escaping<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write_all(escaped_lines(&String::from_utf8_lossy(bytes)).as_bytes())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
 /// Writes `text` to standard output.
 pub(super) fn print(text: &str) -> Result<(), CliError> {
-    std::io::stdout().lock().write_all(text.as_bytes())?;
+    stdout().write_all(text.as_bytes())?;
     Ok(())
 }
 

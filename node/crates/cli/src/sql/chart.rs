@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use alluvium_formats::print::escaped;
 use arrow::array::{Array, AsArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type};
@@ -42,14 +43,14 @@ pub fn draw(rows: &[RecordBatch], screen_columns: usize) -> Option<String> {
     if schema.fields().len() != 2 || !schema.field(1).data_type().is_numeric() {
         return None;
     }
-    let (first, second) = (shorten(schema.field(0).name()), schema.field(1).name());
+    let (first, second) = (shorten(schema.field(0).name()), escaped(schema.field(1).name()));
     let mut bars = Vec::new();
     for batch in rows {
         // On a formatting error the caller falls back to a table.
         bars.extend(rows_of(batch).ok()?);
     }
     let labels = widest(&first, bars.iter().map(|row| &row.label));
-    let numbers = widest(second, bars.iter().map(|row| &row.number));
+    let numbers = widest(&second, bars.iter().map(|row| &row.number));
     // Allow for the padding and the column separator.
     let taken = labels + numbers + 5;
     let scale = Scale::of(&bars, screen_columns.saturating_sub(taken).max(CELLS_MIN));
@@ -85,7 +86,7 @@ fn rows_of(batch: &RecordBatch) -> Result<Vec<Row>, ArrowError> {
 }
 
 fn shorten(label: &str) -> String {
-    let label = label.replace('\n', "\\n");
+    let label = escaped(label).into_owned();
     match label.char_indices().nth(LABEL_CHARS_MAX) {
         Some((end, _)) => format!("{}…", &label[..end]),
         None => label,
@@ -162,6 +163,12 @@ mod tests {
 (4 rows)
 ";
         assert_eq!(draw(&[rows], 26).unwrap(), expected);
+    }
+
+    #[test]
+    fn labels_show_control_characters_as_escapes() {
+        let rows = batch(&["\u{1b}[2J"], Arc::new(Int64Array::from(vec![0])));
+        assert!(draw(&[rows], 26).unwrap().contains("\n \\x1b[2J | 0\n"));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Tab completion for the shell, and detection of complete statements.
 
 use alluvium_core::meta::table_name;
+use alluvium_formats::print::escaped;
 use alluvium_formats::sql::script::{is_unfinished, split_statements};
 use rustyline::completion::{Completer, Pair};
 use rustyline::validate::{ValidationContext, ValidationResult, Validator};
@@ -161,7 +162,7 @@ impl Validator for SqlHelper {
 /// terminated statement.
 pub fn is_complete(input: &str) -> bool {
     let trimmed = input.trim();
-    if trimmed.is_empty() || trimmed.starts_with('\\') || is_quit(trimmed) {
+    if trimmed.is_empty() || trimmed.starts_with('\\') || bare_command(trimmed).is_some() {
         return true;
     }
     if is_unfinished(input) {
@@ -176,9 +177,11 @@ pub fn is_complete(input: &str) -> bool {
     }
 }
 
-/// Returns true for `quit` and `exit`, which users know from other shells.
-pub(super) fn is_quit(trimmed: &str) -> bool {
-    matches!(trimmed.to_ascii_lowercase().as_str(), "quit" | "exit" | "quit;" | "exit;")
+/// Returns the name of the shell command that `input` is, if it is one of the words that need no
+/// backslash.
+pub(super) fn bare_command(input: &str) -> Option<&'static str> {
+    let word = input.trim_end_matches(';').trim();
+    ["help", "exit", "quit"].into_iter().find(|command| word.eq_ignore_ascii_case(command))
 }
 
 impl Names {
@@ -189,7 +192,8 @@ impl Names {
             _ => (&mut self.tables, table_name(schema, table)),
         };
         for (names, name) in [(tables, table.as_str()), (&mut self.columns, column)] {
-            if !names.iter().any(|known| known == name) {
+            // The line editor would send a name's control characters to the terminal.
+            if escaped(name) == name && !names.iter().any(|known| known == name) {
                 names.push(name.to_owned());
             }
         }

@@ -1,6 +1,6 @@
 //! `alluvium sql`: an interactive shell and a script runner.
 //!
-//! With `-e`, `-f` or piped input, statements run in order until one fails. Otherwise the shell
+//! With `-c`, `-f` or piped input, statements run in order until one fails. Otherwise the shell
 //! opens.
 
 mod chart;
@@ -23,6 +23,7 @@ use self::script::Script;
 use crate::connect::ConnectArgs;
 use crate::error::CliError;
 use crate::freshness::FreshnessArgs;
+use crate::output;
 
 /// Arguments of `alluvium sql`.
 #[derive(Clone, Debug, Args)]
@@ -32,11 +33,13 @@ pub struct SqlArgs {
     pub connect: ConnectArgs,
     /// Run these statements and exit; may be repeated
     #[arg(short = 'e', long = "execute", value_name = "SQL")]
+    #[arg(visible_short_alias = 'c', visible_alias = "command")]
     pub execute: Vec<String>,
     /// Run the statements in this file and exit (- reads standard input); may be repeated
     #[arg(short = 'f', long = "file", value_name = "FILE", conflicts_with = "execute")]
     pub files: Vec<PathBuf>,
-    /// Output format; json prints one array of objects per statement
+    /// Output format; spreadsheet is CSV in which text cannot become a formula, and json prints one
+    /// array of objects per statement
     #[arg(long, short = 'o', default_value = "table", value_parser = formats())]
     pub format: Format,
     /// Continue after a failed statement; the exit code still reports the failure
@@ -48,7 +51,7 @@ pub struct SqlArgs {
 }
 
 /// The format names that `--format` and `\format` accept.
-pub const FORMATS: [&str; 4] = ["table", "csv", "json", "ndjson"];
+pub const FORMATS: [&str; 5] = ["table", "csv", "spreadsheet", "json", "ndjson"];
 
 fn formats() -> impl TypedValueParser<Value = Format> {
     PossibleValuesParser::new(FORMATS).try_map(|name| name.parse::<Format>())
@@ -62,7 +65,7 @@ pub fn run(runtime: &Runtime, args: &SqlArgs) -> Result<(), CliError> {
     let Some(scripts) = scripts else {
         return shell::run(runtime, &client, args);
     };
-    let mut out = std::io::stdout().lock();
+    let mut out = output::stdout();
     runtime.block_on(script::run(&client, args, &scripts, &mut out))
 }
 

@@ -98,7 +98,7 @@ fn finish(
         None => match format {
             Format::Table => writeln!(out, "{}", printed.summary.tag)?,
             Format::Json => writeln!(out, "[]")?,
-            Format::Csv | Format::NdJson => {}
+            Format::Csv | Format::Spreadsheet | Format::NdJson => {}
         },
     }
     Ok(())
@@ -108,7 +108,7 @@ fn finish(
 fn rows_left(format: Format, shown: u64) -> usize {
     match format {
         Format::Table => usize::try_from(TABLE_ROWS_MAX - shown).unwrap_or(usize::MAX),
-        Format::Csv | Format::Json | Format::NdJson => usize::MAX,
+        Format::Csv | Format::Spreadsheet | Format::Json | Format::NdJson => usize::MAX,
     }
 }
 

@@ -15,11 +15,12 @@ use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
 use tokio::runtime::Runtime;
 
-use super::complete::{Names, SqlHelper, is_quit};
+use super::complete::{Names, SqlHelper, bare_command};
 use super::print::{Printed, note, print_chart, print_result};
 use super::subscribe::Subscribe;
 use super::{SqlArgs, pager, script};
 use crate::error::{CliError, say};
+use crate::output;
 
 /// Maximum number of history entries.
 const HISTORY_MAX: usize = 10_000;
@@ -42,23 +43,25 @@ Statements end with a semicolon and may span several lines.
   \\dv           list views
   \\d NAME       describe a stream, view or system table
   \\chart        toggle bar charts for results with a label and a number
-  \\format F     set the output format: table, csv, json or ndjson
+  \\format F     set the output format: table, csv, spreadsheet, json or ndjson
   \\pager        toggle the pager for long tables (PAGER, or less)
   \\timing       toggle the elapsed time and frontier after each result
   \\watch [S]    repeat the last statement every S seconds (default 2) until Ctrl-C
-  \\q            quit (or Ctrl-D)
+  \\?            show this text (or help)
+  \\q            quit (or exit, or Ctrl-D)
 
-Ctrl-C discards the current line or cancels the running statement.";
+Ctrl-C discards the current line or cancels the running statement.
+To create a stream from a file, run `alluvium ingest --create NAME FILE` outside this shell.";
 
 /// Reads and runs statements until the user quits.
 pub fn run(runtime: &Runtime, client: &Client, args: &SqlArgs) -> Result<(), CliError> {
     let addr = client.addr();
     match runtime.block_on(client.status()) {
-        Ok(status) => say(&format!("alluvium {} at {addr}; \\? for help", status.version)),
+        Ok(status) => say(&format!("alluvium {} at {addr}; type \"help\" for help", status.version)),
         // A user who may not read the status may still run queries. Check that the login works.
         Err(ClientError::Refused { .. }) => {
             runtime.block_on(client.query("SELECT 1", &Freshness::Latest))?;
-            say(&format!("alluvium at {addr}; \\? for help"));
+            say(&format!("alluvium at {addr}; type \"help\" for help"));
         }
         Err(error) => return Err(error.into()),
     }
@@ -174,10 +177,7 @@ impl Shell<'_> {
     }
 
     fn take(&mut self, input: &str) -> Result<Next, CliError> {
-        if is_quit(input) {
-            return Ok(Next::Leave);
-        }
-        if let Some(command) = input.strip_prefix('\\') {
+        if let Some(command) = input.strip_prefix('\\').or_else(|| bare_command(input)) {
             return self.command(command);
         }
         match split_statements(input) {
@@ -198,7 +198,7 @@ impl Shell<'_> {
         let (name, rest) = command.split_once(' ').unwrap_or((command, ""));
         let rest = rest.trim().trim_end_matches(';');
         match (name.trim_end_matches(';'), rest) {
-            ("q" | "quit", _) => return Ok(Next::Leave),
+            ("q" | "quit" | "exit", _) => return Ok(Next::Leave),
             ("?" | "h" | "help", _) => say(HELP),
             ("d" | "dt", "") => {
                 self.statement("SHOW STREAMS")?;
@@ -316,7 +316,7 @@ impl Shell<'_> {
                 false => print_result(&mut result, format, table).await,
             };
         }
-        let mut out = std::io::stdout().lock();
+        let mut out = output::stdout();
         let printed = script::execute(client, sql, freshness, format, &mut out).await?;
         out.flush()?;
         Ok(printed)
@@ -380,7 +380,7 @@ mod tests {
 
     #[test]
     fn every_command_is_explained() {
-        for command in COMMANDS.iter().filter(|command| **command != "\\?") {
+        for command in COMMANDS {
             assert!(HELP.contains(&format!("\n  {command} ")), "{command}");
         }
     }

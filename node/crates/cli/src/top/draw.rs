@@ -1,6 +1,7 @@
 //! Renders the screen. Emphasis uses bold and reverse video, never colour, and is never the only
 //! carrier of information.
 
+use alluvium_formats::print::{escaped, escaped_lines};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Modifier, Style};
@@ -18,13 +19,13 @@ pub fn draw(frame: &mut Frame<'_>, screen: &Screen, scroll: &mut TableState) {
     let line = Constraint::Length(1);
     let layout = Layout::vertical([line, line, Constraint::Min(0), line]);
     let [head, tabs, body, foot] = layout.areas(frame.area());
-    frame.render_widget(Line::styled(screen.headline(), Modifier::BOLD), head);
+    frame.render_widget(Line::styled(escaped(&screen.headline()), Modifier::BOLD), head);
     frame.render_widget(Line::raw(screen.tabs()), tabs);
     match screen.body() {
         Body::Table(table) => draw_table(frame, body, table, scroll),
-        Body::Text(text) => frame.render_widget(Text::raw(text), body),
+        Body::Text(text) => frame.render_widget(Text::raw(escaped_lines(text)), body),
     }
-    frame.render_widget(Line::styled(screen.footer(), Modifier::BOLD), foot);
+    frame.render_widget(Line::styled(escaped(&screen.footer()), Modifier::BOLD), foot);
 }
 
 fn draw_table(frame: &mut Frame<'_>, area: Rect, table: &Table, scroll: &mut TableState) {

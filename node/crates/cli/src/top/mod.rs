@@ -16,6 +16,7 @@ mod tests;
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use alluvium_formats::print::escaped;
 use clap::Args;
 use comfy_table::{CellAlignment, presets};
 use serde_json::{Map, Value};
@@ -69,7 +70,7 @@ fn filled(kind: Kind, before: &Sample, now: &Sample) -> Table {
 }
 
 fn as_text(before: &Sample, now: &Sample) -> String {
-    let mut text = format!("{}\n", now.summary());
+    let mut text = format!("{}\n", escaped(&now.summary()));
     for kind in Kind::ALL {
         let rows = filled(kind, before, now).rows;
         if rows.is_empty() {

@@ -95,7 +95,8 @@ k                  stop the selected query, after confirmation
 q, Ctrl-C          quit
 
 Rates compare the last two samples, taken a second apart. A dash means that no
-responding node knows the value. A view's lag time is that of its slowest partition.";
+responding node knows the value. A view's lag time is that of its slowest partition.
+A group counts as a partial group in each partition that has events for it.";
 
 impl Screen {
     /// Returns the screen before the first sample from the node at `addr`.

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use alluvium_base::config::size::format_bytes;
+use alluvium_formats::print::escaped;
 use serde_json::json;
 
 use crate::status::{format_count, format_duration};
@@ -101,7 +102,8 @@ static VIEWS: [Column; 6] = [
     text("state", "state"),
     number("lag events", "lag_events"),
     number("lag time", "lag_ms"),
-    number("groups", "groups"),
+    // Each partition keeps its own part of a group, so the sum may exceed the view's rows.
+    number("partial groups", "groups"),
     number("events/s", "events_per_second"),
 ];
 
@@ -213,8 +215,9 @@ impl fmt::Display for Value {
     }
 }
 
-/// Collapses whitespace and strips control characters, because the text is untrusted.
+/// Joins the lines of a text, such as a statement, and escapes its other control characters.
 fn one_line(text: &str) -> String {
-    let words = text.split(|c: char| c.is_whitespace() || c.is_control());
-    words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
+    let lines = text.lines().map(|line| line.trim_matches([' ', '\t']));
+    let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
+    escaped(&lines.join(" ")).into_owned()
 }

@@ -125,7 +125,7 @@ fn node_reports_are_merged() {
         (Kind::Views, &["counts | serving | 10 | 0.3s | 6 | 1,250"]),
         (
             Kind::Queries,
-            &["2-7 | answering | 1m 1s | 3 | ann | - | SELECT count(*) FROM flights [2J"],
+            &["2-7 | answering | 1m 1s | 3 | ann | - | SELECT count(*) FROM flights\\x1b[2J"],
         ),
     ];
     for (kind, expected) in cases {

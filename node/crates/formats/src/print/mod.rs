@@ -2,19 +2,24 @@
 //!
 //! Numbers are unquoted and times are ISO 8601. A null is an empty field in CSV, `null` in JSON and
 //! `NULL` in a table. CSV and JSON output can be appended to a stream again; see `values.rs`.
+//! A table shows control characters as escapes.
 
+mod csv;
+mod escape;
 mod values;
 
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch, StringArray};
-use arrow::csv;
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::array::RecordBatch;
+use arrow::datatypes::{DataType, SchemaRef};
 use arrow::error::ArrowError;
 use arrow::json;
 use arrow::json::writer::{JsonArray, LineDelimited};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
+
+use self::csv::Dialect;
+pub use self::escape::{escaped, escaped_lines};
 
 /// The output format of a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +28,8 @@ pub enum Format {
     Table,
     /// A header line, then one line per row.
     Csv,
+    /// CSV with a byte-order mark, and an apostrophe before text that begins like a formula.
+    Spreadsheet,
     /// One array of objects.
     Json,
     /// One object per line.
@@ -36,9 +43,12 @@ impl std::str::FromStr for Format {
         match text {
             "table" => Ok(Format::Table),
             "csv" => Ok(Format::Csv),
+            "spreadsheet" => Ok(Format::Spreadsheet),
             "json" => Ok(Format::Json),
             "ndjson" => Ok(Format::NdJson),
-            _ => Err(format!("unknown format \"{text}\"; expected table, csv, json or ndjson")),
+            _ => Err(format!(
+                "unknown format \"{text}\"; expected table, csv, spreadsheet, json or ndjson"
+            )),
         }
     }
 }
@@ -79,10 +89,7 @@ impl Printer {
         let batch = &values::with_intervals(batch).map_err(io_error)?;
         match self.format {
             Format::Table | Format::Json => self.kept.push(batch.clone()),
-            Format::Csv => {
-                write_csv(batch, !self.has_header, out).map_err(io_error)?;
-                self.has_header = true;
-            }
+            Format::Csv | Format::Spreadsheet => self.write_csv(batch, out).map_err(io_error)?,
             Format::NdJson => write_json::<LineDelimited>(&[batch], out).map_err(io_error)?,
         }
         Ok(())
@@ -90,7 +97,7 @@ impl Printer {
 
     /// Writes the buffered rows and any trailer. Writes nothing for a result without columns, such
     /// as that of `CREATE STREAM`.
-    pub fn finish(self, out: &mut dyn Write) -> io::Result<()> {
+    pub fn finish(mut self, out: &mut dyn Write) -> io::Result<()> {
         if self.schema.fields().is_empty() {
             return Ok(());
         }
@@ -104,12 +111,23 @@ impl Printer {
                 write_json::<JsonArray>(&batches, out).map_err(io_error)?;
                 out.write_all(b"\n")
             }
-            Format::Csv if !self.has_header => {
-                let none = RecordBatch::new_empty(self.schema);
-                write_csv(&none, true, out).map_err(io_error)
+            Format::Csv | Format::Spreadsheet if !self.has_header => {
+                let none = RecordBatch::new_empty(Arc::clone(&self.schema));
+                self.write_csv(&none, out).map_err(io_error)
             }
-            Format::Csv | Format::NdJson => Ok(()),
+            Format::Csv | Format::Spreadsheet | Format::NdJson => Ok(()),
         }
+    }
+
+    /// Writes rows as CSV. The header precedes the first batch.
+    fn write_csv(&mut self, batch: &RecordBatch, out: &mut dyn Write) -> Result<(), ArrowError> {
+        let dialect =
+            if self.format == Format::Spreadsheet { Dialect::Spreadsheet } else { Dialect::Exact };
+        if !self.has_header {
+            csv::write_header(batch.schema_ref(), dialect, out)?;
+            self.has_header = true;
+        }
+        csv::write_rows(batch, dialect, out)
     }
 }
 
@@ -131,10 +149,6 @@ fn io_error(error: ArrowError) -> io::Error {
     }
 }
 
-fn options(null: &'static str) -> FormatOptions<'static> {
-    FormatOptions::new().with_null(null).with_display_error(true)
-}
-
 fn is_number(data_type: &DataType) -> bool {
     data_type.is_numeric()
 }
@@ -142,9 +156,9 @@ fn is_number(data_type: &DataType) -> bool {
 fn table(schema: &SchemaRef, batches: &[RecordBatch]) -> Result<String, ArrowError> {
     let mut columns: Vec<Vec<String>> = Vec::with_capacity(schema.fields().len());
     for (index, field) in schema.fields().iter().enumerate() {
-        let mut column = vec![field.name().clone()];
+        let mut column = vec![escaped(field.name()).into_owned()];
         for batch in batches {
-            let options = options("NULL");
+            let options = FormatOptions::new().with_null("NULL").with_display_error(true);
             let array = batch.column(index);
             let array = values::byte_texts(array).unwrap_or_else(|| Arc::clone(array));
             let formatter = ArrayFormatter::try_new(array.as_ref(), &options)?;
@@ -188,13 +202,13 @@ fn table(schema: &SchemaRef, batches: &[RecordBatch]) -> Result<String, ArrowErr
     Ok(text)
 }
 
-/// Truncates a long value and escapes line breaks, so that it fits on one line.
+/// Truncates a long value and escapes control characters, so that it fits on one line.
 fn shorten(value: &str) -> String {
     let mut short: String = value.chars().take(VALUE_CHARS_MAX).collect();
     if short.len() < value.len() {
         short.push('…');
     }
-    short.replace('\n', "\\n")
+    escaped(&short).into_owned()
 }
 
 fn write_json<F: json::writer::JsonFormat>(
@@ -204,38 +218,4 @@ fn write_json<F: json::writer::JsonFormat>(
     let mut writer = values::json().build::<_, F>(out);
     writer.write_batches(batches)?;
     writer.finish()
-}
-
-fn write_csv(batch: &RecordBatch, header: bool, out: &mut dyn Write) -> Result<(), ArrowError> {
-    let flat = flatten(batch)?;
-    let mut writer = csv::WriterBuilder::new().with_header(header).build(out);
-    writer.write(&flat)
-}
-
-/// Converts columns that CSV cannot represent to text. Lists and structs become JSON.
-fn flatten(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
-    let mut fields = Vec::new();
-    let mut columns: Vec<ArrayRef> = Vec::new();
-    for (field, column) in batch.schema().fields().iter().zip(batch.columns()) {
-        let flat = match field.data_type() {
-            DataType::Interval(_) => display_texts(column)?,
-            // Some maps cannot be represented in JSON.
-            data_type if data_type.is_nested() => {
-                values::json_texts(field, column).or_else(|_| display_texts(column))?
-            }
-            _ => values::byte_texts(column).unwrap_or_else(|| Arc::clone(column)),
-        };
-        fields.push(Field::new(field.name(), flat.data_type().clone(), true));
-        columns.push(flat);
-    }
-    RecordBatch::try_new(Arc::new(Schema::new(fields)), columns)
-}
-
-/// Formats each value as a table would.
-fn display_texts(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
-    let options = options("");
-    let formatter = ArrayFormatter::try_new(column.as_ref(), &options)?;
-    let texts = (0..column.len())
-        .map(|row| if column.is_null(row) { None } else { Some(formatter.value(row).to_string()) });
-    Ok(Arc::new(StringArray::from_iter(texts)))
 }

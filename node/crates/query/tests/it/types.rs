@@ -111,7 +111,7 @@ async fn intervals_are_kept() {
     world.csv("CREATE STREAM t (i INTERVAL, n BIGINT)").await;
     world.csv("INSERT INTO t VALUES (INTERVAL '1 month 2 days 3 seconds', 1), (NULL, 2)").await;
     let sql = "SELECT TIMESTAMP '2026-01-01 00:00:00' + i FROM t ORDER BY n";
-    let expected = "2026-02-03T00:00:03\n\"\"\n";
+    let expected = "2026-02-03T00:00:03\n\n";
     let tail = world.rows(sql).await;
     assert!(tail == expected || tail == "2026-02-03T00:00:03\n\n", "{tail}");
     world.host.seal("t").unwrap();

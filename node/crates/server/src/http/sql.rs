@@ -48,6 +48,7 @@ enum Encoding {
     Json,
     NdJson,
     Csv,
+    Spreadsheet,
     Arrow,
 }
 
@@ -58,10 +59,13 @@ impl Encoding {
         };
         let accept = accept.to_str().unwrap_or_default();
         for part in accept.split(',') {
-            let kind = part.split(';').next().unwrap_or_default().trim();
-            match kind {
+            let mut words = part.split(';').map(str::trim);
+            match words.next().unwrap_or_default() {
                 "application/json" | "application/*" | "*/*" | "" => return Ok(Encoding::Json),
                 "application/x-ndjson" | "application/jsonl" => return Ok(Encoding::NdJson),
+                "text/csv" if words.any(|word| word.eq_ignore_ascii_case(SPREADSHEET)) => {
+                    return Ok(Encoding::Spreadsheet);
+                }
                 "text/csv" | "text/*" => return Ok(Encoding::Csv),
                 ARROW => return Ok(Encoding::Arrow),
                 _ => {}
@@ -78,11 +82,14 @@ impl Encoding {
         match self {
             Encoding::Json => "application/json",
             Encoding::NdJson => "application/x-ndjson",
-            Encoding::Csv => "text/csv; charset=utf-8",
+            Encoding::Csv | Encoding::Spreadsheet => "text/csv; charset=utf-8",
             Encoding::Arrow => ARROW,
         }
     }
 }
+
+/// The parameter of `text/csv` that asks for [`Format::Spreadsheet`].
+const SPREADSHEET: &str = "dialect=spreadsheet";
 
 /// The media type of an Arrow IPC stream.
 pub const ARROW: &str = "application/vnd.apache.arrow.stream";
@@ -102,7 +109,9 @@ pub async fn sql(
     let running = running.map_err(|error| Failure::of_run(&sql, &error))?;
     match encoding {
         Encoding::Json => document(running, &sql).await,
-        Encoding::NdJson | Encoding::Csv | Encoding::Arrow => Ok(stream(running, encoding)),
+        Encoding::NdJson | Encoding::Csv | Encoding::Spreadsheet | Encoding::Arrow => {
+            Ok(stream(running, encoding))
+        }
     }
 }
 
@@ -247,9 +256,10 @@ impl Writer {
         let format = match encoding {
             Encoding::Arrow => return Writer::Arrow(Box::new(StreamEncoder::new(schema))),
             Encoding::Csv => Format::Csv,
+            Encoding::Spreadsheet => Format::Spreadsheet,
             Encoding::Json | Encoding::NdJson => Format::NdJson,
         };
-        let has_header = encoding == Encoding::Csv && !schema.fields().is_empty();
+        let has_header = format != Format::NdJson && !schema.fields().is_empty();
         Writer::Text {
             printer: Printer::new(format, schema.clone()),
             header_of: has_header.then(|| schema.clone()),
