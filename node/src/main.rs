@@ -1,15 +1,17 @@
 //! The `alluvium` binary. Parses the command line, then starts a node or runs a client command.
 
 mod commands;
+mod demo;
 mod recovery;
 mod startup;
 
 use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
 
-use alluvium_base::config::{Config, Variables};
+use alluvium_base::config::{Config, LogFormat, Variables};
 use alluvium_cli::command::{Cli, Command};
 use alluvium_cli::error::Exit;
+use alluvium_cli::greeting::Greeting;
 use clap::Parser;
 
 // Queries and appends allocate on many threads at once, which causes lock contention in the system
@@ -26,16 +28,34 @@ fn main() -> ExitCode {
                 Exit::Usage
             }
         },
+        Command::Demo(args) => match demo::run(&args, is_plain()) {
+            Ok(()) => Exit::Done,
+            Err(error) => {
+                print_error(&format!("{error:#}"));
+                Exit::Failed
+            }
+        },
         Command::Client(command) => alluvium_cli::command::run(command, &commands::SERVER_COMMANDS),
     };
     ExitCode::from(exit.code())
 }
 
+/// Returns true if the user has disabled colored output by the common convention.
+fn is_plain() -> bool {
+    std::env::var_os("NO_COLOR").is_some()
+}
+
 fn start(config: Config) -> ExitCode {
-    // `NO_COLOR` is the common convention for disabling colored output.
-    let plain = std::env::var_os("NO_COLOR").is_some();
-    let traces = alluvium_base::logging::start(&config.log, config.tracing.as_ref(), plain);
-    match startup::run(config, traces) {
+    let traces = alluvium_base::logging::start(&config.log, config.tracing.as_ref(), is_plain());
+    // Log collectors often merge both output streams, and expect nothing but JSON.
+    let is_greeted = config.log.format == LogFormat::Text;
+    let while_serving = async |greeting: Greeting| {
+        if is_greeted {
+            greeting.print();
+        }
+        std::future::pending::<()>().await;
+    };
+    match startup::run(config, traces, while_serving) {
         Ok(startup::Ended::Stopped) => ExitCode::from(Exit::Done.code()),
         Ok(startup::Ended::Restart) => {
             print_error(&format!("cannot restart: {}", restart()));

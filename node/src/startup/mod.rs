@@ -23,6 +23,7 @@ use alluvium_base::clock::Stopwatch;
 use alluvium_base::config::{Config, size};
 use alluvium_base::panic;
 use alluvium_base::trace::export::SpanQueue;
+use alluvium_cli::greeting::Greeting;
 use alluvium_net::join_token;
 use alluvium_net::tls::Tls;
 use alluvium_server::listeners;
@@ -57,14 +58,19 @@ pub struct Expelled(String);
 /// The way in which a node's run ended without an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// The node received SIGTERM or SIGINT.
+    /// The node received SIGTERM or SIGINT, or its caller had no more use for it.
     Stopped,
     /// A database is corrupt, and the program must start again to repair it.
     Restart,
 }
 
-/// Runs a node until it is told to stop, or must restart.
-pub fn run(config: Config, traces: Option<SpanQueue>) -> anyhow::Result<Ended> {
+/// Runs a node until it is told to stop, or must restart. `while_serving` begins when the node is
+/// ready, and the node stops if it returns.
+pub fn run(
+    config: Config,
+    traces: Option<SpanQueue>,
+    while_serving: impl AsyncFnOnce(Greeting),
+) -> anyhow::Result<Ended> {
     alluvium_base::process::raise_open_file_limit();
     let started = Stopwatch::start();
     abort_on_panic();
@@ -89,8 +95,15 @@ pub fn run(config: Config, traces: Option<SpanQueue>) -> anyhow::Result<Ended> {
         io.block_on(join_token::fetch(join, &config.name))?;
     }
     let query = runtime("query", cores, nice::QUERY)?;
-    let served =
-        System::new().block_on(serve(&config, store.clone(), &io, &query, started, traces));
+    let served = System::new().block_on(serve(
+        &config,
+        store.clone(),
+        &io,
+        &query,
+        started,
+        traces,
+        while_serving,
+    ));
     query.shutdown_timeout(Duration::from_secs(1));
     io.shutdown_timeout(Duration::from_secs(1));
     if let Err(error) = store.close() {
@@ -156,6 +169,7 @@ async fn serve(
     query: &Runtime,
     started: Stopwatch,
     traces: Option<SpanQueue>,
+    while_serving: impl AsyncFnOnce(Greeting),
 ) -> anyhow::Result<Ended> {
     // Bind before recovery, so that an address in use is reported immediately.
     let tls = Tls::load(config.tls.clone()).context("read the certificates")?;
@@ -180,6 +194,8 @@ async fn serve(
         anyhow::Ok(node)
     };
     tokio::pin!(running);
+    let greeting = Greeting::new(config, addresses.client, addresses.http, addresses.pg);
+    let mut serving = Box::pin(while_serving(greeting));
     let mut signals = Box::pin(systemd::shutdown_signal());
     let mut node: Option<components::Started> = None;
     let mut restart_due = std::future::pending().boxed();
@@ -191,6 +207,7 @@ async fn serve(
             up = &mut running, if node.is_none() => {
                 restart_due = healing::restart_due(node.insert(up?).node.clone()).boxed();
             }
+            () = &mut serving, if node.is_some() => break Ok(Ended::Stopped),
             () = &mut restart_due => {
                 tracing::warn!("restarting to repair a corrupt database");
                 break Ok(Ended::Restart);

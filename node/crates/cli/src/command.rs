@@ -1,6 +1,6 @@
 //! The top-level commands and their dispatch.
 //!
-//! The binary runs `start` itself and supplies [`ServerCommands`]. The other commands use only a
+//! The binary runs `start` and `demo` itself and supplies [`ServerCommands`]. The other commands use only a
 //! node's public API, so any application can do what they do.
 
 use std::io::Write;
@@ -9,7 +9,9 @@ use clap::{CommandFactory, Parser, Subcommand};
 use tokio::runtime::Runtime;
 
 use crate::error::{CliError, Exit, say};
-use crate::{backup, cert, check, debug, generate, ingest, node, recover, sql, start, status, top};
+use crate::{
+    backup, cert, check, debug, demo, generate, ingest, node, recover, sql, start, status, top,
+};
 
 /// The parsed command line.
 #[derive(Debug, Parser)]
@@ -31,6 +33,11 @@ pub struct Cli {
 pub enum Command {
     /// Start a node (by default, a single-node cluster in ./alluvium-data)
     Start(start::StartArgs),
+    /// Start a temporary node with sample events flowing into views
+    ///
+    /// The node listens on loopback, and ignores the configuration and the ALLUVIUM_ variables. Its
+    /// data is deleted when it stops.
+    Demo(demo::DemoArgs),
     /// Any other command.
     #[command(flatten)]
     Client(ClientCommand),
@@ -39,7 +46,7 @@ pub enum Command {
 /// The commands that do not run a node.
 #[derive(Debug, Subcommand)]
 pub enum ClientCommand {
-    /// Open an interactive SQL shell, or run statements with -e or -f
+    /// Open an interactive SQL shell, or run statements with -c or -f
     Sql(sql::SqlArgs),
     /// Append rows from files to a stream
     Ingest(ingest::IngestArgs),

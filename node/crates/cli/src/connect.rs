@@ -9,12 +9,15 @@ use clap::Args;
 use crate::credentials::CredentialArgs;
 use crate::error::CliError;
 
+/// The address to which commands connect by default.
+pub(crate) const DEFAULT_ADDR: &str = "127.0.0.1:7400";
+
 /// Options for connecting to a node.
 #[derive(Clone, Debug, Args)]
 pub struct ConnectArgs {
     /// Address of a node; an https:// URL implies --tls
     #[arg(long, env = "ALLUVIUM_ADDR", value_name = "HOST:PORT", global = true)]
-    #[arg(default_value = "127.0.0.1:7400")]
+    #[arg(default_value = DEFAULT_ADDR)]
     pub addr: String,
     /// Connect with TLS; implied by --ca and --certs-dir
     #[arg(long, env = "ALLUVIUM_TLS", global = true, num_args = 0..=1, require_equals = true)]
