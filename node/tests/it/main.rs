@@ -3,6 +3,7 @@
 
 mod access;
 mod bundle;
+mod demo;
 mod discovery;
 mod durability;
 mod escapes;
@@ -11,4 +12,5 @@ mod login;
 mod node;
 mod sql;
 mod start;
+mod terminal;
 mod tls;

@@ -117,6 +117,12 @@ async fn the_shell_at_a_terminal() -> Result<()> {
     with_node(async |at| run("shell.py", &[&program.to_string_lossy(), &at.client]).await).await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_shell_knows_help_and_exit_and_escapes_control_characters() -> Result<()> {
+    let program = binary()?.to_string_lossy().into_owned();
+    with_node(async |at| run("shell_terminal.py", &[&program, &at.client]).await).await
+}
+
 /// Debian's path for the driver (libpostgresql-jdbc-java).
 const JDBC: &str = "/usr/share/java/postgresql.jar";
 
@@ -143,6 +149,17 @@ async fn the_console_in_a_browser() -> Result<()> {
     let pictures = tempfile::tempdir()?;
     let into = pictures.path().to_string_lossy();
     with_node(async |at| run("console.py", &[&at.http, &at.pg, &at.client, &into]).await).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_console_loads_files_and_downloads_results() -> Result<()> {
+    if !is_installed("chromium").await {
+        skip("chromium is not installed");
+        return Ok(());
+    }
+    let pictures = tempfile::tempdir()?;
+    let into = pictures.path().to_string_lossy();
+    with_node(async |at| run("console_files.py", &[&at.http, &into]).await).await
 }
 
 /// Checks every result of the SQL corpus over three protocols.

@@ -113,7 +113,7 @@ async fn intervals_are_kept() {
     let sql = "SELECT TIMESTAMP '2026-01-01 00:00:00' + i FROM t ORDER BY n";
     let expected = "2026-02-03T00:00:03\n\n";
     let tail = world.rows(sql).await;
-    assert!(tail == expected || tail == "2026-02-03T00:00:03\n\n", "{tail}");
+    assert_eq!(tail, expected);
     world.host.seal("t").unwrap();
     assert_eq!(world.rows(sql).await, tail);
     assert_eq!(world.rows("SELECT count(i), count(*) FROM t").await, "1,2\n");
