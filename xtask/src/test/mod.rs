@@ -41,7 +41,7 @@ pub fn run(root: &Path, args: &[String]) -> Result<()> {
 
     let runner = Runner::new(root, plan.level);
     let started = Instant::now();
-    let (mut rows, mut skips) = (Vec::new(), Vec::new());
+    let (mut rows, mut skips, mut panics) = (Vec::new(), Vec::new(), Vec::new());
     let mut result = Ok(());
     for Step { name, action, .. } in plan.steps {
         println!("\n==== {name} [{} elapsed]", clock(started.elapsed()));
@@ -52,11 +52,14 @@ pub fn run(root: &Path, args: &[String]) -> Result<()> {
         report.counts.failed = report.counts.failed.max(usize::from(result.is_err()));
         rows.push(Row { step: name, time: step_started.elapsed(), counts: report.counts });
         skips.extend(report.skips);
+        panics.extend(report.panics);
         if result.is_err() {
             break;
         }
     }
     print_summary(&rows, &skips, started.elapsed());
+    // The end of a long log is what gets read.
+    panics.iter().for_each(|line| println!("{line}"));
     result?;
     if setup::is_ci() {
         report::check_skips(&skips, &allowed_skips)?;

@@ -24,6 +24,9 @@ pub const ALLOWED_SKIPS: &str = ".ci/allowed-skips";
 /// command started may keep the pipe open indefinitely.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The most lines of a panic message that the summary repeats.
+const PANIC_LINES_MAX: usize = 40;
+
 /// Numbers of tests by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
@@ -52,6 +55,8 @@ pub struct Report {
     pub counts: Counts,
     /// The text of each skip.
     pub skips: Vec<String>,
+    /// The lines of the failed tests' panic messages.
+    pub panics: Vec<String>,
 }
 
 impl Report {
@@ -113,10 +118,31 @@ struct Parser {
     /// For each `skipped:` line, the test that it may belong to and its text.
     skips: Vec<(String, String)>,
     ignored: Vec<String>,
+    /// The lines of the failed tests' panic messages.
+    panics: Vec<String>,
+    /// The number of further lines that may belong to the present panic message.
+    panic_lines_left: usize,
 }
 
 impl Parser {
+    /// Collects panic messages without their backtraces. Tests that pass may panic too, so only those
+    /// after the `failures:` heading count.
+    fn note_panic(&mut self, line: &str) {
+        if self.in_failures && line.starts_with("thread ") && line.contains(" panicked at ") {
+            self.panic_lines_left = PANIC_LINES_MAX;
+        } else if ["stack backtrace:", "Stack backtrace:", "failures:"].contains(&line)
+            || line.starts_with("---- ")
+        {
+            self.panic_lines_left = 0;
+        }
+        if let Some(left) = self.panic_lines_left.checked_sub(1) {
+            self.panic_lines_left = left;
+            self.panics.push(line.to_owned());
+        }
+    }
+
     fn feed(&mut self, line: &str) {
+        self.note_panic(line);
         if let Some(text) = line.strip_prefix("skipped:").map(str::trim) {
             let named = text.split_once(": ").map_or("", |(test, _)| test);
             let test = self.section.as_deref().unwrap_or(named);
@@ -154,6 +180,7 @@ impl Parser {
             failed: self.reported.failed,
             skipped: self.reported.skipped + tests.len() + checks.len(),
         };
+        report.panics.extend(self.panics);
         report.skips.extend(self.ignored);
         report.skips.extend(self.skips.into_iter().map(|(_, text)| text));
     }
@@ -211,6 +238,16 @@ mod tests {
             report.skips,
             ["e: ignored, slow", "m::a: no psql", "m::a: no java", "d: no root", "no root"]
         );
+    }
+
+    #[test]
+    fn only_the_panics_of_failed_tests_are_kept() {
+        let report = parse(
+            "successes:\n\n---- a stdout ----\nthread 'a' panicked at a.rs:1:1:\nexpected\n\n\
+             failures:\n\n---- b stdout ----\nround 1\nthread 'b' panicked at b.rs:2:2:\nlost a row\n\
+             stack backtrace:\n   0: main\n\nfailures:\n    b\n",
+        );
+        assert_eq!(report.panics, ["thread 'b' panicked at b.rs:2:2:", "lost a row"]);
     }
 
     #[test]
