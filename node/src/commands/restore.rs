@@ -29,8 +29,8 @@ const BEGINNING: LogPosition = LogPosition { index: Index(1), term: Term(1) };
 /// Restores a backup and returns its manifest.
 pub async fn restore(args: &RestoreArgs) -> Result<Manifest, CliError> {
     if let Some(name) = &args.stream {
-        return stream::restore(args, name, |file, schema| {
-            Ok(Box::new(Restoring::events(file, schema)?))
+        return stream::restore(args, name, |file, layout| {
+            Ok(Box::new(Restoring::events(file, layout)?))
         })
         .await;
     }

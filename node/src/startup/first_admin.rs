@@ -95,7 +95,7 @@ pub async fn ensure_audit(streams: &Streams, meta: &MetaHandle) -> anyhow::Resul
         change(meta, &create).await.context("create the audit stream")?;
     }
     let found = streams.get(AUDIT);
-    if found.is_none_or(|found| found.stream.definition.schema != schema) {
+    if found.is_none_or(|found| found.stream.definition.schema.columns() != schema.columns()) {
         tracing::error!(
             "\"{AUDIT}\" is a user-defined stream or view; audit events go only to the log"
         );

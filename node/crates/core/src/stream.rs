@@ -69,6 +69,28 @@ pub struct StreamDefinition {
     pub locality: Vec<(String, String)>,
 }
 
+impl StreamDefinition {
+    /// Returns the definition with a later version of its schema, which must still have the key
+    /// columns and the event time.
+    #[must_use]
+    pub fn with_schema(&self, schema: StreamSchema) -> StreamDefinition {
+        let moved = |index: &usize| {
+            let stored = &self.schema.stored_columns()[*index];
+            let found = schema.stored_columns().iter().position(|it| it.name == stored.name);
+            found.expect("key columns and the event time are never dropped")
+        };
+        let partition_by = self.partition_by.iter().map(moved).collect();
+        let event_time = self.event_time.as_ref().map(moved);
+        StreamDefinition { schema, partition_by, event_time, ..self.clone() }
+    }
+
+    /// Returns the stored name of the event time column.
+    #[must_use]
+    pub fn stored_event_time(&self) -> Option<&str> {
+        Some(&self.schema.stored_columns().get(self.event_time?)?.name)
+    }
+}
+
 /// A stream in the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stream {

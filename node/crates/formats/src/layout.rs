@@ -18,7 +18,7 @@
 //! A stream that was never altered has version 0, and stores its log schema as it is.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use alluvium_core::ids::PartitionNumber;
 use alluvium_core::schema::StreamSchema;
@@ -28,21 +28,26 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::error::ArrowError;
 
 use crate::columns::{log_schema, scan_schema, segment_schema, to_scan};
-use crate::rows::decode_any_payload;
+use crate::rows::{PayloadReader, decode_any_payload};
 
 /// The key of the schema version in the metadata of payloads and segments. It is absent for
 /// version 0.
 pub const VERSION_KEY: &str = "alluvium.schema_version";
 
+/// The key of the stored name in the metadata of a field; see [`Layout::bind`].
+const STORED_NAME_KEY: &str = "alluvium.stored_name";
+
 /// The stored form of one version of a stream's schema.
 #[derive(Debug)]
 pub struct Layout {
     version: u32,
+    /// The schema of log entries: the log schema under stored names.
     stored: SchemaRef,
     segment: SchemaRef,
     scan: SchemaRef,
     /// The value of each column in events that lack it, as an array of one row.
     missing_values: Vec<Option<ArrayRef>>,
+    payloads: OnceLock<PayloadReader>,
 }
 
 /// Stored events cannot be read with a layout.
@@ -53,6 +58,12 @@ pub enum LayoutError {
     Outdated {
         /// The column's name in the layout.
         column: String,
+    },
+    /// The events are newer than the layout, so storing them in it could lose a column.
+    #[error("the events have schema version {found}, which this node's catalog does not have yet")]
+    Newer {
+        /// The version under which the events were stored.
+        found: u32,
     },
     /// The events do not belong to the stream.
     #[error(transparent)]
@@ -84,7 +95,8 @@ impl Layout {
             Some(Arc::clone(row.column(0)))
         });
         let (segment, scan) = (segment_schema(&stored), scan_schema(schema));
-        Layout { version, stored, segment, scan, missing_values: missing_values.collect() }
+        let (missing_values, payloads) = (missing_values.collect(), OnceLock::new());
+        Layout { version, stored, segment, scan, missing_values, payloads }
     }
 
     /// Returns the version of the stream's definition.
@@ -93,10 +105,10 @@ impl Layout {
         self.version
     }
 
-    /// Returns the schema of log entries: the log schema under stored names.
+    /// Returns the reader of log entries, which is fastest for those of this version.
     #[must_use]
-    pub fn stored(&self) -> &SchemaRef {
-        &self.stored
+    pub fn payloads(&self) -> &PayloadReader {
+        self.payloads.get_or_init(|| PayloadReader::new(Arc::clone(&self.stored)))
     }
 
     /// Returns the schema of tails and segments.
@@ -119,11 +131,21 @@ impl Layout {
         index.and_then(|index| self.stored.fields().get(index)).map_or(name, |field| field.name())
     }
 
-    /// Returns the value of the column at `index` in events that lack it, as an array of one row.
-    /// `None` stands for null.
+    /// Marks a field of the scan schema with its stored name, so that [`Layout::index_of`] finds its
+    /// column in later layouts too.
     #[must_use]
-    pub fn missing_value(&self, index: usize) -> Option<&ArrayRef> {
-        self.missing_values.get(index)?.as_ref()
+    pub fn bind(&self, field: &Field) -> Field {
+        let mut metadata = field.metadata().clone();
+        metadata.insert(STORED_NAME_KEY.to_owned(), self.stored_name(field.name()).to_owned());
+        field.clone().with_metadata(metadata)
+    }
+
+    /// Returns the index in the segment schema of a field that belongs to the scan schema, or that
+    /// any layout of the stream has bound.
+    #[must_use]
+    pub fn index_of(&self, field: &Field) -> Option<usize> {
+        let bound = field.metadata().get(STORED_NAME_KEY).map(String::as_str);
+        self.segment.index_of(bound.unwrap_or_else(|| self.stored_name(field.name()))).ok()
     }
 
     /// Gives rows in the log schema their stored names, without copying them.
@@ -139,15 +161,11 @@ impl Layout {
     /// Returns the index of the segment column `index` among the columns of `found`, or `None` if
     /// the events in `found` were stored before the column was added.
     pub fn locate(&self, index: usize, found: &Schema) -> Result<Option<usize>, LayoutError> {
-        let version = version_of(found);
-        if version == self.version {
-            return Ok(Some(index));
-        }
         let wanted = self.segment.field(index);
         let column = found.fields().find(wanted.name());
         let is_same =
             column.is_some_and(|(_, field)| same_type(field.data_type(), wanted.data_type()));
-        if self.version < version && !is_same {
+        if !is_same && self.version < version_of(found) {
             let column = self.scan.field(index).name().clone();
             return Err(LayoutError::Outdated { column });
         }
@@ -163,7 +181,7 @@ impl Layout {
         row_count: usize,
         data_type: &DataType,
     ) -> Result<ArrayRef, ArrowError> {
-        match (stored, self.missing_value(index)) {
+        match (stored, self.missing_values.get(index).and_then(Option::as_ref)) {
             (Some(values), _) => exact_cast(values, data_type),
             (None, Some(value)) => {
                 take(&exact_cast(value, data_type)?, &UInt32Array::from_value(0, row_count), None)
@@ -172,11 +190,21 @@ impl Layout {
         }
     }
 
-    /// Converts the events of a tail or a segment to this layout's segment schema.
+    /// Converts the events of a tail or a segment to the segment schema, in order to store them again.
     pub fn to_segment(&self, events: &RecordBatch) -> Result<RecordBatch, LayoutError> {
+        match version_of(events.schema_ref()) {
+            found if self.version < found => Err(LayoutError::Newer { found }),
+            _ => self.select(events),
+        }
+    }
+
+    fn select(&self, events: &RecordBatch) -> Result<RecordBatch, LayoutError> {
+        let is_current = version_of(events.schema_ref()) == self.version;
         let mut columns = Vec::with_capacity(self.segment.fields().len());
         for (index, field) in self.segment.fields().iter().enumerate() {
-            let stored = self.locate(index, events.schema_ref())?.map(|at| events.column(at));
+            let at =
+                if is_current { Some(index) } else { self.locate(index, events.schema_ref())? };
+            let stored = at.map(|at| events.column(at));
             columns.push(self.values(index, stored, events.num_rows(), field.data_type())?);
         }
         Ok(RecordBatch::try_new(Arc::clone(&self.segment), columns)?)
@@ -188,7 +216,7 @@ impl Layout {
         events: &RecordBatch,
         partition: PartitionNumber,
     ) -> Result<RecordBatch, LayoutError> {
-        Ok(to_scan(&self.to_segment(events)?, partition, &self.scan))
+        Ok(to_scan(&self.select(events)?, partition, &self.scan))
     }
 }
 

@@ -24,6 +24,7 @@
 //! 7. [`views`]: compiling view definitions and reading views.
 #![forbid(unsafe_code)]
 
+mod alter;
 pub mod catalog;
 mod copy;
 mod dialect;

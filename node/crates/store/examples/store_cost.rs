@@ -16,9 +16,10 @@ use alluvium_core::replica::{
     Checkpoint, CorruptCheckpoint, CorruptCommand, Input, LogPosition, Machine, Members, Replica,
     ReplicaConfig,
 };
-use alluvium_core::schema::{Column, ColumnType, StreamSchema};
+use alluvium_core::schema::{Column, StreamSchema};
 use alluvium_core::stream::{Stream, StreamDefinition, Survive};
 use alluvium_core::time::Time;
+use alluvium_formats::columns::column_type_of_field;
 use alluvium_store::{Clock, EventReader, PartitionLog, SealTask, Store, StoreOptions, WriteTask};
 use arrow::array::{
     ArrayRef, Float64Array, Int16Array, Int64Array, RecordBatch, StringArray,
@@ -240,9 +241,9 @@ fn measure_sealing(dir: &Path, rows: &[RecordBatch]) {
     let store = Store::open(dir, options).expect("open");
     let group = GroupId(1);
     store.create_group(group, &Members::of_voters([NodeId(1)])).expect("create");
-    let (schema, stream) = (rows[0].schema(), stream(group));
+    let stream = stream(group, &rows[0]);
     let number = PartitionNumber(0);
-    let log = PartitionLog::open(&store, group, stream, number, schema, vec![]).expect("open");
+    let log = PartitionLog::open(&store, group, stream, number, vec![]).expect("open");
     let mut end = Offset::ZERO;
     let start = cpu();
     for batch in rows {
@@ -266,14 +267,15 @@ fn measure_sealing(dir: &Path, rows: &[RecordBatch]) {
     ));
     let start = cpu();
     let read: usize = view.segments[0]
-        .read(log.schema())
+        .read(&log.layout())
         .expect("open")
         .map(|batch| batch.expect("read").num_rows())
         .sum();
     assert_eq!(read as u64, end.0);
     print(&format!("seal: read all columns {:5.1} ns/row", per_row((cpu() - start).as_nanos())));
     read_events(&log);
-    for column in 0..rows[0].num_columns() {
+    let own_count = rows[0].num_columns() - 2;
+    for column in 0..own_count {
         one_column(&store, rows, column, u64::try_from(column).expect("few") + 2);
     }
     let start = cpu();
@@ -290,7 +292,7 @@ fn read_events(log: &Arc<PartitionLog>) {
         [["ts", "status", "bytes"], ["host", "user_id", "ts"], ["url", "latency_ms", "_offset"]];
     for names in projections {
         let field = |name: &&str| {
-            let field = log.schema().field_with_name(name).ok()?.clone();
+            let field = log.layout().segment().field_with_name(name).ok()?.clone();
             let text = *field.data_type() == DataType::Utf8;
             Some(if text { field.with_data_type(DataType::Utf8View) } else { field })
         };
@@ -310,15 +312,19 @@ fn read_events(log: &Arc<PartitionLog>) {
     }
 }
 
+/// Measures a stream of one column. The figures include the two hidden columns.
 fn one_column(store: &Store, rows: &[RecordBatch], column: usize, group: u64) {
     let group = GroupId(group);
     store.create_group(group, &Members::of_voters([NodeId(1)])).expect("create");
-    let picked: Vec<RecordBatch> =
-        rows.iter().map(|batch| batch.project(&[column]).expect("project")).collect();
+    let count = rows[0].num_columns();
+    let picked: Vec<RecordBatch> = rows
+        .iter()
+        .map(|batch| batch.project(&[column, count - 2, count - 1]).expect("project"))
+        .collect();
     let (schema, number) = (picked[0].schema(), PartitionNumber(0));
     let name = schema.field(0).name().clone();
     let log =
-        PartitionLog::open(store, group, stream(group), number, schema, vec![]).expect("open");
+        PartitionLog::open(store, group, stream(group, &picked[0]), number, vec![]).expect("open");
     let mut end = Offset::ZERO;
     for batch in picked {
         let count = batch.num_rows() as u64;
@@ -355,13 +361,18 @@ fn seal(store: &Store, log: &Arc<PartitionLog>, index: u64, end: Offset) {
     sealed.recv().expect("a result").expect("sealed");
 }
 
-fn stream(group: GroupId) -> Arc<Stream> {
-    let column = Column::new("n", ColumnType::BigInt, true);
+/// Returns a stream whose segment schema is that of `rows`.
+fn stream(group: GroupId, rows: &RecordBatch) -> Arc<Stream> {
+    let fields = &rows.schema_ref().fields()[..rows.num_columns() - 2];
+    let columns = fields.iter().map(|field| {
+        let column_type = column_type_of_field(field).expect("a type that streams have");
+        Column::new(field.name(), column_type, field.is_nullable())
+    });
     Arc::new(Stream {
         id: StreamId(group.0),
         definition: StreamDefinition {
             name: "access".into(),
-            schema: StreamSchema::new(vec![column]).expect("one column"),
+            schema: StreamSchema::new(columns.collect()).expect("valid columns"),
             partition_by: vec![],
             event_time: None,
             partitions: 1,

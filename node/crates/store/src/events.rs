@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use alluvium_core::ids::Offset;
 use alluvium_core::schema::HIDDEN_COLUMNS;
+use alluvium_formats::layout::{Layout, LayoutError};
 use arrow::array::{ArrayRef, Int32Array, Int64Array, RecordBatch, RecordBatchOptions};
-use arrow::compute::{cast, concat_batches};
-use arrow::datatypes::{Schema, SchemaRef};
-use arrow::error::ArrowError;
+use arrow::compute::concat_batches;
+use arrow::datatypes::{Field, FieldRef, Schema, SchemaRef};
 use parquet::arrow::ProjectionMask;
 use parquet::arrow::arrow_reader::{
     ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader,
@@ -27,8 +27,8 @@ use parquet::file::statistics::Statistics;
 
 use crate::error::StoreError;
 use crate::partition_log::{PartitionLog, PartitionView};
-use crate::segment::Segment;
-use crate::segment::encode::{OFFSET, file_schema};
+use crate::segment::encode::OFFSET;
+use crate::segment::{Segment, schema};
 use crate::tail::{TailBatch, scan_type};
 
 const PARTITION: &str = HIDDEN_COLUMNS[0];
@@ -53,10 +53,10 @@ pub struct EventBatch {
 /// A cursor that reads selected columns of a partition from segments and then from the tail.
 pub struct EventReader {
     log: Arc<PartitionLog>,
+    layout: Arc<Layout>,
     columns: SchemaRef,
     sources: Vec<Source>,
-    /// Indices of the columns to read in the segment schema, ascending.
-    stored: Vec<usize>,
+
     next: Offset,
     open: Option<OpenSegment>,
 }
@@ -68,20 +68,22 @@ enum Source {
     Partition,
     /// The event's offset, which is computed instead of read.
     Offset,
-    /// The column at this index of `stored`.
+    /// The column at this index of the segment schema.
     Stored(usize),
 }
 
 struct OpenSegment {
     segment: Arc<Segment>,
     reader: ParquetRecordBatchReader,
+    /// The columns that `reader` returns, and the file's version.
+    found: SchemaRef,
     /// Rows that were decoded but not yet returned, starting at the reader's next offset.
     rest: Option<RecordBatch>,
 }
 
 impl EventReader {
     /// Creates a reader that starts at `next`. `columns` is a subset of the scan schema, in any
-    /// order.
+    /// order. Fields that are [bound](Layout::bind) may have been renamed since.
     ///
     /// # Errors
     /// [`StoreError::Rows`] if the partition lacks one of the columns.
@@ -90,19 +92,11 @@ impl EventReader {
         columns: SchemaRef,
         next: Offset,
     ) -> Result<EventReader, StoreError> {
-        let schema = log.schema();
-        let mut stored = Vec::new();
-        for (index, field) in schema.fields().iter().enumerate() {
-            let counted = field.name() == OFFSET;
-            if !counted && columns.column_with_name(field.name()).is_some() {
-                stored.push(index);
-            }
-        }
+        let layout = log.layout();
         let mut sources = Vec::with_capacity(columns.fields().len());
         for field in columns.fields() {
             let name = field.name();
-            let index = stored.iter().position(|&index| schema.field(index).name() == name);
-            sources.push(match index {
+            sources.push(match layout.index_of(field) {
                 _ if name == PARTITION => Source::Partition,
                 _ if name == OFFSET => Source::Offset,
                 Some(index) => Source::Stored(index),
@@ -113,7 +107,7 @@ impl EventReader {
                 }
             });
         }
-        Ok(EventReader { log, columns, sources, stored, next, open: None })
+        Ok(EventReader { log, layout, columns, sources, next, open: None })
     }
 
     /// Returns the offset of the next event.
@@ -171,9 +165,12 @@ impl EventReader {
         if taken < rows.num_rows() {
             open.rest = Some(rows.slice(taken, rows.num_rows() - taken));
         }
-        let shaped = self
-            .shape(rows.slice(0, taken).columns(), self.next, taken)
-            .map_err(|error| open.segment.corrupt(&error.to_string()))?;
+        let shaped =
+            self.shape(&open.found, |index| rows.column(index).slice(0, taken), self.next, taken);
+        let shaped = shaped.map_err(|error| match error {
+            LayoutError::Arrow(error) => open.segment.corrupt(&error.to_string()),
+            outdated => self.log.rows_error(outdated.to_string()),
+        })?;
         self.open = Some(open);
         Ok(shaped)
     }
@@ -188,14 +185,20 @@ impl EventReader {
 
         let mut file = segment.open()?;
         let skipped = usize::try_from(self.next.since(segment.first)).unwrap_or(usize::MAX);
-        let options = ArrowReaderOptions::new().with_schema(read_schema(self.log.schema()));
-        let reader = ArrowReaderMetadata::try_new(segment.metadata(&mut file)?, options)
+        let footer = segment.metadata(&mut file)?;
+        let all = schema::of_file(&footer, &self.layout)
+            .map_err(|error| segment.corrupt(&error.to_string()))?;
+        let roots: Vec<usize> =
+            (0..all.fields().len()).filter(|&root| self.reads(all.field(root).name())).collect();
+        let found = Arc::new(all.project(&roots).expect("the roots are columns of the file"));
+        let options = ArrowReaderOptions::new().with_schema(self.read_schema(&all));
+        let reader = ArrowReaderMetadata::try_new(footer, options)
             .map_err(|error| error.to_string())
             .and_then(|metadata| {
                 let parquet = metadata.metadata();
                 check_offsets(parquet, &segment)?;
                 let (groups, skipped) = row_groups(parquet, skipped);
-                let roots = self.stored.iter().copied();
+
                 let mask = ProjectionMask::roots(metadata.parquet_schema(), roots);
                 ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata)
                     .with_projection(mask)
@@ -206,7 +209,26 @@ impl EventReader {
                     .map_err(|error: ParquetError| error.to_string())
             })
             .map_err(|reason| segment.corrupt(&reason))?;
-        Ok(OpenSegment { segment, reader, rest: None })
+        Ok(OpenSegment { segment, reader, found, rest: None })
+    }
+
+    /// True if the column with this stored name is among the requested ones.
+    fn reads(&self, stored_name: &str) -> bool {
+        let is_it = |index: usize| self.layout.segment().field(index).name() == stored_name;
+        self.sources.iter().any(|source| matches!(*source, Source::Stored(index) if is_it(index)))
+    }
+
+    /// Returns a file's schema with string and binary columns as view types, so that the reader
+    /// references dictionary values instead of copying them. Intervals are stored as text, and stay so.
+    fn read_schema(&self, file: &Schema) -> SchemaRef {
+        let field = |stored: &FieldRef| match self.layout.segment().field_with_name(stored.name()) {
+            Ok(field) if field.data_type() == stored.data_type() => {
+                Arc::new(Field::clone(stored).with_data_type(scan_type(stored.data_type())))
+            }
+            _ => Arc::clone(stored),
+        };
+        let fields: Vec<FieldRef> = file.fields().iter().map(field).collect();
+        Arc::new(Schema::new_with_metadata(fields, file.metadata().clone()))
     }
 
     fn tail_rows(&self, view: &PartitionView, rows_max: usize) -> Result<RecordBatch, StoreError> {
@@ -238,21 +260,21 @@ impl EventReader {
         batch: &TailBatch,
         start: Offset,
         rows_max: usize,
-    ) -> Result<RecordBatch, ArrowError> {
+    ) -> Result<RecordBatch, LayoutError> {
         let skipped = usize::try_from(start.since(batch.first)).expect("it is inside the batch");
         let row_count = (batch.rows.num_rows() - skipped).min(rows_max);
-        let columns: Vec<ArrayRef> =
-            self.stored.iter().map(|&index| batch.scan_column(index, skipped, row_count)).collect();
-        self.shape(&columns, start, row_count)
+        let column = |index| batch.scan_column(index, skipped, row_count);
+        self.shape(batch.rows.schema_ref(), column, start, row_count)
     }
 
-    /// Builds the requested columns from the stored ones.
+    /// Builds the requested columns. `stored` returns a column of events that have the schema `found`.
     fn shape(
         &self,
-        stored: &[ArrayRef],
+        found: &Schema,
+        stored: impl Fn(usize) -> ArrayRef,
         first: Offset,
         row_count: usize,
-    ) -> Result<RecordBatch, ArrowError> {
+    ) -> Result<RecordBatch, LayoutError> {
         let mut columns = Vec::with_capacity(self.sources.len());
         for (source, field) in self.sources.iter().zip(self.columns.fields()) {
             let column: ArrayRef = match *source {
@@ -265,16 +287,15 @@ impl EventReader {
                     let first = i64::try_from(first.0).expect("no partition holds 2^63 events");
                     Arc::new(Int64Array::from_iter_values((first..).take(row_count)))
                 }
-                Source::Stored(index) if stored[index].data_type() == field.data_type() => {
-                    Arc::clone(&stored[index])
+                Source::Stored(index) => {
+                    let values = self.layout.locate(index, found)?.map(&stored);
+                    self.layout.values(index, values.as_ref(), row_count, field.data_type())?
                 }
-                // Only intervals are stored as a different type.
-                Source::Stored(index) => cast(&stored[index], field.data_type())?,
             };
             columns.push(column);
         }
         let options = RecordBatchOptions::new().with_row_count(Some(row_count));
-        RecordBatch::try_new_with_options(Arc::clone(&self.columns), columns, &options)
+        Ok(RecordBatch::try_new_with_options(Arc::clone(&self.columns), columns, &options)?)
     }
 }
 
@@ -288,21 +309,6 @@ impl OpenSegment {
             }
         }
     }
-}
-
-/// Returns the file schema with string and binary columns as view types, so that the reader
-/// references dictionary values instead of copying them.
-fn read_schema(segment_schema: &SchemaRef) -> SchemaRef {
-    let file_schema = file_schema(segment_schema);
-    let fields = file_schema.fields().iter().zip(segment_schema.fields()).map(|(stored, field)| {
-        if stored.data_type() == field.data_type() {
-            let data_type = scan_type(stored.data_type());
-            Arc::new(stored.as_ref().clone().with_data_type(data_type))
-        } else {
-            Arc::clone(stored)
-        }
-    });
-    Arc::new(Schema::new_with_metadata(fields.collect::<Vec<_>>(), file_schema.metadata().clone()))
 }
 
 /// Checks the footer against the manifest: there must be one row per event, and each row group must

@@ -17,9 +17,10 @@ use alluvium_core::ids::{GroupId, Offset, PartitionNumber, ViewId};
 use alluvium_core::replica::LogPosition;
 use alluvium_core::stream::Stream;
 use alluvium_core::time::Time;
+use alluvium_formats::layout::{Layout, version_of};
 use arc_swap::ArcSwap;
 use arrow::array::RecordBatch;
-use arrow::datatypes::SchemaRef;
+
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::error::StoreError;
@@ -51,9 +52,9 @@ pub struct PartitionView {
 pub struct PartitionLog {
     shared: Arc<Shared>,
     group: GroupId,
-    stream: Arc<Stream>,
+    stream: ArcSwap<Stream>,
+    layout: ArcSwap<Layout>,
     number: PartitionNumber,
-    schema: SchemaRef,
     view: ArcSwap<PartitionView>,
     state: Mutex<State>,
     /// Raised by a segment that is found damaged, so that intact partitions need no search.
@@ -94,7 +95,7 @@ impl PartitionLog {
         group: GroupId,
         stream: Arc<Stream>,
         number: PartitionNumber,
-        segment_schema: SchemaRef,
+
         segments: Vec<Arc<Segment>>,
     ) -> Result<PartitionLog, StoreError> {
         let sealed_end = shared.replica_row(group)?.sealed_end;
@@ -116,9 +117,9 @@ impl PartitionLog {
         };
         Ok(PartitionLog {
             group,
-            stream,
+            layout: ArcSwap::from_pointee(Layout::new(&stream.definition.schema)),
+            stream: ArcSwap::new(stream),
             number,
-            schema: segment_schema,
             view: ArcSwap::from_pointee(state.view()),
             state: Mutex::new(state),
             suspect,
@@ -134,8 +135,14 @@ impl PartitionLog {
 
     /// Returns the partition's stream.
     #[must_use]
-    pub fn stream(&self) -> &Arc<Stream> {
-        &self.stream
+    pub fn stream(&self) -> Arc<Stream> {
+        self.stream.load_full()
+    }
+
+    /// Adopts the stream's new definition. Later seals and merges write its layout.
+    pub fn alter(&self, stream: Arc<Stream>, layout: Arc<Layout>) {
+        self.layout.store(layout);
+        self.stream.store(stream);
     }
 
     /// Returns the partition's number within its stream.
@@ -144,10 +151,11 @@ impl PartitionLog {
         self.number
     }
 
-    /// Returns the segment schema: the stream's columns, then the offset and the append time.
+    /// Returns the layout of the stream's latest definition that this node knows. Events in the tail
+    /// and in segments may have an older or a newer one.
     #[must_use]
-    pub fn schema(&self) -> &SchemaRef {
-        &self.schema
+    pub fn layout(&self) -> Arc<Layout> {
+        self.layout.load_full()
     }
 
     /// Returns a snapshot of the current events.
@@ -174,8 +182,8 @@ impl PartitionLog {
     /// already sealed, as happens during log replay, are skipped.
     ///
     /// # Errors
-    /// [`StoreError::Rows`] if the events do not follow the last one or have a different schema.
-    /// Either is a bug in the caller.
+    /// [`StoreError::Rows`] if the events do not follow the last one or do not fit the layout of
+    /// their version. Either is a bug in the caller.
     pub fn append(
         &self,
         first: Offset,
@@ -185,9 +193,8 @@ impl PartitionLog {
         if rows.num_rows() == 0 {
             return Ok(());
         }
-        let same = Arc::ptr_eq(rows.schema_ref(), &self.schema)
-            || rows.schema_ref().fields() == self.schema.fields();
-        if !same {
+        let (layout, schema) = (self.layout.load(), rows.schema_ref());
+        if version_of(schema) == layout.version() && schema.fields() != layout.segment().fields() {
             return Err(self.rows_error(format!("their schema is {:?}", rows.schema())));
         }
         let mut batch = TailBatch::new(first, appended_at, rows);

@@ -9,8 +9,9 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use alluvium_core::ids::Offset;
+use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::time::Time;
+use alluvium_formats::layout::{Layout, LayoutError, version_of};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryViewArray, RecordBatch, StringViewArray};
 use arrow::compute::concat_batches;
 use arrow::datatypes::DataType;
@@ -32,7 +33,7 @@ const LAST_CLASS_ROWS: usize = 64;
 /// whenever a chunk fills up.
 const CHUNK_BATCHES: usize = 16;
 
-/// A batch of consecutive events in the segment schema.
+/// A batch of consecutive events in the segment schema of one version of their stream.
 pub struct TailBatch {
     /// Offset of the first row.
     pub first: Offset,
@@ -40,8 +41,8 @@ pub struct TailBatch {
     pub appended_at: Time,
     /// The rows.
     pub rows: RecordBatch,
-    /// The same rows in the scan schema, computed by the first reader that needs them.
-    pub scan: OnceLock<RecordBatch>,
+    /// The same rows in the scan schema of the first reader that needs them, with its version.
+    scan: OnceLock<(u32, RecordBatch)>,
     /// Memory used by the rows.
     pub bytes: u64,
     /// Individual columns converted to their scan types, computed on demand and indexed by column.
@@ -89,6 +90,21 @@ impl TailBatch {
     #[must_use]
     pub fn end(&self) -> Offset {
         self.first.advance(self.rows.num_rows() as u64)
+    }
+
+    /// Returns the rows in the scan schema of `layout`. The conversion is usually cached.
+    pub fn to_scan(
+        &self,
+        layout: &Layout,
+        partition: PartitionNumber,
+    ) -> Result<RecordBatch, LayoutError> {
+        if let Some((_, rows)) = self.scan.get().filter(|(version, _)| *version == layout.version())
+        {
+            return Ok(rows.clone());
+        }
+        let rows = layout.to_scan(&self.rows, partition)?;
+        self.scan.get_or_init(|| (layout.version(), rows.clone()));
+        Ok(rows)
     }
 
     /// Returns the rows in `[start, end)` without copying them.
@@ -163,6 +179,7 @@ impl TailBuilder {
 
     pub(crate) fn push(&mut self, batch: TailBatch) {
         self.bytes += batch.bytes;
+        self.settle_before(&batch);
         let class = batch.class();
         // First concatenate any trailing smaller batches. Once a larger batch follows them, their
         // run can never grow long enough to be compacted.
@@ -191,10 +208,20 @@ impl TailBuilder {
                 Arc::clone(batch)
             };
             kept.bytes += batch.bytes;
+            kept.settle_before(&batch);
             kept.open.push(batch);
             kept.settle();
         }
         kept
+    }
+
+    /// Settles all batches if `next` has another schema version, since they cannot be concatenated
+    /// with it.
+    fn settle_before(&mut self, next: &TailBatch) {
+        let version = |batch: &TailBatch| version_of(batch.rows.schema_ref());
+        if self.open.last().is_some_and(|last| version(last) != version(next)) {
+            self.settled = self.open.len();
+        }
     }
 
     /// Counts the trailing unsettled batches that match a predicate.

@@ -4,13 +4,16 @@
 //! named after the backup and the stream. A batch's position is the number of events up to its end.
 //! Batches depend only on the files, so a repeated run continues where the last one stopped.
 
+use std::sync::Arc;
+
 use alluvium_client::appender::{AppendFailed, Appender, Batch, ProducerLife};
 use alluvium_client::{Client, Freshness, Rows, Summary};
 use alluvium_core::meta::check_table_name;
 use alluvium_core::meta::names::NAME_BYTES_MAX;
-use alluvium_core::schema::HIDDEN_COLUMNS;
+
 use alluvium_core::stream::StreamDefinition;
-use alluvium_formats::columns::{log_schema, segment_schema};
+use alluvium_formats::columns::log_schema;
+use alluvium_formats::layout::Layout;
 use alluvium_formats::sql::ddl;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
@@ -33,8 +36,8 @@ const BATCH_ROWS: u64 = 10_000;
 /// The events of a file, or why they cannot be decoded.
 pub type Events = Box<dyn Iterator<Item = Result<RecordBatch, String>>>;
 
-/// Decodes the contents of a file with the given segment schema. The binary supplies it.
-pub type Decode = fn(Bytes, &SchemaRef) -> Result<Events, String>;
+/// Decodes the contents of a file into the segment schema of a layout. The binary supplies it.
+pub type Decode = fn(Bytes, Arc<Layout>) -> Result<Events, String>;
 
 /// Restores the stream `name` and returns the manifest of the backup.
 pub async fn restore(args: &RestoreArgs, name: &str, decode: Decode) -> Result<Manifest, CliError> {
@@ -58,8 +61,9 @@ pub async fn restore(args: &RestoreArgs, name: &str, decode: Decode) -> Result<M
     let producer = format!("restore:{}:{source}:{}", manifest.id, hash(target));
     let session = open(&client, &definition, &producer).await?;
     let appender = Appender::new(&client, target, session);
-    let schema = segment_schema(&log_schema(&definition.schema));
-    let mut run = Run { folder: &folder, schema, decode, appender, session };
+    let (schema, layout) =
+        (log_schema(&definition.schema), Arc::new(Layout::new(&definition.schema)));
+    let mut run = Run { folder: &folder, schema, layout, decode, appender, session };
     run.append_all(entry).await?;
     Ok(manifest)
 }
@@ -122,7 +126,8 @@ async fn is_untouched(client: &Client, definition: &StreamDefinition) -> Result<
     let read = execute(client, &format!("SELECT 1 FROM \"{name}\" LIMIT 1")).await?;
     let mut ends = read.as_of.iter().flat_map(|frontier| frontier.offsets.values());
     let is_empty = read.row_count == 0 && ends.all(|end| *end == 0);
-    Ok(is_empty && stream_schema(client, name).await? == definition.schema)
+    Ok(is_empty
+        && log_schema(&stream_schema(client, name).await?) == log_schema(&definition.schema))
 }
 
 async fn execute(client: &Client, sql: &str) -> Result<Summary, CliError> {
@@ -132,8 +137,9 @@ async fn execute(client: &Client, sql: &str) -> Result<Summary, CliError> {
 
 struct Run<'a> {
     folder: &'a Folder,
-    /// The schema of the files.
+    /// The stream's log schema.
     schema: SchemaRef,
+    layout: Arc<Layout>,
     decode: Decode,
     appender: Appender,
     /// The producer's session, advanced with each batch that is sent.
@@ -163,9 +169,12 @@ impl Run<'_> {
         while let Some(piece) = reader.next().await? {
             contents.extend_from_slice(&piece);
         }
-        let events = (self.decode)(contents.into(), &self.schema)
+        let events = (self.decode)(contents.into(), Arc::clone(&self.layout))
             .map_err(|reason| unreadable(file, &reason))?;
-        let mut batches = Batches::new(FileEvents { file, events }, BATCH_ROWS);
+        let mut batches = Batches::new(
+            FileEvents { file, events, schema: SchemaRef::clone(&self.schema) },
+            BATCH_ROWS,
+        );
         let skipped = file.end - file.first - (end - self.session.position);
         batches.skip(skipped)?;
         if let Some(next) = self.session.next_position.take() {
@@ -189,20 +198,20 @@ impl Run<'_> {
 struct FileEvents<'a> {
     file: &'a FileEntry,
     events: Events,
+    /// The stream's log schema.
+    schema: SchemaRef,
 }
 
 impl RowSource for FileEvents<'_> {
     fn next(&mut self) -> Result<Option<RecordBatch>, CliError> {
         let rows =
             self.events.next().transpose().map_err(|reason| unreadable(self.file, &reason))?;
-        Ok(rows.map(|mut rows| {
-            for name in HIDDEN_COLUMNS {
-                if let Ok(place) = rows.schema_ref().index_of(name) {
-                    rows.remove_column(place);
-                }
-            }
-            rows
-        }))
+        // The hidden columns follow the stream's own, which have their stored names.
+        let own = |rows: RecordBatch| {
+            let columns = rows.columns()[..self.schema.fields().len()].to_vec();
+            RecordBatch::try_new(SchemaRef::clone(&self.schema), columns)
+        };
+        rows.map(own).transpose().map_err(|error| unreadable(self.file, &error.to_string()))
     }
 }
 

@@ -64,7 +64,7 @@ pub use dropped::DroppedStream;
 pub use member_codec::{InvalidMember, check_locality, check_member};
 pub use members::{Addresses, FIRST_NODE, Locality, Member, MemberState};
 pub use names::{
-    InvalidName, PUBLIC, anonymous_producer_name, check_member_name, check_name,
+    InvalidName, NAME_BYTES_MAX, PUBLIC, anonymous_producer_name, check_member_name, check_name,
     check_producer_name, check_role_name, check_schema_name, check_table_name,
     is_anonymous_producer, split_table_name, table_name,
 };

@@ -73,17 +73,11 @@ pub enum InvalidChange {
 }
 
 impl StreamSchema {
-    /// Returns the next version of the schema, which is otherwise equal.
-    #[must_use]
-    pub fn next_version(mut self) -> StreamSchema {
-        self.history.version = self.history.version.saturating_add(1);
-        self
-    }
-
     /// Returns the next version of the schema, with one change. The change's index must be that of
     /// a column.
     pub fn altered(&self, change: SchemaChange) -> Result<StreamSchema, InvalidChange> {
-        let StreamSchema { mut columns, mut input, mut history } = self.clone().next_version();
+        let StreamSchema { mut columns, mut input, mut history } = self.clone();
+        history.version = history.version.saturating_add(1);
         match change {
             SchemaChange::AddColumn { column, missing_value } => {
                 if !column.nullable && missing_value.is_none() {

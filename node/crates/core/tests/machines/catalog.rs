@@ -243,6 +243,8 @@ fn began_and_ended(outcome: &MetaOutcome) -> (Vec<ViewId>, Vec<ViewId>) {
         | MetaOutcome::SchemaDropped
         | MetaOutcome::SchemaRefused(_)
         | MetaOutcome::ViewRenamed
+        | MetaOutcome::StreamAltered
+        | MetaOutcome::AlterOutdated { .. }
         | MetaOutcome::RenameOutdated { .. }
         | MetaOutcome::AccessRefused(_)
         | MetaOutcome::GoalUnsatisfiable { .. } => (Vec::new(), Vec::new()),

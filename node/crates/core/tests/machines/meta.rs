@@ -309,6 +309,8 @@ fn show_outcome(outcome: MetaOutcome) -> String {
         MetaOutcome::SchemaDropped => "schema dropped".into(),
         MetaOutcome::SchemaRefused(refusal) => format!("refused: {refusal}"),
         MetaOutcome::ViewRenamed => "renamed".into(),
+        MetaOutcome::StreamAltered => "altered".into(),
+        MetaOutcome::AlterOutdated { name } => format!("{name} has changed"),
         MetaOutcome::RenameOutdated { name } => format!("{name} has changed"),
         MetaOutcome::AccessRefused(invalid) => format!("access refused: {invalid}"),
     }

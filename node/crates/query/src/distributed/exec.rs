@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::stream::StreamDefinition;
 use alluvium_formats::wire;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
@@ -60,20 +61,23 @@ pub(crate) struct RemoteExec {
 impl RemoteExec {
     /// Creates a scan of all rows in `parts`, with the columns of `schema`.
     pub(crate) fn new(
-        stream: &str,
+        stream: &StreamDefinition,
         parts: Vec<RemoteRange>,
         schema: SchemaRef,
         limit: Option<usize>,
         caller: Caller,
     ) -> RemoteExec {
         let is_ordered = parts.iter().any(|part| part.order == Order::Sequential);
-        let mut fragment =
-            Fragment::events(&schema, if is_ordered { Order::Sequential } else { Order::Any });
+        let mut fragment = Fragment::events(
+            stream,
+            &schema,
+            if is_ordered { Order::Sequential } else { Order::Any },
+        );
         fragment.steps.extend(limit.map(Step::limit));
         let counts = parts.iter().map(RemoteRange::row_count);
         let rows = counts.map(|count| limit.map_or(count, |limit| limit.min(count))).sum();
         let request = Request { fragment, caller, bucket: None };
-        RemoteExec { rows, ..RemoteExec::with_request(stream, parts, request, schema) }
+        RemoteExec { rows, ..RemoteExec::with_request(&stream.name, parts, request, schema) }
     }
 
     /// Creates an operator that sends `request` for each range and receives rows of `schema`.

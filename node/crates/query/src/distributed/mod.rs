@@ -31,7 +31,8 @@ use std::sync::Arc;
 use alluvium_core::codec::{Malformed, Reader, Writer};
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::meta::access::caller::Caller;
-use alluvium_core::stream::Stream;
+use alluvium_core::meta::definition::{decode_definition, encode_definition};
+use alluvium_core::stream::{Stream, StreamDefinition};
 use arrow::datatypes::Schema;
 use bytes::Bytes;
 
@@ -48,7 +49,7 @@ pub(crate) use self::shuffle::Shuffles;
 
 /// The version of the fragment encoding. Increment it whenever the encoding, the set of functions
 /// or the state of an aggregate changes.
-const VERSION: u8 = 4;
+const VERSION: u8 = 5;
 
 /// Maximum nesting depth of joins in a fragment. Joins above this depth run on the coordinator.
 pub const DEPTH_MAX: usize = 8;
@@ -79,7 +80,12 @@ pub(crate) struct Fragment {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Source {
-    Events { columns: Vec<String>, order: Order },
+    /// `definition` is the coordinator's. The worker's catalog may have another version of it.
+    Events {
+        definition: Arc<StreamDefinition>,
+        columns: Vec<String>,
+        order: Order,
+    },
     Join(Arc<Join>),
 }
 
@@ -136,9 +142,10 @@ impl Request {
 
 impl Fragment {
     /// Creates a fragment that scans the columns of `schema`.
-    fn events(schema: &Schema, order: Order) -> Fragment {
+    fn events(stream: &StreamDefinition, schema: &Schema, order: Order) -> Fragment {
         let columns = schema.fields().iter().map(|field| field.name().clone()).collect();
-        Fragment { source: Source::Events { columns, order }, steps: Vec::new() }
+        let definition = Arc::new(stream.clone());
+        Fragment { source: Source::Events { definition, columns, order }, steps: Vec::new() }
     }
 
     pub(crate) fn keeps_order(&self) -> bool {
@@ -156,7 +163,8 @@ impl Fragment {
         to.flag(matches!(self.source, Source::Join(_)));
         match &self.source {
             Source::Join(join) => join.write(to),
-            Source::Events { columns, order } => {
+            Source::Events { definition, columns, order } => {
+                encode_definition(to, definition);
                 to.flag(*order == Order::Sequential);
                 to.count(columns.len());
                 columns.iter().for_each(|column| to.text(column));
@@ -172,9 +180,10 @@ impl Fragment {
             let below = below.ok_or_else(|| Malformed::inconsistent("too many joins"))?;
             Source::Join(Arc::new(Join::read(from, below)?))
         } else {
+            let definition = Arc::new(decode_definition(from)?);
             let order = if from.flag()? { Order::Sequential } else { Order::Any };
             let columns = (0..from.count(4)?).map(|_| from.text().map(str::to_owned));
-            Source::Events { columns: columns.collect::<Result<_, _>>()?, order }
+            Source::Events { definition, columns: columns.collect::<Result<_, _>>()?, order }
         };
         let mut steps = Vec::new();
         for _ in 0..from.count(4)? {

@@ -171,7 +171,7 @@ impl Subplan {
         Subplan {
             layout: Arc::clone(layout),
             beside: Vec::new(),
-            fragment: Fragment::events(&schema, Order::Any),
+            fragment: Fragment::events(definition, &schema, Order::Any),
             schema,
             routed_by: Vec::from_iter(key.filter(|key| !key.is_empty())),
             events_read: parts.iter().map(|it| it.part.end.since(it.part.first)).sum(),

@@ -68,6 +68,14 @@ fn state() -> SessionState {
     state
 }
 
+fn stream() -> StreamDefinition {
+    let sql = "CREATE STREAM s (n BIGINT)";
+    match crate::parser::parse(sql, crate::parser::parameters::Placeholders::NONE).unwrap() {
+        crate::parser::Statement::CreateStream { definition, .. } => definition,
+        other => panic!("{other:?}"),
+    }
+}
+
 fn schema() -> SchemaRef {
     Arc::new(Schema::new(vec![
         Field::new("n", DataType::Int64, true),
@@ -117,7 +125,7 @@ fn volatile_expressions_are_not_encoded() {
 
 #[test]
 fn fragments_round_trip() {
-    let mut fragment = Fragment::events(&schema(), Order::Sequential);
+    let mut fragment = Fragment::events(&stream(), &schema(), Order::Sequential);
     fragment.steps.push(super::Step::limit(7));
     let bucket = Some(Bucket { keys: "keys".into(), number: 1, count: 2 });
     let bytes =
@@ -127,7 +135,9 @@ fn fragments_round_trip() {
     assert_eq!((read.encode(), read.depth()), (bytes.clone(), 1));
     assert_eq!(read.caller, Caller::Role("größe".into()));
     let Source::Join(join) = &read.fragment.source else { panic!("no join: {read:?}") };
-    let Source::Events { columns, order } = &join.left.fragment.source else { panic!("{join:?}") };
+    let Source::Events { columns, order, .. } = &join.left.fragment.source else {
+        panic!("{join:?}")
+    };
     assert!(columns.iter().eq(schema().fields().iter().map(|field| field.name())));
     assert_eq!((*order, join.left.fragment.steps.len()), (Order::Sequential, 1));
     assert_eq!(join.left.fragment.steps[0].bytes, super::Step::limit(7).bytes);
@@ -138,7 +148,7 @@ fn fragments_round_trip() {
 
 #[test]
 fn decoding_rejects_joins_beyond_the_maximum_depth() {
-    let mut fragment = Fragment::events(&schema(), Order::Any);
+    let mut fragment = Fragment::events(&stream(), &schema(), Order::Any);
     for depth in 1..=DEPTH_MAX + 1 {
         fragment = joined(fragment);
         let bytes =
@@ -164,7 +174,7 @@ fn joined(left: Fragment) -> Fragment {
         distribution,
     };
     let left = side(left, Distribution::Bucket(vec![PartitionNumber(3)]));
-    let right = side(Fragment::events(&schema(), Order::Any), Distribution::Broadcast);
+    let right = side(Fragment::events(&stream(), &schema(), Order::Any), Distribution::Broadcast);
     let join = Join { left, right, condition: "condition".into() };
     Fragment { source: Source::Join(Arc::new(join)), steps: Vec::new() }
 }
@@ -229,8 +239,13 @@ async fn a_scan_limits_its_concurrent_fragments() {
         events: Arc::<CountingNode>::clone(&nodes),
         order: Order::Any,
     };
-    let plan =
-        RemoteExec::new("s", (0..1_000).map(part).collect(), schema(), None, Caller::Unrestricted);
+    let plan = RemoteExec::new(
+        &stream(),
+        (0..1_000).map(part).collect(),
+        schema(),
+        None,
+        Caller::Unrestricted,
+    );
     let rows = collect(Arc::new(plan), state().task_ctx()).await.unwrap();
     assert!(rows.is_empty());
     assert_eq!(nodes.all.load(Ordering::Relaxed), 1_000);
@@ -261,7 +276,7 @@ async fn a_fragment_respects_its_callers_memory_quota() {
 
     // A top-k keeps its rows in memory and cannot spill.
     let (state, numbers) = (state(), Arc::new(schema().project(&[0]).unwrap()));
-    let mut fragment = Fragment::events(&numbers, Order::Any);
+    let mut fragment = Fragment::events(&stream(), &numbers, Order::Any);
     let order = [PhysicalSortExpr::new_default(plan(&state, "n"))].into();
     let top = SortExec::new(order, Arc::new(EmptyExec::new(numbers))).with_fetch(Some(500));
     let top: Arc<dyn ExecutionPlan> = Arc::new(top);

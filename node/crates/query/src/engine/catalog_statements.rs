@@ -22,9 +22,10 @@ impl EngineInner {
             CatalogStatement::CreateIndex { table, columns } => self.create_index(&table, &columns),
             CatalogStatement::Drop(drop) => self.drop_objects(&drop).await,
             CatalogStatement::Rename(rename) => {
-                self.rename_view(&rename).await?;
+                self.rename_table(&rename).await?;
                 Ok(QueryResult::done(&format!("ALTER {}", rename.kind.keywords())))
             }
+            CatalogStatement::Alter(alter) => self.alter_stream(&alter).await,
             CatalogStatement::SetOwner { kind, name, owner } => {
                 // Transferring ownership requires authority over the new owner.
                 self.rights().on_cluster(Privilege::Admin)?;

@@ -179,7 +179,13 @@ impl<'a> Planner<'a> {
     ) -> BoxFuture<'a, Result<Plan, SqlError>> {
         Box::pin(async move {
             let source = match &fragment.source {
-                Source::Events { columns, .. } => self.scan(fragment, columns, over).await?,
+                Source::Events { definition, columns, .. } => {
+                    let stream = Arc::new(Stream {
+                        definition: definition.as_ref().clone(),
+                        ..Stream::clone(&over.stream)
+                    });
+                    self.scan(fragment, columns, &FragmentInput { stream, ..*over }).await?
+                }
                 Source::Join(join) => {
                     let left = self.side(&join.left, over.partition).await?;
                     join.over(left, self.side(&join.right, over.partition).await?, self.context)?
@@ -200,14 +206,8 @@ impl<'a> Planner<'a> {
         let pin = self.here.host.pin_range(stream, *partition, *start, *end).await?;
         let scan = columns::scan_schema(&stream.definition.schema);
         let (projection, read) = indexes(&scan, names)?;
-        let (name, footers) = (&stream.definition.name, self.here.footers());
-        let table = StreamTable::new(
-            name,
-            scan,
-            HiddenColumns::Included,
-            ReadSnapshot::of(&[pin]),
-            footers,
-        );
+        let (snapshot, footers) = (ReadSnapshot::of(&[pin]), self.here.footers());
+        let table = StreamTable::new(stream, HiddenColumns::Included, snapshot, footers);
         let predicate = match fragment.steps.first() {
             Some(step) => step.predicate(DecodeContext { schema: &read, ..self.context })?,
             None => None,
@@ -260,9 +260,11 @@ impl<'a> Planner<'a> {
 
     /// Returns the stream that the coordinator pinned, never another stream with the same name.
     fn stream(self, side: &Side) -> Result<Arc<Stream>, SqlError> {
-        let known = self.here.host.catalog().get(&side.name).cloned();
-        known.filter(|stream| stream.id == side.stream).ok_or_else(|| SqlError::Unavailable {
-            reason: format!("stream \"{}\" is not known on this node", side.name),
+        let catalog = self.here.host.catalog();
+        catalog.values().find(|stream| stream.id == side.stream).cloned().ok_or_else(|| {
+            SqlError::Unavailable {
+                reason: format!("stream \"{}\" is not known on this node", side.name),
+            }
         })
     }
 }

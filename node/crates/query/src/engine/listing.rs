@@ -90,12 +90,7 @@ impl EngineInner {
         self.list_views(pinned, public);
         let seen = pinned.catalog.iter().filter(|(name, _)| pinned.rights.sees(name));
         for (name, stream) in seen {
-            let mut scan = columns::scan_schema(&stream.definition.schema);
-            if matches!(hidden, HiddenColumns::Excluded) {
-                scan = visible(&scan);
-            }
-            let listed =
-                StreamTable::new(name, scan, hidden, ReadSnapshot::default(), self.footers());
+            let listed = StreamTable::new(stream, hidden, ReadSnapshot::default(), self.footers());
             public.insert(name.clone(), Arc::new(listed));
         }
     }

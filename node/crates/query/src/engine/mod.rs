@@ -1,6 +1,7 @@
 //! Statement execution: parse the text, pin the referenced streams, plan, and stream the result.
 
 pub(crate) mod access_statements;
+mod alter_stream;
 pub(crate) mod authorize;
 mod catalog_statements;
 pub(crate) mod describe;
@@ -19,6 +20,7 @@ pub(crate) mod result;
 pub(crate) mod row_policy;
 pub(crate) mod stream_statements;
 pub(crate) mod view_audit;
+mod view_binding;
 mod view_history;
 pub(crate) mod view_statements;
 mod view_upgrade;
@@ -31,7 +33,7 @@ use alluvium_core::meta::access::caller::Caller;
 
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog};
 use alluvium_core::view::ViewCatalog;
-use alluvium_formats::columns;
+
 use arrow::array::RecordBatch;
 use datafusion::common::TableReference;
 use datafusion::datasource::{MemTable, TableProvider};
@@ -252,7 +254,7 @@ impl EngineInner {
         Ok(())
     }
 
-    /// Runs a statement. If a name is unknown or denied, retries once after the catalog has caught
+    /// Runs a statement. If a name is unknown, outdated or denied, retries once after the catalog has caught
     /// up. This is safe because a statement has no effect until all of its names are resolved.
     async fn run_with_catch_up(
         &self,
@@ -344,7 +346,7 @@ impl EngineInner {
         references: &[TableReference],
         freshness: &Freshness,
     ) -> Result<Pinned, SqlError> {
-        let (catalog, views) = (self.host.catalog(), self.host.views());
+        let (catalog, views) = self.host.catalogs();
         let rights = self.rights();
         let mut direct = BTreeSet::new();
         let mut names = BTreeSet::new();
@@ -393,11 +395,11 @@ impl EngineInner {
         }
         for (stream, pins) in &pinned.pins {
             let name = &stream.definition.name;
-            let scan = columns::scan_schema(&stream.definition.schema);
+
             // A stream that is only read through a view must not be accessible by name.
             if pinned.direct.contains(name) {
                 let snapshot = ReadSnapshot::of(pins);
-                let table = StreamTable::new(name, scan, hidden, snapshot, self.footers());
+                let table = StreamTable::new(stream, hidden, snapshot, self.footers());
                 let table = table.layout(self.layout(pinned, stream, pins));
                 let table = self.rows_for(&pinned.rights, name, Arc::new(table))?;
                 public.insert(name.clone(), table);

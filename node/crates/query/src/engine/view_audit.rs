@@ -178,17 +178,16 @@ impl EngineInner {
     fn part_plan(
         &self,
         compiled: &CompiledView,
-        stream: &Stream,
+        stream: &Arc<Stream>,
         snapshot: &ReadSnapshot,
     ) -> Result<LogicalPlan, SqlError> {
         let part = compiled.plan.part();
         let part = part.ok_or_else(|| SqlError::internal("a view without a maintained part"))?;
         let scan = columns::scan_schema(&stream.definition.schema);
-        let provide = |name: &str, shown: &SchemaRef| {
+        let provide = |_: &str, shown: &SchemaRef| {
             let is_whole = scan.fields().len() == shown.fields().len();
             let hidden = if is_whole { HiddenColumns::Included } else { HiddenColumns::Excluded };
-            let table =
-                StreamTable::new(name, Arc::clone(&scan), hidden, snapshot.clone(), self.footers());
+            let table = StreamTable::new(stream, hidden, snapshot.clone(), self.footers());
             let table: Arc<dyn TableProvider> = Arc::new(table);
             Ok(table)
         };

@@ -76,8 +76,7 @@ impl EngineInner {
             } else {
                 HiddenColumns::Excluded
             };
-            let table =
-                StreamTable::new(name, scan, hidden, ReadSnapshot::of(pins), self.footers());
+            let table = StreamTable::new(stream, hidden, ReadSnapshot::of(pins), self.footers());
             let table = table.layout(self.layout(pinned, stream, pins));
             let table: Arc<dyn TableProvider> = Arc::new(table);
             Ok(table)
@@ -161,7 +160,7 @@ impl EngineInner {
         or_replace: bool,
         loss: HistoryLoss,
     ) -> Result<QueryResult, SqlError> {
-        let (catalog, views) = (self.host.catalog(), self.host.views());
+        let (catalog, views) = self.host.catalogs();
         let tag = if definition.materialized { "CREATE MATERIALIZED VIEW" } else { "CREATE VIEW" };
         let name = definition.name.clone();
         self.check_create(&name, or_replace)?;
@@ -274,7 +273,7 @@ impl EngineInner {
 
     /// Looks up a view by name and compiles it.
     pub(crate) fn compiled_view(&self, name: &str) -> Result<Arc<CompiledView>, SqlError> {
-        let (catalog, views) = (self.host.catalog(), self.host.views());
+        let (catalog, views) = self.host.catalogs();
         match views.get(name) {
             Some(entry) => self.compiler.compiled(&entry.current, &catalog, &views),
             None => Err(unknown(name, &views)),
@@ -283,7 +282,7 @@ impl EngineInner {
 
     /// Describes the columns of a view, one per row.
     pub(crate) fn describe_view(&self, name: &str) -> Result<RecordBatch, SqlError> {
-        let (catalog, views) = (self.host.catalog(), self.host.views());
+        let (catalog, views) = self.host.catalogs();
         if !views.contains_key(name) {
             let known = catalog.keys().chain(views.keys()).map(String::as_str);
             return Err(SqlError::unknown_stream(name, known));

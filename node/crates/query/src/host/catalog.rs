@@ -1,7 +1,7 @@
 //! The part of the host interface that reads and changes the catalog.
 
 use alluvium_core::ids::StreamId;
-use alluvium_core::meta::{DroppedStream, RenameView, SchemaCatalog};
+use alluvium_core::meta::{AlterStream, DroppedStream, RenameView, SchemaCatalog};
 use alluvium_core::stream::{StreamCatalog, StreamDefinition};
 use alluvium_core::view::{ViewCatalog, ViewDefinition};
 use async_trait::async_trait;
@@ -43,6 +43,14 @@ pub trait CatalogHost: Send + Sync {
 
     /// Drops a producer with its positions. With `if_exists`, a missing producer is not an error.
     async fn drop_producer(&self, name: &str, if_exists: bool) -> Result<(), HostError>;
+
+    /// Replaces a stream's definition. Its events, its views' state and its grants stay.
+    async fn alter_stream(&self, alter: AlterStream) -> Result<(), HostError>;
+
+    /// Returns the stream catalog and the view catalog of one moment.
+    fn catalogs(&self) -> (StreamCatalog, ViewCatalog) {
+        (self.catalog(), self.views())
+    }
 
     /// Returns the current view catalog.
     fn views(&self) -> ViewCatalog {

@@ -73,6 +73,12 @@ pub enum HostError {
         /// The requested name.
         name: String,
     },
+    /// The stream was altered after the statement had resolved its names, and before it had any effect.
+    #[error("stream \"{name}\" was altered during the statement; try again")]
+    StreamChanged {
+        /// The stream's name.
+        name: String,
+    },
     /// The view does not exist.
     #[error("view \"{name}\" does not exist")]
     UnknownView {
@@ -150,6 +156,7 @@ impl From<HostError> for SqlError {
         let reason = error.to_string();
         match error {
             HostError::UnknownStream { .. }
+            | HostError::StreamChanged { .. }
             | HostError::UnknownView { .. }
             | HostError::Schema(SchemaRefusal::Unknown { .. })
             | HostError::UnknownQuery { .. } => SqlError::NotFound { reason },

@@ -85,8 +85,7 @@ pub struct PartitionPin {
     pub remote: Option<Arc<dyn RemotePartition>>,
 }
 
-/// A sealed Parquet file: the columns of the log schema, then `_offset` and `_appended_at`, sorted
-/// by `_offset`.
+/// A sealed Parquet file in the segment schema of some version of its stream, sorted by `_offset`.
 #[derive(Clone, Debug)]
 pub struct SegmentPin {
     /// The path of the file.

@@ -6,6 +6,7 @@
 //! DROP kind [IF EXISTS] name, … [CASCADE | RESTRICT] [PURGE]
 //! ALTER kind [IF EXISTS] name {RENAME TO name | SET SCHEMA schema}
 //! ALTER kind name OWNER TO role
+//! ALTER {STREAM | TABLE} [IF EXISTS] name action, …   (see `alter`)
 //! REFRESH MATERIALIZED VIEW [CONCURRENTLY] name [WITH DATA]
 //! kind: SCHEMA | STREAM | TABLE | VIEW | MATERIALIZED VIEW
 //! ```
@@ -14,6 +15,7 @@ use alluvium_formats::sql::dialect::Sql;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::TokenWithSpan;
 
+use super::alter::{self, Alter};
 use super::name::{simple_name, stream_name};
 use super::words::{end, expect, identifier, is_word, list, names, words};
 use crate::error::SqlError;
@@ -25,6 +27,7 @@ pub(crate) enum CatalogStatement {
     CreateIndex { table: String, columns: Vec<String> },
     Drop(DropObjects),
     Rename(Rename),
+    Alter(Alter),
     SetOwner { kind: ObjectKind, name: String, owner: String },
     Refresh { name: String },
 }
@@ -41,7 +44,7 @@ pub(crate) struct DropObjects {
     pub(crate) purge: bool,
 }
 
-/// An `ALTER` statement that changes the name or the schema of a view.
+/// An `ALTER` statement that changes the name or the schema of a stream or view.
 #[derive(Debug)]
 pub(crate) struct Rename {
     pub(crate) kind: ObjectKind,
@@ -185,24 +188,21 @@ fn alter(parser: &mut Parser) -> Result<CatalogStatement, SqlError> {
     if !if_exists && words(parser, &["OWNER", "TO"]) {
         return Ok(CatalogStatement::SetOwner { kind, name, owner: identifier(parser)? });
     }
-    let may_be_view = !matches!(kind, ObjectKind::Schema | ObjectKind::Stream);
-    let to = if may_be_view && words(parser, &["RENAME", "TO"]) {
+    let is_table = kind != ObjectKind::Schema;
+    let to = if is_table && words(parser, &["RENAME", "TO"]) {
         NewName::Name(simple_name(parser)?)
-    } else if may_be_view && words(parser, &["SET", "SCHEMA"]) {
+    } else if is_table && words(parser, &["SET", "SCHEMA"]) {
         NewName::Schema(simple_name(parser)?)
+    } else if matches!(kind, ObjectKind::Stream | ObjectKind::Table) {
+        let (tag, actions) = (format!("ALTER {}", kind.keywords()), list(parser, alter::action)?);
+        return Ok(CatalogStatement::Alter(Alter { tag, name, if_exists, actions }));
+    } else if is_table {
+        return Err(SqlError::unsupported(
+            "ALTER VIEW supports RENAME TO, SET SCHEMA and OWNER TO; change anything else with \
+             CREATE OR REPLACE",
+        ));
     } else {
-        return Err(SqlError::unsupported(match kind {
-            ObjectKind::Schema => "ALTER SCHEMA supports only OWNER TO",
-            ObjectKind::Stream | ObjectKind::Table => STREAMS_STAY,
-            ObjectKind::View | ObjectKind::MaterializedView => {
-                "ALTER VIEW supports RENAME TO, SET SCHEMA and OWNER TO; change anything else \
-                 with CREATE OR REPLACE"
-            }
-        }));
+        return Err(SqlError::unsupported("ALTER SCHEMA supports only OWNER TO"));
     };
     Ok(CatalogStatement::Rename(Rename { kind, name, if_exists, to }))
 }
-
-/// The reason for refusing to alter a stream.
-pub(crate) const STREAMS_STAY: &str =
-    "streams cannot be altered: create another and INSERT … SELECT into it";

@@ -5,7 +5,8 @@
 //! the planner.
 
 pub(crate) mod access;
-pub(crate) mod between;
+pub(crate) pub(crate) mod alter;
+mod between;
 pub(crate) mod catalog;
 pub(crate) mod column_type;
 pub(crate) mod like_escape;

@@ -6,3 +6,4 @@
 pub(crate) mod segments;
 pub(crate) mod snapshot;
 pub(crate) mod table;
+mod versions;

@@ -8,8 +8,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_formats::layout::Layout;
 use arrow::array::{ArrayRef, BooleanArray, Int32Array, Int64Array, RecordBatch, UInt64Array};
-use arrow::datatypes::SchemaRef;
+
 use datafusion::common::pruning::PruningStatistics;
 use datafusion::common::{Column, ScalarValue};
 
@@ -97,8 +98,9 @@ impl SegmentPart {
         to_usize(self.end.since(self.first))
     }
 
-    pub(crate) fn column(&self, name: &str) -> Option<&ColumnStatistics> {
-        self.segment.columns.iter().find(|column| column.name == name)
+    /// Returns the statistics of a column, unless it was added after the segment was written.
+    pub(crate) fn column(&self, stored_name: &str) -> Option<&ColumnStatistics> {
+        self.segment.columns.iter().find(|column| column.name == stored_name)
     }
 }
 
@@ -106,7 +108,7 @@ impl SegmentPart {
 /// for any part of a file.
 pub(crate) struct SegmentBounds<'a> {
     pub(crate) parts: &'a [SegmentPart],
-    pub(crate) schema: &'a SchemaRef,
+    pub(crate) layout: &'a Layout,
 }
 
 impl SegmentBounds<'_> {
@@ -115,16 +117,14 @@ impl SegmentBounds<'_> {
         name: &str,
         value: impl Fn(&ColumnStatistics) -> Option<&ArrayRef>,
     ) -> Option<ArrayRef> {
-        let known: Vec<Option<ArrayRef>> = self
-            .parts
-            .iter()
-            .map(|part| part.column(name).and_then(&value).map(Arc::clone))
-            .collect();
-        let data_type = known.iter().flatten().next()?.data_type().clone();
-        let values = known.iter().map(|array| match array {
-            Some(array) => ScalarValue::try_from_array(array, 0),
-            None => ScalarValue::try_from(&data_type),
-        });
+        let stored_name = self.layout.stored_name(name);
+        let data_type = self.layout.segment().field_with_name(stored_name).ok()?.data_type();
+        let values =
+            self.parts.iter().map(|part| match part.column(stored_name).and_then(&value) {
+                // The type may have been widened since the segment was written.
+                Some(array) => ScalarValue::try_from_array(array, 0)?.cast_to(data_type),
+                None => ScalarValue::try_from(data_type),
+            });
         let values: Vec<ScalarValue> = values.collect::<Result<_, _>>().ok()?;
         ScalarValue::iter_to_array(values).ok()
     }
@@ -164,10 +164,10 @@ impl PruningStatistics for SegmentBounds<'_> {
 
     fn null_counts(&self, column: &Column) -> Option<ArrayRef> {
         let name = column.name();
-        self.schema.column_with_name(name)?;
+        self.layout.scan().column_with_name(name)?;
         let counts = self.parts.iter().map(|part| match name {
             "_partition" | "_offset" | "_appended_at" => Some(0),
-            _ => part.column(name).map(|column| column.null_count),
+            _ => part.column(self.layout.stored_name(name)).map(|column| column.null_count),
         });
         Some(Arc::new(UInt64Array::from_iter(counts)))
     }

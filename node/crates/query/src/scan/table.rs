@@ -11,7 +11,9 @@ use std::sync::{Arc, OnceLock};
 
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::schema::HIDDEN_COLUMNS;
-use arrow::datatypes::{FieldRef, Schema, SchemaRef};
+use alluvium_core::stream::Stream;
+use alluvium_formats::layout::Layout;
+use arrow::datatypes::{Field, FieldRef, Schema, SchemaRef};
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::config::TableParquetOptions;
@@ -30,14 +32,17 @@ use datafusion::error::Result;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown};
 use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
+use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 use datafusion::physical_plan::union::UnionExec;
 use parquet::arrow::arrow_reader::{RowSelection, RowSelector};
 
 use super::segments::{Footers, PinnedSegment, SegmentReaders, store_url};
 use super::snapshot::{OffsetBounds, ReadSnapshot, SegmentBounds, SegmentPart, TailPart};
+use super::versions::VersionAdapters;
 use crate::distributed::{DistributedScanExec, RemoteExec, StreamLayout};
 use crate::integers::{to_i32, to_i64};
 
@@ -47,11 +52,11 @@ const TAIL_SPLIT_ROWS: usize = 65_536;
 /// The table provider for one snapshot of a stream.
 #[derive(Debug)]
 pub(crate) struct StreamTable {
-    name: String,
+    stream: Arc<Stream>,
     /// The schema exposed to SQL: the scan schema, or only its visible columns, which come first.
     shown: SchemaRef,
-    /// The full scan schema, including hidden columns.
-    scan: SchemaRef,
+    /// The full scan schema, and the form in which its columns are stored.
+    stored: Arc<Layout>,
     pinned: Events,
     /// Replaces `pinned` once it is set.
     repinned: OnceLock<Events>,
@@ -74,18 +79,18 @@ pub(crate) enum HiddenColumns {
 
 impl StreamTable {
     pub(crate) fn new(
-        name: &str,
-        scan: SchemaRef,
+        stream: &Arc<Stream>,
         hidden: HiddenColumns,
         snapshot: ReadSnapshot,
         footers: Arc<Footers>,
     ) -> StreamTable {
+        let stored = Arc::new(Layout::new(&stream.definition.schema));
         let shown = match hidden {
-            HiddenColumns::Included => Arc::clone(&scan),
-            HiddenColumns::Excluded => visible(&scan),
+            HiddenColumns::Included => Arc::clone(stored.scan()),
+            HiddenColumns::Excluded => visible(stored.scan()),
         };
-        let pinned = Events { snapshot, layout: None };
-        StreamTable { name: name.into(), shown, scan, pinned, repinned: OnceLock::new(), footers }
+        let (stream, pinned) = (Arc::clone(stream), Events { snapshot, layout: None });
+        StreamTable { stream, shown, stored, pinned, repinned: OnceLock::new(), footers }
     }
 
     /// Sets the stream's layout, which allows joins with it to run on other nodes.
@@ -96,7 +101,7 @@ impl StreamTable {
 
     /// Returns the name of the stream.
     pub(crate) fn name(&self) -> &str {
-        &self.name
+        &self.stream.definition.name
     }
 
     /// Replaces the snapshot before the table is scanned. Only the first call has an effect.
@@ -126,7 +131,7 @@ impl StreamTable {
             // A predicate that cannot be evaluated on bounds prunes nothing.
             return Ok(snapshot);
         };
-        let bounds = SegmentBounds { parts: &snapshot.segments, schema: &self.scan };
+        let bounds = SegmentBounds { parts: &snapshot.segments, layout: &self.stored };
         let kept = keep(&predicate, &bounds)?;
         snapshot.segments = select(snapshot.segments, &kept);
         let kept = keep(&predicate, &OffsetBounds::of_tails(&snapshot.tails))?;
@@ -173,7 +178,13 @@ impl StreamTable {
                 .layout
                 .as_ref()
                 .map_or(Caller::Unrestricted, |it| it.here.caller().clone());
-            inputs.push(Arc::new(RemoteExec::new(&self.name, snapshot.remote, schema, limit, by)));
+            inputs.push(Arc::new(RemoteExec::new(
+                &self.stream.definition,
+                snapshot.remote,
+                schema,
+                limit,
+                by,
+            )));
         }
         if inputs.is_empty() {
             return Ok(Arc::new(EmptyExec::new(schema)));
@@ -188,8 +199,12 @@ impl StreamTable {
         projection: &[usize],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
+        let stored = |field: &FieldRef| {
+            Arc::new(Field::clone(field).with_name(self.stored.stored_name(field.name())))
+        };
+        let fields: Vec<FieldRef> = self.stored.scan().fields().iter().map(stored).collect();
         let (partition, file_fields): (Vec<FieldRef>, Vec<FieldRef>) =
-            self.scan.fields().iter().cloned().partition(|field| field.name() == "_partition");
+            fields.iter().cloned().partition(|field| field.name() == "_partition");
         let file_schema = Arc::new(Schema::new(file_fields));
         let table_schema = TableSchema::builder(Arc::clone(&file_schema))
             .with_table_partition_cols(partition)
@@ -197,7 +212,7 @@ impl StreamTable {
         let whole = Arc::clone(table_schema.table_schema());
         let indexes = projection
             .iter()
-            .map(|&index| whole.index_of(self.scan.field(index).name()))
+            .map(|&index| whole.index_of(fields[index].name()))
             .collect::<Result<Vec<usize>, _>>()?;
         let files = segments
             .iter()
@@ -217,15 +232,16 @@ impl StreamTable {
         let scan = FileScanConfigBuilder::new(store_url(), Arc::new(source))
             .with_file_groups(groups)
             .with_statistics(statistics)
+            .with_expr_adapter(Some(Arc::new(VersionAdapters(Arc::clone(&self.stored)))))
             .with_projection_indices(Some(indexes))?
             .with_limit(limit)
             .build();
-        Ok(DataSourceExec::from_data_source(scan))
+        named_like(DataSourceExec::from_data_source(scan), &self.shown.project(projection)?)
     }
 
     fn file(&self, part: &SegmentPart, file_schema: &SchemaRef) -> Result<PartitionedFile> {
         let file_name = part.segment.path.file_name().unwrap_or_default().to_string_lossy();
-        let shown_path = format!("{}/{}/{file_name}", self.name, part.partition);
+        let shown_path = format!("{}/{}/{file_name}", self.name(), part.partition);
         let mut file = PartitionedFile::new(shown_path, part.segment.file_bytes)
             .with_extension(PinnedSegment(part.segment.clone()))
             .with_partition_values(vec![ScalarValue::Int32(Some(to_i32(part.partition)))]);
@@ -266,7 +282,7 @@ impl StreamTable {
         plan_partitions.retain(|batches| !batches.is_empty());
         let source = MemorySourceConfig::try_new(
             &plan_partitions,
-            Arc::clone(&self.scan),
+            Arc::clone(self.stored.scan()),
             Some(projection.to_vec()),
         )?;
         let source = source.with_show_sizes(false).with_limit(limit);
@@ -308,6 +324,19 @@ impl TableProvider for StreamTable {
             None => scan,
         })
     }
+}
+
+/// Gives the columns of a segment scan, which have their stored names, the names in `shown`.
+fn named_like(scan: Arc<dyn ExecutionPlan>, shown: &Schema) -> Result<Arc<dyn ExecutionPlan>> {
+    let stored = scan.schema();
+    let pairs = || stored.fields().iter().zip(shown.fields());
+    if pairs().all(|(stored, shown)| stored.name() == shown.name()) {
+        return Ok(scan);
+    }
+    let columns = pairs().enumerate().map(|(index, (stored, shown))| {
+        ProjectionExpr::new(Arc::new(Column::new(stored.name(), index)), shown.name())
+    });
+    Ok(Arc::new(ProjectionExec::try_new(columns, scan)?))
 }
 
 /// Returns true if the plan contains a segment scan. Such plans are never cached.

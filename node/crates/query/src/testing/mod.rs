@@ -19,10 +19,11 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::access::Access;
-use alluvium_core::meta::{DroppedStream, RenameView, SchemaCatalog};
+use alluvium_core::meta::{AlterStream, DroppedStream, RenameView, SchemaCatalog};
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
+use alluvium_formats::layout::Layout;
 use alluvium_formats::{columns, rows};
 use alluvium_views::fold::Selection;
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
@@ -91,7 +92,7 @@ struct Partition {
     start: Offset,
     end: Offset,
     segments: Vec<SegmentPin>,
-    /// Batches as first offset, append time and rows in the log schema.
+    /// Batches as first offset, append time and rows in their stored layout.
     tail: Vec<(Offset, Time, RecordBatch)>,
     /// All appended batches, in the same form. Views fold these.
     log: Vec<(Offset, Time, RecordBatch)>,
@@ -176,7 +177,8 @@ impl MemHost {
         streams.now += 1_000_000;
         let now = Time(streams.now);
         let kept = of(&mut streams, name)?;
-        let parts = rows::split(&kept.stream.definition, batch, kept.round_robin);
+        let batch = Layout::new(&kept.stream.definition.schema).to_stored(batch.clone());
+        let parts = rows::split(&kept.stream.definition, &batch, kept.round_robin);
         kept.round_robin = kept.round_robin.wrapping_add(1);
         let mut frontier = Frontier::default();
         for (number, part) in parts {
@@ -204,7 +206,8 @@ impl MemHost {
             }
             segment_id += 1;
             let path = dir.join(format!("{}-{number}-{segment_id}.parquet", kept.stream.id));
-            let segment = write(&partition.tail, path)?;
+            let segment =
+                write(&partition.tail, &Layout::new(&kept.stream.definition.schema), path)?;
             partition.segments.push(segment);
             partition.tail.clear();
         }
@@ -248,14 +251,18 @@ fn unavailable(error: impl std::fmt::Display) -> HostError {
     HostError::Unavailable { reason: error.to_string() }
 }
 
-fn write(tail: &[(Offset, Time, RecordBatch)], path: PathBuf) -> Result<SegmentPin, HostError> {
+fn write(
+    tail: &[(Offset, Time, RecordBatch)],
+    layout: &Layout,
+    path: PathBuf,
+) -> Result<SegmentPin, HostError> {
     let batches: Vec<RecordBatch> = tail
         .iter()
-        .map(|(first, appended_at, rows)| columns::with_hidden(rows, *first, *appended_at))
-        .collect();
+        .map(|(first, at, rows)| layout.to_segment(&columns::with_hidden(rows, *first, *at)))
+        .collect::<Result<_, _>>()
+        .map_err(unavailable)?;
     let first = tail.first().map_or(Offset::ZERO, |(first, _, _)| *first);
-    let schema = columns::segment_schema(&tail[0].2.schema());
-    let rows = concat_batches(&schema, &batches).map_err(unavailable)?;
+    let rows = concat_batches(layout.segment(), &batches).map_err(unavailable)?;
     let batch = to_file(&rows)?;
     let properties = WriterProperties::builder()
         .set_max_row_group_row_count(Some(ROW_GROUP_ROWS))
@@ -408,6 +415,11 @@ impl CatalogHost for MemHost {
     async fn drop_producer(&self, name: &str, if_exists: bool) -> Result<(), HostError> {
         let reason = format!("producer \"{name}\" does not exist");
         if if_exists { Ok(()) } else { Err(HostError::Invalid { reason }) }
+    }
+
+    async fn alter_stream(&self, alter: AlterStream) -> Result<(), HostError> {
+        self.lock().alter_stream(&alter);
+        Ok(())
     }
 
     async fn rename_view(&self, rename: RenameView) -> Result<(), HostError> {

@@ -1,8 +1,8 @@
-//! Schemas and renamed views of [`MemHost`](super::MemHost).
+//! Schemas, renamed views and altered streams of [`MemHost`](super::MemHost).
 
 use std::sync::Arc;
 
-use alluvium_core::meta::{RenameView, SchemaRefusal, split_table_name};
+use alluvium_core::meta::{AlterStream, RenameView, SchemaRefusal, split_table_name};
 
 use super::Streams;
 
@@ -32,6 +32,17 @@ impl Streams {
         match Arc::make_mut(&mut self.schemas).remove(name) {
             None if !if_exists => Err(SchemaRefusal::Unknown { name: name.into() }),
             None | Some(_) => Ok(()),
+        }
+    }
+
+    pub(super) fn alter_stream(&mut self, alter: &AlterStream) {
+        let found = self.by_name.extract_if(.., |_, kept| kept.stream.id == alter.id).next();
+        let Some((name, mut kept)) = found else { return };
+        Arc::make_mut(&mut kept.stream).definition.clone_from(&alter.definition);
+        self.by_name.insert(alter.definition.name.clone(), kept);
+        let views = self.views.values_mut().map(|kept| &mut kept.entry.current);
+        for view in views.filter(|view| alter.readers.contains_key(&view.id)) {
+            alter.apply_to(Arc::make_mut(view), &name);
         }
     }
 

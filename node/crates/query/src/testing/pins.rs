@@ -5,7 +5,7 @@ use std::sync::Arc;
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::columns;
-use arrow::datatypes::SchemaRef;
+use alluvium_formats::layout::Layout;
 use async_trait::async_trait;
 use bytes::Bytes;
 
@@ -70,7 +70,7 @@ impl MemHost {
         let is_exact = matches!(freshness, Freshness::AsOf(_));
         let mut streams = self.lock();
         let kept = of(&mut streams, &stream.definition.name)?;
-        let scan = columns::scan_schema(&stream.definition.schema);
+        let layout = Layout::new(&stream.definition.schema);
         let mut pins = Vec::new();
         for (number, partition) in (0..).map(PartitionNumber).zip(&kept.partitions) {
             let mut end = partition.end;
@@ -96,7 +96,7 @@ impl MemHost {
                     tail: Vec::new(),
                     remote,
                 },
-                None => pin(partition, number, end, &scan),
+                None => pin(partition, number, end, &layout),
             });
         }
         Ok(pins)
@@ -111,9 +111,9 @@ impl MemHost {
     ) -> Result<PartitionPin, HostError> {
         let mut streams = self.lock();
         let kept = of(&mut streams, &stream.definition.name)?;
-        let scan = columns::scan_schema(&stream.definition.schema);
+        let layout = Layout::new(&stream.definition.schema);
         let partition = &kept.partitions[index(number)];
-        Ok(PartitionPin { start, ..pin(partition, number, end, &scan) })
+        Ok(PartitionPin { start, ..pin(partition, number, end, &layout) })
     }
 }
 
@@ -121,11 +121,14 @@ fn pin(
     partition: &Partition,
     number: PartitionNumber,
     end: Offset,
-    scan: &SchemaRef,
+    layout: &Layout,
 ) -> PartitionPin {
     let tail = partition.tail.iter().map(|(first, appended_at, rows)| {
         let batch = columns::with_hidden(rows, *first, *appended_at);
-        TailPin { first: *first, rows: columns::to_scan(&batch, number, scan) }
+        TailPin {
+            first: *first,
+            rows: layout.to_scan(&batch, number).expect("no event is newer than its stream"),
+        }
     });
     PartitionPin {
         partition: number,

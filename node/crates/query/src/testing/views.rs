@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
+use alluvium_core::schema::HIDDEN_COLUMNS;
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition, ViewEntry};
 use alluvium_formats::columns;
+use alluvium_formats::layout::Layout;
 use alluvium_views::fold::{
     Checkpoint, FoldError, KeyRange, Keys, Limits, Merge, Quarantined, Selection, StoredError,
     StoredGroups, ViewState, Visit, group_hash,
@@ -239,8 +241,10 @@ impl MemView {
         let Some((maintained, foldings)) = &mut self.folding else {
             return Ok(());
         };
-        let stream = &streams.by_name[&maintained.stream.definition.name];
-        let scan = columns::scan_schema(&stream.stream.definition.schema);
+        let stream = streams.by_name.values().find(|it| it.stream.id == maintained.stream.id);
+        let stream = stream.expect("a stream with views is not dropped");
+
+        let layout = Layout::new(&stream.stream.definition.schema);
         let numbers = (0..).map(PartitionNumber);
         for ((number, partition), folding) in numbers.zip(&stream.partitions).zip(foldings) {
             let end = ends.and_then(|ends| ends.0.get(&number)).copied().unwrap_or(partition.end);
@@ -252,11 +256,17 @@ impl MemView {
                 }
                 let from = next.max(*first);
                 let hidden = columns::with_hidden(rows, *first, *appended_at);
-                let all = columns::to_scan(&hidden, number, &scan);
-                let indexes = maintained.columns.fields().iter().map(|field| {
-                    scan.index_of(field.name()).expect("the fold reads columns of the stream")
+                let all = layout.to_scan(&hidden, number).map_err(unavailable)?;
+                let columns = maintained.columns.fields().iter().map(|field| {
+                    let own = layout
+                        .index_of(field)
+                        .filter(|_| !HIDDEN_COLUMNS.contains(&field.name().as_str()));
+                    let column =
+                        own.map(|index| all.column(index)).or(all.column_by_name(field.name()));
+                    Arc::clone(column.expect("the fold reads columns of the stream"))
                 });
-                let rows = all.project(&indexes.collect::<Vec<_>>()).map_err(unavailable)?;
+                let rows = RecordBatch::try_new(Arc::clone(&maintained.columns), columns.collect());
+                let rows = rows.map_err(unavailable)?;
                 let rows =
                     rows.slice(count(from.since(*first)), count(end.min(rows_end).since(from)));
                 folding.fold(from, &rows, maintained, streams.settings)?;

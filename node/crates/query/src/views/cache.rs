@@ -1,12 +1,13 @@
 //! The cache of compiled views.
 //!
-//! A view's plan depends on the columns of the views that it reads. An entry is therefore valid
-//! only for the generations of those views that it was compiled against.
+//! A view's plan depends on the columns of the tables that it reads. An entry is therefore valid
+//! only for the generations of views and the versions of streams that it was compiled against.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use alluvium_core::ids::ViewId;
+use alluvium_core::ids::{StreamId, ViewId};
+use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::{View, ViewCatalog};
 
 /// Compiled views of type `T`, by generation.
@@ -17,10 +18,19 @@ pub(super) struct Cache<T> {
 
 #[derive(Debug)]
 struct Entry<T> {
-    /// The query changes within a generation if a view that it reads is renamed.
+    /// The query changes within a generation if a table that it reads is renamed or altered.
     query: String,
-    inputs: BTreeSet<ViewId>,
+    inputs: Inputs,
     compiled: Arc<T>,
+}
+
+/// The tables that a view reads, directly or through other views.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Inputs {
+    /// The current generation of each view.
+    views: BTreeSet<ViewId>,
+    /// The schema version of each stream.
+    streams: BTreeMap<StreamId, u32>,
 }
 
 impl<T> Cache<T> {
@@ -28,8 +38,13 @@ impl<T> Cache<T> {
         Cache { entries: Mutex::default() }
     }
 
-    pub(super) fn get(&self, view: &View, views: &ViewCatalog) -> Option<Arc<T>> {
-        let inputs = inputs(view, views);
+    pub(super) fn get(
+        &self,
+        view: &View,
+        streams: &StreamCatalog,
+        views: &ViewCatalog,
+    ) -> Option<Arc<T>> {
+        let inputs = inputs(view, streams, views);
         let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         let entry = entries.get(&view.id)?;
         let is_valid = entry.inputs == inputs && entry.query == view.definition.query;
@@ -37,25 +52,35 @@ impl<T> Cache<T> {
     }
 
     /// Adds an entry, and removes those of generations that `views` no longer has.
-    pub(super) fn insert(&self, view: &View, views: &ViewCatalog, compiled: Arc<T>) {
+    pub(super) fn insert(
+        &self,
+        view: &View,
+        streams: &StreamCatalog,
+        views: &ViewCatalog,
+        compiled: Arc<T>,
+    ) {
         let generations =
             views.values().flat_map(|entry| entry.next.iter().chain([&entry.current]));
         let known: BTreeSet<ViewId> = generations.map(|view| view.id).collect();
-        let entry =
-            Entry { query: view.definition.query.clone(), inputs: inputs(view, views), compiled };
+        let entry = Entry {
+            query: view.definition.query.clone(),
+            inputs: inputs(view, streams, views),
+            compiled,
+        };
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         entries.retain(|id, _| known.contains(id));
         entries.insert(view.id, entry);
     }
 }
 
-/// Returns the current generations of the views that `view` reads, directly or through others.
-fn inputs(view: &View, views: &ViewCatalog) -> BTreeSet<ViewId> {
-    let mut inputs = BTreeSet::new();
+fn inputs(view: &View, streams: &StreamCatalog, views: &ViewCatalog) -> Inputs {
+    let mut inputs = Inputs::default();
     let mut left: Vec<&String> = view.definition.reads.iter().collect();
     while let Some(name) = left.pop() {
-        if let Some(entry) = views.get(name)
-            && inputs.insert(entry.current.id)
+        if let Some(stream) = streams.get(name) {
+            inputs.streams.insert(stream.id, stream.definition.schema.version());
+        } else if let Some(entry) = views.get(name)
+            && inputs.views.insert(entry.current.id)
         {
             left.extend(&entry.current.definition.reads);
         }

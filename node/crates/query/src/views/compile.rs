@@ -64,6 +64,8 @@ type NamedTable = (String, Arc<dyn TableProvider>);
 struct Task<'a> {
     definition: &'a ViewDefinition,
     catalog: &'a StreamCatalog,
+    /// The streams for the views that the definition reads.
+    below: &'a StreamCatalog,
     views: &'a ViewCatalog,
     depth: usize,
 }
@@ -156,7 +158,17 @@ impl ViewCompiler {
         catalog: &StreamCatalog,
         views: &ViewCatalog,
     ) -> Result<Arc<CompiledView>, SqlError> {
-        self.inner.compile(&Task { definition, catalog, views, depth: 0 })
+        self.compile_over(definition, catalog, (catalog, views))
+    }
+
+    /// Like [`ViewCompiler::compile`], with other streams for the views that the definition reads.
+    pub(crate) fn compile_over(
+        &self,
+        definition: &ViewDefinition,
+        catalog: &StreamCatalog,
+        (below, views): (&StreamCatalog, &ViewCatalog),
+    ) -> Result<Arc<CompiledView>, SqlError> {
+        self.inner.compile(&Task { definition, catalog, below, views, depth: 0 })
     }
 
     /// Compiles a view from the catalog, caching the result.
@@ -169,7 +181,7 @@ impl ViewCompiler {
         catalog: &StreamCatalog,
         views: &ViewCatalog,
     ) -> Result<Arc<CompiledView>, SqlError> {
-        let task = Task { definition: &view.definition, catalog, views, depth: 0 };
+        let task = Task { definition: &view.definition, catalog, below: catalog, views, depth: 0 };
         self.inner.cached(view, &task)
     }
 
@@ -200,11 +212,11 @@ impl Compile for Base {
     }
 
     fn cached(&self, view: &View, task: &Task<'_>) -> Result<Arc<CompiledView>, SqlError> {
-        if let Some(compiled) = self.compiled.get(view, task.views) {
+        if let Some(compiled) = self.compiled.get(view, task.catalog, task.views) {
             return Ok(compiled);
         }
         let compiled = self.compile(task)?;
-        self.compiled.insert(view, task.views, Arc::clone(&compiled));
+        self.compiled.insert(view, task.catalog, task.views, Arc::clone(&compiled));
         Ok(compiled)
     }
 
@@ -337,7 +349,8 @@ impl Base {
                 )));
             }
             let view = &entry.current;
-            let below = Task { definition: &view.definition, depth: task.depth + 1, ..*task };
+            let (definition, depth) = (&view.definition, task.depth + 1);
+            let below = Task { definition, catalog: task.below, depth, ..*task };
             let compiled = self.cached(view, &below)?;
             let schema = arrow_schema(compiled.plan.logical().schema());
             let table = Placeholder::new(PlaceholderKind::View(name.into()), schema);

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
 use alluvium_core::view::ViewOptions;
-use alluvium_formats::columns::{APPENDED_AT, scan_schema};
+use alluvium_formats::columns::{APPENDED_AT, OFFSET};
+use alluvium_formats::layout::Layout;
 use alluvium_views::fold::{
     AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, Window, WindowKind,
 };
@@ -139,7 +140,7 @@ pub(crate) fn build(
     check_options(options, window.is_some())?;
 
     let used = groups.iter().chain(&rest).chain(&filters);
-    let input = input(&scan_schema(&stream.definition.schema), used, event_time.as_deref());
+    let input = input(&Layout::new(&stream.definition.schema), used, event_time.as_deref());
     let meaning = meaning(&stream, [&groups, &rest, &filters], &shape.calls)?;
     let schema = DFSchema::try_from(Arc::clone(&input))?;
     let physical = |expr: Expr| -> Result<Arc<dyn Evaluate>, SqlError> {
@@ -351,9 +352,10 @@ fn event_time(stream: &Stream) -> Option<String> {
     Some(stream.definition.schema.columns().get(index)?.name.clone())
 }
 
-/// Returns the columns that the expressions and the watermark use, in scan order.
+/// Returns the columns that the expressions and the watermark use, in scan order. They are bound
+/// and nullable, so that a running fold survives a rename and `DROP NOT NULL`.
 fn input<'a>(
-    scan: &SchemaRef,
+    layout: &Layout,
     exprs: impl Iterator<Item = &'a Expr>,
     event_time: Option<&str>,
 ) -> SchemaRef {
@@ -363,10 +365,11 @@ fn input<'a>(
         used.extend(expr.column_refs().into_iter().map(|column| column.name.clone()));
     }
     if used.is_empty() {
-        // At least one column is needed to carry the row count.
-        used.extend(scan.fields().first().map(|field| field.name().clone()));
+        // One column is needed to carry the row count. This one cannot be dropped.
+        used.insert(OFFSET.to_owned());
     }
-    let fields = scan.fields().iter().filter(|field| used.contains(field.name())).cloned();
+    let fields = layout.scan().fields().iter().filter(|field| used.contains(field.name()));
+    let fields = fields.map(|field| layout.bind(field).with_nullable(true));
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))
 }
 

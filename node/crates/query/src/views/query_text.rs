@@ -45,6 +45,34 @@ pub(crate) fn redirect(query: &str, from: &str, to: &str) -> Result<String, SqlE
     })
 }
 
+/// Returns the query that reads `table` through a subquery. Each pair holds the name of a column in
+/// the table and the name by which the query knows it.
+pub(crate) fn through_subquery(
+    query: &str,
+    table: &str,
+    columns: &[(&str, &str)],
+) -> Result<String, SqlError> {
+    let Some(mut statement) = parse(query)? else { return Ok(query.to_owned()) };
+    let column = |(present, known): &(&str, &str)| match present == known {
+        true => ident(known).to_string(),
+        false => format!("{} AS {}", ident(present), ident(known)),
+    };
+    let columns = columns.iter().map(column).collect::<Vec<_>>().join(", ");
+    let (byte_of, mut edits) = (byte_finder(query), Vec::new());
+    for_each_table(&mut statement, &mut |used| {
+        if table_named(used.name).as_deref() == Some(table) {
+            let (span, mut text) =
+                (used.name.span(), format!("(SELECT {columns} FROM {})", used.name));
+            if used.alias.is_none() {
+                text += &format!(" AS {}", ident(split_table_name(table).1));
+            }
+            edits.push((byte_of(span.start)..byte_of(span.end), text));
+        }
+        Ok(())
+    })?;
+    replace(query, edits)
+}
+
 /// Returns the query of a view with other names for all of its columns.
 pub(crate) fn with_columns(view: &ViewDefinition, columns: &[String]) -> Result<String, SqlError> {
     let columns: Vec<String> = columns.iter().map(|column| ident(column).to_string()).collect();
@@ -106,6 +134,11 @@ fn edit_tables(
         };
         edits.push((byte_of(old.span.start)..byte_of(old.span.end), text));
     }
+    replace(query, edits)
+}
+
+/// Replaces ranges of a query's text.
+fn replace(query: &str, mut edits: Vec<(Range<usize>, String)>) -> Result<String, SqlError> {
     edits.sort_by_key(|(range, _)| range.start);
     edits.dedup();
     let (mut edited, mut copied) = (String::new(), 0);

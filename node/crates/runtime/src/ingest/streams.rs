@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use alluvium_core::ids::{GroupId, NodeId, Offset, PartitionNumber, StreamId};
+use alluvium_core::ids::{GroupId, NodeId, Offset, PartitionNumber};
 use alluvium_core::meta::DroppedStream;
 use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_formats::layout::Layout;
@@ -63,7 +63,7 @@ impl ServedStream {
             let cluster = partition.peers.cluster();
             let Some(owner) = partition.owner() else { return Err(NotLocalOwner::NoOwner) };
             if owner != cluster.me() {
-                let stream = partition.stream.clone();
+                let stream = partition.stream_name();
                 let addr = cluster.client_addr(owner).ok_or(NotLocalOwner::NoOwner)?;
                 return Err(NotLocalOwner::Remote { stream, partition: number, owner, addr });
             }
@@ -133,9 +133,11 @@ impl Streams {
         newest.map_or(Cow::Borrowed(name), |it| Cow::Owned(it.stream.definition.name.clone()))
     }
 
-    /// Looks up a stream by id, whether or not it is dropped.
-    pub fn by_id(&self, id: StreamId) -> Option<Arc<ServedStream>> {
-        self.stored.load().values().find(|served| served.stream.id == id).cloned()
+    /// Looks up the present version of a stream, which may have been renamed.
+    pub fn of(&self, stream: &Stream) -> Option<Arc<ServedStream>> {
+        let served = self.served.load();
+        let mut candidates = served.get(&stream.definition.name).into_iter().chain(served.values());
+        candidates.find(|it| it.stream.id == stream.id).cloned()
     }
 
     /// Looks up a partition by its group.

@@ -7,7 +7,6 @@
 //! forwarded to it immediately, ahead of later parts of the same producers. Resending the other
 //! parts could duplicate events, so they wait until this replica sees their outcome in the log.
 
-use std::cell::OnceCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -17,8 +16,8 @@ use alluvium_base::trace;
 use alluvium_core::ids::RequestId;
 use alluvium_core::partition::{self, Appended, Command, Part, PartOutcome};
 use alluvium_core::replica::{Input, Reply};
-use alluvium_formats::columns;
-use alluvium_formats::rows::{self, PayloadReader};
+use alluvium_formats::rows;
+use alluvium_formats::{columns, layout};
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -36,7 +35,7 @@ pub type Permit = Arc<OwnedSemaphorePermit>;
 pub struct Append {
     /// The producer sequence and the event count.
     pub part: Part,
-    /// The events in the log schema, or `None` for an empty part.
+    /// The events in their stored layout, or `None` for an empty part.
     pub rows: Option<RecordBatch>,
     /// The encoded events, if they were worth encoding early or arrived encoded.
     pub payload: Option<Bytes>,
@@ -134,8 +133,6 @@ pub struct Appends {
     in_flight: BTreeMap<RequestId, InFlight>,
     /// Entries proposed before another node was elected. The log will show their outcome.
     followed: BTreeMap<RequestId, InFlight>,
-    /// Decodes entries that other replicas proposed.
-    reader: OnceCell<PayloadReader>,
 }
 
 #[derive(Debug)]
@@ -202,14 +199,17 @@ impl Appends {
             && self.in_flight.values().map(|entry| entry.bytes).sum::<usize>() < IN_FLIGHT_BYTES_MAX
     }
 
-    /// Takes the parts of the next entry: one large append or a run of small ones.
+    /// Takes the parts of the next entry: one large append, or a run of small ones that have the
+    /// same schema version.
     fn take_entry(&mut self) -> Vec<Append> {
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let (mut taken, mut bytes, mut version) = (Vec::new(), 0, None);
         while let Some(next) = self.pending.front() {
             let large = next.is_large();
             bytes += next.bytes;
             let is_full = taken.len() == JOINED_PARTS_MAX || JOINED_BYTES_MAX < bytes;
-            if (large || is_full) && !taken.is_empty() {
+            let own = next.rows.as_ref().map(|rows| layout::version_of(rows.schema_ref()));
+            let differs = own.is_some_and(|own| *version.get_or_insert(own) != own);
+            if (large || is_full || differs) && !taken.is_empty() {
                 break;
             }
             taken.extend(self.pending.pop_front());
@@ -320,10 +320,9 @@ impl PartitionActor {
     }
 
     fn decode(&self, appended: &Appended) -> RecordBatch {
-        let reader = self.appends.reader.get_or_init(|| {
-            PayloadReader::new(columns::log_schema(&self.stream.definition.schema))
-        });
-        reader
+        self.log
+            .layout()
+            .payloads()
             .decode(&appended.payload)
             .expect("a payload that passed its checksum was encoded by this code")
     }

@@ -9,9 +9,11 @@ use actix::{Addr, Handler, Message};
 use alluvium_base::clock::Moment;
 use alluvium_core::ids::{Epoch, GroupId, NodeId, Offset, PartitionNumber, ProducerId, Term};
 use alluvium_core::partition::{Part, ProducerState};
+use alluvium_core::stream::Stream;
 use alluvium_core::stream::Survive;
-use alluvium_formats::rows::PayloadReader;
+use alluvium_formats::layout::Layout;
 use alluvium_store::{PartitionLog, PartitionView};
+use arc_swap::ArcSwap;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
@@ -42,7 +44,7 @@ pub const LAG_MAX: Duration = Duration::from_millis(300);
 #[derive(Debug)]
 pub struct PartitionHandle {
     /// The name of its stream.
-    pub stream: String,
+    pub stream: ArcSwap<String>,
     /// Its number within the stream.
     pub number: PartitionNumber,
     /// Its Raft group.
@@ -55,8 +57,8 @@ pub struct PartitionHandle {
     pub forwarder: Arc<Forwarder>,
     /// The peer client.
     pub peers: Arc<Peers>,
-    /// Decodes the parts that other nodes send.
-    pub payloads: PayloadReader,
+    /// The stream's layout, which decodes the parts that other nodes send.
+    pub layout: ArcSwap<Layout>,
     /// The owner's latest responses, for bounded-staleness reads.
     pub recency: Recency,
     /// True once the replica is leaving this node and another handle replaces this one.
@@ -178,7 +180,7 @@ impl PartitionHandle {
                 return Err((append.reply, AppendError::NotOwner { owner }));
             }
             Err(error) => {
-                let (stream, partition) = (self.stream.clone(), self.number);
+                let (stream, partition) = (self.stream_name(), self.number);
                 let reason = error.to_string();
                 return Err((append.reply, AppendError::Damaged { stream, partition, reason }));
             }
@@ -202,13 +204,29 @@ impl PartitionHandle {
         }
     }
 
+    /// Returns the present name of the partition's stream.
+    pub fn stream_name(&self) -> String {
+        String::clone(&self.stream.load())
+    }
+
+    /// Adopts the stream's new definition. The replica goes on running.
+    pub fn alter(&self, stream: &Arc<Stream>, layout: &Arc<Layout>) {
+        self.stream.store(Arc::new(stream.definition.name.clone()));
+        self.layout.store(Arc::clone(layout));
+        if let Some(log) = self.log() {
+            log.alter(Arc::clone(stream), Arc::clone(layout));
+        }
+    }
+
     /// Decodes the events of a part that another node sent in the log encoding.
     pub fn decode_part(&self, part: &Part, payload: &Bytes) -> Result<Option<RecordBatch>, String> {
         if part.event_count == 0 {
             return Ok(None);
         }
         let rows = self
-            .payloads
+            .layout
+            .load()
+            .payloads()
             .decode_sent(payload)
             .map_err(|error| format!("the part cannot be read: {error}"))?;
         if rows.num_rows() as u64 != u64::from(part.event_count) {

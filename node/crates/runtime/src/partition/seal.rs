@@ -151,7 +151,8 @@ impl PartitionActor {
 
     /// Proposes a later start when old segments have outlived the stream's retention.
     pub(super) fn retain_if_due(&mut self, ctx: &mut Context<Self>) {
-        let keep = self.stream.definition.retention;
+        let stream = self.log.stream();
+        let keep = stream.definition.retention;
         if keep.is_none() {
             return;
         }
@@ -162,7 +163,7 @@ impl PartitionActor {
             .segments
             .iter()
             .take_while(|segment| segment.end <= held)
-            .map(|segment| segment.for_retention(self.stream.definition.event_time));
+            .map(|segment| segment.for_retention(stream.definition.stored_event_time()));
         let start = retention::start_after(self.start(), aged, keep, clock::now());
         if self.start() < start {
             self.propose_own(&Command::Retain { start }, ctx);
@@ -185,7 +186,7 @@ impl Handler<Sealed> for PartitionActor {
                 }
             }
             Err(error) => {
-                let stream = &self.stream.definition.name;
+                let stream = &self.log.stream().definition.name;
                 tracing::error!(%stream, partition = %self.number, %error, "failed to seal the tail");
                 self.metrics.seal_failed();
                 let before = std::mem::replace(&mut self.sealing.state, back_off(FAILED_WAIT));

@@ -20,7 +20,9 @@ use alluvium_core::partition::Partition;
 use alluvium_core::replica::{Machine, Members, Replica, ReplicaConfig};
 use alluvium_core::stream::Stream;
 use alluvium_core::view::ViewEntry;
+use alluvium_formats::layout::Layout;
 use alluvium_store::{PartitionLog, SegmentWriter, Store, StoreError, StoreMetrics};
+use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
 use self::removal::Removal;
@@ -208,9 +210,7 @@ impl Supervisor {
             let name = stream.definition.name.clone();
             let kept = running.get(&stream.id).copied();
             let serving = match kept {
-                Some(kept) if kept.stream.definition.name == name && self.is_in_place(kept) => {
-                    kept.clone()
-                }
+                Some(kept) if kept.stream == *stream && self.is_in_place(kept) => kept.clone(),
                 kept => Arc::new(self.start_stream(stream, kept)),
             };
             served.insert(name, serving);
@@ -272,8 +272,7 @@ impl Supervisor {
         stream: &Arc<Stream>,
         kept: Option<&Arc<ServedStream>>,
     ) -> ServedStream {
-        let log_schema = alluvium_formats::columns::log_schema(&stream.definition.schema);
-        let payloads = alluvium_formats::rows::PayloadReader::new(log_schema);
+        let layout = Arc::new(Layout::new(&stream.definition.schema));
         let mut partitions = Vec::with_capacity(stream.groups.len());
         for (number, group) in stream.partitions() {
             let hosts = self.hosts(group);
@@ -281,6 +280,7 @@ impl Supervisor {
             if let Some(before) = before
                 && self.is_current(before)
             {
+                before.alter(stream, &layout);
                 partitions.push(before.clone());
                 continue;
             }
@@ -292,14 +292,14 @@ impl Supervisor {
                 Serving::Remote
             };
             partitions.push(Arc::new(PartitionHandle {
-                stream: stream.definition.name.clone(),
+                stream: ArcSwap::from_pointee(stream.definition.name.clone()),
                 number,
                 group,
                 survive: stream.definition.survive,
                 serving,
                 forwarder,
                 peers: self.peers.clone(),
-                payloads: payloads.clone(),
+                layout: ArcSwap::new(layout.clone()),
                 recency: Recency::default(),
                 has_left: AtomicBool::new(false),
             }));
@@ -349,10 +349,7 @@ impl Supervisor {
         config.idle_ticks_max = Some(ReplicaConfig::IDLE_TICKS_MAX);
         config.sites = sites(stream.definition.survive, &self.ways.cluster.known().members);
         let replica = Replica::new(config, machine, stored.restored)?;
-        let log_schema = alluvium_formats::columns::log_schema(&stream.definition.schema);
-        let schema = alluvium_formats::columns::segment_schema(&log_schema);
-        let (log_stream, segments) = (stream.clone(), stored.segments);
-        let log = PartitionLog::open(&self.store, group, log_stream, number, schema, segments)?;
+        let log = PartitionLog::open(&self.store, group, stream.clone(), number, stored.segments)?;
         log.retain(start);
         let advanced = Arc::new(watch::Sender::new(log.view().end));
         let alone = Arc::new(AtomicBool::new(false));

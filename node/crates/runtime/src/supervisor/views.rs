@@ -113,7 +113,7 @@ impl Supervisor {
             let next = entry.next.as_ref().map(|view| self.generation(view, &catalog));
             served.insert(name, ServedEntry { current, next, entry: entry.clone() });
         }
-        self.views.served.publish(served);
+        self.views.served.publish(served, self.streams.catalog());
     }
 
     fn resume(&self, entry: &ServedEntry) {
@@ -131,16 +131,30 @@ impl Supervisor {
         let Some(running) = self.views.served.generation(view.id) else {
             return Arc::new(self.start_view(view, catalog));
         };
-        if running.view == *view && self.has_its_parts(&running) {
+        let is_outdated = self.has_altered_stream(&running);
+        if running.view == *view && !is_outdated && self.has_its_parts(&running) {
             return running;
         }
-        // A rename changes the definition of a generation, but not what it computes.
-        let (view, compiled) = (view.clone(), running.compiled.clone());
+        // Renaming a view or altering a stream changes the text of a generation and the names in its
+        // plan, but not what it computes. Its partitions go on running.
+        let plan =
+            || self.views.planner.plan(&view.definition, &self.streams.catalog(), catalog).ok();
+        let compiled =
+            is_outdated.then(plan).flatten().map_or_else(|| running.compiled.clone(), Ok);
+        let view = view.clone();
         let parts = match &compiled {
             Ok(compiled) => self.start_parts(&view, compiled, &running.parts),
             Err(_) => Vec::new(),
         };
         Arc::new(ServedView { view, compiled, parts })
+    }
+
+    /// True if the stream that the view folds was altered after the view was planned.
+    fn has_altered_stream(&self, served: &ServedView) -> bool {
+        let maintained = served.compiled.as_ref().ok().and_then(|compiled| compiled.maintained());
+        maintained.is_some_and(|it| {
+            self.streams.of(&it.stream).is_some_and(|now| now.stream != it.stream)
+        })
     }
 
     /// True if the view has local partitions exactly where its stream does.
@@ -349,8 +363,7 @@ fn source(
     String,
 > {
     let name = &stream.definition.name;
-    let served = streams.get(name).filter(|served| served.stream.id == stream.id);
-    let served = served.ok_or_else(|| format!("stream \"{name}\" is not served"))?;
+    let served = streams.of(stream).ok_or_else(|| format!("stream \"{name}\" is not served"))?;
     match &served.partitions[number.0 as usize].serving {
         Serving::Running { log, advanced, .. } => Ok((log.clone(), advanced.subscribe())),
         Serving::Damaged { reason } => Err(reason.clone()),

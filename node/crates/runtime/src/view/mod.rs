@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
+use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::{View, ViewCatalog, ViewEntry};
 use alluvium_views::plan::ViewPlan;
 use arc_swap::ArcSwap;
@@ -49,7 +50,7 @@ pub struct ServedEntry {
 #[derive(Debug, Default)]
 pub struct Views {
     served: ArcSwap<BTreeMap<String, ServedEntry>>,
-    catalog: ArcSwap<BTreeMap<String, ViewEntry>>,
+    catalogs: ArcSwap<(StreamCatalog, ViewCatalog)>,
 }
 
 impl Views {
@@ -81,15 +82,21 @@ impl Views {
 
     /// Returns a snapshot of the view catalog, for SQL.
     pub fn catalog(&self) -> ViewCatalog {
-        self.catalog.load_full()
+        self.catalogs.load().1.clone()
+    }
+
+    /// Returns the view catalog with the stream catalog of the same moment. Altering a stream can
+    /// change both, and a view's query is valid only with its own version of the stream.
+    pub fn catalogs(&self) -> (StreamCatalog, ViewCatalog) {
+        (**self.catalogs.load()).clone()
     }
 
     /// Replaces the served views. Only the supervisor calls this.
-    pub fn publish(&self, served: BTreeMap<String, ServedEntry>) {
+    pub fn publish(&self, served: BTreeMap<String, ServedEntry>, streams: StreamCatalog) {
         let catalog =
             served.iter().map(|(name, entry)| (name.clone(), entry.entry.clone())).collect();
         self.served.store(Arc::new(served));
-        self.catalog.store(Arc::new(catalog));
+        self.catalogs.store(Arc::new((streams, Arc::new(catalog))));
     }
 }
 

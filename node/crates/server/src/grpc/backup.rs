@@ -196,7 +196,7 @@ async fn seal(
         tokio::time::sleep(MOVED_WAIT).await;
     };
     let failed = |reason: String| {
-        Status::unavailable(format!("back up stream \"{}\": {reason}", partition.stream))
+        Status::unavailable(format!("back up stream \"{}\": {reason}", partition.stream_name()))
     };
     if let Some(snapshot) = sealed.map_err(|error| failed(error.to_string()))? {
         remote.add(&snapshot);

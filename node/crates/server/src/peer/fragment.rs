@@ -72,7 +72,7 @@ pub(super) fn send(
     let worker = worker.ok_or_else(|| unknown("queries are not served"))?;
     let partition = context.streams.partition(GroupId(request.group));
     let partition = partition.ok_or_else(|| unknown("the partition is not known"))?;
-    let stream = context.streams.get(&partition.stream);
+    let stream = context.streams.get(&partition.stream_name());
     let stream = stream.ok_or_else(|| unknown("the stream is not known"))?;
     let over = FragmentInput {
         stream: Arc::clone(&stream.stream),

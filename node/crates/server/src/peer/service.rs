@@ -276,7 +276,7 @@ impl Peer for PeerService {
         let Some(partition) = context.streams.partition(GroupId(request.group)) else {
             return Err(Status::unavailable("the partition is not known here"));
         };
-        let Some(stream) = context.streams.get(&partition.stream) else {
+        let Some(stream) = context.streams.get(&partition.stream_name()) else {
             return Err(Status::unavailable("the stream is not known here"));
         };
         let parts = super::scan::send(&partition, stream.scan_schema.clone()).await;

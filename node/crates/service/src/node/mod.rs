@@ -234,7 +234,8 @@ impl Node {
                     warnings.push(format!(
                         "partition {} of stream \"{}\" is damaged on this node; see \
                          system.partitions for details",
-                        partition.number, partition.stream
+                        partition.number,
+                        partition.stream_name()
                     ));
                 }
             }

@@ -98,7 +98,7 @@ pub fn move_rows(cluster: &Cluster, streams: &Streams) -> Vec<MoveRow> {
     let rows = moving.map(|(group, placement)| {
         let handle = streams.partition(*group);
         MoveRow {
-            stream: handle.as_ref().map(|handle| handle.stream.clone()).unwrap_or_default(),
+            stream: handle.as_ref().map(|handle| handle.stream_name()).unwrap_or_default(),
             partition: handle.map_or(PartitionNumber(0), |handle| handle.number),
             group: group.0,
             replicas: ids(&placement.replicas),

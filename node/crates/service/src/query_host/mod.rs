@@ -14,8 +14,8 @@ use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::access::caller::{Caller, Secret};
 use alluvium_core::meta::access::{Access, AccessCommand, Verifiers};
 use alluvium_core::meta::{
-    DroppedStream, KEEPS_HISTORY, MetaCommand, MetaOutcome, POSTGRES_DIALECT, RenameView,
-    SchemaCatalog, TableKind,
+    AlterStream, DroppedStream, KEEPS_HISTORY, MetaCommand, MetaOutcome, POSTGRES_DIALECT,
+    RenameView, SchemaCatalog, TableKind,
 };
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
@@ -93,9 +93,9 @@ impl NodeHost {
     }
 
     fn served(&self, stream: &Stream) -> Result<Arc<ServedStream>, HostError> {
-        let name = &stream.definition.name;
-        let served = self.streams.get(name).filter(|served| served.stream.id == stream.id);
-        served.ok_or_else(|| HostError::UnknownStream { name: name.clone() })
+        self.streams
+            .of(stream)
+            .ok_or_else(|| HostError::UnknownStream { name: stream.definition.name.clone() })
     }
 
     async fn change(&self, command: MetaCommand) -> Result<MetaOutcome, HostError> {
@@ -191,9 +191,11 @@ fn accepted(outcome: MetaOutcome) -> Result<MetaOutcome, HostError> {
         | MetaOutcome::SchemaCreated { .. }
         | MetaOutcome::SchemaDropped
         | MetaOutcome::ViewRenamed
+        | MetaOutcome::StreamAltered
         | MetaOutcome::AccessChanged) => Ok(done),
         MetaOutcome::AccessRefused(refused) => invalid(refused.to_string()),
         MetaOutcome::SchemaRefused(refusal) => Err(refusal.into()),
+        MetaOutcome::AlterOutdated { name } => Err(HostError::StreamChanged { name }),
         MetaOutcome::RenameOutdated { name } => {
             invalid(format!("view \"{name}\" or a view that reads it has just changed; try again"))
         }
@@ -282,6 +284,14 @@ impl CatalogHost for NodeHost {
         self.change(MetaCommand::DropProducer { name: name.to_owned(), if_exists }).await.map(drop)
     }
 
+    async fn alter_stream(&self, alter: AlterStream) -> Result<(), HostError> {
+        self.change(MetaCommand::AlterStream(alter)).await.map(drop)
+    }
+
+    fn catalogs(&self) -> (StreamCatalog, ViewCatalog) {
+        self.views.catalogs()
+    }
+
     fn views(&self) -> ViewCatalog {
         self.views.catalog()
     }
@@ -334,8 +344,9 @@ impl StreamHost for NodeHost {
         let mut tries = 0;
         loop {
             let served = self.served(stream)?;
+            let layout = pin::layout_of(&served, stream);
             let pins = served.partitions.iter();
-            let pins = pins.map(|handle| pin::pin(&served, handle, freshness));
+            let pins = pins.map(|handle| pin::pin(&served, &layout, handle, freshness));
             match futures::future::try_join_all(pins).await {
                 // A partition moved during the attempt. Look up its new location and retry.
                 Err(PinError::Moved) if tries < MOVED_TRIES_MAX => tries += 1,
@@ -353,7 +364,7 @@ impl StreamHost for NodeHost {
         end: Offset,
     ) -> Result<PartitionPin, HostError> {
         let served = self.served(stream)?;
-        pin::pin_range(&served, partition, (start, end)).await
+        pin::pin_range(&served, &pin::layout_of(&served, stream), partition, (start, end)).await
     }
 
     fn holds(&self, stream: &Stream, partition: PartitionNumber) -> bool {

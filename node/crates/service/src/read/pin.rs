@@ -6,7 +6,8 @@ use std::sync::Arc;
 use alluvium_base::clock::Moment;
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::stream::{Frontier, Stream};
-use alluvium_formats::{columns, rows};
+use alluvium_formats::layout::{Layout, LayoutError};
+use alluvium_formats::rows;
 use alluvium_query::host::streams::{ReadRange, SegmentSource};
 use alluvium_query::host::{
     ColumnStatistics, Freshness, HostError, PartitionPin, SegmentPin, TailPin,
@@ -61,25 +62,33 @@ impl From<HostError> for PinError {
     }
 }
 
-/// Pins a local or remote partition.
+/// Returns the layout of the version of a stream against which a statement was planned.
+pub(crate) fn layout_of(served: &ServedStream, planned: &Stream) -> Arc<Layout> {
+    let schema = &planned.definition.schema;
+    let is_served = served.layout.version() == schema.version();
+    if is_served { Arc::clone(&served.layout) } else { Arc::new(Layout::new(schema)) }
+}
+
+/// Pins a local or remote partition, with its unsealed events in the scan schema of `layout`.
 pub(crate) async fn pin(
     served: &ServedStream,
+    layout: &Layout,
     handle: &Arc<PartitionHandle>,
     freshness: &Freshness,
 ) -> Result<PartitionPin, PinError> {
     if !handle.is_here() {
-        return pin_remote(served, handle, freshness).await;
+        return pin_remote(served, layout, handle, freshness).await;
     }
     let past = required_offset(&served.stream, handle, freshness);
     if let Some(view) = handle.read_soon(past).await? {
-        return pin_local(served, handle, &view, freshness);
+        return pin_local(served, layout, handle, &view, freshness);
     }
     // The local replica lags. Try the other replicas, and wait for it only if they fail.
-    match pin_remote(served, handle, freshness).await {
+    match pin_remote(served, layout, handle, freshness).await {
         Ok(pinned) => Ok(pinned),
         Err(_) => {
             let view = read_one(&served.stream, handle, freshness).await?;
-            pin_local(served, handle, &view, freshness)
+            pin_local(served, layout, handle, &view, freshness)
         }
     }
 }
@@ -88,6 +97,7 @@ pub(crate) async fn pin(
 /// immutable, and if retention deletes some, the query fails instead of omitting them.
 async fn pin_remote(
     served: &ServedStream,
+    layout: &Layout,
     handle: &Arc<PartitionHandle>,
     freshness: &Freshness,
 ) -> Result<PartitionPin, PinError> {
@@ -106,7 +116,7 @@ async fn pin_remote(
         None => handle.remote_ends().await?,
     };
     if !ends.takes_fragments {
-        return pin_fetched(served, handle, freshness).await;
+        return pin_fetched(served, layout, handle, freshness).await;
     }
     let end = snapshot_end(&served.stream, handle.number, (ends.start, ends.end), freshness)?;
     Ok(PartitionPin {
@@ -123,6 +133,7 @@ async fn pin_remote(
 /// version has an incompatible fragment format.
 async fn pin_fetched(
     served: &ServedStream,
+    layout: &Layout,
     handle: &PartitionHandle,
     freshness: &Freshness,
 ) -> Result<PartitionPin, PinError> {
@@ -130,7 +141,7 @@ async fn pin_fetched(
     let snapshot = snapshot_end(&served.stream, handle.number, (sent.start, sent.end), freshness)?;
     let mut tail = Vec::with_capacity(sent.payloads.len());
     for (first, payload) in sent.payloads {
-        let rows = rows::decode_sent_payload(payload, &served.scan_schema);
+        let rows = rows::decode_sent_payload(payload, layout.scan());
         let rows = rows.map_err(|error| HostError::Unavailable { reason: error.to_string() })?;
         if first < snapshot {
             tail.push(TailPin { first, rows });
@@ -145,6 +156,7 @@ async fn pin_fetched(
 /// that does not catch up within [`LAG_MAX`] declines, so that the sender can try the next one.
 pub(crate) async fn pin_range(
     served: &ServedStream,
+    layout: &Layout,
     number: PartitionNumber,
     (start, end): (Offset, Offset),
 ) -> Result<PartitionPin, HostError> {
@@ -168,18 +180,19 @@ pub(crate) async fn pin_range(
         );
         return Err(HostError::Unavailable { reason });
     }
-    Ok(PartitionPin { start, ..pin_of(served, handle, &view, end) })
+    Ok(PartitionPin { start, ..pin_of(served, layout, handle, &view, end)? })
 }
 
 /// Pins a partition from its local replica.
 fn pin_local(
     served: &ServedStream,
+    layout: &Layout,
     handle: &Arc<PartitionHandle>,
     view: &Arc<PartitionView>,
     freshness: &Freshness,
 ) -> Result<PartitionPin, PinError> {
     let end = snapshot_end(&served.stream, handle.number, (view.start, view.end), freshness)?;
-    Ok(pin_of(served, handle, view, end))
+    Ok(pin_of(served, layout, handle, view, end)?)
 }
 
 /// Reads the local replica at the requested freshness. If the freshness determines a minimum
@@ -272,10 +285,11 @@ fn out_of_range(
 
 fn pin_of(
     served: &ServedStream,
+    layout: &Layout,
     handle: &PartitionHandle,
     view: &PartitionView,
     end: Offset,
-) -> PartitionPin {
+) -> Result<PartitionPin, HostError> {
     let mut segments = Vec::new();
     for segment in view.segments.iter() {
         if segment.first < end && view.start < segment.end {
@@ -287,13 +301,16 @@ fn pin_of(
         if end <= batch.first {
             break;
         }
-        let scan = batch
-            .scan
-            .get_or_init(|| columns::to_scan(&batch.rows, handle.number, &served.scan_schema));
-        tail.push(TailPin { first: batch.first, rows: scan.clone() });
+        let rows = batch.to_scan(layout, handle.number).map_err(|error| match error {
+            LayoutError::Outdated { .. } => {
+                HostError::StreamChanged { name: served.stream.definition.name.clone() }
+            }
+            other => HostError::Unavailable { reason: other.to_string() },
+        })?;
+        tail.push(TailPin { first: batch.first, rows });
     }
     let (partition, start) = (handle.number, view.start);
-    PartitionPin { partition, start, end, segments, tail, remote: None }
+    Ok(PartitionPin { partition, start, end, segments, tail, remote: None })
 }
 
 fn segment_pin(segment: &Arc<Segment>) -> SegmentPin {

@@ -107,9 +107,7 @@ impl NodeViewReader {
             reason: format!("view \"{}\" no longer exists", view.name),
         };
         let served = self.views.generation(view.id).ok_or_else(ended)?;
-        let name = &view.stream.definition.name;
-        let stream = self.streams.get(name).filter(|s| s.stream.id == view.stream.id);
-        let stream = stream.ok_or_else(ended)?;
+        let stream = self.streams.of(&view.stream).ok_or_else(ended)?;
         let locations = partitions::locations(&served, &stream)?;
         Ok((served, locations))
     }
@@ -127,8 +125,7 @@ impl NodeViewReader {
         match wait {
             Wait::Not => Ok(Frontier::default()),
             Wait::For(fresh @ (Freshness::Linearizable | Freshness::MaxStaleness(_))) => {
-                let name = &view.stream.definition.name;
-                let served = self.streams.get(name).filter(|s| s.stream.id == view.stream.id);
+                let served = self.streams.of(&view.stream);
                 let served =
                     served.ok_or_else(|| ViewAccessError::Ended { view: view.name.clone() })?;
                 if let Some(known) = known_ends(&served, fresh) {

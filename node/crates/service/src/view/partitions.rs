@@ -182,7 +182,7 @@ pub(super) async fn ask_holders<T, F: Future<Output = Result<T, PeerError>>>(
             Err(error) => reason = error.to_string(),
         }
     }
-    let (stream, number) = (&handle.stream, handle.number);
+    let (stream, number) = (handle.stream_name(), handle.number);
     Err(ViewPartitionError::Moved {
         reason: format!("partition {number} of \"{stream}\": {reason}"),
     })

@@ -234,7 +234,8 @@ impl Subscription {
 
     fn check(&self, stream: &str, frontier: &Frontier) -> Result<(), ViewAccessError> {
         let folded = &self.view.stream;
-        if stream != folded.definition.name {
+        let former_names = folded.definition.schema.former_stream_names();
+        if stream != folded.definition.name && !former_names.iter().any(|name| *name == stream) {
             let name = &folded.definition.name;
             let reason = format!(
                 "the frontier is for stream \"{stream}\", but view \"{}\" reads stream \"{name}\"",

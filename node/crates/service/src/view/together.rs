@@ -100,7 +100,7 @@ async fn fetch_remote(
         let reason = format!(
             "partition {partition} of \"{}\" is on a node whose release cannot read several views \
              at one frontier while events arrive; try again, or finish the upgrade",
-            handle.stream
+            handle.stream_name()
         );
         return Err(ViewPartitionError::Moved { reason });
     }

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use alluvium_formats::layout::Layout;
 use parquet::arrow::arrow_writer::{ArrowWriter, ArrowWriterOptions};
 use parquet::column::writer::ColumnCloseResult;
 use parquet::file::metadata::ParquetMetaData;
@@ -23,6 +24,7 @@ use crate::options::SealStep;
 use crate::partition_log::PartitionLog;
 use crate::segment::encode::{Content, Encoder, ROW_GROUP_ROWS, failed, file_schema, properties};
 use crate::segment::file_writer::{HasSpace, SegmentFileWriter, WRITE_BYTES_MAX, finish_file};
+use crate::segment::schema;
 use crate::segment::{ColumnStatistics, Segment, manifest, pages, statistics};
 
 /// Minimum number of inputs of a merge.
@@ -189,14 +191,16 @@ fn write_merged(
     let level = 1 + inputs.iter().map(|input| input.level).max().unwrap_or(0);
     let footers = inputs.iter().map(read_metadata).collect::<Result<Vec<_>, _>>()?;
     let groups = footers.iter().flat_map(ParquetMetaData::row_groups);
-    let is_good = are_large_enough(groups.map(|it| (it.num_rows(), it.total_byte_size())));
+    let layout = log.layout();
+    let is_good = are_large_enough(groups.map(|it| (it.num_rows(), it.total_byte_size())))
+        && footers.iter().all(|footer| schema::version(footer) == layout.version());
     let id = shared.take_segment_id();
     let content = seal::write_file(shared, log.group(), id, |temporary| {
-        // Large enough row groups are copied without decoding.
+        // Large enough row groups of the present layout are copied without decoding.
         if is_good {
-            splice(log, inputs, &footers, temporary, stopping)
+            splice(log, &layout, inputs, &footers, temporary, stopping)
         } else {
-            reencode(log, inputs, temporary, stopping)
+            reencode(log, &layout, inputs, temporary, stopping)
         }
     })?;
     shared.reach(SealStep::MergeNamed);
@@ -220,14 +224,15 @@ pub(super) fn has_space(log: &PartitionLog) -> HasSpace {
 
 fn reencode(
     log: &PartitionLog,
+    layout: &Layout,
     inputs: &[Arc<Segment>],
     temporary: &Path,
     stopping: &AtomicBool,
 ) -> Result<Content, StoreError> {
-    let mut encoder = Encoder::create(log.group(), temporary, log.schema(), has_space(log))?;
+    let mut encoder = Encoder::create(log.group(), temporary, layout.segment(), has_space(log))?;
     let mut pacer = Pacer::for_maintenance(log.shared());
     for input in inputs {
-        for batch in input.read(log.schema())? {
+        for batch in input.read(layout)? {
             if stopping.load(std::sync::atomic::Ordering::Relaxed) {
                 return Err(StoreError::Closing);
             }
@@ -239,6 +244,7 @@ fn reencode(
 
 fn splice(
     log: &PartitionLog,
+    layout: &Layout,
     inputs: &[Arc<Segment>],
     footers: &[ParquetMetaData],
     temporary: &Path,
@@ -253,7 +259,7 @@ fn splice(
     let file = SegmentFileWriter::create(temporary, has_space(log))?;
     // Columns are copied a few kilobytes at a time, so buffer them to save system calls.
     let file = BufWriter::with_capacity(WRITE_BYTES_MAX, file);
-    let schema = file_schema(log.schema());
+    let schema = file_schema(layout.segment());
     let properties = properties(&schema).map_err(failed(group, temporary))?;
     let options = ArrowWriterOptions::new().with_properties(properties);
     let (mut writer, _) = ArrowWriter::try_new_with_options(file, schema, options)

@@ -80,15 +80,15 @@ impl PartitionLog {
         sources: &[(SegmentOffer, PathBuf)],
         path: &Path,
     ) -> Result<Content, StoreError> {
-        let group = self.group();
-        let mut encoder = Encoder::create(group, path, self.schema(), merge::has_space(self))?;
+        let (group, layout) = (self.group(), self.layout());
+        let mut encoder = Encoder::create(group, path, layout.segment(), merge::has_space(self))?;
         let mut next = first;
         for (offer, copy) in sources {
             let mut source = manifest::decode(group, offer.id, Path::new(""), &offer.row)
                 .map_err(|malformed| self.rows_error(malformed.to_string()))?;
             source.move_to(copy.clone());
             let mut at = source.first;
-            for batch in source.read(self.schema())? {
+            for batch in source.read(&layout)? {
                 let batch = batch?;
                 let after = at.advance(batch.num_rows() as u64);
                 if at <= next && next < after.min(end) {

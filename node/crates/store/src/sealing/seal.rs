@@ -162,7 +162,10 @@ fn write_tail(log: &PartitionLog, end: Offset) -> Result<Option<Arc<Segment>>, S
     if view.end < end {
         return Err(log.rows_error(format!("seal at {end}, but the log ends at {}", view.end)));
     }
-    let batches = view.tail_rows(first, end);
+    let layout = log.layout();
+    let batches = view.tail_rows(first, end).into_iter().map(|rows| layout.to_segment(&rows));
+    let batches: Vec<_> =
+        batches.collect::<Result<_, _>>().map_err(|error| log.rows_error(error.to_string()))?;
     if batches.is_empty() {
         return Ok(None);
     }
@@ -179,7 +182,7 @@ fn write_tail(log: &PartitionLog, end: Offset) -> Result<Option<Arc<Segment>>, S
     let content = write_file(shared, log.group(), id, |temporary| {
         let store = Arc::clone(shared);
         let has_space = Box::new(move |bytes| store.has_space_to_seal(bytes));
-        let mut encoder = Encoder::create(log.group(), temporary, log.schema(), has_space)?;
+        let mut encoder = Encoder::create(log.group(), temporary, layout.segment(), has_space)?;
         batches.iter().try_for_each(|batch| pacer.encode(&mut encoder, batch))?;
         encoder.finish()
     })?;
@@ -233,8 +236,9 @@ pub(crate) fn segment(
     let appended = times_of(columns.iter().find(|column| column.name == HIDDEN_COLUMNS[2]));
     let created_at = shared.options.clock.now();
     let (oldest_appended_at, newest_appended_at) = appended.unwrap_or((created_at, created_at));
-    let definition = &log.stream().definition;
-    let event_time = definition.event_time.and_then(|index| columns.get(index));
+    let stream = log.stream();
+    let event_time = stream.definition.stored_event_time();
+    let event_time = columns.iter().find(|column| Some(column.name.as_str()) == event_time);
     Segment {
         group: log.group(),
         id,

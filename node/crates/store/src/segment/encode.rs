@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::GroupId;
 use alluvium_core::schema::HIDDEN_COLUMNS;
+use alluvium_formats::layout::VERSION_KEY;
 use arrow::array::{Array, ArrayRef, AsArray, Float32Array, Float64Array, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Fields, Float32Type, Float64Type, Schema, SchemaRef};
@@ -18,7 +19,7 @@ use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use parquet::arrow::arrow_writer::{ArrowWriter, ArrowWriterOptions};
 use parquet::basic::{Compression, Encoding};
 use parquet::errors::ParquetError;
-use parquet::file::metadata::{ParquetMetaData, SortingColumn};
+use parquet::file::metadata::{KeyValue, ParquetMetaData, SortingColumn};
 use parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
 use parquet::schema::types::ColumnPath;
 
@@ -189,7 +190,7 @@ fn file_field(field: &Arc<Field>) -> Arc<Field> {
 }
 
 /// Casts the columns of a batch to the types in `schema`.
-pub(crate) fn to_file(
+fn to_file(
     batch: &RecordBatch,
     schema: &SchemaRef,
 ) -> Result<RecordBatch, arrow::error::ArrowError> {
@@ -219,6 +220,10 @@ pub(crate) fn properties(schema: &Schema) -> Result<WriterProperties, ParquetErr
         .set_max_row_group_row_count(Some(ROW_GROUP_ROWS))
         .set_data_page_row_count_limit(PAGE_ROWS)
         .set_statistics_truncate_length(Some(256));
+    if let Some(version) = schema.metadata().get(VERSION_KEY) {
+        let version = KeyValue::new(VERSION_KEY.to_owned(), version.clone());
+        builder = builder.set_key_value_metadata(Some(vec![version]));
+    }
     for field in schema.fields() {
         builder = column_properties(builder, field);
     }

@@ -20,6 +20,7 @@ pub(crate) mod health;
 pub(crate) mod manifest;
 pub(crate) mod pages;
 pub(crate) mod read;
+pub(crate) mod schema;
 pub(crate) mod statistics;
 
 use std::fs::File;
@@ -31,6 +32,7 @@ use std::sync::{Arc, OnceLock};
 use alluvium_core::ids::{GroupId, Offset, SegmentId};
 use alluvium_core::partition::retention;
 use alluvium_core::time::Time;
+use alluvium_formats::layout::Layout;
 
 use self::blocks::{BlockChecksums, BlockHasher};
 use self::health::Health;
@@ -99,11 +101,11 @@ impl Segment {
         self.end.since(self.first)
     }
 
-    /// Returns the times by which retention judges the segment. `event_time` is the index of the
-    /// stream's event time column.
+    /// Returns the times by which retention judges the segment. `event_time` is the stored name of
+    /// the stream's event time column.
     #[must_use]
-    pub fn for_retention(&self, event_time: Option<usize>) -> retention::Sealed {
-        let column = event_time.and_then(|index| self.columns.get(index));
+    pub fn for_retention(&self, event_time: Option<&str>) -> retention::Sealed {
+        let column = self.columns.iter().find(|column| Some(column.name.as_str()) == event_time);
         retention::Sealed {
             end: self.end,
             newest_event: self.event_times.map(|(_, newest)| newest),
@@ -190,16 +192,12 @@ impl Segment {
         self.footer(&mut file).map(drop)
     }
 
-    /// Reads the events in offset order. `schema` is the segment schema that they were written
-    /// with.
+    /// Reads the events in offset order, in the segment schema of `layout`.
     ///
     /// # Errors
     /// If the file cannot be opened or its footer is invalid.
-    pub fn read(
-        &self,
-        schema: &arrow::datatypes::SchemaRef,
-    ) -> Result<SegmentRows<'_>, StoreError> {
-        read::rows(self, schema)
+    pub fn read<'a>(&'a self, layout: &'a Layout) -> Result<SegmentRows<'a>, StoreError> {
+        read::rows(self, layout)
     }
 
     /// Opens the file for verified reads. Blocks to read all of it if this process has not done so

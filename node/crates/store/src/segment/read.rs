@@ -4,6 +4,7 @@
 //! order.
 
 use alluvium_core::ids::Offset;
+use alluvium_formats::layout::{Layout, LayoutError};
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::{Int64Type, SchemaRef};
 use parquet::arrow::arrow_reader::{
@@ -11,8 +12,8 @@ use parquet::arrow::arrow_reader::{
     ParquetRecordBatchReaderBuilder,
 };
 
-use super::Segment;
-use super::encode::{OFFSET, file_schema, to_file};
+use super::encode::OFFSET;
+use super::{Segment, schema};
 use crate::error::StoreError;
 
 /// Rows per batch.
@@ -21,7 +22,9 @@ const BATCH_ROWS: usize = 8_192;
 /// An iterator over the events of a segment, in batches.
 pub struct SegmentRows<'a> {
     segment: &'a Segment,
-    schema: SchemaRef,
+    layout: &'a Layout,
+    /// The columns of the file.
+    found: SchemaRef,
     reader: ParquetRecordBatchReader,
     next: Offset,
     ended: bool,
@@ -29,29 +32,28 @@ pub struct SegmentRows<'a> {
 
 pub(crate) fn rows<'a>(
     segment: &'a Segment,
-    schema: &SchemaRef,
+    layout: &'a Layout,
 ) -> Result<SegmentRows<'a>, StoreError> {
     let mut file = segment.open()?;
     let metadata = segment.metadata(&mut file)?;
-    // Supply the schema, so that the reader does not decode the one embedded in the file, which it
-    // would trust without validation.
-    let options = ArrowReaderOptions::new().with_schema(file_schema(schema));
+    let version = schema::version(&metadata);
+    if layout.version() < version {
+        let reason = LayoutError::Newer { found: version }.to_string();
+        return Err(StoreError::Rows { group: segment.group, action: "read a segment", reason });
+    }
+    let found =
+        schema::of_file(&metadata, layout).map_err(|error| segment.corrupt(&error.to_string()))?;
+    let options = ArrowReaderOptions::new().with_schema(SchemaRef::clone(&found));
     let reader = ArrowReaderMetadata::try_new(metadata, options)
         .map(|metadata| ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata))
         .and_then(|builder| builder.with_batch_size(BATCH_ROWS).build())
         .map_err(|error| segment.corrupt(&error.to_string()))?;
-    Ok(SegmentRows {
-        segment,
-        schema: SchemaRef::clone(schema),
-        reader,
-        next: segment.first,
-        ended: false,
-    })
+    Ok(SegmentRows { segment, layout, found, reader, next: segment.first, ended: false })
 }
 
 impl SegmentRows<'_> {
     fn checked(&mut self, batch: &RecordBatch) -> Result<RecordBatch, StoreError> {
-        let batch = to_file(batch, &self.schema)
+        let batch = schema::to_segment(batch, &self.found, self.layout)
             .map_err(|error| self.segment.corrupt(&error.to_string()))?;
         let Some(offsets) = batch.column_by_name(OFFSET) else {
             return Err(self.segment.corrupt("it has no offsets"));

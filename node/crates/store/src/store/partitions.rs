@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use alluvium_core::ids::{GroupId, PartitionNumber};
 use alluvium_core::stream::Stream;
-use arrow::datatypes::SchemaRef;
 
 use super::Store;
 use crate::error::StoreError;
@@ -22,11 +21,10 @@ impl PartitionLog {
         group: GroupId,
         stream: Arc<Stream>,
         number: PartitionNumber,
-        segment_schema: SchemaRef,
+
         segments: Vec<Arc<Segment>>,
     ) -> Result<Arc<PartitionLog>, StoreError> {
-        let log =
-            PartitionLog::new(&store.shared, group, stream, number, segment_schema, segments)?;
+        let log = PartitionLog::new(&store.shared, group, stream, number, segments)?;
         let log = Arc::new(log);
         store.logs.insert(&log);
         store.segment_writer().schedule_maintenance(&log);

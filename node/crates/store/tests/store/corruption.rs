@@ -196,7 +196,9 @@ fn a_file_with_fewer_rows_is_an_error_not_fewer_rows() {
     let view = fixture.log.view();
     let [long, short] = &view.segments[..] else { panic!("{view:?}") };
     std::fs::copy(&short.path, &long.path).unwrap();
-    let read = long.read(&schema()).and_then(|rows| rows.collect::<Result<Vec<_>, StoreError>>());
+    let read = long
+        .read(&crate::fixture::layout())
+        .and_then(|rows| rows.collect::<Result<Vec<_>, StoreError>>());
     assert!(read.unwrap_err().is_corruption());
 }
 

@@ -15,6 +15,7 @@ use alluvium_core::replica::{
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::{Stream, StreamDefinition, Survive};
 use alluvium_core::time::Time;
+use alluvium_formats::layout::Layout;
 use alluvium_store::{Clock, PartitionLog, SealTask, Store, StoreError, StoreOptions, WriteTask};
 use arrow::array::{
     ArrayRef, AsArray, Float64Array, Int32Builder, Int64Array, IntervalMonthDayNanoArray,
@@ -95,8 +96,7 @@ impl Fixture {
             None => CountingMachine::default(),
         };
         let sealed = stored.segments;
-        let log =
-            PartitionLog::open(&store, GROUP, stream(), PartitionNumber(0), schema(), sealed)?;
+        let log = PartitionLog::open(&store, GROUP, stream(), PartitionNumber(0), sealed)?;
         assert_eq!(log.view().end, machine.end, "checkpoint and segments end together");
         let config = ReplicaConfig::new(GROUP, NODE, 1);
         let replica = Replica::new(config, machine, stored.restored).unwrap();
@@ -176,7 +176,7 @@ pub fn check_log(store: &Store, log: &PartitionLog, end: Offset) {
     assert!(next <= view.start.max(next));
     for segment in view.segments.iter() {
         assert_eq!(segment.first, next, "segments are contiguous");
-        for batch in segment.read(&schema()).unwrap() {
+        for batch in segment.read(&layout()).unwrap() {
             next = check_rows(&batch.unwrap(), next);
         }
         assert_eq!(segment.end, next);
@@ -306,6 +306,10 @@ pub fn stream() -> Arc<Stream> {
         groups: vec![GROUP],
         created_at: Time(0),
     })
+}
+
+pub fn layout() -> Layout {
+    Layout::new(&stream().definition.schema)
 }
 
 pub fn schema() -> SchemaRef {

@@ -26,7 +26,7 @@ impl Follower {
         store.create_group(GROUP, &Members::of_voters([NODE])).unwrap();
         let segments = store.load(GROUP).unwrap().segments;
         let (stream, number) = (stream(), PartitionNumber(0));
-        let log = PartitionLog::open(&store, GROUP, stream, number, schema(), segments).unwrap();
+        let log = PartitionLog::open(&store, GROUP, stream, number, segments).unwrap();
         Follower { store, log }
     }
 

@@ -1,0 +1,179 @@
+//! Execution of `ALTER STREAM`.
+//!
+//! The statement derives the new definition from the present one, checks it against the stream's
+//! views and row policies, and proposes it. If another change came first, it starts again.
+
+use std::collections::BTreeMap;
+
+use alluvium_core::ids::ViewId;
+use alluvium_core::meta::AlterStream;
+use alluvium_core::meta::access::AUDIT;
+use alluvium_core::schema::{SchemaChange, StreamSchema};
+use alluvium_core::stream::{Stream, StreamDefinition};
+
+use super::view_binding::Binder;
+use super::{EngineInner, QueryResult};
+use crate::alter::{Draft, mentions};
+use crate::error::SqlError;
+use crate::host::HostError;
+use crate::parser::alter::Alter;
+use crate::parser::catalog::ObjectKind;
+
+/// The number of times that a change is prepared. Each failed attempt means that another change has
+/// succeeded.
+const ATTEMPTS_MAX: usize = 64;
+
+impl EngineInner {
+    pub(super) async fn alter_stream(&self, alter: &Alter) -> Result<QueryResult, SqlError> {
+        let Alter { tag, name, if_exists, actions } = alter;
+        let mut done = QueryResult::done(tag);
+        self.host.catch_up().await?;
+        self.check_drop(name, *if_exists)?;
+        match self.kind_of(name) {
+            Ok(ObjectKind::Stream) => {}
+            Ok(_) => {
+                return Err(SqlError::invalid(format!(
+                    "\"{name}\" is a view: change it with CREATE OR REPLACE"
+                )));
+            }
+            Err(_) if *if_exists => return Ok(done),
+            Err(_) => {
+                let known = self.host.catalog();
+                return Err(SqlError::unknown_stream(name, known.keys().map(String::as_str)));
+            }
+        }
+        for attempt in 1.. {
+            let (stream, binder) = self.present(name)?;
+            let mut draft = Draft::new(&self.base, &stream.definition);
+            actions.iter().try_for_each(|action| draft.apply(action))?;
+            let (definition, notices) = draft.finish();
+            done.notices = notices;
+            if definition == stream.definition {
+                break;
+            }
+            let readers = self.check_columns(&stream, &definition.schema, &binder)?;
+            self.prepare_definition(&definition, Some(&stream.definition)).await?;
+            if self.propose(&stream, definition, readers, attempt).await? {
+                break;
+            }
+        }
+        Ok(done)
+    }
+
+    /// Gives a stream a name that is free. The caller has checked the privileges.
+    pub(super) async fn rename_stream(
+        &self,
+        name: &String,
+        new_name: &str,
+    ) -> Result<(), SqlError> {
+        for attempt in 1.. {
+            let (stream, binder) = self.present(name)?;
+            check_not_audit(name)?;
+            self.check_policies(name, alluvium_core::meta::split_table_name(name).1)?;
+            let schema = stream.definition.schema.altered(SchemaChange::RenameStream(name.clone()));
+            let schema = schema.map_err(|error| SqlError::invalid(error.to_string()))?;
+            let definition =
+                StreamDefinition { name: new_name.into(), schema, ..stream.definition.clone() };
+            let readers = binder.readers_after_rename(name, new_name)?;
+            if self.propose(&stream, definition, readers, attempt).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a stream, and a binder for the views of the same moment.
+    fn present(&self, name: &str) -> Result<(Stream, Binder), SqlError> {
+        let (streams, views) = self.host.catalogs();
+        let stream =
+            streams.get(name).ok_or_else(|| HostError::UnknownStream { name: name.into() })?;
+        Ok((Stream::clone(stream), Binder::new(&self.compiler, streams.clone(), views)))
+    }
+
+    /// Proposes a definition. Returns false if it must be prepared again.
+    async fn propose(
+        &self,
+        stream: &Stream,
+        definition: StreamDefinition,
+        readers: BTreeMap<ViewId, String>,
+        attempt: usize,
+    ) -> Result<bool, SqlError> {
+        let (id, based_on) = (stream.id, stream.definition.schema.version());
+        match self.host.alter_stream(AlterStream { id, based_on, definition, readers }).await {
+            Ok(()) => Ok(true),
+            Err(HostError::StreamChanged { .. }) if attempt < ATTEMPTS_MAX => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Checks that no view or policy needs a column that `schema` takes away. Returns the query of
+    /// each reader of the stream.
+    fn check_columns(
+        &self,
+        stream: &Stream,
+        schema: &StreamSchema,
+        binder: &Binder,
+    ) -> Result<BTreeMap<ViewId, String>, SqlError> {
+        let (name, old) = (&stream.definition.name, &stream.definition.schema);
+        if (old.columns(), old.input()) != (schema.columns(), schema.input()) {
+            check_not_audit(name)?;
+        }
+        for (index, (column, stored)) in old.columns().iter().zip(old.stored_columns()).enumerate()
+        {
+            let kept = schema.stored_columns().iter().position(|it| it.name == stored.name);
+            let kept = kept.map(|index| &schema.columns()[index]);
+            if kept.is_none_or(|kept| kept.name != column.name) {
+                self.check_policies(name, &column.name)?;
+            }
+            let change = match kept {
+                None => "be dropped",
+                Some(kept) if kept.column_type != column.column_type => "change its type",
+                Some(_) => continue,
+            };
+            let mut views = Vec::new();
+            for view in binder.readers(name) {
+                if binder.reads_column(view, stream, index)? {
+                    views.push(format!("view \"{}\"", view.definition.name));
+                }
+            }
+            views.dedup();
+            if !views.is_empty() {
+                return Err(SqlError::invalid(format!(
+                    "column \"{}\" cannot {change}, because it is read by {}; drop or replace them first",
+                    column.name,
+                    views.join(", ")
+                )));
+            }
+        }
+        let queries =
+            binder.readers(name).map(|view| match binder.after_alter(view, stream, schema) {
+                Ok(query) => Ok((view.id, query)),
+                Err(error) => Err(SqlError::invalid(format!(
+                    "the change would break view \"{}\": {error}",
+                    view.definition.name
+                ))),
+            });
+        queries.collect()
+    }
+
+    /// Checks that no row policy of a stream contains an identifier that is about to go.
+    fn check_policies(&self, stream: &str, identifier: &str) -> Result<(), SqlError> {
+        for ((table, name), policy) in self.host.access().policies() {
+            if table == stream && mentions(&policy.condition, identifier)? {
+                return Err(SqlError::invalid(format!(
+                    "policy \"{name}\" refers to \"{identifier}\"; replace the policy first"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn check_not_audit(name: &str) -> Result<(), SqlError> {
+    if name == AUDIT {
+        return Err(SqlError::invalid(format!(
+            "the node writes its audit log to \"{AUDIT}\", so only its retention and replicas can change"
+        )));
+    }
+    Ok(())
+}
