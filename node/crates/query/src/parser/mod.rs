@@ -5,8 +5,8 @@
 //! the planner.
 
 pub(crate) mod access;
-pub(crate) pub(crate) mod alter;
-mod between;
+pub(crate) mod alter;
+pub(crate) mod between;
 pub(crate) mod catalog;
 pub(crate) mod column_type;
 pub(crate) mod like_escape;
