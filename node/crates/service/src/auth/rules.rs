@@ -62,6 +62,8 @@ pub const ROUTES: &[(&str, &str, Rule)] = &[
     ("GET", "/debug/actors", Rule::Operate),
     ("POST", "/v1/sql", Rule::Statement),
     ("POST", "/v1/streams/{name}/events", Rule::Insert),
+    ("POST", "/v1/streams/{name}/load", Rule::Insert),
+    ("POST", "/v1/infer", Rule::User),
     ("GET", "/v1/views/{name}/changes", Rule::Select),
     ("POST", "/v1/logs", Rule::Insert),
     ("POST", "/v1/metrics", Rule::Insert),
