@@ -7,6 +7,7 @@
 #![allow(clippy::print_stderr, reason = "tests print their seeds and progress")]
 
 mod access;
+mod alter_stream;
 mod as_of;
 mod backup;
 mod backup_cloud;

@@ -21,6 +21,18 @@ pub async fn sealing_node() -> Result<(Node, Client)> {
     Ok((node, client))
 }
 
+/// Starts a node on the data directory in an archive of `fixtures/`. Also returns the directory
+/// into which the archive is unpacked.
+pub async fn fixture_node(archive: &str) -> Result<(Node, tempfile::TempDir)> {
+    let scratch = tempfile::tempdir()?;
+    let archive = cluster_e2e::paths::package_dir().join("fixtures").join(archive);
+    let mut tar = tokio::process::Command::new("tar");
+    tar.args(["--no-same-owner", "-xzf"]).arg(archive).arg("-C").arg(scratch.path());
+    anyhow::ensure!(tar.status().await?.success(), "cannot unpack the fixture");
+    let options = NodeOptions::default().set("ALLUVIUM_NAME", "fixture");
+    Ok((Node::start(options.data_dir(&scratch.path().join("data"))).await?, scratch))
+}
+
 /// Runs statements in order.
 pub async fn run(client: &Client, statements: &[&str]) -> Result<()> {
     for sql in statements {

@@ -4,24 +4,16 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use cluster_e2e::node::{Node, NodeOptions};
-use cluster_e2e::paths;
+use anyhow::Result;
 
-use crate::steps::{WAIT_MAX, number, run, wait_for};
+use crate::steps::{WAIT_MAX, fixture_node, number, run, wait_for};
 
 /// The square of 100,000 in 32 bits.
 const WRAPPED: i64 = 1_410_065_408;
 
 #[tokio::test]
 async fn views_are_kept_or_rebuilt_or_say_that_they_keep_their_meaning() -> Result<()> {
-    let scratch = tempfile::tempdir()?;
-    let archive = paths::package_dir().join("fixtures/original_views.tar.gz");
-    let mut tar = tokio::process::Command::new("tar");
-    tar.args(["--no-same-owner", "-xzf"]).arg(archive).arg("-C").arg(scratch.path());
-    ensure!(tar.status().await?.success(), "cannot unpack the fixture");
-    let options = NodeOptions::default().set("ALLUVIUM_NAME", "fixture");
-    let mut node = Node::start(options.data_dir(&scratch.path().join("data"))).await?;
+    let (mut node, _scratch) = fixture_node("original_views.tar.gz").await?;
 
     // The event that overflows is quarantined, which leaves 3 * 3.
     wait_for(&node.client().await?, "SELECT n FROM above", 10).await?;

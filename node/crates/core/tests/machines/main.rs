@@ -3,6 +3,7 @@
 
 mod access;
 mod admission;
+mod alter;
 mod catalog;
 mod dialects;
 mod dropped;

@@ -14,13 +14,13 @@ use alluvium_core::view::{Dialect, ViewDefinition, ViewOptions};
 use super::access::create;
 
 /// Admits and applies a command, and checks that the state survives a restart.
-fn run(meta: &mut Meta, command: &MetaCommand) -> MetaOutcome {
+pub fn run(meta: &mut Meta, command: &MetaCommand) -> MetaOutcome {
     let outcome = meta.apply(Index(1), &meta.admit(command).unwrap()).unwrap();
     assert_eq!(Meta::restore(&meta.checkpoint()).as_ref(), Ok(&*meta));
     outcome
 }
 
-fn at_version(version: u32) -> Meta {
+pub fn at_version(version: u32) -> Meta {
     let mut meta = Meta::default();
     run(&mut meta, &MetaCommand::RaiseVersion { version });
     meta
@@ -34,12 +34,12 @@ fn drop_schema() -> MetaCommand {
     MetaCommand::DropSchema { name: "shop".into(), if_exists: false }
 }
 
-fn grant(privilege: Privilege, object: &Object) -> MetaCommand {
+pub fn grant(privilege: Privilege, object: &Object) -> MetaCommand {
     let granted = Granted::Privileges([privilege].into(), [object.clone()].into());
     MetaCommand::Access(AccessCommand::Grant { granted, to: [OPERATOR.into()].into() })
 }
 
-fn view(name: &str, reads: &[&str]) -> MetaCommand {
+pub fn view(name: &str, reads: &[&str]) -> MetaCommand {
     let definition = ViewDefinition {
         name: name.into(),
         query: "before".into(),

@@ -3,6 +3,7 @@
 
 mod access;
 mod aggregates;
+mod alter_stream;
 mod conditional_arguments;
 mod describe;
 mod direct_aggregation;
@@ -24,8 +25,10 @@ mod schemas;
 mod session_zone;
 mod snapshots;
 mod statements;
+mod time_numbers;
 mod types;
 mod uuid;
+mod value_forms;
 mod view_audit;
 mod view_properties;
 mod view_renames;

@@ -83,6 +83,8 @@ pub struct Fixture {
     pub store: Store,
     pub log: Arc<PartitionLog>,
     pub replica: Replica<CountingMachine>,
+    /// The layout in which events are appended, if not the original one.
+    pub layout: Option<Arc<Layout>>,
     next_request: u64,
 }
 
@@ -100,7 +102,7 @@ impl Fixture {
         assert_eq!(log.view().end, machine.end, "checkpoint and segments end together");
         let config = ReplicaConfig::new(GROUP, NODE, 1);
         let replica = Replica::new(config, machine, stored.restored).unwrap();
-        let mut fixture = Fixture { store, log, replica, next_request: 0 };
+        let mut fixture = Fixture { store, log, replica, layout: None, next_request: 0 };
         fixture.step(Input::Campaign);
         Ok(fixture)
     }
@@ -113,7 +115,10 @@ impl Fixture {
             assert_eq!(stopped, None);
             for applied in applied {
                 let (first, count) = applied.outcome;
-                let rows = rows(first.0..first.0 + count);
+                let mut rows = rows(first.0..first.0 + count);
+                if let Some(layout) = &self.layout {
+                    rows = layout.to_segment(&rows).unwrap();
+                }
                 self.log.append(first, appended_at(first.0), rows).unwrap();
             }
             let Some(writes) = writes else { continue };

@@ -12,5 +12,6 @@ mod restart;
 mod restore;
 mod snapshot_install;
 mod snapshots;
+mod versions;
 mod view_transfer;
 mod views;
