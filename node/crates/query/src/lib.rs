@@ -26,6 +26,7 @@
 
 mod alter;
 pub mod catalog;
+mod computed;
 mod copy;
 mod dialect;
 pub mod distributed;
@@ -55,7 +56,7 @@ pub use self::engine::describe::{ResultShape, StatementDescription};
 pub use self::engine::partitioned::PartitionedQuery;
 pub use self::parser::parameters::{PARAMETERS_MAX, Parameter};
 pub use self::parser::starts_query;
-pub use copy::{CopyIn, CopyOut, CopyRows};
+pub use copy::{CopyBatch, CopyIn, CopyOut, CopyRows};
 pub use engine::{Engine, QueryResult};
 pub use error::{ErrorKind, SqlError};
 pub use output::BatchStream;

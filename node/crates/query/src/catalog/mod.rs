@@ -5,6 +5,7 @@
 //! disappear during planning.
 
 pub(crate) mod access_tables;
+pub(crate) mod describe;
 pub mod pg_catalog;
 pub(crate) mod search_path;
 pub(crate) mod system;

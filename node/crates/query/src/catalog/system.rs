@@ -1,4 +1,4 @@
-//! System tables, `SHOW STREAMS` and `DESCRIBE`, built from the rows that the host reports.
+//! System tables and `SHOW STREAMS`, built from the rows that the host reports.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,16 +6,17 @@ use std::sync::Arc;
 use alluvium_core::meta::DroppedStream;
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::schema::UnknownFields;
 use alluvium_core::stream::{Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::time::Time;
 use alluvium_core::view::ViewCatalog;
-use alluvium_formats::sql::ddl::{locality_text, retention_text};
+use alluvium_formats::sql::ddl::{locality_text, retention_text, unknown_fields_text};
 use alluvium_formats::suggest;
 use arrow::array::{
-    ArrayRef, BooleanArray, Int32Array, Int64Array, RecordBatch, StringArray,
-    TimestampMicrosecondArray,
+    ArrayRef, BooleanArray, Int32Array, Int64Array, ListBuilder, RecordBatch, StringArray,
+    StringBuilder, TimestampMicrosecondArray,
 };
-use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::datatypes::{Field, Schema};
 
 use super::access_tables;
 use crate::error::SqlError;
@@ -25,7 +26,6 @@ use crate::host::{
 };
 use crate::integers::{to_i32, to_i64};
 use crate::rights::Rights;
-use crate::uuid_mark;
 
 /// The tables of schema `system`. A table's position determines its oid, so new ones go last.
 pub(crate) const TABLES: [&str; 13] = [
@@ -156,6 +156,16 @@ fn streams(catalog: &StreamCatalog, partitions: &[PartitionRow]) -> Result<Recor
     };
     let list: Vec<&Arc<Stream>> = catalog.values().collect();
     let definitions = || list.iter().map(|stream| &stream.definition);
+    let schemas = || definitions().map(|definition| &definition.schema);
+    let policies = || schemas().map(|schema| &schema.input().unknown_fields);
+    let keep_columns = policies().map(|policy| match policy {
+        UnknownFields::Keep { column } => Some(column.clone()),
+        UnknownFields::Refuse | UnknownFields::Ignore | UnknownFields::Add { .. } => None,
+    });
+    let column_limits = policies().map(|policy| match policy {
+        UnknownFields::Add { columns_max } => Some(u64::from(*columns_max)),
+        UnknownFields::Refuse | UnknownFields::Ignore | UnknownFields::Keep { .. } => None,
+    });
     let big = |field: fn(&Totals) -> i64| big(list.iter().map(|stream| of(stream, field)));
     Rows::default()
         .add("name", text(definitions().map(|definition| definition.name.clone())))
@@ -175,7 +185,22 @@ fn streams(catalog: &StreamCatalog, partitions: &[PartitionRow]) -> Result<Recor
         .add("survive", text(definitions().map(|definition| definition.survive.name().to_owned())))
         .add("locality", maybe_text(definitions().map(locality_text)))
         .add("created_at", time(list.iter().map(|stream| Some(stream.created_at))))
+        .add("unknown_fields", text(policies().map(|it| unknown_fields_text(it).to_owned())))
+        .add("unknown_fields_column", maybe_text(keep_columns))
+        .add("columns_max", maybe_big(column_limits))
+        .add("dead_letters", maybe_text(definitions().map(|it| dead_letters(it, catalog))))
+        .add("dropped_columns", text_lists(schemas().map(|schema| schema.dropped_names())))
+        .add("former_names", text_lists(schemas().map(|schema| schema.former_stream_names())))
         .build()
+}
+
+/// Returns the present name of a stream's dead-letter table, which may have been renamed.
+fn dead_letters(definition: &StreamDefinition, catalog: &StreamCatalog) -> Option<String> {
+    let name = definition.schema.input().dead_letters.as_ref()?;
+    let renamed = catalog.values().filter(|stream| {
+        !catalog.contains_key(name) && stream.definition.schema.former_stream_names().contains(name)
+    });
+    Some(renamed.max_by_key(|it| it.id).map_or(name, |it| &it.definition.name).clone())
 }
 
 fn partition_by(definition: &StreamDefinition) -> Option<String> {
@@ -342,50 +367,6 @@ fn queries(rows: &[QueryRow]) -> Result<RecordBatch, SqlError> {
         .build()
 }
 
-/// Describes the columns of a stream, one per row.
-pub(crate) fn describe_stream(definition: &StreamDefinition) -> Result<RecordBatch, SqlError> {
-    let columns = definition.schema.columns();
-    let role = |index: usize| {
-        let mut roles = Vec::new();
-        if definition.partition_by.contains(&index) {
-            roles.push("partition key");
-        }
-        if definition.event_time == Some(index) {
-            roles.push("event time");
-        }
-        if roles.is_empty() { None } else { Some(roles.join(", ")) }
-    };
-    Rows::default()
-        .add("column_name", text(columns.iter().map(|column| column.name.clone())))
-        .add("data_type", text(columns.iter().map(|column| column.column_type.to_string())))
-        .add("nullable", flag(columns.iter().map(|column| column.nullable)))
-        .add("role", maybe_text((0..columns.len()).map(role)))
-        .build()
-}
-
-/// Describes the columns of any other table, one per row.
-pub(crate) fn describe_schema(schema: &SchemaRef) -> Result<RecordBatch, SqlError> {
-    describe_columns(schema, vec![None; schema.fields().len()])
-}
-
-/// Describes columns with the given roles, one per row.
-pub(crate) fn describe_columns(
-    schema: &SchemaRef,
-    roles: Vec<Option<String>>,
-) -> Result<RecordBatch, SqlError> {
-    let type_name = |field: &Arc<Field>| {
-        let known = uuid_mark::type_of(field);
-        known.map_or_else(|| field.data_type().to_string(), |known| known.to_string())
-    };
-    let fields = schema.fields();
-    Rows::default()
-        .add("column_name", text(fields.iter().map(|field| field.name().clone())))
-        .add("data_type", text(fields.iter().map(type_name)))
-        .add("nullable", flag(fields.iter().map(|field| field.is_nullable())))
-        .add("role", maybe_text(roles.into_iter()))
-        .build()
-}
-
 /// A builder that assembles a batch column by column.
 #[derive(Default)]
 pub(crate) struct Rows {
@@ -412,6 +393,13 @@ pub(crate) fn text(values: impl Iterator<Item = String>) -> ArrayRef {
 
 pub(crate) fn maybe_text(values: impl Iterator<Item = Option<String>>) -> ArrayRef {
     Arc::new(StringArray::from_iter(values))
+}
+
+/// Returns a column of text lists in which an empty list is null.
+pub(crate) fn text_lists<'a>(values: impl Iterator<Item = &'a [String]>) -> ArrayRef {
+    let mut lists = ListBuilder::new(StringBuilder::new());
+    lists.extend(values.map(|list| (!list.is_empty()).then(|| list.iter().map(Some))));
+    Arc::new(lists.finish())
 }
 
 pub(crate) fn flag(values: impl Iterator<Item = bool>) -> ArrayRef {

@@ -5,7 +5,7 @@ use alluvium_core::meta::{check_schema_name, split_table_name};
 use alluvium_formats::suggest;
 
 use super::{EngineInner, QueryResult};
-use crate::catalog::{PUBLIC, SYSTEM, is_reserved, system};
+use crate::catalog::{PUBLIC, SYSTEM, describe, is_reserved, system};
 use crate::error::SqlError;
 use crate::parser::catalog::{CatalogStatement, ObjectKind};
 
@@ -67,14 +67,14 @@ impl EngineInner {
     /// Runs `DESCRIBE`.
     pub(super) fn describe_table(&self, name: &str) -> Result<QueryResult, SqlError> {
         let batch = match split_table_name(name) {
-            (SYSTEM, table) => system::describe_schema(&system::empty_table(table)?.schema())?,
+            (SYSTEM, table) => describe::describe_schema(&system::empty_table(table)?.schema())?,
             (schema, _) if is_reserved(schema) => {
                 return Err(SqlError::NotFound {
                     reason: format!("table \"{name}\" does not exist"),
                 });
             }
             _ => match self.readable(name)? {
-                Some(stream) => system::describe_stream(&stream.definition)?,
+                Some(stream) => describe::describe_stream(&stream.definition)?,
                 None => self.describe_view(name)?,
             },
         };

@@ -140,12 +140,15 @@ impl EngineInner {
             }
             Statement::Insert { .. }
             | Statement::CreateStream { .. }
+            | Statement::CreateStreamAs(_)
             | Statement::Stream(_)
             | Statement::Catalog(_)
             | Statement::KillQuery { .. } => ResultShape::None,
             Statement::Access(statement) if statement.has_rows() => ResultShape::Some,
             Statement::Access(_) => ResultShape::None,
-            Statement::ShowStreams | Statement::Describe { .. } => ResultShape::Some,
+            Statement::ShowStreams | Statement::ShowCreate { .. } | Statement::Describe { .. } => {
+                ResultShape::Some
+            }
             Statement::View(statement) if statement.has_rows() => ResultShape::Some,
             Statement::View(_) => ResultShape::None,
         };
@@ -167,6 +170,9 @@ impl EngineInner {
             let planned = match self.parse_for_inference(sql, &mut types)? {
                 Statement::Read(read) => {
                     self.plan_over_empty_tables(read).await.map(|(_, plan)| plan)
+                }
+                Statement::CreateStreamAs(statement) => {
+                    self.plan_over_empty_tables(statement.query).await.map(|(_, plan)| plan)
                 }
                 Statement::Insert { insert, names_hidden } => {
                     self.plan_insert_over_empty_tables(*insert, names_hidden).await
@@ -192,11 +198,8 @@ impl EngineInner {
     ) -> Result<Statement, SqlError> {
         let mut statement = self.parse(sql, Placeholders::Typed(types.known()))?;
         match &mut statement {
-            Statement::Read(read) => {
-                if let Some(syntax) = dialect::syntax_of(&mut read.statement) {
-                    types.read_syntax(syntax);
-                }
-            }
+            Statement::Read(read) => read_syntax(read, types),
+            Statement::CreateStreamAs(statement) => read_syntax(&mut statement.query, types),
             Statement::Insert { insert, .. } => types.read_syntax(insert),
             _ => return Err(SqlError::unsupported("only queries and INSERT have parameters")),
         }
@@ -256,7 +259,7 @@ impl EngineInner {
         mut insert: ast::Insert,
         names_hidden: bool,
     ) -> Result<LogicalPlan, SqlError> {
-        let (_, tables) = self.resolve_target(&mut insert)?;
+        let tables = self.resolve_target(&mut insert)?.tables;
         let listed = self.listed();
         let mut shown = HiddenColumns::Excluded;
         if names_hidden {
@@ -269,6 +272,12 @@ impl EngineInner {
         self.check_references(&references, &listed)?;
         let state = self.listing(&listed, shown, &references, tables)?;
         self.plan_unresolved(&state, parsed).await
+    }
+}
+
+fn read_syntax(read: &mut Read, types: &mut ParameterTypes) {
+    if let Some(syntax) = dialect::syntax_of(&mut read.statement) {
+        types.read_syntax(syntax);
     }
 }
 

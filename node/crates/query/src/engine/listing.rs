@@ -153,6 +153,7 @@ impl EngineInner {
                 name: column.name.clone(),
                 pg_type: types::of(&column.column_type),
                 nullable: column.nullable,
+                computed: column.options.computed.clone(),
             });
             let (schema, name) = split_table_name(name);
             relations.push(Relation {

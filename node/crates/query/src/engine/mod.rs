@@ -2,13 +2,18 @@
 
 pub(crate) mod access_statements;
 mod alter_stream;
+mod appends;
 pub(crate) mod authorize;
 mod catalog_statements;
+mod create_stream;
+mod definition;
 pub(crate) mod describe;
 mod drop_statements;
 pub(crate) mod fragment;
 mod frontier;
 pub(crate) mod insert;
+mod insert_columns;
+mod insert_times;
 pub(crate) mod listing;
 pub(crate) mod memory_quota;
 mod names;
@@ -33,6 +38,7 @@ use alluvium_core::meta::access::caller::Caller;
 
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog};
 use alluvium_core::view::ViewCatalog;
+use alluvium_formats::rows::Compute;
 
 use arrow::array::RecordBatch;
 use datafusion::common::TableReference;
@@ -52,6 +58,7 @@ use self::memory_quota::Runtimes;
 use self::plan_cache::{CacheableQuery, CachedPlan, PlanCache};
 use self::view_upgrade::CheckUpgrade;
 use crate::catalog::{INFORMATION, SYSTEM, TARGET, Tables, system, table_of};
+use crate::computed::ComputedCache;
 use crate::copy::CopyIn;
 use crate::dialect::{self, planned_table};
 use crate::distributed::Shuffles;
@@ -94,6 +101,8 @@ pub(crate) trait Run:
 
     fn copy_in(&self, sql: &str) -> Result<CopyIn, SqlError>;
 
+    fn computed_columns(&self, stream: &Arc<Stream>) -> Result<Arc<dyn Compute>, SqlError>;
+
     fn for_session(&self, caller: Caller, settings: Arc<SessionSettings>) -> Arc<dyn Run>;
 
     fn host(&self) -> &Arc<dyn Host>;
@@ -107,6 +116,7 @@ pub(crate) struct EngineInner {
     pub(crate) settings: Arc<SessionSettings>,
     pub(crate) base: Arc<SessionState>,
     pub(crate) compiler: ViewCompiler,
+    pub(crate) computed: Arc<ComputedCache>,
     pub(crate) footers: Arc<Footers>,
     pub(crate) plans: Arc<PlanCache<CachedPlan>>,
     pub(crate) descriptions: Arc<PlanCache<StatementDescription>>,
@@ -157,6 +167,7 @@ impl Engine {
             settings: Arc::default(),
             base: Arc::new(compiler.base().clone()),
             compiler,
+            computed: Arc::default(),
             footers: Arc::new(Footers::new(options.footer_bytes_max)),
             plans: Arc::default(),
             descriptions: Arc::default(),
@@ -203,6 +214,11 @@ impl Engine {
         self.inner.copy_in(sql)
     }
 
+    /// Returns the compiled defaults and generated columns of a stream.
+    pub fn computed_columns(&self, stream: &Arc<Stream>) -> Result<Arc<dyn Compute>, SqlError> {
+        self.inner.computed_columns(stream)
+    }
+
     /// Returns the host.
     pub fn host(&self) -> &Arc<dyn Host> {
         self.inner.host()
@@ -229,6 +245,10 @@ impl Run for EngineInner {
             rights.on_table(Privilege::Insert, &name)?;
             Ok(name)
         })
+    }
+
+    fn computed_columns(&self, stream: &Arc<Stream>) -> Result<Arc<dyn Compute>, SqlError> {
+        Ok(self.computed.get(&self.base, stream)?)
     }
 
     fn for_session(&self, caller: Caller, settings: Arc<SessionSettings>) -> Arc<dyn Run> {
@@ -292,11 +312,13 @@ impl EngineInner {
                 Box::pin(self.insert(*insert, names_hidden, &freshness)).await
             }
             Statement::CreateStream { definition, if_not_exists, tag } => {
-                self.check_create(&definition.name, false)?;
-                let owner = self.caller.owner();
-                self.host.create_stream(definition, if_not_exists, owner).await?;
+                Box::pin(self.create_stream(definition, if_not_exists)).await?;
                 Ok(QueryResult::done(tag))
             }
+            Statement::CreateStreamAs(statement) => {
+                Box::pin(self.create_stream_as(*statement, &freshness)).await
+            }
+            Statement::ShowCreate { name } => self.show_create_stream(&name),
             Statement::Stream(statement) => self.run_stream_statement(statement).await,
             Statement::Catalog(statement) => Box::pin(self.run_catalog_statement(statement)).await,
             Statement::ShowStreams => {

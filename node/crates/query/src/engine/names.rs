@@ -47,6 +47,10 @@ fn resolve(statement: &mut Statement, path: &SearchPath) -> Result<(), SqlError>
         Statement::Read(read) => resolve_read(&mut read.statement, path),
         Statement::Insert { insert, .. } => resolve_insert(insert, path),
         Statement::CreateStream { definition, .. } => place(&mut definition.name, path),
+        Statement::CreateStreamAs(statement) => {
+            resolve_read(&mut statement.query.statement, path)?;
+            place(&mut statement.clauses.name, path)
+        }
         Statement::Catalog(statement) => resolve_catalog(statement, path),
         Statement::Stream(StreamStatement::Undrop { name, new_name }) => {
             place(name, path)?;
@@ -57,6 +61,7 @@ fn resolve(statement: &mut Statement, path: &SearchPath) -> Result<(), SqlError>
             place(&mut definition.name, path)
         }
         Statement::Describe { name }
+        | Statement::ShowCreate { name }
         | Statement::View(
             ViewStatement::Explain { name }
             | ViewStatement::Audit { name }

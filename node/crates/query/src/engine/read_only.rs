@@ -25,6 +25,7 @@ fn only_reads(statement: &Statement) -> bool {
     match statement {
         Statement::Read(_)
         | Statement::ShowStreams
+        | Statement::ShowCreate { .. }
         | Statement::Describe { .. }
         | Statement::KillQuery { .. } => true,
         Statement::View(statement) => statement.has_rows(),

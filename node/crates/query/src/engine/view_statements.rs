@@ -14,7 +14,8 @@ use datafusion::catalog::TableProvider;
 use super::view_history::Succession;
 use super::{EngineInner, Pinned, QueryResult};
 use crate::catalog::Tables;
-use crate::catalog::system::{self, Rows, flag, maybe_text, text, time};
+use crate::catalog::describe::describe_columns;
+use crate::catalog::system::{Rows, flag, maybe_text, text, time};
 use crate::dialect::planned_table::PlannedTable;
 use crate::error::SqlError;
 use crate::host::{HostError, ViewChange, outdated_notice};
@@ -296,7 +297,7 @@ impl EngineInner {
             Some(if is_window { "window start".into() } else { "group key".into() })
         };
         let roles: Vec<Option<String>> = (0..compiled.schema.fields().len()).map(role).collect();
-        system::describe_columns(&compiled.schema, roles)
+        describe_columns(&compiled.schema, roles)
     }
 }
 

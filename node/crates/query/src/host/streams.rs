@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::stream::{Frontier, Stream};
+use alluvium_formats::rows::BadRow;
 use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
 
@@ -57,6 +58,13 @@ pub trait StreamHost: Send + Sync {
     /// Appends rows in the stream's log schema (see `alluvium_formats::columns`). Returns once they
     /// are durable and applied.
     async fn append(&self, stream: &Stream, rows: RecordBatch) -> Result<Frontier, HostError>;
+
+    /// Appends bad rows of an `INSERT` to the stream's dead-letter table, and waits as
+    /// [`StreamHost::append`] does.
+    async fn append_dead_letters(&self, stream: &Stream, rows: &[BadRow]) -> Result<(), HostError> {
+        let _ = (stream, rows);
+        Err(HostError::Invalid { reason: "this host has no dead-letter tables".into() })
+    }
 
     /// Returns a warning for the client that appends these rows, if they deserve one.
     fn append_notice(&self, stream: &Stream, rows: &RecordBatch) -> Option<String> {

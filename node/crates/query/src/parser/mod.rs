@@ -9,6 +9,8 @@ pub(crate) mod alter;
 pub(crate) mod between;
 pub(crate) mod catalog;
 pub(crate) mod column_type;
+pub(crate) mod columns;
+pub(crate) mod input_options;
 pub(crate) mod like_escape;
 pub(crate) mod name;
 mod operators;
@@ -36,7 +38,7 @@ use self::access::AccessStatement;
 use self::catalog::CatalogStatement;
 use self::operators::tokenize;
 use self::parameters::Placeholders;
-use self::stream::StreamStatement;
+use self::stream::{CreateAs, StreamStatement};
 use self::view::ViewStatement;
 use crate::error::SqlError;
 use crate::limits::tokens::{check_chains, check_parameters};
@@ -53,6 +55,10 @@ pub(crate) enum Statement {
     Insert { insert: Box<ast::Insert>, names_hidden: bool },
     /// `CREATE STREAM` or `CREATE TABLE`
     CreateStream { definition: StreamDefinition, if_not_exists: bool, tag: &'static str },
+    /// `CREATE STREAM … AS query`
+    CreateStreamAs(Box<CreateAs>),
+    /// `SHOW CREATE STREAM x`, with the written name.
+    ShowCreate { name: String },
     /// A statement about schemas, or about any kind of object.
     Catalog(CatalogStatement),
     /// A statement that brings back a stream, or drops a producer.
@@ -147,6 +153,7 @@ fn parse_words(words: &[&str], tokens: Vec<TokenWithSpan>) -> Result<Statement, 
         ["UNDROP", "STREAM", ..] => stream::parse_undrop(tokens),
         ["DROP", "PRODUCER", ..] => stream::parse_drop_producer(tokens),
         ["SHOW", "STREAMS" | "TABLES"] => Ok(Statement::ShowStreams),
+        ["SHOW", "CREATE", "STREAM" | "TABLE", ..] => stream::parse_show_create(tokens),
         ["DESCRIBE" | "DESC", ..] => stream::parse_describe(tokens, 1),
         ["SHOW", "COLUMNS", "FROM" | "IN", ..] => stream::parse_describe(tokens, 3),
         ["SELECT" | "WITH" | "VALUES" | "FROM" | "TABLE", ..] | [] => parse_read(tokens, "SELECT"),
@@ -246,6 +253,20 @@ fn parse_read(tokens: Vec<TokenWithSpan>, tag: &'static str) -> Result<Statement
     let mut statement = pg_empty_tables::simplify(statement);
     like_escape::spell_escapes(&mut statement);
     Ok(Statement::Read(Read { statement, names_hidden, tag }))
+}
+
+/// Parses the query at the end of another statement.
+fn parse_query(tokens: Vec<TokenWithSpan>) -> Result<Read, SqlError> {
+    let words = leading_words(&tokens);
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let not_a_query = || SqlError::syntax("expected a query after AS: SELECT, WITH or VALUES");
+    if !matches!(words.as_slice(), ["SELECT" | "WITH" | "VALUES" | "FROM" | "TABLE", ..] | []) {
+        return Err(not_a_query());
+    }
+    match parse_read(spell_table(&words, tokens), "SELECT")? {
+        Statement::Read(read) => Ok(read),
+        _ => Err(not_a_query()),
+    }
 }
 
 fn is_read(statement: &Parsed) -> bool {

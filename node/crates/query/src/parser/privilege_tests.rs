@@ -30,6 +30,8 @@ kinds! {
     Statement::Read(_) => "read",
     Statement::Insert { .. } => "INSERT",
     Statement::CreateStream { .. } => "CREATE STREAM",
+    Statement::CreateStreamAs(_) => "CREATE STREAM AS",
+    Statement::ShowCreate { .. } => "SHOW CREATE STREAM",
     Statement::Catalog(CatalogStatement::CreateSchema { .. }) => "CREATE SCHEMA",
     Statement::Catalog(CatalogStatement::CreateIndex { .. }) => "CREATE INDEX",
     Statement::Catalog(CatalogStatement::Drop(_)) => "DROP",

@@ -1,18 +1,19 @@
 //! The parser for statements about streams and their producers, and for `DESCRIBE`.
 //!
 //! ```text
-//! CREATE STREAM [IF NOT EXISTS] name (column TYPE [NOT NULL], …)
-//!     [PARTITION BY (column, …)]
-//!     [WITH (event_time = 'column', partitions = 8, retention = '90 days', replicas = 3)]
+//! CREATE STREAM [IF NOT EXISTS] name (column, …)
+//!     [PARTITION BY (name, …)] [WITH (option = value, …)]
+//! CREATE STREAM [IF NOT EXISTS] name [(name, …)] [PARTITION BY …] [WITH …]
+//!     AS query [WITH [NO] DATA]
 //! ```
 //!
 //! The defaults are one partition, three replicas, unlimited retention and no event time. See
-//! [`super::column_type`] for the types.
+//! [`super::columns`] for the columns.
 
 use std::time::Duration;
 
 use alluvium_core::meta::{Locality, check_locality, check_producer_name};
-use alluvium_core::schema::{Column, ColumnType, StreamSchema};
+use alluvium_core::schema::{Column, ColumnType, InputPolicy, StreamSchema};
 use alluvium_core::stream::{PARTITIONS_MAX, StreamDefinition, Survive};
 use alluvium_formats::sql::ddl::UNITS;
 use alluvium_formats::sql::dialect::Sql;
@@ -20,9 +21,11 @@ use alluvium_formats::suggest;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
+use super::columns::column_definition;
+use super::input_options::{INPUT_OPTIONS, input_policy, whole};
 use super::name::{name_parts, stream_name, written_name};
-use super::words::{end, identifier, is_word, names, words};
-use super::{Statement, column_type};
+use super::words::{end, identifier, is_word, list, names, words};
+use super::{Read, Statement};
 use crate::error::SqlError;
 
 /// Maximum replication factor. A higher value is almost certainly a mistake.
@@ -33,6 +36,26 @@ const REPLICAS_DEFAULT: u32 = 3;
 
 const OPTIONS: [&str; 6] =
     ["event_time", "partitions", "retention", "replicas", "survive", "locality"];
+
+/// The parts of `CREATE STREAM` apart from the columns.
+#[derive(Debug)]
+pub(crate) struct StreamClauses {
+    pub(crate) name: String,
+    partition_by: Vec<String>,
+    options: Vec<(String, String)>,
+}
+
+/// `CREATE STREAM … AS query`
+#[derive(Debug)]
+pub(crate) struct CreateAs {
+    pub(crate) clauses: StreamClauses,
+    /// The names of the first columns, if they differ from the query's.
+    pub(crate) column_names: Vec<String>,
+    pub(crate) query: Read,
+    pub(crate) with_data: bool,
+    pub(crate) if_not_exists: bool,
+    pub(crate) tag: &'static str,
+}
 
 /// A statement that brings back a stream, or drops a producer.
 #[derive(Debug)]
@@ -68,80 +91,138 @@ impl LowercaseFirst for str {
 
 /// Parses `CREATE STREAM …`. The tokens must not include whitespace.
 pub(crate) fn parse_create(
-    tokens: Vec<TokenWithSpan>,
+    mut tokens: Vec<TokenWithSpan>,
     tag: &'static str,
 ) -> Result<Statement, SqlError> {
+    let query = tokens.split_off(head_length(&tokens));
     let mut parser = after_two_words(tokens);
     let if_not_exists = words(&mut parser, &["IF", "NOT", "EXISTS"]);
     let name = stream_name(&mut parser)?;
-    let columns = columns(&mut parser)?;
-    let mut partition_by = None;
-    let mut options = None;
-    loop {
-        if words(&mut parser, &["PARTITION", "BY"]) {
-            set_once(&mut partition_by, names(&mut parser)?, "PARTITION BY")?;
-        } else if words(&mut parser, &["WITH"]) {
-            set_once(&mut options, pairs(&mut parser)?, "WITH")?;
-        } else {
-            break;
-        }
+    if query.is_empty() {
+        parser.expect_token(&Token::LParen)?;
+        let columns = list(&mut parser, column_definition)?;
+        parser.expect_token(&Token::RParen)?;
+        let definition = StreamClauses::parse(name, &mut parser)?.definition(columns)?;
+        return Ok(Statement::CreateStream { definition, if_not_exists, tag });
     }
-    end(&mut parser, "PARTITION BY, WITH or the end of the statement")?;
-    let schema =
-        StreamSchema::new(columns).map_err(|error| SqlError::invalid(error.to_string()))?;
-    let mut definition = StreamDefinition {
-        name,
-        partition_by: Vec::new(),
-        schema,
-        event_time: None,
-        partitions: 1,
-        retention: None,
-        replicas: REPLICAS_DEFAULT,
-        survive: Survive::Node,
-        locality: Vec::new(),
+    let has_names = parser.peek_token_ref().token == Token::LParen;
+    let column_names = if has_names { names(&mut parser)? } else { Vec::new() };
+    let clauses = StreamClauses::parse(name, &mut parser)?;
+    let (query, with_data) = parse_query(&query[1..])?;
+    let statement = CreateAs { clauses, column_names, query, with_data, if_not_exists, tag };
+    Ok(Statement::CreateStreamAs(Box::new(statement)))
+}
+
+/// Returns the number of tokens before the `AS` that starts the query, if there is one.
+fn head_length(tokens: &[TokenWithSpan]) -> usize {
+    let mut depth = 0_isize;
+    let is_as = |token: &TokenWithSpan| {
+        depth += isize::from(token.token == Token::LParen);
+        depth -= isize::from(token.token == Token::RParen);
+        depth == 0 && is_word(&token.token, "AS")
     };
-    for column in partition_by.unwrap_or_default() {
-        let index = index(&definition.schema, &column)?;
-        if definition.partition_by.contains(&index) {
-            return Err(SqlError::invalid(format!("PARTITION BY names \"{column}\" twice")));
+    // The third token is the stream's name, which may be any word.
+    tokens.iter().skip(3).position(is_as).map_or(tokens.len(), |index| index + 3)
+}
+
+/// Parses `query [WITH [NO] DATA]`, and returns false for `NO DATA`.
+fn parse_query(tokens: &[TokenWithSpan]) -> Result<(Read, bool), SqlError> {
+    let without = |suffix: &[&str]| {
+        let (query, rest) = tokens.split_at_checked(tokens.len().checked_sub(suffix.len())?)?;
+        rest.iter().zip(suffix).all(|(token, word)| is_word(&token.token, word)).then_some(query)
+    };
+    let no_data = without(&["WITH", "NO", "DATA"]);
+    let query = no_data.or_else(|| without(&["WITH", "DATA"])).unwrap_or(tokens);
+    Ok((super::parse_query(query.to_vec())?, no_data.is_none()))
+}
+
+impl StreamClauses {
+    /// Parses the clauses that follow the columns of the stream `name`, up to the last token.
+    fn parse(name: String, parser: &mut Parser) -> Result<StreamClauses, SqlError> {
+        let (mut partition_by, mut options) = (None, None);
+        loop {
+            if words(parser, &["PARTITION", "BY"]) {
+                set_once(&mut partition_by, names(parser)?, "PARTITION BY")?;
+            } else if words(parser, &["WITH"]) {
+                set_once(&mut options, pairs(parser)?, "WITH")?;
+            } else {
+                break;
+            }
         }
-        definition.partition_by.push(index);
+        end(parser, "PARTITION BY, WITH or the end of the statement")?;
+        let (partition_by, options) =
+            (partition_by.unwrap_or_default(), options.unwrap_or_default());
+        Ok(StreamClauses { name, partition_by, options })
     }
-    let mut seen = Vec::new();
-    for (key, value) in options.unwrap_or_default() {
-        if seen.contains(&key) {
-            return Err(SqlError::invalid(format!("option \"{key}\" is given twice")));
+
+    /// Returns the definition of the stream with these columns.
+    pub(crate) fn definition(self, columns: Vec<Column>) -> Result<StreamDefinition, SqlError> {
+        let input = input_policy(&InputPolicy::default(), &self.options)?;
+        let schema = StreamSchema::new(columns).and_then(|schema| schema.with_input(input));
+        let mut definition = StreamDefinition {
+            name: self.name,
+            partition_by: Vec::new(),
+            schema: schema.map_err(|error| SqlError::invalid(error.to_string()))?,
+            event_time: None,
+            partitions: 1,
+            retention: None,
+            replicas: REPLICAS_DEFAULT,
+            survive: Survive::Node,
+            locality: Vec::new(),
+        };
+        for column in self.partition_by {
+            let index = index(&definition.schema, &column)?;
+            if definition.partition_by.contains(&index) {
+                return Err(SqlError::invalid(format!("PARTITION BY names \"{column}\" twice")));
+            }
+            definition.partition_by.push(index);
         }
-        set_option(&mut definition, &key, &value)?;
-        seen.push(key);
+        let mut seen = Vec::new();
+        for (key, value) in self.options {
+            if seen.contains(&key) {
+                return Err(SqlError::invalid(format!("option \"{key}\" is given twice")));
+            }
+            set_option(&mut definition, &key, &value)?;
+            seen.push(key);
+        }
+        Ok(definition)
     }
-    Ok(Statement::CreateStream { definition, if_not_exists, tag })
 }
 
 /// Parses `CREATE TABLE …` as `CREATE STREAM …`, and refuses what a stream cannot provide.
 pub(crate) fn parse_create_table(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
+    let head = &tokens[..head_length(&tokens)];
     // These words are reserved in PostgreSQL, so none of them is the name of a column.
     let first_of = |reserved: &[&'static str]| {
-        let has = |word: &&str| tokens.iter().any(|token| is_word(&token.token, word));
+        let has = |word: &&str| head.iter().any(|token| is_word(&token.token, word));
         reserved.iter().copied().find(has)
     };
-    let reason = if let Some(word) = first_of(&["AS", "LIKE"]) {
-        format!(
-            "CREATE TABLE … {word} is not supported: create a materialized view, or list the \
-             columns and then INSERT … SELECT"
-        )
+    let copies_columns = head.windows(2).any(|pair| {
+        matches!(pair[0].token, Token::LParen | Token::Comma) && is_word(&pair[1].token, "LIKE")
+    });
+    let reason = if copies_columns {
+        "CREATE TABLE … LIKE is not supported: write AS SELECT * FROM name WITH NO DATA".to_owned()
     } else if let Some(word) = first_of(&["PRIMARY", "UNIQUE"]) {
         let key = if word == "PRIMARY" { "PRIMARY KEY" } else { word };
         format!(
             "{key} is not supported: a table is a stream of events, which may repeat a value; \
              leave the constraint out"
         )
-    } else if let Some(word) = first_of(&["REFERENCES", "CHECK", "DEFAULT", "CONSTRAINT"]) {
+    } else if let Some(word) = first_of(&["REFERENCES", "CHECK", "CONSTRAINT"]) {
         format!("{word} is not supported: the only constraint of a table is NOT NULL")
     } else {
         return parse_create(tokens, "CREATE TABLE");
     };
     Err(SqlError::unsupported(reason))
+}
+
+/// Parses `SHOW CREATE STREAM name`.
+pub(crate) fn parse_show_create(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
+    let mut parser = after_two_words(tokens);
+    parser.next_token();
+    let name = stream_name(&mut parser)?;
+    end(&mut parser, "the end of the statement")?;
+    Ok(Statement::ShowCreate { name })
 }
 
 /// Parses `UNDROP STREAM name [AS new_name]`.
@@ -196,23 +277,7 @@ pub(crate) fn parse_describe(
     Ok(Statement::Describe { name })
 }
 
-fn columns(parser: &mut Parser) -> Result<Vec<Column>, SqlError> {
-    parser.expect_token(&Token::LParen)?;
-    let mut columns = Vec::new();
-    loop {
-        let name = identifier(parser)?;
-        let column_type = column_type::column_type(parser)?;
-        let nullable = nullable(parser, &name)?;
-        columns.push(Column::new(name, column_type, nullable));
-        if !parser.consume_token(&Token::Comma) {
-            break;
-        }
-    }
-    parser.expect_token(&Token::RParen)?;
-    Ok(columns)
-}
-
-/// Parses `NOT NULL` or `NULL` after a type, and rejects constraints that a log cannot enforce.
+/// Parses `NOT NULL` or `NULL` after the type of a struct's field, and rejects any other clause.
 pub(crate) fn nullable(parser: &mut Parser, column: &str) -> Result<bool, SqlError> {
     let nullable = !words(parser, &["NOT", "NULL"]);
     if nullable {
@@ -259,14 +324,18 @@ pub(crate) fn set_once<T>(index: &mut Option<T>, value: T, clause: &str) -> Resu
     Ok(())
 }
 
-fn index(schema: &StreamSchema, column: &str) -> Result<usize, SqlError> {
+pub(crate) fn index(schema: &StreamSchema, column: &str) -> Result<usize, SqlError> {
     schema.position(column).ok_or_else(|| {
         let hint = suggest::hint(column, schema.columns().iter().map(|known| known.name.as_str()));
         SqlError::NotFound { reason: format!("column \"{column}\" does not exist{hint}") }
     })
 }
 
-fn set_option(definition: &mut StreamDefinition, key: &str, value: &str) -> Result<(), SqlError> {
+pub(crate) fn set_option(
+    definition: &mut StreamDefinition,
+    key: &str,
+    value: &str,
+) -> Result<(), SqlError> {
     match key {
         "event_time" => {
             let index = index(&definition.schema, value)?;
@@ -293,11 +362,14 @@ fn set_option(definition: &mut StreamDefinition, key: &str, value: &str) -> Resu
             })?;
         }
         "locality" => definition.locality = parse_locality(value)?,
+        // These depend on one another, so `input_policy` reads them together.
+        _ if INPUT_OPTIONS.contains(&key) => {}
         _ => {
-            let hint = suggest::hint(key, OPTIONS.into_iter());
+            let known = [OPTIONS.as_slice(), &INPUT_OPTIONS].concat();
+            let hint = suggest::hint(key, known.iter().copied());
             return Err(SqlError::invalid(format!(
                 "\"{key}\" is not an option of a stream{hint}; options are {}",
-                OPTIONS.join(", ")
+                known.join(", ")
             )));
         }
     }
@@ -316,12 +388,6 @@ fn parse_locality(text: &str) -> Result<Locality, SqlError> {
     })?;
     check_locality(&locality).map_err(|error| SqlError::invalid(error.to_string()))?;
     Ok(locality)
-}
-
-fn whole(key: &str, value: &str, max: u32) -> Result<u32, SqlError> {
-    value.parse::<u32>().ok().filter(|number| (1..=max).contains(number)).ok_or_else(|| {
-        SqlError::invalid(format!("{key} must be a whole number from 1 to {max}, not '{value}'"))
-    })
 }
 
 /// Parses a duration such as `'90 days'` or `'1 day 12 hours'`. Returns `None` for `'forever'`.

@@ -43,7 +43,7 @@ pub(crate) fn register(state: &mut SessionState) -> Result<()> {
         ("shobj_description", none),
         ("pg_get_indexdef", none),
         ("pg_get_constraintdef", none),
-        ("pg_get_expr", none),
+        ("pg_get_expr", Behavior::Expression),
         ("pg_get_ruledef", none),
         ("pg_get_triggerdef", none),
         ("pg_get_functiondef", none),
@@ -107,6 +107,8 @@ struct Function {
 enum Behavior {
     /// Returns a constant text.
     Text(Option<&'static str>),
+    /// Returns a stored expression, which is already SQL text.
+    Expression,
     /// Returns a constant boolean.
     Flag(bool),
     /// Returns a constant integer.
@@ -143,6 +145,7 @@ impl ScalarUDFImpl for Function {
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
         Ok(match self.behavior {
             Behavior::Text(_)
+            | Behavior::Expression
             | Behavior::TypeName
             | Behavior::Setting
             | Behavior::PrettySize
@@ -177,6 +180,7 @@ impl Behavior {
         };
         Ok(match self {
             Behavior::Text(text) => Arc::new(StringArray::from(vec![text; row_count])),
+            Behavior::Expression => texts(0)?,
             Behavior::Flag(flag) => Arc::new(BooleanArray::from(vec![flag; row_count])),
             Behavior::Number(number) => Arc::new(Int32Array::from(vec![number; row_count])),
             Behavior::IsVisible => {

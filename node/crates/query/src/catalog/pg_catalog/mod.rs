@@ -9,13 +9,16 @@
 //! The emulation has no state of its own. It presents streams and views as tables and views, and
 //! their types by PostgreSQL's OIDs.
 
+mod attributes;
 pub(crate) mod dependencies;
 mod functions;
 pub(crate) mod path_functions;
 pub(crate) mod relations;
 pub(crate) mod tables;
+mod values;
 
+pub(crate) use self::attributes::columns;
 pub(crate) use self::functions::register;
-pub(crate) use self::tables::{columns, is_table, table};
+pub(crate) use self::tables::{is_table, table};
 
 use crate::settings::SERVER_VERSION;

@@ -1,5 +1,6 @@
 //! Streams, views and system tables as PostgreSQL relations.
 
+use alluvium_core::schema::Computed;
 use alluvium_formats::columns;
 use alluvium_formats::postgres::types::{self, PgType};
 use arrow::datatypes::{Field, Schema};
@@ -60,6 +61,7 @@ pub(crate) struct Column {
     pub name: String,
     pub pg_type: PgType,
     pub nullable: bool,
+    pub computed: Option<Computed>,
 }
 
 /// Returns the OID of a relation or created schema. Streams and schemas get even OIDs,
@@ -74,6 +76,7 @@ pub(crate) fn columns_of(schema: &Schema) -> Vec<Column> {
         name: field.name().clone(),
         pg_type: types::pg_type(field),
         nullable: field.is_nullable(),
+        computed: None,
     };
     let hidden = [columns::PARTITION, columns::OFFSET, columns::APPENDED_AT];
     let fields = schema.fields().iter();

@@ -10,8 +10,9 @@ use arrow::array::{
 };
 use arrow::datatypes::{DataType, Field};
 
-use super::dependencies;
-use super::relations::{Column, Kind, NAMESPACES, PG_CATALOG_OID, Relation, oid};
+use super::relations::{Kind, NAMESPACES, PG_CATALOG_OID, Relation, oid};
+use super::values::{all_flags, ids, no_texts, same, shorts, words};
+use super::{attributes, dependencies};
 use crate::catalog::CATALOG;
 use crate::catalog::system::{Rows, flag, maybe_text, text};
 use crate::error::SqlError;
@@ -25,8 +26,9 @@ const DATABASE_OID: i32 = 5;
 const HEAP_OID: i32 = 2;
 const TABLESPACE_OID: i32 = 1_663;
 
-const FILLED: [&str; 17] = [
+const FILLED: [&str; 18] = [
     "pg_am",
+    "pg_attrdef",
     "pg_attribute",
     "pg_class",
     "pg_database",
@@ -48,8 +50,7 @@ const FILLED: [&str; 17] = [
 /// Tables for unsupported features, with the columns that clients use. The type codes are `o` for
 /// an OID, `i` for INTEGER, `s` for SMALLINT, `b` for BOOLEAN and `t` for text. An upper-case code
 /// is a list of that type.
-const EMPTY: [(&str, &str); 30] = [
-    ("pg_attrdef", "oid:o adrelid:o adnum:s adbin:t"),
+const EMPTY: [(&str, &str); 29] = [
     ("pg_authid", "oid:o rolname:t"),
     ("pg_auth_members", "roleid:o member:o grantor:o admin_option:b"),
     ("pg_cast", "oid:o castsource:o casttarget:o castfunc:o castcontext:t castmethod:t"),
@@ -114,7 +115,8 @@ pub(crate) fn table(
 ) -> Result<RecordBatch, SqlError> {
     match name {
         "pg_am" => access_methods(),
-        "pg_attribute" => attributes(relations),
+        "pg_attrdef" => attributes::defaults(relations),
+        "pg_attribute" => attributes::attributes(relations),
         "pg_class" => classes(relations),
         "pg_database" => databases(),
         "pg_depend" => dependencies::depend(relations),
@@ -213,77 +215,6 @@ fn classes(relations: &[Relation]) -> Result<RecordBatch, SqlError> {
         .add("relacl", no_texts(count))
         .add("reloptions", no_texts(count));
     rows.build()
-}
-
-/// Returns all columns, each with its relation and its 1-based position.
-fn columns_of(relations: &[Relation]) -> Vec<(&Relation, usize, &Column)> {
-    let each = relations.iter().flat_map(|relation| {
-        (1..).zip(&relation.columns).map(move |(index, column)| (relation, index, column))
-    });
-    each.collect()
-}
-
-/// Builds `information_schema.columns` with PostgreSQL's type names.
-pub(crate) fn columns(relations: &[Relation]) -> Result<RecordBatch, SqlError> {
-    let all = columns_of(relations);
-    let columns = || all.iter().map(|(.., column)| *column);
-    // Only numerics have a modifier: precision and scale, 16 bits each, plus 4.
-    let digits = |shift: u32| -> ArrayRef {
-        let of = |modifier: i32| (4 <= modifier).then(|| (modifier - 4) >> shift & 0xffff);
-        Arc::new(columns().map(|column| of(column.pg_type.modifier)).collect::<Int32Array>())
-    };
-    Rows::default()
-        .add("table_catalog", words(all.len(), CATALOG))
-        .add("table_schema", text(all.iter().map(|(relation, ..)| schema_of(relation).into())))
-        .add("table_name", text(all.iter().map(|(relation, ..)| relation.name.clone())))
-        .add("column_name", text(columns().map(|column| column.name.clone())))
-        .add("ordinal_position", shorts(all.iter().map(|(_, index, _)| *index)))
-        .add("column_default", maybe_text(columns().map(|_| None)))
-        .add("is_nullable", text(columns().map(|it| if it.nullable { "YES" } else { "NO" }.into())))
-        .add("data_type", maybe_text(columns().map(|column| shown(column.pg_type.oid, None))))
-        .add("character_maximum_length", Arc::new(Int32Array::new_null(all.len())))
-        .add("numeric_precision", digits(16))
-        .add("numeric_scale", digits(0))
-        .build()
-}
-
-fn attributes(relations: &[Relation]) -> Result<RecordBatch, SqlError> {
-    let all = columns_of(relations);
-    let all_columns = || all.iter();
-    let count = all.len();
-    let oid_of = |oid: u32| i32::try_from(oid).unwrap_or(i32::MAX);
-    let no = || all_flags(count, false);
-    Rows::default()
-        .add("attrelid", ids(all_columns().map(|(relation, ..)| relation.oid)))
-        .add("attname", text(all_columns().map(|(.., column)| column.name.clone())))
-        .add("atttypid", ids(all_columns().map(|(.., column)| oid_of(column.pg_type.oid))))
-        .add("attstattarget", same(count, -1))
-        .add(
-            "attlen",
-            Arc::new(Int16Array::from_iter_values(
-                all_columns().map(|(.., column)| column.pg_type.size),
-            )),
-        )
-        .add("attnum", shorts(all_columns().map(|(_, index, _)| *index)))
-        .add("attndims", same(count, 0))
-        .add("atttypmod", ids(all_columns().map(|(.., column)| column.pg_type.modifier)))
-        .add("attbyval", no())
-        .add("attstorage", words(count, "p"))
-        .add("attalign", words(count, "i"))
-        .add("attnotnull", flag(all_columns().map(|(.., column)| !column.nullable)))
-        .add("atthasdef", no())
-        .add("atthasmissing", no())
-        .add("attidentity", words(count, ""))
-        .add("attgenerated", words(count, ""))
-        .add("attcompression", words(count, ""))
-        .add("attisdropped", no())
-        .add("attislocal", all_flags(count, true))
-        .add("attinhcount", same(count, 0))
-        .add("attcollation", same(count, 0))
-        .add("attacl", no_texts(count))
-        .add("attoptions", no_texts(count))
-        .add("attfdwoptions", no_texts(count))
-        .build()
 }
 
 fn types() -> Result<RecordBatch, SqlError> {
@@ -456,31 +387,4 @@ fn view_queries(relations: &[Relation]) -> Result<RecordBatch, SqlError> {
 
 fn schema_of(relation: &Relation) -> &str {
     &relation.schema
-}
-
-fn ids(values: impl Iterator<Item = i32>) -> ArrayRef {
-    Arc::new(Int32Array::from_iter_values(values))
-}
-
-fn same(count: usize, value: i32) -> ArrayRef {
-    Arc::new(Int32Array::from(vec![value; count]))
-}
-
-fn all_flags(count: usize, value: bool) -> ArrayRef {
-    Arc::new(BooleanArray::from(vec![value; count]))
-}
-
-fn words(count: usize, word: &str) -> ArrayRef {
-    Arc::new(StringArray::from(vec![word; count]))
-}
-
-fn shorts(values: impl Iterator<Item = usize>) -> ArrayRef {
-    let values = values.map(|value| i16::try_from(value).unwrap_or(i16::MAX));
-    Arc::new(Int16Array::from_iter_values(values))
-}
-
-/// Returns a column of text lists that are all null.
-fn no_texts(count: usize) -> ArrayRef {
-    let item = Arc::new(Field::new_list_field(DataType::Utf8, true));
-    arrow::array::new_null_array(&DataType::List(item), count)
 }

@@ -101,8 +101,10 @@ pub fn read(sql: &str) -> Result<Option<SessionCommand>, Fault> {
 }
 
 /// What `SHOW` lists from the catalog rather than from the session.
-const CATALOG_LISTS: [&str; 9] =
-    ["STREAMS", "TABLES", "VIEWS", "COLUMNS", "SCHEMAS", "USERS", "ROLES", "GRANTS", "POLICIES"];
+const CATALOG_LISTS: [&str; 10] = [
+    "STREAMS", "TABLES", "VIEWS", "COLUMNS", "SCHEMAS", "USERS", "ROLES", "GRANTS", "POLICIES",
+    "CREATE",
+];
 
 fn end(words: &mut Words, commits: bool) -> Result<SessionCommand, Fault> {
     words.take_any(&["WORK", "TRANSACTION"]);

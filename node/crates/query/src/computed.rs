@@ -1,0 +1,302 @@
+//! Compiles and evaluates the defaults and generated columns of a stream.
+//!
+//! An expression is planned like the one column of a query over the stream's other columns, in
+//! PostgreSQL's dialect and UTC. Its value therefore does not depend on who appends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use alluvium_core::ids::StreamId;
+use alluvium_core::schema::{Column, ColumnType, Computed, StreamSchema};
+use alluvium_core::stream::Stream;
+use alluvium_formats::columns::{field, log_schema, log_type};
+use alluvium_formats::rows::{self, Compute};
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, new_empty_array};
+use arrow::datatypes::{DataType, Schema};
+use datafusion::common::DFSchemaRef;
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::datasource::TableProvider;
+use datafusion::datasource::empty::EmptyTable;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::simplify::SimplifyContext;
+use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Volatility};
+use datafusion::optimizer::simplify_expressions::ExprSimplifier;
+use datafusion::physical_expr::PhysicalExpr;
+use futures::FutureExt;
+
+use crate::catalog::{Catalog, OneCatalog, Tables};
+use crate::dialect;
+use crate::error::SqlError;
+use crate::parser::parameters::Placeholders;
+use crate::parser::{self, Statement};
+use crate::views::validation;
+
+/// The name of the table that stands for the row.
+const ROW: &str = "new";
+
+/// The compiled expressions of one stream, by column index.
+#[derive(Debug)]
+pub(crate) struct ComputedColumns(BTreeMap<usize, Expression>);
+
+/// The compiled expressions of the stream definitions that are in use.
+#[derive(Debug, Default)]
+pub(crate) struct ComputedCache(Mutex<BTreeMap<StreamId, CacheEntry>>);
+
+type CacheEntry = (Weak<Stream>, Arc<ComputedColumns>);
+
+#[derive(Debug)]
+struct Expression {
+    code: Code,
+    /// The name of a function whose result may differ between calls.
+    varying_function: Option<String>,
+    /// The indices of the columns that the expression reads.
+    reads: BTreeSet<usize>,
+}
+
+#[derive(Debug)]
+enum Code {
+    Fixed(Arc<dyn PhysicalExpr>),
+    /// An expression with `now()` or the like, which is replaced by its value for each batch.
+    PerBatch(Box<Planned>),
+}
+
+#[derive(Debug)]
+struct Planned {
+    state: SessionState,
+    expr: Expr,
+    input: DFSchemaRef,
+}
+
+impl ComputedCache {
+    /// Returns the expressions of a stream, compiling them if its definition is new.
+    pub(crate) fn get(
+        &self,
+        base: &SessionState,
+        stream: &Arc<Stream>,
+    ) -> Result<Arc<ComputedColumns>, SqlError> {
+        let entries = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((known, compiled)) = entries().get(&stream.id)
+            && known.as_ptr() == Arc::as_ptr(stream)
+        {
+            return Ok(Arc::clone(compiled));
+        }
+        let compiled = Arc::new(ComputedColumns::new(base, &stream.definition.schema)?);
+        let mut entries = entries();
+        entries.retain(|_, (known, _)| known.strong_count() != 0);
+        entries.insert(stream.id, (Arc::downgrade(stream), Arc::clone(&compiled)));
+        Ok(compiled)
+    }
+}
+
+impl ComputedColumns {
+    /// Compiles and checks every default and generated column.
+    pub(crate) fn new(base: &SessionState, schema: &StreamSchema) -> Result<Self, SqlError> {
+        let mut expressions = BTreeMap::new();
+        for (index, column) in schema.columns().iter().enumerate() {
+            if let Some(expression) = Expression::of(base, column, schema.columns())? {
+                expressions.insert(index, expression);
+            }
+        }
+        Ok(ComputedColumns(expressions))
+    }
+
+    /// Returns the function, if any, through which equal input may give a column another value.
+    pub(crate) fn varying_function(&self, column: usize) -> Option<&str> {
+        let expression = self.0.get(&column)?;
+        let inherited = || expression.reads.iter().find_map(|&read| self.varying_function(read));
+        expression.varying_function.as_deref().or_else(inherited)
+    }
+}
+
+impl Compute for ComputedColumns {
+    fn evaluate(&self, column: usize, rows: &RecordBatch) -> Result<ArrayRef, String> {
+        let expression = self.0.get(&column).ok_or("the column has no expression")?;
+        expression.evaluate(rows).map_err(|error| error.to_string())
+    }
+}
+
+/// Returns a column's default as one value of its log type, or `None` unless it has a default that
+/// is the same for all rows.
+pub(crate) fn constant_default(
+    base: &SessionState,
+    column: &Column,
+) -> Result<Option<ArrayRef>, SqlError> {
+    if !matches!(column.options.computed, Some(Computed::Default(_))) {
+        return Ok(None);
+    }
+    let expression = Expression::of(base, column, &[])?;
+    let constant = expression.filter(|it| it.varying_function.is_none());
+    constant.map(|it| converted(it.evaluate(&one_row())?, column)).transpose()
+}
+
+impl Expression {
+    /// Compiles the expression of `column`, one of `columns`, if it has one.
+    fn of(
+        base: &SessionState,
+        column: &Column,
+        columns: &[Column],
+    ) -> Result<Option<Expression>, SqlError> {
+        let (compiled, clause) = match &column.options.computed {
+            None => return Ok(None),
+            Some(Computed::Default(text)) => (Expression::default(base, text, column), "DEFAULT"),
+            Some(Computed::Generated(text)) => {
+                (Expression::generated(base, text, column, columns), "generation expression")
+            }
+        };
+        compiled.map(Some).map_err(|error| {
+            SqlError::invalid(format!("the {clause} of column \"{}\": {error}", column.name))
+        })
+    }
+
+    fn default(base: &SessionState, text: &str, column: &Column) -> Result<Expression, SqlError> {
+        let planned = Planned::for_column(base, text, column, &[]).map_err(|error| {
+            error.with_suffix(" (a default reads no columns; a generated column does)")
+        })?;
+        let expression = Expression::new(planned)?;
+        converted(expression.evaluate(&one_row())?, column)?;
+        Ok(expression)
+    }
+
+    fn generated(
+        base: &SessionState,
+        text: &str,
+        column: &Column,
+        columns: &[Column],
+    ) -> Result<Expression, SqlError> {
+        let planned = Planned::for_column(base, text, column, columns)?;
+        converted(new_empty_array(&planned.data_type()?), column)?;
+        let expression = Expression::new(planned)?;
+        if let Some(name) = &expression.varying_function {
+            return Err(SqlError::invalid(format!(
+                "{name}() is not immutable; use it in a DEFAULT instead"
+            )));
+        }
+        let is_generated =
+            |it: &&Column| matches!(it.options.computed, Some(Computed::Generated(_)));
+        match expression.reads.iter().map(|&index| &columns[index]).find(is_generated) {
+            None => Ok(expression),
+            Some(Column { name, .. }) => Err(SqlError::invalid(format!(
+                "it reads the generated column \"{name}\"; repeat that column's expression instead"
+            ))),
+        }
+    }
+
+    fn new(planned: Planned) -> Result<Expression, SqlError> {
+        let (mut varying_function, mut is_per_batch) = (None, false);
+        let mut reads = BTreeSet::new();
+        planned.expr.apply(|expr| {
+            if let Expr::Column(column) = expr {
+                reads.insert(planned.input.index_of_column(column)?);
+            } else if let Expr::ScalarFunction(call) = expr {
+                let volatility = call.func.signature().volatility;
+                is_per_batch |= volatility == Volatility::Stable;
+                if volatility != Volatility::Immutable {
+                    varying_function = Some(call.name().to_owned());
+                }
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        let code = match is_per_batch {
+            true => Code::PerBatch(Box::new(planned)),
+            false => Code::Fixed(planned.physical()?),
+        };
+        Ok(Expression { code, varying_function, reads })
+    }
+
+    fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, SqlError> {
+        let value = match &self.code {
+            Code::Fixed(physical) => physical.evaluate(rows)?,
+            Code::PerBatch(planned) => planned.physical()?.evaluate(rows)?,
+        };
+        Ok(value.into_array(rows.num_rows())?)
+    }
+}
+
+impl Planned {
+    /// Plans `text` with the cast that PostgreSQL makes when it assigns a value to `column`. Other
+    /// values, such as text for a time, are later read like a client's.
+    fn for_column(
+        base: &SessionState,
+        text: &str,
+        column: &Column,
+        columns: &[Column],
+    ) -> Result<Planned, SqlError> {
+        let planned = Planned::new(base, &format!("({text})"), columns)?;
+        let (found, wanted) = (planned.data_type()?, log_type(&column.column_type));
+        let is_cast = (found.is_numeric() && wanted.is_numeric())
+            || (found.is_temporal() && wanted.is_temporal())
+            || (column.column_type == ColumnType::Text && !found.is_string());
+        if !is_cast || found == wanted {
+            return Ok(planned);
+        }
+        Planned::new(base, &format!("CAST(({text}) AS {})", column.column_type), columns)
+    }
+
+    fn new(base: &SessionState, text: &str, columns: &[Column]) -> Result<Planned, SqlError> {
+        let not_row_wise = || {
+            SqlError::invalid(
+                "it must give one value for each row, without subqueries, aggregates, window \
+                 functions or set-returning functions",
+            )
+        };
+        let query = format!("SELECT {text} AS value FROM \"{ROW}\"");
+        let Statement::Read(read) = parser::parse(&query, Placeholders::NONE)? else {
+            return Err(not_row_wise());
+        };
+        let state = state_over(base, columns)?;
+        let plan = dialect::plan(&state, read.statement).now_or_never().ok_or_else(not_row_wise)?;
+        let LogicalPlan::Projection(projection) = dialect::resolve(&state, plan?)? else {
+            return Err(not_row_wise());
+        };
+        let (LogicalPlan::TableScan(scan), [expr]) = (&*projection.input, &*projection.expr) else {
+            return Err(not_row_wise());
+        };
+        validation::no_subqueries([expr]).map_err(|_| not_row_wise())?;
+        let (expr, input) = (expr.clone().unalias(), Arc::clone(&scan.projected_schema));
+        Ok(Planned { state, expr, input })
+    }
+
+    fn data_type(&self) -> Result<DataType, SqlError> {
+        Ok(self.expr.get_type(&self.input)?)
+    }
+
+    fn physical(&self) -> Result<Arc<dyn PhysicalExpr>, SqlError> {
+        let context = SimplifyContext::builder()
+            .with_schema(Arc::clone(&self.input))
+            .with_config_options(Arc::clone(self.state.config_options()))
+            .with_current_time()
+            .build();
+        let expr = ExprSimplifier::new(context).simplify(self.expr.clone())?;
+        Ok(self.state.create_physical_expr(expr, &self.input)?)
+    }
+}
+
+/// Returns a state whose only table has `columns`, all nullable.
+fn state_over(base: &SessionState, columns: &[Column]) -> Result<SessionState, SqlError> {
+    let fields = columns.iter().map(|column| field(&column.name, &column.column_type, true));
+    let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+    let row: Arc<dyn TableProvider> = Arc::new(EmptyTable::new(schema));
+    let tables = Tables::from([(ROW.to_owned(), row)]);
+    let catalog = Catalog::new(tables, Tables::new(), Tables::new(), Tables::new());
+    let mut state = dialect::condition_state(base)?;
+    state.register_catalog_list(Arc::new(OneCatalog(Arc::new(catalog))));
+    Ok(state)
+}
+
+fn one_row() -> RecordBatch {
+    let options = RecordBatchOptions::new().with_row_count(Some(1));
+    RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options)
+        .expect("a batch without columns may have any length")
+}
+
+/// Converts values to the log type of `column`, as an append does.
+fn converted(values: ArrayRef, column: &Column) -> Result<ArrayRef, SqlError> {
+    let nullable = Column { nullable: true, ..column.clone() };
+    let schema =
+        StreamSchema::new(vec![nullable]).map_err(|it| SqlError::invalid(it.to_string()))?;
+    let batch = RecordBatch::try_from_iter([(&column.name, values)])
+        .map_err(|error| SqlError::internal(error.to_string()))?;
+    let batch = rows::conform(&log_schema(&schema), &schema, batch)
+        .map_err(|error| SqlError::invalid(error.reason()))?;
+    Ok(Arc::clone(batch.column(0)))
+}

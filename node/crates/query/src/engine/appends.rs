@@ -1,0 +1,126 @@
+//! Appends the rows of a query to a stream, for `INSERT` and `CREATE STREAM … AS`.
+
+use std::sync::Arc;
+
+use alluvium_core::stream::{Frontier, Stream};
+use alluvium_formats::columns;
+use alluvium_formats::rows::{self, Intake, Sifted, dead_letters};
+use arrow::array::RecordBatch;
+use arrow::datatypes::{Field, Schema};
+use futures::StreamExt;
+
+use super::EngineInner;
+use super::insert_columns::Defaulted;
+use crate::error::SqlError;
+use crate::output::BatchStream;
+
+/// Maximum number of rows in one append.
+const APPEND_ROWS_MAX: usize = 100_000;
+
+/// Maximum size of one append, below the size limit of one RPC.
+const APPEND_BYTES_MAX: usize = 4 << 20;
+
+/// The appends of one statement.
+pub(super) struct Appends<'a> {
+    engine: &'a EngineInner,
+    stream: &'a Arc<Stream>,
+    defaulted: Defaulted,
+    waiting: Vec<RecordBatch>,
+    /// The number of rows appended.
+    pub(super) done: u64,
+    /// The number of rows sent to the dead-letter table.
+    set_aside: u64,
+    frontier: Frontier,
+    /// The first warning about the appended rows.
+    notice: Option<String>,
+}
+
+impl<'a> Appends<'a> {
+    pub(super) fn new(
+        engine: &'a EngineInner,
+        stream: &'a Arc<Stream>,
+        defaulted: Defaulted,
+    ) -> Appends<'a> {
+        let (waiting, frontier) = (Vec::new(), Frontier::default());
+        Appends {
+            engine,
+            stream,
+            defaulted,
+            waiting,
+            done: 0,
+            set_aside: 0,
+            frontier,
+            notice: None,
+        }
+    }
+
+    /// Appends batches that have the stream's columns in order.
+    pub(super) async fn append_all(&mut self, mut batches: BatchStream) -> Result<(), SqlError> {
+        while let Some(batch) = batches.next().await.transpose()? {
+            let rows: usize = self.waiting.iter().map(RecordBatch::num_rows).sum();
+            let bytes: usize = self.waiting.iter().map(RecordBatch::get_array_memory_size).sum();
+            let is_full = APPEND_ROWS_MAX < rows + batch.num_rows()
+                || APPEND_BYTES_MAX < bytes + batch.get_array_memory_size();
+            if is_full {
+                self.flush().await?;
+            }
+            self.waiting.push(batch);
+        }
+        self.flush().await
+    }
+
+    /// Returns the number of rows appended, the stream's frontier by name, and the warnings.
+    pub(super) fn finish(self) -> (u64, Vec<(String, Frontier)>, Vec<String>) {
+        let definition = &self.stream.definition;
+        let table = definition.schema.input().dead_letters.as_ref().filter(|_| 0 < self.set_aside);
+        let set_aside =
+            table.map(|it| format!("{} ({})", dead_letters::notice(it), self.set_aside));
+        let notices = self.notice.into_iter().chain(set_aside).collect();
+        (self.done, vec![(definition.name.clone(), self.frontier)], notices)
+    }
+
+    async fn flush(&mut self) -> Result<(), SqlError> {
+        let waiting = std::mem::take(&mut self.waiting);
+        let Some(first) = waiting.first() else {
+            return Ok(());
+        };
+        let batch = arrow::compute::concat_batches(&first.schema(), &waiting)
+            .map_err(|error| SqlError::internal(error.to_string()))?;
+        let Sifted { batch, mut bad, .. } = self.sift(batch)?;
+        let (host, count) = (&self.engine.host, batch.num_rows() as u64);
+        if self.notice.is_none() {
+            self.notice = host.append_notice(self.stream, &batch);
+        }
+        let bad_bytes: usize = bad.iter().map(|bad| bad.row.len()).sum();
+        host.pace(&self.engine.caller, rows::own_bytes(&batch) + bad_bytes).await;
+        if !bad.is_empty() {
+            bad.iter_mut().for_each(|row| row.position += self.done + self.set_aside);
+            host.append_dead_letters(self.stream, &bad).await?;
+            self.set_aside += bad.len() as u64;
+        }
+        self.frontier.merge(&host.append(self.stream, batch).await?);
+        self.done += count;
+        Ok(())
+    }
+
+    /// Applies the stream's input rules to rows of the query.
+    fn sift(&self, mut batch: RecordBatch) -> Result<Sifted, SqlError> {
+        let schema = &self.stream.definition.schema;
+        let omitted = self.defaulted.take_omitted(&mut batch);
+        let fields = batch.schema_ref().fields().iter().zip(schema.columns());
+        let fields = fields.map(|(field, column)| Field::clone(field).with_name(&column.name));
+        let named = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+        let batch = RecordBatch::try_new(named, batch.columns().to_vec())
+            .map_err(|error| SqlError::internal(error.to_string()))?;
+        let sifted = if rows::is_direct(schema) {
+            let conformed = rows::conform(&columns::log_schema(schema), schema, batch);
+            conformed.map(|batch| Sifted { batch, bad: Vec::new(), source: None })
+        } else {
+            let computed = self.engine.computed.get(&self.engine.base, self.stream)?;
+            let intake = Intake::new(schema).computing(computed.as_ref());
+            let has_table = schema.input().dead_letters.is_some();
+            if has_table { intake.keep_going() } else { intake }.batch_omitting(batch, omitted)
+        };
+        sifted.map_err(|error| SqlError::invalid(error.to_string()))
+    }
+}
