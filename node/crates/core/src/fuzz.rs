@@ -12,10 +12,12 @@ use crate::ids::{Epoch, GroupId, Index, NodeId, Offset, ProducerId, Sequence, St
 use crate::meta::access::{
     AccessCommand, Granted, Object, Policy, Privilege, Quota, QuotaChanges, Verifiers,
 };
-use crate::meta::{Addresses, MemberState, Meta, MetaCommand};
+use crate::meta::{Addresses, AlterStream, MemberState, Meta, MetaCommand};
 use crate::partition::{Append, Command, Part, Partition, ProducerSequence};
 use crate::replica::Machine;
-use crate::schema::{Column, ColumnType, StreamSchema};
+use crate::schema::{
+    Column, ColumnType, Computed, EpochUnit, InputPolicy, SchemaChange, StreamSchema, UnknownFields,
+};
 use crate::stream::{StreamDefinition, Survive};
 use crate::time::Time;
 use crate::view::{Dialect, ViewDefinition, ViewOptions};
@@ -71,6 +73,7 @@ fn meta_commands() -> Vec<MetaCommand> {
             or_replace: true,
             created_at: at,
         },
+        alter(),
         MetaCommand::RebuildView { name: "totals".into(), created_at: at },
         MetaCommand::UpgradeView { name: "totals".into(), id: ViewId(1), created_at: at },
         MetaCommand::Join { token: 9, name, addresses, locality, versions: (1, 1), at },
@@ -102,6 +105,24 @@ fn meta_commands() -> Vec<MetaCommand> {
         }),
         MetaCommand::DropStream { name: "orders".into(), if_exists: true },
     ]
+}
+
+/// Returns a change to the first stream, with every part of a schema's encoding.
+fn alter() -> MetaCommand {
+    let mut column = Column::new("seen", ColumnType::Timestamp, false);
+    column.options.computed = Some(Computed::Default("0".into()));
+    column.options.epoch_unit = Some(EpochUnit::Seconds);
+    let unknown_fields = UnknownFields::Add { columns_max: 9 };
+    let changes = [
+        SchemaChange::AddColumn { column, missing_value: Some(Bytes::from_static(b"row")) },
+        SchemaChange::RenameColumn(0, "key".into()),
+        SchemaChange::DropColumn(3),
+        SchemaChange::SetInput(InputPolicy { unknown_fields, dead_letters: Some("dead".into()) }),
+    ];
+    let altered = changes.into_iter().try_fold(schema(), |schema, change| schema.altered(change));
+    let definition = stream().with_schema(altered.expect("valid changes"));
+    let readers = [(ViewId(1), "SELECT count(*) FROM orders".into())].into();
+    MetaCommand::AlterStream(AlterStream { id: StreamId(1), based_on: 0, definition, readers })
 }
 
 fn schema() -> StreamSchema {
