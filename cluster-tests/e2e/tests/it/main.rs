@@ -42,6 +42,7 @@ mod owner_routing;
 mod producers;
 mod protobuf;
 mod psql;
+mod real_files;
 mod recovery;
 mod released;
 mod remote_fragments;
