@@ -293,8 +293,7 @@ impl Starting<'_> {
             parts;
         let (config, store) = (self.config, self.store);
         let (limits, wait_max) = (ingest_limits(config), config.limits.query_timeout);
-        let ingest =
-            Ingest::new(streams.clone(), store.clone(), metrics.clone(), cluster.clone(), limits);
+        let ingest = Ingest::new(store.clone(), metrics.clone(), cluster.clone(), limits);
 
         let appends =
             AppendService::new(ingest, streams.clone(), meta.clone(), metrics.clone(), wait_max);
@@ -326,6 +325,7 @@ impl Starting<'_> {
             runtime.clone(),
             metrics.clone(),
         ));
+        appends.use_engine_of(&statements);
         let node = Arc::new(Node {
             name: config.name.clone(),
             identity,

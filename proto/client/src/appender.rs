@@ -65,6 +65,8 @@ pub struct Ack {
     pub frontier: Frontier,
     /// True if the batch had already been appended.
     pub duplicate: bool,
+    /// The rows of the batch that went to the stream's dead-letter table instead of the stream.
+    pub dead_letter_count: u64,
 }
 
 /// An append failure. Neither `batch` nor any later batch was acknowledged.
@@ -191,7 +193,8 @@ impl Appender {
                     let (batch, _rows) = self.waiting.pop_front().expect("checked by the loop");
                     let frontier = answer.frontier.map(Frontier::from_wire);
                     let frontier = frontier.unwrap_or_else(|| Frontier::start_of(&self.stream));
-                    return Ok(Some(Ack { batch, frontier, duplicate: answer.duplicate }));
+                    let v1::AppendResponse { duplicate, dead_letter_count, .. } = answer;
+                    return Ok(Some(Ack { batch, frontier, duplicate, dead_letter_count }));
                 }
                 Err(reason) => self.wait_or_fail(reason).await?,
             }

@@ -29,6 +29,7 @@ mod forwarding;
 mod full_disk;
 mod hibernation;
 mod hostile;
+mod intake;
 mod joins;
 mod kill_query;
 mod limits;

@@ -16,7 +16,7 @@ pub enum AppendError {
         name: String,
     },
     /// The rows do not match the stream's schema. Nothing was appended.
-    #[error(transparent)]
+    #[error("{0}{remedy}", remedy = .0.remedy())]
     Invalid(#[from] InvalidRows),
     /// Backpressure: a queue or budget is full. Safe to retry later, because either nothing was
     /// appended or the batch has a producer sequence.

@@ -78,7 +78,7 @@ fn append_request() {
                 alone
             }
             ClientRows::Json(bytes) => rows::decode_json(&schema, &log, &bytes),
-            ClientRows::Rows(_) => unreachable!("these come from SQL"),
+            ClientRows::Columns(_) | ClientRows::Rows(_) => unreachable!("gRPC has only bytes"),
         };
         if let Ok(rows) = read {
             assert_eq!(rows.schema(), log);

@@ -128,6 +128,32 @@ impl InvalidRows {
         }
     }
 
+    /// Returns the message without the row number, for a row that is identified otherwise.
+    #[must_use]
+    pub fn reason(&self) -> String {
+        match self {
+            InvalidRows::Row { reason, .. } | InvalidRows::Value { reason, .. } => reason.clone(),
+            InvalidRows::Null { .. } => "null in a column that is NOT NULL".to_owned(),
+            other => {
+                let message = other.to_string();
+                message.strip_prefix(&at(&other.row())).unwrap_or(&message).to_owned()
+            }
+        }
+    }
+
+    /// Returns the advice that follows the message if the rows were meant for a stream, or "".
+    #[must_use]
+    pub fn remedy(&self) -> &'static str {
+        match self {
+            // A field inside a struct is not subject to the stream's policy.
+            InvalidRows::UnknownColumn { column, .. } if !column.contains('.') => {
+                " (add the column with ALTER STREAM, or set the stream's option unknown_fields to \
+                 'ignore', 'keep' or 'add')"
+            }
+            _ => "",
+        }
+    }
+
     /// Adds `count` to the row number, for a batch that is preceded by `count` rows.
     #[must_use]
     pub fn with_row_offset(mut self, count: u64) -> InvalidRows {

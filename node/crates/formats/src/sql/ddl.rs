@@ -2,21 +2,19 @@
 
 use std::time::Duration;
 
+use alluvium_core::schema::{Column, ColumnType, Computed, InputPolicy, UnknownFields};
 use alluvium_core::stream::{StreamDefinition, Survive};
 use alluvium_core::view::{Dialect, OnError, ViewDefinition};
+
+use crate::names::is_reserved;
 
 /// Renders `CREATE STREAM …`, omitting optional settings that have their default value.
 #[must_use]
 pub fn create_stream(definition: &StreamDefinition) -> String {
     let columns = definition.schema.columns();
-    let lines: Vec<String> = columns
-        .iter()
-        .map(|column| {
-            let null = if column.nullable { "" } else { " NOT NULL" };
-            format!("  {} {}{null}", name(&column.name), column.column_type)
-        })
-        .collect();
-    let mut text = format!("CREATE STREAM {} (\n{}\n)", definition.name, lines.join(",\n"));
+    let lines: Vec<String> = columns.iter().map(|it| format!("  {}", column(it))).collect();
+    let mut text =
+        format!("CREATE STREAM {} (\n{}\n)", table_name(&definition.name), lines.join(",\n"));
     if !definition.partition_by.is_empty() {
         let keys = definition.partition_by.iter().map(|&place| name(&columns[place].name));
         text += &format!(" PARTITION BY ({})", keys.collect::<Vec<_>>().join(", "));
@@ -24,14 +22,72 @@ pub fn create_stream(definition: &StreamDefinition) -> String {
     let event_time = definition.event_time.map(|place| text_of(&columns[place].name));
     let retention = definition.retention.map(|kept| text_of(&retention_text(Some(kept))));
     let survive = (definition.survive != Survive::Node).then(|| text_of(definition.survive.name()));
-    text + &with(&[
+    let options = [
         ("event_time", event_time),
         ("partitions", Some(definition.partitions.to_string())),
         ("retention", retention),
         ("replicas", Some(definition.replicas.to_string())),
         ("survive", survive),
         ("locality", locality_text(definition).map(|text| text_of(&text))),
-    ])
+    ];
+    text + &with(&[options.as_slice(), &input_options(definition.schema.input())].concat())
+}
+
+/// Renders the definition of a column.
+#[must_use]
+pub fn column(column: &Column) -> String {
+    let mut text = format!("{} {}", name(&column.name), column_type(&column.column_type));
+    if !column.nullable {
+        text += " NOT NULL";
+    }
+    match &column.options.computed {
+        None => {}
+        Some(Computed::Default(expression)) => text += &format!(" DEFAULT {expression}"),
+        Some(Computed::Generated(expression)) => {
+            text += &format!(" GENERATED ALWAYS AS ({expression}) STORED");
+        }
+    }
+    if let Some(unit) = column.options.epoch_unit {
+        text += &format!(" EPOCH {}", unit.name().to_uppercase());
+    }
+    text
+}
+
+/// Renders a type. Unlike its `Display`, this keeps the quotes and NOT NULL of a struct's fields.
+#[must_use]
+pub fn column_type(of: &ColumnType) -> String {
+    match of {
+        ColumnType::List(item) => format!("{}[]", column_type(item)),
+        ColumnType::Struct(fields) => {
+            format!("STRUCT<{}>", fields.iter().map(column).collect::<Vec<_>>().join(", "))
+        }
+        scalar => scalar.to_string(),
+    }
+}
+
+/// Returns the value of the option `unknown_fields`.
+#[must_use]
+pub fn unknown_fields_text(unknown_fields: &UnknownFields) -> &'static str {
+    match unknown_fields {
+        UnknownFields::Refuse => "refuse",
+        UnknownFields::Ignore => "ignore",
+        UnknownFields::Keep { .. } => "keep",
+        UnknownFields::Add { .. } => "add",
+    }
+}
+
+fn input_options(input: &InputPolicy) -> [(&'static str, Option<String>); 3] {
+    let policy = Some(&input.unknown_fields).filter(|it| **it != UnknownFields::Refuse);
+    let detail = match &input.unknown_fields {
+        UnknownFields::Refuse | UnknownFields::Ignore => ("", None),
+        UnknownFields::Keep { column } => ("unknown_fields_column", Some(text_of(column))),
+        UnknownFields::Add { columns_max } => ("columns_max", Some(columns_max.to_string())),
+    };
+    [
+        ("unknown_fields", policy.map(|policy| text_of(unknown_fields_text(policy)))),
+        detail,
+        ("dead_letters", input.dead_letters.as_deref().map(text_of)),
+    ]
 }
 
 /// Renders `CREATE [MATERIALIZED] VIEW …`.
@@ -67,11 +123,19 @@ fn text_of(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// Quotes an identifier unless it consists of lowercase letters, digits and underscores.
-fn name(name: &str) -> String {
+/// Renders the catalog name of a stream or view.
+#[must_use]
+pub fn table_name(table: &str) -> String {
+    table.split('.').map(name).collect::<Vec<_>>().join(".")
+}
+
+/// Quotes an identifier if it is reserved or has more than lowercase letters, digits and
+/// underscores.
+#[must_use]
+pub fn name(name: &str) -> String {
     let is_plain = |letter: char| matches!(letter, 'a'..='z' | '0'..='9' | '_');
     let begins = name.starts_with(|letter: char| matches!(letter, 'a'..='z' | '_'));
-    if begins && name.chars().all(is_plain) {
+    if begins && name.chars().all(is_plain) && !is_reserved(name) {
         return name.to_owned();
     }
     format!("\"{}\"", name.replace('"', "\"\""))

@@ -5,6 +5,7 @@ mod access;
 mod aggregates;
 mod alter_stream;
 mod conditional_arguments;
+mod create_stream;
 mod describe;
 mod direct_aggregation;
 mod distributed_joins;

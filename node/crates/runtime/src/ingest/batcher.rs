@@ -64,8 +64,10 @@ pub(super) struct SmallAppend {
 
 /// The undecoded rows of a small append.
 #[derive(Debug)]
-pub(super) enum SmallRows {
+pub enum SmallRows {
+    /// JSON objects.
     Json(Bytes),
+    /// An Arrow IPC stream.
     ArrowIpc(Bytes),
 }
 
@@ -354,6 +356,7 @@ fn ack(
         partitions: parts,
         duplicate: false,
         event_count: own.len() as u64,
+        dead_letter_count: 0,
         notices: Vec::from_iter(notice),
     })
 }

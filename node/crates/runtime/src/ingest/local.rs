@@ -6,14 +6,13 @@
 
 use std::sync::Arc;
 
-use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::partition::ProducerSequence;
+use arrow::record_batch::RecordBatch;
 
 use super::parts::own_turn;
-use super::streams::NotLocalOwner;
-use super::{AppendAck, ClientRows, Ingest, PendingAppend};
+use super::streams::{NotLocalOwner, ServedStream};
+use super::{Ingest, Split};
 use crate::error::AppendError;
-use crate::partition::Permit;
 
 /// The reason a batch that must not be forwarded was not acknowledged.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -27,31 +26,16 @@ pub enum LocalAppendError {
 }
 
 impl Ingest {
-    /// Like [`Ingest::append`], but requires this node to own every partition of the batch.
-    pub async fn append_here(
+    /// Like [`Ingest::split`], but requires this node to own every partition of the batch.
+    pub fn split_here(
         &self,
-        by: &Caller,
-        name: &str,
+        stream: Arc<ServedStream>,
         stamp: Option<ProducerSequence>,
-        rows: ClientRows,
-    ) -> Result<AppendAck, LocalAppendError> {
-        let permit = self.admit(by, rows.byte_count())?;
-        let pending = self.submit_here(name, stamp, rows, Arc::new(permit))?;
-        Ok(pending.acknowledged(None).await?)
-    }
-
-    /// Like [`Ingest::submit`], but requires this node to own every partition of the batch.
-    pub fn submit_here(
-        &self,
-        name: &str,
-        stamp: Option<ProducerSequence>,
-        rows: ClientRows,
-        permit: Permit,
-    ) -> Result<PendingAppend, LocalAppendError> {
-        let stream = self.stream(name)?;
+        batch: RecordBatch,
+    ) -> Result<Split, NotLocalOwner> {
         let turn = own_turn(&stream, stamp.as_ref());
-        let split = self.split(stream, stamp.as_ref(), rows, turn)?;
+        let split = self.split_at_turn(stream, stamp, batch, turn);
         split.stream.check_owned_here(split.parts.iter().map(|(number, _)| *number))?;
-        Ok(split.hand_over(stamp, permit)?)
+        Ok(split)
     }
 }

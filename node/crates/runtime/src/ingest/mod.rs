@@ -1,11 +1,12 @@
 //! Turns client batches into events in partitions.
 //!
-//! A batch is validated and split by key into *parts*, one sub-batch per partition, which go to the
+//! A batch of the log schema is split by key into *parts*, one sub-batch per partition, which go to the
 //! partitions' owners. It is acknowledged once every part is durable and applied. A batch with a
 //! producer sequence goes to *every* partition of the stream, with an empty part where it has no
 //! events. Sequences are therefore dense in each partition, and a gap always means a missing batch.
 
 mod batcher;
+mod client_rows;
 mod expired;
 mod local;
 mod parts;
@@ -26,18 +27,18 @@ use alluvium_core::stream::Frontier;
 use alluvium_formats::rows;
 use alluvium_store::Store;
 use arrow::record_batch::RecordBatch;
-use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use self::batcher::{SMALL_BYTES_MAX, SmallAppend, SmallRows};
+use self::batcher::SmallAppend;
 use self::parts::{part_message, turn, with_empty_parts};
 use self::quota::RateLimiters;
-use self::streams::{ServedStream, Streams};
+use self::streams::ServedStream;
 use crate::cluster::Cluster;
 use crate::error::AppendError;
 use crate::partition::Permit;
 
-pub use self::batcher::AppendBatcher;
+pub use self::batcher::{AppendBatcher, SmallRows};
+pub use self::client_rows::ClientRows;
 pub use self::expired::expired_notice;
 pub use self::local::LocalAppendError;
 
@@ -46,26 +47,6 @@ const PACE_MAX: Duration = Duration::from_secs(10);
 
 /// One unit of the append budget. Appends take whole units, so that one semaphore serves 2 GiB.
 const UNIT_BYTES: usize = 1_024;
-
-/// Rows as a client sent them.
-#[derive(Debug)]
-pub enum ClientRows {
-    /// An Arrow IPC stream.
-    ArrowIpc(Bytes),
-    /// JSON objects.
-    Json(Bytes),
-    /// Rows in the log schema, from SQL.
-    Rows(RecordBatch),
-}
-
-impl ClientRows {
-    fn byte_count(&self) -> usize {
-        match self {
-            ClientRows::ArrowIpc(bytes) | ClientRows::Json(bytes) => bytes.len(),
-            ClientRows::Rows(batch) => rows::own_bytes(batch),
-        }
-    }
-}
 
 /// The position of a batch's events in one partition.
 #[derive(Clone, Copy, Debug)]
@@ -90,14 +71,15 @@ pub struct AppendAck {
     pub duplicate: bool,
     /// Events in the batch.
     pub event_count: u64,
+    /// Bad rows of the batch, which are in the dead-letter table and are not counted as events.
+    pub dead_letter_count: u64,
     /// Warnings for the producer; see [`expired_notice`].
     pub notices: Vec<String>,
 }
 
-/// The entry point for appends: applies backpressure and quotas, decodes and dispatches.
+/// The entry point for appends: applies backpressure and quotas, splits and dispatches.
 #[derive(Debug)]
 pub struct Ingest {
-    streams: Arc<Streams>,
     store: Arc<Store>,
     metrics: Arc<Metrics>,
     budget: Arc<Semaphore>,
@@ -115,7 +97,7 @@ pub struct IngestLimits {
     pub tail_bytes_max: u64,
 }
 
-/// A dispatched batch that awaits its ack; see [`Ingest::submit`].
+/// A dispatched batch that awaits its ack; see [`Split::hand_over`].
 #[derive(Debug)]
 pub struct PendingAppend {
     stream: Arc<ServedStream>,
@@ -128,8 +110,9 @@ pub struct PendingAppend {
 
 /// A batch that was validated and split but not yet dispatched.
 #[derive(Debug)]
-struct Split {
+pub struct Split {
     stream: Arc<ServedStream>,
+    stamp: Option<ProducerSequence>,
     event_count: u64,
     notice: Option<String>,
     parts: Vec<(PartitionNumber, Option<RecordBatch>)>,
@@ -147,7 +130,6 @@ struct PendingPart {
 impl Ingest {
     /// Creates the entry point for the streams of this node.
     pub fn new(
-        streams: Arc<Streams>,
         store: Arc<Store>,
         metrics: Arc<Metrics>,
         cluster: Arc<Cluster>,
@@ -157,7 +139,7 @@ impl Ingest {
         let budget = Arc::new(Semaphore::new(budget_units));
         let tail_bytes_max = limits.tail_bytes_max;
         let rates = RateLimiters::new(cluster);
-        Ingest { streams, store, metrics, budget, budget_units, tail_bytes_max, rates }
+        Ingest { store, metrics, budget, budget_units, tail_bytes_max, rates }
     }
 
     /// Returns the size of the append budget.
@@ -167,7 +149,11 @@ impl Ingest {
 
     /// Acquires a permit from the append budget without waiting. Fails if the budget or the
     /// caller's quota is exhausted.
-    fn admit(&self, by: &Caller, byte_count: usize) -> Result<OwnedSemaphorePermit, AppendError> {
+    pub fn admit(
+        &self,
+        by: &Caller,
+        byte_count: usize,
+    ) -> Result<OwnedSemaphorePermit, AppendError> {
         self.check_capacity()?;
         let acquired = self.budget.clone().try_acquire_many_owned(self.units(byte_count));
         let permit =
@@ -224,90 +210,57 @@ impl Ingest {
         u32::try_from(units).expect("the budget is below 4 TiB")
     }
 
-    /// Appends one batch and waits for its ack. Concurrent small appends are batched together.
-    pub async fn append(
+    /// Appends a small batch together with concurrent ones, and waits for its ack. The stream must
+    /// be one that [`rows::is_direct`] accepts.
+    pub async fn append_small(
         &self,
-        by: &Caller,
-        name: &str,
-        stamp: Option<ProducerSequence>,
-        rows: ClientRows,
+        stream: &Arc<ServedStream>,
+        rows: SmallRows,
+        permit: OwnedSemaphorePermit,
     ) -> Result<AppendAck, AppendError> {
-        let byte_count = rows.byte_count();
-        let permit = self.admit(by, byte_count)?;
-        let is_small = stamp.is_none() && byte_count <= SMALL_BYTES_MAX;
-        let rows = match rows {
-            ClientRows::Json(bytes) if is_small => SmallRows::Json(bytes),
-            ClientRows::ArrowIpc(bytes) if is_small => SmallRows::ArrowIpc(bytes),
-            rows @ (ClientRows::Json(_) | ClientRows::ArrowIpc(_) | ClientRows::Rows(_)) => {
-                let pending = self.submit(name, stamp, rows, Arc::new(permit))?;
-                return pending.acknowledged(None).await;
-            }
-        };
-        let stream = self.stream(name)?;
         let (reply, answer) = oneshot::channel();
         batcher::join(
-            &stream,
+            stream,
             &self.metrics,
             SmallAppend { rows, permit, reply, span: trace::current() },
         );
         answer.await.unwrap_or(Err(AppendError::InDoubt))
     }
 
-    fn stream(&self, name: &str) -> Result<Arc<ServedStream>, AppendError> {
-        let stream = self.streams.get(name);
-        stream.ok_or_else(|| AppendError::UnknownStream { name: name.to_string() })
-    }
-
-    /// Validates a batch and dispatches its parts in call order. The ack is awaited separately, so
-    /// that a producer can pipeline its batches.
-    pub fn submit(
-        &self,
-        name: &str,
-        stamp: Option<ProducerSequence>,
-        rows: ClientRows,
-        permit: Permit,
-    ) -> Result<PendingAppend, AppendError> {
-        let stream = self.stream(name)?;
-        let turn = turn(&stream, stamp.as_ref());
-        self.split(stream, stamp.as_ref(), rows, turn)?.hand_over(stamp, permit)
-    }
-
-    /// Decodes a batch and splits it by partition. `turn` selects the partition if the stream has
-    /// no key.
-    fn split(
+    /// Splits a batch that has exactly the log schema of `stream` by partition.
+    pub fn split(
         &self,
         stream: Arc<ServedStream>,
-        stamp: Option<&ProducerSequence>,
-        rows: ClientRows,
+        stamp: Option<ProducerSequence>,
+        batch: RecordBatch,
+    ) -> Split {
+        let turn = turn(&stream, stamp.as_ref());
+        self.split_at_turn(stream, stamp, batch, turn)
+    }
+
+    /// `turn` selects the partition if the stream has no key.
+    fn split_at_turn(
+        &self,
+        stream: Arc<ServedStream>,
+        stamp: Option<ProducerSequence>,
+        batch: RecordBatch,
         turn: u32,
-    ) -> Result<Split, AppendError> {
-        let definition = &stream.stream.definition;
-        let batch = match rows {
-            ClientRows::ArrowIpc(bytes) => {
-                rows::decode_ipc(&definition.schema, &stream.log_schema, bytes)?
-            }
-            ClientRows::Json(bytes) => {
-                rows::decode_json(&definition.schema, &stream.log_schema, &bytes)?
-            }
-            ClientRows::Rows(batch) => batch,
-        };
+    ) -> Split {
         let event_count = batch.num_rows() as u64;
         self.metrics.append_received(event_count, rows::own_bytes(&batch) as u64);
-        let batch = stream.layout.to_stored(batch);
-        let split = rows::split(definition, &batch, turn);
-        let parts = with_empty_parts(split, &stream, stamp);
         let notice = expired_notice(&stream.stream, &batch, clock::now());
-        Ok(Split { stream, event_count, notice, parts })
+        let batch = stream.layout.to_stored(batch);
+        let split = rows::split(&stream.stream.definition, &batch, turn);
+        let parts = with_empty_parts(split, &stream, stamp.as_ref());
+        Split { stream, stamp, event_count, notice, parts }
     }
 }
 
 impl Split {
-    fn hand_over(
-        self,
-        stamp: Option<ProducerSequence>,
-        permit: Permit,
-    ) -> Result<PendingAppend, AppendError> {
-        let Split { stream, event_count, notice, parts: split } = self;
+    /// Dispatches the parts in call order. The ack is awaited separately, so that a producer can
+    /// pipeline its batches.
+    pub fn hand_over(self, permit: Permit) -> Result<PendingAppend, AppendError> {
+        let Split { stream, stamp, event_count, notice, parts: split } = self;
         let (batch, mut parts) = (trace::current(), Vec::with_capacity(split.len()));
         // Encode all parts before sending the first, so that they share an fsync.
         let mut messages = Vec::with_capacity(split.len());
@@ -344,6 +297,7 @@ impl PendingAppend {
             partitions: Vec::with_capacity(self.parts.len()),
             duplicate: !self.parts.is_empty(),
             event_count: self.event_count,
+            dead_letter_count: 0,
             notices: Vec::from_iter(self.notice),
         };
         let (mut failure, mut may_be_appended) = (None, false);

@@ -7,12 +7,12 @@
 use std::panic::AssertUnwindSafe;
 
 use alluvium_core::ids::Sequence;
-use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::{PUBLIC, table_name};
 use alluvium_core::partition::ProducerSequence;
-use alluvium_formats::{columns, rows};
+use alluvium_formats::rows;
 use alluvium_query::Parameter;
 use alluvium_runtime::error::AppendError;
+use alluvium_runtime::ingest::ClientRows;
 use alluvium_service::append::sql_error;
 use alluvium_service::client::ClientContext;
 use arrow::record_batch::RecordBatch;
@@ -25,6 +25,7 @@ use futures::{Stream, StreamExt};
 use tonic::Status;
 
 use super::FlightSql;
+use crate::grpc::ingest::writable;
 use crate::grpc::status;
 use crate::notices::CallNotices;
 
@@ -94,7 +95,7 @@ impl FlightSql {
         notices: &CallNotices,
         stream: PeekableFlightDataStream,
     ) -> Result<i64, Status> {
-        let name = &table_name(
+        let name = table_name(
             command.schema.as_deref().filter(|it| !it.is_empty()).unwrap_or(PUBLIC),
             &command.table,
         );
@@ -108,30 +109,23 @@ impl FlightSql {
                           with mode \"append\"";
             return Err(Status::unimplemented(reason));
         }
-        let allowed = self.node.allowed(requester, Privilege::Insert, name).await;
-        allowed.map_err(|refused| status::refused_status(&refused))?;
-        let served = self.node.appends.stream(name).await;
-        let served = served.map_err(|error| status::append_status(&error))?;
-        let mut stamp = self.stamp(name, &command.options).await?;
-        let schema = &served.stream.definition.schema;
-        let log = columns::log_schema(schema);
+        let mut name = writable(&self.node, requester, name).await?;
+        let served = self.node.appends.stream(&name).await;
+        served.map_err(|error| status::append_status(&error))?;
+        let mut stamp = self.stamp(&name, &command.options).await?;
         let mut batches = batches(stream);
         let mut count = 0;
         while let Some(batch) = batches.next().await {
             let batch = batch.map_err(Status::from)?;
             // Checked for each batch, so that a revocation takes effect during the call.
-            let allowed = self.node.allowed(requester, Privilege::Insert, name).await;
-            allowed.map_err(|refused| status::refused_status(&refused))?;
+            name = writable(&self.node, requester, name).await?;
             for first in (0..batch.num_rows()).step_by(APPEND_ROWS) {
                 let piece = batch.slice(first, APPEND_ROWS.min(batch.num_rows() - first));
-                let piece = rows::conform(&log, schema, piece)
-                    .map_err(|error| status::append_status(&AppendError::Invalid(error)))?;
-                let row_count = piece.num_rows() as u64;
-                let appended =
-                    self.node.appends.append_waiting(&requester.caller, name, stamp, piece).await;
+                let (caller, piece) = (&requester.caller, ClientRows::Columns(piece));
+                let appended = self.node.appends.append_waiting(caller, &name, stamp, piece).await;
                 let ack = appended.map_err(|error| refused(error, stamp.as_ref(), count))?;
                 notices.add(ack.notices);
-                count += row_count;
+                count += ack.event_count;
                 if let Some(stamp) = &mut stamp {
                     stamp.sequence = Sequence(stamp.sequence.0 + 1);
                 }
@@ -173,9 +167,10 @@ impl FlightSql {
 }
 
 /// Returns the status of a call that failed after appending `row_count` rows. Without a producer a
-/// retry would duplicate those rows, so the outcome is reported as unknown.
+/// retry would duplicate those rows, so the outcome is reported as unknown, unless the rows are
+/// invalid and nobody retries them.
 fn refused(error: AppendError, stamp: Option<&ProducerSequence>, row_count: u64) -> Status {
-    if stamp.is_some() || row_count == 0 {
+    if stamp.is_some() || row_count == 0 || matches!(error, AppendError::Invalid(_)) {
         return status::append_status(&error);
     }
     status::sql_status(&sql_error(error).after_rows(row_count))

@@ -68,6 +68,7 @@ pub fn append_response(stream: &str, ack: AppendAck) -> proto::AppendResponse {
         duplicate: ack.duplicate,
         event_count: ack.event_count,
         notices: ack.notices,
+        dead_letter_count: ack.dead_letter_count,
     }
 }
 

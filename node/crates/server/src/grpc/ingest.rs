@@ -1,5 +1,6 @@
 //! The gRPC `Ingest` service: producers and appends.
 
+use std::borrow::Cow;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,8 +54,8 @@ impl Ingest for IngestService {
     ) -> Result<Response<proto::OpenProducerResponse>, Status> {
         let requester = requester(&request);
         let request = request.into_inner();
-        check_append(&self.node, &requester, &request.stream).await?;
-        let opened = self.node.appends.open_producer(&request.name, &request.stream).await;
+        let stream = writable(&self.node, &requester, request.stream).await?;
+        let opened = self.node.appends.open_producer(&request.name, &stream).await;
         let opened = opened.map_err(|error| status::producer_status(&error))?;
         Ok(Response::new(proto::OpenProducerResponse {
             producer_id: opened.id.0,
@@ -71,7 +72,7 @@ impl Ingest for IngestService {
     ) -> Result<Response<proto::AppendResponse>, Status> {
         let (requester, routing) = (requester(&request), routing(&request));
         let AppendCall { stream, stamp, rows, .. } = convert::append_call(request.into_inner())?;
-        check_append(&self.node, &requester, &stream).await?;
+        let stream = writable(&self.node, &requester, stream).await?;
         let request =
             AppendRequest { caller: &requester.caller, stream: &stream, stamp, rows, routing };
         match self.node.appends.append(request).await {
@@ -102,11 +103,25 @@ impl Ingest for IngestService {
     }
 }
 
-/// Checks that the caller may append to a stream. Called for each batch, so that a revocation takes
-/// effect during a call.
-async fn check_append(node: &Node, requester: &ClientContext, stream: &str) -> Result<(), Status> {
-    let allowed = node.allowed(requester, Privilege::Insert, stream).await;
-    allowed.map_err(|refused| status::refused_status(&refused))
+/// Returns the present name of the stream that has or had `name`, if the caller may append to it.
+/// Called for each batch, so that a revocation takes effect during a call.
+pub(crate) async fn writable(
+    node: &Node,
+    requester: &ClientContext,
+    mut name: String,
+) -> Result<String, Status> {
+    if let Cow::Owned(present) = node.streams.present_name(&name) {
+        name = present;
+    }
+    let Err(refused) = node.allowed(requester, Privilege::Insert, &name).await else {
+        return Ok(name);
+    };
+    // Grants follow a rename, which the catalog may have learned of while it caught up.
+    let present = node.streams.present_name(&name);
+    match present != name && node.allowed(requester, Privilege::Insert, &present).await.is_ok() {
+        true => Ok(present.into_owned()),
+        false => Err(status::refused_status(&refused)),
+    }
 }
 
 /// The response to one batch, or the status that ends the call.
@@ -175,7 +190,7 @@ async fn submit(
     request: proto::AppendRequest,
 ) -> Result<(String, Submitted), Status> {
     let AppendCall { stream, stamp, rows, byte_count } = convert::append_call(request)?;
-    check_append(node, &context.requester, &stream).await?;
+    let stream = writable(node, &context.requester, stream).await?;
     let (caller, routing) = (&context.requester.caller, context.routing);
     let request = AppendRequest { caller, stream: &stream, stamp, rows, routing };
     match node.appends.submit(request, byte_count).await {

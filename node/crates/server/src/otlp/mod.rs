@@ -17,7 +17,6 @@ mod traces;
 
 use std::sync::Arc;
 
-use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_formats::rows::BATCH_BYTES_MAX;
 use alluvium_proto::opentelemetry::collector::logs::v1 as logs_wire;
@@ -38,6 +37,7 @@ use tonic::{Request, Response, Status};
 use self::json::{ResourceColumns, ScopeColumns};
 use self::logs::LogRow;
 use self::traces::SpanRow;
+use crate::grpc::ingest::writable;
 use crate::grpc::{requester, status};
 
 /// The size at which buffered rows are appended, which splits a large request into several batches.
@@ -81,8 +81,7 @@ impl OtlpService {
                 .await;
             made.map_err(|error| status::export_status(status::run_status(&error)))?;
         }
-        let allowed = node.allowed(&requester, Privilege::Insert, stream).await;
-        allowed.map_err(|refused| status::refused_status(&refused))?;
+        writable(node, &requester, stream.to_owned()).await?;
         node.appends.stream(stream).await.map_err(|error| export_status(&error))?;
         let (lines, rejected) = (Vec::new(), Rejected::default());
         Ok(Export {

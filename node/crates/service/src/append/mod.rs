@@ -1,7 +1,8 @@
 //! The append service: the one way into a stream for every protocol.
 //!
-//! The service applies admission control and quotas, hands the batch to ingestion and records the
-//! outcome in the metrics. A protocol chooses how backpressure reaches its client:
+//! The service applies admission control and quotas, fits the rows to the stream (`intake`), sets
+//! bad ones aside (`dead_letters`), hands the others to ingestion and records the outcome in the
+//! metrics. A protocol chooses how backpressure reaches its client:
 //!
 //! | method | when the node is overloaded | used by |
 //! |---|---|---|
@@ -11,26 +12,35 @@
 //!
 //! The caller checks privileges first, because each protocol reports a refusal in its own way.
 
+mod dead_letters;
+mod intake;
 mod patience;
 pub mod producers;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
 use alluvium_base::metrics::Metrics;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::partition::ProducerSequence;
-use alluvium_formats::rows;
+use alluvium_core::stream::Stream;
+use alluvium_formats::rows::{self, BadRow, Sifted};
 use alluvium_query::SqlError;
 use alluvium_runtime::error::{AppendError, RETRY_AFTER};
 use alluvium_runtime::ingest::streams::{NotLocalOwner, ServedStream, Streams};
 use alluvium_runtime::ingest::{AppendAck, ClientRows, Ingest, LocalAppendError, PendingAppend};
 use alluvium_runtime::meta::MetaHandle;
+use alluvium_runtime::partition::Permit;
 use arrow::record_batch::RecordBatch;
 
+use self::dead_letters::{Letters, Receipt};
+use self::intake::names_a_column;
 use self::patience::Patience;
 use self::producers::OpenProducers;
+use crate::statement::StatementService;
+
+pub use self::intake::Input;
 
 /// Appends batches to streams on behalf of clients and of the node itself.
 #[derive(Debug)]
@@ -42,6 +52,10 @@ pub struct AppendService {
     /// The longest time for which [`Self::append_waiting`] retries.
     wait_max: Duration,
     producers: OpenProducers,
+    /// Supplies the SQL engine. The reference is weak because the engine's host holds this service.
+    statements: OnceLock<Weak<StatementService>>,
+    /// Held while this node adds columns for unknown fields.
+    adding_columns: tokio::sync::Mutex<()>,
 }
 
 /// One batch from a client.
@@ -71,8 +85,15 @@ pub enum Routing {
 /// A batch that [`AppendService::submit`] has handed to its partitions or has refused.
 #[derive(Debug)]
 pub struct Submitted {
-    pending: Result<PendingAppend, AppendError>,
+    pending: Result<Dispatched, AppendError>,
     watch: Stopwatch,
+}
+
+/// A batch whose bad rows are durable, and whose good rows are with their partitions.
+#[derive(Debug)]
+struct Dispatched {
+    good: PendingAppend,
+    bad: Option<Receipt>,
 }
 
 impl AppendService {
@@ -84,58 +105,98 @@ impl AppendService {
         metrics: Arc<Metrics>,
         wait_max: Duration,
     ) -> AppendService {
-        let producers = OpenProducers::default();
-        AppendService { ingest, streams, meta, metrics, wait_max, producers }
+        AppendService {
+            ingest,
+            streams,
+            meta,
+            metrics,
+            wait_max,
+            producers: OpenProducers::default(),
+            statements: OnceLock::new(),
+            adding_columns: tokio::sync::Mutex::default(),
+        }
     }
 
-    /// Looks a stream up by name. Another node may just have created it, so this node's catalog
-    /// catches up before the stream is reported missing.
+    /// Connects the SQL engine, which computes and adds columns. It is created after this service.
+    pub fn use_engine_of(&self, statements: &Arc<StatementService>) {
+        self.statements.get_or_init(|| Arc::downgrade(statements));
+    }
+
+    /// Looks a stream up by its present or a former name. Another node may just have created it, so
+    /// this node's catalog catches up before the stream is reported missing.
     pub async fn stream(&self, name: &str) -> Result<Arc<ServedStream>, AppendError> {
-        if let Some(stream) = self.streams.get(name) {
+        if let Ok(stream) = self.known_stream(name) {
             return Ok(stream);
         }
         if let Err(error) = self.meta.catch_up().await {
             tracing::debug!(%error, "cannot bring the catalog up to date");
             return Err(AppendError::NotOwner { owner: None });
         }
-        self.streams.get(name).ok_or_else(|| AppendError::UnknownStream { name: name.to_owned() })
+        self.known_stream(name)
+    }
+
+    fn known_stream(&self, name: &str) -> Result<Arc<ServedStream>, AppendError> {
+        let renamed = || self.streams.get(&self.streams.present_name(name));
+        let found = self.streams.get(name).or_else(renamed);
+        found.ok_or_else(|| AppendError::UnknownStream { name: name.to_owned() })
     }
 
     /// Appends a batch and waits for its ack. Rejects the batch if the node is overloaded.
     pub async fn append(&self, request: AppendRequest<'_>) -> Result<AppendAck, LocalAppendError> {
-        let AppendRequest { caller, stream, stamp, rows, routing } = request;
         let watch = Stopwatch::start();
-        let outcome = async {
-            self.stream(stream).await?;
-            match routing {
-                Routing::Forward => Ok(self.ingest.append(caller, stream, stamp, rows).await?),
-                Routing::LocalOnly => self.ingest.append_here(caller, stream, stamp, rows).await,
-            }
-        };
+        let outcome = async { self.append_to(self.stream(request.stream).await?, request).await };
         let outcome = outcome.await;
         self.metrics.append_completed(outcome.is_ok(), watch.elapsed());
         outcome
     }
 
-    /// Appends rows of the log schema, waiting for capacity. A batch that may already be partly
-    /// appended is retried only if it has a producer sequence, which makes the retry idempotent.
-    /// A batch that finds no memory for several seconds fails with [`AppendError::Busy`].
+    async fn append_to(
+        &self,
+        mut served: Arc<ServedStream>,
+        request: AppendRequest<'_>,
+    ) -> Result<AppendAck, LocalAppendError> {
+        let AppendRequest { caller, stamp, rows, routing, .. } = request;
+        let may_share = stamp.is_none()
+            && routing == Routing::Forward
+            && rows::is_direct(&served.stream.definition.schema);
+        if let Some(small) = rows.small().filter(|_| may_share) {
+            let permit = self.ingest.admit(caller, rows.byte_count())?;
+            served = match self.ingest.append_small(&served, small, permit).await {
+                Err(error) if names_a_column(&error) => {
+                    Box::pin(self.caught_up(&served)).await.ok_or(error)?
+                }
+                outcome => return Ok(outcome?),
+            };
+        }
+        let permit = Arc::new(self.ingest.admit(caller, rows.byte_count())?);
+        let input = Input::from(rows);
+        let dispatched = Box::pin(self.dispatch(served, stamp, &input, routing, permit)).await?;
+        Ok(dispatched.acknowledged(None).await?)
+    }
+
+    /// Appends a batch, waiting for capacity. A batch that may already be partly appended is
+    /// retried only if it has a producer sequence, which makes the retry idempotent. A batch that
+    /// finds no memory for several seconds fails with [`AppendError::Busy`].
     pub async fn append_waiting(
         &self,
         caller: &Caller,
         stream: &str,
         stamp: Option<ProducerSequence>,
-        batch: RecordBatch,
+        input: impl Into<Input>,
     ) -> Result<AppendAck, AppendError> {
-        let byte_count = rows::own_bytes(&batch);
+        let input = input.into();
+        let byte_count = input.byte_count();
         let watch = Stopwatch::start();
         let mut patience = Patience::new(self.wait_max);
         loop {
             let is_late = self.wait_max < watch.elapsed();
             match self.ingest.admit_waiting(caller, byte_count).await {
                 Ok(permit) => {
-                    let rows = ClientRows::Rows(batch.clone());
-                    let pending = self.ingest.submit(stream, stamp, rows, permit);
+                    let pending = async {
+                        let served = self.known_stream(stream)?;
+                        self.dispatch(served, stamp, &input, Routing::Forward, permit).await
+                    };
+                    let pending = pending.await.map_err(forwarded);
                     let outcome = self.acknowledged(Submitted { pending, watch }, None).await;
                     if stamp.is_none() || is_late || !is_transient(&outcome) {
                         return outcome;
@@ -163,16 +224,38 @@ impl AppendService {
         let pending = async {
             self.stream(stream).await?;
             let permit = self.ingest.admit_waiting(caller, byte_count).await?;
-            match routing {
-                Routing::Forward => Ok(self.ingest.submit(stream, stamp, rows, permit)?),
-                Routing::LocalOnly => self.ingest.submit_here(stream, stamp, rows, permit),
-            }
+            // The stream may have changed during the wait.
+            self.dispatch(self.known_stream(stream)?, stamp, &rows.into(), routing, permit).await
         };
         match pending.await {
             Ok(pending) => Ok(Submitted { pending: Ok(pending), watch }),
             Err(LocalAppendError::Append(error)) => Ok(Submitted { pending: Err(error), watch }),
             Err(LocalAppendError::NotLocalOwner(error)) => Err(error),
         }
+    }
+
+    /// Fits a batch to its stream, writes its bad rows, and hands the others to their partitions.
+    async fn dispatch(
+        &self,
+        served: Arc<ServedStream>,
+        stamp: Option<ProducerSequence>,
+        input: &Input,
+        routing: Routing,
+        permit: Permit,
+    ) -> Result<Dispatched, LocalAppendError> {
+        let (served, Sifted { batch, bad, source }) = self.fit(served, input).await?;
+        let split = match routing {
+            Routing::Forward => self.ingest.split(Arc::clone(&served), stamp, batch),
+            Routing::LocalOnly => self.ingest.split_here(Arc::clone(&served), stamp, batch)?,
+        };
+        let mut receipt = None;
+        if !bad.is_empty() {
+            let source = source.unwrap_or_else(|| input.origin(stamp));
+            let table = input.table(&served);
+            let letters = Letters { stream: &served, table, source: &source, stamp, rows: &bad };
+            receipt = Some(Box::pin(self.write_dead_letters(letters, &permit)).await?);
+        }
+        Ok(Dispatched { good: split.hand_over(permit)?, bad: receipt })
     }
 
     /// Waits for the outcome of a submitted batch. `previous` is the batch that the same client
@@ -190,14 +273,45 @@ impl AppendService {
         outcome
     }
 
-    /// Appends rows that the node itself produced: those of `INSERT` and of the audit log. They
-    /// count against no quota here and are not counted as requests in the metrics.
+    /// Appends rows that the node itself produced, such as those of the audit log. They count
+    /// against no quota and are not counted as requests in the metrics.
     pub(crate) async fn append_internal(
         &self,
         stream: &str,
         rows: ClientRows,
     ) -> Result<AppendAck, AppendError> {
-        self.ingest.append(&Caller::Unrestricted, stream, None, rows).await
+        let (caller, routing) = (&Caller::Unrestricted, Routing::Forward);
+        let request = AppendRequest { caller, stream, stamp: None, rows, routing };
+        self.append_to(self.known_stream(stream)?, request).await.map_err(forwarded)
+    }
+
+    /// Like [`Self::append_internal`], for rows of a statement that has applied the rules of
+    /// `planned`. They are applied again if the stream has changed since.
+    pub(crate) async fn append_inserted(
+        &self,
+        planned: &Stream,
+        served: Arc<ServedStream>,
+        batch: RecordBatch,
+    ) -> Result<AppendAck, AppendError> {
+        if served.stream.definition != planned.definition {
+            let name = &served.stream.definition.name;
+            return self.append_internal(name, ClientRows::Rows(batch)).await;
+        }
+        let permit = self.ingest.admit(&Caller::Unrestricted, rows::own_bytes(&batch))?;
+        self.ingest.split(served, None, batch).hand_over(Arc::new(permit))?.acknowledged(None).await
+    }
+
+    /// Writes the bad rows of a statement to the stream's dead-letter table.
+    pub(crate) async fn set_aside_inserted(
+        &self,
+        stream: &ServedStream,
+        rows: &[BadRow],
+    ) -> Result<(), AppendError> {
+        let byte_count = rows.iter().map(|bad| bad.row.len()).sum();
+        let permit = Arc::new(self.ingest.admit(&Caller::Unrestricted, byte_count)?);
+        let table = stream.stream.definition.schema.input().dead_letters.as_deref();
+        let letters = Letters { stream, table, source: "INSERT", stamp: None, rows };
+        self.write_dead_letters(letters, &permit).await.map(drop)
     }
 
     /// Waits until the user's quota allows `byte_count` more bytes, and charges them.
@@ -216,15 +330,36 @@ impl AppendService {
     }
 }
 
+impl Dispatched {
+    async fn acknowledged(
+        self,
+        previous: Option<&ProducerSequence>,
+    ) -> Result<AppendAck, AppendError> {
+        let mut ack = self.good.acknowledged(previous).await?;
+        if let Some(receipt) = self.bad {
+            receipt.add_to(&mut ack);
+        }
+        Ok(ack)
+    }
+}
+
 impl Submitted {
     /// Returns the batch's producer sequence, if it has one and reached its partitions.
     pub fn stamp(&self) -> Option<ProducerSequence> {
-        self.pending.as_ref().ok().and_then(PendingAppend::stamp)
+        self.pending.as_ref().ok().and_then(|pending| pending.good.stamp())
     }
 
     /// True if the batch was refused before it reached any partition.
     pub fn is_refused(&self) -> bool {
         self.pending.is_err()
+    }
+}
+
+/// Converts the error of a batch with [`Routing::Forward`], which needs no local owner.
+fn forwarded(error: LocalAppendError) -> AppendError {
+    match error {
+        LocalAppendError::Append(error) => error,
+        LocalAppendError::NotLocalOwner(_) => AppendError::NotOwner { owner: None },
     }
 }
 

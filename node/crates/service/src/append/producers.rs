@@ -19,10 +19,9 @@ use alluvium_core::partition::{
 use alluvium_runtime::error::{AppendError, ChangeError};
 use alluvium_runtime::ingest::AppendAck;
 use alluvium_runtime::ingest::streams::ServedStream;
-use arrow::record_batch::RecordBatch;
 use parking_lot::Mutex;
 
-use super::AppendService;
+use super::{AppendService, Input};
 
 /// The maximum number of cached producers. A full cache is cleared, and its producers are reopened
 /// on their next use.
@@ -119,8 +118,9 @@ impl AppendService {
         caller: &Caller,
         (name, sequence): (&str, Sequence),
         stream: &str,
-        batch: RecordBatch,
+        input: impl Into<Input>,
     ) -> Result<AppendAck, ProducerError> {
+        let input = input.into();
         let key = (name.to_owned(), stream.to_owned());
         let cached = self.producers.0.lock().get(&key).copied();
         let cached = cached.filter(|producer| !self.is_dropped(&key, producer.id));
@@ -136,7 +136,7 @@ impl AppendService {
                 sequence,
                 position: 0,
             };
-            let outcome = self.append_waiting(caller, stream, Some(stamp), batch.clone()).await;
+            let outcome = self.append_waiting(caller, stream, Some(stamp), input.clone()).await;
             if just_opened || !self.is_stale(&key, producer.id, &outcome).await {
                 return Ok(outcome?);
             }

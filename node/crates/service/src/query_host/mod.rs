@@ -19,6 +19,7 @@ use alluvium_core::meta::{
 };
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
+use alluvium_formats::rows::BadRow;
 use alluvium_query::host::roles::RoleHost;
 use alluvium_query::host::{
     CatalogHost, Freshness, HostError, MoveRow, NodeRow, PartitionPin, PartitionRow, ProducerRow,
@@ -27,7 +28,6 @@ use alluvium_query::host::{
 };
 use alluvium_runtime::cluster::Cluster;
 use alluvium_runtime::error::{AppendError, ChangeError, RETRY_AFTER, ReadError};
-use alluvium_runtime::ingest::ClientRows;
 use alluvium_runtime::ingest::streams::{ServedStream, Streams};
 use alluvium_runtime::meta::MetaHandle;
 use alluvium_runtime::partition::{PartitionHandle, PartitionStatus, Serving};
@@ -395,13 +395,13 @@ impl StreamHost for NodeHost {
     }
 
     async fn append(&self, stream: &Stream, rows: RecordBatch) -> Result<Frontier, HostError> {
-        let served = self.served(stream)?;
-        let name = &served.stream.definition.name;
         // `INSERT` has already been charged to the user's quota by `pace`.
-        match self.appends.append_internal(name, ClientRows::Rows(rows)).await {
-            Ok(ack) => Ok(ack.frontier),
-            Err(error) => Err(append_error(error)),
-        }
+        let ack = self.appends.append_inserted(stream, self.served(stream)?, rows).await;
+        Ok(ack.map_err(append_error)?.frontier)
+    }
+
+    async fn append_dead_letters(&self, stream: &Stream, rows: &[BadRow]) -> Result<(), HostError> {
+        self.appends.set_aside_inserted(&*self.served(stream)?, rows).await.map_err(append_error)
     }
 }
 

@@ -9,7 +9,7 @@ mod flat;
 use alluvium_core::schema::StreamSchema;
 use arrow::array::{Array, ArrayRef, AsArray as _, RecordBatch};
 use arrow::buffer::Buffer;
-use arrow::compute::cast;
+use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::{DataType, Int64Type, SchemaRef};
 use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamDecoder;
@@ -18,6 +18,7 @@ use bytes::Bytes;
 use self::check::SameSchema;
 use self::flat::FlatBatches;
 use super::batches::concat;
+use super::conform::check_size;
 use super::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX, InvalidRows, UNPACKED_BYTES_MAX, conform};
 
 pub use self::check::MessageValidator;
@@ -32,6 +33,28 @@ pub fn decode_ipc(
     log: &SchemaRef,
     bytes: Bytes,
 ) -> Result<RecordBatch, InvalidRows> {
+    let batches = read_batches(bytes)?;
+    check_size(log, batches.iter().map(RecordBatch::num_rows).sum())?;
+    let (mut rows, mut first) = (Vec::with_capacity(batches.len()), 0);
+    for batch in batches {
+        let batch = conform(log, schema, batch).map_err(|error| error.with_row_offset(first))?;
+        first += batch.num_rows() as u64;
+        rows.push(batch);
+    }
+    Ok(concat(log, &rows))
+}
+
+/// Like [`decode_ipc`], but returns the columns as they were sent.
+pub fn read_ipc(bytes: Bytes) -> Result<RecordBatch, InvalidRows> {
+    match read_batches(bytes)?.as_slice() {
+        [batch] => Ok(batch.clone()),
+        batches => concat_batches(batches[0].schema_ref(), batches)
+            .map_err(|error| InvalidRows::malformed(error.to_string())),
+    }
+}
+
+/// Returns the batches of a request body, at least one.
+fn read_batches(bytes: Bytes) -> Result<Vec<RecordBatch>, InvalidRows> {
     if BATCH_BYTES_MAX < bytes.len() {
         return Err(InvalidRows::TooManyBytes { bytes: bytes.len() });
     }
@@ -53,21 +76,16 @@ pub fn decode_ipc(
         if UNPACKED_BYTES_MAX as u64 <= unpacked {
             return Err(InvalidRows::TooManyUnpackedBytes { bytes: unpacked });
         }
-        batches.push((row_count - batch.num_rows(), conform(log, schema, batch)));
+        batches.push(batch);
     }
     let Some(sent) = decoder.schema() else {
         return Err(InvalidRows::malformed("an Arrow IPC stream must begin with a schema"));
     };
     if batches.is_empty() {
         // A stream without batches is an empty batch, whose columns must still match.
-        return conform(log, schema, RecordBatch::new_empty(sent));
+        batches.push(RecordBatch::new_empty(sent));
     }
-    let mut rows = Vec::with_capacity(batches.len());
-    for (first, batch) in batches {
-        rows.push(batch.map_err(|invalid| invalid.with_row_offset(first as u64))?);
-    }
-    check_total(log, &rows)?;
-    Ok(concat(log, &rows))
+    Ok(batches)
 }
 
 /// Decodes the small bodies of several requests into one batch, which is far cheaper than decoding
@@ -154,16 +172,6 @@ fn decode_next(
         Ok(Err(error)) => Err(InvalidRows::malformed(format!("not an Arrow IPC stream: {error}"))),
         Err(_panic) => Err(InvalidRows::malformed("not an Arrow IPC stream")),
     }
-}
-
-/// Checks the combined size of batches that are each within the limit.
-fn check_total(log: &SchemaRef, batches: &[RecordBatch]) -> Result<(), InvalidRows> {
-    let row_count: usize = batches.iter().map(RecordBatch::num_rows).sum();
-    let bytes = row_count as u64 * super::conform::row_bytes_min(log) as u64;
-    if UNPACKED_BYTES_MAX as u64 <= bytes {
-        return Err(InvalidRows::TooManyUnpackedBytes { bytes });
-    }
-    Ok(())
 }
 
 /// Returns the size of a column once its dictionaries and views are expanded. Counts only the types

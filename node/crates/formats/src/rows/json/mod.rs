@@ -1,43 +1,30 @@
-//! Decodes rows from newline-delimited or concatenated JSON objects.
+//! Decodes rows from JSON objects: newline-delimited, concatenated, or in one array.
 //!
 //! The decoder makes one pass and writes each value directly into its column. The column type
-//! determines which values are accepted:
+//! determines which values are accepted; see `docs/VALUES.md`.
 //!
-//! | column | JSON |
-//! |---|---|
-//! | integers | a whole number, or a string with one |
-//! | floats | a number, rounded to the nearest float; or a string, including `"NaN"`, `"Infinity"` |
-//! | NUMERIC | a number or a string; digits beyond the column's scale are rejected |
-//! | BOOLEAN | `true`, `false`, or a string with one of PostgreSQL's boolean literals |
-//! | TEXT | a string |
-//! | BYTEA | a string of `\x` and hex, as PostgreSQL prints it |
-//! | DATE, TIME, TIMESTAMP, TIMESTAMPTZ | ISO 8601; for timestamps also microseconds since 1970 |
-//! | INTERVAL | a string: `1 day 02:30:00`, or ISO 8601 |
-//! | JSON | any value, stored verbatim |
-//! | list, struct | array, object |
-//!
-//! A missing key is equivalent to `null`. Keys match column names exactly, or else
-//! case-insensitively. Unknown and duplicate keys are rejected.
-//!
-//! Text-only formats such as CSV use the same syntax for lists and structs, and may also write
-//! lists as PostgreSQL array literals; see [`read_texts`].
+//! A missing key is equivalent to `null`, and [`Names`](super::Names) matches keys to columns.
+//! Duplicate keys are rejected, and so are unknown ones unless the stream ignores them.
 
 mod column;
+mod cut;
 mod object;
+pub(crate) mod parts;
 mod scan;
 
-use alluvium_core::schema::{ColumnType, StreamSchema};
-use arrow::array::{Array as _, ArrayRef, RecordBatch, StringArray};
+use alluvium_core::schema::{StreamSchema, UnknownFields};
+use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 
-use self::column::ColumnReader;
-use self::object::Object;
+use self::cut::{check_length, each_row, without_mark};
 use self::scan::Scanner;
 use super::conform::row_bytes_min;
-use super::value_error::{ValueError, ValueErrorKind};
 use super::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX, InvalidRows, UNPACKED_BYTES_MAX};
 
+pub(super) use self::column::{ColumnReader, require_json};
+pub(super) use self::cut::cut;
+pub(super) use self::object::Object;
 pub(super) use self::scan::check_value;
 
 /// The assumed row length for preallocation. A wrong guess costs only a little time or memory.
@@ -55,9 +42,8 @@ pub fn decode_json(
     log: &SchemaRef,
     bytes: &[u8],
 ) -> Result<RecordBatch, InvalidRows> {
-    if BATCH_BYTES_MAX < bytes.len() {
-        return Err(InvalidRows::TooManyBytes { bytes: bytes.len() });
-    }
+    check_length(bytes)?;
+    let bytes = without_mark(bytes);
     // Parse the valid prefix of input that is not UTF-8. This reports any earlier error first and
     // finds the row that has the invalid byte.
     let (text, is_utf8) = match std::str::from_utf8(bytes) {
@@ -67,7 +53,7 @@ pub fn decode_json(
             (std::str::from_utf8(good).expect("valid up to here"), false)
         }
     };
-    let mut rows = Object::new(schema.columns(), text.len() / ROW_BYTES_USUAL + 1);
+    let mut rows = row_reader(schema, text.len());
     let mut scanner = Scanner::new(text);
     let read = read_rows(&mut rows, &mut scanner, log);
     if !is_utf8 && scanner.is_at_end() {
@@ -94,7 +80,7 @@ pub fn decode_json_joined(
     if BATCH_BYTES_MAX < bytes {
         return None;
     }
-    let mut rows = Object::new(schema.columns(), bytes / ROW_BYTES_USUAL + 1);
+    let mut rows = row_reader(schema, bytes);
     let mut ends = Vec::with_capacity(bodies.len());
     for body in bodies {
         // Use one scanner per body, so that an object cannot span two bodies.
@@ -106,28 +92,10 @@ pub fn decode_json_joined(
     Some((batch, ends))
 }
 
-/// Parses a column of strings, each holding one list or struct.
-pub(super) fn read_texts(
-    texts: &StringArray,
-    column_type: &ColumnType,
-) -> Result<ArrayRef, Box<ValueError>> {
-    let mut values = ColumnReader::new(column_type, texts.len());
-    for (row, text) in texts.iter().enumerate() {
-        match text {
-            None => values.push_null(),
-            Some(text) => values.read_text(text).map_err(|error| in_row(error, row))?,
-        }
-    }
-    Ok(values.finish())
-}
-
-/// Sets the row of an error. Each string names its own fields, so a missing field is reported as a
-/// null in that row.
-fn in_row(mut error: Box<ValueError>, row: usize) -> Box<ValueError> {
-    if error.kind == ValueErrorKind::Missing {
-        error.kind = ValueErrorKind::Null;
-    }
-    error.at_row(row)
+fn row_reader(schema: &StreamSchema, byte_count: usize) -> Object {
+    let skips_unknown = schema.input().unknown_fields == UnknownFields::Ignore;
+    Object::new(schema.columns(), byte_count / ROW_BYTES_USUAL + 1)
+        .of_stream(schema.dropped_names(), skips_unknown)
 }
 
 fn read_rows(
@@ -135,16 +103,20 @@ fn read_rows(
     scanner: &mut Scanner<'_>,
     log: &SchemaRef,
 ) -> Result<(), InvalidRows> {
-    let row_count_max = BATCH_EVENTS_MAX.min(UNPACKED_BYTES_MAX / row_bytes_min(log));
-    scanner.space();
-    while !scanner.is_at_end() {
-        let row = rows.len();
-        if row == row_count_max {
-            return Err(InvalidRows::TooManyEvents { count: row + 1 });
-        }
-        let in_row = |error: Box<ValueError>| error.at_row(row).into_invalid(true);
-        rows.read(scanner).map_err(in_row)?;
-        scanner.space();
-    }
-    Ok(())
+    let row_count_max = row_count_max(log);
+    let read = each_row(scanner, |scanner| {
+        rows.read(scanner)?;
+        Ok(rows.len() <= row_count_max)
+    });
+    read.map_err(|error| error.at_row(rows.len()).into_invalid(true))?;
+    check_row_count(log, rows.len())
+}
+
+fn row_count_max(log: &SchemaRef) -> usize {
+    BATCH_EVENTS_MAX.min(UNPACKED_BYTES_MAX / row_bytes_min(log))
+}
+
+/// Checks that `count` rows fit in one batch once their omitted columns are filled with nulls.
+pub(super) fn check_row_count(log: &SchemaRef, count: usize) -> Result<(), InvalidRows> {
+    if row_count_max(log) < count { Err(InvalidRows::TooManyEvents { count }) } else { Ok(()) }
 }

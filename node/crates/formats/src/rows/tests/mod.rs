@@ -1,6 +1,8 @@
 //! Tests of the `rows` module, and their shared helpers.
 
 mod checksum;
+mod fuzz;
+mod intake;
 mod ipc;
 mod joined;
 mod json;
@@ -8,6 +10,7 @@ mod payload;
 mod random;
 mod split;
 mod uuid;
+mod values;
 
 use std::sync::Arc;
 
