@@ -246,7 +246,7 @@ def tables(console):
     seen = page.locator('[aria-label="Streams"] [data-name="Ingest rate"]')
     expect(seen).not_to_have_text(beginning("0 /s"))
     best = page.locator('[aria-label="Views"] tr', has_text="best")
-    expect(best.locator('[data-name="Groups"]')).to_have_text("5")
+    expect(best.locator('[data-name="Partial groups"]')).to_have_text("5")
     expect(best.locator('[data-name="Lag"]')).to_have_text("none")
     console.shot("tables")
     console.open("cluster")

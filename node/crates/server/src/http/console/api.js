@@ -71,16 +71,19 @@ function parse(text) {
   });
 }
 
+// Posts a body, by default JSON, and returns the response if it reports success.
+export async function post(path, body, headers, signal) {
+  const all = { "content-type": "application/json", ...headers };
+  const response = await call(path, { method: "POST", headers: all, body, signal });
+  if (!response.ok) throw await failure(response);
+  return response;
+}
+
 // Runs one statement.
 export async function ask(sql, { signal, parameters } = {}) {
   const begun = performance.now();
-  const response = await call("/v1/sql", {
-    method: "POST",
-    headers: { "content-type": "application/json", accept: "application/json" },
-    body: JSON.stringify({ sql, parameters: parameters ?? [] }),
-    signal,
-  });
-  if (!response.ok) throw await failure(response);
+  const body = JSON.stringify({ sql, parameters: parameters ?? [] });
+  const response = await post("/v1/sql", body, { accept: "application/json" }, signal);
   const answer = parse(await response.text());
   return { ...answer, elapsed: performance.now() - begun };
 }

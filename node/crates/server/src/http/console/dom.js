@@ -1,5 +1,7 @@
 // Elements out of names, properties and text. Data enters a page here alone, and only as text.
 
+import { tableName } from "./format.js";
+
 const SVG = "http://www.w3.org/2000/svg";
 
 function make(element, properties, children) {
@@ -77,6 +79,12 @@ export function empty(title, text, sql) {
   return h("div", { class: "empty" }, h("h3", {}, title), h("p", {}, text),
     sql && h("pre", { class: "code" }, sql),
     sql && h("button", { type: "button", onclick: open }, "Open in the editor"));
+}
+
+// Returns a link that opens the editor with a query of a stream or view.
+export function queryLink(name) {
+  const sql = `SELECT * FROM ${tableName(name)} LIMIT 100`;
+  return h("a", { "data-focus": `ask ${name}`, href: `#sql?${encodeURIComponent(sql)}` }, "Query");
 }
 
 export function badge(text, kind) {

@@ -4,11 +4,15 @@ import { ask } from "./api.js";
 import { add } from "./words.js";
 import { chart, choose } from "./chart.js";
 import { fill, h, table } from "./dom.js";
+import { downloads } from "./download.js";
 import { asOf, count, duration, isNumber, value } from "./format.js";
 import * as history from "./history.js";
 
 // Rows that are put on the page at once.
 const SHOWN = 200;
+
+// The tags of the statements that a download may run again, because they change nothing.
+const READS = /^(SELECT|SHOW|DESCRIBE|EXPLAIN|AUDIT)/;
 
 const FIRST = "SELECT * FROM system.partitions";
 const DRAFT = "alluvium.draft";
@@ -150,7 +154,7 @@ class Editor {
       fill(this.status, `${answer.tag} in ${duration(elapsed)}`);
       const notices = (answer.notices ?? []).map((notice) =>
         h("p", { class: "notice", role: "status" }, `Warning: ${notice}`));
-      fill(this.outcome, notices, result(answer, elapsed));
+      fill(this.outcome, notices, result(answer, elapsed, sql));
     }
   }
 
@@ -172,7 +176,9 @@ class Editor {
     }
     return h("section", { class: "card failed", role: "alert" },
       h("p", { class: "trouble" }, error.message),
-      h("p", { class: "row note" }, place, error.code && `SQLSTATE ${error.code}`));
+      h("p", { class: "row note" }, place, error.code && `SQLSTATE ${error.code}`),
+      // A result that is too large for the page can still be saved.
+      error.status === 413 && error.code === "54000" && downloads(sql));
   }
 
   showHistory() {
@@ -203,7 +209,7 @@ function ends(text) {
   return found;
 }
 
-function result(answer, elapsed) {
+function result(answer, elapsed, sql) {
   const { columns, rows, tag } = answer;
   const facts = h("p", { class: "facts", id: "facts" },
     columns.length !== 0 && h("span", {}, h("b", {}, count(answer.row_count)),
@@ -228,7 +234,7 @@ function result(answer, elapsed) {
   open(...views[0]);
   return h("section", { class: "card result" },
     h("div", { class: "card-head" }, h("div", { class: "tabs", role: "tablist" }, tabs), facts),
-    content);
+    content, READS.test(tag) && downloads(sql));
 }
 
 function grid(columns, rows) {

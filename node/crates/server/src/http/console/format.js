@@ -51,6 +51,11 @@ export function quoted(name) {
   return /^[a-z_][a-z0-9_]*$/.test(name) ? name : `"${name.replaceAll('"', '""')}"`;
 }
 
+// Returns the SQL for the catalog name of a stream or view, which may begin with a schema.
+export function tableName(name) {
+  return name.split(".").map(quoted).join(".");
+}
+
 // A value of an answer as one line of text.
 export function value(one) {
   if (typeof one === "string") return one;

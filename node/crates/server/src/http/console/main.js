@@ -4,6 +4,7 @@ import { onLink, onSignIn } from "./api.js";
 import { fill, h } from "./dom.js";
 import * as cluster from "./cluster.js";
 import * as tables from "./tables.js";
+import * as load from "./load.js";
 import * as editor from "./editor.js";
 import * as queries from "./queries.js";
 import * as tail from "./tail.js";
@@ -11,6 +12,7 @@ import * as tail from "./tail.js";
 const PAGES = [
   ["cluster", "Cluster", cluster],
   ["tables", "Streams and views", tables],
+  ["load", "Load a file", load],
   ["sql", "SQL", editor],
   ["queries", "Queries", queries],
   ["tail", "Live view", tail],
@@ -80,6 +82,17 @@ onSignIn((wasWrong) => {
     dialog.showModal();
   });
   return asking;
+});
+
+// A file can be dropped on any page. The browser would otherwise leave the console to show it.
+addEventListener("dragover", (event) => {
+  if (event.dataTransfer.types.includes("Files")) event.preventDefault();
+});
+addEventListener("drop", (event) => {
+  if (event.dataTransfer.files.length === 0) return;
+  event.preventDefault();
+  location.hash = "#load";
+  load.take([...event.dataTransfer.files]);
 });
 
 addEventListener("hashchange", show);

@@ -42,7 +42,7 @@ function showQueries(running, cancel) {
     return section("Running queries", null, empty("No running queries", text, sql));
   }
   return section("Running queries", `${running.length} running`, table("Running queries", [
-    { name: "Statement", class: "statement", cell: (row) =>
+    { name: "Statement", class: "statement lead", cell: (row) =>
       h("code", { title: row.statement }, row.statement) },
     { name: "State", cell: (row) => badge(row.state, row.state === "stopping" ? "warn" : "good") },
     { name: "Elapsed", number: true, cell: (row) => duration(row.elapsed_ms) },

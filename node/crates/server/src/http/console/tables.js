@@ -1,9 +1,10 @@
 // Streams and views: how large they are, how fast they grow, how far views are behind.
 
 import { poll, rows } from "./api.js";
-import { badge, empty, fill, h, refill, section, table } from "./dom.js";
-import { bytes, count, duration, quoted, rate } from "./format.js";
+import { badge, empty, fill, h, queryLink, refill, section, table } from "./dom.js";
+import { bytes, count, duration, rate, tableName } from "./format.js";
 import { sparkline } from "./chart.js";
+import * as columns from "./columns.js";
 import { EXAMPLE } from "./cluster.js";
 
 const STREAMS = "SELECT * FROM system.streams ORDER BY name";
@@ -35,7 +36,11 @@ function rateOf(name, ends) {
   return { current, rates };
 }
 
-export function show(body, signal) {
+export function show(body, signal, name) {
+  if (name) {
+    columns.show(body, signal, name);
+    return;
+  }
   const trouble = h("div", { role: "alert" });
   const streams = h("div", {}, h("p", { class: "wait" }, "Loading …"));
   const views = h("div");
@@ -63,17 +68,28 @@ export function show(body, signal) {
 const speed = ({ current, rates }) =>
   h("span", { class: "speed" }, sparkline(rates), h("span", {}, rate(current)));
 
-const ask = (name) => h("a", { "data-focus": `ask ${name}`,
-  href: `#sql?${encodeURIComponent(`SELECT * FROM ${quoted(name)} LIMIT 100`)}` }, "Query");
+// Returns the name of a stream or view, with its links below it.
+const named = (name, ...links) => [h("strong", {}, name), h("div", { class: "links" },
+  h("a", { "data-focus": `columns ${name}`, href: `#tables?${encodeURIComponent(name)}` },
+    "Columns"),
+  queryLink(name), links)];
+
+const watchLink = (name) =>
+  h("a", { "data-focus": `watch ${name}`, href: `#tail?${encodeURIComponent(name)}` }, "Watch");
+
+// Shows a timestamp to the second. A line can break only between its date and its time.
+const moment = (text) => (text ?? "–").replace(/\.\d+/, "").split("T")
+  .map((part) => [h("span", {}, part), " "]);
 
 function showStreams(listed, rateOfStream) {
   if (listed.length === 0) {
-    const text = "A stream stores events with one schema, in order of arrival. Create one:";
+    const text = "A stream stores events with one schema, in order of arrival. Drop a file on "
+      + "this page to create one from it, or write the statement yourself:";
     return section("Streams", null, empty("No streams yet", text, EXAMPLE));
   }
   return section("Streams", "Rates from the last two samples, two seconds apart",
     table("Streams", [
-      { name: "Stream", cell: (row) => h("strong", {}, row.name) },
+      { name: "Stream", class: "lead", cell: (row) => named(row.name) },
       { name: "Events", number: true, cell: (row) => count(row.events) },
       { name: "Ingest rate", number: true, cell: (row) => speed(rateOfStream.get(row.name)) },
       { name: "Partitions", number: true, cell: (row) => count(row.partitions) },
@@ -81,10 +97,9 @@ function showStreams(listed, rateOfStream) {
         cell: (row) => `${bytes(row.segment_bytes)} in ${count(row.segments)}` },
       { name: "Tails", number: true, title: "Unsealed events, in memory and in the log",
         cell: (row) => bytes(row.tail_bytes) },
-      { name: "Partition by", cell: (row) => row.partition_by ?? "round-robin" },
-      { name: "Event time", cell: (row) => row.event_time ?? "none" },
+      { name: "Partition by", class: "words", cell: (row) => row.partition_by ?? "round-robin" },
+      { name: "Event time", class: "words", cell: (row) => row.event_time ?? "none" },
       { name: "Retention", cell: (row) => row.retention },
-      { name: "", class: "actions", cell: (row) => ask(row.name) },
     ], listed));
 }
 
@@ -101,7 +116,7 @@ function lag(row) {
 function showViews(followed, listed, rateOfView) {
   if (followed.length === 0) {
     const text = "A materialized view keeps a query's result up to date as events arrive:";
-    const from = listed[0] ? quoted(listed[0].name) : "rides";
+    const from = listed[0] ? tableName(listed[0].name) : "rides";
     const by = listed[0] && listed[0].name !== "rides" ? "column" : "segment";
     const sql = `CREATE MATERIALIZED VIEW counts AS\n`
       + `SELECT ${by}, count(*) AS events FROM ${from} GROUP BY ${by}`;
@@ -109,11 +124,14 @@ function showViews(followed, listed, rateOfView) {
   }
   return section("Views", "Maintained from this node's log",
     table("Views", [
-      { name: "View", cell: (row) => h("strong", {}, row.view) },
+      { name: "View", class: "lead",
+        cell: (row) => named(row.view, row.stream && watchLink(row.view)) },
       { name: "State", cell: (row) => [viewState(row),
         row.last_error && h("p", { class: "trouble small" }, row.last_error)] },
-      { name: "Source", cell: (row) => row.stream ?? "other views, at query time" },
-      { name: "Groups", number: true, cell: (row) => count(row.groups) },
+      { name: "Source", class: "words", cell: (row) => row.stream ?? "other views, at query time" },
+      { name: "Partial groups", number: true, cell: (row) => count(row.groups),
+        title: "A group counts once in each partition that has events for it. Columns shows the "
+          + "view's number of rows." },
       { name: "Size", number: true, cell: (row) => bytes(row.state_bytes) },
       { name: "Lag", number: true, title: "Events in the log that are not yet applied",
         cell: lag },
@@ -121,9 +139,6 @@ function showViews(followed, listed, rateOfView) {
         cell: (row) => speed(rateOfView.get(followed.indexOf(row))) },
       { name: "Quarantined", number: true, title: "Events that the view failed to process",
         cell: (row) => count(row.quarantined) },
-      { name: "Watermark", cell: (row) => row.watermark ?? "–" },
-      { name: "", class: "actions", cell: (row) => [ask(row.view),
-        h("a", { "data-focus": `watch ${row.view}`,
-          href: `#tail?${encodeURIComponent(row.view)}` }, "Watch")] },
+      { name: "Watermark", class: "moment", cell: (row) => moment(row.watermark) },
     ], followed));
 }

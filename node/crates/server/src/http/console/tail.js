@@ -2,7 +2,7 @@
 
 import { follow, rows } from "./api.js";
 import { badge, empty, fill, h, table } from "./dom.js";
-import { asOf, count, isNumber, quoted, rate, value } from "./format.js";
+import { asOf, count, isNumber, rate, tableName, value } from "./format.js";
 
 const VIEWS = "SELECT DISTINCT view FROM system.views WHERE stream IS NOT NULL ORDER BY view";
 
@@ -172,6 +172,6 @@ class Tail {
     const left = this.groups.size - groups.length;
     return [table("Groups", columns, groups, (group) => ({ class: isNew(group) && "fresh" })),
       0 < left && h("p", { class: "note" }, `${count(left)} more groups changed earlier; `
-        + `SELECT * FROM ${quoted(this.view.value)} returns them all.`)];
+        + `SELECT * FROM ${tableName(this.view.value)} returns them all.`)];
   }
 }
