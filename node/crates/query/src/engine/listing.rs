@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use alluvium_core::meta::split_table_name;
-use alluvium_formats::columns;
+
 use alluvium_formats::postgres::types;
 use datafusion::common::TableReference;
 use datafusion::execution::{FunctionRegistry, SessionState};
@@ -22,7 +22,7 @@ use crate::error::SqlError;
 use crate::host::Freshness;
 use crate::rewrite::duplicate_aggregates::DuplicateAggregates;
 use crate::scan::snapshot::ReadSnapshot;
-use crate::scan::table::{HiddenColumns, StreamTable, visible};
+use crate::scan::table::{HiddenColumns, StreamTable};
 
 impl EngineInner {
     /// Returns the current catalog without pinning anything.

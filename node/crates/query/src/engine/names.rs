@@ -14,6 +14,7 @@ use crate::catalog::folded_parts;
 use crate::catalog::search_path::SearchPath;
 use crate::error::SqlError;
 use crate::parser::access::AccessStatement;
+use crate::parser::alter::Alter;
 use crate::parser::catalog::{CatalogStatement, ObjectKind, Rename};
 use crate::parser::name::written_name;
 use crate::parser::parameters::Placeholders;
@@ -101,6 +102,7 @@ fn resolve_catalog(statement: &mut CatalogStatement, path: &SearchPath) -> Resul
         | CatalogStatement::Drop(_)
         | CatalogStatement::SetOwner { kind: ObjectKind::Schema, .. } => Ok(()),
         CatalogStatement::CreateIndex { table: name, .. }
+        | CatalogStatement::Alter(Alter { name, .. })
         | CatalogStatement::Rename(Rename { name, .. })
         | CatalogStatement::SetOwner { name, .. }
         | CatalogStatement::Refresh { name } => find(name, path),
