@@ -22,6 +22,26 @@ const DAYS_PER_ERA: i64 = 146_097;
 /// The number of days from 0000-03-01, the start of era 0, to 1970-01-01.
 const DAYS_BEFORE_EPOCH: i64 = 719_468;
 
+/// The English names of the months.
+pub const MONTHS: [&str; 12] = [
+    "January",
+    "February",
+    "March",
+    "April",
+    "May",
+    "June",
+    "July",
+    "August",
+    "September",
+    "October",
+    "November",
+    "December",
+];
+
+/// The English names of the days of the week, from Sunday.
+pub const WEEKDAYS: [&str; 7] =
+    ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
+
 /// A calendar date. It is displayed as `YYYY-MM-DD`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Date {
@@ -49,6 +69,21 @@ impl Date {
         let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
         let year = year_of_era + era * 400 + i64::from(month <= 2);
         Date { year, month, day }
+    }
+
+    /// Returns true if the calendar has this date.
+    #[inline]
+    #[must_use]
+    pub fn is_valid(self) -> bool {
+        let Date { year, month, day } = self;
+        let last_day = match month {
+            1 | 3 | 5 | 7 | 8 | 10 | 12 => 31,
+            4 | 6 | 9 | 11 => 30,
+            2 if year % 4 == 0 && (year % 100 != 0 || year % 400 == 0) => 29,
+            2 => 28,
+            _ => return false,
+        };
+        (1..=last_day).contains(&day)
     }
 
     /// Returns the number of days since 1970-01-01. The date must be valid.

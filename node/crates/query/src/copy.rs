@@ -1,32 +1,28 @@
 //! `COPY … FROM STDIN` and `COPY … TO STDOUT` in PostgreSQL's text, CSV and binary formats.
 //!
-//! The decoder accepts input in chunks of any size and produces batches in the stream's log schema.
+//! The decoder accepts input in chunks of any size and produces batches of the stream's types.
 //! [`CopyOut`] is the encoder. Neither accesses files: `FROM 'file'` and `TO 'file'` are rejected.
 
 mod binary;
-mod local_times;
+mod buffer;
 mod options;
 mod out;
 mod text;
 
 use std::sync::Arc;
 
-use alluvium_core::schema::ColumnType;
+use alluvium_core::schema::Column;
 use alluvium_core::stream::Stream;
-use alluvium_formats::zone::Zone;
-use alluvium_formats::{columns, rows};
-use arrow::array::{ArrayRef, RecordBatch, StringBuilder};
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use alluvium_formats::rows::{BadRow, DateOrder, ValueStyle};
+use arrow::array::RecordBatch;
 
+use self::buffer::RowBuffer;
 use crate::error::SqlError;
 
 pub use self::out::CopyOut;
 
-/// Maximum number of rows in a batch.
-const BATCH_ROWS: usize = 20_000;
-
-/// Maximum bytes of text in a batch. The converted columns are never much larger.
-const BATCH_BYTES: usize = 4 << 20;
+/// The byte-order mark that Windows programs put before UTF-8.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Maximum size of a row, equal to the size limit of one append.
 const ROW_BYTES_MAX: usize = 8 << 20;
@@ -60,6 +56,8 @@ pub(crate) struct Layout {
     pub(crate) escape: u8,
     pub(crate) null: String,
     pub(crate) has_header: bool,
+    /// The order in dates such as `03/04/2024`.
+    pub(crate) date_order: Option<DateOrder>,
 }
 
 impl CopyIn {
@@ -78,81 +76,73 @@ impl CopyIn {
         self.layout.format == CopyFormat::Binary
     }
 
-    fn column_type(&self, index: usize) -> &ColumnType {
-        &self.stream.definition.schema.columns()[self.columns[index]].column_type
+    fn column(&self, index: usize) -> &Column {
+        &self.stream.definition.schema.columns()[self.columns[index]]
     }
+
+    /// Returns true if bad rows are set aside instead of failing the statement.
+    fn has_dead_letters(&self) -> bool {
+        self.stream.definition.schema.input().dead_letters.is_some()
+    }
+
+    fn error_at(&self, line: u64, reason: &str) -> SqlError {
+        let what = if self.is_binary() { "row" } else { "line" };
+        SqlError::invalid(format!("COPY, {what} {line}: {reason}"))
+    }
+}
+
+/// The rows of one append.
+#[derive(Debug)]
+pub struct CopyBatch {
+    /// The good rows. They have the log schema if the stream computes no column and has no dead
+    /// letters, and otherwise only the columns that the statement lists.
+    pub rows: RecordBatch,
+    /// The rows for the stream's dead-letter table.
+    pub bad: Vec<BadRow>,
 }
 
 /// An incremental decoder for the input of a `COPY`.
 #[derive(Debug)]
 pub struct CopyRows {
     copy: CopyIn,
-    log: SchemaRef,
-    /// The zone of `TIMESTAMPTZ` values that name none.
-    zone: Zone,
+    style: ValueStyle,
     input: Vec<u8>,
     buffer: RowBuffer,
-    /// Number of rows already returned in batches.
-    done: u64,
     /// Number of lines or tuples read, including the header.
     line: u64,
+    /// True if a lone CR ends a line. As in PostgreSQL, the end of the first row decides.
+    ends_at_cr: bool,
+    has_read_row: bool,
     is_finished: bool,
-    has_read_header: bool,
-}
-
-/// The rows of the next batch, as text.
-#[derive(Debug, Default)]
-struct RowBuffer {
-    columns: Vec<StringBuilder>,
-    rows: usize,
-    bytes: usize,
-}
-
-impl RowBuffer {
-    fn new(count: usize) -> RowBuffer {
-        let columns = (0..count).map(|_| StringBuilder::new()).collect();
-        RowBuffer { columns, rows: 0, bytes: 0 }
-    }
-
-    fn push(&mut self, row: &[Option<&str>]) {
-        for (column, value) in self.columns.iter_mut().zip(row) {
-            self.bytes += value.map_or(0, str::len);
-            column.append_option(*value);
-        }
-        self.rows += 1;
-    }
-
-    fn is_full(&self) -> bool {
-        BATCH_ROWS <= self.rows || BATCH_BYTES <= self.bytes
-    }
+    /// True once the binary header or the place of a byte-order mark is behind.
+    has_read_start: bool,
 }
 
 impl CopyRows {
     /// Creates a decoder for the input of `copy`.
     pub fn new(copy: CopyIn) -> CopyRows {
-        let log = columns::log_schema(&copy.stream.definition.schema);
-        let buffer = RowBuffer::new(copy.column_count());
         CopyRows {
-            copy,
-            log,
-            zone: Zone::UTC,
+            style: ValueStyle { date_order: copy.layout.date_order, ..ValueStyle::STANDARD },
             input: Vec::new(),
-            buffer,
-            done: 0,
+            buffer: RowBuffer::new(copy.column_count()),
             line: 0,
+            ends_at_cr: true,
+            has_read_row: false,
             is_finished: false,
-            has_read_header: false,
+            has_read_start: false,
+            copy,
         }
     }
 
-    /// Reads `TIMESTAMPTZ` values without an offset as local times of `zone` instead of UTC.
+    /// Reads values in a session's style. The statement's own order of dates takes precedence.
     #[must_use]
-    pub fn in_zone(self, zone: Zone) -> CopyRows {
-        CopyRows { zone, ..self }
+    pub fn in_style(self, style: ValueStyle) -> CopyRows {
+        let date_order = self.copy.layout.date_order.or(style.date_order);
+        CopyRows { style: ValueStyle { date_order, ..style }, ..self }
     }
 
     /// Decodes the next chunk of input and returns the batches that it completes.
-    pub fn push(&mut self, bytes: &[u8]) -> Result<Vec<RecordBatch>, SqlError> {
+    pub fn push(&mut self, bytes: &[u8]) -> Result<Vec<CopyBatch>, SqlError> {
         if self.is_finished {
             return Ok(Vec::new());
         }
@@ -161,34 +151,31 @@ impl CopyRows {
     }
 
     /// Ends the input and returns the remaining rows.
-    pub fn finish(&mut self) -> Result<Vec<RecordBatch>, SqlError> {
+    pub fn finish(&mut self) -> Result<Vec<CopyBatch>, SqlError> {
         let mut batches = if self.is_finished { Vec::new() } else { self.read(true)? };
-        if 0 < self.buffer.rows {
+        if !self.buffer.is_empty() {
             batches.push(self.take()?);
         }
         Ok(batches)
     }
 
-    fn read(&mut self, is_end: bool) -> Result<Vec<RecordBatch>, SqlError> {
+    fn read(&mut self, is_end: bool) -> Result<Vec<CopyBatch>, SqlError> {
         let mut batches = Vec::new();
         let input = std::mem::take(&mut self.input);
         let mut rest = input.as_slice();
         while !self.is_finished {
-            let taken = match self.copy.layout.format {
-                CopyFormat::Binary => binary::next(&self.copy, rest, &mut self.has_read_header),
-                CopyFormat::Csv | CopyFormat::Text => text::next(&self.copy, rest, is_end),
-            };
-            match taken.map_err(|reason| self.at_line(&reason))? {
+            match self.parse(rest, is_end).map_err(|reason| self.at_line(&reason))? {
                 Parsed::Incomplete => break,
-                Parsed::Skip(length) => rest = &rest[length..],
+                Parsed::Skip(length) => {
+                    let (skipped, after) = rest.split_at(length);
+                    self.line += u64::from(!self.copy.is_binary() && skipped != BYTE_ORDER_MARK);
+                    rest = after;
+                }
                 Parsed::End => self.is_finished = true,
                 Parsed::Row(length, row) => {
-                    rest = &rest[length..];
-                    let is_header = self.line == 0 && self.copy.layout.has_header;
-                    if !is_header {
-                        self.collect(&row)?;
-                    }
-                    self.line += 1;
+                    let (text, after) = rest.split_at(length);
+                    self.collect(text, &row)?;
+                    rest = after;
                     if self.buffer.is_full() {
                         batches.push(self.take()?);
                     }
@@ -196,7 +183,7 @@ impl CopyRows {
             }
         }
         if ROW_BYTES_MAX < rest.len() {
-            return Err(self.at_line("a row is longer than 8 MiB"));
+            return Err(self.at_line("a row is longer than 8 MiB, or a quote is not closed"));
         }
         if is_end && !rest.is_empty() && !self.is_finished {
             return Err(self.at_line("the input ends in the middle of a row"));
@@ -205,44 +192,45 @@ impl CopyRows {
         Ok(batches)
     }
 
-    fn collect(&mut self, row: &[Option<String>]) -> Result<(), SqlError> {
-        let wanted = self.copy.column_count();
-        if row.len() != wanted {
-            let reason = format!("a row has {} values, expected {wanted}", row.len());
-            return Err(self.at_line(&reason));
+    fn parse(&mut self, input: &[u8], is_end: bool) -> Result<Parsed, String> {
+        if self.copy.is_binary() {
+            return binary::next(&self.copy, input, &mut self.has_read_start);
         }
-        let row: Vec<Option<&str>> = row.iter().map(Option::as_deref).collect();
-        self.buffer.push(&row);
+        if !self.has_read_start {
+            if input.len() < BYTE_ORDER_MARK.len() && !is_end {
+                return Ok(Parsed::Incomplete);
+            }
+            self.has_read_start = true;
+            if input.starts_with(BYTE_ORDER_MARK) {
+                return Ok(Parsed::Skip(BYTE_ORDER_MARK.len()));
+            }
+        }
+        text::next(&self.copy, text::Lines { input, is_end, ends_at_cr: self.ends_at_cr })
+    }
+
+    /// Buffers the row that was parsed from `text`, unless it is the header.
+    fn collect(&mut self, text: &[u8], row: &[Option<Vec<u8>>]) -> Result<(), SqlError> {
+        let is_first = !std::mem::replace(&mut self.has_read_row, true);
+        if is_first {
+            self.ends_at_cr = text.ends_with(b"\r");
+        }
+        if !(is_first && self.copy.layout.has_header) {
+            self.buffer.push(&self.copy, self.line + 1, text, row)?;
+        }
+        self.line += match self.copy.layout.format {
+            CopyFormat::Csv => text.split_inclusive(|byte| *byte == b'\n').count() as u64,
+            CopyFormat::Text | CopyFormat::Binary => 1,
+        };
         Ok(())
     }
 
     fn at_line(&self, reason: &str) -> SqlError {
-        let what = if self.copy.is_binary() { "row" } else { "line" };
-        SqlError::invalid(format!("COPY, {what} {}: {reason}", self.line + 1))
+        self.copy.error_at(self.line + 1, reason)
     }
 
-    /// Converts the buffered rows to the stream's column types.
-    fn take(&mut self) -> Result<RecordBatch, SqlError> {
-        let count = self.copy.column_count();
-        let mut buffer = std::mem::replace(&mut self.buffer, RowBuffer::new(count));
-        let schema = &self.copy.stream.definition.schema;
-        let names = self.copy.columns.iter().map(|index| &schema.columns()[*index].name);
-        let fields = names.map(|name| Field::new(name, DataType::Utf8, true)).collect::<Vec<_>>();
-        let arrays = buffer.columns.iter_mut();
-        let arrays: Vec<ArrayRef> =
-            arrays.map(|column| Arc::new(column.finish()) as ArrayRef).collect();
-        let texts = RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)
-            .map_err(|error| SqlError::internal(error.to_string()))?;
-        let batch = rows::conform(&self.log, schema, texts.clone()).map_err(|error| {
-            let done = self.done;
-            SqlError::invalid(match done {
-                0 => format!("COPY: {error}"),
-                _ => format!("COPY: {error}; row numbers start after the first {done} rows"),
-            })
-        })?;
-        self.done += u64::try_from(batch.num_rows()).expect("a usize has at most 64 bits");
-        local_times::to_utc(batch, &texts, self.zone)
-            .map_err(|error| SqlError::internal(error.to_string()))
+    fn take(&mut self) -> Result<CopyBatch, SqlError> {
+        let buffer = std::mem::replace(&mut self.buffer, RowBuffer::new(self.copy.column_count()));
+        buffer.convert(&self.copy, &self.style)
     }
 }
 
@@ -253,7 +241,7 @@ enum Parsed {
     /// This many bytes hold no row and can be skipped.
     Skip(usize),
     /// This many bytes hold one row.
-    Row(usize, Vec<Option<String>>),
+    Row(usize, Vec<Option<Vec<u8>>>),
     /// The end-of-data marker.
     End,
 }

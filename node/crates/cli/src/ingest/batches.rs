@@ -2,27 +2,40 @@
 
 use std::collections::VecDeque;
 
+use alluvium_client::Rows;
 use alluvium_client::appender::WINDOW_BATCHES;
 use alluvium_formats::rows::{self, Checksum};
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 
 use super::input::{Input, RowSource};
+use super::json_rows;
 use crate::error::CliError;
 
 // With more batches in flight, a partition could no longer deduplicate all retries.
 const _: () = assert!(WINDOW_BATCHES <= alluvium_core::partition::RECENT_BATCHES_MAX);
 
+/// Reading stops when the buffered rows have the size of this many batches.
+const BUFFERED_BATCHES_MAX: usize = 8;
+
 /// An encoded batch.
 #[derive(Debug)]
 pub struct EncodedBatch {
-    /// An Arrow IPC stream.
+    /// An Arrow IPC stream, or JSON objects.
     pub rows: Bytes,
     /// Number of events.
     pub event_count: u64,
+    is_json: bool,
 }
 
-/// Splits the rows of a source into batches.
+impl EncodedBatch {
+    /// Returns the rows for an append.
+    pub fn into_rows(self) -> Rows {
+        if self.is_json { Rows::Json(self.rows) } else { Rows::ArrowIpc(self.rows) }
+    }
+}
+
+/// Splits the rows of a source into batches. A batch also ends where the columns change.
 #[derive(Debug)]
 pub struct Batches<S = Input> {
     source: S,
@@ -30,7 +43,6 @@ pub struct Batches<S = Input> {
     batch_bytes_max: usize,
     /// Rows that have been read but not yet batched.
     read: VecDeque<RecordBatch>,
-    read_rows: u64,
     /// Number of rows before the next batch.
     position: u64,
     /// Checksum of the rows before `position`.
@@ -49,7 +61,6 @@ impl<S: RowSource> Batches<S> {
             batch_rows,
             batch_bytes_max: alluvium_client::producer::BATCH_BYTES_MAX,
             read: VecDeque::new(),
-            read_rows: 0,
             position: 0,
             checksum: Checksum::default(),
             next_end: None,
@@ -60,6 +71,11 @@ impl<S: RowSource> Batches<S> {
     /// Returns the row source.
     pub fn input(&self) -> &S {
         &self.source
+    }
+
+    /// Returns the row source, to take what it has set aside.
+    pub fn input_mut(&mut self) -> &mut S {
+        &mut self.source
     }
 
     /// Returns the number of rows up to the end of the last batch.
@@ -74,15 +90,29 @@ impl<S: RowSource> Batches<S> {
 
     /// Skips `rows` rows and returns the number skipped, which is smaller only if the input ends.
     pub fn skip(&mut self, rows: u64) -> Result<u64, CliError> {
-        let mut left = rows;
-        while left != 0 && self.read_up_to(1)? {
-            let count = left.min(self.read_rows);
-            let passed = self.take(count);
-            self.checksum.add(&passed);
-            left -= count;
+        let begin = self.position;
+        while self.skip_towards(begin + rows)? {}
+        Ok(self.position - begin)
+    }
+
+    /// Skips rows before `position`, with at most one read from the source. Returns false if there
+    /// is nothing more to skip.
+    pub fn skip_towards(&mut self, position: u64) -> Result<bool, CliError> {
+        if self.position == position || self.read.is_empty() && !self.read_towards(1)? {
+            return Ok(false);
         }
-        self.position += rows - left;
-        Ok(rows - left)
+        let count = self.available().min(position - self.position);
+        if count != 0 {
+            let passed = self.take(count);
+            self.checksum.add(&self.source.compared(&passed));
+            self.position += count;
+        }
+        Ok(self.position < position)
+    }
+
+    /// Reads from the source once, if the next batch needs more rows. Returns true if it has read.
+    pub fn read_ahead(&mut self) -> Result<bool, CliError> {
+        self.read_towards(self.batch_rows)
     }
 
     /// Makes the next batch end at `position`, because some partitions hold that batch from an
@@ -109,65 +139,88 @@ impl<S: RowSource> Batches<S> {
         if !self.read_up_to(wanted)? {
             return Ok(None);
         }
-        let (batch, rows) = self.take_fitting(wanted.min(self.read_rows));
+        let (batch, rows) = self.take_fitting(wanted);
         Ok(Some(self.advance(&batch, rows)))
     }
 
     fn next_ending_at(&mut self, end: u64) -> Result<EncodedBatch, CliError> {
         let wanted = end - self.position;
         self.read_up_to(wanted.max(self.batch_rows))?;
-        if self.read_rows < wanted {
+        if self.available() < wanted {
             return Err(CliError::Failed(format!(
                 "the input ends at row {}, but an earlier run of this producer sent rows up to \
                  {end}: the input differs from that of the earlier run",
-                self.position + self.read_rows
+                self.position + self.available()
             )));
         }
-        let (own, rows) = self.take_fitting(self.batch_rows.min(self.read_rows));
+        let (own, rows) = self.take_fitting(self.batch_rows);
         if row_count(&own) == wanted {
             return Ok(self.advance(&own, rows));
         }
         self.put_back(own);
         self.earlier = Some((wanted, WINDOW_BATCHES - 1));
         let batch = self.take(wanted);
-        let rows = rows::encode_payload(&batch);
+        let rows = encode(&batch);
         Ok(self.advance(&batch, rows))
     }
 
     fn advance(&mut self, batch: &RecordBatch, rows: Bytes) -> EncodedBatch {
         let event_count = row_count(batch);
         self.position += event_count;
-        self.checksum.add(batch);
-        EncodedBatch { rows, event_count }
+        self.checksum.add(&self.source.compared(batch));
+        EncodedBatch { rows, event_count, is_json: json_rows::is_json(batch) }
     }
 
-    /// Takes `rows` buffered rows and halves the batch until it fits the size limit, so the
+    /// Takes up to `wanted` buffered rows and halves the batch until it fits the size limit, so the
     /// boundary depends only on the data. A single oversized row is sent anyway, for the node to
     /// reject.
-    fn take_fitting(&mut self, rows: u64) -> (RecordBatch, Bytes) {
-        let mut batch = self.take(rows);
-        loop {
-            let encoded = rows::encode_payload(&batch);
-            let count = row_count(&batch);
-            if encoded.len() <= self.batch_bytes_max || count <= 1 {
-                return (batch, encoded);
+    fn take_fitting(&mut self, wanted: u64) -> (RecordBatch, Bytes) {
+        let mut batch = self.take(wanted.min(self.available()));
+        let mut encoded = encode(&batch);
+        // Reading may have stopped at the buffer's limit, at a row that depends on the sizes of the
+        // reads. Halving must not start from there.
+        let is_large = self.batch_bytes_max * BUFFERED_BATCHES_MAX / 2 < encoded.len();
+        let mut kept = if is_large { wanted } else { row_count(&batch) };
+        while self.batch_bytes_max < encoded.len() && 1 < row_count(&batch) {
+            kept = kept.div_ceil(2);
+            if kept < row_count(&batch) {
+                self.put_back(batch.slice(to_usize(kept), to_usize(row_count(&batch) - kept)));
+                batch = batch.slice(0, to_usize(kept));
+                encoded = encode(&batch);
             }
-            let kept = count.div_ceil(2);
-            self.put_back(batch.slice(to_usize(kept), to_usize(count - kept)));
-            batch = batch.slice(0, to_usize(kept));
         }
+        (batch, encoded)
     }
 
-    /// Reads until `rows` rows are buffered or the input ends. Returns false if no rows remain.
+    /// Reads until a batch of `rows` rows can be cut. Returns false if no rows remain.
     fn read_up_to(&mut self, rows: u64) -> Result<bool, CliError> {
-        while self.read_rows < rows {
-            let Some(batch) = self.source.next()? else {
-                break;
-            };
-            self.read_rows += row_count(&batch);
+        while self.read_towards(rows)? {}
+        Ok(!self.read.is_empty())
+    }
+
+    /// Reads once, unless the buffer holds `rows` rows, a change of columns or too many bytes, or
+    /// the input has ended. Returns true if it has read.
+    fn read_towards(&mut self, rows: u64) -> Result<bool, CliError> {
+        let available = self.available();
+        let bytes = || self.read.iter().map(rows::own_bytes).sum::<usize>();
+        if rows <= available
+            || available < self.read.iter().map(row_count).sum()
+            || self.batch_bytes_max * BUFFERED_BATCHES_MAX < bytes()
+        {
+            return Ok(false);
+        }
+        let Some(batch) = self.source.next()? else { return Ok(false) };
+        if batch.num_rows() != 0 {
             self.read.push_back(batch);
         }
-        Ok(self.read_rows != 0)
+        Ok(true)
+    }
+
+    /// Returns the number of buffered rows before the columns change.
+    fn available(&self) -> u64 {
+        let schema = self.read.front().map(RecordBatch::schema_ref);
+        let alike = self.read.iter().take_while(|batch| Some(batch.schema_ref()) == schema);
+        alike.map(row_count).sum()
     }
 
     /// Removes exactly `rows` rows from the buffer, which must hold that many.
@@ -186,15 +239,17 @@ impl<S: RowSource> Batches<S> {
                 taken.push(batch);
             }
         }
-        self.read_rows -= rows;
         let schema = taken.first().expect("at least one row is requested").schema();
         rows::concat(&schema, &taken)
     }
 
     fn put_back(&mut self, batch: RecordBatch) {
-        self.read_rows += row_count(&batch);
         self.read.push_front(batch);
     }
+}
+
+fn encode(batch: &RecordBatch) -> Bytes {
+    if json_rows::is_json(batch) { json_rows::to_lines(batch) } else { rows::encode_payload(batch) }
 }
 
 fn row_count(batch: &RecordBatch) -> u64 {
@@ -291,6 +346,15 @@ mod tests {
             assert_eq!(ends(&mut rest), whole[index + 1..]);
             assert_eq!(rest.checksum().value(), all.checksum().value());
         }
+    }
+
+    #[test]
+    fn large_rows_are_not_buffered_for_a_whole_batch() {
+        let mut small_reads = batches(&[3; 100], 1_000, 1_000);
+        small_reads.next_batch().unwrap();
+        assert!(small_reads.available() < 40, "{}", small_reads.available());
+        let whole = ends(&mut batches(&[300], 1_000, 1_000));
+        assert_eq!(ends(&mut small_reads), whole[1..]);
     }
 
     #[test]

@@ -1,118 +1,70 @@
-//! Reads the input files as one sequence of rows.
+//! Reads the input files as one sequence of rows, and sets their bad rows aside.
 
-use std::path::{Path, PathBuf};
-
-use alluvium_core::schema::{Column, HIDDEN_COLUMNS, StreamSchema};
-use alluvium_formats::columns;
-use alluvium_formats::files::{self, Chunks, FileFormat};
-use arrow::datatypes::Schema;
+use alluvium_core::schema::StreamSchema;
+use alluvium_formats::files::{Chunk, ChunkRows, Chunks};
+use alluvium_formats::rows::{self, BadRow};
 use arrow::record_batch::RecordBatch;
-use clap::builder::{PossibleValuesParser, TypedValueParser};
 
+use super::files::Files;
+use super::json_rows;
 use crate::error::CliError;
 
-/// Rows per read, a compromise between throughput and latency.
-const READ_ROWS: usize = 8_192;
+/// The length at which the text of a bad row is cut, so that its dead letter fits a request.
+const BAD_ROW_BYTES_MAX: usize = 3 << 20;
 
-/// A source of record batches of one schema and arbitrary sizes.
+/// A source of record batches of arbitrary sizes.
 pub trait RowSource {
     /// Returns the next rows, or `None` at the end.
     fn next(&mut self) -> Result<Option<RecordBatch>, CliError>;
+
+    /// Returns the columns of `batch` by which a rerun recognizes its input. They have log types.
+    fn compared(&self, batch: &RecordBatch) -> RecordBatch {
+        batch.clone()
+    }
 }
 
-/// The concatenated rows of the input files.
+/// Bad rows of one file.
+#[derive(Debug)]
+pub struct BadRows {
+    /// The name of the file.
+    pub file: String,
+    /// The rows, in the file's order.
+    pub rows: Vec<BadRow>,
+}
+
+/// The concatenated good rows of the input files.
 #[derive(Debug)]
 pub struct Input {
-    paths: Vec<PathBuf>,
-    format: Option<FileFormat>,
+    files: Files,
     schema: StreamSchema,
-    /// Files opened so far, with the number of rows before each.
-    opened: Vec<(u64, PathBuf)>,
+    /// The names of the files opened so far, with the number of rows before each.
+    opened: Vec<(u64, String)>,
     current: Option<Chunks>,
     rows: u64,
     /// Total size of the files that have been read completely.
     done_bytes: u64,
-    bytes_total: Option<u64>,
-}
-
-/// Returns the parser for `--file-format`.
-pub fn file_formats() -> impl TypedValueParser<Value = FileFormat> {
-    PossibleValuesParser::new(["ndjson", "json", "csv", "parquet", "arrow"]).map(|name| match name
-        .as_str()
-    {
-        "json" => FileFormat::Json,
-        "csv" => FileFormat::Csv,
-        "parquet" => FileFormat::Parquet,
-        "arrow" => FileFormat::Arrow,
-        _ => FileFormat::NdJson,
-    })
-}
-
-/// Checks that all files exist, so that a wrong path does not cause a partial ingest.
-pub fn check(paths: &[PathBuf]) -> Result<(), CliError> {
-    if 1 < paths.iter().filter(|path| is_stdin(path)).count() {
-        return Err(CliError::Usage("standard input (-) can be read only once".into()));
-    }
-    for path in paths.iter().filter(|path| !is_stdin(path)) {
-        match std::fs::metadata(path) {
-            Ok(found) if found.is_dir() => {
-                let message = format!("{} is a directory; list its files instead", path.display());
-                return Err(CliError::Usage(message));
-            }
-            Ok(_) => {}
-            Err(error) => {
-                return Err(CliError::Usage(format!("read {}: {error}", path.display())));
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Derives a stream's schema from the result schema of `SELECT *`.
-pub fn stream_schema(schema: &Schema) -> Result<StreamSchema, CliError> {
-    let garbled = |reason: String| {
-        CliError::Failed(format!("the columns of the stream cannot be read: {reason}"))
-    };
-    let mut found = Vec::new();
-    for field in schema.fields() {
-        if HIDDEN_COLUMNS.contains(&field.name().as_str()) {
-            continue;
-        }
-        let Some(column_type) = columns::column_type_of_field(field) else {
-            return Err(garbled(format!("column \"{}\" is {}", field.name(), field.data_type())));
-        };
-        let (name, nullable) = (field.name().clone(), field.is_nullable());
-        found.push(Column::new(name, column_type, nullable));
-    }
-    StreamSchema::new(found).map_err(|error| garbled(error.to_string()))
-}
-
-fn is_stdin(path: &Path) -> bool {
-    path == Path::new("-")
+    bad_rows: Vec<BadRows>,
+    notices: Vec<String>,
 }
 
 impl Input {
-    /// Returns an input that reads `paths` in order.
-    pub fn new(paths: &[PathBuf], format: Option<FileFormat>, schema: StreamSchema) -> Input {
-        let sizes = paths.iter().map(|path| match is_stdin(path) {
-            true => None,
-            false => std::fs::metadata(path).ok().map(|found| found.len()),
-        });
+    /// Returns an input that reads `files` in order.
+    pub fn new(files: Files, schema: StreamSchema) -> Input {
         Input {
-            bytes_total: sizes.sum(),
-            paths: paths.to_vec(),
-            format,
+            files,
             schema,
             opened: Vec::new(),
             current: None,
             rows: 0,
             done_bytes: 0,
+            bad_rows: Vec::new(),
+            notices: Vec::new(),
         }
     }
 
-    /// Returns the total size of the files, or `None` if one of them is standard input.
+    /// Returns the total size of the files, or `None` if one of them is a pipe.
     pub fn bytes_total(&self) -> Option<u64> {
-        self.bytes_total
+        self.files.bytes_total()
     }
 
     /// Returns the number of file bytes read so far, before decompression.
@@ -120,38 +72,41 @@ impl Input {
         let current = self.current.as_ref().map_or(0, |chunks| chunks.progress().read_bytes());
         let read = self.done_bytes + current;
         // Random-access formats read some bytes twice.
-        self.bytes_total.map_or(read, |total| read.min(total))
+        self.bytes_total().map_or(read, |total| read.min(total))
+    }
+
+    /// Returns the bad rows that were read since the last call.
+    pub fn take_bad_rows(&mut self) -> Vec<BadRows> {
+        std::mem::take(&mut self.bad_rows)
+    }
+
+    /// Returns what the readers have guessed or left out since the last call.
+    pub fn take_notices(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.notices)
     }
 
     /// Describes the input rows `[first, end)` by file name and 1-based row number.
     pub fn describe_rows(&self, first: u64, end: u64) -> String {
         let (file, before) = self.file_of(first);
         let (last_file, last_before) = self.file_of(end.saturating_sub(1).max(first));
-        if file == last_file {
+        if before == last_before {
             return format!("{file}, rows {} to {}", first - before + 1, end - before);
         }
         format!("{file}, row {}, to {last_file}, row {}", first - before + 1, end - last_before)
     }
 
     /// Returns the file that holds `row`, and the number of rows before that file.
-    fn file_of(&self, row: u64) -> (String, u64) {
+    fn file_of(&self, row: u64) -> (&str, u64) {
         let holding = self.opened.iter().rev().find(|(before, _)| *before <= row);
-        holding.map_or(("the input".into(), 0), |(before, path)| (display(path), *before))
+        holding.map_or(("the input", 0), |(before, name)| (name, *before))
     }
 
     fn open_next(&mut self) -> Result<bool, CliError> {
-        let Some(path) = self.paths.get(self.opened.len()) else {
+        if self.opened.len() == self.files.count() {
             return Ok(false);
-        };
-        let Some(name) = path.to_str() else {
-            return Err(CliError::Usage(format!(
-                "{} is not valid UTF-8; rename it",
-                path.display()
-            )));
-        };
-        let chunks = files::open(name, self.format, &self.schema, READ_ROWS)
-            .map_err(|error| CliError::Failed(error.to_string()))?;
-        self.opened.push((self.rows, path.clone()));
+        }
+        let chunks = self.files.open(self.opened.len(), &self.schema)?;
+        self.opened.push((self.rows, chunks.name().to_owned()));
         self.current = Some(chunks);
         Ok(true)
     }
@@ -161,20 +116,37 @@ impl Input {
         let progress = chunks.progress();
         self.done_bytes += progress.total_bytes().unwrap_or(progress.read_bytes());
     }
-}
 
-fn display(path: &Path) -> String {
-    if is_stdin(path) { "standard input".into() } else { path.display().to_string() }
+    /// Returns the good rows of a chunk, and keeps its bad rows.
+    fn split(&mut self, file: String, mut chunk: Chunk) -> RecordBatch {
+        self.rows += chunk.positions.len() as u64;
+        let batch = match chunk.rows {
+            ChunkRows::Json(lines) => json_rows::to_batch(&lines),
+            // The node finds bad rows too, where a generated column fails.
+            ChunkRows::Batch(batch) if self.schema.input().dead_letters.is_some() => {
+                rows::with_positions(batch, &file, chunk.positions)
+            }
+            ChunkRows::Batch(batch) => batch,
+        };
+        for bad in &mut chunk.bad_rows {
+            bad.row.truncate(bad.row.floor_char_boundary(BAD_ROW_BYTES_MAX));
+        }
+        if !chunk.bad_rows.is_empty() {
+            self.bad_rows.push(BadRows { file, rows: chunk.bad_rows });
+        }
+        batch
+    }
 }
 
 impl RowSource for Input {
     fn next(&mut self) -> Result<Option<RecordBatch>, CliError> {
         loop {
             if let Some(chunks) = &mut self.current {
-                if let Some(batch) = chunks.next() {
-                    let batch = batch.map_err(|error| CliError::Failed(error.to_string()))?;
-                    self.rows += batch.num_rows() as u64;
-                    return Ok(Some(batch));
+                let chunk = chunks.next();
+                self.notices.extend(chunks.take_notices());
+                if let Some(chunk) = chunk {
+                    let file = chunks.name().to_owned();
+                    return Ok(Some(self.split(file, chunk?)));
                 }
                 self.close();
             }
@@ -183,11 +155,25 @@ impl RowSource for Input {
             }
         }
     }
+
+    /// Leaves out the positions and the columns that the stream lacks.
+    fn compared(&self, batch: &RecordBatch) -> RecordBatch {
+        if json_rows::is_json(batch) {
+            return batch.clone();
+        }
+        let columns = self.schema.columns().iter();
+        let known = columns.filter_map(|column| batch.schema_ref().column_with_name(&column.name));
+        let indices: Vec<usize> = known.map(|(index, _)| index).collect();
+        batch.project(&indices).expect("the indices are those of the batch")
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use alluvium_core::schema::ColumnType;
+    use std::path::PathBuf;
+
+    use alluvium_core::schema::{Column, ColumnType};
+    use alluvium_formats::files::ReadOptions;
     use arrow::array::AsArray;
     use arrow::datatypes::Int64Type;
 
@@ -197,6 +183,10 @@ mod tests {
         let column = |name: &str, column_type| Column::new(name, column_type, true);
         StreamSchema::new(vec![column("n", ColumnType::BigInt), column("t", ColumnType::Text)])
             .unwrap()
+    }
+
+    fn input(paths: &[PathBuf]) -> Input {
+        Input::new(Files::new(paths, ReadOptions::default()).unwrap(), schema())
     }
 
     fn numbers(input: &mut Input) -> Result<Vec<i64>, CliError> {
@@ -213,7 +203,7 @@ mod tests {
         let (first, second) = (dir.path().join("a.ndjson"), dir.path().join("b.csv"));
         std::fs::write(&first, "{\"n\":1,\"t\":\"x\"}\n{\"t\":\"y\",\"n\":2}\n").unwrap();
         std::fs::write(&second, "t,n\nz,3\n").unwrap();
-        let mut input = Input::new(&[first.clone(), second.clone()], None, schema());
+        let mut input = input(&[first.clone(), second.clone()]);
         assert_eq!(input.bytes_total(), Some(32 + 8));
         assert_eq!(numbers(&mut input).unwrap(), [1, 2, 3]);
         assert_eq!(input.bytes_read(), 40);
@@ -228,21 +218,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.ndjson");
         std::fs::write(&path, "{\"n\":1}\n{\"n\":\"many\"}\n").unwrap();
-        let mut input = Input::new(std::slice::from_ref(&path), None, schema());
+        let mut input = input(std::slice::from_ref(&path));
         let message = numbers(&mut input).unwrap_err().to_string();
         assert!(message.starts_with(&path.display().to_string()), "{message}");
         assert!(message.contains("row ") && message.contains("column \"n\""), "{message}");
-    }
-
-    #[test]
-    fn invalid_paths_are_rejected_up_front() {
-        let refused = |paths: &[&str]| {
-            let paths: Vec<PathBuf> = paths.iter().map(PathBuf::from).collect();
-            check(&paths).unwrap_err().to_string()
-        };
-        assert!(refused(&["/nowhere/a.csv"]).starts_with("read /nowhere/a.csv"));
-        assert!(refused(&["/"]).contains("is a directory"));
-        assert!(refused(&["-", "-"]).contains("only once"));
-        assert!(check(&[PathBuf::from("-")]).is_ok());
     }
 }

@@ -5,7 +5,7 @@
 //! row count and the leading digits the checksum. Positions written by older versions have no
 //! checksum.
 
-use alluvium_formats::rows::Checksum;
+use crate::error::CliError;
 
 /// Exclusive limit of the row count. A million rows per second reach it after eleven days.
 const ROWS_END: u64 = 1_000_000_000_000;
@@ -23,10 +23,13 @@ pub struct Position {
 }
 
 impl Position {
-    /// Returns the position after `rows` rows, or `None` if the count is too large.
-    pub fn new(rows: u64, checksum: &Checksum) -> Option<Position> {
-        let checksum = 1 + checksum.value() % CHECKSUMS;
-        (rows < ROWS_END).then_some(Position { rows, checksum })
+    /// Returns the position after `rows` rows. Fails if the count is too large.
+    pub fn new(rows: u64, checksum: u64) -> Result<Position, CliError> {
+        if ROWS_END <= rows {
+            let message = "an input must have fewer than 10^12 rows; split it";
+            return Err(CliError::Failed(message.into()));
+        }
+        Ok(Position { rows, checksum: 1 + checksum % CHECKSUMS })
     }
 
     /// Decodes a position stored by the node.
@@ -37,6 +40,11 @@ impl Position {
     /// Encodes the position for the node.
     pub fn to_number(self) -> u64 {
         self.checksum * ROWS_END + self.rows
+    }
+
+    /// Returns the position with an unknown checksum, which fits any rows.
+    pub fn unchecked(self) -> Position {
+        Position { checksum: 0, ..self }
     }
 
     /// Returns true if both positions may describe the same rows.
@@ -52,13 +60,13 @@ mod tests {
 
     #[test]
     fn a_position_is_one_readable_number() {
-        let none = Position::new(2_500, &Checksum::default()).unwrap();
+        let none = Position::new(2_500, 0).unwrap();
         assert_eq!(none.to_number() % 1_000_000_000_000, 2_500);
         assert_eq!(Position::from_number(none.to_number()), none);
         let largest = Position { rows: ROWS_END - 1, checksum: CHECKSUMS };
         assert!(i64::try_from(largest.to_number()).is_ok());
         assert_eq!(Position::from_number(largest.to_number()), largest);
-        assert_eq!(Position::new(ROWS_END, &Checksum::default()), None);
+        assert!(Position::new(ROWS_END, 0).is_err());
     }
 
     #[test]

@@ -25,6 +25,8 @@ pub struct Tally {
     pub events: u64,
     /// Events in batches that the stream already held.
     pub duplicates: u64,
+    /// Rows that the node found bad and appended to the stream's dead letters.
+    pub dead_letters: u64,
     /// Input bytes covered by the acknowledged batches.
     pub bytes: u64,
     /// The frontier that a query must reach to see these events.
@@ -54,7 +56,13 @@ enum Reporter {
 impl Tally {
     /// Returns an empty tally.
     fn of(stream: &str) -> Tally {
-        Tally { events: 0, duplicates: 0, bytes: 0, frontier: Frontier::start_of(stream) }
+        Tally {
+            events: 0,
+            duplicates: 0,
+            dead_letters: 0,
+            bytes: 0,
+            frontier: Frontier::start_of(stream),
+        }
     }
 }
 
@@ -112,7 +120,8 @@ impl Progress {
         if ack.duplicate {
             self.tally.duplicates += ack.batch.event_count;
         } else {
-            self.tally.events += ack.batch.event_count;
+            self.tally.events += ack.batch.event_count.saturating_sub(ack.dead_letter_count);
+            self.tally.dead_letters += ack.dead_letter_count;
         }
         self.tally.frontier.merge(&ack.frontier);
         let rows = Position::from_number(ack.batch.position).rows;
@@ -220,7 +229,7 @@ mod tests {
     fn ack(position: u64, event_count: u64, duplicate: bool, offset: u64) -> Ack {
         let batch = Batch { sequence: 0, position, event_count };
         let frontier = format!("s=0:{offset}").parse().unwrap();
-        Ack { batch, frontier, duplicate }
+        Ack { batch, frontier, duplicate, dead_letter_count: 0 }
     }
 
     #[test]

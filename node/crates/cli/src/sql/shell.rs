@@ -57,7 +57,9 @@ To create a stream from a file, run `alluvium ingest --create NAME FILE` outside
 pub fn run(runtime: &Runtime, client: &Client, args: &SqlArgs) -> Result<(), CliError> {
     let addr = client.addr();
     match runtime.block_on(client.status()) {
-        Ok(status) => say(&format!("alluvium {} at {addr}; type \"help\" for help", status.version)),
+        Ok(status) => {
+            say(&format!("alluvium {} at {addr}; type \"help\" for help", status.version))
+        }
         // A user who may not read the status may still run queries. Check that the login works.
         Err(ClientError::Refused { .. }) => {
             runtime.block_on(client.query("SELECT 1", &Freshness::Latest))?;

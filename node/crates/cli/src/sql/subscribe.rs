@@ -157,7 +157,9 @@ impl ChangePrinter {
     fn new(format: Format, schema: SchemaRef) -> ChangePrinter {
         match format {
             Format::Table | Format::Json => ChangePrinter::PerBatch(format, schema),
-            Format::Csv | Format::Spreadsheet | Format::NdJson => ChangePrinter::Streaming(Printer::new(format, schema)),
+            Format::Csv | Format::Spreadsheet | Format::NdJson => {
+                ChangePrinter::Streaming(Printer::new(format, schema))
+            }
         }
     }
 

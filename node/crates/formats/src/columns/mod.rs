@@ -157,6 +157,37 @@ pub fn column_type_of_field(field: &Field) -> Option<ColumnType> {
     }
 }
 
+/// Like [`column_type_of_field`], but gives a type to the columns of a file that have no equivalent:
+/// JSON to a map, and text to a column of nulls or of decimals beyond 38 digits.
+#[must_use]
+pub fn column_type_of_input(field: &Field) -> Option<ColumnType> {
+    let is_stored_as_it_is = |column_type: &ColumnType| log_type(column_type) == *field.data_type();
+    if let Some(column_type) = column_type_of_field(field).filter(is_stored_as_it_is) {
+        return Some(column_type);
+    }
+    match field.data_type() {
+        DataType::Null => Some(ColumnType::Text),
+        DataType::Map(..) => Some(ColumnType::Json),
+        DataType::Struct(fields) if fields.is_empty() => Some(ColumnType::Json),
+        DataType::Struct(fields) => {
+            let column = |field: &Arc<Field>| {
+                Some(Column::new(field.name(), column_type_of_input(field)?, true))
+            };
+            fields.iter().map(column).collect::<Option<_>>().map(ColumnType::Struct)
+        }
+        DataType::List(item)
+        | DataType::LargeList(item)
+        | DataType::FixedSizeList(item, _)
+        | DataType::ListView(item)
+        | DataType::LargeListView(item) => {
+            Some(ColumnType::List(Box::new(column_type_of_input(item)?)))
+        }
+        DataType::RunEndEncoded(_, values) => column_type_of_input(values),
+        DataType::Decimal256(..) => column_type_of_field(field).or(Some(ColumnType::Text)),
+        _ => column_type_of_field(field),
+    }
+}
+
 /// Replaces text with UUID, also as the item type of lists.
 fn with_uuids(column_type: ColumnType) -> ColumnType {
     if let ColumnType::List(item) = column_type {

@@ -17,7 +17,7 @@ pub fn array_items(text: &str) -> Result<Vec<Option<String>>, BadArray> {
     let inner = text.trim().strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
     let inner = inner.ok_or(BadArray::Malformed)?;
     let mut items = Vec::new();
-    let mut letters = inner.chars().peekable();
+    let mut letters = inner.trim_start().chars().peekable();
     while letters.peek().is_some() {
         let mut value = String::new();
         let mut is_quoted = false;

@@ -2,57 +2,80 @@
 
 use std::sync::Arc;
 
-use alluvium_core::schema::{Column, ColumnType};
+use alluvium_core::schema::{Column, ColumnType, EpochUnit};
 use arrow::array::{
-    Array, ArrayRef, AsArray as _, BinaryArray, ListArray, StringArray, StringBuilder, StructArray,
-    new_null_array,
+    Array, ArrayRef, AsArray as _, BinaryArray, Int64Array, ListArray, StringArray, StringBuilder,
+    StructArray, TimestampMicrosecondArray, new_null_array,
 };
 use arrow::buffer::{OffsetBuffer, ScalarBuffer};
 use arrow::compute::{CastOptions, can_cast_types, cast_with_options};
 use arrow::datatypes::{
-    DataType, Decimal128Type, FieldRef, Fields, Float64Type, TimeUnit, TimestampMicrosecondType,
-    TimestampNanosecondType,
+    DataType, Decimal128Type, FieldRef, Fields, Float32Type, Float64Type, TimeUnit,
+    TimestampMicrosecondType, TimestampNanosecondType,
 };
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 
+use super::cells::{self, BadValue};
 use super::conform::conform_columns;
-use super::json::{self, check_value};
+use super::json::{ColumnReader, require_json};
+use super::style::ValueStyle;
 use super::value_error::{ValueError, ValueErrorKind};
-use super::values::{Values, clip};
+use super::values::{Values, bad_time, clip};
+use super::{epoch, nested};
+use crate::calendar::Date;
 use crate::columns::log_type;
 use crate::uuid::{TEXT_BYTES, Uuid};
+use crate::zone::Zone;
 
 type CastResult = Result<ArrayRef, Box<ValueError>>;
 
-/// Casts `array` to the log type of `column_type`.
-pub(super) fn cast_column(array: &ArrayRef, column_type: &ColumnType) -> CastResult {
-    let target = log_type(column_type);
-    if *array.data_type() == DataType::Null {
-        return Ok(new_null_array(&target, array.len()));
+/// Converts values to the log type of `column`, as an append does. NOT NULL is not checked.
+pub fn convert(array: &ArrayRef, column: &Column) -> Result<ArrayRef, BadValue> {
+    cast_column(array, column).map_err(|error| BadValue::new(error, column))
+}
+
+/// Casts `array` to the log type of `column`.
+pub(super) fn cast_column(array: &ArrayRef, column: &Column) -> CastResult {
+    cast_to(array, &column.column_type, column.options.epoch_unit)
+}
+
+/// Casts `array` to a log type, with `unit` for numbers that are given as times.
+fn cast_to(array: &ArrayRef, column_type: &ColumnType, unit: Option<EpochUnit>) -> CastResult {
+    let (found, target) = (array.data_type(), log_type(column_type));
+    let unpacked = match found {
+        DataType::Null => return Ok(new_null_array(&target, array.len())),
+        DataType::Dictionary(_, values) => Some(values.as_ref()),
+        DataType::RunEndEncoded(_, values) => Some(values.data_type()),
+        DataType::LargeUtf8 | DataType::Utf8View => Some(&DataType::Utf8),
+        _ => None,
+    };
+    if let Some(unpacked) = unpacked {
+        return cast_to(&cast(array, unpacked, column_type)?, column_type, unit);
     }
-    if let DataType::Dictionary(_, values) = array.data_type() {
-        return cast_column(&cast(array, values, column_type)?, column_type);
-    }
+    let is_map = matches!(found, DataType::Map(..));
     match (column_type, &target) {
-        (ColumnType::List(_) | ColumnType::Struct(_), _) if is_text(array.data_type()) => {
-            let texts = cast(array, &DataType::Utf8, column_type)?;
-            json::read_texts(texts.as_string(), column_type)
+        (ColumnType::Text, _) => cast_scalar(array, column_type, &target),
+        (ColumnType::Json, _) => cast_json(array),
+        _ if *found == DataType::Utf8 => read_texts(array.as_string(), column_type, unit),
+        (ColumnType::List(_), _) if is_map => {
+            cast_to(&nested::map_entries(array), column_type, unit)
         }
-        (ColumnType::List(item), DataType::List(field)) => cast_list(array, item, field),
+        (ColumnType::Struct(_), _) if is_map => cast_to(&cast_json(array)?, column_type, unit),
+        (ColumnType::List(item), DataType::List(field)) => cast_list(array, item, unit, field),
         (ColumnType::Struct(columns), DataType::Struct(fields)) => {
             cast_struct(array, columns, fields)
         }
-        (ColumnType::Json, _) => {
-            let texts = cast_scalar(array, column_type, &target)?;
-            check_json(texts.as_string())?;
-            Ok(texts)
-        }
-        (ColumnType::Uuid, _) if is_binary(array.data_type()) => {
+        (ColumnType::Uuid, _) if is_binary(found) => {
             uuids_of_bytes(cast(array, &DataType::Binary, column_type)?.as_binary())
         }
-        (ColumnType::Uuid, _) => {
-            read_texts(cast_scalar(array, column_type, &target)?.as_string(), column_type)
+        (ColumnType::Timestamp | ColumnType::TimestampTz, _) if found.is_signed_integer() => {
+            let numbers = cast(array, &DataType::Int64, column_type)?;
+            Ok(Arc::new(timestamps_of(numbers.as_primitive(), unit)?.with_data_type(target)))
         }
+        (
+            ColumnType::Date | ColumnType::Time | ColumnType::Timestamp | ColumnType::TimestampTz,
+            _,
+        ) if found.is_numeric() => times_of_numbers(array, column_type, unit),
         (ColumnType::Numeric { precision, .. }, _) => {
             let fitted = cast_scalar(array, column_type, &target)?;
             // Arrow checks decimal precision neither when casting nor when decoding.
@@ -71,16 +94,13 @@ fn cast_scalar(array: &ArrayRef, column_type: &ColumnType, target: &DataType) ->
     if found == target {
         return Ok(Arc::clone(array));
     }
-    if is_text(found) && *target != DataType::Utf8 {
-        let texts = cast(array, &DataType::Utf8, column_type)?;
-        return read_texts(texts.as_string(), column_type);
-    }
     match (found, target) {
-        (found, DataType::Utf8) if is_text(found) => cast(array, target, column_type),
         (found, DataType::Binary) if is_binary(found) => cast(array, target, column_type),
         // Round to the nearest float, as PostgreSQL does.
         (found, DataType::Float32 | DataType::Float64) if found.is_numeric() => {
-            cast(array, target, column_type)
+            let fitted = cast(array, target, column_type)?;
+            check_float_range(array, &fitted, column_type)?;
+            Ok(fitted)
         }
         (found, target) if found.is_numeric() && target.is_numeric() => {
             let fitted = cast(array, target, column_type)?;
@@ -112,10 +132,6 @@ fn cast_scalar(array: &ArrayRef, column_type: &ColumnType, target: &DataType) ->
         }
         (found, _) => Err(wrong_type(found, column_type)),
     }
-}
-
-fn is_text(data_type: &DataType) -> bool {
-    matches!(data_type, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View)
 }
 
 fn is_binary(data_type: &DataType) -> bool {
@@ -201,6 +217,25 @@ fn check_same(
     }
 }
 
+/// Fails on the first number that became an infinite or a zero `REAL`.
+fn check_float_range(
+    array: &ArrayRef,
+    fitted: &ArrayRef,
+    column_type: &ColumnType,
+) -> Result<(), Box<ValueError>> {
+    let Some(reals) = fitted.as_primitive_opt::<Float32Type>() else { return Ok(()) };
+    let doubles = as_doubles(array, column_type)?;
+    let is_lost = |(double, real): (Option<f64>, Option<f32>)| {
+        double.zip(real).is_some_and(|(double, real)| {
+            (real.is_infinite() || real == 0.0) && double != f64::from(real)
+        })
+    };
+    match doubles.as_primitive::<Float64Type>().iter().zip(reals).position(is_lost) {
+        Some(row) => Err(does_not_fit(array, row, column_type)),
+        None => Ok(()),
+    }
+}
+
 fn is_decimal(data_type: &DataType) -> bool {
     use DataType::{Decimal32, Decimal64, Decimal128, Decimal256};
     matches!(data_type, Decimal32(..) | Decimal64(..) | Decimal128(..) | Decimal256(..))
@@ -223,15 +258,52 @@ fn unzoned(array: &ArrayRef, unit: TimeUnit) -> ArrayRef {
     arrow::array::make_array(data.expect("removing the time zone keeps the layout"))
 }
 
-fn read_texts(texts: &StringArray, column_type: &ColumnType) -> CastResult {
-    let mut values = Values::new(column_type, texts.len()).expect("a scalar column");
-    for (row, text) in texts.iter().enumerate() {
-        match text {
-            None => values.push_null(),
-            Some(text) => {
-                values.push_text(text).map_err(|reason| ValueError::value(row, reason))?;
-            }
-        }
+fn read_texts(
+    texts: &StringArray,
+    column_type: &ColumnType,
+    unit: Option<EpochUnit>,
+) -> CastResult {
+    let reader = ColumnReader::of_type(column_type, unit, texts.len());
+    cells::read_texts(reader, texts, &ValueStyle::STANDARD)
+}
+
+fn timestamps_of(
+    numbers: &Int64Array,
+    unit: Option<EpochUnit>,
+) -> Result<TimestampMicrosecondArray, Box<ValueError>> {
+    let timestamp = |row: usize, number: i64| {
+        epoch::of_integer(number, unit, Zone::UTC)
+            .map_err(|bad| bad_time(&number.to_string(), "TIMESTAMP", bad).at_row(row))
+    };
+    let rows = numbers.iter().enumerate();
+    rows.map(|(row, number)| number.map(|number| timestamp(row, number)).transpose()).collect()
+}
+
+/// Reads numbers like their text in JSON. The text of a float has the fewest digits that identify
+/// it, so 1709543700.123 keeps its milliseconds.
+fn times_of_numbers(
+    array: &ArrayRef,
+    column_type: &ColumnType,
+    unit: Option<EpochUnit>,
+) -> CastResult {
+    // Arrow, Avro and Parquet count dates in days.
+    let may_be_days =
+        *column_type == ColumnType::Date && unit.is_none() && array.data_type().is_integer();
+    let texts = cast(array, &DataType::Utf8, column_type)?;
+    let mut values = Values::new(column_type, unit, array.len()).expect("a scalar column");
+    for (row, digits) in texts.as_string::<i32>().iter().enumerate() {
+        let Some(digits) = digits else {
+            values.push_null();
+            continue;
+        };
+        let pushed =
+            match digits.parse().ok().filter(|days| may_be_days && epoch::DAYS.contains(days)) {
+                Some(days) => {
+                    values.push_text(&Date::from_days(days).to_string(), &ValueStyle::STANDARD)
+                }
+                None => values.push_number(digits),
+            };
+        pushed.map_err(|error| error.at_row(row))?;
     }
     Ok(values.finish())
 }
@@ -251,24 +323,33 @@ fn uuids_of_bytes(values: &BinaryArray) -> CastResult {
     Ok(Arc::new(texts.finish()))
 }
 
-fn check_json(texts: &StringArray) -> Result<(), Box<ValueError>> {
-    for (row, text) in texts.iter().enumerate() {
-        let Some(text) = text else { continue };
-        if let Err(error) = check_value(text) {
-            let reason = match error.kind {
-                ValueErrorKind::Syntax(reason) => reason,
-                other => format!("{other:?}"),
-            };
-            return Err(ValueError::value(row, format!("not JSON: {reason}")));
-        }
+/// Checks text, and writes maps, structs and lists as JSON.
+fn cast_json(array: &ArrayRef) -> CastResult {
+    if array.data_type().is_nested() {
+        let texts =
+            nested::json_texts(array).map_err(|error| ValueError::value(0, error.to_string()))?;
+        return cast_json(&(Arc::new(texts) as ArrayRef));
     }
-    Ok(())
+    let texts = cast_scalar(array, &ColumnType::Json, &DataType::Utf8)?;
+    for (row, text) in texts.as_string::<i32>().iter().enumerate() {
+        text.map_or(Ok(()), require_json).map_err(|error| error.at_row(row))?;
+    }
+    Ok(texts)
 }
 
-fn cast_list(array: &ArrayRef, item: &ColumnType, field: &FieldRef) -> CastResult {
+fn cast_list(
+    array: &ArrayRef,
+    item: &ColumnType,
+    unit: Option<EpochUnit>,
+    field: &FieldRef,
+) -> CastResult {
     let list_type = ColumnType::List(Box::new(item.clone()));
     let item_sent = match array.data_type() {
-        DataType::List(sent) | DataType::LargeList(sent) | DataType::FixedSizeList(sent, _) => sent,
+        DataType::List(sent)
+        | DataType::LargeList(sent)
+        | DataType::FixedSizeList(sent, _)
+        | DataType::ListView(sent)
+        | DataType::LargeListView(sent) => sent,
         found => return Err(wrong_type(found, &list_type)),
     };
     let array = cast(array, &DataType::List(Arc::clone(item_sent)), &list_type)?;
@@ -276,7 +357,7 @@ fn cast_list(array: &ArrayRef, item: &ColumnType, field: &FieldRef) -> CastResul
     let offsets = list.value_offsets();
     let (first, end) = (offsets[0], offsets[list.len()]);
     let sent = list.values().slice(first as usize, (end - first) as usize);
-    let items = cast_column(&sent, item).map_err(|error| {
+    let items = cast_to(&sent, item, unit).map_err(|error| {
         // The item belongs to the last list that starts at or before it.
         let item_at = error.row as i32 + first;
         let row = offsets[..list.len()].partition_point(|&offset| offset <= item_at) - 1;

@@ -2,27 +2,39 @@
 //!
 //! - [`decode_ipc`] and [`decode_json`] parse request bodies.
 //! - [`conform`] matches Arrow columns to a stream's schema.
+//! - [`Intake`] does both for a stream with defaults, generated columns or [`dead_letters`].
 //! - [`split`] routes rows to partitions.
 //! - [`encode_payload`] and [`decode_payload`] implement the encoding of rows in log entries.
 //! - [`concat()`] and [`keep`] concatenate and slice batches.
 //! - [`Checksum`] fingerprints a sequence of rows.
 //!
-//! A batch is accepted or rejected as a whole, and the error names the 0-based row and the column.
+//! Unless its bad rows are set aside, a batch is accepted or rejected as a whole, and the error
+//! names the 0-based row and the column.
 //! No client input causes a panic.
 
 mod array;
+mod bad_row;
 mod batches;
 mod cast;
+mod cells;
 mod checksum;
 mod conform;
+mod datetime;
+pub mod dead_letters;
+mod epoch;
 mod error;
+mod intake;
 mod interval;
 mod ipc;
 mod json;
 mod key;
+mod names;
+mod nested;
 mod number;
 mod payload;
+mod probe;
 mod split;
+mod style;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -31,18 +43,28 @@ mod value_error;
 mod values;
 
 pub use self::array::{BadArray, array_items};
+pub use self::bad_row::{BadRow, with_positions};
 pub use self::batches::{concat, keep};
+pub use self::cast::convert;
+pub use self::cells::{BadValue, parse_texts, parse_texts_or_null};
 pub use self::checksum::Checksum;
 pub use self::conform::conform;
 pub use self::error::InvalidRows;
+pub use self::intake::{
+    Compute, Intake, Omitted, Sifted, is_direct, new_columns_of_batch, new_columns_of_json,
+};
 pub use self::interval::interval;
-pub use self::ipc::{MessageValidator, decode_ipc, decode_ipc_joined};
+pub use self::ipc::{MessageValidator, decode_ipc, decode_ipc_joined, read_ipc};
+pub(crate) use self::json::parts as json_parts;
 pub use self::json::{decode_json, decode_json_joined, is_json};
+pub use self::names::{Match, Names};
 pub use self::payload::{
     CorruptPayload, PayloadReader, decode_any_payload, decode_payload, decode_sent_payload,
     encode_payload, own_bytes,
 };
+pub use self::probe::{TextKind, date_order_of, decimal_mark_of, probe};
 pub use self::split::{partitions_of, split, split_by_partition};
+pub use self::style::{DateOrder, DecimalMark, ValueStyle};
 pub use self::to_json::to_json;
 
 /// The maximum number of events in a batch. Even one-byte events add up to a megabyte at this

@@ -1,5 +1,7 @@
 //! Exact parsing of numbers.
 
+use std::str::FromStr;
+
 /// The reason a string is not a valid number for its column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BadNumber {
@@ -29,6 +31,34 @@ pub(super) fn integer(digits: &[u8]) -> Result<i64, BadNumber> {
 
 /// Parses a fixed-point number and returns its unscaled value.
 pub(super) fn decimal(text: &[u8], precision: u8, scale: u8) -> Result<i128, BadNumber> {
+    let Exact { digits, exponent } = exact(text)?;
+    let value = shift(digits, exponent + i64::from(scale))?;
+    if power_of_ten(precision.into()).is_none_or(|limit| limit <= value.abs()) {
+        return Err(BadNumber::OutOfRange);
+    }
+    Ok(value)
+}
+
+/// The number `digits * 10^exponent`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Exact {
+    digits: i128,
+    exponent: i64,
+}
+
+impl Exact {
+    /// Multiplies by `10^by` and rounds down. Returns `None` on overflow.
+    pub fn floor(self, by: i64) -> Option<i128> {
+        let by = self.exponent + by;
+        if 0 <= by {
+            return shift(self.digits, by).ok();
+        }
+        Some(self.digits.div_euclid(power_of_ten(by.unsigned_abs()).unwrap_or(i128::MAX)))
+    }
+}
+
+/// Parses a number without rounding.
+pub(super) fn exact(text: &[u8]) -> Result<Exact, BadNumber> {
     let (mantissa, exponent) = split_exponent(text)?;
     let (is_negative, mantissa) = match mantissa {
         [b'-', rest @ ..] => (true, rest),
@@ -52,34 +82,26 @@ pub(super) fn decimal(text: &[u8], precision: u8, scale: u8) -> Result<i128, Bad
         value = shifted.checked_add(i128::from(byte - b'0')).ok_or(BadNumber::OutOfRange)?;
     }
     let fraction_digits = i64::try_from(fraction.len()).map_err(|_| BadNumber::OutOfRange)?;
-    let value = shift(value, exponent - fraction_digits + i64::from(scale))?;
-    if power_of_ten(precision.into()).is_none_or(|limit| limit <= value) {
-        return Err(BadNumber::OutOfRange);
-    }
-    Ok(if is_negative { -value } else { value })
+    let digits = if is_negative { -value } else { value };
+    Ok(Exact { digits, exponent: exponent - fraction_digits })
 }
 
-/// Parses the nearest `f64`.
-pub(super) fn double(text: &str) -> Result<f64, BadNumber> {
-    let value: f64 = text.parse().map_err(|_| BadNumber::Malformed)?;
-    if value.is_infinite() && has_digit(text) {
-        return Err(BadNumber::OutOfRange);
-    }
-    Ok(value)
-}
-
-/// Parses the nearest `f32`.
-pub(super) fn real(text: &str) -> Result<f32, BadNumber> {
-    let value: f32 = text.parse().map_err(|_| BadNumber::Malformed)?;
-    if value.is_infinite() && has_digit(text) {
+/// Parses the nearest `f32` or `f64`. As in PostgreSQL, a number that would become infinite or zero
+/// is out of range.
+#[inline]
+pub(super) fn float<T: FromStr + Copy + Into<f64>>(text: &str) -> Result<T, BadNumber> {
+    let value: T = text.parse().map_err(|_| BadNumber::Malformed)?;
+    let wide: f64 = value.into();
+    if (wide.is_infinite() || wide == 0.0) && has_significant_digit(text) {
         return Err(BadNumber::OutOfRange);
     }
     Ok(value)
 }
 
-/// Distinguishes a number that overflowed, which has digits, from a literal `Infinity`.
-fn has_digit(text: &str) -> bool {
-    text.bytes().any(|byte| byte.is_ascii_digit())
+/// Returns false for the spellings of zero and of infinity.
+fn has_significant_digit(text: &str) -> bool {
+    let mut mantissa = text.bytes().take_while(|byte| !matches!(byte, b'e' | b'E'));
+    mantissa.any(|byte| matches!(byte, b'1'..=b'9'))
 }
 
 fn split_exponent(text: &[u8]) -> Result<(&[u8], i64), BadNumber> {
@@ -173,11 +195,11 @@ mod tests {
 
     #[test]
     fn floats_are_the_nearest() {
-        assert_eq!(double("0.1"), Ok(0.1));
-        assert_eq!(double("1e400"), Err(BadNumber::OutOfRange));
-        assert_eq!(double("Infinity"), Ok(f64::INFINITY));
-        assert!(double("NaN").unwrap().is_nan());
-        assert_eq!(real("1e39"), Err(BadNumber::OutOfRange));
-        assert_eq!(double("x"), Err(BadNumber::Malformed));
+        assert_eq!(float::<f64>("0.1"), Ok(0.1));
+        assert_eq!(float::<f64>("1e400"), Err(BadNumber::OutOfRange));
+        assert_eq!(float::<f64>("Infinity"), Ok(f64::INFINITY));
+        assert!(float::<f64>("NaN").unwrap().is_nan());
+        assert_eq!(float::<f32>("1e39"), Err(BadNumber::OutOfRange));
+        assert_eq!(float::<f64>("x"), Err(BadNumber::Malformed));
     }
 }

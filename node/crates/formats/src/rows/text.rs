@@ -1,24 +1,24 @@
-//! Parses dates, times, booleans and bytes.
+//! Parses booleans, bytes, and dates and times in the usual form of ISO 8601.
 //!
 //! | value | syntax |
 //! |---|---|
-//! | boolean | `true`, `false`, `t`, `f`, `yes`, `no`, `on`, `off`, `1`, `0`, in any case |
+//! | boolean | `true`, `false`, `t`, `f`, `yes`, `no`, `y`, `n`, `on`, `off`, `1`, `0` |
 //! | date | `2026-11-21` |
-//! | time | `14:05`, `14:05:09`, `14:05:09.123456` |
+//! | time | `14:05`, `14:05:09`, `14:05:09.123456`, `14:05:09,123` |
 //! | timestamp | a date, optionally followed by `T` or a space, a time and an optional zone |
 //! | zone | `Z`, ` UTC`, `+01`, `+0100`, `+01:00` |
 //! | bytes | `\x` and hex, as PostgreSQL prints them |
 //!
-//! A timestamp with a zone is converted to UTC; one without is taken literally. Sub-microsecond
-//! digits are dropped.
+//! Sub-microsecond digits are dropped. [`super::datetime`] reads the rarer forms of times.
 
 use crate::calendar::{Date, MICROS_PER_DAY, MICROS_PER_SECOND};
+use crate::zone::Zone;
 
-/// Parses a boolean.
+/// Parses a boolean, in any case.
 pub(super) fn boolean(text: &str) -> Option<bool> {
-    const TRUE: [&str; 5] = ["true", "t", "yes", "on", "1"];
-    const FALSE: [&str; 5] = ["false", "f", "no", "off", "0"];
-    let is_one_of = |words: [&str; 5]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
+    const TRUE: [&str; 6] = ["true", "t", "yes", "y", "on", "1"];
+    const FALSE: [&str; 6] = ["false", "f", "no", "n", "off", "0"];
+    let is_one_of = |words: [&str; 6]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
     if is_one_of(TRUE) {
         return Some(true);
     }
@@ -39,18 +39,27 @@ pub(super) fn time(text: &str) -> Option<i64> {
     rest.is_empty().then_some(micros)
 }
 
-/// Parses a timestamp into microseconds since 1970-01-01T00:00:00, converting to UTC if it has a
-/// zone.
-pub(super) fn timestamp(text: &str) -> Option<i64> {
+/// Parses a timestamp into microseconds since 1970-01-01T00:00:00Z. It is a local time of `zone`
+/// unless it has its own.
+pub(super) fn timestamp(text: &str, zone: Zone) -> Option<i64> {
     let mut rest = text.as_bytes();
-    let days = i64::from(take_date(&mut rest)?);
-    let midnight = days * MICROS_PER_DAY;
-    let [b'T' | b't' | b' ', after @ ..] = rest else {
-        return rest.is_empty().then_some(midnight);
-    };
-    rest = after;
-    let micros = midnight + take_time(&mut rest)?;
-    Some(micros - zone_seconds(rest)? * MICROS_PER_SECOND)
+    let mut local = i64::from(take_date(&mut rest)?) * MICROS_PER_DAY;
+    if !rest.is_empty() {
+        let [b'T' | b't' | b' ', after @ ..] = rest else { return None };
+        rest = after;
+        local += take_time(&mut rest)?;
+    }
+    match rest {
+        [] if zone == Zone::UTC => Some(local),
+        [] => Some(zone.to_utc(local)),
+        offset => Some(local - zone_seconds(offset)? * MICROS_PER_SECOND),
+    }
+}
+
+/// Returns the microseconds that the digits after a decimal point stand for, rounded down.
+pub(super) fn fraction_micros(digits: &[u8]) -> i64 {
+    let six = digits.iter().chain(std::iter::repeat(&b'0')).take(6);
+    six.fold(0, |micros, digit| micros * 10 + i64::from(digit - b'0'))
 }
 
 /// Parses `\x` followed by hex digits.
@@ -78,22 +87,12 @@ fn take_date(rest: &mut &[u8]) -> Option<i32> {
     let &[y0, y1, y2, y3, b'-', m0, m1, b'-', d0, d1, ref after @ ..] = *rest else {
         return None;
     };
-    let year = i32::from(two(y0, y1)?) * 100 + i32::from(two(y2, y3)?);
-    let month = two(m0, m1)?;
-    let day = two(d0, d1)?;
-    let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    let last_day = match month {
-        1 | 3 | 5 | 7 | 8 | 10 | 12 => 31,
-        4 | 6 | 9 | 11 => 30,
-        2 if is_leap => 29,
-        2 => 28,
-        _ => return None,
-    };
-    if day == 0 || last_day < day {
+    let year = i64::from(two(y0, y1)?) * 100 + i64::from(two(y2, y3)?);
+    let date = Date { year, month: two(m0, m1)?.into(), day: two(d0, d1)?.into() };
+    if !date.is_valid() {
         return None;
     }
     *rest = after;
-    let date = Date { year: year.into(), month: month.into(), day: day.into() };
     i32::try_from(date.to_days()).ok()
 }
 
@@ -118,7 +117,7 @@ fn take_time(rest: &mut &[u8]) -> Option<i64> {
 }
 
 fn take_fraction(rest: &mut &[u8]) -> Option<i64> {
-    let [b'.', digits @ ..] = *rest else {
+    let [b'.' | b',', digits @ ..] = *rest else {
         return Some(0);
     };
     let count = digits.iter().take_while(|digit| digit.is_ascii_digit()).count();
@@ -126,16 +125,14 @@ fn take_fraction(rest: &mut &[u8]) -> Option<i64> {
         return None;
     }
     let (fraction, after) = digits.split_at(count);
-    let six = fraction.iter().chain(std::iter::repeat(&b'0')).take(6);
-    let micros = six.fold(0, |micros, digit| micros * 10 + i64::from(digit - b'0'));
     *rest = after;
-    Some(micros)
+    Some(fraction_micros(fraction))
 }
 
 fn zone_seconds(zone: &[u8]) -> Option<i64> {
     let zone = zone.strip_prefix(b" ").unwrap_or(zone);
     let (is_west, digits) = match zone {
-        b"" | b"Z" | b"z" | b"UTC" => return Some(0),
+        b"Z" | b"z" | b"UTC" => return Some(0),
         [b'+', digits @ ..] => (false, digits),
         [b'-', digits @ ..] => (true, digits),
         _ => return None,
@@ -220,7 +217,7 @@ mod tests {
             ("soon", None),
         ];
         for (text, expected) in cases {
-            assert_eq!(timestamp(text), expected, "{text}");
+            assert_eq!(timestamp(text, Zone::UTC), expected, "{text}");
         }
     }
 

@@ -16,20 +16,26 @@ pub(super) struct ValueError {
     pub kind: ValueErrorKind,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// What is wrong. It is displayed without the location.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ValueErrorKind {
+    #[error("null in a column that is NOT NULL")]
     Null,
+    #[error("the column is NOT NULL and is missing")]
     Missing,
+    #[error("the field is given twice")]
     Twice,
-    Unknown {
-        nearest: Option<String>,
-    },
-    Type {
-        found: String,
-        expected: String,
-    },
+    #[error("there is no such field")]
+    Unknown { nearest: Option<String> },
+    #[error("{expected} cannot take {found}")]
+    Type { found: String, expected: String },
+    #[error("{0}")]
     Value(String),
+    /// A date whose day and month could be in either order.
+    #[error("{0}")]
+    AmbiguousDate(String),
     /// A syntax error, which need not belong to a column.
+    #[error("{0}")]
     Syntax(String),
 }
 
@@ -88,7 +94,9 @@ impl ValueError {
             ValueErrorKind::Type { found, expected } => {
                 InvalidRows::Type { column, found, expected }
             }
-            ValueErrorKind::Value(reason) => InvalidRows::Value { row, column, reason },
+            ValueErrorKind::Value(reason) | ValueErrorKind::AmbiguousDate(reason) => {
+                InvalidRows::Value { row, column, reason }
+            }
             ValueErrorKind::Syntax(reason) if column.is_empty() => InvalidRows::Row { row, reason },
             ValueErrorKind::Syntax(reason) => InvalidRows::Value { row, column, reason },
         }

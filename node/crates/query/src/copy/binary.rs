@@ -40,7 +40,7 @@ pub(super) fn next(
         let Some((bytes, after)) = after.split_at_checked(length) else {
             return Ok(Parsed::Incomplete);
         };
-        row.push(Some(binary::text_of(copy.column_type(index), bytes)?));
+        row.push(Some(binary::text_of(&copy.column(index).column_type, bytes)?.into_bytes()));
         rest = after;
     }
     Ok(Parsed::Row(input.len() - rest.len(), row))

@@ -1,7 +1,9 @@
 //! The parser for the `COPY` statement: target stream, columns and format options.
 
+use alluvium_core::schema::{Column, Computed};
 use alluvium_core::stream::{Stream, StreamCatalog};
 
+use alluvium_formats::rows::DateOrder;
 use alluvium_formats::suggest;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
@@ -66,6 +68,7 @@ struct GivenOptions {
     quote: Option<u8>,
     escape: Option<u8>,
     null: Option<String>,
+    date_order: Option<DateOrder>,
 }
 
 /// A cursor over the tokens of a statement.
@@ -127,10 +130,13 @@ impl Tokens {
         Ok(if is_quoted { word.value.clone() } else { word.value.to_lowercase() })
     }
 
+    /// Parses the list of columns, which defaults to all that are not generated.
     fn columns(&mut self, stream: &Stream) -> Result<Vec<usize>, SqlError> {
         let columns = stream.definition.schema.columns();
         if !self.consume(&Token::LParen) {
-            return Ok((0..columns.len()).collect());
+            return Ok((0..columns.len())
+                .filter(|index| !is_generated(&columns[*index]))
+                .collect());
         }
         let mut indexes = Vec::new();
         for name in self.names()? {
@@ -139,6 +145,11 @@ impl Tokens {
                 let hint = suggest::hint(&name, columns.iter().map(|column| column.name.as_str()));
                 SqlError::NotFound { reason: format!("column \"{name}\" does not exist{hint}") }
             })?;
+            if is_generated(&columns[index]) {
+                return Err(SqlError::invalid(format!(
+                    "COPY: column \"{name}\" is generated; leave it out of the list and the rows"
+                )));
+            }
             if indexes.contains(&index) {
                 return Err(SqlError::invalid(format!("COPY: column \"{name}\" is named twice")));
             }
@@ -183,6 +194,7 @@ impl Tokens {
             escape: given.escape.unwrap_or(quote),
             null: given.null.unwrap_or_else(|| null.into()),
             has_header: given.has_header,
+            date_order: given.date_order,
         };
         layout.check()?;
         Ok(layout)
@@ -221,13 +233,14 @@ impl Tokens {
                     return Err(SqlError::unsupported("COPY supports only the UTF-8 encoding"));
                 }
             }
+            "date_order" => given.date_order = Some(date_order(&self.word_or_text()?)?),
             "freeze" => {
                 self.flag()?;
             }
             other => {
                 return Err(SqlError::unsupported(format!(
                     "COPY has no option {other}; the options are FORMAT, HEADER, DELIMITER, NULL, \
-                     QUOTE, ESCAPE, ENCODING and, for TO, FORCE_QUOTE"
+                     QUOTE, ESCAPE, ENCODING, DATE_ORDER and, for TO, FORCE_QUOTE"
                 )));
             }
         }
@@ -294,4 +307,16 @@ fn format(name: &str) -> Result<CopyFormat, SqlError> {
             "COPY supports the formats text, csv and binary, not {other}"
         ))),
     }
+}
+
+fn date_order(name: &str) -> Result<DateOrder, SqlError> {
+    match name.to_lowercase().as_str() {
+        "dmy" => Ok(DateOrder::DayFirst),
+        "mdy" => Ok(DateOrder::MonthFirst),
+        other => Err(SqlError::invalid(format!("COPY: DATE_ORDER is dmy or mdy, not {other}"))),
+    }
+}
+
+fn is_generated(column: &Column) -> bool {
+    matches!(column.options.computed, Some(Computed::Generated(_)))
 }

@@ -2,26 +2,63 @@
 
 use super::{CopyFormat, CopyIn, Parsed};
 
-/// Parses one row from the start of `input`. `is_end` is true if no more input follows.
-pub(super) fn next(copy: &CopyIn, input: &[u8], is_end: bool) -> Result<Parsed, String> {
-    if input.is_empty() {
-        return Ok(Parsed::Incomplete);
-    }
-    match copy.layout.format {
-        CopyFormat::Csv => csv(copy, input, is_end),
-        CopyFormat::Text | CopyFormat::Binary => text(copy, input, is_end),
+const UNCLOSED: &str = "a quote is not closed";
+
+/// The input that has not been parsed yet.
+#[derive(Clone, Copy)]
+pub(super) struct Lines<'a> {
+    pub input: &'a [u8],
+    /// True if no more input follows.
+    pub is_end: bool,
+    /// True if a lone CR ends a line, as LF and CRLF always do.
+    pub ends_at_cr: bool,
+}
+
+/// Whether a line ends at some position.
+enum LineEnd {
+    No,
+    /// The line ends, with a terminator of this length.
+    Yes(usize),
+    /// More input is needed to tell.
+    Unknown,
+}
+
+impl Lines<'_> {
+    #[inline]
+    fn end_at(&self, at: usize) -> LineEnd {
+        match self.input[at..] {
+            [] | [b'\r'] if !self.is_end => LineEnd::Unknown,
+            [] => LineEnd::Yes(0),
+            [b'\r', b'\n', ..] => LineEnd::Yes(2),
+            [b'\n', ..] | [b'\r'] => LineEnd::Yes(1),
+            [b'\r', ..] if self.ends_at_cr => LineEnd::Yes(1),
+            _ => LineEnd::No,
+        }
     }
 }
 
-fn text(copy: &CopyIn, input: &[u8], is_end: bool) -> Result<Parsed, String> {
-    let (line, length) = match input.iter().position(|byte| *byte == b'\n') {
-        Some(end) => (&input[..end], end + 1),
-        None if is_end => (input, input.len()),
-        None => return Ok(Parsed::Incomplete),
+/// Parses one row from the start of the input.
+pub(super) fn next(copy: &CopyIn, lines: Lines<'_>) -> Result<Parsed, String> {
+    if lines.input.is_empty() {
+        return Ok(Parsed::Incomplete);
+    }
+    match copy.layout.format {
+        CopyFormat::Csv => csv(copy, lines),
+        CopyFormat::Text | CopyFormat::Binary => Ok(text(copy, lines)),
+    }
+}
+
+fn text(copy: &CopyIn, lines: Lines<'_>) -> Parsed {
+    let mut end = 0;
+    let (line, length) = loop {
+        match lines.end_at(end) {
+            LineEnd::No => end += 1,
+            LineEnd::Yes(terminator) => break (&lines.input[..end], end + terminator),
+            LineEnd::Unknown => return Parsed::Incomplete,
+        }
     };
-    let line = line.strip_suffix(b"\r").unwrap_or(line);
     if line == b"\\." {
-        return Ok(Parsed::End);
+        return Parsed::End;
     }
     let mut row = Vec::with_capacity(copy.column_count());
     let mut value = Vec::new();
@@ -36,10 +73,9 @@ fn text(copy: &CopyIn, input: &[u8], is_end: bool) -> Result<Parsed, String> {
             }
             end => {
                 let is_null = &line[raw_start..at] == copy.layout.null.as_bytes();
-                row.push(if is_null { None } else { Some(utf8(std::mem::take(&mut value))?) });
-                value.clear();
+                row.push(Some(std::mem::take(&mut value)).filter(|_| !is_null));
                 if end.is_none() {
-                    return Ok(Parsed::Row(length, row));
+                    return Parsed::Row(length, row);
                 }
                 at += 1;
                 raw_start = at;
@@ -81,49 +117,48 @@ fn escaped(rest: &[u8], value: &mut Vec<u8>) -> usize {
     1
 }
 
-fn csv(copy: &CopyIn, input: &[u8], is_end: bool) -> Result<Parsed, String> {
+fn csv(copy: &CopyIn, lines: Lines<'_>) -> Result<Parsed, String> {
+    let input = lines.input;
     let mut row = Vec::with_capacity(copy.column_count());
     let mut value = Vec::new();
     let mut was_quoted = false;
     let mut at = 0;
-    loop {
-        let Some(&byte) = input.get(at) else {
-            if !is_end {
-                return Ok(Parsed::Incomplete);
-            }
-            push(copy, &mut row, &mut value, was_quoted)?;
-            return Ok(Parsed::Row(at, row));
-        };
+    let length = loop {
+        match lines.end_at(at) {
+            LineEnd::No => {}
+            LineEnd::Yes(terminator) => break at + terminator,
+            LineEnd::Unknown => return Ok(Parsed::Incomplete),
+        }
+        let byte = input[at];
         at += 1;
         if byte == copy.layout.quote && (value.is_empty() || was_quoted) {
             was_quoted = true;
             match quoted(copy, &input[at..], &mut value) {
                 Some(length) => at += length,
-                None if is_end => return Err("a quote is not closed".into()),
+                None if lines.is_end => return Err(UNCLOSED.into()),
                 None => return Ok(Parsed::Incomplete),
             }
+            // An unclosed quote seems to end at the next opening quote, which a value follows.
+            let goes_on =
+                matches!(lines.end_at(at), LineEnd::No) && input[at] != copy.layout.delimiter;
+            if goes_on && value.iter().any(|byte| matches!(byte, b'\n' | b'\r')) {
+                return Err(UNCLOSED.into());
+            }
         } else if byte == copy.layout.delimiter {
-            push(copy, &mut row, &mut value, was_quoted)?;
+            row.push(field(copy, std::mem::take(&mut value), was_quoted));
             was_quoted = false;
-        } else if byte == b'\n' {
-            let is_mark = row.is_empty() && value == b"\\." && !was_quoted;
-            if is_mark {
-                return Ok(Parsed::End);
-            }
-            let is_blank = row.is_empty() && value.is_empty() && !was_quoted;
-            if is_blank && 1 < copy.column_count() {
-                return Ok(Parsed::Skip(at));
-            }
-            push(copy, &mut row, &mut value, was_quoted)?;
-            return Ok(Parsed::Row(at, row));
-        } else if byte == b'\r' && matches!(input.get(at), Some(b'\n') | None) {
-            if input.get(at).is_none() && !is_end {
-                return Ok(Parsed::Incomplete);
-            }
         } else {
             value.push(byte);
         }
-    }
+    };
+    Ok(match &input[..at] {
+        b"\\." => Parsed::End,
+        b"" if 1 < copy.column_count() => Parsed::Skip(length),
+        _ => {
+            row.push(field(copy, value, was_quoted));
+            Parsed::Row(length, row)
+        }
+    })
 }
 
 /// Reads up to the closing quote and returns the number of bytes consumed.
@@ -147,18 +182,7 @@ fn quoted(copy: &CopyIn, rest: &[u8], value: &mut Vec<u8>) -> Option<usize> {
     }
 }
 
-fn push(
-    copy: &CopyIn,
-    row: &mut Vec<Option<String>>,
-    value: &mut Vec<u8>,
-    was_quoted: bool,
-) -> Result<(), String> {
-    let is_null = !was_quoted && value.as_slice() == copy.layout.null.as_bytes();
-    let text = utf8(std::mem::take(value))?;
-    row.push((!is_null).then_some(text));
-    Ok(())
-}
-
-fn utf8(bytes: Vec<u8>) -> Result<String, String> {
-    String::from_utf8(bytes).map_err(|_| "a value is not UTF-8".into())
+/// Returns a CSV field, or `None` for null. A quoted field is never null.
+fn field(copy: &CopyIn, value: Vec<u8>, was_quoted: bool) -> Option<Vec<u8>> {
+    Some(value).filter(|value| was_quoted || value != copy.layout.null.as_bytes())
 }

@@ -9,6 +9,7 @@ use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::access::{AccessCommand, Quota};
 use alluvium_core::meta::{Meta, MetaCommand};
 use alluvium_core::replica::Machine;
+use alluvium_core::stream::StreamDefinition;
 use arrow::array::{Array, ArrayRef, ListArray, RecordBatch, StringViewArray};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::concat_batches;

@@ -36,6 +36,7 @@ kinds! {
     Statement::Catalog(CatalogStatement::CreateIndex { .. }) => "CREATE INDEX",
     Statement::Catalog(CatalogStatement::Drop(_)) => "DROP",
     Statement::Catalog(CatalogStatement::Rename(_)) => "RENAME TO",
+Statement::Catalog(CatalogStatement::Alter(_)) => "ALTER STREAM",
     Statement::Catalog(CatalogStatement::SetOwner { .. }) => "OWNER TO",
     Statement::Catalog(CatalogStatement::Refresh { .. }) => "REFRESH",
     Statement::Stream(StreamStatement::Undrop { .. }) => "UNDROP STREAM",

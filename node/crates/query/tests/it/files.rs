@@ -6,7 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
-use alluvium_formats::files::{FileFormat, infer, open};
+use alluvium_formats::files::{
+    Chunk, ChunkRows, Chunks, FileError, FileFormat, ReadOptions, Reader, Source,
+};
 use alluvium_formats::print::{Format, to_text};
 use alluvium_formats::{columns, rows};
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int32Array, RecordBatch, StringArray};
@@ -22,13 +24,22 @@ fn schema() -> StreamSchema {
     .unwrap()
 }
 
+fn open(path: &Path, schema: &StreamSchema, chunk_rows: usize) -> Result<Chunks, FileError> {
+    let options = ReadOptions { keep_empty_rows: true, ..ReadOptions::default() };
+    Reader::open(Source::Path(path.into()), &options)?.chunks(schema, chunk_rows)
+}
+
+fn rows_of(chunk: Chunk) -> RecordBatch {
+    let ChunkRows::Batch(batch) = chunk.rows else { panic!("the stream is direct") };
+    batch
+}
+
 fn read(path: &Path, chunk_rows: usize) -> Result<Vec<(i64, Option<String>)>, String> {
-    let chunks = open(path.to_str().unwrap(), None, &schema(), chunk_rows)
-        .map_err(|error| error.to_string())?;
+    let chunks = open(path, &schema(), chunk_rows).map_err(|error| error.to_string())?;
     let progress = chunks.progress();
     let mut rows = Vec::new();
     for chunk in chunks {
-        let chunk = chunk.map_err(|error| error.to_string())?;
+        let chunk = rows_of(chunk.map_err(|error| error.to_string())?);
         assert!(chunk.num_rows() <= chunk_rows && rows.len() % chunk_rows == 0);
         let names = chunk.column(1).as_string::<i32>();
         for (row, id) in chunk.column(0).as_primitive::<Int64Type>().values().iter().enumerate() {
@@ -70,6 +81,7 @@ fn text(format: FileFormat) -> Vec<u8> {
             writer.finish().unwrap();
             out = String::from_utf8(out).unwrap().replace("},{", "},\n {\n").into_bytes();
         }
+        FileFormat::Lines => unreachable!("lines have one column"),
         FileFormat::Parquet => {
             let writer = parquet::arrow::ArrowWriter::try_new(&mut out, batch.schema(), None);
             let mut writer = writer.unwrap();
@@ -113,24 +125,20 @@ fn every_format_gives_the_same_rows() {
             }
         }
     }
-    let inferred = infer(dir.path().join("a.csv").to_str().unwrap(), None, 100).unwrap();
-    let types: Vec<String> =
-        inferred.columns().iter().map(|c| format!("{} {}", c.name, c.column_type)).collect();
-    assert_eq!(types, ["name TEXT", "id BIGINT"]);
 }
 
 #[test]
 fn errors_name_the_invalid_input() {
     let dir = TempDir::new().unwrap();
     let cases = [
-        ("a.txt", "x", "cannot determine the file format from the name"),
+        ("a.dat", "x", "cannot determine the file format from the name"),
         ("a.ndjson", "{\"id\": 1}\n{\"id\": \"x\"}\n", "a.ndjson: row 2, column \"id\": \"x\""),
         ("b.ndjson", "{\"id\": 1, \"nme\": \"x\"}\n", "nme"),
         ("c.ndjson", "{\"id\": 1}\n{\"name\": \"x\"}\n", "id"),
         ("a.json", "[{\"id\": 1}, 5]", "something other than JSON objects"),
         ("b.json", "[{\"id\": 1}, {\"id\": ", "ends inside an object"),
         ("a.csv", "id,nam\n1,x\n", "no column \"nam\"; did you mean \"name\"?"),
-        ("b.csv", "id,name\n1,y\nx,y\n", "line 3, column \"id\""),
+        ("b.csv", "id,name\n1,y\nx,y\n", "row 2, column \"id\""),
         ("d.csv", "name,id\ny,1\ny,\n", "row 2, column \"id\": null"),
         ("c.csv", "", "there is no header line"),
         ("a.parquet", "nonsense", "a.parquet: "),
@@ -186,9 +194,9 @@ fn printed_rows_round_trip() {
         let path = dir.path().join(name);
         let text = to_text(format, &log, std::slice::from_ref(&rows)).unwrap();
         std::fs::write(&path, &text).unwrap();
-        let mut chunks = open(path.to_str().unwrap(), None, &schema, 10).unwrap();
+        let mut chunks = open(&path, &schema, 10).unwrap();
         let read = chunks.next().unwrap().unwrap_or_else(|error| panic!("{error}\n{text}"));
-        assert_eq!(read, rows, "{text}");
+        assert_eq!(rows_of(read), rows, "{text}");
     }
 }
 
@@ -231,8 +239,8 @@ fn csv_has_values_of_every_type() {
     .unwrap();
     let read = |text: &str| {
         std::fs::write(&path, text).unwrap();
-        let mut chunks = open(path.to_str().unwrap(), None, &schema, 10).unwrap();
-        let chunk = chunks.next().unwrap().map_err(|error| error.to_string())?;
+        let mut chunks = open(&path, &schema, 10).unwrap();
+        let chunk = rows_of(chunks.next().unwrap().map_err(|error| error.to_string())?);
         to_text(Format::NdJson, &chunk.schema(), &[chunk]).map_err(|error| error.to_string())
     };
     assert_eq!(

@@ -76,7 +76,7 @@ async fn differences_of_times_are_intervals_and_can_be_appended() {
     let copy = world.engine.copy_in("COPY t FROM STDIN CSV HEADER").unwrap();
     let mut rows = CopyRows::new(copy);
     rows.push(csv.as_bytes()).unwrap();
-    let batches = rows.finish().unwrap();
+    let batches: Vec<_> = rows.finish().unwrap().into_iter().map(|batch| batch.rows).collect();
     assert_eq!(to_text(Format::Csv, &batches[0].schema(), &batches).unwrap(), csv);
 }
 

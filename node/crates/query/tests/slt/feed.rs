@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use alluvium_core::schema::StreamSchema;
-use alluvium_formats::files;
+use alluvium_formats::files::{ChunkRows, ReadOptions, Reader, Source};
 use arrow::array::RecordBatch;
 
 /// Number of rows per append.
@@ -53,7 +53,12 @@ pub fn feeds(example: &Path) -> Vec<Feed> {
 
 /// Reads the events of a file in the stream's log schema.
 pub fn read(path: &Path, schema: &StreamSchema) -> Vec<RecordBatch> {
-    let path = path.to_str().expect("a path of plain text");
-    let chunks = files::open(path, None, schema, CHUNK_ROWS).expect("a file that can be read");
-    chunks.map(|chunk| chunk.expect("rows of the stream")).collect()
+    let chunks = Reader::open(Source::Path(path.into()), &ReadOptions::default())
+        .and_then(|reader| reader.chunks(schema, CHUNK_ROWS))
+        .expect("a file that can be read");
+    let batches = chunks.map(|chunk| match chunk.expect("rows of the stream").rows {
+        ChunkRows::Batch(batch) => batch,
+        ChunkRows::Json(_) => panic!("the streams of examples have no computed columns"),
+    });
+    batches.collect()
 }

@@ -33,6 +33,17 @@ impl Failure {
         Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "XX000", error.to_string())
     }
 
+    /// Tells the client to retry after `wait`.
+    pub fn retry_after(self, wait: Duration) -> Failure {
+        Failure { retry_after: Some(wait), ..self }
+    }
+
+    /// Marks a request that failed after it had stored events, so that clients do not retry it.
+    pub fn after_storing(self, event_count: u64) -> Failure {
+        let message = format!("{}; {event_count} earlier events were appended", self.message);
+        Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "40003", message)
+    }
+
     /// Converts an authentication error.
     pub fn of_auth(error: &AuthError) -> Failure {
         let (status, retry_after) = match error {

@@ -9,12 +9,15 @@ mod auth;
 pub mod body;
 mod changes;
 mod console;
+mod destination;
 mod events;
 mod failure;
 mod ipc;
 mod origin;
 mod otlp;
+mod reading;
 mod sql;
+mod upload;
 
 use std::sync::Arc;
 
@@ -44,11 +47,14 @@ const OPENAPI: &str = include_str!("openapi.json");
 pub fn router(state: Arc<ServerState>) -> Router {
     let sql = post(sql::sql).layer(DefaultBodyLimit::max(STATEMENT_BYTES_MAX));
     let events = post(events::events).layer(DefaultBodyLimit::max(EVENTS_BYTES_MAX));
+    let file = DefaultBodyLimit::max(upload::FILE_BYTES_MAX);
     let telemetry = DefaultBodyLimit::max(EXPORT_MESSAGE_BYTES_MAX);
     let for_own_pages = Router::new()
         .route("/debug/actors", get(actors))
         .route("/v1/sql", sql)
         .route("/v1/streams/{name}/events", events)
+        .route("/v1/streams/{name}/load", post(upload::load).layer(file))
+        .route("/v1/infer", post(upload::infer).layer(file))
         .route("/v1/views/{name}/changes", get(changes::changes))
         .route("/v1/logs", post(otlp::logs).layer(telemetry))
         .route("/v1/metrics", post(otlp::metrics).layer(telemetry))

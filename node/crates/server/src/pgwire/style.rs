@@ -4,6 +4,7 @@ use std::fmt::{Display, LowerExp, Write};
 
 use alluvium_formats::calendar::MICROS_PER_DAY;
 use alluvium_formats::postgres::numbers;
+use alluvium_formats::rows::{DateOrder, ValueStyle};
 use alluvium_formats::zone::{Zone, offset_text};
 use alluvium_query::settings::SettingValues;
 use bytes::{BufMut, BytesMut};
@@ -13,6 +14,7 @@ use bytes::{BufMut, BytesMut};
 pub struct Style {
     /// The zone in which `TIMESTAMPTZ` values are written.
     pub zone: Zone,
+    has_day_first_dates: bool,
     has_iso_intervals: bool,
     extra_float_digits: i32,
 }
@@ -21,9 +23,17 @@ impl Style {
     pub fn of(values: &SettingValues) -> Style {
         Style {
             zone: Zone::parse(values.known("TimeZone")).unwrap_or(Zone::UTC),
+            has_day_first_dates: values.known("DateStyle").ends_with("DMY"),
             has_iso_intervals: values.known("IntervalStyle") == "iso_8601",
             extra_float_digits: values.known("extra_float_digits").parse().unwrap_or(1),
         }
+    }
+
+    /// Returns the style in which `COPY` reads values. `MDY` is the default of `DateStyle` and says
+    /// nothing about the data, so it does not settle the order of dates.
+    pub fn of_input(&self) -> ValueStyle {
+        let date_order = self.has_day_first_dates.then_some(DateOrder::DayFirst);
+        ValueStyle { zone: self.zone, date_order, ..ValueStyle::STANDARD }
     }
 
     /// Writes an instant as a local time and its offset.

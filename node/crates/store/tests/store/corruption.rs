@@ -5,7 +5,7 @@ use std::path::Path;
 
 use alluvium_store::{Store, StoreError};
 
-use super::fixture::{Fixture, GROUP, options, schema};
+use super::fixture::{Fixture, GROUP, options};
 
 /// Flips one bit of the byte at `at`.
 fn flip(path: &Path, at: u64) {

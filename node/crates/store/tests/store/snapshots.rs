@@ -11,7 +11,7 @@ use alluvium_store::{
 };
 
 use super::fixture::{
-    CountingMachine, Fixture, GROUP, NODE, check_log, options, schema, segment_files, stream, write,
+    CountingMachine, Fixture, GROUP, NODE, check_log, options, segment_files, stream, write,
 };
 
 /// A lagging node: a store and a partition log, with the test acting as the replica.

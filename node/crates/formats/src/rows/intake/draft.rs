@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use alluvium_core::schema::Column;
-use arrow::array::{
-    Array as _, ArrayRef, AsArray as _, BooleanArray, RecordBatch, StringArray,
-};
+use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, RecordBatch, StringArray};
 use arrow::compute::kernels::zip::zip;
 use arrow::compute::{and, filter, filter_record_batch, is_null};
 use arrow::datatypes::{Schema, SchemaRef};
@@ -94,14 +92,16 @@ impl Draft<'_> {
         });
         let objects: StringArray = objects.collect();
         if let Some(omitted) = self.omitted.iter_mut().find(|it| it.column == index) {
-            omitted.rows = and(&omitted.rows, &is_null(unknown).map_err(failed)?).map_err(failed)?;
+            omitted.rows =
+                and(&omitted.rows, &is_null(unknown).map_err(failed)?).map_err(failed)?;
         }
         self.replace(index, Arc::new(objects.clone()))?;
         self.retain(|row| {
             if objects.is_valid(row) || unknown.is_null(row) {
                 return Ok(());
             }
-            let reason = "the column keeps the row's unknown fields, so its value must be an object";
+            let reason =
+                "the column keeps the row's unknown fields, so its value must be an object";
             Err(ValueError::value(row, reason).inside(&name).into_invalid(true))
         })
     }

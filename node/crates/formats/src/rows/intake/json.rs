@@ -57,12 +57,11 @@ impl<'a> Reader<'a> {
 
     fn object(&self, capacity: usize) -> Object {
         // The value of a generated column is discarded, so it may be anything.
-        let columns = self.intake.lenient_columns().into_iter().map(|column| {
-            match is_generated(&column) {
+        let columns =
+            self.intake.lenient_columns().into_iter().map(|column| match is_generated(&column) {
                 true => Column { column_type: ColumnType::Json, ..column },
                 false => column,
-            }
-        });
+            });
         let schema = self.intake.schema;
         let skips_unknown = schema.input().unknown_fields != UnknownFields::Refuse;
         Object::new(&columns.collect::<Vec<_>>(), capacity)

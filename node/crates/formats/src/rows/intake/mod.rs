@@ -10,8 +10,8 @@ mod json;
 mod new_columns;
 mod rejects;
 
-use arrow::array::{ArrayRef, BooleanArray, RecordBatch};
 use alluvium_core::schema::{Column, Computed, StreamSchema, UnknownFields};
+use arrow::array::{ArrayRef, BooleanArray, RecordBatch};
 
 use super::value_error::ValueError;
 use super::{BadRow, InvalidRows};
@@ -155,4 +155,3 @@ fn is_generated(column: &Column) -> bool {
 fn has_default(column: &Column) -> bool {
     matches!(column.options.computed, Some(Computed::Default(_)))
 }
-

@@ -2,20 +2,21 @@
 
 use std::sync::Arc;
 
-use alluvium_core::schema::ColumnType;
+use alluvium_core::schema::{Column, ColumnType, EpochUnit};
 use arrow::array::{Array as _, ArrayRef, ListArray, NullBufferBuilder, StructArray};
 use arrow::buffer::{OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::{DataType, FieldRef, Fields};
 
 use super::object::Object;
-use super::scan::Scanner;
+use super::scan::{Scanner, check_value};
 use crate::columns::log_type;
 use crate::rows::array::array_items;
-use crate::rows::value_error::ValueError;
+use crate::rows::style::ValueStyle;
+use crate::rows::value_error::{ValueError, ValueErrorKind};
 use crate::rows::values::{Values, clip};
 
 /// A parser and array builder for one column.
-pub(super) enum ColumnReader {
+pub(in crate::rows) enum ColumnReader {
     Scalar(Values),
     /// Any JSON value, stored as text.
     Json(Values),
@@ -33,12 +34,21 @@ pub(super) enum ColumnReader {
 }
 
 impl ColumnReader {
-    /// Creates a reader for about `capacity` values of this type.
-    pub fn new(column_type: &ColumnType, capacity: usize) -> ColumnReader {
+    /// Creates a reader for about `capacity` values of a column.
+    pub fn new(column: &Column, capacity: usize) -> ColumnReader {
+        ColumnReader::of_type(&column.column_type, column.options.epoch_unit, capacity)
+    }
+
+    /// Creates a reader for values of a type, with `unit` for numbers that are given as times.
+    pub fn of_type(
+        column_type: &ColumnType,
+        unit: Option<EpochUnit>,
+        capacity: usize,
+    ) -> ColumnReader {
         let nulls = NullBufferBuilder::new(0);
         match (column_type, log_type(column_type)) {
             (ColumnType::List(item), DataType::List(field)) => {
-                let items = Box::new(ColumnReader::new(item, capacity));
+                let items = Box::new(ColumnReader::of_type(item, unit, capacity));
                 ColumnReader::List { field, offsets: vec![0], nulls, items }
             }
             (ColumnType::Struct(columns), DataType::Struct(fields)) => ColumnReader::Struct {
@@ -47,7 +57,7 @@ impl ColumnReader {
                 object: Box::new(Object::new(columns, capacity)),
             },
             (column_type, _) => {
-                let values = Values::new(column_type, capacity)
+                let values = Values::new(column_type, unit, capacity)
                     .expect("lists and structs are handled above");
                 match *column_type == ColumnType::Json {
                     true => ColumnReader::Json(values),
@@ -77,9 +87,11 @@ impl ColumnReader {
     pub fn read(&mut self, scanner: &mut Scanner<'_>) -> Result<(), Box<ValueError>> {
         match self {
             ColumnReader::Scalar(values) => read_scalar(values, scanner),
-            ColumnReader::Json(values) => {
-                let text = scanner.value()?;
-                values.push_text(text).map_err(|reason| ValueError::value(0, reason))
+            ColumnReader::Json(values) => values.push_text(scanner.value()?, &ValueStyle::STANDARD),
+            ColumnReader::List { .. } | ColumnReader::Struct { .. }
+                if scanner.peek() == Some(b'"') =>
+            {
+                self.read_text(&scanner.string()?, &ValueStyle::STANDARD)
             }
             ColumnReader::List { offsets, nulls, items, .. } => {
                 let count = read_items(items, scanner)?;
@@ -99,25 +111,33 @@ impl ColumnReader {
     }
 
     /// Parses a string that holds exactly one value. A list may be a JSON array or a PostgreSQL
-    /// array literal.
-    pub fn read_text(&mut self, text: &str) -> Result<(), Box<ValueError>> {
-        let begin = match self {
-            ColumnReader::Scalar(values) => {
-                return values.push_text(text).map_err(|reason| ValueError::value(0, reason));
+    /// array literal. `style` does not apply inside JSON.
+    #[inline]
+    pub fn read_text(&mut self, text: &str, style: &ValueStyle) -> Result<(), Box<ValueError>> {
+        match self {
+            ColumnReader::Scalar(values) => values.push_text(text, style),
+            ColumnReader::Json(values) => {
+                require_json(text)?;
+                values.push_text(text, style)
             }
-            ColumnReader::Json(_) => None,
-            ColumnReader::List { .. } => Some(b'['),
-            ColumnReader::Struct { .. } => Some(b'{'),
-        };
+            ColumnReader::List { .. } => self.read_nested(text, b'[', style),
+            ColumnReader::Struct { .. } => self.read_nested(text, b'{', style),
+        }
+    }
+
+    fn read_nested(
+        &mut self,
+        text: &str,
+        begin: u8,
+        style: &ValueStyle,
+    ) -> Result<(), Box<ValueError>> {
         let mut scanner = Scanner::new(text);
         scanner.space();
         let found = scanner.peek();
-        if begin == Some(b'[') && found == Some(b'{') {
-            return self.read_array(text);
+        if begin == b'[' && found == Some(b'{') {
+            return self.read_array(text, style);
         }
-        if let Some(begin) = begin
-            && found != Some(begin)
-        {
+        if found != Some(begin) {
             let (begin, text) = (char::from(begin), clip(text));
             let reason = format!("expected JSON that begins with {begin}, found \"{text}\"");
             return Err(ValueError::value(0, reason));
@@ -130,7 +150,7 @@ impl ColumnReader {
         }
     }
 
-    fn read_array(&mut self, text: &str) -> Result<(), Box<ValueError>> {
+    fn read_array(&mut self, text: &str, style: &ValueStyle) -> Result<(), Box<ValueError>> {
         let ColumnReader::List { offsets, nulls, items, .. } = self else {
             return Err(ValueError::value(0, "array literal in a column that is not a list"));
         };
@@ -138,7 +158,7 @@ impl ColumnReader {
         for (index, item) in read.iter().enumerate() {
             match item {
                 None => items.push_null(),
-                Some(text) => items.read_text(text).map_err(|error| error.item(index))?,
+                Some(text) => items.read_text(text, style).map_err(|error| error.item(index))?,
             }
         }
         let count = i32::try_from(read.len()).ok();
@@ -171,14 +191,13 @@ impl ColumnReader {
 
 #[inline]
 fn read_scalar(values: &mut Values, scanner: &mut Scanner<'_>) -> Result<(), Box<ValueError>> {
-    let pushed = match scanner.peek() {
-        Some(b'"') => values.push_text(&scanner.string()?),
+    match scanner.peek() {
+        Some(b'"') => values.push_text(&scanner.string()?, &ValueStyle::STANDARD),
         Some(b'-' | b'0'..=b'9') => values.push_number(scanner.number()?),
         Some(b't') if scanner.take_word("true") => values.push_bool(true),
         Some(b'f') if scanner.take_word("false") => values.push_bool(false),
-        Some(_) | None => return Err(wrong_kind(scanner, "a single value")),
-    };
-    pushed.map_err(|reason| ValueError::value(0, reason))
+        Some(_) | None => Err(wrong_kind(scanner, "a single value")),
+    }
 }
 
 fn read_items(items: &mut ColumnReader, scanner: &mut Scanner<'_>) -> Result<i32, Box<ValueError>> {
@@ -213,4 +232,12 @@ fn wrong_kind(scanner: &mut Scanner<'_>, expected: &str) -> Box<ValueError> {
         Ok(found) => ValueError::value(0, format!("expected {expected}, found {}", clip(found))),
         Err(error) => error,
     }
+}
+
+/// Checks that the text of a JSON column is one JSON value.
+pub(in crate::rows) fn require_json(text: &str) -> Result<(), Box<ValueError>> {
+    check_value(text).map_err(|error| match error.kind {
+        ValueErrorKind::Syntax(reason) => ValueError::value(0, format!("not JSON: {reason}")),
+        _ => error,
+    })
 }

@@ -9,7 +9,6 @@ use alluvium_core::schema::{
 use alluvium_core::time::Time;
 use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::Int64Type;
-use cluster_fuzz::Target;
 
 use super::{column, json, log_of, schema, show};
 use crate::rows::{
@@ -190,16 +189,23 @@ fn dead_letters_are_cut_into_batches_without_loss() {
     assert_eq!(batches.iter().map(RecordBatch::num_rows).collect::<Vec<_>>(), [2, 1, 1]);
 }
 
-/// Fuzz target. Setting bad rows aside must not change what a batch without any yields.
-#[test]
-fn json_intake() {
-    let seeds = [r#"{"n":4,"a":[1]} {"d":2}"#, r#"[{"n":0},{"extra":{},"b":"\n"}]"#, "{\"n\":\n{}"];
-    let seeds = seeds.map(|seed| seed.as_bytes().to_vec()).to_vec();
-    let (schema, compute) = (stream(keeping()), Expressions::default());
-    let intake = Intake::new(&schema).computing(&compute);
-    let target = Target::new("json_intake", env!("CARGO_MANIFEST_DIR")).input_bytes_max(256);
-    target.words(&[b"\"extra\":", b"null", b"\n"]).run(seeds, |bytes| {
-        let lenient = intake.keep_going().json(bytes).ok().filter(|it| it.bad.is_empty());
-        assert_eq!(intake.json(bytes).ok().map(|it| it.batch), lenient.map(|it| it.batch));
-    });
+mod fuzz {
+    use cluster_fuzz::Target;
+
+    use super::{Expressions, Intake, keeping, stream};
+
+    /// Setting bad rows aside must not change what a batch without any yields.
+    #[test]
+    fn json_intake() {
+        let seeds =
+            [r#"{"n":4,"a":[1]} {"d":2}"#, r#"[{"n":0},{"extra":{},"b":"\n"}]"#, "{\"n\":\n{}"];
+        let seeds = seeds.map(|seed| seed.as_bytes().to_vec()).to_vec();
+        let (schema, compute) = (stream(keeping()), Expressions::default());
+        let intake = Intake::new(&schema).computing(&compute);
+        let target = Target::new("json_intake", env!("CARGO_MANIFEST_DIR")).input_bytes_max(256);
+        target.words(&[b"\"extra\":", b"null", b"\n"]).run(seeds, |bytes| {
+            let lenient = intake.keep_going().json(bytes).ok().filter(|it| it.bad.is_empty());
+            assert_eq!(intake.json(bytes).ok().map(|it| it.batch), lenient.map(|it| it.batch));
+        });
+    }
 }

@@ -104,7 +104,7 @@ fn texts_and_times() {
         ColumnType::TimestampTz,
         &[
             ("\"2026-11-21 14:05:09+02\"", "2026-11-21T12:05:09Z"),
-            ("1000000", "1970-01-01T00:00:01Z"),
+            ("1709543700000", "2024-03-04T09:15:00Z"),
             ("\"yesterday\"", "\"yesterday\" cannot be read as TIMESTAMP"),
         ],
     );

@@ -3,18 +3,15 @@
 use std::sync::Arc;
 
 use alluvium_core::meta::SchemaCatalog;
-use alluvium_formats::postgres::types::{OID, PG_TYPES, shown};
-use arrow::array::{
-    ArrayRef, BooleanArray, Float32Array, Int16Array, Int32Array, RecordBatch, StringArray,
-    new_empty_array,
-};
+use alluvium_formats::postgres::types::{OID, PG_TYPES};
+use arrow::array::{Float32Array, Int16Array, RecordBatch, new_empty_array};
 use arrow::datatypes::{DataType, Field};
 
 use super::relations::{Kind, NAMESPACES, PG_CATALOG_OID, Relation, oid};
 use super::values::{all_flags, ids, no_texts, same, shorts, words};
 use super::{attributes, dependencies};
 use crate::catalog::CATALOG;
-use crate::catalog::system::{Rows, flag, maybe_text, text};
+use crate::catalog::system::{Rows, maybe_text, text};
 use crate::error::SqlError;
 
 /// The user name that `pg_catalog` reports for every caller.

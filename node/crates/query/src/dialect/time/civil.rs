@@ -6,6 +6,8 @@ use arrow::datatypes::IntervalMonthDayNano;
 
 use crate::error::SqlError;
 
+pub(super) use alluvium_formats::calendar::{MONTHS, WEEKDAYS};
+
 pub(super) const MICROS_PER_MINUTE: i64 = 60 * MICROS_PER_SECOND;
 pub(super) const MICROS_PER_HOUR: i64 = 60 * MICROS_PER_MINUTE;
 pub(super) const NANOS_PER_MICRO: i64 = 1_000;
@@ -19,24 +21,6 @@ pub(super) const JULIAN_EPOCH: i64 = 2_440_588;
 
 /// The last year of a computed time. Later ones could not be printed.
 const YEAR_MAX: i64 = 262_000;
-
-pub(super) const MONTHS: [&str; 12] = [
-    "January",
-    "February",
-    "March",
-    "April",
-    "May",
-    "June",
-    "July",
-    "August",
-    "September",
-    "October",
-    "November",
-    "December",
-];
-
-pub(super) const WEEKDAYS: [&str; 7] =
-    ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
 
 /// Returns the error for a value that its type cannot hold.
 pub(super) fn out_of_range(what: &str) -> SqlError {
@@ -73,10 +57,9 @@ pub(super) fn month_length(year: i64, month: i64) -> i64 {
 
 /// Returns the day of a date, or `None` if there is no such date.
 pub(super) fn day_of(year: i64, month: i64, day: i64) -> Option<i64> {
-    let is_valid = (-YEAR_MAX..=YEAR_MAX).contains(&year)
-        && (1..=12).contains(&month)
-        && (1..=month_length(year, month)).contains(&day);
-    is_valid.then(|| first_day(year, month) + day - 1).and_then(checked_day)
+    let date = Date { year, month, day };
+    let is_valid = (-YEAR_MAX..=YEAR_MAX).contains(&year) && date.is_valid();
+    is_valid.then(|| date.to_days()).and_then(checked_day)
 }
 
 /// Returns the microseconds since midnight of a clock time. A leap second and 24:00 are accepted.

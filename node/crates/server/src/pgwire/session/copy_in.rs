@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 use alluvium_base::trace;
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::stream::Stream;
-use alluvium_query::{CopyRows, SqlError};
-use alluvium_service::append::sql_error;
+use alluvium_query::{CopyBatch, CopyRows, SqlError};
+use alluvium_service::append::{Input, sql_error};
 use alluvium_service::client::Protocol;
 use alluvium_service::statement::StatementError;
-use arrow::record_batch::RecordBatch;
 use tracing::Instrument;
 
 use super::{Session, SessionError, fault};
@@ -40,7 +39,7 @@ impl Session {
         self.wire.out.copy_response(b'G', copy.column_count(), copy.is_binary());
         self.wire.flush().await?;
         let stream = copy.stream().clone();
-        let mut rows = CopyRows::new(copy).in_zone(self.settings.current.style.zone);
+        let mut rows = CopyRows::new(copy).in_style(self.settings.current.style.of_input());
         let (mut count, mut warned) = (0, BTreeSet::new());
         loop {
             let message = tokio::select! {
@@ -91,16 +90,16 @@ impl Session {
     async fn append(
         &mut self,
         stream: &Stream,
-        batches: Vec<RecordBatch>,
+        batches: Vec<CopyBatch>,
         count: &mut u64,
         warned: &mut BTreeSet<String>,
     ) -> Result<(), SqlError> {
         let name = &stream.definition.name;
-        for batch in batches {
-            let rows = u64::try_from(batch.num_rows()).expect("a usize has at most 64 bits");
+        for CopyBatch { rows, bad } in batches {
             // Checked for each batch, so that a revocation takes effect during the `COPY`.
             self.node.allowed(&self.requester(), Privilege::Insert, name).await?;
-            let appended = self.node.appends.append_waiting(&self.caller, name, None, batch);
+            let input = Input { bad, source: "COPY".into(), ..Input::from(rows) };
+            let appended = self.node.appends.append_waiting(&self.caller, name, None, input);
             let span = trace::call("PostgreSQL COPY", || None);
             let ack = appended.instrument(span).await.map_err(sql_error)?;
             for notice in ack.notices {
@@ -108,7 +107,7 @@ impl Session {
                     self.notify(&Fault::warning(notice));
                 }
             }
-            *count += rows;
+            *count += ack.event_count;
             self.transaction.write_count += 1;
         }
         Ok(())

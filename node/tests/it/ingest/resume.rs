@@ -1,13 +1,10 @@
-//! Tests `alluvium ingest`, which loads files into streams.
+//! Producers, reruns and an unreachable node.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 
+use super::{Loader, lines};
 use crate::node::{Node, alluvium, data_dir, text};
-
-fn lines(range: std::ops::Range<u32>) -> String {
-    range.map(|n| format!("{{\"n\": {n}, \"name\": \"name-{}\"}}\n", n % 7)).collect()
-}
 
 #[test]
 fn a_named_producer_may_run_twice_and_nothing_doubles() {
@@ -87,42 +84,14 @@ fn ingest_reports_that_it_waits_for_a_node() {
 }
 
 #[test]
-fn csv_is_read_from_standard_input_by_column_names() {
-    let (_dir, data) = data_dir();
-    let node = Node::start(&data);
-    node.sql("CREATE STREAM s (a BIGINT, b TEXT, c DOUBLE)");
-    let output = node
-        .client_with_input(&["ingest", "s", "-", "--file-format", "csv"], b"b,a\nx,1\n\"y,z\",2\n");
-    assert!(output.status.success(), "{}", text(&output.stderr));
-    assert_eq!(node.sql("SELECT a, b, c FROM s ORDER BY a"), "a,b,c\n1,x,\n2,\"y,z\",\n");
-}
-
-#[test]
-fn standard_input_may_be_compressed() {
-    let (_dir, data) = data_dir();
-    let node = Node::start(&data);
-    node.sql("CREATE STREAM s (n BIGINT NOT NULL, name TEXT)");
-    let rows = lines(0..10);
-    let mut gz = flate2::read::GzEncoder::new(rows.as_bytes(), flate2::Compression::fast());
-    let mut packed = Vec::new();
-    gz.read_to_end(&mut packed).unwrap();
-    for input in [packed, zstd::stream::encode_all(lines(10..30).as_bytes(), 1).unwrap()] {
-        let output = node.client_with_input(&["ingest", "s", "-"], &input);
-        assert!(output.status.success(), "{}", text(&output.stderr));
-    }
-    assert_eq!(node.sql("SELECT count(*) AS n, sum(n) AS s FROM s"), "n,s\n30,435\n");
-}
-
-#[test]
-fn a_wrong_event_is_named_and_nothing_of_its_batch_comes_in() {
-    let (dir, data) = data_dir();
-    let node = Node::start(&data);
-    node.sql("CREATE STREAM s (a BIGINT NOT NULL)");
-    let file = dir.path().join("events.ndjson");
-    std::fs::write(&file, "{\"a\": 1}\n{\"a\": \"one\"}\n").unwrap();
-    let output = node.client(&["ingest", "s", file.to_str().unwrap()]);
-    assert_eq!(output.status.code(), Some(1), "{}", text(&output.stderr));
-    let said = text(&output.stderr);
-    assert!(said.contains("\"a\"") || said.contains("column a"), "{said}");
-    assert_eq!(node.sql("SELECT count(*) AS n FROM s"), "n\n0\n");
+fn a_rerun_after_a_change_of_columns_needs_same_input() {
+    let loader = Loader::start();
+    loader.node.sql("CREATE STREAM s (n BIGINT, name TEXT)");
+    loader.ingest(&["s", &loader.file("a.ndjson", lines(0..10)), "--producer", "p"]);
+    loader.node.sql("ALTER STREAM s DROP COLUMN name");
+    let grown = loader.file("a.ndjson", lines(0..15));
+    assert!(loader.refusal(&["s", &grown, "--producer", "p"]).contains("--same-input"));
+    loader.ingest(&["s", &grown, "--producer", "p", "--same-input"]);
+    assert!(loader.ingest(&["s", &grown, "--producer", "p"]).starts_with("all 15 rows already"));
+    assert_eq!(loader.rows("SELECT count(*), sum(n) FROM s"), "15,105\n");
 }

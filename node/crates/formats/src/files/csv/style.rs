@@ -1,0 +1,143 @@
+//! Settles the decimal mark and the order of dates from the values of a table.
+//!
+//! Each is settled once, when the first value that depends on it is read, and holds for the whole
+//! file.
+
+use super::table::Table;
+use crate::files::error::FileError;
+use crate::files::options::ReadOptions;
+use crate::rows::{DecimalMark, ValueStyle, date_order_of, decimal_mark_of};
+
+/// The number of values of each column that count as evidence.
+const VOTES_MAX: usize = 256;
+
+pub(super) struct Style {
+    pub values: ValueStyle,
+    pub notice: Option<String>,
+    is_mark_settled: bool,
+    is_order_settled: bool,
+}
+
+/// The evidence of a chunk for each decimal mark.
+#[derive(Default)]
+struct Votes {
+    points: usize,
+    commas: usize,
+    /// The first number such as `1.234` or `1,234`, which either mark can explain, with its column.
+    ambiguous: Option<(String, usize)>,
+}
+
+impl Votes {
+    fn count(table: &Table, columns: &[usize]) -> Votes {
+        let mut votes = Votes::default();
+        for &column in columns {
+            let has_mark = |value: &&str| value.bytes().any(|byte| matches!(byte, b'.' | b','));
+            let values = table.values(column).flatten().filter(has_mark);
+            for value in values.map(str::trim).take(VOTES_MAX) {
+                match decimal_mark_of(value) {
+                    Some(DecimalMark::Point) => votes.points += 1,
+                    Some(DecimalMark::Comma) => votes.commas += 1,
+                    None if votes.ambiguous.is_none() && is_ambiguous(value) => {
+                        votes.ambiguous = Some((value.into(), column));
+                    }
+                    None => {}
+                }
+            }
+        }
+        votes
+    }
+}
+
+fn is_ambiguous(value: &str) -> bool {
+    let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let parts = value.trim_start_matches(['-', '+']).split_once(['.', ',']);
+    parts.is_some_and(|(whole, rest)| is_digits(whole) && is_digits(rest))
+}
+
+impl Style {
+    pub fn new(options: &ReadOptions) -> Style {
+        let usual = ValueStyle::default();
+        let values = ValueStyle {
+            decimal_mark: options.decimal_mark.unwrap_or(usual.decimal_mark),
+            grouping: options.decimal_mark.is_some(),
+            date_order: options.date_order,
+            zone: options.time_zone.unwrap_or(usual.zone),
+        };
+        Style {
+            values,
+            notice: None,
+            is_mark_settled: options.decimal_mark.is_some(),
+            is_order_settled: options.date_order.is_some(),
+        }
+    }
+
+    pub fn is_mark_settled(&self) -> bool {
+        self.is_mark_settled
+    }
+
+    /// Settles the decimal mark if a number of the chunk has a point or a comma. `numbers` are the
+    /// columns of numbers, and `integers` those among them that have no fractions.
+    pub fn settle_mark(
+        &mut self,
+        table: &mut Table,
+        numbers: &[usize],
+        integers: &[usize],
+    ) -> Result<(), FileError> {
+        if self.is_mark_settled {
+            return Ok(());
+        }
+        let Votes { points, commas, ambiguous } = Votes::count(table, numbers);
+        if points + commas != 0 {
+            let mark = if points < commas { DecimalMark::Comma } else { DecimalMark::Point };
+            // If both marks occur, the rarer must not pass for a separator of thousands.
+            self.set_mark(mark, points == 0 || commas == 0);
+            return Ok(());
+        }
+        let Some((value, column)) = ambiguous else { return Ok(()) };
+        let (delimiter, has_point) = (table.layout.dialect.delimiter, value.contains('.'));
+        if delimiter == b',' && has_point {
+            self.set_mark(DecimalMark::Point, false);
+            return Ok(());
+        }
+        if let Some(mark) = table.search_ahead(numbers, decimal_mark_of)? {
+            self.set_mark(mark, true);
+            return Ok(());
+        }
+        let option = table.options.spelling.option("decimal_mark", "point");
+        let remedy = format!("give {option} or comma");
+        if integers.contains(&column) || !has_point && delimiter != b';' {
+            let name = &table.layout.headers[column];
+            return Err(table.records.text.invalid(format!(
+                "column \"{name}\": {value} is ambiguous: its mark may separate decimals or \
+                 thousands, and no other number settles it; {remedy}"
+            )));
+        }
+        self.set_mark(if has_point { DecimalMark::Point } else { DecimalMark::Comma }, false);
+        self.notice = Some(format!("{value} was read as a number with decimals; if not, {remedy}"));
+        Ok(())
+    }
+
+    fn set_mark(&mut self, mark: DecimalMark, grouping: bool) {
+        (self.values.decimal_mark, self.values.grouping) = (mark, grouping);
+        self.is_mark_settled = true;
+    }
+
+    /// Looks for a date in `columns` that can be read in only one order. Returns true if this call
+    /// found one.
+    pub fn settle_order(
+        &mut self,
+        table: &mut Table,
+        columns: &[usize],
+    ) -> Result<bool, FileError> {
+        if std::mem::replace(&mut self.is_order_settled, true) {
+            return Ok(false);
+        }
+        let values = columns.iter().flat_map(|&column| table.values(column)).flatten();
+        let in_chunk = values.map(str::trim).find_map(date_order_of);
+        self.values.date_order = match in_chunk {
+            Some(order) => Some(order),
+            None => table.search_ahead(columns, date_order_of)?,
+        };
+        Ok(self.values.date_order.is_some())
+    }
+}
