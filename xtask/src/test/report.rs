@@ -125,8 +125,8 @@ struct Parser {
 }
 
 impl Parser {
-    /// Collects panic messages without their backtraces. Tests that pass may panic too, so only those
-    /// after the `failures:` heading count.
+    /// Collects panic messages without their backtraces. Tests that pass may panic too, so only
+    /// those after the `failures:` heading count.
     fn note_panic(&mut self, line: &str) {
         if self.in_failures && line.starts_with("thread ") && line.contains(" panicked at ") {
             self.panic_lines_left = PANIC_LINES_MAX;

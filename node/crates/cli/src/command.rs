@@ -1,7 +1,7 @@
 //! The top-level commands and their dispatch.
 //!
-//! The binary runs `start` and `demo` itself and supplies [`ServerCommands`]. The other commands use only a
-//! node's public API, so any application can do what they do.
+//! The binary runs `start` and `demo` itself and supplies [`ServerCommands`]. The other commands
+//! use only a node's public API, so any application can do what they do.
 
 use std::io::Write;
 
@@ -49,7 +49,7 @@ pub enum ClientCommand {
     /// Open an interactive SQL shell, or run statements with -c or -f
     Sql(sql::SqlArgs),
     /// Append rows from files to a stream
-    Ingest(ingest::IngestArgs),
+    Ingest(Box<ingest::IngestArgs>),
     /// Show the status of a node and its cluster
     Status(status::StatusArgs),
     /// Monitor nodes, streams, views and queries, and cancel queries

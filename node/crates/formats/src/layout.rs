@@ -2,8 +2,8 @@
 //! under another version of its schema.
 //!
 //! `ALTER STREAM` rewrites nothing. Instead, log entries and segments describe themselves: each
-//! column has a *stored name*, which never changes and is never reused, and the Arrow schema records
-//! the version of the stream's definition. A reader finds its columns by stored name:
+//! column has a *stored name*, which never changes and is never reused, and the Arrow schema
+//! records the version of the stream's definition. A reader finds its columns by stored name:
 //!
 //! | since the events were stored | the reader |
 //! |---|---|
@@ -131,8 +131,8 @@ impl Layout {
         index.and_then(|index| self.stored.fields().get(index)).map_or(name, |field| field.name())
     }
 
-    /// Marks a field of the scan schema with its stored name, so that [`Layout::index_of`] finds its
-    /// column in later layouts too.
+    /// Marks a field of the scan schema with its stored name, so that [`Layout::index_of`] finds
+    /// its column in later layouts too.
     #[must_use]
     pub fn bind(&self, field: &Field) -> Field {
         let mut metadata = field.metadata().clone();
@@ -172,8 +172,8 @@ impl Layout {
         Ok(column.map(|(index, _)| index))
     }
 
-    /// Returns `row_count` values of the segment column `index` as `data_type`. `stored` holds them,
-    /// unless the events lack the column.
+    /// Returns `row_count` values of the segment column `index` as `data_type`. `stored` holds
+    /// them, unless the events lack the column.
     pub fn values(
         &self,
         index: usize,
@@ -190,7 +190,8 @@ impl Layout {
         }
     }
 
-    /// Converts the events of a tail or a segment to the segment schema, in order to store them again.
+    /// Converts the events of a tail or a segment to the segment schema, in order to store them
+    /// again.
     pub fn to_segment(&self, events: &RecordBatch) -> Result<RecordBatch, LayoutError> {
         match version_of(events.schema_ref()) {
             found if self.version < found => Err(LayoutError::Newer { found }),

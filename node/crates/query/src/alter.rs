@@ -1,4 +1,5 @@
-//! Applies the actions of `ALTER STREAM` to a definition, without regard to the rest of the catalog.
+//! Applies the actions of `ALTER STREAM` to a definition, without regard to the rest of the
+//! catalog.
 
 use std::ops::ControlFlow;
 
@@ -187,7 +188,10 @@ fn routes_alike(from: &ColumnType, to: &ColumnType) -> bool {
 
 /// Returns true if an expression contains this identifier.
 pub(crate) fn mentions(expression: &str, name: &str) -> Result<bool, SqlError> {
-    let is_it = |token: &Token| matches!(token, Token::Word(word) if denotes(&word.value, word.quote_style, name));
+    let is_it = |token: &Token| match token {
+        Token::Word(word) => denotes(&word.value, word.quote_style, name),
+        _ => false,
+    };
     Ok(parser::tokens(expression)?.iter().any(is_it))
 }
 

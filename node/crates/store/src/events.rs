@@ -219,7 +219,8 @@ impl EventReader {
     }
 
     /// Returns a file's schema with string and binary columns as view types, so that the reader
-    /// references dictionary values instead of copying them. Intervals are stored as text, and stay so.
+    /// references dictionary values instead of copying them. Intervals are stored as text, and stay
+    /// so.
     fn read_schema(&self, file: &Schema) -> SchemaRef {
         let field = |stored: &FieldRef| match self.layout.segment().field_with_name(stored.name()) {
             Ok(field) if field.data_type() == stored.data_type() => {
@@ -267,7 +268,8 @@ impl EventReader {
         self.shape(batch.rows.schema_ref(), column, start, row_count)
     }
 
-    /// Builds the requested columns. `stored` returns a column of events that have the schema `found`.
+    /// Builds the requested columns. `stored` returns a column of events that have the schema
+    /// `found`.
     fn shape(
         &self,
         found: &Schema,

@@ -151,8 +151,8 @@ impl PartitionLog {
         self.number
     }
 
-    /// Returns the layout of the stream's latest definition that this node knows. Events in the tail
-    /// and in segments may have an older or a newer one.
+    /// Returns the layout of the stream's latest definition that this node knows. Events in the
+    /// tail and in segments may have an older or a newer one.
     #[must_use]
     pub fn layout(&self) -> Arc<Layout> {
         self.layout.load_full()

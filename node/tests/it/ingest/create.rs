@@ -40,7 +40,7 @@ fn options_make_numbers_the_event_time_and_set_partitions() {
     loader.ingest(&[&["--create", "s", &file], &options[..]].concat());
     let stream = loader.rows("SELECT event_time, partition_by, partitions FROM system.streams");
     assert_eq!(stream, "sent_at,user_,2\n");
-    assert_eq!(loader.rows("SELECT sent_at::text, user_ FROM s"), "2024-03-04 09:15:00+00,ann\n");
+    assert_eq!(loader.rows("SELECT sent_at, user_ FROM s"), "2024-03-04T09:15:00Z,ann\n");
 }
 
 #[test]

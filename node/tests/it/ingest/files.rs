@@ -62,7 +62,7 @@ fn every_way_of_saving_a_table_gives_the_same_rows_by_command_and_over_http() {
         assert_eq!(status, 200, "{name}: {body}");
         let sql =
             format!("SELECT id, city, km, at::text, count(*) FROM {stream} GROUP BY 1, 2, 3, 4");
-        let expected = "1,Köln,2.5,2024-03-04 09:15:00,2\n2,Oslo,,2024-03-04 09:16:00,2\n";
+        let expected = "1,Köln,2.5,2024-03-04T09:15:00,2\n2,Oslo,,2024-03-04T09:16:00,2\n";
         assert_eq!(loader.rows(&format!("{sql} ORDER BY id")), expected, "{name}");
     }
 }

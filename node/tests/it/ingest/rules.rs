@@ -32,7 +32,7 @@ fn defaults_generated_columns_and_epoch_units_apply() {
     let create = "CREATE STREAM s (n BIGINT DEFAULT 7, kind TEXT NOT NULL DEFAULT 'web', \
         twice BIGINT GENERATED ALWAYS AS (n * 2), at TIMESTAMP EPOCH MILLISECONDS)";
     let inputs = ["n,at\n1,1000\n,2000\n", r#"{"n": 1, "at": 1000} {"n": null, "at": 2000}"#];
-    let expected = "1,web,2,1970-01-01 00:00:01\n,web,,1970-01-01 00:00:02\n";
+    let expected = "1,web,2,1970-01-01T00:00:01\n,web,,1970-01-01T00:00:02\n";
     check(&[create], inputs, "SELECT n, kind, twice, at::text AS t FROM s ORDER BY t", expected);
 }
 

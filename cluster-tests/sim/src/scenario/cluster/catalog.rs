@@ -165,7 +165,7 @@ impl World<ClusterScenario> {
             None => *self.rng.pick(&voters),
         };
         if to != id {
-            self.call(id, to, Rpc::Change(change));
+            self.call(id, to, Rpc::Change(Box::new(change)));
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ pub enum Rpc {
     /// such as its announcement, and false if it was a heartbeat.
     NotMember { is_final: bool },
     /// A catalog change, forwarded to the meta leader.
-    Change(Change),
+    Change(Box<Change>),
     /// The outcome of the receiver's announcement.
     Announced(MetaOutcome),
     /// Requests a read index of the meta group.
@@ -59,7 +59,7 @@ impl World<ClusterScenario> {
         match rpc {
             Rpc::Heartbeat(report) => self.record_heartbeat(to, from, report),
             Rpc::NotMember { is_final } => self.on_not_member(to, is_final),
-            Rpc::Change(change) => self.propose_change(to, change)?,
+            Rpc::Change(change) => self.propose_change(to, *change)?,
             Rpc::Announced(outcome) => self.on_announced(to, &outcome),
             Rpc::GetCatalogIndex => {
                 self.read_index(to, GroupId::META, ClusterRequest::CatalogIndex(from))?;

@@ -97,8 +97,7 @@ impl StreamSchema {
             }
             SchemaChange::RenameColumn(index, name) => {
                 let former = std::mem::replace(&mut columns[index].name, name.clone());
-                if matches!(&input.unknown_fields, UnknownFields::Keep { column } if *column == former)
-                {
+                if input.unknown_fields == (UnknownFields::Keep { column: former.clone() }) {
                     input.unknown_fields = UnknownFields::Keep { column: name.clone() };
                 }
                 remember(&mut columns[index].options.former_names, former);

@@ -8,10 +8,10 @@ use alluvium_core::ids::{Index, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::definition::decode_definition;
 use alluvium_core::meta::view_codec::decode_view_definition;
 use alluvium_core::meta::{
-    FIRST_NODE, Meta, MetaCommand, MetaOutcome, Placement, RenameView, check_view,
+    AlterStream, FIRST_NODE, Meta, MetaCommand, MetaOutcome, Placement, RenameView, check_view,
 };
 use alluvium_core::replica::Machine as _;
-use alluvium_core::schema::{Column, ColumnType, StreamSchema};
+use alluvium_core::schema::{Column, ColumnType, SchemaChange, StreamSchema};
 use alluvium_core::stream::{StreamDefinition, Survive};
 use alluvium_core::time::Time;
 use alluvium_core::view::{Dialect, OnError, View, ViewDefinition, ViewEntry, ViewOptions};
@@ -179,13 +179,27 @@ fn naming_commands() -> impl Strategy<Value = MetaCommand> {
     ]
 }
 
+/// Generates changes that add a column to a stream, and may replace its name and its other columns.
+fn alter_commands() -> impl Strategy<Value = MetaCommand> {
+    let readers = proptest::collection::btree_map((1..4_u64).prop_map(ViewId), "[a-z]{3}", 0..2);
+    (1..4_u64, definitions(), column_types(), readers).prop_map(|(id, old, added, readers)| {
+        let column = Column::new("added", added, true);
+        let change = SchemaChange::AddColumn { column, missing_value: None };
+        let definition = old.with_schema(old.schema.altered(change).expect("the name is new"));
+        let (id, based_on) = (StreamId(id), old.schema.version());
+        MetaCommand::AlterStream(AlterStream { id, based_on, definition, readers })
+    })
+}
+
 /// Generates valid commands of every kind except those of access control.
 pub fn meta_commands() -> impl Strategy<Value = MetaCommand> {
     prop_oneof![
         2 => stream_commands(),
         3 => view_commands(),
         3 => cluster_commands(),
-        1 => drop_commands(), 1 => naming_commands(),
+        1 => drop_commands(),
+        1 => naming_commands(),
+        1 => alter_commands(),
     ]
 }
 

@@ -157,8 +157,8 @@ pub fn column_type_of_field(field: &Field) -> Option<ColumnType> {
     }
 }
 
-/// Like [`column_type_of_field`], but gives a type to the columns of a file that have no equivalent:
-/// JSON to a map, and text to a column of nulls or of decimals beyond 38 digits.
+/// Like [`column_type_of_field`], but gives a type to the columns of a file that have no
+/// equivalent: JSON to a map, and text to a column of nulls or of decimals beyond 38 digits.
 #[must_use]
 pub fn column_type_of_input(field: &Field) -> Option<ColumnType> {
     let is_stored_as_it_is = |column_type: &ColumnType| log_type(column_type) == *field.data_type();

@@ -40,7 +40,14 @@ fn run(name: &'static str, seeds: &[&str], check: impl FnMut(&[u8])) {
 
 /// Checks that a file is refused exactly if it has a bad row, and that chunks do not affect rows.
 fn check_modes(name: &str, input: &[u8], schema: &StreamSchema) {
-    let read = |pairs, rows| load(source(name, input), schema, &options(pairs), rows).ok();
+    let read = |pairs, rows| {
+        let mut loaded = load(source(name, input), schema, &options(pairs), rows).ok()?;
+        // The bad rows of one line share a position, and have no order among themselves.
+        for line in loaded.bad_rows.chunk_by_mut(|a, b| a.position == b.position) {
+            line.sort_by(|a, b| a.row.cmp(&b.row));
+        }
+        Some(loaded)
+    };
     let lenient = read("keep_going=true", 1_000);
     assert_eq!(read("keep_going=true", 2), lenient);
     assert_eq!(read("", 1_000), lenient.filter(|loaded| loaded.bad_rows.is_empty()));

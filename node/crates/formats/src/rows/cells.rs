@@ -18,8 +18,8 @@ pub struct BadValue {
     pub column: String,
     /// A description of the problem.
     pub reason: String,
-    /// True if the cell is a date that needs [`ValueStyle::date_order`]. The caller knows the option
-    /// that sets it.
+    /// True if the cell is a date that needs [`ValueStyle::date_order`]. The caller knows the
+    /// option that sets it.
     pub is_ambiguous_date: bool,
 }
 

@@ -135,7 +135,8 @@ fn day_and_time(fields: &TimeFields<'_>, style: &ValueStyle) -> Result<(i64, i64
         (Some('.'), None) if in_order(DateOrder::DayFirst).is_some() => {
             in_order(DateOrder::DayFirst)
         }
-        // Even `13/04/2024` is refused, so that the outcome does not depend on the day of the month.
+        // Even `13/04/2024` is refused, so that the outcome does not depend on the day of the
+        // month.
         (Some(_), None) => {
             let either = in_order(DateOrder::DayFirst).or(in_order(DateOrder::MonthFirst));
             return Err(either.map_or(BadTime::Malformed, |_| BadTime::AmbiguousOrder));

@@ -101,8 +101,8 @@ fn counted(number: Exact, unit: EpochUnit) -> Result<i64, BadTime> {
     micros.filter(|micros| MICROS.contains(micros)).ok_or(BadTime::OutOfRange(unit))
 }
 
-/// Returns the local time that a number spells with a year from 1900 to 2199, or `None` for a count.
-/// Ten digits are always a count, because they are the seconds of the present.
+/// Returns the local time that a number spells with a year from 1900 to 2199, or `None` for a
+/// count. Ten digits are always a count, because they are the seconds of the present.
 fn spelled(number: i64) -> Option<Result<i64, BadTime>> {
     let local = match number {
         19_000_000..22_000_000 => local_time(number * 1_000_000),

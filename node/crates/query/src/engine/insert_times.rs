@@ -10,10 +10,11 @@ use std::sync::Arc;
 use alluvium_core::schema::{Column, StreamSchema};
 use alluvium_formats::{columns, rows};
 use arrow::datatypes::DataType;
+use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{
-    Cast, ColumnarValue, Expr, ExprSchemable, LogicalPlan, Projection, ScalarFunctionArgs,
-    ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+    Cast, ColumnarValue, Distinct, Expr, ExprSchemable, LogicalPlan, Projection,
+    ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
 use crate::error::SqlError;
@@ -29,17 +30,39 @@ pub(super) fn rewrite(input: &LogicalPlan, schema: &StreamSchema) -> Result<Logi
         let value = expr.clone().unalias();
         if let Some(number) = cast_number(&value, source.schema()) {
             *expr = number.clone().alias(field.name());
-        } else if let (Expr::Column(name), LogicalPlan::Values(list)) = (&value, &mut source) {
-            let index = list.schema.index_of_column(name)?;
-            let as_time = ScalarUDF::new_from_impl(AsTime::new(column));
+        } else if let Expr::Column(name) = &value {
+            source = convert_listed(&source, source.schema().index_of_column(name)?, column)?;
+        }
+    }
+    Projection::try_new(exprs, Arc::new(source)).map(LogicalPlan::Projection)
+}
+
+/// Replaces the casts in the `VALUES` lists from which the plan's column at `index` comes.
+fn convert_listed(plan: &LogicalPlan, index: usize, column: &Column) -> Result<LogicalPlan> {
+    let index = match plan {
+        LogicalPlan::Values(list) => {
+            let (mut list, as_time) = (list.clone(), ScalarUDF::new_from_impl(AsTime::new(column)));
             for value in list.values.iter_mut().map(|row| &mut row[index]) {
                 if let Some(number) = cast_number(value, &list.schema) {
                     *value = as_time.call(vec![number.clone()]);
                 }
             }
+            return Ok(LogicalPlan::Values(list));
         }
-    }
-    Projection::try_new(exprs, Arc::new(source)).map(LogicalPlan::Projection)
+        LogicalPlan::Projection(projection) => match projection.expr[index].clone().unalias() {
+            Expr::Column(name) => projection.input.schema().index_of_column(&name)?,
+            _ => return Ok(plan.clone()),
+        },
+        LogicalPlan::SubqueryAlias(_)
+        | LogicalPlan::Filter(_)
+        | LogicalPlan::Sort(_)
+        | LogicalPlan::Limit(_)
+        | LogicalPlan::Union(_)
+        | LogicalPlan::Distinct(Distinct::All(_)) => index,
+        _ => return Ok(plan.clone()),
+    };
+    let convert = |input| convert_listed(&input, index, column).map(Transformed::yes);
+    Ok(plan.clone().map_children(convert)?.data)
 }
 
 /// Returns the operand of a cast from numbers.

@@ -274,8 +274,9 @@ impl EngineInner {
         Ok(())
     }
 
-    /// Runs a statement. If a name is unknown, outdated or denied, retries once after the catalog has caught
-    /// up. This is safe because a statement has no effect until all of its names are resolved.
+    /// Runs a statement. If a name is unknown, outdated or denied, retries once after the catalog
+    /// has caught up. This is safe because a statement has no effect until all of its names are
+    /// resolved.
     async fn run_with_catch_up(
         &self,
         sql: &str,

@@ -14,6 +14,8 @@ use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::optimizer::optimize_projections::OptimizeProjections;
+use datafusion::optimizer::{OptimizerContext, OptimizerRule};
 
 use crate::error::SqlError;
 use crate::views::{CompiledView, ViewCompiler, query_text};
@@ -86,7 +88,7 @@ impl Binder {
             stream.definition.schema.altered(SchemaChange::RenameColumn(index, "\0".into()));
         let hidden = hidden.map_err(|error| SqlError::internal(error.to_string()))?;
         let without = self.compile_with(&view.definition, stream, &hidden);
-        Ok(!without.is_ok_and(|without| plan_text(&without) == plan_text(&before)))
+        Ok(!without.is_ok_and(|without| pruned_text(&without) == pruned_text(&before)))
     }
 
     /// Returns the query with which `view` keeps its meaning when `stream` gets `schema`. The view
@@ -107,19 +109,25 @@ impl Binder {
             return Ok(query.clone());
         }
         let (old, used) = (&stream.definition.schema, column_names(&before)?);
-        let own = old.columns().iter().zip(old.stored_columns()).filter_map(|(column, stored)| {
-            let index = schema.stored_columns().iter().position(|it| it.name == stored.name)?;
-            Some((schema.columns()[index].name.as_str(), column.name.as_str()))
-        });
-        let hidden = HIDDEN_COLUMNS.into_iter().map(|name| (name, name));
-        let columns: Vec<_> =
-            own.chain(hidden).filter(|(_, known)| used.contains(*known)).collect();
+        let mut columns = Vec::new();
+        for (index, (known, stored)) in old.columns().iter().zip(old.stored_columns()).enumerate() {
+            let kept = schema.stored_columns().iter().position(|it| it.name == stored.name);
+            // A column that the subquery lists without need could no longer be dropped.
+            if let Some(kept) = kept
+                && used.contains(&known.name)
+                && self.reads_column(view, stream, index)?
+            {
+                columns.push((schema.columns()[kept].name.as_str(), known.name.as_str()));
+            }
+        }
+        let hidden = HIDDEN_COLUMNS.into_iter().filter(|name| used.contains(*name));
+        columns.extend(hidden.map(|name| (name, name)));
         let query = query_text::through_subquery(query, &stream.definition.name, &columns)?;
         like_before(&before, with_query(view, query), &compile)
     }
 
-    /// Compiles a view as if `stream` had `schema`. The other views that it reads keep their columns
-    /// through the change, so they are taken as they are.
+    /// Compiles a view as if `stream` had `schema`. The other views that it reads keep their
+    /// columns through the change, so they are taken as they are.
     fn compile_with(
         &self,
         view: &ViewDefinition,
@@ -171,6 +179,15 @@ fn plans(view: &CompiledView) -> impl Iterator<Item = &LogicalPlan> {
 
 fn plan_text(view: &CompiledView) -> String {
     plans(view).map(|plan| plan.display_indent().to_string()).collect()
+}
+
+/// Like [`plan_text`], without the columns that an operator passes on and no other one uses.
+fn pruned_text(view: &CompiledView) -> String {
+    let pruned = |plan: &LogicalPlan| {
+        let pruned = OptimizeProjections::new().rewrite(plan.clone(), &OptimizerContext::new());
+        pruned.as_ref().map_or(plan, |pruned| &pruned.data).display_indent().to_string()
+    };
+    plans(view).map(pruned).collect()
 }
 
 /// Returns the names of all columns that a view's expressions refer to, in whichever table.

@@ -73,7 +73,8 @@ pub enum HostError {
         /// The requested name.
         name: String,
     },
-    /// The stream was altered after the statement had resolved its names, and before it had any effect.
+    /// The stream was altered after the statement had resolved its names, and before it had any
+    /// effect.
     #[error("stream \"{name}\" was altered during the statement; try again")]
     StreamChanged {
         /// The stream's name.

@@ -168,7 +168,6 @@ async fn create_stream_is_checked() {
             Unsupported,
             "column \"a\": PRIMARY is not supported",
         ),
-        ("CREATE STREAM t (a INT DEFAULT 1)", Unsupported, "DEFAULT is not supported"),
         ("CREATE STREAM t (a INT) PARTITION BY (b)", NotFound, "column \"b\" does not exist"),
         ("CREATE STREAM t (a INT) PARTITION BY (a, a)", InvalidArgument, "names \"a\" twice"),
         (

@@ -126,7 +126,6 @@ async fn what_a_stream_cannot_provide_is_refused() {
     for (sql, expected) in [
         ("CREATE TABLE t (a INT PRIMARY KEY)", "PRIMARY KEY is not supported"),
         ("CREATE TABLE t (a INT, CONSTRAINT c UNIQUE (a))", "UNIQUE is not supported"),
-        ("CREATE TABLE t (a INT DEFAULT 1)", "DEFAULT is not supported"),
         ("CREATE TABLE t (a INT, CHECK (a > 0))", "CHECK is not supported"),
         ("CREATE TABLE t (a INT, FOREIGN KEY (a) REFERENCES orders)", "REFERENCES is not"),
         ("CREATE TABLE t AS SELECT 1", "create a materialized view"),

@@ -14,11 +14,11 @@ async fn a_stream_is_created_shown_described_and_dropped() {
     assert!(answer.schema.fields().is_empty());
     assert_eq!(
         world.csv("DESCRIBE rides").await,
-        "column_name,data_type,nullable,role\n\
-         ride_id,BIGINT,false,partition key\n\
-         Rider,TEXT,true,partition key\n\
-         meters,REAL,true,\n\
-         at,TIMESTAMPTZ,true,event time\n"
+        "column_name,data_type,nullable,role,default_value,generated_as,epoch_unit,former_names\n\
+         ride_id,BIGINT,false,partition key,,,,\n\
+         Rider,TEXT,true,partition key,,,,\n\
+         meters,REAL,true,,,,,\n\
+         at,TIMESTAMPTZ,true,event time,,,,\n"
     );
     assert_eq!(world.csv("SHOW COLUMNS FROM public.rides").await, world.csv("DESC rides").await);
     let shown = world.csv("SHOW STREAMS").await;

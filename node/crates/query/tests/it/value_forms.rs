@@ -19,7 +19,7 @@ fn csv_of(text: &str) -> String {
 fn through_file(schema: &StreamSchema, text: &str) -> Outcome {
     let bytes = csv_of(text).into();
     let source = Source::Bytes { name: "in.csv".into(), bytes, unpacked_bytes_max: u64::MAX };
-    // The reader would otherwise detect the style from the one value.
+    // The reader would otherwise detect the mark from the one value.
     let mut options = ReadOptions::default();
     options.set("decimal_mark", "point").unwrap();
     let mut chunks =
@@ -89,7 +89,9 @@ async fn every_way_in_gives_the_same_value_or_refusal() {
             continue;
         };
         form_count += 1;
+        let (expected, in_file) = expected.split_once(" || ").unwrap_or((expected, expected));
         for (way, outcome) in outcomes(&world, &stream, text) {
+            let expected = if way == "CSV file" { in_file } else { expected };
             let outcome = outcome.map(|batch| shown(&batch));
             let is_right = match (expected.strip_prefix("! "), &outcome) {
                 (None, Ok(value)) => value == expected,

@@ -1,8 +1,8 @@
 //! Turns client batches into events in partitions.
 //!
-//! A batch of the log schema is split by key into *parts*, one sub-batch per partition, which go to the
-//! partitions' owners. It is acknowledged once every part is durable and applied. A batch with a
-//! producer sequence goes to *every* partition of the stream, with an empty part where it has no
+//! A batch of the log schema is split by key into *parts*, one sub-batch per partition, which go to
+//! the partitions' owners. It is acknowledged once every part is durable and applied. A batch with
+//! a producer sequence goes to *every* partition of the stream, with an empty part where it has no
 //! events. Sequences are therefore dense in each partition, and a gap always means a missing batch.
 
 mod batcher;

@@ -135,8 +135,8 @@ impl Supervisor {
         if running.view == *view && !is_outdated && self.has_its_parts(&running) {
             return running;
         }
-        // Renaming a view or altering a stream changes the text of a generation and the names in its
-        // plan, but not what it computes. Its partitions go on running.
+        // Renaming a view or altering a stream changes the text of a generation and the names in
+        // its plan, but not what it computes. Its partitions go on running.
         let plan =
             || self.views.planner.plan(&view.definition, &self.streams.catalog(), catalog).ok();
         let compiled =

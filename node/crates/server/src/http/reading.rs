@@ -38,7 +38,8 @@ pub struct Parameters {
     pub read: ReadOptions,
     /// True if a read option was given.
     pub has_read_options: bool,
-    /// The name of the file in the body, for messages and dead letters. Its ending hints the format.
+    /// The name of the file in the body, for messages and dead letters. Its ending hints the
+    /// format.
     pub file: Option<String>,
     /// True to check the rows and store nothing.
     pub dry_run: bool,

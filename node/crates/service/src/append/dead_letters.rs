@@ -4,9 +4,9 @@
 //! producer's batch therefore proves that the table holds its bad rows, even after a crash.
 //!
 //! Only some of a producer's batches have bad rows, so its sequence numbers would have gaps in the
-//! table. Nodes write them as a producer of their own, whose id follows from the client's, and store
-//! a fingerprint of the rows as its position. A retry finds that fingerprint among the partition's
-//! recent batches or, if it is older than those, finds its batch in the stream.
+//! table. Nodes write them as a producer of their own, whose id follows from the client's, and
+//! store a fingerprint of the rows as its position. A retry finds that fingerprint among the
+//! partition's recent batches or, if it is older than those, finds its batch in the stream.
 
 use std::sync::Arc;
 

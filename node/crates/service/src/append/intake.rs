@@ -4,9 +4,8 @@
 //! a row is found bad because of a column, the catalog therefore catches up, and a stream that adds
 //! columns gets the missing ones. The rows are then read again under the new definition.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::partition::ProducerSequence;
 use alluvium_core::schema::{Column, InputPolicy, StreamSchema, UnknownFields};
 use alluvium_formats::rows::{self, BadRow, Intake, InvalidRows, Sifted};
@@ -210,8 +209,8 @@ impl AppendService {
     }
 
     fn engine(&self) -> Result<Engine, AppendError> {
-        let statements = self.statements.get().and_then(std::sync::Weak::upgrade);
-        Ok(statements.ok_or(AppendError::Stopping)?.engine(&Caller::Unrestricted))
+        let source = self.engines.get().and_then(Weak::upgrade);
+        Ok(source.ok_or(AppendError::Stopping)?.unrestricted_engine())
     }
 }
 

@@ -26,7 +26,7 @@ use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::partition::ProducerSequence;
 use alluvium_core::stream::Stream;
 use alluvium_formats::rows::{self, BadRow, Sifted};
-use alluvium_query::SqlError;
+use alluvium_query::{Engine, SqlError};
 use alluvium_runtime::error::{AppendError, RETRY_AFTER};
 use alluvium_runtime::ingest::streams::{NotLocalOwner, ServedStream, Streams};
 use alluvium_runtime::ingest::{AppendAck, ClientRows, Ingest, LocalAppendError, PendingAppend};
@@ -38,9 +38,14 @@ use self::dead_letters::{Letters, Receipt};
 use self::intake::names_a_column;
 use self::patience::Patience;
 use self::producers::OpenProducers;
-use crate::statement::StatementService;
 
 pub use self::intake::Input;
+
+/// Supplies the SQL engine that computes and adds columns.
+pub trait EngineSource: std::fmt::Debug + Send + Sync {
+    /// Returns an engine whose statements are not subject to privileges.
+    fn unrestricted_engine(&self) -> Engine;
+}
 
 /// Appends batches to streams on behalf of clients and of the node itself.
 #[derive(Debug)]
@@ -52,8 +57,8 @@ pub struct AppendService {
     /// The longest time for which [`Self::append_waiting`] retries.
     wait_max: Duration,
     producers: OpenProducers,
-    /// Supplies the SQL engine. The reference is weak because the engine's host holds this service.
-    statements: OnceLock<Weak<StatementService>>,
+    /// The reference is weak because the engine's host holds this service.
+    engines: OnceLock<Weak<dyn EngineSource>>,
     /// Held while this node adds columns for unknown fields.
     adding_columns: tokio::sync::Mutex<()>,
 }
@@ -112,14 +117,15 @@ impl AppendService {
             metrics,
             wait_max,
             producers: OpenProducers::default(),
-            statements: OnceLock::new(),
+            engines: OnceLock::new(),
             adding_columns: tokio::sync::Mutex::default(),
         }
     }
 
-    /// Connects the SQL engine, which computes and adds columns. It is created after this service.
-    pub fn use_engine_of(&self, statements: &Arc<StatementService>) {
-        self.statements.get_or_init(|| Arc::downgrade(statements));
+    /// Connects the SQL engine, which is created after this service.
+    pub fn use_engine_of(&self, source: &Arc<impl EngineSource + 'static>) {
+        let source = Arc::downgrade(source);
+        self.engines.get_or_init(|| source);
     }
 
     /// Looks a stream up by its present or a former name. Another node may just have created it, so

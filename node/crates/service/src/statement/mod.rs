@@ -38,6 +38,7 @@ use tracing::Instrument;
 
 use self::registry::{RUNNING_MAX, StatementPermit, StatementRegistry};
 use self::throttle::Throttle;
+use crate::append::EngineSource;
 use crate::auth::Authenticator;
 use crate::client::{ClientContext, Protocol};
 
@@ -153,6 +154,12 @@ pub struct StatementService {
     throttle: Arc<Throttle>,
     runtime: Handle,
     metrics: Arc<Metrics>,
+}
+
+impl EngineSource for StatementService {
+    fn unrestricted_engine(&self) -> Engine {
+        self.engine(&Caller::Unrestricted)
+    }
 }
 
 impl StatementService {

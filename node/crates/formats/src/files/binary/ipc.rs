@@ -1,4 +1,5 @@
-//! Opens an Arrow IPC file or stream, and checks the size of each message before Arrow allocates it.
+//! Opens an Arrow IPC file or stream, and checks the size of each message before Arrow allocates
+//! it.
 
 use std::io::{BufReader, Cursor, Read, Seek, SeekFrom};
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use crate::files::error::FileError;
 use crate::files::mapping::{input_columns, letters};
 use crate::files::options::ReadOptions;
 use crate::files::text::Text;
-use crate::rows::{TextKind, ValueStyle, probe};
+use crate::rows::{DecimalMark, TextKind, ValueStyle, decimal_mark_of, probe};
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
 
@@ -131,7 +131,8 @@ fn extent(record: &Record) -> usize {
 fn has_values(record: &Record) -> bool {
     record.values().any(|value| match probe(value.trim(), &ValueStyle::default()) {
         TextKind::Integer(number) => !(1_800..2_200).contains(&number),
-        TextKind::Text | TextKind::Boolean => false,
+        TextKind::Text => decimal_mark_of(value) == Some(DecimalMark::Comma),
+        TextKind::Boolean => false,
         _ => value.contains(|letter: char| letter.is_ascii_digit()),
     })
 }

@@ -1,3 +1,5 @@
+//! The columns, names and event time that are inferred from files.
+
 use std::fmt::Write;
 
 use alluvium_core::stream::StreamDefinition;

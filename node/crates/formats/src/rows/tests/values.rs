@@ -201,7 +201,8 @@ proptest! {
             format!("{micros}"),
             format!("{micros}999"),
         ] {
-            prop_assert_eq!(&parsed(&text, ColumnType::Timestamp, &ValueStyle::STANDARD), &expected);
+            let read = parsed(&text, ColumnType::Timestamp, &ValueStyle::STANDARD);
+prop_assert_eq!(&read, &expected);
         }
     }
 }

@@ -24,6 +24,7 @@ fn statements(dir: &Path) -> EngineInner {
         compiler,
         footers: Arc::new(Footers::new(options.footer_bytes_max)),
         plans: Arc::default(),
+        computed: Arc::default(),
         descriptions: Arc::default(),
         runtimes: Arc::new(crate::engine::memory_quota::Runtimes::new(1 << 30)),
         shuffles: Arc::default(),
