@@ -119,8 +119,6 @@ async fn http(session: &Session) -> Result<Names> {
         for (method, operation) in entries(methods) {
             let route = format!("{} {path}", method.to_uppercase());
             for parameter in operation["parameters"].as_array().into_iter().flatten() {
-                let target = parameter["$ref"].as_str().map(|it| it.trim_start_matches('#'));
-                let parameter = target.and_then(|it| document.pointer(it)).unwrap_or(parameter);
                 let (location, name) = (string(&parameter["in"])?, string(&parameter["name"])?);
                 names.insert(format!("{route} {location} {name}"));
             }

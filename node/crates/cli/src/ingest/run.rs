@@ -245,8 +245,9 @@ impl Run {
         }
         let seconds = self.watch.elapsed().as_secs_f64().max(0.001);
         let mut text = format!(
-            "{} events in {seconds:.1} s, {} events/s",
+            "{} {} in {seconds:.1} s, {} events/s",
             format_count(tally.events),
+            if tally.events == 1 { "event" } else { "events" },
             format_count((tally.events as f64 / seconds) as u64)
         );
         if dead_letters.is_some() || dead != 0 {

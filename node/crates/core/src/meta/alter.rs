@@ -90,14 +90,12 @@ impl Meta {
             return Some(MetaOutcome::NothingToDo);
         }
         let readers = self.views.readers(&old.name);
-        if old.schema.version() != alter.based_on || !readers.iter().eq(alter.readers.keys()) {
+        // No change alters these options, so other values come from another definition.
+        let is_same_layout = (old.partitions, old.survive, &old.locality)
+            == (new.partitions, new.survive, &new.locality);
+        let is_current = is_same_layout && old.schema.version() == alter.based_on;
+        if !is_current || !readers.iter().eq(alter.readers.keys()) {
             return Some(MetaOutcome::AlterOutdated { name: old.name.clone() });
-        }
-        if (old.partitions, old.survive, &old.locality)
-            != (new.partitions, new.survive, &new.locality)
-        {
-            let reason = "the partitions, survival goal and locality of a stream are fixed".into();
-            return Some(MetaOutcome::Invalid { reason });
         }
         if self.view(&new.name).is_some() {
             return Some(MetaOutcome::NameTaken { name: new.name.clone(), what: TableKind::View });

@@ -28,7 +28,7 @@ impl BadRow {
     /// Describes the row that caused `error`.
     pub fn new(position: u64, error: &InvalidRows, row: impl Into<String>) -> BadRow {
         let column = error.column().map(str::to_owned);
-        BadRow { position, column, reason: error.reason(), row: row.into() }
+        BadRow { position, column, reason: error.reason() + error.remedy(), row: row.into() }
     }
 
     /// Returns the size of the row's texts.

@@ -106,6 +106,12 @@ pub(crate) fn parse_create(
         return Ok(Statement::CreateStream { definition, if_not_exists, tag });
     }
     let has_names = parser.peek_token_ref().token == Token::LParen;
+    if has_names && matches!(parser.peek_nth_token_ref(2).token, Token::Word(_)) {
+        return Err(SqlError::syntax(
+            "with AS, the columns take their types from the query; list only their names, and \
+             cast in the query",
+        ));
+    }
     let column_names = if has_names { names(&mut parser)? } else { Vec::new() };
     let clauses = StreamClauses::parse(name, &mut parser)?;
     let (query, with_data) = parse_query(&query[1..])?;

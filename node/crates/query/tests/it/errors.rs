@@ -202,7 +202,7 @@ async fn create_stream_is_checked() {
             InvalidArgument,
             "\"zone\" twice",
         ),
-        ("CREATE STREAM t (a INT) AS SELECT 1", Syntax, "expected: PARTITION BY, WITH"),
+        ("CREATE STREAM t (a INT) AS SELECT 1", Syntax, "list only their names"),
         ("CREATE STREAM system.t (a INT)", InvalidArgument, "\"system\" is reserved"),
     ];
     for (sql, kind, text) in cases {

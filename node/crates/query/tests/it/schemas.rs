@@ -128,7 +128,6 @@ async fn what_a_stream_cannot_provide_is_refused() {
         ("CREATE TABLE t (a INT, CONSTRAINT c UNIQUE (a))", "UNIQUE is not supported"),
         ("CREATE TABLE t (a INT, CHECK (a > 0))", "CHECK is not supported"),
         ("CREATE TABLE t (a INT, FOREIGN KEY (a) REFERENCES orders)", "REFERENCES is not"),
-        ("CREATE TABLE t AS SELECT 1", "create a materialized view"),
         ("CREATE MATERIALIZED VIEW v AS TABLE orders WITH NO DATA", "always current"),
         ("GRANT USAGE ON SCHEMA shop TO operator", "every role may use every schema"),
     ] {

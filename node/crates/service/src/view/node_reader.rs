@@ -9,6 +9,7 @@ use alluvium_core::stream::Frontier;
 use alluvium_query::SqlError;
 use alluvium_query::host::{Freshness, HostError};
 use alluvium_query::views::ViewCompiler;
+use alluvium_runtime::error::ReadError;
 use alluvium_runtime::ingest::streams::{ServedStream, Streams};
 use alluvium_runtime::view::{ServedView, Views};
 use alluvium_views::fold::{Evaluate, EvaluateError, Keys, Merge, WindowKind};
@@ -125,14 +126,7 @@ impl NodeViewReader {
         match wait {
             Wait::Not => Ok(Frontier::default()),
             Wait::For(fresh @ (Freshness::Linearizable | Freshness::MaxStaleness(_))) => {
-                let served = self.streams.of(&view.stream);
-                let served =
-                    served.ok_or_else(|| ViewAccessError::Ended { view: view.name.clone() })?;
-                if let Some(known) = known_ends(&served, fresh) {
-                    return Ok(known);
-                }
-                let ends = self.stream_ends.read(&served).await;
-                ends.map_err(|reason| unavailable(&view.name, &reason))
+                self.present_ends(view, fresh).await
             }
             Wait::For(Freshness::AtLeast(frontiers)) => {
                 let found = frontiers.iter().find(|(id, _)| *id == view.stream.id);
@@ -141,6 +135,30 @@ impl NodeViewReader {
             Wait::For(Freshness::AsOf(_)) => {
                 let reason = "views keep no older results".into();
                 Err(ViewAccessError::Invalid { reason })
+            }
+        }
+    }
+
+    /// Returns the ends of the view's stream, and locates partitions again while they move.
+    async fn present_ends(
+        &self,
+        view: &ViewGroups,
+        freshness: &Freshness,
+    ) -> Result<Frontier, ViewAccessError> {
+        let mut tries = Retries::default();
+        loop {
+            let served = self.streams.of(&view.stream);
+            let served =
+                served.ok_or_else(|| ViewAccessError::Ended { view: view.name.clone() })?;
+            if let Some(known) = known_ends(&served, freshness) {
+                return Ok(known);
+            }
+            match self.stream_ends.read(&served).await {
+                Ok(ends) => return Ok(ends),
+                Err(error @ ReadError::Moved { .. }) => {
+                    tries.after(ViewPartitionError::Moved { reason: error.to_string() }).await?;
+                }
+                Err(error) => return Err(unavailable(&view.name, &error.to_string())),
             }
         }
     }

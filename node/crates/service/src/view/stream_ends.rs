@@ -9,12 +9,13 @@ use std::sync::Arc;
 use alluvium_base::coalesce::ReadCoalescer;
 use alluvium_core::ids::StreamId;
 use alluvium_core::stream::Frontier;
+use alluvium_runtime::error::ReadError;
 use alluvium_runtime::ingest::streams::ServedStream;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 
 /// The end of each partition, or the reason why an owner did not report one.
-type Ends = Result<Frontier, String>;
+type Ends = Result<Frontier, ReadError>;
 
 /// One read coalescer for each stream.
 #[derive(Debug, Default)]
@@ -36,8 +37,7 @@ impl StreamEnds {
 
 async fn request_ends(stream: &ServedStream) -> Ends {
     let reads = stream.partitions.iter().map(|partition| async move {
-        let end = partition.end().await.map_err(|error| error.to_string())?;
-        Ok::<_, String>((partition.number, end))
+        Ok::<_, ReadError>((partition.number, partition.end().await?))
     });
     Ok(Frontier(try_join_all(reads).await?.into_iter().collect()))
 }
