@@ -13,6 +13,7 @@ use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::meta::{Meta, MetaCommand};
 use alluvium_core::partition::seal::SealPolicy;
 use alluvium_core::replica::{Members, Replica};
+use alluvium_query::dataflow::Dataflows;
 use alluvium_query::views::ViewCompiler;
 use alluvium_query::{Engine, EngineOptions, distributed};
 use alluvium_runtime::cluster::{Cluster, Outbox, Syncs};
@@ -36,10 +37,12 @@ use alluvium_service::append::AppendService;
 use alluvium_service::auth::Authenticator;
 use alluvium_service::auth::audit::Audit;
 use alluvium_service::auth::jwt::Jwt;
+use alluvium_service::node::dataflows;
 use alluvium_service::node::{Addresses, Node, NodeIdentity, view_upgrade};
 use alluvium_service::query_host::NodeHost;
 use alluvium_service::statement::StatementService;
 use alluvium_service::statement::throttle::Throttle;
+use alluvium_service::view::dataflow_store::DataflowStores;
 use alluvium_service::view::node_reader::NodeViewReader;
 use alluvium_store::{Store, nice};
 use anyhow::Context;
@@ -174,7 +177,11 @@ impl Starting<'_> {
         let file = self.config.admin_password_file.as_deref();
         first_admin::ensure(&guard, self.state, &parts.cluster, &parts.meta, file).await?;
         let io = self.io;
-        let started = self.finish(identity, parts, guard, syncs)?;
+        let memory_bytes = self.config.memory.group_bytes();
+        let dataflows =
+            Arc::new(Dataflows::new(Arc::new(DataflowStores(self.store.clone())), memory_bytes));
+        let started = self.finish(identity, parts, guard, syncs, dataflows.clone())?;
+        started.node.query_runtime.spawn(dataflows::run(started.node.clone(), dataflows));
         io.spawn(healing::save_peers(started.node.clone()));
         io.spawn(healing::retire_former_ids(started.node.clone()));
         started.node.query_runtime.spawn(view_upgrade::run(started.node.clone()));
@@ -288,6 +295,7 @@ impl Starting<'_> {
         parts: Components,
         guard: Arc<Authenticator>,
         syncs: Arc<Syncs>,
+        dataflows: Arc<Dataflows>,
     ) -> anyhow::Result<Started> {
         let Components { cluster, peers, streams, views, metrics, compiler, supervisor, meta } =
             parts;
@@ -310,6 +318,7 @@ impl Starting<'_> {
         );
         let view_reader =
             Arc::new(NodeViewReader::new(streams.clone(), views.clone(), compiler.clone()));
+        let host = host.with_dataflows(dataflows);
         let host = Arc::new(host.keeping_dropped_streams(config.undrop_window));
         let engine = Engine::with_compiler(host, compiler, engine_options(config))?;
         let runtime = self.query.handle().clone();

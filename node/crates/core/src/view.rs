@@ -33,6 +33,8 @@ pub struct ViewOptions {
     pub emit_final_after: Option<Duration>,
     /// The policy for an event that cannot be folded.
     pub on_error: OnError,
+    /// True if the whole query is maintained as a dataflow, instead of a fold.
+    pub dataflow: bool,
 }
 
 /// The rules by which a view's query is evaluated. They are fixed when the view is created.
@@ -70,7 +72,8 @@ pub struct ViewDefinition {
     pub materialized: bool,
     /// The names of the streams and views that the query reads, sorted and without duplicates.
     pub reads: Vec<String>,
-    /// The stream whose events the view folds. `None` if the view is computed at read time.
+    /// The stream whose events the view folds. `None` for a dataflow, and if the view is computed
+    /// at read time.
     pub folds: Option<StreamId>,
     /// The `WITH (…)` options.
     pub options: ViewOptions,
@@ -79,6 +82,12 @@ pub struct ViewDefinition {
 }
 
 impl ViewDefinition {
+    /// Returns true if the view has state, which must be backfilled from the streams' history.
+    #[must_use]
+    pub fn has_state(&self) -> bool {
+        self.folds.is_some() || self.options.dataflow
+    }
+
     /// Returns the same view in PostgreSQL's dialect, or `None` if it has that dialect.
     #[must_use]
     pub fn upgraded(&self) -> Option<ViewDefinition> {

@@ -8,12 +8,14 @@
 //! 1. [`group`] encodes grouping keys and assigns each group a slot.
 //! 2. [`aggregate`] maintains the aggregate states of those slots.
 //! 3. [`fold`] applies events to a view's groups, checkpoints them and reads them.
-//! 4. [`plan`] is the interface to the SQL planner.
-//! 5. [`kernels`] has fast paths for joins, grouping, arithmetic and patterns in queries.
+//! 4. [`dataflow`] maintains any other query as a graph of operators that can retract rows.
+//! 5. [`plan`] is the interface to the SQL planner.
+//! 6. [`kernels`] has fast paths for joins, grouping, arithmetic and patterns in queries.
 #![forbid(unsafe_code)]
 
 pub mod aggregate;
 mod bytes_column;
+pub mod dataflow;
 pub mod fold;
 pub mod group;
 pub mod kernels;

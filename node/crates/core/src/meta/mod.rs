@@ -73,5 +73,7 @@ pub use placement::Placement;
 pub use plan::{NodeReport, plan};
 pub use rename::RenameView;
 pub use schemas::SCHEMAS_MAX;
-pub use version::{ClusterVersionTooLow, KEEPS_HISTORY, POSTGRES_DIALECT, SCHEMA_CHANGES};
+pub use version::{
+    ClusterVersionTooLow, DATAFLOWS, KEEPS_HISTORY, POSTGRES_DIALECT, SCHEMA_CHANGES,
+};
 pub use view_codec::{InvalidView, check_view};

@@ -32,6 +32,9 @@ pub const POSTGRES_DIALECT: u32 = 5;
 /// From this version on, streams can be altered, and have column options and an input policy.
 pub const SCHEMA_CHANGES: u32 = 6;
 
+/// From this version on, a view can be a dataflow.
+pub const DATAFLOWS: u32 = 7;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -77,6 +80,9 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         MetaCommand::AlterStream(_) => ("alter stream", SCHEMA_CHANGES),
         MetaCommand::CreateStream { definition, .. } if !definition.schema.is_plain() => {
             ("create stream with column options or an input policy", SCHEMA_CHANGES)
+        }
+        MetaCommand::CreateView { definition, .. } if definition.options.dataflow => {
+            ("create view as a dataflow", DATAFLOWS)
         }
         _ if uses_schema => ("use a schema", POSTGRES_DIALECT),
         MetaCommand::CreateStream { definition, .. }

@@ -5,7 +5,9 @@
 //! ```text
 //! definition: name text | query text | materialized flag | reads: list of text
 //!             | folds: optional u64 | retention: optional u64 | lateness u64
-//!             | emit_final_after: optional u64 | dialect | on_error u8, 1 quarantine, 2 park
+//!             | emit_final_after: optional u64 | dataflow | dialect
+//!             | on_error u8, 1 quarantine, 2 park
+//! dataflow:   nothing, or: 4 u8
 //! dialect:    nothing for the original one, or: 3 u8 | time_zone text
 //! view:       id u64 | created_at i64 | definition
 //! ```
@@ -32,6 +34,7 @@ const READ_BYTES_MIN: usize = 5;
 const QUARANTINE: u8 = 1;
 const PARK: u8 = 2;
 const POSTGRES: u8 = 3;
+const DATAFLOW: u8 = 4;
 
 /// A view validation error. It is permanent: the definition must be changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -82,6 +85,12 @@ pub enum InvalidView {
         /// The view.
         name: String,
     },
+    /// The view is a dataflow, but folds a stream or is not materialized.
+    #[error("view \"{name}\" is a dataflow, so it must be materialized and cannot be a fold")]
+    NoDataflow {
+        /// The view.
+        name: String,
+    },
     /// An option exceeds [`OPTION_DURATION_MAX`].
     #[error("{option} of view \"{name}\" is longer than a thousand years")]
     TooLong {
@@ -117,6 +126,9 @@ pub fn check_view(definition: &ViewDefinition) -> Result<(), InvalidView> {
     if folds.is_some() && reads.is_empty() {
         return Err(InvalidView::FoldsWithoutInput { name: named() });
     }
+    if options.dataflow && (folds.is_some() || !materialized) {
+        return Err(InvalidView::NoDataflow { name: named() });
+    }
     let durations = [
         ("retention", options.retention),
         ("lateness", Some(options.lateness)),
@@ -145,6 +157,9 @@ pub fn encode_view_definition(writer: &mut Writer, definition: &ViewDefinition) 
     encode_optional(writer, options.retention.map(micros));
     writer.u64(micros(options.lateness));
     encode_optional(writer, options.emit_final_after.map(micros));
+    if options.dataflow {
+        writer.u8(DATAFLOW);
+    }
     if let Dialect::Postgres { time_zone } = &definition.dialect {
         writer.u8(POSTGRES);
         writer.text(time_zone);
@@ -169,6 +184,10 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
     let lateness = Duration::from_micros(reader.u64()?);
     let emit_final_after = decode_optional(reader)?.map(Duration::from_micros);
     let (mut at, mut tag) = (reader.position(), reader.u8()?);
+    let dataflow = tag == DATAFLOW;
+    if dataflow {
+        (at, tag) = (reader.position(), reader.u8()?);
+    }
     let mut dialect = Dialect::Original;
     if tag == POSTGRES {
         dialect = Dialect::Postgres { time_zone: reader.text()?.to_owned() };
@@ -182,7 +201,7 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
             return Err(Malformed::Unknown { what, found: u64::from(found), at });
         }
     };
-    let options = ViewOptions { retention, lateness, emit_final_after, on_error };
+    let options = ViewOptions { retention, lateness, emit_final_after, on_error, dataflow };
     let definition = ViewDefinition { name, query, materialized, reads, folds, options, dialect };
     check_view(&definition).map_err(|invalid| Malformed::inconsistent(invalid.to_string()))?;
     Ok(definition)

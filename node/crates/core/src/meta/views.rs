@@ -1,8 +1,8 @@
 //! The catalog's views and the commands that change them.
 //!
 //! Queries read a view's current generation. A next generation can be built alongside it and
-//! replaces it after catching up. A generation that folds a stream needs this backfill; any other
-//! has no state and is ready immediately.
+//! replaces it after catching up. A fold or a dataflow needs this backfill; any other
+//! generation has no state and is ready immediately.
 //!
 //! Dependencies are tracked by name, not by column. The proposer must check that a replacement is
 //! compatible with the views that depend on it.
@@ -424,9 +424,8 @@ impl Views {
     }
 }
 
-/// Returns true if the generation has state, which must be backfilled from the stream's history.
 fn needs_building(view: &View) -> bool {
-    view.definition.folds.is_some()
+    view.definition.has_state()
 }
 
 /// Returns the partition count of the stream that a generation folds. That stream cannot be dropped

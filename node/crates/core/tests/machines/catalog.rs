@@ -98,6 +98,7 @@ fn options() -> impl Strategy<Value = ViewOptions> {
             lateness,
             emit_final_after,
             on_error,
+            dataflow: false,
         },
     )
 }
@@ -107,14 +108,18 @@ fn views() -> impl Strategy<Value = ViewDefinition> {
     let reads = btree_set("[a-f]", 1..3);
     let (folds, zone) = (option::of(1..4_u64), option::of("[A-Z]{3}"));
     ("[c-f]", "[ -~]{1,20}", reads, any::<bool>(), folds, options(), zone).prop_map(
-        |(name, query, reads, materialized, folds, options, zone)| ViewDefinition {
-            dialect: zone.map_or(Dialect::Original, |time_zone| Dialect::Postgres { time_zone }),
-            name,
-            query,
-            materialized: materialized || folds.is_some(),
-            reads: reads.into_iter().collect(),
-            folds: folds.map(StreamId),
-            options,
+        |(name, query, reads, materialized, folds, options, zone)| {
+            let dataflow = materialized && folds.is_none() && query.len() % 2 == 0;
+            ViewDefinition {
+                dialect: zone
+                    .map_or(Dialect::Original, |time_zone| Dialect::Postgres { time_zone }),
+                name,
+                query,
+                materialized: materialized || folds.is_some(),
+                reads: reads.into_iter().collect(),
+                folds: folds.map(StreamId),
+                options: ViewOptions { dataflow, ..options },
+            }
         },
     )
 }

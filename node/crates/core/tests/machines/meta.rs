@@ -363,6 +363,7 @@ fn view(args: &mut ArgumentConsumer<'_>) -> Result<ViewDefinition, Box<dyn Error
         Ok(micros.map(|micros| Duration::from_micros(micros.unsigned_abs())))
     };
     let options = ViewOptions {
+        dataflow: false,
         retention: duration(args.take_key("retention"))?,
         lateness: duration(args.take_key("lateness"))?.unwrap_or_default(),
         emit_final_after: duration(args.take_key("emit_final_after"))?,

@@ -106,6 +106,7 @@ pub fn create_view(definition: &ViewDefinition) -> String {
         ("lateness", lateness.map(length)),
         ("emit_final_after", options.emit_final_after.map(length)),
         ("on_error", on_error),
+        ("dataflow", options.dataflow.then(|| "true".into())),
         ("time_zone", Some(dialect.time_zone()).filter(|zone| *zone != "UTC").map(text_of)),
         ("dialect", (*dialect == Dialect::Original).then(|| text_of("original"))),
     ]);

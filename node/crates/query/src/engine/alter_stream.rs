@@ -51,6 +51,9 @@ impl EngineInner {
             if definition == stream.definition {
                 break;
             }
+            if definition.retention.is_some() {
+                binder.check_no_dataflow(&stream)?;
+            }
             let readers = self.check_columns(&stream, &definition.schema, &binder)?;
             self.prepare_definition(&definition, Some(&stream.definition)).await?;
             if self.propose(&stream, definition, readers, attempt).await? {

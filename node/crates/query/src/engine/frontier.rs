@@ -1,8 +1,9 @@
 //! Physical planning, which reads a stream and all its views at one frontier.
 //!
-//! Views keep no older states, but a stream can be read as of any retained offset. The views are
-//! therefore read first, together, and the stream is pinned again at the frontier that they report.
-//! A single view without its stream needs neither step, and is read by its scan.
+//! A stream can be read as of any retained offset, a dataflow can be advanced to any later one, and
+//! a fold can be read only where it is. The dataflows are therefore locked first. The folds are then
+//! read together, no earlier than the dataflows stand. Finally the stream is pinned again at their
+//! frontier, and the dataflows advance to it. A single view without its stream needs none of this.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,9 +17,12 @@ use datafusion::logical_expr::{LogicalPlan, TableScan};
 use datafusion::physical_plan::ExecutionPlan;
 use futures::future::try_join_all;
 
+use super::dataflows::{Held, ends};
 use super::{EngineInner, Pinned, Planning};
+use crate::dataflow::advance::Pins;
+use crate::dataflow::table::{RowsTable, Source};
 use crate::error::SqlError;
-use crate::host::{Freshness, PartitionPin, quarantine_notice};
+use crate::host::{Freshness, PartitionPin, quarantine_notice, quarantined_rows_notice};
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::StreamTable;
 use crate::views::groups::GroupsTable;
@@ -31,7 +35,17 @@ pub(super) struct Physical {
     pub(super) notices: Vec<String>,
 }
 
-/// The scans of one stream and of its views in a plan.
+/// The tables that a plan scans.
+#[derive(Default)]
+struct Scanned<'a> {
+    /// The scans of each stream and its folds, by the stream's name.
+    streams: BTreeMap<String, Scans<'a>>,
+    /// The dataflows in the order of their ids, in which every statement locks them.
+    dataflows: Vec<&'a RowsTable>,
+    is_recursive: bool,
+}
+
+/// The scans of one stream and of its folds in a plan.
 #[derive(Default)]
 struct Scans<'a> {
     /// Each view with one of its scans.
@@ -48,37 +62,115 @@ impl EngineInner {
         planning: &Planning,
         plan: &LogicalPlan,
     ) -> Result<Physical, SqlError> {
-        let Planning { state, groups, .. } = planning;
+        let Planning { state, groups, dataflows, .. } = planning;
         let (mut as_of, mut notices) = (pinned.as_of(), Vec::new());
-        if groups.is_empty() {
+        if groups.is_empty() && dataflows.is_empty() {
             return Ok(Physical { plan: state.create_physical_plan(plan).await?, as_of, notices });
         }
         let optimized = state.optimize(plan)?;
-        let mut shared = scans(&optimized, groups)?;
+        let mut scanned = scans(&optimized, planning)?;
+        let held = Box::pin(self.hold_dataflows(pinned, &mut scanned)).await?;
+        let Scanned { streams: mut shared, dataflows, is_recursive } = scanned;
         shared.retain(|_, scans| {
             !scans.views.is_empty() && 1 < scans.views.len() + scans.events.len()
         });
         try_join_all(shared.iter().map(|(name, scans)| self.align(pinned, name, scans))).await?;
+        let mut report = |stream: &str, reached: &Frontier| match as_of
+            .iter_mut()
+            .find(|(name, _)| name == stream)
+        {
+            Some((_, frontier)) => frontier.clone_from(reached),
+            None => as_of.push((stream.into(), reached.clone())),
+        };
+        for (table, copy) in dataflows.iter().zip(&held) {
+            table.supply(Source { store: Arc::clone(&copy.store), is_reread: is_recursive });
+            let Some(progress) = &copy.progress else { continue };
+            for stream in &table.plan.streams {
+                report(&stream.definition.name, &progress.frontiers[&stream.id]);
+            }
+            let name = &table.view.definition.name;
+            notices.extend(quarantined_rows_notice(name, progress.quarantined));
+        }
         let plan = state.query_planner().create_physical_plan(&optimized, state).await?;
+        drop(held);
         for table in groups {
             let Some(read) = table.result() else { continue };
-            match as_of.iter_mut().find(|(name, _)| name == table.stream()) {
-                Some((_, frontier)) => frontier.clone_from(&read.frontier),
-                None => as_of.push((table.stream().into(), read.frontier.clone())),
-            }
+            report(table.stream(), &read.frontier);
             notices.extend(quarantine_notice(&table.view().definition.name, read.quarantined));
         }
         Ok(Physical { plan, as_of, notices })
     }
 
-    /// Reads the views of the stream `name` at one frontier, and moves its tables there.
-    async fn align(&self, pinned: &Pinned, name: &str, scans: &Scans<'_>) -> Result<(), SqlError> {
-        let mut wanted = Vec::with_capacity(scans.views.len());
-        for (table, scan) in scans.views.values() {
-            let filters = unnormalize_cols(scan.filters.iter().cloned());
-            let selection = table.selection(scan.projection.as_ref(), &filters)?;
-            wanted.push((Arc::clone(table.view()), selection));
+    /// Holds the scanned dataflows at one frontier, and moves the other scans of their streams there
+    /// and out of `scanned`.
+    async fn hold_dataflows(
+        &self,
+        pinned: &Pinned,
+        scanned: &mut Scanned<'_>,
+    ) -> Result<Vec<Held>, SqlError> {
+        let tables = &scanned.dataflows;
+        let is_source = |id| tables.iter().any(|it| it.plan.streams.iter().any(|it| it.id == id));
+        let sources = pinned.pins.iter().filter(|(stream, _)| is_source(stream.id));
+        let mut pins: Pins = sources.map(|pinned| (pinned.0.id, pinned.clone())).collect();
+        let mut streams = pins.values().map(|(stream, _)| stream);
+        if !streams.clone().any(|stream| is_exact(&pinned.freshness, stream)) {
+            let is_shared = streams.any(|it| scanned.streams.contains_key(&it.definition.name));
+            for table in tables {
+                // A long backfill runs here, while no other dataflow is locked.
+                let held = self.reach(&table.view, &table.plan, &pins).await?;
+                if tables.len() == 1 && !is_shared {
+                    return Ok(vec![held]);
+                }
+            }
         }
+        let mut locked = Vec::with_capacity(tables.len());
+        for table in tables {
+            locked.push(self.lock(&table.view, &table.plan).await?);
+        }
+        for (stream, pins) in pins.values_mut() {
+            let mut floor = ends(pins);
+            for (table, (_, progress)) in tables.iter().zip(&locked) {
+                progress.frontiers.get(&stream.id).iter().for_each(|reached| floor.merge(reached));
+                if is_exact(&pinned.freshness, stream) && floor != ends(pins) {
+                    return Err(passed(&table.view.definition.name));
+                }
+            }
+            let scans = scanned.streams.remove(&stream.definition.name).unwrap_or_default();
+            *pins = self.align_beyond(pinned, (stream, pins), &scans, floor).await?;
+        }
+        let mut held = Vec::with_capacity(tables.len());
+        for (table, (state, _)) in tables.iter().zip(locked) {
+            held.push(self.advance(&table.view, &table.plan, state, &pins).await?.downgrade());
+        }
+        Ok(held)
+    }
+
+    /// Moves the scans of a stream to one frontier at or beyond `floor`, and returns its pins there.
+    async fn align_beyond(
+        &self,
+        pinned: &Pinned,
+        (stream, pins): (&Arc<Stream>, &[PartitionPin]),
+        scans: &Scans<'_>,
+        floor: Frontier,
+    ) -> Result<Vec<PartitionPin>, SqlError> {
+        let pins = if !scans.views.is_empty() {
+            let freshness = match is_exact(&pinned.freshness, stream) {
+                true => pinned.freshness.clone(),
+                false => Freshness::AtLeast(vec![(stream.id, floor)]),
+            };
+            let frontier = self.read_folds(scans, &freshness).await?;
+            self.host.pin(stream, &Freshness::AsOf(vec![(stream.id, frontier)])).await?
+        } else if floor != ends(pins) {
+            self.pin_at_least(stream, floor).await?
+        } else {
+            return Ok(pins.to_vec());
+        };
+        self.repin(pinned, stream, scans, &pins);
+        Ok(pins)
+    }
+
+    /// Reads the folds of the stream `name` at one frontier, and moves its tables there.
+    async fn align(&self, pinned: &Pinned, name: &str, scans: &Scans<'_>) -> Result<(), SqlError> {
         let source = pinned.pins.iter().find(|(stream, _)| stream.definition.name == name);
         let freshness = match source {
             Some((stream, pins)) if !is_exact(&pinned.freshness, stream) => {
@@ -87,44 +179,73 @@ impl EngineInner {
             }
             Some(_) | None => pinned.freshness.clone(),
         };
-        let reads = self.host.read_views(&wanted, &freshness).await?;
+        let frontier = self.read_folds(scans, &freshness).await?;
+        let stale = source.filter(|(_, pins)| !scans.events.is_empty() && ends(pins) != frontier);
+        let Some((stream, _)) = stale else { return Ok(()) };
+        let pins = self.host.pin(stream, &Freshness::AsOf(vec![(stream.id, frontier)])).await?;
+        self.repin(pinned, stream, scans, &pins);
+        Ok(())
+    }
+
+    /// Supplies the folds of one stream with their groups, and returns the frontier of those.
+    async fn read_folds(&self, scans: &Scans<'_>, fresh: &Freshness) -> Result<Frontier, SqlError> {
+        let mut wanted = Vec::with_capacity(scans.views.len());
+        for (table, scan) in scans.views.values() {
+            let filters = unnormalize_cols(scan.filters.iter().cloned());
+            let selection = table.selection(scan.projection.as_ref(), &filters)?;
+            wanted.push((Arc::clone(table.view()), selection));
+        }
+        let reads = self.host.read_views(&wanted, fresh).await?;
         let frontier = reads.first().map(|read| read.frontier.clone()).unwrap_or_default();
         for (((table, _), (_, selection)), read) in scans.views.values().zip(wanted).zip(reads) {
             table.supply(selection, read)?;
         }
-        let stale = source.filter(|(_, pins)| !scans.events.is_empty() && ends(pins) != frontier);
-        let Some((stream, _)) = stale else { return Ok(()) };
-        let pins = self.host.pin(stream, &Freshness::AsOf(vec![(stream.id, frontier)])).await?;
+        Ok(frontier)
+    }
+
+    fn repin(
+        &self,
+        pinned: &Pinned,
+        stream: &Arc<Stream>,
+        scans: &Scans<'_>,
+        pins: &[PartitionPin],
+    ) {
         for table in scans.events.iter().filter_map(|table| table.downcast_ref::<StreamTable>()) {
-            table.repin(ReadSnapshot::of(&pins), self.layout(pinned, stream, &pins));
+            table.repin(ReadSnapshot::of(pins), self.layout(pinned, stream, pins));
         }
-        Ok(())
     }
 }
 
-/// Returns the scans of an optimized plan by stream name, and records in each group table how often
-/// it is scanned.
-fn scans<'a>(
-    plan: &LogicalPlan,
-    groups: &'a [Arc<GroupsTable>],
-) -> Result<BTreeMap<String, Scans<'a>>, SqlError> {
-    let mut found: BTreeMap<String, Scans<'a>> = BTreeMap::new();
+/// Returns the scans of an optimized plan, and records in each group table how often it is scanned.
+fn scans<'a>(plan: &LogicalPlan, planning: &'a Planning) -> Result<Scanned<'a>, SqlError> {
+    let (mut found, mut dataflows) = (Scanned::default(), BTreeMap::new());
     plan.apply_with_subqueries(|node| {
-        if let LogicalPlan::TableScan(scan) = node
-            && let Ok(provider) = source_as_provider(&scan.source)
+        found.is_recursive |= matches!(node, LogicalPlan::RecursiveQuery(_));
+        let LogicalPlan::TableScan(scan) = node else { return Ok(TreeNodeRecursion::Continue) };
+        let Ok(provider) = source_as_provider(&scan.source) else {
+            return Ok(TreeNodeRecursion::Continue);
+        };
+        let fold = provider.downcast_ref::<GroupsTable>().map(|table| table.view().id);
+        let dataflow = provider.downcast_ref::<RowsTable>().map(|table| table.view.id);
+        if let Some(table) = planning.groups.iter().find(|it| Some(it.view().id) == fold) {
+            table.mention();
+            let views = &mut found.streams.entry(table.stream().into()).or_default().views;
+            views.insert(table.view().id, (table, scan.clone()));
+        } else if let Some(table) =
+            planning.dataflows.iter().find(|it| Some(it.view.id) == dataflow)
         {
-            let view = provider.downcast_ref::<GroupsTable>().map(|table| table.view().id);
-            if let Some(table) = groups.iter().find(|table| Some(table.view().id) == view) {
-                table.mention();
-                let views = &mut found.entry(table.stream().into()).or_default().views;
-                views.insert(table.view().id, (table, scan.clone()));
-            } else if let Some(table) = provider.downcast_ref::<StreamTable>() {
-                found.entry(table.name().into()).or_default().events.push(Arc::clone(&provider));
-            }
+            dataflows.insert(table.view.id, table.as_ref());
+        } else if let Some(table) = provider.downcast_ref::<StreamTable>() {
+            found
+                .streams
+                .entry(table.name().into())
+                .or_default()
+                .events
+                .push(Arc::clone(&provider));
         }
         Ok(TreeNodeRecursion::Continue)
     })?;
-    Ok(found)
+    Ok(Scanned { dataflows: dataflows.into_values().collect(), ..found })
 }
 
 /// Returns true if the client has chosen the frontier of the stream.
@@ -132,7 +253,11 @@ fn is_exact(freshness: &Freshness, stream: &Stream) -> bool {
     matches!(freshness, Freshness::AsOf(named) if named.iter().any(|(id, _)| *id == stream.id))
 }
 
-/// Returns the frontier of a pinned stream.
-pub(super) fn ends(pins: &[PartitionPin]) -> Frontier {
-    Frontier(pins.iter().map(|pin| (pin.partition, pin.end)).collect())
+fn passed(view: &str) -> SqlError {
+    SqlError::OutOfRange {
+        reason: format!(
+            "view \"{view}\" has passed that frontier and keeps no older results; run its query on \
+             the streams as of that frontier"
+        ),
+    }
 }

@@ -6,6 +6,8 @@ mod appends;
 pub(crate) mod authorize;
 mod catalog_statements;
 mod create_stream;
+mod dataflow_audit;
+mod dataflows;
 mod definition;
 pub(crate) mod describe;
 mod drop_statements;
@@ -52,6 +54,7 @@ use datafusion::sql::sqlparser::ast;
 use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
 
+use self::dataflows::Maintain;
 use self::describe::{Describe, StatementDescription};
 use self::fragment::ServeFragments;
 use self::memory_quota::Runtimes;
@@ -60,6 +63,7 @@ use self::view_upgrade::CheckUpgrade;
 use crate::catalog::{INFORMATION, SYSTEM, TARGET, Tables, system, table_of};
 use crate::computed::ComputedCache;
 use crate::copy::CopyIn;
+use crate::dataflow::table::RowsTable;
 use crate::dialect::{self, planned_table};
 use crate::distributed::Shuffles;
 use crate::error::SqlError;
@@ -90,7 +94,7 @@ pub struct Engine {
 }
 
 pub(crate) trait Run:
-    Describe + CheckUpgrade + ServeFragments + Send + Sync + std::fmt::Debug
+    Describe + CheckUpgrade + Maintain + ServeFragments + Send + Sync + std::fmt::Debug
 {
     fn run<'a>(
         &'a self,
@@ -143,8 +147,10 @@ pub(crate) struct Planning {
     pub(crate) state: SessionState,
     /// The runtime environment, with the statement's memory limit.
     pub(crate) runtime: Arc<RuntimeEnv>,
-    /// The state of the referenced views, which is read during physical planning.
+    /// The state of the referenced folds, which is read during physical planning.
     pub(crate) groups: Vec<Arc<GroupsTable>>,
+    /// The results of the referenced dataflows, likewise.
+    pub(crate) dataflows: Vec<Arc<RowsTable>>,
 }
 
 impl Engine {
@@ -428,7 +434,7 @@ impl EngineInner {
                 public.insert(name.clone(), table);
             }
         }
-        let groups = self.add_views(pinned, &mut public)?;
+        let (groups, dataflows) = self.add_views(pinned, &mut public)?;
         let mut system = Tables::new();
         for reference in references.iter().filter(|name| name.schema() == Some(SYSTEM)) {
             let name = reference.table();
@@ -450,7 +456,7 @@ impl EngineInner {
             let execution = &mut state.config_mut().options_mut().execution;
             execution.use_row_number_estimates_to_optimize_partitioning = true;
         }
-        Ok(Planning { state, runtime: self.runtime(), groups })
+        Ok(Planning { state, runtime: self.runtime(), groups, dataflows })
     }
 
     pub(crate) fn footers(&self) -> Arc<Footers> {
@@ -506,7 +512,7 @@ impl Pinned {
 
     pub(crate) fn as_of(&self) -> Vec<(String, Frontier)> {
         let pins = self.pins.iter();
-        pins.map(|(stream, pins)| (stream.definition.name.clone(), frontier::ends(pins))).collect()
+        pins.map(|(stream, pins)| (stream.definition.name.clone(), dataflows::ends(pins))).collect()
     }
 }
 

@@ -98,15 +98,18 @@ enum Events {
 impl EngineInner {
     pub(crate) async fn audit(&self, name: &str) -> Result<QueryResult, SqlError> {
         let compiled = self.compiled_view(name)?;
+        let views = self.host.views();
+        let view = views.get(name).map(|entry| Arc::clone(&entry.current));
+        let view: Arc<View> =
+            view.ok_or_else(|| SqlError::invalid(format!("view \"{name}\" was dropped")))?;
+        if let Some(plan) = &compiled.dataflow {
+            return Box::pin(self.audit_dataflow(&view, plan)).await;
+        }
         let Some(maintained) = &compiled.maintained else {
             return Err(SqlError::invalid(format!(
                 "\"{name}\" has no state of its own: it is computed at read time"
             )));
         };
-        let views = self.host.views();
-        let view = views.get(name).map(|entry| Arc::clone(&entry.current));
-        let view: Arc<View> =
-            view.ok_or_else(|| SqlError::invalid(format!("view \"{name}\" was dropped")))?;
         let parts = self.host.audit_view(&view).await?;
         let ends = parts.iter().map(|part| (part.partition, part.next)).collect();
         let as_of = Frontier(ends);
@@ -191,7 +194,7 @@ impl EngineInner {
             let table: Arc<dyn TableProvider> = Arc::new(table);
             Ok(table)
         };
-        let tables = Tables { stream: &provide, plans: &Default::default(), groups: None };
+        let tables = Tables { stream: &provide, plans: &Default::default(), stored: None };
         window_rewrite::rewrite(expand::expand(part, &tables)?)
     }
 

@@ -73,6 +73,23 @@ impl Binder {
         like_before(&*compile(&view.definition)?, with_query(view, query), &compile)
     }
 
+    /// Checks that no dataflow needs all events of a stream.
+    pub(super) fn check_no_dataflow(&self, stream: &Stream) -> Result<(), SqlError> {
+        let all = self.views.values().flat_map(|entry| entry.next.iter().chain([&entry.current]));
+        for view in all.filter(|view| view.definition.options.dataflow) {
+            let compiled = self.compiler.compiled(view, &self.streams, &self.views).ok();
+            let dataflow = compiled.and_then(|compiled| compiled.dataflow.clone());
+            if dataflow.is_some_and(|it| it.streams.iter().any(|source| source.id == stream.id)) {
+                return Err(SqlError::invalid(format!(
+                    "stream \"{}\" cannot have a retention, because view \"{}\" is a dataflow and needs \
+                     all its events; drop or replace the view first",
+                    stream.definition.name, view.definition.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns true if the plan of `view` depends on the column of `stream` at `index`.
     pub(super) fn reads_column(
         &self,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use alluvium_core::stream::StreamCatalog;
-use alluvium_core::view::{Dialect, OnError, ViewCatalog, ViewDefinition};
+use alluvium_core::view::{Dialect, OnError, View, ViewCatalog, ViewDefinition};
 use alluvium_formats::sql::ddl::retention_text;
 use alluvium_formats::{columns, suggest};
 use alluvium_views::plan::ViewPlan;
@@ -16,6 +16,7 @@ use super::{EngineInner, Pinned, QueryResult};
 use crate::catalog::Tables;
 use crate::catalog::describe::describe_columns;
 use crate::catalog::system::{Rows, flag, maybe_text, text, time};
+use crate::dataflow::table::RowsTable;
 use crate::dialect::planned_table::PlannedTable;
 use crate::error::SqlError;
 use crate::host::{HostError, ViewChange, outdated_notice};
@@ -27,7 +28,10 @@ use crate::settings::UTC;
 use crate::views::compile::CompiledView;
 use crate::views::expand::{self, ReferencedView};
 use crate::views::groups::GroupsTable;
-use crate::views::{query_text, validation};
+use crate::views::{ExplainRow, query_text, validation};
+
+/// The tables of a statement's folds, and those of its dataflows.
+type StateTables = (Vec<Arc<GroupsTable>>, Vec<Arc<RowsTable>>);
 
 impl EngineInner {
     /// Adds a view and its source views to `named`, each once. Adds the streams that they scan at
@@ -48,7 +52,10 @@ impl EngineInner {
         }
         let view = Arc::clone(&entry.current);
         let compiled = self.compiler.compiled(&view, catalog, views)?;
-        for below in &compiled.reads {
+        let sources = compiled.dataflow.iter().flat_map(|dataflow| &dataflow.streams);
+        streams.extend(sources.map(|stream| stream.definition.name.clone()));
+        // A dataflow contains the views that it reads.
+        for below in compiled.reads.iter().filter(|_| compiled.dataflow.is_none()) {
             if views.contains_key(below) {
                 self.name_view(below, catalog, views, named, streams)?;
             } else if compiled.maintained.is_none() {
@@ -59,13 +66,12 @@ impl EngineInner {
         Ok(())
     }
 
-    /// Adds the referenced views to a statement's tables and returns the group tables that they
-    /// read.
+    /// Adds the referenced views to a statement's tables and returns the tables of their state.
     pub(crate) fn add_views(
         &self,
         pinned: &Pinned,
         public: &mut Tables,
-    ) -> Result<Vec<Arc<GroupsTable>>, SqlError> {
+    ) -> Result<StateTables, SqlError> {
         let stream = |name: &str, schema: &arrow::datatypes::SchemaRef| {
             let found = pinned.pins.iter().find(|(stream, _)| stream.definition.name == name);
             let Some((stream, pins)) = found else {
@@ -83,14 +89,18 @@ impl EngineInner {
             Ok(table)
         };
         let mut plans = BTreeMap::new();
-        let mut all_groups = Vec::new();
+        let (mut all_groups, mut dataflows) = (Vec::new(), Vec::new());
         for ReferencedView { view, compiled } in &pinned.named {
             let groups = compiled.maintained.as_ref().map(|maintained| {
                 let host = Arc::clone(&self.host);
                 let (view, freshness) = (Arc::clone(view), pinned.freshness.clone());
                 Arc::new(GroupsTable::new(host, view, maintained.clone(), freshness))
             });
-            let tables = expand::Tables { stream: &stream, plans: &plans, groups: groups.as_ref() };
+            let rows =
+                compiled.dataflow.clone().map(|it| Arc::new(RowsTable::new(view.clone(), it)));
+            let stored = groups.clone().map(|table| table as Arc<dyn TableProvider>);
+            let stored = stored.or_else(|| rows.clone().map(|table| table as _));
+            let tables = expand::Tables { stream: &stream, plans: &plans, stored };
             let plan = expand::expand(compiled.plan.logical(), &tables)?;
             crate::limits::check_plan(&plan)?;
             let name = &view.definition.name;
@@ -100,8 +110,9 @@ impl EngineInner {
             }
             plans.insert(name.clone(), plan);
             all_groups.extend(groups);
+            dataflows.extend(rows);
         }
-        Ok(all_groups)
+        Ok((all_groups, dataflows))
     }
 
     /// Adds all visible views as tables that can be listed but not scanned.
@@ -142,8 +153,9 @@ impl EngineInner {
             }
             ViewStatement::Explain { name } => {
                 self.check_read(&name)?;
-                let compiled = self.compiled_view(&name)?;
-                Ok(QueryResult::of(explain(&compiled)?, "EXPLAIN VIEW"))
+                let mut rows = self.compiled_view(&name)?.explanation.clone();
+                self.add_state_sizes(&name, &mut rows);
+                Ok(QueryResult::of(explain(&rows)?, "EXPLAIN VIEW"))
             }
             ViewStatement::Audit { name } => {
                 self.check_owned(&name)?;
@@ -188,6 +200,10 @@ impl EngineInner {
         definition.reads = compiled.reads.clone();
         definition.folds = compiled.maintained.as_ref().map(|part| part.stream.id);
         let mut done = QueryResult::done(tag);
+        if let Some(dataflow) = &compiled.dataflow {
+            definition.options.dataflow = true;
+            done.notices.extend(dataflow.cost_notice(&name));
+        }
         if compiled.is_outdated {
             done.notices.push(outdated_notice(&name));
         }
@@ -195,6 +211,11 @@ impl EngineInner {
             let known = self.compiler.compiled(&entry.current, &catalog, &views)?;
             let is_materialized = entry.current.definition.materialized;
             check_replaced(&definition, &compiled, &known, is_materialized, &views)?;
+            if views.values().any(|entry| entry.current.definition.options.dataflow) {
+                // A dataflow contains the views that it reads, and cannot maintain every query.
+                let definition = definition.clone();
+                self.check_dependants(View { definition, ..View::clone(&entry.current) }, &views)?;
+            }
             match self
                 .check_replacement(&entry.current, &known, &definition, &compiled, loss)
                 .await?
@@ -255,7 +276,7 @@ impl EngineInner {
         let Some(entry) = views.get(name) else {
             return Err(unknown(name, &views));
         };
-        if entry.current.definition.folds.is_none() {
+        if !entry.current.definition.has_state() {
             return Err(SqlError::invalid(format!(
                 "\"{name}\" has no state of its own: it is computed at read time"
             )));
@@ -270,6 +291,20 @@ impl EngineInner {
         };
         self.host.change_view(name, change).await?;
         Ok(QueryResult { notices: Vec::from_iter(notice), ..QueryResult::done(tag) })
+    }
+
+    /// Appends the size of its state to each operator of a dataflow that has some.
+    fn add_state_sizes(&self, name: &str, rows: &mut [ExplainRow]) {
+        let Some((entry, dataflows)) =
+            self.host.views().get(name).cloned().zip(self.host.dataflows())
+        else {
+            return;
+        };
+        for (row, usage) in rows.iter_mut().zip(dataflows.status(entry.current.id).progress.usage) {
+            if usage.entries != 0 {
+                row.why += &format!(" (state: {} entries, {} bytes)", usage.entries, usage.bytes);
+            }
+        }
     }
 
     /// Looks up a view by name and compiles it.
@@ -361,8 +396,7 @@ fn unknown(name: &str, views: &ViewCatalog) -> SqlError {
     SqlError::NotFound { reason: format!("view \"{name}\" does not exist{hint}") }
 }
 
-fn explain(compiled: &CompiledView) -> Result<RecordBatch, SqlError> {
-    let rows = &compiled.explanation;
+fn explain(rows: &[ExplainRow]) -> Result<RecordBatch, SqlError> {
     Rows::default()
         .add("operator", text(rows.iter().map(|row| row.operator.clone())))
         .add("how", text(rows.iter().map(|row| row.how.text().into())))

@@ -53,7 +53,11 @@ impl CheckUpgrade for EngineInner {
 impl EngineInner {
     /// Checks that the views that read others still compile once `upgraded` is in the catalog. The
     /// types of its columns may have changed.
-    fn check_dependants(&self, upgraded: View, views: &ViewCatalog) -> Result<(), SqlError> {
+    pub(super) fn check_dependants(
+        &self,
+        upgraded: View,
+        views: &ViewCatalog,
+    ) -> Result<(), SqlError> {
         let mut trial = BTreeMap::clone(views);
         if let Some(entry) = trial.get_mut(&upgraded.definition.name) {
             entry.current = Arc::new(upgraded);

@@ -29,6 +29,7 @@ pub use self::system::{
 };
 pub use self::views::{
     ViewChange, ViewHistory, ViewHost, ViewPartition, ViewRead, outdated_notice, quarantine_notice,
+    quarantined_rows_notice,
 };
 
 /// All services that the engine needs from its node. It is implemented for every type that

@@ -11,6 +11,7 @@ use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
 
 use super::{Freshness, HostError};
+use crate::dataflow::Dataflows;
 
 /// The attempts to find separately read views at one frontier.
 const AGREEMENT_TRIES_MAX: usize = 50;
@@ -22,6 +23,11 @@ pub trait ViewHost: Send + Sync {
     async fn change_view(&self, name: &str, change: ViewChange) -> Result<(), HostError> {
         let _ = (name, change);
         Err(without_views())
+    }
+
+    /// Returns this node's copies of the dataflows.
+    fn dataflows(&self) -> Option<Arc<Dataflows>> {
+        None
     }
 
     /// Returns false while a node of the cluster knows only the original dialect of views.
@@ -113,6 +119,14 @@ pub fn quarantine_notice(view: &str, count: u64) -> Option<String> {
         2.. => "events",
     };
     Some(format!("view \"{view}\" omits {count} quarantined {events}; see system.quarantine"))
+}
+
+/// Returns the notice for a read of a dataflow that could not compute `count` rows, if there are any.
+#[must_use]
+pub fn quarantined_rows_notice(view: &str, count: i64) -> Option<String> {
+    let rows = if count == 1 { "row" } else { "rows" };
+    (count != 0)
+        .then(|| format!("view \"{view}\" omits {count} quarantined {rows}; see system.quarantine"))
 }
 
 /// Returns the notice about a view that keeps the original dialect.

@@ -34,8 +34,16 @@ use crate::settings::UTC;
 /// An option of the statement rather than of the view, so it is not stored.
 const ACCEPT_LOSS: &str = "accept_history_loss";
 
-const OPTIONS: [&str; 7] =
-    ["retention", "lateness", "emit_final_after", "on_error", "time_zone", "dialect", ACCEPT_LOSS];
+const OPTIONS: [&str; 8] = [
+    "retention",
+    "lateness",
+    "emit_final_after",
+    "on_error",
+    "dataflow",
+    "time_zone",
+    "dialect",
+    ACCEPT_LOSS,
+];
 
 /// The response to a new generation that would lack events which retention has deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -309,6 +317,11 @@ fn options(given: Vec<(String, String)>) -> Result<ViewOptions, SqlError> {
             "retention" => options.retention = parse_length(&key, &value)?,
             "lateness" => options.lateness = length(&key, &value)?,
             "emit_final_after" => options.emit_final_after = Some(length(&key, &value)?),
+            "dataflow" => {
+                options.dataflow = value.to_lowercase().parse().map_err(|_| {
+                    SqlError::invalid(format!("dataflow must be true or false, not '{value}'"))
+                })?;
+            }
             "on_error" => {
                 options.on_error = match value.to_lowercase().as_str() {
                     "quarantine" => OnError::Quarantine,

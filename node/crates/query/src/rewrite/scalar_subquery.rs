@@ -51,7 +51,7 @@ fn lacks_null(expr: &Expr) -> bool {
 }
 
 /// Returns true if the plan returns a row for any input.
-fn has_a_row(plan: &LogicalPlan) -> bool {
+pub(crate) fn has_a_row(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Projection(projection) => has_a_row(&projection.input),
         LogicalPlan::SubqueryAlias(named) => has_a_row(&named.input),

@@ -8,6 +8,7 @@
 mod names;
 mod pins;
 mod roles;
+mod stores;
 mod view_rows;
 mod views;
 
@@ -34,6 +35,7 @@ use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 
+use crate::dataflow::Dataflows;
 use crate::engine::Engine;
 use crate::host::{
     CatalogHost, ColumnStatistics, Freshness, HostError, PartitionPin, PartitionRow, ProducerRow,
@@ -43,6 +45,7 @@ use crate::host::{
 use crate::session::EngineOptions;
 use crate::views::ViewCompiler;
 
+pub use stores::{Contents, MemStore, MemStores};
 pub use views::{Fold, FoldSettings};
 
 /// Rows per row group, small enough that test files have several.
@@ -60,6 +63,8 @@ pub struct MemHost {
     /// The engine that simulates a remote node.
     other: OnceLock<Engine>,
     access: OnceLock<Arc<Access>>,
+    stores: Arc<MemStores>,
+    dataflows: Mutex<Arc<Dataflows>>,
 }
 
 #[derive(Debug, Default)]
@@ -117,13 +122,31 @@ fn publish<T: PartialEq>(published: &mut Arc<T>, now: T) -> Arc<T> {
 impl MemHost {
     /// Creates an empty host that writes its segments to `dir`.
     pub fn new(dir: impl Into<PathBuf>) -> MemHost {
+        let stores = Arc::new(MemStores::default());
         MemHost {
+            dataflows: Mutex::new(Arc::new(Dataflows::new(stores.clone(), 1 << 30))),
+            stores,
             dir: dir.into(),
             streams: Mutex::default(),
             compiler: OnceLock::new(),
             other: OnceLock::new(),
             access: OnceLock::new(),
         }
+    }
+
+    /// Returns the stored state of a dataflow.
+    ///
+    /// # Panics
+    /// If there is no such view.
+    pub fn store_of(&self, view: &str) -> Arc<MemStore> {
+        self.stores.get(self.views()[view].current.id, false)
+    }
+
+    /// Opens the dataflows again from their stored state, with these limits for their steps.
+    pub fn restart_dataflows(&self, memory_bytes: usize, step_events: u64) {
+        let dataflows =
+            Dataflows::new(self.stores.clone(), memory_bytes).with_step_events(step_events);
+        *self.dataflows.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(dataflows);
     }
 
     /// Changes the settings for subsequent folds.
@@ -485,6 +508,10 @@ impl StreamHost for MemHost {
 
 #[async_trait]
 impl ViewHost for MemHost {
+    fn dataflows(&self) -> Option<Arc<Dataflows>> {
+        Some(Arc::clone(&self.dataflows.lock().unwrap_or_else(PoisonError::into_inner)))
+    }
+
     async fn change_view(&self, name: &str, change: ViewChange) -> Result<(), HostError> {
         self.lock().change_view(name, change, self.compiler())
     }

@@ -122,6 +122,13 @@ fn plain(name: &str) -> Option<Aggregate> {
     })
 }
 
+pub(crate) fn grouping_sets_refusal() -> SqlError {
+    SqlError::unsupported(
+        "GROUPING SETS, ROLLUP and CUBE are not maintained: maintain the finest groups in a \
+         materialized view, and roll them up when you read it",
+    )
+}
+
 /// Returns the error for an aggregate that cannot be maintained, suggesting an alternative.
 fn refusal(name: &str) -> SqlError {
     SqlError::unsupported(match name {

@@ -12,15 +12,15 @@ use alluvium_views::plan::{Maintained, ViewPlan, ViewPlanner};
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::catalog::TableProvider;
-use datafusion::common::{Column, DFSchema, TableReference};
-use datafusion::datasource::provider_as_source;
+use datafusion::common::{DFSchema, TableReference};
 use datafusion::execution::context::SQLOptions;
 use datafusion::execution::{FunctionRegistry, SessionState};
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion::logical_expr::LogicalPlan;
 use futures::FutureExt;
 
 use super::cache::Cache;
 use crate::catalog::{Catalog, OneCatalog, Tables, table_of};
+use crate::dataflow::plan::DataflowPlan;
 use crate::error::SqlError;
 use crate::parser::parameters::Placeholders;
 use crate::parser::{self, Read, Statement};
@@ -29,18 +29,17 @@ use crate::rewrite::hidden_columns;
 use crate::scan::table::visible;
 use crate::session::{self, EngineError, EngineOptions};
 use crate::settings::SessionSettings;
+use crate::views::analysis::{self, Shape};
 use crate::views::explain::{self, ExplainRow};
+use crate::views::inline::{self, Inlined};
 use crate::views::maintained_part::{self, MaintainedPart};
-use crate::views::placeholder::{Placeholder, PlaceholderKind};
+use crate::views::placeholder::{Placeholder, PlaceholderKind, stored_scan};
 use crate::views::row_wise::RowWise;
-use crate::views::{analysis, validation};
-use crate::{dialect, output};
+use crate::views::validation;
+use crate::{dataflow, dialect, output};
 
 /// Maximum nesting depth of views.
 const DEPTH_MAX: usize = 16;
-
-/// The table name of a view's groups inside its plan.
-const GROUPS: &str = "_groups";
 
 /// Compiles view definitions. It is cheap to clone.
 ///
@@ -81,8 +80,10 @@ struct Base {
 /// A view, ready to be folded and read.
 #[derive(Clone, Debug)]
 pub struct CompiledView {
-    /// The maintained part, or `None` if the view is computed from other tables at read time.
+    /// The part that is folded, if there is one.
     pub maintained: Option<Maintained>,
+    /// The dataflow that maintains the whole query. Such a view has no `maintained` part.
+    pub(crate) dataflow: Option<Arc<DataflowPlan>>,
     /// The output schema.
     pub schema: SchemaRef,
     /// The sorted, distinct names of the streams and views that the view reads.
@@ -110,6 +111,8 @@ pub(crate) trait Plan: Send + Sync + Debug {
     fn rows(&self) -> Option<&RowWise>;
     /// Returns the maintained part as it appears in the query.
     fn part(&self) -> Option<&LogicalPlan>;
+    /// Returns the whole query over placeholders of streams and views.
+    fn query(&self) -> &LogicalPlan;
 }
 
 #[derive(Debug)]
@@ -117,6 +120,7 @@ struct ReadPlan {
     plan: LogicalPlan,
     rows: Option<RowWise>,
     part: Option<LogicalPlan>,
+    query: LogicalPlan,
 }
 
 impl Plan for ReadPlan {
@@ -130,6 +134,10 @@ impl Plan for ReadPlan {
 
     fn part(&self) -> Option<&LogicalPlan> {
         self.part.as_ref()
+    }
+
+    fn query(&self) -> &LogicalPlan {
+        &self.query
     }
 }
 
@@ -251,25 +259,83 @@ impl Base {
             ));
         }
         let Planned { plan, reads, state } = self.plan(read, task)?;
-        unique_columns(&plan)?;
+        validation::unique_columns(&plan)?;
         if !task.definition.materialized {
             return Ok(at_read(plan, reads));
         }
         validation::deterministic(&plan)?;
-        match analysis::maintainable(&plan)? {
-            Some(part) => {
-                let built = maintained_part::build(&state, &part, &task.definition.options)?;
-                Self::finishing(&state, plan, &part, built, reads)
-            }
-            None if reads.is_empty() => Err(SqlError::unsupported(
+        let as_dataflow = || self.dataflow(&state, &plan, reads.clone(), task);
+        match analysis::shape(&plan)? {
+            Shape::NoEvents if reads.is_empty() => Err(SqlError::unsupported(
                 "this query reads no stream and no view, so there is nothing to maintain: use \
                  CREATE VIEW (without MATERIALIZED)",
             )),
-            None => {
-                without_options(task.definition)?;
+            _ if task.definition.options.dataflow => as_dataflow(),
+            Shape::General => as_dataflow(),
+            Shape::Fold(part) => {
+                match maintained_part::build(&state, &part, &task.definition.options) {
+                    Ok(built) => Self::finishing(&state, plan, &part, built, reads),
+                    // A dataflow may do what a fold cannot, such as a subquery below the aggregate.
+                    Err(error @ SqlError::Unsupported { .. })
+                        if task.definition.folds.is_none() =>
+                    {
+                        as_dataflow().or(Err(error))
+                    }
+                    Err(error) => Err(error),
+                }
+            }
+            Shape::NoEvents => {
+                validation::without_options(task.definition)?;
                 Ok(at_read(plan, reads))
             }
         }
+    }
+
+    /// Compiles a view whose whole query is maintained.
+    fn dataflow(
+        &self,
+        state: &SessionState,
+        query: &LogicalPlan,
+        reads: Vec<String>,
+        task: &Task<'_>,
+    ) -> Result<CompiledView, SqlError> {
+        validation::dataflow_options(task.definition)?;
+        let (whole, generations) = inline::inline(query, &|name| {
+            let (view, compiled) = self.below(name, task)?;
+            let query = compiled.plan.query().clone();
+            Ok(Inlined { view, query, is_outdated: compiled.is_outdated })
+        })?;
+        validation::deterministic(&whole)?;
+        validation::ordered_limits(&whole, false)?;
+        validation::ordered_windows(&whole, false)?;
+        let dataflow = dataflow::plan::plan(state, whole, &generations).map_err(or_plain_view)?;
+        let plan = stored_scan(query.schema(), dataflow.graph.output.schema(), &dataflow.order)?;
+        let (part, query) = (Some(query.clone()), query.clone());
+        Ok(CompiledView {
+            maintained: None,
+            schema: output::plain_schema(&arrow_schema(plan.schema())),
+            reads,
+            explanation: explain::dataflow(&dataflow),
+            is_outdated: false,
+            plan: Arc::new(ReadPlan { plan, rows: None, part, query }),
+            dataflow: Some(Arc::new(dataflow)),
+        })
+    }
+
+    /// Compiles a view that the task's definition reads.
+    fn below(
+        &self,
+        name: &str,
+        task: &Task<'_>,
+    ) -> Result<(Arc<View>, Arc<CompiledView>), SqlError> {
+        if DEPTH_MAX <= task.depth {
+            return Err(SqlError::invalid(format!("views are nested more than {DEPTH_MAX} deep")));
+        }
+        let entry = task.views.get(name);
+        let view = &entry.ok_or_else(|| SqlError::unknown_stream(name, [].into_iter()))?.current;
+        let (definition, depth) = (&view.definition, task.depth + 1);
+        let below = Task { definition, catalog: task.below, depth, ..*task };
+        Ok((Arc::clone(view), self.cached(view, &below)?))
     }
 
     fn plan(&self, read: Read, task: &Task<'_>) -> Result<Planned, SqlError> {
@@ -342,16 +408,8 @@ impl Base {
             let table = Placeholder::new(PlaceholderKind::Stream(Arc::clone(stream)), scan);
             return Ok(Some((name.into(), Arc::new(table))));
         }
-        if let Some(entry) = task.views.get(name) {
-            if DEPTH_MAX <= task.depth {
-                return Err(SqlError::invalid(format!(
-                    "views are nested more than {DEPTH_MAX} deep"
-                )));
-            }
-            let view = &entry.current;
-            let (definition, depth) = (&view.definition, task.depth + 1);
-            let below = Task { definition, catalog: task.below, depth, ..*task };
-            let compiled = self.cached(view, &below)?;
+        if task.views.contains_key(name) {
+            let (_, compiled) = self.below(name, task)?;
             let schema = arrow_schema(compiled.plan.logical().schema());
             let table = Placeholder::new(PlaceholderKind::View(name.into()), schema);
             return Ok(Some((name.into(), Arc::new(table))));
@@ -378,8 +436,8 @@ impl Base {
         // Detect unsupported key types here rather than while folding.
         definition.key_order().map_err(|error| SqlError::unsupported(error.to_string()))?;
         let group_schema = definition.group_schema();
-        let groups = groups_scan(&built.schema, &group_schema)?;
-        let plan = analysis::replace(plan, part, &groups)?;
+        let groups = stored_scan(&built.schema, &group_schema, &[])?;
+        let (query, plan) = (plan.clone(), analysis::replace(plan, part, &groups)?);
         let rows = RowWise::of(state, &plan, &group_schema)?;
         let mut explanation = explain::maintained(&built);
         explanation.extend(explain::finishing(&plan));
@@ -392,11 +450,12 @@ impl Base {
         };
         Ok(CompiledView {
             maintained: Some(maintained),
+            dataflow: None,
             schema,
             reads,
             explanation,
             is_outdated: false,
-            plan: Arc::new(ReadPlan { plan, rows, part: Some(part.clone()) }),
+            plan: Arc::new(ReadPlan { plan, rows, part: Some(part.clone()), query }),
         })
     }
 }
@@ -414,8 +473,9 @@ fn at_read(plan: LogicalPlan, reads: Vec<String>) -> CompiledView {
         schema: output::plain_schema(&arrow_schema(plan.schema())),
         reads,
         explanation: explain::finishing(&plan),
+        dataflow: None,
         is_outdated: false,
-        plan: Arc::new(ReadPlan { plan, rows: None, part: None }),
+        plan: Arc::new(ReadPlan { query: plan.clone(), plan, rows: None, part: None }),
     }
 }
 
@@ -424,47 +484,14 @@ pub(crate) fn arrow_schema(schema: &DFSchema) -> SchemaRef {
     Arc::new(Schema::new(schema.fields().clone()))
 }
 
-/// Returns a scan of the groups with the same columns as the part that it replaces.
-fn groups_scan(part: &DFSchema, groups: &SchemaRef) -> Result<LogicalPlan, SqlError> {
-    let table = Placeholder::new(PlaceholderKind::Groups, Arc::clone(groups));
-    let source = provider_as_source(Arc::new(table));
-    let scan = LogicalPlanBuilder::scan(GROUPS, source, None)?;
-    let mut columns = Vec::new();
-    for ((qualifier, field), group) in part.iter().zip(groups.fields()) {
-        let column = Expr::Column(Column::new(Some(GROUPS), group.name()));
-        let column = if group.data_type() == field.data_type() {
-            column
-        } else {
-            datafusion::logical_expr::cast(column, field.data_type().clone())
-        };
-        let column = dialect::uuid::marked_like(field, group, column);
-        columns.push(column.alias_qualified(qualifier.cloned(), field.name()));
+/// Adds the alternative that every query has to the reason why it cannot be a dataflow.
+fn or_plain_view(error: SqlError) -> SqlError {
+    match error {
+        SqlError::Unsupported { .. } => error.with_suffix(
+            "; or use CREATE VIEW (without MATERIALIZED), which computes the query at each read",
+        ),
+        other => other,
     }
-    Ok(scan.project(columns)?.build()?)
-}
-
-fn unique_columns(plan: &LogicalPlan) -> Result<(), SqlError> {
-    let mut seen = std::collections::BTreeSet::new();
-    for field in plan.schema().fields() {
-        if !seen.insert(field.name()) {
-            return Err(SqlError::invalid(format!(
-                "column \"{}\" appears twice in the result; rename one with AS",
-                field.name()
-            )));
-        }
-    }
-    Ok(())
-}
-
-fn without_options(definition: &ViewDefinition) -> Result<(), SqlError> {
-    let options = &definition.options;
-    if options.retention.is_some() || options.emit_final_after.is_some() {
-        return Err(SqlError::invalid(
-            "this view has no state of its own: set retention and EMIT FINAL AFTER on the views \
-             that it reads",
-        ));
-    }
-    Ok(())
 }
 
 impl ViewPlan for CompiledView {

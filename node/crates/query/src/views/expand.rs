@@ -13,7 +13,7 @@ use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder, TableScan};
 
 use crate::error::SqlError;
 use crate::views::compile::CompiledView;
-use crate::views::groups::GroupsTable;
+
 use crate::views::placeholder::{PlaceholderKind, stands_for};
 
 /// A view that a statement references, directly or through another view.
@@ -33,8 +33,8 @@ pub(crate) struct Tables<'a> {
     pub(crate) stream: &'a FindStream<'a>,
     /// The plans of the views that are already expanded, which include this view's sources.
     pub(crate) plans: &'a BTreeMap<String, LogicalPlan>,
-    /// The groups of the view that is being expanded.
-    pub(crate) groups: Option<&'a Arc<GroupsTable>>,
+    /// What the view that is being expanded stores.
+    pub(crate) stored: Option<Arc<dyn TableProvider>>,
 }
 
 /// Replaces the placeholders in a view's plan with the tables of a statement.
@@ -69,8 +69,7 @@ fn put_in(
         }
         PlaceholderKind::Stream(stream) => (tables.stream)(&stream.definition.name, schema)?,
         PlaceholderKind::Groups => {
-            let groups = tables.groups.map(Arc::clone);
-            groups.ok_or_else(|| SqlError::internal("a view has no group table"))?
+            tables.stored.clone().ok_or_else(|| SqlError::internal("a view stores nothing"))?
         }
     };
     Ok(LogicalPlan::TableScan(TableScan { source: provider_as_source(table), ..scan.clone() }))

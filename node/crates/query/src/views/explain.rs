@@ -5,6 +5,7 @@ use alluvium_core::stream::Stream;
 use alluvium_views::fold::WindowKind;
 use datafusion::logical_expr::LogicalPlan;
 
+use crate::dataflow::plan::DataflowPlan;
 use crate::views::maintained_part::MaintainedPart;
 use crate::views::placeholder::{PlaceholderKind, stands_for};
 
@@ -70,6 +71,22 @@ pub(crate) fn maintained(built: &MaintainedPart) -> Vec<ExplainRow> {
         add(format!("aggregate {aggregate}"), "its state is updated with each event");
     }
     rows
+}
+
+/// Lists the operators of a dataflow, bottom-up, and then its result.
+pub(crate) fn dataflow(plan: &DataflowPlan) -> Vec<ExplainRow> {
+    let output = &plan.graph.output;
+    let keys = output.order().iter().map(|(column, options)| {
+        let name = output.schema().field(*column).name();
+        if options.descending { format!("{name} DESC") } else { name.clone() }
+    });
+    let result = (
+        format!("result by {}", keys.collect::<Vec<_>>().join(", ")),
+        "stored in this order, which reads use for ORDER BY and for filters on leading columns",
+    );
+    let rows = plan.notes.iter().map(|note| (note.operator.clone(), note.why)).chain([result]);
+    let how = Evaluation::Incremental;
+    rows.map(|(operator, why)| ExplainRow { operator, how, why: why.into() }).collect()
 }
 
 fn window_text(kind: WindowKind, stream: &Stream) -> String {

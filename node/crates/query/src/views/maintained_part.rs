@@ -25,7 +25,7 @@ use datafusion::physical_expr::{PhysicalExpr, expressions};
 use crate::dialect::{numbers, uuid};
 use crate::error::SqlError;
 use crate::functions::window;
-use crate::views::aggregate_calls::{Call, call_of};
+use crate::views::aggregate_calls::{Call, call_of, grouping_sets_refusal};
 use crate::views::flatten::flatten;
 use crate::views::placeholder::stream_of;
 use crate::views::validation;
@@ -119,7 +119,7 @@ impl Shape<'_> {
     }
 }
 
-/// Builds the fold definition for a part that [`super::analysis::maintainable`] found.
+/// Builds the fold definition for a part that [`super::analysis::shape`] found.
 pub(crate) fn build(
     state: &SessionState,
     part: &LogicalPlan,
@@ -202,7 +202,8 @@ fn texts(groups: &[Expr], filters: &[Expr], calls: &[(Call, Option<Expr>, String
 /// Sets the fingerprint and the identity. `meaning` is the result of [`meaning`].
 fn identified(definition: Definition, meaning: &str) -> Definition {
     let fingerprint = fingerprint(&definition);
-    let ViewOptions { retention, lateness, on_error, emit_final_after: _ } = &definition.options;
+    let ViewOptions { retention, lateness, on_error, emit_final_after: _, dataflow: _ } =
+        &definition.options;
     let identity = fnv(&format!("{fingerprint}|{retention:?}|{lateness:?}|{on_error:?}|{meaning}"));
     Definition { fingerprint, identity, ..definition }
 }
@@ -233,10 +234,7 @@ fn shape(part: &LogicalPlan) -> Result<Shape<'_>, SqlError> {
     match part {
         LogicalPlan::Aggregate(aggregate) => {
             if aggregate.group_expr.iter().any(|expr| matches!(expr, Expr::GroupingSet(_))) {
-                return Err(SqlError::unsupported(
-                    "GROUPING SETS, ROLLUP and CUBE are not maintained: maintain the finest groups \
-                     in a materialized view, and roll them up when you read it",
-                ));
+                return Err(grouping_sets_refusal());
             }
             // The schema has a repeated key, as in `GROUP BY k, k`, only once.
             let groups: Vec<Expr> =
@@ -419,7 +417,7 @@ fn fingerprint(definition: &Definition) -> u64 {
     fnv(&form)
 }
 
-fn fnv(form: &str) -> u64 {
+pub(crate) fn fnv(form: &str) -> u64 {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     for byte in form.bytes() {
         hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);

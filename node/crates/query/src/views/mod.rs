@@ -2,10 +2,12 @@
 //!
 //! [`ViewCompiler`] turns a definition into a [`CompiledView`]:
 //!
-//! - `analysis` finds the aggregate that can be maintained, and `validation` rejects
+//! - `analysis` finds the aggregate that can be folded, and `validation` rejects
 //!   nondeterministic queries.
 //! - `flatten`, `aggregate_calls` and `maintained_part` turn that aggregate into a fold definition
 //!   over the stream's columns.
+//! - Any other query over events becomes a [dataflow](crate::dataflow), after `inline` has replaced
+//!   the views in it.
 //! - The operators above the aggregate remain a logical plan over `placeholder` tables.
 //!
 //! At read time:
@@ -18,7 +20,7 @@
 //! Invariant: the rows of a view equal the result of its query over the events before the view's
 //! frontier.
 
-mod aggregate_calls;
+pub(crate) mod aggregate_calls;
 mod analysis;
 mod cache;
 pub(crate) mod compile;
@@ -27,11 +29,12 @@ pub(crate) mod expand;
 mod explain;
 mod flatten;
 pub(crate) mod groups;
+mod inline;
 mod key_conditions;
 pub(crate) mod lookup;
 pub(crate) mod lookup_filter;
-mod maintained_part;
-mod placeholder;
+pub(crate) mod maintained_part;
+pub(crate) mod placeholder;
 pub(crate) mod query_text;
 mod row_wise;
 pub(crate) mod scan;

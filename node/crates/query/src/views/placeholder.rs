@@ -7,15 +7,21 @@
 use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
+use alluvium_views::dataflow::SortKey;
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
-use datafusion::datasource::{TableType, source_as_provider};
+use datafusion::common::{Column, DFSchema};
+use datafusion::datasource::{TableType, provider_as_source, source_as_provider};
 use datafusion::error::Result;
-use datafusion::logical_expr::{Expr, TableScan};
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, TableScan};
 use datafusion::physical_plan::ExecutionPlan;
 
+use crate::dialect;
 use crate::error::SqlError;
+
+/// The table name of a view's stored rows inside its plan.
+const GROUPS: &str = "_groups";
 
 /// The table that a placeholder represents.
 #[derive(Clone, Debug)]
@@ -24,7 +30,7 @@ pub(crate) enum PlaceholderKind {
     Stream(Arc<Stream>),
     /// The rows of another view, by name.
     View(String),
-    /// The groups that this view maintains.
+    /// What this view stores: the groups of its fold, or the result of its dataflow.
     Groups,
 }
 
@@ -76,4 +82,34 @@ pub(crate) fn stream_of(scan: &TableScan) -> Option<Arc<Stream>> {
         PlaceholderKind::Stream(stream) => Some(stream),
         PlaceholderKind::View(_) | PlaceholderKind::Groups => None,
     }
+}
+
+/// Returns a scan of a view's stored rows, sorted by `order`, with the same columns as the part of
+/// the query that it replaces.
+pub(super) fn stored_scan(
+    part: &DFSchema,
+    groups: &SchemaRef,
+    order: &[SortKey],
+) -> Result<LogicalPlan, SqlError> {
+    let table = Placeholder::new(PlaceholderKind::Groups, Arc::clone(groups));
+    let source = provider_as_source(Arc::new(table));
+    let mut scan = LogicalPlanBuilder::scan(GROUPS, source, None)?;
+    if !order.is_empty() {
+        scan = scan.sort(order.iter().map(|(column, options)| {
+            let column = Expr::Column(Column::new(Some(GROUPS), groups.field(*column).name()));
+            column.sort(!options.descending, options.nulls_first)
+        }))?;
+    }
+    let mut columns = Vec::new();
+    for ((qualifier, field), group) in part.iter().zip(groups.fields()) {
+        let column = Expr::Column(Column::new(Some(GROUPS), group.name()));
+        let column = if group.data_type() == field.data_type() {
+            column
+        } else {
+            datafusion::logical_expr::cast(column, field.data_type().clone())
+        };
+        let column = dialect::uuid::marked_like(field, group, column);
+        columns.push(column.alias_qualified(qualifier.cloned(), field.name()));
+    }
+    Ok(scan.project(columns)?.build()?)
 }

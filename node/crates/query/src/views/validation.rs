@@ -1,5 +1,6 @@
 //! Validation that a materialized view is a deterministic function of its events.
 
+use alluvium_core::view::{Dialect, ViewDefinition, ViewOptions};
 use alluvium_views::fold::{Definition, WindowKind};
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::error::Result;
@@ -241,6 +242,48 @@ pub(crate) fn no_subqueries<'a>(exprs: impl IntoIterator<Item = &'a Expr>) -> Re
                  aggregate the events in a materialized view and run the subquery when you read it",
             ));
         }
+    }
+    Ok(())
+}
+
+/// Rejects a result with two columns of one name.
+pub(crate) fn unique_columns(plan: &LogicalPlan) -> Result<(), SqlError> {
+    let mut seen = std::collections::BTreeSet::new();
+    for field in plan.schema().fields() {
+        if !seen.insert(field.name()) {
+            return Err(SqlError::invalid(format!(
+                "column \"{}\" appears twice in the result; rename one with AS",
+                field.name()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects the options of a fold for a view that is computed at read time.
+pub(crate) fn without_options(definition: &ViewDefinition) -> Result<(), SqlError> {
+    let options = &definition.options;
+    if options.retention.is_some() || options.emit_final_after.is_some() {
+        return Err(SqlError::invalid(
+            "this view has no state of its own: set retention and EMIT FINAL AFTER on the views \
+             that it reads",
+        ));
+    }
+    Ok(())
+}
+
+/// Rejects the options that only a fold has.
+pub(crate) fn dataflow_options(definition: &ViewDefinition) -> Result<(), SqlError> {
+    let plain = ViewOptions { dataflow: definition.options.dataflow, ..ViewOptions::default() };
+    if definition.options != plain {
+        return Err(SqlError::invalid(
+            "this query needs a dataflow, which takes none of the options retention, lateness, \
+             EMIT FINAL AFTER and on_error: remove them, or reduce the query to one aggregate over \
+             one stream",
+        ));
+    }
+    if definition.dialect == Dialect::Original {
+        return Err(SqlError::unsupported("a dataflow needs PostgreSQL's dialect"));
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 //! [`Node`] holds the services. It also checks privileges for requests that bypass SQL, and reports
 //! the node's readiness and health.
 
+pub mod dataflows;
 pub mod gauges;
 pub mod view_upgrade;
 

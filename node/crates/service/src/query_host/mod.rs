@@ -20,6 +20,7 @@ use alluvium_core::meta::{
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_formats::rows::BadRow;
+use alluvium_query::dataflow::Dataflows;
 use alluvium_query::host::roles::RoleHost;
 use alluvium_query::host::{
     CatalogHost, Freshness, HostError, MoveRow, NodeRow, PartitionPin, PartitionRow, ProducerRow,
@@ -59,6 +60,7 @@ pub struct NodeHost {
     statements: Arc<StatementRegistry>,
     /// The time for which a dropped stream can be brought back.
     undrop_window: Duration,
+    dataflows: Option<Arc<Dataflows>>,
 }
 
 impl NodeHost {
@@ -83,6 +85,7 @@ impl NodeHost {
             peers,
             statements,
             undrop_window: Duration::ZERO,
+            dataflows: None,
         }
     }
 
@@ -90,6 +93,12 @@ impl NodeHost {
     #[must_use]
     pub fn keeping_dropped_streams(self, undrop_window: Duration) -> NodeHost {
         NodeHost { undrop_window, ..self }
+    }
+
+    /// Reads views that are dataflows from these copies.
+    #[must_use]
+    pub fn with_dataflows(self, dataflows: Arc<Dataflows>) -> NodeHost {
+        NodeHost { dataflows: Some(dataflows), ..self }
     }
 
     fn served(&self, stream: &Stream) -> Result<Arc<ServedStream>, HostError> {
@@ -407,6 +416,10 @@ impl StreamHost for NodeHost {
 
 #[async_trait]
 impl ViewHost for NodeHost {
+    fn dataflows(&self) -> Option<Arc<Dataflows>> {
+        self.dataflows.clone()
+    }
+
     fn has_postgres_dialect(&self) -> bool {
         POSTGRES_DIALECT <= self.cluster.known().version
     }

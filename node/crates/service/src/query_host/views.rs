@@ -10,6 +10,7 @@ use alluvium_core::meta::{KEEPS_HISTORY, MetaCommand};
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewDefinition};
+use alluvium_query::dataflow::{CopyStatus, Dataflows};
 use alluvium_query::host::{
     Freshness, HostError, QuarantineRow, ViewChange, ViewHistory, ViewPartition, ViewRead, ViewRow,
 };
@@ -20,6 +21,7 @@ use alluvium_views::fold::{Keys, Merge, Selection};
 use alluvium_views::plan::Maintained;
 
 use super::NodeHost;
+use crate::view::dataflow_lag::Lag;
 use crate::view::partitions::{self, Gathered, Retries, ViewPartitionError};
 use crate::view::together::{self, Wanted};
 
@@ -196,7 +198,39 @@ impl NodeHost {
         rows
     }
 
+    fn dataflow_row(&self, served: &ServedView, dataflows: &Dataflows) -> ViewRow {
+        let CopyStatus { progress, is_built, error } = dataflows.status(served.view.id);
+        let (lag, row) = (Lag::of(&self.streams, &progress), unfolded_row(served));
+        let last_error = row.last_error.clone().or(error);
+        let state = match &last_error {
+            Some(reason) => format!("parked: {reason}"),
+            None => if is_built { "serving" } else { "building" }.into(),
+        };
+        let offsets = progress.frontiers.values().flat_map(|frontier| frontier.0.values());
+        let events = offsets.map(|offset| offset.0).sum();
+        ViewRow {
+            state,
+            next_offset: Offset(events),
+            lag_events: lag.events,
+            lag: lag.age,
+            groups: progress.rows.unsigned_abs(),
+            state_bytes: progress.usage.iter().map(|usage| usage.bytes).sum(),
+            folded: events,
+            quarantined: progress.quarantined.unsigned_abs(),
+            last_error,
+            ..row
+        }
+    }
+
+    /// Returns the dataflows if the view is one.
+    fn dataflows_of(&self, view: &View) -> Option<&Arc<Dataflows>> {
+        self.dataflows.as_ref().filter(|_| view.definition.options.dataflow)
+    }
+
     fn rows_of_view(&self, served: &ServedView) -> Vec<ViewRow> {
+        if let Some(dataflows) = self.dataflows_of(&served.view) {
+            return vec![self.dataflow_row(served, dataflows)];
+        }
         let maintained = served.compiled.as_ref().ok().and_then(|compiled| compiled.maintained());
         let Some(maintained) = maintained else {
             return vec![unfolded_row(served)];
@@ -220,6 +254,19 @@ impl NodeHost {
     pub(super) fn rows_of_quarantine(&self) -> Result<Vec<QuarantineRow>, HostError> {
         let mut rows = Vec::new();
         for (name, entry) in self.views.all().iter() {
+            if let Some(dataflows) = self.dataflows_of(&entry.current.view) {
+                let found = dataflows.quarantine(entry.current.view.id, QUARANTINE_ROWS_MAX);
+                rows.extend(found.map_err(unavailable)?.into_iter().map(|(reason, count)| {
+                    QuarantineRow {
+                        view: name.clone(),
+                        stream: entry.current.view.definition.reads.join(", "),
+                        partition: PartitionNumber(0),
+                        offset: Offset::ZERO,
+                        reason,
+                        event: format!("{{\"rows\":{count}}}"),
+                    }
+                }));
+            }
             let stream = entry.current.compiled.as_ref().ok().and_then(|c| c.maintained());
             let Some(stream) = stream.map(|m| m.stream.definition.name.clone()) else { continue };
             let found = self.quarantine_of(&entry.current)?;

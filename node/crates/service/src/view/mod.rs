@@ -4,6 +4,8 @@
 //! holds the state that is prepared once for each generation of a view. Requests reach the node
 //! through a [`ViewReader`].
 
+pub(crate) mod dataflow_lag;
+pub mod dataflow_store;
 mod finality;
 pub mod groups;
 mod lookup;

@@ -314,6 +314,10 @@ fn maintained(served: &ServedView) -> Result<(&Arc<dyn ViewPlan>, &Maintained), 
     let compiled = served.compiled.as_ref().map_err(|reason| unavailable(name, reason))?;
     match compiled.maintained() {
         Some(maintained) => Ok((compiled, maintained)),
+        None if served.view.definition.options.dataflow => Err(ViewAccessError::NeedsSql {
+            name: name.clone(),
+            reason: "is a dataflow, which has no lookups or subscriptions".into(),
+        }),
         None => Err(ViewAccessError::NeedsSql {
             name: name.clone(),
             reason: "is not maintained from a stream but computed when it is read".into(),

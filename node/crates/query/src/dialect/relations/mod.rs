@@ -23,6 +23,7 @@ use datafusion::sql::sqlparser::ast::Statement;
 pub(crate) use self::in_lists::SeparateInLists;
 pub(crate) use self::null_safe_keys::NullSafeKeys;
 pub(crate) use self::set_returning::is_set_returning;
+pub(crate) use self::subqueries::only_row;
 pub(crate) use self::using::merges;
 use super::Rules;
 
@@ -36,12 +37,9 @@ pub(super) const RULES: Rules = Rules {
 };
 
 fn register(state: &mut SessionState) -> Result<()> {
-    for function in [
-        subqueries::only_row(),
-        quantified::any_or_null(),
-        list_items::each_row(),
-        null_safe_keys::key(),
-    ] {
+    for function in
+        [only_row(), quantified::any_or_null(), list_items::each_row(), null_safe_keys::key()]
+    {
         state.register_udf(function)?;
     }
     let options = state.config_mut().options_mut();

@@ -174,6 +174,7 @@ impl Shape {
                 lateness: micros(self.lateness),
                 emit_final_after: None,
                 on_error: self.on_error,
+                dataflow: false,
             },
             fingerprint: 7,
             identity: 7,

@@ -26,7 +26,7 @@ use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{Expr, Filter, Join, JoinType, LogicalPlan, Sort};
 
 use self::plans::{Names, Outer, refusal};
-pub(super) use self::scalar::only_row;
+pub(crate) use self::scalar::only_row;
 use crate::limits::{self, clock};
 
 /// Replaces the subqueries of a plan with joins.

@@ -132,7 +132,7 @@ fn has_at_most_one_row(mut query: &LogicalPlan) -> bool {
 }
 
 /// Returns the function `only_row(value, count)`, which is `value` and fails if `count` exceeds 1.
-pub(in crate::dialect::relations) fn only_row() -> Arc<ScalarUDF> {
+pub(crate) fn only_row() -> Arc<ScalarUDF> {
     Arc::new(ScalarUDF::new_from_impl(OnlyRow(Signature::any(2, Volatility::Immutable))))
 }
 

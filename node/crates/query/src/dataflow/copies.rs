@@ -1,0 +1,197 @@
+//! This node's copies of the dataflows, and the storage that they need.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use alluvium_core::ids::ViewId;
+use alluvium_views::dataflow::{self, Progress, StorageError, Stored, Writes};
+use tokio::sync::{RwLock, Semaphore};
+
+use crate::error::SqlError;
+
+/// The number of steps that run at a time. Each may take an equal share of the memory.
+const STEPS_MAX: usize = 2;
+
+/// Arrow's 32-bit offsets limit the size of a batch, and so that of a step.
+const STEP_BYTES_MAX: usize = 1 << 30;
+
+/// The stored state of one copy. Calls may block.
+pub trait StateStore: Stored {
+    /// Returns the progress of the last write, unless there was none or the state is lost.
+    fn progress(&self) -> Result<Option<Vec<u8>>, StorageError>;
+
+    /// Applies writes atomically. A crash may undo the latest ones, each as a whole.
+    fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError>;
+
+    /// Removes everything.
+    fn clear(&self) -> Result<(), StorageError>;
+
+    /// Returns true if a read has found corruption since the last [`StateStore::clear`].
+    fn is_damaged(&self) -> bool;
+}
+
+/// The storage of all copies.
+pub trait StateStores: Send + Sync + Debug {
+    /// Returns the store of a view's copy, or with `scratch` that of its audits.
+    fn open(&self, view: ViewId, scratch: bool) -> Arc<dyn StateStore>;
+}
+
+/// The copies of all dataflows on one node.
+#[derive(Debug)]
+pub struct Dataflows {
+    stores: Arc<dyn StateStores>,
+    copies: Mutex<BTreeMap<ViewId, Arc<Copy>>>,
+    pub(crate) steps: Arc<Semaphore>,
+    pub(crate) step_bytes_max: usize,
+    pub(crate) step_events_max: u64,
+}
+
+/// The copy of one generation of a view.
+#[derive(Debug)]
+pub(crate) struct Copy {
+    /// Locked for writing during steps, and for reading while a statement opens its scans.
+    pub(crate) state: Arc<RwLock<State>>,
+    /// The state in which an audit computes the view again.
+    pub(crate) scratch: Arc<RwLock<State>>,
+    pub(crate) store: Arc<dyn StateStore>,
+    status: Arc<Mutex<CopyStatus>>,
+    stop: Arc<AtomicBool>,
+}
+
+/// The position of a copy and the means to change it.
+#[derive(Debug)]
+pub(crate) struct State {
+    pub(crate) store: Arc<dyn StateStore>,
+    /// What the store holds, or `None` if that has not been read yet.
+    pub(crate) progress: Option<Progress>,
+    /// True if the streams were pinned at the frontiers of `progress`.
+    pub(crate) is_readable: bool,
+    pub(crate) stop: Arc<AtomicBool>,
+    status: Arc<Mutex<CopyStatus>>,
+}
+
+/// What a copy reports about itself.
+#[derive(Clone, Debug, Default)]
+pub struct CopyStatus {
+    /// Its position and size after the last step.
+    pub progress: Progress,
+    /// True if it has caught up since it was opened or discarded.
+    pub is_built: bool,
+    /// The reason its last attempt to advance failed.
+    pub error: Option<String>,
+}
+
+impl Dataflows {
+    /// Creates the set, whose steps may together take about `memory_bytes`.
+    #[must_use]
+    pub fn new(stores: Arc<dyn StateStores>, memory_bytes: usize) -> Dataflows {
+        Dataflows {
+            stores,
+            copies: Mutex::default(),
+            steps: Arc::new(Semaphore::new(STEPS_MAX)),
+            step_bytes_max: (memory_bytes / STEPS_MAX).min(STEP_BYTES_MAX),
+            step_events_max: 32_768,
+        }
+    }
+
+    /// Limits the number of events in one step.
+    #[must_use]
+    pub fn with_step_events(self, step_events_max: u64) -> Dataflows {
+        Dataflows { step_events_max, ..self }
+    }
+
+    pub(crate) fn copy(&self, view: ViewId) -> Arc<Copy> {
+        let create = || {
+            let (store, status, stop) =
+                (self.stores.open(view, false), Arc::default(), Arc::default());
+            let state = State::new(Arc::clone(&store), Arc::clone(&status), Arc::clone(&stop));
+            let scratch =
+                State::new(self.stores.open(view, true), Arc::default(), Arc::clone(&stop));
+            Arc::new(Copy { state, scratch, store, status, stop })
+        };
+        Arc::clone(lock(&self.copies).entry(view).or_insert_with(create))
+    }
+
+    /// Returns the status of a view's copy.
+    #[must_use]
+    pub fn status(&self, view: ViewId) -> CopyStatus {
+        lock(&self.copies).get(&view).map(|copy| lock(&copy.status).clone()).unwrap_or_default()
+    }
+
+    /// Returns up to `limit` reasons for which a view omits rows, each with their number. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read.
+    pub fn quarantine(
+        &self,
+        view: ViewId,
+        limit: usize,
+    ) -> Result<Vec<(String, i64)>, StorageError> {
+        dataflow::quarantine(self.copy(view).store.as_ref(), limit)
+    }
+
+    /// Returns the views that have a copy.
+    #[must_use]
+    pub fn views(&self) -> Vec<ViewId> {
+        lock(&self.copies).keys().copied().collect()
+    }
+
+    /// Ends the steps of a generation that has left the catalog, and deletes its state.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be deleted. The call can be retried.
+    pub async fn remove(&self, view: ViewId) -> Result<(), SqlError> {
+        let copy = self.copy(view);
+        copy.stop.store(true, Ordering::Relaxed);
+        for state in [&copy.state, &copy.scratch] {
+            let mut state = Arc::clone(state).write_owned().await;
+            blocking(move || state.clear()).await??;
+        }
+        lock(&self.copies).remove(&view);
+        Ok(())
+    }
+
+    /// Ends the steps of all copies for good, before the node stops.
+    pub fn stop(&self) {
+        self.steps.close();
+        lock(&self.copies).values().for_each(|copy| copy.stop.store(true, Ordering::Relaxed));
+    }
+}
+
+impl State {
+    fn new(
+        store: Arc<dyn StateStore>,
+        status: Arc<Mutex<CopyStatus>>,
+        stop: Arc<AtomicBool>,
+    ) -> Arc<RwLock<State>> {
+        Arc::new(RwLock::new(State { store, progress: None, is_readable: false, stop, status }))
+    }
+
+    pub(crate) fn status(&self) -> MutexGuard<'_, CopyStatus> {
+        lock(&self.status)
+    }
+
+    /// Deletes the state. Blocks.
+    pub(crate) fn clear(&mut self) -> Result<(), SqlError> {
+        (self.progress, self.is_readable) = (None, false);
+        *self.status() = CopyStatus::default();
+        self.store.clear().map_err(unavailable)
+    }
+}
+
+/// Runs blocking work. It completes even if the caller is cancelled.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, SqlError> {
+    tokio::task::spawn_blocking(work).await.map_err(unavailable)
+}
+
+pub(crate) fn unavailable(error: impl ToString) -> SqlError {
+    SqlError::Unavailable { reason: error.to_string() }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,71 @@
+//! Translates aggregates: a projection computes the keys and arguments, and an operator groups them.
+
+use alluvium_views::dataflow::{Call, Group, Operator, nullable};
+use arrow::datatypes::DataType;
+use datafusion::logical_expr::expr::AggregateFunction;
+use datafusion::logical_expr::utils::grouping_set_to_exprlist;
+use datafusion::logical_expr::{Aggregate, Expr, ExprSchemable, LogicalPlan, when};
+
+use super::Note;
+use super::builder::{Builder, Edge, field_of, listed, unstorable};
+use crate::error::SqlError;
+use crate::views::aggregate_calls::{call_of, grouping_sets_refusal};
+
+impl Builder<'_> {
+    pub fn aggregate(&mut self, plan: &LogicalPlan, node: &Aggregate) -> Result<Edge, SqlError> {
+        if node.group_expr.iter().any(|expr| matches!(expr, Expr::GroupingSet(_))) {
+            return Err(grouping_sets_refusal());
+        }
+        let (columns, output) = (node.input.schema(), nullable(node.schema.fields()));
+        let mut exprs: Vec<Expr> =
+            grouping_set_to_exprlist(&node.group_expr)?.into_iter().cloned().collect();
+        let keys = exprs.len();
+        let mut planned = Vec::with_capacity(node.aggr_expr.len());
+        for (expr, field) in node.aggr_expr.iter().zip(&output.fields()[keys..]) {
+            let function = function_of(expr)?;
+            let call = call_of(&function, field.data_type(), &|it| Ok(it.get_type(columns)?))?;
+            let first = exprs.len();
+            for argument in call.arguments {
+                // An argument must not fail for a row that the filter excludes.
+                exprs.push(match &function.params.filter {
+                    Some(filter) => when(Expr::clone(filter), argument).end()?,
+                    None => argument,
+                });
+            }
+            let (arguments, filter) = (first..exprs.len(), function.params.filter);
+            planned.push((call.call, arguments, filter.is_some().then_some(exprs.len())));
+            exprs.extend(filter.map(|it| it.cast_to(&DataType::Boolean, columns)).transpose()?);
+        }
+        let mut fields = output.fields()[..keys].to_vec();
+        for argument in &exprs[keys..] {
+            fields.push(field_of(argument, columns)?);
+        }
+        let input = self.lower(&node.input)?;
+        let operator = format!("Keys and arguments: {}", listed(&exprs));
+        let input = self.project((&input, columns), &exprs, &fields, operator)?;
+        let calls = planned.into_iter().map(|(call, arguments, filter)| {
+            Call::new(call, (&input.schema, input.is_append_only), arguments, filter)
+        });
+        let calls = calls.collect::<Result<Vec<_>, _>>().map_err(unstorable)?;
+        let note = if calls.iter().any(Call::is_recomputed) {
+            let why = "an aggregate stores the values of each group, and a change reads them all";
+            Note::costly(plan.display(), why)
+        } else {
+            Note::new(plan.display(), "each changed row updates one group")
+        };
+        let group = Group::new(&input.schema, keys, calls, &output).map_err(unstorable)?;
+        self.add(Operator::Group(Box::new(group)), &[&input], output, note)
+    }
+}
+
+fn function_of(expr: &Expr) -> Result<AggregateFunction, SqlError> {
+    let Expr::AggregateFunction(mut function) = expr.clone().unalias_nested().data else {
+        return Err(SqlError::internal(format!("{expr} is not an aggregate function")));
+    };
+    // Scalar subqueries are planned with this function. Any row may be first, so the smallest is.
+    let params = &mut function.params;
+    if function.func.name() == "first_value" && params.order_by.is_empty() {
+        params.order_by = params.args.iter().map(|it| it.clone().sort(true, false)).collect();
+    }
+    Ok(function)
+}

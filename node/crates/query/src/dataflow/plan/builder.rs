@@ -1,0 +1,158 @@
+//! The graph under construction.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use alluvium_core::stream::Stream;
+use alluvium_views::dataflow::{Node, NodeId, Operator, SortKey, nullable};
+use alluvium_views::fold::Evaluate;
+use arrow::datatypes::{Field, FieldRef, SchemaRef};
+use arrow::error::ArrowError;
+use datafusion::common::DFSchema;
+use datafusion::common::tree_node::TreeNode;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
+
+use super::{Note, Scan};
+use crate::error::SqlError;
+use crate::views::maintained_part::{Physical, text};
+
+/// The maximum number of operators in a dataflow.
+const NODES_MAX: usize = 4_096;
+
+pub(super) const EACH_ROW: &str = "evaluated separately for each changed row";
+
+/// The output of a node.
+#[derive(Clone, Debug)]
+pub(super) struct Edge {
+    pub node: NodeId,
+    pub schema: SchemaRef,
+    pub is_append_only: bool,
+    /// The columns by which the query has sorted these rows.
+    pub order: Vec<SortKey>,
+}
+
+pub(super) struct Builder<'a> {
+    pub state: &'a SessionState,
+    pub nodes: Vec<Node>,
+    pub notes: Vec<Note>,
+    pub streams: Vec<Arc<Stream>>,
+    pub scans: Vec<Scan>,
+    /// The subplans that have a node. One that occurs twice, such as a CTE, is maintained once.
+    pub lowered: HashMap<LogicalPlan, Edge>,
+}
+
+impl Note {
+    pub(super) fn new(operator: impl ToString, why: &'static str) -> Note {
+        Note { operator: operator.to_string(), why, is_costly: false }
+    }
+
+    pub(super) fn costly(operator: impl ToString, why: &'static str) -> Note {
+        Note { is_costly: true, ..Note::new(operator, why) }
+    }
+}
+
+impl<'a> Builder<'a> {
+    pub fn new(state: &'a SessionState) -> Builder<'a> {
+        let (nodes, notes, streams, scans, lowered) = Default::default();
+        Builder { state, nodes, notes, streams, scans, lowered }
+    }
+
+    pub fn add(
+        &mut self,
+        operator: Operator,
+        inputs: &[&Edge],
+        schema: SchemaRef,
+        note: Note,
+    ) -> Result<Edge, SqlError> {
+        if NODES_MAX <= self.nodes.len() {
+            return Err(SqlError::unsupported(format!(
+                "the query needs more than {NODES_MAX} operators"
+            )));
+        }
+        let is_append_only =
+            operator.keeps_append_only() && inputs.iter().all(|input| input.is_append_only);
+        let inputs = inputs.iter().map(|input| input.node).collect();
+        self.nodes.push(Node { operator, inputs, schema: Arc::clone(&schema) });
+        self.notes.push(note);
+        Ok(Edge { node: self.nodes.len() - 1, schema, is_append_only, order: Vec::new() })
+    }
+
+    /// Compiles an expression over the columns of `input`.
+    pub fn compile(&self, expr: &Expr, input: &DFSchema) -> Result<Arc<dyn Evaluate>, SqlError> {
+        let is_subquery = |part: &Expr| {
+            Ok(matches!(
+                part,
+                Expr::ScalarSubquery(_)
+                    | Expr::Exists(_)
+                    | Expr::InSubquery(_)
+                    | Expr::SetComparison(_)
+            ))
+        };
+        if expr.exists(is_subquery)? {
+            return Err(SqlError::unsupported(
+                "a subquery in this position is not maintained: move it into WHERE, the select \
+                 list or a join",
+            ));
+        }
+        Ok(Arc::new(Physical::new(self.state, expr.clone().unalias(), input)?))
+    }
+
+    /// Adds a projection whose columns are `fields`.
+    pub fn project(
+        &mut self,
+        (input, columns): (&Edge, &DFSchema),
+        exprs: &[Expr],
+        fields: &[FieldRef],
+        operator: impl ToString,
+    ) -> Result<Edge, SqlError> {
+        let compiled = exprs.iter().map(|expr| self.compile(expr, columns));
+        let project = Operator::Project(compiled.collect::<Result<_, _>>()?);
+        self.add(project, &[input], nullable(fields), Note::new(operator, EACH_ROW))
+    }
+
+    /// Returns the input with a column for each key, and the indexes of those. Keys that are not
+    /// columns already are appended.
+    pub fn with_keys(
+        &mut self,
+        (input, columns): (Edge, &DFSchema),
+        keys: &[Expr],
+    ) -> Result<(Edge, Vec<usize>), SqlError> {
+        let mut exprs: Vec<Expr> = columns.columns().into_iter().map(Expr::Column).collect();
+        let (mut fields, mut indexes) = (input.schema.fields().to_vec(), Vec::new());
+        for key in keys {
+            indexes.push(column_of(key, columns).unwrap_or(exprs.len()));
+            if indexes.last() == Some(&exprs.len()) {
+                fields.push(field_of(key, columns)?);
+                exprs.push(key.clone());
+            }
+        }
+        let computed = &exprs[columns.fields().len()..];
+        if computed.is_empty() {
+            return Ok((input, indexes));
+        }
+        let operator = format!("Keys: {}", listed(computed));
+        Ok((self.project((&input, columns), &exprs, &fields, operator)?, indexes))
+    }
+}
+
+/// Returns the index of the column that an expression merely names.
+pub(super) fn column_of(expr: &Expr, columns: &DFSchema) -> Option<usize> {
+    match expr {
+        Expr::Column(column) => columns.maybe_index_of_column(column),
+        Expr::Alias(alias) => column_of(&alias.expr, columns),
+        _ => None,
+    }
+}
+
+pub(super) fn field_of(expr: &Expr, columns: &DFSchema) -> Result<FieldRef, SqlError> {
+    Ok(Arc::new(Field::new("value", expr.get_type(columns)?, true)))
+}
+
+pub(super) fn listed(exprs: &[Expr]) -> String {
+    exprs.iter().map(text).collect::<Vec<_>>().join(", ")
+}
+
+pub(super) fn unstorable(error: ArrowError) -> SqlError {
+    SqlError::unsupported(format!("a column cannot be stored ({error}): cast it to TEXT"))
+}

@@ -1,0 +1,77 @@
+//! Translates joins.
+
+use alluvium_views::dataflow::{Alone, Join, JoinInput, Operator, nullable};
+use datafusion::common::{DFSchema, NullEquality};
+use datafusion::logical_expr::{self as logical, Expr, ExprSchemable, JoinType, LogicalPlan};
+
+use super::Note;
+use super::builder::{Builder, Edge, unstorable};
+use crate::error::SqlError;
+
+impl Builder<'_> {
+    pub fn join(&mut self, plan: &LogicalPlan, join: &logical::Join) -> Result<Edge, SqlError> {
+        if join.null_aware {
+            return Err(SqlError::unsupported("this NOT IN is not maintained: use NOT EXISTS"));
+        }
+        let (shows_pairs, [left_alone, right_alone]) = shape(join.join_type);
+        let (left_columns, right_columns) = (join.left.schema(), join.right.schema());
+        let (mut left_keys, mut right_keys) = (Vec::new(), Vec::new());
+        for (left, right) in &join.on {
+            left_keys.push(left.clone());
+            // Equal values have equal encodings only if they have the same type.
+            right_keys.push(right.clone().cast_to(&left.get_type(left_columns)?, right_columns)?);
+        }
+        let (left, left_input) = self.join_input(&join.left, &left_keys, left_alone)?;
+        let (right, right_input) = self.join_input(&join.right, &right_keys, right_alone)?;
+        let both = left_columns.iter().chain(right_columns.iter());
+        let both = both.map(|(qualifier, field)| {
+            (qualifier.cloned(), field.as_ref().clone().with_nullable(true).into())
+        });
+        let both = DFSchema::new_with_metadata(both.collect(), Default::default());
+        let condition = join.filter.as_ref().map(|filter| self.compile(filter, &both?));
+        let operator = Join {
+            inputs: [left_input, right_input],
+            shows_pairs,
+            nulls_match: join.null_equality == NullEquality::NullEqualsNull,
+            condition: condition.transpose()?,
+        };
+        let note = if join.on.is_empty() {
+            let why = "it has no equality, so each change reads all rows of the other input";
+            Note::costly(plan.display(), why)
+        } else {
+            let why = "both inputs are stored by key, and a change reads the rows with its key";
+            Note::new(plan.display(), why)
+        };
+        let schema = nullable(join.schema.fields());
+        self.add(Operator::Join(Box::new(operator)), &[&left, &right], schema, note)
+    }
+
+    fn join_input(
+        &mut self,
+        plan: &LogicalPlan,
+        keys: &[Expr],
+        alone: Alone,
+    ) -> Result<(Edge, JoinInput), SqlError> {
+        let edge = self.lower(plan)?;
+        let (edge, keys) = self.with_keys((edge, plan.schema()), keys)?;
+        let input = JoinInput::new(&edge.schema, plan.schema().fields().len(), keys, alone);
+        Ok((edge, input.map_err(unstorable)?))
+    }
+}
+
+/// Returns whether a join shows pairs, and which rows of each input it shows alone.
+fn shape(join_type: JoinType) -> (bool, [Alone; 2]) {
+    use Alone::{Marked, Matched, Never, Unmatched};
+    match join_type {
+        JoinType::Inner => (true, [Never, Never]),
+        JoinType::Left => (true, [Unmatched, Never]),
+        JoinType::Right => (true, [Never, Unmatched]),
+        JoinType::Full => (true, [Unmatched, Unmatched]),
+        JoinType::LeftSemi => (false, [Matched, Never]),
+        JoinType::RightSemi => (false, [Never, Matched]),
+        JoinType::LeftAnti => (false, [Unmatched, Never]),
+        JoinType::RightAnti => (false, [Never, Unmatched]),
+        JoinType::LeftMark => (false, [Marked, Never]),
+        JoinType::RightMark => (false, [Never, Marked]),
+    }
+}

@@ -1,0 +1,157 @@
+//! Translates the nodes of an optimized plan into operators.
+
+use std::sync::Arc;
+
+use alluvium_views::dataflow::{EmptyLists, Operator, SortKey, Unnest, conform, nullable};
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::compute::{SortOptions, concat_batches};
+use datafusion::common::{DFSchema, NullHandling};
+use datafusion::logical_expr::{
+    self as logical, Expr, LogicalPlan, Projection, SortExpr, TableScan,
+};
+
+use super::builder::{Builder, EACH_ROW, Edge, column_of};
+use super::{Note, Scan};
+use crate::error::SqlError;
+use crate::views::placeholder::stream_of;
+
+impl Builder<'_> {
+    pub fn lower(&mut self, plan: &LogicalPlan) -> Result<Edge, SqlError> {
+        if let Some(edge) = self.lowered.get(plan) {
+            return Ok(edge.clone());
+        }
+        let edge = self.lower_node(plan)?;
+        self.lowered.insert(plan.clone(), edge.clone());
+        Ok(edge)
+    }
+
+    fn lower_node(&mut self, plan: &LogicalPlan) -> Result<Edge, SqlError> {
+        let schema = nullable(plan.schema().fields());
+        match plan {
+            LogicalPlan::TableScan(scan) => self.scan(scan),
+            LogicalPlan::SubqueryAlias(alias) => self.lower(&alias.input),
+            LogicalPlan::Projection(projection) => {
+                let input = self.lower(&projection.input)?;
+                self.projection(projection, &input)
+            }
+            LogicalPlan::Filter(filter) => {
+                let input = self.filtered_input(filter)?;
+                let condition = self.compile(&filter.predicate, filter.input.schema())?;
+                let note = Note::new(plan.display(), EACH_ROW);
+                let edge = self.add(Operator::Filter(condition), &[&input], schema, note)?;
+                Ok(Edge { order: input.order, ..edge })
+            }
+            LogicalPlan::Sort(sort) if sort.fetch.is_none() => {
+                let order = sorted_columns(&sort.expr, sort.input.schema());
+                Ok(Edge { order, ..self.lower(&sort.input)? })
+            }
+            LogicalPlan::Union(union) => {
+                let inputs = union.inputs.iter().map(|input| self.lower(input));
+                let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
+                let note = Note::new("Union", "the changes of all inputs are passed on");
+                self.add(Operator::Union, &Vec::from_iter(&inputs), schema, note)
+            }
+            LogicalPlan::Values(values) => self.constant(plan, &values.values),
+            LogicalPlan::EmptyRelation(empty) if empty.produce_one_row => {
+                let nulls = schema.fields().iter().map(|_| Expr::default()).collect();
+                self.constant(plan, &[nulls])
+            }
+            LogicalPlan::EmptyRelation(_) => self.constant(plan, &[]),
+            LogicalPlan::Unnest(unnest) => self.unnest(plan, unnest),
+            LogicalPlan::Join(join) => self.join(plan, join),
+            LogicalPlan::Aggregate(aggregate) => self.aggregate(plan, aggregate),
+            LogicalPlan::Window(window) => self.window(window, None),
+            LogicalPlan::Limit(limit) => self.limit(limit),
+            LogicalPlan::RecursiveQuery(_) => Err(SqlError::unsupported(
+                "a recursive query is not maintained: maintain its inputs, and run it in a plain \
+                 view over them",
+            )),
+            other => Err(SqlError::unsupported(format!("{} is not maintained", other.display()))),
+        }
+    }
+
+    fn scan(&mut self, scan: &TableScan) -> Result<Edge, SqlError> {
+        let Some(stream) = stream_of(scan) else {
+            return Err(SqlError::unsupported(
+                "a table function in FROM is not maintained: list its rows with VALUES",
+            ));
+        };
+        let name = &stream.definition.name;
+        if stream.definition.retention.is_some() {
+            return Err(SqlError::unsupported(format!(
+                "stream \"{name}\" has a retention, and a dataflow needs all events of its streams: \
+                 aggregate the stream in a materialized view of its own and join or rank that \
+                 view, or set the stream's retention to 'forever'"
+            )));
+        }
+        let fields = scan.projected_schema.fields();
+        let names: Vec<&str> = fields.iter().map(|field| field.name().as_str()).collect();
+        let operator = format!("events of {name} ({})", names.join(", "));
+        let known = self.streams.iter().position(|known| known.id == stream.id);
+        let columns = scan.projection.clone().unwrap_or_else(|| (0..fields.len()).collect());
+        self.scans.push(Scan { stream: known.unwrap_or(self.streams.len()), columns });
+        self.streams.extend(known.is_none().then_some(stream));
+        let note = Note::new(operator, "each event is applied once");
+        self.add(Operator::Source(self.scans.len() - 1), &[], nullable(fields), note)
+    }
+
+    pub fn projection(&mut self, projection: &Projection, input: &Edge) -> Result<Edge, SqlError> {
+        let Projection { expr, schema, .. } = projection;
+        let columns = projection.input.schema();
+        let operator = LogicalPlan::Projection(projection.clone()).display().to_string();
+        let edge = self.project((input, columns), expr, schema.fields(), operator)?;
+        let kept = input.order.iter().map_while(|(column, options)| {
+            let shows = |expr: &Expr| column_of(expr, columns) == Some(*column);
+            Some((expr.iter().position(shows)?, *options))
+        });
+        Ok(Edge { order: kept.collect(), ..edge })
+    }
+
+    fn constant(&mut self, plan: &LogicalPlan, rows: &[Vec<Expr>]) -> Result<Edge, SqlError> {
+        let (schema, nothing) = (nullable(plan.schema().fields()), DFSchema::empty());
+        let broken = |error: arrow::error::ArrowError| SqlError::invalid(error.to_string());
+        let one_row = conform(nothing.inner(), Vec::new(), 1).map_err(broken)?;
+        let value = |expr: &Expr| -> Result<ArrayRef, SqlError> {
+            let value = self.compile(expr, &nothing)?.evaluate(&one_row);
+            value.map_err(|error| SqlError::invalid(error.0))
+        };
+        let mut batches: Vec<RecordBatch> = Vec::with_capacity(rows.len());
+        for row in rows {
+            let values = row.iter().map(value).collect::<Result<_, _>>()?;
+            batches.push(conform(&schema, values, 1).map_err(broken)?);
+        }
+        let rows = concat_batches(&schema, &batches).map_err(broken)?;
+        let note = Note::new(plan.display(), "its rows never change");
+        self.add(Operator::Constant(rows), &[], schema, note)
+    }
+
+    fn unnest(&mut self, plan: &LogicalPlan, unnest: &logical::Unnest) -> Result<Edge, SqlError> {
+        let lists = &unnest.list_type_columns;
+        if !unnest.struct_type_columns.is_empty() || lists.iter().any(|(_, list)| list.depth != 1) {
+            return Err(SqlError::unsupported(
+                "unnest of a struct or of several levels at once is not maintained: select the \
+                 fields by name, and unnest each level in a subquery",
+            ));
+        }
+        let is_expanded = |column: &usize| lists.iter().any(|(list, _)| list == column);
+        let columns = unnest.dependency_indices.iter().map(|it| (*it, is_expanded(it))).collect();
+        let empty = match unnest.options.null_handling {
+            NullHandling::Drop => EmptyLists::Dropped,
+            NullHandling::Preserve => EmptyLists::NullKept,
+            NullHandling::PreserveAndExpandEmpty => EmptyLists::Kept,
+        };
+        let input = self.lower(&unnest.input)?;
+        let (schema, note) =
+            (nullable(unnest.schema.fields()), Note::new(plan.display(), EACH_ROW));
+        self.add(Operator::Unnest(Unnest { columns, empty }), &[&input], Arc::clone(&schema), note)
+    }
+}
+
+pub(super) fn options_of(key: &SortExpr) -> SortOptions {
+    SortOptions { descending: !key.asc, nulls_first: key.nulls_first }
+}
+
+/// Returns the leading sort keys that are columns.
+pub(super) fn sorted_columns(keys: &[SortExpr], columns: &DFSchema) -> Vec<SortKey> {
+    keys.iter().map_while(|key| Some((column_of(&key.expr, columns)?, options_of(key)))).collect()
+}

@@ -1,0 +1,77 @@
+//! Rewrites a query into the few operators that a dataflow has, and optimizes it.
+
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::error::Result;
+use datafusion::execution::SessionState;
+use datafusion::functions_aggregate::expr_fn::{count, first_value};
+use datafusion::functions_window::expr_fn::row_number;
+use datafusion::logical_expr::{
+    Distinct, DistinctOn, Expr, ExprFunctionExt, LogicalPlan, LogicalPlanBuilder, col, lit,
+};
+use datafusion::optimizer::Optimizer;
+
+use crate::dialect::relations::only_row;
+use crate::error::SqlError;
+use crate::rewrite::{scalar_subquery, set_operations};
+use crate::views::window_rewrite;
+
+/// The rules that do not help a dataflow. It has its own state for `DISTINCT` aggregates, and needs
+/// each `LIMIT` next to its `ORDER BY`.
+const SKIPPED_RULES: [&str; 3] =
+    ["grouped_count_distinct", "single_distinct_aggregation_to_group_by", "push_down_limit"];
+
+const PLACE: &str = "_place";
+
+pub(super) fn prepare(state: &SessionState, query: LogicalPlan) -> Result<LogicalPlan, SqlError> {
+    let query = set_operations::rewrite(window_rewrite::rewrite(query)?)?;
+    let query = query.transform_up_with_subqueries(|node| {
+        let node = node.map_expressions(|expr| expr.transform_up(single_row))?;
+        node.transform_data(|node| match node {
+            LogicalPlan::Distinct(Distinct::On(distinct)) => {
+                first_rows(distinct).map(Transformed::yes)
+            }
+            other => Ok(Transformed::no(other)),
+        })
+    })?;
+    let query = scalar_subquery::rewrite(query.data)?;
+    let mut state = state.clone();
+    // The optimizer then turns every subquery into a join.
+    state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = false;
+    let rules = state.optimizers().iter().filter(|rule| !SKIPPED_RULES.contains(&rule.name()));
+    Ok(Optimizer::with_rules(rules.cloned().collect()).optimize(query, &state, |_, _| {})?)
+}
+
+/// Makes a scalar subquery return one row, and fail if its query has several.
+fn single_row(expr: Expr) -> Result<Transformed<Expr>> {
+    let Expr::ScalarSubquery(subquery) = &expr else { return Ok(Transformed::no(expr)) };
+    if scalar_subquery::has_a_row(&subquery.subquery) {
+        return Ok(Transformed::no(expr));
+    }
+    let name = subquery.subquery.schema().field(0).name();
+    let value = Expr::Column(subquery.subquery.schema().columns().swap_remove(0));
+    let calls = [first_value(value, Vec::new()), count(lit(1_i64))];
+    let rows = LogicalPlanBuilder::from(LogicalPlan::clone(&subquery.subquery));
+    let rows = rows.aggregate(Vec::<Expr>::new(), calls)?;
+    let results = rows.schema().columns().into_iter().map(Expr::Column).collect();
+    let plan = rows.project([only_row().call(results).alias(name)])?.build()?;
+    Ok(Transformed::yes(Expr::ScalarSubquery(subquery.with_plan(plan.into()))))
+}
+
+/// Expresses `DISTINCT ON` with `row_number`. The optimizer would choose each column separately,
+/// which mixes the values of rows that tie.
+fn first_rows(distinct: DistinctOn) -> Result<LogicalPlan> {
+    let DistinctOn { on_expr, select_expr, sort_expr, input, schema } = distinct;
+    let order = sort_expr.unwrap_or_default();
+    let within = order.iter().filter(|key| !on_expr.contains(&key.expr)).cloned().collect();
+    let place = row_number().partition_by(on_expr).order_by(within).build()?.alias(PLACE);
+    let mut rows = LogicalPlanBuilder::from(LogicalPlan::clone(&input))
+        .window([place])?
+        .filter(col(PLACE).eq(lit(1_u64)))?;
+    if !order.is_empty() {
+        rows = rows.sort(order)?;
+    }
+    let named = select_expr.into_iter().zip(schema.iter()).map(|(expr, (qualifier, field))| {
+        expr.unalias().alias_qualified(qualifier.cloned(), field.name())
+    });
+    rows.project(named.collect::<Vec<_>>())?.build()
+}

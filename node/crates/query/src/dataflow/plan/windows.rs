@@ -1,0 +1,189 @@
+//! Translates window functions and `LIMIT`, and recognizes top-N queries.
+
+use std::sync::Arc;
+
+use alluvium_views::dataflow::{Bound, Operator, SortKey, Window, nullable};
+use alluvium_views::fold::{Evaluate, EvaluateError};
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::datatypes::{DataType, SchemaRef};
+use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::logical_expr::expr::WindowFunction;
+use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::{
+    self as logical, BinaryExpr, Expr, FetchType, Filter, Limit, LogicalPlan, SkipType, SortExpr,
+};
+use datafusion::physical_plan::WindowExpr;
+use datafusion::physical_planner::create_window_expr;
+
+use super::Note;
+use super::builder::{Builder, Edge, column_of, listed, unstorable};
+use super::lower::{options_of, sorted_columns};
+use crate::error::SqlError;
+
+const BOUNDED: &str = "its input is stored in order, and a change reads only the leading rows";
+
+/// A window function that is evaluated on the rows of one partition, in order.
+#[derive(Debug)]
+struct OverPartition(Arc<dyn WindowExpr>);
+
+impl Evaluate for OverPartition {
+    fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
+        self.0.evaluate(rows).map_err(|error| EvaluateError(SqlError::from(error).to_string()))
+    }
+}
+
+/// The description of a [`Window`] operator.
+struct Spec<'a> {
+    partition: &'a [Expr],
+    order: &'a [SortExpr],
+    functions: Vec<Arc<dyn Evaluate>>,
+    bound: Bound,
+    output: SchemaRef,
+    note: Note,
+}
+
+impl Builder<'_> {
+    /// Lowers the input of a filter. Rows whose rank the filter rejects are not computed.
+    pub fn filtered_input(&mut self, filter: &Filter) -> Result<Edge, SqlError> {
+        match filter.input.as_ref() {
+            LogicalPlan::Window(window) => self.window(window, bound_of(&filter.predicate, window)),
+            other => self.lower(other),
+        }
+    }
+
+    /// Adds one operator for each run of functions with the same partitions and order.
+    pub fn window(
+        &mut self,
+        node: &logical::Window,
+        bound: Option<Bound>,
+    ) -> Result<Edge, SqlError> {
+        let mut edge = self.lower(&node.input)?;
+        let keys =
+            |expr| function_of(expr).map(|it| (&it.params.partition_by, &it.params.order_by));
+        for exprs in node.window_expr.chunk_by(|one, other| same_window(one, other)) {
+            let Some((partition, order)) = keys(&exprs[0]) else {
+                return Err(SqlError::internal(format!("{} is not a window function", exprs[0])));
+            };
+            let width = edge.schema.fields().len();
+            let columns = node.schema.iter().take(width);
+            let columns = columns.map(|(table, field)| (table.cloned(), Arc::clone(field)));
+            let columns = DFSchema::new_with_metadata(columns.collect(), Default::default())?;
+            let mut functions: Vec<Arc<dyn Evaluate>> = Vec::new();
+            for expr in exprs {
+                let (props, context) =
+                    (self.state.execution_props(), PhysicalPlanningContext::default());
+                let function = create_window_expr(expr, &columns, props, &context)?;
+                functions.push(Arc::new(OverPartition(function)));
+            }
+            let operator = format!("Window: {}", listed(exprs));
+            let note = match bound {
+                Some(_) => Note::new(operator, BOUNDED),
+                None => Note::costly(operator, "each change reads all rows of its partition"),
+            };
+            let output = nullable(&node.schema.fields()[..width + exprs.len()]);
+            let bound = bound.unwrap_or(Bound::ALL);
+            let spec = Spec { partition, order, functions, bound, output, note };
+            edge = self.add_window((edge, &columns), spec)?;
+        }
+        Ok(edge)
+    }
+
+    pub fn limit(&mut self, limit: &Limit) -> Result<Edge, SqlError> {
+        let (SkipType::Literal(skip), FetchType::Literal(fetch)) =
+            (limit.get_skip_type()?, limit.get_fetch_type()?)
+        else {
+            return Err(SqlError::unsupported("LIMIT and OFFSET must be constants"));
+        };
+        let end = fetch.map_or(u64::MAX, |fetch| skip.saturating_add(fetch) as u64);
+        self.limited(&limit.input, (skip as u64, end))
+    }
+
+    /// Adds the operator of a `LIMIT` at the place of its `ORDER BY`.
+    fn limited(&mut self, plan: &LogicalPlan, (start, end): (u64, u64)) -> Result<Edge, SqlError> {
+        let (input, order) = match plan {
+            LogicalPlan::SubqueryAlias(alias) => return self.limited(&alias.input, (start, end)),
+            LogicalPlan::Projection(projection) => {
+                let input = self.limited(&projection.input, (start, end))?;
+                return self.projection(projection, &input);
+            }
+            LogicalPlan::Sort(sort) => (sort.input.as_ref(), sort.expr.as_slice()),
+            // The rows are unordered, unless an inner LIMIT has ordered them.
+            other => (other, &[][..]),
+        };
+        let edge = self.lower(input)?;
+        if order.is_empty() && !edge.order.is_empty() {
+            return Err(SqlError::unsupported("this LIMIT needs an ORDER BY of its own"));
+        }
+        let keys: Vec<Expr> = order.iter().map(|key| key.expr.clone()).collect();
+        let note = match end {
+            u64::MAX => Note::costly(format!("Offset: {start}"), "each change reads all rows"),
+            _ => Note::new(format!("Rows {} to {end} by {}", start + 1, listed(&keys)), BOUNDED),
+        };
+        let (output, bound) = (nullable(input.schema().fields()), Bound::Rows { start, end });
+        let spec = Spec { partition: &[], order, functions: Vec::new(), bound, output, note };
+        let edge = self.add_window((edge, input.schema()), spec)?;
+        Ok(Edge { order: sorted_columns(order, input.schema()), ..edge })
+    }
+
+    fn add_window(&mut self, input: (Edge, &DFSchema), spec: Spec<'_>) -> Result<Edge, SqlError> {
+        let Spec { partition, order, functions, bound, output, note } = spec;
+        let keys = partition.iter().chain(order.iter().map(|key| &key.expr));
+        let (input, mut indexes) = self.with_keys(input, &keys.cloned().collect::<Vec<_>>())?;
+        let sorted = indexes.split_off(partition.len()).into_iter();
+        let order: Vec<SortKey> = sorted.zip(order.iter().map(options_of)).collect();
+        let rows = (&input.schema, input.is_append_only);
+        let window = Window::new(rows, (indexes, &order), functions, bound, &output);
+        self.add(Operator::Window(Box::new(window.map_err(unstorable)?)), &[&input], output, note)
+    }
+}
+
+fn function_of(expr: &Expr) -> Option<&WindowFunction> {
+    match expr {
+        Expr::Alias(alias) => function_of(&alias.expr),
+        Expr::WindowFunction(function) => Some(function),
+        _ => None,
+    }
+}
+
+fn same_window(one: &Expr, other: &Expr) -> bool {
+    function_of(one).zip(function_of(other)).is_some_and(|(one, other)| {
+        one.params.partition_by == other.params.partition_by
+            && one.params.order_by == other.params.order_by
+    })
+}
+
+/// Returns the bound that a condition puts on the rows of a window whose functions are all ranks.
+/// The rank of a row does not depend on later rows, so those can be left out.
+fn bound_of(condition: &Expr, window: &logical::Window) -> Option<Bound> {
+    let names = window.window_expr.iter().map(|expr| Some(function_of(expr)?.fun.name()));
+    let names = names.collect::<Option<Vec<&str>>>()?;
+    let is_rank = |name: &&str| ["row_number", "rank", "dense_rank"].contains(name);
+    let is_one_window = window.window_expr.windows(2).all(|pair| same_window(&pair[0], &pair[1]));
+    if !is_one_window || !names.iter().all(is_rank) {
+        return None;
+    }
+    split_conjunction(condition).into_iter().find_map(|term| {
+        let (column, last) = upper_limit(term)?;
+        let index = column_of(column, &window.schema)?;
+        Some(match names[index.checked_sub(window.input.schema().fields().len())?] {
+            "rank" => Bound::Rank(last),
+            "dense_rank" => Bound::DenseRank(last),
+            _ => Bound::Rows { start: 0, end: last },
+        })
+    })
+}
+
+/// Returns the operand of a comparison with an integer, and the largest value that passes.
+fn upper_limit(term: &Expr) -> Option<(&Expr, u64)> {
+    let Expr::BinaryExpr(BinaryExpr { left, op, right }) = term else { return None };
+    let limit = right.as_literal().filter(|limit| limit.data_type().is_integer())?;
+    let ScalarValue::UInt64(Some(limit)) = limit.cast_to(&DataType::UInt64).ok()? else {
+        return None;
+    };
+    match op {
+        logical::Operator::Eq | logical::Operator::LtEq => Some((left, limit)),
+        logical::Operator::Lt => Some((left, limit.saturating_sub(1))),
+        _ => None,
+    }
+}

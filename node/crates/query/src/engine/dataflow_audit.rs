@@ -1,0 +1,116 @@
+//! `AUDIT VIEW` for a dataflow: builds a second copy from the streams and compares the results.
+//!
+//! A dataflow's result is a function of its events, so the two must be equal row for row. A query
+//! could not serve as the reference, because it breaks ties and rounds sums in its own way.
+
+use std::sync::Arc;
+
+use alluvium_core::view::View;
+use alluvium_views::fold::group_hash;
+use arrow::row::{RowConverter, SortField};
+use futures::TryStreamExt;
+
+use super::{EngineInner, QueryResult};
+use crate::catalog::system::{Rows, big, maybe_text, partition, text};
+use crate::dataflow::advance::Pins;
+use crate::dataflow::copies::{State, blocking};
+use crate::dataflow::plan::DataflowPlan;
+use crate::dataflow::table::{self, Batches};
+use crate::error::SqlError;
+use crate::host::{Freshness, quarantined_rows_notice};
+
+/// The rows of a result.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Summary {
+    rows: i64,
+    digest: u128,
+}
+
+impl EngineInner {
+    pub(super) async fn audit_dataflow(
+        &self,
+        view: &View,
+        plan: &Arc<DataflowPlan>,
+    ) -> Result<QueryResult, SqlError> {
+        let mut scratch = Arc::clone(&self.dataflows()?.copy(view.id).scratch).write_owned().await;
+        let pins = self.pin_sources(plan, &Freshness::Linearizable).await?;
+        let held = self.reach(view, plan, &pins).await?;
+        let (progress, stored) =
+            (held.progress.clone().unwrap_or_default(), all(plan, &held).await?);
+        drop(held);
+        let stored = summarize(stored).await?;
+
+        let reached = Freshness::AsOf(progress.frontiers.clone().into_iter().collect());
+        let pins = self.pin_sources(plan, &reached).await?;
+        scratch = blocking(move || scratch.clear().map(|()| scratch)).await??;
+        (scratch, _) = self.stepper(plan)?.open(scratch).await?;
+        scratch = self.advance(view, plan, scratch, &pins).await?;
+        let rebuilt = summarize(all(plan, &scratch).await?).await?;
+        blocking(move || scratch.clear()).await??;
+
+        let (verdict, detail) = match progress.quarantined {
+            _ if stored != rebuilt => {
+                let Summary { rows, digest } = rebuilt;
+                (
+                    "differs",
+                    Some(format!("rebuilt, it has {rows} rows and the digest {digest:032x}")),
+                )
+            }
+            0 => ("equal", None),
+            count => ("equal except quarantined", Some(format!("{count} rows were left out"))),
+        };
+        let events = progress.frontiers.values().flat_map(|it| it.0.values()).map(|it| it.0 as i64);
+        let rows = Rows::default()
+            .add("partition", partition([Default::default()].into_iter()))
+            .add("from_offset", big([0].into_iter()))
+            .add("to_offset", big([events.sum()].into_iter()))
+            .add("groups", big([stored.rows].into_iter()))
+            .add("digest", text([format!("{:032x}", stored.digest)].into_iter()))
+            .add("verdict", text([verdict.to_owned()].into_iter()))
+            .add("differing", big([i64::from(stored != rebuilt)].into_iter()))
+            .add("first", maybe_text([None].into_iter()))
+            .add("last", maybe_text([None].into_iter()))
+            .add("detail", maybe_text([detail].into_iter()));
+        let mut result = QueryResult::of(rows.build()?, "AUDIT VIEW");
+        let named = pins
+            .values()
+            .map(|(it, pins)| (it.definition.name.clone(), super::dataflows::ends(pins)));
+        result.as_of = named.collect();
+        result.notices.extend(quarantined_rows_notice(&view.definition.name, progress.quarantined));
+        Ok(result)
+    }
+
+    async fn pin_sources(
+        &self,
+        plan: &DataflowPlan,
+        freshness: &Freshness,
+    ) -> Result<Pins, SqlError> {
+        let mut pins = Pins::new();
+        for stream in &plan.streams {
+            pins.insert(stream.id, (Arc::clone(stream), self.host.pin(stream, freshness).await?));
+        }
+        Ok(pins)
+    }
+}
+
+async fn all(plan: &Arc<DataflowPlan>, state: &State) -> Result<Batches, SqlError> {
+    let range = plan.graph.output.range(&[], &[]).map_err(broken)?;
+    Ok(table::begin(Arc::clone(plan), Arc::clone(&state.store), range).await)
+}
+
+async fn summarize(mut batches: Batches) -> Result<Summary, SqlError> {
+    let mut summary = Summary::default();
+    while let Some(batch) = batches.try_next().await? {
+        let fields = batch.columns().iter().map(|it| SortField::new(it.data_type().clone()));
+        let converter = RowConverter::new(fields.collect()).map_err(broken)?;
+        for row in &converter.convert_columns(batch.columns()).map_err(broken)? {
+            summary.digest = summary.digest.wrapping_add(group_hash(row.data(), &[]));
+        }
+        summary.rows += batch.num_rows() as i64;
+    }
+    Ok(summary)
+}
+
+fn broken(error: arrow::error::ArrowError) -> SqlError {
+    SqlError::internal(error.to_string())
+}

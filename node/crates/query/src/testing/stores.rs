@@ -1,0 +1,98 @@
+//! In-memory storage for dataflows.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use alluvium_core::ids::ViewId;
+use alluvium_views::dataflow::{StorageError, Stored, Visit, Writes};
+
+use crate::dataflow::{StateStore, StateStores};
+
+/// The stores of all copies, which outlive a simulated restart.
+#[derive(Debug, Default)]
+pub struct MemStores(Mutex<BTreeMap<(ViewId, bool), Arc<MemStore>>>);
+
+/// The state of one copy.
+#[derive(Debug, Default)]
+pub struct MemStore(Mutex<Contents>);
+
+/// Everything that a [`MemStore`] holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Contents {
+    /// The state of the operators and the result.
+    pub entries: Arc<BTreeMap<Vec<u8>, Vec<u8>>>,
+    /// The encoded progress.
+    pub progress: Option<Vec<u8>>,
+    /// True if reads fail as they do on corrupt data.
+    pub is_damaged: bool,
+    /// The number of entries that scans have visited.
+    pub visited: u64,
+}
+
+impl MemStores {
+    /// Returns the store of a view's copy, or that of its audits.
+    pub fn get(&self, view: ViewId, scratch: bool) -> Arc<MemStore> {
+        let mut stores = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(stores.entry((view, scratch)).or_default())
+    }
+}
+
+impl StateStores for MemStores {
+    fn open(&self, view: ViewId, scratch: bool) -> Arc<dyn StateStore> {
+        self.get(view, scratch)
+    }
+}
+
+impl MemStore {
+    /// Locks the contents, so that a test can inspect or replace them.
+    pub fn contents(&self) -> MutexGuard<'_, Contents> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Stored for MemStore {
+    fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StorageError> {
+        let contents = self.contents();
+        Ok(keys.iter().map(|key| contents.entries.get(*key).cloned()).collect())
+    }
+
+    fn scan(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
+        let entries = Arc::clone(&self.contents().entries);
+        let range = entries.range(start.to_vec()..);
+        let mut range = range.take_while(|(key, _)| end.is_none_or(|end| key.as_slice() < end));
+        let _ended_early = range.try_for_each(|(key, value)| {
+            self.contents().visited += 1;
+            visit(key, value)
+        });
+        Ok(())
+    }
+}
+
+impl StateStore for MemStore {
+    fn progress(&self) -> Result<Option<Vec<u8>>, StorageError> {
+        Ok(self.contents().progress.clone())
+    }
+
+    fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError> {
+        let mut contents = self.contents();
+        let entries = Arc::make_mut(&mut contents.entries);
+        writes.deletes.iter().for_each(|key| drop(entries.remove(key)));
+        entries.extend(writes.puts.iter().cloned());
+        contents.progress = Some(progress.to_vec());
+        Ok(())
+    }
+
+    fn clear(&self) -> Result<(), StorageError> {
+        *self.contents() = Contents::default();
+        Ok(())
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.contents().is_damaged
+    }
+}

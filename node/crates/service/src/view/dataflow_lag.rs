@@ -1,0 +1,39 @@
+//! Measures how far the copy of a dataflow is behind the replicas on this node.
+
+use std::time::Duration;
+
+use alluvium_base::clock;
+use alluvium_runtime::ingest::streams::Streams;
+use alluvium_views::dataflow::Progress;
+
+/// The events that a copy has yet to read.
+#[derive(Debug, Default)]
+pub(crate) struct Lag {
+    /// Their number, in the partitions that this node holds.
+    pub events: u64,
+    /// The age of the oldest of those.
+    pub age: Duration,
+    /// True if some partition has no replica here, so that only its owner knows its end.
+    pub has_remote: bool,
+}
+
+impl Lag {
+    pub fn of(streams: &Streams, progress: &Progress) -> Lag {
+        let mut lag = Lag::default();
+        let all = streams.all();
+        for served in all.values().filter(|it| progress.frontiers.contains_key(&it.stream.id)) {
+            for partition in &served.partitions {
+                let Some(log) = partition.log().filter(|_| partition.is_here()) else {
+                    lag.has_remote = true;
+                    continue;
+                };
+                let (events, next) =
+                    (log.view(), progress.next(served.stream.id, partition.number));
+                lag.events += events.end.0.saturating_sub(next.0);
+                let waiting = events.appended_at(next).map(|since| clock::now().since(since));
+                lag.age = lag.age.max(waiting.unwrap_or_default());
+            }
+        }
+        lag
+    }
+}

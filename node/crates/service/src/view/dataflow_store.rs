@@ -1,0 +1,80 @@
+//! Keeps the state of dataflows in the state database.
+//!
+//! A copy is stored like partition 0 of a fold, with its entries as groups, and the copy of an audit
+//! like partition 1. Checksums, salvage and the removal of orphans therefore apply to it too.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use alluvium_core::ids::{PartitionNumber, ViewId};
+use alluvium_query::dataflow::{StateStore, StateStores};
+use alluvium_store::{Store, StoreError, ViewCheckpoint, ViewPartitionId, ViewStates};
+use alluvium_views::dataflow::{StorageError, Stored, Visit, Writes};
+
+/// The stores of a node's dataflows.
+#[derive(Debug)]
+pub struct DataflowStores(pub Arc<Store>);
+
+#[derive(Debug)]
+struct DataflowStore {
+    states: ViewStates,
+    place: ViewPartitionId,
+    is_damaged: AtomicBool,
+}
+
+impl StateStores for DataflowStores {
+    fn open(&self, view: ViewId, scratch: bool) -> Arc<dyn StateStore> {
+        let place = ViewPartitionId { view, partition: PartitionNumber(scratch.into()) };
+        Arc::new(DataflowStore { states: self.0.views(), place, is_damaged: false.into() })
+    }
+}
+
+impl DataflowStore {
+    fn failed(&self, error: &StoreError) -> StorageError {
+        if !error.is_corruption() {
+            return StorageError(error.to_string());
+        }
+        self.is_damaged.store(true, Ordering::Relaxed);
+        StorageError(format!("{error}; the view is built again, so try again"))
+    }
+}
+
+impl Stored for DataflowStore {
+    fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StorageError> {
+        self.states.get(self.place, keys).map_err(|error| self.failed(&error))
+    }
+
+    fn scan(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
+        self.states.scan(self.place, start, end, visit).map_err(|error| self.failed(&error))
+    }
+}
+
+impl StateStore for DataflowStore {
+    fn progress(&self) -> Result<Option<Vec<u8>>, StorageError> {
+        self.states.row(self.place).map_err(|error| self.failed(&error))
+    }
+
+    fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError> {
+        let Writes { puts, deletes } = writes;
+        let checkpoint = ViewCheckpoint { row: progress, puts, deletes, ..Default::default() };
+        self.states.write(self.place, checkpoint).map_err(|error| self.failed(&error))
+    }
+
+    fn clear(&self) -> Result<(), StorageError> {
+        // A removal flushes the database, which is not worth doing for nothing.
+        if self.is_damaged() || self.progress() != Ok(None) {
+            self.states.remove_partition(self.place).map_err(|error| self.failed(&error))?;
+        }
+        self.is_damaged.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,284 @@
+//! The state of one aggregate of a dataflow, by the cheapest method that gives exact results.
+//!
+//! Every method ends in the [`States`] that folds and queries use, so all three agree.
+
+use std::collections::HashMap;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::compute::SortOptions;
+use arrow::datatypes::{Schema, SchemaRef};
+use arrow::error::ArrowError;
+
+use super::changes::{Changes, take_all};
+use super::codec::{Encoded, RowCodec, SortKey};
+use super::context::{Context, StepError};
+use super::state::{Copies, ENTRY_OVERHEAD, Space};
+use crate::aggregate::retractable::Totals;
+use crate::aggregate::{Aggregate, AggregateCall, AggregateMode, Order, States};
+
+/// An aggregate over columns of the input.
+#[derive(Debug)]
+pub struct Call {
+    call: AggregateCall,
+    arguments: Range<usize>,
+    /// The column that tells which rows count.
+    filter: Option<usize>,
+    method: Method,
+    /// Encodes the arguments, for the methods that store them.
+    values: RowCodec,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Method {
+    /// Exact totals in the group's entry. With `DISTINCT`, the values are stored as well.
+    Totals,
+    /// The state of a fold in the group's entry. It cannot retract.
+    Folded,
+    /// The values in order, of which the first decides.
+    First {
+        /// The argument for which rows with a null are ignored.
+        not_null: Option<usize>,
+        /// True if the input is append-only, so that the other values never matter.
+        forgets: bool,
+    },
+    /// The values, all of which are read when their group changes.
+    Recomputed,
+}
+
+/// The changes of one step, with a slot for each group that they touch.
+pub(super) struct GroupedRows<'a> {
+    pub input: &'a Changes,
+    /// The slot of each row.
+    pub slots: Vec<u32>,
+    /// The encoded key of each slot.
+    pub keys: Vec<&'a [u8]>,
+    /// A row of each slot.
+    pub examples: Vec<u32>,
+}
+
+/// The unread part of each group's stored entry, and the part of its new one that is written.
+pub(super) type Inline<'a, 'b> = (&'a mut [&'b [u8]], &'a mut [Vec<u8>]);
+
+impl<'a> GroupedRows<'a> {
+    /// Assigns the slots. Without keys, the only group has one even if there are no rows.
+    pub fn new(input: &'a Changes, keys: &'a Encoded, has_no_keys: bool) -> GroupedRows<'a> {
+        if has_no_keys {
+            let slots = vec![0; input.len()];
+            return GroupedRows { input, slots, keys: vec![&[]], examples: vec![0] };
+        }
+        let (mut known, mut examples) = (HashMap::new(), Vec::new());
+        let mut slot_of = |row: usize| {
+            *known.entry(keys.get(row)).or_insert_with(|| {
+                examples.push(row as u32);
+                examples.len() as u32 - 1
+            })
+        };
+        let slots = (0..input.len()).map(&mut slot_of).collect();
+        let keys = examples.iter().map(|row| keys.get(*row as usize)).collect();
+        GroupedRows { input, slots, keys, examples }
+    }
+}
+
+impl Call {
+    /// Chooses the method for an aggregate whose [`AggregateCall::states`] exist.
+    ///
+    /// # Errors
+    /// Fails if an argument has a type that cannot be stored.
+    pub fn new(
+        call: AggregateCall,
+        (input, is_append_only): (&SchemaRef, bool),
+        arguments: Range<usize>,
+        filter: Option<usize>,
+    ) -> Result<Call, ArrowError> {
+        let first = first_in_order(&call.aggregate);
+        let method = match &first {
+            _ if Totals::supports(&call) => Method::Totals,
+            _ if is_append_only && ignores_order(&call) => Method::Folded,
+            Some((_, not_null)) if call.input == AggregateMode::Values => {
+                Method::First { not_null: *not_null, forgets: is_append_only }
+            }
+            Some(_) | None => Method::Recomputed,
+        };
+        let schema = Arc::new(Schema::new(input.fields()[arguments.clone()].to_vec()));
+        let values = RowCodec::new(&schema, &first.map(|(order, _)| order).unwrap_or_default())?;
+        Ok(Call { call, arguments, filter, method, values })
+    }
+
+    /// Returns true if each change reads all values of its group.
+    #[must_use]
+    pub fn is_recomputed(&self) -> bool {
+        self.method == Method::Recomputed
+    }
+
+    /// Applies the changes, and returns the state of each slot.
+    pub(super) fn apply(
+        &self,
+        grouped: &GroupedRows<'_>,
+        (stored, written): Inline<'_, '_>,
+        space: &mut Space<'_>,
+        context: &mut Context<'_>,
+    ) -> Result<Box<dyn States>, StepError> {
+        let arguments = &grouped.input.rows.columns()[self.arguments.clone()];
+        let mut rows = self.counted(grouped.input, arguments);
+        let is_stored =
+            self.method != Method::Folded && (self.method != Method::Totals || self.call.distinct);
+        if is_stored {
+            rows = self.store(grouped, arguments, &rows, space)?;
+        }
+        let slot_of = |row: u32| grouped.slots[row as usize];
+        if self.method == Method::Totals {
+            let mut totals = Totals::read(&self.call, stored)?;
+            let rows = rows.iter().map(|(row, weight)| (*row as usize, slot_of(*row), *weight));
+            totals.add(arguments, rows)?;
+            totals.write(written);
+            return Ok(totals.into_states()?);
+        }
+        let mut states = self.call.states().expect("the planner has checked the call");
+        states.resize(grouped.keys.len());
+        if is_stored {
+            self.load(&grouped.keys, states.as_mut(), space, context)?;
+            return Ok(states);
+        }
+        for (slot, bytes) in (0..).zip(stored).filter(|(_, bytes)| !bytes.is_empty()) {
+            states.merge(slot, bytes)?;
+        }
+        let copies = |weight: i64| self.copies(weight);
+        context.spend(rows.iter().map(|(_, weight)| 8 * copies(*weight)).sum())?;
+        let rows = rows.iter().flat_map(|(row, weight)| std::iter::repeat_n(*row, copies(*weight)));
+        let (rows, slots): (Vec<u32>, Vec<u32>) = rows.map(|row| (row, slot_of(row))).unzip();
+        states.update(&slots, &take_all(arguments, &rows)?, None)?;
+        (0..).zip(written).for_each(|(slot, bytes)| states.encode(slot, bytes));
+        Ok(states)
+    }
+
+    /// Returns the rows that the aggregate does not ignore, with their weights.
+    fn counted(&self, input: &Changes, arguments: &[ArrayRef]) -> Vec<(u32, i64)> {
+        let not_null = match self.method {
+            Method::Totals => arguments,
+            Method::First { not_null: Some(index), .. } => &arguments[index..=index],
+            Method::First { .. } | Method::Folded | Method::Recomputed => &[],
+        };
+        let nulls: Vec<_> = not_null.iter().filter_map(|values| values.logical_nulls()).collect();
+        let filter = self.filter.map(|column| input.rows.column(column).as_boolean());
+        let counts = |row: &usize| {
+            filter.is_none_or(|filter| filter.is_valid(*row) && filter.value(*row))
+                && nulls.iter().all(|nulls| nulls.is_valid(*row))
+        };
+        (0..input.len()).filter(counts).map(|row| (row as u32, input.weights[row])).collect()
+    }
+
+    /// Updates the stored values. Returns a row for each value that has appeared in its group, with
+    /// the weight 1, or vanished from it, with the weight -1.
+    fn store(
+        &self,
+        grouped: &GroupedRows<'_>,
+        arguments: &[ArrayRef],
+        rows: &[(u32, i64)],
+        space: &mut Space<'_>,
+    ) -> Result<Vec<(u32, i64)>, StepError> {
+        let ordered = self.values.all.keys.iter().map(|(it, _)| Arc::clone(&arguments[*it]));
+        let values = self.values.all.encode_columns(&ordered.collect::<Vec<_>>())?;
+        let key_of = |row: &(u32, i64)| {
+            let row = row.0 as usize;
+            (grouped.keys[grouped.slots[row] as usize], values.get(row))
+        };
+        let mut sorted: Vec<_> = rows.iter().map(|row| (key_of(row), *row)).collect();
+        sorted.sort_unstable();
+        let (mut entries, mut changed) = (Vec::new(), Vec::new());
+        for equal in sorted.chunk_by(|one, other| one.0 == other.0) {
+            let ((group, value), (row, _)) = equal[0];
+            let count: i64 = equal.iter().map(|(_, (_, weight))| weight).sum();
+            if count != 0 {
+                entries.push(([group, value].concat(), Copies { count, note: 0 }));
+                changed.push((row, count));
+            }
+        }
+        let presence = |count: i64| i64::from(count != 0);
+        let flipped = changed.into_iter().zip(space.add(entries)?);
+        let flipped = flipped.map(|((row, by), was)| (row, presence(was + by) - presence(was)));
+        Ok(flipped.filter(|(_, weight)| *weight != 0).collect())
+    }
+
+    /// Adds the stored values that decide the result of each group to its state.
+    fn load(
+        &self,
+        groups: &[&[u8]],
+        states: &mut dyn States,
+        space: &mut Space<'_>,
+        context: &mut Context<'_>,
+    ) -> Result<(), StepError> {
+        let (mut values, mut slots) = (Vec::new(), Vec::new());
+        for (slot, group) in (0..).zip(groups) {
+            let (left, first) = (context.bytes_left(), values.len());
+            let (mut bytes, mut forgotten) = (0_usize, Vec::new());
+            space.scan(group, &mut |key, entry| {
+                let copies = match self.method {
+                    Method::First { .. } if first == values.len() => 1,
+                    Method::First { forgets: false, .. } => return ControlFlow::Break(()),
+                    Method::First { forgets: true, .. } => {
+                        forgotten.push(key.to_vec());
+                        return ControlFlow::Continue(());
+                    }
+                    _ => self.copies(Copies::decode(entry).count),
+                };
+                bytes = bytes.saturating_add((ENTRY_OVERHEAD + key.len()).saturating_mul(copies));
+                if left < bytes {
+                    return ControlFlow::Break(());
+                }
+                values.extend(std::iter::repeat_n(key[group.len()..].to_vec(), copies));
+                ControlFlow::Continue(())
+            })?;
+            context.spend(bytes)?;
+            slots.resize(values.len(), slot);
+            forgotten.into_iter().for_each(|key| space.replace(key, Copies::default()));
+        }
+        let rows = self.values.decode(values.iter().map(Vec::as_slice))?;
+        Ok(states.update(&slots, rows.columns(), None)?)
+    }
+
+    /// Returns how often a value that occurs `count` times must be added to a state.
+    fn copies(&self, count: i64) -> usize {
+        let counts_once = self.call.distinct || self.call.aggregate.is_same_over_distinct();
+        if counts_once { 1 } else { count.unsigned_abs() as usize }
+    }
+}
+
+/// Returns true if the state of a fold is bounded and does not depend on the order of its rows.
+fn ignores_order(call: &AggregateCall) -> bool {
+    let is_commutative = call.aggregate.is_same_over_distinct()
+        || matches!(
+            call.aggregate,
+            Aggregate::BitXor | Aggregate::ApproxQuantile { .. } | Aggregate::Histogram { .. }
+        );
+    is_commutative && !call.keeps_values()
+}
+
+/// For an aggregate that one row decides, returns the order in which that row comes first, and the
+/// argument that must not be null.
+fn first_in_order(aggregate: &Aggregate) -> Option<(Vec<SortKey>, Option<usize>)> {
+    let by = |argument: usize, descending: bool| {
+        (vec![(argument, SortOptions { descending, nulls_first: false })], Some(argument))
+    };
+    let by_all = |orders: &[Order], is_reversed: bool| {
+        let options = |order: &Order| SortOptions {
+            descending: order.descending != is_reversed,
+            nulls_first: order.nulls_first != is_reversed,
+        };
+        (1..).zip(orders.iter().map(options)).collect()
+    };
+    Some(match aggregate {
+        Aggregate::Min | Aggregate::BoolAnd => by(0, false),
+        Aggregate::Max | Aggregate::BoolOr => by(0, true),
+        Aggregate::ArgMin => by(1, false),
+        Aggregate::ArgMax => by(1, true),
+        Aggregate::First { orders, ignore_nulls } => {
+            (by_all(orders, false), ignore_nulls.then_some(0))
+        }
+        Aggregate::Last { orders, ignore_nulls } => {
+            (by_all(orders, true), ignore_nulls.then_some(0))
+        }
+        _ => return None,
+    })
+}

@@ -1,0 +1,88 @@
+//! Rows with weights: the values that flow between operators.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::compute::{CastOptions, cast_with_options, concat_batches, take};
+use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::error::ArrowError;
+
+/// Insertions and retractions. A row may occur several times; only the sum of its weights counts.
+#[derive(Clone, Debug)]
+pub(super) struct Changes {
+    pub rows: RecordBatch,
+    pub weights: Vec<i64>,
+}
+
+impl Changes {
+    pub fn none(schema: &SchemaRef) -> Changes {
+        Changes { rows: RecordBatch::new_empty(Arc::clone(schema)), weights: Vec::new() }
+    }
+
+    /// Inserts each row once.
+    pub fn inserting(schema: &SchemaRef, rows: &RecordBatch) -> Result<Changes, ArrowError> {
+        Changes::of(schema, rows.columns().to_vec(), vec![1; rows.num_rows()])
+    }
+
+    pub fn of(
+        schema: &SchemaRef,
+        columns: Vec<ArrayRef>,
+        weights: Vec<i64>,
+    ) -> Result<Changes, ArrowError> {
+        Ok(Changes { rows: conform(schema, columns, weights.len())?, weights })
+    }
+
+    pub fn concat(schema: &SchemaRef, mut parts: Vec<Changes>) -> Result<Changes, ArrowError> {
+        parts.retain(|part| !part.is_empty());
+        if parts.len() <= 1 {
+            return Ok(parts.pop().unwrap_or_else(|| Changes::none(schema)));
+        }
+        let rows = concat_batches(schema, parts.iter().map(|part| &part.rows))?;
+        Ok(Changes { rows, weights: parts.into_iter().flat_map(|part| part.weights).collect() })
+    }
+
+    pub fn len(&self) -> usize {
+        self.weights.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.weights.is_empty()
+    }
+
+    /// Returns the changes at these indexes.
+    pub fn take(&self, indexes: &[u32]) -> Result<Changes, ArrowError> {
+        let weights = indexes.iter().map(|index| self.weights[*index as usize]).collect();
+        Changes::of(self.rows.schema_ref(), take_all(self.rows.columns(), indexes)?, weights)
+    }
+}
+
+/// Returns the values at these indexes of each column.
+pub(super) fn take_all(columns: &[ArrayRef], indexes: &[u32]) -> Result<Vec<ArrayRef>, ArrowError> {
+    let indexes = UInt32Array::from(indexes.to_vec());
+    columns.iter().map(|column| take(column, &indexes, None)).collect()
+}
+
+/// Builds a batch, and converts the columns that have another representation than `schema` says.
+///
+/// # Errors
+/// Fails if a column cannot be converted.
+pub fn conform(
+    schema: &SchemaRef,
+    mut columns: Vec<ArrayRef>,
+    rows: usize,
+) -> Result<RecordBatch, ArrowError> {
+    for (column, field) in columns.iter_mut().zip(schema.fields()) {
+        if column.data_type() != field.data_type() {
+            let strict = CastOptions { safe: false, ..CastOptions::default() };
+            *column = cast_with_options(column, field.data_type(), &strict)?;
+        }
+    }
+    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+    RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options)
+}
+
+/// Returns a schema of these fields in which every column is nullable.
+pub fn nullable<'a>(fields: impl IntoIterator<Item = &'a Arc<Field>>) -> SchemaRef {
+    let fields = fields.into_iter().map(|field| Field::clone(field).with_nullable(true));
+    Arc::new(Schema::new(fields.collect::<Vec<_>>()))
+}

@@ -1,0 +1,98 @@
+//! What the operators of one step share: its limits and its quarantined rows.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use arrow::error::ArrowError;
+
+use super::state::StorageError;
+use crate::aggregate::StateError;
+
+/// The maximum length of the reason for which a row is quarantined, in characters.
+const REASON_CHARS_MAX: usize = 300;
+
+/// The limits of one step.
+#[derive(Clone, Debug)]
+pub struct Limits {
+    /// The approximate memory for the rows that the step reads, computes and writes.
+    pub bytes_max: usize,
+    /// Ends the step early once it is set.
+    pub stop: Arc<AtomicBool>,
+}
+
+/// The reason a step had no effect.
+#[derive(Debug, thiserror::Error)]
+pub enum StepError {
+    /// The step exceeds [`Limits::bytes_max`]. One with fewer events may not.
+    #[error("the step needs too much memory")]
+    TooLarge,
+    /// [`Limits::stop`] was set.
+    #[error("the view was stopped")]
+    Stopped,
+    /// The state could not be read.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The state of an aggregate could not be updated.
+    #[error(transparent)]
+    Aggregate(#[from] StateError),
+    /// A kernel failed.
+    #[error(transparent)]
+    Arrow(#[from] ArrowError),
+}
+
+pub(super) struct Context<'a> {
+    limits: &'a Limits,
+    spent: usize,
+    /// The change in the number of quarantined rows, by reason.
+    pub quarantined: BTreeMap<String, i64>,
+}
+
+impl<'a> Context<'a> {
+    pub fn new(limits: &'a Limits) -> Context<'a> {
+        Context { limits, spent: 0, quarantined: BTreeMap::new() }
+    }
+
+    /// Accounts for memory that is about to be used, and checks that the step may go on.
+    pub fn spend(&mut self, bytes: usize) -> Result<(), StepError> {
+        self.spent = self.spent.saturating_add(bytes);
+        if self.limits.stop.load(Ordering::Relaxed) {
+            return Err(StepError::Stopped);
+        }
+        if self.limits.bytes_max < self.spent { Err(StepError::TooLarge) } else { Ok(()) }
+    }
+
+    /// Returns the memory that may still be spent.
+    pub fn bytes_left(&self) -> usize {
+        self.limits.bytes_max.saturating_sub(self.spent)
+    }
+
+    /// Counts a row that could not be computed. Its retraction fails alike, and undoes the count.
+    pub fn quarantine(&mut self, reason: &str, weight: i64) {
+        let reason = reason.chars().take(REASON_CHARS_MAX).collect();
+        *self.quarantined.entry(reason).or_default() += weight;
+    }
+}
+
+/// Runs `attempt` on a range of rows, and on the halves of any range on which it fails. Returns the
+/// outcomes in row order; each failure covers one row.
+pub(super) fn bisect<T, E>(
+    rows: Range<usize>,
+    mut attempt: impl FnMut(Range<usize>) -> Result<T, E>,
+) -> Vec<(Range<usize>, Result<T, E>)> {
+    let (mut left, mut outcomes) = (vec![rows], Vec::new());
+    while let Some(rows) = left.pop() {
+        if rows.is_empty() {
+            continue;
+        }
+        match attempt(rows.clone()) {
+            Err(_) if 1 < rows.len() => {
+                let middle = rows.start + rows.len() / 2;
+                left.extend([middle..rows.end, rows.start..middle]);
+            }
+            outcome => outcomes.push((rows, outcome)),
+        }
+    }
+    outcomes
+}

@@ -1,0 +1,77 @@
+//! The operators of a dataflow and their connections.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
+
+use super::group::Group;
+use super::join::Join;
+use super::output::Output;
+use super::unnest::Unnest;
+use super::window::Window;
+use crate::fold::Evaluate;
+
+/// The index of a node in [`Graph::nodes`].
+pub type NodeId = usize;
+
+/// A dataflow. Each node comes after its inputs, and the last one computes the result.
+#[derive(Debug)]
+pub struct Graph {
+    /// The operators.
+    pub nodes: Vec<Node>,
+    /// The stored form of the result.
+    pub output: Output,
+}
+
+/// An operator and its place in the graph.
+#[derive(Debug)]
+pub struct Node {
+    /// The computation.
+    pub operator: Operator,
+    /// The nodes whose changes it receives.
+    pub inputs: Vec<NodeId>,
+    /// The columns of its changes. All are nullable.
+    pub schema: SchemaRef,
+}
+
+/// An incremental computation.
+#[derive(Debug)]
+pub enum Operator {
+    /// The events of the step's input with this index.
+    Source(usize),
+    /// Rows that the first step inserts.
+    Constant(RecordBatch),
+    /// The rows for which a condition is true.
+    Filter(Arc<dyn Evaluate>),
+    /// One expression for each column.
+    Project(Vec<Arc<dyn Evaluate>>),
+    /// The rows of all inputs.
+    Union,
+    /// One row for each item of a list.
+    Unnest(Unnest),
+    /// A join of two inputs.
+    Join(Box<Join>),
+    /// Aggregates by group.
+    Group(Box<Group>),
+    /// Window functions, or the first rows in an order.
+    Window(Box<Window>),
+}
+
+impl Operator {
+    /// Returns true if the operator never retracts a row, provided that its inputs do not.
+    #[must_use]
+    pub fn keeps_append_only(&self) -> bool {
+        match self {
+            Operator::Source(_)
+            | Operator::Constant(_)
+            | Operator::Filter(_)
+            | Operator::Project(_)
+            | Operator::Union
+            | Operator::Unnest(_) => true,
+            Operator::Join(join) => join.keeps_append_only(),
+            Operator::Group(group) => group.keeps_append_only(),
+            Operator::Window(_) => false,
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The operators that treat each row by itself: filter, projection and union.
+//!
+//! A row on which an expression fails is quarantined, and the others go on.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, RecordBatch};
+use arrow::datatypes::SchemaRef;
+
+use super::changes::Changes;
+use super::context::{Context, StepError, bisect};
+use crate::fold::{Evaluate, EvaluateError};
+
+pub(super) fn filter(
+    condition: &Arc<dyn Evaluate>,
+    input: &Changes,
+    context: &mut Context<'_>,
+) -> Result<Changes, StepError> {
+    let kept = passing(condition.as_ref(), input, context);
+    Ok(if kept.len() == input.len() { input.clone() } else { input.take(&kept)? })
+}
+
+/// Returns the indexes of the rows for which a condition is true.
+pub(super) fn passing(
+    condition: &dyn Evaluate,
+    input: &Changes,
+    context: &mut Context<'_>,
+) -> Vec<u32> {
+    let mut kept = Vec::new();
+    for (rows, outcome) in bisect(0..input.len(), |rows| condition.evaluate(&slice(input, &rows))) {
+        match outcome {
+            // A condition that is the constant NULL has no boolean type.
+            Ok(mask) => kept.extend(mask.as_boolean_opt().into_iter().flat_map(|mask| {
+                let marked = rows.clone().zip(mask);
+                marked.filter(|(_, value)| *value == Some(true)).map(|(row, _)| row as u32)
+            })),
+            Err(error) => context.quarantine(&error.0, input.weights[rows.start]),
+        }
+    }
+    kept
+}
+
+pub(super) fn project(
+    columns: &[Arc<dyn Evaluate>],
+    schema: &SchemaRef,
+    input: &Changes,
+    context: &mut Context<'_>,
+) -> Result<Changes, StepError> {
+    let outcomes = bisect(0..input.len(), |rows| {
+        let batch = slice(input, &rows);
+        let values = columns.iter().map(|column| column.evaluate(&batch));
+        let values = values.collect::<Result<Vec<ArrayRef>, _>>()?;
+        Changes::of(schema, values, input.weights[rows].to_vec())
+            .map_err(|error| EvaluateError(error.to_string()))
+    });
+    let mut parts = Vec::new();
+    for (rows, outcome) in outcomes {
+        match outcome {
+            Ok(part) => parts.push(part),
+            Err(error) => context.quarantine(&error.0, input.weights[rows.start]),
+        }
+    }
+    let output = Changes::concat(schema, parts)?;
+    let computed = columns.iter().zip(output.rows.columns()).filter(|(it, _)| !it.is_trivial());
+    for (_, values) in computed {
+        context.spend(values.to_data().get_slice_memory_size()?)?;
+    }
+    Ok(output)
+}
+
+pub(super) fn union(schema: &SchemaRef, inputs: &[&Changes]) -> Result<Changes, StepError> {
+    let renamed = |it: &&Changes| Changes::of(schema, it.rows.columns().into(), it.weights.clone());
+    Ok(Changes::concat(schema, inputs.iter().map(renamed).collect::<Result<_, _>>()?)?)
+}
+
+fn slice(input: &Changes, rows: &std::ops::Range<usize>) -> RecordBatch {
+    input.rows.slice(rows.start, rows.len())
+}

@@ -1,0 +1,46 @@
+//! Maintains the result of a query as a graph of incremental operators.
+//!
+//! Operators exchange *changes*: rows with an integer weight, positive to insert and negative to
+//! retract. These are the Z-sets of Budiu et al., "DBSP" (VLDB 2023). A [`step`] pushes new events
+//! through the [`Graph`] once. It only reads the [`Stored`] state, and returns the writes that the
+//! caller applies atomically.
+//!
+//! Invariant: the state, and with it the result, is a function of the events so far. Their order
+//! and their division into steps do not show. Ties are therefore broken by the whole row, and
+//! doubles are added exactly.
+//!
+//! Reading order:
+//!
+//! 1. `graph` defines the operators, and `step` runs them.
+//! 2. `changes`, `codec` and `state` are what all operators share.
+//! 3. `map`, `unnest`, `join`, `group` (with `calls`) and `window` are the operators.
+//! 4. `output` stores and reads the result, and `progress` records the position.
+
+mod calls;
+mod changes;
+mod codec;
+mod context;
+mod graph;
+mod group;
+mod join;
+mod map;
+mod output;
+mod progress;
+mod state;
+mod step;
+mod unnest;
+mod window;
+
+pub use self::calls::Call;
+pub use self::changes::{conform, nullable};
+pub use self::codec::SortKey;
+pub use self::context::{Limits, StepError};
+pub use self::graph::{Graph, Node, NodeId, Operator};
+pub use self::group::Group;
+pub use self::join::{Alone, Join, JoinInput};
+pub use self::output::{KeyRange, Output, quarantine};
+pub use self::progress::{Progress, Usage};
+pub use self::state::{StorageError, Stored, Visit, Writes};
+pub use self::step::step;
+pub use self::unnest::{EmptyLists, Unnest};
+pub use self::window::{Bound, Window};

@@ -1,0 +1,137 @@
+//! The position and the totals of a dataflow, which are stored with each step.
+//!
+//! Layout, in the notation of [`alluvium_core::codec`]:
+//!
+//! ```text
+//! version u8 | fingerprint u64 | rows i64 | quarantined i64
+//! | streams: list of (id u64 | list of (partition u32 | next offset u64))
+//! | usage: list of (entries u64 | bytes u64)
+//! ```
+
+use std::collections::BTreeMap;
+
+use alluvium_core::codec::{Malformed, Reader, Writer};
+use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
+use alluvium_core::stream::Frontier;
+
+const VERSION: u8 = 1;
+
+/// The state of a dataflow besides that of its operators.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// Identifies the graph that wrote the state. No other graph can use it.
+    pub fingerprint: u64,
+    /// The number of rows in the result.
+    pub rows: i64,
+    /// The number of rows that an operator could not compute.
+    pub quarantined: i64,
+    /// For each source stream, the frontier before which all events are included.
+    pub frontiers: BTreeMap<StreamId, Frontier>,
+    /// The size of each node's state, followed by that of the result. Empty before the first step.
+    pub usage: Vec<Usage>,
+}
+
+/// The size of some state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// The number of entries.
+    pub entries: u64,
+    /// The uncompressed size of their keys and values.
+    pub bytes: u64,
+}
+
+impl Usage {
+    pub(super) fn add(&mut self, bytes: usize) {
+        self.entries += 1;
+        self.bytes += bytes as u64;
+    }
+
+    pub(super) fn remove(&mut self, bytes: usize) {
+        self.entries -= 1;
+        self.bytes -= bytes as u64;
+    }
+}
+
+impl Progress {
+    /// Returns the offset of the next event of a partition.
+    #[must_use]
+    pub fn next(&self, stream: StreamId, partition: PartitionNumber) -> Offset {
+        let frontier = self.frontiers.get(&stream);
+        frontier.and_then(|frontier| frontier.0.get(&partition).copied()).unwrap_or_default()
+    }
+
+    /// Returns the stored form.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut writer = Writer::default();
+        writer.u8(VERSION);
+        writer.u64(self.fingerprint);
+        writer.i64(self.rows);
+        writer.i64(self.quarantined);
+        writer.count(self.frontiers.len());
+        for (stream, frontier) in &self.frontiers {
+            writer.u64(stream.0);
+            writer.count(frontier.0.len());
+            for (partition, next) in &frontier.0 {
+                writer.u32(partition.0);
+                writer.u64(next.0);
+            }
+        }
+        writer.count(self.usage.len());
+        for usage in &self.usage {
+            writer.u64(usage.entries);
+            writer.u64(usage.bytes);
+        }
+        writer.finish().into()
+    }
+
+    /// Reads the output of [`Progress::encode`].
+    ///
+    /// # Errors
+    /// Fails if the bytes are malformed or have another version.
+    pub fn decode(bytes: &[u8]) -> Result<Progress, Malformed> {
+        let mut reader = Reader::new(bytes);
+        reader.version(VERSION)?;
+        let (fingerprint, rows, quarantined) = (reader.u64()?, reader.i64()?, reader.i64()?);
+        let mut progress = Progress { fingerprint, rows, quarantined, ..Progress::default() };
+        for _ in 0..reader.count(12)? {
+            let frontier = progress.frontiers.entry(StreamId(reader.u64()?)).or_default();
+            for _ in 0..reader.count(12)? {
+                frontier.0.insert(PartitionNumber(reader.u32()?), Offset(reader.u64()?));
+            }
+        }
+        for _ in 0..reader.count(16)? {
+            progress.usage.push(Usage { entries: reader.u64()?, bytes: reader.u64()? });
+        }
+        reader.end().map(|()| progress)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_is_read_and_no_part_of_it_is() {
+        let words = |words: &[u64]| words.iter().flat_map(|it| it.to_le_bytes()).collect();
+        let half = |word: u32| word.to_le_bytes().to_vec();
+        let parts = [
+            vec![1],
+            words(&[77, 3, 1]),
+            half(1),
+            words(&[9]),
+            half(1),
+            half(2),
+            words(&[500]),
+            half(1),
+            words(&[3, 120]),
+        ];
+        let bytes = parts.concat();
+        let progress = Progress::decode(&bytes).unwrap();
+        assert_eq!((progress.fingerprint, progress.rows, progress.quarantined), (77, 3, 1));
+        assert_eq!(progress.next(StreamId(9), PartitionNumber(2)), Offset(500));
+        assert_eq!(progress.usage, [Usage { entries: 3, bytes: 120 }]);
+        assert_eq!(progress.encode(), bytes);
+        assert!((0..bytes.len()).all(|end| Progress::decode(&bytes[..end]).is_err()));
+    }
+}

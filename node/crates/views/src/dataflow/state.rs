@@ -1,0 +1,184 @@
+//! The state of operators: ordered maps of bytes, with the pending writes of a step laid over them.
+//!
+//! All operators of a dataflow share one map. Each [`Space`] has the keys that begin with its node
+//! and its part, both as big-endian `u16`.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::ops::ControlFlow;
+
+use super::progress::Usage;
+
+/// The length of the prefix of a space.
+pub(super) const PREFIX_BYTES: usize = 4;
+
+/// The memory that an entry takes beyond its key and value.
+pub(super) const ENTRY_OVERHEAD: usize = 96;
+
+/// A callback that receives a key and its value, and decides whether the scan continues.
+pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
+
+/// Read access to the state of a dataflow. Calls may block.
+pub trait Stored: Send + Sync + Debug {
+    /// Returns the value of each key.
+    fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StorageError>;
+
+    /// Visits the entries in `[start, end)` in key order. Writes after the first visit do not show.
+    fn scan(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError>;
+}
+
+/// The message of a failure to read or write the state.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct StorageError(pub String);
+
+/// The changes of one step to the state. No key occurs twice.
+#[derive(Debug, Default)]
+pub struct Writes {
+    /// New or changed entries.
+    pub puts: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The keys of removed entries.
+    pub deletes: Vec<Vec<u8>>,
+}
+
+/// The value of an entry that stands for the copies of a row.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Copies {
+    pub count: i64,
+    /// A number whose meaning the operator defines.
+    pub note: i64,
+}
+
+impl Copies {
+    const BYTES: usize = 16;
+
+    pub fn decode(value: &[u8]) -> Copies {
+        let word = |at: usize| value.get(at..at + 8).and_then(|word| word.try_into().ok());
+        let [count, note] = [0, 8].map(|at| word(at).map_or(0, i64::from_le_bytes));
+        Copies { count, note }
+    }
+
+    fn encode(self) -> Option<Vec<u8>> {
+        (self.count != 0).then(|| [self.count.to_le_bytes(), self.note.to_le_bytes()].concat())
+    }
+}
+
+/// One ordered map of an operator, during a step.
+pub(super) struct Space<'a> {
+    prefix: [u8; PREFIX_BYTES],
+    stored: &'a dyn Stored,
+    pending: BTreeMap<Vec<u8>, Pending>,
+}
+
+struct Pending {
+    /// The length of the stored value, if there is one.
+    stored_bytes: Option<usize>,
+    value: Option<Vec<u8>>,
+}
+
+/// Returns the prefix of the keys of a space.
+pub(super) fn prefix_of(node: u16, part: u16) -> [u8; PREFIX_BYTES] {
+    (u32::from(node) << 16 | u32::from(part)).to_be_bytes()
+}
+
+/// Returns the first key after all that begin with `prefix`, if there is one.
+pub(super) fn after(prefix: &[u8]) -> Option<Vec<u8>> {
+    let mut after = prefix[..=prefix.iter().rposition(|byte| *byte != u8::MAX)?].to_vec();
+    *after.last_mut()? += 1;
+    Some(after)
+}
+
+impl<'a> Space<'a> {
+    pub fn new(stored: &'a dyn Stored, node: u16, part: u16) -> Space<'a> {
+        Space { prefix: prefix_of(node, part), stored, pending: BTreeMap::new() }
+    }
+
+    /// Returns the value of each key.
+    pub fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StorageError> {
+        let whole: Vec<Vec<u8>> = keys.iter().map(|key| [&self.prefix, *key].concat()).collect();
+        let mut values = self.stored.get(&whole.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+        for (key, value) in keys.iter().zip(&mut values) {
+            if let Some(pending) = self.pending.get(*key) {
+                value.clone_from(&pending.value);
+            }
+        }
+        Ok(values)
+    }
+
+    /// Replaces or removes an entry whose value has `known_bytes`, or which does not exist.
+    pub fn set(&mut self, key: Vec<u8>, known_bytes: Option<usize>, value: Option<Vec<u8>>) {
+        let unchanged = Pending { stored_bytes: known_bytes, value: None };
+        self.pending.entry(key).or_insert(unchanged).value = value;
+    }
+
+    /// Replaces an entry of [`Copies`] that exists. A count of zero removes it.
+    pub fn replace(&mut self, key: Vec<u8>, copies: Copies) {
+        self.set(key, Some(Copies::BYTES), copies.encode());
+    }
+
+    /// Adds to the counts of distinct keys and replaces their notes. Returns the former counts.
+    pub fn add(&mut self, changes: Vec<(Vec<u8>, Copies)>) -> Result<Vec<i64>, StorageError> {
+        let known = self.get(&changes.iter().map(|(key, _)| key.as_slice()).collect::<Vec<_>>())?;
+        let mut counts = Vec::with_capacity(known.len());
+        for ((key, change), known) in changes.into_iter().zip(known) {
+            let before = known.as_deref().map_or(0, |value| Copies::decode(value).count);
+            let copies = Copies { count: before + change.count, ..change };
+            self.set(key, known.map(|value| value.len()), copies.encode());
+            counts.push(before);
+        }
+        Ok(counts)
+    }
+
+    /// Visits the entries whose keys begin with `prefix`, in key order.
+    pub fn scan(&self, prefix: &[u8], visit: &mut Visit<'_>) -> Result<(), StorageError> {
+        let from = (std::ops::Bound::Included(prefix), std::ops::Bound::Unbounded);
+        let pending = self.pending.range::<[u8], _>(from);
+        let mut pending = pending.take_while(|(key, _)| key.starts_with(prefix)).peekable();
+        let mut flow = ControlFlow::Continue(());
+        let mut merge = |key: &[u8], value: &[u8]| {
+            while let Some((found, it)) = pending.next_if(|(found, _)| found.as_slice() <= key) {
+                it.value.iter().try_for_each(|value| visit(found, value))?;
+                if found == key {
+                    return ControlFlow::Continue(());
+                }
+            }
+            visit(key, value)
+        };
+        let start = [&self.prefix, prefix].concat();
+        self.stored.scan(&start, after(&start).as_deref(), &mut |key, value| {
+            flow = merge(&key[PREFIX_BYTES..], value);
+            flow
+        })?;
+        if flow.is_continue() {
+            let mut rest = pending.filter_map(|(key, it)| Some((key, it.value.as_ref()?)));
+            let _ended_early = rest.try_for_each(|(key, value)| visit(key, value));
+        }
+        Ok(())
+    }
+
+    /// Moves the pending writes to `writes` and records their effect. Returns their memory.
+    pub fn finish(self, writes: &mut Writes, usage: &mut Usage) -> usize {
+        let mut memory = 0;
+        for (key, Pending { stored_bytes, value }) in self.pending {
+            let key = [&self.prefix, key.as_slice()].concat();
+            if let Some(bytes) = stored_bytes {
+                usage.remove(key.len() + bytes);
+            }
+            memory += ENTRY_OVERHEAD + key.len() + value.as_ref().map_or(0, Vec::len);
+            match value {
+                Some(value) => {
+                    usage.add(key.len() + value.len());
+                    writes.puts.push((key, value));
+                }
+                // A tombstone for a key that was never stored would only slow scans down.
+                None => writes.deletes.extend(stored_bytes.map(|_| key)),
+            }
+        }
+        memory
+    }
+}

@@ -1,0 +1,86 @@
+//! Runs every operator of a graph once.
+
+use arrow::array::RecordBatch;
+
+use super::changes::Changes;
+use super::context::{Context, Limits, StepError};
+use super::graph::{Graph, Node, Operator};
+use super::map;
+use super::output::{OUTPUT_NODE, QUARANTINE_PART, ROWS_PART};
+use super::progress::{Progress, Usage};
+use super::state::{Copies, Space, Stored, Writes};
+
+/// Applies events, one batch for each source. Updates the totals of `progress` but not its
+/// frontiers, and returns the writes that must be stored together with it.
+///
+/// # Errors
+/// See [`StepError`]. `progress` must then be discarded.
+pub fn step(
+    graph: &Graph,
+    events: &[RecordBatch],
+    stored: &dyn Stored,
+    progress: &mut Progress,
+    limits: &Limits,
+) -> Result<Writes, StepError> {
+    let is_first = progress.usage.is_empty();
+    progress.usage.resize(graph.nodes.len() + 1, Usage::default());
+    let (mut context, mut writes) = (Context::new(limits), Writes::default());
+    let mut outputs: Vec<Changes> = Vec::with_capacity(graph.nodes.len());
+    for ((id, node), usage) in (0..OUTPUT_NODE).zip(&graph.nodes).zip(&mut progress.usage) {
+        let inputs: Vec<&Changes> = node.inputs.iter().map(|input| &outputs[*input]).collect();
+        let is_idle = !inputs.is_empty() && inputs.iter().all(|input| input.is_empty());
+        if is_idle && !is_first {
+            outputs.push(Changes::none(&node.schema));
+            continue;
+        }
+        let mut spaces: Vec<Space<'_>> =
+            (0..spaces_of(node)).map(|part| Space::new(stored, id, part)).collect();
+        let output = match &node.operator {
+            Operator::Source(index) => Changes::inserting(&node.schema, &events[*index])?,
+            Operator::Constant(rows) if is_first => Changes::inserting(&node.schema, rows)?,
+            Operator::Constant(_) => Changes::none(&node.schema),
+            Operator::Filter(condition) => map::filter(condition, inputs[0], &mut context)?,
+            Operator::Project(columns) => {
+                map::project(columns, &node.schema, inputs[0], &mut context)?
+            }
+            Operator::Union => map::union(&node.schema, &inputs)?,
+            Operator::Unnest(unnest) => unnest.apply(&node.schema, inputs[0], &mut context)?,
+            Operator::Join(join) => join.apply(&node.schema, &inputs, &mut spaces, &mut context)?,
+            Operator::Group(group) => group.apply(inputs[0], &mut spaces, &mut context)?,
+            Operator::Window(window) => window.apply(inputs[0], &mut spaces[0], &mut context)?,
+        };
+        for space in spaces {
+            context.spend(space.finish(&mut writes, usage))?;
+        }
+        outputs.push(output);
+    }
+    let (Some(result), Some(usage)) = (outputs.last(), progress.usage.last_mut()) else {
+        return Ok(writes);
+    };
+    let mut rows = Space::new(stored, OUTPUT_NODE, ROWS_PART);
+    graph.output.apply(result, &mut rows)?;
+    context.spend(rows.finish(&mut writes, usage))?;
+    progress.rows += result.weights.iter().sum::<i64>();
+
+    let mut reasons = Space::new(stored, OUTPUT_NODE, QUARANTINE_PART);
+    progress.quarantined += context.quarantined.values().sum::<i64>();
+    let changes = context.quarantined.into_iter();
+    reasons.add(changes.map(|(why, count)| (why.into(), Copies { count, note: 0 })).collect())?;
+    reasons.finish(&mut writes, usage);
+    Ok(writes)
+}
+
+/// Returns the number of maps in which a node keeps its state.
+fn spaces_of(node: &Node) -> u16 {
+    match &node.operator {
+        Operator::Source(_)
+        | Operator::Constant(_)
+        | Operator::Filter(_)
+        | Operator::Project(_)
+        | Operator::Union
+        | Operator::Unnest(_) => 0,
+        Operator::Join(_) => 2,
+        Operator::Group(group) => group.spaces(),
+        Operator::Window(_) => 1,
+    }
+}
