@@ -13,7 +13,7 @@ use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::meta::{Meta, MetaCommand};
 use alluvium_core::partition::seal::SealPolicy;
 use alluvium_core::replica::{Members, Replica};
-use alluvium_query::dataflow::Dataflows;
+use alluvium_query::host::copies::Dataflows;
 use alluvium_query::views::ViewCompiler;
 use alluvium_query::{Engine, EngineOptions, distributed};
 use alluvium_runtime::cluster::{Cluster, Outbox, Syncs};
@@ -295,14 +295,13 @@ impl Starting<'_> {
         parts: Components,
         guard: Arc<Authenticator>,
         syncs: Arc<Syncs>,
-        dataflows: Arc<Dataflows>,
+        flows: Arc<Dataflows>,
     ) -> anyhow::Result<Started> {
         let Components { cluster, peers, streams, views, metrics, compiler, supervisor, meta } =
             parts;
         let (config, store) = (self.config, self.store);
         let (limits, wait_max) = (ingest_limits(config), config.limits.query_timeout);
         let ingest = Ingest::new(store.clone(), metrics.clone(), cluster.clone(), limits);
-
         let appends =
             AppendService::new(ingest, streams.clone(), meta.clone(), metrics.clone(), wait_max);
         let appends = Arc::new(appends);
@@ -318,8 +317,8 @@ impl Starting<'_> {
         );
         let view_reader =
             Arc::new(NodeViewReader::new(streams.clone(), views.clone(), compiler.clone()));
-        let host = host.with_dataflows(dataflows);
-        let host = Arc::new(host.keeping_dropped_streams(config.undrop_window));
+        let host =
+            Arc::new(host.with_dataflows(flows).keeping_dropped_streams(config.undrop_window));
         let engine = Engine::with_compiler(host, compiler, engine_options(config))?;
         let runtime = self.query.handle().clone();
         let throttle = Arc::new(Throttle::new(runtime.metrics().num_workers(), metrics.clone()));
@@ -349,7 +348,6 @@ impl Starting<'_> {
             query_runtime: runtime,
             limits: config.limits,
             statements,
-
             metrics,
             store,
             cluster,

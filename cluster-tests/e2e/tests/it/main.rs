@@ -21,6 +21,7 @@ mod clouds;
 mod cluster;
 mod connections;
 mod corruption;
+mod dataflows;
 mod degraded_node;
 mod differential;
 mod drivers;

@@ -22,14 +22,14 @@
 //!    `dialect` adds the rules that give PostgreSQL's results.
 //! 6. [`distributed`]: plan fragments that run on other nodes.
 //! 7. [`views`]: compiling view definitions and reading views.
-//! 8. [`dataflow`]: views that join, retract and rank.
+//! 8. `dataflow`: views that join, retract and rank.
 #![forbid(unsafe_code)]
 
 mod alter;
 pub mod catalog;
 mod computed;
 mod copy;
-pub mod dataflow;
+mod dataflow;
 mod dialect;
 pub mod distributed;
 mod engine;

@@ -18,13 +18,13 @@ use datafusion::physical_plan::execute_stream;
 use futures::TryStreamExt;
 use tokio::sync::OwnedRwLockWriteGuard;
 
-use super::copies::{Dataflows, State, blocking, unavailable};
-use super::plan::{DataflowPlan, Scan};
 use crate::error::SqlError;
 use crate::host::PartitionPin;
+use crate::host::copies::{Dataflows, State, blocking, unavailable};
 use crate::scan::segments::Footers;
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable};
+use crate::views::dataflow::{DataflowPlan, Scan};
 
 /// The exclusive lock on the state of a copy.
 pub(crate) type Locked = OwnedRwLockWriteGuard<State>;

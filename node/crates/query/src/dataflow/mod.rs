@@ -5,8 +5,8 @@
 //! asks for whatever it still lacks. A statement can therefore bring several dataflows to exactly
 //! the frontier at which it reads everything else.
 //!
-//! - `plan` turns a view's query into a graph of operators.
-//! - `copies` holds this node's copies, and `advance` steps one to a frontier.
+//! - [`crate::views::dataflow`] turns a view's query into a graph of operators.
+//! - [`crate::host::copies`] holds this node's copies, and `advance` steps one to a frontier.
 //! - `table` reads the result, and `key_range` decides which part of it.
 //!
 //! Invariants:
@@ -16,9 +16,5 @@
 //! - A copy is read only at a frontier at which its streams were pinned, never in between.
 
 pub(crate) mod advance;
-pub(crate) mod copies;
 mod key_range;
-pub(crate) mod plan;
 pub(crate) mod table;
-
-pub use self::copies::{CopyStatus, Dataflows, StateStore, StateStores};

@@ -27,10 +27,10 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
 
-use super::copies::{StateStore, unavailable};
 use super::key_range;
-use super::plan::DataflowPlan;
 use crate::error::SqlError;
+use crate::host::copies::{StateStore, unavailable};
+use crate::views::dataflow::DataflowPlan;
 
 /// Batches of a result, in stored order.
 pub(crate) type Batches = BoxStream<'static, Result<RecordBatch, SqlError>>;

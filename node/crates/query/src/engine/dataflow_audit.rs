@@ -13,11 +13,11 @@ use futures::TryStreamExt;
 use super::{EngineInner, QueryResult};
 use crate::catalog::system::{Rows, big, maybe_text, partition, text};
 use crate::dataflow::advance::Pins;
-use crate::dataflow::copies::{State, blocking};
-use crate::dataflow::plan::DataflowPlan;
 use crate::dataflow::table::{self, Batches};
 use crate::error::SqlError;
+use crate::host::copies::{State, blocking};
 use crate::host::{Freshness, quarantined_rows_notice};
+use crate::views::dataflow::DataflowPlan;
 
 /// The rows of a result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

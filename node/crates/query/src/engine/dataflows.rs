@@ -11,10 +11,10 @@ use tokio::sync::OwnedRwLockReadGuard;
 
 use super::{Engine, EngineInner};
 use crate::dataflow::advance::{Locked, Pins, Stepper};
-use crate::dataflow::copies::{Dataflows, State, unavailable};
-use crate::dataflow::plan::DataflowPlan;
 use crate::error::SqlError;
+use crate::host::copies::{Dataflows, State, unavailable};
 use crate::host::{Freshness, PartitionPin};
+use crate::views::dataflow::DataflowPlan;
 
 /// A copy that is readable and does not advance.
 pub(super) type Held = OwnedRwLockReadGuard<State>;

@@ -1,9 +1,10 @@
 //! Physical planning, which reads a stream and all its views at one frontier.
 //!
 //! A stream can be read as of any retained offset, a dataflow can be advanced to any later one, and
-//! a fold can be read only where it is. The dataflows are therefore locked first. The folds are then
-//! read together, no earlier than the dataflows stand. Finally the stream is pinned again at their
-//! frontier, and the dataflows advance to it. A single view without its stream needs none of this.
+//! a fold can be read only where it is. The dataflows are therefore locked first. The folds are
+//! then read together, no earlier than the dataflows stand. Finally the stream is pinned again at
+//! their frontier, and the dataflows advance to it. A single view without its stream needs none of
+//! this.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -101,8 +102,8 @@ impl EngineInner {
         Ok(Physical { plan, as_of, notices })
     }
 
-    /// Holds the scanned dataflows at one frontier, and moves the other scans of their streams there
-    /// and out of `scanned`.
+    /// Holds the scanned dataflows at one frontier, and moves the other scans of their streams
+    /// there and out of `scanned`.
     async fn hold_dataflows(
         &self,
         pinned: &Pinned,
@@ -145,7 +146,8 @@ impl EngineInner {
         Ok(held)
     }
 
-    /// Moves the scans of a stream to one frontier at or beyond `floor`, and returns its pins there.
+    /// Moves the scans of a stream to one frontier at or beyond `floor`, and returns its pins
+    /// there.
     async fn align_beyond(
         &self,
         pinned: &Pinned,

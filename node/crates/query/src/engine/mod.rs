@@ -456,6 +456,10 @@ impl EngineInner {
             let execution = &mut state.config_mut().options_mut().execution;
             execution.use_row_number_estimates_to_optimize_partitioning = true;
         }
+        if !dataflows.is_empty() {
+            // Dealing a stored result out to several cores would read far beyond a LIMIT.
+            state.config_mut().options_mut().optimizer.enable_round_robin_repartition = false;
+        }
         Ok(Planning { state, runtime: self.runtime(), groups, dataflows })
     }
 

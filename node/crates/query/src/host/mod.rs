@@ -4,6 +4,7 @@
 //! [`MemHost`](crate::testing::MemHost).
 
 mod catalog;
+pub mod copies;
 mod remote;
 pub mod roles;
 pub mod streams;

@@ -10,8 +10,8 @@ use alluvium_views::fold::Selection;
 use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
 
+use super::copies::Dataflows;
 use super::{Freshness, HostError};
-use crate::dataflow::Dataflows;
 
 /// The attempts to find separately read views at one frontier.
 const AGREEMENT_TRIES_MAX: usize = 50;
@@ -121,7 +121,8 @@ pub fn quarantine_notice(view: &str, count: u64) -> Option<String> {
     Some(format!("view \"{view}\" omits {count} quarantined {events}; see system.quarantine"))
 }
 
-/// Returns the notice for a read of a dataflow that could not compute `count` rows, if there are any.
+/// Returns the notice for a read of a dataflow that could not compute `count` rows, if there are
+/// any.
 #[must_use]
 pub fn quarantined_rows_notice(view: &str, count: i64) -> Option<String> {
     let rows = if count == 1 { "row" } else { "rows" };

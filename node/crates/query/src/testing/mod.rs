@@ -35,8 +35,8 @@ use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 
-use crate::dataflow::Dataflows;
 use crate::engine::Engine;
+use crate::host::copies::Dataflows;
 use crate::host::{
     CatalogHost, ColumnStatistics, Freshness, HostError, PartitionPin, PartitionRow, ProducerRow,
     QuarantineRow, RemotePartition, SegmentPin, SegmentRow, StreamHost, SystemHost, ViewChange,

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use alluvium_core::ids::ViewId;
 use alluvium_views::dataflow::{StorageError, Stored, Visit, Writes};
 
-use crate::dataflow::{StateStore, StateStores};
+use crate::host::copies::{StateStore, StateStores};
 
 /// The stores of all copies, which outlive a simulated restart.
 #[derive(Debug, Default)]

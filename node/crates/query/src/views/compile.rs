@@ -20,7 +20,6 @@ use futures::FutureExt;
 
 use super::cache::Cache;
 use crate::catalog::{Catalog, OneCatalog, Tables, table_of};
-use crate::dataflow::plan::DataflowPlan;
 use crate::error::SqlError;
 use crate::parser::parameters::Placeholders;
 use crate::parser::{self, Read, Statement};
@@ -30,13 +29,14 @@ use crate::scan::table::visible;
 use crate::session::{self, EngineError, EngineOptions};
 use crate::settings::SessionSettings;
 use crate::views::analysis::{self, Shape};
+use crate::views::dataflow::{self, DataflowPlan};
 use crate::views::explain::{self, ExplainRow};
 use crate::views::inline::{self, Inlined};
 use crate::views::maintained_part::{self, MaintainedPart};
 use crate::views::placeholder::{Placeholder, PlaceholderKind, stored_scan};
 use crate::views::row_wise::RowWise;
 use crate::views::validation;
-use crate::{dataflow, dialect, output};
+use crate::{dialect, output};
 
 /// Maximum nesting depth of views.
 const DEPTH_MAX: usize = 16;
@@ -308,7 +308,7 @@ impl Base {
         validation::deterministic(&whole)?;
         validation::ordered_limits(&whole, false)?;
         validation::ordered_windows(&whole, false)?;
-        let dataflow = dataflow::plan::plan(state, whole, &generations).map_err(or_plain_view)?;
+        let dataflow = dataflow::plan(state, whole, &generations).map_err(or_plain_view)?;
         let plan = stored_scan(query.schema(), dataflow.graph.output.schema(), &dataflow.order)?;
         let (part, query) = (Some(query.clone()), query.clone());
         Ok(CompiledView {

@@ -5,7 +5,7 @@ use alluvium_core::stream::Stream;
 use alluvium_views::fold::WindowKind;
 use datafusion::logical_expr::LogicalPlan;
 
-use crate::dataflow::plan::DataflowPlan;
+use crate::views::dataflow::DataflowPlan;
 use crate::views::maintained_part::MaintainedPart;
 use crate::views::placeholder::{PlaceholderKind, stands_for};
 

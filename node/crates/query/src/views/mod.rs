@@ -6,7 +6,7 @@
 //!   nondeterministic queries.
 //! - `flatten`, `aggregate_calls` and `maintained_part` turn that aggregate into a fold definition
 //!   over the stream's columns.
-//! - Any other query over events becomes a [dataflow](crate::dataflow), after `inline` has replaced
+//! - Any other query over events becomes a `dataflow`, after `inline` has replaced
 //!   the views in it.
 //! - The operators above the aggregate remain a logical plan over `placeholder` tables.
 //!
@@ -20,11 +20,12 @@
 //! Invariant: the rows of a view equal the result of its query over the events before the view's
 //! frontier.
 
-pub(crate) mod aggregate_calls;
+mod aggregate_calls;
 mod analysis;
 mod cache;
 pub(crate) mod compile;
 mod condition;
+pub(crate) mod dataflow;
 pub(crate) mod expand;
 mod explain;
 mod flatten;
@@ -33,8 +34,8 @@ mod inline;
 mod key_conditions;
 pub(crate) mod lookup;
 pub(crate) mod lookup_filter;
-pub(crate) mod maintained_part;
-pub(crate) mod placeholder;
+mod maintained_part;
+mod placeholder;
 pub(crate) mod query_text;
 mod row_wise;
 pub(crate) mod scan;

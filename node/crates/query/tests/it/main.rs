@@ -6,6 +6,8 @@ mod aggregates;
 mod alter_stream;
 mod conditional_arguments;
 mod create_stream;
+mod dataflow_properties;
+mod dataflows;
 mod describe;
 mod direct_aggregation;
 mod distributed_joins;

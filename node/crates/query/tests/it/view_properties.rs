@@ -22,9 +22,13 @@ const CASES: u64 = 1_000;
 const CASES_PER_WORLD: u64 = 50;
 
 /// An xorshift64* random number generator.
-struct Rng(u64);
+pub struct Rng(u64);
 
 impl Rng {
+    pub fn new(seed: u64) -> Rng {
+        Rng(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
+    }
+
     fn next(&mut self) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
@@ -32,7 +36,7 @@ impl Rng {
         self.0.wrapping_mul(0x2545_F491_4F6C_DD1D)
     }
 
-    fn below(&mut self, end: u64) -> u64 {
+    pub fn below(&mut self, end: u64) -> u64 {
         (self.next() >> 11) % end
     }
 
@@ -40,7 +44,7 @@ impl Rng {
         self.below(n) == 0
     }
 
-    fn pick<'a>(&mut self, list: &[&'a str]) -> &'a str {
+    pub fn pick<'a>(&mut self, list: &[&'a str]) -> &'a str {
         list[usize::try_from(self.below(list.len() as u64)).unwrap()]
     }
 }
@@ -266,7 +270,7 @@ async fn audit(world: &World, context: &str) -> Vec<String> {
 
 /// Runs one case. `live` is the fold for incoming events. The replay always uses the sound fold.
 async fn run_case(world: &World, seed: u64, live: Fold) {
-    let mut rng = Rng(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
+    let mut rng = Rng::new(seed);
     let query = view(&mut rng);
     let context = format!("ALLUVIUM_SEED={seed}: {query}");
     let partitions = 1 + rng.below(3);

@@ -221,32 +221,9 @@ const REFUSED: &[(&str, &str)] = &[
     ),
     (
         "SELECT count(*) AS n FROM (SELECT * FROM sales LIMIT 10)",
-        "no part of this query over stream \"sales\" can be maintained: this query applies a LIMIT \
-         to events, which selects arbitrary ones: put the LIMIT above the aggregate; or use CREATE \
-         VIEW (without MATERIALIZED), which computes it from the events at each read",
-    ),
-    (
-        "SELECT shop, amount FROM sales WHERE amount > 3",
-        "no part of this query over stream \"sales\" can be maintained: this query has no \
-         aggregate: a materialized view maintains GROUP BY, or SELECT DISTINCT, over the events of \
-         one stream; or use CREATE VIEW (without MATERIALIZED), which computes it from the events \
-         at each read",
-    ),
-    (
-        "SELECT s.shop, count(*) AS n FROM sales s JOIN returns r ON r.id = s.id GROUP BY \
-        s.shop",
-        "no part of this query over stream \"sales\" can be maintained: this query joins events \
-         with another table, and joins below an aggregate are not maintained: aggregate the events \
-         in a materialized view of its own and join the view; or use CREATE VIEW (without \
-         MATERIALIZED), which computes it from the events at each read",
-    ),
-    (
-        "SELECT a.shop, a.n, b.n AS back FROM (SELECT shop, count(*) AS n FROM sales GROUP BY \
-         shop) a JOIN (SELECT shop, count(*) AS n FROM returns GROUP BY shop) b ON a.shop = \
-         b.shop",
-        "one view maintains one aggregate, and this query has 2: [count(*) of \"sales\" GROUP BY \
-         sales.shop] and [count(*) of \"returns\" GROUP BY returns.shop]; create a materialized \
-         view for each, and run this query over those views",
+        "a LIMIT without ORDER BY selects arbitrary rows, so the view would not be deterministic: \
+         add an ORDER BY with columns that uniquely order the rows, or apply the LIMIT when you \
+         read the view",
     ),
     (
         "SELECT shop, item, count(*) AS n FROM sales GROUP BY ROLLUP (shop, item)",
@@ -258,7 +235,6 @@ const REFUSED: &[(&str, &str)] = &[
 #[tokio::test]
 async fn refusals_say_why_and_what_to_do() {
     let world = sales().await;
-    world.csv("CREATE STREAM returns (id BIGINT, shop TEXT)").await;
     for (query, expected) in REFUSED.iter().copied() {
         let error = world.run(&format!("CREATE MATERIALIZED VIEW v AS {query}")).await;
         let error = error.expect_err(query);

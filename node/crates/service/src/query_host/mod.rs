@@ -20,7 +20,7 @@ use alluvium_core::meta::{
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_formats::rows::BadRow;
-use alluvium_query::dataflow::Dataflows;
+use alluvium_query::host::copies::Dataflows;
 use alluvium_query::host::roles::RoleHost;
 use alluvium_query::host::{
     CatalogHost, Freshness, HostError, MoveRow, NodeRow, PartitionPin, PartitionRow, ProducerRow,

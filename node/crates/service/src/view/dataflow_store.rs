@@ -1,13 +1,13 @@
 //! Keeps the state of dataflows in the state database.
 //!
-//! A copy is stored like partition 0 of a fold, with its entries as groups, and the copy of an audit
-//! like partition 1. Checksums, salvage and the removal of orphans therefore apply to it too.
+//! A copy is stored like partition 0 of a fold, with its entries as groups, and the copy of an
+//! audit like partition 1. Checksums, salvage and the removal of orphans therefore apply to it too.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use alluvium_core::ids::{PartitionNumber, ViewId};
-use alluvium_query::dataflow::{StateStore, StateStores};
+use alluvium_query::host::copies::{StateStore, StateStores};
 use alluvium_store::{Store, StoreError, ViewCheckpoint, ViewPartitionId, ViewStates};
 use alluvium_views::dataflow::{StorageError, Stored, Visit, Writes};
 

@@ -8,7 +8,7 @@ use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::{
     Distinct, DistinctOn, Expr, ExprFunctionExt, LogicalPlan, LogicalPlanBuilder, col, lit,
 };
-use datafusion::optimizer::Optimizer;
+use datafusion::optimizer::{Optimizer, OptimizerContext};
 
 use crate::dialect::relations::only_row;
 use crate::error::SqlError;
@@ -34,11 +34,13 @@ pub(super) fn prepare(state: &SessionState, query: LogicalPlan) -> Result<Logica
         })
     })?;
     let query = scalar_subquery::rewrite(query.data)?;
-    let mut state = state.clone();
+    let mut options = state.config_options().as_ref().clone();
     // The optimizer then turns every subquery into a join.
-    state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = false;
+    options.optimizer.enable_physical_uncorrelated_scalar_subquery = false;
+    // The session numbers its aliases across statements, which would change the fingerprint.
+    let context = OptimizerContext::new_with_config_options(options.into());
     let rules = state.optimizers().iter().filter(|rule| !SKIPPED_RULES.contains(&rule.name()));
-    Ok(Optimizer::with_rules(rules.cloned().collect()).optimize(query, &state, |_, _| {})?)
+    Ok(Optimizer::with_rules(rules.cloned().collect()).optimize(query, &context, |_, _| {})?)
 }
 
 /// Makes a scalar subquery return one row, and fail if its query has several.

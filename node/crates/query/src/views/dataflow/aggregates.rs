@@ -1,4 +1,5 @@
-//! Translates aggregates: a projection computes the keys and arguments, and an operator groups them.
+//! Translates aggregates: a projection computes the keys and arguments, and an operator groups
+//! them.
 
 use alluvium_views::dataflow::{Call, Group, Operator, nullable};
 use arrow::datatypes::DataType;

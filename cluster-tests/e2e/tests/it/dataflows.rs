@@ -1,0 +1,192 @@
+//! Views that are dataflows, on real nodes: two benchmarks beside DuckDB, faults, and backups.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use anyhow::{Result, ensure};
+use cluster_e2e::client::{Client, ConnectOptions, json_request};
+use cluster_e2e::cluster::status::poll;
+use cluster_e2e::cluster::{Cluster, Side};
+use cluster_e2e::node::{Node, NodeOptions};
+
+use crate::steps::{WAIT_MAX, command, fixture_node, run, sealing_node, wait_for};
+use crate::{clients, skip};
+
+/// Two joins of the same streams, and a fold. Each reaches the same sum in its own way.
+const BANK: [&str; 6] = [
+    "CREATE STREAM accounts (id BIGINT, branch BIGINT) WITH (partitions = 2)",
+    "CREATE STREAM transfers (source BIGINT, target BIGINT, amount BIGINT) WITH (partitions = 4)",
+    "INSERT INTO accounts SELECT n, n % 7 FROM generate_series(0, 49) AS g (n)",
+    "CREATE MATERIALIZED VIEW debits AS SELECT branch, sum(amount)::bigint AS amount \
+     FROM transfers JOIN accounts ON id = source GROUP BY branch",
+    "CREATE MATERIALIZED VIEW credits AS SELECT branch, sum(amount)::bigint AS amount \
+     FROM transfers JOIN accounts ON id = target GROUP BY branch",
+    "CREATE MATERIALIZED VIEW turnover AS SELECT sum(amount)::bigint AS amount FROM transfers",
+];
+
+const SUMS: &str = "SELECT (SELECT coalesce(sum(amount), 0)::bigint FROM debits) AS debits, \
+                    (SELECT coalesce(sum(amount), 0)::bigint FROM credits) AS credits, \
+                    (SELECT coalesce(amount, 0) FROM turnover) AS turnover";
+
+/// The reads between two faults. `BALANCE_READS` overrides it.
+const READS_BETWEEN: u64 = 100;
+
+async fn compare(benchmark: &str, nodes: usize) -> Result<()> {
+    let cluster = Cluster::start_on_loopback(nodes, &[]).await?;
+    let addresses = (0..nodes).map(|node| cluster.addresses(node).client.as_str());
+    clients::run("maintained.py", &Vec::from_iter([benchmark].into_iter().chain(addresses))).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_views_of_nexmark_equal_duckdb() -> Result<()> {
+    compare("nexmark", 1).await?;
+    compare("nexmark", 3).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_views_of_tpc_h_equal_duckdb() -> Result<()> {
+    compare("tpch", 1).await?;
+    compare("tpch", 3).await
+}
+
+#[derive(Default)]
+struct Bank {
+    acknowledged: AtomicU64,
+    reads: AtomicU64,
+    is_closed: AtomicBool,
+}
+
+impl Bank {
+    /// Transfers and reads through one node. A failed call is tolerated, a wrong result is not.
+    async fn use_node(&self, address: &str, reach: &ConnectOptions) -> Result<()> {
+        let mut round = 0;
+        while !self.is_closed.load(Ordering::Relaxed) {
+            let connect = async || Ok(Client::connect_with(address, reach).await.ok());
+            let client = poll(WAIT_MAX, connect).await?;
+            while !self.is_closed.load(Ordering::Relaxed) {
+                round += 1;
+                let (source, target, amount) = (round % 50, round * 7 % 50, 1 + round % 9);
+                let row =
+                    format!(r#"{{"source": {source}, "target": {target}, "amount": {amount}}}"#);
+                if client.append(json_request("transfers", None, row)).await.is_err() {
+                    break;
+                }
+                let floor = self.acknowledged.fetch_add(amount, Ordering::SeqCst) + amount;
+                let Ok(result) = client.query(SUMS).await else { break };
+                let sums = result.integer_rows::<3>()?[0];
+                ensure!(sums == [sums[0]; 3], "{address} shows an imbalance: {sums:?}");
+                ensure!(floor <= sums[0] as u64, "{address} shows {sums:?} of {floor}");
+                self.reads.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        Ok(())
+    }
+
+    async fn wait_reads(&self) -> Result<()> {
+        let count = std::env::var("BALANCE_READS").map_or(Ok(READS_BETWEEN), |it| it.parse())?;
+        for _ in 0..count.div_ceil(READS_BETWEEN) {
+            let enough = self.reads.load(Ordering::Relaxed) + READS_BETWEEN;
+            let are_done =
+                async || Ok((enough <= self.reads.load(Ordering::Relaxed)).then_some(()));
+            poll(WAIT_MAX, are_done).await?;
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn joined_views_balance_in_every_read_under_kills_and_splits() -> Result<()> {
+    let mut cluster = Cluster::start(3, &[("ALLUVIUM_SEGMENT_BYTES", "65536")]).await?;
+    run(&cluster.client(0).await?, &BANK).await?;
+    cluster.wait_replicated(WAIT_MAX).await?;
+    let (bank, reach) = (Bank::default(), cluster.reach(Side::Near));
+    let addresses = Vec::from_iter((0..3).map(|node| cluster.addresses(node).client.clone()));
+    let faults = async {
+        for node in 0..3 {
+            bank.wait_reads().await?;
+            cluster.kill(node).await?;
+            bank.wait_reads().await?;
+            cluster.restart_dead().await?;
+            cluster.wait_ready().await?;
+            match cluster.why_no_cuts() {
+                Some(reason) => skip(reason),
+                None => cluster.isolate_from_peers(node)?,
+            }
+            bank.wait_reads().await?;
+            cluster.heal()?;
+        }
+        bank.wait_reads().await?;
+        bank.is_closed.store(true, Ordering::Relaxed);
+        Ok(())
+    };
+    let user = |node: usize| bank.use_node(&addresses[node], &reach);
+    tokio::try_join!(faults, user(0), user(1), user(2))?;
+    for node in 0..3 {
+        let audit = cluster.client(node).await?.query("AUDIT VIEW debits").await?;
+        assert_eq!(audit.texts(audit.column("verdict")?)?, ["equal"]);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_node_maintains_a_dataflow_over_partitions_that_it_lacks() -> Result<()> {
+    let cluster = Cluster::start_on_loopback(3, &[]).await?;
+    let client = cluster.client(0).await?;
+    let statements = [
+        "CREATE STREAM s (n BIGINT) PARTITION BY (n) WITH (partitions = 3, replicas = 1)",
+        "CREATE MATERIALIZED VIEW v AS SELECT a.n FROM s AS a JOIN s AS b ON a.n = 2 * b.n",
+        "INSERT INTO s SELECT * FROM generate_series(1, 100)",
+    ];
+    run(&client, &statements).await?;
+    for node in 0..3 {
+        let client = cluster.client(node).await?;
+        // Nothing has read the view here, so the node has advanced it by itself.
+        let rows =
+            "SELECT coalesce(sum(groups), 0)::bigint FROM system.views WHERE state = 'serving'";
+        wait_for(&client, rows, 50).await?;
+        wait_for(&client, "SELECT sum(n)::bigint FROM v", 2_550).await?;
+    }
+    Ok(())
+}
+
+/// Creates the data of `dataflow.tar.gz`.
+async fn ratios(client: &Client) -> Result<()> {
+    let statements = [
+        "CREATE STREAM s (k BIGINT, n BIGINT)",
+        "INSERT INTO s VALUES (1, 4), (1, 5), (2, 2), (3, 0)",
+        "CREATE MATERIALIZED VIEW v AS SELECT k, 100 / n AS ratio \
+         FROM (SELECT DISTINCT ON (k) k, n FROM s ORDER BY k, _offset DESC) AS latest",
+    ];
+    run(client, &statements).await?;
+    wait_for(client, "SELECT sum(ratio)::bigint FROM v", 70).await
+}
+
+async fn check_ratios(client: &Client) -> Result<()> {
+    wait_for(client, "SELECT sum(ratio)::bigint FROM v", 70).await?;
+    let failed = client.query("SELECT reason FROM system.quarantine").await?.texts(0)?;
+    assert_eq!(failed, ["division by zero"]);
+    run(client, &["INSERT INTO s VALUES (3, 100)"]).await?;
+    wait_for(client, "SELECT sum(ratio)::bigint FROM v", 71).await?;
+    wait_for(client, "SELECT count(*) FROM system.quarantine", 0).await
+}
+
+#[tokio::test]
+async fn a_dataflow_is_restored_from_a_backup_and_replaced() -> Result<()> {
+    let (node, client) = sealing_node().await?;
+    ratios(&client).await?;
+    let (folder, data_dir) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let (backup, restored) = (folder.path().to_string_lossy(), data_dir.path().to_string_lossy());
+    command(&["backup", "create", &backup], Some(&node.addresses()?.client)).await?;
+    command(&["backup", "restore", &backup, "--data-dir", &restored], None).await?;
+    let restored = Node::start(NodeOptions::default().data_dir(data_dir.path())).await?;
+    check_ratios(&restored.client().await?).await?;
+
+    run(&client, &["CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT k, n AS ratio FROM s"]).await?;
+    wait_for(&client, "SELECT sum(ratio)::bigint FROM v", 11).await?;
+    run(&client, &["DROP MATERIALIZED VIEW v", "DROP STREAM s"]).await
+}
+
+#[tokio::test]
+async fn a_stored_dataflow_opens() -> Result<()> {
+    let (node, _data_dir) = fixture_node("dataflow.tar.gz").await?;
+    check_ratios(&node.client().await?).await
+}

@@ -1,0 +1,210 @@
+//! Property test with random graphs of views, random changes, step sizes and crashes. After each
+//! round a dataflow must equal its query, and at the end its state must equal that of a rebuild
+//! byte for byte.
+//!
+//! `ALLUVIUM_SEED` reruns one case, and `ALLUVIUM_CASES` sets the number of cases.
+
+use alluvium_query::ErrorKind;
+
+use crate::view_properties::Rng;
+use crate::world::World;
+
+const CASES: u64 = 1_000;
+/// The number of tests that divide the cases among them.
+const SHARDS: u64 = 4;
+const MEMORY: usize = 1 << 30;
+
+/// Every relation has the columns `k BIGINT, a BIGINT, t TEXT`, so that operators can be combined
+/// freely. The last two sources treat their stream as upserts and deletes.
+const SOURCES: &[&str] = &[
+    "SELECT k, a, t FROM s1",
+    "SELECT k, a, t FROM s2",
+    "SELECT k, a, t FROM (SELECT DISTINCT ON (k) k, a, t FROM s1 ORDER BY k, _offset DESC) AS z \
+     WHERE a IS NOT NULL",
+    "SELECT k, a, t FROM (SELECT k, a, t, row_number() OVER (PARTITION BY k, t ORDER BY _offset \
+     DESC) AS n FROM s2) AS z WHERE n = 1 AND a <> 0",
+];
+
+/// Operators over the relations `#x` and `#y`. `{p|q}` stands for one of its alternatives.
+const OPERATORS: &[&str] = &[
+    "SELECT k, a, t FROM #x WHERE {a > 1|k <> a|t IS NULL OR a % 2 = 0|t < 'c'}",
+    "SELECT {a % 3|k} AS k, {k + a|a|coalesce(a, 7)} AS a, {upper(t)|t|'x'} AS t FROM #x",
+    "SELECT k, a, t FROM #x {UNION ALL|UNION|EXCEPT|INTERSECT|EXCEPT ALL} SELECT k, a, t FROM #y",
+    "SELECT {x.k|y.k|coalesce(x.k, y.k)} AS k, {x.a|y.a|x.a - y.a} AS a, {x.t|y.t} AS t FROM #x \
+     {JOIN|LEFT JOIN|RIGHT JOIN|FULL JOIN} #y ON \
+     {x.k = y.k|x.k = y.a + 1|x.k = y.k AND x.t = y.t|x.k IS NOT DISTINCT FROM y.k}\
+     {|| AND x.a < y.a| AND y.a BETWEEN x.a - 1 AND x.a + 1}",
+    "SELECT x.k, y.a, x.t FROM #x {JOIN|LEFT JOIN} #y ON x.a > y.a + 3",
+    "SELECT k, a, t FROM #x WHERE {|NOT }EXISTS (SELECT 1 FROM #y WHERE y.k = x.k\
+     {| AND y.a <> x.a}){|| OR a = 2}",
+    "SELECT k, a, t FROM #x WHERE a {IN|NOT IN} (SELECT k FROM #y)",
+    "SELECT k, (SELECT {max(a)|count(*)} FROM #y{| WHERE y.k = x.k}) AS a, t FROM #x",
+    "SELECT k, a, t FROM #x WHERE a {>|=} (SELECT {avg(a) FROM #y|a FROM #y ORDER BY a LIMIT 1})",
+    "SELECT k, ({count(*)|sum(a)|min(a)|max(a)|count(DISTINCT a)|sum(DISTINCT a)|avg(a) * 6|\
+     sum(a) FILTER (WHERE t <> 'a')|sum(a::float8 / 4) * 4|bit_or(a)|bit_xor(a)|\
+     bool_and(a > 0)::int|approx_distinct(t)|floor(var_pop(a) + 0.0001)})::bigint AS a, \
+     {min(t)|max(t)|last_value(t ORDER BY a, t)} AS t FROM #x GROUP BY k{|| HAVING count(*) > 1}",
+    "SELECT count(t) AS k, {sum(a)::bigint|max(a)} AS a, min(t) AS t FROM #x",
+    "SELECT DISTINCT {k|k % 2 AS k}, a, t FROM #x",
+    "SELECT DISTINCT ON (t) k, a, t FROM #x ORDER BY t, a {ASC|DESC}, k",
+    "SELECT k, a, t FROM #x ORDER BY {a|a DESC|a % 3 NULLS FIRST, a}, k, t LIMIT {1|3|6}{|| OFFSET 2}",
+    "SELECT k, n AS a, t FROM (SELECT k, t, {row_number() OVER (PARTITION BY k ORDER BY a, t)|\
+     rank() OVER (PARTITION BY k ORDER BY a DESC)|dense_rank() OVER (PARTITION BY t ORDER BY a)|\
+     rank() OVER (ORDER BY a)} AS n FROM #x) AS z WHERE n {<= 2|= 1|< 4|> 1}",
+    "SELECT k, ({lag(a) OVER (PARTITION BY k ORDER BY a, t)|count(*) OVER (PARTITION BY t)|\
+     sum(a) OVER (PARTITION BY k ORDER BY t)|\
+     max(a) OVER (ORDER BY k, a, t ROWS BETWEEN 1 PRECEDING AND 1 FOLLOWING)})::bigint AS a, t \
+     FROM #x",
+    "SELECT k, unnest({ARRAY[a, k]|CASE WHEN a > 1 THEN ARRAY[a] END}) AS a, t FROM #x",
+];
+
+struct Case<'a> {
+    world: &'a World,
+    rng: Rng,
+    /// The statements so far, for the message of a failure.
+    log: Vec<String>,
+    views: usize,
+}
+
+impl Case<'_> {
+    async fn run(&mut self, sql: String) {
+        let outcome = self.world.run(&sql).await.map(drop);
+        self.log.push(sql);
+        outcome.unwrap_or_else(|error| panic!("{error}\n{}", self.log.join(";\n")));
+    }
+
+    /// Returns a query. Some of its parts are created as plain or materialized views.
+    async fn relation(&mut self, depth: u64) -> String {
+        if depth == 0 {
+            return self.rng.pick(SOURCES).into();
+        }
+        let mut text = self.rng.pick(OPERATORS).to_owned();
+        while let Some((start, end)) = text.find('{').zip(text.find('}')) {
+            let choice = self.rng.pick(&Vec::from_iter(text[start + 1..end].split('|'))).to_owned();
+            text.replace_range(start..=end, &choice);
+        }
+        for name in ["x", "y"] {
+            if !text.contains(&format!("#{name}")) {
+                continue;
+            }
+            let below = self.rng.below(depth);
+            let mut input = format!("({})", Box::pin(self.relation(below)).await);
+            if self.rng.below(5) == 0 {
+                let (kind, view) =
+                    (self.rng.pick(&["", "MATERIALIZED"]), format!("v{}", self.views));
+                self.run(format!("CREATE {kind} VIEW {view} AS SELECT * FROM {input} AS z")).await;
+                (input, self.views) = (view, self.views + 1);
+            }
+            text = text.replace(&format!("#{name}"), &format!("{input} AS {name}"));
+        }
+        text
+    }
+
+    async fn change(&mut self) {
+        for stream in ["s1", "s2"] {
+            let rows = (0..self.rng.below(9)).map(|_| {
+                let k = self.rng.pick(&["0", "1", "1", "2", "3", "NULL"]);
+                let a = self.rng.pick(&["-2", "0", "1", "2", "2", "3", "5", "NULL"]);
+                format!("({k}, {a}, {})", self.rng.pick(&["'a'", "'b'", "'c'", "NULL"]))
+            });
+            let rows: Vec<String> = rows.collect();
+            if !rows.is_empty() {
+                self.run(format!("INSERT INTO {stream} VALUES {}", rows.join(", "))).await;
+            }
+            if self.rng.below(8) == 0 {
+                self.world.host.seal(stream).unwrap();
+            }
+        }
+    }
+
+    fn restart(&mut self) {
+        let step_events = [1, 2, 5, 100][self.rng.below(4) as usize];
+        self.world.host.restart_dataflows(MEMORY, step_events);
+    }
+
+    async fn sorted(&self, sql: &str) -> Result<Vec<String>, alluvium_query::SqlError> {
+        let text = self.world.try_csv(sql, Default::default()).await?;
+        let mut rows: Vec<String> = text.lines().skip(1).map(String::from).collect();
+        rows.sort();
+        Ok(rows)
+    }
+
+    /// Returns false if the query itself is not supported.
+    async fn check(&mut self) -> bool {
+        for stream in ["s1", "s2"] {
+            let columns = "(k BIGINT, a BIGINT, t TEXT) PARTITION BY (k) WITH (partitions = 2)";
+            self.run(format!("CREATE STREAM {stream} {columns}")).await;
+        }
+        self.change().await;
+        let depth = 1 + self.rng.below(3);
+        let query = self.relation(depth).await;
+        if self.sorted(&query).await.is_err_and(|error| error.kind() == ErrorKind::Unsupported) {
+            return false;
+        }
+        self.restart();
+        self.run(format!("CREATE MATERIALIZED VIEW v WITH (dataflow = true) AS {query}")).await;
+        let store = self.world.host.store_of("v");
+        for _ in 0..3 {
+            let durable = store.contents().clone();
+            self.change().await;
+            let (found, expected) = (self.sorted("TABLE v").await, self.sorted(&query).await);
+            let script = self.log.join(";\n");
+            let expected = expected.unwrap_or_else(|error| panic!("query: {error}\n{script}"));
+            assert_eq!(found.map_err(|error| error.to_string()), Ok(expected), "{script}");
+            // A crash loses the steps that were not flushed.
+            if self.rng.below(3) == 0 {
+                *store.contents() = durable;
+                self.restart();
+            }
+        }
+        self.run("TABLE v".into()).await;
+        self.world.host.restart_dataflows(MEMORY, 1_000);
+        self.run("REBUILD VIEW v".into()).await;
+        self.run("TABLE v".into()).await;
+        let (kept, rebuilt) = (store.contents(), self.world.host.store_of("v").contents().clone());
+        let is_same = (&kept.entries, &kept.progress) == (&rebuilt.entries, &rebuilt.progress);
+        assert!(is_same, "the states differ:\n{}", self.log.join(";\n"));
+        true
+    }
+}
+
+async fn check_shard(shard: u64) {
+    let number = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
+    let seeds = number("ALLUVIUM_SEED").map(|seed| seed..seed + 1);
+    let seeds = seeds.unwrap_or(0..number("ALLUVIUM_CASES").unwrap_or(CASES));
+    let (world, mut counts) = (World::new(), [0, 0]);
+    for seed in seeds.filter(|seed| seed % SHARDS == shard) {
+        let log = vec![format!("-- seed {seed}")];
+        let mut case = Case { world: &world, rng: Rng::new(seed), log, views: 0 };
+        counts[usize::from(case.check().await)] += 1;
+        let views = (0..case.views).rev().map(|view| format!("v{view}"));
+        for view in ["v".to_owned()].into_iter().chain(views) {
+            let kinds = ["MATERIALIZED VIEW", "VIEW"];
+            if world.run(&format!("DROP {} IF EXISTS {view}", kinds[0])).await.is_err() {
+                case.run(format!("DROP {} {view}", kinds[1])).await;
+            }
+        }
+        world.script("DROP STREAM s1 PURGE; DROP STREAM s2 PURGE").await;
+    }
+    assert!(20 * counts[0] <= counts[1], "{} of the queries are not supported", counts[0]);
+}
+
+#[tokio::test]
+async fn dataflows_equal_their_queries_0() {
+    check_shard(0).await;
+}
+
+#[tokio::test]
+async fn dataflows_equal_their_queries_1() {
+    check_shard(1).await;
+}
+
+#[tokio::test]
+async fn dataflows_equal_their_queries_2() {
+    check_shard(2).await;
+}
+
+#[tokio::test]
+async fn dataflows_equal_their_queries_3() {
+    check_shard(3).await;
+}

@@ -1,0 +1,184 @@
+//! Views that are maintained as dataflows: reads, errors, limits and changes of the catalog.
+
+use std::sync::Arc;
+
+use alluvium_query::ErrorKind::{InvalidArgument, OutOfRange, Unavailable, Unsupported};
+use alluvium_query::host::Freshness;
+
+use crate::world::World;
+
+async fn shop() -> World {
+    let world = World::new();
+    let script = "CREATE STREAM items (id BIGINT, name TEXT);
+        CREATE STREAM sales (item BIGINT, amount BIGINT) WITH (partitions = 3);
+        INSERT INTO items VALUES (1, 'tea'), (2, 'jam');
+        INSERT INTO sales VALUES (1, 5), (2, 7), (3, 1);
+        CREATE MATERIALIZED VIEW best AS SELECT name, sum(amount) AS total
+        FROM sales LEFT JOIN items ON id = item GROUP BY name ORDER BY total DESC LIMIT 2";
+    world.script(script).await;
+    world
+}
+
+async fn notices(world: &World, sql: &str) -> Vec<String> {
+    world.run(sql).await.unwrap().notices
+}
+
+async fn verdict(world: &World, view: &str) -> String {
+    world.rows(&format!("AUDIT VIEW {view}")).await.split(',').nth(5).unwrap().into()
+}
+
+#[tokio::test]
+async fn a_ranking_over_a_join_follows_both_inputs() {
+    let world = shop().await;
+    assert_eq!(world.rows("TABLE best").await, "jam,7\ntea,5\n");
+    world.csv("INSERT INTO sales VALUES (3, 9)").await;
+    assert_eq!(world.rows("TABLE best").await, ",10\njam,7\n");
+    world.csv("INSERT INTO items VALUES (3, 'tea')").await;
+    assert_eq!(world.rows("TABLE best").await, "tea,15\njam,7\n");
+    assert_eq!(verdict(&world, "best").await, "equal");
+    let explained = world.rows("EXPLAIN VIEW best").await;
+    assert!(
+        explained.contains("Left Join") && explained.contains("(state: 7 entries"),
+        "{explained}"
+    );
+    assert!(!explained.contains("at read"), "{explained}");
+    let result = world.run("TABLE best").await.unwrap();
+    assert!(result.as_of.contains(&("sales".into(), world.host.frontier("sales").unwrap())));
+}
+
+#[tokio::test]
+async fn a_read_in_stored_order_visits_few_rows() {
+    let world = World::new();
+    let script = "CREATE STREAM scores (game BIGINT, player BIGINT, score BIGINT);
+        INSERT INTO scores SELECT n % 4, n, n * 7 % 20011 FROM generate_series(1, 20000) AS g (n);
+        CREATE MATERIALIZED VIEW board WITH (dataflow = true) AS
+        SELECT game, player, max(score) AS score FROM scores GROUP BY 1, 2 ORDER BY game, score DESC";
+    world.script(script).await;
+    assert_eq!(world.rows("SELECT count(*) FROM board").await, "20000\n");
+    let store = world.host.store_of("board");
+    for rest in [
+        "ORDER BY game, score DESC LIMIT 3",
+        "WHERE game = 2 ORDER BY score DESC LIMIT 3",
+        "WHERE game = 1 AND score BETWEEN 100 AND 140 ORDER BY score",
+        "WHERE game = 3 AND score > 19990 ORDER BY score",
+    ] {
+        store.contents().visited = 0;
+        let found = world.rows(&format!("SELECT game, player, score FROM board {rest}")).await;
+        let visited = store.contents().visited;
+        assert_eq!(found, world.rows(&format!("SELECT * FROM scores {rest}")).await, "{rest}");
+        assert!(!found.is_empty() && visited < 3_000, "{rest}: {visited} rows were visited");
+    }
+}
+
+#[tokio::test]
+async fn a_row_that_fails_is_counted_until_it_is_retracted() {
+    let world = shop().await;
+    let view = "CREATE MATERIALIZED VIEW shares WITH (dataflow = true) AS
+        SELECT item, 100 / (sum(amount)::bigint - 5) AS share FROM sales GROUP BY item ORDER BY item";
+    world.csv(view).await;
+    assert_eq!(world.rows("TABLE shares").await, "2,50\n3,-25\n");
+    let omitted = ["view \"shares\" omits 1 quarantined row; see system.quarantine"];
+    assert_eq!(notices(&world, "TABLE shares").await, omitted);
+    assert_eq!(verdict(&world, "shares").await, "equal except quarantined");
+    world.csv("INSERT INTO sales VALUES (1, 10)").await;
+    assert_eq!(world.rows("TABLE shares").await, "1,10\n2,50\n3,-25\n");
+    assert_eq!(notices(&world, "TABLE shares").await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_retracted_double_leaves_no_trace_in_a_sum() {
+    let world = World::new();
+    let script = "CREATE STREAM s (k BIGINT, x DOUBLE PRECISION);
+        CREATE MATERIALIZED VIEW v AS SELECT sum(x) AS total, stddev_pop(x) AS spread
+        FROM (SELECT DISTINCT ON (k) x FROM s ORDER BY k, _offset DESC) AS latest;
+        INSERT INTO s VALUES (1, 0.25), (2, 1e300), (3, 'NaN')";
+    world.script(script).await;
+    assert_eq!(world.rows("TABLE v").await, "NaN,NaN\n");
+    world.csv("INSERT INTO s VALUES (2, 0.75), (3, NULL)").await;
+    assert_eq!(world.rows("TABLE v").await, "1.0,0.25\n");
+}
+
+#[tokio::test]
+async fn large_steps_are_divided_and_an_event_that_is_too_large_is_reported() {
+    let world = World::new();
+    let script = "CREATE STREAM s (n BIGINT);
+        INSERT INTO s SELECT * FROM generate_series(1, 60);
+        CREATE MATERIALIZED VIEW pairs AS SELECT a.n, b.n AS m FROM s AS a, s AS b";
+    world.script(script).await;
+    world.host.restart_dataflows(20_000, 1_000);
+    world.assert_fails("TABLE pairs", Unavailable, "one event changes more rows than fit").await;
+    world.host.restart_dataflows(200_000, 1_000);
+    assert_eq!(world.rows("SELECT count(*), sum(n) FROM pairs").await, "3600,109800\n");
+}
+
+#[tokio::test]
+async fn damaged_state_is_found_and_built_again() {
+    let world = shop().await;
+    let rows = world.rows("TABLE best").await;
+    let store = world.host.store_of("best");
+    Arc::make_mut(&mut store.contents().entries).pop_last();
+    assert_eq!(verdict(&world, "best").await, "differs");
+    store.contents().is_damaged = true;
+    assert_eq!(world.rows("TABLE best").await, rows);
+}
+
+#[tokio::test]
+async fn a_dataflow_follows_the_views_and_streams_below_it() {
+    let world = shop().await;
+    let script = "CREATE VIEW large AS SELECT item, amount FROM sales WHERE amount > 4;
+        CREATE MATERIALIZED VIEW named AS
+        SELECT name, amount FROM large JOIN items ON id = item ORDER BY name";
+    world.script(script).await;
+    assert_eq!(world.rows("TABLE named").await, "jam,7\ntea,5\n");
+    world
+        .csv("CREATE OR REPLACE VIEW large AS SELECT item, amount FROM sales WHERE amount > 6")
+        .await;
+    assert_eq!(world.rows("TABLE named").await, "jam,7\n");
+    let random =
+        "CREATE OR REPLACE VIEW large AS SELECT item, amount FROM sales WHERE random() > 0";
+    world.assert_fails(random, InvalidArgument, "view \"named\" would fail").await;
+    let script = "ALTER STREAM items RENAME name TO title; ALTER STREAM sales ADD note TEXT;
+        ALTER STREAM sales RENAME TO sold; INSERT INTO sold VALUES (1, 8, 'x')";
+    world.script(script).await;
+    assert_eq!(world.rows("TABLE named").await, "jam,7\ntea,8\n");
+    world.assert_fails("ALTER STREAM items DROP title", InvalidArgument, "view \"best\"").await;
+    let expiring = "ALTER STREAM sold SET (retention = '1 day')";
+    world.assert_fails(expiring, InvalidArgument, "is a dataflow and needs all its events").await;
+}
+
+#[tokio::test]
+async fn a_dataflow_is_read_as_of_its_frontier_or_a_later_one() {
+    let world = shop().await;
+    let before = world.host.frontier("sales").unwrap();
+    world.csv("INSERT INTO sales VALUES (1, 9)").await;
+    assert_eq!(world.as_of("TABLE best", "sales", &before).await, "name,total\njam,7\ntea,5\n");
+    assert_eq!(world.rows("TABLE best").await, "tea,14\njam,7\n");
+    let passed = Freshness::AsOf(vec![(world.stream_id("sales"), before)]);
+    assert_eq!(world.try_csv("TABLE best", passed).await.unwrap_err().kind(), OutOfRange);
+}
+
+#[tokio::test]
+async fn a_recursive_query_reads_a_dataflow_in_every_iteration() {
+    let world = shop().await;
+    let steps = "WITH RECURSIVE r (n) AS (SELECT 0::bigint UNION ALL SELECT n + total::bigint \
+                 FROM r, best WHERE name = 'jam' AND n < 14) SELECT n FROM r ORDER BY n";
+    assert_eq!(world.rows(steps).await, "0\n7\n14\n");
+}
+
+#[tokio::test]
+async fn what_is_costly_is_announced_and_what_is_impossible_is_refused() {
+    let world = shop().await;
+    let ranks = "CREATE MATERIALIZED VIEW ranks AS SELECT rank() OVER (ORDER BY amount) FROM sales";
+    assert!(notices(&world, ranks).await[0].contains("gets slower to maintain as it grows"));
+    world.csv("CREATE STREAM recent (item BIGINT) WITH (retention = '1 day')").await;
+    let recursive = "AS WITH RECURSIVE r (n) AS (SELECT item FROM sales UNION SELECT n / 2 FROM r) \
+                     SELECT n FROM r";
+    for (rest, kind, reason) in [
+        ("AS SELECT item FROM recent", Unsupported, "stream \"recent\" has a retention"),
+        (recursive, Unsupported, "a recursive query is not maintained"),
+        ("WITH (on_error = 'park') AS TABLE sales", InvalidArgument, "takes none of the options"),
+        ("WITH (dataflow = 2) AS TABLE sales", InvalidArgument, "must be true or false"),
+    ] {
+        world.assert_fails(&format!("CREATE MATERIALIZED VIEW v {rest}"), kind, reason).await;
+    }
+}
