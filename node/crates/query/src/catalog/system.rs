@@ -78,7 +78,8 @@ pub(crate) async fn table(
         // These rows contain event data, which row policies may hide.
         "quarantine" => {
             let rows = host.quarantine_rows().await?;
-            quarantine(&filtered(rows, |row| rights.sees_all(&row.stream)))
+            // The row of a dataflow lists all its inputs.
+            quarantine(&filtered(rows, |row| row.stream.split(", ").all(|it| rights.sees_all(it))))
         }
         // Statement texts can contain data.
         "queries" => {

@@ -86,14 +86,19 @@ pub(crate) async fn begin(
     range: KeyRange,
 ) -> Batches {
     let (sender, mut receiver) = mpsc::channel(1);
-    tokio::task::spawn_blocking(move || {
+    let read_all = move || {
         let read = plan.graph.output.read(&*store, &range, &mut |batch| {
             let sent = sender.blocking_send(Ok(Some(batch)));
             if sent.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         // The reader may have gone away.
         let _ = sender.blocking_send(read.map(|()| None).map_err(unavailable));
-    });
+    };
+    // The thread waits for a slow reader, so it must not be one of those that run the steps. Its
+    // name tells the node that a panic in it fails only this statement.
+    if let Err(error) = std::thread::Builder::new().name("query".into()).spawn(read_all) {
+        return stream::iter([Err(unavailable(error))]).boxed();
+    }
     let first = receiver.recv().await;
     let batches = stream::try_unfold((Some(first), receiver), |(first, mut receiver)| async {
         let next = match first {

@@ -99,6 +99,27 @@ async fn a_retracted_double_leaves_no_trace_in_a_sum() {
 }
 
 #[tokio::test]
+async fn equal_values_with_different_bits_are_one_key() {
+    let world = World::new();
+    let script = "CREATE STREAM s (f DOUBLE PRECISION, i INTERVAL);
+        INSERT INTO s VALUES (0, '1 day'), ('-0', '24 hours'), ('NaN', '2 days');
+        INSERT INTO s SELECT -f, '48 hours' FROM s WHERE f > 0";
+    world.script(script).await;
+    for (query, expected) in [
+        ("SELECT count(*) AS n FROM s GROUP BY f", "2\n2\n"),
+        ("SELECT count(*) AS n FROM s GROUP BY i", "2\n2\n"),
+        ("SELECT count(DISTINCT f) AS n, min(f) AS least FROM s", "2,0.0\n"),
+        ("SELECT count(*) AS n FROM s AS a JOIN s AS b ON a.f = b.f", "8\n"),
+        ("SELECT count(*) OVER (PARTITION BY f) AS n FROM s", "2\n2\n2\n2\n"),
+    ] {
+        let view =
+            format!("CREATE OR REPLACE MATERIALIZED VIEW v WITH (dataflow = true) AS {query}");
+        world.csv(&view).await;
+        assert_eq!(world.rows("TABLE v").await, expected, "{query}");
+    }
+}
+
+#[tokio::test]
 async fn large_steps_are_divided_and_an_event_that_is_too_large_is_reported() {
     let world = World::new();
     let script = "CREATE STREAM s (n BIGINT);

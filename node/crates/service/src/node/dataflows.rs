@@ -21,7 +21,10 @@ use crate::view::dataflow_lag::Lag;
 /// The interval at which the logs are checked. The events of one interval share a step.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The delay after a failure, and between polls of partitions that only other nodes hold.
+/// The pause after a failure. A read does not wait for it, but tries at once.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// The interval at which partitions that only other nodes hold are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The last attempt to advance a copy.
@@ -52,7 +55,7 @@ pub async fn run(node: Arc<Node>, dataflows: Arc<Dataflows>) {
         for view in copies.into_iter().filter(|id| !wanted.contains_key(id)) {
             if let Err(error) = dataflows.remove(view).await {
                 tracing::warn!(%view, %error, "failed to remove the state of a view");
-                tokio::time::sleep(POLL_INTERVAL).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -82,7 +85,8 @@ fn is_due(
 async fn advance(node: Arc<Node>, view: Arc<View>, is_switched: bool) {
     let name = &view.definition.name;
     if let Err(error) = node.statements.engine(&Caller::Unrestricted).maintain(&view).await {
-        return tracing::warn!(view = name, %error, "the view cannot advance");
+        tracing::warn!(view = name, %error, "the view cannot advance");
+        return tokio::time::sleep(RETRY_DELAY).await;
     }
     if !is_switched {
         let switch = MetaCommand::SwitchView { name: name.clone(), id: view.id };

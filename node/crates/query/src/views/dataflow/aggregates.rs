@@ -21,6 +21,7 @@ impl Builder<'_> {
         let mut exprs: Vec<Expr> =
             grouping_set_to_exprlist(&node.group_expr)?.into_iter().cloned().collect();
         let keys = exprs.len();
+        let mut compared = Vec::from_iter(0..keys);
         let mut planned = Vec::with_capacity(node.aggr_expr.len());
         for (expr, field) in node.aggr_expr.iter().zip(&output.fields()[keys..]) {
             let function = function_of(expr)?;
@@ -34,6 +35,9 @@ impl Builder<'_> {
                 });
             }
             let (arguments, filter) = (first..exprs.len(), function.params.filter);
+            // The value of first_value and its like is only carried along.
+            let is_carried = !call.call.distinct && 1 < arguments.len();
+            compared.extend(arguments.clone().skip(usize::from(is_carried)));
             planned.push((call.call, arguments, filter.is_some().then_some(exprs.len())));
             exprs.extend(filter.map(|it| it.cast_to(&DataType::Boolean, columns)).transpose()?);
         }
@@ -43,7 +47,7 @@ impl Builder<'_> {
         }
         let input = self.lower(&node.input)?;
         let operator = format!("Keys and arguments: {}", listed(&exprs));
-        let input = self.project((&input, columns), &exprs, &fields, operator)?;
+        let input = self.project((&input, columns), &exprs, (&fields, &compared), operator)?;
         let calls = planned.into_iter().map(|(call, arguments, filter)| {
             Call::new(call, (&input.schema, input.is_append_only), arguments, filter)
         });

@@ -13,6 +13,7 @@ use datafusion::common::tree_node::TreeNode;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
 
+use super::canonical::Canonical;
 use super::{Note, Scan};
 use crate::error::SqlError;
 use crate::views::maintained_part::{Physical, text};
@@ -98,21 +99,25 @@ impl<'a> Builder<'a> {
         Ok(Arc::new(Physical::new(self.state, expr.clone().unalias(), input)?))
     }
 
-    /// Adds a projection whose columns are `fields`.
+    /// Adds a projection whose columns are `fields`. Those at the indexes `keys` will be compared.
     pub fn project(
         &mut self,
         (input, columns): (&Edge, &DFSchema),
         exprs: &[Expr],
-        fields: &[FieldRef],
+        (fields, keys): (&[FieldRef], &[usize]),
         operator: impl ToString,
     ) -> Result<Edge, SqlError> {
         let compiled = exprs.iter().map(|expr| self.compile(expr, columns));
-        let project = Operator::Project(compiled.collect::<Result<_, _>>()?);
+        let mut compiled = compiled.collect::<Result<Vec<_>, _>>()?;
+        for key in keys.iter().filter(|key| fields[**key].data_type().is_floating()) {
+            compiled[*key] = Arc::new(Canonical(Arc::clone(&compiled[*key])));
+        }
+        let project = Operator::Project(compiled);
         self.add(project, &[input], nullable(fields), Note::new(operator, EACH_ROW))
     }
 
-    /// Returns the input with a column for each key, and the indexes of those. Keys that are not
-    /// columns already are appended.
+    /// Returns the input with a column for each key, and the indexes of those. Computed keys
+    /// and floats are appended.
     pub fn with_keys(
         &mut self,
         (input, columns): (Edge, &DFSchema),
@@ -121,8 +126,10 @@ impl<'a> Builder<'a> {
         let mut exprs: Vec<Expr> = columns.columns().into_iter().map(Expr::Column).collect();
         let (mut fields, mut indexes) = (input.schema.fields().to_vec(), Vec::new());
         for key in keys {
-            indexes.push(column_of(key, columns).unwrap_or(exprs.len()));
-            if indexes.last() == Some(&exprs.len()) {
+            let column =
+                column_of(key, columns).filter(|it| !fields[*it].data_type().is_floating());
+            indexes.push(column.unwrap_or(exprs.len()));
+            if column.is_none() {
                 fields.push(field_of(key, columns)?);
                 exprs.push(key.clone());
             }
@@ -132,7 +139,7 @@ impl<'a> Builder<'a> {
             return Ok((input, indexes));
         }
         let operator = format!("Keys: {}", listed(computed));
-        Ok((self.project((&input, columns), &exprs, &fields, operator)?, indexes))
+        Ok((self.project((&input, columns), &exprs, (&fields, &indexes), operator)?, indexes))
     }
 }
 

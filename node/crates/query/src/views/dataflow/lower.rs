@@ -99,7 +99,7 @@ impl Builder<'_> {
         let Projection { expr, schema, .. } = projection;
         let columns = projection.input.schema();
         let operator = LogicalPlan::Projection(projection.clone()).display().to_string();
-        let edge = self.project((input, columns), expr, schema.fields(), operator)?;
+        let edge = self.project((input, columns), expr, (schema.fields(), &[]), operator)?;
         let kept = input.order.iter().map_while(|(column, options)| {
             let shows = |expr: &Expr| column_of(expr, columns) == Some(*column);
             Some((expr.iter().position(shows)?, *options))

@@ -5,6 +5,7 @@
 
 mod aggregates;
 mod builder;
+mod canonical;
 mod joins;
 mod lower;
 mod prepare;
