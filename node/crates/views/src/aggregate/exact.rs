@@ -101,7 +101,7 @@ mod tests {
 
         /// The hardware rounds a single addition correctly.
         #[test]
-        fn a_retracted_value_leaves_no_trace(a in finite(), near in -4.0..4.0_f64, gone in finite()) {
+        fn retraction_leaves_no_trace(a in finite(), near in -4.0..4.0_f64, gone in finite()) {
             let b = a * near;
             prop_assume!(b.is_finite());
             let mut sum = Exact::default();
