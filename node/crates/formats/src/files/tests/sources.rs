@@ -141,8 +141,8 @@ fn errors_name_the_option_as_the_user_writes_it() {
     let error = options.set("date_order", "x").unwrap_err();
     assert_eq!(error.to_string(), "--date-order takes dmy or mdy, not \"x\"");
     options.spelling = Spelling::Parameter;
-    let error = options.set("delimeter", ";").unwrap_err();
-    assert_eq!(error.to_string(), "there is no option delimeter; did you mean \"delimiter\"?");
+    let error = options.set("delimiters", ";").unwrap_err();
+    assert_eq!(error.to_string(), "there is no option delimiters; did you mean \"delimiter\"?");
     for name in ReadOptions::NAMES.into_iter().filter(|&name| name != "null") {
         let error = options.set(name, "nonsense").unwrap_err();
         assert!(error.to_string().starts_with(&format!("{name} takes ")), "{error}");
