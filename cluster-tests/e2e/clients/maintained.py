@@ -106,7 +106,7 @@ def append(address: str, reference: Any, data: dict[str, Any], number: int) -> N
 
 def in_order(rows: list[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
     """Sorts rows in which any value may be null."""
-    return sorted(rows, key=lambda row: [(value is None, 0 if value is None else value) for value in row])
+    return sorted(rows, key=lambda row: [(it is None, 0 if it is None else it) for it in row])
 
 
 def main() -> None:
