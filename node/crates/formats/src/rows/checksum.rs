@@ -8,6 +8,9 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::key::KeyColumn;
 
+/// The amount that is hashed at a time. The hash function copies shorter pieces into its buffer.
+const PIECE_BYTES: usize = 16 << 10;
+
 /// XXH3 over the canonical bytes of rows (see [`alluvium_core::routing`]). It depends only on the
 /// values and their order, and is stable across versions.
 #[derive(Clone, Default)]
@@ -19,12 +22,15 @@ impl Checksum {
         let columns: Vec<_> = rows.columns().iter().map(|column| KeyColumn::new(column)).collect();
         let mut bytes = KeyBytes::new();
         for row in 0..rows.num_rows() {
-            bytes.clear();
             for column in &columns {
                 column.push(row, &mut bytes);
             }
-            self.0.update(bytes.as_slice());
+            if PIECE_BYTES <= bytes.as_slice().len() {
+                self.0.update(bytes.as_slice());
+                bytes.clear();
+            }
         }
+        self.0.update(bytes.as_slice());
     }
 
     /// Returns the checksum of all rows added so far.

@@ -9,6 +9,7 @@ use arrow::array::{
     Float64Array, Int16Array, Int32Array, Int64Array, IntervalMonthDayNanoArray, ListArray,
     StringArray, Time64MicrosecondArray, TimestampMicrosecondArray,
 };
+use arrow::buffer::NullBuffer;
 use arrow::datatypes::{DataType, Float32Type, Float64Type};
 
 /// A key column, downcast to its concrete array type.
@@ -68,7 +69,7 @@ impl<'a> KeyColumn<'a> {
     /// Appends the value at `row` to `key`.
     #[inline]
     pub fn push(&self, row: usize, key: &mut KeyBytes) {
-        if self.array().is_null(row) {
+        if self.nulls().is_some_and(|nulls| nulls.is_null(row)) {
             return key.push_null();
         }
         match self {
@@ -110,23 +111,24 @@ impl<'a> KeyColumn<'a> {
         }
     }
 
-    fn array(&self) -> &dyn Array {
+    #[inline]
+    fn nulls(&self) -> Option<&NullBuffer> {
         match self {
-            KeyColumn::Boolean(column) => *column,
-            KeyColumn::SmallInt(column) => *column,
-            KeyColumn::Integer(column) => *column,
-            KeyColumn::BigInt(column) => *column,
-            KeyColumn::Real(column) => *column,
-            KeyColumn::Double(column) => *column,
-            KeyColumn::Numeric(column, _) => *column,
-            KeyColumn::Text(column) => *column,
-            KeyColumn::Bytes(column) => *column,
-            KeyColumn::Date(column) => *column,
-            KeyColumn::Time(column) => *column,
-            KeyColumn::Timestamp(column) => *column,
-            KeyColumn::Interval(column) => *column,
-            KeyColumn::List(column, _) => *column,
-            KeyColumn::Struct(column, _) => *column,
+            KeyColumn::Boolean(column) => column.nulls(),
+            KeyColumn::SmallInt(column) => column.nulls(),
+            KeyColumn::Integer(column) => column.nulls(),
+            KeyColumn::BigInt(column) => column.nulls(),
+            KeyColumn::Real(column) => column.nulls(),
+            KeyColumn::Double(column) => column.nulls(),
+            KeyColumn::Numeric(column, _) => column.nulls(),
+            KeyColumn::Text(column) => column.nulls(),
+            KeyColumn::Bytes(column) => column.nulls(),
+            KeyColumn::Date(column) => column.nulls(),
+            KeyColumn::Time(column) => column.nulls(),
+            KeyColumn::Timestamp(column) => column.nulls(),
+            KeyColumn::Interval(column) => column.nulls(),
+            KeyColumn::List(column, _) => column.nulls(),
+            KeyColumn::Struct(column, _) => column.nulls(),
         }
     }
 }

@@ -101,7 +101,9 @@ impl Records {
         let (bytes, rest) = self.text.window().split_at(length);
         (record.line, record.fault) = (self.text.line(), None);
         record.text.clear();
-        match (str::from_utf8(bytes), str::from_utf8(&self.scanner.unescaped)) {
+        let unescaped = &self.scanner.unescaped;
+        let unescaped = if unescaped.is_empty() { Ok("") } else { str::from_utf8(unescaped) };
+        match (str::from_utf8(bytes), unescaped) {
             (Ok(text), Ok(unescaped)) if is_well_formed => {
                 record.text.extend([text, unescaped]);
                 record.length = length;
@@ -213,8 +215,7 @@ impl Scanner {
                     self.quoted(window, at, is_whole, record.cell_count)?
                 }
                 _ => {
-                    let length = window[at..].iter().position(|&byte| self.ends_cell(byte));
-                    let end = length.map_or(window.len(), |length| at + length);
+                    let end = self.cell_end(window, at);
                     (Cell::new(at, end, false), end)
                 }
             };
@@ -235,6 +236,27 @@ impl Scanner {
             (cell.start, cell.end) = (cell.start + at as u32, cell.end + at as u32);
         }
         Ok(at)
+    }
+
+    /// Returns the end of the unquoted cell that starts at `at`. Cells are too short for `memchr` to
+    /// pay off, so eight bytes are compared at a time.
+    #[inline]
+    fn cell_end(&self, window: &[u8], mut at: usize) -> usize {
+        const ONES: u64 = u64::from_le_bytes([1; 8]);
+        while let Some(word) = window[at..].first_chunk() {
+            let word = u64::from_le_bytes(*word);
+            // The lowest byte that equals `byte` gets its high bit set, and no lower one does.
+            let equal = |byte: u8| {
+                let difference = word ^ (ONES * u64::from(byte));
+                difference.wrapping_sub(ONES) & !difference & (ONES << 7)
+            };
+            let found = equal(self.dialect.delimiter) | equal(b'\n') | equal(b'\r');
+            if found != 0 {
+                return at + found.trailing_zeros() as usize / 8;
+            }
+            at += 8;
+        }
+        at + window[at..].iter().take_while(|byte| !self.ends_cell(**byte)).count()
     }
 
     #[inline]
