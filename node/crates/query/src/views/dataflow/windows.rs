@@ -61,7 +61,7 @@ impl Builder<'_> {
         let mut edge = self.lower(&node.input)?;
         let keys =
             |expr| function_of(expr).map(|it| (&it.params.partition_by, &it.params.order_by));
-        for exprs in node.window_expr.chunk_by(|one, other| same_window(one, other)) {
+        for exprs in node.window_expr.chunk_by(same_window) {
             let Some((partition, order)) = keys(&exprs[0]) else {
                 return Err(SqlError::internal(format!("{} is not a window function", exprs[0])));
             };
