@@ -10,7 +10,7 @@ use alluvium_formats::sql::dialect::Sql;
 use alluvium_formats::suggest;
 use arrow::array::{Array as _, RecordBatch};
 use datafusion::execution::SessionState;
-use datafusion::sql::sqlparser::ast::{self, visit_expressions_mut};
+use datafusion::sql::sqlparser::ast::{self};
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
@@ -20,6 +20,7 @@ use crate::parser::alter::{Action, ColumnChange};
 use crate::parser::input_options::{INPUT_OPTIONS, input_policy};
 use crate::parser::{self, stream};
 use crate::rewrite::table_names::ident;
+use crate::walk::Edit;
 
 /// The options of `CREATE STREAM` that can change later, besides those of the input policy.
 const OPTIONS: [&str; 2] = ["retention", "replicas"];
@@ -202,7 +203,7 @@ fn denotes(written: &str, quote: Option<char>, name: &str) -> bool {
 /// Returns an expression that refers to the column `from` as `to`.
 fn with_renamed(expression: &str, from: &str, to: &str) -> Result<String, SqlError> {
     let mut expression = Parser::new(&Sql).try_with_sql(expression)?.parse_expr()?;
-    let ControlFlow::Continue(()) = visit_expressions_mut(&mut expression, |part| {
+    let ControlFlow::Continue(()) = expression.edit_exprs(|part| {
         let column = match part {
             ast::Expr::Identifier(column) => Some(column),
             // A field of a struct.

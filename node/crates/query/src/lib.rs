@@ -53,6 +53,7 @@ pub mod tasks;
 pub mod testing;
 mod uuid_mark;
 pub mod views;
+mod walk;
 
 pub use self::engine::describe::{ResultShape, StatementDescription};
 pub use self::engine::partitioned::PartitionedQuery;

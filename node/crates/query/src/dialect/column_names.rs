@@ -9,18 +9,19 @@ use std::ops::ControlFlow;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, DataType, Expr, Ident, ObjectName, Query, Select, SelectItem, SetExpr,
-    TrimWhereField, VisitMut, VisitorMut,
+    TrimWhereField, VisitorMut,
 };
 
 use crate::catalog::folded;
 use crate::output::DISTINGUISHER;
+use crate::walk::Edit;
 
 const UNNAMED: &str = "?column?";
 
 /// Gives each computed column of a statement the name that PostgreSQL would give it.
 pub(crate) fn assign(statement: &mut Parsed) {
     if let Some(statement) = super::syntax_of(statement) {
-        let _: ControlFlow<()> = statement.visit(&mut Lists { depth: 0 });
+        let _: ControlFlow<()> = statement.edit(&mut Lists { depth: 0 });
     }
 }
 

@@ -8,16 +8,17 @@ use datafusion::common::Result;
 use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{
     ObjectName, Select, SelectItem, SelectItemQualifiedWildcardKind, Statement, TableFactor,
-    TableWithJoins, VisitMut, VisitorMut,
+    TableWithJoins, VisitorMut,
 };
 
 use super::Rules;
 use crate::catalog::folded_parts;
+use crate::walk::Edit;
 
 pub(super) const RULES: Rules = Rules { syntax, ..Rules::NONE };
 
 fn syntax(statement: &mut Statement, _: &SessionState) -> Result<()> {
-    let _: ControlFlow<()> = statement.visit(&mut Qualifiers);
+    let _: ControlFlow<()> = statement.edit(&mut Qualifiers);
     Ok(())
 }
 

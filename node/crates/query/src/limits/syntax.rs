@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, FunctionArguments, Ident, ObjectName, Query, Select, SelectItem,
-    TableFactor, Value, ValueWithSpan, Visit, Visitor,
+    TableFactor, Value, ValueWithSpan, Visitor,
 };
 
 use super::{
@@ -15,6 +15,7 @@ use super::{
     WORK_MAX, count,
 };
 use crate::error::SqlError;
+use crate::walk::Walk;
 
 /// Maximum length of a select list. Planning time is quadratic in it.
 const COLUMNS_MAX: usize = 10_000;
@@ -24,8 +25,8 @@ const COLUMNS_MAX: usize = 10_000;
 const FIELDS_ESTIMATE_MAX: u64 = 250_000;
 
 /// Rejects a statement or expression that is too deep, large or complex to plan.
-pub(crate) fn check(tree: &impl Visit) -> Result<(), SqlError> {
-    match tree.visit(&mut Measure::default()) {
+pub(crate) fn check(tree: &impl Walk) -> Result<(), SqlError> {
+    match tree.walk(&mut Measure::default()) {
         ControlFlow::Continue(()) => Ok(()),
         ControlFlow::Break(error) => Err(error),
     }

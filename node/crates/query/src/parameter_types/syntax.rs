@@ -8,18 +8,19 @@ use alluvium_formats::sql::dialect::Sql;
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, BinaryOperator, DataType, Expr, Function, FunctionArg, FunctionArgExpr,
     FunctionArguments, LimitClause, ObjectName, Query, Select, Subscript, TableFactor,
-    UnaryOperator, Value, VisitMut, VisitorMut,
+    UnaryOperator, Value, VisitorMut,
 };
 use datafusion::sql::sqlparser::parser::Parser;
 
 use super::{ParameterTypes, index_of};
 use crate::parser::column_type::column_type;
+use crate::walk::Edit;
 
 impl ParameterTypes {
     /// Learns the types that the syntax dictates, and prepares the statement for planning.
-    pub(crate) fn read_syntax(&mut self, statement: &mut impl VisitMut) {
-        let ControlFlow::Continue(()) = statement.visit(&mut Casts(self));
-        let ControlFlow::Continue(()) = statement.visit(&mut Places(self));
+    pub(crate) fn read_syntax(&mut self, statement: &mut impl Edit) {
+        let ControlFlow::Continue(()) = statement.edit(&mut Casts(self));
+        let ControlFlow::Continue(()) = statement.edit(&mut Places(self));
     }
 
     /// Records the type of `expr` if it is a parameter.

@@ -9,8 +9,10 @@ use std::ops::ControlFlow;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident,
-    ObjectName, Value, ValueWithSpan, VisitMut, VisitorMut,
+    ObjectName, Value, ValueWithSpan, VisitorMut,
 };
+
+use crate::walk::Edit;
 
 /// A temporary stand-in for a doubled escape character. Unicode reserves this noncharacter for
 /// internal use, so it does not occur in text.
@@ -20,7 +22,7 @@ const DOUBLED: &str = "\u{fdd0}";
 pub(crate) fn spell_escapes(statement: &mut Parsed) {
     match statement {
         Parsed::Statement(statement) => {
-            let _: ControlFlow<()> = statement.visit(&mut Escapes);
+            let _: ControlFlow<()> = statement.edit(&mut Escapes);
         }
         Parsed::Explain(explain) => spell_escapes(&mut explain.statement),
         Parsed::CreateExternalTable(_) | Parsed::CopyTo(_) | Parsed::Reset(_) => {}

@@ -9,11 +9,12 @@ use alluvium_formats::sql::dialect::Sql;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident,
-    ObjectName, SelectItem, SetExpr, Statement, Value, visit_expressions_mut,
+    ObjectName, SelectItem, SetExpr, Statement, Value,
 };
 use datafusion::sql::sqlparser::parser::Parser;
 
 use crate::catalog::folded;
+use crate::walk::Edit;
 
 const VIEW_DEFINITION: &str = "pg_get_viewdef";
 
@@ -26,7 +27,7 @@ pub(super) fn rewrite(statement: &mut Parsed) {
             name_first_call(&mut select.projection, name);
         }
     }
-    let _: ControlFlow<()> = visit_expressions_mut(query, |expr| {
+    let _: ControlFlow<()> = query.edit_exprs(|expr| {
         if let Some(subquery) = view_definition(expr) {
             *expr = subquery;
         }
@@ -85,7 +86,7 @@ fn view_definition(expr: &Expr) -> Option<Expr> {
     let condition = if is_name { "$1 IN (view_name, view_path)" } else { "view_oid = $1::INTEGER" };
     let sql = format!("(SELECT max(view_query) FROM pg_catalog.pg_view_queries WHERE {condition})");
     let mut subquery = Parser::new(&Sql).try_with_sql(&sql).ok()?.parse_expr().ok()?;
-    let _ = visit_expressions_mut(&mut subquery, |part| {
+    let _ = subquery.edit_exprs(|part| {
         if matches!(part, Expr::Value(value) if matches!(value.value, Value::Placeholder(_))) {
             *part = view.clone();
             return ControlFlow::Break(());

@@ -13,13 +13,13 @@ use std::ops::ControlFlow;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, FunctionArguments, GroupByExpr, Ident, Join, JoinOperator, ObjectName,
-    Query, Select, SelectItem, SetExpr, Statement, TableFactor, TableWithJoins, Value, VisitMut,
-    VisitorMut,
+    Query, Select, SelectItem, SetExpr, Statement, TableFactor, TableWithJoins, Value, VisitorMut,
 };
 
 use super::pg_calls::{arguments, call};
 use crate::catalog::PG_CATALOG;
 use crate::catalog::pg_catalog::tables;
+use crate::walk::Edit;
 
 /// Simplifies a statement. One that references no `pg_catalog` table is returned unchanged.
 pub(super) fn simplify(mut statement: Parsed) -> Parsed {
@@ -31,9 +31,9 @@ pub(super) fn simplify(mut statement: Parsed) -> Parsed {
 
 fn simplify_one(statement: &mut Statement) {
     let mut names = FindPgCatalog { found: false };
-    let _: ControlFlow<()> = statement.visit(&mut names);
+    let _: ControlFlow<()> = statement.edit(&mut names);
     if names.found {
-        let _: ControlFlow<()> = statement.visit(&mut RemoveEmpty);
+        let _: ControlFlow<()> = statement.edit(&mut RemoveEmpty);
     }
 }
 

@@ -10,12 +10,12 @@ use std::ops::ControlFlow;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{
     Expr, Function, FunctionArguments, Ident, Query, Select, SelectItem,
-    SelectItemQualifiedWildcardKind, TableFactor, TableWithJoins, VisitMut, VisitorMut,
-    visit_expressions,
+    SelectItemQualifiedWildcardKind, TableFactor, TableWithJoins, VisitorMut,
 };
 
 use super::hidden_columns::{last_ident, leaves_out};
 use crate::catalog::folded;
+use crate::walk::{Edit, Walk};
 
 /// Expressions with more nodes are skipped, because cloning a long chain needs a deep stack.
 const PARTS_MAX: usize = 64;
@@ -24,7 +24,7 @@ const PARTS_MAX: usize = 64;
 pub(crate) fn rename(statement: &mut Parsed) {
     match statement {
         Parsed::Statement(statement) => {
-            let _: ControlFlow<()> = statement.visit(&mut Lists);
+            let _: ControlFlow<()> = statement.edit(&mut Lists);
         }
         Parsed::Explain(explain) => rename(&mut explain.statement),
         Parsed::CreateExternalTable(_) | Parsed::CopyTo(_) | Parsed::Reset(_) => {}
@@ -115,7 +115,7 @@ fn shows(wildcard: &SelectItem, column: &Expr, table: Option<&str>) -> bool {
 /// Normalizes an expression to the parts that determine its column name.
 fn plain(expr: &Expr, table: Option<&str>) -> Option<Expr> {
     let mut parts = 0_usize;
-    let counted = visit_expressions(expr, |_| {
+    let counted = expr.walk_exprs(|_| {
         parts += 1;
         if PARTS_MAX < parts { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
@@ -123,7 +123,7 @@ fn plain(expr: &Expr, table: Option<&str>) -> Option<Expr> {
         return None;
     }
     let mut plain = expr.clone();
-    let _: ControlFlow<()> = plain.visit(&mut Plain { table });
+    let _: ControlFlow<()> = plain.edit(&mut Plain { table });
     Some(plain)
 }
 
@@ -176,7 +176,7 @@ fn subquery_name(query: &Query) -> Expr {
             names.last().map(folded).unwrap_or_default()
         }
         Some((Some(SelectItem::UnnamedExpr(expr)), from)) => {
-            let column = visit_expressions(expr, |part| match part {
+            let column = expr.walk_exprs(|part| match part {
                 Expr::Identifier(_) => ControlFlow::Break(()),
                 _ => ControlFlow::Continue(()),
             });

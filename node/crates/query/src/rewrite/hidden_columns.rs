@@ -15,12 +15,13 @@ use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{
     ExceptSelectItem, ExcludeSelectItem, Ident, Insert, Join, JoinConstraint, JoinOperator,
     ObjectName, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, TableFactor,
-    TableWithJoins, VisitMut, VisitorMut, WildcardAdditionalOptions,
+    TableWithJoins, VisitorMut, WildcardAdditionalOptions,
 };
 
 use crate::catalog::{folded, table_named};
 use crate::dialect::relations::merges;
 use crate::error::SqlError;
+use crate::walk::Edit;
 
 /// Rewrites the wildcards of a statement. `is_stream` returns true for tables with hidden columns.
 pub(crate) fn rewrite(
@@ -57,32 +58,16 @@ pub(crate) fn rewrite_insert(
 }
 
 fn walk(
-    tree: &mut dyn Walk,
+    tree: &mut impl Edit,
     is_stream: &dyn Fn(&ObjectName) -> bool,
     is_original: bool,
 ) -> Result<(), SqlError> {
     let mut names = CteNames::default();
-    let _ = tree.walk_names(&mut names);
+    let _ = tree.edit(&mut names);
     let mut wildcards = Wildcards { ctes: names.0, is_stream, is_original };
-    match tree.walk_wildcards(&mut wildcards) {
+    match tree.edit(&mut wildcards) {
         ControlFlow::Continue(()) => Ok(()),
         ControlFlow::Break(error) => Err(error),
-    }
-}
-
-/// An object-safe way to visit a statement or a query.
-trait Walk {
-    fn walk_names(&mut self, names: &mut CteNames) -> ControlFlow<()>;
-    fn walk_wildcards(&mut self, wildcards: &mut Wildcards<'_>) -> ControlFlow<SqlError>;
-}
-
-impl<T: VisitMut> Walk for T {
-    fn walk_names(&mut self, names: &mut CteNames) -> ControlFlow<()> {
-        self.visit(names)
-    }
-
-    fn walk_wildcards(&mut self, wildcards: &mut Wildcards<'_>) -> ControlFlow<SqlError> {
-        self.visit(wildcards)
     }
 }
 

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use alluvium_core::meta::split_table_name;
 use datafusion::sql::sqlparser::ast::{
-    Ident, ObjectName, Query, TableAlias, TableFactor, VisitMut, VisitorMut,
+    Ident, ObjectName, Query, TableAlias, TableFactor, VisitorMut,
 };
 use datafusion::sql::sqlparser::keywords::ALL_KEYWORDS;
 
@@ -16,6 +16,7 @@ use crate::catalog::search_path::SearchPath;
 use crate::catalog::{PUBLIC, folded, folded_parts};
 use crate::error::SqlError;
 use crate::parser::name::written_name;
+use crate::walk::Edit;
 
 /// A table in a `FROM` clause.
 pub(crate) struct TableUse<'a> {
@@ -42,7 +43,7 @@ impl TableUse<'_> {
 }
 
 /// Qualifies the names in a statement or query.
-pub(crate) fn qualify(tree: &mut impl VisitMut, path: &SearchPath) -> Result<(), SqlError> {
+pub(crate) fn qualify(tree: &mut impl Edit, path: &SearchPath) -> Result<(), SqlError> {
     let find = |name: &ObjectName| path.find(&written_name(&folded_parts(name))?);
     let namesakes = namesakes(tree, &find)?;
     for_each_table(tree, &mut |mut used| {
@@ -65,7 +66,7 @@ pub(crate) fn qualify(tree: &mut impl VisitMut, path: &SearchPath) -> Result<(),
 /// Returns the names that tables of different schemas, all without an alias, have in common.
 /// `find` returns the catalog name of a table.
 pub(crate) fn namesakes(
-    tree: &mut impl VisitMut,
+    tree: &mut impl Edit,
     find: &dyn Fn(&ObjectName) -> Result<String, SqlError>,
 ) -> Result<BTreeSet<String>, SqlError> {
     let (mut schemas, mut namesakes) = (BTreeMap::new(), BTreeSet::new());
@@ -83,11 +84,8 @@ pub(crate) fn namesakes(
 }
 
 /// Visits the tables in all `FROM` clauses, except for common table expressions and functions.
-pub(crate) fn for_each_table(
-    tree: &mut impl VisitMut,
-    visit: &mut Visit<'_>,
-) -> Result<(), SqlError> {
-    match tree.visit(&mut Tables { scopes: Vec::new(), visit }) {
+pub(crate) fn for_each_table(tree: &mut impl Edit, visit: &mut Visit<'_>) -> Result<(), SqlError> {
+    match tree.edit(&mut Tables { scopes: Vec::new(), visit }) {
         ControlFlow::Continue(()) => Ok(()),
         ControlFlow::Break(error) => Err(error),
     }

@@ -238,8 +238,8 @@ impl Scanner {
         Ok(at)
     }
 
-    /// Returns the end of the unquoted cell that starts at `at`. Cells are too short for `memchr` to
-    /// pay off, so eight bytes are compared at a time.
+    /// Returns the end of the unquoted cell that starts at `at`. Cells are too short for `memchr`
+    /// to pay off, so eight bytes are compared at a time.
     #[inline]
     fn cell_end(&self, window: &[u8], mut at: usize) -> usize {
         const ONES: u64 = u64::from_le_bytes([1; 8]);

@@ -10,15 +10,15 @@ use datafusion::common::Result;
 use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, CastKind, DataType, ExactNumberInfo, Expr, FunctionArg, FunctionArgExpr,
-    FunctionArguments, Query, SelectItem, SetExpr, Statement, UnaryOperator, Value, VisitMut,
-    VisitorMut,
+    FunctionArguments, Query, SelectItem, SetExpr, Statement, UnaryOperator, Value, VisitorMut,
 };
 
 use super::types::{DIGITS_MAX, PLACES_MIN};
 use super::{decimal, elements};
+use crate::walk::Edit;
 
 pub(super) fn rewrite(statement: &mut Statement, _state: &SessionState) -> Result<()> {
-    let ControlFlow::Continue(()) = statement.visit(&mut Numbers { is_inserted: false });
+    let ControlFlow::Continue(()) = statement.edit(&mut Numbers { is_inserted: false });
     Ok(())
 }
 

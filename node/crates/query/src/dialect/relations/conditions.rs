@@ -5,13 +5,14 @@ use std::ops::ControlFlow;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, Function, FunctionArguments, Query, SelectItem, Statement,
-    TableWithJoins, UnaryOperator, Value, ValueWithSpan, VisitorMut, visit_expressions,
+    TableWithJoins, UnaryOperator, Value, ValueWithSpan, VisitorMut,
 };
 
 use super::quantified::ANY_OR_NULL;
 use super::syntax::{self, Copies, Flow, balanced, bare, binary, call, flow, quoted, take, walk};
 use crate::parser::between::SYMMETRIC;
 use crate::parser::parameters::array_items;
+use crate::walk::Walk;
 
 /// Rewrites the conditions of a statement.
 pub(super) fn rewrite(statement: &mut Statement) -> Result<()> {
@@ -170,7 +171,7 @@ impl Conditions {
 
 /// Returns true if the expressions name a column or a table.
 fn has_names(exprs: &Vec<Expr>) -> bool {
-    let found = visit_expressions(exprs, |expr| match expr {
+    let found = exprs.walk_exprs(|expr| match expr {
         Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Subquery(_) => {
             ControlFlow::Break(())
         }

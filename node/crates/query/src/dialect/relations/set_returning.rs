@@ -11,13 +11,14 @@ use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{
     CastKind, DataType, Expr, FunctionArg, FunctionArgExpr, Ident, JoinConstraint, ObjectName,
-    Select, SelectItem, Statement, TableAlias, TableFactor, Value, VisitorMut, visit_expressions,
+    Select, SelectItem, Statement, TableAlias, TableFactor, Value, VisitorMut,
 };
 
 use super::syntax::{self, Copies, Flow, call, flow, last_name, quoted, refuse, take, walk};
 use crate::catalog::folded;
 use crate::error::SqlError;
 use crate::settings::{ColumnNames, SessionSettings};
+use crate::walk::Walk;
 
 const UNNEST: &str = "unnest";
 const SERIES: &str = "generate_series";
@@ -199,7 +200,7 @@ impl Table<'_> {
     fn has(&self, test: fn(&Expr) -> bool) -> bool {
         let find =
             |it: &Expr| if test(it) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
-        self.args.iter().any(|arg| visit_expressions(*arg, find).is_break())
+        self.args.iter().any(|arg| arg.walk_exprs(find).is_break())
     }
 }
 

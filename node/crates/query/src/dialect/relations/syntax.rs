@@ -8,11 +8,12 @@ use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList,
     FunctionArguments, GroupByExpr, Ident, JoinConstraint, JoinOperator, ObjectName, Query, Select,
     SelectFlavor, SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor,
-    TableWithJoins, Value, Visit, VisitMut, VisitorMut, visit_expressions,
+    TableWithJoins, Value, VisitorMut,
 };
 
 use crate::catalog::folded;
 use crate::error::SqlError;
+use crate::walk::{Edit, Walk};
 
 /// The result of one step of a visitor.
 pub(super) type Flow = ControlFlow<DataFusionError>;
@@ -23,10 +24,10 @@ pub(super) fn flow(result: Result<()>) -> Flow {
 
 /// Visits a tree until the first error.
 pub(super) fn walk(
-    tree: &mut impl VisitMut,
+    tree: &mut impl Edit,
     visitor: &mut impl VisitorMut<Break = DataFusionError>,
 ) -> Result<()> {
-    tree.visit(visitor).break_value().map_or(Ok(()), Err)
+    tree.edit(visitor).break_value().map_or(Ok(()), Err)
 }
 
 /// Refuses the first clause that is present. Each comes with its name and an alternative.
@@ -209,9 +210,9 @@ impl Copies {
     }
 
     /// Copies a part of a syntax tree.
-    pub(super) fn of<T: Visit + Clone>(&mut self, tree: &T) -> Result<T> {
+    pub(super) fn of<T: Walk + Clone>(&mut self, tree: &T) -> Result<T> {
         let mut size = 0;
-        let _: ControlFlow<()> = visit_expressions(tree, |expr| {
+        let _: ControlFlow<()> = tree.walk_exprs(|expr| {
             let text = if let Expr::Value(it) = expr { it.value.to_string().len() } else { 0 };
             size += 1 + text / 1_024;
             ControlFlow::Continue(())

@@ -6,7 +6,7 @@ use datafusion::common::Result;
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, ArrayElemTypeDef, CastKind, CharacterLength, DataType, Expr, Function, FunctionArg,
     FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, ObjectName, Statement,
-    Subscript, Value, visit_expressions_mut,
+    Subscript, Value,
 };
 
 use super::function::Definition;
@@ -15,10 +15,11 @@ use super::json::document::{AS_JSON, AS_JSONB};
 use super::json::planning::no_path_language;
 use super::{patterns, strings};
 use crate::error::SqlError;
+use crate::walk::Edit;
 
 /// Rewrites all expressions of a statement.
 pub(super) fn rewrite(statement: &mut Statement) -> Result<()> {
-    let flow = visit_expressions_mut(statement, |expr| {
+    let flow = statement.edit_exprs(|expr| {
         rewrite_one(expr).map_or_else(ControlFlow::Break, ControlFlow::Continue)
     });
     flow.break_value().map_or(Ok(()), |error| Err(error.into()))

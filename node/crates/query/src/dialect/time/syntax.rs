@@ -8,12 +8,13 @@ use datafusion::common::Result;
 use datafusion::sql::sqlparser::ast::{
     self, ArrayElemTypeDef, CastKind, DataType, Expr, FunctionArg, FunctionArgExpr,
     FunctionArgumentList, FunctionArguments, Ident, ObjectName, TimezoneInfo, UnaryOperator, Value,
-    VisitMut, VisitorMut,
+    VisitorMut,
 };
 
 use super::functions::{ROUND_SECONDS, TIMEZONE};
 use super::input;
 use crate::error::SqlError;
+use crate::walk::Edit;
 
 /// The precisions of `TIMESTAMP` that DataFusion plans in microseconds and in nanoseconds.
 const MICROS: u64 = 6;
@@ -24,7 +25,7 @@ const INTERVAL_FIELDS: [&str; 7] = ["years", "months", "weeks", "days", "hours",
 
 /// Rewrites a statement.
 pub(super) fn rewrite(statement: &mut ast::Statement) -> Result<()> {
-    match statement.visit(&mut Rewriter) {
+    match statement.edit(&mut Rewriter) {
         ControlFlow::Continue(()) => Ok(()),
         ControlFlow::Break(error) => Err(error.into()),
     }

@@ -7,15 +7,16 @@ use datafusion::common::Result;
 use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{
     ArrayElemTypeDef, CastKind, DataType, Expr, Query, Select, SelectItem, SetExpr, Statement,
-    Value, VisitMut as _, VisitorMut,
+    Value, VisitorMut,
 };
 
 use super::functions::{Conversion, RANDOM};
 use crate::parser::pg_calls::{arguments, call};
+use crate::walk::Edit;
 
 /// Rewrites the casts of a statement.
 pub(super) fn spell(statement: &mut Statement, _: &SessionState) -> Result<()> {
-    let ControlFlow::Continue(()) = statement.visit(&mut Casts);
+    let ControlFlow::Continue(()) = statement.edit(&mut Casts);
     Ok(())
 }
 

@@ -16,17 +16,18 @@ use datafusion::sql::planner::object_name_to_table_reference;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Distinct, Expr, Ident, Join, JoinConstraint, JoinOperator, ObjectName, OrderBy,
     OrderByKind, Query, Select, SelectItem, SetExpr, Statement, TableAlias, TableFactor,
-    TableWithJoins, Value, VisitMut, VisitorMut,
+    TableWithJoins, Value, VisitorMut,
 };
 use futures::FutureExt;
 
 use self::scope::{Names, Scope, Table, first_of};
 use super::syntax::{self, Flow, binary, flow, last_name, quoted, refuse, walk};
 use crate::catalog::folded;
+use crate::walk::Edit;
 
 /// Rewrites the `USING` and `NATURAL` joins of a statement.
 pub(super) fn rewrite(statement: &mut Statement, state: &SessionState) -> Result<()> {
-    if statement.visit(&mut FindUsing).is_continue() {
+    if statement.edit(&mut FindUsing).is_continue() {
         return Ok(());
     }
     Resolver { state, ctes: Vec::new(), scopes: Vec::new(), depth: 0, unnamed: 0 }.exprs(statement)
@@ -103,7 +104,7 @@ impl VisitorMut for Resolver<'_> {
 }
 
 impl Resolver<'_> {
-    fn exprs(&mut self, tree: &mut impl VisitMut) -> Result<()> {
+    fn exprs(&mut self, tree: &mut impl Edit) -> Result<()> {
         walk(tree, self)
     }
 
