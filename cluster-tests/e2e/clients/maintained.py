@@ -1,12 +1,15 @@
 """The queries of Nexmark or TPC-H as materialized views, beside DuckDB after each round of events.
 
 Usage: maintained.py nexmark|tpch HOST:PORT... of the nodes of a cluster without streams. Each round
-reads through the next node. Exits with 0 when all views are equal to DuckDB's results.
+reads through the next node. The sources of TPC-H are tables, whose rows are also updated and
+deleted. Exits with 0 when all views are equal to DuckDB's results.
 """
 
 import datetime
 import pathlib
 import random
+import re
+
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -23,6 +26,18 @@ import tables  # noqa: E402
 ROUNDS = 3
 TPCH_SCALE = 0.02
 NEXMARK_EVENTS = 15_000
+
+TPCH_KEYS = {"partsupp": "ps_partkey, ps_suppkey", "lineitem": "l_orderkey, l_linenumber"}
+# `#` stands for the number of the round.
+TPCH_CHANGES = [
+    "DELETE FROM lineitem WHERE l_orderkey % 23 = #",
+    "DELETE FROM orders WHERE o_orderkey % 46 = #",
+    "DELETE FROM supplier WHERE s_suppkey % 50 = #",
+    "UPDATE lineitem SET l_quantity = l_quantity + 30, l_discount = 0.06 WHERE l_partkey % 17 = #",
+    "UPDATE customer SET c_nationkey = (c_nationkey + 1) % 25 WHERE c_custkey % 5 = #",
+    "UPDATE partsupp SET ps_supplycost = ps_supplycost + 100 WHERE ps_suppkey % 7 = #",
+    "UPDATE part SET p_size = 15 WHERE p_partkey % 11 = #",
+]
 
 NEXMARK_STREAMS = {
     "person": "id BIGINT, name TEXT, city TEXT, state TEXT, date_time TIMESTAMP",
@@ -82,7 +97,15 @@ def tpch() -> tuple[list[str], dict[str, Any], list[str]]:
                 data[name] = tables.batches(file).read_all()
     queries = tables.statements("questions.sql")
     assert len(queries) == 22, len(queries)
-    return tables.statements("streams.sql"), data, queries
+        return [as_table(it) for it in tables.statements("streams.sql")], data, queries
+
+
+def as_table(stream: str) -> str:
+    """Adds a primary key to the definition of a stream: by default its first column."""
+    name, first = re.findall(r"CREATE STREAM (\w+) \(\s*(\w+)", stream)[0]
+    key = f", PRIMARY KEY ({TPCH_KEYS.get(name, first)}))"
+    return stream.replace("CREATE STREAM", "CREATE TABLE").replace("\n)", key)
+
 
 
 def ask(address: str, sql: str) -> list[tuple[Any, ...]]:
@@ -118,7 +141,10 @@ def main() -> None:
         ask(nodes[0], statement)
     for number in range(ROUNDS):
         append(nodes[0], reference, data, number)
-        for index, query in enumerate(queries):
+                for change in TPCH_CHANGES if sys.argv[1] == "tpch" else []:
+            ask(nodes[-1], change.replace("#", str(number)))
+            reference.execute(change.replace("#", str(number)))
+for index, query in enumerate(queries):
             texts = query.split("-- DuckDB\n")
             if number == 0:
                 ask(nodes[0], f"CREATE MATERIALIZED VIEW v{index} AS\n{texts[0]}")

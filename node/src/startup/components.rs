@@ -37,6 +37,7 @@ use alluvium_service::append::AppendService;
 use alluvium_service::auth::Authenticator;
 use alluvium_service::auth::audit::Audit;
 use alluvium_service::auth::jwt::Jwt;
+use alluvium_service::node::compaction;
 use alluvium_service::node::dataflows;
 use alluvium_service::node::{Addresses, Node, NodeIdentity, view_upgrade};
 use alluvium_service::query_host::NodeHost;
@@ -181,6 +182,7 @@ impl Starting<'_> {
         let dataflows =
             Arc::new(Dataflows::new(Arc::new(DataflowStores(self.store.clone())), memory_bytes));
         let started = self.finish(identity, parts, guard, syncs, dataflows.clone())?;
+        started.node.query_runtime.spawn(compaction::run(started.node.clone(), dataflows.clone()));
         started.node.query_runtime.spawn(dataflows::run(started.node.clone(), dataflows));
         io.spawn(healing::save_peers(started.node.clone()));
         io.spawn(healing::retire_former_ids(started.node.clone()));
@@ -315,11 +317,12 @@ impl Starting<'_> {
             peers.clone(),
             statements.clone(),
         );
-        let view_reader =
-            Arc::new(NodeViewReader::new(streams.clone(), views.clone(), compiler.clone()));
+
         let host =
             Arc::new(host.with_dataflows(flows).keeping_dropped_streams(config.undrop_window));
-        let engine = Engine::with_compiler(host, compiler, engine_options(config))?;
+        let engine = Engine::with_compiler(host, compiler.clone(), engine_options(config))?;
+        let view_reader =
+            Arc::new(NodeViewReader::new(streams.clone(), views.clone(), compiler, engine.clone()));
         let runtime = self.query.handle().clone();
         let throttle = Arc::new(Throttle::new(runtime.metrics().num_workers(), metrics.clone()));
         let worker = FragmentWorker::new(engine.clone(), runtime.clone(), throttle.clone());

@@ -88,8 +88,10 @@ pub fn create_fixtures(node: &Node) {
         "CREATE USER reader PASSWORD 'reader'",
         "CREATE USER writer PASSWORD 'writer'",
         "CREATE USER operators_user PASSWORD 'operators_user'",
-        "GRANT SELECT ON rides, best TO reader",
+        "CREATE TABLE bikes (id BIGINT PRIMARY KEY, km DOUBLE)",
+        "GRANT SELECT ON rides, bikes, best TO reader",
         "GRANT INSERT ON STREAM rides TO writer",
+        "GRANT INSERT ON bikes TO writer",
         "GRANT operator TO operators_user",
     ] {
         let (status, response) = sql(node, Some("admin"), statement);

@@ -56,6 +56,7 @@ mod shutdown;
 mod single_event;
 mod steps;
 mod survival_goals;
+mod tables;
 mod telemetry;
 mod tools;
 mod traces;

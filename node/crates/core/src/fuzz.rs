@@ -9,12 +9,14 @@ use bytes::Bytes;
 use cluster_fuzz::Target;
 
 use crate::ids::{Epoch, GroupId, Index, NodeId, Offset, ProducerId, Sequence, StreamId, ViewId};
+use crate::index::{IndexChange, IndexColumn, IndexDefinition};
 use crate::meta::access::{
     AccessCommand, Granted, Object, Policy, Privilege, Quota, QuotaChanges, Verifiers,
 };
 use crate::meta::{Addresses, AlterStream, MemberState, Meta, MetaCommand};
 use crate::partition::{Append, Command, Part, Partition, ProducerSequence};
 use crate::replica::Machine;
+use crate::schema::table::{HISTORY_DEFAULT, TableOptions};
 use crate::schema::{
     Column, ColumnType, Computed, EpochUnit, InputPolicy, SchemaChange, StreamSchema, UnknownFields,
 };
@@ -34,6 +36,20 @@ fn stream() -> StreamDefinition {
         survive: Survive::Node,
         locality: Vec::new(),
     }
+}
+
+fn index() -> IndexDefinition {
+    let column = IndexColumn { name: "id".into(), descending: true, nulls_first: false };
+    IndexDefinition { name: "by_id".into(), columns: vec![column] }
+}
+
+fn table() -> StreamDefinition {
+    let mut key = Column::new("id", ColumnType::Text, false);
+    key.options.is_key = true;
+    let options = TableOptions { history: HISTORY_DEFAULT, indexes: vec![index()] };
+    let schema = StreamSchema::of_table(vec![key]).and_then(|it| it.with_table(Some(options)));
+    let schema = schema.expect("a key");
+    StreamDefinition { name: "items".into(), schema, event_time: None, retention: None, ..stream() }
 }
 
 /// Returns seed commands that cover the kinds with the richest encodings.
@@ -74,6 +90,8 @@ fn meta_commands() -> Vec<MetaCommand> {
             created_at: at,
         },
         alter(),
+        MetaCommand::CreateStream { definition: table(), if_not_exists: false, created_at: at },
+        MetaCommand::IndexView { name: "totals".into(), change: IndexChange::Create(index()) },
         MetaCommand::RebuildView { name: "totals".into(), created_at: at },
         MetaCommand::UpgradeView { name: "totals".into(), id: ViewId(1), created_at: at },
         MetaCommand::Join { token: 9, name, addresses, locality, versions: (1, 1), at },

@@ -25,6 +25,7 @@ pub mod codec;
 #[cfg(test)]
 mod fuzz;
 pub mod ids;
+pub mod index;
 pub mod invariant;
 pub mod meta;
 pub mod partition;

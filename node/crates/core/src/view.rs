@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::ids::{StreamId, ViewId};
+use crate::index::IndexDefinition;
+use crate::stream::Stream;
 use crate::time::Time;
 
 /// Maximum length of a view's query text.
@@ -35,6 +37,8 @@ pub struct ViewOptions {
     pub on_error: OnError,
     /// True if the whole query is maintained as a dataflow, instead of a fold.
     pub dataflow: bool,
+    /// The indexes of a dataflow.
+    pub indexes: Vec<IndexDefinition>,
 }
 
 /// The rules by which a view's query is evaluated. They are fixed when the view is created.
@@ -105,6 +109,34 @@ pub struct View {
     pub definition: ViewDefinition,
     /// The creation time of this generation.
     pub created_at: Time,
+}
+
+impl View {
+    /// Returns the dataflow that holds the current rows of a table. It is not in the catalog.
+    #[must_use]
+    pub fn of_table(table: &Stream) -> View {
+        let name = &table.definition.name;
+        let indexes =
+            table.definition.schema.table().map(|it| it.indexes.clone()).unwrap_or_default();
+        let definition = ViewDefinition {
+            name: name.clone(),
+            query: String::new(),
+            materialized: true,
+            reads: vec![name.clone()],
+            folds: None,
+            options: ViewOptions { dataflow: true, indexes, ..ViewOptions::default() },
+            dialect: Dialect::default(),
+        };
+        View { id: ViewId::of_table(table.id), definition, created_at: table.created_at }
+    }
+}
+
+impl ViewId {
+    /// Returns the id under which the rows of a table are stored. No generation has such an id.
+    #[must_use]
+    pub fn of_table(table: StreamId) -> ViewId {
+        ViewId(1 << 62 | table.0)
+    }
 }
 
 /// A view in the catalog, with its current generation and any replacement.

@@ -51,6 +51,7 @@ impl<'a> Draft<'a> {
             Action::Drop { column, .. } => self.drop(column),
             Action::Change { column, change } => self.change(self.index(column)?, change),
             Action::Set(options) => self.set(options),
+            Action::Index(change) => self.alter(SchemaChange::Index(change.clone())),
         }
     }
 
@@ -81,7 +82,11 @@ impl<'a> Draft<'a> {
     fn drop(&mut self, name: &str) -> Result<(), SqlError> {
         let index = self.index(name)?;
         let role = if self.definition.partition_by.contains(&index) {
-            "part of the partition key"
+            if self.definition.schema.is_table() {
+                "part of the primary key"
+            } else {
+                "part of the partition key"
+            }
         } else if self.definition.event_time == Some(index) {
             "the event time"
         } else {
@@ -148,7 +153,8 @@ impl<'a> Draft<'a> {
     fn set(&mut self, options: &[(String, String)]) -> Result<(), SqlError> {
         for (key, value) in options.iter().filter(|(key, _)| !INPUT_OPTIONS.contains(&key.as_str()))
         {
-            if !OPTIONS.contains(&key.as_str()) {
+            let is_history = key == "history" && self.definition.schema.is_table();
+            if !OPTIONS.contains(&key.as_str()) && !is_history {
                 let all = [OPTIONS.as_slice(), &INPUT_OPTIONS].concat();
                 return Err(SqlError::invalid(format!(
                     "\"{key}\" is not an option that can be altered{}; those are {}",

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use alluvium_formats::sql::script::TokenizeError;
 use alluvium_formats::suggest;
+use arrow::error::ArrowError;
 use datafusion::error::DataFusionError;
 
 /// Starts the name of a function that replaces one of DataFusion's. Messages omit it.
@@ -248,6 +249,12 @@ impl From<SqlError> for DataFusionError {
 impl From<DataFusionError> for SqlError {
     fn from(error: DataFusionError) -> SqlError {
         library::translate(&error)
+    }
+}
+
+impl From<ArrowError> for SqlError {
+    fn from(error: ArrowError) -> SqlError {
+        DataFusionError::from(error).into()
     }
 }
 

@@ -12,14 +12,20 @@ use crate::host::Freshness;
 use crate::testing::MemHost;
 use crate::{CopyOut, Engine, EngineOptions};
 
-const WORLD: [&str; 3] = [
+const WORLD: [&str; 4] = [
+    "CREATE TABLE bikes (id BIGINT PRIMARY KEY, km DOUBLE)",
     "CREATE STREAM rides (id BIGINT, rider VARCHAR, price NUMERIC(9, 2), at TIMESTAMP, tags TEXT[])",
     "INSERT INTO rides VALUES (1, 'ann', 2.50, '2026-01-01 00:00:00', ['a', 'b'])",
     "CREATE MATERIALIZED VIEW best AS SELECT rider, count(*) AS n FROM rides GROUP BY rider",
 ];
 
 /// Seed statements that cover each statement kind and the main expression forms.
-const STATEMENTS: [&str; 21] = [
+const STATEMENTS: [&str; 26] = [
+    "CREATE TABLE t (a INT, b TEXT, PRIMARY KEY (a, b)); CREATE INDEX i ON t (b DESC); DROP INDEX i",
+    "INSERT INTO bikes VALUES (1, $1) ON CONFLICT (id) DO UPDATE SET km = excluded.km RETURNING *",
+    "UPDATE bikes b SET km = km + price FROM rides r WHERE r.id = b.id RETURNING b.km",
+    "DELETE FROM bikes USING rides WHERE rides.id = bikes.id AND km > $1",
+    "SELECT window_end FROM TABLE(HOP(TABLE rides, DESCRIPTOR(at), INTERVAL '1 s', INTERVAL '2 s'))",
     "COPY (SELECT (id) FROM rides) TO STDOUT (FORMAT csv, HEADER, FORCE_QUOTE (id))",
     "COPY rides (id, rider) FROM STDIN WITH DELIMITER '|' NULL AS ''",
     "SELECT rider, sum(price) FILTER (WHERE id > 1) FROM rides GROUP BY rider HAVING count(*) > 2",

@@ -22,7 +22,7 @@
 //!    `dialect` adds the rules that give PostgreSQL's results.
 //! 6. [`distributed`]: plan fragments that run on other nodes.
 //! 7. [`views`]: compiling view definitions and reading views.
-//! 8. `dataflow`: views that join, retract and rank.
+//! 8. `dataflow`: tables, indexes, and views that join, retract and rank.
 #![forbid(unsafe_code)]
 
 mod alter;
@@ -57,6 +57,8 @@ mod walk;
 
 pub use self::engine::describe::{ResultShape, StatementDescription};
 pub use self::engine::partitioned::PartitionedQuery;
+pub use self::engine::result::ROW_COUNT;
+pub use self::engine::stored::{Followed, Found, StoredRows};
 pub use self::parser::parameters::{PARAMETERS_MAX, Parameter};
 pub use self::parser::starts_query;
 pub use copy::{CopyBatch, CopyIn, CopyOut, CopyRows};

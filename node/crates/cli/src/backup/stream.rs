@@ -53,6 +53,12 @@ pub async fn restore(args: &RestoreArgs, name: &str, decode: Decode) -> Result<M
             manifest.id
         )));
     };
+    if stream.definition.schema.is_table() {
+        return Err(CliError::Failed(format!(
+            "\"{name}\" has a primary key, and such a table cannot be restored alone; restore the \
+             whole backup into a data directory, and copy the table's rows from there"
+        )));
+    }
     let definition = StreamDefinition { name: target.into(), ..stream.definition.clone() };
     let client = args.connect.connect().await?;
     let hash = |name: &str| format!("{:08x}", crc32fast::hash(name.as_bytes()));

@@ -44,6 +44,8 @@ struct StreamRow {
 #[derive(Debug, Deserialize)]
 struct ColumnRow {
     column_name: String,
+    nullable: bool,
+    role: Option<String>,
     default_value: Option<String>,
     generated_as: Option<String>,
     epoch_unit: Option<String>,
@@ -64,10 +66,12 @@ impl Target {
         let mut columns = stream_schema(client, &stream.name).await?.columns().to_vec();
         for row in rows::<ColumnRow>(client, &format!("DESCRIBE {}", quoted(&stream.name))).await? {
             if let Some(column) = columns.iter_mut().find(|it| it.name == row.column_name) {
-                column.options = row.options();
+                (column.nullable, column.options) = (row.nullable, row.options());
             }
         }
-        let schema = StreamSchema::new(columns).and_then(|it| it.with_input(stream.policy()));
+        let is_table = columns.iter().any(|column| column.options.is_key);
+        let create = if is_table { StreamSchema::of_table } else { StreamSchema::new };
+        let schema = create(columns).and_then(|it| it.with_input(stream.policy()));
         let mut dropped = stream.dropped_columns.iter().flatten();
         let schema = dropped.try_fold(schema.map_err(garbled)?, with_dropped_column)?;
         Ok(Target { name: stream.name, id: stream.stream_id, schema })
@@ -97,6 +101,7 @@ impl ColumnRow {
             computed: generated.or(self.default_value.map(Computed::Default)),
             epoch_unit: self.epoch_unit.as_deref().and_then(EpochUnit::from_name),
             former_names: self.former_names.unwrap_or_default(),
+            is_key: self.role.is_some_and(|role| role.contains("primary key")),
         }
     }
 }
@@ -144,7 +149,7 @@ fn schema_of(schema: &Schema) -> Result<StreamSchema, CliError> {
 fn with_dropped_column(schema: StreamSchema, name: &String) -> Result<StreamSchema, CliError> {
     let column = Column::new(name, ColumnType::Text, true);
     let added = schema.altered(SchemaChange::AddColumn { column, missing_value: None });
-    let drop = SchemaChange::DropColumn(schema.columns().len());
+    let drop = SchemaChange::DropColumn(schema.own_columns().len());
     added.and_then(|added| added.altered(drop)).map_err(garbled)
 }
 

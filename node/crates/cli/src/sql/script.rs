@@ -6,10 +6,11 @@ use alluvium_base::clock::Stopwatch;
 use alluvium_client::{Client, ClientError, Freshness, Retry};
 use alluvium_formats::print::Format;
 use alluvium_formats::sql::script::split_statements;
+use alluvium_formats::sql::subscribe::Subscribe;
 
 use super::SqlArgs;
 use super::print::{Printed, note, print_result};
-use super::subscribe::{self, Subscribe};
+use super::subscribe;
 use crate::error::{CliError, Exit, say};
 
 /// Statements separated by semicolons.

@@ -10,6 +10,7 @@ use alluvium_client::{Client, ClientError, Freshness, Part};
 use alluvium_formats::print::{Format, to_text};
 use alluvium_formats::sql::redact::redacted;
 use alluvium_formats::sql::script::split_statements;
+use alluvium_formats::sql::subscribe::Subscribe;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
@@ -17,7 +18,7 @@ use tokio::runtime::Runtime;
 
 use super::complete::{Names, SqlHelper, bare_command};
 use super::print::{Printed, note, print_chart, print_result};
-use super::subscribe::Subscribe;
+
 use super::{SqlArgs, pager, script};
 use crate::error::{CliError, say};
 use crate::output;

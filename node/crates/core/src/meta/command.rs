@@ -35,6 +35,7 @@
 //! kind 29, rename view:             as in `rename`
 //! kind 30, upgrade view:            created_at i64 | name text | id u64
 //! kind 31, alter stream:            as in `alter`
+//! kind 32, index view:              name text | creates flag | index, or its name text
 //! ```
 //!
 //! `member_codec` defines registration, state and nodes.
@@ -57,6 +58,7 @@ use super::rename::RenameView;
 use super::view_codec::{decode_view_definition, encode_view_definition};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{GroupId, Index, NodeId, PartitionNumber, StreamId, ViewId};
+use crate::index::IndexChange;
 use crate::replica::CorruptCommand;
 use crate::stream::{StreamDefinition, Survive};
 use crate::time::Time;
@@ -280,6 +282,13 @@ pub enum MetaCommand {
     RenameView(RenameView),
     /// Changes a stream's definition.
     AlterStream(AlterStream),
+    /// Changes the indexes of a view's generations that are dataflows.
+    IndexView {
+        /// The view's name.
+        name: String,
+        /// The index to create or drop.
+        change: IndexChange,
+    },
     /// Creates a schema, stream or view with an owning role.
     Owned {
         /// The owning role.
@@ -321,6 +330,7 @@ const KIND_DROP_SCHEMA: u8 = 28;
 const KIND_RENAME_VIEW: u8 = 29;
 const KIND_UPGRADE_VIEW: u8 = 30;
 const KIND_ALTER_STREAM: u8 = 31;
+const KIND_INDEX_VIEW: u8 = 32;
 
 impl MetaCommand {
     /// Returns the name that the command gives to a stream or view.
@@ -385,6 +395,7 @@ impl MetaCommand {
             MetaCommand::DropSchema { .. } => KIND_DROP_SCHEMA,
             MetaCommand::RenameView(_) => KIND_RENAME_VIEW,
             MetaCommand::AlterStream(_) => KIND_ALTER_STREAM,
+            MetaCommand::IndexView { .. } => KIND_INDEX_VIEW,
         }
     }
 
@@ -436,6 +447,10 @@ impl MetaCommand {
             }
             MetaCommand::RenameView(rename) => rename.encode(writer),
             MetaCommand::AlterStream(alter) => alter.encode(writer),
+            MetaCommand::IndexView { name, change } => {
+                writer.text(name);
+                change.encode(writer);
+            }
             MetaCommand::UpgradeView { name, id, created_at } => {
                 writer.i64(created_at.0);
                 writer.text(name);
@@ -528,6 +543,10 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
         }
         KIND_RENAME_VIEW => MetaCommand::RenameView(RenameView::decode(&mut reader)?),
         KIND_ALTER_STREAM => MetaCommand::AlterStream(AlterStream::decode(&mut reader)?),
+        KIND_INDEX_VIEW => {
+            let name = reader.text()?.to_owned();
+            MetaCommand::IndexView { name, change: IndexChange::decode(&mut reader)? }
+        }
         KIND_DROP_STREAM_KEEPING..=KIND_DROP_PRODUCER => decode_drop_command(kind, &mut reader)?,
         found => {
             let what = "kind of meta command";

@@ -11,6 +11,7 @@
 //!
 //! `schema_codec` defines the schema.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::member_codec::{decode_locality, encode_locality};
@@ -30,6 +31,12 @@ pub fn check_definition(definition: &StreamDefinition) -> Result<(), Malformed> 
     if let Some(index) = indexes.into_iter().find(|&&index| columns.len() <= index) {
         let reason =
             format!("stream \"{name}\" has {} columns, so index {index} is invalid", columns.len());
+        return Err(Malformed::inconsistent(reason));
+    }
+    let keys = (0..columns.len()).filter(|index| columns[*index].options.is_key);
+    let is_by_key = keys.eq(definition.partition_by.iter().copied().collect::<BTreeSet<_>>());
+    if definition.schema.is_table() && (!is_by_key || definition.retention.is_some()) {
+        let reason = format!("table \"{name}\" must be partitioned by its key and keep its events");
         return Err(Malformed::inconsistent(reason));
     }
     let partitions = definition.partitions;

@@ -74,6 +74,6 @@ pub use plan::{NodeReport, plan};
 pub use rename::RenameView;
 pub use schemas::SCHEMAS_MAX;
 pub use version::{
-    ClusterVersionTooLow, DATAFLOWS, KEEPS_HISTORY, POSTGRES_DIALECT, SCHEMA_CHANGES,
+    ClusterVersionTooLow, DATAFLOWS, KEEPS_HISTORY, POSTGRES_DIALECT, SCHEMA_CHANGES, TABLES,
 };
 pub use view_codec::{InvalidView, check_view};

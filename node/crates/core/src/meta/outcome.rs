@@ -211,6 +211,8 @@ pub enum MetaOutcome {
     },
     /// The view has its new name.
     ViewRenamed,
+    /// The indexes of a view were changed.
+    ViewIndexed,
     /// The view or its readers changed after the rename was prepared; nothing changed.
     RenameOutdated {
         /// The view.

@@ -5,6 +5,7 @@
 //! ```text
 //! schema:    column list, if the schema is plain; otherwise
 //!            0 u32 | format u8 = 1 | column list | options of each column | policy | history
+//!            | table, in format 2
 //! column:    name text | nullable flag | type
 //! type:      tag u8, then numeric: precision u8, scale u8; list: type; struct: column list
 //! options:   0, or 1 and a default text, or 2 and a generation text | epoch unit u8, 0 for none
@@ -13,18 +14,21 @@
 //!            | dead letters: optional text
 //! history:   version u32 | for each column: stored name text, missing value: optional bytes
 //!            | dropped names: list of text | former stream names: list of text
+//! table:     for each column: key flag | history in seconds u64 | indexes: list of index
 //! ```
 //!
 //! A column list is never empty, so its count tells the two forms apart.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::codec::{Malformed, Reader, Writer};
+use crate::index::{decode_indexes, encode_indexes};
 use crate::schema::{
     Column, ColumnOptions, ColumnType, Computed, EpochUnit, HIDDEN_COLUMNS, History, InputPolicy,
-    InvalidSchema, StoredColumn, StreamSchema, UnknownFields,
+    InvalidSchema, StoredColumn, StreamSchema, TableOptions, UnknownFields,
 };
 
 /// Maximum nesting depth of lists and structs: ample in practice, and safe for recursion on any
@@ -32,6 +36,7 @@ use crate::schema::{
 pub const TYPE_DEPTH_MAX: usize = 32;
 
 const FORMAT: u8 = 1;
+const FORMAT_TABLE: u8 = 2;
 
 const COLUMN_BYTES_MIN: usize = 6;
 
@@ -59,11 +64,16 @@ pub(super) fn encode_schema(writer: &mut Writer, schema: &StreamSchema) {
         return encode_columns(writer, schema.columns());
     }
     writer.count(0);
-    writer.u8(FORMAT);
+    writer.u8(if schema.is_table() { FORMAT_TABLE } else { FORMAT });
     encode_columns(writer, schema.columns());
     schema.columns().iter().for_each(|column| encode_options(writer, &column.options));
     encode_policy(writer, schema.input());
     encode_history(writer, schema.history());
+    if let Some(table) = schema.table() {
+        schema.columns().iter().for_each(|column| writer.flag(column.options.is_key));
+        writer.u64(table.history.as_secs());
+        encode_indexes(writer, &table.indexes);
+    }
 }
 
 /// Reads and validates the schema of the stream `name`.
@@ -79,15 +89,23 @@ pub(super) fn decode_schema(
     }
     // Releases that know only the plain form skip a command without columns, so no such command
     // may stop a replica.
-    if reader.u8() != Ok(FORMAT) {
+    let Ok(format @ (FORMAT | FORMAT_TABLE)) = reader.u8() else {
         return Err(invalid(InvalidSchema::Empty));
-    }
+    };
     let mut columns = decode_columns(reader, 0)?;
     for column in &mut columns {
         column.options = decode_options(reader)?;
     }
     let (input, history) = (decode_policy(reader)?, decode_history(reader, columns.len())?);
-    let schema = StreamSchema::new(columns).and_then(|schema| schema.with_input(input));
+    let mut table = None;
+    if format == FORMAT_TABLE {
+        for column in &mut columns {
+            column.options.is_key = reader.flag()?;
+        }
+        let history = Duration::from_secs(reader.u64()?);
+        table = Some(TableOptions { history, indexes: decode_indexes(reader)? });
+    }
+    let schema = StreamSchema::new(columns).and_then(|it| it.with_input(input)?.with_table(table));
     Ok(schema.map_err(invalid)?.with_history(history))
 }
 
@@ -121,7 +139,7 @@ fn decode_options(reader: &mut Reader<'_>) -> Result<ColumnOptions, Malformed> {
     };
     let unit = tag(reader, 4, "epoch unit")?.checked_sub(1);
     let epoch_unit = unit.map(|index| EpochUnit::ALL[usize::from(index)]);
-    Ok(ColumnOptions { computed, epoch_unit, former_names: decode_names(reader)? })
+    Ok(ColumnOptions { computed, epoch_unit, former_names: decode_names(reader)?, is_key: false })
 }
 
 fn encode_policy(writer: &mut Writer, policy: &InputPolicy) {

@@ -35,6 +35,9 @@ pub const SCHEMA_CHANGES: u32 = 6;
 /// From this version on, a view can be a dataflow.
 pub const DATAFLOWS: u32 = 7;
 
+/// From this version on, a stream can be a table, and tables and dataflows can have indexes.
+pub const TABLES: u32 = 8;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -78,6 +81,13 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         command.new_table_name().is_some_and(|name| split_table_name(name).0 != PUBLIC);
     match command {
         MetaCommand::AlterStream(_) => ("alter stream", SCHEMA_CHANGES),
+        MetaCommand::IndexView { .. } => ("change the indexes of a view", TABLES),
+        MetaCommand::CreateView { definition, .. } if !definition.options.indexes.is_empty() => {
+            ("create view with indexes", TABLES)
+        }
+        MetaCommand::CreateStream { definition, .. } if definition.schema.is_table() => {
+            ("create table with a primary key", TABLES)
+        }
         MetaCommand::CreateStream { definition, .. } if !definition.schema.is_plain() => {
             ("create stream with column options or an input policy", SCHEMA_CHANGES)
         }

@@ -7,7 +7,7 @@
 //!             | folds: optional u64 | retention: optional u64 | lateness u64
 //!             | emit_final_after: optional u64 | dataflow | dialect
 //!             | on_error u8, 1 quarantine, 2 park
-//! dataflow:   nothing, or: 4 u8
+//! dataflow:   nothing, or: 4 u8, or: 5 u8 | indexes: list of index
 //! dialect:    nothing for the original one, or: 3 u8 | time_zone text
 //! view:       id u64 | created_at i64 | definition
 //! ```
@@ -19,6 +19,7 @@ use std::time::Duration;
 use super::names::{InvalidName, check_table_name};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{StreamId, ViewId};
+use crate::index::{decode_indexes, encode_indexes};
 use crate::time::Time;
 use crate::view::{Dialect, OnError, QUERY_BYTES_MAX, View, ViewDefinition, ViewOptions};
 
@@ -35,6 +36,7 @@ const QUARANTINE: u8 = 1;
 const PARK: u8 = 2;
 const POSTGRES: u8 = 3;
 const DATAFLOW: u8 = 4;
+const INDEXED_DATAFLOW: u8 = 5;
 
 /// A view validation error. It is permanent: the definition must be changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -157,7 +159,10 @@ pub fn encode_view_definition(writer: &mut Writer, definition: &ViewDefinition) 
     encode_optional(writer, options.retention.map(micros));
     writer.u64(micros(options.lateness));
     encode_optional(writer, options.emit_final_after.map(micros));
-    if options.dataflow {
+    if !options.indexes.is_empty() {
+        writer.u8(INDEXED_DATAFLOW);
+        encode_indexes(writer, &options.indexes);
+    } else if options.dataflow {
         writer.u8(DATAFLOW);
     }
     if let Dialect::Postgres { time_zone } = &definition.dialect {
@@ -184,7 +189,8 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
     let lateness = Duration::from_micros(reader.u64()?);
     let emit_final_after = decode_optional(reader)?.map(Duration::from_micros);
     let (mut at, mut tag) = (reader.position(), reader.u8()?);
-    let dataflow = tag == DATAFLOW;
+    let dataflow = matches!(tag, DATAFLOW | INDEXED_DATAFLOW);
+    let indexes = if tag == INDEXED_DATAFLOW { decode_indexes(reader)? } else { Vec::new() };
     if dataflow {
         (at, tag) = (reader.position(), reader.u8()?);
     }
@@ -201,7 +207,8 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
             return Err(Malformed::Unknown { what, found: u64::from(found), at });
         }
     };
-    let options = ViewOptions { retention, lateness, emit_final_after, on_error, dataflow };
+    let options =
+        ViewOptions { retention, lateness, emit_final_after, on_error, dataflow, indexes };
     let definition = ViewDefinition { name, query, materialized, reads, folds, options, dialect };
     check_view(&definition).map_err(|invalid| Malformed::inconsistent(invalid.to_string()))?;
     Ok(definition)

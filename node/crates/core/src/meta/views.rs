@@ -34,6 +34,7 @@ use super::rename::RenameView;
 use super::view_codec::{decode_view, encode_view};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{PartitionNumber, ViewId};
+use crate::index::IndexChange;
 use crate::stream::Stream;
 use crate::time::Time;
 use crate::view::{View, ViewDefinition, ViewEntry};
@@ -270,6 +271,17 @@ impl Views {
         let renamed = self.entries.remove(&name);
         self.entries.extend(renamed.map(|entry| (new_name, entry)));
         MetaOutcome::ViewRenamed
+    }
+
+    /// Changes the indexes of a view's generations that are dataflows.
+    pub fn index(&mut self, name: String, change: &IndexChange) -> MetaOutcome {
+        let concerns =
+            |view: &View| view.definition.name == name && view.definition.options.dataflow;
+        if !self.entries.values().flat_map(generations).any(|view| concerns(view)) {
+            return MetaOutcome::ViewUnknown { name };
+        }
+        self.change_each(concerns, |view| change.apply_to(&mut view.definition.options.indexes));
+        MetaOutcome::ViewIndexed
     }
 
     /// Returns the generations that read a stream or view.

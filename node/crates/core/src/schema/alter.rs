@@ -9,6 +9,7 @@ use super::{
     Column, ColumnType, Computed, EpochUnit, History, InputPolicy, InvalidSchema, StoredColumn,
     StreamSchema, UnknownFields,
 };
+use crate::index::IndexChange;
 
 /// The number of former names that are remembered for a column, for a stream, and for a stream's
 /// dropped columns. The oldest is forgotten first.
@@ -17,7 +18,7 @@ pub const FORMER_NAMES_MAX: usize = 256;
 /// One change to a stream's schema.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SchemaChange {
-    /// Adds a column after the others.
+    /// Adds a column after the other own columns.
     AddColumn {
         /// The new column.
         column: Column,
@@ -40,6 +41,9 @@ pub enum SchemaChange {
     SetInput(InputPolicy),
     /// Records that the stream gives up this name.
     RenameStream(String),
+
+    /// Changes the indexes of a table.
+    Index(IndexChange),
 }
 
 /// The reason why a change was refused.
@@ -76,7 +80,7 @@ impl StreamSchema {
     /// Returns the next version of the schema, with one change. The change's index must be that of
     /// a column.
     pub fn altered(&self, change: SchemaChange) -> Result<StreamSchema, InvalidChange> {
-        let StreamSchema { mut columns, mut input, mut history } = self.clone();
+        let StreamSchema { mut columns, mut input, mut history, mut table } = self.clone();
         history.version = history.version.saturating_add(1);
         match change {
             SchemaChange::AddColumn { column, missing_value } => {
@@ -85,12 +89,16 @@ impl StreamSchema {
                 }
                 reuse_name(&column.name, &mut columns, &mut history);
                 let name = format!("{}#{}", column.name, history.version);
-                history.stored.push(StoredColumn { name, missing_value });
-                columns.push(column);
+                let end = self.own_columns().len();
+                history.stored.insert(end, StoredColumn { name, missing_value });
+                columns.insert(end, column);
             }
             SchemaChange::DropColumn(index) => {
                 let Column { name, options, .. } = columns.remove(index);
                 history.stored.remove(index);
+                if let Some(table) = &mut table {
+                    table.indexes.retain(|it| it.columns.iter().all(|key| key.name != name));
+                }
                 for name in options.former_names.into_iter().chain([name]) {
                     remember(&mut history.dropped_names, name);
                 }
@@ -100,6 +108,9 @@ impl StreamSchema {
                 if input.unknown_fields == (UnknownFields::Keep { column: former.clone() }) {
                     input.unknown_fields = UnknownFields::Keep { column: name.clone() };
                 }
+                let indexes = table.iter_mut().flat_map(|table| &mut table.indexes);
+                let keys = indexes.flat_map(|it| &mut it.columns).filter(|it| it.name == former);
+                keys.for_each(|key| key.name.clone_from(&name));
                 remember(&mut columns[index].options.former_names, former);
                 reuse_name(&name, &mut columns, &mut history);
             }
@@ -123,8 +134,12 @@ impl StreamSchema {
             SchemaChange::RenameStream(former) => {
                 remember(&mut history.former_stream_names, former)
             }
+
+            SchemaChange::Index(change) => {
+                change.apply_to(&mut table.as_mut().ok_or(InvalidSchema::NoTable)?.indexes);
+            }
         }
-        Ok(StreamSchema::new(columns)?.with_input(input)?.with_history(history))
+        Ok(StreamSchema::new(columns)?.with_input(input)?.with_table(table)?.with_history(history))
     }
 }
 

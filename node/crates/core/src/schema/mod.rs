@@ -2,11 +2,13 @@
 
 mod alter;
 mod options;
+pub mod table;
 
 use bytes::Bytes;
 
 pub use self::alter::{FORMER_NAMES_MAX, InvalidChange, SchemaChange};
 pub use self::options::{ColumnOptions, Computed, EpochUnit, InputPolicy, UnknownFields};
+pub use self::table::TableOptions;
 
 /// The type of a column. The SQL name of each is its PostgreSQL name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,6 +82,7 @@ pub struct StreamSchema {
     columns: Vec<Column>,
     input: InputPolicy,
     history: History,
+    table: Option<TableOptions>,
 }
 
 /// What `ALTER STREAM` has left behind, so that stored events and old producers still fit.
@@ -139,6 +142,18 @@ pub enum InvalidSchema {
         /// The column's name.
         name: String,
     },
+    /// A column of a primary key is not fit for that.
+    #[error(
+        "column \"{name}\" is part of the primary key, so it must be NOT NULL, and cannot be a \
+         float, an interval, JSON, an array or a struct"
+    )]
+    Key {
+        /// The column's name.
+        name: String,
+    },
+    /// The schema has only some of the parts of a table.
+    #[error("a table needs a primary key, and its system columns cannot change")]
+    NoTable,
     /// Precision or scale out of range.
     #[error(
         "column \"{name}\": NUMERIC({precision}, {scale}) needs 1 <= precision <= 38 and scale <= precision"
@@ -176,7 +191,7 @@ impl StreamSchema {
             |column: &Column| StoredColumn { name: column.name.clone(), missing_value: None };
         let history =
             History { stored: columns.iter().map(stored).collect(), ..History::default() };
-        Ok(StreamSchema { columns, input: InputPolicy::default(), history })
+        Ok(StreamSchema { columns, input: InputPolicy::default(), history, table: None })
     }
 
     /// Returns the schema with another input policy.

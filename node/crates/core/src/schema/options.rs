@@ -9,6 +9,8 @@ pub struct ColumnOptions {
     pub epoch_unit: Option<EpochUnit>,
     /// The names that the column had before it was renamed. Old producers still send them.
     pub former_names: Vec<String>,
+    /// True if the column is part of a table's primary key.
+    pub is_key: bool,
 }
 
 /// An SQL expression that supplies a column's value.

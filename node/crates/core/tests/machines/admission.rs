@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use alluvium_core::ids::{Index, NodeId};
 use alluvium_core::meta::access::{AccessCommand, CONDITION_BYTES_MAX, Granted};
-use alluvium_core::meta::{DATAFLOWS, Meta, MetaCommand, MetaOutcome, NotAdmitted};
+use alluvium_core::meta::{Meta, MetaCommand, MetaOutcome, NotAdmitted, TABLES};
 use alluvium_core::replica::Machine as _;
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::{PARTITIONS_MAX, StreamDefinition};
@@ -135,6 +135,7 @@ fn strain(command: &mut MetaCommand, edge: Edge) {
         | MetaCommand::DropView { name, .. }
         | MetaCommand::RebuildView { name, .. }
         | MetaCommand::UpgradeView { name, .. }
+        | MetaCommand::IndexView { name, .. }
         | MetaCommand::ResumeView { name }
         | MetaCommand::CreateSchema { name, .. }
         | MetaCommand::DropSchema { name, .. }
@@ -183,7 +184,7 @@ fn every_admitted_command_applies_and_its_state_is_restored() {
     let (mut kinds, mut refused) = (BTreeSet::from([KIND_LEGACY]), 0);
     for case in 0..300 {
         let mut meta = Meta::default();
-        let raise = MetaCommand::RaiseVersion { version: 1 + case % DATAFLOWS };
+        let raise = MetaCommand::RaiseVersion { version: 1 + case % TABLES };
         let log = [(raise, None)].into_iter().chain(logs.new_tree(&mut runner).unwrap().current());
         for (index, (mut command, edge)) in (1..).map(Index).zip(log) {
             if let Some(edge) = edge {

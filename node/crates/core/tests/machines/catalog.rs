@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use alluvium_core::codec::Reader;
 use alluvium_core::ids::{Index, PartitionNumber, StreamId, ViewId};
+use alluvium_core::index::{IndexChange, IndexColumn, IndexDefinition};
 use alluvium_core::meta::definition::decode_definition;
 use alluvium_core::meta::view_codec::decode_view_definition;
 use alluvium_core::meta::{
@@ -99,6 +100,7 @@ fn options() -> impl Strategy<Value = ViewOptions> {
             emit_final_after,
             on_error,
             dataflow: false,
+            indexes: Vec::new(),
         },
     )
 }
@@ -122,6 +124,16 @@ fn views() -> impl Strategy<Value = ViewDefinition> {
             }
         },
     )
+}
+
+fn index_changes() -> impl Strategy<Value = IndexChange> {
+    let column = ("[a-c]", any::<bool>(), any::<bool>())
+        .prop_map(|(name, descending, nulls_first)| IndexColumn { name, descending, nulls_first });
+    prop_oneof![
+        ("[ij]", vec(column, 1..3))
+            .prop_map(|(name, columns)| IndexChange::Create(IndexDefinition { name, columns })),
+        "[ij]".prop_map(IndexChange::Drop),
+    ]
 }
 
 fn view_commands() -> impl Strategy<Value = MetaCommand> {
@@ -149,6 +161,8 @@ fn view_commands() -> impl Strategy<Value = MetaCommand> {
         }),
         1 => name().prop_map(|name| MetaCommand::ResumeView { name }),
         1 => name().prop_map(|name| MetaCommand::CancelView { name }),
+        2 => (name(), index_changes())
+            .prop_map(|(name, change)| MetaCommand::IndexView { name, change }),
     ]
 }
 
@@ -262,6 +276,7 @@ fn began_and_ended(outcome: &MetaOutcome) -> (Vec<ViewId>, Vec<ViewId>) {
         | MetaOutcome::SchemaDropped
         | MetaOutcome::SchemaRefused(_)
         | MetaOutcome::ViewRenamed
+        | MetaOutcome::ViewIndexed
         | MetaOutcome::StreamAltered
         | MetaOutcome::AlterOutdated { .. }
         | MetaOutcome::RenameOutdated { .. }

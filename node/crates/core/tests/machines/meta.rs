@@ -309,6 +309,7 @@ fn show_outcome(outcome: MetaOutcome) -> String {
         MetaOutcome::SchemaDropped => "schema dropped".into(),
         MetaOutcome::SchemaRefused(refusal) => format!("refused: {refusal}"),
         MetaOutcome::ViewRenamed => "renamed".into(),
+        MetaOutcome::ViewIndexed => "indexed".into(),
         MetaOutcome::StreamAltered => "altered".into(),
         MetaOutcome::AlterOutdated { name } => format!("{name} has changed"),
         MetaOutcome::RenameOutdated { name } => format!("{name} has changed"),
@@ -364,6 +365,7 @@ fn view(args: &mut ArgumentConsumer<'_>) -> Result<ViewDefinition, Box<dyn Error
     };
     let options = ViewOptions {
         dataflow: false,
+        indexes: Vec::new(),
         retention: duration(args.take_key("retention"))?,
         lateness: duration(args.take_key("lateness"))?.unwrap_or_default(),
         emit_final_after: duration(args.take_key("emit_final_after"))?,

@@ -43,7 +43,13 @@ pub const UTC: &str = "UTC";
 /// Returns the schema of rows in the log.
 #[must_use]
 pub fn log_schema(schema: &StreamSchema) -> SchemaRef {
-    Arc::new(Schema::new(fields(schema.columns())))
+    Arc::new(Schema::new(log_fields(schema)))
+}
+
+/// Every field of a table is nullable, because an event that deletes a row has only its key.
+fn log_fields(schema: &StreamSchema) -> Vec<Field> {
+    let columns = schema.columns().iter();
+    columns.map(|it| field(&it.name, &it.column_type, it.nullable || schema.is_table())).collect()
 }
 
 /// Returns the schema of rows in tails and segments, given the log schema.
@@ -54,16 +60,24 @@ pub fn segment_schema(log: &SchemaRef) -> SchemaRef {
     Arc::new(Schema::new_with_metadata(fields, log.metadata().clone()))
 }
 
-/// Returns the schema that SQL queries see.
+/// Returns the schema in which SQL reads events.
 #[must_use]
 pub fn scan_schema(schema: &StreamSchema) -> SchemaRef {
-    let own = fields(schema.columns()).into_iter().map(|field| {
+    let own = log_fields(schema).into_iter().map(|field| {
         let scan_type = scan_type(field.data_type());
         Arc::new(field.with_data_type(scan_type))
     });
     let hidden =
         [Field::new(PARTITION, DataType::Int32, false), offset_field(), appended_at_field()];
     let fields: Vec<_> = own.chain(hidden.map(Arc::new)).collect();
+    Arc::new(Schema::new(fields))
+}
+
+/// Returns the columns that a query can name: the scan schema without a table's change columns.
+#[must_use]
+pub fn query_schema(schema: &StreamSchema) -> SchemaRef {
+    let mut fields = scan_schema(schema).fields().to_vec();
+    fields.drain(schema.own_columns().len()..schema.columns().len());
     Arc::new(Schema::new(fields))
 }
 

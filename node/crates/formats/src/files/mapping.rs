@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use alluvium_core::schema::table::DELETED;
 use alluvium_core::schema::{Column, Computed, StreamSchema, UnknownFields};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
@@ -27,7 +28,7 @@ pub(super) fn letters(name: &str) -> String {
 
 /// Returns the columns that a file can supply.
 pub(super) fn input_columns(schema: &StreamSchema) -> impl Iterator<Item = &Column> {
-    schema.columns().iter().filter(|column| !is_generated(column))
+    schema.own_columns().iter().filter(|column| !is_generated(column))
 }
 
 fn is_generated(column: &Column) -> bool {
@@ -55,8 +56,11 @@ impl Mapping {
             Mapping { columns: Vec::new(), unknown: named.collect(), notices: Vec::new() };
         mapping.apply_policy(&sources, schema, options)?;
         let is_direct = rows::is_direct(schema);
+        let deleted = schema.position(DELETED).filter(|_| schema.is_table());
+        let may_delete = deleted.is_some_and(|column| sources[column].is_some());
         for (column, source) in schema.columns().iter().zip(sources) {
-            if source.is_none() && !column.nullable && column.options.computed.is_none() {
+            let is_needed = !column.nullable && (column.options.is_key || !may_delete);
+            if source.is_none() && is_needed && column.options.computed.is_none() {
                 return Err(format!("column \"{}\" is NOT NULL and is missing", column.name));
             }
             if is_direct || source.is_some() && !is_generated(column) {
@@ -86,7 +90,7 @@ impl Mapping {
         options: &ReadOptions,
     ) -> Result<(), String> {
         let Some((first, _)) = self.unknown.first() else { return Ok(()) };
-        let absent = schema.columns().iter().zip(sources).filter(|(_, from)| from.is_none());
+        let absent = schema.own_columns().iter().zip(sources).filter(|(_, from)| from.is_none());
         let absent: Vec<&str> = absent
             .filter(|(column, _)| !is_generated(column))
             .map(|(column, _)| column.name.as_str())
@@ -129,7 +133,7 @@ fn find_sources(
 ) -> Result<(Vec<Option<usize>>, Vec<usize>), String> {
     let names = Names::of(schema);
     let reduced: Vec<String> =
-        schema.columns().iter().map(|column| letters(&column.name)).collect();
+        schema.own_columns().iter().map(|column| letters(&column.name)).collect();
     let exactly = |name: &str| schema.position(name).map_or(Match::Unknown, Match::Column);
     let by_letters = |index: usize| {
         let name = letters(headers[index]);

@@ -2,23 +2,28 @@
 
 use std::time::Duration;
 
+use alluvium_core::index::{IndexColumn, IndexDefinition};
+use alluvium_core::schema::table::HISTORY_DEFAULT;
 use alluvium_core::schema::{Column, ColumnType, Computed, InputPolicy, UnknownFields};
 use alluvium_core::stream::{StreamDefinition, Survive};
 use alluvium_core::view::{Dialect, OnError, ViewDefinition};
 
 use crate::names::is_reserved;
 
-/// Renders `CREATE STREAM …`, omitting optional settings that have their default value.
+/// Renders `CREATE STREAM …` or `CREATE TABLE …`, omitting settings that have their default value.
 #[must_use]
 pub fn create_stream(definition: &StreamDefinition) -> String {
-    let columns = definition.schema.columns();
+    let (columns, table) = (definition.schema.own_columns(), definition.schema.table());
     let lines: Vec<String> = columns.iter().map(|it| format!("  {}", column(it))).collect();
-    let mut text =
-        format!("CREATE STREAM {} (\n{}\n)", table_name(&definition.name), lines.join(",\n"));
-    if !definition.partition_by.is_empty() {
-        let keys = definition.partition_by.iter().map(|&place| name(&columns[place].name));
-        text += &format!(" PARTITION BY ({})", keys.collect::<Vec<_>>().join(", "));
-    }
+    let (stream, lines) = (table_name(&definition.name), lines.join(",\n"));
+    let keys = definition.partition_by.iter().map(|&place| name(&columns[place].name));
+    let keys = keys.collect::<Vec<_>>().join(", ");
+    let text = match table {
+        Some(_) => format!("CREATE TABLE {stream} (\n{lines},\n  PRIMARY KEY ({keys})\n)"),
+        None if keys.is_empty() => format!("CREATE STREAM {stream} (\n{lines}\n)"),
+        None => format!("CREATE STREAM {stream} (\n{lines}\n) PARTITION BY ({keys})"),
+    };
+    let history = table.map(|table| table.history).filter(|kept| *kept != HISTORY_DEFAULT);
     let event_time = definition.event_time.map(|place| text_of(&columns[place].name));
     let retention = definition.retention.map(|kept| text_of(&retention_text(Some(kept))));
     let survive = (definition.survive != Survive::Node).then(|| text_of(definition.survive.name()));
@@ -26,11 +31,27 @@ pub fn create_stream(definition: &StreamDefinition) -> String {
         ("event_time", event_time),
         ("partitions", Some(definition.partitions.to_string())),
         ("retention", retention),
+        ("history", history.map(|kept| text_of(&retention_text(Some(kept))))),
         ("replicas", Some(definition.replicas.to_string())),
         ("survive", survive),
         ("locality", locality_text(definition).map(|text| text_of(&text))),
     ];
     text + &with(&[options.as_slice(), &input_options(definition.schema.input())].concat())
+}
+
+/// Renders the columns of an index.
+#[must_use]
+pub fn index_columns(index: &IndexDefinition) -> String {
+    let key = |column: &IndexColumn| {
+        let order = match (column.descending, column.nulls_first) {
+            (false, false) => "",
+            (false, true) => " NULLS FIRST",
+            (true, true) => " DESC",
+            (true, false) => " DESC NULLS LAST",
+        };
+        name(&column.name) + order
+    };
+    index.columns.iter().map(key).collect::<Vec<_>>().join(", ")
 }
 
 /// Renders the definition of a column.

@@ -13,11 +13,11 @@ use crate::uuid_mark;
 
 /// Describes the columns of a stream, one per row.
 pub(crate) fn describe_stream(definition: &StreamDefinition) -> Result<RecordBatch, SqlError> {
-    let columns = definition.schema.columns();
+    let columns = definition.schema.own_columns();
     let role = |index: usize| {
         let mut roles = Vec::new();
         if definition.partition_by.contains(&index) {
-            roles.push("partition key");
+            roles.push(if definition.schema.is_table() { "primary key" } else { "partition key" });
         }
         if definition.event_time == Some(index) {
             roles.push("event time");

@@ -134,7 +134,7 @@ impl Tokens {
     fn columns(&mut self, stream: &Stream) -> Result<Vec<usize>, SqlError> {
         let columns = stream.definition.schema.columns();
         if !self.consume(&Token::LParen) {
-            return Ok((0..columns.len())
+            return Ok((0..stream.definition.schema.own_columns().len())
                 .filter(|index| !is_generated(&columns[*index]))
                 .collect());
         }

@@ -6,15 +6,26 @@
 //! the frontier at which it reads everything else.
 //!
 //! - [`crate::views::dataflow`] turns a view's query into a graph of operators.
-//! - [`crate::host::copies`] holds this node's copies, and `advance` steps one to a frontier.
-//! - `table` reads the result, and `key_range` decides which part of it.
+//! - [`crate::host::copies`] holds this node's copies. `advance` steps one to a frontier, over the
+//!   events that `ranges` chooses and `log` reads, and `state` writes the steps.
+//! - `table` reads the result, and `access` decides which part of it.
+//! - `shortcuts` (with `chain` and `ranks`) answers parts of a query from indexes.
+//!
+//! The current rows of a table are the result of such a dataflow too.
 //!
 //! Invariants:
 //!
-//! - The state of a copy can be recomputed from its streams, which have no retention. A copy that
-//!   is lost, damaged or of another plan is therefore discarded and built again.
+//! - The state of a copy can be recomputed from its streams, which have no retention or, as
+//!   tables, start at a snapshot. A copy that is lost, damaged, overtaken by compaction or of
+//!   another plan is therefore discarded and built again.
 //! - A copy is read only at a frontier at which its streams were pinned, never in between.
 
+mod access;
 pub(crate) mod advance;
-mod key_range;
+mod chain;
+pub(crate) mod log;
+pub(crate) mod ranges;
+mod ranks;
+pub(crate) mod shortcuts;
+mod state;
 pub(crate) mod table;

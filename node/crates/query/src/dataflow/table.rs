@@ -7,8 +7,9 @@
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use alluvium_core::ids::ViewId;
 use alluvium_core::view::View;
-use alluvium_views::dataflow::KeyRange;
+use alluvium_views::dataflow::{KeyRange, StepError};
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
@@ -17,6 +18,7 @@ use datafusion::datasource::TableType;
 use datafusion::datasource::memory::MemorySourceConfig;
 use datafusion::error::Result;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown};
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{LexOrdering, PhysicalSortExpr};
@@ -27,26 +29,43 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
 
-use super::key_range;
+use super::access::Access;
 use crate::error::SqlError;
-use crate::host::copies::{StateStore, unavailable};
+use crate::host::copies::{StateStore, blocking, unavailable};
+use crate::scan::table::{HiddenColumns, visible};
 use crate::views::dataflow::DataflowPlan;
 
 /// Batches of a result, in stored order.
 pub(crate) type Batches = BoxStream<'static, Result<RecordBatch, SqlError>>;
 
-/// The table provider for the result of one dataflow.
-#[derive(Debug)]
+/// The most rows, and the most bytes, that a scan of several ranges holds in memory.
+const LISTED_MAX: (usize, usize) = (100_000, 32 << 20);
+
+/// The table provider for the result of one dataflow. Clones read the same copy.
+#[derive(Clone, Debug)]
 pub(crate) struct RowsTable {
     pub(crate) view: Arc<View>,
     pub(crate) plan: Arc<DataflowPlan>,
-    source: OnceLock<Source>,
+    /// The leading columns of the result that the statement sees.
+    shown: SchemaRef,
+    /// The rows to read. Without it, the filters of a scan decide.
+    pub(super) chosen: Option<Chosen>,
+    source: Arc<OnceLock<Source>>,
+}
+
+/// A range of one of [`DataflowPlan::orders`].
+#[derive(Clone, Debug)]
+pub(crate) struct Chosen {
+    pub(crate) order: usize,
+    pub(crate) range: KeyRange,
 }
 
 /// The copy that a statement reads.
 #[derive(Debug)]
 pub(crate) struct Source {
     pub(crate) store: Arc<dyn StateStore>,
+    /// The number of rows in the result.
+    pub(crate) rows: i64,
     /// True if the statement may execute a scan more than once, as a recursive query does.
     pub(crate) is_reread: bool,
 }
@@ -59,7 +78,46 @@ struct Begun {
 
 impl RowsTable {
     pub(crate) fn new(view: Arc<View>, plan: Arc<DataflowPlan>) -> RowsTable {
-        RowsTable { view, plan, source: OnceLock::new() }
+        let shown = Arc::clone(plan.graph.output.schema());
+        RowsTable { view, plan, shown, chosen: None, source: Arc::default() }
+    }
+
+    /// Returns the rows of a table with or without their hidden columns.
+    pub(crate) fn showing(&self, hidden: HiddenColumns) -> RowsTable {
+        let all = self.plan.graph.output.schema();
+        let shown = if hidden == HiddenColumns::Included { Arc::clone(all) } else { visible(all) };
+        RowsTable { shown, ..self.clone() }
+    }
+
+    pub(super) fn with(&self, chosen: Chosen) -> RowsTable {
+        RowsTable { chosen: Some(chosen), ..self.clone() }
+    }
+
+    pub(super) fn source(&self) -> Result<&Source, SqlError> {
+        self.source.get().ok_or_else(|| SqlError::internal("a view was scanned unlocked"))
+    }
+
+    /// Begins to read the rows that may pass some filters, and returns the number of their order.
+    async fn begin(&self, filters: &[Expr]) -> Result<(usize, Batches), SqlError> {
+        let (plan, store) = (Arc::clone(&self.plan), Arc::clone(&self.source()?.store));
+        if let Some(chosen) = self.chosen.clone() {
+            return Ok((chosen.order, begin(plan, store, chosen).await));
+        }
+        let terms: Vec<Expr> = filters.iter().flat_map(split_conjunction).cloned().collect();
+        let Access { order, mut ranges, .. } = Access::best(&plan, &terms)?;
+        if ranges.len() == 1 {
+            let chosen = Chosen { order, range: ranges.swap_remove(0) };
+            return Ok((order, begin(plan, store, chosen).await));
+        }
+        // Each range needs an iterator of its own, so all are read while the copy is locked.
+        let (of, from) = (Arc::clone(&plan), Arc::clone(&store));
+        match blocking(move || of.order(order).collect(&*from, &ranges, LISTED_MAX)).await? {
+            Ok(rows) if rows.num_rows() < LISTED_MAX.0 => {
+                Ok((order, stream::iter([Ok(rows)]).boxed()))
+            }
+            Ok(_) | Err(StepError::TooLarge) => Ok((0, begin_all(plan, store).await)),
+            Err(error) => Err(unavailable(error)),
+        }
     }
 
     /// Supplies the copy. It must stay locked until the physical plan is complete.
@@ -68,8 +126,8 @@ impl RowsTable {
     }
 
     /// Returns the order of the rows, as far as the projection keeps its columns.
-    fn ordering(&self, projection: &[usize]) -> Option<LexOrdering> {
-        let output = &self.plan.graph.output;
+    fn ordering(&self, order: usize, projection: &[usize]) -> Option<LexOrdering> {
+        let output = self.plan.order(order);
         LexOrdering::new(output.order().iter().map_while(|(column, options)| {
             let field = output.schema().field(*column);
             let index = projection.iter().position(|it| it == column)?;
@@ -79,15 +137,16 @@ impl RowsTable {
     }
 }
 
-/// Begins to read a range. When this returns, later steps no longer affect the rows.
-pub(crate) async fn begin(
-    plan: Arc<DataflowPlan>,
-    store: Arc<dyn StateStore>,
-    range: KeyRange,
-) -> Batches {
+/// Begins to read all rows. When this returns, later steps no longer affect them.
+pub(crate) async fn begin_all(plan: Arc<DataflowPlan>, store: Arc<dyn StateStore>) -> Batches {
+    let range = plan.graph.output.all();
+    begin(plan, store, Chosen { order: 0, range }).await
+}
+
+async fn begin(plan: Arc<DataflowPlan>, store: Arc<dyn StateStore>, chosen: Chosen) -> Batches {
     let (sender, mut receiver) = mpsc::channel(1);
     let read_all = move || {
-        let read = plan.graph.output.read(&*store, &range, &mut |batch| {
+        let read = plan.order(chosen.order).read(&*store, &chosen.range, &mut |batch| {
             let sent = sender.blocking_send(Ok(Some(batch)));
             if sent.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
@@ -115,11 +174,12 @@ pub(crate) async fn begin(
 #[async_trait]
 impl TableProvider for RowsTable {
     fn schema(&self) -> SchemaRef {
-        Arc::clone(self.plan.graph.output.schema())
+        Arc::clone(&self.shown)
     }
 
     fn table_type(&self) -> TableType {
-        TableType::View
+        let is_table = self.plan.streams.iter().any(|it| ViewId::of_table(it.id) == self.view.id);
+        if is_table { TableType::Base } else { TableType::View }
     }
 
     // Inexact: filters narrow the range, and a filter operator above checks each row.
@@ -137,20 +197,24 @@ impl TableProvider for RowsTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let source = self.source.get();
-        let source = source.ok_or_else(|| SqlError::internal("a view was scanned unlocked"))?;
-        let (schema, range) = (self.schema(), key_range::of(&self.plan.graph.output, filters)?);
-        let batches = begin(Arc::clone(&self.plan), Arc::clone(&source.store), range).await;
-        if source.is_reread {
+        let (order, batches) = self.begin(filters).await?;
+        let schema = Arc::clone(self.plan.graph.output.schema());
+        let projection =
+            projection.cloned().unwrap_or_else(|| (0..self.shown.fields().len()).collect());
+        if self.source()?.is_reread {
             let batches = [batches.try_collect().await?];
-            return Ok(MemorySourceConfig::try_new_exec(&batches, schema, projection.cloned())?);
+            return Ok(MemorySourceConfig::try_new_exec(&batches, schema, Some(projection))?);
         }
-        let all: Vec<usize> = (0..schema.fields().len()).collect();
-        let ordering = self.ordering(projection.unwrap_or(&all));
+        let ordering = self.ordering(order, &projection);
         let begun = Begun { schema: Arc::clone(&schema), batches: Mutex::new(Some(batches)) };
         let parts: Vec<Arc<dyn PartitionStream>> = vec![Arc::new(begun)];
         Ok(Arc::new(StreamingTableExec::try_new(
-            schema, parts, projection, ordering, false, limit,
+            schema,
+            parts,
+            Some(&projection),
+            ordering,
+            false,
+            limit,
         )?))
     }
 }

@@ -15,10 +15,10 @@ use crate::error::SqlError;
 use crate::output::BatchStream;
 
 /// Maximum number of rows in one append.
-const APPEND_ROWS_MAX: usize = 100_000;
+pub(super) const APPEND_ROWS_MAX: usize = 100_000;
 
 /// Maximum size of one append, below the size limit of one RPC.
-const APPEND_BYTES_MAX: usize = 4 << 20;
+pub(super) const APPEND_BYTES_MAX: usize = 4 << 20;
 
 /// The appends of one statement.
 pub(super) struct Appends<'a> {
@@ -86,7 +86,9 @@ impl<'a> Appends<'a> {
         };
         let batch = arrow::compute::concat_batches(&first.schema(), &waiting)
             .map_err(|error| SqlError::internal(error.to_string()))?;
-        let Sifted { batch, mut bad, .. } = self.sift(batch)?;
+        let has_table = self.stream.definition.schema.input().dead_letters.is_some();
+        let Sifted { batch, mut bad, .. } =
+            self.engine.sift(self.stream, &self.defaulted, batch, has_table)?;
         let (host, count) = (&self.engine.host, batch.num_rows() as u64);
         if self.notice.is_none() {
             self.notice = host.append_notice(self.stream, &batch);
@@ -102,11 +104,20 @@ impl<'a> Appends<'a> {
         self.done += count;
         Ok(())
     }
+}
 
-    /// Applies the stream's input rules to rows of the query.
-    fn sift(&self, mut batch: RecordBatch) -> Result<Sifted, SqlError> {
-        let schema = &self.stream.definition.schema;
-        let omitted = self.defaulted.take_omitted(&mut batch);
+impl EngineInner {
+    /// Applies a stream's input rules to rows of a query. Bad rows are an error, unless they are
+    /// to be set aside.
+    pub(super) fn sift(
+        &self,
+        stream: &Arc<Stream>,
+        defaulted: &Defaulted,
+        mut batch: RecordBatch,
+        sets_aside: bool,
+    ) -> Result<Sifted, SqlError> {
+        let schema = &stream.definition.schema;
+        let omitted = defaulted.take_omitted(&mut batch);
         let fields = batch.schema_ref().fields().iter().zip(schema.columns());
         let fields = fields.map(|(field, column)| Field::clone(field).with_name(&column.name));
         let named = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
@@ -116,10 +127,9 @@ impl<'a> Appends<'a> {
             let conformed = rows::conform(&columns::log_schema(schema), schema, batch);
             conformed.map(|batch| Sifted { batch, bad: Vec::new(), source: None })
         } else {
-            let computed = self.engine.computed.get(&self.engine.base, self.stream)?;
+            let computed = self.computed.get(&self.base, stream)?;
             let intake = Intake::new(schema).computing(computed.as_ref());
-            let has_table = schema.input().dead_letters.is_some();
-            if has_table { intake.keep_going() } else { intake }.batch_omitting(batch, omitted)
+            if sets_aside { intake.keep_going() } else { intake }.batch_omitting(batch, omitted)
         };
         sifted.map_err(|error| SqlError::invalid(error.to_string()))
     }

@@ -19,7 +19,8 @@ impl EngineInner {
                 self.create_schema(&name, if_not_exists, owner).await?;
                 Ok(QueryResult::done("CREATE SCHEMA"))
             }
-            CatalogStatement::CreateIndex { table, columns } => self.create_index(&table, &columns),
+            CatalogStatement::CreateIndex(create) => self.create_index(create).await,
+            CatalogStatement::DropIndexes(drop) => self.drop_indexes(&drop).await,
             CatalogStatement::Drop(drop) => self.drop_objects(&drop).await,
             CatalogStatement::Rename(rename) => {
                 self.rename_table(&rename).await?;
@@ -98,26 +99,5 @@ impl EngineInner {
         check_schema_name(name).map_err(|error| SqlError::invalid(error.to_string()))?;
         let owner = owner.or_else(|| self.caller.owner());
         Ok(self.host.create_schema(name, if_not_exists, owner).await?)
-    }
-
-    /// Accepts an index without building it. It could not change a result, and tools such as pandas
-    /// create one with every table.
-    fn create_index(&self, table: &str, columns: &[String]) -> Result<QueryResult, SqlError> {
-        self.check_owned(table)?;
-        let has_column: Box<dyn Fn(&str) -> bool> = match self.readable(table)? {
-            Some(stream) => Box::new(move |name| stream.definition.schema.position(name).is_some()),
-            None => {
-                let view = self.compiled_view(table)?;
-                Box::new(move |name| view.schema.index_of(name).is_ok())
-            }
-        };
-        if let Some(name) = columns.iter().find(|name| !has_column(name)) {
-            return Err(SqlError::NotFound { reason: format!("column \"{name}\" does not exist") });
-        }
-        let notice = format!(
-            "no index was built on \"{table}\": a materialized view that groups by these columns \
-             gives fast lookups"
-        );
-        Ok(QueryResult { notices: vec![notice], ..QueryResult::done("CREATE INDEX") })
     }
 }

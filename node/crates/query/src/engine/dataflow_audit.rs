@@ -12,7 +12,7 @@ use futures::TryStreamExt;
 
 use super::{EngineInner, QueryResult};
 use crate::catalog::system::{Rows, big, maybe_text, partition, text};
-use crate::dataflow::advance::Pins;
+use crate::dataflow::ranges::Pins;
 use crate::dataflow::table::{self, Batches};
 use crate::error::SqlError;
 use crate::host::copies::{State, blocking};
@@ -36,7 +36,7 @@ impl EngineInner {
         let pins = self.pin_sources(plan, &Freshness::Linearizable).await?;
         let held = self.reach(view, plan, &pins).await?;
         let (progress, stored) =
-            (held.progress.clone().unwrap_or_default(), all(plan, &held).await?);
+            (held.progress.clone().unwrap_or_default(), all(plan, &held).await);
         drop(held);
         let stored = summarize(stored).await?;
 
@@ -45,7 +45,7 @@ impl EngineInner {
         scratch = blocking(move || scratch.clear().map(|()| scratch)).await??;
         (scratch, _) = self.stepper(plan)?.open(scratch).await?;
         scratch = self.advance(view, plan, scratch, &pins).await?;
-        let rebuilt = summarize(all(plan, &scratch).await?).await?;
+        let rebuilt = summarize(all(plan, &scratch).await).await?;
         blocking(move || scratch.clear()).await??;
 
         let (verdict, detail) = match progress.quarantined {
@@ -80,7 +80,7 @@ impl EngineInner {
         Ok(result)
     }
 
-    async fn pin_sources(
+    pub(super) async fn pin_sources(
         &self,
         plan: &DataflowPlan,
         freshness: &Freshness,
@@ -93,24 +93,19 @@ impl EngineInner {
     }
 }
 
-async fn all(plan: &Arc<DataflowPlan>, state: &State) -> Result<Batches, SqlError> {
-    let range = plan.graph.output.range(&[], &[]).map_err(broken)?;
-    Ok(table::begin(Arc::clone(plan), Arc::clone(&state.store), range).await)
+async fn all(plan: &Arc<DataflowPlan>, state: &State) -> Batches {
+    table::begin_all(Arc::clone(plan), Arc::clone(&state.store)).await
 }
 
 async fn summarize(mut batches: Batches) -> Result<Summary, SqlError> {
     let mut summary = Summary::default();
     while let Some(batch) = batches.try_next().await? {
         let fields = batch.columns().iter().map(|it| SortField::new(it.data_type().clone()));
-        let converter = RowConverter::new(fields.collect()).map_err(broken)?;
-        for row in &converter.convert_columns(batch.columns()).map_err(broken)? {
+        let converter = RowConverter::new(fields.collect())?;
+        for row in &converter.convert_columns(batch.columns())? {
             summary.digest = summary.digest.wrapping_add(group_hash(row.data(), &[]));
         }
         summary.rows += batch.num_rows() as i64;
     }
     Ok(summary)
-}
-
-fn broken(error: arrow::error::ArrowError) -> SqlError {
-    SqlError::internal(error.to_string())
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use alluvium_core::ids::ViewId;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::view::View;
 use alluvium_views::dataflow::Progress;
@@ -10,11 +11,15 @@ use futures::future::{BoxFuture, try_join_all};
 use tokio::sync::OwnedRwLockReadGuard;
 
 use super::{Engine, EngineInner};
-use crate::dataflow::advance::{Locked, Pins, Stepper};
+use crate::dataflow::advance::{Locked, Stepper};
+use crate::dataflow::log::Log;
+use crate::dataflow::ranges::Pins;
+use crate::dataflow::table::RowsTable;
 use crate::error::SqlError;
 use crate::host::copies::{Dataflows, State, unavailable};
 use crate::host::{Freshness, PartitionPin};
 use crate::views::dataflow::DataflowPlan;
+use crate::views::dataflow::tables;
 
 /// A copy that is readable and does not advance.
 pub(super) type Held = OwnedRwLockReadGuard<State>;
@@ -55,17 +60,25 @@ impl EngineInner {
         &'a self,
         plan: &'a Arc<DataflowPlan>,
     ) -> Result<Stepper<'a>, SqlError> {
-        Ok(Stepper {
-            dataflows: self.dataflows()?,
-            plan,
-            session: &self.base,
-            footers: &self.footers,
-        })
+        Ok(Stepper { dataflows: self.dataflows()?, plan, log: self.log() })
+    }
+
+    pub(super) fn log(&self) -> Log<'_> {
+        Log { session: &self.base, footers: &self.footers }
+    }
+
+    /// Returns the current rows of a table, with their hidden columns.
+    pub(super) fn rows_table(&self, table: &Arc<Stream>) -> Result<RowsTable, SqlError> {
+        let plan = tables::plan(&self.base, table)?;
+        Ok(RowsTable::new(Arc::new(View::of_table(table)), Arc::new(plan)))
     }
 
     /// Returns the plan of a generation according to the present catalog.
     pub(super) fn dataflow_of(&self, view: &View) -> Result<Arc<DataflowPlan>, SqlError> {
         let (streams, views) = self.host.catalogs();
+        if let Some(table) = streams.values().find(|it| ViewId::of_table(it.id) == view.id) {
+            return Ok(self.rows_table(table)?.plan);
+        }
         let mut generations = views.values().flat_map(|it| it.next.iter().chain([&it.current]));
         let present = generations.find(|it| it.id == view.id).ok_or_else(|| changed(view))?;
         let plan = self.compiler.compiled(present, &streams, &views)?.dataflow.clone();
@@ -80,9 +93,7 @@ impl EngineInner {
     ) -> Result<(Locked, Progress), SqlError> {
         let state = Arc::clone(&self.dataflows()?.copy(view.id).state).write_owned().await;
         // An outdated plan must neither discard the state nor bring back that of a dropped view.
-        if state.progress_of(plan).is_none()
-            && self.dataflow_of(view)?.fingerprint != plan.fingerprint
-        {
+        if state.progress_of(plan).is_none() && !self.dataflow_of(view)?.is_like(plan) {
             return Err(changed(view));
         }
         self.stepper(plan)?.open(state).await
@@ -135,7 +146,7 @@ impl EngineInner {
     }
 
     /// Pins the streams of a plan no earlier than `progress` and `known`.
-    async fn pin_beyond(
+    pub(super) async fn pin_beyond(
         &self,
         plan: &DataflowPlan,
         progress: &Progress,
@@ -167,5 +178,5 @@ pub(super) fn ends(pins: &[PartitionPin]) -> Frontier {
 /// The statement is retried once after this error.
 fn changed(view: &View) -> SqlError {
     let name = &view.definition.name;
-    SqlError::NotFound { reason: format!("view \"{name}\" has just changed; try again") }
+    SqlError::NotFound { reason: format!("\"{name}\" has just changed; try again") }
 }

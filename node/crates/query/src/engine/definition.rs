@@ -61,12 +61,22 @@ impl EngineInner {
 /// Refuses a key that may differ when a batch is sent again. The retry would route rows to other
 /// partitions than the first attempt, and they would be lost or duplicated.
 fn check_keys(definition: &StreamDefinition, computed: &ComputedColumns) -> Result<(), SqlError> {
+    let is_table = definition.schema.is_table();
     for &key in &definition.partition_by {
-        if let Some(function) = computed.varying_function(key) {
+        let column = &definition.schema.columns()[key];
+        if is_table && matches!(column.options.computed, Some(Computed::Generated(_))) {
+            return Err(SqlError::invalid(format!(
+                "column \"{}\" is part of the primary key, so it cannot be generated",
+                column.name
+            )));
+        }
+        if let Some(function) = computed.varying_function(key)
+            && !(is_table && definition.partitions == 1)
+        {
             return Err(SqlError::invalid(format!(
                 "the partition key \"{}\" depends on {function}(), so a retried batch would reach \
                  other partitions; let the producer send the value, or choose another key",
-                definition.schema.columns()[key].name
+                column.name
             )));
         }
     }

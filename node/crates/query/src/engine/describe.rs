@@ -15,6 +15,7 @@ use datafusion::sql::sqlparser::ast;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use super::insert::Target;
 use super::{Engine, EngineInner, is_target, partitioned};
 use crate::catalog::Tables;
 use crate::error::SqlError;
@@ -127,18 +128,32 @@ impl EngineInner {
             .iter()
             .map(|column_type| Parameter { column_type: column_type.clone(), text: None })
             .collect();
+        let statement = match self.as_change(self.parse(sql, Placeholders::Values(&nulls))?)? {
+            Ok(change) => {
+                let returning = self.plan_returning(&change).await?;
+                let plan = returning
+                    .map(|(state, plan)| output::unions_to_text(self.resolve(&state, plan)?));
+                let shape = |plan| ResultShape::Of(output::plain_schema(&self.columns_of(plan)));
+                let rows = plan.transpose()?.map_or(ResultShape::None, shape);
+                return Ok(StatementDescription { parameters, rows, rows_of: None });
+            }
+            Err(statement) => statement,
+        };
         let mut rows_of = None;
-        let rows = match self.parse(sql, Placeholders::Values(&nulls))? {
+        let rows = match statement {
             Statement::Read(read) => {
                 let named = partitioned::named(&read.statement);
                 let (state, plan) = self.plan_over_empty_tables(read).await?;
                 let plan = output::unions_to_text(self.resolve(&state, plan)?)?;
                 let streams = self.host.catalog();
-                let is_stream = |name: &String| streams.contains_key(name);
+                let is_stream = |name: &String| {
+                    streams.get(name).is_some_and(|it| !it.definition.schema.is_table())
+                };
                 rows_of = named.filter(|name| is_stream(name) && partitioned::is_row_wise(&plan));
                 ResultShape::Of(output::plain_schema(&self.columns_of(plan)))
             }
             Statement::Insert { .. }
+            | Statement::Change(_)
             | Statement::CreateStream { .. }
             | Statement::CreateStreamAs(_)
             | Statement::Stream(_)
@@ -146,9 +161,10 @@ impl EngineInner {
             | Statement::KillQuery { .. } => ResultShape::None,
             Statement::Access(statement) if statement.has_rows() => ResultShape::Some,
             Statement::Access(_) => ResultShape::None,
-            Statement::ShowStreams | Statement::ShowCreate { .. } | Statement::Describe { .. } => {
-                ResultShape::Some
-            }
+            Statement::ShowStreams
+            | Statement::ShowIndexes
+            | Statement::ShowCreate { .. }
+            | Statement::Describe { .. } => ResultShape::Some,
             Statement::View(statement) if statement.has_rows() => ResultShape::Some,
             Statement::View(_) => ResultShape::None,
         };
@@ -167,20 +183,24 @@ impl EngineInner {
             self.parse_for_inference(sql, &mut types)?;
         }
         while !types.is_complete() {
-            let planned = match self.parse_for_inference(sql, &mut types)? {
-                Statement::Read(read) => {
-                    self.plan_over_empty_tables(read).await.map(|(_, plan)| plan)
+            let planned = match self.as_change(self.parse_for_inference(sql, &mut types)?)? {
+                Ok(change) => Box::pin(self.plan_parts(change, &mut types)).await,
+                Err(Statement::Read(read)) => {
+                    self.plan_over_empty_tables(read).await.map(|(_, plan)| vec![plan])
                 }
-                Statement::CreateStreamAs(statement) => {
-                    self.plan_over_empty_tables(statement.query).await.map(|(_, plan)| plan)
+                Err(Statement::CreateStreamAs(statement)) => {
+                    self.plan_over_empty_tables(statement.query).await.map(|(_, plan)| vec![plan])
                 }
-                Statement::Insert { insert, names_hidden } => {
-                    self.plan_insert_over_empty_tables(*insert, names_hidden).await
+                Err(Statement::Insert { mut insert, names_hidden }) => {
+                    let tables = Target::new(&*self.target(&insert)?, &mut insert, None)?.tables;
+                    self.plan_insert_over(*insert, names_hidden, tables)
+                        .await
+                        .map(|plan| vec![plan])
                 }
-                _ => break,
+                Err(_) => break,
             };
             match planned {
-                Ok(plan) => types.read_plan(&plan)?,
+                Ok(plans) => plans.iter().try_for_each(|plan| types.read_plan(plan))?,
                 Err(_) if types.guess() => continue,
                 // The error may be due to a missing type. If not, it recurs once all are known.
                 Err(_) => {}
@@ -201,7 +221,12 @@ impl EngineInner {
             Statement::Read(read) => read_syntax(read, types),
             Statement::CreateStreamAs(statement) => read_syntax(&mut statement.query, types),
             Statement::Insert { insert, .. } => types.read_syntax(insert),
-            _ => return Err(SqlError::unsupported("only queries and INSERT have parameters")),
+            Statement::Change(statement) => types.read_syntax(statement),
+            _ => {
+                return Err(SqlError::unsupported(
+                    "only queries, INSERT, UPDATE and DELETE have parameters",
+                ));
+            }
         }
         Ok(statement)
     }
@@ -254,24 +279,36 @@ impl EngineInner {
         Ok((state, plan))
     }
 
-    async fn plan_insert_over_empty_tables(
+    /// Plans an `INSERT` whose [`Target`] is among `tables` over empty tables.
+    pub(super) async fn plan_insert_over(
         &self,
         mut insert: ast::Insert,
         names_hidden: bool,
+        tables: Tables,
     ) -> Result<LogicalPlan, SqlError> {
-        let tables = self.resolve_target(&mut insert)?.tables;
-        let listed = self.listed();
         let mut shown = HiddenColumns::Excluded;
         if names_hidden {
+            let listed = self.listed();
             hidden_columns::rewrite_insert(&mut insert, &|name| listed.has(name))?;
             shown = HiddenColumns::Included;
         }
-        let parsed = Parsed::Statement(Box::new(ast::Statement::Insert(insert)));
+        Ok(self.plan_listed(ast::Statement::Insert(insert), shown, tables).await?.1)
+    }
+
+    /// Plans a statement over empty tables and the internal `tables`.
+    pub(super) async fn plan_listed(
+        &self,
+        statement: ast::Statement,
+        shown: HiddenColumns,
+        tables: Tables,
+    ) -> Result<(SessionState, LogicalPlan), SqlError> {
+        let (parsed, listed) = (Parsed::Statement(Box::new(statement)), self.listed());
         let mut references = self.base.resolve_table_references(&parsed)?;
         references.retain(|reference| !is_target(reference));
         self.check_references(&references, &listed)?;
         let state = self.listing(&listed, shown, &references, tables)?;
-        self.plan_unresolved(&state, parsed).await
+        let plan = self.plan_unresolved(&state, parsed).await?;
+        Ok((state, plan))
     }
 }
 

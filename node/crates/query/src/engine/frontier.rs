@@ -20,9 +20,11 @@ use futures::future::try_join_all;
 
 use super::dataflows::{Held, ends};
 use super::{EngineInner, Pinned, Planning};
-use crate::dataflow::advance::Pins;
+use crate::dataflow::ranges::Pins;
+use crate::dataflow::shortcuts;
 use crate::dataflow::table::{RowsTable, Source};
 use crate::error::SqlError;
+use crate::host::copies::blocking;
 use crate::host::{Freshness, PartitionPin, quarantine_notice, quarantined_rows_notice};
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::StreamTable;
@@ -84,14 +86,19 @@ impl EngineInner {
             None => as_of.push((stream.into(), reached.clone())),
         };
         for (table, copy) in dataflows.iter().zip(&held) {
-            table.supply(Source { store: Arc::clone(&copy.store), is_reread: is_recursive });
             let Some(progress) = &copy.progress else { continue };
+            let (store, rows) = (Arc::clone(&copy.store), progress.rows);
+            table.supply(Source { store, rows, is_reread: is_recursive });
             for stream in &table.plan.streams {
                 report(&stream.definition.name, &progress.frontiers[&stream.id]);
             }
             let name = &table.view.definition.name;
             notices.extend(quarantined_rows_notice(name, progress.quarantined));
         }
+        let optimized = match held.is_empty() {
+            true => optimized,
+            false => blocking(move || shortcuts::rewrite(optimized)).await??,
+        };
         let plan = state.query_planner().create_physical_plan(&optimized, state).await?;
         drop(held);
         for table in groups {

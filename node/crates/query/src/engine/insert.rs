@@ -3,37 +3,36 @@
 //! The engine computes the rows, casts them to the stream's types, validates them like any other
 //! append and appends them through the host. Up to 100,000 rows form one append, which
 //! is atomic per partition. Larger inserts use several appends, and an error reports how many rows
-//! were already appended.
+//! were already appended. [`super::changes`] runs an `INSERT` into a table.
 
 use std::sync::Arc;
 
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::stream::Stream;
 use alluvium_formats::columns;
-use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::datatypes::{Field, Schema};
 use datafusion::datasource::TableProvider;
 use datafusion::datasource::empty::EmptyTable;
 use datafusion::logical_expr::LogicalPlan;
-use datafusion::physical_plan::execute_stream;
+
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast;
 
 use super::appends::Appends;
-use super::frontier::Physical;
+
 use super::insert_columns::Defaulted;
 use super::{EngineInner, QueryResult, insert_times, is_target};
 use crate::catalog::{CATALOG, TARGET, Tables, table_named};
 use crate::error::SqlError;
 use crate::host::Freshness;
-use crate::output;
+
 use crate::rewrite::hidden_columns;
 use crate::scan::table::{HiddenColumns, visible};
 
-/// The stream of an `INSERT`, and the table that stands for it in the plan.
+/// The table that stands for the stream of an `INSERT` in its plan.
 pub(super) struct Target {
-    stream: Arc<Stream>,
     pub(super) tables: Tables,
-    defaulted: Defaulted,
+    pub(super) defaulted: Defaulted,
 }
 
 impl EngineInner {
@@ -43,7 +42,32 @@ impl EngineInner {
         names_hidden: bool,
         freshness: &Freshness,
     ) -> Result<QueryResult, SqlError> {
-        let Target { stream, tables, defaulted } = self.resolve_target(&mut insert)?;
+        let stream = self.target(&insert)?;
+        if stream.definition.schema.is_table() {
+            return Box::pin(self.insert_rows(stream, insert, names_hidden)).await;
+        }
+        if insert.on.is_some() || insert.returning.is_some() {
+            return Err(needs_key("ON CONFLICT and RETURNING need", &stream));
+        }
+        let Target { tables, defaulted } = Target::new(&stream, &mut insert, None)?;
+        let source = self.run_source(&stream, (insert, names_hidden), tables, freshness).await?;
+        let mut appends = Appends::new(self, &stream, defaulted);
+        let appended = appends.append_all(source.batches).await;
+        appended.map_err(|error| error.after_rows(appends.done))?;
+        let (count, as_of, warnings) = appends.finish();
+        let notices = [source.notices, warnings].concat();
+        Ok(QueryResult { notices, ..QueryResult::inserted(count, as_of)? })
+    }
+
+    /// Runs the query of an `INSERT` whose [`Target`] is among `tables`. The rows have the target's
+    /// columns.
+    pub(super) async fn run_source(
+        &self,
+        stream: &Stream,
+        (mut insert, names_hidden): (ast::Insert, bool),
+        tables: Tables,
+        freshness: &Freshness,
+    ) -> Result<QueryResult, SqlError> {
         let parsed = Parsed::Statement(Box::new(ast::Statement::Insert(insert.clone())));
         let mut references = self.base.resolve_table_references(&parsed)?;
         references.retain(|reference| !is_target(reference));
@@ -59,35 +83,19 @@ impl EngineInner {
             return Err(SqlError::internal("an INSERT was planned as something else"));
         };
         let input = insert_times::rewrite(&statement.input, &stream.definition.schema)?;
-        let Physical { plan, mut notices, .. } = self.physical(&pinned, &planning, &input).await?;
-        let (_, batches) = output::plain_stream(execute_stream(plan, planning.context())?);
-        let mut appends = Appends::new(self, &stream, defaulted);
-        let appended = appends.append_all(batches).await;
-        appended.map_err(|error| error.after_rows(appends.done))?;
-        let (count, as_of, warnings) = appends.finish();
-        notices.extend(warnings);
-        Ok(QueryResult { notices, ..QueryResult::inserted(count, as_of)? })
+        self.execute(None, &pinned, &planning, &input, "INSERT").await
     }
 
-    /// Resolves the target stream and redirects the statement to an internal copy of its table.
-    /// That copy never has hidden columns, even if the query names them.
-    pub(super) fn resolve_target(&self, insert: &mut ast::Insert) -> Result<Target, SqlError> {
-        let stream = self.target(insert)?;
-        let defaulted = Defaulted::rewrite(insert, stream.definition.schema.columns())?;
-        let scan = columns::scan_schema(&stream.definition.schema);
-        let shape = insert_schema(&visible(&scan), &defaulted);
-        let target: Arc<dyn TableProvider> = Arc::new(EmptyTable::new(shape));
-        let inner = [CATALOG, TARGET, stream.definition.name.as_str()];
-        let inner = inner.map(ast::Ident::new).to_vec();
-        insert.table = ast::TableObject::TableName(ast::ObjectName::from(inner));
-        let tables = Tables::from([(stream.definition.name.clone(), target)]);
-        Ok(Target { stream, tables, defaulted })
-    }
-
-    fn target(&self, insert: &ast::Insert) -> Result<Arc<Stream>, SqlError> {
+    /// Returns the stream into which the caller may insert.
+    pub(super) fn target(&self, insert: &ast::Insert) -> Result<Arc<Stream>, SqlError> {
         let ast::TableObject::TableName(name) = &insert.table else {
             return Err(SqlError::unsupported("the target of INSERT must be the name of a stream"));
         };
+        self.writable(name)
+    }
+
+    /// Returns the stream of this name if the caller may write to it.
+    pub(super) fn writable(&self, name: &ast::ObjectName) -> Result<Arc<Stream>, SqlError> {
         let Some(table) = table_named(name) else {
             return Err(SqlError::invalid(format!(
                 "\"{name}\" is not a stream: INSERT supports only streams"
@@ -105,9 +113,35 @@ impl EngineInner {
     }
 }
 
-/// Returns the visible columns, all nullable. Row validation then reports a forbidden null with its
-/// row number, instead of DataFusion failing with a schema violation.
-fn insert_schema(visible: &SchemaRef, defaulted: &Defaulted) -> SchemaRef {
-    let fields = visible.fields().iter().map(|field| Field::clone(field).with_nullable(true));
-    Arc::new(Schema::new(fields.chain(defaulted.flag_fields()).collect::<Vec<_>>()))
+impl Target {
+    /// Redirects a statement to an internal copy of its stream's table, which has no hidden columns
+    /// even if the query names them. `last` is a further column for the statement to fill.
+    ///
+    /// All columns are nullable. Row validation then reports a forbidden null with its row number,
+    /// instead of DataFusion failing with a schema violation.
+    pub(super) fn new(
+        stream: &Stream,
+        insert: &mut ast::Insert,
+        last: Option<Field>,
+    ) -> Result<Target, SqlError> {
+        let (name, schema) = (&stream.definition.name, &stream.definition.schema);
+        let defaulted = Defaulted::rewrite(insert, schema.own_columns())?;
+        let own = visible(&columns::query_schema(schema));
+        let fields = own.fields().iter().map(|field| Field::clone(field).with_nullable(true));
+        let fields: Vec<Field> = fields.chain(defaulted.flag_fields()).chain(last).collect();
+        let target: Arc<dyn TableProvider> =
+            Arc::new(EmptyTable::new(Arc::new(Schema::new(fields))));
+        let inner = [CATALOG, TARGET, name.as_str()].map(ast::Ident::new).to_vec();
+        insert.table = ast::TableObject::TableName(ast::ObjectName::from(inner));
+        Ok(Target { tables: Tables::from([(name.clone(), target)]), defaulted })
+    }
+}
+
+/// Returns the error for something that only a table supports. `subject` ends with its verb.
+pub(super) fn needs_key(subject: &str, stream: &Stream) -> SqlError {
+    SqlError::unsupported(format!(
+        "{subject} a table with a PRIMARY KEY; \"{}\" is a stream, whose events are immutable \
+         until retention removes them",
+        stream.definition.name
+    ))
 }

@@ -116,7 +116,7 @@ fn rows_of(source: &mut Option<Box<ast::Query>>) -> Vec<&mut Vec<Expr>> {
     }
 }
 
-fn is_default(cell: &Expr) -> bool {
+pub(super) fn is_default(cell: &Expr) -> bool {
     matches!(cell, Expr::Identifier(word)
         if word.quote_style.is_none() && word.value.eq_ignore_ascii_case("DEFAULT"))
 }

@@ -90,8 +90,13 @@ impl EngineInner {
         self.list_views(pinned, public);
         let seen = pinned.catalog.iter().filter(|(name, _)| pinned.rights.sees(name));
         for (name, stream) in seen {
-            let listed = StreamTable::new(stream, hidden, ReadSnapshot::default(), self.footers());
-            public.insert(name.clone(), Arc::new(listed));
+            if !stream.definition.schema.is_table() {
+                let listed =
+                    StreamTable::new(stream, hidden, ReadSnapshot::default(), self.footers());
+                public.insert(name.clone(), Arc::new(listed));
+            } else if let Ok(rows) = self.rows_table(stream) {
+                public.insert(name.clone(), Arc::new(rows.showing(hidden)));
+            }
         }
     }
 
@@ -149,7 +154,7 @@ impl EngineInner {
             None => Some(oid(pinned.catalog.get(name)?.id.0, 0)),
         };
         for (name, stream) in pinned.catalog.iter().filter(|(name, _)| rights.sees(name)) {
-            let columns = stream.definition.schema.columns().iter().map(|column| Column {
+            let columns = stream.definition.schema.own_columns().iter().map(|column| Column {
                 name: column.name.clone(),
                 pg_type: types::of(&column.column_type),
                 nullable: column.nullable,

@@ -5,6 +5,8 @@ mod alter_stream;
 mod appends;
 pub(crate) mod authorize;
 mod catalog_statements;
+mod changes;
+mod compaction;
 mod create_stream;
 mod dataflow_audit;
 mod dataflows;
@@ -13,6 +15,7 @@ pub(crate) mod describe;
 mod drop_statements;
 pub(crate) mod fragment;
 mod frontier;
+mod indexes;
 pub(crate) mod insert;
 mod insert_columns;
 mod insert_times;
@@ -25,6 +28,7 @@ mod read_only;
 mod rename_view;
 pub(crate) mod result;
 pub(crate) mod row_policy;
+pub(crate) mod stored;
 pub(crate) mod stream_statements;
 pub(crate) mod view_audit;
 mod view_binding;
@@ -54,11 +58,13 @@ use datafusion::sql::sqlparser::ast;
 use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
 
+use self::compaction::Compact;
 use self::dataflows::Maintain;
 use self::describe::{Describe, StatementDescription};
 use self::fragment::ServeFragments;
 use self::memory_quota::Runtimes;
 use self::plan_cache::{CacheableQuery, CachedPlan, PlanCache};
+use self::stored::ReadStored;
 use self::view_upgrade::CheckUpgrade;
 use crate::catalog::{INFORMATION, SYSTEM, TARGET, Tables, system, table_of};
 use crate::computed::ComputedCache;
@@ -74,8 +80,8 @@ use crate::parser::{Read, Statement};
 use crate::rewrite::{duplicate_columns, hidden_columns, scalar_subquery, set_operations};
 use crate::rights::Rights;
 use crate::scan::segments::Footers;
-use crate::scan::snapshot::ReadSnapshot;
-use crate::scan::table::{HiddenColumns, StreamTable};
+
+use crate::scan::table::HiddenColumns;
 use crate::session::{EngineError, EngineOptions};
 use crate::settings::{ColumnNames, SessionSettings};
 use crate::views::expand::ReferencedView;
@@ -94,7 +100,15 @@ pub struct Engine {
 }
 
 pub(crate) trait Run:
-    Describe + CheckUpgrade + Maintain + ServeFragments + Send + Sync + std::fmt::Debug
+    Describe
+    + CheckUpgrade
+    + Compact
+    + Maintain
+    + ReadStored
+    + ServeFragments
+    + Send
+    + Sync
+    + std::fmt::Debug
 {
     fn run<'a>(
         &'a self,
@@ -318,6 +332,8 @@ impl EngineInner {
             Statement::Insert { insert, names_hidden } => {
                 Box::pin(self.insert(*insert, names_hidden, &freshness)).await
             }
+            Statement::Change(change) => Box::pin(self.change_rows(*change)).await,
+            Statement::ShowIndexes => self.show_indexes(),
             Statement::CreateStream { definition, if_not_exists, tag } => {
                 Box::pin(self.create_stream(definition, if_not_exists)).await?;
                 Ok(QueryResult::done(tag))
@@ -422,19 +438,7 @@ impl EngineInner {
         if lists_all {
             self.list(pinned, HiddenColumns::Excluded, &mut public);
         }
-        for (stream, pins) in &pinned.pins {
-            let name = &stream.definition.name;
-
-            // A stream that is only read through a view must not be accessible by name.
-            if pinned.direct.contains(name) {
-                let snapshot = ReadSnapshot::of(pins);
-                let table = StreamTable::new(stream, hidden, snapshot, self.footers());
-                let table = table.layout(self.layout(pinned, stream, pins));
-                let table = self.rows_for(&pinned.rights, name, Arc::new(table))?;
-                public.insert(name.clone(), table);
-            }
-        }
-        let (groups, dataflows) = self.add_views(pinned, &mut public)?;
+        let (groups, dataflows) = self.add_referenced(pinned, hidden, &mut public)?;
         let mut system = Tables::new();
         for reference in references.iter().filter(|name| name.schema() == Some(SYSTEM)) {
             let name = reference.table();

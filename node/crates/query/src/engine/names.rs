@@ -16,6 +16,7 @@ use crate::error::SqlError;
 use crate::parser::access::AccessStatement;
 use crate::parser::alter::Alter;
 use crate::parser::catalog::{CatalogStatement, ObjectKind, Rename};
+use crate::parser::index::CreateIndex;
 use crate::parser::name::written_name;
 use crate::parser::parameters::Placeholders;
 use crate::parser::stream::StreamStatement;
@@ -47,6 +48,7 @@ fn resolve(statement: &mut Statement, path: &SearchPath) -> Result<(), SqlError>
     match statement {
         Statement::Read(read) => resolve_read(&mut read.statement, path),
         Statement::Insert { insert, .. } => resolve_insert(insert, path),
+        Statement::Change(statement) => qualify(statement, path),
         Statement::CreateStream { definition, .. } => place(&mut definition.name, path),
         Statement::CreateStreamAs(statement) => {
             resolve_read(&mut statement.query.statement, path)?;
@@ -72,6 +74,7 @@ fn resolve(statement: &mut Statement, path: &SearchPath) -> Result<(), SqlError>
         Statement::Stream(StreamStatement::DropProducer { .. })
         | Statement::View(ViewStatement::Show)
         | Statement::ShowStreams
+        | Statement::ShowIndexes
         | Statement::KillQuery { .. } => Ok(()),
     }
 }
@@ -90,6 +93,8 @@ fn resolve_insert(insert: &mut Insert, path: &SearchPath) -> Result<(), SqlError
         let (schema, name) = split_table_name(&table);
         *target = ObjectName::from(vec![ident(schema), ident(name)]);
     }
+    qualify(&mut insert.on, path)?;
+    qualify(&mut insert.returning, path)?;
     qualify(&mut insert.source, path)
 }
 
@@ -100,8 +105,9 @@ fn resolve_catalog(statement: &mut CatalogStatement, path: &SearchPath) -> Resul
         }
         CatalogStatement::CreateSchema { .. }
         | CatalogStatement::Drop(_)
+        | CatalogStatement::DropIndexes(_)
         | CatalogStatement::SetOwner { kind: ObjectKind::Schema, .. } => Ok(()),
-        CatalogStatement::CreateIndex { table: name, .. }
+        CatalogStatement::CreateIndex(CreateIndex { table: name, .. })
         | CatalogStatement::Alter(Alter { name, .. })
         | CatalogStatement::Rename(Rename { name, .. })
         | CatalogStatement::SetOwner { name, .. }

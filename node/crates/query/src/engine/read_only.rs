@@ -25,6 +25,7 @@ fn only_reads(statement: &Statement) -> bool {
     match statement {
         Statement::Read(_)
         | Statement::ShowStreams
+        | Statement::ShowIndexes
         | Statement::ShowCreate { .. }
         | Statement::Describe { .. }
         | Statement::KillQuery { .. } => true,
@@ -43,7 +44,8 @@ fn command_name(sql: &str) -> Result<String, SqlError> {
         if ["OR", "REPLACE"].contains(&word.as_str()) {
             continue;
         }
-        let stands_alone = ["INSERT", "GRANT", "REVOKE"].contains(&word.as_str());
+        let stands_alone =
+            ["INSERT", "UPDATE", "DELETE", "GRANT", "REVOKE"].contains(&word.as_str());
         let is_last = stands_alone || (!name.is_empty() && word != "MATERIALIZED");
         name.push(word);
         if is_last {

@@ -10,6 +10,9 @@ use futures::TryStreamExt;
 use crate::error::SqlError;
 use crate::output::{self, BatchStream};
 
+/// The key in the metadata of a result's only field if that merely repeats the count in the tag.
+pub const ROW_COUNT: &str = "alluvium.row_count";
+
 /// The result of a statement, with rows that are computed on demand.
 pub struct QueryResult {
     /// The schema of the rows.
@@ -66,7 +69,9 @@ impl QueryResult {
         count: u64,
         as_of: Vec<(String, Frontier)>,
     ) -> Result<QueryResult, SqlError> {
-        let schema = Arc::new(Schema::new(vec![Field::new("count", DataType::Int64, false)]));
+        let field = Field::new("count", DataType::Int64, false)
+            .with_metadata([(ROW_COUNT.into(), String::new())].into());
+        let schema = Arc::new(Schema::new(vec![field]));
         let rows = Int64Array::from(vec![i64::try_from(count).unwrap_or(i64::MAX)]);
         let batch = RecordBatch::try_new(schema, vec![Arc::new(rows)])
             .map_err(|error| SqlError::internal(error.to_string()))?;

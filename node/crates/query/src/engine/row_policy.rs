@@ -49,7 +49,7 @@ impl EngineInner {
     /// Validates the condition of a policy against its table, which must exist.
     pub(crate) fn check_condition(&self, table: &str, condition: &str) -> Result<(), SqlError> {
         let schema = match self.host.catalog().get(table) {
-            Some(stream) => visible(&columns::scan_schema(&stream.definition.schema)),
+            Some(stream) => visible(&columns::query_schema(&stream.definition.schema)),
             None => Arc::clone(&self.compiled_view(table)?.schema),
         };
         let schema = DFSchema::try_from(schema)?;

@@ -3,13 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use alluvium_core::stream::StreamCatalog;
+use alluvium_core::index::IndexColumn;
+use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::view::{Dialect, OnError, View, ViewCatalog, ViewDefinition};
 use alluvium_formats::sql::ddl::retention_text;
-use alluvium_formats::{columns, suggest};
+use alluvium_formats::suggest;
 use alluvium_views::plan::ViewPlan;
 use arrow::array::{ArrayRef, RecordBatch};
+use arrow::datatypes::SchemaRef;
 use datafusion::catalog::TableProvider;
+use datafusion::common::tree_node::TreeNode;
+use datafusion::logical_expr::LogicalPlan;
 
 use super::view_history::Succession;
 use super::{EngineInner, Pinned, QueryResult};
@@ -66,30 +70,42 @@ impl EngineInner {
         Ok(())
     }
 
-    /// Adds the referenced views to a statement's tables and returns the tables of their state.
-    pub(crate) fn add_views(
+    /// Adds the referenced streams and views to a statement's tables, and returns the tables of
+    /// their state.
+    pub(crate) fn add_referenced(
         &self,
         pinned: &Pinned,
+        hidden: HiddenColumns,
         public: &mut Tables,
     ) -> Result<StateTables, SqlError> {
-        let stream = |name: &str, schema: &arrow::datatypes::SchemaRef| {
+        let tables = pinned.pins.iter().filter(|(stream, _)| stream.definition.schema.is_table());
+        let tables = tables.map(|(table, _)| self.rows_table(table).map(Arc::new));
+        let tables = tables.collect::<Result<Vec<_>, _>>()?;
+        let provider = |name: &str, hidden: &dyn Fn(&Stream) -> HiddenColumns| {
             let found = pinned.pins.iter().find(|(stream, _)| stream.definition.name == name);
             let Some((stream, pins)) = found else {
                 return Err(SqlError::internal(format!("stream \"{name}\" was not pinned")));
             };
-            let scan = columns::scan_schema(&stream.definition.schema);
-            let hidden = if scan.fields().len() == schema.fields().len() {
-                HiddenColumns::Included
-            } else {
-                HiddenColumns::Excluded
-            };
+            let hidden = hidden(stream);
+            if let Some(rows) = tables.iter().find(|rows| rows.view.definition.name == name) {
+                return Ok(Arc::new(rows.showing(hidden)) as Arc<dyn TableProvider>);
+            }
             let table = StreamTable::new(stream, hidden, ReadSnapshot::of(pins), self.footers());
-            let table = table.layout(self.layout(pinned, stream, pins));
-            let table: Arc<dyn TableProvider> = Arc::new(table);
-            Ok(table)
+            Ok(Arc::new(table.layout(self.layout(pinned, stream, pins))))
+        };
+        // A stream that is only read through a view must not be accessible by name.
+        for name in pinned.direct.iter().filter(|name| pinned.catalog.contains_key(*name)) {
+            let table = provider(name, &|_| hidden)?;
+            public.insert(name.clone(), self.rows_for(&pinned.rights, name, table)?);
+        }
+        let stream = |name: &str, schema: &SchemaRef| {
+            provider(name, &|stream| {
+                let is_own = stream.definition.schema.own_columns().len() == schema.fields().len();
+                if is_own { HiddenColumns::Excluded } else { HiddenColumns::Included }
+            })
         };
         let mut plans = BTreeMap::new();
-        let (mut all_groups, mut dataflows) = (Vec::new(), Vec::new());
+        let (mut all_groups, mut dataflows) = (Vec::new(), tables.clone());
         for ReferencedView { view, compiled } in &pinned.named {
             let groups = compiled.maintained.as_ref().map(|maintained| {
                 let host = Arc::clone(&self.host);
@@ -165,7 +181,7 @@ impl EngineInner {
         }
     }
 
-    async fn create_view(
+    pub(super) async fn create_view(
         &self,
         mut definition: ViewDefinition,
         columns: Vec<String>,
@@ -188,6 +204,9 @@ impl EngineInner {
             return Err(HostError::NameTaken { name, what: "view" }.into());
         }
 
+        if let Some(entry) = there.filter(|_| definition.materialized) {
+            inherit_indexes(&mut definition, entry.next.as_ref().unwrap_or(&entry.current));
+        }
         self.check_view_reads(&definition.query)?;
         if !columns.is_empty() {
             self.name_columns(&mut definition, columns)?;
@@ -197,13 +216,13 @@ impl EngineInner {
         if definition.materialized {
             check_new(&compiled)?;
         }
+        let has_column = |column: &IndexColumn| compiled.schema.index_of(&column.name).is_ok();
+        definition.options.indexes.retain(|index| index.columns.iter().all(has_column));
         definition.reads = compiled.reads.clone();
         definition.folds = compiled.maintained.as_ref().map(|part| part.stream.id);
         let mut done = QueryResult::done(tag);
-        if let Some(dataflow) = &compiled.dataflow {
-            definition.options.dataflow = true;
-            done.notices.extend(dataflow.cost_notice(&name));
-        }
+        definition.options.dataflow = compiled.dataflow.is_some();
+        done.notices.extend(cost_notice(&definition, &compiled)?);
         if compiled.is_outdated {
             done.notices.push(outdated_notice(&name));
         }
@@ -334,6 +353,31 @@ impl EngineInner {
         let roles: Vec<Option<String>> = (0..compiled.schema.fields().len()).map(role).collect();
         describe_columns(&compiled.schema, roles)
     }
+}
+
+/// Gives the replacement of a view the indexes of the view.
+fn inherit_indexes(definition: &mut ViewDefinition, replaced: &View) {
+    let options = &mut definition.options;
+    options.indexes.extend_from_slice(&replaced.definition.options.indexes);
+    options.dataflow |= !options.indexes.is_empty();
+}
+
+/// Returns the warning for a materialized view that gets slower as it grows.
+fn cost_notice(view: &ViewDefinition, compiled: &CompiledView) -> Result<Option<String>, SqlError> {
+    if let Some(dataflow) = &compiled.dataflow {
+        return Ok(dataflow.cost_notice(&view.name));
+    }
+    let needs_all_rows = |node: &LogicalPlan| {
+        use LogicalPlan::{Aggregate, Distinct, Join, Limit, Window};
+        Ok(matches!(node, Aggregate(_) | Distinct(_) | Join(_) | Limit(_) | Window(_)))
+    };
+    Ok((view.materialized && compiled.plan.logical().exists(needs_all_rows)?).then(|| {
+        format!(
+            "part of view \"{}\" is computed from all its groups at each read (see EXPLAIN VIEW); \
+             WITH (dataflow = true) maintains that part too",
+            view.name
+        )
+    }))
 }
 
 /// Runs the checks that apply only to new materialized views. The compiler omits them so that

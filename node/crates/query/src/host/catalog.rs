@@ -1,6 +1,7 @@
 //! The part of the host interface that reads and changes the catalog.
 
 use alluvium_core::ids::StreamId;
+use alluvium_core::index::IndexChange;
 use alluvium_core::meta::{AlterStream, DroppedStream, RenameView, SchemaCatalog};
 use alluvium_core::stream::{StreamCatalog, StreamDefinition};
 use alluvium_core::view::{ViewCatalog, ViewDefinition};
@@ -79,6 +80,9 @@ pub trait CatalogHost: Send + Sync {
 
     /// Renames a view. Its state, owner, grants and policies follow.
     async fn rename_view(&self, rename: RenameView) -> Result<(), HostError>;
+
+    /// Changes the indexes of a view that is a dataflow.
+    async fn index_view(&self, name: &str, change: IndexChange) -> Result<(), HostError>;
 
     /// Returns the created schemas.
     fn schemas(&self) -> SchemaCatalog;

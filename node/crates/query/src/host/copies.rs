@@ -9,6 +9,7 @@ use alluvium_core::ids::ViewId;
 use alluvium_views::dataflow::{self, Progress, StorageError, Stored, Writes};
 use tokio::sync::{RwLock, Semaphore};
 
+use super::feed::Feed;
 use crate::error::SqlError;
 
 /// The number of steps that run at a time. Each may take an equal share of the memory.
@@ -56,6 +57,8 @@ pub(crate) struct Copy {
     /// The state in which an audit computes the view again.
     pub(crate) scratch: Arc<RwLock<State>>,
     pub(crate) store: Arc<dyn StateStore>,
+    /// Taken in turn by the statements that repeat a write to a table after a conflict.
+    pub(crate) retries: Arc<tokio::sync::Mutex<()>>,
     status: Arc<Mutex<CopyStatus>>,
     stop: Arc<AtomicBool>,
 }
@@ -68,6 +71,7 @@ pub(crate) struct State {
     pub(crate) progress: Option<Progress>,
     /// True if the streams were pinned at the frontiers of `progress`.
     pub(crate) is_readable: bool,
+    pub(crate) feed: Feed,
     pub(crate) stop: Arc<AtomicBool>,
     status: Arc<Mutex<CopyStatus>>,
 }
@@ -109,7 +113,7 @@ impl Dataflows {
             let state = State::new(Arc::clone(&store), Arc::clone(&status), Arc::clone(&stop));
             let scratch =
                 State::new(self.stores.open(view, true), Arc::default(), Arc::clone(&stop));
-            Arc::new(Copy { state, scratch, store, status, stop })
+            Arc::new(Copy { state, scratch, store, retries: Arc::default(), status, stop })
         };
         Arc::clone(lock(&self.copies).entry(view).or_insert_with(create))
     }
@@ -166,16 +170,18 @@ impl State {
         status: Arc<Mutex<CopyStatus>>,
         stop: Arc<AtomicBool>,
     ) -> Arc<RwLock<State>> {
-        Arc::new(RwLock::new(State { store, progress: None, is_readable: false, stop, status }))
+        let (progress, feed) = (None, Feed::default());
+        Arc::new(RwLock::new(State { store, progress, is_readable: false, feed, stop, status }))
     }
 
     pub(crate) fn status(&self) -> MutexGuard<'_, CopyStatus> {
         lock(&self.status)
     }
 
-    /// Deletes the state. Blocks.
+    /// Deletes the state, and ends its subscriptions. Blocks.
     pub(crate) fn clear(&mut self) -> Result<(), SqlError> {
         (self.progress, self.is_readable) = (None, false);
+        self.feed = Feed::default();
         *self.status() = CopyStatus::default();
         self.store.clear().map_err(unavailable)
     }

@@ -5,6 +5,7 @@
 
 mod catalog;
 pub mod copies;
+pub mod feed;
 mod remote;
 pub mod roles;
 pub mod streams;

@@ -59,6 +59,23 @@ pub trait StreamHost: Send + Sync {
     /// are durable and applied.
     async fn append(&self, stream: &Stream, rows: RecordBatch) -> Result<Frontier, HostError>;
 
+    /// Appends events to one partition of a table exactly as they are, and returns the offset after
+    /// them once they are durable and applied.
+    async fn append_to(
+        &self,
+        table: &Stream,
+        partition: PartitionNumber,
+        events: RecordBatch,
+    ) -> Result<Offset, HostError>;
+
+    /// Proposes to delete the events of a partition before `start`. This node must own it.
+    async fn trim(
+        &self,
+        table: &Stream,
+        partition: PartitionNumber,
+        start: Offset,
+    ) -> Result<(), HostError>;
+
     /// Appends bad rows of an `INSERT` to the stream's dead-letter table, and waits as
     /// [`StreamHost::append`] does.
     async fn append_dead_letters(&self, stream: &Stream, rows: &[BadRow]) -> Result<(), HostError> {

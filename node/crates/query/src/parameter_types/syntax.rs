@@ -24,7 +24,7 @@ impl ParameterTypes {
     }
 
     /// Records the type of `expr` if it is a parameter.
-    fn expect(&mut self, expr: &Expr, column_type: &ColumnType) {
+    pub(crate) fn expect(&mut self, expr: &Expr, column_type: &ColumnType) {
         if let Some(index) = parameter(expr) {
             self.learn(index, column_type.clone());
         }

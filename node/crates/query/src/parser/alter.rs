@@ -10,6 +10,7 @@
 //! SET (option = value, …)
 //! ```
 
+use alluvium_core::index::IndexChange;
 use alluvium_core::schema::{Column, ColumnType, EpochUnit};
 use datafusion::sql::sqlparser::parser::Parser;
 
@@ -31,10 +32,21 @@ pub(crate) struct Alter {
 /// One action of an [`Alter`].
 #[derive(Debug)]
 pub(crate) enum Action {
-    Add { column: Column, if_not_exists: bool },
-    Drop { column: String, if_exists: bool },
-    Change { column: String, change: ColumnChange },
+    Add {
+        column: Column,
+        if_not_exists: bool,
+    },
+    Drop {
+        column: String,
+        if_exists: bool,
+    },
+    Change {
+        column: String,
+        change: ColumnChange,
+    },
     Set(Vec<(String, String)>),
+    /// The work of `CREATE INDEX` and `DROP INDEX` on a table.
+    Index(IndexChange),
 }
 
 /// A change to a column that stays.
@@ -53,7 +65,11 @@ pub(super) fn action(parser: &mut Parser) -> Result<Action, SqlError> {
         refuse_constraint(parser)?;
         words(parser, &["COLUMN"]);
         let if_not_exists = words(parser, &["IF", "NOT", "EXISTS"]);
-        Ok(Action::Add { column: column_definition(parser)?, if_not_exists })
+        let column = column_definition(parser)?;
+        if column.options.is_key {
+            return Err(SqlError::unsupported("a primary key cannot be added: create a new table"));
+        }
+        Ok(Action::Add { column, if_not_exists })
     } else if words(parser, &["DROP"]) {
         refuse_constraint(parser)?;
         words(parser, &["COLUMN"]);

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! CREATE SCHEMA [IF NOT EXISTS] {name [AUTHORIZATION role] | AUTHORIZATION role}
-//! CREATE INDEX [CONCURRENTLY] [[IF NOT EXISTS] name] ON table [USING method] (column, …)
+//! CREATE INDEX …, DROP INDEX …                        (see `index`)
 //! DROP kind [IF EXISTS] name, … [CASCADE | RESTRICT] [PURGE]
 //! ALTER kind [IF EXISTS] name {RENAME TO name | SET SCHEMA schema}
 //! ALTER kind name OWNER TO role
@@ -16,15 +16,17 @@ use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::TokenWithSpan;
 
 use super::alter::{self, Alter};
+use super::index::{self, CreateIndex, DropIndexes};
 use super::name::{simple_name, stream_name};
-use super::words::{end, expect, identifier, is_word, list, names, words};
+use super::words::{end, expect, identifier, list, words};
 use crate::error::SqlError;
 
 /// A statement about schemas, or about any kind of object.
 #[derive(Debug)]
 pub(crate) enum CatalogStatement {
     CreateSchema { name: String, if_not_exists: bool, owner: Option<String> },
-    CreateIndex { table: String, columns: Vec<String> },
+    CreateIndex(CreateIndex),
+    DropIndexes(DropIndexes),
     Drop(DropObjects),
     Rename(Rename),
     Alter(Alter),
@@ -109,7 +111,8 @@ impl ObjectKind {
 pub(super) fn is_catalog_statement(words: &[&str]) -> bool {
     matches!(
         words,
-        ["CREATE", "SCHEMA" | "INDEX", ..]
+        ["CREATE", "SCHEMA", ..]
+            | ["CREATE" | "DROP", "INDEX", ..]
             | ["DROP" | "ALTER", "SCHEMA" | "STREAM" | "TABLE" | "VIEW" | "MATERIALIZED", ..]
             | ["REFRESH", "MATERIALIZED", "VIEW", ..]
     )
@@ -121,7 +124,9 @@ pub(super) fn parse(tokens: Vec<TokenWithSpan>) -> Result<CatalogStatement, SqlE
     let statement = if words(parser, &["CREATE", "SCHEMA"]) {
         create_schema(parser)?
     } else if words(parser, &["CREATE", "INDEX"]) {
-        create_index(parser)?
+        CatalogStatement::CreateIndex(index::create(parser)?)
+    } else if words(parser, &["DROP", "INDEX"]) {
+        CatalogStatement::DropIndexes(index::drop(parser)?)
     } else if words(parser, &["DROP"]) {
         CatalogStatement::Drop(drop_objects(parser)?)
     } else if words(parser, &["REFRESH", "MATERIALIZED", "VIEW"]) {
@@ -156,20 +161,6 @@ fn create_schema(parser: &mut Parser) -> Result<CatalogStatement, SqlError> {
         false => is_named_after_owner.then(|| name.clone()),
     };
     Ok(CatalogStatement::CreateSchema { name, if_not_exists, owner })
-}
-
-fn create_index(parser: &mut Parser) -> Result<CatalogStatement, SqlError> {
-    words(parser, &["CONCURRENTLY"]);
-    words(parser, &["IF", "NOT", "EXISTS"]);
-    if !is_word(&parser.peek_token_ref().token, "ON") {
-        identifier(parser)?;
-    }
-    expect(parser, "ON")?;
-    let table = stream_name(parser)?;
-    if words(parser, &["USING"]) {
-        identifier(parser)?;
-    }
-    Ok(CatalogStatement::CreateIndex { table, columns: names(parser)? })
 }
 
 fn drop_objects(parser: &mut Parser) -> Result<DropObjects, SqlError> {

@@ -1,7 +1,8 @@
-//! The parser for the definition of a column.
+//! The parser for the definitions of columns.
 //!
 //! ```text
-//! name TYPE [NOT NULL] [DEFAULT expression | GENERATED ALWAYS AS (expression) [STORED]]
+//! name TYPE [NOT NULL] [PRIMARY KEY]
+//!     [DEFAULT expression | GENERATED ALWAYS AS (expression) [STORED]]
 //!     [EPOCH SECONDS | MILLISECONDS | MICROSECONDS | NANOSECONDS]
 //! ```
 //!
@@ -13,12 +14,39 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::column_type::column_type;
 use super::stream::set_once;
-use super::words::{expect, identifier, is_word, words};
+use super::words::{expect, identifier, is_word, names, words};
 use crate::error::SqlError;
 
 /// The words that start the next clause of a column, or a constraint that it cannot have.
 const CLAUSES: [&str; 8] =
     ["EPOCH", "GENERATED", "DEFAULT", "PRIMARY", "UNIQUE", "CHECK", "REFERENCES", "CONSTRAINT"];
+
+/// Parses the columns of a stream or table, and returns them with the names of its primary key.
+pub(super) fn column_list(parser: &mut Parser) -> Result<(Vec<Column>, Vec<String>), SqlError> {
+    let (mut columns, mut key) = (Vec::<Column>::new(), None);
+    parser.expect_token(&Token::LParen)?;
+    loop {
+        if words(parser, &["CONSTRAINT"]) {
+            identifier(parser)?;
+        }
+        if words(parser, &["PRIMARY", "KEY"]) {
+            set_once(&mut key, names(parser)?, "PRIMARY KEY")?;
+        } else {
+            let column = column_definition(parser)?;
+            if column.options.is_key {
+                set_once(&mut key, vec![column.name.clone()], "PRIMARY KEY")?;
+            }
+            columns.push(column);
+        }
+        if !parser.consume_token(&Token::Comma) {
+            break;
+        }
+    }
+    parser.expect_token(&Token::RParen)?;
+    let key = key.unwrap_or_default();
+    columns.iter_mut().for_each(|column| column.options.is_key = key.contains(&column.name));
+    Ok((columns, key))
+}
 
 /// Parses one column. Its clauses may come in any order.
 pub(crate) fn column_definition(parser: &mut Parser) -> Result<Column, SqlError> {
@@ -30,6 +58,8 @@ pub(crate) fn column_definition(parser: &mut Parser) -> Result<Column, SqlError>
             set_once(&mut nullable, false, "NULL or NOT NULL")?;
         } else if words(parser, &["NULL"]) {
             set_once(&mut nullable, true, "NULL or NOT NULL")?;
+        } else if words(parser, &["PRIMARY", "KEY"]) {
+            options.is_key = true;
         } else if words(parser, &["DEFAULT"]) {
             let default = Computed::Default(default_expression(parser)?);
             set_once(&mut options.computed, default, "DEFAULT or GENERATED")?;
@@ -41,8 +71,8 @@ pub(crate) fn column_definition(parser: &mut Parser) -> Result<Column, SqlError>
             set_once(&mut options.epoch_unit, unit, "EPOCH")?;
         } else {
             return Err(SqlError::unsupported(format!(
-                "column \"{}\": {} is not supported; a column takes NOT NULL, DEFAULT, GENERATED \
-                 ALWAYS AS (expression) and EPOCH",
+                "column \"{}\": {} is not supported; a column takes NOT NULL, PRIMARY KEY, DEFAULT, \
+                 GENERATED ALWAYS AS (expression) and EPOCH",
                 column.name,
                 word.value.to_uppercase()
             )));

@@ -10,6 +10,7 @@ pub(crate) mod between;
 pub(crate) mod catalog;
 pub(crate) mod column_type;
 pub(crate) mod columns;
+pub(crate) mod index;
 pub(crate) mod input_options;
 pub(crate) mod like_escape;
 pub(crate) mod name;
@@ -23,6 +24,7 @@ mod privilege_tests;
 pub(crate) mod round_trip_tests;
 pub(crate) mod stream;
 pub(crate) mod view;
+mod window_tables;
 pub(crate) mod words;
 
 use alluvium_core::schema::HIDDEN_COLUMNS;
@@ -53,6 +55,8 @@ pub(crate) enum Statement {
     Read(Read),
     /// `INSERT INTO stream …`
     Insert { insert: Box<ast::Insert>, names_hidden: bool },
+    /// `UPDATE` or `DELETE`
+    Change(Box<ast::Statement>),
     /// `CREATE STREAM` or `CREATE TABLE`
     CreateStream { definition: StreamDefinition, if_not_exists: bool, tag: &'static str },
     /// `CREATE STREAM … AS query`
@@ -65,6 +69,8 @@ pub(crate) enum Statement {
     Stream(StreamStatement),
     /// `SHOW STREAMS`
     ShowStreams,
+    /// `SHOW INDEXES`
+    ShowIndexes,
     /// `DESCRIBE x` or `SHOW COLUMNS FROM x`, with the written name.
     Describe { name: String },
     /// A statement about views.
@@ -153,12 +159,13 @@ fn parse_words(words: &[&str], tokens: Vec<TokenWithSpan>) -> Result<Statement, 
         ["UNDROP", "STREAM", ..] => stream::parse_undrop(tokens),
         ["DROP", "PRODUCER", ..] => stream::parse_drop_producer(tokens),
         ["SHOW", "STREAMS" | "TABLES"] => Ok(Statement::ShowStreams),
+        ["SHOW", "INDEXES"] => Ok(Statement::ShowIndexes),
         ["SHOW", "CREATE", "STREAM" | "TABLE", ..] => stream::parse_show_create(tokens),
         ["DESCRIBE" | "DESC", ..] => stream::parse_describe(tokens, 1),
         ["SHOW", "COLUMNS", "FROM" | "IN", ..] => stream::parse_describe(tokens, 3),
         ["SELECT" | "WITH" | "VALUES" | "FROM" | "TABLE", ..] | [] => parse_read(tokens, "SELECT"),
         ["EXPLAIN", ..] => parse_read(tokens, "EXPLAIN"),
-        ["INSERT", ..] => parse_insert(tokens),
+        ["INSERT" | "UPDATE" | "DELETE", ..] => parse_write(tokens),
         ["KILL", "QUERY", ..] => parse_kill(&tokens),
         _ => Err(refusal(words)),
     }
@@ -225,18 +232,21 @@ fn names_hidden(tokens: &[TokenWithSpan]) -> bool {
 }
 
 fn parse_tokens(tokens: Vec<TokenWithSpan>) -> Result<Parsed, SqlError> {
-    let tokens = between::mark_symmetric(tokens);
+    let tokens = window_tables::without_keyword(between::mark_symmetric(tokens));
     let mut statements = parsing::metered(Sql, tokens.len(), |dialect| {
         let parser = DFParserBuilder::new(tokens).with_dialect(dialect);
         Ok(parser.with_recursion_limit(NESTING_MAX).build()?.parse_statements()?)
     })?;
-    let (Some(statement), None) = (statements.pop_front(), statements.pop_front()) else {
+    let (Some(mut statement), None) = (statements.pop_front(), statements.pop_front()) else {
         return Err(SqlError::syntax("one statement was expected"));
     };
-    let planned =
-        if let Parsed::Explain(explain) = &statement { &*explain.statement } else { &statement };
+    let planned = match &mut statement {
+        Parsed::Explain(explain) => &mut *explain.statement,
+        other => other,
+    };
     if let Parsed::Statement(planned) = planned {
         syntax::check(planned)?;
+        window_tables::rewrite(planned)?;
     }
     Ok(statement)
 }
@@ -288,21 +298,19 @@ fn is_query(statement: &Parsed) -> bool {
     }
 }
 
-fn parse_insert(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
+/// Parses `INSERT`, `UPDATE` or `DELETE`.
+fn parse_write(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
     let names_hidden = names_hidden(&tokens);
-    let Parsed::Statement(statement) = parse_tokens(tokens)? else {
-        return Err(refusal(&["INSERT"]));
-    };
+    let mut parsed = parse_tokens(tokens)?;
+    like_escape::spell_escapes(&mut parsed);
+    let Parsed::Statement(statement) = parsed else { return Err(refusal(&[])) };
     let ast::Statement::Insert(insert) = *statement else {
-        return Err(refusal(&["INSERT"]));
+        return Ok(Statement::Change(statement));
     };
-    if insert.on.is_some() || insert.overwrite || insert.replace_into {
+    if insert.overwrite || insert.replace_into || insert.or.is_some() {
         return Err(SqlError::unsupported(
-            "events are never overwritten: INSERT has no ON CONFLICT, OVERWRITE or REPLACE",
+            "INSERT has no OVERWRITE or REPLACE: use ON CONFLICT on a table with a primary key",
         ));
-    }
-    if insert.returning.is_some() {
-        return Err(SqlError::unsupported("INSERT … RETURNING is not supported"));
     }
     Ok(Statement::Insert { insert: Box::new(insert), names_hidden })
 }
@@ -325,7 +333,7 @@ const STATEMENTS: &str = "statements are SELECT, WITH, VALUES, EXPLAIN, INSERT, 
     SHOW STREAMS, SHOW VIEWS, SHOW COLUMNS, DESCRIBE, EXPLAIN VIEW, AUDIT VIEW, REBUILD VIEW, \
     RESUME VIEW, CANCEL VIEW, KILL QUERY, CREATE, ALTER and DROP USER, ROLE and POLICY, GRANT, \
     REVOKE, SHOW USERS, SHOW ROLES, SHOW GRANTS, CREATE and DROP TABLE and SCHEMA, ALTER STREAM, \
-    ALTER VIEW and SHOW CREATE STREAM";
+    ALTER VIEW, SHOW CREATE STREAM, UPDATE, DELETE, CREATE INDEX, DROP INDEX and SHOW INDEXES";
 
 /// Returns the error for an unsupported statement, based on its leading words.
 fn refusal(words: &[&str]) -> SqlError {
@@ -335,7 +343,7 @@ fn refusal(words: &[&str]) -> SqlError {
             "this kind of table or view is not supported: use CREATE STREAM or CREATE VIEW".into()
         }
         ["CREATE", "UNIQUE", ..] => {
-            "unique indexes are not supported: events may repeat a value".into()
+            "unique indexes are not supported: only a PRIMARY KEY is unique".into()
         }
         ["CREATE", what, ..] => format!("CREATE {what} is not supported; {STATEMENTS}"),
         ["DROP", what, ..] => {
@@ -343,8 +351,10 @@ fn refusal(words: &[&str]) -> SqlError {
         }
         ["UNDROP", ..] => "only streams can be brought back: UNDROP STREAM name [AS name]".into(),
         ["ALTER", ..] => "ALTER applies only to views, roles and the owners of objects".into(),
-        ["UPDATE" | "DELETE" | "TRUNCATE" | "MERGE", ..] => {
-            format!("{first} is not supported: events are immutable; retention removes old ones")
+        ["TRUNCATE" | "MERGE", ..] => {
+            format!(
+                "{first} is not supported: use DELETE, UPDATE or INSERT … ON CONFLICT on a table"
+            )
         }
         ["COPY", ..] => {
             "COPY is not supported: use INSERT, the ingest command or the append call".into()
@@ -369,7 +379,7 @@ fn refusal(words: &[&str]) -> SqlError {
         }
         ["SUBSCRIBE", ..] => {
             "SUBSCRIBE returns a stream of changes, not a single result: run it with `alluvium \
-             sql`, or use the Subscribe call"
+             sql` or over the PostgreSQL protocol, or use the Subscribe call"
                 .into()
         }
         _ => {

@@ -3,6 +3,7 @@
 //! ```text
 //! CREATE STREAM [IF NOT EXISTS] name (column, …)
 //!     [PARTITION BY (name, …)] [WITH (option = value, …)]
+//! CREATE TABLE [IF NOT EXISTS] name (column, … [, PRIMARY KEY (name, …)]) [WITH …]
 //! CREATE STREAM [IF NOT EXISTS] name [(name, …)] [PARTITION BY …] [WITH …]
 //!     AS query [WITH [NO] DATA]
 //! ```
@@ -13,7 +14,7 @@
 use std::time::Duration;
 
 use alluvium_core::meta::{Locality, check_locality, check_producer_name};
-use alluvium_core::schema::{Column, ColumnType, InputPolicy, StreamSchema};
+use alluvium_core::schema::{Column, ColumnType, InputPolicy, StreamSchema, TableOptions};
 use alluvium_core::stream::{PARTITIONS_MAX, StreamDefinition, Survive};
 use alluvium_formats::sql::ddl::UNITS;
 use alluvium_formats::sql::dialect::Sql;
@@ -21,10 +22,10 @@ use alluvium_formats::suggest;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use super::columns::column_definition;
+use super::columns::column_list;
 use super::input_options::{INPUT_OPTIONS, input_policy, whole};
 use super::name::{name_parts, stream_name, written_name};
-use super::words::{end, identifier, is_word, list, names, words};
+use super::words::{end, identifier, is_word, names, words};
 use super::{Read, Statement};
 use crate::error::SqlError;
 
@@ -99,10 +100,17 @@ pub(crate) fn parse_create(
     let if_not_exists = words(&mut parser, &["IF", "NOT", "EXISTS"]);
     let name = stream_name(&mut parser)?;
     if query.is_empty() {
-        parser.expect_token(&Token::LParen)?;
-        let columns = list(&mut parser, column_definition)?;
-        parser.expect_token(&Token::RParen)?;
-        let definition = StreamClauses::parse(name, &mut parser)?.definition(columns)?;
+        let (columns, key) = column_list(&mut parser)?;
+        let mut clauses = StreamClauses::parse(name, &mut parser)?;
+        if !key.is_empty() {
+            if tag != "CREATE TABLE" || !clauses.partition_by.is_empty() {
+                return Err(SqlError::invalid(
+                    "PRIMARY KEY needs CREATE TABLE, and takes the place of PARTITION BY",
+                ));
+            }
+            clauses.partition_by = key;
+        }
+        let definition = clauses.definition(columns)?;
         return Ok(Statement::CreateStream { definition, if_not_exists, tag });
     }
     let has_names = parser.peek_token_ref().token == Token::LParen;
@@ -164,7 +172,9 @@ impl StreamClauses {
     /// Returns the definition of the stream with these columns.
     pub(crate) fn definition(self, columns: Vec<Column>) -> Result<StreamDefinition, SqlError> {
         let input = input_policy(&InputPolicy::default(), &self.options)?;
-        let schema = StreamSchema::new(columns).and_then(|schema| schema.with_input(input));
+        let is_table = columns.iter().any(|column| column.options.is_key);
+        let create = if is_table { StreamSchema::of_table } else { StreamSchema::new };
+        let schema = create(columns).and_then(|schema| schema.with_input(input));
         let mut definition = StreamDefinition {
             name: self.name,
             partition_by: Vec::new(),
@@ -176,10 +186,11 @@ impl StreamClauses {
             survive: Survive::Node,
             locality: Vec::new(),
         };
+        let clause = if is_table { "PRIMARY KEY" } else { "PARTITION BY" };
         for column in self.partition_by {
             let index = index(&definition.schema, &column)?;
             if definition.partition_by.contains(&index) {
-                return Err(SqlError::invalid(format!("PARTITION BY names \"{column}\" twice")));
+                return Err(SqlError::invalid(format!("{clause} names \"{column}\" twice")));
             }
             definition.partition_by.push(index);
         }
@@ -195,7 +206,7 @@ impl StreamClauses {
     }
 }
 
-/// Parses `CREATE TABLE …` as `CREATE STREAM …`, and refuses what a stream cannot provide.
+/// Parses `CREATE TABLE …`, which creates a stream unless it has a primary key.
 pub(crate) fn parse_create_table(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
     let head = &tokens[..head_length(&tokens)];
     // These words are reserved in PostgreSQL, so none of them is the name of a column.
@@ -208,14 +219,8 @@ pub(crate) fn parse_create_table(tokens: Vec<TokenWithSpan>) -> Result<Statement
     });
     let reason = if copies_columns {
         "CREATE TABLE … LIKE is not supported: write AS SELECT * FROM name WITH NO DATA".to_owned()
-    } else if let Some(word) = first_of(&["PRIMARY", "UNIQUE"]) {
-        let key = if word == "PRIMARY" { "PRIMARY KEY" } else { word };
-        format!(
-            "{key} is not supported: a table is a stream of events, which may repeat a value; \
-             leave the constraint out"
-        )
-    } else if let Some(word) = first_of(&["REFERENCES", "CHECK", "CONSTRAINT"]) {
-        format!("{word} is not supported: the only constraint of a table is NOT NULL")
+    } else if let Some(word) = first_of(&["UNIQUE", "REFERENCES", "CHECK"]) {
+        format!("{word} is not supported: the only constraints are NOT NULL and PRIMARY KEY")
     } else {
         return parse_create(tokens, "CREATE TABLE");
     };
@@ -331,8 +336,9 @@ pub(crate) fn set_once<T>(index: &mut Option<T>, value: T, clause: &str) -> Resu
 }
 
 pub(crate) fn index(schema: &StreamSchema, column: &str) -> Result<usize, SqlError> {
-    schema.position(column).ok_or_else(|| {
-        let hint = suggest::hint(column, schema.columns().iter().map(|known| known.name.as_str()));
+    schema.own_columns().iter().position(|known| known.name == column).ok_or_else(|| {
+        let hint =
+            suggest::hint(column, schema.own_columns().iter().map(|known| known.name.as_str()));
         SqlError::NotFound { reason: format!("column \"{column}\" does not exist{hint}") }
     })
 }
@@ -359,7 +365,14 @@ pub(crate) fn set_option(
         }
         "partitions" => definition.partitions = whole(key, value, PARTITIONS_MAX)?,
         "replicas" => definition.replicas = whole(key, value, REPLICAS_MAX)?,
+        "retention" if definition.schema.is_table() => {
+            return Err(SqlError::invalid(
+                "a table with a primary key has no retention: DELETE its old rows; the option \
+                 history limits how long replaced and deleted rows stay on disk",
+            ));
+        }
         "retention" => definition.retention = parse_length(key, value)?,
+        "history" if definition.schema.is_table() => set_history(&mut definition.schema, value)?,
         "survive" => {
             definition.survive = Survive::from_name(value).ok_or_else(|| {
                 SqlError::invalid(format!(
@@ -379,6 +392,14 @@ pub(crate) fn set_option(
             )));
         }
     }
+    Ok(())
+}
+
+fn set_history(schema: &mut StreamSchema, value: &str) -> Result<(), SqlError> {
+    let endless = || SqlError::invalid("history must have an end, such as '30 days'");
+    let history = parse_length("history", value)?.ok_or_else(endless)?;
+    let table = schema.table().map(|table| TableOptions { history, ..table.clone() });
+    *schema = schema.clone().with_table(table).map_err(|it| SqlError::invalid(it.to_string()))?;
     Ok(())
 }
 

@@ -7,11 +7,12 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::{Mutex, PoisonError};
 
-use datafusion::common::tree_node::TreeNode;
 use datafusion::error::Result;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr::{AggregateFunction, AggregateFunctionParams};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawAggregateExpr};
+
+use super::scalar_subquery::has_subquery;
 
 /// The first aggregate with each name in one statement.
 #[derive(Debug, Default)]
@@ -58,17 +59,4 @@ fn named(arg: Expr) -> Expr {
         format!("({arg})")
     };
     arg.alias(name)
-}
-
-fn has_subquery(expr: &Expr) -> bool {
-    let is_subquery = |part: &Expr| {
-        Ok(matches!(
-            part,
-            Expr::ScalarSubquery(_)
-                | Expr::Exists(_)
-                | Expr::InSubquery(_)
-                | Expr::SetComparison(_)
-        ))
-    };
-    expr.exists(is_subquery).unwrap_or(false)
 }

@@ -74,3 +74,12 @@ fn with_null(expr: Expr) -> Result<Transformed<Expr>> {
         _ => Ok(Transformed::no(part)),
     })
 }
+
+/// Returns true if an expression contains a subquery of any kind.
+pub(crate) fn has_subquery(expr: &Expr) -> bool {
+    let is_subquery = |part: &Expr| {
+        use Expr::{Exists, InSubquery, ScalarSubquery, SetComparison};
+        Ok(matches!(part, ScalarSubquery(_) | Exists(_) | InSubquery(_) | SetComparison(_)))
+    };
+    expr.exists(is_subquery).unwrap_or(false)
+}

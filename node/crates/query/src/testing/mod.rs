@@ -5,6 +5,7 @@
 //! node's layout (log columns, `_offset`, `_appended_at`, exact statistics), so the tests exercise
 //! the production scan code. The host has no durability, replication or producers.
 
+mod events;
 mod names;
 mod pins;
 mod roles;
@@ -18,7 +19,8 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId};
+use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId, ViewId};
+use alluvium_core::index::IndexChange;
 use alluvium_core::meta::access::Access;
 use alluvium_core::meta::{AlterStream, DroppedStream, RenameView, SchemaCatalog};
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
@@ -38,9 +40,8 @@ use parquet::file::properties::WriterProperties;
 use crate::engine::Engine;
 use crate::host::copies::Dataflows;
 use crate::host::{
-    CatalogHost, ColumnStatistics, Freshness, HostError, PartitionPin, PartitionRow, ProducerRow,
-    QuarantineRow, RemotePartition, SegmentPin, SegmentRow, StreamHost, SystemHost, ViewChange,
-    ViewHost, ViewPartition, ViewRead, ViewRow,
+    CatalogHost, ColumnStatistics, Freshness, HostError, PartitionRow, ProducerRow, QuarantineRow,
+    SegmentPin, SegmentRow, SystemHost, ViewChange, ViewHost, ViewPartition, ViewRead, ViewRow,
 };
 use crate::session::EngineOptions;
 use crate::views::ViewCompiler;
@@ -103,6 +104,23 @@ struct Partition {
     log: Vec<(Offset, Time, RecordBatch)>,
 }
 
+impl Partition {
+    fn append(&mut self, now: Time, rows: RecordBatch) -> Offset {
+        let first = self.end;
+        self.end = first.advance(rows.num_rows() as u64);
+        if rows.num_rows() != 0 {
+            self.log.push((first, now, rows.clone()));
+            self.tail.push((first, now, rows));
+        }
+        self.end
+    }
+
+    fn retain(&mut self, start: Offset) {
+        self.start = start.min(self.end).max(self.start);
+        self.segments.retain(|segment| self.start < segment.end);
+    }
+}
+
 impl Streams {
     fn catalog(&self) -> StreamCatalog {
         let by_name = self.by_name.iter();
@@ -137,9 +155,10 @@ impl MemHost {
     /// Returns the stored state of a dataflow.
     ///
     /// # Panics
-    /// If there is no such view.
-    pub fn store_of(&self, view: &str) -> Arc<MemStore> {
-        self.stores.get(self.views()[view].current.id, false)
+    /// If there is no such view or table.
+    pub fn store_of(&self, name: &str) -> Arc<MemStore> {
+        let view = self.views().get(name).map(|view| view.current.id);
+        self.stores.get(view.unwrap_or_else(|| ViewId::of_table(self.catalog()[name].id)), false)
     }
 
     /// Opens the dataflows again from their stored state, with these limits for their steps.
@@ -205,14 +224,7 @@ impl MemHost {
         kept.round_robin = kept.round_robin.wrapping_add(1);
         let mut frontier = Frontier::default();
         for (number, part) in parts {
-            let partition = &mut kept.partitions[index(number)];
-            if part.num_rows() != 0 {
-                let count = u64::try_from(part.num_rows()).expect("a usize has at most 64 bits");
-                partition.log.push((partition.end, now, part.clone()));
-                partition.tail.push((partition.end, now, part));
-                partition.end = partition.end.advance(count);
-            }
-            frontier.0.insert(number, partition.end);
+            frontier.0.insert(number, kept.partitions[index(number)].append(now, part));
         }
         Ok(frontier)
     }
@@ -242,9 +254,7 @@ impl MemHost {
     pub fn retain(&self, name: &str, start: Offset) -> Result<(), HostError> {
         let mut streams = self.lock();
         for partition in &mut of(&mut streams, name)?.partitions {
-            partition.start = start.min(partition.end).max(partition.start);
-            let start = partition.start;
-            partition.segments.retain(|segment| start < segment.end);
+            partition.retain(start);
         }
         Ok(())
     }
@@ -450,6 +460,10 @@ impl CatalogHost for MemHost {
         Ok(())
     }
 
+    async fn index_view(&self, name: &str, change: IndexChange) -> Result<(), HostError> {
+        self.lock().index_view(name, &change)
+    }
+
     fn schemas(&self) -> SchemaCatalog {
         Arc::clone(&self.lock().schemas)
     }
@@ -465,44 +479,6 @@ impl CatalogHost for MemHost {
 
     async fn drop_schema(&self, name: &str, if_exists: bool) -> Result<(), HostError> {
         Ok(self.lock().drop_schema(name, if_exists)?)
-    }
-}
-
-#[async_trait]
-impl StreamHost for MemHost {
-    async fn pin(
-        &self,
-        stream: &Stream,
-        freshness: &Freshness,
-    ) -> Result<Vec<PartitionPin>, HostError> {
-        self.pin_all(stream, freshness)
-    }
-
-    async fn pin_range(
-        &self,
-        stream: &Stream,
-        partition: PartitionNumber,
-        start: Offset,
-        end: Offset,
-    ) -> Result<PartitionPin, HostError> {
-        self.pin_one(stream, partition, start, end)
-    }
-
-    fn holds(&self, stream: &Stream, partition: PartitionNumber) -> bool {
-        self.remote_node(stream, partition).is_none()
-    }
-
-    async fn locate(
-        &self,
-        stream: &Stream,
-        partition: PartitionNumber,
-        _end: Offset,
-    ) -> Result<Option<Arc<dyn RemotePartition>>, HostError> {
-        Ok(self.remote_node(stream, partition))
-    }
-
-    async fn append(&self, stream: &Stream, rows: RecordBatch) -> Result<Frontier, HostError> {
-        self.append_rows(&stream.definition.name, &rows)
     }
 }
 

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use alluvium_core::index::IndexChange;
 use alluvium_core::meta::{AlterStream, RenameView, SchemaRefusal, split_table_name};
 
 use super::Streams;
+use crate::host::HostError;
 
 impl Streams {
     pub(super) fn create_schema(
@@ -44,6 +46,12 @@ impl Streams {
         for view in views.filter(|view| alter.readers.contains_key(&view.id)) {
             alter.apply_to(Arc::make_mut(view), &name);
         }
+    }
+
+    pub(super) fn index_view(&mut self, name: &str, change: &IndexChange) -> Result<(), HostError> {
+        let kept = self.views.get_mut(name).ok_or(HostError::UnknownView { name: name.into() })?;
+        change.apply_to(&mut Arc::make_mut(&mut kept.entry.current).definition.options.indexes);
+        Ok(())
     }
 
     pub(super) fn rename_view(&mut self, rename: &RenameView) {

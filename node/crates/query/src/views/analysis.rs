@@ -53,7 +53,10 @@ pub(crate) fn scan_below(mut plan: &LogicalPlan) -> Option<&TableScan> {
             LogicalPlan::Filter(filter) => &filter.input,
             LogicalPlan::SubqueryAlias(alias) => &alias.input,
             LogicalPlan::Sort(sort) if sort.fetch.is_none() => &sort.input,
-            LogicalPlan::TableScan(scan) if stream_of(scan).is_some() => return Some(scan),
+            LogicalPlan::TableScan(scan) => {
+                // A fold cannot retract the rows of a table.
+                return stream_of(scan).filter(|it| !it.definition.schema.is_table()).map(|_| scan);
+            }
             _ => return None,
         };
     }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use alluvium_core::ids::{StreamId, ViewId};
 use alluvium_core::stream::StreamCatalog;
-use alluvium_core::view::{View, ViewCatalog};
+use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 
 /// Compiled views of type `T`, by generation.
 #[derive(Debug)]
@@ -18,8 +18,8 @@ pub(super) struct Cache<T> {
 
 #[derive(Debug)]
 struct Entry<T> {
-    /// The query changes within a generation if a table that it reads is renamed or altered.
-    query: String,
+    /// It changes within a generation with its indexes, or if a table that it reads is altered.
+    definition: ViewDefinition,
     inputs: Inputs,
     compiled: Arc<T>,
 }
@@ -47,7 +47,7 @@ impl<T> Cache<T> {
         let inputs = inputs(view, streams, views);
         let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         let entry = entries.get(&view.id)?;
-        let is_valid = entry.inputs == inputs && entry.query == view.definition.query;
+        let is_valid = entry.inputs == inputs && entry.definition == view.definition;
         is_valid.then(|| Arc::clone(&entry.compiled))
     }
 
@@ -63,7 +63,7 @@ impl<T> Cache<T> {
             views.values().flat_map(|entry| entry.next.iter().chain([&entry.current]));
         let known: BTreeSet<ViewId> = generations.map(|view| view.id).collect();
         let entry = Entry {
-            query: view.definition.query.clone(),
+            definition: view.definition.clone(),
             inputs: inputs(view, streams, views),
             compiled,
         };

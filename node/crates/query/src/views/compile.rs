@@ -308,7 +308,8 @@ impl Base {
         validation::deterministic(&whole)?;
         validation::ordered_limits(&whole, false)?;
         validation::ordered_windows(&whole, false)?;
-        let dataflow = dataflow::plan(state, whole, &generations).map_err(or_plain_view)?;
+        let dataflow = dataflow::plan(state, whole, &generations, &task.definition.options.indexes)
+            .map_err(or_plain_view)?;
         let plan = stored_scan(query.schema(), dataflow.graph.output.schema(), &dataflow.order)?;
         let (part, query) = (Some(query.clone()), query.clone());
         Ok(CompiledView {
@@ -401,7 +402,7 @@ impl Base {
         };
         let name = name.as_str();
         if let Some(stream) = task.catalog.get(name) {
-            let mut scan = columns::scan_schema(&stream.definition.schema);
+            let mut scan = columns::query_schema(&stream.definition.schema);
             if !names_hidden {
                 scan = visible(&scan);
             }

@@ -2,6 +2,7 @@
 //! read time, and why.
 
 use alluvium_core::stream::Stream;
+use alluvium_views::dataflow::SortKey;
 use alluvium_views::fold::WindowKind;
 use datafusion::logical_expr::LogicalPlan;
 
@@ -73,18 +74,29 @@ pub(crate) fn maintained(built: &MaintainedPart) -> Vec<ExplainRow> {
     rows
 }
 
-/// Lists the operators of a dataflow, bottom-up, and then its result.
+/// Lists the operators of a dataflow, bottom-up, and then its result and its indexes.
 pub(crate) fn dataflow(plan: &DataflowPlan) -> Vec<ExplainRow> {
-    let output = &plan.graph.output;
-    let keys = output.order().iter().map(|(column, options)| {
-        let name = output.schema().field(*column).name();
-        if options.descending { format!("{name} DESC") } else { name.clone() }
+    let listed = |order: &[SortKey]| {
+        let keys = order.iter().map(|(column, options)| {
+            let name = plan.graph.output.schema().field(*column).name();
+            if options.descending { format!("{name} DESC") } else { name.clone() }
+        });
+        keys.collect::<Vec<_>>().join(", ")
+    };
+    let indexes = plan.graph.indexes.iter().map(|index| {
+        let why = "stored in this order too, with counts for ranks, pages and totals";
+        (format!("index by {}", listed(&index.rows.order()[..index.width])), why)
     });
     let result = (
-        format!("result by {}", keys.collect::<Vec<_>>().join(", ")),
+        format!("result by {}", listed(plan.graph.output.order())),
         "stored in this order, which reads use for ORDER BY and for filters on leading columns",
     );
-    let rows = plan.notes.iter().map(|note| (note.operator.clone(), note.why)).chain([result]);
+    let rows = plan
+        .notes
+        .iter()
+        .map(|note| (note.operator.clone(), note.why))
+        .chain([result])
+        .chain(indexes);
     let how = Evaluation::Incremental;
     rows.map(|(operator, why)| ExplainRow { operator, how, why: why.into() }).collect()
 }

@@ -10,6 +10,7 @@ use datafusion::logical_expr::{
 };
 
 use crate::error::SqlError;
+use crate::rewrite::scalar_subquery::has_subquery;
 use crate::views::placeholder::{PlaceholderKind, stands_for};
 
 /// Rejects non-immutable functions anywhere in a plan.
@@ -226,17 +227,7 @@ pub(crate) fn final_windows(definition: &Definition) -> Result<(), SqlError> {
 /// Rejects subqueries, so that each expression depends on a single row.
 pub(crate) fn no_subqueries<'a>(exprs: impl IntoIterator<Item = &'a Expr>) -> Result<(), SqlError> {
     for expr in exprs {
-        let subquery = expr.exists(|expr| {
-            Ok(matches!(
-                expr,
-                Expr::ScalarSubquery(_)
-                    | Expr::Exists(_)
-                    | Expr::InSubquery(_)
-                    | Expr::SetComparison(_)
-                    | Expr::OuterReferenceColumn(..)
-            ))
-        })?;
-        if subquery {
+        if has_subquery(expr) || expr.contains_outer() {
             return Err(SqlError::unsupported(
                 "a subquery below the aggregate would have to run for each incoming event: \
                  aggregate the events in a materialized view and run the subquery when you read it",
@@ -274,7 +265,8 @@ pub(crate) fn without_options(definition: &ViewDefinition) -> Result<(), SqlErro
 
 /// Rejects the options that only a fold has.
 pub(crate) fn dataflow_options(definition: &ViewDefinition) -> Result<(), SqlError> {
-    let plain = ViewOptions { dataflow: definition.options.dataflow, ..ViewOptions::default() };
+    let ViewOptions { dataflow, indexes, .. } = definition.options.clone();
+    let plain = ViewOptions { dataflow, indexes, ..ViewOptions::default() };
     if definition.options != plain {
         return Err(SqlError::invalid(
             "this query needs a dataflow, which takes none of the options retention, lateness, \

@@ -17,6 +17,7 @@ const MEMORY: usize = 1 << 30;
 /// Every relation has the columns `k BIGINT, a BIGINT, t TEXT`, so that operators can be combined
 /// freely. The last two sources treat their stream as upserts and deletes.
 const SOURCES: &[&str] = &[
+    "SELECT k, a, t FROM keyed",
     "SELECT k, a, t FROM s1",
     "SELECT k, a, t FROM s2",
     "SELECT k, a, t FROM (SELECT DISTINCT ON (k) k, a, t FROM s1 ORDER BY k, _offset DESC) AS z \
@@ -100,16 +101,30 @@ impl Case<'_> {
         text
     }
 
+    fn row(&mut self) -> String {
+        let k = self.rng.pick(&["0", "1", "1", "2", "3", "NULL"]);
+        let a = self.rng.pick(&["-2", "0", "1", "2", "2", "3", "5", "NULL"]);
+        format!("{k}, {a}, {}", self.rng.pick(&["'a'", "'b'", "'c'", "NULL"]))
+    }
+
+    async fn change_table(&mut self) {
+        let first = self.rng.below(6);
+        let rows = Vec::from_iter((first..first + 5).map(|id| format!("({}, {id})", self.row())));
+        let conflict = "ON CONFLICT (id) DO UPDATE SET a = excluded.a, t = excluded.t";
+        self.run(format!("INSERT INTO keyed VALUES {} {conflict}", rows.join(", "))).await;
+        let change = self.rng.pick(&["DELETE FROM keyed", "UPDATE keyed SET k = a, a = k"]);
+        let remainder = self.rng.below(3);
+        self.run(format!("{change} WHERE id % 3 = {remainder}")).await;
+    }
+
     async fn change(&mut self) {
+        if self.log.iter().any(|statement| statement.contains("FROM keyed")) {
+            self.change_table().await;
+        }
         for stream in ["s1", "s2"] {
-            let rows = (0..self.rng.below(9)).map(|_| {
-                let k = self.rng.pick(&["0", "1", "1", "2", "3", "NULL"]);
-                let a = self.rng.pick(&["-2", "0", "1", "2", "2", "3", "5", "NULL"]);
-                format!("({k}, {a}, {})", self.rng.pick(&["'a'", "'b'", "'c'", "NULL"]))
-            });
-            let rows: Vec<String> = rows.collect();
+            let rows: Vec<String> = (0..self.rng.below(9)).map(|_| self.row()).collect();
             if !rows.is_empty() {
-                self.run(format!("INSERT INTO {stream} VALUES {}", rows.join(", "))).await;
+                self.run(format!("INSERT INTO {stream} VALUES ({})", rows.join("), ("))).await;
             }
             if self.rng.below(8) == 0 {
                 self.world.host.seal(stream).unwrap();
@@ -135,6 +150,9 @@ impl Case<'_> {
             let columns = "(k BIGINT, a BIGINT, t TEXT) PARTITION BY (k) WITH (partitions = 2)";
             self.run(format!("CREATE STREAM {stream} {columns}")).await;
         }
+        let columns = "(k BIGINT, a BIGINT, t TEXT, id BIGINT PRIMARY KEY) WITH (partitions = 2)";
+        self.run(format!("CREATE TABLE keyed {columns}")).await;
+        self.change_table().await;
         self.change().await;
         let depth = 1 + self.rng.below(3);
         let query = self.relation(depth).await;
@@ -184,7 +202,7 @@ async fn check_shard(shard: u64) {
                 case.run(format!("DROP {} {view}", kinds[1])).await;
             }
         }
-        world.script("DROP STREAM s1 PURGE; DROP STREAM s2 PURGE").await;
+        world.script("DROP STREAM s1 PURGE; DROP STREAM s2 PURGE; DROP TABLE keyed PURGE").await;
     }
     assert!(20 * counts[0] <= counts[1], "{} of the queries are not supported", counts[0]);
 }

@@ -203,3 +203,30 @@ async fn what_is_costly_is_announced_and_what_is_impossible_is_refused() {
         world.assert_fails(&format!("CREATE MATERIALIZED VIEW v {rest}"), kind, reason).await;
     }
 }
+
+#[tokio::test]
+async fn window_table_functions_are_maintained() {
+    let world = World::new();
+    let script = "CREATE STREAM bids (at TIMESTAMP, price BIGINT);
+        INSERT INTO bids VALUES ('2026-01-01 00:00:01', 1), ('2026-01-01 00:00:06', 2)";
+    world.script(script).await;
+    let [five, ten] = ["INTERVAL '5 seconds'", "INTERVAL '10 seconds'"];
+    let (tumbled, hopped) = ("0,10,3\n", "55,5,1\n0,10,3\n5,15,2\n");
+    for (source, expected) in [
+        (format!("TUMBLE(bids, at, {ten})"), tumbled),
+        (format!("TABLE(TUMBLE(TABLE bids, DESCRIPTOR(at), {ten}))"), tumbled),
+        (format!("HOP(bids, at, {five}, {ten})"), hopped),
+        (format!("TABLE(HOP(TABLE bids, DESCRIPTOR(at), {five}, {ten}))"), hopped),
+    ] {
+        let query = format!(
+            "SELECT window_start AS a, window_end AS b, sum(price) AS s FROM {source} GROUP BY 1, 2"
+        );
+        world.csv(&format!("CREATE MATERIALIZED VIEW v AS {query}")).await;
+        for relation in ["v".to_owned(), format!("({query}) AS v")] {
+            let seconds = "extract(second FROM a)::int, extract(second FROM b)::int";
+            let read = format!("SELECT {seconds}, s FROM {relation} ORDER BY v.a");
+            assert_eq!(world.rows(&read).await, expected, "{read}");
+        }
+        world.csv("DROP MATERIALIZED VIEW v").await;
+    }
+}

@@ -23,7 +23,8 @@ use alluvium_base::{clock, trace};
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::partition::{PartOutcome, ProducerSequence};
-use alluvium_core::stream::Frontier;
+use alluvium_core::stream::{Frontier, Stream};
+use alluvium_formats::layout::Layout;
 use alluvium_formats::rows;
 use alluvium_store::Store;
 use arrow::record_batch::RecordBatch;
@@ -236,6 +237,21 @@ impl Ingest {
     ) -> Split {
         let turn = turn(&stream, stamp.as_ref());
         self.split_at_turn(stream, stamp, batch, turn)
+    }
+
+    /// Assigns events to one partition, in the layout of `planned`, which may be an earlier
+    /// definition of the stream. Their values are taken as they are.
+    pub fn place(
+        &self,
+        (stream, planned): (Arc<ServedStream>, &Stream),
+        partition: PartitionNumber,
+        batch: RecordBatch,
+    ) -> Split {
+        let event_count = batch.num_rows() as u64;
+        self.metrics.append_received(event_count, rows::own_bytes(&batch) as u64);
+        let parts =
+            vec![(partition, Some(Layout::new(&planned.definition.schema).to_stored(batch)))];
+        Split { stream, stamp: None, event_count, notice: None, parts }
     }
 
     /// `turn` selects the partition if the stream has no key.

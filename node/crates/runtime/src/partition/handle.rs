@@ -23,7 +23,7 @@ use super::forward::Forwarder;
 use super::owner_request::{OwnerRequest, OwnerResponse};
 use super::{
     Append, Fence, Inspect, LetGo, Origin, PartitionActor, PartitionStatus, Read, Recency, Seal,
-    Stop,
+    Stop, Trim,
 };
 use crate::error::{AppendError, ReadError};
 use crate::peer::Peers;
@@ -404,6 +404,14 @@ impl PartitionHandle {
         self.read_here().await?;
         let (reply, answer) = oneshot::channel();
         self.ask(Seal(reply), answer).await
+    }
+
+    /// Proposes that the log start at `start`, without waiting for the outcome. Fails unless this
+    /// node is the owner.
+    pub async fn trim_here(&self, start: Offset) -> Result<(), ReadError> {
+        self.read_here().await?;
+        let (reply, answer) = oneshot::channel();
+        self.ask(Trim(start, reply), answer).await
     }
 
     /// Starts a new producer epoch. Fails unless this node is the owner.

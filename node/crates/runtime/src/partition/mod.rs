@@ -43,7 +43,7 @@ pub use self::handle::{LAG_MAX, PartitionHandle, Serving};
 pub use self::local::LocalReplica;
 pub use self::recency::Recency;
 pub use self::removal::LetGo;
-pub use self::seal::{Seal, SealLimits, Sealed};
+pub use self::seal::{Seal, SealLimits, Sealed, Trim};
 
 /// The mailbox capacity: 256 callers with a few appends each, plus the node's own notices. The
 /// append budget bounds their bytes.

@@ -52,6 +52,11 @@ pub struct Sealed(pub Result<Index, StoreError>);
 #[rtype(result = "()")]
 pub struct Seal(pub SealCaller);
 
+/// Proposes a later start of the log. Only the owner acts on it.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Trim(pub Offset, pub SealCaller);
+
 /// The reply channel of a seal request.
 type SealCaller = oneshot::Sender<Result<(), ReadError>>;
 
@@ -213,5 +218,16 @@ impl Handler<Seal> for PartitionActor {
     fn handle(&mut self, Seal(caller): Seal, ctx: &mut Self::Context) {
         self.sealing.asked.push(caller);
         self.seal_if_due(ctx);
+    }
+}
+
+impl Handler<Trim> for PartitionActor {
+    type Result = ();
+
+    fn handle(&mut self, Trim(start, caller): Trim, ctx: &mut Self::Context) {
+        if self.shell.leads() && self.start() < start {
+            self.propose_own(&Command::Retain { start }, ctx);
+        }
+        reply_all(vec![caller], &Ok(()));
     }
 }

@@ -215,10 +215,10 @@ impl Supervisor {
             };
             served.insert(name, serving);
         }
+        self.streams.publish(served);
         if reconcile.ready.is_some() {
             self.remove_orphaned_views(&reconcile.views);
         }
-        self.streams.publish(served);
         self.serve_views(&reconcile.views);
         if let Some((changed, caller)) = reconcile.then {
             // The caller may have gone away.

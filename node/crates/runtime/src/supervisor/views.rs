@@ -301,8 +301,8 @@ impl Supervisor {
         (is_same && current.definition != view.definition).then_some(current.id)
     }
 
-    /// Deletes stored state that belongs to no view, because the view was dropped just before a
-    /// crash.
+    /// Deletes stored state that belongs to no view or table, because that was dropped just before
+    /// a crash. The streams must already be served.
     pub(super) fn remove_orphaned_views(&self, entries: &[ViewEntry]) {
         let places = match self.store.views().partitions() {
             Ok(places) => places,
@@ -311,7 +311,8 @@ impl Supervisor {
                 return;
             }
         };
-        let wanted = generations(entries);
+        let mut wanted = generations(entries);
+        wanted.extend(self.streams.catalog().values().map(|it| ViewId::of_table(it.id)));
         let stored: BTreeSet<ViewId> = places.into_iter().map(|place| place.view).collect();
         for view in stored.difference(&wanted) {
             tracing::info!(%view, "removing orphaned view state");

@@ -9,14 +9,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
-use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::ids::ViewId;
+
 use alluvium_core::stream::Frontier;
 use alluvium_formats::print::{Format, to_text};
 use alluvium_formats::wire;
 use alluvium_query::SqlError;
 use alluvium_service::client::ClientContext;
-use alluvium_service::node::Node;
+
 use alluvium_service::view::{
     Begin, Subscribe, SubscriptionMessage, ViewAccessError, ViewReader, subscribe,
 };
@@ -41,9 +41,6 @@ const PARTS_BUFFERED: usize = 2;
 
 /// The keep-alive interval, which stops proxies from closing an idle connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
-
-/// The interval at which a subscription checks for shutdown, which waits for it to end.
-const STOPPING_POLL: Duration = Duration::from_millis(250);
 
 /// The query string of the request.
 #[derive(Debug, Deserialize)]
@@ -78,11 +75,7 @@ pub async fn changes(
     let (name, condition) = (request.view.clone(), request.condition.clone());
     let (parts, mut received) = mpsc::channel(PARTS_BUFFERED);
     let reader = node.view_reader.clone();
-    let groups = reader.groups(&request.view);
-    let groups = groups.map_err(|error| Failure::of_view(&condition, error))?;
-    // `_change` comes before the view's own columns.
-    let keys: Vec<bool> =
-        std::iter::once(false).chain(groups.shows.iter().map(Option::is_some)).collect();
+    let keys = keys(reader.as_ref(), &name).map_err(|error| Failure::of_view(&condition, error))?;
     node.query_runtime.spawn(async move { subscribe(reader.as_ref(), &request, parts).await });
     let begun = match received.recv().await {
         Some(Ok(part)) => event(Ok(part), &keys, &condition),
@@ -91,24 +84,24 @@ pub async fn changes(
     };
     let rest = ReceiverStream::new(received).map(move |part| event(part, &keys, &condition));
     let events = futures::stream::once(async move { begun }).chain(rest);
-    let events = events.take_until(must_end(node.clone(), requester.caller, name));
+    let node = node.clone();
+    let events =
+        events.take_until(async move { node.ends_subscription(&requester.caller, &name).await });
     let events = Sse::new(events.map(Ok::<Event, Infallible>));
     let events = events.keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL));
     Ok(([(header::CACHE_CONTROL, "no-store")], events).into_response())
 }
 
-/// Completes when the node shuts down or the caller loses access to the view.
-async fn must_end(node: Arc<Node>, caller: Caller, view: String) {
-    tokio::select! {
-        () = stopping(&node) => {}
-        () = node.revoked(&caller, &view) => {}
-    }
-}
-
-async fn stopping(node: &Node) {
-    while !node.is_stopping() {
-        tokio::time::sleep(STOPPING_POLL).await;
-    }
+/// Returns true for each column of the events that is part of the key.
+fn keys(reader: &dyn ViewReader, view: &str) -> Result<Vec<bool>, ViewAccessError> {
+    let own: Vec<bool> = match reader.stored(view)? {
+        Some((_, rows)) => {
+            (0..rows.schema.fields().len()).map(|it| rows.key.contains(&it)).collect()
+        }
+        None => reader.groups(view)?.shows.iter().map(Option::is_some).collect(),
+    };
+    // `_change` comes before the view's own columns.
+    Ok([vec![false], own].concat())
 }
 
 /// Parses the `from` parameter.
@@ -116,7 +109,7 @@ fn begin(from: &str) -> Result<Begin, Failure> {
     match from {
         "" | "now" => Ok(Begin::Now),
         "snapshot" => Ok(Begin::Snapshot),
-        frontier => frontier_of(frontier).ok_or_else(|| {
+        frontier => Begin::after(frontier).ok_or_else(|| {
             let text = format!(
                 "from must be now, snapshot or a frontier such as rides=0:41230,1:41199, not \
                  \"{frontier}\""
@@ -124,21 +117,6 @@ fn begin(from: &str) -> Result<Begin, Failure> {
             Failure::new(StatusCode::BAD_REQUEST, "22023", text)
         }),
     }
-}
-
-fn frontier_of(text: &str) -> Option<Begin> {
-    let (stream, places) = text.split_once('=')?;
-    let (places, view) = match places.split_once('@') {
-        None => (places, None),
-        Some((places, view)) => (places, Some(ViewId(view.parse().ok()?))),
-    };
-    let mut frontier = Frontier::default();
-    for place in places.split(',') {
-        let (partition, offset) = place.split_once(':')?;
-        let partition = PartitionNumber(partition.parse().ok()?);
-        frontier.0.insert(partition, Offset(offset.parse().ok()?));
-    }
-    Some(Begin::Frontier { stream: stream.into(), frontier, view })
 }
 
 fn event(
@@ -200,6 +178,8 @@ fn as_of(frontier: Option<(String, Frontier)>) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use alluvium_core::ids::{Offset, PartitionNumber};
+
     use super::*;
 
     #[test]

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
 use alluvium_base::metrics::Metrics;
+use alluvium_core::ids::PartitionNumber;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::partition::ProducerSequence;
 use alluvium_core::stream::Stream;
@@ -305,6 +306,19 @@ impl AppendService {
         }
         let permit = self.ingest.admit(&Caller::Unrestricted, rows::own_bytes(&batch))?;
         self.ingest.split(served, None, batch).hand_over(Arc::new(permit))?.acknowledged(None).await
+    }
+
+    /// Waits for capacity and appends events of a table that the engine has built and routed. They
+    /// are stored under the definition for which they were built.
+    pub(crate) async fn append_placed(
+        &self,
+        table: (Arc<ServedStream>, &Stream),
+        partition: PartitionNumber,
+        events: RecordBatch,
+    ) -> Result<AppendAck, AppendError> {
+        let permit =
+            self.ingest.admit_waiting(&Caller::Unrestricted, rows::own_bytes(&events)).await?;
+        self.ingest.place(table, partition, events).hand_over(permit)?.acknowledged(None).await
     }
 
     /// Writes the bad rows of a statement to the stream's dead-letter table.

@@ -1,4 +1,4 @@
-//! Keeps this node's copies of the dataflows current, so that reads find little left to do.
+//! Keeps this node's copies of tables and dataflows current, so that reads find little left to do.
 //!
 //! The first node whose copy has caught up makes a new generation the current one. A read on
 //! another node then waits for that node's copy.
@@ -31,6 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 struct Attempt {
     task: JoinHandle<()>,
     begun: Stopwatch,
+    view: Arc<View>,
 }
 
 /// Maintains the dataflows until the node stops.
@@ -39,16 +40,23 @@ pub async fn run(node: Arc<Node>, dataflows: Arc<Dataflows>) {
     while !node.is_stopping() {
         // A copy that is listed before the catalog is read belongs to a view that was in it.
         let (copies, catalog) = (dataflows.views(), node.views.catalog());
-        let mut wanted = BTreeMap::new();
+        let streams = node.streams.catalog();
+        let tables = streams.values().filter(|stream| stream.definition.schema.is_table());
+        let tables: Vec<_> = tables.map(|table| Arc::new(View::of_table(table))).collect();
+        let mut wanted: BTreeMap<_, _> =
+            tables.iter().map(|rows| (rows.id, (rows, true))).collect();
         for entry in catalog.values() {
             wanted.insert(entry.current.id, (&entry.current, entry.built));
             wanted.extend(entry.next.iter().map(|next| (next.id, (next, false))));
         }
         wanted.retain(|_, (view, _)| view.definition.options.dataflow);
         for (id, (view, is_switched)) in &wanted {
-            if is_due(&node, &dataflows, (*id, *is_switched), attempts.get(id)) {
+            if is_due(&node, &dataflows, (view, *is_switched), attempts.get(id)) {
                 let task = tokio::spawn(advance(node.clone(), Arc::clone(view), *is_switched));
-                attempts.insert(*id, Attempt { task, begun: Stopwatch::start() });
+                attempts.insert(
+                    *id,
+                    Attempt { task, begun: Stopwatch::start(), view: Arc::clone(view) },
+                );
             }
         }
         attempts.retain(|id, _| wanted.contains_key(id));
@@ -66,17 +74,18 @@ pub async fn run(node: Arc<Node>, dataflows: Arc<Dataflows>) {
 fn is_due(
     node: &Node,
     dataflows: &Dataflows,
-    (view, is_switched): (ViewId, bool),
+    (view, is_switched): (&Arc<View>, bool),
     last: Option<&Attempt>,
 ) -> bool {
     let Some(last) = last else { return true };
     if !last.task.is_finished() {
         return false;
     }
-    let status = dataflows.status(view);
+    let status = dataflows.status(view.id);
     let lag = Lag::of(&node.streams, &status.progress);
     let is_settled = status.is_built && status.error.is_none() && is_switched;
-    if is_settled && lag.events != 0 {
+    // A change of the definition may have added an index.
+    if is_settled && (lag.events != 0 || last.view != *view) {
         return true;
     }
     (!is_settled || lag.has_remote) && POLL_INTERVAL <= last.begun.elapsed()

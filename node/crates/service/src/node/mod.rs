@@ -3,6 +3,7 @@
 //! [`Node`] holds the services. It also checks privileges for requests that bypass SQL, and reports
 //! the node's readiness and health.
 
+pub mod compaction;
 pub mod dataflows;
 pub mod gauges;
 pub mod view_upgrade;
@@ -38,6 +39,9 @@ use crate::view::node_reader::NodeViewReader;
 
 /// The interval at which a subscriber's privileges are rechecked.
 const REVOKED_POLL: Duration = Duration::from_secs(1);
+
+/// The interval at which a subscription checks for shutdown.
+const STOPPING_POLL: Duration = Duration::from_millis(250);
 
 /// The addresses on which a node listens.
 #[derive(Clone, Copy, Debug)]
@@ -166,6 +170,19 @@ impl Node {
         }
         while self.guard.rights(caller).sees_all(view) {
             tokio::time::sleep(REVOKED_POLL).await;
+        }
+    }
+
+    /// Completes when the node shuts down, which waits for that, or [`Node::revoked`] completes.
+    pub async fn ends_subscription(&self, caller: &Caller, view: &str) {
+        let stopping = async {
+            while !self.is_stopping() {
+                tokio::time::sleep(STOPPING_POLL).await;
+            }
+        };
+        tokio::select! {
+            () = stopping => {}
+            () = self.revoked(caller, view) => {}
         }
     }
 

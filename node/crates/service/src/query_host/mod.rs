@@ -4,31 +4,32 @@
 
 pub mod cluster;
 pub mod queries;
+mod streams;
 mod views;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_base::clock;
-use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
+use alluvium_core::ids::{Offset, StreamId};
+use alluvium_core::index::IndexChange;
 use alluvium_core::meta::access::caller::{Caller, Secret};
 use alluvium_core::meta::access::{Access, AccessCommand, Verifiers};
 use alluvium_core::meta::{
     AlterStream, DroppedStream, KEEPS_HISTORY, MetaCommand, MetaOutcome, POSTGRES_DIALECT,
     RenameView, SchemaCatalog, TableKind,
 };
-use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
+use alluvium_core::stream::{Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
-use alluvium_formats::rows::BadRow;
 use alluvium_query::host::copies::Dataflows;
 use alluvium_query::host::roles::RoleHost;
 use alluvium_query::host::{
-    CatalogHost, Freshness, HostError, MoveRow, NodeRow, PartitionPin, PartitionRow, ProducerRow,
-    QuarantineRow, QueryRow, RemotePartition, SegmentRow, StreamHost, SystemHost, ViewChange,
-    ViewHistory, ViewHost, ViewPartition, ViewRead, ViewRow,
+    CatalogHost, Freshness, HostError, MoveRow, NodeRow, PartitionRow, ProducerRow, QuarantineRow,
+    QueryRow, SegmentRow, SystemHost, ViewChange, ViewHistory, ViewHost, ViewPartition, ViewRead,
+    ViewRow,
 };
 use alluvium_runtime::cluster::Cluster;
-use alluvium_runtime::error::{AppendError, ChangeError, RETRY_AFTER, ReadError};
+use alluvium_runtime::error::{ChangeError, RETRY_AFTER};
 use alluvium_runtime::ingest::streams::{ServedStream, Streams};
 use alluvium_runtime::meta::MetaHandle;
 use alluvium_runtime::partition::{PartitionHandle, PartitionStatus, Serving};
@@ -36,15 +37,12 @@ use alluvium_runtime::peer::Peers;
 use alluvium_runtime::view::Views;
 use alluvium_store::{Segment, Store};
 use alluvium_views::fold::Selection;
-use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
 
 use self::queries::KillOutcome;
 use crate::append::AppendService;
 use crate::auth;
-use crate::read::pin::{self, PinError};
-use crate::read::remote::RemoteReplicas;
-use crate::read::{MOVED_TRIES_MAX, MOVED_WAIT, read_error};
+
 use crate::statement::registry::StatementRegistry;
 
 /// The SQL engine's interface to the state of this node and its cluster.
@@ -200,6 +198,7 @@ fn accepted(outcome: MetaOutcome) -> Result<MetaOutcome, HostError> {
         | MetaOutcome::SchemaCreated { .. }
         | MetaOutcome::SchemaDropped
         | MetaOutcome::ViewRenamed
+        | MetaOutcome::ViewIndexed
         | MetaOutcome::StreamAltered
         | MetaOutcome::AccessChanged) => Ok(done),
         MetaOutcome::AccessRefused(refused) => invalid(refused.to_string()),
@@ -324,6 +323,10 @@ impl CatalogHost for NodeHost {
         self.change_views(MetaCommand::RenameView(rename)).await
     }
 
+    async fn index_view(&self, name: &str, change: IndexChange) -> Result<(), HostError> {
+        self.change_views(MetaCommand::IndexView { name: name.to_owned(), change }).await
+    }
+
     fn schemas(&self) -> SchemaCatalog {
         self.cluster.known().schemas.clone()
     }
@@ -340,77 +343,6 @@ impl CatalogHost for NodeHost {
 
     async fn drop_schema(&self, name: &str, if_exists: bool) -> Result<(), HostError> {
         self.change(MetaCommand::DropSchema { name: name.to_owned(), if_exists }).await.map(drop)
-    }
-}
-
-#[async_trait]
-impl StreamHost for NodeHost {
-    async fn pin(
-        &self,
-        stream: &Stream,
-        freshness: &Freshness,
-    ) -> Result<Vec<PartitionPin>, HostError> {
-        let mut tries = 0;
-        loop {
-            let served = self.served(stream)?;
-            let layout = pin::layout_of(&served, stream);
-            let pins = served.partitions.iter();
-            let pins = pins.map(|handle| pin::pin(&served, &layout, handle, freshness));
-            match futures::future::try_join_all(pins).await {
-                // A partition moved during the attempt. Look up its new location and retry.
-                Err(PinError::Moved) if tries < MOVED_TRIES_MAX => tries += 1,
-                pinned => return pinned.map_err(|error| error.into_host(&served)),
-            }
-            tokio::time::sleep(MOVED_WAIT).await;
-        }
-    }
-
-    async fn pin_range(
-        &self,
-        stream: &Stream,
-        partition: PartitionNumber,
-        start: Offset,
-        end: Offset,
-    ) -> Result<PartitionPin, HostError> {
-        let served = self.served(stream)?;
-        pin::pin_range(&served, &pin::layout_of(&served, stream), partition, (start, end)).await
-    }
-
-    fn holds(&self, stream: &Stream, partition: PartitionNumber) -> bool {
-        self.partition(stream, partition).is_ok_and(|handle| handle.is_here())
-    }
-
-    async fn locate(
-        &self,
-        stream: &Stream,
-        partition: PartitionNumber,
-        end: Offset,
-    ) -> Result<Option<Arc<dyn RemotePartition>>, HostError> {
-        Ok(RemoteReplicas::unless_local(self.partition(stream, partition)?, end).await)
-    }
-
-    fn preferred_replicas(
-        &self,
-        stream: &Stream,
-        beside: &[Arc<Stream>],
-        partition: PartitionNumber,
-    ) -> Option<Arc<dyn RemotePartition>> {
-        let beside = beside.iter().filter_map(|it| it.groups.get(partition.0 as usize).copied());
-        RemoteReplicas::if_nearer(self.partition(stream, partition).ok()?, beside.collect())
-    }
-
-    fn append_notice(&self, stream: &Stream, rows: &RecordBatch) -> Option<String> {
-        alluvium_runtime::ingest::expired_notice(stream, rows, clock::now())
-    }
-
-    async fn append(&self, stream: &Stream, rows: RecordBatch) -> Result<Frontier, HostError> {
-        // `INSERT` has already been charged to the user's quota by `pace`.
-        let ack = self.appends.append_inserted(stream, self.served(stream)?, rows).await;
-        Ok(ack.map_err(append_error)?.frontier)
-    }
-
-    async fn append_dead_letters(&self, stream: &Stream, rows: &[BadRow]) -> Result<(), HostError> {
-        self.appends.set_aside_inserted(&*self.served(stream)?, rows).await.map_err(append_error)
     }
 }
 
@@ -541,27 +473,6 @@ impl SystemHost for NodeHost {
     }
 }
 
-fn append_error(error: AppendError) -> HostError {
-    let reason = error.to_string();
-    match error {
-        AppendError::UnknownStream { name } => HostError::UnknownStream { name },
-        AppendError::Invalid(_)
-        | AppendError::Fenced { .. }
-        | AppendError::OutOfSequence { .. } => HostError::Invalid { reason },
-        AppendError::Busy { .. } => HostError::Busy { reason, retry_after: RETRY_AFTER },
-        AppendError::DiskFull => HostError::Full { reason },
-        AppendError::OverQuota { retry_after } => HostError::Busy { reason, retry_after },
-        // A statement has no producer sequence, so a retry could append its rows twice.
-        AppendError::Lost | AppendError::InDoubt => HostError::InDoubt { reason },
-        AppendError::Damaged { .. }
-        | AppendError::Refused { .. }
-        | AppendError::NoMajority { .. }
-        | AppendError::Suspended { .. }
-        | AppendError::NotOwner { .. }
-        | AppendError::Stopping => HostError::Unavailable { reason },
-    }
-}
-
 async fn partition_row(stream: &str, handle: &PartitionHandle) -> PartitionRow {
     let inspected = handle.inspect().await;
     let view = handle.log().map(|log| log.view());
@@ -630,18 +541,5 @@ fn segment_row(stream: &str, handle: &PartitionHandle, segment: &Segment) -> Seg
             .file_name()
             .map(|name| name.to_string_lossy().into())
             .unwrap_or_default(),
-    }
-}
-
-impl NodeHost {
-    /// Returns the handle of a local or remote partition.
-    pub(super) fn partition(
-        &self,
-        stream: &Stream,
-        partition: PartitionNumber,
-    ) -> Result<Arc<PartitionHandle>, HostError> {
-        let served = self.served(stream)?;
-        let handle = served.partitions.get(partition.0 as usize).cloned();
-        handle.ok_or_else(|| read_error(&served, &ReadError::Moved { partition }))
     }
 }

@@ -102,8 +102,11 @@ async fn pin_remote(
     freshness: &Freshness,
 ) -> Result<PartitionPin, PinError> {
     let known = match freshness {
-        // With retention, only the owner knows the current start offset.
-        Freshness::MaxStaleness(staleness) if served.stream.definition.retention.is_none() => {
+        // With retention or compaction, only the owner knows the current start offset.
+        Freshness::MaxStaleness(staleness)
+            if served.stream.definition.retention.is_none()
+                && !served.stream.definition.schema.is_table() =>
+        {
             handle.recency.remote_within(Moment::now(), *staleness)
         }
         Freshness::MaxStaleness(_)

@@ -5,7 +5,8 @@ use alluvium_query::{ErrorKind, SqlError};
 use super::StatementError;
 
 /// The codes of invalid arguments, each with the phrases that select it. The first match counts.
-const INVALID_ARGUMENTS: [(&str, &[&str]); 14] = [
+const INVALID_ARGUMENTS: [(&str, &[&str]); 15] = [
+    ("23505", &["duplicate key value"]),
     ("22012", &["division by zero", "divide by zero"]),
     ("2201B", &["invalid regular expression"]),
     (OUT_OF_RANGE, &["overflow", "out of range"]),

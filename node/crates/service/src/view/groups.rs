@@ -424,7 +424,7 @@ fn key_schema(parts: &[KeyPart]) -> Option<KeySchema> {
 }
 
 /// Returns the field names that all JSON objects share, and the number of objects.
-fn json_names(bytes: &[u8]) -> Result<(BTreeMap<String, IgnoredAny>, usize), KeyError> {
+pub(super) fn json_names(bytes: &[u8]) -> Result<(BTreeMap<String, IgnoredAny>, usize), KeyError> {
     let objects = serde_json::Deserializer::from_slice(bytes);
     let mut first: Option<BTreeMap<String, IgnoredAny>> = None;
     let mut count = 0;

@@ -1,15 +1,18 @@
-//! Looks up the rows of a view by key or key prefix.
+//! Looks up the rows of a view or table by key or key prefix.
 
 use alluvium_core::stream::Frontier;
 use alluvium_formats::print::{Format, to_text};
 use alluvium_formats::wire;
-use alluvium_query::host::quarantine_notice;
+use alluvium_query::host::{Freshness, quarantine_notice, quarantined_rows_notice};
+use alluvium_query::{Found, StoredRows};
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
+use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 
 use super::groups::{ROWS_MAX, RawKeys, ReadKeys, ViewGroups};
 use super::reader::{GroupsRead, ViewAccessError, ViewReader, Wait};
+use super::stored_keys;
 
 /// The maximum size of a lookup result: four times gRPC's default message limit.
 pub const RESULT_BYTES_MAX: usize = 16 << 20;
@@ -50,13 +53,40 @@ pub async fn lookup(
     reader: &dyn ViewReader,
     request: &Lookup,
 ) -> Result<LookupResult, ViewAccessError> {
-    let view = reader.groups(&request.view)?;
-    let projection = projection(&view, &request.columns)?;
-    let ReadKeys { keys, is_prefix } = view.read_keys(&request.keys)?;
-    let limit = limit(request.limit, is_prefix)?;
-    let GroupsRead { groups, frontier, quarantined, .. } =
-        reader.read(&view, &request.wait, keys).await?;
-    let rows = rows(&view, &groups, limit, projection.as_deref())?;
+    let (rows, frontier, notice) = match reader.stored(&request.view)? {
+        Some((engine, stored)) => {
+            let keys = stored_keys::read((&request.view, &stored), &request.keys)?;
+            let (limits, freshness) = (
+                (request.row_limit(keys.is_prefix)?, 2 * RESULT_BYTES_MAX),
+                freshness(&request.wait, &stored)?,
+            );
+            let Found { rows, mut frontiers, quarantined } =
+                engine.lookup(&stored, (keys.order, keys.values), limits, &freshness).await?;
+            let stream = &stored.streams()[0];
+            let frontier =
+                (stream.definition.name.clone(), frontiers.remove(&stream.id).unwrap_or_default());
+            let columns = projection((&request.view, &stored.schema), &request.columns)?;
+            (
+                projected(rows, columns.as_deref())?,
+                frontier,
+                quarantined_rows_notice(&request.view, quarantined),
+            )
+        }
+        None => {
+            let view = reader.groups(&request.view)?;
+            let columns = projection((&view.name, &view.schema), &request.columns)?;
+            let ReadKeys { keys, is_prefix } = view.read_keys(&request.keys)?;
+            let limit = request.row_limit(is_prefix)?;
+            let GroupsRead { groups, frontier, quarantined, .. } =
+                reader.read(&view, &request.wait, keys).await?;
+            let rows = projected(rows(&view, &groups, limit)?, columns.as_deref())?;
+            (
+                rows,
+                (view.stream.definition.name.clone(), frontier),
+                quarantine_notice(&view.name, quarantined),
+            )
+        }
+    };
     let rows = match request.json_rows {
         true => to_text(Format::NdJson, &rows.schema(), std::slice::from_ref(&rows))
             .map(Bytes::from)
@@ -66,24 +96,35 @@ pub async fn lookup(
     if RESULT_BYTES_MAX < rows.len() {
         return Err(ViewAccessError::TooLarge { bytes: rows.len() });
     }
-    let notices = Vec::from_iter(quarantine_notice(&view.name, quarantined));
-    Ok(LookupResult { rows, frontier: (view.stream.definition.name.clone(), frontier), notices })
+    Ok(LookupResult { rows, frontier, notices: Vec::from_iter(notice) })
+}
+
+fn freshness(wait: &Wait, rows: &StoredRows) -> Result<Freshness, ViewAccessError> {
+    match wait {
+        Wait::Not => Ok(Freshness::AtLeast(
+            rows.streams().iter().map(|it| (it.id, Frontier::default())).collect(),
+        )),
+        Wait::For(Freshness::AsOf(_)) => {
+            Err(ViewAccessError::Invalid { reason: "views keep no older results".into() })
+        }
+        Wait::For(freshness) => Ok(freshness.clone()),
+    }
 }
 
 /// Returns the indices of the requested columns, or `None` if all columns are wanted.
 fn projection(
-    view: &ViewGroups,
+    (view, schema): (&str, &SchemaRef),
     columns: &[String],
 ) -> Result<Option<Vec<usize>>, ViewAccessError> {
     if columns.is_empty() {
         return Ok(None);
     }
     let index = |column: &String| {
-        view.schema.index_of(column).map_err(|_| {
+        schema.index_of(column).map_err(|_| {
             let known: Vec<&str> =
-                view.schema.fields().iter().map(|field| field.name().as_str()).collect();
+                schema.fields().iter().map(|field| field.name().as_str()).collect();
             ViewAccessError::Column {
-                view: view.name.clone(),
+                view: view.to_owned(),
                 column: column.clone(),
                 known: known.join(", "),
             }
@@ -92,17 +133,19 @@ fn projection(
     columns.iter().map(index).collect::<Result<Vec<_>, _>>().map(Some)
 }
 
-fn limit(request: Option<usize>, is_prefix: bool) -> Result<usize, ViewAccessError> {
-    let invalid = |reason| Err(ViewAccessError::Invalid { reason });
-    match request {
-        None if is_prefix => {
-            invalid("a key prefix may match any number of groups; set a limit on the rows".into())
+impl Lookup {
+    fn row_limit(&self, is_prefix: bool) -> Result<usize, ViewAccessError> {
+        let invalid = |reason| Err(ViewAccessError::Invalid { reason });
+        match self.limit {
+            None if is_prefix => invalid(
+                "a key prefix may match any number of groups; set a limit on the rows".into(),
+            ),
+            None => Ok(ROWS_MAX),
+            Some(limit) if ROWS_MAX < limit => invalid(format!(
+                "a limit of {limit} rows exceeds the maximum of {ROWS_MAX} per call"
+            )),
+            Some(limit) => Ok(limit),
         }
-        None => Ok(ROWS_MAX),
-        Some(limit) if ROWS_MAX < limit => {
-            invalid(format!("a limit of {limit} rows exceeds the maximum of {ROWS_MAX} per call"))
-        }
-        Some(limit) => Ok(limit),
     }
 }
 
@@ -110,7 +153,6 @@ fn rows(
     view: &ViewGroups,
     groups: &[RecordBatch],
     limit: usize,
-    projection: Option<&[usize]>,
 ) -> Result<RecordBatch, ViewAccessError> {
     let computed = |reason| ViewAccessError::Computed { view: view.name.clone(), reason };
     let mut left = limit;
@@ -124,11 +166,17 @@ fn rows(
         left -= rows.num_rows();
         found.push(rows);
     }
-    let rows = match found.len() {
-        1 => found.remove(0),
+    match found.len() {
+        1 => Ok(found.remove(0)),
         _ => concat_batches(&view.schema, &found)
-            .map_err(|error| ViewAccessError::Invalid { reason: error.to_string() })?,
-    };
+            .map_err(|error| ViewAccessError::Invalid { reason: error.to_string() }),
+    }
+}
+
+fn projected(
+    rows: RecordBatch,
+    projection: Option<&[usize]>,
+) -> Result<RecordBatch, ViewAccessError> {
     match projection {
         None => Ok(rows),
         Some(projection) => rows

@@ -1,9 +1,11 @@
-//! Key lookups and change subscriptions on views, which bypass the SQL engine.
+//! Key lookups and change subscriptions on views and tables, which bypass query planning.
 //!
-//! A view supports them if its finishing step maps each group to at most one row. [`ViewGroups`]
+//! The engine reads tables and dataflows (`stored_keys`, `stored_changes`). A fold supports both
+//! if its finishing step maps each group to at most one row. [`ViewGroups`]
 //! holds the state that is prepared once for each generation of a view. Requests reach the node
 //! through a [`ViewReader`].
 
+mod changes;
 pub(crate) mod dataflow_lag;
 pub mod dataflow_store;
 mod finality;
@@ -12,11 +14,14 @@ mod lookup;
 pub mod node_reader;
 pub mod partitions;
 mod reader;
+mod stored_changes;
+mod stored_keys;
 pub mod stream_ends;
 mod subscribe;
 pub mod together;
 
+pub use self::changes::{Begin, CHANGE, Parts, Subscribe, SubscriptionMessage};
 pub use self::groups::{Finish, KeyError, RawKeys, ReadKeys, ViewGroups};
 pub use self::lookup::{Lookup, LookupResult, lookup};
 pub use self::reader::{GroupsChanged, GroupsRead, ViewAccessError, ViewReader, Wait};
-pub use self::subscribe::{Begin, CHANGE, Parts, Subscribe, SubscriptionMessage, subscribe};
+pub use self::subscribe::subscribe;

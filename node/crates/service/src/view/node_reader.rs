@@ -6,9 +6,9 @@ use std::sync::Arc;
 use alluvium_base::clock::Moment;
 use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
 use alluvium_core::stream::Frontier;
-use alluvium_query::SqlError;
 use alluvium_query::host::{Freshness, HostError};
 use alluvium_query::views::ViewCompiler;
+use alluvium_query::{Engine, SqlError, StoredRows};
 use alluvium_runtime::error::ReadError;
 use alluvium_runtime::ingest::streams::{ServedStream, Streams};
 use alluvium_runtime::view::{ServedView, Views};
@@ -33,6 +33,7 @@ pub struct NodeViewReader {
     streams: Arc<Streams>,
     views: Arc<Views>,
     compiler: ViewCompiler,
+    engine: Engine,
     prepared: ArcSwap<BTreeMap<ViewId, Arc<ViewGroups>>>,
     stream_ends: StreamEnds,
 }
@@ -61,11 +62,17 @@ fn known_ends(served: &ServedStream, freshness: &Freshness) -> Option<Frontier> 
 
 impl NodeViewReader {
     /// Creates a reader of this node's views.
-    pub fn new(streams: Arc<Streams>, views: Arc<Views>, compiler: ViewCompiler) -> NodeViewReader {
+    pub fn new(
+        streams: Arc<Streams>,
+        views: Arc<Views>,
+        compiler: ViewCompiler,
+        engine: Engine,
+    ) -> NodeViewReader {
         NodeViewReader {
             streams,
             views,
             compiler,
+            engine,
             prepared: ArcSwap::default(),
             stream_ends: StreamEnds::default(),
         }
@@ -214,6 +221,10 @@ impl NodeViewReader {
 
 #[async_trait]
 impl ViewReader for NodeViewReader {
+    fn stored(&self, name: &str) -> Result<Option<(&Engine, StoredRows)>, ViewAccessError> {
+        Ok(self.engine.stored(name)?.map(|rows| (&self.engine, rows)))
+    }
+
     fn groups(&self, name: &str) -> Result<Arc<ViewGroups>, ViewAccessError> {
         let Some(entry) = self.views.get(name) else {
             return Err(ViewAccessError::Unknown { name: name.into() });

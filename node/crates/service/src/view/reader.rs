@@ -5,8 +5,8 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use alluvium_core::stream::Frontier;
-use alluvium_query::SqlError;
 use alluvium_query::host::{Freshness, HostError};
+use alluvium_query::{Engine, SqlError, StoredRows};
 use alluvium_views::fold::{Evaluate, EvaluateError, Keys};
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
@@ -19,6 +19,13 @@ use super::groups::{KeyError, ViewGroups};
 pub trait ViewReader: Send + Sync + Debug + 'static {
     /// Returns the current generation of a view. This is cheap, since each is prepared only once.
     fn groups(&self, view: &str) -> Result<Arc<ViewGroups>, ViewAccessError>;
+
+    /// Returns the rows of a table or dataflow and the engine that reads them. Any other view has
+    /// [`ViewReader::groups`] instead.
+    fn stored(&self, name: &str) -> Result<Option<(&Engine, StoredRows)>, ViewAccessError> {
+        let _ = name;
+        Ok(None)
+    }
 
     /// Reads groups, merged across partitions, with the frontier that they reflect.
     async fn read(
@@ -112,7 +119,7 @@ pub enum ViewAccessError {
     /// The keys are invalid.
     #[error(transparent)]
     Keys(#[from] KeyError),
-    /// The filter condition is invalid.
+    /// The filter condition is invalid, or the engine cannot read a table or dataflow.
     #[error(transparent)]
     Condition(#[from] SqlError),
     /// An expression of the view failed.

@@ -1,4 +1,4 @@
-//! Streams the changes of a view to a subscriber.
+//! Streams the changes of a fold to a subscriber. `stored_changes` has those of other views.
 //!
 //! A subscription's only state is a frontier, after which it repeatedly reads the changed groups. A
 //! client that knows the frontier can therefore resume it. A slow subscriber costs no memory; it
@@ -10,19 +10,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use alluvium_core::ids::ViewId;
 use alluvium_core::stream::Frontier;
-use alluvium_formats::wire;
+use arrow::datatypes::SchemaRef;
+
 use alluvium_query::host::Freshness;
 use alluvium_views::fold::{Evaluate, EvaluateError, Keys};
-use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, StringArray, new_null_array};
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use bytes::Bytes;
-use tokio::sync::mpsc;
+use arrow::array::{RecordBatch, new_null_array};
 
+use super::changes::{Begin, Disconnected, Parts, REMOVE, Sender, Subscribe, UPSERT};
 use super::finality::Finality;
-use super::groups::{ViewGroups, cast, keep, mask, nullable};
+use super::groups::{ViewGroups, cast, keep, mask};
 use super::reader::{GroupsChanged, GroupsRead, ViewAccessError, ViewReader, Wait};
+use super::stored_changes;
 
 /// The maximum number of groups per poll, which is a few milliseconds of work.
 const GROUPS_MAX: usize = 10_000;
@@ -31,72 +30,11 @@ const GROUPS_MAX: usize = 10_000;
 /// to notice.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The maximum size of a chunk, below the default 4 MiB message limit of gRPC libraries.
-const CHUNK_BYTES: usize = 2 << 20;
-
-/// The name of the column that marks a row as an upsert or a removal.
-pub const CHANGE: &str = "_change";
-const UPSERT: &str = "upsert";
-const REMOVE: &str = "remove";
-
-/// A subscription request.
-#[derive(Clone, Debug)]
-pub struct Subscribe {
-    /// The view's name.
-    pub view: String,
-    /// A SQL predicate over the view's columns. Empty means no filter.
-    pub condition: String,
-    /// The starting point.
-    pub from: Begin,
-}
-
-/// The starting point of a subscription.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Begin {
-    /// Send only future changes.
-    Now,
-    /// Send all current groups, then their changes.
-    Snapshot,
-    /// Resume with the changes after a frontier.
-    Frontier {
-        /// The frontier's stream, which must be the view's source.
-        stream: String,
-        /// The last frontier that the client received.
-        frontier: Frontier,
-        /// The view generation that reported the frontier, if the client supplied it.
-        view: Option<ViewId>,
-    },
-}
-
-/// A message to a subscriber.
-#[derive(Clone, Debug)]
-pub enum SubscriptionMessage {
-    /// The schema, as an Arrow IPC stream without rows. It is always the first message.
-    Schema(Bytes),
-    /// A chunk of changed rows.
-    Changes {
-        /// An Arrow IPC stream with one batch, or empty if there are no rows.
-        batch: Bytes,
-        /// The source stream and the frontier reached. Set only on the last chunk of a poll.
-        frontier: Option<(String, Frontier)>,
-        /// The view generation to which the rows belong.
-        view: ViewId,
-    },
-}
-
-/// The channel to a subscriber. A send fails once the subscriber has disconnected.
-pub type Parts = mpsc::Sender<Result<SubscriptionMessage, ViewAccessError>>;
-
 struct Subscription {
     view: Arc<ViewGroups>,
     condition: Option<Arc<dyn Evaluate>>,
-    /// The `_change` column, followed by the view's columns.
-    schema: SchemaRef,
-    parts: Parts,
+    sender: Sender,
 }
-
-/// The subscriber has disconnected.
-struct Disconnected;
 
 /// Streams a view's changes until the subscriber disconnects or the view is dropped or replaced. A
 /// [`ViewAccessError`] is sent to `parts` as the last message.
@@ -113,18 +51,22 @@ async fn begin(
     request: &Subscribe,
     parts: &Parts,
 ) -> Result<(), ViewAccessError> {
+    let condition = |columns: &SchemaRef| match request.condition.trim() {
+        "" => Ok(None),
+        sql => reader.condition(columns, sql).map(Some),
+    };
+    if let Some((engine, rows)) = reader.stored(&request.view)? {
+        let condition = condition(&rows.schema)?;
+        return stored_changes::follow((engine, &rows), request, condition, parts).await;
+    }
     let view = reader.groups(&request.view)?;
     if let Some(hidden) = view.hidden_key() {
         let reason =
             format!("leaves out \"{hidden}\", which is needed to identify a changed group");
         return Err(ViewAccessError::NeedsSql { name: view.name.clone(), reason });
     }
-    let condition = match request.condition.trim() {
-        "" => None,
-        sql => Some(reader.condition(&view.schema, sql)?),
-    };
-    let schema = schema(&view);
-    let subscription = Subscription { view, condition, schema, parts: parts.clone() };
+    let (condition, sender) = (condition(&view.schema)?, Sender::new(view.id, &view.schema, parts));
+    let subscription = Subscription { view, condition, sender };
     match subscription.follow(reader, &request.from).await? {
         Ok(()) | Err(Disconnected) => Ok(()),
     }
@@ -143,8 +85,7 @@ impl Subscription {
         let mut finality = Finality::of(&self.view.definition).map_err(needs_sql)?;
         // Validate the starting point before sending anything.
         let start = self.start(reader, from).await?;
-        let schema = SubscriptionMessage::Schema(wire::encode_schema(&self.schema));
-        if self.parts.send(Ok(schema)).await.is_err() {
+        if self.sender.send_schema().await.is_err() {
             return Ok(Err(Disconnected));
         }
         let mut since = match start {
@@ -164,7 +105,7 @@ impl Subscription {
         loop {
             let changed = tokio::select! {
                 biased;
-                () = self.parts.closed() => return Ok(Err(Disconnected)),
+                () = self.sender.parts.closed() => return Ok(Err(Disconnected)),
                 changed = reader.changed(&self.view, &since, GROUPS_MAX) => changed?,
             };
             since = match self.publish(reader, changed, &since, finality.as_mut(), true).await? {
@@ -207,7 +148,8 @@ impl Subscription {
             false => changed.groups.iter().map(|groups| self.upserts(groups)).collect(),
         };
         let rows = rows.map_err(|error| self.computed(error))?;
-        Ok(match self.send(&rows, &sent).await {
+        let sent = (self.view.stream.definition.name.clone(), sent);
+        Ok(match self.sender.send(&rows, Some(sent)).await {
             Ok(()) => Ok(changed.frontier),
             Err(Disconnected) => Err(Disconnected),
         })
@@ -265,7 +207,7 @@ impl Subscription {
 
     fn upserts(&self, groups: &RecordBatch) -> Result<RecordBatch, EvaluateError> {
         let rows = self.visible_rows(groups)?;
-        self.marked(UPSERT, rows.columns().to_vec(), rows.num_rows())
+        self.sender.marked(UPSERT, rows.columns().to_vec(), rows.num_rows())
     }
 
     fn changes(&self, changed: &GroupsChanged) -> Result<Vec<RecordBatch>, EvaluateError> {
@@ -278,7 +220,7 @@ impl Subscription {
             // Sent rows are not tracked, so every filtered-out group is sent as a removal.
             let others = self.view.without_row(groups, &rows)?;
             batches.push(self.removed(&others)?);
-            batches.push(self.marked(UPSERT, rows.columns().to_vec(), rows.num_rows())?);
+            batches.push(self.sender.marked(UPSERT, rows.columns().to_vec(), rows.num_rows())?);
         }
         Ok(batches)
     }
@@ -291,38 +233,7 @@ impl Subscription {
             None => Ok(new_null_array(field.data_type(), groups.num_rows())),
         });
         let columns = columns.collect::<Result<Vec<_>, _>>()?;
-        self.marked(REMOVE, columns, groups.num_rows())
-    }
-
-    fn marked(
-        &self,
-        change: &str,
-        mut columns: Vec<ArrayRef>,
-        rows: usize,
-    ) -> Result<RecordBatch, EvaluateError> {
-        columns.insert(0, Arc::new(StringArray::from_iter_values(vec![change; rows])));
-        let options = RecordBatchOptions::new().with_row_count(Some(rows));
-        RecordBatch::try_new_with_options(SchemaRef::clone(&self.schema), columns, &options)
-            .map_err(|error| EvaluateError(error.to_string()))
-    }
-
-    /// Sends rows in chunks. The last chunk carries the frontier.
-    async fn send(&self, rows: &[RecordBatch], frontier: &Frontier) -> Result<(), Disconnected> {
-        let rows = rows.iter().filter(|batch| batch.num_rows() != 0);
-        let mut pieces: Vec<Bytes> =
-            rows.flat_map(|batch| wire::encode_batch_in_pieces(batch, CHUNK_BYTES)).collect();
-        let last = pieces.pop().unwrap_or_default();
-        let view = self.view.id;
-        for batch in pieces {
-            self.send_one(SubscriptionMessage::Changes { batch, frontier: None, view }).await?;
-        }
-        let name = self.view.stream.definition.name.clone();
-        let frontier = Some((name, frontier.clone()));
-        self.send_one(SubscriptionMessage::Changes { batch: last, frontier, view }).await
-    }
-
-    async fn send_one(&self, part: SubscriptionMessage) -> Result<(), Disconnected> {
-        self.parts.send(Ok(part)).await.map_err(|_| Disconnected)
+        self.sender.marked(REMOVE, columns, groups.num_rows())
     }
 
     fn computed(&self, reason: EvaluateError) -> ViewAccessError {
@@ -333,11 +244,4 @@ impl Subscription {
 enum Start {
     At(Frontier),
     With(GroupsRead),
-}
-
-fn schema(view: &ViewGroups) -> SchemaRef {
-    let columns = nullable(&view.schema);
-    let mut fields = vec![Arc::new(Field::new(CHANGE, DataType::Utf8, false))];
-    fields.extend(columns.fields().iter().cloned());
-    Arc::new(Schema::new(fields))
 }

@@ -6,6 +6,7 @@
 //! Any corruption that RocksDB reports is recorded as [`crate::Corruption`], whichever caller meets
 //! it.
 
+mod erase;
 pub(crate) mod log_tail;
 pub(crate) mod salvage;
 

@@ -47,16 +47,32 @@ impl PartitionLog {
         if damaged.end <= first {
             return Ok(());
         }
+        let copies = sources.iter().map(|(offer, copy)| {
+            let mut source = manifest::decode(self.group(), offer.id, Path::new(""), &offer.row)
+                .map_err(|malformed| self.rows_error(malformed.to_string()))?;
+            source.move_to(copy.clone());
+            Ok(Arc::new(source))
+        });
+        self.rewrite(damaged, first, &copies.collect::<Result<Vec<_>, StoreError>>()?).map(drop)
+    }
+
+    /// Replaces `old` with its events from `first` on, as `sources` hold them. Returns false if
+    /// `old` has been removed in the meantime.
+    pub(super) fn rewrite(
+        self: &Arc<Self>,
+        old: &Arc<Segment>,
+        first: Offset,
+        sources: &[Arc<Segment>],
+    ) -> Result<bool, StoreError> {
         let id = self.shared().take_segment_id();
-        let write = |path: &PathBuf| self.encode_range(first, damaged.end, sources, path);
+        let write = |path: &PathBuf| self.encode_range(first, old.end, sources, path);
         let content = seal::write_file(self.shared(), self.group(), id, write)?;
-        let repaired =
-            Arc::new(seal::segment(self, id, first, damaged.end, damaged.level, content));
-        let swapped = merge::swap(self, vec![Arc::clone(damaged)], &repaired);
+        let new = Arc::new(seal::segment(self, id, first, old.end, old.level, content));
+        let swapped = merge::swap(self, vec![Arc::clone(old)], &new);
         if !matches!(swapped, Ok(true)) {
-            repaired.condemn();
+            new.condemn();
         }
-        swapped.map(drop)
+        swapped
     }
 
     fn replace_file(&self, damaged: &Segment, copy: &Path) -> Result<(), StoreError> {
@@ -77,16 +93,13 @@ impl PartitionLog {
         &self,
         first: Offset,
         end: Offset,
-        sources: &[(SegmentOffer, PathBuf)],
+        sources: &[Arc<Segment>],
         path: &Path,
     ) -> Result<Content, StoreError> {
         let (group, layout) = (self.group(), self.layout());
         let mut encoder = Encoder::create(group, path, layout.segment(), merge::has_space(self))?;
         let mut next = first;
-        for (offer, copy) in sources {
-            let mut source = manifest::decode(group, offer.id, Path::new(""), &offer.row)
-                .map_err(|malformed| self.rows_error(malformed.to_string()))?;
-            source.move_to(copy.clone());
+        for source in sources {
             let mut at = source.first;
             for batch in source.read(&layout)? {
                 let batch = batch?;

@@ -11,6 +11,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
+use alluvium_core::ids::ViewId;
 use alluvium_core::ids::{GroupId, Index};
 use alluvium_core::replica::{HardState, LogEntry, Members, Restored};
 use bytes::Bytes;
@@ -224,6 +225,19 @@ impl Store {
     #[must_use]
     pub fn views(&self) -> ViewStates {
         ViewStates::new(Arc::clone(&self.shared))
+    }
+
+    /// Rewrites the Raft logs and the state of `views` without the entries that were deleted from
+    /// them. Blocks for about as long as it takes to copy them.
+    ///
+    /// # Errors
+    /// If a database cannot be written.
+    pub fn erase_deleted(&self, views: &[ViewId]) -> Result<(), StoreError> {
+        for view in views {
+            let prefix = keys::view_prefix(keys::view_group::TAG, *view);
+            self.shared.databases.erase_state(&prefix, &keys::after_prefix(&prefix))?;
+        }
+        self.shared.databases.erase_truncated()
     }
 
     /// True if appends may be accepted, which requires the reserve to be free. Cheap enough to call

@@ -2,29 +2,31 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute::{CastOptions, cast_with_options, concat_batches, take};
-use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Float32Type, Float64Type, Schema, SchemaRef};
 use arrow::error::ArrowError;
 
 /// Insertions and retractions. A row may occur several times; only the sum of its weights counts.
 #[derive(Clone, Debug)]
-pub(super) struct Changes {
+pub struct Changes {
+    /// The rows.
     pub rows: RecordBatch,
+    /// For each row, the number of copies that it gains.
     pub weights: Vec<i64>,
 }
 
 impl Changes {
-    pub fn none(schema: &SchemaRef) -> Changes {
+    pub(super) fn none(schema: &SchemaRef) -> Changes {
         Changes { rows: RecordBatch::new_empty(Arc::clone(schema)), weights: Vec::new() }
     }
 
     /// Inserts each row once.
-    pub fn inserting(schema: &SchemaRef, rows: &RecordBatch) -> Result<Changes, ArrowError> {
+    pub(super) fn inserting(schema: &SchemaRef, rows: &RecordBatch) -> Result<Changes, ArrowError> {
         Changes::of(schema, rows.columns().to_vec(), vec![1; rows.num_rows()])
     }
 
-    pub fn of(
+    pub(super) fn of(
         schema: &SchemaRef,
         columns: Vec<ArrayRef>,
         weights: Vec<i64>,
@@ -32,7 +34,10 @@ impl Changes {
         Ok(Changes { rows: conform(schema, columns, weights.len())?, weights })
     }
 
-    pub fn concat(schema: &SchemaRef, mut parts: Vec<Changes>) -> Result<Changes, ArrowError> {
+    pub(super) fn concat(
+        schema: &SchemaRef,
+        mut parts: Vec<Changes>,
+    ) -> Result<Changes, ArrowError> {
         parts.retain(|part| !part.is_empty());
         if parts.len() <= 1 {
             return Ok(parts.pop().unwrap_or_else(|| Changes::none(schema)));
@@ -41,16 +46,16 @@ impl Changes {
         Ok(Changes { rows, weights: parts.into_iter().flat_map(|part| part.weights).collect() })
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.weights.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.weights.is_empty()
     }
 
     /// Returns the changes at these indexes.
-    pub fn take(&self, indexes: &[u32]) -> Result<Changes, ArrowError> {
+    pub(super) fn take(&self, indexes: &[u32]) -> Result<Changes, ArrowError> {
         let weights = indexes.iter().map(|index| self.weights[*index as usize]).collect();
         Changes::of(self.rows.schema_ref(), take_all(self.rows.columns(), indexes)?, weights)
     }
@@ -85,4 +90,21 @@ pub fn conform(
 pub fn nullable<'a>(fields: impl IntoIterator<Item = &'a Arc<Field>>) -> SchemaRef {
     let fields = fields.into_iter().map(|field| Field::clone(field).with_nullable(true));
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))
+}
+
+/// Gives equal floats one representation: a negative zero becomes zero, and every NaN the one that
+/// sorts last. Other values stay as they are.
+#[must_use]
+pub fn canonical(values: &ArrayRef) -> ArrayRef {
+    match values.data_type() {
+        DataType::Float32 => {
+            let canonical = |value: f32| if value.is_nan() { f32::NAN } else { value + 0.0 };
+            Arc::new(values.as_primitive::<Float32Type>().unary::<_, Float32Type>(canonical))
+        }
+        DataType::Float64 => {
+            let canonical = |value: f64| if value.is_nan() { f64::NAN } else { value + 0.0 };
+            Arc::new(values.as_primitive::<Float64Type>().unary::<_, Float64Type>(canonical))
+        }
+        _ => Arc::clone(values),
+    }
 }

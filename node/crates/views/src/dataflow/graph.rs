@@ -6,9 +6,11 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 
 use super::group::Group;
+use super::index::Index;
 use super::join::Join;
 use super::output::Output;
 use super::unnest::Unnest;
+use super::upsert::Upsert;
 use super::window::Window;
 use crate::fold::Evaluate;
 
@@ -22,6 +24,8 @@ pub struct Graph {
     pub nodes: Vec<Node>,
     /// The stored form of the result.
     pub output: Output,
+    /// The indexes of the result, in the order of their ids.
+    pub indexes: Vec<Index>,
 }
 
 /// An operator and its place in the graph.
@@ -40,6 +44,8 @@ pub struct Node {
 pub enum Operator {
     /// The events of the step's input with this index.
     Source(usize),
+    /// The current rows of a table whose events are the input.
+    Upsert(Box<Upsert>),
     /// Rows that the first step inserts.
     Constant(RecordBatch),
     /// The rows for which a condition is true.
@@ -71,7 +77,7 @@ impl Operator {
             | Operator::Unnest(_) => true,
             Operator::Join(join) => join.keeps_append_only(),
             Operator::Group(group) => group.keeps_append_only(),
-            Operator::Window(_) => false,
+            Operator::Upsert(_) | Operator::Window(_) => false,
         }
     }
 }

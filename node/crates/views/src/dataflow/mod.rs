@@ -13,15 +13,18 @@
 //!
 //! 1. `graph` defines the operators, and `step` runs them.
 //! 2. `changes`, `codec` and `state` are what all operators share.
-//! 3. `map`, `unnest`, `join`, `group` (with `calls`) and `window` are the operators.
-//! 4. `output` stores and reads the result, and `progress` records the position.
+//! 3. `upsert`, `map`, `unnest`, `join`, `group` (with `calls`) and `window` are the operators.
+//! 4. `output` stores and reads the result, and `index` (with `counts`) its further orders.
+//! 5. `progress` records the position.
 
 mod calls;
 mod changes;
 mod codec;
 mod context;
+mod counts;
 mod graph;
 mod group;
+mod index;
 mod join;
 mod map;
 mod output;
@@ -29,18 +32,21 @@ mod progress;
 mod state;
 mod step;
 mod unnest;
+mod upsert;
 mod window;
 
 pub use self::calls::Call;
-pub use self::changes::{conform, nullable};
+pub use self::changes::{Changes, canonical, conform, nullable};
 pub use self::codec::SortKey;
 pub use self::context::{Limits, StepError};
 pub use self::graph::{Graph, Node, NodeId, Operator};
 pub use self::group::Group;
+pub use self::index::{Index, Ranking, remove_index};
 pub use self::join::{Alone, Join, JoinInput};
 pub use self::output::{KeyRange, Output, quarantine};
 pub use self::progress::{Progress, Usage};
 pub use self::state::{StorageError, Stored, Visit, Writes};
 pub use self::step::step;
 pub use self::unnest::{EmptyLists, Unnest};
+pub use self::upsert::{EventColumns, Upsert};
 pub use self::window::{Bound, Window};

@@ -1,37 +1,42 @@
 //! The result of a dataflow, which is stored in sort order so that a read costs what it returns.
 
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 
-use arrow::array::{ArrayRef, RecordBatch};
+use arrow::array::{ArrayRef, RecordBatch, new_null_array};
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 
 use super::changes::Changes;
 use super::codec::{KeyCodec, RowCodec, SortKey};
 use super::context::StepError;
-use super::state::{Copies, PREFIX_BYTES, Space, StorageError, Stored, after, prefix_of};
+use super::state::{Copies, Space, StorageError, Stored, after, prefix_of};
 
 /// The node under which the result is stored. A graph has fewer nodes than this.
 pub(super) const OUTPUT_NODE: u16 = u16::MAX;
 pub(super) const ROWS_PART: u16 = 0;
 pub(super) const QUARANTINE_PART: u16 = 1;
+pub(super) const INDEX_PART: u16 = 2;
 
 /// The rows in the first batch of a read. It is small, because many reads want only a few.
 const FIRST_BATCH_ROWS: usize = 32;
 const BATCH_ROWS_MAX: usize = 8_192;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// The stored form of a result.
+/// The rows of a result in one order.
 #[derive(Debug)]
 pub struct Output {
-    rows: RowCodec,
+    pub(super) codec: RowCodec,
+    /// The part of each key before the row.
+    pub(super) prefix: Vec<u8>,
 }
 
 /// A range of the stored rows.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyRange {
-    start: Vec<u8>,
-    end: Option<Vec<u8>>,
+    pub(super) start: Vec<u8>,
+    pub(super) end: Vec<u8>,
+    /// The number of leading rows that do not belong to the range.
+    pub(super) skipped: i64,
 }
 
 impl Output {
@@ -40,33 +45,111 @@ impl Output {
     /// # Errors
     /// Fails if a column has a type that cannot be stored.
     pub fn new(schema: &SchemaRef, order: &[SortKey]) -> Result<Output, ArrowError> {
-        Ok(Output { rows: RowCodec::new(schema, order)? })
+        Output::below(prefix_of(OUTPUT_NODE, ROWS_PART), schema, order)
+    }
+
+    pub(super) fn below(
+        prefix: Vec<u8>,
+        schema: &SchemaRef,
+        order: &[SortKey],
+    ) -> Result<Output, ArrowError> {
+        Ok(Output { codec: RowCodec::new(schema, order)?, prefix })
     }
 
     /// Returns the columns of the result.
     #[must_use]
     pub fn schema(&self) -> &SchemaRef {
-        &self.rows.schema
+        &self.codec.schema
     }
 
     /// Returns all columns, in the order by which the rows are sorted.
     #[must_use]
     pub fn order(&self) -> &[SortKey] {
-        &self.rows.all.keys
+        &self.codec.all.keys
     }
 
-    /// Returns the rows from `first` up to and including `last`. Both have one value for each of
-    /// some leading columns of [`Output::order`].
+    /// Returns the codec of the first `width` columns of the order.
+    pub(super) fn leading(&self, width: usize) -> Result<KeyCodec, ArrowError> {
+        KeyCodec::new(self.schema(), self.order()[..width].to_vec())
+    }
+
+    pub(super) fn key(&self, row: &[u8]) -> Vec<u8> {
+        [&self.prefix[..], row].concat()
+    }
+
+    pub(super) fn starting_with(&self, columns: &[u8]) -> KeyRange {
+        let start = self.key(columns);
+        let end = after(&start).expect("the prefix has a byte below 0xff");
+        KeyRange { start, end, skipped: 0 }
+    }
+
+    /// Returns the range of all rows.
+    #[must_use]
+    pub fn all(&self) -> KeyRange {
+        self.starting_with(&[])
+    }
+
+    /// Returns the range of each distinct key, in order. `keys` has one array for each of some
+    /// leading columns of [`Output::order`].
     ///
     /// # Errors
     /// Fails if a value does not have the type of its column.
-    pub fn range(&self, first: &[ArrayRef], last: &[ArrayRef]) -> Result<KeyRange, ArrowError> {
-        let key = |values: &[ArrayRef]| {
-            let codec = KeyCodec::new(self.schema(), self.order()[..values.len()].to_vec())?;
-            let encoded = codec.encode_columns(values)?;
-            Ok::<_, ArrowError>([&prefix_of(OUTPUT_NODE, ROWS_PART), encoded.get(0)].concat())
+    pub fn ranges_of(&self, keys: &[ArrayRef]) -> Result<Vec<KeyRange>, ArrowError> {
+        let encoded = self.leading(keys.len())?.encode_columns(keys)?;
+        let rows = 0..keys.first().map_or(1, |values| values.len());
+        let mut ranges: Vec<_> = rows.map(|row| self.starting_with(encoded.get(row))).collect();
+        ranges.sort_unstable();
+        ranges.dedup();
+        Ok(ranges)
+    }
+
+    /// Returns the rows that have the values `equal` in their leading columns, and in the next one
+    /// a value within the bounds, which excludes null. Each array has one value.
+    ///
+    /// # Errors
+    /// Fails if a value does not have the type of its column.
+    pub fn between(
+        &self,
+        equal: &[ArrayRef],
+        lower: Bound<ArrayRef>,
+        upper: Bound<ArrayRef>,
+    ) -> Result<KeyRange, ArrowError> {
+        let of = |value: Option<ArrayRef>| {
+            let key = [equal, value.as_slice()].concat();
+            Ok::<_, ArrowError>(self.ranges_of(&key)?.swap_remove(0))
         };
-        Ok(KeyRange { start: key(first)?, end: after(&key(last)?) })
+        let (column, options) = self.order()[equal.len()];
+        let nulls = of(Some(new_null_array(self.schema().field(column).data_type(), 1)))?;
+        let (first, last) = if options.descending { (upper, lower) } else { (lower, upper) };
+        let start = match first {
+            Bound::Included(value) => of(Some(value))?.start,
+            Bound::Excluded(value) => of(Some(value))?.end,
+            Bound::Unbounded if options.nulls_first => nulls.end,
+            Bound::Unbounded => of(None)?.start,
+        };
+        let end = match last {
+            Bound::Included(value) => of(Some(value))?.end,
+            Bound::Excluded(value) => of(Some(value))?.start,
+            Bound::Unbounded if options.nulls_first => of(None)?.end,
+            Bound::Unbounded => nulls.start,
+        };
+        Ok(KeyRange { start, end, skipped: 0 })
+    }
+
+    /// Visits each copy of the rows in a range, encoded.
+    fn visit<B>(
+        &self,
+        stored: &dyn Stored,
+        range: &KeyRange,
+        mut visit: impl FnMut(&[u8]) -> ControlFlow<B>,
+    ) -> Result<ControlFlow<B>, StorageError> {
+        let (mut flow, mut skipped) = (ControlFlow::Continue(()), range.skipped);
+        stored.scan(&range.start, Some(&range.end), &mut |key, value| {
+            let mut copies = std::mem::take(&mut skipped)..Copies::decode(value).count;
+            flow = copies.try_for_each(|_| visit(&key[self.prefix.len()..]));
+            if flow.is_break() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        Ok(flow)
     }
 
     /// Passes the rows of a range to `emit` in order, until that breaks. The rows are those of the
@@ -81,23 +164,19 @@ impl Output {
         emit: &mut dyn FnMut(RecordBatch) -> ControlFlow<()>,
     ) -> Result<(), StepError> {
         let (mut rows, mut rows_max, mut bytes) = (Vec::new(), FIRST_BATCH_ROWS, 0);
-        let mut flush = |rows: Vec<Vec<u8>>| match self.rows.decode(rows.iter().map(Vec::as_slice))
+        let mut flush = |rows: Vec<Vec<u8>>| match self.codec.decode(rows.iter().map(Vec::as_slice))
         {
             Ok(batch) => emit(batch).map_break(Ok),
             Err(error) => ControlFlow::Break(Err(error)),
         };
-        let mut flow = ControlFlow::Continue(());
-        stored.scan(&range.start, range.end.as_deref(), &mut |key, value| {
-            flow = (0..Copies::decode(value).count).try_for_each(|_| {
-                rows.push(key[PREFIX_BYTES..].to_vec());
-                bytes += key.len();
-                if rows.len() < rows_max && bytes < BATCH_BYTES_MAX {
-                    return ControlFlow::Continue(());
-                }
-                (rows_max, bytes) = ((4 * rows_max).min(BATCH_ROWS_MAX), 0);
-                flush(std::mem::take(&mut rows))
-            });
-            if flow.is_break() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        let mut flow = self.visit(stored, range, |row| {
+            rows.push(row.to_vec());
+            bytes += row.len();
+            if rows.len() < rows_max && bytes < BATCH_BYTES_MAX {
+                return ControlFlow::Continue(());
+            }
+            (rows_max, bytes) = ((4 * rows_max).min(BATCH_ROWS_MAX), 0);
+            flush(std::mem::take(&mut rows))
         })?;
         if flow.is_continue() && !rows.is_empty() {
             flow = flush(rows);
@@ -105,13 +184,47 @@ impl Output {
         Ok(flow.break_value().unwrap_or(Ok(()))?)
     }
 
-    pub(super) fn apply(&self, changes: &Changes, space: &mut Space<'_>) -> Result<(), StepError> {
-        let sorted = self.rows.consolidate(changes)?;
+    /// Returns the first `limit` rows of some ranges. The state must not change meanwhile.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read, or with [`StepError::TooLarge`] beyond `bytes_max`.
+    pub fn collect(
+        &self,
+        stored: &dyn Stored,
+        ranges: &[KeyRange],
+        (limit, bytes_max): (usize, usize),
+    ) -> Result<RecordBatch, StepError> {
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        for range in ranges {
+            let flow = self.visit(stored, range, |row| {
+                if rows.len() == limit || bytes_max < bytes {
+                    return ControlFlow::Break(());
+                }
+                rows.push(row.to_vec());
+                bytes += row.len();
+                ControlFlow::Continue(())
+            })?;
+            if flow.is_break() {
+                break;
+            }
+        }
+        if bytes_max < bytes {
+            return Err(StepError::TooLarge);
+        }
+        Ok(self.codec.decode(rows.iter().map(Vec::as_slice))?)
+    }
+
+    /// Stores changes, and returns them with each row once.
+    pub(super) fn apply(
+        &self,
+        changes: &Changes,
+        space: &mut Space<'_>,
+    ) -> Result<Changes, StepError> {
+        let sorted = self.codec.consolidate(changes)?;
         let entries = sorted.changes.weights.iter().enumerate();
-        let entries = entries
-            .map(|(row, count)| (sorted.bytes(row).into(), Copies { count: *count, note: 0 }));
+        let entries = entries.map(|(row, count)| (sorted.bytes(row).into(), Copies::of(*count)));
         space.add(entries.collect())?;
-        Ok(())
+        Ok(sorted.changes)
     }
 }
 

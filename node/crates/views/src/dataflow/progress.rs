@@ -6,6 +6,8 @@
 //! version u8 | fingerprint u64 | rows i64 | quarantined i64
 //! | streams: list of (id u64 | list of (partition u32 | next offset u64))
 //! | usage: list of (entries u64 | bytes u64)
+//! | from version 2: indexes: list of (id u64 | complete flag)
+//!                   | loading: list of (stream u64 | partition u32 | next offset u64)
 //! ```
 
 use std::collections::BTreeMap;
@@ -14,7 +16,7 @@ use alluvium_core::codec::{Malformed, Reader, Writer};
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::stream::Frontier;
 
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 /// The state of a dataflow besides that of its operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,6 +31,11 @@ pub struct Progress {
     pub frontiers: BTreeMap<StreamId, Frontier>,
     /// The size of each node's state, followed by that of the result. Empty before the first step.
     pub usage: Vec<Usage>,
+    /// The indexes that may have entries, by id. One that is being built or removed is `false`.
+    pub indexes: BTreeMap<u64, bool>,
+    /// The partitions of tables that have not yet read the whole snapshot at their frontier, each
+    /// with the offset at which to go on looking for its events.
+    pub loading: BTreeMap<(StreamId, PartitionNumber), Offset>,
 }
 
 /// The size of some state.
@@ -82,16 +89,27 @@ impl Progress {
             writer.u64(usage.entries);
             writer.u64(usage.bytes);
         }
+        writer.count(self.indexes.len());
+        for (id, is_complete) in &self.indexes {
+            writer.u64(*id);
+            writer.flag(*is_complete);
+        }
+        writer.count(self.loading.len());
+        for ((stream, partition), next) in &self.loading {
+            writer.u64(stream.0);
+            writer.u32(partition.0);
+            writer.u64(next.0);
+        }
         writer.finish().into()
     }
 
     /// Reads the output of [`Progress::encode`].
     ///
     /// # Errors
-    /// Fails if the bytes are malformed or have another version.
+    /// Fails if the bytes are malformed or have a later version.
     pub fn decode(bytes: &[u8]) -> Result<Progress, Malformed> {
         let mut reader = Reader::new(bytes);
-        reader.version(VERSION)?;
+        let version = reader.version_up_to(VERSION)?;
         let (fingerprint, rows, quarantined) = (reader.u64()?, reader.i64()?, reader.i64()?);
         let mut progress = Progress { fingerprint, rows, quarantined, ..Progress::default() };
         for _ in 0..reader.count(12)? {
@@ -103,6 +121,15 @@ impl Progress {
         for _ in 0..reader.count(16)? {
             progress.usage.push(Usage { entries: reader.u64()?, bytes: reader.u64()? });
         }
+        if 2 <= version {
+            for _ in 0..reader.count(9)? {
+                progress.indexes.insert(reader.u64()?, reader.flag()?);
+            }
+            for _ in 0..reader.count(20)? {
+                let place = (StreamId(reader.u64()?), PartitionNumber(reader.u32()?));
+                progress.loading.insert(place, Offset(reader.u64()?));
+            }
+        }
         reader.end().map(|()| progress)
     }
 }
@@ -112,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_1_is_read_and_no_part_of_it_is() {
+    fn both_versions_are_read_and_no_part_of_them_is() {
         let words = |words: &[u64]| words.iter().flat_map(|it| it.to_le_bytes()).collect();
         let half = |word: u32| word.to_le_bytes().to_vec();
         let parts = [
@@ -131,7 +158,15 @@ mod tests {
         assert_eq!((progress.fingerprint, progress.rows, progress.quarantined), (77, 3, 1));
         assert_eq!(progress.next(StreamId(9), PartitionNumber(2)), Offset(500));
         assert_eq!(progress.usage, [Usage { entries: 3, bytes: 120 }]);
-        assert_eq!(progress.encode(), bytes);
-        assert!((0..bytes.len()).all(|end| Progress::decode(&bytes[..end]).is_err()));
+        let added = [half(1), words(&[5]), vec![1], half(1), words(&[9]), half(2), words(&[640])];
+        let second = [&[2], &bytes[1..], &added.concat()].concat();
+        let indexes = [(5, true)].into();
+        let loading = [((StreamId(9), PartitionNumber(2)), Offset(640))].into();
+        let progress = Progress { indexes, loading, ..progress };
+        assert_eq!(Progress::decode(&second).as_ref(), Ok(&progress));
+        assert_eq!(progress.encode(), second);
+        for bytes in [bytes, second] {
+            assert!((0..bytes.len()).all(|end| Progress::decode(&bytes[..end]).is_err()));
+        }
     }
 }

@@ -9,9 +9,6 @@ use std::ops::ControlFlow;
 
 use super::progress::Usage;
 
-/// The length of the prefix of a space.
-pub(super) const PREFIX_BYTES: usize = 4;
-
 /// The memory that an entry takes beyond its key and value.
 pub(super) const ENTRY_OVERHEAD: usize = 96;
 
@@ -57,6 +54,10 @@ pub(super) struct Copies {
 impl Copies {
     const BYTES: usize = 16;
 
+    pub fn of(count: i64) -> Copies {
+        Copies { count, note: 0 }
+    }
+
     pub fn decode(value: &[u8]) -> Copies {
         let word = |at: usize| value.get(at..at + 8).and_then(|word| word.try_into().ok());
         let [count, note] = [0, 8].map(|at| word(at).map_or(0, i64::from_le_bytes));
@@ -70,7 +71,7 @@ impl Copies {
 
 /// One ordered map of an operator, during a step.
 pub(super) struct Space<'a> {
-    prefix: [u8; PREFIX_BYTES],
+    prefix: Vec<u8>,
     stored: &'a dyn Stored,
     pending: BTreeMap<Vec<u8>, Pending>,
 }
@@ -82,8 +83,8 @@ struct Pending {
 }
 
 /// Returns the prefix of the keys of a space.
-pub(super) fn prefix_of(node: u16, part: u16) -> [u8; PREFIX_BYTES] {
-    (u32::from(node) << 16 | u32::from(part)).to_be_bytes()
+pub(super) fn prefix_of(node: u16, part: u16) -> Vec<u8> {
+    [node.to_be_bytes(), part.to_be_bytes()].concat()
 }
 
 /// Returns the first key after all that begin with `prefix`, if there is one.
@@ -95,12 +96,17 @@ pub(super) fn after(prefix: &[u8]) -> Option<Vec<u8>> {
 
 impl<'a> Space<'a> {
     pub fn new(stored: &'a dyn Stored, node: u16, part: u16) -> Space<'a> {
-        Space { prefix: prefix_of(node, part), stored, pending: BTreeMap::new() }
+        Space::below(stored, prefix_of(node, part))
+    }
+
+    /// Returns the space of the keys that begin with `prefix`.
+    pub fn below(stored: &'a dyn Stored, prefix: Vec<u8>) -> Space<'a> {
+        Space { prefix, stored, pending: BTreeMap::new() }
     }
 
     /// Returns the value of each key.
     pub fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StorageError> {
-        let whole: Vec<Vec<u8>> = keys.iter().map(|key| [&self.prefix, *key].concat()).collect();
+        let whole: Vec<Vec<u8>> = keys.iter().map(|key| [&self.prefix[..], key].concat()).collect();
         let mut values = self.stored.get(&whole.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
         for (key, value) in keys.iter().zip(&mut values) {
             if let Some(pending) = self.pending.get(*key) {
@@ -121,6 +127,11 @@ impl<'a> Space<'a> {
         self.set(key, Some(Copies::BYTES), copies.encode());
     }
 
+    /// Adds an entry of [`Copies`] that does not exist, unless its count is zero.
+    pub fn insert(&mut self, key: Vec<u8>, copies: Copies) {
+        self.set(key, None, copies.encode());
+    }
+
     /// Adds to the counts of distinct keys and replaces their notes. Returns the former counts.
     pub fn add(&mut self, changes: Vec<(Vec<u8>, Copies)>) -> Result<Vec<i64>, StorageError> {
         let known = self.get(&changes.iter().map(|(key, _)| key.as_slice()).collect::<Vec<_>>())?;
@@ -136,7 +147,17 @@ impl<'a> Space<'a> {
 
     /// Visits the entries whose keys begin with `prefix`, in key order.
     pub fn scan(&self, prefix: &[u8], visit: &mut Visit<'_>) -> Result<(), StorageError> {
-        let from = (std::ops::Bound::Included(prefix), std::ops::Bound::Unbounded);
+        self.scan_from(prefix, prefix, visit)
+    }
+
+    /// Like [`Space::scan`], beginning at `first`, which begins with `prefix`.
+    pub fn scan_from(
+        &self,
+        prefix: &[u8],
+        first: &[u8],
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
+        let from = (std::ops::Bound::Included(first), std::ops::Bound::Unbounded);
         let pending = self.pending.range::<[u8], _>(from);
         let mut pending = pending.take_while(|(key, _)| key.starts_with(prefix)).peekable();
         let mut flow = ControlFlow::Continue(());
@@ -149,9 +170,9 @@ impl<'a> Space<'a> {
             }
             visit(key, value)
         };
-        let start = [&self.prefix, prefix].concat();
-        self.stored.scan(&start, after(&start).as_deref(), &mut |key, value| {
-            flow = merge(&key[PREFIX_BYTES..], value);
+        let [start, all] = [first, prefix].map(|key| [&self.prefix[..], key].concat());
+        self.stored.scan(&start, after(&all).as_deref(), &mut |key, value| {
+            flow = merge(&key[self.prefix.len()..], value);
             flow
         })?;
         if flow.is_continue() {
@@ -165,7 +186,7 @@ impl<'a> Space<'a> {
     pub fn finish(self, writes: &mut Writes, usage: &mut Usage) -> usize {
         let mut memory = 0;
         for (key, Pending { stored_bytes, value }) in self.pending {
-            let key = [&self.prefix, key.as_slice()].concat();
+            let key = [&self.prefix[..], &key].concat();
             if let Some(bytes) = stored_bytes {
                 usage.remove(key.len() + bytes);
             }

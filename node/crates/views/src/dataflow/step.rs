@@ -11,7 +11,7 @@ use super::progress::{Progress, Usage};
 use super::state::{Copies, Space, Stored, Writes};
 
 /// Applies events, one batch for each source. Updates the totals of `progress` but not its
-/// frontiers, and returns the writes that must be stored together with it.
+/// frontiers, and returns the writes that must be stored together with it, and the changes of the result.
 ///
 /// # Errors
 /// See [`StepError`]. `progress` must then be discarded.
@@ -21,7 +21,7 @@ pub fn step(
     stored: &dyn Stored,
     progress: &mut Progress,
     limits: &Limits,
-) -> Result<Writes, StepError> {
+) -> Result<(Writes, Changes), StepError> {
     let is_first = progress.usage.is_empty();
     progress.usage.resize(graph.nodes.len() + 1, Usage::default());
     let (mut context, mut writes) = (Context::new(limits), Writes::default());
@@ -37,6 +37,9 @@ pub fn step(
             (0..spaces_of(node)).map(|part| Space::new(stored, id, part)).collect();
         let output = match &node.operator {
             Operator::Source(index) => Changes::inserting(&node.schema, &events[*index])?,
+            Operator::Upsert(upsert) => {
+                upsert.apply(&inputs[0].rows, &mut spaces[0], &mut context)?
+            }
             Operator::Constant(rows) if is_first => Changes::inserting(&node.schema, rows)?,
             Operator::Constant(_) => Changes::none(&node.schema),
             Operator::Filter(condition) => map::filter(condition, inputs[0], &mut context)?,
@@ -55,19 +58,22 @@ pub fn step(
         outputs.push(output);
     }
     let (Some(result), Some(usage)) = (outputs.last(), progress.usage.last_mut()) else {
-        return Ok(writes);
+        return Ok((writes, Changes::none(graph.output.schema())));
     };
     let mut rows = Space::new(stored, OUTPUT_NODE, ROWS_PART);
-    graph.output.apply(result, &mut rows)?;
+    let result = graph.output.apply(result, &mut rows)?;
     context.spend(rows.finish(&mut writes, usage))?;
+    for index in &graph.indexes {
+        context.spend(index.apply(&result, stored, (&mut writes, usage))?)?;
+    }
     progress.rows += result.weights.iter().sum::<i64>();
 
     let mut reasons = Space::new(stored, OUTPUT_NODE, QUARANTINE_PART);
     progress.quarantined += context.quarantined.values().sum::<i64>();
     let changes = context.quarantined.into_iter();
-    reasons.add(changes.map(|(why, count)| (why.into(), Copies { count, note: 0 })).collect())?;
+    reasons.add(changes.map(|(why, count)| (why.into(), Copies::of(count))).collect())?;
     reasons.finish(&mut writes, usage);
-    Ok(writes)
+    Ok((writes, result))
 }
 
 /// Returns the number of maps in which a node keeps its state.
@@ -81,6 +87,6 @@ fn spaces_of(node: &Node) -> u16 {
         | Operator::Unnest(_) => 0,
         Operator::Join(_) => 2,
         Operator::Group(group) => group.spaces(),
-        Operator::Window(_) => 1,
+        Operator::Upsert(_) | Operator::Window(_) => 1,
     }
 }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use alluvium_core::schema::Column;
+use alluvium_core::schema::table::{DELETED, REPLACES, SNAPSHOT};
+use alluvium_core::schema::{Column, StreamSchema};
 use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, RecordBatch, StringArray};
 use arrow::compute::kernels::zip::zip;
 use arrow::compute::{and, filter, filter_record_batch, is_null};
@@ -115,7 +116,8 @@ impl Draft<'_> {
         }
         let is_final =
             |column: &Column| intake.compute.is_some() || column.options.computed.is_none();
-        self.check_nulls(columns, is_final)?;
+        self.check_change_columns(intake.schema)?;
+        self.check_nulls(intake.schema, is_final)?;
         let bytes = own_bytes(&self.batch);
         if UNPACKED_BYTES_MAX <= bytes {
             return Err(InvalidRows::TooManyUnpackedBytes { bytes: bytes as u64 });
@@ -157,18 +159,39 @@ impl Draft<'_> {
         generated().zip(values).try_for_each(|(index, values)| self.replace(index, values))
     }
 
+    /// Rejects the rows that set a change column which only nodes may write.
+    fn check_change_columns(&mut self, schema: &StreamSchema) -> Result<(), InvalidRows> {
+        for name in [REPLACES, SNAPSHOT].into_iter().filter(|_| schema.is_table()) {
+            let values = self.batch.column_by_name(name).filter(|it| it.null_count() < it.len());
+            let Some(values) = values.cloned() else { continue };
+            let reason = "only the node writes this column; leave it out";
+            self.retain(|row| match values.is_null(row) {
+                true => Ok(()),
+                false => Err(ValueError::value(row, reason).inside(name).into_invalid(true)),
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Enforces NOT NULL. An event that deletes a row of a table needs only its key.
     fn check_nulls(
         &mut self,
-        columns: &[Column],
+        schema: &StreamSchema,
         is_final: impl Fn(&Column) -> bool,
     ) -> Result<(), InvalidRows> {
         let batch = self.batch.clone();
-        let mut violated: Vec<_> = columns.iter().zip(batch.columns()).collect();
+        let mut violated: Vec<_> = schema.columns().iter().zip(batch.columns()).collect();
         violated.retain(|(column, it)| !column.nullable && is_final(column) && it.is_nullable());
         if violated.is_empty() {
             return Ok(());
         }
-        self.retain(|row| match violated.iter().find(|(_, values)| values.is_null(row)) {
+        let deleted = batch.column_by_name(DELETED).filter(|_| schema.is_table());
+        let deleted = deleted.map(|values| values.as_boolean());
+        let lacks = |row: usize, (column, values): &(&Column, &ArrayRef)| {
+            let is_deletion = deleted.is_some_and(|it| it.is_valid(row) && it.value(row));
+            values.is_null(row) && (column.options.is_key || !is_deletion)
+        };
+        self.retain(|row| match violated.iter().find(|it| lacks(row, it)) {
             None => Ok(()),
             Some((column, _)) => {
                 let error = ValueError::new(row, ValueErrorKind::Null).inside(&column.name);

@@ -60,6 +60,7 @@ pub fn is_direct(schema: &StreamSchema) -> bool {
     let input = schema.input();
     matches!(input.unknown_fields, UnknownFields::Refuse | UnknownFields::Ignore)
         && input.dead_letters.is_none()
+        && !schema.is_table()
         && schema.columns().iter().all(|column| column.options.computed.is_none())
 }
 
@@ -120,12 +121,15 @@ impl<'a> Intake<'a> {
         }
     }
 
-    /// Returns the columns with NOT NULL lifted from those that are filled in later.
+    /// Returns the columns with NOT NULL lifted from those that are filled in or checked later.
     fn lenient_columns(&self) -> Vec<Column> {
         let keep_column = self.keep_column();
         let lenient = self.schema.columns().iter().enumerate().map(|(index, column)| {
             let is_filled = column.options.computed.is_some() || keep_column == Some(index);
-            Column { nullable: column.nullable || is_filled, ..column.clone() }
+            Column {
+                nullable: column.nullable || is_filled || self.schema.is_table(),
+                ..column.clone()
+            }
         });
         lenient.collect()
     }

@@ -103,3 +103,15 @@ fn merge_zeros<'a>(exprs: impl Iterator<Item = &'a mut Expr>, schema: &DFSchema)
     }
     is_changed
 }
+
+/// Returns the column to which [`merge_zeros`] has added zero, or else the expression itself.
+pub(crate) fn without_merged_zeros(expr: &Expr) -> Expr {
+    let (plain, zeros) = (expr.clone().unalias(), [lit(0.0_f32), lit(0.0_f64)]);
+    let column = plain.column_refs().into_iter().next().cloned().map(Expr::Column);
+    let is_merged = |column: &Expr| {
+        zeros
+            .iter()
+            .any(|zero| arithmetic::call(column.clone(), Operator::Plus, zero.clone()) == plain)
+    };
+    column.filter(is_merged).unwrap_or(plain)
+}

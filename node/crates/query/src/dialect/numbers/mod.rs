@@ -31,6 +31,7 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::{LogicalPlan, ScalarUDF};
 
 pub(crate) use self::arithmetic::as_written;
+pub(crate) use self::floats::without_merged_zeros;
 pub(crate) use self::sum::rounds_mean;
 use super::Rules;
 

@@ -9,13 +9,13 @@ use alluvium_views::fold::Evaluate;
 use arrow::datatypes::{Field, FieldRef, SchemaRef};
 use arrow::error::ArrowError;
 use datafusion::common::DFSchema;
-use datafusion::common::tree_node::TreeNode;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
 
 use super::canonical::Canonical;
 use super::{Note, Scan};
 use crate::error::SqlError;
+use crate::rewrite::scalar_subquery::has_subquery;
 use crate::views::maintained_part::{Physical, text};
 
 /// The maximum number of operators in a dataflow.
@@ -81,16 +81,7 @@ impl<'a> Builder<'a> {
 
     /// Compiles an expression over the columns of `input`.
     pub fn compile(&self, expr: &Expr, input: &DFSchema) -> Result<Arc<dyn Evaluate>, SqlError> {
-        let is_subquery = |part: &Expr| {
-            Ok(matches!(
-                part,
-                Expr::ScalarSubquery(_)
-                    | Expr::Exists(_)
-                    | Expr::InSubquery(_)
-                    | Expr::SetComparison(_)
-            ))
-        };
-        if expr.exists(is_subquery)? {
+        if has_subquery(expr) {
             return Err(SqlError::unsupported(
                 "a subquery in this position is not maintained: move it into WHERE, the select \
                  list or a join",
@@ -144,7 +135,7 @@ impl<'a> Builder<'a> {
 }
 
 /// Returns the index of the column that an expression merely names.
-pub(super) fn column_of(expr: &Expr, columns: &DFSchema) -> Option<usize> {
+pub(crate) fn column_of(expr: &Expr, columns: &DFSchema) -> Option<usize> {
     match expr {
         Expr::Column(column) => columns.maybe_index_of_column(column),
         Expr::Alias(alias) => column_of(&alias.expr, columns),

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use alluvium_core::stream::Stream;
+use alluvium_formats::columns::scan_schema;
 use alluvium_views::dataflow::{EmptyLists, Operator, SortKey, Unnest, conform, nullable};
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::{SortOptions, concat_batches};
@@ -84,15 +86,25 @@ impl Builder<'_> {
                  view, or set the stream's retention to 'forever'"
             )));
         }
-        let fields = scan.projected_schema.fields();
-        let names: Vec<&str> = fields.iter().map(|field| field.name().as_str()).collect();
-        let operator = format!("events of {name} ({})", names.join(", "));
+        let all = || (0..scan.projected_schema.fields().len()).collect();
+        let columns = scan.projection.clone().unwrap_or_else(all);
+        if stream.definition.schema.is_table() {
+            return self.table(stream, &columns);
+        }
+        self.source(stream, columns)
+    }
+
+    /// Adds the events of a stream, with these columns of its scan schema.
+    pub fn source(&mut self, stream: Arc<Stream>, columns: Vec<usize>) -> Result<Edge, SqlError> {
+        let all = scan_schema(&stream.definition.schema);
+        let schema = nullable(columns.iter().map(|column| &all.fields()[*column]));
+        let names: Vec<&str> = schema.fields().iter().map(|field| field.name().as_str()).collect();
+        let operator = format!("events of {} ({})", stream.definition.name, names.join(", "));
         let known = self.streams.iter().position(|known| known.id == stream.id);
-        let columns = scan.projection.clone().unwrap_or_else(|| (0..fields.len()).collect());
         self.scans.push(Scan { stream: known.unwrap_or(self.streams.len()), columns });
         self.streams.extend(known.is_none().then_some(stream));
         let note = Note::new(operator, "each event is applied once");
-        self.add(Operator::Source(self.scans.len() - 1), &[], nullable(fields), note)
+        self.add(Operator::Source(self.scans.len() - 1), &[], schema, note)
     }
 
     pub fn projection(&mut self, projection: &Projection, input: &Edge) -> Result<Edge, SqlError> {
@@ -147,7 +159,7 @@ impl Builder<'_> {
     }
 }
 
-pub(super) fn options_of(key: &SortExpr) -> SortOptions {
+pub(crate) fn options_of(key: &SortExpr) -> SortOptions {
     SortOptions { descending: !key.asc, nulls_first: key.nulls_first }
 }
 

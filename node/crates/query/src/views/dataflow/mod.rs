@@ -1,7 +1,7 @@
 //! Plans a view's query as a dataflow.
 //!
 //! `prepare` reduces the query to an optimized plan over streams, and `lower` translates each of
-//! its nodes, with the help of `joins`, `aggregates` and `windows`.
+//! its nodes, with the help of `tables`, `joins`, `aggregates` and `windows`.
 
 mod aggregates;
 mod builder;
@@ -9,17 +9,24 @@ mod canonical;
 mod joins;
 mod lower;
 mod prepare;
+pub(crate) mod tables;
 mod windows;
 
 use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
+use alluvium_core::index::IndexDefinition;
 use alluvium_core::stream::Stream;
-use alluvium_views::dataflow::{Graph, Output, SortKey};
+use alluvium_views::dataflow::{Graph, Index, Output, Progress, SortKey};
+use arrow::compute::SortOptions;
+use arrow::datatypes::SchemaRef;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 
-use self::builder::{Builder, unstorable};
+pub(crate) use self::builder::column_of;
+use self::builder::{Builder, Edge, unstorable};
+pub(crate) use self::lower::options_of;
+pub(crate) use self::windows::function_of;
 use crate::error::SqlError;
 use crate::views::maintained_part::fnv;
 
@@ -62,6 +69,33 @@ pub(crate) struct Note {
 }
 
 impl DataflowPlan {
+    /// Returns true if the state with this progress is that of the plan, with just its indexes.
+    pub(crate) fn has_written(&self, progress: &Progress) -> bool {
+        let indexes = self.graph.indexes.iter().map(|index| (&index.id, &true));
+        progress.fingerprint == self.fingerprint && indexes.eq(&progress.indexes)
+    }
+
+    /// Returns true if both plans have the same state.
+    pub(crate) fn is_like(&self, other: &DataflowPlan) -> bool {
+        let ids = |plan: &DataflowPlan| Vec::from_iter(plan.graph.indexes.iter().map(|it| it.id));
+        self.fingerprint == other.fingerprint && ids(self) == ids(other)
+    }
+
+    /// Returns each order in which the result is stored: its own, and then those of its indexes.
+    pub(crate) fn orders(&self) -> impl Iterator<Item = &Output> {
+        [&self.graph.output].into_iter().chain(self.graph.indexes.iter().map(|it| &it.rows))
+    }
+
+    /// Returns the order with this number in [`DataflowPlan::orders`].
+    pub(crate) fn order(&self, number: usize) -> &Output {
+        self.index(number).map_or(&self.graph.output, |index| &index.rows)
+    }
+
+    /// Returns the index whose order has this number, unless that is the result's own.
+    pub(crate) fn index(&self, number: usize) -> Option<&Index> {
+        self.graph.indexes.get(number.checked_sub(1)?)
+    }
+
     /// Returns the warning for a view whose cost per change grows with its state.
     pub(crate) fn cost_notice(&self, view: &str) -> Option<String> {
         let Note { operator, why, .. } = self.notes.iter().find(|note| note.is_costly)?;
@@ -74,23 +108,57 @@ pub(crate) fn plan(
     state: &SessionState,
     query: LogicalPlan,
     inlined: &[ViewId],
+    indexes: &[IndexDefinition],
 ) -> Result<DataflowPlan, SqlError> {
+    let names = Vec::from_iter(query.schema().fields().iter().map(|field| field.name().clone()));
     let optimized = prepare::prepare(state, query)?;
     let mut builder = Builder::new(state);
     let result = builder.lower(&optimized)?;
-    let output = Output::new(&result.schema, &result.order).map_err(unstorable)?;
-    let Builder { nodes, notes, streams, scans, .. } = builder;
-
-    if streams.is_empty() {
+    if builder.streams.is_empty() {
         return Err(SqlError::unsupported(
             "this query reads no events, so there is nothing to maintain",
         ));
     }
-    let ids: Vec<_> = streams.iter().map(|stream| stream.id).collect();
-    // The encoding of rows belongs to Arrow, which may change it in any release.
-    let versions = (STATE_VERSION, arrow::ARROW_VERSION, datafusion::DATAFUSION_VERSION);
-    let text = optimized.display_indent_schema();
-    let fingerprint = fnv(&format!("{versions:?}|{ids:?}|{inlined:?}|{text}"));
-    let graph = Graph { nodes, output };
-    Ok(DataflowPlan { graph, streams, scans, notes, order: result.order, fingerprint })
+    let indexes =
+        indexes_of(indexes, &result.schema, |name| names.iter().position(|it| it == name))?;
+    builder.finish(result, indexes, &format!("{inlined:?}|{}", optimized.display_indent_schema()))
+}
+
+/// Returns the indexes whose columns `find` knows. A replaced view may have lost some.
+fn indexes_of(
+    definitions: &[IndexDefinition],
+    schema: &SchemaRef,
+    find: impl Fn(&str) -> Option<usize>,
+) -> Result<Vec<Index>, SqlError> {
+    let orders = definitions.iter().filter_map(|index| {
+        let keys = index.columns.iter().map(|it| {
+            let options = SortOptions { descending: it.descending, nulls_first: it.nulls_first };
+            Some((find(&it.name)?, options))
+        });
+        keys.collect::<Option<Vec<SortKey>>>()
+    });
+    let indexes = orders.map(|order| Index::new(schema, &order).map_err(unstorable));
+    let mut indexes = indexes.collect::<Result<Vec<_>, _>>()?;
+    indexes.sort_by_key(|index| index.id);
+    indexes.dedup_by_key(|index| index.id);
+    Ok(indexes)
+}
+
+impl Builder<'_> {
+    /// Returns the plan with this result. `text` describes all that its state depends on.
+    fn finish(
+        self,
+        result: Edge,
+        indexes: Vec<Index>,
+        text: &str,
+    ) -> Result<DataflowPlan, SqlError> {
+        let output = Output::new(&result.schema, &result.order).map_err(unstorable)?;
+        let Builder { nodes, notes, streams, scans, .. } = self;
+        let ids: Vec<_> = streams.iter().map(|stream| stream.id).collect();
+        // The encoding of rows belongs to Arrow, which may change it in any release.
+        let versions = (STATE_VERSION, arrow::ARROW_VERSION, datafusion::DATAFUSION_VERSION);
+        let fingerprint = fnv(&format!("{versions:?}|{ids:?}|{text}"));
+        let graph = Graph { nodes, output, indexes };
+        Ok(DataflowPlan { graph, streams, scans, notes, order: result.order, fingerprint })
+    }
 }

@@ -138,7 +138,8 @@ impl Builder<'_> {
     }
 }
 
-fn function_of(expr: &Expr) -> Option<&WindowFunction> {
+/// Returns the window function that an expression calls.
+pub(crate) fn function_of(expr: &Expr) -> Option<&WindowFunction> {
     match expr {
         Expr::Alias(alias) => function_of(&alias.expr),
         Expr::WindowFunction(function) => Some(function),

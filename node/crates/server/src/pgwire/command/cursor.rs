@@ -1,5 +1,6 @@
 //! The syntax of `DECLARE`, `FETCH` and `MOVE`.
 
+use alluvium_formats::sql::subscribe::Subscribe;
 use sqlparser::tokenizer::Token;
 
 use super::words::Words;
@@ -57,7 +58,8 @@ pub(super) fn declare(words: &mut Words, sql: &str) -> Result<Declare, Fault> {
     let is_held = !words.take("WITHOUT HOLD") && words.take("WITH HOLD");
     words.expect("FOR")?;
     let query_start = words.offset_in(sql);
-    if !alluvium_query::starts_query(&sql[query_start..]) {
+    let query = &sql[query_start..];
+    if !alluvium_query::starts_query(query) && Subscribe::parse(query).is_none() {
         return Err(words.expected("a query"));
     }
     Ok(Declare { name, is_binary, is_held, query_start })

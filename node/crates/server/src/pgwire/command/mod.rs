@@ -49,7 +49,7 @@ pub enum SessionCommand {
 }
 
 /// The first words of the most frequent statements, which need not be tokenized here.
-const ENGINE_WORDS: [&str; 3] = ["SELECT", "INSERT", "WITH"];
+const ENGINE_WORDS: [&str; 5] = ["SELECT", "INSERT", "WITH", "UPDATE", "DELETE"];
 
 /// Parses a session command. Returns `None` if the statement is for the engine.
 pub fn read(sql: &str) -> Result<Option<SessionCommand>, Fault> {
@@ -101,9 +101,9 @@ pub fn read(sql: &str) -> Result<Option<SessionCommand>, Fault> {
 }
 
 /// What `SHOW` lists from the catalog rather than from the session.
-const CATALOG_LISTS: [&str; 10] = [
+const CATALOG_LISTS: [&str; 11] = [
     "STREAMS", "TABLES", "VIEWS", "COLUMNS", "SCHEMAS", "USERS", "ROLES", "GRANTS", "POLICIES",
-    "CREATE",
+    "CREATE", "INDEXES",
 ];
 
 fn end(words: &mut Words, commits: bool) -> Result<SessionCommand, Fault> {

@@ -10,6 +10,7 @@ mod cursors;
 mod portals;
 mod results;
 mod settings;
+mod subscribe;
 mod transaction;
 mod type_lookup;
 

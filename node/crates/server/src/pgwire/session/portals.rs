@@ -6,6 +6,7 @@ use alluvium_core::schema::ColumnType;
 use alluvium_formats::postgres::binary::text_of;
 use alluvium_formats::postgres::types::{column_type_of, oid_of};
 use alluvium_formats::sql::script::split_statements;
+use alluvium_formats::sql::subscribe::Subscribe;
 use alluvium_query::{Parameter, ResultShape, StatementDescription};
 use alluvium_service::statement::{self, StatementError};
 use arrow::datatypes::SchemaRef;
@@ -121,6 +122,10 @@ impl Session {
         sql: &str,
         oids: &[u32],
     ) -> Result<StatementDescription, SessionError> {
+        if Subscribe::parse(sql).is_some() {
+            let (parameters, rows) = (Vec::new(), ResultShape::Some);
+            return Ok(StatementDescription { parameters, rows, rows_of: None });
+        }
         let known = oids.iter().map(|oid| column_type_of(*oid)).collect();
         let request = self.request(sql);
         let described = tokio::select! {

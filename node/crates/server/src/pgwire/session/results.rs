@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
 use alluvium_base::trace;
+use alluvium_formats::sql::subscribe::Subscribe;
+use alluvium_query::ROW_COUNT;
 use alluvium_query::settings::SessionSettings;
 use alluvium_service::client::Protocol;
 use alluvium_service::statement::{RunningStatement, StatementError, StatementRequest};
@@ -12,12 +14,13 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use tracing::Instrument;
 
-use super::{Session, SessionError, fault};
+use super::{Session, SessionError, fault, subscribe};
 use crate::pgwire::message::Fault;
 use crate::pgwire::values::Columns;
 
 /// The first words of the command tags of statements that change nothing.
-const READING_TAGS: [&str; 6] = ["SELECT", "EXPLAIN", "SHOW", "DESCRIBE", "AUDIT", "KILL"];
+const READING_TAGS: [&str; 7] =
+    [subscribe::TAG, "SELECT", "EXPLAIN", "SHOW", "DESCRIBE", "AUDIT", "KILL"];
 
 /// A result that is being sent.
 pub(super) struct OpenResult {
@@ -36,8 +39,10 @@ pub(super) struct OpenResult {
 impl OpenResult {
     /// Returns the columns, or `None` if the result has only a command tag.
     pub(super) fn schema(&self) -> Option<SchemaRef> {
-        let RunningStatement { schema, tag, .. } = &self.running;
-        (!schema.fields().is_empty() && !tag.starts_with("INSERT")).then(|| schema.clone())
+        let schema = &self.running.schema;
+        let has_rows =
+            schema.fields().iter().any(|field| !field.metadata().contains_key(ROW_COUNT));
+        has_rows.then(|| schema.clone())
     }
 
     /// Returns the command tag, given the number of rows that were sent.
@@ -68,9 +73,17 @@ impl Session {
         self.transaction.has_queried = true;
         // The protocol cannot carry a client's trace context.
         let span = trace::call("PostgreSQL", || None);
+        let started = async {
+            match Subscribe::parse(&sql) {
+                Some(statement) => {
+                    Box::pin(subscribe::start(&self.node, request.requester, statement)).await
+                }
+                None => self.node.statements.run(request).await,
+            }
+        };
         let running = tokio::select! {
             biased;
-            running = self.node.statements.run(request).instrument(span) => running,
+            running = started.instrument(span) => running,
             _ = self.cancelled.changed() => Err(StatementError::Cancelled),
             gone = self.wire.gone() => return Err(gone.into()),
         };
@@ -130,6 +143,10 @@ impl Session {
         &mut self,
         open: &mut OpenResult,
     ) -> Result<Option<RecordBatch>, SessionError> {
+        if open.running.tag == subscribe::TAG && open.running.batches.is_empty() {
+            // The next change may be far off.
+            self.wire.flush().await?;
+        }
         let deadline = open.deadline;
         let late = async {
             let Some((since, after)) = deadline else { return std::future::pending().await };

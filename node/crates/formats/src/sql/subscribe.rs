@@ -1,0 +1,184 @@
+//! The statement `SUBSCRIBE TO view [WHERE condition] [FROM SNAPSHOT | FROM frontier]`.
+
+use alluvium_core::meta::table_name;
+
+/// The starting point of a subscription.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// The next change.
+    Now,
+    /// All current rows.
+    Snapshot,
+    /// The changes after a frontier, which has not been checked.
+    After(String),
+}
+
+/// A parsed `SUBSCRIBE` statement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Subscribe {
+    /// The view's name.
+    pub view: String,
+    /// A predicate over the view's columns, or empty.
+    pub condition: String,
+    /// The starting point.
+    pub from: Start,
+}
+
+const SYNTAX: &str = "SUBSCRIBE TO view [WHERE condition] [FROM SNAPSHOT | FROM stream=0:5,1:7]";
+
+impl Subscribe {
+    /// Parses a statement. Returns `None` if it is not a `SUBSCRIBE`.
+    ///
+    /// # Errors
+    /// Returns a description of the syntax error.
+    pub fn parse(sql: &str) -> Option<Result<Subscribe, String>> {
+        let text = without_comments(sql).trim().trim_end_matches(';').trim_end();
+        let rest = word(text, "SUBSCRIBE")?;
+        Some(Self::parse_rest(rest))
+    }
+
+    fn parse_rest(text: &str) -> Result<Subscribe, String> {
+        let rest = word(text, "TO").ok_or_else(|| format!("expected {SYNTAX}"))?;
+        let (view, rest) = name(rest)?;
+        let (rest, from) = begin(rest);
+        let condition = match (rest.trim(), word(rest, "WHERE")) {
+            ("", _) => "",
+            (_, Some(condition)) if !condition.trim().is_empty() => condition.trim(),
+            (other, _) => return Err(format!("syntax error at \"{other}\"; expected {SYNTAX}")),
+        };
+        Ok(Subscribe { view, condition: condition.into(), from })
+    }
+}
+
+/// Strips the comments that precede a statement in a script.
+fn without_comments(sql: &str) -> &str {
+    let mut rest = sql.trim_start();
+    while rest.starts_with("--") {
+        rest = rest.split_once('\n').map_or("", |(_, rest)| rest).trim_start();
+    }
+    rest
+}
+
+/// Strips a leading keyword, ignoring case.
+fn word<'a>(text: &'a str, expected: &str) -> Option<&'a str> {
+    let text = text.trim_start();
+    let (first, rest) = text.split_at_checked(expected.len())?;
+    let is_complete = rest.chars().next().is_none_or(|c| !c.is_alphanumeric() && c != '_');
+    (first.eq_ignore_ascii_case(expected) && is_complete).then_some(rest)
+}
+
+/// Splits off the leading name of a view, which may have a schema, and returns its catalog name.
+fn name(text: &str) -> Result<(String, &str), String> {
+    let (first, rest) = identifier(text)?;
+    let Some(rest) = rest.strip_prefix('.') else { return Ok((first, rest)) };
+    let (view, rest) = identifier(rest)?;
+    Ok((table_name(&first, &view), rest))
+}
+
+/// Splits off a leading identifier, which may be quoted.
+fn identifier(text: &str) -> Result<(String, &str), String> {
+    let text = text.trim_start();
+    if let Some(quoted) = text.strip_prefix('"') {
+        let (name, rest) = quoted.split_once('"').ok_or("unterminated quoted identifier")?;
+        return Ok((name.to_owned(), rest));
+    }
+    let end = text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len());
+    match &text[..end] {
+        "" => Err(format!("missing view name; expected {SYNTAX}")),
+        name => Ok((name.to_lowercase(), &text[end..])),
+    }
+}
+
+/// Splits off a trailing `FROM …` clause. A condition may also contain the keyword, as in
+/// `extract(year FROM t)`, so it counts only before `SNAPSHOT` or a frontier.
+fn begin(text: &str) -> (&str, Start) {
+    let text = text.trim_end();
+    let Some((before, last)) = text.rsplit_once(char::is_whitespace) else {
+        return (text, Start::Now);
+    };
+    let before = before.trim_end();
+    let keyword = before.len().checked_sub("FROM".len()).filter(|&at| before.is_char_boundary(at));
+    let Some(at) = keyword.filter(|&at| {
+        let stands_alone = before[..at].chars().next_back().is_none_or(char::is_whitespace);
+        before[at..].eq_ignore_ascii_case("FROM") && stands_alone
+    }) else {
+        return (text, Start::Now);
+    };
+    if last.eq_ignore_ascii_case("SNAPSHOT") {
+        return (&before[..at], Start::Snapshot);
+    }
+    if last.contains('=') || before[..at].trim().is_empty() {
+        return (&before[..at], Start::After(last.to_owned()));
+    }
+    (text, Start::Now)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(sql: &str) -> (String, String, Start) {
+        let Subscribe { view, condition, from } = Subscribe::parse(sql).unwrap().unwrap();
+        (view, condition, from)
+    }
+
+    #[test]
+    fn statements_are_parsed() {
+        let is = |view: &str, condition: &str, from| (view.into(), condition.into(), from);
+        let at = || Start::After("s=0:5,1:7".into());
+        assert_eq!(read("SUBSCRIBE TO v"), is("v", "", Start::Now));
+        assert_eq!(read("subscribe to \"v\" from snapshot;"), is("v", "", Start::Snapshot));
+        assert_eq!(read("SUBSCRIBE TO Totals FROM s=0:5,1:7"), is("totals", "", at()));
+        assert_eq!(read("-- live\nsubscribe to v where n > 1"), is("v", "n > 1", Start::Now));
+        let year = "extract(year FROM t) = 2026";
+        let sql = format!("SUBSCRIBE TO v WHERE {year} FROM SNAPSHOT");
+        assert_eq!(read(&sql), is("v", year, Start::Snapshot));
+        assert_eq!(read(&format!("SUBSCRIBE TO v WHERE {year}")), is("v", year, Start::Now));
+        assert_eq!(
+            read("SUBSCRIBE TO v\nWHERE a = 'x'\n  FROM s=0:5,1:7"),
+            is("v", "a = 'x'", at())
+        );
+    }
+
+    #[test]
+    fn other_statements_are_left_alone() {
+        for sql in ["SELECT 1", "", "SUBSCRIBED TO x", "-- SUBSCRIBE TO v"] {
+            assert!(Subscribe::parse(sql).is_none(), "{sql}");
+        }
+    }
+
+    #[test]
+    fn syntax_errors_are_described() {
+        let cases = [
+            ("SUBSCRIBE v", "expected SUBSCRIBE TO view"),
+            ("SUBSCRIBE TO", "missing view name"),
+            ("SUBSCRIBE TO v WHERE", "syntax error"),
+            ("SUBSCRIBE TO v LIMIT 3", "syntax error at \"LIMIT 3\""),
+            ("SUBSCRIBE TO \"v", "unterminated quoted identifier"),
+        ];
+        for (sql, expected) in cases {
+            let error = Subscribe::parse(sql).unwrap().unwrap_err();
+            assert!(error.contains(expected), "{sql}: {error}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod fuzz {
+    use super::Subscribe;
+
+    #[test]
+    fn subscribe() {
+        let seeds = [
+            "-- a remark\nSUBSCRIBE TO shop.\"é v\" WHERE a = 'FROM x' FROM SNAPSHOT;",
+            "subscribe to v from rides=0:5,1:7@3",
+        ];
+        let seeds = seeds.map(|sql| sql.as_bytes().to_vec()).to_vec();
+        cluster_fuzz::Target::new("subscribe", env!("CARGO_MANIFEST_DIR")).run(seeds, |input| {
+            let sql = String::from_utf8_lossy(input);
+            if let Some(Ok(parsed)) = Subscribe::parse(&sql) {
+                assert!(sql.contains(&parsed.condition));
+            }
+        });
+    }
+}

@@ -1,0 +1,130 @@
+//! Opens the stored state of a copy, and writes steps to it. Everything here blocks.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use alluvium_views::dataflow::{
+    self, Changes, Index, Limits, Progress, StepError, Usage, Writes, remove_index,
+};
+use arrow::array::RecordBatch;
+
+use crate::error::SqlError;
+use crate::host::copies::{State, unavailable};
+use crate::host::feed::Update;
+use crate::views::dataflow::DataflowPlan;
+
+impl State {
+    /// Returns the progress if the state is open, intact and that of `plan`.
+    pub(crate) fn progress_of(&self, plan: &DataflowPlan) -> Option<&Progress> {
+        let progress = self.progress.as_ref().filter(|it| plan.has_written(it));
+        progress.filter(|_| !self.store.is_damaged())
+    }
+
+    /// Reads the stored progress, discards state that the plan cannot use, and builds the indexes
+    /// that are missing.
+    pub(super) fn open(&mut self, plan: &DataflowPlan) -> Result<(), SqlError> {
+        (self.progress, self.is_readable) = (None, false);
+        let stored = match self.store.progress() {
+            _ if self.store.is_damaged() => None,
+            stored => stored.map_err(unavailable)?,
+        };
+        let is_empty = stored.is_none() && !self.store.is_damaged();
+        let progress = stored.and_then(|bytes| Progress::decode(&bytes).ok());
+        let progress = progress.filter(|progress| progress.fingerprint == plan.fingerprint);
+        if progress.is_none() && !is_empty {
+            self.clear()?;
+        }
+        let empty = || Progress { fingerprint: plan.fingerprint, ..Progress::default() };
+        let mut progress = progress.unwrap_or_else(empty);
+        if progress.usage.is_empty() {
+            progress.indexes = plan.graph.indexes.iter().map(|index| (index.id, true)).collect();
+        }
+        self.align_indexes(plan, &mut progress).map_err(unavailable)?;
+        self.status().progress.clone_from(&progress);
+        self.progress = Some(progress);
+        Ok(())
+    }
+
+    /// Removes the indexes that the plan lacks or that a crash has interrupted, and builds others.
+    fn align_indexes(&self, plan: &DataflowPlan, progress: &mut Progress) -> Result<(), StepError> {
+        for (id, is_complete) in progress.indexes.clone() {
+            if is_complete && plan.graph.indexes.iter().any(|index| index.id == id) {
+                continue;
+            }
+            progress.indexes.insert(id, false);
+            while progress.indexes.contains_key(&id) {
+                let writes = remove_index(id, &*self.store, result_usage(progress))?;
+                if writes.deletes.is_empty() {
+                    progress.indexes.remove(&id);
+                }
+                self.write(&writes, progress)?;
+            }
+        }
+        for index in &plan.graph.indexes {
+            if !progress.indexes.contains_key(&index.id) {
+                self.build_index(plan, index, progress)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn build_index(
+        &self,
+        plan: &DataflowPlan,
+        index: &Index,
+        progress: &mut Progress,
+    ) -> Result<(), StepError> {
+        progress.indexes.insert(index.id, false);
+        let mut add = |rows: RecordBatch| {
+            let (weights, mut writes) = (vec![1; rows.num_rows()], Writes::default());
+            let changes = Changes { rows, weights };
+            index.apply(&changes, &*self.store, (&mut writes, result_usage(progress)))?;
+            self.write(&writes, progress)
+        };
+        let (result, mut outcome) = (&plan.graph.output, Ok(()));
+        result.read(&*self.store, &result.all(), &mut |rows| {
+            outcome = add(rows);
+            if outcome.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        outcome?;
+        progress.indexes.insert(index.id, true);
+        self.write(&Writes::default(), progress)
+    }
+
+    fn write(&self, writes: &Writes, progress: &Progress) -> Result<(), StepError> {
+        if self.stop.load(Ordering::Relaxed) {
+            return Err(StepError::Stopped);
+        }
+        Ok(self.store.write(writes, &progress.encode())?)
+    }
+
+    /// Applies events, after which the frontiers are those of `progress`.
+    pub(super) fn step(
+        &mut self,
+        plan: &DataflowPlan,
+        events: &[RecordBatch],
+        mut progress: Progress,
+        bytes_max: usize,
+    ) -> Result<(), StepError> {
+        let limits = Limits { bytes_max, stop: Arc::clone(&self.stop) };
+        let (writes, changes) =
+            dataflow::step(&plan.graph, events, &*self.store, &mut progress, &limits)?;
+        // If the write fails, only the store knows whether it had an effect.
+        (self.progress, self.is_readable) = (None, false);
+        let feed = std::mem::take(&mut self.feed);
+        self.write(&writes, &progress)?;
+        self.feed = feed;
+        if !changes.weights.is_empty() {
+            self.feed.send(|| Update::Rows(Arc::new(changes)));
+        }
+        self.status().progress.clone_from(&progress);
+        self.progress = Some(progress);
+        Ok(())
+    }
+}
+
+/// Returns the size of the result and its indexes.
+fn result_usage(progress: &mut Progress) -> &mut Usage {
+    progress.usage.last_mut().expect("a state without steps has the indexes of its plan")
+}

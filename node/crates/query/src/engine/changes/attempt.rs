@@ -1,0 +1,237 @@
+//! Computes the rows that a statement writes, each with the version that it replaces.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use alluvium_core::schema::table::{NO_ROW, REPLACES};
+use alluvium_core::stream::{Frontier, Stream};
+use alluvium_formats::rows::own_bytes;
+use arrow::array::{BooleanArray, Int64Array, RecordBatch};
+use arrow::compute::{concat_batches, filter_record_batch, not};
+use arrow::datatypes::{DataType, Field};
+use arrow::util::display::array_value_to_string;
+use datafusion::execution::memory_pool::MemoryReservation;
+use datafusion::sql::sqlparser::ast;
+use futures::TryStreamExt;
+
+use super::events::{self, Keys, Marks};
+use super::statements::{Change, EXCLUDED, EXISTING, Existing};
+use crate::catalog::Tables;
+use crate::engine::insert::Target;
+use crate::engine::stored::Found;
+use crate::engine::{EngineInner, in_memory};
+use crate::error::SqlError;
+use crate::host::{Freshness, HostError};
+
+/// The memory of a row during a statement, as a multiple of its size, and beyond that.
+const COPIES: usize = 3;
+const KEY_BYTES: usize = 96;
+
+/// Rows in the log schema with distinct keys, and the frontier at which their versions were read.
+pub(super) struct Prepared {
+    pub rows: RecordBatch,
+    pub read_at: Frontier,
+}
+
+/// The attempts of one statement.
+pub(super) struct Attempts<'a> {
+    engine: &'a EngineInner,
+    change: &'a Change,
+    memory: MemoryReservation,
+    /// The rows of an `INSERT`, once its query has run.
+    proposed: Option<RecordBatch>,
+    /// The keys that are still to be written, after the first attempt.
+    left: Option<HashSet<Vec<u8>>>,
+    pub notices: Vec<String>,
+}
+
+/// Returns the column with which a statement of [`Existing::Replace`] ends.
+pub(super) fn version_field() -> Field {
+    Field::new(REPLACES, DataType::Int64, true)
+}
+
+impl<'a> Attempts<'a> {
+    pub fn new(engine: &'a EngineInner, change: &'a Change, memory: MemoryReservation) -> Self {
+        Attempts { engine, change, memory, proposed: None, left: None, notices: Vec::new() }
+    }
+
+    /// Limits later attempts to the keys of these rows.
+    pub fn keep_only(&mut self, rows: &RecordBatch) -> Result<(), SqlError> {
+        self.left = Some(Keys::of(&self.change.table, rows)?.iter().map(Vec::from).collect());
+        Ok(())
+    }
+
+    pub async fn prepare(&mut self) -> Result<Prepared, SqlError> {
+        let change = self.change;
+        let prepared = match (&change.proposed, &change.existing) {
+            (Some((insert, names_hidden)), _) => self.insert(insert, *names_hidden).await?,
+            (None, Existing::Replace(insert)) => {
+                let all = self.run((insert, true), Some(Tables::new())).await?;
+                // As in PostgreSQL, one of the partners that a join gives a row decides.
+                let is_first = firsts(&Keys::of(&change.table, &all.rows)?);
+                Prepared {
+                    rows: self.only_left(&filter_record_batch(&all.rows, &is_first)?)?,
+                    ..all
+                }
+            }
+            (None, Existing::Fail | Existing::Keep) => {
+                return Err(SqlError::internal("the statement has no rows"));
+            }
+        };
+        if matches!(change.existing, Existing::Replace(_)) && prepared.rows.num_rows() != 0 {
+            self.engine.check_present(&change.table).await?;
+        }
+        Ok(prepared)
+    }
+
+    fn only_left(&self, rows: &RecordBatch) -> Result<RecordBatch, SqlError> {
+        let Some(left) = &self.left else { return Ok(rows.clone()) };
+        let keys = Keys::of(&self.change.table, rows)?;
+        Ok(filter_record_batch(rows, &keys.iter().map(|key| Some(left.contains(key))).collect())?)
+    }
+
+    async fn insert(
+        &mut self,
+        insert: &ast::Insert,
+        names_hidden: bool,
+    ) -> Result<Prepared, SqlError> {
+        let Change { table, existing, .. } = self.change;
+        let all = match self.proposed.take() {
+            Some(all) => all,
+            None => {
+                let rows = self.run((insert, names_hidden), None).await?.rows;
+                self.distinct(&rows)?
+            }
+        };
+        let proposed = self.only_left(&all)?;
+        self.proposed = Some(proposed.clone());
+        let keys = Keys::of(table, &proposed)?;
+        let stored = self.engine.rows_table(table)?;
+        let Found { rows: found, frontiers, .. } = self
+            .engine
+            .find(
+                &stored,
+                (0, keys.columns.clone()),
+                (usize::MAX, usize::MAX),
+                &Freshness::Linearizable,
+            )
+            .await?;
+        let read_at = frontiers.get(&table.id).cloned().unwrap_or_default();
+        let known = Keys::of(table, &found)?;
+        let taken: HashSet<&[u8]> = known.iter().collect();
+        let exists: BooleanArray = keys.iter().map(|key| Some(taken.contains(key))).collect();
+        let mut rows = vec![filter_record_batch(&proposed, &not(&exists)?)?];
+        match existing {
+            _ if found.num_rows() == 0 => {}
+            Existing::Fail => return Err(duplicate(table, &known, 0)),
+            Existing::Keep => {}
+            Existing::Replace(update) => {
+                let excluded = events::own(table, &filter_record_batch(&proposed, &exists)?)?;
+                let given =
+                    [(EXISTING.into(), in_memory(found)?), (EXCLUDED.into(), in_memory(excluded)?)];
+                rows.push(self.run((update, false), Some(given.into())).await?.rows);
+            }
+        }
+        Ok(Prepared { rows: concat_batches(proposed.schema_ref(), &rows)?, read_at })
+    }
+
+    /// Checks that no key is proposed twice, or keeps only its first row.
+    fn distinct(&self, rows: &RecordBatch) -> Result<RecordBatch, SqlError> {
+        let keys = Keys::of(&self.change.table, rows)?;
+        let is_first = firsts(&keys);
+        match (is_first.iter().position(|it| it == Some(false)), &self.change.existing) {
+            (None, _) | (_, Existing::Keep) => Ok(filter_record_batch(rows, &is_first)?),
+            (Some(row), Existing::Fail) => Err(duplicate(&self.change.table, &keys, row)),
+            (Some(row), Existing::Replace(_)) => Err(SqlError::invalid(format!(
+                "ON CONFLICT DO UPDATE cannot affect a row a second time: more than one row has the \
+                 key {}",
+                key_text(&self.change.table, &keys, row)
+            ))),
+        }
+    }
+
+    /// Runs the query of a statement and applies the table's rules to its rows. A statement that
+    /// replaces rows comes with the tables in memory that it reads; any other inserts new rows.
+    async fn run(
+        &mut self,
+        (insert, names_hidden): (&ast::Insert, bool),
+        given: Option<Tables>,
+    ) -> Result<Prepared, SqlError> {
+        let (engine, table, mut insert) = (self.engine, &self.change.table, insert.clone());
+        let replaces = given.is_some();
+        let Target { mut tables, defaulted } =
+            Target::new(table, &mut insert, replaces.then(version_field))?;
+        tables.extend(given.into_iter().flatten());
+        let mut source = engine
+            .run_source(table, (insert, names_hidden), tables, &Freshness::Linearizable)
+            .await?;
+        let mut batches = Vec::new();
+        while let Some(mut rows) = source.batches.try_next().await? {
+            let count = rows.num_rows();
+            self.memory
+                .try_grow(COPIES * own_bytes(&rows) + KEY_BYTES * count)
+                .map_err(|_| too_large())?;
+            let replaces = Some(match replaces {
+                true => rows.remove_column(rows.num_columns() - 1),
+                false => Arc::new(Int64Array::from_value(NO_ROW, count)),
+            });
+            let rows = engine.sift(table, &defaulted, rows, false)?.batch;
+            batches.push(events::marked(
+                table,
+                rows.columns(),
+                Marks { replaces, ..Marks::default() },
+            )?);
+        }
+        if self.left.is_none() {
+            self.notices.append(&mut source.notices);
+        }
+        let read_at = source.as_of.into_iter().find(|(name, _)| *name == table.definition.name);
+        let read_at = read_at.map(|(_, frontier)| frontier).unwrap_or_default();
+        Ok(Prepared { rows: concat_batches(&events::log_schema(table), &batches)?, read_at })
+    }
+}
+
+impl EngineInner {
+    /// Checks, after rows were read, that no node had given their table other columns. Writing the
+    /// rows again would otherwise lose the values of a new column.
+    pub(in crate::engine) async fn check_present(&self, table: &Stream) -> Result<(), SqlError> {
+        self.host.catch_up().await?;
+        let (name, schema) = (&table.definition.name, &table.definition.schema);
+        let is_same = self.host.catalog().get(name).is_some_and(|present| {
+            let now = &present.definition.schema;
+            (present.id, now.columns(), now.stored_columns())
+                == (table.id, schema.columns(), schema.stored_columns())
+        });
+        if is_same { Ok(()) } else { Err(HostError::StreamChanged { name: name.clone() }.into()) }
+    }
+}
+
+/// Marks the first row of each key.
+fn firsts(keys: &Keys) -> BooleanArray {
+    let mut seen = HashSet::new();
+    keys.iter().map(|key| Some(seen.insert(key))).collect()
+}
+
+fn key_text(table: &Stream, keys: &Keys, row: usize) -> String {
+    let columns = table.definition.schema.columns();
+    let names =
+        Vec::from_iter(table.definition.partition_by.iter().map(|key| columns[*key].name.as_str()));
+    let values =
+        keys.columns.iter().map(|values| array_value_to_string(values, row).unwrap_or_default());
+    format!("({})=({})", names.join(", "), Vec::from_iter(values).join(", "))
+}
+
+fn duplicate(table: &Stream, keys: &Keys, row: usize) -> SqlError {
+    SqlError::invalid(format!(
+        "duplicate key value violates the primary key of \"{}\": {} exists already; use ON \
+         CONFLICT to keep or update the row",
+        table.definition.name,
+        key_text(table, keys, row)
+    ))
+}
+
+fn too_large() -> SqlError {
+    let reason = "the rows that the statement changes do not fit into its memory: change fewer at \
+                  once, or raise query_memory_bytes";
+    SqlError::ResourceExhausted { reason: reason.into(), retry_after: None }
+}

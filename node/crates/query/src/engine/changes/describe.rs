@@ -1,0 +1,95 @@
+//! Infers the parameter types and the result of a statement that changes a table.
+
+use std::sync::Arc;
+
+use alluvium_core::stream::Stream;
+use alluvium_formats::columns::query_schema;
+use arrow::array::RecordBatch;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::sql::sqlparser::ast::{self, SelectItem, SetExpr};
+
+use super::attempt::version_field;
+use super::statements::{Change, EXCLUDED, EXISTING, Existing, RETURNED};
+use crate::catalog::Tables;
+use crate::engine::insert::Target;
+use crate::engine::{EngineInner, in_memory};
+use crate::error::SqlError;
+use crate::parameter_types::ParameterTypes;
+use crate::parser::Statement;
+use crate::scan::table::{HiddenColumns, visible};
+
+impl EngineInner {
+    /// Returns the change that a statement makes to a table, or else the statement.
+    pub(in crate::engine) fn as_change(
+        &self,
+        statement: Statement,
+    ) -> Result<Result<Change, Statement>, SqlError> {
+        Ok(match statement {
+            Statement::Change(statement) => Ok(self.alteration(*statement)?),
+            Statement::Insert { insert, names_hidden } => match self.target(&insert)? {
+                table if table.definition.schema.is_table() => {
+                    Ok(self.insertion(table, *insert, names_hidden)?)
+                }
+                _ => Err(Statement::Insert { insert, names_hidden }),
+            },
+            other => Err(other),
+        })
+    }
+
+    /// Plans each part of a change over empty tables, and learns from what it assigns to columns.
+    pub(in crate::engine) async fn plan_parts(
+        &self,
+        change: Change,
+        types: &mut ParameterTypes,
+    ) -> Result<Vec<LogicalPlan>, SqlError> {
+        let (table, mut plans) = (&change.table, Vec::new());
+        if let Existing::Replace(insert) = &change.existing {
+            read_assignments(table, insert, types);
+            let mut insert = ast::Insert::clone(insert);
+            let mut tables = Target::new(table, &mut insert, Some(version_field()))?.tables;
+            tables.extend(empty_tables(table)?);
+            plans.push(self.plan_insert_over(insert, true, tables).await?);
+        }
+        plans.extend(self.plan_returning(&change).await?.map(|(_, plan)| plan));
+        if let Some((mut insert, names_hidden)) = change.proposed {
+            let tables = Target::new(table, &mut insert, None)?.tables;
+            plans.push(self.plan_insert_over(insert, names_hidden, tables).await?);
+        }
+        Ok(plans)
+    }
+
+    /// Plans the `RETURNING` list, if there is one.
+    pub(in crate::engine) async fn plan_returning(
+        &self,
+        change: &Change,
+    ) -> Result<Option<(SessionState, LogicalPlan)>, SqlError> {
+        let Some(query) = change.returning.clone() else { return Ok(None) };
+        let (statement, tables) = (ast::Statement::Query(query), empty_tables(&change.table)?);
+        self.plan_listed(statement, HiddenColumns::Excluded, tables).await.map(Some)
+    }
+}
+
+/// Gives a parameter that is assigned to a column the type of that column.
+fn read_assignments(table: &Stream, insert: &ast::Insert, types: &mut ParameterTypes) {
+    let Some(SetExpr::Select(select)) = insert.source.as_ref().map(|it| it.body.as_ref()) else {
+        return;
+    };
+    let schema = &table.definition.schema;
+    for item in &select.projection {
+        if let SelectItem::ExprWithAlias { expr, alias } = item
+            && let Some(column) = schema.position(&alias.value)
+        {
+            types.expect(expr, &schema.columns()[column].column_type);
+        }
+    }
+}
+
+fn empty_tables(table: &Stream) -> Result<Tables, SqlError> {
+    let all = query_schema(&table.definition.schema);
+    let own = in_memory(RecordBatch::new_empty(visible(&all)))?;
+    let existing = in_memory(RecordBatch::new_empty(all))?;
+    Ok([(EXISTING, existing), (EXCLUDED, Arc::clone(&own)), (RETURNED, own)]
+        .map(|(name, it)| (name.into(), it))
+        .into())
+}

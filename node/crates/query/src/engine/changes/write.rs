@@ -1,0 +1,158 @@
+//! Appends the events of a statement to a table, and finds out which of them took effect.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_core::schema::table::{DELETED, NO_ROW, REPLACES, SNAPSHOT, takes_effect};
+use alluvium_core::stream::{Frontier, Stream};
+use alluvium_formats::columns::OFFSET;
+use alluvium_formats::rows::{own_bytes, partitions_of};
+use arrow::array::{Array, AsArray, Int64Array, RecordBatch, UInt64Array};
+use arrow::compute::take_record_batch;
+use arrow::datatypes::Int64Type;
+use futures::TryStreamExt;
+use futures::future::join_all;
+
+use super::events::Keys;
+use crate::engine::EngineInner;
+use crate::engine::appends::{APPEND_BYTES_MAX, APPEND_ROWS_MAX};
+use crate::error::SqlError;
+use crate::host::Freshness;
+use crate::integers::to_i64;
+use crate::views::dataflow::tables::event_columns;
+
+/// An event for the key of one of a statement's rows.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Event {
+    offset: i64,
+    row: usize,
+    replaces: Option<i64>,
+    deletes: bool,
+}
+
+impl EngineInner {
+    /// Appends events with distinct keys, whose versions were read at `read_at`, and moves
+    /// `written` past them. Returns true for each that took effect.
+    pub(super) async fn write_events(
+        &self,
+        table: &Arc<Stream>,
+        events: &RecordBatch,
+        (read_at, written): (&Frontier, &mut Frontier),
+    ) -> Result<Vec<bool>, SqlError> {
+        self.host.pace(&self.caller, own_bytes(events)).await;
+        let mut rows: BTreeMap<PartitionNumber, Vec<u64>> = BTreeMap::new();
+        for (row, partition) in (0..).zip(partitions_of(&table.definition, events, 0)) {
+            rows.entry(partition).or_default().push(row);
+        }
+        let parts = rows.iter().map(|(partition, rows)| async {
+            let mut offsets = Vec::new();
+            let outcome = async {
+                let part = take_record_batch(events, &UInt64Array::from(rows.clone()))?;
+                self.append_pieces(table, *partition, part, &mut offsets).await
+            };
+            (outcome.await, offsets)
+        });
+        let (outcomes, offsets): (Vec<_>, Vec<_>) = join_all(parts).await.into_iter().unzip();
+        let appended = offsets.iter().map(|offsets| offsets.len() as u64).sum();
+        outcomes
+            .into_iter()
+            .collect::<Result<(), _>>()
+            .map_err(|error| error.after_rows(appended))?;
+
+        let mut applied = vec![true; events.num_rows()];
+        for ((&partition, rows), offsets) in rows.iter().zip(offsets) {
+            let start = read_at.0.get(&partition).copied().unwrap_or_default();
+            let end = offsets.last().map_or(start, |last| last.advance(1));
+            written.merge(&Frontier([(partition, end)].into()));
+            if end.since(start) == offsets.len() as u64 {
+                // No other writer came in between.
+                continue;
+            }
+            let own = take_record_batch(events, &UInt64Array::from(rows.clone()))?;
+            let found = self.events_between(table, (partition, start, end), &own).await;
+            let found = found.map_err(|error| SqlError::InDoubt {
+                reason: format!("the rows were sent, but their outcome is unknown: {error}"),
+            })?;
+            let versions = own.column(event_columns(table).replaces).as_primitive::<Int64Type>();
+            for row in superseded(versions, &offsets, found) {
+                applied[rows[row] as usize] = false;
+            }
+        }
+        Ok(applied)
+    }
+
+    /// Appends events to one partition in pieces of a permitted size, and adds the offset of each
+    /// to `offsets`.
+    pub(in crate::engine) async fn append_pieces(
+        &self,
+        table: &Stream,
+        partition: PartitionNumber,
+        events: RecordBatch,
+        offsets: &mut Vec<Offset>,
+    ) -> Result<(), SqlError> {
+        let mut left = vec![events];
+        while let Some(piece) = left.pop() {
+            let count = piece.num_rows();
+            if APPEND_ROWS_MAX < count || 1 < count && APPEND_BYTES_MAX < own_bytes(&piece) {
+                left.extend([piece.slice(count / 2, count - count / 2), piece.slice(0, count / 2)]);
+            } else if count != 0 {
+                let end = self.host.append_to(table, partition, piece).await?;
+                offsets.extend((end.0 - count as u64..end.0).map(Offset));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the changes to the keys of `own` in a range of a partition.
+    async fn events_between(
+        &self,
+        table: &Arc<Stream>,
+        (partition, start, end): (PartitionNumber, Offset, Offset),
+        own: &RecordBatch,
+    ) -> Result<Vec<Event>, SqlError> {
+        let floor = Freshness::AtLeast(vec![(table.id, Frontier([(partition, end)].into()))]);
+        let mut pins = self.host.pin(table, &floor).await?;
+        pins.retain(|pin| pin.partition == partition && pin.start <= start);
+        let Some(pin) = pins.first_mut() else {
+            return Err(SqlError::invalid("the statement took longer than the table's history"));
+        };
+        (pin.start, pin.end) = (start, end);
+        let (keys, at) = (Keys::of(table, own)?, event_columns(table));
+        let rows: HashMap<&[u8], usize> = keys.iter().zip(0..).collect();
+        let mut columns = table.definition.partition_by.clone();
+        columns.sort_unstable();
+        columns.extend([at.deleted, at.replaces, at.snapshot, at.offset]);
+        let (mut batches, mut found) =
+            (self.log().read((table, &pins), &columns).await?, Vec::new());
+        while let Some(batch) = batches.try_next().await? {
+            let number = |name: &str| batch[name].as_primitive::<Int64Type>();
+            let (offsets, replaces, deleted) =
+                (number(OFFSET), number(REPLACES), batch[DELETED].as_boolean());
+            for (at, key) in Keys::of(table, &batch)?.iter().enumerate() {
+                let Some(&row) = rows.get(key).filter(|_| batch[SNAPSHOT].is_null(at)) else {
+                    continue;
+                };
+                let replaces = replaces.is_valid(at).then(|| replaces.value(at));
+                let deletes = deleted.is_valid(at) && deleted.value(at);
+                found.push(Event { offset: offsets.value(at), row, replaces, deletes });
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Replays the events since the rows had `versions`. Returns the rows whose own event, at its place
+/// in `offsets`, had no effect.
+fn superseded(versions: &Int64Array, offsets: &[Offset], mut events: Vec<Event>) -> Vec<usize> {
+    let (mut versions, mut failed) = (versions.values().to_vec(), Vec::new());
+    events.sort_unstable();
+    for Event { offset, row, replaces, deletes } in events {
+        if takes_effect(replaces, versions[row]) {
+            versions[row] = if deletes { NO_ROW } else { offset };
+        } else if offset == to_i64(offsets[row]) {
+            failed.push(row);
+        }
+    }
+    failed
+}

@@ -1,0 +1,184 @@
+//! Execution of `CREATE INDEX`, `DROP INDEX` and `SHOW INDEXES`.
+//!
+//! An index belongs to the definition of its table or view. Each node builds it from its own copy
+//! of the rows when it next opens that copy.
+
+use alluvium_core::index::{INDEXES_MAX, IndexChange, IndexColumn, IndexDefinition};
+use alluvium_core::meta::split_table_name;
+use alluvium_core::view::{View, ViewDefinition};
+use alluvium_formats::sql::ddl;
+use alluvium_formats::suggest;
+
+use super::{EngineInner, QueryResult};
+use crate::catalog::system::{Rows, text};
+use crate::error::SqlError;
+use crate::parser::alter::{Action, Alter};
+use crate::parser::index::{CreateIndex, DropIndexes};
+use crate::parser::view::HistoryLoss;
+
+impl EngineInner {
+    pub(super) async fn create_index(&self, create: CreateIndex) -> Result<QueryResult, SqlError> {
+        let CreateIndex { name, if_not_exists, table, columns } = create;
+        self.host.catch_up().await?;
+        self.check_owned(&table)?;
+        self.check_index_columns(&table, &columns)?;
+        let (all, (schema, short)) = (self.indexes(), split_table_name(&table));
+        let is_taken = |name: &String| {
+            all.iter().any(|(of, index)| split_table_name(of).0 == schema && index.name == *name)
+        };
+        let mut done = QueryResult::done("CREATE INDEX");
+        let name = match name {
+            Some(name) if is_taken(&name) && if_not_exists => return Ok(done),
+            Some(name) if is_taken(&name) => {
+                let reason = format!("index \"{name}\" exists already");
+                return Err(SqlError::AlreadyExists { reason });
+            }
+            Some(name) => name,
+            None => free_name(short, &columns, is_taken),
+        };
+        if INDEXES_MAX <= all.iter().filter(|(of, _)| *of == table).count() {
+            let reason = format!("\"{table}\" has the maximum of {INDEXES_MAX} indexes; drop one");
+            return Err(SqlError::invalid(reason));
+        }
+        let index = IndexDefinition { name, columns };
+        let (streams, views) = self.host.catalogs();
+        let view = views.get(&table).map(|entry| entry.next.as_ref().unwrap_or(&entry.current));
+        match (streams.get(&table), view) {
+            (_, Some(view)) if !view.definition.options.dataflow => {
+                done.notices = self.index_as_dataflow(view, index).await?;
+            }
+            // Tools such as pandas create an index with every table, and it could change no result.
+            (Some(stream), _) if !stream.definition.schema.is_table() => {
+                let why = "only tables with a primary key and materialized views have indexes";
+                done.notices.push(not_built(&table, why));
+            }
+            _ => self.change_index(&table, IndexChange::Create(index)).await?,
+        }
+        Ok(done)
+    }
+
+    fn check_index_columns(&self, table: &str, columns: &[IndexColumn]) -> Result<(), SqlError> {
+        let known: Vec<String> = match self.readable(table)? {
+            Some(it) => {
+                it.definition.schema.own_columns().iter().map(|it| it.name.clone()).collect()
+            }
+            None => self
+                .compiled_view(table)?
+                .schema
+                .fields()
+                .iter()
+                .map(|it| it.name().clone())
+                .collect(),
+        };
+        for (place, IndexColumn { name, .. }) in columns.iter().enumerate() {
+            if !known.contains(name) {
+                let hint = suggest::hint(name, known.iter().map(String::as_str));
+                let reason = format!("column \"{name}\" does not exist{hint}");
+                return Err(SqlError::NotFound { reason });
+            }
+            if columns[..place].iter().any(|earlier| earlier.name == *name) {
+                return Err(SqlError::invalid(format!("the index names \"{name}\" twice")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces a view that stores no rows by a dataflow with an index, and returns the notices.
+    async fn index_as_dataflow(
+        &self,
+        view: &View,
+        index: IndexDefinition,
+    ) -> Result<Vec<String>, SqlError> {
+        let name = &view.definition.name;
+        if !view.definition.materialized {
+            return Ok(vec![not_built(name, "the view is not materialized")]);
+        }
+        let mut definition = ViewDefinition { folds: None, ..view.definition.clone() };
+        (definition.options.dataflow, definition.options.indexes) = (true, vec![index]);
+        match self.create_view(definition, Vec::new(), false, true, HistoryLoss::Refused).await {
+            Ok(created) => {
+                let notice = format!("view \"{name}\" is built again as a dataflow, for its index");
+                Ok([vec![notice], created.notices].concat())
+            }
+            Err(SqlError::Unsupported { reason } | SqlError::InvalidArgument { reason }) => {
+                Ok(vec![not_built(name, &reason)])
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn change_index(&self, table: &str, change: IndexChange) -> Result<(), SqlError> {
+        if self.host.views().contains_key(table) {
+            return Ok(self.host.index_view(table, change).await?);
+        }
+        let (tag, name, actions) = (String::new(), table.to_owned(), vec![Action::Index(change)]);
+        self.alter_stream(&Alter { tag, name, if_exists: false, actions }).await.map(drop)
+    }
+
+    pub(super) async fn drop_indexes(&self, drop: &DropIndexes) -> Result<QueryResult, SqlError> {
+        self.host.catch_up().await?;
+        let (all, path, rights) = (self.indexes(), self.search_path(), self.rights());
+        let mut found = Vec::new();
+        for written in &drop.names {
+            let (schemas, name) = match written.split_once('.') {
+                Some((schema, name)) => (vec![schema], name),
+                None => (path.schemas().iter().map(String::as_str).collect(), written.as_str()),
+            };
+            let table = schemas.into_iter().find_map(|schema| {
+                let mut named = all.iter().filter(|(_, index)| index.name == name);
+                named.find(|(of, _)| split_table_name(of).0 == schema && rights.sees(of))
+            });
+            match table {
+                Some((table, _)) => found.push((self.check_owned(table).map(|()| table)?, name)),
+                None if drop.if_exists => {}
+                None => {
+                    let reason = format!("index \"{written}\" does not exist; see SHOW INDEXES");
+                    return Err(SqlError::NotFound { reason });
+                }
+            }
+        }
+        for (table, name) in found {
+            self.change_index(table, IndexChange::Drop(name.to_owned())).await?;
+        }
+        Ok(QueryResult::done("DROP INDEX"))
+    }
+
+    pub(super) fn show_indexes(&self) -> Result<QueryResult, SqlError> {
+        let (mut all, rights) = (self.indexes(), self.rights());
+        all.retain(|(table, _)| rights.sees(table));
+        let rows = Rows::default()
+            .add("name", text(all.iter().map(|(_, index)| index.name.clone())))
+            .add("relation", text(all.iter().map(|(table, _)| table.clone())))
+            .add("columns", text(all.iter().map(|(_, index)| ddl::index_columns(index))));
+        Ok(QueryResult::of(rows.build()?, "SHOW INDEXES"))
+    }
+
+    /// Returns each index with the name of its table or view.
+    fn indexes(&self) -> Vec<(String, IndexDefinition)> {
+        let (streams, views) = self.host.catalogs();
+        let tables = streams
+            .iter()
+            .filter_map(|(name, it)| Some((name, &it.definition.schema.table()?.indexes)));
+        let views = views.iter().map(|(name, entry)| {
+            (name, &entry.next.as_ref().unwrap_or(&entry.current).definition.options.indexes)
+        });
+        let each = tables.chain(views);
+        each.flat_map(|(name, all)| all.iter().map(|index| (name.clone(), index.clone()))).collect()
+    }
+}
+
+/// Returns the name that PostgreSQL would choose.
+fn free_name(table: &str, columns: &[IndexColumn], is_taken: impl Fn(&String) -> bool) -> String {
+    let columns = Vec::from_iter(columns.iter().map(|column| column.name.as_str()));
+    let first = format!("{table}_{}_idx", columns.join("_"));
+    let (mut name, mut number) = (first.clone(), 0);
+    while is_taken(&name) {
+        number += 1;
+        name = format!("{first}{number}");
+    }
+    name
+}
+
+fn not_built(table: &str, why: &str) -> String {
+    format!("no index was built on \"{table}\": {why}")
+}

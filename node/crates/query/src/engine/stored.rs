@@ -1,0 +1,231 @@
+//! Reads tables and dataflows without SQL, for lookups and subscriptions.
+//!
+//! Nothing here checks privileges or applies row policies.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use alluvium_core::ids::{StreamId, ViewId};
+use alluvium_core::stream::{Frontier, Stream};
+use alluvium_views::dataflow::{StepError, canonical, conform, nullable};
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::compute::cast;
+use arrow::datatypes::SchemaRef;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+
+use super::dataflows::Held;
+use super::{Engine, EngineInner};
+use crate::dataflow::table::{RowsTable, begin_all};
+use crate::error::SqlError;
+use crate::host::Freshness;
+use crate::host::copies::{blocking, unavailable};
+use crate::host::feed::Updates;
+use crate::output::{self, BatchStream};
+use crate::scan::table::visible;
+
+/// The rows of a table, or of the current generation of a dataflow.
+#[derive(Clone, Debug)]
+pub struct StoredRows {
+    /// The columns, as a query returns them.
+    pub schema: SchemaRef,
+    /// The columns that identify a row: the primary key of a table, and all those of a view.
+    pub key: Vec<usize>,
+    rows: RowsTable,
+}
+
+/// The result of a lookup.
+#[derive(Clone, Debug)]
+pub struct Found {
+    /// The rows, in [`StoredRows::schema`].
+    pub rows: RecordBatch,
+    /// The frontier of each source stream.
+    pub frontiers: BTreeMap<StreamId, Frontier>,
+    /// The number of rows that the view could not compute.
+    pub quarantined: i64,
+}
+
+/// The rows at some frontiers, and their changes from there on. Both need [`StoredRows::shown`].
+pub struct Followed {
+    /// The rows.
+    pub snapshot: BatchStream,
+    /// The frontier of each source stream.
+    pub frontiers: BTreeMap<StreamId, Frontier>,
+    /// The changes.
+    pub updates: Updates,
+}
+
+impl StoredRows {
+    /// Returns the generation.
+    #[must_use]
+    pub fn id(&self) -> ViewId {
+        self.rows.view.id
+    }
+
+    /// Returns the source streams. There is at least one.
+    #[must_use]
+    pub fn streams(&self) -> &[Arc<Stream>] {
+        &self.rows.plan.streams
+    }
+
+    /// Returns the columns of each order in which the rows are stored.
+    #[must_use]
+    pub fn orders(&self) -> Vec<Vec<usize>> {
+        let own = &self.rows.plan.graph.output.order()[..self.key.len()];
+        let indexes = self.rows.plan.graph.indexes.iter().map(|it| &it.rows.order()[..it.width]);
+        [own]
+            .into_iter()
+            .chain(indexes)
+            .map(|keys| keys.iter().map(|key| key.0).collect())
+            .collect()
+    }
+
+    /// Converts stored rows to [`StoredRows::schema`].
+    ///
+    /// # Errors
+    /// Fails if the rows belong to something else.
+    pub fn shown(&self, rows: &RecordBatch) -> Result<RecordBatch, SqlError> {
+        let columns = rows.columns()[..self.schema.fields().len()].to_vec();
+        Ok(conform(&self.schema, columns, rows.num_rows())?)
+    }
+}
+
+/// The part of the engine's interface that reads stored rows.
+pub(crate) trait ReadStored {
+    fn stored(&self, name: &str) -> Result<Option<StoredRows>, SqlError>;
+
+    fn lookup<'a>(
+        &'a self,
+        stored: &'a StoredRows,
+        keys: (usize, Vec<ArrayRef>),
+        limits: (usize, usize),
+        freshness: &'a Freshness,
+    ) -> BoxFuture<'a, Result<Found, SqlError>>;
+
+    fn follow<'a>(&'a self, stored: &'a StoredRows) -> BoxFuture<'a, Result<Followed, SqlError>>;
+}
+
+impl Engine {
+    /// Returns the rows of the table or dataflow with this name, or `None` if it is neither.
+    ///
+    /// # Errors
+    /// Fails if the view cannot be planned.
+    pub fn stored(&self, name: &str) -> Result<Option<StoredRows>, SqlError> {
+        self.inner.stored(name)
+    }
+
+    /// Returns the rows with some keys. `keys` has the number of one of [`StoredRows::orders`] and
+    /// an array for each of its leading columns. `limits` are in rows and in bytes.
+    ///
+    /// # Errors
+    /// Fails if the copy cannot reach the frontier, or the rows have too many bytes.
+    pub fn lookup<'a>(
+        &'a self,
+        stored: &'a StoredRows,
+        keys: (usize, Vec<ArrayRef>),
+        limits: (usize, usize),
+        freshness: &'a Freshness,
+    ) -> BoxFuture<'a, Result<Found, SqlError>> {
+        self.inner.lookup(stored, keys, limits, freshness)
+    }
+
+    /// Subscribes to the rows at a frontier that includes all acknowledged events.
+    ///
+    /// # Errors
+    /// Fails if the copy cannot reach that frontier.
+    pub fn follow<'a>(
+        &'a self,
+        stored: &'a StoredRows,
+    ) -> BoxFuture<'a, Result<Followed, SqlError>> {
+        self.inner.follow(stored)
+    }
+}
+
+impl ReadStored for EngineInner {
+    fn stored(&self, name: &str) -> Result<Option<StoredRows>, SqlError> {
+        let (streams, views) = self.host.catalogs();
+        let view = views.get(name).map(|entry| &entry.current);
+        if let Some(view) = view.filter(|view| view.definition.options.dataflow) {
+            let compiled = self.compiler.compiled(view, &streams, &views)?;
+            let (schema, key) =
+                (nullable(compiled.schema.fields()), (0..compiled.schema.fields().len()).collect());
+            let rows = compiled.dataflow.clone().map(|plan| RowsTable::new(Arc::clone(view), plan));
+            return Ok(rows.map(|rows| StoredRows { schema, key, rows }));
+        }
+        let Some(table) = streams.get(name).filter(|it| it.definition.schema.is_table()) else {
+            return Ok(None);
+        };
+        let rows = self.rows_table(table)?;
+        let schema = output::plain_schema(&visible(rows.plan.graph.output.schema()));
+        Ok(Some(StoredRows { schema, key: table.definition.partition_by.clone(), rows }))
+    }
+
+    fn lookup<'a>(
+        &'a self,
+        stored: &'a StoredRows,
+        keys: (usize, Vec<ArrayRef>),
+        limits: (usize, usize),
+        freshness: &'a Freshness,
+    ) -> BoxFuture<'a, Result<Found, SqlError>> {
+        async move {
+            let found = self.find(&stored.rows, keys, limits, freshness).await?;
+            Ok(Found { rows: stored.shown(&found.rows)?, ..found })
+        }
+        .boxed()
+    }
+
+    fn follow<'a>(&'a self, stored: &'a StoredRows) -> BoxFuture<'a, Result<Followed, SqlError>> {
+        async move {
+            let RowsTable { view, plan, .. } = &stored.rows;
+            let acknowledged = self.pin_sources(plan, &Freshness::Linearizable).await?;
+            let (state, progress) = self.lock(view, plan).await?;
+            let pins = self.pin_beyond(plan, &progress, &acknowledged).await?;
+            let mut state = self.advance(view, plan, state, &pins).await?;
+            let snapshot = begin_all(Arc::clone(plan), Arc::clone(&state.store)).await;
+            let frontiers = state.progress.iter().flat_map(|it| it.frontiers.clone()).collect();
+            Ok(Followed { snapshot, frontiers, updates: state.feed.subscribe() })
+        }
+        .boxed()
+    }
+}
+
+impl EngineInner {
+    /// Returns the copy of some rows once it is as fresh as required, or fresher.
+    pub(super) async fn hold(
+        &self,
+        rows: &RowsTable,
+        freshness: &Freshness,
+    ) -> Result<Held, SqlError> {
+        let pins = self.pin_sources(&rows.plan, freshness).await?;
+        self.reach(&rows.view, &rows.plan, &pins).await
+    }
+
+    /// Like [`Engine::lookup`], but returns the rows as they are stored.
+    pub(super) async fn find(
+        &self,
+        rows: &RowsTable,
+        (order, keys): (usize, Vec<ArrayRef>),
+        limits: (usize, usize),
+        freshness: &Freshness,
+    ) -> Result<Found, SqlError> {
+        let (held, plan) = (self.hold(rows, freshness).await?, Arc::clone(&rows.plan));
+        blocking(move || {
+            let output = plan.order(order);
+            let keys = keys.iter().zip(output.order()).map(|(values, (column, _))| {
+                cast(values, output.schema().field(*column).data_type()).map(|it| canonical(&it))
+            });
+            let ranges = output.ranges_of(&keys.collect::<Result<Vec<_>, _>>()?)?;
+            let rows =
+                output.collect(&*held.store, &ranges, limits).map_err(|error| match error {
+                    StepError::TooLarge => {
+                        let reason = "the result is too large; request fewer rows".into();
+                        SqlError::ResourceExhausted { reason, retry_after: None }
+                    }
+                    other => unavailable(other),
+                })?;
+            let progress = held.progress.clone().unwrap_or_default();
+            Ok(Found { rows, frontiers: progress.frontiers, quarantined: progress.quarantined })
+        })
+        .await?
+    }
+}

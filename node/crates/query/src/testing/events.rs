@@ -1,0 +1,77 @@
+//! Reads and appends of [`MemHost`].
+
+use std::sync::Arc;
+
+use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_core::stream::{Frontier, Stream};
+use alluvium_core::time::Time;
+use alluvium_formats::layout::Layout;
+use arrow::array::RecordBatch;
+use async_trait::async_trait;
+
+use super::{MemHost, index, of};
+use crate::host::{Freshness, HostError, PartitionPin, RemotePartition, StreamHost};
+
+#[async_trait]
+impl StreamHost for MemHost {
+    async fn pin(
+        &self,
+        stream: &Stream,
+        freshness: &Freshness,
+    ) -> Result<Vec<PartitionPin>, HostError> {
+        self.pin_all(stream, freshness)
+    }
+
+    async fn pin_range(
+        &self,
+        stream: &Stream,
+        partition: PartitionNumber,
+        start: Offset,
+        end: Offset,
+    ) -> Result<PartitionPin, HostError> {
+        self.pin_one(stream, partition, start, end)
+    }
+
+    fn holds(&self, stream: &Stream, partition: PartitionNumber) -> bool {
+        self.remote_node(stream, partition).is_none()
+    }
+
+    async fn locate(
+        &self,
+        stream: &Stream,
+        partition: PartitionNumber,
+        _end: Offset,
+    ) -> Result<Option<Arc<dyn RemotePartition>>, HostError> {
+        Ok(self.remote_node(stream, partition))
+    }
+
+    async fn append(&self, stream: &Stream, rows: RecordBatch) -> Result<Frontier, HostError> {
+        self.append_rows(&stream.definition.name, &rows)
+    }
+
+    async fn append_to(
+        &self,
+        table: &Stream,
+        partition: PartitionNumber,
+        events: RecordBatch,
+    ) -> Result<Offset, HostError> {
+        // A real append takes time, in which concurrent statements read and write.
+        tokio::task::yield_now().await;
+        let mut streams = self.lock();
+        streams.now += 1_000_000;
+        let (now, events) =
+            (Time(streams.now), Layout::new(&table.definition.schema).to_stored(events));
+        Ok(of(&mut streams, &table.definition.name)?.partitions[index(partition)]
+            .append(now, events))
+    }
+
+    async fn trim(
+        &self,
+        table: &Stream,
+        partition: PartitionNumber,
+        start: Offset,
+    ) -> Result<(), HostError> {
+        of(&mut self.lock(), &table.definition.name)?.partitions[index(partition)].retain(start);
+        Ok(())
+    }
+}

@@ -1,0 +1,71 @@
+//! Plans the operator that turns the events of a table into its rows, in a view or by itself.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use alluvium_core::schema::table::CHANGE_COLUMNS;
+use alluvium_core::stream::Stream;
+use alluvium_formats::columns::{APPENDED_AT, query_schema};
+use alluvium_views::dataflow::{EventColumns, Operator, Upsert, nullable};
+use arrow::compute::SortOptions;
+use datafusion::execution::SessionState;
+
+use super::builder::{Builder, Edge, unstorable};
+use super::{DataflowPlan, Note, indexes_of};
+use crate::error::SqlError;
+
+/// Plans the dataflow that holds all columns of a table's rows, in the order of their keys.
+pub(crate) fn plan(state: &SessionState, table: &Arc<Stream>) -> Result<DataflowPlan, SqlError> {
+    let (schema, mut builder) = (&table.definition.schema, Builder::new(state));
+    let all = Vec::from_iter(0..query_schema(schema).fields().len());
+    let rows = builder.table(Arc::clone(table), &all)?;
+    let ascending = SortOptions { descending: false, nulls_first: false };
+    let order = table.definition.partition_by.iter().map(|key| (*key, ascending)).collect();
+    let indexes = schema.table().map_or(&[][..], |options| &options.indexes);
+    let indexes = indexes_of(indexes, &rows.schema, |name| schema.position(name))?;
+    // Stored names stay when a column is renamed, and so does the state.
+    let columns = schema.stored_columns().iter().zip(schema.own_columns());
+    let columns = Vec::from_iter(columns.map(|(stored, it)| (&stored.name, &it.column_type)));
+    builder.finish(Edge { order, ..rows }, indexes, &format!("{columns:?}"))
+}
+
+/// Returns the positions of a table's event columns in its scan schema.
+pub(crate) fn event_columns(table: &Stream) -> EventColumns {
+    let deleted = table.definition.schema.own_columns().len();
+    let partition = deleted + CHANGE_COLUMNS.len();
+    EventColumns { deleted, replaces: deleted + 1, snapshot: deleted + 2, offset: partition + 1 }
+}
+
+impl Builder<'_> {
+    /// Adds the rows of a table, with these columns of its query schema.
+    pub fn table(&mut self, table: Arc<Stream>, columns: &[usize]) -> Result<Edge, SqlError> {
+        let (shown, events) = (query_schema(&table.definition.schema), event_columns(&table));
+        // A snapshot does not keep the time at which a row was written.
+        let source_of = |&column: &usize| match column {
+            _ if shown.field(column).name() == APPENDED_AT => None,
+            own if own < events.deleted => Some(own),
+            hidden => Some(hidden + CHANGE_COLUMNS.len()),
+        };
+        let (kept, key) =
+            (Vec::from_iter(columns.iter().map(source_of)), &table.definition.partition_by);
+        let mut read =
+            BTreeSet::from([events.deleted, events.replaces, events.snapshot, events.offset]);
+        read.extend(kept.iter().flatten().chain(key));
+        let place = |column: usize| read.range(..column).count();
+        let events = EventColumns {
+            offset: place(events.offset),
+            deleted: place(events.deleted),
+            replaces: place(events.replaces),
+            snapshot: place(events.snapshot),
+        };
+        let key = key.iter().copied().map(place).collect();
+        let kept = kept.into_iter().map(|column| column.map(place)).collect();
+        let why = "the row of each key is stored, so that a change can retract it";
+        let note = Note::new(format!("rows of {}", table.definition.name), why);
+        let input = self.source(table, read.into_iter().collect())?;
+        let schema = nullable(columns.iter().map(|column| &shown.fields()[*column]));
+        let upsert =
+            Upsert::new((&input.schema, events), key, (&schema, kept)).map_err(unstorable)?;
+        self.add(Operator::Upsert(Box::new(upsert)), &[&input], schema, note)
+    }
+}

@@ -1,0 +1,105 @@
+//! Compacts the partitions of tables that this node owns, and erases from all its replicas what
+//! compaction has made obsolete.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_base::clock::{self, Stopwatch};
+use alluvium_core::ids::{GroupId, Offset, StreamId};
+use alluvium_core::meta::access::caller::Caller;
+use alluvium_query::host::copies::Dataflows;
+use alluvium_runtime::ingest::streams::ServedStream;
+use alluvium_store::StoreError;
+
+use super::Node;
+
+/// The interval at which the tables are checked for a round that is due.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The number of rounds within the history of a table.
+const ROUNDS_PER_HISTORY: u32 = 4;
+
+/// The longest wait for the first round after a start, and for another after a failure.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// The state of the rounds on one table.
+struct Rounds {
+    last: Stopwatch,
+    has_succeeded: bool,
+    /// For each local replica, the offset before which nothing is left on disk.
+    erased: BTreeMap<GroupId, Offset>,
+}
+
+/// Runs the rounds, one table at a time, until the node stops.
+pub async fn run(node: Arc<Node>, dataflows: Arc<Dataflows>) {
+    let mut tables: BTreeMap<StreamId, Rounds> = BTreeMap::new();
+    while !node.is_stopping() {
+        let streams = node.streams.all();
+        tables.retain(|id, _| streams.values().any(|served| served.stream.id == *id));
+        for served in streams.values() {
+            let Some(options) = served.stream.definition.schema.table() else { continue };
+            let first = || Rounds {
+                last: Stopwatch::start(),
+                has_succeeded: false,
+                erased: BTreeMap::new(),
+            };
+            let rounds = tables.entry(served.stream.id).or_insert_with(first);
+            let interval = options.history / ROUNDS_PER_HISTORY;
+            let wait = if rounds.has_succeeded { interval } else { interval.min(RETRY_DELAY) };
+            if wait <= rounds.last.elapsed() {
+                let outcome = round(&node, &dataflows, served, &mut rounds.erased).await;
+                if let Err(error) = &outcome {
+                    let table = &served.stream.definition.name;
+                    tracing::warn!(table, %error, "cannot compact the table; will retry");
+                }
+                (rounds.last, rounds.has_succeeded) = (Stopwatch::start(), outcome.is_ok());
+            }
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+async fn round(
+    node: &Arc<Node>,
+    dataflows: &Dataflows,
+    table: &Arc<ServedStream>,
+    erased: &mut BTreeMap<GroupId, Offset>,
+) -> Result<(), String> {
+    let mut views = dataflows.views();
+    views.retain(|view| dataflows.status(*view).progress.frontiers.contains_key(&table.stream.id));
+    let (store, replicas, known) = (node.store.clone(), table.clone(), erased.clone());
+    let erase = move || {
+        let reached = erase_segments(&replicas, &known)?;
+        if !reached.is_empty() {
+            store.erase_deleted(&views)?;
+        }
+        Ok::<_, StoreError>(reached)
+    };
+    let reached = tokio::task::spawn_blocking(erase).await.map_err(|error| error.to_string())?;
+    erased.extend(reached.map_err(|error| error.to_string())?);
+
+    let owned = table.partitions.iter().filter(|it| it.owner() == Some(node.cluster.me()));
+    let owned: Vec<_> = owned.map(|partition| partition.number).collect();
+    if owned.is_empty() {
+        return Ok(());
+    }
+    let engine = node.statements.engine(&Caller::Unrestricted);
+    engine.compact(&table.stream, &owned, clock::now()).await.map_err(|error| error.to_string())
+}
+
+/// Returns the new start of each replica whose segments no longer have earlier events. Blocks.
+fn erase_segments(
+    table: &ServedStream,
+    erased: &BTreeMap<GroupId, Offset>,
+) -> Result<Vec<(GroupId, Offset)>, StoreError> {
+    let mut reached = Vec::new();
+    for partition in &table.partitions {
+        let Some(log) = partition.log() else { continue };
+        let (start, known) = (log.view().start, erased.get(&partition.group));
+        if known.copied().unwrap_or_default() < start && log.erase_expired()? {
+            reached.push((partition.group, start));
+        }
+    }
+    Ok(reached)
+}

@@ -1,0 +1,144 @@
+//! Reads and appends the events of streams for the SQL engine.
+
+use std::sync::Arc;
+
+use alluvium_base::clock;
+use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_core::stream::{Frontier, Stream};
+use alluvium_formats::rows::BadRow;
+use alluvium_query::host::{Freshness, HostError, PartitionPin, RemotePartition, StreamHost};
+use alluvium_runtime::error::{AppendError, RETRY_AFTER, ReadError};
+use alluvium_runtime::partition::PartitionHandle;
+use arrow::record_batch::RecordBatch;
+use async_trait::async_trait;
+
+use super::NodeHost;
+use crate::read::pin::{self, PinError};
+use crate::read::remote::RemoteReplicas;
+use crate::read::{MOVED_TRIES_MAX, MOVED_WAIT, read_error};
+
+#[async_trait]
+impl StreamHost for NodeHost {
+    async fn pin(
+        &self,
+        stream: &Stream,
+        freshness: &Freshness,
+    ) -> Result<Vec<PartitionPin>, HostError> {
+        let mut tries = 0;
+        loop {
+            let served = self.served(stream)?;
+            let layout = pin::layout_of(&served, stream);
+            let pins = served.partitions.iter();
+            let pins = pins.map(|handle| pin::pin(&served, &layout, handle, freshness));
+            match futures::future::try_join_all(pins).await {
+                // A partition moved during the attempt. Look up its new location and retry.
+                Err(PinError::Moved) if tries < MOVED_TRIES_MAX => tries += 1,
+                pinned => return pinned.map_err(|error| error.into_host(&served)),
+            }
+            tokio::time::sleep(MOVED_WAIT).await;
+        }
+    }
+
+    async fn pin_range(
+        &self,
+        stream: &Stream,
+        partition: PartitionNumber,
+        start: Offset,
+        end: Offset,
+    ) -> Result<PartitionPin, HostError> {
+        let served = self.served(stream)?;
+        pin::pin_range(&served, &pin::layout_of(&served, stream), partition, (start, end)).await
+    }
+
+    fn holds(&self, stream: &Stream, partition: PartitionNumber) -> bool {
+        self.partition(stream, partition).is_ok_and(|handle| handle.is_here())
+    }
+
+    async fn locate(
+        &self,
+        stream: &Stream,
+        partition: PartitionNumber,
+        end: Offset,
+    ) -> Result<Option<Arc<dyn RemotePartition>>, HostError> {
+        Ok(RemoteReplicas::unless_local(self.partition(stream, partition)?, end).await)
+    }
+
+    fn preferred_replicas(
+        &self,
+        stream: &Stream,
+        beside: &[Arc<Stream>],
+        partition: PartitionNumber,
+    ) -> Option<Arc<dyn RemotePartition>> {
+        let beside = beside.iter().filter_map(|it| it.groups.get(partition.0 as usize).copied());
+        RemoteReplicas::if_nearer(self.partition(stream, partition).ok()?, beside.collect())
+    }
+
+    fn append_notice(&self, stream: &Stream, rows: &RecordBatch) -> Option<String> {
+        alluvium_runtime::ingest::expired_notice(stream, rows, clock::now())
+    }
+
+    async fn append(&self, stream: &Stream, rows: RecordBatch) -> Result<Frontier, HostError> {
+        // `INSERT` has already been charged to the user's quota by `pace`.
+        let ack = self.appends.append_inserted(stream, self.served(stream)?, rows).await;
+        Ok(ack.map_err(append_error)?.frontier)
+    }
+
+    async fn append_to(
+        &self,
+        table: &Stream,
+        partition: PartitionNumber,
+        events: RecordBatch,
+    ) -> Result<Offset, HostError> {
+        let ack = self.appends.append_placed((self.served(table)?, table), partition, events).await;
+        let end = ack.map_err(append_error)?.frontier.0.get(&partition).copied();
+        end.ok_or_else(|| append_error(AppendError::InDoubt))
+    }
+
+    async fn trim(
+        &self,
+        table: &Stream,
+        partition: PartitionNumber,
+        start: Offset,
+    ) -> Result<(), HostError> {
+        let (served, handle) = (self.served(table)?, self.partition(table, partition)?);
+        handle.trim_here(start).await.map_err(|error| read_error(&served, &error))
+    }
+
+    async fn append_dead_letters(&self, stream: &Stream, rows: &[BadRow]) -> Result<(), HostError> {
+        self.appends.set_aside_inserted(&*self.served(stream)?, rows).await.map_err(append_error)
+    }
+}
+
+impl NodeHost {
+    /// Returns the handle of a local or remote partition.
+    fn partition(
+        &self,
+        stream: &Stream,
+        partition: PartitionNumber,
+    ) -> Result<Arc<PartitionHandle>, HostError> {
+        let served = self.served(stream)?;
+        let handle = served.partitions.get(partition.0 as usize).cloned();
+        handle.ok_or_else(|| read_error(&served, &ReadError::Moved { partition }))
+    }
+}
+
+fn append_error(error: AppendError) -> HostError {
+    let reason = error.to_string();
+    match error {
+        AppendError::UnknownStream { name } => HostError::UnknownStream { name },
+        AppendError::Invalid(_)
+        | AppendError::Fenced { .. }
+        | AppendError::OutOfSequence { .. } => HostError::Invalid { reason },
+        AppendError::Busy { .. } => HostError::Busy { reason, retry_after: RETRY_AFTER },
+        AppendError::DiskFull => HostError::Full { reason },
+        AppendError::OverQuota { retry_after } => HostError::Busy { reason, retry_after },
+        // A statement has no producer sequence, so a retry could append its rows twice.
+        AppendError::Lost | AppendError::InDoubt => HostError::InDoubt { reason },
+        AppendError::Damaged { .. }
+        | AppendError::Refused { .. }
+        | AppendError::NoMajority { .. }
+        | AppendError::Suspended { .. }
+        | AppendError::NotOwner { .. }
+        | AppendError::Stopping => HostError::Unavailable { reason },
+    }
+}

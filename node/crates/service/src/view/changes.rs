@@ -1,0 +1,146 @@
+//! The requests and messages of subscriptions.
+
+use std::sync::Arc;
+
+use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
+use alluvium_core::stream::Frontier;
+use alluvium_formats::wire;
+use alluvium_views::fold::EvaluateError;
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, StringArray};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use super::groups::nullable;
+use super::reader::ViewAccessError;
+
+/// The maximum size of a chunk, below the default 4 MiB message limit of gRPC libraries.
+const CHUNK_BYTES: usize = 2 << 20;
+
+/// The name of the column that marks a row as an upsert or a removal.
+pub const CHANGE: &str = "_change";
+pub(super) const UPSERT: &str = "upsert";
+pub(super) const REMOVE: &str = "remove";
+
+/// A subscription request.
+#[derive(Clone, Debug)]
+pub struct Subscribe {
+    /// The view's name.
+    pub view: String,
+    /// A SQL predicate over the view's columns. Empty means no filter.
+    pub condition: String,
+    /// The starting point.
+    pub from: Begin,
+}
+
+/// The starting point of a subscription.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Begin {
+    /// Send only future changes.
+    Now,
+    /// Send all current groups, then their changes.
+    Snapshot,
+    /// Resume with the changes after a frontier.
+    Frontier {
+        /// The frontier's stream, which must be the view's source.
+        stream: String,
+        /// The last frontier that the client received.
+        frontier: Frontier,
+        /// The view generation that reported the frontier, if the client supplied it.
+        view: Option<ViewId>,
+    },
+}
+
+/// A message to a subscriber.
+#[derive(Clone, Debug)]
+pub enum SubscriptionMessage {
+    /// The schema, as an Arrow IPC stream without rows. It is always the first message.
+    Schema(Bytes),
+    /// A chunk of changed rows.
+    Changes {
+        /// An Arrow IPC stream with one batch, or empty if there are no rows.
+        batch: Bytes,
+        /// The source stream and the frontier reached. Set only on the last chunk of a poll.
+        frontier: Option<(String, Frontier)>,
+        /// The view generation to which the rows belong.
+        view: ViewId,
+    },
+}
+
+/// The channel to a subscriber. A send fails once the subscriber has disconnected.
+pub type Parts = mpsc::Sender<Result<SubscriptionMessage, ViewAccessError>>;
+
+/// The subscriber has disconnected.
+pub(super) struct Disconnected;
+
+/// Encodes and sends the messages of one subscription.
+pub(super) struct Sender {
+    /// The `_change` column, followed by the view's columns.
+    schema: SchemaRef,
+    view: ViewId,
+    pub parts: Parts,
+}
+
+impl Begin {
+    /// Parses a frontier with or without the generation that reported it: `rides=0:41230,1:7@17`.
+    #[must_use]
+    pub fn after(text: &str) -> Option<Begin> {
+        let (stream, places) = text.split_once('=')?;
+        let (places, view) = match places.split_once('@') {
+            None => (places, None),
+            Some((places, view)) => (places, Some(ViewId(view.parse().ok()?))),
+        };
+        let mut frontier = Frontier::default();
+        for place in places.split(',') {
+            let (partition, offset) = place.split_once(':')?;
+            let partition = PartitionNumber(partition.parse().ok()?);
+            frontier.0.insert(partition, Offset(offset.parse().ok()?));
+        }
+        Some(Begin::Frontier { stream: stream.into(), frontier, view })
+    }
+}
+
+impl Sender {
+    pub fn new(view: ViewId, columns: &SchemaRef, parts: &Parts) -> Sender {
+        let mut fields = vec![Arc::new(Field::new(CHANGE, DataType::Utf8, false))];
+        fields.extend(nullable(columns).fields().iter().cloned());
+        Sender { schema: Arc::new(Schema::new(fields)), view, parts: parts.clone() }
+    }
+
+    /// Returns rows of the view with this value of [`CHANGE`].
+    pub fn marked(
+        &self,
+        change: &str,
+        mut columns: Vec<ArrayRef>,
+        rows: usize,
+    ) -> Result<RecordBatch, EvaluateError> {
+        columns.insert(0, Arc::new(StringArray::from_iter_values(vec![change; rows])));
+        let options = RecordBatchOptions::new().with_row_count(Some(rows));
+        RecordBatch::try_new_with_options(SchemaRef::clone(&self.schema), columns, &options)
+            .map_err(|error| EvaluateError(error.to_string()))
+    }
+
+    pub async fn send_schema(&self) -> Result<(), Disconnected> {
+        self.send_one(SubscriptionMessage::Schema(wire::encode_schema(&self.schema))).await
+    }
+
+    /// Sends rows in chunks. The last chunk carries the frontier.
+    pub async fn send(
+        &self,
+        rows: &[RecordBatch],
+        frontier: Option<(String, Frontier)>,
+    ) -> Result<(), Disconnected> {
+        let rows = rows.iter().filter(|batch| batch.num_rows() != 0);
+        let mut pieces: Vec<Bytes> =
+            rows.flat_map(|batch| wire::encode_batch_in_pieces(batch, CHUNK_BYTES)).collect();
+        let (last, view) = (pieces.pop().unwrap_or_default(), self.view);
+        for batch in pieces {
+            self.send_one(SubscriptionMessage::Changes { batch, frontier: None, view }).await?;
+        }
+        self.send_one(SubscriptionMessage::Changes { batch: last, frontier, view }).await
+    }
+
+    async fn send_one(&self, part: SubscriptionMessage) -> Result<(), Disconnected> {
+        self.parts.send(Ok(part)).await.map_err(|_| Disconnected)
+    }
+}

@@ -1,0 +1,181 @@
+//! Counts over the rows of an index, which give a row's position in logarithmic time.
+//!
+//! The counts form a skip list. Level 0 holds the rows. About one in 32 entries of a level is a
+//! *boundary*, and has an entry in the next level with the number of rows after the previous
+//! boundary up to itself. A last entry counts the rest. A hash of the row decides whether it is a
+//! boundary, so the counts depend on the rows alone and not on their history.
+//!
+//! ```text
+//! key: level u8 | 0 | row      or, for the rest of a level:  level u8 | 1
+//! ```
+
+use std::ops::ControlFlow::{Break, Continue};
+
+use super::state::{Copies, Space, StorageError};
+use crate::fold::group_hash;
+
+/// The number of levels above the rows. The highest has one entry for about a million rows.
+const LEVELS: u8 = 4;
+const BITS_PER_LEVEL: u32 = 5;
+
+/// The part of a key between its level and its row.
+const ROW: u8 = 0;
+const REST: u8 = 1;
+
+/// The prefix of the rows within the space of an index.
+pub(super) const ROWS_PREFIX: [u8; 2] = [0, ROW];
+
+/// The change in the copies of one row.
+struct Change<'a> {
+    row: &'a [u8],
+    weight: i64,
+    /// The highest level in which the row gains its entry, or 0.
+    enters: u32,
+    is_gone: bool,
+}
+
+/// The entries of one level that a change touches: boundaries that go, and the first that stays.
+#[derive(Default)]
+struct Block {
+    rows: i64,
+    gone: Vec<Vec<u8>>,
+    /// The key of the entry that ends the block, unless that is a rest of zero rows.
+    end: Option<Vec<u8>>,
+}
+
+fn key(level: u8, row: &[u8]) -> Vec<u8> {
+    [&[level, ROW], row].concat()
+}
+
+/// Returns the row of an entry, or `None` for the rest.
+fn row_of(key: &[u8]) -> Option<&[u8]> {
+    key.get(1..)?.strip_prefix(&[ROW])
+}
+
+/// Returns the smallest key of a level after that of `row`.
+fn key_after(level: u8, row: &[u8]) -> Vec<u8> {
+    [&[level, ROW], row, &[0]].concat()
+}
+
+/// Adds weights to distinct rows, which must be in order.
+pub(super) fn apply(space: &mut Space<'_>, rows: &[(&[u8], i64)]) -> Result<(), StorageError> {
+    let before = space.add(rows.iter().map(|it| (key(0, it.0), Copies::of(it.1))).collect())?;
+    let changes = rows.iter().zip(before).map(|(&(row, weight), before)| {
+        let height = || group_hash(row, &[]).trailing_zeros() / BITS_PER_LEVEL;
+        let enters = if before == 0 { height() } else { 0 };
+        Change { row, weight, enters, is_gone: before + weight == 0 }
+    });
+    let changes: Vec<Change<'_>> = changes.collect();
+    for level in 1..=LEVELS {
+        let mut left = changes.as_slice();
+        while !left.is_empty() {
+            let block = block_of(space, level, left)?;
+            let last = block.end.as_deref().and_then(row_of);
+            let within;
+            (within, left) =
+                left.split_at(left.partition_point(|it| last.is_none_or(|last| it.row <= last)));
+            update(space, level, block, within)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the block in which the first of `changes` lies.
+fn block_of(space: &Space<'_>, level: u8, changes: &[Change<'_>]) -> Result<Block, StorageError> {
+    let is_gone = |row: &[u8]| {
+        changes.binary_search_by(|it| it.row.cmp(row)).is_ok_and(|at| changes[at].is_gone)
+    };
+    let mut block = Block::default();
+    space.scan_from(&[level], &key(level, changes[0].row), &mut |key, value| {
+        block.rows += Copies::decode(value).count;
+        if row_of(key).is_some_and(is_gone) {
+            block.gone.push(key.to_vec());
+            return Continue(());
+        }
+        block.end = Some(key.to_vec());
+        Break(())
+    })?;
+    Ok(block)
+}
+
+/// Applies the changes within a block. The level below must already have them.
+fn update(
+    space: &mut Space<'_>,
+    level: u8,
+    block: Block,
+    changes: &[Change<'_>],
+) -> Result<(), StorageError> {
+    let total = block.rows + changes.iter().map(|change| change.weight).sum::<i64>();
+    let new = changes.iter().filter(|change| u32::from(level) <= change.enters);
+    let new: Vec<&[u8]> = new.map(|change| change.row).collect();
+    // One count for each new boundary, and one for the end. The first is what the others leave,
+    // because its rows begin at an unknown key.
+    let mut counts = vec![0; new.len() + 1];
+    if let Some(first) = new.first() {
+        let last = block.end.as_deref().and_then(row_of);
+        space.scan_from(&[level - 1], &key_after(level - 1, first), &mut |key, value| {
+            let row = row_of(key);
+            let place = row.map_or(new.len(), |row| new.partition_point(|it| *it < row));
+            counts[place] += Copies::decode(value).count;
+            if row == last { Break(()) } else { Continue(()) }
+        })?;
+    }
+    counts[0] = total - counts.iter().sum::<i64>();
+    block.gone.into_iter().for_each(|key| space.replace(key, Copies::default()));
+    for (row, count) in new.iter().zip(&counts) {
+        space.insert(key(level, row), Copies::of(*count));
+    }
+    match block.end {
+        Some(end) => space.replace(end, Copies::of(counts[new.len()])),
+        None => space.insert(vec![level, REST], Copies::of(counts[new.len()])),
+    }
+    Ok(())
+}
+
+/// Passes entries for as long as `passes` accepts their row and the number of rows up to it.
+/// Returns the number of rows passed, and the first row that was not.
+fn descend(
+    space: &Space<'_>,
+    passes: impl Fn(&[u8], i64) -> bool,
+) -> Result<(i64, Option<Vec<u8>>), StorageError> {
+    let (mut passed, mut last, mut next) = (0, None::<Vec<u8>>, None);
+    for level in (0..=LEVELS).rev() {
+        let first = last.as_ref().map_or_else(|| key(level, &[]), |row| key_after(level, row));
+        next = None;
+        space.scan_from(&[level, ROW], &first, &mut |key, value| {
+            let (row, up_to) = (&key[ROWS_PREFIX.len()..], passed + Copies::decode(value).count);
+            if !passes(row, up_to) {
+                next = Some(row.to_vec());
+                return Break(());
+            }
+            passed = up_to;
+            row.clone_into(last.get_or_insert_default());
+            Continue(())
+        })?;
+    }
+    Ok((passed, next))
+}
+
+/// Returns the number of rows that sort before `row`, which may be the prefix of one.
+pub(super) fn position(space: &Space<'_>, row: &[u8]) -> Result<i64, StorageError> {
+    Ok(descend(space, |found, _| found < row)?.0)
+}
+
+/// Returns the row at a position, counted from zero, and how many of its copies come earlier.
+pub(super) fn row_at(
+    space: &Space<'_>,
+    position: i64,
+) -> Result<Option<(Vec<u8>, i64)>, StorageError> {
+    let (passed, row) = descend(space, |_, up_to| up_to <= position)?;
+    Ok(row.map(|row| (row, position - passed)))
+}
+
+/// Returns the number of all rows.
+pub(super) fn total(space: &Space<'_>) -> Result<i64, StorageError> {
+    let mut total = 0;
+    space.scan(&[LEVELS], &mut |_, value| {
+        total += Copies::decode(value).count;
+        Continue(())
+    })?;
+    Ok(total)
+}

@@ -1,0 +1,204 @@
+//! An index: the result of a dataflow in a further order, with [`counts`] of its rows.
+
+use std::ops::{ControlFlow, Range};
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
+use arrow::error::ArrowError;
+
+use super::changes::{Changes, canonical};
+use super::codec::{Encoded, SortKey};
+use super::context::StepError;
+use super::counts::{self, ROWS_PREFIX};
+use super::output::{INDEX_PART, KeyRange, OUTPUT_NODE, Output};
+use super::progress::Usage;
+use super::state::{Space, StorageError, Stored, Writes, prefix_of};
+use crate::fold::group_hash;
+
+/// The number of entries that one write removes from a dropped index.
+const REMOVED_ENTRIES_MAX: usize = 50_000;
+
+/// The stored form of an index. The floats in its columns are [`canonical`].
+#[derive(Debug)]
+pub struct Index {
+    /// Equal for two indexes of a result only if they have the same order.
+    pub id: u64,
+    /// The rows.
+    pub rows: Output,
+    /// The number of leading columns of the rows' order that the definition names.
+    pub width: usize,
+}
+
+/// The number that [`Index::ranks`] gives a row.
+#[derive(Clone, Copy, Debug)]
+pub struct Ranking {
+    /// The number of leading columns that make up a partition.
+    pub partition: usize,
+    /// The number of leading columns in which rows that share a rank agree. Without it, every row
+    /// has a number of its own.
+    pub peers: Option<usize>,
+}
+
+fn prefix(id: u64) -> Vec<u8> {
+    [prefix_of(OUTPUT_NODE, INDEX_PART), id.to_be_bytes().into()].concat()
+}
+
+/// Returns the writes that remove some entries of an index. They are empty once all are gone.
+///
+/// # Errors
+/// Fails if the state cannot be read.
+pub fn remove_index(
+    id: u64,
+    stored: &dyn Stored,
+    usage: &mut Usage,
+) -> Result<Writes, StorageError> {
+    let (mut space, mut found) = (Space::below(stored, prefix(id)), Vec::new());
+    space.scan(&[], &mut |key, value| {
+        found.push((key.to_vec(), value.len()));
+        let is_full = found.len() == REMOVED_ENTRIES_MAX;
+        if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    found.into_iter().for_each(|(key, bytes)| space.set(key, Some(bytes), None));
+    let mut writes = Writes::default();
+    space.finish(&mut writes, usage);
+    Ok(writes)
+}
+
+impl Index {
+    /// Creates the index with this order.
+    ///
+    /// # Errors
+    /// Fails if a column has a type that cannot be stored.
+    pub fn new(schema: &SchemaRef, order: &[SortKey]) -> Result<Index, ArrowError> {
+        let keys = order.iter().flat_map(|(column, options)| {
+            let flags = [options.descending.into(), options.nulls_first.into()];
+            (*column as u32).to_le_bytes().into_iter().chain(flags)
+        });
+        let id = group_hash(&keys.collect::<Vec<u8>>(), &[]) as u64;
+        let rows = Output::below([&prefix(id)[..], &ROWS_PREFIX].concat(), schema, order)?;
+        Ok(Index { id, rows, width: order.len() })
+    }
+
+    fn space<'a>(&self, stored: &'a dyn Stored) -> Space<'a> {
+        Space::below(stored, prefix(self.id))
+    }
+
+    /// Returns rows of the result as the index holds them.
+    fn canonical(&self, rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+        let mut columns = rows.columns().to_vec();
+        for (column, _) in &self.rows.order()[..self.width] {
+            columns[*column] = canonical(&columns[*column]);
+        }
+        RecordBatch::try_new(rows.schema(), columns)
+    }
+
+    /// Adds the writes that apply changes of the result, and returns their memory.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read.
+    pub fn apply(
+        &self,
+        changes: &Changes,
+        stored: &dyn Stored,
+        (writes, usage): (&mut Writes, &mut Usage),
+    ) -> Result<usize, StepError> {
+        let (rows, weights) = (self.canonical(&changes.rows)?, changes.weights.clone());
+        let sorted = self.rows.codec.consolidate(&Changes { rows, weights })?;
+        let rows = sorted.changes.weights.iter().enumerate();
+        let rows: Vec<_> = rows.map(|(row, weight)| (sorted.bytes(row), *weight)).collect();
+        let mut space = self.space(stored);
+        counts::apply(&mut space, &rows)?;
+        Ok(space.finish(writes, usage))
+    }
+
+    /// Returns the positions of the rows in a range, counted from zero.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read.
+    pub fn positions(
+        &self,
+        stored: &dyn Stored,
+        range: &KeyRange,
+    ) -> Result<Range<i64>, StepError> {
+        let space = self.space(stored);
+        let position = |key: &[u8]| match key.strip_prefix(self.rows.prefix.as_slice()) {
+            Some(row) => counts::position(&space, row),
+            None => counts::total(&space),
+        };
+        let start = position(&range.start)?;
+        Ok(start..position(&range.end)?.max(start))
+    }
+
+    /// Returns a range without its first `count` rows.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read.
+    pub fn skip(
+        &self,
+        stored: &dyn Stored,
+        range: &KeyRange,
+        count: i64,
+    ) -> Result<KeyRange, StepError> {
+        let first = self.positions(stored, range)?.start.saturating_add(count);
+        let end = range.end.clone();
+        Ok(match counts::row_at(&self.space(stored), first)? {
+            Some((row, skipped)) => KeyRange { start: self.rows.key(&row), end, skipped },
+            None => KeyRange { start: end.clone(), end, skipped: 0 },
+        })
+    }
+
+    /// Returns a part of one partition that has all rows whose rank, counted from zero, is in
+    /// `ranks`, and few others.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read.
+    pub fn with_ranks(
+        &self,
+        stored: &dyn Stored,
+        (partition, ranking): (&KeyRange, Ranking),
+        ranks: Range<i64>,
+    ) -> Result<KeyRange, StepError> {
+        let mut range = KeyRange { skipped: 0, ..self.skip(stored, partition, ranks.start)? };
+        let last = self.skip(stored, partition, (ranks.end - 1).max(0))?.start;
+        if last < partition.end {
+            let row = self.rows.codec.decode([&last[self.rows.prefix.len()..]])?;
+            let peers = self.leading(&row, ranking.peers.unwrap_or(row.num_columns()))?;
+            range.end = self.rows.starting_with(peers.get(0)).end;
+        }
+        Ok(range)
+    }
+
+    /// Returns the rank of each row of the result, counted from 1, if the row lies `within` one of
+    /// the ranges. The copies of a row must be adjacent and complete.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read.
+    pub fn ranks(
+        &self,
+        stored: &dyn Stored,
+        (rows, ranking): (&RecordBatch, Ranking),
+        within: &[KeyRange],
+    ) -> Result<Vec<Option<i64>>, StepError> {
+        let (rows, space) = (self.canonical(rows)?, self.space(stored));
+        let partitions = self.leading(&rows, ranking.partition)?;
+        let peers = self.leading(&rows, ranking.peers.unwrap_or(rows.num_columns()))?;
+        let mut ranks = Vec::with_capacity(rows.num_rows());
+        for run in peers.runs(rows.num_rows()) {
+            let (partition, first) = (partitions.get(run.start), peers.get(run.start));
+            let key = self.rows.key(first);
+            let mut rank = None;
+            if within.iter().any(|range| range.start <= key && key < range.end) {
+                let before = counts::position(&space, partition)?;
+                rank = Some(1 + counts::position(&space, first)? - before);
+            }
+            let step = i64::from(ranking.peers.is_none());
+            ranks.extend((0..run.len() as i64).map(|copy| Some(rank? + step * copy)));
+        }
+        Ok(ranks)
+    }
+
+    /// Encodes the first `width` columns of the order.
+    fn leading(&self, rows: &RecordBatch, width: usize) -> Result<Encoded, ArrowError> {
+        self.rows.leading(width)?.encode(rows)
+    }
+}

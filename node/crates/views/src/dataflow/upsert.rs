@@ -1,0 +1,128 @@
+//! Turns the events of a table into insertions and retractions of its rows.
+//!
+//! The state holds the version and the current row of each key. [`alluvium_core::schema::table`]
+//! defines the events.
+
+use std::collections::BTreeMap;
+
+use alluvium_core::schema::table::{NO_ROW, takes_effect};
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, new_null_array};
+use arrow::compute::is_not_null;
+use arrow::compute::kernels::zip::zip;
+use arrow::datatypes::{Int64Type, SchemaRef};
+use arrow::error::ArrowError;
+
+use super::changes::{Changes, conform};
+use super::codec::{KeyCodec, RowCodec, ascending};
+use super::context::{Context, StepError};
+use super::state::{Space, StorageError};
+
+/// The positions of the columns that say what an event of a table does.
+#[derive(Clone, Copy, Debug)]
+pub struct EventColumns {
+    /// The event's offset.
+    pub offset: usize,
+    /// See [`alluvium_core::schema::table::DELETED`].
+    pub deleted: usize,
+    /// See [`alluvium_core::schema::table::REPLACES`].
+    pub replaces: usize,
+    /// See [`alluvium_core::schema::table::SNAPSHOT`].
+    pub snapshot: usize,
+}
+
+/// Keeps some columns of the current rows of a table.
+#[derive(Debug)]
+pub struct Upsert {
+    events: EventColumns,
+    key: KeyCodec,
+    /// The input column of each output column, unless that is always null.
+    columns: Vec<Option<usize>>,
+    output: RowCodec,
+}
+
+/// The row of a key, and the last event of the step that has changed it.
+struct Current {
+    version: i64,
+    changed_by: Option<usize>,
+}
+
+impl Upsert {
+    /// Creates the operator. In the output, the offset is the version of the row.
+    ///
+    /// # Errors
+    /// Fails if a column has a type that cannot be stored.
+    pub fn new(
+        (input, events): (&SchemaRef, EventColumns),
+        key: Vec<usize>,
+        (output, columns): (&SchemaRef, Vec<Option<usize>>),
+    ) -> Result<Upsert, ArrowError> {
+        let (key, output) = (KeyCodec::new(input, ascending(key))?, RowCodec::new(output, &[])?);
+        Ok(Upsert { events, key, columns, output })
+    }
+
+    /// Applies events, of which none may end a snapshot.
+    pub(super) fn apply(
+        &self,
+        events: &RecordBatch,
+        space: &mut Space<'_>,
+        context: &mut Context<'_>,
+    ) -> Result<Changes, StepError> {
+        let number = |column: usize| events.column(column).as_primitive::<Int64Type>();
+        let (offsets, replaces) = (number(self.events.offset), number(self.events.replaces));
+        let (snapshot, deleted) =
+            (number(self.events.snapshot), events.column(self.events.deleted));
+        let versions = zip(&is_not_null(snapshot)?, replaces, offsets)?;
+        let rows = self.output.all.encode(&self.rows(events, &versions)?)?;
+        let versions: &Int64Array = versions.as_primitive();
+        let keys = self.key.encode(events)?;
+        let mut by_key: BTreeMap<&[u8], Vec<usize>> = BTreeMap::new();
+        (0..events.num_rows()).for_each(|row| by_key.entry(keys.get(row)).or_default().push(row));
+        let known = space.get(&Vec::from_iter(by_key.keys().copied()))?;
+        context.spend(known.iter().flatten().map(|value| 2 * value.len()).sum())?;
+
+        let (mut changed, mut weights) = (Vec::new(), Vec::new());
+        for ((key, mut order), known) in by_key.into_iter().zip(&known) {
+            let before = known.as_deref().map(decode).transpose()?;
+            let version = before.map_or(NO_ROW, |(version, _)| version);
+            let mut current = Current { version, changed_by: None };
+            order.sort_unstable_by_key(|row| offsets.value(*row));
+            for row in order {
+                let is_conditional = replaces.is_valid(row) && snapshot.is_null(row);
+                if takes_effect(is_conditional.then(|| replaces.value(row)), current.version) {
+                    let is_deletion = deleted.is_valid(row) && deleted.as_boolean().value(row);
+                    let version = if is_deletion { NO_ROW } else { versions.value(row) };
+                    current = Current { version, changed_by: Some(row) };
+                }
+            }
+            let Some(row) = current.changed_by else { continue };
+            let after = (current.version != NO_ROW).then(|| rows.get(row));
+            let entry = after.map(|row| [&current.version.to_le_bytes(), row].concat());
+            space.set(key.to_vec(), known.as_ref().map(Vec::len), entry);
+            let before = before.map(|(_, row)| row);
+            for (row, weight) in [(before, -1), (after, 1)].into_iter().filter(|_| before != after)
+            {
+                changed.extend(row);
+                weights.extend(row.map(|_| weight));
+            }
+        }
+        Ok(Changes { rows: self.output.decode(changed)?, weights })
+    }
+
+    /// Returns the row that each event would write.
+    fn rows(&self, events: &RecordBatch, versions: &ArrayRef) -> Result<RecordBatch, ArrowError> {
+        let fields = self.output.schema.fields();
+        let columns = self.columns.iter().zip(fields).map(|(column, field)| match *column {
+            Some(column) if column == self.events.offset => versions.clone(),
+            Some(column) => events.column(column).clone(),
+            None => new_null_array(field.data_type(), events.num_rows()),
+        });
+        conform(&self.output.schema, columns.collect(), events.num_rows())
+    }
+}
+
+/// Splits an entry into the version and the row.
+fn decode(entry: &[u8]) -> Result<(i64, &[u8]), StorageError> {
+    let malformed = || StorageError("the entry of a row is malformed".into());
+    let (version, row) = entry.split_first_chunk().ok_or_else(malformed)?;
+    Ok((i64::from_le_bytes(*version), row))
+}
