@@ -3,6 +3,7 @@
 Usage: changing_rows.py POSTGRES HTTP GRPC BINARY. Exits with 0 when everything is as it should be.
 """
 
+import contextlib
 import json
 import subprocess
 import sys
@@ -78,3 +79,15 @@ copy("(player, _deleted)", ["ann", True])
 expect(dan=9)
 
 subscriber.cancel()
+
+with connect() as reader, reader.transaction(), reader.cursor("changes") as cursor:
+    cursor.execute("SUBSCRIBE TO scores FROM SNAPSHOT")
+    assert cursor.fetchone()[:3] == ("upsert", "dan", 9)
+
+with connect() as reader, contextlib.suppress(psycopg.errors.QueryCanceled):
+    with reader.cursor().copy("COPY (SUBSCRIBE TO scores FROM SNAPSHOT) TO STDOUT") as rows:
+        assert rows.read_row()[:3] == ("upsert", "dan", "9")
+        writer.execute("DELETE FROM scores")
+        assert rows.read_row()[:3] == ("remove", "dan", "9")
+        reader.cancel()
+        list(rows)

@@ -9,7 +9,6 @@ import datetime
 import pathlib
 import random
 import re
-
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -97,15 +96,14 @@ def tpch() -> tuple[list[str], dict[str, Any], list[str]]:
                 data[name] = tables.batches(file).read_all()
     queries = tables.statements("questions.sql")
     assert len(queries) == 22, len(queries)
-        return [as_table(it) for it in tables.statements("streams.sql")], data, queries
+    return [as_table(it) for it in tables.statements("streams.sql")], data, queries
 
 
 def as_table(stream: str) -> str:
     """Adds a primary key to the definition of a stream: by default its first column."""
     name, first = re.findall(r"CREATE STREAM (\w+) \(\s*(\w+)", stream)[0]
     key = f", PRIMARY KEY ({TPCH_KEYS.get(name, first)}))"
-    return stream.replace("CREATE STREAM", "CREATE TABLE").replace("\n)", key)
-
+    return re.sub(r"\n\)( PARTITION BY \S+)?", key, stream.replace("CREATE STREAM", "CREATE TABLE"))
 
 
 def ask(address: str, sql: str) -> list[tuple[Any, ...]]:
@@ -141,10 +139,10 @@ def main() -> None:
         ask(nodes[0], statement)
     for number in range(ROUNDS):
         append(nodes[0], reference, data, number)
-                for change in TPCH_CHANGES if sys.argv[1] == "tpch" else []:
+        for change in TPCH_CHANGES if sys.argv[1] == "tpch" else []:
             ask(nodes[-1], change.replace("#", str(number)))
             reference.execute(change.replace("#", str(number)))
-for index, query in enumerate(queries):
+        for index, query in enumerate(queries):
             texts = query.split("-- DuckDB\n")
             if number == 0:
                 ask(nodes[0], f"CREATE MATERIALIZED VIEW v{index} AS\n{texts[0]}")

@@ -182,11 +182,7 @@ impl Starting<'_> {
         let dataflows =
             Arc::new(Dataflows::new(Arc::new(DataflowStores(self.store.clone())), memory_bytes));
         let started = self.finish(identity, parts, guard, syncs, dataflows.clone())?;
-        started.node.query_runtime.spawn(compaction::run(started.node.clone(), dataflows.clone()));
-        started.node.query_runtime.spawn(dataflows::run(started.node.clone(), dataflows));
-        io.spawn(healing::save_peers(started.node.clone()));
-        io.spawn(healing::retire_former_ids(started.node.clone()));
-        started.node.query_runtime.spawn(view_upgrade::run(started.node.clone()));
+        spawn_upkeep(&started.node, dataflows, io.handle());
         if let Some(recorder) = recorder {
             io.spawn(recorder.run(started.node.appends.clone()));
         }
@@ -317,7 +313,6 @@ impl Starting<'_> {
             peers.clone(),
             statements.clone(),
         );
-
         let host =
             Arc::new(host.with_dataflows(flows).keeping_dropped_streams(config.undrop_window));
         let engine = Engine::with_compiler(host, compiler.clone(), engine_options(config))?;
@@ -448,4 +443,13 @@ fn ingest_limits(config: &Config) -> IngestLimits {
         pending_bytes_max: usize::try_from(config.memory.append_bytes).unwrap_or(usize::MAX),
         tail_bytes_max: config.memory.tail_bytes,
     }
+}
+
+/// Starts the background tasks that need the whole node.
+fn spawn_upkeep(node: &Arc<Node>, dataflows: Arc<Dataflows>, io: &tokio::runtime::Handle) {
+    node.query_runtime.spawn(compaction::run(node.clone(), dataflows.clone()));
+    node.query_runtime.spawn(dataflows::run(node.clone(), dataflows));
+    node.query_runtime.spawn(view_upgrade::run(node.clone()));
+    io.spawn(healing::save_peers(node.clone()));
+    io.spawn(healing::retire_former_ids(node.clone()));
 }

@@ -78,6 +78,7 @@ fn meta_commands() -> Vec<MetaCommand> {
     let create =
         MetaCommand::CreateStream { definition: stream(), if_not_exists: true, created_at: at };
     let policy = Policy { roles: BTreeSet::from(["ann".into()]), condition: "id = 1".into() };
+    let voters = vec![NodeId(1)];
     let orders = BTreeSet::from([Object::Table("orders".into())]);
     vec![
         MetaCommand::Owned { owner: "admin".into(), create: Box::new(create.clone()) },
@@ -98,12 +99,7 @@ fn meta_commands() -> Vec<MetaCommand> {
         MetaCommand::SetMemberState { node: NodeId(1), state: MemberState::Draining, at },
         MetaCommand::SetAlive { node: NodeId(1), alive: false, at },
         MetaCommand::Place { group: GroupId(1), wanted: vec![NodeId(1)], leader: NodeId(1) },
-        MetaCommand::Moved {
-            group: GroupId(1),
-            voters: vec![NodeId(1)],
-            as_of: Index(3),
-            by: Index(2),
-        },
+        MetaCommand::Moved { group: GroupId(1), voters, as_of: Index(3), by: Index(2) },
         MetaCommand::RaiseVersion { version: 1 },
         MetaCommand::Access(AccessCommand::CreateRole {
             name: "ann".into(),

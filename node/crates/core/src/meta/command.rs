@@ -406,11 +406,12 @@ impl MetaCommand {
                 writer.i64(created_at.0);
                 encode_definition(writer, definition);
             }
-            MetaCommand::DropStream { name, if_exists }
-            | MetaCommand::DropProducer { name, if_exists }
-            | MetaCommand::DropSchema { name, if_exists }
-            | MetaCommand::DropView { name, if_exists } => {
-                writer.flag(*if_exists);
+            MetaCommand::DropStream { name, if_exists: flag }
+            | MetaCommand::DropProducer { name, if_exists: flag }
+            | MetaCommand::DropSchema { name, if_exists: flag }
+            | MetaCommand::DropView { name, if_exists: flag }
+            | MetaCommand::CreateSchema { name, if_not_exists: flag } => {
+                writer.flag(*flag);
                 writer.text(name);
             }
             MetaCommand::DropStreamKeeping { name, if_exists, dropped_at, purge_at } => {
@@ -433,17 +434,14 @@ impl MetaCommand {
                 writer.i64(created_at.0);
                 encode_view_definition(writer, definition);
             }
-            MetaCommand::SwitchView { name, id } => {
-                writer.text(name);
-                writer.u64(id.0);
-            }
+
             MetaCommand::RebuildView { name, created_at } => {
                 writer.i64(created_at.0);
                 writer.text(name);
             }
-            MetaCommand::CreateSchema { name, if_not_exists } => {
-                writer.flag(*if_not_exists);
+            MetaCommand::SwitchView { name, id } => {
                 writer.text(name);
+                writer.u64(id.0);
             }
             MetaCommand::RenameView(rename) => rename.encode(writer),
             MetaCommand::AlterStream(alter) => alter.encode(writer),

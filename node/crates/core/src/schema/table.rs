@@ -46,7 +46,7 @@ pub fn takes_effect(replaces: Option<i64>, version: i64) -> bool {
 }
 
 impl StreamSchema {
-    /// Creates the schema of a table, whose key is the columns with [`super::ColumnOptions::is_key`].
+    /// Creates the schema of a table, whose key columns have [`super::ColumnOptions::is_key`].
     pub fn of_table(mut columns: Vec<Column>) -> Result<StreamSchema, InvalidSchema> {
         let is_reserved = |column: &&Column| CHANGE_COLUMNS.contains(&column.name.as_str());
         if let Some(column) = columns.iter().find(is_reserved) {

@@ -1,6 +1,7 @@
 //! `COPY table [(columns)] | (query) TO STDOUT`: the statement, and the framing of its rows.
 
 use alluvium_formats::sql::script::{byte_finder, tokenize};
+use alluvium_formats::sql::subscribe::Subscribe;
 use arrow::datatypes::Schema;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
@@ -170,9 +171,10 @@ fn query_bounds(sql: &str) -> Result<(usize, usize), SqlError> {
             }
             (Token::RParen, 1) => {
                 let (start, end) = (start.unwrap_or_default(), byte_of(token.span.start));
-                if !parser::starts_query(&sql[start..end]) {
+                let query = &sql[start..end];
+                if !parser::starts_query(query) && Subscribe::parse(query).is_none() {
                     return Err(SqlError::unsupported(
-                        "COPY takes a query: SELECT, WITH or VALUES",
+                        "COPY takes a query: SELECT, WITH, VALUES or SUBSCRIBE",
                     ));
                 }
                 return Ok((start, end));

@@ -36,14 +36,15 @@ struct Ranked<'a> {
 
 /// Replaces the window below a filter by those of its rows that may pass.
 pub(super) fn rewrite(above: &Filter) -> Result<Option<LogicalPlan>, SqlError> {
-        if let LogicalPlan::Projection(narrowed) = above.input.as_ref()
+    if let LogicalPlan::Projection(narrowed) = above.input.as_ref()
         && narrowed.expr.iter().all(|expr| expr.try_as_col().is_some())
     {
         let below = Filter::try_new(above.predicate.clone(), Arc::clone(&narrowed.input))?;
-        let project = |input| LogicalPlanBuilder::new(input).project(narrowed.expr.clone())?.build();
+        let project =
+            |input| LogicalPlanBuilder::new(input).project(narrowed.expr.clone())?.build();
         return Ok(rewrite(&below)?.map(project).transpose()?);
     }
-let LogicalPlan::Window(window) = above.input.as_ref() else { return Ok(None) };
+    let LogicalPlan::Window(window) = above.input.as_ref() else { return Ok(None) };
     let ([function], Some(chain)) = (window.window_expr.as_slice(), Chain::of(&window.input))
     else {
         return Ok(None);

@@ -132,6 +132,7 @@ impl EngineInner {
                 Some((table, _)) => found.push((self.check_owned(table).map(|()| table)?, name)),
                 None if drop.if_exists => {}
                 None => {
+                    self.check_drop(written, false)?;
                     let reason = format!("index \"{written}\" does not exist; see SHOW INDEXES");
                     return Err(SqlError::NotFound { reason });
                 }

@@ -198,12 +198,9 @@ impl EngineInner {
         }
         let there = views.get(&name);
         if there.is_some() && !or_replace {
-            if if_not_exists {
-                return Ok(QueryResult::done(tag));
-            }
-            return Err(HostError::NameTaken { name, what: "view" }.into());
+            let taken = HostError::NameTaken { name, what: "view" };
+            return if if_not_exists { Ok(QueryResult::done(tag)) } else { Err(taken.into()) };
         }
-
         if let Some(entry) = there.filter(|_| definition.materialized) {
             inherit_indexes(&mut definition, entry.next.as_ref().unwrap_or(&entry.current));
         }

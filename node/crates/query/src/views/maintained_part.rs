@@ -202,8 +202,7 @@ fn texts(groups: &[Expr], filters: &[Expr], calls: &[(Call, Option<Expr>, String
 /// Sets the fingerprint and the identity. `meaning` is the result of [`meaning`].
 fn identified(definition: Definition, meaning: &str) -> Definition {
     let fingerprint = fingerprint(&definition);
-    let ViewOptions { retention, lateness, on_error, emit_final_after: _, dataflow: _, indexes: _ } =
-        &definition.options;
+    let ViewOptions { retention, lateness, on_error, .. } = &definition.options;
     let identity = fnv(&format!("{fingerprint}|{retention:?}|{lateness:?}|{on_error:?}|{meaning}"));
     Definition { fingerprint, identity, ..definition }
 }

@@ -47,7 +47,7 @@ async fn errors_say_what_to_do() {
         ("COPY rides TO 'x'", Unsupported, "COPY is not supported"),
         ("CREATE TEMP TABLE t (a INT)", Unsupported, "use CREATE STREAM"),
         ("CREATE EXTERNAL TABLE t STORED AS CSV LOCATION 'x'", Unsupported, "CREATE STREAM"),
-        ("CREATE UNIQUE INDEX i ON rides (rider)", Unsupported, "events may repeat a value"),
+        ("CREATE UNIQUE INDEX i ON rides (rider)", Unsupported, "only a PRIMARY KEY is unique"),
         ("CREATE FUNCTION f() RETURNS INT", Unsupported, "CREATE FUNCTION is not supported"),
         ("DROP SEQUENCE rides", Unsupported, "use DROP STREAM"),
         ("UPDATE rides SET rider = 'x'", Unsupported, "events are immutable"),
@@ -163,11 +163,7 @@ async fn create_stream_is_checked() {
         ("CREATE STREAM t (a INT, a TEXT)", InvalidArgument, "column \"a\" is given twice"),
         ("CREATE STREAM t (_offset INT)", InvalidArgument, "is reserved for a system column"),
         ("CREATE STREAM t (a NUMERIC(40, 2))", InvalidArgument, "precision"),
-        (
-            "CREATE STREAM t (a INT PRIMARY KEY)",
-            Unsupported,
-            "column \"a\": PRIMARY is not supported",
-        ),
+        ("CREATE STREAM t (a INT PRIMARY KEY)", InvalidArgument, "PRIMARY KEY needs CREATE TABLE"),
         ("CREATE STREAM t (a INT) PARTITION BY (b)", NotFound, "column \"b\" does not exist"),
         ("CREATE STREAM t (a INT) PARTITION BY (a, a)", InvalidArgument, "names \"a\" twice"),
         (

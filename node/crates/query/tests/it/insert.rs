@@ -69,7 +69,8 @@ async fn an_invalid_insert_appends_nothing() {
         assert!(result.is_err(), "{sql}");
         let error = result.unwrap_err().to_string();
         assert!(
-            error.starts_with(|first: char| !first.is_uppercase()) || error.starts_with("INSERT"),
+            error.starts_with(|first: char| !first.is_uppercase())
+                || ["INSERT", "ON CONFLICT"].iter().any(|keyword| error.starts_with(keyword)),
             "{sql}: {error}"
         );
     }

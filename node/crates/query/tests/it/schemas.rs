@@ -124,7 +124,6 @@ async fn create_on_a_schema_allows_nothing_but_creating_in_it() {
 async fn what_a_stream_cannot_provide_is_refused() {
     let world = shop().await;
     for (sql, expected) in [
-        ("CREATE TABLE t (a INT PRIMARY KEY)", "PRIMARY KEY is not supported"),
         ("CREATE TABLE t (a INT, CONSTRAINT c UNIQUE (a))", "UNIQUE is not supported"),
         ("CREATE TABLE t (a INT, CHECK (a > 0))", "CHECK is not supported"),
         ("CREATE TABLE t (a INT, FOREIGN KEY (a) REFERENCES orders)", "REFERENCES is not"),

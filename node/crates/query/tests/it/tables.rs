@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use alluvium_core::time::Time;
-use alluvium_query::ErrorKind::{InvalidArgument, Unsupported};
+use alluvium_query::ErrorKind::{InvalidArgument, NotFound, Unsupported};
 use alluvium_query::host::CatalogHost;
 use futures::future::join_all;
 
@@ -107,7 +107,7 @@ async fn a_statement_that_fails_on_one_row_changes_none() {
 async fn definitions_without_a_usable_key_are_refused() {
     let world = World::new();
     world.assert_fails("CREATE TABLE t (a DOUBLE PRIMARY KEY)", InvalidArgument, "a float").await;
-    world.assert_fails("CREATE TABLE t (a INT, PRIMARY KEY (b))", InvalidArgument, "\"b\"").await;
+    world.assert_fails("CREATE TABLE t (a INT, PRIMARY KEY (b))", NotFound, "\"b\"").await;
     let expiring = "CREATE TABLE t (a INT PRIMARY KEY) WITH (retention = '1 day')";
     world.assert_fails(expiring, InvalidArgument, "retention").await;
     world.csv("CREATE STREAM s (a INT)").await;

@@ -125,8 +125,8 @@ const REFUSED: &[(&str, &str)] = &[
     ),
     (
         "SUBSCRIBE TO n",
-        "SUBSCRIBE returns a stream of changes, not a single result: run it with `alluvium sql`, \
-         or use the Subscribe call",
+        "SUBSCRIBE returns a stream of changes, not a single result: run it with `alluvium sql` \
+         or over the PostgreSQL protocol, or use the Subscribe call",
     ),
 ];
 

@@ -29,7 +29,7 @@ struct Subscription<'a> {
     rows: &'a StoredRows,
     condition: Option<Arc<dyn Evaluate>>,
     sender: Sender,
-    /// The latest rows. They wait for the frontier, so that it always comes with rows if any changed.
+    /// The latest rows. They wait for the frontier, so that it comes with rows if any changed.
     held: Option<RecordBatch>,
 }
 

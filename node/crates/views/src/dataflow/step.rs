@@ -11,7 +11,8 @@ use super::progress::{Progress, Usage};
 use super::state::{Copies, Space, Stored, Writes};
 
 /// Applies events, one batch for each source. Updates the totals of `progress` but not its
-/// frontiers, and returns the writes that must be stored together with it, and the changes of the result.
+/// frontiers, and returns the writes that must be stored together with it, and the changes of
+/// the result.
 ///
 /// # Errors
 /// See [`StepError`]. `progress` must then be discarded.

@@ -64,10 +64,11 @@ pub(super) async fn start(
     let (schema, (rows, batches)) = (Arc::new(Schema::new(fields)), mpsc::channel(1));
     let (columns, running) = (schema.clone(), node.clone());
     node.query_runtime.spawn(async move {
+        let ends = running.ends_subscription(&requester.caller, &view);
         let error = tokio::select! {
             () = rows.closed() => return,
             Err(error) = forward(&mut messages, &columns, &rows) => error,
-            () = running.ends_subscription(&requester.caller, &view) => match running.is_stopping() {
+            () = ends => match running.is_stopping() {
                 true => SqlError::Unavailable { reason: "the node is stopping".into() },
                 false => SqlError::Denied { reason: format!("you may no longer read \"{view}\"") },
             },
