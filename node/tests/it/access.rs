@@ -283,6 +283,31 @@ fn policies_revocations_and_password_changes_take_effect() {
 }
 
 #[test]
+fn a_policy_limits_the_rows_that_are_updated_and_deleted() {
+    let (_dir, path) = data_dir();
+    let node = guarded(&path);
+    create_fixtures(&node);
+    for (user, statement, status, expected) in [
+        ("admin", "INSERT INTO bikes VALUES (1, 1), (2, 2)", 200, ""),
+        ("admin", "GRANT INSERT ON bikes TO reader", 200, ""),
+        ("admin", "CREATE POLICY p ON bikes TO reader USING (id = 2)", 200, ""),
+        ("reader", "SELECT count(*) AS n FROM bikes", 200, r#""n":1"#),
+        ("reader", "UPDATE bikes SET km = 9", 200, "UPDATE 1"),
+        (
+            "reader",
+            "INSERT INTO bikes VALUES (1, 0) ON CONFLICT (id) DO UPDATE SET km = 0",
+            403,
+            "",
+        ),
+        ("reader", "DELETE FROM bikes RETURNING id", 200, r#""rows":[{"id":2}]"#),
+        ("admin", "SELECT * FROM bikes", 200, r#""rows":[{"id":1,"km":1.0}]"#),
+    ] {
+        let response = sql(&node, Some(user), statement);
+        assert!(response.0 == status && response.1.contains(expected), "{statement}: {response:?}");
+    }
+}
+
+#[test]
 fn audit_records_changes_and_denials() {
     let (_dir, path) = data_dir();
     let node = guarded(&path);

@@ -100,6 +100,7 @@ impl<D: Dialect> Dialect for Metered<D> {
 
     forward_features! {
         supports_unicode_string_literal,
+        supports_insert_table_alias,
         supports_filter_during_aggregation,
         supports_group_by_expr,
         supports_group_by_with_modifier,

@@ -81,6 +81,9 @@ async fn a_conflict_fails_skips_or_updates() {
                WHERE accounts.owner <> excluded.owner RETURNING *";
     assert_eq!(world.rows(&format!("{insert} {add}")).await, "2,bob,25\n");
     assert_eq!(world.rows(ACCOUNTS).await, "1,ann,10\n2,bob,25\n3,cy,\n4,dan,40\n");
+    let aliased = "INSERT INTO accounts AS a (id) VALUES (4) \
+                   ON CONFLICT (id) DO UPDATE SET balance = a.balance + 1 RETURNING a.balance";
+    assert_eq!(world.rows(aliased).await, "41\n");
 }
 
 #[tokio::test]
