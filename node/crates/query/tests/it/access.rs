@@ -6,6 +6,38 @@ use alluvium_query::{Engine, ErrorKind};
 
 use crate::world::World;
 
+/// Statements about the stream or view `{}`.
+const STATEMENTS: &[&str] = &[
+    "SELECT * FROM {}",
+    "SELECT nope FROM public.{}",
+    "SELECT 1 WHERE EXISTS (SELECT 1 FROM {})",
+    "EXPLAIN SELECT * FROM {}",
+    "INSERT INTO {} VALUES (1)",
+    "INSERT INTO {} (nope) SELECT * FROM {}",
+    "UPDATE {} SET nope = 1",
+    "DELETE FROM {} RETURNING *",
+    "INSERT INTO {} VALUES (1) ON CONFLICT DO NOTHING",
+    "DESCRIBE {}",
+    "DROP STREAM {}",
+    "DROP STREAM IF EXISTS {}",
+    "DROP VIEW {}",
+    "DROP MATERIALIZED VIEW IF EXISTS {}",
+    "EXPLAIN VIEW {}",
+    "AUDIT VIEW {}",
+    "REBUILD VIEW {}",
+    "REFRESH MATERIALIZED VIEW {}",
+    "ALTER TABLE {} RENAME TO other",
+    "CREATE INDEX ON {} (nope)",
+    "DROP TABLE {} CASCADE",
+    "CREATE STREAM {} (id BIGINT)",
+    "CREATE VIEW {} AS SELECT 1 AS a",
+    "CREATE OR REPLACE VIEW {} AS SELECT 1 AS a",
+    "CREATE VIEW v AS SELECT nope FROM {}",
+    "GRANT SELECT ON {} TO operator",
+    "CREATE POLICY p ON {} TO operator USING (nope = 1)",
+    "ALTER STREAM {} OWNER TO operator",
+];
+
 /// Returns the kind and message of the error that the statement must fail with.
 async fn refused(engine: &Engine, sql: &str) -> (ErrorKind, String) {
     match engine.run(sql, Freshness::Linearizable).await {
@@ -22,36 +54,7 @@ async fn denials_do_not_reveal_whether_an_object_exists() {
     world.csv(&format!("CREATE MATERIALIZED VIEW best AS {best}")).await;
     // A built-in role that may read no table.
     let operator = world.engine.for_caller(Caller::Role("operator".into()));
-    for sql in [
-        "SELECT * FROM {}",
-        "SELECT nope FROM public.{}",
-        "SELECT 1 WHERE EXISTS (SELECT 1 FROM {})",
-        "EXPLAIN SELECT * FROM {}",
-        "INSERT INTO {} VALUES (1)",
-        "INSERT INTO {} (nope) SELECT * FROM {}",
-        "UPDATE {} SET nope = 1",
-        "DELETE FROM {} RETURNING *",
-        "INSERT INTO {} VALUES (1) ON CONFLICT DO NOTHING",
-        "DESCRIBE {}",
-        "DROP STREAM {}",
-        "DROP STREAM IF EXISTS {}",
-        "DROP VIEW {}",
-        "DROP MATERIALIZED VIEW IF EXISTS {}",
-        "EXPLAIN VIEW {}",
-        "AUDIT VIEW {}",
-        "REBUILD VIEW {}",
-        "REFRESH MATERIALIZED VIEW {}",
-        "ALTER TABLE {} RENAME TO other",
-        "CREATE INDEX ON {} (nope)",
-        "DROP TABLE {} CASCADE",
-        "CREATE STREAM {} (id BIGINT)",
-        "CREATE VIEW {} AS SELECT 1 AS a",
-        "CREATE OR REPLACE VIEW {} AS SELECT 1 AS a",
-        "CREATE VIEW v AS SELECT nope FROM {}",
-        "GRANT SELECT ON {} TO operator",
-        "CREATE POLICY p ON {} TO operator USING (nope = 1)",
-        "ALTER STREAM {} OWNER TO operator",
-    ] {
+    for sql in STATEMENTS {
         let missing = refused(&operator, &sql.replace("{}", "missing")).await;
         assert_eq!(missing.0, ErrorKind::Denied, "{sql}: {}", missing.1);
         for name in ["rides", "best"] {
