@@ -145,13 +145,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until no replica is damaged or moving, and every node that joined again under a new id
-    /// has replaced its former self. All nodes must be running.
+    /// Waits until no replica is damaged or moving, no view waits for a repair, and every node that
+    /// joined again under a new id has replaced its former self. All nodes must be running.
     pub async fn wait_repaired(&mut self, wait_max: Duration) -> Result<()> {
         let checks = [
             ("SELECT count(*) FROM system.nodes WHERE state <> 'removed'", self.len()),
             ("SELECT count(*) FROM system.partitions WHERE damaged <> ''", 0),
             ("SELECT count(*) FROM system.moves", 0),
+            ("SELECT count(*) FROM system.views WHERE last_error LIKE '%is damaged%'", 0),
         ];
         for node in 0..self.len() {
             let id = poll(wait_max, async || {

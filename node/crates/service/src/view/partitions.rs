@@ -190,7 +190,7 @@ pub(super) async fn ask_holders<T, F: Future<Output = Result<T, PeerError>>>(
 
 /// Waits until the local replica is ready, or returns the result of a remote replica that answers
 /// first. The replicas are retried periodically, because they may recover long before a local
-/// backfill completes.
+/// backfill completes. A parked replica fails the read only if no other one answers.
 pub(super) async fn reach_anywhere<T, F: Future<Output = Result<T, ViewPartitionError>>>(
     here: impl Future<Output = Result<(), ViewReadError>>,
     remote: impl Fn() -> F,

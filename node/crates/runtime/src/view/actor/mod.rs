@@ -96,6 +96,8 @@ pub struct ViewActor {
     parked: bool,
     /// True if parked for a transient reason, with an automatic retry.
     auto_resume: bool,
+    /// True if parked at a damaged segment, whose repair resumes the view before the retry.
+    awaits_repair: bool,
     /// After a panic, events are folded one at a time up to this offset.
     careful_until: Option<Offset>,
     ticks: u32,
@@ -130,6 +132,7 @@ impl ViewActor {
             full: false,
             parked: false,
             auto_resume: false,
+            awaits_repair: false,
             careful_until: None,
             ticks,
             checkpoint: CheckpointState::Idle { next },
@@ -218,6 +221,7 @@ impl ViewActor {
             Ok(None) => return self.caught_up(),
             Err(StoreError::Gone { .. }) => return self.lacks_history(ctx),
             Err(error @ StoreError::Corrupt { .. }) => {
+                self.awaits_repair = self.parts.log.damage().is_some();
                 return self.park_briefly(
                     format!("{error}; it resumes once the segment is repaired"),
                     ctx,
@@ -397,7 +401,7 @@ impl ViewActor {
     }
 
     fn resume(&mut self, ctx: &mut Context<Self>) {
-        self.auto_resume = false;
+        (self.auto_resume, self.awaits_repair) = (false, false);
         self.full = false;
         let start = self.parts.log.view().start;
         if let Err(reason) = self.parts.part.reopen(start) {
@@ -477,6 +481,9 @@ impl Handler<Tick> for ViewActor {
         self.applied = (applied, applied != self.applied.0);
         if let Some(reason) = self.parts.part.take_damage().filter(|_| !self.parked) {
             self.park(reason);
+        }
+        if self.awaits_repair && self.parts.log.damage().is_none() {
+            self.resume(ctx);
         }
         if !self.parked {
             self.checkpoint_if_due(ctx);
