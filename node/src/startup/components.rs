@@ -14,6 +14,7 @@ use alluvium_core::meta::{Meta, MetaCommand};
 use alluvium_core::partition::seal::SealPolicy;
 use alluvium_core::replica::{Members, Replica};
 use alluvium_query::host::copies::Dataflows;
+use alluvium_query::host::read_memory::ReadMemory;
 use alluvium_query::views::ViewCompiler;
 use alluvium_query::{Engine, EngineOptions, distributed};
 use alluvium_runtime::cluster::{Cluster, Outbox, Syncs};
@@ -178,7 +179,7 @@ impl Starting<'_> {
         let file = self.config.admin_password_file.as_deref();
         first_admin::ensure(&guard, self.state, &parts.cluster, &parts.meta, file).await?;
         let io = self.io;
-        let memory_bytes = self.config.memory.group_bytes();
+        let memory_bytes = self.config.memory.dataflow_bytes;
         let dataflows =
             Arc::new(Dataflows::new(Arc::new(DataflowStores(self.store.clone())), memory_bytes));
         let started = self.finish(identity, parts, guard, syncs, dataflows.clone())?;
@@ -313,11 +314,13 @@ impl Starting<'_> {
             peers.clone(),
             statements.clone(),
         );
-        let host =
-            Arc::new(host.with_dataflows(flows).keeping_dropped_streams(config.undrop_window));
+        let reads = Arc::new(ReadMemory::new(&compiler, &engine_options(config)));
+        let host = host.with_dataflows(flows).with_read_memory(reads.clone());
+        let host = Arc::new(host.keeping_dropped_streams(config.undrop_window));
         let engine = Engine::with_compiler(host, compiler.clone(), engine_options(config))?;
         let view_reader =
-            Arc::new(NodeViewReader::new(streams.clone(), views.clone(), compiler, engine.clone()));
+            NodeViewReader::new(streams.clone(), views.clone(), compiler, engine.clone(), reads);
+        let view_reader = Arc::new(view_reader);
         let runtime = self.query.handle().clone();
         let throttle = Arc::new(Throttle::new(runtime.metrics().num_workers(), metrics.clone()));
         let worker = FragmentWorker::new(engine.clone(), runtime.clone(), throttle.clone());
@@ -392,17 +395,18 @@ fn start_meta(replica: Replica<Meta>, ways: ReplicaIo, parts: MetaArgs) -> MetaH
 
 fn engine_options(config: &Config) -> EngineOptions {
     let all = config.memory.query_bytes;
-    let one = config.limits.query_memory_bytes.unwrap_or(all / 4 * 3);
+    let one = config.limits.query_memory_bytes.unwrap_or(config.memory.statement_bytes());
     EngineOptions {
         memory_bytes_max: usize::try_from(all).unwrap_or(usize::MAX),
         statement_bytes_max: usize::try_from(one).unwrap_or(usize::MAX),
         temp_bytes_max: config.limits.spill_bytes,
+        footer_bytes_max: config.memory.footer_bytes,
         ..EngineOptions::new(config.data_dir.join(SPILL_DIR))
     }
 }
 
 fn running_views(config: &Config, compiler: &ViewCompiler, served: &Arc<Views>) -> RunningViews {
-    let memory = GroupMemory::new(config.memory.group_bytes());
+    let memory = GroupMemory::new(config.memory.group_bytes);
     let panics = config.inject_view_panic.clone();
     RunningViews::new(Arc::new(compiler.clone()), served.clone(), view_threads(), memory, panics)
 }

@@ -77,7 +77,9 @@ pub fn run(
     heap::set_up();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let options = StoreOptions {
-        log_memtable_bytes: config.memory.log_memtable_bytes(),
+        log_memtable_bytes: config.memory.log_memtable_bytes,
+        state_memtable_bytes: config.memory.state_memtable_bytes,
+        cache_bytes: config.memory.cache_bytes,
         segment_bytes: config.segment_bytes,
         scrub_bytes_per_second: config.scrub_bytes,
         flush_bytes_per_second: size::flush_bytes_per_second(cores),

@@ -38,6 +38,10 @@ use crate::rewrite::literals::Literals;
 use crate::rewrite::{integer_cast, interval_arithmetic};
 use crate::scan::segments::store_url;
 
+/// The most spill files that a sort merges at once. Without a limit, the merge reserves all free
+/// memory, and the operator that consumes its rows fails.
+const MERGED_FILES_MAX: usize = 12;
+
 /// Resource limits of the engine.
 #[derive(Clone, Debug)]
 pub struct EngineOptions {
@@ -185,7 +189,8 @@ fn physical_rules(
 fn runtime(options: &EngineOptions) -> Result<RuntimeEnv, SqlError> {
     let disk = DiskManagerBuilder::default()
         .with_mode(DiskManagerMode::Directories(vec![options.temp_dir.clone()]))
-        .with_max_temp_directory_size(options.temp_bytes_max);
+        .with_max_temp_directory_size(options.temp_bytes_max)
+        .with_max_spill_merge_fan_in(MERGED_FILES_MAX);
     let runtime = RuntimeEnvBuilder::new()
         .with_memory_pool(Arc::new(FairSpillPool::new(options.memory_bytes_max)))
         .with_disk_manager_builder(disk)

@@ -50,6 +50,9 @@ pub struct StoreOptions {
     pub cache_bytes: usize,
     /// Size of the log memtable.
     pub log_memtable_bytes: usize,
+    /// Size of the state memtable. With the periodic flush of view state, it bounds the events that
+    /// a node must fold again after a crash.
+    pub state_memtable_bytes: usize,
     /// The tail size at which a partition is sealed. Seals are not paced while far more than this
     /// is unsealed.
     pub segment_bytes: u64,
@@ -79,10 +82,10 @@ impl StoreOptions {
         StoreOptions {
             clock,
             reserve_bytes: None,
-            // Reads from tails and segments bypass the databases, so the default is small. Nodes
-            // with views configure a larger cache.
+
             cache_bytes: 32 << 20,
             log_memtable_bytes: 64 << 20,
+            state_memtable_bytes: 64 << 20,
             segment_bytes: 12 << 20,
             flush_bytes_per_second: 256 << 20,
             blob_files: true,

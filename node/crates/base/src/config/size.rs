@@ -2,58 +2,71 @@
 
 use std::time::Duration;
 
-/// A node's memory budget. The shares never add up to more than `total_bytes`.
+/// A node's memory budget. From [`Memory::DIVISIBLE_BYTES_MIN`] on, the shares add up to at most
+/// `total_bytes`. Below that, some have a minimum without which the node could not work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {
     /// The whole budget.
     pub total_bytes: u64,
+    /// The share for statements, and for the groups that they and subscribers read from views.
+    pub query_bytes: u64,
     /// The share for the tails of all partitions.
     pub tail_bytes: u64,
     /// The share for appends that are admitted but not yet acknowledged.
     pub append_bytes: u64,
-    /// The share for all queries.
-    pub query_bytes: u64,
+    /// The share for the resident groups of all folds.
+    pub group_bytes: usize,
+    /// The share for the steps of dataflows, and the changes that wait for their subscribers.
+    pub dataflow_bytes: usize,
+    /// The share for the block cache of the databases.
+    pub cache_bytes: usize,
+    /// The share for the parsed footers of segments.
+    pub footer_bytes: usize,
+    /// The size of one memtable of the log database, which has up to three. Entries that are sealed
+    /// before their memtable is flushed are never written a second time, so it holds several tails.
+    pub log_memtable_bytes: usize,
+    /// The size of one memtable of the state database, which has up to two.
+    pub state_memtable_bytes: usize,
 }
 
 impl Memory {
     /// The smallest budget with which a node can work.
     pub const TOTAL_BYTES_MIN: u64 = 64 << 20;
 
-    /// Gives half to queries, three eighths to tails and one eighth to appends in flight. An append
-    /// moves to a tail within milliseconds, while a query may hold memory for minutes.
+    /// The smallest budget that covers the minimum of every share.
+    pub const DIVISIBLE_BYTES_MIN: u64 = 512 << 20;
+
+    /// Divides a budget. An append moves to a tail within milliseconds, while a query may hold
+    /// memory for minutes.
     pub fn share(total_bytes: u64) -> Memory {
-        let eighth = total_bytes / 8;
+        let part =
+            |count: u64, mebibytes_min: u64| (total_bytes / 64 * count).max(mebibytes_min << 20);
+        let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         Memory {
             total_bytes,
-            tail_bytes: 3 * eighth,
-            append_bytes: eighth,
-            query_bytes: 4 * eighth,
+            query_bytes: part(26, 32),
+            tail_bytes: part(9, 24),
+            append_bytes: part(3, 8),
+            group_bytes: size(part(8, 16)),
+            dataflow_bytes: size(part(5, 32)),
+            cache_bytes: size(part(4, 32)),
+            footer_bytes: size(part(1, 8).min(256 << 20)),
+            log_memtable_bytes: size(part(2, 16).min(256 << 20)),
+            state_memtable_bytes: size(part(1, 8).min(64 << 20)),
         }
     }
 
-    /// Returns the memtable size of the log database.
-    ///
-    /// Entries that are sealed before their memtable is flushed are never written a second time, so
-    /// the memtable holds several tails of sealing size. It aims at one eighth of the tail budget,
-    /// because three memtables can exist while the disk is slow.
-    pub fn log_memtable_bytes(&self) -> usize {
-        const MIN: u64 = 16 << 20;
-        const MAX: u64 = 256 << 20;
-        let bytes = (self.tail_bytes / 8).clamp(MIN, MAX);
-        usize::try_from(bytes).expect("at most 256 MiB")
+    /// Returns the default limit of one statement, which leaves some memory to the others.
+    pub fn statement_bytes(&self) -> u64 {
+        self.total_bytes / 8 * 3
     }
 
-    /// Returns the budget for the groups of all views: half of `total_bytes`, in addition to it.
-    pub fn group_bytes(&self) -> usize {
-        usize::try_from(self.total_bytes / 2).unwrap_or(usize::MAX)
-    }
-
-    /// Returns the default budget: a quarter of the machine's memory, or of the container's limit
+    /// Returns the default budget: half of the machine's memory, or of the container's limit
     /// if that is lower.
     pub fn of_this_machine() -> Memory {
         let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let limit = std::fs::read_to_string("/sys/fs/cgroup/memory.max").unwrap_or_default();
-        Memory::share((machine_bytes(&meminfo, &limit) / 4).max(Memory::TOTAL_BYTES_MIN))
+        Memory::share((machine_bytes(&meminfo, &limit) / 2).max(Memory::TOTAL_BYTES_MIN))
     }
 }
 
@@ -204,12 +217,14 @@ mod tests {
 
     #[test]
     fn the_shares_add_up() {
-        for total in [Memory::TOTAL_BYTES_MIN, 1_000_000_007, 1 << 40] {
-            let memory = Memory::share(total);
-            let used = memory.tail_bytes + memory.append_bytes + memory.query_bytes;
-            let log = memory.log_memtable_bytes();
-            assert!((16 << 20..=256 << 20).contains(&log), "{log}");
-            assert!(used <= total && total - used < 8, "{memory:?}");
+        for total in [Memory::DIVISIBLE_BYTES_MIN, 1_000_000_007, 1 << 40] {
+            let it = Memory::share(total);
+            let memtables = 3 * it.log_memtable_bytes + 2 * it.state_memtable_bytes;
+            let caches = it.group_bytes + it.cache_bytes + it.footer_bytes;
+            let work = it.query_bytes + it.tail_bytes + it.append_bytes + it.dataflow_bytes as u64;
+            let used = work + (memtables + caches) as u64;
+            assert!(total / 8 * 6 < used && used <= total, "{it:?}");
+            assert!(it.statement_bytes() < it.query_bytes, "{it:?}");
         }
     }
 }

@@ -88,6 +88,14 @@ impl QuotaPool {
     }
 }
 
+/// Returns true if a large reservation that can spill would reach into the last eighth of a pool.
+fn should_spill(pool: &dyn MemoryPool, reservation: &MemoryReservation, additional: usize) -> bool {
+    let MemoryLimit::Finite(limit) = pool.memory_limit() else { return false };
+    reservation.consumer().can_spill()
+        && limit / 16 < reservation.size()
+        && limit - limit / 8 < pool.reserved().saturating_add(additional)
+}
+
 impl MemoryPool for QuotaPool {
     fn name(&self) -> &str {
         "quota"
@@ -114,6 +122,11 @@ impl MemoryPool for QuotaPool {
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
+        let pools = [self.own.as_ref(), self.shared.as_ref()];
+        if pools.into_iter().any(|pool| should_spill(pool, reservation, additional)) {
+            let message = "the remaining memory is kept for operators that cannot spill";
+            return Err(DataFusionError::ResourcesExhausted(message.into()));
+        }
         self.own.try_grow(reservation, additional).map_err(|_| {
             let QuotaPool { holder, bytes_max, .. } = self;
             let message =
@@ -145,6 +158,16 @@ impl fmt::Display for QuotaPool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn operators_that_can_spill_leave_memory_to_those_that_cannot() {
+        let shared = Arc::new(GreedyMemoryPool::new(10_000));
+        let pool: Arc<dyn MemoryPool> = Arc::new(QuotaPool::of_statement(800, shared));
+        let sort = MemoryConsumer::new("sort").with_can_spill(true).register(&pool);
+        while sort.try_grow(10).is_ok() {}
+        assert_eq!(sort.size(), 700);
+        MemoryConsumer::new("merge").register(&pool).try_grow(100).unwrap();
+    }
 
     #[test]
     fn reservations_count_against_the_user_and_the_shared_pool() {

@@ -183,7 +183,11 @@ impl ReadStored for EngineInner {
             let mut state = self.advance(view, plan, state, &pins).await?;
             let snapshot = begin_all(Arc::clone(plan), Arc::clone(&state.store)).await;
             let frontiers = state.progress.iter().flat_map(|it| it.frontiers.clone()).collect();
-            Ok(Followed { snapshot, frontiers, updates: state.feed.subscribe() })
+            Ok(Followed {
+                snapshot,
+                frontiers,
+                updates: state.feed.subscribe(&self.dataflows()?.backlog),
+            })
         }
         .boxed()
     }

@@ -9,10 +9,10 @@ use alluvium_core::ids::ViewId;
 use alluvium_views::dataflow::{self, Progress, StorageError, Stored, Writes};
 use tokio::sync::{RwLock, Semaphore};
 
-use super::feed::Feed;
+use super::feed::{Backlog, Feed};
 use crate::error::SqlError;
 
-/// The number of steps that run at a time. Each may take an equal share of the memory.
+/// The number of steps that run at a time.
 const STEPS_MAX: usize = 2;
 
 /// Arrow's 32-bit offsets limit the size of a batch, and so that of a step.
@@ -46,6 +46,7 @@ pub struct Dataflows {
     copies: Mutex<BTreeMap<ViewId, Arc<Copy>>>,
     pub(crate) steps: Arc<Semaphore>,
     pub(crate) step_bytes_max: usize,
+    pub(crate) backlog: Arc<Backlog>,
     pub(crate) step_events_max: u64,
 }
 
@@ -88,14 +89,15 @@ pub struct CopyStatus {
 }
 
 impl Dataflows {
-    /// Creates the set, whose steps may together take about `memory_bytes`.
+    /// Creates the set, whose steps get four fifths of `memory_bytes` and subscribers the rest.
     #[must_use]
     pub fn new(stores: Arc<dyn StateStores>, memory_bytes: usize) -> Dataflows {
         Dataflows {
             stores,
             copies: Mutex::default(),
             steps: Arc::new(Semaphore::new(STEPS_MAX)),
-            step_bytes_max: (memory_bytes / STEPS_MAX).min(STEP_BYTES_MAX),
+            step_bytes_max: (memory_bytes / 5 * 4 / STEPS_MAX).min(STEP_BYTES_MAX),
+            backlog: Backlog::new(memory_bytes / 5),
             step_events_max: 32_768,
         }
     }

@@ -1,17 +1,17 @@
 //! Passes the changes of a dataflow's result to its subscribers.
 //!
-//! A step never waits for a subscriber. Subscribers share the changes, and one that falls too far
-//! behind is cut off.
+//! A step never waits for a subscriber. Subscribers share the changes, which count against one
+//! budget for the node. When that is used up, the subscribers that are behind are cut off.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use alluvium_core::ids::StreamId;
 use alluvium_core::stream::Frontier;
 use alluvium_formats::rows::own_bytes;
 use alluvium_views::dataflow::Changes;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Notify;
 
 /// The size of the changes that may wait for one subscriber.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
@@ -30,44 +30,166 @@ pub enum Update {
     Overflow,
 }
 
-type Message = (Update, Option<OwnedSemaphorePermit>);
+/// The changes that wait for the subscribers of all copies.
+#[derive(Debug)]
+pub(crate) struct Backlog {
+    bytes_max: usize,
+    bytes: AtomicUsize,
+    queues: Mutex<Vec<Weak<Queue>>>,
+}
+
+/// An update that counts against the backlog until its last subscriber has taken it.
+#[derive(Debug)]
+struct Waiting {
+    update: Update,
+    bytes: usize,
+    backlog: Arc<Backlog>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    state: Mutex<Queued>,
+    changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Queued {
+    updates: VecDeque<Arc<Waiting>>,
+    bytes: usize,
+    has_overflowed: bool,
+    is_closed: bool,
+}
 
 /// The subscribers of one copy.
 #[derive(Debug, Default)]
-pub(crate) struct Feed(Vec<(UnboundedSender<Message>, Arc<Semaphore>)>);
+pub(crate) struct Feed(Vec<(Weak<Queue>, Arc<Backlog>)>);
 
 /// The receiving end of one subscriber.
 #[derive(Debug)]
-pub struct Updates(UnboundedReceiver<Message>);
+pub struct Updates(Arc<Queue>);
+
+impl Backlog {
+    pub(crate) fn new(bytes_max: usize) -> Arc<Backlog> {
+        Arc::new(Backlog { bytes_max, bytes: AtomicUsize::new(0), queues: Mutex::default() })
+    }
+
+    /// Cuts off the subscribers with the longest queues until the rest is within the budget.
+    fn shed(&self) {
+        while self.bytes_max < self.bytes.load(Ordering::Relaxed) {
+            let queues: Vec<_> = lock(&self.queues).iter().filter_map(Weak::upgrade).collect();
+            let sized = queues.iter().map(|queue| (lock(&queue.state).bytes, queue));
+            let Some((1.., longest)) = sized.max_by_key(|(bytes, _)| *bytes) else { return };
+            longest.cut_off();
+        }
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.backlog.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+impl Queue {
+    fn cut_off(&self) {
+        *lock(&self.state) = Queued { has_overflowed: true, ..Queued::default() };
+        self.changed.notify_one();
+    }
+
+    fn push(&self, waiting: &Arc<Waiting>) {
+        let mut state = lock(&self.state);
+        if state.has_overflowed || BACKLOG_BYTES_MAX < state.bytes {
+            drop(state);
+            return self.cut_off();
+        }
+        state.bytes += waiting.bytes;
+        state.updates.push_back(Arc::clone(waiting));
+        self.changed.notify_one();
+    }
+}
 
 impl Feed {
-    pub(crate) fn subscribe(&mut self) -> Updates {
-        let (sender, receiver) = unbounded_channel();
-        self.0.retain(|(sender, _)| !sender.is_closed());
-        self.0.push((sender, Arc::new(Semaphore::new(BACKLOG_BYTES_MAX))));
-        Updates(receiver)
+    pub(crate) fn subscribe(&mut self, backlog: &Arc<Backlog>) -> Updates {
+        let queue = Arc::new(Queue::default());
+        let mut all = lock(&backlog.queues);
+        all.retain(|queue| queue.strong_count() != 0);
+        all.push(Arc::downgrade(&queue));
+        self.0.push((Arc::downgrade(&queue), Arc::clone(backlog)));
+        Updates(queue)
     }
 
     /// Sends an update. `update` is not called if there is no subscriber.
     pub(crate) fn send(&mut self, update: impl FnOnce() -> Update) {
-        if self.0.is_empty() {
-            return;
-        }
+        self.0.retain(|(queue, _)| queue.strong_count() != 0);
+        let Some((_, backlog)) = self.0.first() else { return };
         let update = update();
-        let bytes = if let Update::Rows(changes) = &update { own_bytes(&changes.rows) } else { 0 };
-        let bytes = u32::try_from(bytes + MESSAGE_BYTES).unwrap_or(u32::MAX);
-        self.0.retain(|(sender, room)| {
-            let permit = Arc::clone(room).try_acquire_many_owned(bytes).ok();
-            let has_room = permit.is_some();
-            let update = if has_room { update.clone() } else { Update::Overflow };
-            sender.send((update, permit)).is_ok() && has_room
-        });
+        let mut bytes = MESSAGE_BYTES;
+        if let Update::Rows(changes) = &update {
+            // Shedding comes first, so that one large step cuts off no subscriber that keeps up.
+            backlog.shed();
+            bytes += own_bytes(&changes.rows);
+        }
+        backlog.bytes.fetch_add(bytes, Ordering::Relaxed);
+        let waiting = Arc::new(Waiting { update, bytes, backlog: Arc::clone(backlog) });
+        self.0.iter().filter_map(|(queue, _)| queue.upgrade()).for_each(|it| it.push(&waiting));
+    }
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        for queue in self.0.iter().filter_map(|(queue, _)| queue.upgrade()) {
+            lock(&queue.state).is_closed = true;
+            queue.changed.notify_one();
+        }
     }
 }
 
 impl Updates {
     /// Returns the next update, or `None` once the copy has been discarded.
     pub async fn next(&mut self) -> Option<Update> {
-        self.0.recv().await.map(|(update, _permit)| update)
+        loop {
+            {
+                let mut state = lock(&self.0.state);
+                if let Some(waiting) = state.updates.pop_front() {
+                    state.bytes -= waiting.bytes;
+                    return Some(waiting.update.clone());
+                }
+                if state.has_overflowed || state.is_closed {
+                    return state.has_overflowed.then_some(Update::Overflow);
+                }
+            }
+            self.0.changed.notified().await;
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn the_slowest_subscriber_of_any_copy_is_cut_off_when_the_budget_is_used_up() {
+        let backlog = Backlog::new(100_000);
+        let values: ArrayRef = Arc::new(Int64Array::from(vec![7; 1_000]));
+        let rows = RecordBatch::try_from_iter([("n", values)]).unwrap();
+        let update = Update::Rows(Arc::new(Changes { rows, weights: vec![1; 1_000] }));
+        let (mut idle, mut busy) = (Feed::default(), Feed::default());
+        let (mut slow, mut quick) = (idle.subscribe(&backlog), busy.subscribe(&backlog));
+        (0..12).for_each(|_| idle.send(|| update.clone()));
+        for _ in 0..100 {
+            busy.send(|| update.clone());
+            assert!(matches!(quick.next().now_or_never(), Some(Some(Update::Rows(_)))));
+        }
+        assert!(matches!(slow.next().now_or_never(), Some(Some(Update::Overflow))));
+        assert_eq!(backlog.bytes.load(Ordering::Relaxed), 0);
+        drop(busy);
+        assert!(matches!(quick.next().now_or_never(), Some(None)));
     }
 }

@@ -6,6 +6,7 @@
 mod catalog;
 pub mod copies;
 pub mod feed;
+pub mod read_memory;
 mod remote;
 pub mod roles;
 pub mod streams;

@@ -6,6 +6,7 @@ use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use alluvium_core::view::View;
+use alluvium_views::fold::Groups;
 use alluvium_views::fold::Selection;
 use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
@@ -103,7 +104,7 @@ pub enum ViewChange {
 #[derive(Clone, Debug)]
 pub struct ViewRead {
     /// Rows in the selected columns of `alluvium_views::fold::Definition::group_schema`.
-    pub batches: Vec<RecordBatch>,
+    pub groups: Groups,
     /// The frontier up to which the groups include the stream's events.
     pub frontier: Frontier,
     /// The number of events before the frontier that the view has quarantined.

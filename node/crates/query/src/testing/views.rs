@@ -296,7 +296,11 @@ impl MemView {
             frontier.0.insert(number, progress.next);
             quarantined += progress.counts.quarantined;
         }
-        Ok(ViewRead { batches: merge.finish().map_err(unavailable)?, frontier, quarantined })
+        Ok(ViewRead {
+            groups: merge.finish_in_parts().map_err(unavailable)?,
+            frontier,
+            quarantined,
+        })
     }
 
     fn audit(&mut self) -> Result<Vec<ViewPartition>, HostError> {

@@ -9,15 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use alluvium_core::view::View;
-use alluvium_views::fold::{Definition, Selection};
+use alluvium_views::fold::{Definition, Groups, Selection};
 use alluvium_views::plan::Maintained;
-use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::datasource::TableType;
-use datafusion::datasource::memory::MemorySourceConfig;
-use datafusion::datasource::source::DataSourceExec;
 use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown};
 use datafusion::physical_plan::ExecutionPlan;
@@ -26,7 +23,7 @@ use tokio::sync::OnceCell;
 use crate::error::SqlError;
 use crate::host::{Freshness, Host, ViewRead};
 use crate::views::key_conditions;
-use crate::views::scan::GroupsExec;
+use crate::views::scan::{self, GroupsExec};
 
 /// The table provider for the groups of one view.
 #[derive(Debug)]
@@ -105,8 +102,8 @@ impl GroupsTable {
     }
 
     /// Returns the selection that was read and its rows.
-    pub(crate) fn found(&self) -> Option<(&Selection, &Vec<RecordBatch>)> {
-        self.read.get().map(|(selection, read)| (selection, &read.batches))
+    pub(crate) fn found(&self) -> Option<(&Selection, &Groups)> {
+        self.read.get().map(|(selection, read)| (selection, &read.groups))
     }
 
     async fn read(&self, selection: Selection) -> Result<&ViewRead, SqlError> {
@@ -152,17 +149,9 @@ impl TableProvider for GroupsTable {
         }
         if self.mentions.load(Ordering::Relaxed) == 1 {
             let indexes = key_conditions::indexes(&self.maintained.definition, projection);
-            let rows = read.batches.iter().map(RecordBatch::num_rows).sum();
             let schema = Arc::new(self.schema.project(&indexes)?);
-            return Ok(Arc::new(GroupsExec::new(self.view.id, schema, rows)));
+            return Ok(Arc::new(GroupsExec::new(self.view.id, schema, read.groups.row_estimate())));
         }
-
-        let source = MemorySourceConfig::try_new(
-            std::slice::from_ref(&read.batches),
-            Arc::clone(&self.schema),
-            projection.cloned(),
-        )?;
-        let source = source.with_show_sizes(false).with_limit(limit);
-        Ok(DataSourceExec::from_data_source(source))
+        scan::shared(&read.groups, &self.schema, projection, limit)
     }
 }

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The smallest share. With less, a partition would read back groups that it has just written.
-const SHARE_MIN: usize = 1 << 20;
+/// The smallest share, which keeps a few small groups in memory however many views there are.
+const SHARE_MIN: usize = 16 << 10;
 
 /// The largest share, which bounds the size of one checkpoint.
 const SHARE_MAX: usize = 256 << 20;
@@ -95,7 +95,7 @@ mod tests {
         );
         drop(others);
         assert_eq!(first.bytes(), 100 << 20);
-        let many: Vec<Share> = (0..1_000).map(|_| memory.join()).collect();
+        let many: Vec<Share> = (0..10_000).map(|_| memory.join()).collect();
         assert_eq!(many[0].bytes(), SHARE_MIN);
         assert_eq!(GroupMemory::new(usize::MAX).join().bytes(), SHARE_MAX);
     }

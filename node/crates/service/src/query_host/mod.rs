@@ -22,6 +22,7 @@ use alluvium_core::meta::{
 use alluvium_core::stream::{Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_query::host::copies::Dataflows;
+use alluvium_query::host::read_memory::ReadMemory;
 use alluvium_query::host::roles::RoleHost;
 use alluvium_query::host::{
     CatalogHost, Freshness, HostError, MoveRow, NodeRow, PartitionRow, ProducerRow, QuarantineRow,
@@ -59,6 +60,7 @@ pub struct NodeHost {
     /// The time for which a dropped stream can be brought back.
     undrop_window: Duration,
     dataflows: Option<Arc<Dataflows>>,
+    read_memory: Option<Arc<ReadMemory>>,
 }
 
 impl NodeHost {
@@ -84,6 +86,7 @@ impl NodeHost {
             statements,
             undrop_window: Duration::ZERO,
             dataflows: None,
+            read_memory: None,
         }
     }
 
@@ -97,6 +100,12 @@ impl NodeHost {
     #[must_use]
     pub fn with_dataflows(self, dataflows: Arc<Dataflows>) -> NodeHost {
         NodeHost { dataflows: Some(dataflows), ..self }
+    }
+
+    /// Limits the memory in which the groups of folds are merged.
+    #[must_use]
+    pub fn with_read_memory(self, read_memory: Arc<ReadMemory>) -> NodeHost {
+        NodeHost { read_memory: Some(read_memory), ..self }
     }
 
     fn served(&self, stream: &Stream) -> Result<Arc<ServedStream>, HostError> {

@@ -22,7 +22,7 @@ use alluvium_views::plan::Maintained;
 
 use super::NodeHost;
 use crate::view::dataflow_lag::Lag;
-use crate::view::partitions::{self, Gathered, Retries, ViewPartitionError};
+use crate::view::partitions::{self, Gathered, Location, Retries, ViewPartitionError};
 use crate::view::together::{self, Wanted};
 
 /// The maximum number of keys to look up inline instead of on the blocking pool.
@@ -98,12 +98,24 @@ impl NodeHost {
         let ends = partitions::ends(&stream, freshness).await?;
         let (merge, keys) = (merge_of(maintained, selection)?, selection.keys());
         let is_short = is_short(&served, keys);
+        let merge = if is_short && locations.iter().all(Location::is_local) {
+            merge
+        } else {
+            self.limited(merge)
+        };
         let gathered = partitions::gather(&locations, &ends, merge, keys, is_short).await?;
         check_frontier(view, &gathered.frontier, &ends, freshness)?;
         if is_short {
             return Ok(finish(gathered)?);
         }
         Ok(tokio::task::spawn_blocking(move || finish(gathered)).await.map_err(unavailable)??)
+    }
+
+    fn limited(&self, merge: Merge) -> Merge {
+        match &self.read_memory {
+            Some(memory) => merge.overflowing(memory.begin()),
+            None => merge,
+        }
     }
 
     /// Reads views of one stream at a single frontier.
@@ -139,7 +151,7 @@ impl NodeHost {
                 view: view.id,
                 locations: partitions::locations(&served, &stream)?,
                 keys: selection.keys().clone(),
-                groups: merge_of(maintained(&served)?, selection)?,
+                groups: self.limited(merge_of(maintained(&served)?, selection)?),
             });
         }
         let all = together::gather(&stream.partitions, &ends, wanted).await?;
@@ -338,7 +350,7 @@ fn check_frontier(
 
 fn finish(gathered: Gathered) -> Result<ViewRead, HostError> {
     let Gathered { groups, frontier, quarantined, .. } = gathered;
-    Ok(ViewRead { batches: groups.finish().map_err(finish_error)?, frontier, quarantined })
+    Ok(ViewRead { groups: groups.finish_in_parts().map_err(finish_error)?, frontier, quarantined })
 }
 
 /// True if the read is cheaper than a handoff to the blocking pool.

@@ -79,6 +79,8 @@ pub async fn lookup(
             let limit = request.row_limit(is_prefix)?;
             let GroupsRead { groups, frontier, quarantined, .. } =
                 reader.read(&view, &request.wait, keys).await?;
+            let groups =
+                groups.all().map_err(|it| ViewAccessError::Invalid { reason: it.to_string() })?;
             let rows = projected(rows(&view, &groups, limit)?, columns.as_deref())?;
             (
                 rows,

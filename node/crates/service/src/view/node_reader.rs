@@ -6,6 +6,7 @@ use std::sync::Arc;
 use alluvium_base::clock::Moment;
 use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
 use alluvium_core::stream::Frontier;
+use alluvium_query::host::read_memory::ReadMemory;
 use alluvium_query::host::{Freshness, HostError};
 use alluvium_query::views::ViewCompiler;
 use alluvium_query::{Engine, SqlError, StoredRows};
@@ -34,6 +35,7 @@ pub struct NodeViewReader {
     views: Arc<Views>,
     compiler: ViewCompiler,
     engine: Engine,
+    memory: Arc<ReadMemory>,
     prepared: ArcSwap<BTreeMap<ViewId, Arc<ViewGroups>>>,
     stream_ends: StreamEnds,
 }
@@ -67,12 +69,14 @@ impl NodeViewReader {
         views: Arc<Views>,
         compiler: ViewCompiler,
         engine: Engine,
+        memory: Arc<ReadMemory>,
     ) -> NodeViewReader {
         NodeViewReader {
             streams,
             views,
             compiler,
             engine,
+            memory,
             prepared: ArcSwap::default(),
             stream_ends: StreamEnds::default(),
         }
@@ -182,6 +186,7 @@ impl NodeViewReader {
         let definition = Arc::clone(&view.definition);
         let merge = if disjoint { Merge::disjoint(definition) } else { Merge::new(definition) };
         let merge = merge.map_err(|error| HostError::Invalid { reason: error.to_string() })?;
+        let merge = if *keys == Keys::All { merge.overflowing(self.memory.begin()) } else { merge };
         let is_short = matches!(&keys, Keys::These(keys) if keys.len() <= INLINE_KEYS_MAX);
         let ends: Vec<Offset> =
             locations.iter().map(|location| offset(ends, location.partition())).collect();
@@ -193,7 +198,7 @@ impl NodeViewReader {
             let reason = format!("view \"{}\" is behind; try again", view.name);
             return Err(ViewPartitionError::Moved { reason });
         }
-        let groups = groups.finish();
+        let groups = groups.finish_in_parts();
         let groups = groups.map_err(|error| HostError::Invalid { reason: error.to_string() })?;
         Ok(GroupsRead { groups, frontier, watermark, quarantined })
     }
@@ -296,7 +301,7 @@ impl ViewReader for NodeViewReader {
             true => Vec::new(),
             false => {
                 let wait = Wait::For(Freshness::AtLeast(vec![(view.stream.id, frontier.clone())]));
-                self.read(view, &wait, Keys::These(keys)).await?.groups
+                self.read(view, &wait, Keys::These(keys)).await?.part(0).await?
             }
         };
         for groups in &groups {

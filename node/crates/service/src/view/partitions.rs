@@ -203,7 +203,12 @@ pub(super) async fn reach_anywhere<T, F: Future<Output = Result<T, ViewPartition
         };
         tokio::select! {
             biased;
-            reached = &mut here => return Ok(reached.map(|()| None)?),
+            reached = &mut here => return match reached {
+                Err(parked @ ViewReadError::Parked { .. }) => {
+                    Box::pin(remote()).await.map(Some).map_err(|_| parked.into())
+                }
+                reached => Ok(reached.map(|()| None)?),
+            },
             there = there => if let Ok(found) = there {
                 return Ok(Some(found));
             }
@@ -218,6 +223,11 @@ impl Location {
             Location::Local { part, .. } => part.partition(),
             Location::Remote { handle, .. } => handle.number,
         }
+    }
+
+    /// Returns true if this node has the partition.
+    pub fn is_local(&self) -> bool {
+        matches!(self, Location::Local { .. })
     }
 
     /// Returns the offset at which the fold started, or `None` if no replica tells.

@@ -7,10 +7,12 @@ use std::sync::Arc;
 use alluvium_core::stream::Frontier;
 use alluvium_query::host::{Freshness, HostError};
 use alluvium_query::{Engine, SqlError, StoredRows};
+use alluvium_views::fold::Groups;
 use alluvium_views::fold::{Evaluate, EvaluateError, Keys};
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
+use tokio::task::spawn_blocking;
 
 use super::groups::{KeyError, ViewGroups};
 
@@ -60,14 +62,30 @@ pub enum Wait {
 /// The result of reading groups.
 #[derive(Clone, Debug)]
 pub struct GroupsRead {
-    /// The groups, in the view's group schema.
-    pub groups: Vec<RecordBatch>,
+    /// The groups, in the view's group schema. Only a read of all groups has several parts.
+    pub groups: Groups,
     /// The frontier that the groups reflect.
     pub frontier: Frontier,
     /// The view's watermark in microseconds. No earlier event time is expected.
     pub watermark: Option<i64>,
     /// The number of events before the frontier that the view has quarantined.
     pub quarantined: u64,
+}
+
+impl GroupsRead {
+    /// Returns the rows of one part of the groups.
+    ///
+    /// # Errors
+    /// Fails if a result is out of range, or a temporary file cannot be read.
+    pub async fn part(&self, part: usize) -> Result<Vec<RecordBatch>, ViewAccessError> {
+        let groups = self.groups.clone();
+        let merge = move || groups.part(part).map_err(|error| error.to_string());
+        let rows = match part {
+            0 => merge(),
+            1.. => spawn_blocking(merge).await.unwrap_or_else(|error| Err(error.to_string())),
+        };
+        rows.map_err(|reason| ViewAccessError::Invalid { reason })
+    }
 }
 
 /// The groups that changed after a frontier.

@@ -91,15 +91,23 @@ impl Subscription {
         let mut since = match start {
             Start::At(frontier) => frontier,
             Start::With(read) => {
-                let GroupsRead { groups, frontier, watermark, .. } = read;
-                let changed = GroupsChanged { groups, removed: Vec::new(), frontier, watermark };
-                // The subscriber has no rows yet, so the snapshot needs no removals.
-                let before = Frontier::default();
-                let sent = self.publish(reader, changed, &before, finality.as_mut(), false).await?;
-                match sent {
-                    Ok(frontier) => frontier,
-                    Err(Disconnected) => return Ok(Err(Disconnected)),
+                let (frontier, watermark, parts) =
+                    (&read.frontier, read.watermark, read.groups.parts());
+                for part in 0..parts {
+                    let (groups, frontier) = (read.part(part).await?, frontier.clone());
+                    let changed =
+                        GroupsChanged { groups, removed: Vec::new(), frontier, watermark };
+                    let kind = Published::Snapshot { is_complete: part + 1 == parts };
+                    let before = Frontier::default();
+                    if self
+                        .publish(reader, changed, &before, finality.as_mut(), kind)
+                        .await?
+                        .is_err()
+                    {
+                        return Ok(Err(Disconnected));
+                    }
                 }
+                read.frontier
             }
         };
         loop {
@@ -108,7 +116,8 @@ impl Subscription {
                 () = self.sender.parts.closed() => return Ok(Err(Disconnected)),
                 changed = reader.changed(&self.view, &since, GROUPS_MAX) => changed?,
             };
-            since = match self.publish(reader, changed, &since, finality.as_mut(), true).await? {
+            let sent = self.publish(reader, changed, &since, finality.as_mut(), Published::Changes);
+            since = match sent.await? {
                 Ok(frontier) => frontier,
                 Err(Disconnected) => return Ok(Err(Disconnected)),
             };
@@ -124,7 +133,7 @@ impl Subscription {
         mut changed: GroupsChanged,
         before: &Frontier,
         finality: Option<&mut Finality>,
-        removes: bool,
+        kind: Published,
     ) -> Result<Result<Frontier, Disconnected>, ViewAccessError> {
         let mut sent = changed.frontier.clone();
         if let Some(finality) = finality {
@@ -139,17 +148,20 @@ impl Subscription {
                 let reached = vec![(self.view.stream.id, changed.frontier.clone())];
                 let wait = Wait::For(Freshness::AtLeast(reached));
                 let read = reader.read(&self.view, &wait, Keys::These(due)).await?;
-                changed.groups.extend(read.groups);
+                changed.groups.extend(read.part(0).await?);
             }
             sent = finality.sent(&changed.frontier);
         }
-        let rows = match removes {
-            true => self.changes(&changed),
-            false => changed.groups.iter().map(|groups| self.upserts(groups)).collect(),
+        let rows = match kind {
+            Published::Changes => self.changes(&changed),
+            Published::Snapshot { .. } => {
+                changed.groups.iter().map(|groups| self.upserts(groups)).collect()
+            }
         };
         let rows = rows.map_err(|error| self.computed(error))?;
         let sent = (self.view.stream.definition.name.clone(), sent);
-        Ok(match self.sender.send(&rows, Some(sent)).await {
+        let sent = (kind != Published::Snapshot { is_complete: false }).then_some(sent);
+        Ok(match self.sender.send(&rows, sent).await {
             Ok(()) => Ok(changed.frontier),
             Err(Disconnected) => Err(Disconnected),
         })
@@ -239,6 +251,16 @@ impl Subscription {
     fn computed(&self, reason: EvaluateError) -> ViewAccessError {
         ViewAccessError::Computed { view: self.view.name.clone(), reason }
     }
+}
+
+/// What a subscriber is sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Published {
+    /// A part of the first rows, which needs no removals. The last part has the frontier.
+    Snapshot {
+        is_complete: bool,
+    },
+    Changes,
 }
 
 enum Start {

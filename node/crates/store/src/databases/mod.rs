@@ -14,9 +14,9 @@ use std::path::Path;
 
 use alluvium_core::ids::{GroupId, Index};
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
-    DBPinnableSlice, DBRawIterator, DBRecoveryMode, DataBlockIndexType, Env, FlushOptions, Options,
-    ReadOptions, ReadTier, WriteBatch, WriteBufferManager, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB,
+    DBCompressionType, DBPinnableSlice, DBRawIterator, DBRecoveryMode, DataBlockIndexType, Env,
+    FlushOptions, Options, ReadOptions, ReadTier, WriteBatch, WriteBufferManager, WriteOptions,
 };
 
 use self::log_tail::Access;
@@ -42,10 +42,6 @@ const LOG_MEMTABLE_BYTES_MIN: usize = 1 << 20;
 /// Memtable size for hard states and manifest rows, which are a few hundred bytes each and are
 /// overwritten constantly.
 const META_MEMTABLE_BYTES: usize = 4 << 20;
-
-/// Memtable size of the state database. Together with the periodic flush in [`crate::views`], it
-/// bounds the events that a node must fold again after a crash.
-const STATE_MEMTABLE_BYTES: usize = 64 << 20;
 
 /// The only column family of the state database. Its memtables are flushed in order, so a crash
 /// preserves a prefix of the writes.
@@ -129,7 +125,7 @@ impl Databases {
         let cache = Cache::new_lru_cache(options.cache_bytes);
         // Allow three log memtables: one active, and two being flushed to a slow disk. Above this
         // budget RocksDB flushes early instead of growing.
-        let memtable_bytes = 3 * options.log_memtable_bytes + 2 * STATE_MEMTABLE_BYTES;
+        let memtable_bytes = 3 * options.log_memtable_bytes + 2 * options.state_memtable_bytes;
         let memtables = WriteBufferManager::new_write_buffer_manager(memtable_bytes, false);
         let env = environment()?;
         let tables = table_options(&cache, LOG_BLOCK_BYTES);
@@ -139,8 +135,9 @@ impl Databases {
         };
         let (raft, lost_writes) = log_tail::recover(dir, options.lost_writes_max, open)?;
         let findings = Findings::new(dir);
-        salvage::run(dir, &findings, |path| open_state(path, &common, &cache))?;
-        let state = open_state(&dir.join("state"), &common, &cache)?;
+        let open = |path: &Path| open_state(path, &common, &cache, options.state_memtable_bytes);
+        salvage::run(dir, &findings, open)?;
+        let state = open(&dir.join("state"))?;
         let log_memtable_bytes = log_memtable_bytes as u64;
         Ok(Databases { raft, state, log_memtable_bytes, findings, lost_writes, memtables })
     }
@@ -486,12 +483,22 @@ fn open_raft(
     opened.map_err(StoreError::opening("open the log database"))
 }
 
-fn open_state(path: &Path, database: &Options, cache: &Cache) -> Result<DB, StoreError> {
+fn open_state(
+    path: &Path,
+    database: &Options,
+    cache: &Cache,
+    memtable_bytes: usize,
+) -> Result<DB, StoreError> {
     let mut tables = table_options(cache, STATE_BLOCK_BYTES);
     tables.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
+    // The whole index or filter of a large file would not stay in a shard of the cache, and every
+    // lookup would then read it again.
+    tables.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    tables.set_partition_filters(true);
+    tables.set_pin_top_level_index_and_filter(true);
     let mut state = Options::default();
     state.set_block_based_table_factory(&tables);
-    state.set_write_buffer_size(STATE_MEMTABLE_BYTES);
+    state.set_write_buffer_size(memtable_bytes);
     state.set_max_write_buffer_number(3);
     state.set_compression_type(DBCompressionType::Lz4);
     state.set_memtable_prefix_bloom_ratio(STATE_MEMTABLE_BLOOM);

@@ -33,6 +33,9 @@ pub enum FoldError {
     /// The stored groups could not be read.
     #[error("read stored groups")]
     Stored(#[from] StoredError),
+    /// The temporary storage of a read failed. The view's state is intact.
+    #[error("{0}")]
+    Overflow(String),
     /// A stored group is corrupt.
     #[error("a stored group is damaged: {reason}")]
     Damaged {

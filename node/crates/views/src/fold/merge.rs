@@ -13,6 +13,7 @@ use super::assemble;
 use super::definition::{Definition, WindowKind};
 use super::error::{DefinitionError, FoldError};
 use super::layout::Layout;
+use super::overflow::Overflowed;
 use super::read::Keys;
 use super::resident::{GroupHeader, Resident, merge_each};
 use super::selection::{KeyFilter, Selection};
@@ -22,6 +23,9 @@ use crate::group::GroupTable;
 
 /// The maximum number of rows per output batch.
 const BATCH_ROWS: usize = 8_192;
+
+/// The number of stored groups that are added between two checks of the memory.
+const CHECKED_GROUPS: usize = 64;
 
 /// Collects groups and merges those with equal keys.
 #[derive(Debug)]
@@ -38,6 +42,7 @@ pub struct Merge {
     /// The filter on the keys of windows that are assembled at read time.
     whole: KeyFilter,
     columns: Option<Vec<usize>>,
+    pub(super) overflow: Option<Overflowed>,
 }
 
 /// The groups of one partition, encoded for transfer to another node.
@@ -61,7 +66,7 @@ pub(super) struct Merged {
 }
 
 /// The requested hopping windows, which are assembled from panes.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Wanted {
     All,
     Range(KeyRange),
@@ -91,6 +96,12 @@ impl Merged {
     pub(super) fn kept(&mut self) -> impl Iterator<Item = &mut Box<dyn States>> {
         let states = self.states.iter_mut().zip(&self.kept);
         states.filter(|(_, kept)| **kept).map(|(states, _)| states)
+    }
+
+    /// Returns the approximate memory usage.
+    pub(super) fn bytes(&self) -> usize {
+        let states = self.states.iter().map(|states| states.bytes()).sum::<usize>();
+        self.table.bytes() + states + self.lasts.capacity() * size_of::<i64>()
     }
 
     /// Resizes the states to cover every slot of the table.
@@ -161,6 +172,7 @@ impl Merge {
             filter: KeyFilter::default(),
             whole: KeyFilter::default(),
             columns: None,
+            overflow: None,
         })
     }
 
@@ -198,6 +210,21 @@ impl Merge {
         }
         self.columns.clone_from(&selection.columns);
         self
+    }
+
+    /// Returns a merge with the same settings, without groups and without an overflow.
+    pub(super) fn emptied(&self) -> Result<Merge, DefinitionError> {
+        Ok(Merge {
+            layout: Arc::clone(&self.layout),
+            groups: Merged::new(&self.layout, &self.groups.kept)?,
+            batches: Vec::new(),
+            wanted: self.wanted.clone(),
+            filter: self.filter.clone(),
+            whole: self.whole.clone(),
+            columns: self.columns.clone(),
+            overflow: None,
+            ..*self
+        })
     }
 
     /// Returns the filter on stored keys.
@@ -244,14 +271,19 @@ impl Merge {
         resident: &Resident,
         slots: &[u32],
     ) -> Result<(), FoldError> {
-        if self.disjoint {
-            for slots in slots.chunks(BATCH_ROWS) {
+        for slots in slots.chunks(BATCH_ROWS) {
+            if self.disjoint && self.has_room_for_rows() {
                 let rows = self.batch(&resident.table, &resident.states, slots)?;
+                self.overflow
+                    .iter_mut()
+                    .for_each(|it| it.row_bytes += rows.get_array_memory_size());
                 self.batches.push(rows);
+            } else {
+                self.make_room()?;
+                self.merge_resident(resident, slots)?;
             }
-            return Ok(());
         }
-        self.merge_resident(resident, slots)
+        Ok(())
     }
 
     /// Like [`Merge::add_resident`], but keeps the states, so that values can be added to them.
@@ -278,6 +310,9 @@ impl Merge {
     /// # Errors
     /// Fails if the bytes are not a group of this definition.
     pub fn add_stored(&mut self, key: &[u8], value: &[u8]) -> Result<(), FoldError> {
+        if self.groups.table.len().is_multiple_of(CHECKED_GROUPS) {
+            self.make_room()?;
+        }
         let mut states = value;
         let header = GroupHeader::take(self.layout.session_gap().is_some(), &mut states)?;
         let slot = self.groups.slot(key);

@@ -23,6 +23,7 @@ mod error;
 mod evaluate;
 mod layout;
 mod merge;
+mod overflow;
 mod read;
 mod resident;
 mod row;
@@ -41,6 +42,7 @@ pub use definition::{
 };
 pub use error::{CorruptState, DefinitionError, FoldError, StoredError};
 pub use merge::{Collected, Merge};
+pub use overflow::{Groups, Overflow};
 pub use read::{Changes, Keys};
 pub use row::{Counts, StoredProgress};
 pub use selection::{Comparison, Condition, Selection};

@@ -114,6 +114,11 @@ impl ViewState {
                 if since.0 < header.changed_at {
                     groups.push((header.changed_at, key.to_vec(), value.to_vec()));
                 }
+                // One more than `max` is kept, which tells that some are left for the next call.
+                if max.saturating_mul(2).max(2) < groups.len() {
+                    groups.select_nth_unstable_by_key(max, |(changed_at, ..)| *changed_at);
+                    groups.truncate(max + 1);
+                }
                 Ok(())
             })?;
         }

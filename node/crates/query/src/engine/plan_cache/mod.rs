@@ -10,14 +10,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use alluvium_core::ids::ViewId;
 use alluvium_core::meta::access::Access;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::{View, ViewCatalog};
 use alluvium_views::fold::Selection;
-use arrow::array::RecordBatch;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::datasource::source_as_provider;
 use datafusion::error::Result;
@@ -212,7 +210,7 @@ impl EngineInner {
             return Ok(None);
         };
         let read = self.host.read_view(&cached.view, freshness, &selection).await?;
-        let rows = GroupRows(BTreeMap::from([(cached.view.id, read.batches)]));
+        let rows = GroupRows(BTreeMap::from([(cached.view.id, read.groups)]));
         let plan = reset_plan_states(Arc::clone(&cached.plan))?;
         let mut config = self.base.config().clone().with_extension(Arc::new(rows));
         if let Some(wanted) = wanted {
@@ -372,12 +370,9 @@ fn context(config: SessionConfig, runtime: Arc<RuntimeEnv>) -> Arc<TaskContext> 
 
 /// Returns the groups that were read during planning.
 fn rows(groups: &[Arc<GroupsTable>]) -> GroupRows {
-    let read = groups.iter().filter_map(|groups| {
-        let (_, batches) = groups.found()?;
-        Some((groups.view().id, batches.clone()))
-    });
-    let read: BTreeMap<ViewId, Vec<RecordBatch>> = read.collect();
-    GroupRows(read)
+    let read =
+        groups.iter().filter_map(|groups| Some((groups.view().id, groups.found()?.1.clone())));
+    GroupRows(read.collect())
 }
 
 /// Returns true if a plan is a deterministic function of one view's groups and all of its operators

@@ -481,6 +481,7 @@ impl ViewPart {
             }
             FoldError::OutOfOrder { .. }
             | FoldError::State(_)
+            | FoldError::Overflow(_)
             | FoldError::Definition(_)
             | FoldError::Broken => ViewReadError::Failed { view, partition, reason },
         }

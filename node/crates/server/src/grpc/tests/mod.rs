@@ -264,7 +264,7 @@ impl ViewReader for FakeReader {
             return Err(HostError::Unavailable { reason }.into());
         }
         Ok(GroupsRead {
-            groups: merge.finish().unwrap(),
+            groups: merge.finish_in_parts().unwrap(),
             frontier,
             watermark: self.watermark(),
             quarantined: 0,
@@ -302,7 +302,12 @@ impl ViewReader for FakeReader {
         }
         let read = self.read(view, &Wait::Not, Keys::These(keys)).await?;
         let watermark = read.watermark;
-        Ok(GroupsChanged { groups: read.groups, removed: Vec::new(), frontier, watermark })
+        Ok(GroupsChanged {
+            groups: read.groups.all().unwrap(),
+            removed: Vec::new(),
+            frontier,
+            watermark,
+        })
     }
 
     fn condition(&self, columns: &SchemaRef, sql: &str) -> Result<Arc<dyn Evaluate>, SqlError> {
