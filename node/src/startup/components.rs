@@ -40,6 +40,7 @@ use alluvium_service::auth::audit::Audit;
 use alluvium_service::auth::jwt::Jwt;
 use alluvium_service::node::compaction;
 use alluvium_service::node::dataflows;
+use alluvium_service::node::erasure;
 use alluvium_service::node::{Addresses, Node, NodeIdentity, view_upgrade};
 use alluvium_service::query_host::NodeHost;
 use alluvium_service::statement::StatementService;
@@ -451,6 +452,7 @@ fn ingest_limits(config: &Config) -> IngestLimits {
 
 /// Starts the background tasks that need the whole node.
 fn spawn_upkeep(node: &Arc<Node>, dataflows: Arc<Dataflows>, io: &tokio::runtime::Handle) {
+    node.query_runtime.spawn(erasure::run(node.clone()));
     node.query_runtime.spawn(compaction::run(node.clone(), dataflows.clone()));
     node.query_runtime.spawn(dataflows::run(node.clone(), dataflows));
     node.query_runtime.spawn(view_upgrade::run(node.clone()));

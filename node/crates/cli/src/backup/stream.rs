@@ -8,8 +8,11 @@ use std::sync::Arc;
 
 use alluvium_client::appender::{AppendFailed, Appender, Batch, ProducerLife};
 use alluvium_client::{Client, Freshness, Rows, Summary};
+use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::meta::check_table_name;
 use alluvium_core::meta::names::NAME_BYTES_MAX;
+use alluvium_core::schema::{DeletedEvents, OffsetSet};
+use arrow::compute::filter_record_batch;
 
 use alluvium_core::stream::StreamDefinition;
 use alluvium_formats::columns::log_schema;
@@ -70,7 +73,7 @@ pub async fn restore(args: &RestoreArgs, name: &str, decode: Decode) -> Result<M
     let (schema, layout) =
         (log_schema(&definition.schema), Arc::new(Layout::new(&definition.schema)));
     let mut run = Run { folder: &folder, schema, layout, decode, appender, session };
-    run.append_all(entry).await?;
+    run.append_all(entry, definition.schema.deleted()).await?;
     Ok(manifest)
 }
 
@@ -153,13 +156,18 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    async fn append_all(&mut self, stream: &StreamEntry) -> Result<(), CliError> {
+    async fn append_all(
+        &mut self,
+        stream: &StreamEntry,
+        deleted: &DeletedEvents,
+    ) -> Result<(), CliError> {
         let mut end = 0;
-        for partition in &stream.partitions {
+        for (number, partition) in (0..).zip(&stream.partitions) {
+            let deleted = deleted.of(PartitionNumber(number));
             for file in &partition.files {
-                end += file.end.saturating_sub(file.first.max(partition.start));
+                end += kept(&deleted, file.first.max(partition.start), file.end);
                 if self.session.position < end {
-                    self.append_file(file, end).await?;
+                    self.append_file(file, &deleted, end).await?;
                 }
             }
         }
@@ -170,7 +178,12 @@ impl Run<'_> {
     }
 
     /// Appends the events that the stream lacks from a file whose last event has position `end`.
-    async fn append_file(&mut self, file: &FileEntry, end: u64) -> Result<(), CliError> {
+    async fn append_file(
+        &mut self,
+        file: &FileEntry,
+        deleted: &OffsetSet,
+        end: u64,
+    ) -> Result<(), CliError> {
         let (mut reader, mut contents) = (self.folder.read(file)?, Vec::new());
         while let Some(piece) = reader.next().await? {
             contents.extend_from_slice(&piece);
@@ -178,10 +191,16 @@ impl Run<'_> {
         let events = (self.decode)(contents.into(), Arc::clone(&self.layout))
             .map_err(|reason| unreadable(file, &reason))?;
         let mut batches = Batches::new(
-            FileEvents { file, events, schema: SchemaRef::clone(&self.schema) },
+            FileEvents {
+                file,
+                events,
+                deleted,
+                next: Offset(file.first),
+                schema: SchemaRef::clone(&self.schema),
+            },
             BATCH_ROWS,
         );
-        let skipped = file.end - file.first - (end - self.session.position);
+        let skipped = kept(deleted, file.first, file.end) - (end - self.session.position);
         batches.skip(skipped)?;
         if let Some(next) = self.session.next_position.take() {
             batches.end_next_at(skipped + next.saturating_sub(self.session.position));
@@ -204,6 +223,9 @@ impl Run<'_> {
 struct FileEvents<'a> {
     file: &'a FileEntry,
     events: Events,
+    deleted: &'a OffsetSet,
+    /// The offset of the next event.
+    next: Offset,
     /// The stream's log schema.
     schema: SchemaRef,
 }
@@ -215,10 +237,18 @@ impl RowSource for FileEvents<'_> {
         // The hidden columns follow the stream's own, which have their stored names.
         let own = |rows: RecordBatch| {
             let columns = rows.columns()[..self.schema.fields().len()].to_vec();
-            RecordBatch::try_new(SchemaRef::clone(&self.schema), columns)
+            let first = self.next;
+            self.next = first.advance(rows.num_rows() as u64);
+            let rows = RecordBatch::try_new(SchemaRef::clone(&self.schema), columns)?;
+            filter_record_batch(&rows, &self.deleted.mask_of_others(first..self.next).into())
         };
         rows.map(own).transpose().map_err(|error| unreadable(self.file, &error.to_string()))
     }
+}
+
+/// Returns the number of events in `first..end` that were not deleted.
+fn kept(deleted: &OffsetSet, first: u64, end: u64) -> u64 {
+    end.saturating_sub(first) - deleted.count(Offset(first)..Offset(end))
 }
 
 fn unreadable(file: &FileEntry, reason: &str) -> CliError {

@@ -22,7 +22,8 @@ use crate::ids::{StreamId, ViewId};
 use crate::stream::{Stream, StreamDefinition};
 use crate::view::View;
 
-/// Replaces the definition of a stream. Its partitions and its views keep their state.
+/// Replaces the definition of a stream. Its partitions keep their state, and so do its views unless
+/// events were deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AlterStream {
     /// The stream.
@@ -70,10 +71,14 @@ impl Meta {
             return refusal;
         }
         let name = &stream.definition.name;
+
         self.views.change_each(
             |view| alter.readers.contains_key(&view.id),
             |view| alter.apply_to(view, name),
         );
+        if stream.definition.schema.deleted() != new.schema.deleted() {
+            self.views.start_over(alter.id, &new.name);
+        }
         if *name != new.name {
             Arc::make_mut(&mut self.access).rename_table(name, &new.name);
             self.streams.remove(name);

@@ -5,7 +5,7 @@
 //! ```text
 //! schema:    column list, if the schema is plain; otherwise
 //!            0 u32 | format u8 = 1 | column list | options of each column | policy | history
-//!            | table, in format 2
+//!            | table, in format 2 | deleted events, in format 3
 //! column:    name text | nullable flag | type
 //! type:      tag u8, then numeric: precision u8, scale u8; list: type; struct: column list
 //! options:   0, or 1 and a default text, or 2 and a generation text | epoch unit u8, 0 for none
@@ -27,8 +27,8 @@ use bytes::Bytes;
 use crate::codec::{Malformed, Reader, Writer};
 use crate::index::{decode_indexes, encode_indexes};
 use crate::schema::{
-    Column, ColumnOptions, ColumnType, Computed, EpochUnit, HIDDEN_COLUMNS, History, InputPolicy,
-    InvalidSchema, StoredColumn, StreamSchema, TableOptions, UnknownFields,
+    Column, ColumnOptions, ColumnType, Computed, DeletedEvents, EpochUnit, HIDDEN_COLUMNS, History,
+    InputPolicy, InvalidSchema, StoredColumn, StreamSchema, TableOptions, UnknownFields,
 };
 
 /// Maximum nesting depth of lists and structs: ample in practice, and safe for recursion on any
@@ -37,6 +37,7 @@ pub const TYPE_DEPTH_MAX: usize = 32;
 
 const FORMAT: u8 = 1;
 const FORMAT_TABLE: u8 = 2;
+const FORMAT_DELETED: u8 = 3;
 
 const COLUMN_BYTES_MIN: usize = 6;
 
@@ -64,7 +65,8 @@ pub(super) fn encode_schema(writer: &mut Writer, schema: &StreamSchema) {
         return encode_columns(writer, schema.columns());
     }
     writer.count(0);
-    writer.u8(if schema.is_table() { FORMAT_TABLE } else { FORMAT });
+    let of_stream = if schema.deleted().is_empty() { FORMAT } else { FORMAT_DELETED };
+    writer.u8(if schema.is_table() { FORMAT_TABLE } else { of_stream });
     encode_columns(writer, schema.columns());
     schema.columns().iter().for_each(|column| encode_options(writer, &column.options));
     encode_policy(writer, schema.input());
@@ -73,6 +75,8 @@ pub(super) fn encode_schema(writer: &mut Writer, schema: &StreamSchema) {
         schema.columns().iter().for_each(|column| writer.flag(column.options.is_key));
         writer.u64(table.history.as_secs());
         encode_indexes(writer, &table.indexes);
+    } else if of_stream == FORMAT_DELETED {
+        schema.deleted().encode(writer);
     }
 }
 
@@ -89,14 +93,17 @@ pub(super) fn decode_schema(
     }
     // Releases that know only the plain form skip a command without columns, so no such command
     // may stop a replica.
-    let Ok(format @ (FORMAT | FORMAT_TABLE)) = reader.u8() else {
+    let Ok(format @ (FORMAT | FORMAT_TABLE | FORMAT_DELETED)) = reader.u8() else {
         return Err(invalid(InvalidSchema::Empty));
     };
     let mut columns = decode_columns(reader, 0)?;
     for column in &mut columns {
         column.options = decode_options(reader)?;
     }
-    let (input, history) = (decode_policy(reader)?, decode_history(reader, columns.len())?);
+    let (input, mut history) = (decode_policy(reader)?, decode_history(reader, columns.len())?);
+    if format == FORMAT_DELETED {
+        history.deleted = DeletedEvents::decode(reader)?;
+    }
     let mut table = None;
     if format == FORMAT_TABLE {
         for column in &mut columns {
@@ -194,7 +201,7 @@ fn decode_history(reader: &mut Reader<'_>, column_count: usize) -> Result<Histor
         stored.push(StoredColumn { name: name.to_owned(), missing_value });
     }
     let (dropped_names, former_stream_names) = (decode_names(reader)?, decode_names(reader)?);
-    Ok(History { version, stored, dropped_names, former_stream_names })
+    Ok(History { version, stored, dropped_names, former_stream_names, ..History::default() })
 }
 
 fn encode_names(writer: &mut Writer, names: &[String]) {

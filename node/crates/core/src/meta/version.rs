@@ -7,6 +7,7 @@
 //! The behaviour of an existing command can change too. It then depends on the cluster version at
 //! the command's position in the log, so all members apply it identically.
 
+use super::alter::AlterStream;
 use super::catalog::Meta;
 use super::command::MetaCommand;
 use super::names::{PUBLIC, split_table_name};
@@ -35,7 +36,8 @@ pub const SCHEMA_CHANGES: u32 = 6;
 /// From this version on, a view can be a dataflow.
 pub const DATAFLOWS: u32 = 7;
 
-/// From this version on, a stream can be a table, and tables and dataflows can have indexes.
+/// From this version on, a stream can be a table or have deleted events, and tables and dataflows
+/// can have indexes.
 pub const TABLES: u32 = 8;
 
 /// A command requires a newer cluster version and was not proposed.
@@ -80,6 +82,12 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
     let uses_schema =
         command.new_table_name().is_some_and(|name| split_table_name(name).0 != PUBLIC);
     match command {
+        MetaCommand::AlterStream(AlterStream { definition, .. })
+        | MetaCommand::CreateStream { definition, .. }
+            if !definition.schema.deleted().is_empty() =>
+        {
+            ("delete from a stream", TABLES)
+        }
         MetaCommand::AlterStream(_) => ("alter stream", SCHEMA_CHANGES),
         MetaCommand::IndexView { .. } => ("change the indexes of a view", TABLES),
         MetaCommand::CreateView { definition, .. } if !definition.options.indexes.is_empty() => {

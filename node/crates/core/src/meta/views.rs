@@ -33,7 +33,7 @@ use super::outcome::{MetaOutcome, TableKind};
 use super::rename::RenameView;
 use super::view_codec::{decode_view, encode_view};
 use crate::codec::{Malformed, Reader, Writer};
-use crate::ids::{PartitionNumber, ViewId};
+use crate::ids::{PartitionNumber, StreamId, ViewId};
 use crate::index::IndexChange;
 use crate::stream::Stream;
 use crate::time::Time;
@@ -296,6 +296,25 @@ impl Views {
             let all = std::iter::once(&mut entry.current).chain(&mut entry.next);
             all.filter(|view| concerns(view)).for_each(|view| change(Arc::make_mut(view)));
         }
+    }
+
+    /// Replaces each generation whose state includes the events of a stream with an empty one.
+    pub fn start_over(&mut self, stream: StreamId, name: &str) {
+        let includes = |view: &&Arc<View>| {
+            let ViewDefinition { folds, options, reads, .. } = &view.definition;
+            *folds == Some(stream)
+                || options.dataflow && reads.iter().any(|read| self.leads_to(read, name))
+        };
+        let all = self.entries.values().flat_map(generations);
+        let outdated: BTreeSet<ViewId> = all.filter(includes).map(|view| view.id).collect();
+        for entry in self.entries.values_mut() {
+            entry.built &= !outdated.contains(&entry.current.id);
+            let all = std::iter::once(&mut entry.current).chain(&mut entry.next);
+            for view in all.filter(|view| outdated.contains(&view.id)) {
+                Arc::make_mut(view).id = ViewId(allocate_id(&mut self.next_id));
+            }
+        }
+        self.forget_ended();
     }
 
     fn remove(&mut self, name: String) -> MetaOutcome {

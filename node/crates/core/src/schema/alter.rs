@@ -6,8 +6,8 @@
 use bytes::Bytes;
 
 use super::{
-    Column, ColumnType, Computed, EpochUnit, History, InputPolicy, InvalidSchema, StoredColumn,
-    StreamSchema, UnknownFields,
+    Column, ColumnType, Computed, DeletedEvents, EpochUnit, History, InputPolicy, InvalidSchema,
+    StoredColumn, StreamSchema, UnknownFields,
 };
 use crate::index::IndexChange;
 
@@ -44,6 +44,8 @@ pub enum SchemaChange {
 
     /// Changes the indexes of a table.
     Index(IndexChange),
+    /// Replaces the deleted events of a stream with more.
+    Delete(DeletedEvents),
 }
 
 /// The reason why a change was refused.
@@ -131,6 +133,7 @@ impl StreamSchema {
             }
             SchemaChange::SetEpochUnit(index, unit) => columns[index].options.epoch_unit = unit,
             SchemaChange::SetInput(policy) => input = policy,
+            SchemaChange::Delete(deleted) => history.deleted = deleted,
             SchemaChange::RenameStream(former) => {
                 remember(&mut history.former_stream_names, former)
             }

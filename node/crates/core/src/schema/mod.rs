@@ -1,12 +1,14 @@
 //! Stream schemas as the catalog stores them, independent of any library's types.
 
 mod alter;
+mod deleted;
 mod options;
 pub mod table;
 
 use bytes::Bytes;
 
 pub use self::alter::{FORMER_NAMES_MAX, InvalidChange, SchemaChange};
+pub use self::deleted::{DELETED_RANGES_MAX, DeletedEvents, OffsetSet};
 pub use self::options::{ColumnOptions, Computed, EpochUnit, InputPolicy, UnknownFields};
 pub use self::table::TableOptions;
 
@@ -85,7 +87,7 @@ pub struct StreamSchema {
     table: Option<TableOptions>,
 }
 
-/// What `ALTER STREAM` has left behind, so that stored events and old producers still fit.
+/// What `ALTER STREAM` and `DELETE` have left behind, so that stored events and old producers still fit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct History {
     pub(crate) version: u32,
@@ -93,6 +95,7 @@ pub(crate) struct History {
     pub(crate) stored: Vec<StoredColumn>,
     pub(crate) dropped_names: Vec<String>,
     pub(crate) former_stream_names: Vec<String>,
+    pub(crate) deleted: DeletedEvents,
 }
 
 /// The identity of a column in log entries and segments.
@@ -243,6 +246,11 @@ impl StreamSchema {
         self.version() == 0
             && self.input == InputPolicy::default()
             && self.columns.iter().all(|column| column.options == ColumnOptions::default())
+    }
+
+    /// Returns the events that `DELETE` has removed from a stream.
+    pub fn deleted(&self) -> &DeletedEvents {
+        &self.history.deleted
     }
 
     /// Returns the columns in order.

@@ -86,7 +86,7 @@ impl EngineInner {
     }
 
     /// Returns a stream, and a binder for the views of the same moment.
-    fn present(&self, name: &str) -> Result<(Stream, Binder), SqlError> {
+    pub(super) fn present(&self, name: &str) -> Result<(Stream, Binder), SqlError> {
         let (streams, views) = self.host.catalogs();
         let stream =
             streams.get(name).ok_or_else(|| HostError::UnknownStream { name: name.into() })?;
@@ -94,7 +94,7 @@ impl EngineInner {
     }
 
     /// Proposes a definition. Returns false if it must be prepared again.
-    async fn propose(
+    pub(super) async fn propose(
         &self,
         stream: &Stream,
         definition: StreamDefinition,
@@ -172,7 +172,7 @@ impl EngineInner {
     }
 }
 
-fn check_not_audit(name: &str) -> Result<(), SqlError> {
+pub(super) fn check_not_audit(name: &str) -> Result<(), SqlError> {
     if name == AUDIT {
         return Err(SqlError::invalid(format!(
             "the node writes its audit log to \"{AUDIT}\", so only its retention and replicas can change"

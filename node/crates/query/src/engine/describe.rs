@@ -188,6 +188,10 @@ impl EngineInner {
                 Err(Statement::Read(read)) => {
                     self.plan_over_empty_tables(read).await.map(|(_, plan)| vec![plan])
                 }
+                Err(Statement::Change(delete)) => {
+                    let Some((_, query)) = self.deletion(&delete)? else { break };
+                    self.plan_over_empty_tables(query).await.map(|(_, plan)| vec![plan])
+                }
                 Err(Statement::CreateStreamAs(statement)) => {
                     self.plan_over_empty_tables(statement.query).await.map(|(_, plan)| vec![plan])
                 }

@@ -140,8 +140,8 @@ impl Target {
 /// Returns the error for something that only a table supports. `subject` ends with its verb.
 pub(super) fn needs_key(subject: &str, stream: &Stream) -> SqlError {
     SqlError::unsupported(format!(
-        "{subject} a table with a PRIMARY KEY; \"{}\" is a stream, whose events are immutable \
-         until retention removes them",
+        "{subject} a table with a PRIMARY KEY; \"{}\" is a stream, whose events are immutable: \
+         they can only be appended and deleted",
         stream.definition.name
     ))
 }

@@ -11,6 +11,7 @@ mod create_stream;
 mod dataflow_audit;
 mod dataflows;
 mod definition;
+mod delete_events;
 pub(crate) mod describe;
 mod drop_statements;
 pub(crate) mod fragment;
@@ -332,7 +333,10 @@ impl EngineInner {
             Statement::Insert { insert, names_hidden } => {
                 Box::pin(self.insert(*insert, names_hidden, &freshness)).await
             }
-            Statement::Change(change) => Box::pin(self.change_rows(*change)).await,
+            Statement::Change(change) => match self.deletion(&change)? {
+                Some((stream, query)) => Box::pin(self.delete_events(&stream, query)).await,
+                None => Box::pin(self.change_rows(*change)).await,
+            },
             Statement::ShowIndexes => self.show_indexes(),
             Statement::CreateStream { definition, if_not_exists, tag } => {
                 Box::pin(self.create_stream(definition, if_not_exists)).await?;

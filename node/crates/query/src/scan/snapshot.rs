@@ -8,8 +8,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_core::schema::{DeletedEvents, OffsetSet};
 use alluvium_formats::layout::Layout;
 use arrow::array::{ArrayRef, BooleanArray, Int32Array, Int64Array, RecordBatch, UInt64Array};
+use arrow::compute::filter_record_batch;
+use arrow::error::ArrowError;
 
 use datafusion::common::pruning::PruningStatistics;
 use datafusion::common::{Column, ScalarValue};
@@ -27,6 +30,8 @@ pub(crate) struct SegmentPart {
     /// The offsets `[first, end)` lie within those of the segment.
     pub(crate) first: Offset,
     pub(crate) end: Offset,
+    /// The deleted events of the partition, which are not read.
+    pub(crate) deleted: OffsetSet,
 }
 
 /// Rows of a tail.
@@ -68,6 +73,7 @@ impl ReadSnapshot {
                         segment,
                         first,
                         end,
+                        deleted: OffsetSet::default(),
                     });
                 }
             }
@@ -86,16 +92,30 @@ impl ReadSnapshot {
         }
         snapshot
     }
+
+    /// Leaves out deleted events. Other nodes do the same for the remote ranges.
+    pub(crate) fn without(mut self, deleted: &DeletedEvents) -> Result<ReadSnapshot, ArrowError> {
+        if deleted.is_empty() {
+            return Ok(self);
+        }
+        self.segments.iter_mut().for_each(|part| part.deleted = deleted.of(part.partition));
+        self.segments.retain(|part| part.row_count() != 0);
+        for part in &mut self.tails {
+            let kept = deleted.of(part.partition).mask_of_others(part.first..part.end);
+            part.rows = filter_record_batch(&part.rows, &kept.into())?;
+        }
+        Ok(self)
+    }
 }
 
 impl SegmentPart {
     /// Returns true if the whole file is read. Only then are the file's statistics exact.
     pub(crate) fn is_whole(&self) -> bool {
-        self.first == self.segment.first && self.end == self.segment.end
+        self.row_count() == to_usize(self.segment.end.since(self.segment.first))
     }
 
     pub(crate) fn row_count(&self) -> usize {
-        to_usize(self.end.since(self.first))
+        to_usize(self.end.since(self.first) - self.deleted.count(self.first..self.end))
     }
 
     /// Returns the statistics of a column, unless it was added after the segment was written.

@@ -9,6 +9,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use alluvium_core::ids::Offset;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::schema::HIDDEN_COLUMNS;
 use alluvium_core::stream::Stream;
@@ -38,7 +39,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 use datafusion::physical_plan::union::UnionExec;
-use parquet::arrow::arrow_reader::{RowSelection, RowSelector};
+use parquet::arrow::arrow_reader::RowSelection;
 
 use super::segments::{Footers, PinnedSegment, SegmentReaders, store_url};
 use super::snapshot::{OffsetBounds, ReadSnapshot, SegmentBounds, SegmentPart, TailPart};
@@ -163,6 +164,7 @@ impl StreamTable {
         projection: &[usize],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
+        let snapshot = snapshot.without(self.stream.definition.schema.deleted())?;
         let schema = Arc::new(self.shown.project(projection)?);
         let mut inputs: Vec<Arc<dyn ExecutionPlan>> = Vec::new();
         if !snapshot.segments.is_empty() {
@@ -247,15 +249,10 @@ impl StreamTable {
             .with_partition_values(vec![ScalarValue::Int32(Some(to_i32(part.partition)))]);
         if !part.is_whole() {
             // A file's rows are in offset order without gaps, so an offset range is a row range.
-            let skipped = count(part.first.since(part.segment.first));
-            let behind = count(part.segment.end.since(part.end));
-            let selectors = [
-                RowSelector::skip(skipped),
-                RowSelector::select(part.row_count()),
-                RowSelector::skip(behind),
-            ];
-            let selectors = selectors.into_iter().filter(|selector| selector.row_count != 0);
-            let selection: RowSelection = selectors.collect::<Vec<_>>().into();
+            let row = |offset: Offset| count(offset.since(part.segment.first));
+            let read = part.deleted.others(part.first..part.end).into_iter();
+            let read = read.map(|range| row(range.start)..row(range.end));
+            let selection = RowSelection::from_consecutive_ranges(read, row(part.segment.end));
             file = file.with_extension(ParquetRowSelection::new(selection));
         }
         Ok(file.with_statistics(Arc::new(statistics(part, file_schema)?)))
@@ -412,9 +409,11 @@ fn statistics(part: &SegmentPart, file_schema: &SchemaRef) -> Result<Statistics>
 fn column_statistics(part: &SegmentPart, field: &FieldRef) -> Result<ColumnStatistics> {
     let mut known = ColumnStatistics::new_unknown();
     if field.name() == "_offset" {
+        let read = part.deleted.others(part.first..part.end);
+        let bound = |offset: Option<i64>| Precision::Exact(ScalarValue::Int64(offset));
         known.null_count = Precision::Exact(0);
-        known.min_value = Precision::Exact(ScalarValue::Int64(Some(to_i64(part.first))));
-        known.max_value = Precision::Exact(ScalarValue::Int64(Some(to_i64(part.end) - 1)));
+        known.min_value = bound(read.first().map(|range| to_i64(range.start)));
+        known.max_value = bound(read.last().map(|range| to_i64(range.end) - 1));
         known.distinct_count = Precision::Exact(part.row_count());
         return Ok(known);
     }

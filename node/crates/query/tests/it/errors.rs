@@ -51,7 +51,7 @@ async fn errors_say_what_to_do() {
         ("CREATE FUNCTION f() RETURNS INT", Unsupported, "CREATE FUNCTION is not supported"),
         ("DROP SEQUENCE rides", Unsupported, "use DROP STREAM"),
         ("UPDATE rides SET rider = 'x'", Unsupported, "events are immutable"),
-        ("DELETE FROM rides", Unsupported, "events are immutable"),
+        ("DELETE FROM rides RETURNING *", Unsupported, "takes only USING and WHERE"),
         ("BEGIN", Unsupported, "each statement commits on its own"),
         ("PREPARE p AS SELECT 1", Unsupported, "PREPARE is not supported"),
         ("EXPLAIN INSERT INTO rides VALUES (1)", Unsupported, "EXPLAIN takes a query"),

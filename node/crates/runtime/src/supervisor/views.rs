@@ -257,7 +257,7 @@ impl Supervisor {
         let (name, definition) = (&view.definition.name, &maintained.definition);
         let memory = self.views.memory.join();
         let part = ViewPart::open(name, definition, stored, log.view().start, memory)?;
-        let part = Arc::new(part);
+        let part = Arc::new(part.omitting(stream.definition.schema.deleted().of(number)));
         let is_built = |entry: &ViewEntry| entry.built && entry.current.id == view.id;
         let parts = ViewActorArgs {
             view: view.id,

@@ -5,6 +5,7 @@
 
 pub mod compaction;
 pub mod dataflows;
+pub mod erasure;
 pub mod gauges;
 pub mod view_upgrade;
 

@@ -1,13 +1,15 @@
-//! Removes the last traces of events that lie before the start of a partition.
+//! Removes the last traces of events that were deleted, or lie before the start of a partition.
 //!
 //! Retention deletes only whole segments, and RocksDB keeps a deleted entry until it happens to
-//! compact its file. Neither has a deadline, which the deleted rows of a table need.
+//! compact its file. Neither has a deadline, which deleted rows need.
 
 use std::sync::Arc;
 
+use super::blanks::Blanks;
 use super::merge;
 use crate::error::StoreError;
 use crate::partition_log::PartitionLog;
+use crate::segment::Segment;
 
 impl PartitionLog {
     /// Deletes the events before the start from the segments. Returns false if some remain because
@@ -24,5 +26,26 @@ impl PartitionLog {
             Some(old) => self.rewrite(old, view.start, std::slice::from_ref(old)),
             None => Ok(true),
         }
+    }
+
+    /// Overwrites the values of the deleted events in a segment, if it still has any. Returns false
+    /// if the segment was replaced meanwhile. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the segment cannot be read or written.
+    pub fn erase_deleted(self: &Arc<Self>, segment: &Arc<Segment>) -> Result<bool, StoreError> {
+        let layout = self.layout();
+        let (blanks, mut next) = (Blanks::of(self, &layout)?, segment.first);
+        if blanks.deleted.count(segment.first..segment.end) == 0 {
+            return Ok(true);
+        }
+        for events in segment.read(&layout)? {
+            let events = events?;
+            if blanks.applied(&events, next)? != events {
+                return self.rewrite(segment, segment.first, std::slice::from_ref(segment));
+            }
+            next = next.advance(events.num_rows() as u64);
+        }
+        Ok(true)
     }
 }

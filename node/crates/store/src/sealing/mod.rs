@@ -5,6 +5,7 @@
 //! - [`seal`] and [`merge`]: the operations that create segments.
 //! - [`threads`] and [`pacing`]: their scheduling.
 
+mod blanks;
 mod erase;
 mod merge;
 mod pacing;

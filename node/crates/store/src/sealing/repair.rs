@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::Offset;
 
+use super::blanks::Blanks;
 use super::{merge, seal};
 use crate::error::StoreError;
 use crate::partition_log::PartitionLog;
@@ -56,8 +57,8 @@ impl PartitionLog {
         self.rewrite(damaged, first, &copies.collect::<Result<Vec<_>, StoreError>>()?).map(drop)
     }
 
-    /// Replaces `old` with its events from `first` on, as `sources` hold them. Returns false if
-    /// `old` has been removed in the meantime.
+    /// Replaces `old` with its events from `first` on, as `sources` hold them, without the values
+    /// of deleted ones. Returns false if `old` has been removed in the meantime.
     pub(super) fn rewrite(
         self: &Arc<Self>,
         old: &Arc<Segment>,
@@ -97,6 +98,7 @@ impl PartitionLog {
         path: &Path,
     ) -> Result<Content, StoreError> {
         let (group, layout) = (self.group(), self.layout());
+        let blanks = Blanks::of(self, &layout)?;
         let mut encoder = Encoder::create(group, path, layout.segment(), merge::has_space(self))?;
         let mut next = first;
         for source in sources {
@@ -106,7 +108,8 @@ impl PartitionLog {
                 let after = at.advance(batch.num_rows() as u64);
                 if at <= next && next < after.min(end) {
                     let rows = |to: Offset, from| usize::try_from(to.since(from)).expect("a batch");
-                    encoder.write(&batch.slice(rows(next, at), rows(after.min(end), next)))?;
+                    let events = batch.slice(rows(next, at), rows(after.min(end), next));
+                    encoder.write(&blanks.applied(&events, next)?)?;
                     next = after.min(end);
                 }
                 at = after;

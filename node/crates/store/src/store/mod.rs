@@ -240,6 +240,24 @@ impl Store {
         self.shared.databases.erase_truncated()
     }
 
+    /// Rewrites the databases without the state of removed views and without truncated entries.
+    /// Blocks.
+    ///
+    /// # Errors
+    /// Fails if a database cannot be written.
+    pub fn erase_removed_views(&self) -> Result<(), StoreError> {
+        let stored = self.views().partitions()?.into_iter().map(|place| place.view.0);
+        let mut first = 0;
+        for next in stored.chain([u64::MAX]) {
+            for tag in keys::VIEW_FAMILIES.into_iter().filter(|_| first < next) {
+                let [first, after] = [first, next].map(|id| keys::view_prefix(tag, ViewId(id)));
+                self.shared.databases.erase_state(&first, &after)?;
+            }
+            first = next.saturating_add(1);
+        }
+        self.shared.databases.erase_truncated()
+    }
+
     /// True if appends may be accepted, which requires the reserve to be free. Cheap enough to call
     /// before each append.
     #[must_use]

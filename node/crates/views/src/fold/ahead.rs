@@ -61,6 +61,7 @@ impl ViewState {
         let current = Current { state: self, stored, index: OnceCell::new() };
         let limits = Limits { resident_bytes_max: usize::MAX };
         let mut scratch = ViewState::at(Arc::clone(&self.layout), self.row.clone(), limits)?;
+        scratch.omit(self.deleted.clone());
         for rows in events {
             scratch.fold(scratch.row.next, rows, &current)?;
         }

@@ -15,6 +15,7 @@
 use std::sync::Arc;
 
 use alluvium_core::ids::Offset;
+use alluvium_core::schema::OffsetSet;
 use alluvium_core::view::OnError;
 use arrow::array::{BooleanArray, RecordBatch, UInt32Array};
 use arrow::compute::take_record_batch;
@@ -95,6 +96,8 @@ pub struct ViewState {
     /// The distinct values of the in-flight checkpoint, sorted.
     pub(super) leaving_values: Vec<Vec<u8>>,
     pub(super) sessions: Sessions,
+    /// The events that were deleted from the partition. They count as filtered.
+    pub(super) deleted: OffsetSet,
     /// The number of `fold` calls, used as the LRU clock.
     pub(super) clock: u32,
     /// True if an error left the state inconsistent.
@@ -145,6 +148,7 @@ impl ViewState {
             leaving: Vec::new(),
             leaving_values: Vec::new(),
             sessions: Sessions::new(first),
+            deleted: OffsetSet::default(),
             clock: 0,
             broken: false,
             #[cfg(test)]
@@ -212,12 +216,34 @@ impl ViewState {
         self.clock = self.clock.saturating_add(1);
         self.evict();
         let before = self.row.counts;
-        let result = self.fold_rows(rows, stored, false);
+        let result = self.fold_undeleted(rows, stored);
         self.guard(result)?;
         Ok(Folded {
             counts: self.row.counts.since(before),
             checkpoint_due: self.limits.resident_bytes_max < self.bytes(),
         })
+    }
+
+    /// Sets the events that were deleted from the partition. All states of one generation of a view
+    /// must have the same.
+    pub fn omit(&mut self, deleted: OffsetSet) {
+        self.deleted = deleted;
+    }
+
+    fn fold_undeleted(
+        &mut self,
+        rows: &RecordBatch,
+        stored: &dyn StoredGroups,
+    ) -> Result<(), FoldError> {
+        let first = self.row.next;
+        let end = first.advance(rows.num_rows() as u64);
+        for kept in self.deleted.others(first..end).into_iter().chain(std::iter::once(end..end)) {
+            self.row.counts.filtered += kept.start.since(self.row.next);
+            self.row.next = kept.start;
+            let [skipped, count] = [kept.start.since(first), kept.end.since(kept.start)];
+            self.fold_rows(&rows.slice(skipped as usize, count as usize), stored, false)?;
+        }
+        Ok(())
     }
 
     pub(super) fn bytes(&self) -> usize {

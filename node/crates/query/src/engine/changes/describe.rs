@@ -26,6 +26,9 @@ impl EngineInner {
         statement: Statement,
     ) -> Result<Result<Change, Statement>, SqlError> {
         Ok(match statement {
+            Statement::Change(statement) if self.deletion(&statement)?.is_some() => {
+                Err(Statement::Change(statement))
+            }
             Statement::Change(statement) => Ok(self.alteration(*statement)?),
             Statement::Insert { insert, names_hidden } => match self.target(&insert)? {
                 table if table.definition.schema.is_table() => {

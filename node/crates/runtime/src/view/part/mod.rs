@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_core::schema::OffsetSet;
 use alluvium_store::{EventBatch, QuarantinedEvent, StoreError};
 use alluvium_views::aggregate::StateError;
 use alluvium_views::fold::{
@@ -69,6 +70,7 @@ pub struct ViewPart {
     discarded: AtomicU64,
     /// The damage that a read found, until the actor takes it.
     damage: Mutex<Option<String>>,
+    deleted: OffsetSet,
     stored: StoredPart,
     memory: Share,
     status: watch::Sender<PartStatus>,
@@ -174,10 +176,18 @@ impl ViewPart {
             writing: Mutex::new(()),
             discarded: AtomicU64::new(0),
             damage: Mutex::new(None),
+            deleted: OffsetSet::default(),
             stored,
             memory,
             status,
         })
+    }
+
+    /// Leaves out the events that were deleted from the partition.
+    #[must_use]
+    pub fn omitting(mut self, deleted: OffsetSet) -> ViewPart {
+        self.state.get_mut().omit(deleted.clone());
+        ViewPart { deleted, ..self }
     }
 
     /// Discards the in-memory state and reloads the last checkpoint. Blocks while a checkpoint is
@@ -187,7 +197,8 @@ impl ViewPart {
     /// Returns a description if the stored state is unusable.
     pub fn reopen(&self, start: Offset) -> Result<(), String> {
         self.close();
-        let state = open_state(&self.definition, &self.stored, start, &self.memory)?;
+        let mut state = open_state(&self.definition, &self.stored, start, &self.memory)?;
+        state.omit(self.deleted.clone());
         let next = state.progress().next;
         *self.state.write() = state;
         // Any damage was found in the state that is now replaced.
