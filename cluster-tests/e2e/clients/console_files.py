@@ -158,6 +158,11 @@ def columns_and_rows_of_a_view_are_shown(page: Page) -> None:
     expect(page.locator("#row-count")).to_have_text("3 rows")
     names = page.locator('[aria-label="Columns"] td:first-child')
     expect(names).to_have_text(["note", "sales", "hour"])
+    sql("CREATE MATERIALIZED VIEW pairs AS SELECT a.note FROM spread a JOIN sales USING (sale_id)")
+    page.goto(f"{BASE}/console/#tables?pairs")
+    join = page.locator(".operators g", has_text="Inner Join")
+    expect(join.locator(".fact").first).to_contain_text(" entries, ")
+    expect(join.locator(".fact").last).to_contain_text("/s")
 
 
 def every_value_is_visible_at_every_width(browser: Browser) -> None:

@@ -14,7 +14,7 @@ use alluvium_core::meta::{Meta, MetaCommand};
 use alluvium_core::partition::seal::SealPolicy;
 use alluvium_core::replica::{Members, Replica};
 use alluvium_query::host::copies::Dataflows;
-use alluvium_query::host::read_memory::ReadMemory;
+use alluvium_query::read_memory::ReadMemory;
 use alluvium_query::views::ViewCompiler;
 use alluvium_query::{Engine, EngineOptions, distributed};
 use alluvium_runtime::cluster::{Cluster, Outbox, Syncs};
@@ -181,8 +181,8 @@ impl Starting<'_> {
         first_admin::ensure(&guard, self.state, &parts.cluster, &parts.meta, file).await?;
         let io = self.io;
         let memory_bytes = self.config.memory.dataflow_bytes;
-        let dataflows =
-            Arc::new(Dataflows::new(Arc::new(DataflowStores(self.store.clone())), memory_bytes));
+        let dataflows = Dataflows::new(Arc::new(DataflowStores(self.store.clone())), memory_bytes);
+        let dataflows = Arc::new(dataflows.with_clock(Arc::new(Stopwatch::start())));
         let started = self.finish(identity, parts, guard, syncs, dataflows.clone())?;
         spawn_upkeep(&started.node, dataflows, io.handle());
         if let Some(recorder) = recorder {
@@ -323,9 +323,7 @@ impl Starting<'_> {
             NodeViewReader::new(streams.clone(), views.clone(), compiler, engine.clone(), reads);
         let view_reader = Arc::new(view_reader);
         let runtime = self.query.handle().clone();
-        let throttle = Arc::new(Throttle::new(runtime.metrics().num_workers(), metrics.clone()));
-        let worker = FragmentWorker::new(engine.clone(), runtime.clone(), throttle.clone());
-        self.state.membership().worker.get_or_init(|| worker);
+        let throttle = start_worker(self.state, &engine, &runtime, &metrics);
         let statements = Arc::new(StatementService::new(
             engine,
             statements,
@@ -392,6 +390,19 @@ fn load_meta(me: NodeId, store: &Store) -> anyhow::Result<Replica<Meta>> {
 fn start_meta(replica: Replica<Meta>, ways: ReplicaIo, parts: MetaArgs) -> MetaHandle {
     let build = move |notice: OnPersisted| ReplicaShell::new(GroupId::META, replica, ways, notice);
     MetaActor::start_with(build, parts)
+}
+
+/// Lets other nodes run work here. Returns the throttle that it shares with this node's statements.
+fn start_worker(
+    state: &ServerState,
+    engine: &Engine,
+    runtime: &tokio::runtime::Handle,
+    metrics: &Arc<Metrics>,
+) -> Arc<Throttle> {
+    let throttle = Arc::new(Throttle::new(runtime.metrics().num_workers(), metrics.clone()));
+    let worker = FragmentWorker::new(engine.clone(), runtime.clone(), throttle.clone());
+    state.membership().worker.get_or_init(|| worker);
+    throttle
 }
 
 fn engine_options(config: &Config) -> EngineOptions {

@@ -112,7 +112,7 @@ argument_specs:
       node_memory:
         type: str
         default: ""
-        description: Memory budget, such as C(4GB). Defaults to a quarter of the machine's memory.
+        description: Memory budget, such as C(4GB). Defaults to half of the machine's memory.
       node_log:
         type: str
         default: info

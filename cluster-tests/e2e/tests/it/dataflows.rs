@@ -11,15 +11,15 @@ use cluster_e2e::node::{Node, NodeOptions};
 use crate::steps::{WAIT_MAX, command, fixture_node, run, sealing_node, wait_for};
 use crate::{clients, skip};
 
-/// Two joins of the same streams, and a fold. Each reaches the same sum in its own way.
+/// Two joins of the same streams, one in shards, and a fold. Each reaches the same sum its own way.
 const BANK: [&str; 6] = [
     "CREATE STREAM accounts (id BIGINT, branch BIGINT) WITH (partitions = 2)",
     "CREATE STREAM transfers (source BIGINT, target BIGINT, amount BIGINT) WITH (partitions = 4)",
     "INSERT INTO accounts SELECT n, n % 7 FROM generate_series(0, 49) AS g (n)",
     "CREATE MATERIALIZED VIEW debits AS SELECT branch, sum(amount)::bigint AS amount \
      FROM transfers JOIN accounts ON id = source GROUP BY branch",
-    "CREATE MATERIALIZED VIEW credits AS SELECT branch, sum(amount)::bigint AS amount \
-     FROM transfers JOIN accounts ON id = target GROUP BY branch",
+    "CREATE MATERIALIZED VIEW credits WITH (shards = 3) AS SELECT id, sum(amount)::bigint AS amount \
+     FROM transfers JOIN accounts ON id = target GROUP BY id",
     "CREATE MATERIALIZED VIEW turnover AS SELECT sum(amount)::bigint AS amount FROM transfers",
 ];
 

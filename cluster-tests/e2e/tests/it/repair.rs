@@ -105,8 +105,15 @@ async fn a_damaged_owner_is_reported_and_hands_over_until_it_is_repaired() -> Re
         .await?;
     }
 
+    let client = cluster.client(victim).await?;
+    run(&client, &[VIEW]).await?;
+    wait_for(&client, "SELECT count(*) FROM system.views WHERE state LIKE 'parked%damaged%'", 1)
+        .await?;
+
     std::fs::remove_file(dir)?;
     std::fs::rename(&aside, dir)?;
+    wait_for(&client, "SELECT count(*) FROM system.partitions WHERE damaged <> ''", 0).await?;
+    assert_eq!(number(&client, "SELECT sum(c)::bigint FROM v").await?, 5_000, "the view is parked");
     cluster.wait_repaired(WAIT_MAX).await?;
     assert_served(cluster.node(victim), &rows).await
 }

@@ -1,4 +1,4 @@
-//! Many partitions within little memory, and many segments within few open files.
+//! Many partitions and groups within little memory, and many segments within few open files.
 
 use std::time::Duration;
 
@@ -51,5 +51,37 @@ async fn a_soft_limit_of_1024_files_is_raised() -> Result<()> {
     }
     assert!(1_024 < number(&client, "SELECT count(*) FROM system.segments").await?);
     assert_eq!(number(&client, "SELECT count(*) FROM s WHERE k % 2 = 0").await?, 12_000);
+    Ok(())
+}
+
+/// A read may hold 6 MB here, so each of these goes through a temporary file.
+#[tokio::test]
+async fn views_with_more_groups_than_fit_into_memory_equal_their_queries() -> Result<()> {
+    let node = Node::start(NodeOptions::default().set("ALLUVIUM_MEMORY_BYTES", "64MB")).await?;
+    let client = node.client().await?;
+    let statements = [
+        "CREATE STREAM s (k BIGINT, j BIGINT, at TIMESTAMP) PARTITION BY (k) \
+         WITH (partitions = 2, event_time = 'at')",
+        "INSERT INTO s SELECT n, n % 100000, TIMESTAMP '2026-01-01' + n / 100000 * INTERVAL '1 second' \
+         FROM generate_series(0, 199999) AS g (n)",
+    ];
+    run(&client, &statements).await?;
+    let cases = [
+        ("k", [200_000, 200_000]),
+        ("j", [100_000, 200_000]),
+        ("j, hop(at, INTERVAL '1 second', INTERVAL '2 seconds')", [300_000, 400_000]),
+        ("j, session(at, INTERVAL '5 seconds')", [100_000, 200_000]),
+    ];
+    for (keys, expected) in cases {
+        let groups = if keys.contains(',') { "1, 2" } else { "1" };
+        let query = format!("SELECT {keys}, count(DISTINCT k) AS n FROM s GROUP BY {groups}");
+        run(&client, &[&format!("CREATE MATERIALIZED VIEW v AS {query}")]).await?;
+        let once = "SELECT count(*), sum(n)::bigint FROM v";
+        let twice = "SELECT (SELECT count(*) FROM v), (SELECT sum(n)::bigint FROM v)";
+        for sql in [once, twice] {
+            assert_eq!(client.query(sql).await?.integer_rows::<2>()?, [expected], "{keys}: {sql}");
+        }
+        run(&client, &["DROP MATERIALIZED VIEW v"]).await?;
+    }
     Ok(())
 }

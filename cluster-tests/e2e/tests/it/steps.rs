@@ -1,5 +1,6 @@
 //! Steps that several tests share.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -77,4 +78,14 @@ pub async fn command(words: &[&str], address: Option<&str>) -> Result<String> {
     let (status, output) = process_group::run(&mut command, WAIT_MAX).await?;
     anyhow::ensure!(status.success(), "alluvium {words:?}: {status}\n{output}");
     Ok(output)
+}
+
+/// Returns the files below a path that contain a text.
+pub fn files_with(path: &Path, text: &str) -> Vec<String> {
+    if let Ok(entries) = path.read_dir() {
+        return entries.flatten().flat_map(|entry| files_with(&entry.path(), text)).collect();
+    }
+    let bytes = std::fs::read(path).unwrap_or_default();
+    let is_there = bytes.windows(text.len()).any(|window| window == text.as_bytes());
+    Vec::from_iter(is_there.then(|| path.display().to_string()))
 }

@@ -1,6 +1,5 @@
 //! Tables on real nodes: every way to write, concurrent writers under kills, erasure and backups.
 
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use alluvium_proto::v1::LookupRequest;
@@ -12,6 +11,7 @@ use cluster_e2e::cluster::status::poll;
 use cluster_e2e::node::{Node, NodeOptions, binary};
 
 use crate::clients;
+use crate::steps::files_with;
 use crate::steps::{
     SEAL_AT_ONCE, WAIT_MAX, command, fixture_node, number, run, sealing_node, wait_for,
 };
@@ -97,16 +97,6 @@ async fn no_update_is_lost_under_kills_and_compaction() -> Result<()> {
         );
     }
     Ok(())
-}
-
-/// Returns the files below a path that contain a text.
-fn files_with(path: &Path, text: &str) -> Vec<String> {
-    if let Ok(entries) = path.read_dir() {
-        return entries.flatten().flat_map(|entry| files_with(&entry.path(), text)).collect();
-    }
-    let bytes = std::fs::read(path).unwrap_or_default();
-    let is_there = bytes.windows(text.len()).any(|window| window == text.as_bytes());
-    Vec::from_iter(is_there.then(|| path.display().to_string()))
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::ids::{StreamId, ViewId};
+use crate::ids::{NodeId, StreamId, ViewId};
 use crate::index::IndexDefinition;
 use crate::stream::Stream;
 use crate::time::Time;
@@ -39,6 +39,34 @@ pub struct ViewOptions {
     pub dataflow: bool,
     /// The indexes of a dataflow.
     pub indexes: Vec<IndexDefinition>,
+    /// The division of a dataflow among the nodes. Without it, every node has a whole copy.
+    pub sharding: Option<Sharding>,
+}
+
+/// The division of a dataflow's state into shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sharding {
+    /// The number of shards, from 1 to [`Sharding::SHARDS_MAX`].
+    pub shards: u32,
+    /// The number of nodes that maintain each shard, at least 1.
+    pub replicas: u32,
+}
+
+impl Sharding {
+    /// The most shards of one view.
+    pub const SHARDS_MAX: u32 = 64;
+
+    /// Returns the nodes that maintain a shard, in the order in which a reader tries them.
+    ///
+    /// `members` are in id order, each with whether it is alive. Shards are dealt to all of them in
+    /// turn, so a failure moves only those of the failed node, and to the node with their replicas.
+    #[must_use]
+    pub fn holders(self, view: ViewId, shard: u32, members: &[(NodeId, bool)]) -> Vec<NodeId> {
+        let first = (view.0 + u64::from(shard)).checked_rem(members.len() as u64).unwrap_or(0);
+        let ring = members.iter().cycle().skip(first as usize).take(members.len());
+        let alive = ring.filter(|(_, is_alive)| *is_alive).map(|(node, _)| *node);
+        alive.take(self.replicas as usize).collect()
+    }
 }
 
 /// The rules by which a view's query is evaluated. They are fixed when the view is created.
@@ -155,3 +183,20 @@ pub struct ViewEntry {
 
 /// A snapshot of the views in the catalog, by name.
 pub type ViewCatalog = Arc<BTreeMap<String, ViewEntry>>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shards_are_spread_evenly_and_a_replica_succeeds_a_failed_node() {
+        let holders = |dead: u64| {
+            let members = [1, 2, 5].map(|id| (NodeId(id), id != dead));
+            let of =
+                |shard| Sharding { shards: 3, replicas: 2 }.holders(ViewId(9), shard, &members);
+            [0, 1, 2].map(|shard| Vec::from_iter(of(shard).into_iter().map(|node| node.0)))
+        };
+        assert_eq!(holders(0), [[1, 2], [2, 5], [5, 1]]);
+        assert_eq!(holders(2), [[1, 5], [5, 1], [5, 1]]);
+    }
+}

@@ -5,9 +5,12 @@
 
 use std::sync::Arc;
 
+use alluvium_core::ids::ViewId;
 use alluvium_formats::sql::script::split_statements;
+use alluvium_views::dataflow::{KeyRange, Progress};
 use cluster_fuzz::Target;
 
+use crate::dataflow::request::{ShardId, ShardRequest};
 use crate::host::Freshness;
 use crate::testing::MemHost;
 use crate::{CopyOut, Engine, EngineOptions};
@@ -86,6 +89,23 @@ fn statement() {
             // Success and failure are both acceptable.
             let _ = runtime.block_on(engine.describe(&sql, &[]));
             let _ = (CopyOut::parse(&sql), engine.copy_in(&sql));
+        }
+    });
+}
+
+#[test]
+fn shard_request() {
+    let id = ShardId { view: ViewId(3), shard: 1, fingerprint: 77 };
+    let range = KeyRange { start: vec![1, 2], end: vec![1, 3], skipped: 0 };
+    let requests = [ShardRequest::Hold(id, Default::default()), ShardRequest::Scan(5, vec![range])];
+    let mut seeds = requests.map(|request| request.encode().to_vec()).to_vec();
+    seeds.push(Progress::default().encode());
+    Target::new("shard_request", env!("CARGO_MANIFEST_DIR")).run(seeds, |input| {
+        if let Ok(request) = ShardRequest::decode(input) {
+            assert_eq!(ShardRequest::decode(&request.encode()), Ok(request));
+        }
+        if let Ok(progress) = Progress::decode(input) {
+            assert_eq!(Progress::decode(&progress.encode()), Ok(progress));
         }
     });
 }

@@ -44,6 +44,7 @@ mod optimizer;
 mod output;
 mod parameter_types;
 mod parser;
+pub mod read_memory;
 mod rewrite;
 pub mod rights;
 mod scan;

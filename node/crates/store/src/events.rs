@@ -171,7 +171,8 @@ impl EventReader {
             LayoutError::Arrow(error) => open.segment.corrupt(&error.to_string()),
             outdated => self.log.rows_error(outdated.to_string()),
         })?;
-        self.open = Some(open);
+        // An idle reader must not keep a file that has been replaced.
+        self.open = (taken < left).then_some(open);
         Ok(shaped)
     }
 

@@ -286,8 +286,8 @@ pub const KEYS: &[Key] = &[
         flag: "memory-bytes",
         value_name: Some("SIZE"),
         default: "",
-        help: "Memory budget for queries, unsealed events and appends in flight, such as 512MB \
-               [default: a quarter of the machine's memory]",
+        help: "Memory budget for queries, views, caches and unsealed events, such as 512MB \
+               [default: half of the machine's memory]",
     },
     Key {
         name: "scrub_bytes",

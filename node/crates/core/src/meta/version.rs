@@ -36,8 +36,8 @@ pub const SCHEMA_CHANGES: u32 = 6;
 /// From this version on, a view can be a dataflow.
 pub const DATAFLOWS: u32 = 7;
 
-/// From this version on, a stream can be a table or have deleted events, and tables and dataflows
-/// can have indexes.
+/// From this version on, a stream can be a table or have deleted events, tables and dataflows can
+/// have indexes, and dataflows can have shards.
 pub const TABLES: u32 = 8;
 
 /// A command requires a newer cluster version and was not proposed.
@@ -76,26 +76,39 @@ fn check(spoken: u32, command: &MetaCommand) -> Result<(), ClusterVersionTooLow>
     if spoken < needed { Err(ClusterVersionTooLow { what, needed, spoken }) } else { Ok(()) }
 }
 
-/// Returns a command's name and minimum cluster version. If an encoding inside a command is
-/// extended, the extended encoding counts as a separate kind of command.
-fn required_version(command: &MetaCommand) -> (&'static str, u32) {
-    let uses_schema =
-        command.new_table_name().is_some_and(|name| split_table_name(name).0 != PUBLIC);
+/// Returns the name of a command with a definition that needs [`TABLES`].
+fn needs_tables(command: &MetaCommand) -> Option<&'static str> {
     match command {
         MetaCommand::AlterStream(AlterStream { definition, .. })
         | MetaCommand::CreateStream { definition, .. }
             if !definition.schema.deleted().is_empty() =>
         {
-            ("delete from a stream", TABLES)
-        }
-        MetaCommand::AlterStream(_) => ("alter stream", SCHEMA_CHANGES),
-        MetaCommand::IndexView { .. } => ("change the indexes of a view", TABLES),
-        MetaCommand::CreateView { definition, .. } if !definition.options.indexes.is_empty() => {
-            ("create view with indexes", TABLES)
+            Some("delete from a stream")
         }
         MetaCommand::CreateStream { definition, .. } if definition.schema.is_table() => {
-            ("create table with a primary key", TABLES)
+            Some("create table with a primary key")
         }
+        MetaCommand::CreateView { definition, .. } if definition.options.sharding.is_some() => {
+            Some("create view with shards")
+        }
+        MetaCommand::CreateView { definition, .. } if !definition.options.indexes.is_empty() => {
+            Some("create view with indexes")
+        }
+        _ => None,
+    }
+}
+
+/// Returns a command's name and minimum cluster version. If an encoding inside a command is
+/// extended, the extended encoding counts as a separate kind of command.
+fn required_version(command: &MetaCommand) -> (&'static str, u32) {
+    if let Some(what) = needs_tables(command) {
+        return (what, TABLES);
+    }
+    let uses_schema =
+        command.new_table_name().is_some_and(|name| split_table_name(name).0 != PUBLIC);
+    match command {
+        MetaCommand::AlterStream(_) => ("alter stream", SCHEMA_CHANGES),
+        MetaCommand::IndexView { .. } => ("change the indexes of a view", TABLES),
         MetaCommand::CreateStream { definition, .. } if !definition.schema.is_plain() => {
             ("create stream with column options or an input policy", SCHEMA_CHANGES)
         }

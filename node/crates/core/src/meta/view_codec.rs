@@ -7,7 +7,8 @@
 //!             | folds: optional u64 | retention: optional u64 | lateness u64
 //!             | emit_final_after: optional u64 | dataflow | dialect
 //!             | on_error u8, 1 quarantine, 2 park
-//! dataflow:   nothing, or: 4 u8, or: 5 u8 | indexes: list of index
+//! dataflow:   nothing, or: 4 u8, or: 5 u8 | indexes: list of index,
+//!             or: 6 u8 | shards u32 | replicas u32
 //! dialect:    nothing for the original one, or: 3 u8 | time_zone text
 //! view:       id u64 | created_at i64 | definition
 //! ```
@@ -21,6 +22,7 @@ use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{StreamId, ViewId};
 use crate::index::{decode_indexes, encode_indexes};
 use crate::time::Time;
+use crate::view::Sharding;
 use crate::view::{Dialect, OnError, QUERY_BYTES_MAX, View, ViewDefinition, ViewOptions};
 
 /// Maximum number of streams and views that one view reads: more than any practical join, yet cheap
@@ -37,6 +39,7 @@ const PARK: u8 = 2;
 const POSTGRES: u8 = 3;
 const DATAFLOW: u8 = 4;
 const INDEXED_DATAFLOW: u8 = 5;
+const SHARDED_DATAFLOW: u8 = 6;
 
 /// A view validation error. It is permanent: the definition must be changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -93,6 +96,14 @@ pub enum InvalidView {
         /// The view.
         name: String,
     },
+    /// The view's shards are out of range, or it has indexes too.
+    #[error(
+        "view \"{name}\" must be a dataflow without indexes to have shards, and can have 1 to 64"
+    )]
+    Shards {
+        /// The view.
+        name: String,
+    },
     /// An option exceeds [`OPTION_DURATION_MAX`].
     #[error("{option} of view \"{name}\" is longer than a thousand years")]
     TooLong {
@@ -131,6 +142,12 @@ pub fn check_view(definition: &ViewDefinition) -> Result<(), InvalidView> {
     if options.dataflow && (folds.is_some() || !materialized) {
         return Err(InvalidView::NoDataflow { name: named() });
     }
+    if let Some(Sharding { shards, replicas }) = options.sharding {
+        let is_in_range = (1..=Sharding::SHARDS_MAX).contains(&shards) && replicas != 0;
+        if !is_in_range || !options.dataflow || !options.indexes.is_empty() {
+            return Err(InvalidView::Shards { name: named() });
+        }
+    }
     let durations = [
         ("retention", options.retention),
         ("lateness", Some(options.lateness)),
@@ -159,7 +176,11 @@ pub fn encode_view_definition(writer: &mut Writer, definition: &ViewDefinition) 
     encode_optional(writer, options.retention.map(micros));
     writer.u64(micros(options.lateness));
     encode_optional(writer, options.emit_final_after.map(micros));
-    if !options.indexes.is_empty() {
+    if let Some(Sharding { shards, replicas }) = options.sharding {
+        writer.u8(SHARDED_DATAFLOW);
+        writer.u32(shards);
+        writer.u32(replicas);
+    } else if !options.indexes.is_empty() {
         writer.u8(INDEXED_DATAFLOW);
         encode_indexes(writer, &options.indexes);
     } else if options.dataflow {
@@ -189,7 +210,11 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
     let lateness = Duration::from_micros(reader.u64()?);
     let emit_final_after = decode_optional(reader)?.map(Duration::from_micros);
     let (mut at, mut tag) = (reader.position(), reader.u8()?);
-    let dataflow = matches!(tag, DATAFLOW | INDEXED_DATAFLOW);
+    let dataflow = matches!(tag, DATAFLOW | INDEXED_DATAFLOW | SHARDED_DATAFLOW);
+    let sharding = match tag {
+        SHARDED_DATAFLOW => Some(Sharding { shards: reader.u32()?, replicas: reader.u32()? }),
+        _ => None,
+    };
     let indexes = if tag == INDEXED_DATAFLOW { decode_indexes(reader)? } else { Vec::new() };
     if dataflow {
         (at, tag) = (reader.position(), reader.u8()?);
@@ -207,8 +232,15 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
             return Err(Malformed::Unknown { what, found: u64::from(found), at });
         }
     };
-    let options =
-        ViewOptions { retention, lateness, emit_final_after, on_error, dataflow, indexes };
+    let options = ViewOptions {
+        retention,
+        lateness,
+        emit_final_after,
+        on_error,
+        dataflow,
+        indexes,
+        sharding,
+    };
     let definition = ViewDefinition { name, query, materialized, reads, folds, options, dialect };
     check_view(&definition).map_err(|invalid| Malformed::inconsistent(invalid.to_string()))?;
     Ok(definition)

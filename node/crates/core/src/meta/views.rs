@@ -275,8 +275,10 @@ impl Views {
 
     /// Changes the indexes of a view's generations that are dataflows.
     pub fn index(&mut self, name: String, change: &IndexChange) -> MetaOutcome {
-        let concerns =
-            |view: &View| view.definition.name == name && view.definition.options.dataflow;
+        let concerns = |view: &View| {
+            let options = &view.definition.options;
+            view.definition.name == name && options.dataflow && options.sharding.is_none()
+        };
         if !self.entries.values().flat_map(generations).any(|view| concerns(view)) {
             return MetaOutcome::ViewUnknown { name };
         }

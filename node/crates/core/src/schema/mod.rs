@@ -87,7 +87,7 @@ pub struct StreamSchema {
     table: Option<TableOptions>,
 }
 
-/// What `ALTER STREAM` and `DELETE` have left behind, so that stored events and old producers still fit.
+/// What `ALTER STREAM` and `DELETE` have left behind, which readers and old producers need.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct History {
     pub(crate) version: u32,

@@ -100,6 +100,7 @@ fn options() -> impl Strategy<Value = ViewOptions> {
             emit_final_after,
             on_error,
             dataflow: false,
+            sharding: None,
             indexes: Vec::new(),
         },
     )

@@ -128,6 +128,8 @@ pub fn create_view(definition: &ViewDefinition) -> String {
         ("emit_final_after", options.emit_final_after.map(length)),
         ("on_error", on_error),
         ("dataflow", options.dataflow.then(|| "true".into())),
+        ("shards", options.sharding.map(|it| it.shards.to_string())),
+        ("replicas", options.sharding.map(|it| it.replicas.to_string())),
         ("time_zone", Some(dialect.time_zone()).filter(|zone| *zone != "UTC").map(text_of)),
         ("dialect", (*dialect == Dialect::Original).then(|| text_of("original"))),
     ]);

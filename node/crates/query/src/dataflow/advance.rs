@@ -99,9 +99,9 @@ impl Stepper<'_> {
             let is_table = self.plan.streams[scan.stream].definition.schema.is_table();
             events.push(if is_table { ranges.select(&batch, &mut progress)? } else { batch });
         }
-        let plan = Arc::clone(self.plan);
+        let (plan, dataflows) = (Arc::clone(self.plan), Arc::clone(&self.dataflows));
         blocking(move || {
-            let outcome = state.step(&plan, &events, progress, bytes_left);
+            let outcome = state.step(&plan, &events, progress, (bytes_left, &dataflows));
             drop(permit);
             (state, outcome)
         })

@@ -27,8 +27,9 @@ impl Chain {
         match plan {
             LogicalPlan::TableScan(scan) if scan.fetch.is_none() => {
                 let provider = source_as_provider(&scan.source).ok()?;
-                let table =
-                    provider.downcast_ref::<RowsTable>().filter(|it| it.chosen.is_none())?;
+                let table = provider
+                    .downcast_ref::<RowsTable>()
+                    .filter(|it| it.chosen.is_none() && it.plan.shards().is_none())?;
                 let all = || (0..scan.projected_schema.fields().len()).collect();
                 let columns = scan.projection.clone().unwrap_or_else(all).into_iter().map(Some);
                 Some(Chain { table: table.clone(), columns: columns.collect(), terms: Vec::new() })

@@ -11,7 +11,8 @@
 //! - `table` reads the result, and `access` decides which part of it.
 //! - `shortcuts` (with `chain` and `ranks`) answers parts of a query from indexes.
 //!
-//! The current rows of a table are the result of such a dataflow too.
+//! The current rows of a table are the result of such a dataflow too. A view with shards has a
+//! copy for each shard on a few nodes instead, which `shards` reads with the calls of `request`.
 //!
 //! Invariants:
 //!
@@ -26,6 +27,8 @@ mod chain;
 pub(crate) mod log;
 pub(crate) mod ranges;
 mod ranks;
+pub(crate) mod request;
+pub(crate) mod shards;
 pub(crate) mod shortcuts;
 mod state;
 pub(crate) mod table;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use alluvium_views::dataflow::{
-    self, Changes, Index, Limits, Progress, StepError, Usage, Writes, remove_index,
+    self, Changes, Index, Limits, Progress, StepError, Stepped, Usage, Writes, remove_index,
 };
 use arrow::array::RecordBatch;
 
 use crate::error::SqlError;
-use crate::host::copies::{State, unavailable};
+use crate::host::copies::{Dataflows, State, unavailable};
 use crate::host::feed::Update;
 use crate::views::dataflow::DataflowPlan;
 
@@ -105,16 +105,17 @@ impl State {
         plan: &DataflowPlan,
         events: &[RecordBatch],
         mut progress: Progress,
-        bytes_max: usize,
+        (bytes_max, of): (usize, &Dataflows),
     ) -> Result<(), StepError> {
-        let limits = Limits { bytes_max, stop: Arc::clone(&self.stop) };
-        let (writes, changes) =
+        let limits = Limits { bytes_max, stop: Arc::clone(&self.stop), mutant: of.mutant };
+        let Stepped { writes, changes, emitted } =
             dataflow::step(&plan.graph, events, &*self.store, &mut progress, &limits)?;
         // If the write fails, only the store knows whether it had an effect.
         (self.progress, self.is_readable) = (None, false);
         let feed = std::mem::take(&mut self.feed);
         self.write(&writes, &progress)?;
         self.feed = feed;
+        self.status().rates.add(&emitted, of.now());
         if !changes.weights.is_empty() {
             self.feed.send(|| Update::Rows(Arc::new(changes)));
         }

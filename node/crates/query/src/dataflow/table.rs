@@ -30,6 +30,7 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
 
 use super::access::Access;
+use super::shards::Leased;
 use crate::error::SqlError;
 use crate::host::copies::{StateStore, blocking, unavailable};
 use crate::scan::table::{HiddenColumns, visible};
@@ -51,6 +52,8 @@ pub(crate) struct RowsTable {
     /// The rows to read. Without it, the filters of a scan decide.
     pub(super) chosen: Option<Chosen>,
     source: Arc<OnceLock<Source>>,
+    /// Takes the place of `source` in a view with shards, with the value of [`Source::is_reread`].
+    shards: Arc<OnceLock<(Leased, bool)>>,
 }
 
 /// A range of one of [`DataflowPlan::orders`].
@@ -79,7 +82,14 @@ struct Begun {
 impl RowsTable {
     pub(crate) fn new(view: Arc<View>, plan: Arc<DataflowPlan>) -> RowsTable {
         let shown = Arc::clone(plan.graph.output.schema());
-        RowsTable { view, plan, shown, chosen: None, source: Arc::default() }
+        RowsTable {
+            view,
+            plan,
+            shown,
+            chosen: None,
+            source: Arc::default(),
+            shards: Arc::default(),
+        }
     }
 
     /// Returns the rows of a table with or without their hidden columns.
@@ -97,27 +107,27 @@ impl RowsTable {
         self.source.get().ok_or_else(|| SqlError::internal("a view was scanned unlocked"))
     }
 
-    /// Begins to read the rows that may pass some filters, and returns the number of their order.
-    async fn begin(&self, filters: &[Expr]) -> Result<(usize, Batches), SqlError> {
-        let (plan, store) = (Arc::clone(&self.plan), Arc::clone(&self.source()?.store));
+    /// Begins to read the rows that may pass some filters. Returns the number of their order, and
+    /// the rows of each shard.
+    async fn begin(&self, filters: &[Expr]) -> Result<(usize, Vec<Batches>), SqlError> {
+        let plan = Arc::clone(&self.plan);
         if let Some(chosen) = self.chosen.clone() {
-            return Ok((chosen.order, begin(plan, store, chosen).await));
+            let store = Arc::clone(&self.source()?.store);
+            return Ok((chosen.order, vec![begin(plan, store, chosen).await]));
         }
         let terms: Vec<Expr> = filters.iter().flat_map(split_conjunction).cloned().collect();
-        let Access { order, mut ranges, .. } = Access::best(&plan, &terms)?;
-        if ranges.len() == 1 {
-            let chosen = Chosen { order, range: ranges.swap_remove(0) };
-            return Ok((order, begin(plan, store, chosen).await));
+        let Access { order, ranges, .. } = Access::best(&plan, &terms)?;
+        if let Some((shards, _)) = self.shards.get() {
+            return Ok((order, shards.begin(&ranges).await?));
         }
-        // Each range needs an iterator of its own, so all are read while the copy is locked.
-        let (of, from) = (Arc::clone(&plan), Arc::clone(&store));
-        match blocking(move || of.order(order).collect(&*from, &ranges, LISTED_MAX)).await? {
-            Ok(rows) if rows.num_rows() < LISTED_MAX.0 => {
-                Ok((order, stream::iter([Ok(rows)]).boxed()))
-            }
-            Ok(_) | Err(StepError::TooLarge) => Ok((0, begin_all(plan, store).await)),
-            Err(error) => Err(unavailable(error)),
-        }
+        let (order, rows) =
+            begin_ranges(plan, Arc::clone(&self.source()?.store), order, ranges).await?;
+        Ok((order, vec![rows]))
+    }
+
+    /// Supplies the shards. They must stay held until the physical plan is complete.
+    pub(crate) fn supply_shards(&self, shards: Leased, is_reread: bool) {
+        self.shards.get_or_init(|| (shards, is_reread));
     }
 
     /// Supplies the copy. It must stay locked until the physical plan is complete.
@@ -134,6 +144,26 @@ impl RowsTable {
             let key = Arc::new(Column::new(field.name(), index));
             (!field.data_type().is_nested()).then(|| PhysicalSortExpr::new(key, *options))
         }))
+    }
+}
+
+/// Begins to read at least some ranges of an order. Returns the order that it has chosen.
+pub(crate) async fn begin_ranges(
+    plan: Arc<DataflowPlan>,
+    store: Arc<dyn StateStore>,
+    order: usize,
+    mut ranges: Vec<KeyRange>,
+) -> Result<(usize, Batches), SqlError> {
+    if ranges.len() == 1 {
+        let chosen = Chosen { order, range: ranges.swap_remove(0) };
+        return Ok((order, begin(plan, store, chosen).await));
+    }
+    // Each range needs an iterator of its own, so all are read while the copy is locked.
+    let (of, from) = (Arc::clone(&plan), Arc::clone(&store));
+    match blocking(move || of.order(order).collect(&*from, &ranges, LISTED_MAX)).await? {
+        Ok(rows) if rows.num_rows() < LISTED_MAX.0 => Ok((order, stream::iter([Ok(rows)]).boxed())),
+        Ok(_) | Err(StepError::TooLarge) => Ok((0, begin_all(plan, store).await)),
+        Err(error) => Err(unavailable(error)),
     }
 }
 
@@ -201,13 +231,17 @@ impl TableProvider for RowsTable {
         let schema = Arc::clone(self.plan.graph.output.schema());
         let projection =
             projection.cloned().unwrap_or_else(|| (0..self.shown.fields().len()).collect());
-        if self.source()?.is_reread {
-            let batches = [batches.try_collect().await?];
+        let is_reread = self.shards.get().map(|(_, is_reread)| *is_reread);
+        if is_reread.map_or_else(|| self.source().map(|it| it.is_reread), Ok)? {
+            let batches = [stream::iter(batches).flatten().try_collect().await?];
             return Ok(MemorySourceConfig::try_new_exec(&batches, schema, Some(projection))?);
         }
         let ordering = self.ordering(order, &projection);
-        let begun = Begun { schema: Arc::clone(&schema), batches: Mutex::new(Some(batches)) };
-        let parts: Vec<Arc<dyn PartitionStream>> = vec![Arc::new(begun)];
+        let parts = batches.into_iter().map(|batches| {
+            Arc::new(Begun { schema: Arc::clone(&schema), batches: Mutex::new(Some(batches)) })
+                as Arc<dyn PartitionStream>
+        });
+        let parts = parts.collect();
         Ok(Arc::new(StreamingTableExec::try_new(
             schema,
             parts,

@@ -5,8 +5,11 @@
 
 use std::sync::Arc;
 
+use alluvium_core::ids::PartitionNumber;
 use alluvium_core::view::View;
+use alluvium_formats::wire;
 use alluvium_views::fold::group_hash;
+use arrow::compute::concat_batches;
 use arrow::row::{RowConverter, SortField};
 use futures::TryStreamExt;
 
@@ -15,7 +18,7 @@ use crate::catalog::system::{Rows, big, maybe_text, partition, text};
 use crate::dataflow::ranges::Pins;
 use crate::dataflow::table::{self, Batches};
 use crate::error::SqlError;
-use crate::host::copies::{State, blocking};
+use crate::host::copies::{State, blocking, unavailable};
 use crate::host::{Freshness, quarantined_rows_notice};
 use crate::views::dataflow::DataflowPlan;
 
@@ -29,10 +32,28 @@ struct Summary {
 impl EngineInner {
     pub(super) async fn audit_dataflow(
         &self,
+        view: &Arc<View>,
+        plan: &Arc<DataflowPlan>,
+    ) -> Result<QueryResult, SqlError> {
+        if plan.shards().is_none() {
+            return self.audit_copy(view, plan).await;
+        }
+        let mut rows = Vec::new();
+        for bytes in self.shards(view, plan).audit().await? {
+            rows.extend(wire::decode_batches(bytes).map_err(unavailable)?.1);
+        }
+        let schema =
+            rows.first().ok_or_else(|| SqlError::internal("no shard was audited"))?.schema();
+        Ok(QueryResult::of(concat_batches(&schema, &rows)?, "AUDIT VIEW"))
+    }
+
+    pub(super) async fn audit_copy(
+        &self,
         view: &View,
         plan: &Arc<DataflowPlan>,
     ) -> Result<QueryResult, SqlError> {
-        let mut scratch = Arc::clone(&self.dataflows()?.copy(view.id).scratch).write_owned().await;
+        let mut scratch =
+            Arc::clone(&self.dataflows()?.copy(view.id, plan.shard).scratch).write_owned().await;
         let pins = self.pin_sources(plan, &Freshness::Linearizable).await?;
         let held = self.reach(view, plan, &pins).await?;
         let (progress, stored) =
@@ -61,7 +82,7 @@ impl EngineInner {
         };
         let events = progress.frontiers.values().flat_map(|it| it.0.values()).map(|it| it.0 as i64);
         let rows = Rows::default()
-            .add("partition", partition([Default::default()].into_iter()))
+            .add("partition", partition([PartitionNumber(plan.shard)].into_iter()))
             .add("from_offset", big([0].into_iter()))
             .add("to_offset", big([events.sum()].into_iter()))
             .add("groups", big([stored.rows].into_iter()))

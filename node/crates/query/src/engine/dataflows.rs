@@ -14,6 +14,7 @@ use super::{Engine, EngineInner};
 use crate::dataflow::advance::{Locked, Stepper};
 use crate::dataflow::log::Log;
 use crate::dataflow::ranges::Pins;
+use crate::dataflow::request::Frontiers;
 use crate::dataflow::table::RowsTable;
 use crate::error::SqlError;
 use crate::host::copies::{Dataflows, State, unavailable};
@@ -26,23 +27,27 @@ pub(super) type Held = OwnedRwLockReadGuard<State>;
 
 /// The part of the engine's interface that maintains dataflows.
 pub(crate) trait Maintain {
-    fn maintain<'a>(&'a self, view: &'a View) -> BoxFuture<'a, Result<(), SqlError>>;
+    fn maintain<'a>(&'a self, view: &'a View, shard: u32) -> BoxFuture<'a, Result<(), SqlError>>;
 }
 
 impl Engine {
-    /// Advances the copy of a dataflow over the events that this node can read now.
+    /// Advances the copy of a shard over the events that this node can read now.
     ///
     /// # Errors
     /// Fails if the view cannot be planned, its events cannot be read or a step fails.
-    pub fn maintain<'a>(&'a self, view: &'a View) -> BoxFuture<'a, Result<(), SqlError>> {
-        self.inner.maintain(view)
+    pub fn maintain<'a>(
+        &'a self,
+        view: &'a View,
+        shard: u32,
+    ) -> BoxFuture<'a, Result<(), SqlError>> {
+        self.inner.maintain(view, shard)
     }
 }
 
 impl Maintain for EngineInner {
-    fn maintain<'a>(&'a self, view: &'a View) -> BoxFuture<'a, Result<(), SqlError>> {
+    fn maintain<'a>(&'a self, view: &'a View, shard: u32) -> BoxFuture<'a, Result<(), SqlError>> {
         async move {
-            let plan = self.dataflow_of(view)?;
+            let plan = self.dataflow_of(view)?.of_shard(shard)?;
             let (state, progress) = self.lock(view, &plan).await?;
             let pins = self.pin_beyond(&plan, &progress, &Pins::new()).await?;
             self.stepper(&plan)?.advance(state, &pins).await.map(drop)
@@ -91,9 +96,12 @@ impl EngineInner {
         view: &View,
         plan: &Arc<DataflowPlan>,
     ) -> Result<(Locked, Progress), SqlError> {
-        let state = Arc::clone(&self.dataflows()?.copy(view.id).state).write_owned().await;
+        let state =
+            Arc::clone(&self.dataflows()?.copy(view.id, plan.shard).state).write_owned().await;
         // An outdated plan must neither discard the state nor bring back that of a dropped view.
-        if state.progress_of(plan).is_none() && !self.dataflow_of(view)?.is_like(plan) {
+        if state.progress_of(plan).is_none()
+            && !self.dataflow_of(view)?.of_shard(plan.shard)?.is_like(plan)
+        {
             return Err(changed(view));
         }
         self.stepper(plan)?.open(state).await
@@ -115,7 +123,8 @@ impl EngineInner {
                 })
             })
         };
-        let state = Arc::clone(&self.dataflows()?.copy(view.id).state).read_owned().await;
+        let state =
+            Arc::clone(&self.dataflows()?.copy(view.id, plan.shard).state).read_owned().await;
         if is_enough(&state) {
             return Ok(state);
         }
@@ -168,6 +177,11 @@ impl EngineInner {
     ) -> Result<Vec<PartitionPin>, SqlError> {
         Ok(self.host.pin(stream, &Freshness::AtLeast(vec![(stream.id, floor)])).await?)
     }
+}
+
+/// Returns the frontiers of the pinned streams of a plan.
+pub(super) fn frontiers(plan: &DataflowPlan, pins: &Pins) -> Frontiers {
+    plan.streams.iter().map(|stream| (stream.id, ends(&pins[&stream.id].1))).collect()
 }
 
 /// Returns the frontier of a pinned stream.

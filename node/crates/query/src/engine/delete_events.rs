@@ -92,7 +92,9 @@ impl EngineInner {
             self.check_views_can_start_over(&stream).await?;
             let schema = stream.definition.schema.altered(SchemaChange::Delete(found));
             let schema = schema.map_err(|error| SqlError::invalid(error.to_string()))?;
-            let readers = binder.readers(&stream.definition.name).map(|it| (it.id, it.definition.query.clone()));
+            let readers = binder
+                .readers(&stream.definition.name)
+                .map(|it| (it.id, it.definition.query.clone()));
             let definition = StreamDefinition { schema, ..stream.definition.clone() };
             if self.propose(&stream, definition, readers.collect(), attempt).await? {
                 return Ok(done);

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::stream::{Frontier, Stream};
+use alluvium_views::dataflow::Progress;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::datasource::{TableProvider, source_as_provider};
 use datafusion::logical_expr::expr_rewriter::unnormalize_cols;
@@ -18,9 +19,11 @@ use datafusion::logical_expr::{LogicalPlan, TableScan};
 use datafusion::physical_plan::ExecutionPlan;
 use futures::future::try_join_all;
 
-use super::dataflows::{Held, ends};
+use super::dataflows::{Held, ends, frontiers};
 use super::{EngineInner, Pinned, Planning};
+use crate::dataflow::advance::Locked;
 use crate::dataflow::ranges::Pins;
+use crate::dataflow::shards::Leases;
 use crate::dataflow::shortcuts;
 use crate::dataflow::table::{RowsTable, Source};
 use crate::error::SqlError;
@@ -36,6 +39,13 @@ pub(super) struct Physical {
     /// By stream name, the frontier at which the stream and its views are read.
     pub(super) as_of: Vec<(String, Frontier)>,
     pub(super) notices: Vec<String>,
+}
+
+/// A dataflow that does not advance: this node's copy, or its shards.
+enum Stopped<C> {
+    Copy(C),
+    /// With the totals of the shards, once they have advanced.
+    Shards(Box<Leases>, Option<Progress>),
 }
 
 /// The tables that a plan scans.
@@ -86,9 +96,7 @@ impl EngineInner {
             None => as_of.push((stream.into(), reached.clone())),
         };
         for (table, copy) in dataflows.iter().zip(&held) {
-            let Some(progress) = &copy.progress else { continue };
-            let (store, rows) = (Arc::clone(&copy.store), progress.rows);
-            table.supply(Source { store, rows, is_reread: is_recursive });
+            let Some(progress) = supply(table, copy, is_recursive) else { continue };
             for stream in &table.plan.streams {
                 report(&stream.definition.name, &progress.frontiers[&stream.id]);
             }
@@ -115,7 +123,7 @@ impl EngineInner {
         &self,
         pinned: &Pinned,
         scanned: &mut Scanned<'_>,
-    ) -> Result<Vec<Held>, SqlError> {
+    ) -> Result<Vec<Stopped<Held>>, SqlError> {
         let tables = &scanned.dataflows;
         let is_source = |id| tables.iter().any(|it| it.plan.streams.iter().any(|it| it.id == id));
         let sources = pinned.pins.iter().filter(|(stream, _)| is_source(stream.id));
@@ -125,20 +133,29 @@ impl EngineInner {
             let is_shared = streams.any(|it| scanned.streams.contains_key(&it.definition.name));
             for table in tables {
                 // A long backfill runs here, while no other dataflow is locked.
+                if table.plan.shards().is_some() {
+                    self.shards(&table.view, &table.plan)
+                        .reach(&frontiers(&table.plan, &pins))
+                        .await?;
+                    continue;
+                }
                 let held = self.reach(&table.view, &table.plan, &pins).await?;
                 if tables.len() == 1 && !is_shared {
-                    return Ok(vec![held]);
+                    return Ok(vec![Stopped::Copy(held)]);
                 }
             }
         }
         let mut locked = Vec::with_capacity(tables.len());
         for table in tables {
-            locked.push(self.lock(&table.view, &table.plan).await?);
+            locked.push(self.stop(table, &pins, &pinned.freshness).await?);
         }
         for (stream, pins) in pins.values_mut() {
             let mut floor = ends(pins);
             for (table, (_, progress)) in tables.iter().zip(&locked) {
-                progress.frontiers.get(&stream.id).iter().for_each(|reached| floor.merge(reached));
+                progress
+                    .iter()
+                    .filter_map(|it| it.frontiers.get(&stream.id))
+                    .for_each(|reached| floor.merge(reached));
                 if is_exact(&pinned.freshness, stream) && floor != ends(pins) {
                     return Err(passed(&table.view.definition.name));
                 }
@@ -148,9 +165,37 @@ impl EngineInner {
         }
         let mut held = Vec::with_capacity(tables.len());
         for (table, (state, _)) in tables.iter().zip(locked) {
-            held.push(self.advance(&table.view, &table.plan, state, &pins).await?.downgrade());
+            held.push(match state {
+                Stopped::Copy(state) => Stopped::Copy(
+                    self.advance(&table.view, &table.plan, state, &pins).await?.downgrade(),
+                ),
+                Stopped::Shards(leases, _) => {
+                    let totals = leases.advance(frontiers(&table.plan, &pins)).await?;
+                    Stopped::Shards(leases, Some(totals))
+                }
+            });
         }
         Ok(held)
+    }
+
+    /// Locks a dataflow, and returns the position of its copy or of each shard.
+    async fn stop(
+        &self,
+        table: &RowsTable,
+        pins: &Pins,
+        freshness: &Freshness,
+    ) -> Result<(Stopped<Locked>, Vec<Progress>), SqlError> {
+        let RowsTable { view, plan, .. } = table;
+        if plan.shards().is_none() {
+            let (state, progress) = self.lock(view, plan).await?;
+            return Ok((Stopped::Copy(state), vec![progress]));
+        }
+        let mut floor = frontiers(plan, pins);
+        // A shard may go beyond its floor, and so past a frontier that the client has chosen.
+        floor.retain(|_, _| !matches!(freshness, Freshness::AsOf(_)));
+        let leases = self.shards(view, plan).hold(&floor).await?;
+        let progress = leases.progress.clone();
+        Ok((Stopped::Shards(Box::new(leases), None), progress))
     }
 
     /// Moves the scans of a stream to one frontier at or beyond `floor`, and returns its pins
@@ -221,6 +266,19 @@ impl EngineInner {
     ) {
         for table in scans.events.iter().filter_map(|table| table.downcast_ref::<StreamTable>()) {
             table.repin(ReadSnapshot::of(pins), self.layout(pinned, stream, pins));
+        }
+    }
+}
+
+/// Gives a table its rows, and returns their position.
+fn supply<'a>(table: &RowsTable, held: &'a Stopped<Held>, is_reread: bool) -> Option<&'a Progress> {
+    match held {
+        Stopped::Copy(copy) => copy.progress.as_ref().inspect(|progress| {
+            table.supply(Source { store: Arc::clone(&copy.store), rows: progress.rows, is_reread });
+        }),
+        Stopped::Shards(leases, totals) => {
+            table.supply_shards(leases.leased.clone(), is_reread);
+            totals.as_ref()
         }
     }
 }

@@ -44,6 +44,11 @@ impl EngineInner {
         let (streams, views) = self.host.catalogs();
         let view = views.get(&table).map(|entry| entry.next.as_ref().unwrap_or(&entry.current));
         match (streams.get(&table), view) {
+            (_, Some(view)) if view.definition.options.sharding.is_some() => {
+                return Err(SqlError::unsupported(
+                    "a view with shards has no indexes; give its query the ORDER BY that reads need",
+                ));
+            }
             (_, Some(view)) if !view.definition.options.dataflow => {
                 done.notices = self.index_as_dataflow(view, index).await?;
             }

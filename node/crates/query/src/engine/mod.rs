@@ -29,6 +29,7 @@ mod read_only;
 mod rename_view;
 pub(crate) mod result;
 pub(crate) mod row_policy;
+mod shards;
 pub(crate) mod stored;
 pub(crate) mod stream_statements;
 pub(crate) mod view_audit;
@@ -65,6 +66,7 @@ use self::describe::{Describe, StatementDescription};
 use self::fragment::ServeFragments;
 use self::memory_quota::Runtimes;
 use self::plan_cache::{CacheableQuery, CachedPlan, PlanCache};
+use self::shards::ServeShards;
 use self::stored::ReadStored;
 use self::view_upgrade::CheckUpgrade;
 use crate::catalog::{INFORMATION, SYSTEM, TARGET, Tables, system, table_of};
@@ -106,6 +108,7 @@ pub(crate) trait Run:
     + Compact
     + Maintain
     + ReadStored
+    + ServeShards
     + ServeFragments
     + Send
     + Sync

@@ -7,14 +7,19 @@ use std::sync::Arc;
 
 use alluvium_core::ids::{StreamId, ViewId};
 use alluvium_core::stream::{Frontier, Stream};
+use alluvium_formats::rows::own_bytes;
+use alluvium_views::dataflow::{KeyRange, Progress};
 use alluvium_views::dataflow::{StepError, canonical, conform, nullable};
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::cast;
+use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use futures::FutureExt;
+use futures::TryStreamExt;
 use futures::future::BoxFuture;
 
 use super::dataflows::Held;
+use super::dataflows::frontiers;
 use super::{Engine, EngineInner};
 use crate::dataflow::table::{RowsTable, begin_all};
 use crate::error::SqlError;
@@ -177,6 +182,12 @@ impl ReadStored for EngineInner {
     fn follow<'a>(&'a self, stored: &'a StoredRows) -> BoxFuture<'a, Result<Followed, SqlError>> {
         async move {
             let RowsTable { view, plan, .. } = &stored.rows;
+            if plan.shards().is_some() {
+                return Err(SqlError::unsupported(
+                    "the shards of a view advance separately, so it has no subscriptions; \
+                     subscribe to a view without shards",
+                ));
+            }
             let acknowledged = self.pin_sources(plan, &Freshness::Linearizable).await?;
             let (state, progress) = self.lock(view, plan).await?;
             let pins = self.pin_beyond(plan, &progress, &acknowledged).await?;
@@ -212,24 +223,66 @@ impl EngineInner {
         limits: (usize, usize),
         freshness: &Freshness,
     ) -> Result<Found, SqlError> {
+        let output = rows.plan.order(order);
+        let keys = keys.iter().zip(output.order()).map(|(values, (column, _))| {
+            cast(values, output.schema().field(*column).data_type()).map(|it| canonical(&it))
+        });
+        let ranges = output.ranges_of(&keys.collect::<Result<Vec<_>, _>>()?)?;
+        if rows.plan.shards().is_some() {
+            return Box::pin(self.find_in_shards(rows, &ranges, limits, freshness)).await;
+        }
         let (held, plan) = (self.hold(rows, freshness).await?, Arc::clone(&rows.plan));
         blocking(move || {
-            let output = plan.order(order);
-            let keys = keys.iter().zip(output.order()).map(|(values, (column, _))| {
-                cast(values, output.schema().field(*column).data_type()).map(|it| canonical(&it))
-            });
-            let ranges = output.ranges_of(&keys.collect::<Result<Vec<_>, _>>()?)?;
             let rows =
-                output.collect(&*held.store, &ranges, limits).map_err(|error| match error {
-                    StepError::TooLarge => {
-                        let reason = "the result is too large; request fewer rows".into();
-                        SqlError::ResourceExhausted { reason, retry_after: None }
+                plan.order(order).collect(&*held.store, &ranges, limits).map_err(|error| {
+                    match error {
+                        StepError::TooLarge => too_large(),
+                        other => unavailable(other),
                     }
-                    other => unavailable(other),
                 })?;
             let progress = held.progress.clone().unwrap_or_default();
             Ok(Found { rows, frontiers: progress.frontiers, quarantined: progress.quarantined })
         })
         .await?
     }
+
+    async fn find_in_shards(
+        &self,
+        RowsTable { view, plan, .. }: &RowsTable,
+        ranges: &[KeyRange],
+        (limit, bytes_max): (usize, usize),
+        freshness: &Freshness,
+    ) -> Result<Found, SqlError> {
+        let mut floor = frontiers(plan, &self.pin_sources(plan, freshness).await?);
+        let shards = self.shards(view, plan);
+        shards.reach(&floor).await?;
+        let leases = shards.hold(&floor).await?;
+        for (stream, reached) in leases.progress.iter().flat_map(|it| &it.frontiers) {
+            floor.entry(*stream).or_default().merge(reached);
+        }
+        let Progress { frontiers, quarantined, .. } = leases.advance(floor).await?;
+        let each = leases.leased.begin(ranges).await?;
+        drop(leases);
+        let (output, mut found) = (&plan.graph.output, Vec::new());
+        for mut batches in each {
+            let (mut rows, mut bytes) = (0, 0);
+            while rows < limit
+                && let Some(batch) = batches.try_next().await?
+            {
+                let batch = output.within(&batch, ranges, limit - rows)?;
+                (rows, bytes) = (rows + batch.num_rows(), bytes + own_bytes(&batch));
+                if bytes_max < bytes {
+                    return Err(too_large());
+                }
+                found.push(batch);
+            }
+        }
+        let rows = output.within(&concat_batches(output.schema(), &found)?, ranges, limit)?;
+        Ok(Found { rows, frontiers, quarantined })
+    }
+}
+
+fn too_large() -> SqlError {
+    let reason = "the result is too large; request fewer rows".into();
+    SqlError::ResourceExhausted { reason, retry_after: None }
 }

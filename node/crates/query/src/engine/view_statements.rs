@@ -316,9 +316,21 @@ impl EngineInner {
         else {
             return;
         };
-        for (row, usage) in rows.iter_mut().zip(dataflows.status(entry.current.id).progress.usage) {
-            if usage.entries != 0 {
-                row.why += &format!(" (state: {} entries, {} bytes)", usage.entries, usage.bytes);
+        let copies = dataflows.statuses(entry.current.id);
+        let steps = copies.iter().map(|(_, copy)| copy.progress.usage.len()).max().unwrap_or(0);
+        for (node, row) in rows.iter_mut().enumerate().take(steps) {
+            let usage = copies.iter().filter_map(|(_, copy)| copy.progress.usage.get(node));
+            let (entries, bytes) =
+                usage.fold((0, 0), |sum, it| (sum.0 + it.entries, sum.1 + it.bytes));
+            let rates = copies
+                .iter()
+                .filter_map(|(_, copy)| copy.rates.per_second(dataflows.now()).nth(node));
+            if entries != 0 {
+                row.why += &format!(" (state: {entries} entries, {bytes} bytes)");
+            }
+            let rate: f64 = rates.sum();
+            if 0.05 <= rate {
+                row.why += &format!(" (output: {rate:.1} changes/s)");
             }
         }
     }

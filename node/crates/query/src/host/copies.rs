@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use alluvium_core::ids::ViewId;
-use alluvium_views::dataflow::{self, Progress, StorageError, Stored, Writes};
-use tokio::sync::{RwLock, Semaphore};
+use alluvium_core::time::Clock;
+use alluvium_views::dataflow::{self, Mutant, Progress, StorageError, Stored, Writes};
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock, Semaphore};
 
 use super::feed::{Backlog, Feed};
+use super::rates::{Rates, Timer};
 use crate::error::SqlError;
 
 /// The number of steps that run at a time.
@@ -35,20 +38,28 @@ pub trait StateStore: Stored {
 
 /// The storage of all copies.
 pub trait StateStores: Send + Sync + Debug {
-    /// Returns the store of a view's copy, or with `scratch` that of its audits.
-    fn open(&self, view: ViewId, scratch: bool) -> Arc<dyn StateStore>;
+    /// Returns the store of the copy of a shard, or with `scratch` that of its audits.
+    fn open(&self, view: ViewId, shard: u32, scratch: bool) -> Arc<dyn StateStore>;
 }
 
 /// The copies of all dataflows on one node.
 #[derive(Debug)]
 pub struct Dataflows {
     stores: Arc<dyn StateStores>,
-    copies: Mutex<BTreeMap<ViewId, Arc<Copy>>>,
+    /// By view and shard.
+    copies: Mutex<BTreeMap<(ViewId, u32), Arc<Copy>>>,
+    /// The shards that statements hold, by the numbers of their leases.
+    pub(crate) leases: Mutex<BTreeMap<u64, Arc<tokio::sync::Mutex<Option<Leased>>>>>,
     pub(crate) steps: Arc<Semaphore>,
     pub(crate) step_bytes_max: usize,
     pub(crate) backlog: Arc<Backlog>,
     pub(crate) step_events_max: u64,
+    pub(crate) mutant: Option<Mutant>,
+    clock: Option<Timer>,
 }
+
+/// The lock that a lease holds, with the view and the number of the shard.
+pub(crate) type Leased = (OwnedRwLockWriteGuard<State>, ViewId, u32);
 
 /// The copy of one generation of a view.
 #[derive(Debug)]
@@ -86,6 +97,8 @@ pub struct CopyStatus {
     pub is_built: bool,
     /// The reason its last attempt to advance failed.
     pub error: Option<String>,
+    /// The changes that its operators pass on.
+    pub rates: Rates,
 }
 
 impl Dataflows {
@@ -99,6 +112,9 @@ impl Dataflows {
             step_bytes_max: (memory_bytes / 5 * 4 / STEPS_MAX).min(STEP_BYTES_MAX),
             backlog: Backlog::new(memory_bytes / 5),
             step_events_max: 32_768,
+            leases: Mutex::default(),
+            mutant: None,
+            clock: None,
         }
     }
 
@@ -108,22 +124,45 @@ impl Dataflows {
         Dataflows { step_events_max, ..self }
     }
 
-    pub(crate) fn copy(&self, view: ViewId) -> Arc<Copy> {
-        let create = || {
-            let (store, status, stop) =
-                (self.stores.open(view, false), Arc::default(), Arc::default());
-            let state = State::new(Arc::clone(&store), Arc::clone(&status), Arc::clone(&stop));
-            let scratch =
-                State::new(self.stores.open(view, true), Arc::default(), Arc::clone(&stop));
-            Arc::new(Copy { state, scratch, store, retries: Arc::default(), status, stop })
-        };
-        Arc::clone(lock(&self.copies).entry(view).or_insert_with(create))
+    /// Measures the rates of operators with this clock.
+    #[must_use]
+    pub fn with_clock(self, clock: Arc<dyn Clock>) -> Dataflows {
+        Dataflows { clock: Some(Timer(clock)), ..self }
     }
 
-    /// Returns the status of a view's copy.
+    pub(crate) fn now(&self) -> Duration {
+        self.clock.as_ref().map_or(Duration::ZERO, |clock| clock.0.elapsed())
+    }
+
+    /// Makes an operator faulty. Only tests call it.
     #[must_use]
-    pub fn status(&self, view: ViewId) -> CopyStatus {
-        lock(&self.copies).get(&view).map(|copy| lock(&copy.status).clone()).unwrap_or_default()
+    pub fn with_mutant(self, mutant: Mutant) -> Dataflows {
+        Dataflows { mutant: Some(mutant), ..self }
+    }
+
+    pub(crate) fn copy(&self, view: ViewId, shard: u32) -> Arc<Copy> {
+        let create = || {
+            let (store, status, stop) =
+                (self.stores.open(view, shard, false), Arc::default(), Arc::default());
+            let state = State::new(Arc::clone(&store), Arc::clone(&status), Arc::clone(&stop));
+            let scratch =
+                State::new(self.stores.open(view, shard, true), Arc::default(), Arc::clone(&stop));
+            Arc::new(Copy { state, scratch, store, retries: Arc::default(), status, stop })
+        };
+        Arc::clone(lock(&self.copies).entry((view, shard)).or_insert_with(create))
+    }
+
+    fn copies_of(&self, view: ViewId) -> Vec<(u32, Arc<Copy>)> {
+        let copies = lock(&self.copies);
+        let of_view = copies.range((view, 0)..=(view, u32::MAX));
+        of_view.map(|((_, shard), copy)| (*shard, Arc::clone(copy))).collect()
+    }
+
+    /// Returns the number and the status of each shard of a view that has a copy here.
+    #[must_use]
+    pub fn statuses(&self, view: ViewId) -> Vec<(u32, CopyStatus)> {
+        let copies = self.copies_of(view).into_iter();
+        copies.map(|(shard, copy)| (shard, lock(&copy.status).clone())).collect()
     }
 
     /// Returns up to `limit` reasons for which a view omits rows, each with their number. Blocks.
@@ -135,27 +174,35 @@ impl Dataflows {
         view: ViewId,
         limit: usize,
     ) -> Result<Vec<(String, i64)>, StorageError> {
-        dataflow::quarantine(self.copy(view).store.as_ref(), limit)
+        let copies = self.copies_of(view).into_iter();
+        let reasons = copies.map(|(_, copy)| dataflow::quarantine(copy.store.as_ref(), limit));
+        Ok(reasons.collect::<Result<Vec<_>, _>>()?.concat())
     }
 
-    /// Returns the views that have a copy.
+    /// Returns true if any copy has a subscriber.
     #[must_use]
-    pub fn views(&self) -> Vec<ViewId> {
+    pub fn has_subscribers(&self) -> bool {
+        self.backlog.has_subscribers()
+    }
+
+    /// Returns the view and the shard of each copy.
+    #[must_use]
+    pub fn copies(&self) -> Vec<(ViewId, u32)> {
         lock(&self.copies).keys().copied().collect()
     }
 
-    /// Ends the steps of a generation that has left the catalog, and deletes its state.
+    /// Ends the steps of a copy that this node no longer needs, and deletes its state.
     ///
     /// # Errors
     /// Fails if the state cannot be deleted. The call can be retried.
-    pub async fn remove(&self, view: ViewId) -> Result<(), SqlError> {
-        let copy = self.copy(view);
+    pub async fn remove(&self, view: ViewId, shard: u32) -> Result<(), SqlError> {
+        let copy = self.copy(view, shard);
         copy.stop.store(true, Ordering::Relaxed);
         for state in [&copy.state, &copy.scratch] {
             let mut state = Arc::clone(state).write_owned().await;
             blocking(move || state.clear()).await??;
         }
-        lock(&self.copies).remove(&view);
+        lock(&self.copies).remove(&(view, shard));
         Ok(())
     }
 
@@ -200,6 +247,6 @@ pub(crate) fn unavailable(error: impl ToString) -> SqlError {
     SqlError::Unavailable { reason: error.to_string() }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -73,6 +73,10 @@ impl Backlog {
         Arc::new(Backlog { bytes_max, bytes: AtomicUsize::new(0), queues: Mutex::default() })
     }
 
+    pub(crate) fn has_subscribers(&self) -> bool {
+        lock(&self.queues).iter().any(|queue| queue.strong_count() != 0)
+    }
+
     /// Cuts off the subscribers with the longest queues until the rest is within the budget.
     fn shed(&self) {
         while self.bytes_max < self.bytes.load(Ordering::Relaxed) {

@@ -6,7 +6,8 @@
 mod catalog;
 pub mod copies;
 pub mod feed;
-pub mod read_memory;
+mod rates;
+
 mod remote;
 pub mod roles;
 pub mod streams;

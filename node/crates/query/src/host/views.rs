@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use alluvium_core::ids::NodeId;
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
@@ -10,9 +11,12 @@ use alluvium_views::fold::Groups;
 use alluvium_views::fold::Selection;
 use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
+use bytes::Bytes;
 
+use super::FragmentOutput;
 use super::copies::Dataflows;
 use super::{Freshness, HostError};
+use crate::error::SqlError;
 
 /// The attempts to find separately read views at one frontier.
 const AGREEMENT_TRIES_MAX: usize = 50;
@@ -29,6 +33,16 @@ pub trait ViewHost: Send + Sync {
     /// Returns this node's copies of the dataflows.
     fn dataflows(&self) -> Option<Arc<Dataflows>> {
         None
+    }
+
+    /// Returns the nodes that maintain a shard of a view, best first. `None` is this node.
+    fn shard_holders(&self, _view: &View, _shard: u32) -> Vec<Option<NodeId>> {
+        vec![None]
+    }
+
+    /// Has another node run [`crate::Engine::serve_shard`]. Returns once the response has begun.
+    async fn ask_shard(&self, node: NodeId, _request: Bytes) -> Result<FragmentOutput, SqlError> {
+        Err(SqlError::Unavailable { reason: format!("{node} cannot be reached") })
     }
 
     /// Returns false while a node of the cluster knows only the original dialect of views.

@@ -15,6 +15,7 @@
 
 use std::time::Duration;
 
+use alluvium_core::view::Sharding;
 use alluvium_core::view::{Dialect, OnError, QUERY_BYTES_MAX, ViewDefinition, ViewOptions};
 use alluvium_formats::sql::dialect::Sql;
 use alluvium_formats::sql::script::byte_finder;
@@ -34,12 +35,14 @@ use crate::settings::UTC;
 /// An option of the statement rather than of the view, so it is not stored.
 const ACCEPT_LOSS: &str = "accept_history_loss";
 
-const OPTIONS: [&str; 8] = [
+const OPTIONS: [&str; 10] = [
     "retention",
     "lateness",
     "emit_final_after",
     "on_error",
     "dataflow",
+    "shards",
+    "replicas",
     "time_zone",
     "dialect",
     ACCEPT_LOSS,
@@ -306,9 +309,16 @@ fn take_dialect(given: &mut Vec<(String, String)>) -> Result<Option<Dialect>, Sq
     }
 }
 
+fn count(key: &str, value: &str) -> Result<u32, SqlError> {
+    let most = Sharding::SHARDS_MAX;
+    let count = value.parse().ok().filter(|count| (1..=most).contains(count));
+    count.ok_or_else(|| SqlError::invalid(format!("{key} must be from 1 to {most}, not '{value}'")))
+}
+
 fn options(given: Vec<(String, String)>) -> Result<ViewOptions, SqlError> {
     let mut options = ViewOptions::default();
     let mut seen: Vec<String> = Vec::new();
+    let (mut shards, mut replicas) = (None, None);
     for (key, value) in given {
         if seen.contains(&key) {
             return Err(SqlError::invalid(format!("option \"{key}\" is given twice")));
@@ -322,6 +332,8 @@ fn options(given: Vec<(String, String)>) -> Result<ViewOptions, SqlError> {
                     SqlError::invalid(format!("dataflow must be true or false, not '{value}'"))
                 })?;
             }
+            "shards" => shards = Some(count(&key, &value)?),
+            "replicas" => replicas = Some(count(&key, &value)?),
             "on_error" => {
                 options.on_error = match value.to_lowercase().as_str() {
                     "quarantine" => OnError::Quarantine,
@@ -343,6 +355,11 @@ fn options(given: Vec<(String, String)>) -> Result<ViewOptions, SqlError> {
         }
         seen.push(key);
     }
+    if replicas.is_some() && shards.is_none() {
+        return Err(SqlError::invalid("replicas applies only to a view with shards"));
+    }
+    options.sharding = shards.map(|shards| Sharding { shards, replicas: replicas.unwrap_or(2) });
+    options.dataflow |= shards.is_some();
     Ok(options)
 }
 

@@ -28,6 +28,7 @@ use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_formats::layout::Layout;
 use alluvium_formats::{columns, rows};
+use alluvium_views::dataflow::Mutant;
 use alluvium_views::fold::Selection;
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::compute::{SortOptions, cast, concat_batches, sort_to_indices, take};
@@ -158,13 +159,19 @@ impl MemHost {
     /// If there is no such view or table.
     pub fn store_of(&self, name: &str) -> Arc<MemStore> {
         let view = self.views().get(name).map(|view| view.current.id);
-        self.stores.get(view.unwrap_or_else(|| ViewId::of_table(self.catalog()[name].id)), false)
+        self.stores.get(view.unwrap_or_else(|| ViewId::of_table(self.catalog()[name].id)), 0, false)
     }
 
     /// Opens the dataflows again from their stored state, with these limits for their steps.
     pub fn restart_dataflows(&self, memory_bytes: usize, step_events: u64) {
         let dataflows =
             Dataflows::new(self.stores.clone(), memory_bytes).with_step_events(step_events);
+        *self.dataflows.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(dataflows);
+    }
+
+    /// Like [`MemHost::restart_dataflows`], with a faulty operator.
+    pub fn restart_with_mutant(&self, mutant: Mutant) {
+        let dataflows = Dataflows::new(self.stores.clone(), 1 << 30).with_mutant(mutant);
         *self.dataflows.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(dataflows);
     }
 

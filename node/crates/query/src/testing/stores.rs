@@ -10,7 +10,7 @@ use crate::host::copies::{StateStore, StateStores};
 
 /// The stores of all copies, which outlive a simulated restart.
 #[derive(Debug, Default)]
-pub struct MemStores(Mutex<BTreeMap<(ViewId, bool), Arc<MemStore>>>);
+pub struct MemStores(Mutex<BTreeMap<(ViewId, u32, bool), Arc<MemStore>>>);
 
 /// The state of one copy.
 #[derive(Debug, Default)]
@@ -31,15 +31,15 @@ pub struct Contents {
 
 impl MemStores {
     /// Returns the store of a view's copy, or that of its audits.
-    pub fn get(&self, view: ViewId, scratch: bool) -> Arc<MemStore> {
+    pub fn get(&self, view: ViewId, shard: u32, scratch: bool) -> Arc<MemStore> {
         let mut stores = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(stores.entry((view, scratch)).or_default())
+        Arc::clone(stores.entry((view, shard, scratch)).or_default())
     }
 }
 
 impl StateStores for MemStores {
-    fn open(&self, view: ViewId, scratch: bool) -> Arc<dyn StateStore> {
-        self.get(view, scratch)
+    fn open(&self, view: ViewId, shard: u32, scratch: bool) -> Arc<dyn StateStore> {
+        self.get(view, shard, scratch)
     }
 }
 

@@ -308,7 +308,7 @@ impl Base {
         validation::deterministic(&whole)?;
         validation::ordered_limits(&whole, false)?;
         validation::ordered_windows(&whole, false)?;
-        let dataflow = dataflow::plan(state, whole, &generations, &task.definition.options.indexes)
+        let dataflow = dataflow::plan(state, whole, &generations, &task.definition.options)
             .map_err(or_plain_view)?;
         let plan = stored_scan(query.schema(), dataflow.graph.output.schema(), &dataflow.order)?;
         let (part, query) = (Some(query.clone()), query.clone());

@@ -74,7 +74,8 @@ pub(crate) fn maintained(built: &MaintainedPart) -> Vec<ExplainRow> {
     rows
 }
 
-/// Lists the operators of a dataflow, bottom-up, and then its result and its indexes.
+/// Lists the operators of a dataflow, bottom-up, and then its result and its indexes. The console
+/// draws the graph from the numbers with which the operators begin.
 pub(crate) fn dataflow(plan: &DataflowPlan) -> Vec<ExplainRow> {
     let listed = |order: &[SortKey]| {
         let keys = order.iter().map(|(column, options)| {
@@ -91,12 +92,17 @@ pub(crate) fn dataflow(plan: &DataflowPlan) -> Vec<ExplainRow> {
         format!("result by {}", listed(plan.graph.output.order())),
         "stored in this order, which reads use for ORDER BY and for filters on leading columns",
     );
-    let rows = plan
-        .notes
-        .iter()
-        .map(|note| (note.operator.clone(), note.why))
-        .chain([result])
-        .chain(indexes);
+    let operators =
+        plan.notes.iter().zip(&plan.graph.nodes).zip(1..).map(|((note, node), number)| {
+            let inputs = Vec::from_iter(node.inputs.iter().map(|input| format!("#{}", input + 1)));
+            let inputs = if inputs.is_empty() {
+                String::new()
+            } else {
+                format!(" (from {})", inputs.join(", "))
+            };
+            (format!("#{number}{inputs} {}", note.operator), note.why)
+        });
+    let rows = operators.chain([result]).chain(indexes);
     let how = Evaluation::Incremental;
     rows.map(|(operator, why)| ExplainRow { operator, how, why: why.into() }).collect()
 }

@@ -265,8 +265,8 @@ pub(crate) fn without_options(definition: &ViewDefinition) -> Result<(), SqlErro
 
 /// Rejects the options that only a fold has.
 pub(crate) fn dataflow_options(definition: &ViewDefinition) -> Result<(), SqlError> {
-    let ViewOptions { dataflow, indexes, .. } = definition.options.clone();
-    let plain = ViewOptions { dataflow, indexes, ..ViewOptions::default() };
+    let ViewOptions { dataflow, indexes, sharding, .. } = definition.options.clone();
+    let plain = ViewOptions { dataflow, indexes, sharding, ..ViewOptions::default() };
     if definition.options != plain {
         return Err(SqlError::invalid(
             "this query needs a dataflow, which takes none of the options retention, lateness, \

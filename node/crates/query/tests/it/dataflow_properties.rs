@@ -1,10 +1,14 @@
 //! Property test with random graphs of views, random changes, step sizes and crashes. After each
-//! round a dataflow must equal its query, and at the end its state must equal that of a rebuild
-//! byte for byte.
+//! round a dataflow must equal its query, whole and in shards, and at the end its state must equal
+//! that of a rebuild byte for byte.
 //!
 //! `ALLUVIUM_SEED` reruns one case, and `ALLUVIUM_CASES` sets the number of cases.
 
+use std::panic::AssertUnwindSafe;
+
 use alluvium_query::ErrorKind;
+use alluvium_views::dataflow::{Changes, Mutant, Operator};
+use futures::FutureExt;
 
 use crate::view_properties::Rng;
 use crate::world::World;
@@ -65,6 +69,8 @@ struct Case<'a> {
     /// The statements so far, for the message of a failure.
     log: Vec<String>,
     views: usize,
+    /// A fault that the view under test has until its first crash.
+    mutant: Option<Mutant>,
 }
 
 impl Case<'_> {
@@ -160,7 +166,15 @@ impl Case<'_> {
             return false;
         }
         self.restart();
+        if let Some(mutant) = self.mutant {
+            self.world.host.restart_with_mutant(mutant);
+        }
         self.run(format!("CREATE MATERIALIZED VIEW v WITH (dataflow = true) AS {query}")).await;
+        let sharded = format!("CREATE MATERIALIZED VIEW sharded WITH (shards = 3) AS {query}");
+        let has_shards = match self.world.run(&sharded).await {
+            Err(error) if error.to_string().contains("shards need a key") => false,
+            outcome => outcome.map(|_| true).unwrap_or_else(|error| panic!("{error}\n{sharded}")),
+        };
         let store = self.world.host.store_of("v");
         for _ in 0..3 {
             let durable = store.contents().clone();
@@ -168,6 +182,10 @@ impl Case<'_> {
             let (found, expected) = (self.sorted("TABLE v").await, self.sorted(&query).await);
             let script = self.log.join(";\n");
             let expected = expected.unwrap_or_else(|error| panic!("query: {error}\n{script}"));
+            if has_shards {
+                let found = self.sorted("TABLE sharded").await.map_err(|error| error.to_string());
+                assert_eq!(found.as_ref(), Ok(&expected), "in shards: {script}");
+            }
             assert_eq!(found.map_err(|error| error.to_string()), Ok(expected), "{script}");
             // A crash loses the steps that were not flushed.
             if self.rng.below(3) == 0 {
@@ -193,10 +211,10 @@ async fn check_shard(shard: u64) {
     let (world, mut counts) = (World::new(), [0, 0]);
     for seed in seeds.filter(|seed| seed % SHARDS == shard) {
         let log = vec![format!("-- seed {seed}")];
-        let mut case = Case { world: &world, rng: Rng::new(seed), log, views: 0 };
+        let mut case = Case { world: &world, rng: Rng::new(seed), log, views: 0, mutant: None };
         counts[usize::from(case.check().await)] += 1;
         let views = (0..case.views).rev().map(|view| format!("v{view}"));
-        for view in ["v".to_owned()].into_iter().chain(views) {
+        for view in ["v".to_owned(), "sharded".to_owned()].into_iter().chain(views) {
             let kinds = ["MATERIALIZED VIEW", "VIEW"];
             if world.run(&format!("DROP {} IF EXISTS {view}", kinds[0])).await.is_err() {
                 case.run(format!("DROP {} {view}", kinds[1])).await;
@@ -225,4 +243,44 @@ async fn dataflows_equal_their_queries_2() {
 #[tokio::test]
 async fn dataflows_equal_their_queries_3() {
     check_shard(3).await;
+}
+
+/// Makes an operator lose the last change of a step that has several.
+fn lose_one(is_faulty: bool, output: &mut Changes) {
+    let count = output.weights.len();
+    if is_faulty && 1 < count {
+        output.rows = output.rows.slice(0, count - 1);
+        output.weights.pop();
+    }
+}
+
+/// Makes an operator forget its retractions.
+fn never_retract(is_faulty: bool, output: &mut Changes) {
+    output.weights.iter_mut().filter(|_| is_faulty).for_each(|weight| *weight = 0.max(*weight));
+}
+
+#[tokio::test]
+async fn a_mutant_in_each_operator_is_caught() {
+    let mutants: [(&str, Mutant); 9] = [
+        ("source", |it, output| lose_one(matches!(it, Operator::Source(_)), output)),
+        ("upsert", |it, output| never_retract(matches!(it, Operator::Upsert(_)), output)),
+        ("filter", |it, output| lose_one(matches!(it, Operator::Filter(_)), output)),
+        ("project", |it, output| lose_one(matches!(it, Operator::Project(_)), output)),
+        ("union", |it, output| lose_one(matches!(it, Operator::Union), output)),
+        ("unnest", |it, output| never_retract(matches!(it, Operator::Unnest(_)), output)),
+        ("join", |it, output| never_retract(matches!(it, Operator::Join(_)), output)),
+        ("group", |it, output| never_retract(matches!(it, Operator::Group(_)), output)),
+        ("window", |it, output| never_retract(matches!(it, Operator::Window(_)), output)),
+    ];
+    'mutants: for (operator, mutant) in mutants {
+        for seed in 0..CASES {
+            let (world, rng) = (World::new(), Rng::new(seed));
+            let mut case =
+                Case { world: &world, rng, log: Vec::new(), views: 0, mutant: Some(mutant) };
+            if AssertUnwindSafe(case.check()).catch_unwind().await.is_err() {
+                continue 'mutants;
+            }
+        }
+        panic!("no case detects the mutant of {operator}");
+    }
 }

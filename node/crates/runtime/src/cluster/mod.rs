@@ -18,6 +18,7 @@ use alluvium_core::meta::access::Access;
 use alluvium_core::meta::{DroppedStream, Member, MemberState, Meta, Placement, SchemaCatalog};
 use alluvium_core::replica::Sites;
 use alluvium_core::stream::Survive;
+use alluvium_core::view::View;
 use arc_swap::ArcSwap;
 use parking_lot::{RwLock, RwLockWriteGuard};
 use tokio::sync::watch;
@@ -234,6 +235,19 @@ impl Cluster {
         let alive = known.members.values().filter(|member| member.alive);
         let alive = alive.map(|member| member.node);
         alive.filter(|node| !self.is_stopping(*node)).collect()
+    }
+
+    /// Returns the nodes that maintain a shard of a view, best first. Every node maintains a view
+    /// without shards.
+    pub fn shard_holders(&self, view: &View, shard: u32) -> Vec<NodeId> {
+        let Some(sharding) = view.definition.options.sharding else { return vec![self.me()] };
+        let (known, alive) = (self.known.load(), self.alive());
+        let staying = known
+            .members
+            .values()
+            .filter(|it| matches!(it.state, MemberState::Active | MemberState::Draining));
+        let members = Vec::from_iter(staying.map(|it| (it.node, alive.contains(&it.node))));
+        sharding.holders(view.id, shard, &members)
     }
 
     /// Returns the other nodes to try when a group's owner is unknown: its current and planned

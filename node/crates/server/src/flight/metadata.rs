@@ -82,7 +82,7 @@ fn key_schema() -> Schema {
 }
 
 impl FlightSql {
-    /// Returns the primary key of a table. Only a materialized view with one row per group has one.
+    /// Returns the primary key of a table, or of a materialized view with one row per group.
     /// A table that the caller may not see is reported like one that does not exist.
     fn primary_key(
         &self,
@@ -95,7 +95,10 @@ impl FlightSql {
         let is_seen = catalog.as_deref().is_none_or(|name| name == CATALOG)
             && self.node.guard.rights(&requester.caller).sees(&name);
         let view = is_seen.then(|| self.node.view_reader.groups(&name).ok()).flatten();
-        let key = view.as_deref().map(ViewGroups::primary_key).unwrap_or_default();
+        let stream = self.node.streams.get(&name).filter(|_| is_seen);
+        let columns = stream.iter().flat_map(|it| it.stream.definition.schema.columns());
+        let mut key = view.as_deref().map(ViewGroups::primary_key).unwrap_or_default();
+        key.extend(columns.filter(|it| it.options.is_key).map(|it| it.name.as_str()));
         let each = |text: &str| Arc::new(StringArray::from(vec![text; key.len()]));
         let columns: Vec<ArrayRef> = vec![
             each(CATALOG),

@@ -1,7 +1,7 @@
-//! Executes plan fragments for other nodes and streams the rows back.
+//! Executes plan fragments and requests for shards for other nodes, and streams the rows back.
 //!
 //! The executing node checks no privileges, because the node that received the query has done so.
-//! Only members can send a fragment, and a fragment can refer only to events.
+//! Only members can send a fragment, and it can refer only to events and shards.
 //!
 //! Invariant: a response ends with a completion marker or an error, so a truncated result is never
 //! mistaken for a complete one.
@@ -94,6 +94,37 @@ pub(super) fn send(
         }
     };
     worker.runtime.spawn(worker.throttle.run(work).instrument(span));
+    Ok(received)
+}
+
+/// Starts to serve a request for a shard. It takes no permit, because it may wait for a lease whose
+/// holder needs further requests to be served.
+pub(super) fn serve_shard(
+    worker: Option<&FragmentWorker>,
+    request: Bytes,
+) -> Result<Pieces, Status> {
+    let worker = worker.ok_or_else(|| Status::unavailable("queries are not served here yet"))?;
+    let (engine, (pieces, received)) = (worker.engine.clone(), mpsc::channel(PIECES_IN_FLIGHT));
+    worker.runtime.spawn(async move {
+        let send = |part| pieces.send(Ok(proto::CarryOutResponse { part: Some(part) }));
+        let serve = async {
+            let mut response = engine.serve_shard(&request).await?;
+            while let Some(piece) = response.next().await {
+                for part in parts_of(piece?) {
+                    send(part).await.map_err(|_| SqlError::Cancelled)?;
+                }
+            }
+            Ok(())
+        };
+        tokio::select! {
+            () = pieces.closed() => {}
+            outcome = serve => {
+                let last = outcome.err().map_or(Part::Done(true), |it| Part::Failed(failed(&it)));
+                // The requesting node may have disconnected.
+                let _ = send(last).await;
+            }
+        }
+    });
     Ok(received)
 }
 

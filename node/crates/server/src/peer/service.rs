@@ -297,6 +297,20 @@ impl Peer for PeerService {
         Ok(Response::new(Box::pin(ReceiverStream::new(rows))))
     }
 
+    type AskShardStream = ResponseStream<proto::CarryOutResponse>;
+
+    async fn ask_shard(
+        &self,
+        request: Request<proto::AskShardRequest>,
+    ) -> Result<Response<Self::AskShardStream>, Status> {
+        let to = request.get_ref().to.as_ref();
+        let context = self.authorize_request(to, caller(&request).as_ref())?;
+        sender::check_other(&context.cluster, sender_of(to))?;
+        let response =
+            fragment::serve_shard(self.membership.worker.get(), request.into_inner().request)?;
+        Ok(Response::new(Box::pin(ReceiverStream::new(response))))
+    }
+
     async fn stop_query(
         &self,
         request: Request<proto::StopQueryRequest>,

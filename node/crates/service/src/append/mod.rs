@@ -304,8 +304,8 @@ impl AppendService {
             let name = &served.stream.definition.name;
             return self.append_internal(name, ClientRows::Rows(batch)).await;
         }
-        let permit = self.ingest.admit(&Caller::Unrestricted, rows::own_bytes(&batch))?;
-        self.ingest.split(served, None, batch).hand_over(Arc::new(permit))?.acknowledged(None).await
+        let permit = self.admit_statement(&batch).await?;
+        self.ingest.split(served, None, batch).hand_over(permit)?.acknowledged(None).await
     }
 
     /// Waits for capacity and appends events of a table that the engine has built and routed. They
@@ -316,9 +316,21 @@ impl AppendService {
         partition: PartitionNumber,
         events: RecordBatch,
     ) -> Result<AppendAck, AppendError> {
-        let permit =
-            self.ingest.admit_waiting(&Caller::Unrestricted, rows::own_bytes(&events)).await?;
+        let permit = self.admit_statement(&events).await?;
         self.ingest.place(table, partition, events).hand_over(permit)?.acknowledged(None).await
+    }
+
+    /// Waits for capacity like [`Self::append_waiting`], because a statement that fails midway
+    /// cannot be repeated.
+    async fn admit_statement(&self, rows: &RecordBatch) -> Result<Permit, AppendError> {
+        let (watch, mut patience) = (Stopwatch::start(), Patience::new(self.wait_max));
+        loop {
+            match self.ingest.admit_waiting(&Caller::Unrestricted, rows::own_bytes(rows)).await {
+                Err(error) if patience.waits_after(&error, watch.elapsed()) => {}
+                outcome => return outcome,
+            }
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
     }
 
     /// Writes the bad rows of a statement to the stream's dead-letter table.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use alluvium_base::clock::{self, Stopwatch};
 use alluvium_core::ids::{GroupId, Offset, StreamId};
 use alluvium_core::meta::access::caller::Caller;
-use alluvium_query::host::copies::Dataflows;
+use alluvium_query::host::copies::{CopyStatus, Dataflows};
 use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_store::StoreError;
 
@@ -66,8 +66,10 @@ async fn round(
     table: &Arc<ServedStream>,
     erased: &mut BTreeMap<GroupId, Offset>,
 ) -> Result<(), String> {
-    let mut views = dataflows.views();
-    views.retain(|view| dataflows.status(*view).progress.frontiers.contains_key(&table.stream.id));
+    let mut views = Vec::from_iter(dataflows.copies().into_iter().map(|(view, _)| view));
+    views.dedup();
+    let reads_it = |copy: &CopyStatus| copy.progress.frontiers.contains_key(&table.stream.id);
+    views.retain(|view| dataflows.statuses(*view).iter().any(|(_, copy)| reads_it(copy)));
     let (store, replicas, known) = (node.store.clone(), table.clone(), erased.clone());
     let erase = move || {
         let reached = erase_segments(&replicas, &known)?;

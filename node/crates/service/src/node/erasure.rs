@@ -17,10 +17,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// What has been erased from one replica.
+/// What has been erased of one partition.
 #[derive(Default)]
 struct Erased {
     deleted: OffsetSet,
+    is_replica: bool,
     /// The ids of the segments in which those events are blank.
     segments: BTreeSet<u64>,
     /// True if the databases have been rewritten since the last of those events was sealed.
@@ -59,8 +60,9 @@ fn round(node: &Node, replicas: &mut BTreeMap<GroupId, Erased>) -> Result<(), St
             continue;
         }
         let erased = replicas.entry(partition.group).or_default();
-        if erased.deleted != deleted {
-            *erased = Erased { deleted, ..Erased::default() };
+        let is_replica = partition.log().is_some();
+        if (&erased.deleted, erased.is_replica) != (&deleted, is_replica) {
+            *erased = Erased { deleted, is_replica, ..Erased::default() };
         }
         let is_sealed =
             partition.log().map_or(Ok(true), |log| erase_segments(node, log, erased))?;

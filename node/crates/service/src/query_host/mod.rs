@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_base::clock;
+use alluvium_core::ids::NodeId;
 use alluvium_core::ids::{Offset, StreamId};
 use alluvium_core::index::IndexChange;
 use alluvium_core::meta::access::caller::{Caller, Secret};
@@ -21,14 +22,16 @@ use alluvium_core::meta::{
 };
 use alluvium_core::stream::{Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
+use alluvium_query::SqlError;
+use alluvium_query::host::FragmentOutput;
 use alluvium_query::host::copies::Dataflows;
-use alluvium_query::host::read_memory::ReadMemory;
 use alluvium_query::host::roles::RoleHost;
 use alluvium_query::host::{
     CatalogHost, Freshness, HostError, MoveRow, NodeRow, PartitionRow, ProducerRow, QuarantineRow,
     QueryRow, SegmentRow, SystemHost, ViewChange, ViewHistory, ViewHost, ViewPartition, ViewRead,
     ViewRow,
 };
+use alluvium_query::read_memory::ReadMemory;
 use alluvium_runtime::cluster::Cluster;
 use alluvium_runtime::error::{ChangeError, RETRY_AFTER};
 use alluvium_runtime::ingest::streams::{ServedStream, Streams};
@@ -39,10 +42,12 @@ use alluvium_runtime::view::Views;
 use alluvium_store::{Segment, Store};
 use alluvium_views::fold::Selection;
 use async_trait::async_trait;
+use bytes::Bytes;
 
 use self::queries::KillOutcome;
 use crate::append::AppendService;
 use crate::auth;
+use crate::read::fragment;
 
 use crate::statement::registry::StatementRegistry;
 
@@ -359,6 +364,15 @@ impl CatalogHost for NodeHost {
 impl ViewHost for NodeHost {
     fn dataflows(&self) -> Option<Arc<Dataflows>> {
         self.dataflows.clone()
+    }
+
+    fn shard_holders(&self, view: &View, shard: u32) -> Vec<Option<NodeId>> {
+        let holders = self.cluster.shard_holders(view, shard).into_iter();
+        holders.map(|node| (node != self.cluster.me()).then_some(node)).collect()
+    }
+
+    async fn ask_shard(&self, node: NodeId, request: Bytes) -> Result<FragmentOutput, SqlError> {
+        Ok(fragment::ask_shard(&self.peers, node, request).await?)
     }
 
     fn has_postgres_dialect(&self) -> bool {

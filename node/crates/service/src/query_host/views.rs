@@ -210,8 +210,18 @@ impl NodeHost {
         rows
     }
 
-    fn dataflow_row(&self, served: &ServedView, dataflows: &Dataflows) -> ViewRow {
-        let CopyStatus { progress, is_built, error } = dataflows.status(served.view.id);
+    /// Returns a row for each shard on this node, or one if it has none.
+    fn dataflow_rows(&self, served: &ServedView, dataflows: &Dataflows) -> Vec<ViewRow> {
+        let mut copies = dataflows.statuses(served.view.id);
+        if copies.is_empty() {
+            let is_built = served.view.definition.options.sharding.is_some();
+            copies.push((0, CopyStatus { is_built, ..CopyStatus::default() }));
+        }
+        copies.into_iter().map(|(shard, copy)| self.dataflow_row(served, shard, copy)).collect()
+    }
+
+    fn dataflow_row(&self, served: &ServedView, shard: u32, copy: CopyStatus) -> ViewRow {
+        let CopyStatus { progress, is_built, error, .. } = copy;
         let (lag, row) = (Lag::of(&self.streams, &progress), unfolded_row(served));
         let last_error = row.last_error.clone().or(error);
         let state = match &last_error {
@@ -221,6 +231,7 @@ impl NodeHost {
         let offsets = progress.frontiers.values().flat_map(|frontier| frontier.0.values());
         let events = offsets.map(|offset| offset.0).sum();
         ViewRow {
+            partition: PartitionNumber(shard),
             state,
             next_offset: Offset(events),
             lag_events: lag.events,
@@ -241,7 +252,7 @@ impl NodeHost {
 
     fn rows_of_view(&self, served: &ServedView) -> Vec<ViewRow> {
         if let Some(dataflows) = self.dataflows_of(&served.view) {
-            return vec![self.dataflow_row(served, dataflows)];
+            return self.dataflow_rows(served, dataflows);
         }
         let maintained = served.compiled.as_ref().ok().and_then(|compiled| compiled.maintained());
         let Some(maintained) = maintained else {

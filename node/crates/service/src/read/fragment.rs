@@ -74,7 +74,28 @@ pub async fn execute_fragment(
     if let Some(header) = trace::traceparent(&span).and_then(|header| header.parse().ok()) {
         request.metadata_mut().insert(TRACEPARENT, header);
     }
-    let mut parts = with_deadline(node, client.carry_out(request)).await?;
+    output(node, with_deadline(node, client.carry_out(request)).await?, span).await
+}
+
+/// Sends a request for a shard of a view to `node`, and returns once the response has begun.
+///
+/// # Errors
+/// If the node or the request fails.
+pub async fn ask_shard(
+    peers: &Peers,
+    node: NodeId,
+    request: Bytes,
+) -> Result<FragmentOutput, FragmentError> {
+    let mut client = peers.client(node, Route::Fragments)?;
+    let request = proto::AskShardRequest { to: Some(peers.addressed(node)), request };
+    output(node, with_deadline(node, client.ask_shard(request)).await?, Span::none()).await
+}
+
+async fn output(
+    node: NodeId,
+    mut parts: Streaming<proto::CarryOutResponse>,
+    span: Span,
+) -> Result<FragmentOutput, FragmentError> {
     let Some(first) = next(node, &mut parts).await? else {
         return Ok(Box::pin(futures::stream::empty()));
     };

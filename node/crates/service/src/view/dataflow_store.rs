@@ -1,7 +1,7 @@
 //! Keeps the state of dataflows in the state database.
 //!
-//! A copy is stored like partition 0 of a fold, with its entries as groups, and the copy of an
-//! audit like partition 1. Checksums, salvage and the removal of orphans therefore apply to it too.
+//! The copy of shard n is stored like partition 2n of a fold, with its entries as groups, and that
+//! of its audit like the next. Checksums, salvage and the removal of orphans therefore apply too.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,8 +23,9 @@ struct DataflowStore {
 }
 
 impl StateStores for DataflowStores {
-    fn open(&self, view: ViewId, scratch: bool) -> Arc<dyn StateStore> {
-        let place = ViewPartitionId { view, partition: PartitionNumber(scratch.into()) };
+    fn open(&self, view: ViewId, shard: u32, scratch: bool) -> Arc<dyn StateStore> {
+        let place =
+            ViewPartitionId { view, partition: PartitionNumber(2 * shard + u32::from(scratch)) };
         Arc::new(DataflowStore { states: self.0.views(), place, is_damaged: false.into() })
     }
 }

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arrow::error::ArrowError;
 
+use super::changes::Changes;
+use super::graph::Operator;
 use super::state::StorageError;
 use crate::aggregate::StateError;
 
@@ -20,7 +22,12 @@ pub struct Limits {
     pub bytes_max: usize,
     /// Ends the step early once it is set.
     pub stop: Arc<AtomicBool>,
+    /// Only tests set it, to show that they detect a faulty operator.
+    pub mutant: Option<Mutant>,
 }
+
+/// Alters the output of an operator.
+pub type Mutant = fn(&Operator, &mut Changes);
 
 /// The reason a step had no effect.
 #[derive(Debug, thiserror::Error)]

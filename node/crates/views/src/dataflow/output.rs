@@ -33,10 +33,12 @@ pub struct Output {
 /// A range of the stored rows.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyRange {
-    pub(super) start: Vec<u8>,
-    pub(super) end: Vec<u8>,
+    /// The first key.
+    pub start: Vec<u8>,
+    /// The key after the last.
+    pub end: Vec<u8>,
     /// The number of leading rows that do not belong to the range.
-    pub(super) skipped: i64,
+    pub skipped: i64,
 }
 
 impl Output {
@@ -212,6 +214,27 @@ impl Output {
             return Err(StepError::TooLarge);
         }
         Ok(self.codec.decode(rows.iter().map(Vec::as_slice))?)
+    }
+
+    /// Returns, in stored order, the first `limit` of those rows that lie in one of some sorted
+    /// ranges.
+    ///
+    /// # Errors
+    /// Fails if the rows have other columns than the result.
+    pub fn within(
+        &self,
+        rows: &RecordBatch,
+        ranges: &[KeyRange],
+        limit: usize,
+    ) -> Result<RecordBatch, ArrowError> {
+        let encoded = self.codec.all.encode(rows)?;
+        let mut found = Vec::from_iter((0..rows.num_rows()).map(|row| encoded.get(row)));
+        found.retain(|row| {
+            let key = self.key(row);
+            ranges.get(ranges.partition_point(|it| it.end <= key)).is_some_and(|it| it.start <= key)
+        });
+        found.sort_unstable();
+        self.codec.decode(found.into_iter().take(limit))
     }
 
     /// Stores changes, and returns them with each row once.

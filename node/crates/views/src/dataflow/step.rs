@@ -10,9 +10,19 @@ use super::output::{OUTPUT_NODE, QUARANTINE_PART, ROWS_PART};
 use super::progress::{Progress, Usage};
 use super::state::{Copies, Space, Stored, Writes};
 
+/// The outcome of a step.
+#[derive(Debug)]
+pub struct Stepped {
+    /// The writes, which must be stored together with the progress.
+    pub writes: Writes,
+    /// The changes of the result.
+    pub changes: Changes,
+    /// The number of changes that each node has passed on, followed by that of the result.
+    pub emitted: Vec<usize>,
+}
+
 /// Applies events, one batch for each source. Updates the totals of `progress` but not its
-/// frontiers, and returns the writes that must be stored together with it, and the changes of
-/// the result.
+/// frontiers.
 ///
 /// # Errors
 /// See [`StepError`]. `progress` must then be discarded.
@@ -22,7 +32,7 @@ pub fn step(
     stored: &dyn Stored,
     progress: &mut Progress,
     limits: &Limits,
-) -> Result<(Writes, Changes), StepError> {
+) -> Result<Stepped, StepError> {
     let is_first = progress.usage.is_empty();
     progress.usage.resize(graph.nodes.len() + 1, Usage::default());
     let (mut context, mut writes) = (Context::new(limits), Writes::default());
@@ -36,7 +46,7 @@ pub fn step(
         }
         let mut spaces: Vec<Space<'_>> =
             (0..spaces_of(node)).map(|part| Space::new(stored, id, part)).collect();
-        let output = match &node.operator {
+        let mut output = match &node.operator {
             Operator::Source(index) => Changes::inserting(&node.schema, &events[*index])?,
             Operator::Upsert(upsert) => {
                 upsert.apply(&inputs[0].rows, &mut spaces[0], &mut context)?
@@ -53,13 +63,18 @@ pub fn step(
             Operator::Group(group) => group.apply(inputs[0], &mut spaces, &mut context)?,
             Operator::Window(window) => window.apply(inputs[0], &mut spaces[0], &mut context)?,
         };
+        limits.mutant.inspect(|mutant| mutant(&node.operator, &mut output));
         for space in spaces {
             context.spend(space.finish(&mut writes, usage))?;
         }
         outputs.push(output);
     }
     let (Some(result), Some(usage)) = (outputs.last(), progress.usage.last_mut()) else {
-        return Ok((writes, Changes::none(graph.output.schema())));
+        return Ok(Stepped {
+            writes,
+            changes: Changes::none(graph.output.schema()),
+            emitted: Vec::new(),
+        });
     };
     let mut rows = Space::new(stored, OUTPUT_NODE, ROWS_PART);
     let result = graph.output.apply(result, &mut rows)?;
@@ -74,7 +89,8 @@ pub fn step(
     let changes = context.quarantined.into_iter();
     reasons.add(changes.map(|(why, count)| (why.into(), Copies::of(count))).collect())?;
     reasons.finish(&mut writes, usage);
-    Ok((writes, result))
+    let emitted = outputs.iter().chain([&result]).map(Changes::len).collect();
+    Ok(Stepped { writes, changes: result, emitted })
 }
 
 /// Returns the number of maps in which a node keeps its state.

@@ -117,7 +117,7 @@ impl EngineInner {
             if turn.is_none() {
                 // Statements that all try again at once would mostly fail again.
                 let retries =
-                    Arc::clone(&self.dataflows()?.copy(ViewId::of_table(table.id)).retries);
+                    Arc::clone(&self.dataflows()?.copy(ViewId::of_table(table.id), 0).retries);
                 turn = Some(retries.lock_owned().await);
             }
         }

@@ -9,6 +9,7 @@ mod canonical;
 mod joins;
 mod lower;
 mod prepare;
+mod shards;
 pub(crate) mod tables;
 mod windows;
 
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use alluvium_core::ids::ViewId;
 use alluvium_core::index::IndexDefinition;
 use alluvium_core::stream::Stream;
+use alluvium_core::view::{Sharding, ViewOptions};
 use alluvium_views::dataflow::{Graph, Index, Output, Progress, SortKey};
 use arrow::compute::SortOptions;
 use arrow::datatypes::SchemaRef;
@@ -48,6 +50,10 @@ pub(crate) struct DataflowPlan {
     pub(crate) order: Vec<SortKey>,
     /// Equal for two plans only if they can use each other's state.
     pub(crate) fingerprint: u64,
+    /// The shard that the graph computes. A view without shards has only shard 0.
+    pub(crate) shard: u32,
+    /// The plans of the other shards, if this is shard 0 of a view with shards.
+    others: Option<Vec<Arc<DataflowPlan>>>,
 }
 
 /// Some columns of a stream.
@@ -73,6 +79,18 @@ impl DataflowPlan {
     pub(crate) fn has_written(&self, progress: &Progress) -> bool {
         let indexes = self.graph.indexes.iter().map(|index| (&index.id, &true));
         progress.fingerprint == self.fingerprint && indexes.eq(&progress.indexes)
+    }
+
+    /// Returns the number of shards, if this is the plan of a whole view that has shards.
+    pub(crate) fn shards(&self) -> Option<u32> {
+        self.others.as_ref().map(|others| 1 + others.len() as u32)
+    }
+
+    /// Returns the plan of one shard of the view.
+    pub(crate) fn of_shard(self: &Arc<Self>, shard: u32) -> Result<Arc<DataflowPlan>, SqlError> {
+        let all = [self].into_iter().chain(self.others.iter().flatten());
+        let found = all.into_iter().find(|plan| plan.shard == shard).cloned();
+        found.ok_or_else(|| SqlError::internal("the view has no such shard"))
     }
 
     /// Returns true if both plans have the same state.
@@ -108,12 +126,29 @@ pub(crate) fn plan(
     state: &SessionState,
     query: LogicalPlan,
     inlined: &[ViewId],
-    indexes: &[IndexDefinition],
+    options: &ViewOptions,
 ) -> Result<DataflowPlan, SqlError> {
     let names = Vec::from_iter(query.schema().fields().iter().map(|field| field.name().clone()));
     let optimized = prepare::prepare(state, query)?;
+    let lower = |query: &LogicalPlan| lowered(state, query, &names, inlined, &options.indexes);
+    let Some(Sharding { shards, .. }) = options.sharding else { return lower(&optimized) };
+    let of = |shard| {
+        let plan = lower(&shards::shard_of(&optimized, shard, shards)?)?;
+        Ok::<_, SqlError>(DataflowPlan { shard, ..plan })
+    };
+    let others = (1..shards).map(|shard| of(shard).map(Arc::new)).collect::<Result<_, _>>()?;
+    Ok(DataflowPlan { others: Some(others), ..of(0)? })
+}
+
+fn lowered(
+    state: &SessionState,
+    optimized: &LogicalPlan,
+    names: &[String],
+    inlined: &[ViewId],
+    indexes: &[IndexDefinition],
+) -> Result<DataflowPlan, SqlError> {
     let mut builder = Builder::new(state);
-    let result = builder.lower(&optimized)?;
+    let result = builder.lower(optimized)?;
     if builder.streams.is_empty() {
         return Err(SqlError::unsupported(
             "this query reads no events, so there is nothing to maintain",
@@ -159,6 +194,15 @@ impl Builder<'_> {
         let versions = (STATE_VERSION, arrow::ARROW_VERSION, datafusion::DATAFUSION_VERSION);
         let fingerprint = fnv(&format!("{versions:?}|{ids:?}|{text}"));
         let graph = Graph { nodes, output, indexes };
-        Ok(DataflowPlan { graph, streams, scans, notes, order: result.order, fingerprint })
+        Ok(DataflowPlan {
+            graph,
+            streams,
+            scans,
+            notes,
+            order: result.order,
+            fingerprint,
+            shard: 0,
+            others: None,
+        })
     }
 }

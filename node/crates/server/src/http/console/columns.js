@@ -1,14 +1,16 @@
-// The columns of one stream or view, and its number of rows.
+// The columns of one stream or view, its number of rows, and the operators of a view.
 
 import { MARK, ask, rows } from "./api.js";
 import { fill, h, queryLink, section, table } from "./dom.js";
 import { count, tableName, value } from "./format.js";
+import * as operators from "./operators.js";
 
 export async function show(body, signal, name) {
   const back = h("a", { href: "#tables" }, "All streams and views");
   const content = h("div", {}, h("p", { class: "wait" }, "Loading …"));
   const size = h("span", { id: "row-count" }, "Counting rows …");
-  fill(body, h("p", { class: "row" }, back, queryLink(name)), content);
+  const graph = h("div");
+  fill(body, h("p", { class: "row" }, back, queryLink(name)), content, graph);
   try {
     const described = await ask(`${MARK}DESCRIBE ${tableName(name)}`, { signal });
     fill(content, section(name, size, columnTable(described)));
@@ -17,6 +19,8 @@ export async function show(body, signal, name) {
     return;
   }
   try {
+    const views = await rows("SELECT view FROM system.views", signal);
+    if (views.some(({ view }) => view === name)) operators.show(graph, signal, name);
     const [{ n }] = await rows(`SELECT count(*) AS n FROM ${tableName(name)}`, signal);
     fill(size, `${count(n)} ${n === 1 ? "row" : "rows"}`);
   } catch (error) {

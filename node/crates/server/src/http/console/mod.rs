@@ -43,7 +43,7 @@ const fn file(name: &'static str, kind: &'static str, text: &'static str) -> Fil
     File { name, kind, text }
 }
 
-const FILES: [File; 18] = [
+const FILES: [File; 19] = [
     file("", HTML, include_str!("index.html")),
     file("app.css", CSS, include_str!("app.css")),
     file("icon.svg", SVG, include_str!("icon.svg")),
@@ -54,6 +54,7 @@ const FILES: [File; 18] = [
     file("cluster.js", JS, include_str!("cluster.js")),
     file("tables.js", JS, include_str!("tables.js")),
     file("columns.js", JS, include_str!("columns.js")),
+    file("operators.js", JS, include_str!("operators.js")),
     file("load.js", JS, include_str!("load.js")),
     file("download.js", JS, include_str!("download.js")),
     file("editor.js", JS, include_str!("editor.js")),

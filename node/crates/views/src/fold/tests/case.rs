@@ -175,6 +175,7 @@ impl Shape {
                 emit_final_after: None,
                 on_error: self.on_error,
                 dataflow: false,
+                sharding: None,
                 indexes: Vec::new(),
             },
             fingerprint: 7,

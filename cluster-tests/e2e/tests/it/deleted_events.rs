@@ -1,0 +1,108 @@
+//! `DELETE` on a stream: what queries, views, disks and backups have afterwards.
+
+use anyhow::{Result, ensure};
+use cluster_e2e::client::Client;
+use cluster_e2e::cluster::Cluster;
+use cluster_e2e::cluster::status::poll;
+
+use crate::steps::{
+    SEAL_AT_ONCE, WAIT_MAX, assert_refused, command, files_with, number, run, sealing_node,
+    wait_sealed,
+};
+
+/// Texts without repetitions are stored as they are, even in compressed blocks.
+const TEXTS: [&str; 2] = ["Zq8#vK1&xW5@", "Hc2+nF6=dL4~"];
+
+/// The count and the sum from the stream, from a fold and from a dataflow.
+async fn assert_totals(client: &Client, expected: [i64; 2]) -> Result<()> {
+    let queries = [
+        "SELECT count(*), sum(n)::bigint FROM s",
+        "SELECT sum(events)::bigint, sum(total)::bigint FROM by_note",
+        "SELECT count(*), sum(n)::bigint FROM paired",
+        "SELECT (SELECT count(*) FROM s), (SELECT sum(total)::bigint FROM by_note)",
+    ];
+    for sql in queries {
+        assert_eq!(client.query(sql).await?.integer_rows::<2>()?, [expected], "{sql}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_events_leave_queries_views_and_every_disk() -> Result<()> {
+    let ([deleted, kept], mut cluster) =
+        (TEXTS, Cluster::start_on_loopback(3, &[SEAL_AT_ONCE]).await?);
+    let client = cluster.client(0).await?;
+    let insert = format!(
+        "INSERT INTO s SELECT n, CASE WHEN n = 7 THEN '{deleted}' WHEN n = 8 THEN '{kept}' ELSE '' \
+         END, INTERVAL '1 day', ARRAY[n] FROM generate_series(1, 100) AS g (n)"
+    );
+    let statements = [
+        "CREATE STREAM s (n BIGINT NOT NULL, note TEXT NOT NULL, span INTERVAL NOT NULL, \
+         items BIGINT[] NOT NULL) PARTITION BY (n) WITH (partitions = 3, replicas = 2)",
+        "CREATE MATERIALIZED VIEW by_note AS SELECT note, count(*) AS events, sum(n) AS total, \
+         max(100 / n) AS ratio, count(span) AS spans FROM s GROUP BY note",
+        "CREATE MATERIALIZED VIEW paired AS SELECT n, a.note FROM s a JOIN s b USING (n)",
+        &insert,
+    ];
+    run(&client, &statements).await?;
+    assert_totals(&client, [100, 5_050]).await?;
+    let found = |cluster: &Cluster, text| {
+        Vec::from_iter((0..3).flat_map(|node| files_with(cluster.node(node).data_dir(), text)))
+    };
+    ensure!(!found(&cluster, deleted).is_empty(), "the search finds nothing");
+    run(&client, &["DELETE FROM s WHERE n % 7 = 0 OR n > 90"]).await?;
+    for node in 0..3 {
+        assert_totals(&cluster.client(node).await?, [78, 3_549]).await?;
+    }
+    poll(WAIT_MAX, async || {
+        let left = found(&cluster, deleted);
+        ensure!(left.is_empty(), "still in {left:?}");
+        Ok(Some(()))
+    })
+    .await?;
+    ensure!(!found(&cluster, kept).is_empty(), "the search finds nothing");
+
+    cluster.kill(1).await?;
+    cluster.restart_dead().await?;
+    let client = cluster.client(1).await?;
+    run(&client, &["DELETE FROM s AS e USING paired p WHERE e.n = p.n AND p.n < 3"]).await?;
+    assert_totals(&client, [76, 3_546]).await?;
+    assert_eq!(number(&client, "SELECT min(n) FROM s").await?, 3);
+    let audit = client.query("AUDIT VIEW by_note").await?;
+    assert_eq!(audit.texts(audit.column("verdict")?)?, ["equal"; 3]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_stream_is_restored_without_its_deleted_events() -> Result<()> {
+    let (node, client) = sealing_node().await?;
+    let statements = [
+        "CREATE STREAM s (n BIGINT) WITH (partitions = 2)",
+        "INSERT INTO s SELECT * FROM generate_series(1, 10)",
+        "DELETE FROM s WHERE n IN (1, 5, 6)",
+    ];
+    run(&client, &statements).await?;
+    let (folder, address) = (tempfile::tempdir()?, Some(node.addresses()?.client.as_str()));
+    let backup = folder.path().to_string_lossy();
+    command(&["backup", "create", &backup], address).await?;
+    command(&["backup", "restore", &backup, "--stream", "s", "--as", "t"], address).await?;
+    let totals = client.query("SELECT count(*), sum(n)::bigint FROM t").await?;
+    assert_eq!(totals.integer_rows::<2>()?, [[7, 43]]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_deletion_that_is_too_scattered_changes_nothing() -> Result<()> {
+    let (_node, client) = sealing_node().await?;
+    let statements = [
+        "CREATE STREAM s (n BIGINT) WITH (partitions = 1)",
+        "INSERT INTO s SELECT * FROM generate_series(1, 200002)",
+    ];
+    run(&client, &statements).await?;
+    wait_sealed(&client, "s").await?;
+    assert_refused(&client, "DELETE FROM s WHERE _offset % 2 = 0", "100000 runs").await;
+    assert_eq!(number(&client, "SELECT count(*) FROM s").await?, 200_002);
+    run(&client, &["DELETE FROM s WHERE _offset % 2 = 0 AND _offset < 200000"]).await?;
+    assert_eq!(number(&client, "SELECT count(*) FROM s WHERE n > 0").await?, 100_002);
+    Ok(())
+}

@@ -1,0 +1,198 @@
+//! Holds the shards of a view at one frontier for a statement, wherever they are.
+//!
+//! A lease is the remote form of the lock on a copy. Every statement takes its locks and leases in
+//! the order of view and shard, so none waits for another in a cycle.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use alluvium_core::ids::NodeId;
+use alluvium_core::view::View;
+use alluvium_formats::wire;
+use alluvium_views::dataflow::{KeyRange, Progress, conform};
+use arrow::compute::concat_batches;
+use arrow::datatypes::SchemaRef;
+use bytes::Bytes;
+use futures::future::{BoxFuture, try_join_all};
+use futures::{StreamExt, TryStreamExt};
+
+use super::request::{Frontiers, ShardId, ShardRequest};
+use super::table::Batches;
+use crate::error::SqlError;
+use crate::host::copies::unavailable;
+use crate::host::{FragmentOutput, Host};
+use crate::views::dataflow::DataflowPlan;
+
+/// The attempts to find a shard, which with their pauses outlast the detection of a failed node.
+const ATTEMPTS_MAX: u32 = 100;
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Serves a request for a shard on this node.
+pub(crate) type Serve =
+    Arc<dyn Fn(ShardRequest) -> BoxFuture<'static, Result<FragmentOutput, SqlError>> + Send + Sync>;
+
+/// The means to reach the shards of one view.
+#[derive(Clone)]
+pub(crate) struct Shards {
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) here: Serve,
+    pub(crate) view: Arc<View>,
+    pub(crate) plan: Arc<DataflowPlan>,
+}
+
+/// The shards of a view while they are held.
+#[derive(Clone)]
+pub(crate) struct Leased {
+    of: Shards,
+    /// The node of each shard, unless that is this one, and the number of its lease.
+    leases: Vec<(Option<NodeId>, u64)>,
+}
+
+/// Leases that end when this is dropped.
+pub(crate) struct Leases {
+    pub(crate) leased: Leased,
+    /// The position of each shard.
+    pub(crate) progress: Vec<Progress>,
+    _responses: Mutex<Vec<FragmentOutput>>,
+}
+
+impl Shards {
+    fn numbers(&self) -> std::ops::Range<u32> {
+        0..self.plan.shards().unwrap_or(1)
+    }
+
+    async fn ask(
+        &self,
+        node: Option<NodeId>,
+        request: ShardRequest,
+    ) -> Result<FragmentOutput, SqlError> {
+        match node {
+            Some(node) => self.host.ask_shard(node, request.encode()).await,
+            None => (self.here)(request).await,
+        }
+    }
+
+    fn is_in_catalog(&self) -> bool {
+        let entry = self.host.views().get(&self.view.definition.name).cloned();
+        entry
+            .iter()
+            .flat_map(|it| it.next.iter().chain([&it.current]))
+            .any(|it| it.id == self.view.id)
+    }
+
+    /// Returns the first of a shard's nodes that answers, and its response.
+    async fn ask_any(
+        &self,
+        shard: u32,
+        request: impl Fn(ShardId) -> ShardRequest,
+    ) -> Result<(Option<NodeId>, FragmentOutput), SqlError> {
+        let fingerprint = self.plan.of_shard(shard)?.fingerprint;
+        let request = request(ShardId { view: self.view.id, shard, fingerprint });
+        let mut reason = "no node is alive".to_owned();
+        for _ in 0..ATTEMPTS_MAX {
+            for node in self.host.shard_holders(&self.view, shard) {
+                match self.ask(node, request.clone()).await {
+                    // The other node's catalog may lag.
+                    Err(error @ SqlError::NotFound { .. }) if node.is_some() => {
+                        reason = error.to_string()
+                    }
+                    Err(error @ SqlError::Unavailable { .. }) => reason = error.to_string(),
+                    outcome => return Ok((node, outcome?)),
+                }
+            }
+            let name = &self.view.definition.name;
+            if !self.is_in_catalog() {
+                return Err(SqlError::NotFound {
+                    reason: format!("\"{name}\" has just changed; try again"),
+                });
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Err(unavailable(format!(
+            "shard {shard} of view \"{}\": {reason}",
+            self.view.definition.name
+        )))
+    }
+
+    /// Waits until every shard has passed `floor`. A long backfill runs here, with nothing held.
+    pub(crate) async fn reach(&self, floor: &Frontiers) -> Result<(), SqlError> {
+        let request = |id| ShardRequest::Reach(id, floor.clone());
+        try_join_all(self.numbers().map(|shard| self.ask_any(shard, request))).await.map(drop)
+    }
+
+    /// Stops every shard somewhere at or beyond `floor`.
+    pub(crate) async fn hold(&self, floor: &Frontiers) -> Result<Leases, SqlError> {
+        let (mut leases, mut progress, mut responses) = (Vec::new(), Vec::new(), Vec::new());
+        for shard in self.numbers() {
+            let (node, mut response) =
+                self.ask_any(shard, |id| ShardRequest::Hold(id, floor.clone())).await?;
+            let first = first(&mut response).await?;
+            let (lease, rest) = first.split_first_chunk().ok_or_else(|| unavailable("no lease"))?;
+            leases.push((node, u64::from_le_bytes(*lease)));
+            progress.push(Progress::decode(rest).map_err(unavailable)?);
+            responses.push(response);
+        }
+        Ok(Leases {
+            leased: Leased { of: self.clone(), leases },
+            progress,
+            _responses: responses.into(),
+        })
+    }
+
+    /// Returns the encoded result of the audit of each shard.
+    pub(crate) async fn audit(&self) -> Result<Vec<Bytes>, SqlError> {
+        let audits = self.numbers().map(|shard| async move {
+            first(&mut self.ask_any(shard, ShardRequest::Audit).await?.1).await
+        });
+        try_join_all(audits).await
+    }
+}
+
+impl Leases {
+    /// Advances every shard to exactly `frontiers`, and returns their totals.
+    pub(crate) async fn advance(&self, frontiers: Frontiers) -> Result<Progress, SqlError> {
+        let Leased { of, leases } = &self.leased;
+        let mut each = Vec::new();
+        for (node, lease) in leases.iter().copied() {
+            let response = of.ask(node, ShardRequest::Advance(lease, frontiers.clone()));
+            each.push(async {
+                Progress::decode(&first(&mut response.await?).await?).map_err(unavailable)
+            });
+        }
+        let each = try_join_all(each).await?;
+        let rows = each.iter().map(|shard| shard.rows).sum();
+        let quarantined = each.iter().map(|shard| shard.quarantined).sum();
+        Ok(Progress { rows, quarantined, frontiers, ..Progress::default() })
+    }
+}
+
+impl Leased {
+    /// Begins to read at least these ranges of each shard, in stored order.
+    pub(crate) async fn begin(&self, ranges: &[KeyRange]) -> Result<Vec<Batches>, SqlError> {
+        let mut each = Vec::new();
+        for (node, lease) in self.leases.iter().copied() {
+            each.push(self.of.ask(node, ShardRequest::Scan(lease, ranges.to_vec())));
+        }
+        let (responses, schema) = (try_join_all(each).await?, self.of.plan.graph.output.schema());
+        Ok(responses.into_iter().map(|response| decoded(response, Arc::clone(schema))).collect())
+    }
+}
+
+fn decoded(response: FragmentOutput, schema: SchemaRef) -> Batches {
+    let batches = response.map(move |bytes| {
+        let (sent, batches) = wire::decode_batches(bytes?).map_err(unavailable)?;
+        let rows = concat_batches(&sent, &batches)?;
+        Ok(conform(&schema, rows.columns().into(), rows.num_rows())?)
+    });
+    batches.boxed()
+}
+
+async fn first(response: &mut FragmentOutput) -> Result<Bytes, SqlError> {
+    response.try_next().await?.ok_or_else(|| unavailable("a shard's response is empty"))
+}
+
+impl std::fmt::Debug for Leased {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Leased").field(&self.leases).finish()
+    }
+}

@@ -1,0 +1,206 @@
+//! Serves the requests of statements for the shards that this node maintains.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_core::ids::ViewId;
+use alluvium_core::view::View;
+use alluvium_formats::wire;
+use alluvium_views::dataflow::{KeyRange, Progress};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+
+use super::{Engine, EngineInner};
+use crate::dataflow::request::{Frontiers, ShardId, ShardRequest};
+use crate::dataflow::shards::Shards;
+use crate::dataflow::table::begin_ranges;
+use crate::error::SqlError;
+use crate::host::copies::{Dataflows, Leased, lock, unavailable};
+use crate::host::{FragmentOutput, Freshness};
+use crate::views::dataflow::DataflowPlan;
+
+/// The time after which a lease ends even if its statement has not released it.
+const LEASE_MAX: Duration = Duration::from_secs(30);
+
+/// The part of the engine's interface that concerns shards.
+pub(crate) trait ServeShards {
+    fn serve_shard(&self, request: ShardRequest)
+    -> BoxFuture<'_, Result<FragmentOutput, SqlError>>;
+
+    fn build_shards<'a>(&'a self, view: &'a Arc<View>) -> BoxFuture<'a, Result<(), SqlError>>;
+}
+
+/// Ends a lease when it is dropped.
+struct Granted(Arc<Dataflows>, u64);
+
+impl Drop for Granted {
+    fn drop(&mut self) {
+        lock(&self.0.leases).remove(&self.1);
+    }
+}
+
+impl Engine {
+    /// Serves another node's request for a shard. Dropping the response cancels the request.
+    ///
+    /// # Errors
+    /// Fails if the request is malformed, or the shard cannot be advanced or read.
+    pub async fn serve_shard(&self, request: &[u8]) -> Result<FragmentOutput, SqlError> {
+        self.inner.serve_shard(ShardRequest::decode(request).map_err(unavailable)?).await
+    }
+
+    /// Waits until every shard of a view includes the acknowledged events on one of its nodes.
+    ///
+    /// # Errors
+    /// Fails if a shard cannot be reached or advanced.
+    pub async fn build_shards(&self, view: &Arc<View>) -> Result<(), SqlError> {
+        self.inner.build_shards(view).await
+    }
+}
+
+impl ServeShards for EngineInner {
+    fn serve_shard(
+        &self,
+        request: ShardRequest,
+    ) -> BoxFuture<'_, Result<FragmentOutput, SqlError>> {
+        match request {
+            ShardRequest::Reach(id, floor) => self.reach_shard(id, floor).boxed(),
+            ShardRequest::Hold(id, floor) => self.hold_shard(id, floor).boxed(),
+            ShardRequest::Advance(lease, frontiers) => self.advance_shard(lease, frontiers).boxed(),
+            ShardRequest::Scan(lease, ranges) => self.scan_shard(lease, ranges).boxed(),
+            ShardRequest::Audit(id) => async move {
+                let (view, plan) = self.planned(id)?;
+                let rows = self.audit_copy(&view, &plan).await?.collect().await?;
+                Ok(stream::iter(rows).map(|rows| Ok(wire::encode_batch(&rows))).boxed() as _)
+            }
+            .boxed(),
+        }
+    }
+
+    fn build_shards<'a>(&'a self, view: &'a Arc<View>) -> BoxFuture<'a, Result<(), SqlError>> {
+        async move {
+            let plan = self.dataflow_of(view)?;
+            let pins = self.pin_sources(&plan, &Freshness::Linearizable).await?;
+            self.shards(view, &plan).reach(&super::dataflows::frontiers(&plan, &pins)).await
+        }
+        .boxed()
+    }
+}
+
+impl EngineInner {
+    /// Returns the means to reach the shards of a view.
+    pub(super) fn shards(&self, view: &Arc<View>, plan: &Arc<DataflowPlan>) -> Shards {
+        let engine = Arc::new(self.clone());
+        let here = Arc::new(move |request| {
+            let engine = Arc::clone(&engine);
+            async move { engine.serve_shard(request).await }.boxed()
+        });
+        Shards {
+            host: Arc::clone(&self.host),
+            here,
+            view: Arc::clone(view),
+            plan: Arc::clone(plan),
+        }
+    }
+
+    fn shard_plan(
+        &self,
+        id: ViewId,
+        shard: u32,
+    ) -> Result<(Arc<View>, Arc<DataflowPlan>), SqlError> {
+        let views = self.host.views();
+        let mut generations = views.values().flat_map(|it| it.next.iter().chain([&it.current]));
+        let view = generations.find(|view| view.id == id);
+        let view = view.ok_or_else(|| unavailable("the view is not known on its node"))?;
+        Ok((Arc::clone(view), self.dataflow_of(view)?.of_shard(shard)?))
+    }
+
+    /// Shards that were planned differently would divide the rows differently.
+    fn planned(&self, id: ShardId) -> Result<(Arc<View>, Arc<DataflowPlan>), SqlError> {
+        let found = self.shard_plan(id.view, id.shard)?;
+        if found.1.fingerprint != id.fingerprint {
+            return Err(unavailable("its node plans the view differently; finish the upgrade"));
+        }
+        Ok(found)
+    }
+
+    async fn reach_shard(&self, id: ShardId, floor: Frontiers) -> Result<FragmentOutput, SqlError> {
+        let (view, plan) = self.planned(id)?;
+        let pins =
+            self.pin_sources(&plan, &Freshness::AtLeast(floor.into_iter().collect())).await?;
+        self.reach(&view, &plan, &pins).await?;
+        Ok(Box::pin(stream::empty()))
+    }
+
+    async fn hold_shard(&self, id: ShardId, floor: Frontiers) -> Result<FragmentOutput, SqlError> {
+        let (view, plan) = self.planned(id)?;
+        let (mut state, progress) = self.lock(&view, &plan).await?;
+        if !includes(&progress, &floor) {
+            let known =
+                self.pin_sources(&plan, &Freshness::AtLeast(floor.into_iter().collect())).await?;
+            let pins = self.pin_beyond(&plan, &progress, &known).await?;
+            state = self.advance(&view, &plan, state, &pins).await?;
+        }
+        let (dataflows, progress) = (self.dataflows()?, state.progress.clone().unwrap_or_default());
+        // A random number keeps a request from finding the lease of another process.
+        let lease = RandomState::new().hash_one(id.shard);
+        lock(&dataflows.leases).insert(lease, Arc::new(Some((state, id.view, id.shard)).into()));
+        let granted = Granted(dataflows, lease);
+        let expiry = stream::once(tokio::time::sleep(LEASE_MAX)).filter_map(move |()| {
+            let _until_the_end = &granted;
+            std::future::ready(None)
+        });
+        let first = Bytes::from([&lease.to_le_bytes()[..], &progress.encode()].concat());
+        Ok(Box::pin(stream::iter([Ok(first)]).chain(expiry)))
+    }
+
+    async fn leased(
+        &self,
+        lease: u64,
+    ) -> Result<tokio::sync::OwnedMutexGuard<Option<Leased>>, SqlError> {
+        let found = lock(&self.dataflows()?.leases).get(&lease).cloned();
+        Ok(found.ok_or_else(expired)?.lock_owned().await)
+    }
+
+    async fn advance_shard(
+        &self,
+        lease: u64,
+        frontiers: Frontiers,
+    ) -> Result<FragmentOutput, SqlError> {
+        let mut leased = self.leased(lease).await?;
+        let (mut state, id, shard) = leased.take().ok_or_else(expired)?;
+        if !state.is_readable || state.progress.as_ref().is_none_or(|it| it.frontiers != frontiers)
+        {
+            let (view, plan) = self.shard_plan(id, shard)?;
+            let pins =
+                self.pin_sources(&plan, &Freshness::AsOf(frontiers.into_iter().collect())).await?;
+            state = self.advance(&view, &plan, state, &pins).await?;
+        }
+        let progress = state.progress.clone().unwrap_or_default().encode();
+        *leased = Some((state, id, shard));
+        Ok(Box::pin(stream::iter([Ok(progress.into())])))
+    }
+
+    async fn scan_shard(
+        &self,
+        lease: u64,
+        ranges: Vec<KeyRange>,
+    ) -> Result<FragmentOutput, SqlError> {
+        let leased = self.leased(lease).await?;
+        let (state, id, shard) = leased.as_ref().ok_or_else(expired)?;
+        let (_, plan) = self.shard_plan(*id, *shard)?;
+        let (_, batches) = begin_ranges(plan, Arc::clone(&state.store), 0, ranges).await?;
+        Ok(Box::pin(batches.map_ok(|rows| wire::encode_batch(&rows))))
+    }
+}
+
+fn includes(progress: &Progress, floor: &Frontiers) -> bool {
+    floor.iter().all(|(stream, ends)| {
+        ends.0.iter().all(|(partition, end)| *end <= progress.next(*stream, *partition))
+    })
+}
+
+fn expired() -> SqlError {
+    unavailable("the lease on a shard has expired; try again")
+}
