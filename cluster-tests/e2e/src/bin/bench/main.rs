@@ -9,6 +9,7 @@
 mod backfill;
 mod cluster;
 mod compare;
+mod dataflows;
 mod flink;
 mod folds;
 mod freshness;
@@ -70,6 +71,8 @@ enum Benchmark {
     Start(start::StartOptions),
     /// Views: ingest overhead, freshness, backfill and query latency.
     Views(view_workload::ViewsOptions),
+    /// Dataflows: Nexmark beside Flink, the cost of a change, ranks beside Redis, and shards.
+    Dataflows(dataflows::DataflowsOptions),
     /// Three nodes: ingest compared with etcd, idle cost, rebalancing, restarts and failover.
     Cluster(cluster::ClusterOptions),
     /// Memory and CPU use of an idle node.
@@ -107,6 +110,7 @@ async fn run(benchmark: Benchmark) -> anyhow::Result<()> {
         Benchmark::Lookups(options) => lookups::run(&options).await,
         Benchmark::Start(options) => start::run(&options).await,
         Benchmark::Views(options) => views::run(&options).await,
+        Benchmark::Dataflows(options) => dataflows::run(&options).await,
         Benchmark::Cluster(options) => cluster::run(&options).await,
         Benchmark::Idle(options) => start::idle(&options).await,
         Benchmark::Compare(options) => compare::run(&options).await,

@@ -1,0 +1,35 @@
+import java.io.BufferedReader;
+import java.io.InputStreamReader;
+import org.apache.flink.table.api.EnvironmentSettings;
+import org.apache.flink.table.api.TableEnvironment;
+
+/**
+ * Runs Flink SQL statements in a cluster within this process, one for each line of input.
+ *
+ * <p>java -cp 'LIB/*' Queries.java PARALLELISM
+ *
+ * <p>Answers each line with the seconds from the submission of its job to the end, or with the
+ * error. State is on the heap, and there are no checkpoints.
+ */
+public class Queries {
+    public static void main(String[] arguments) throws Exception {
+        TableEnvironment tables =
+                TableEnvironment.create(EnvironmentSettings.newInstance().inStreamingMode().build());
+        tables.getConfig().set("parallelism.default", arguments[0]);
+        tables.getConfig().set("table.exec.mini-batch.enabled", "true");
+        tables.getConfig().set("table.exec.mini-batch.allow-latency", "1 s");
+        tables.getConfig().set("table.exec.mini-batch.size", "50000");
+        BufferedReader input = new BufferedReader(new InputStreamReader(System.in));
+        for (String sql; (sql = input.readLine()) != null; ) {
+            try {
+                var job = tables.executeSql(sql).getJobClient();
+                long millis = job.isEmpty() ? 0 : job.get().getJobExecutionResult().get().getNetRuntime();
+                System.out.println("seconds " + millis / 1e3);
+            } catch (Exception error) {
+                System.out.println("error " + String.valueOf(error).replace('\n', ' '));
+            }
+        }
+        // Threads of the cluster would keep the process alive.
+        System.exit(0);
+    }
+}

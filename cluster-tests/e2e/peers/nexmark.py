@@ -1,0 +1,136 @@
+"""The queries of Nexmark as materialized views, beside Flink SQL."""
+
+import importlib.util
+import os
+import pathlib
+import re
+import statistics
+import subprocess
+import tempfile
+
+import duckdb
+import pyarrow
+from local_nodes import Node, cluster, head, median, row, seconds
+
+HERE = pathlib.Path(__file__).resolve().parent
+EVENTS = int(os.environ.get("NEXMARK_EVENTS", "500000"))
+
+# A person, three auctions and 46 bids in every 50 events, at 10,000 events a second.
+NUMBERS = f"""(SELECT n, n // 50 AS era, (hash(n) >> 1)::BIGINT AS h, hash(n, 1) % 1000000 AS r,
+  TIMESTAMP '2026-03-01 23:59:40' + to_milliseconds(n // 10) AS at FROM range({EVENTS}) t (n))"""
+PERSON = "greatest(0, era - h // 7 % 1000)"
+STREAMS = {
+    "person": f"""SELECT era AS id, 'name ' || era AS name, 'city ' || h % 10 AS city,
+      ['OR', 'ID', 'CA', 'WA', 'AZ'][1 + h % 5] AS state, "at" AS date_time
+      FROM {NUMBERS} WHERE n % 50 = 0""",
+    "auction": f"""SELECT 3 * era + n % 50 - 1 AS id, 'item ' || n AS item_name, {PERSON} AS seller,
+      10 + h % 5 AS category, "at" + to_seconds(1 + h % 11) AS expires, "at" AS date_time
+      FROM {NUMBERS} WHERE n % 50 BETWEEN 1 AND 3""",
+    "bid": f"""SELECT greatest(0, 3 * era - h % 100) AS auction, {PERSON} AS bidder,
+      (100 * 10 ** (r * 6e-6))::BIGINT AS price,
+      ['Apple', 'Google', 'Facebook', 'Baidu', 'one', 'other'][1 + h // 11 % 6] AS channel,
+      concat('https://example.com/', h % 3, '/', h % 5, '/', h % 7, '/item.htm?query=1',
+             if(n % 2 = 0, '&channel_id=' || h % 11, '')) AS url,
+      md5(n::TEXT) AS extra, "at" AS date_time FROM {NUMBERS} WHERE n % 50 > 3""",
+    "side_input": f"""SELECT n AS key, 'value ' || n AS value, "at" AS date_time
+      FROM {NUMBERS} WHERE n < 100""",
+}
+TYPES = {"int64": "BIGINT", "string": "VARCHAR", "timestamp[us]": "TIMESTAMP"}
+
+# The differences in spelling between the two dialects, applied in order.
+FLINK_SPELLING = [
+    (r"(\w+)::date", r"CAST(\1 AS DATE)"),
+    (r"date_trunc\('minute', (\w+)\)", r"FLOOR(\1 TO MINUTE)"),
+    (r"\blength\(", "CHAR_LENGTH("),
+    (r"split_part\(([^()]*), (\d)\)", r"SPLIT_INDEX(\1, \2 - 1)"),
+    (r"(?<!['\w])(final|day|minute|period|value|key)\b(?!')", r"`\1`"),
+    (r"(SELECT CAST.*GROUP BY) 1$", r"\1 CAST(date_time AS DATE)"),
+    (r"SELECT (\w+)(, CAST.*GROUP BY) 1, 2$", r"SELECT \1\2 \1, CAST(date_time AS DATE)"),
+]
+
+
+def queries(file: str) -> dict[str, str]:
+    """Returns the queries of a file by name, each on one line."""
+    parts = re.findall(r"^-- (q\d+).*?\n(.*?);\n", (HERE / file).read_text(), re.M | re.S)
+    return {name: " ".join(text.split("-- DuckDB")[0].split()) for name, text in parts}
+
+
+def columns(rows: pyarrow.Table, quote: str) -> str:
+    """Returns the definitions of the columns."""
+    return ", ".join(f"{quote}{it.name}{quote} {TYPES[str(it.type)]}" for it in rows.schema)
+
+
+def maintain(node: Node, query: str, data: dict[str, pyarrow.Table]) -> float:
+    """Returns the time from the first append until a read of the view includes the last."""
+    data = {name: rows for name, rows in data.items() if re.search(f"(FROM|JOIN) {name}", query)}
+    for name, rows in data.items():
+        node.sql(f"CREATE STREAM {name} ({columns(rows, '')}) WITH (event_time = 'date_time')")
+    node.sql(f"CREATE MATERIALIZED VIEW v AS {query}")
+    taken = seconds(node.load, data) + seconds(node.sql, "SELECT * FROM v LIMIT 1")
+    node.sql("DROP MATERIALIZED VIEW v")
+    for name in data:
+        node.sql(f"DROP STREAM {name} PURGE")
+    return taken
+
+
+class Flink:
+    """Flink in a process of its own, which reads the events from files and discards the results."""
+
+    def __init__(self, process: subprocess.Popen[str]) -> None:
+        self.process, self.sinks = process, 0
+
+    def sql(self, text: str) -> float:
+        """Runs a statement, and returns the duration of its job."""
+        assert self.process.stdin and self.process.stdout
+        print(text, file=self.process.stdin, flush=True)
+        lines = (it for it in self.process.stdout if it.startswith(("seconds ", "error ")))
+        outcome, rest = next(lines).split(" ", 1)
+        assert outcome == "seconds", f"{text}: {rest}"
+        return float(rest)
+
+    def add(self, name: str, rows: pyarrow.Table, path: str) -> None:
+        """Defines a source without a watermark, and one with."""
+        duckdb.from_arrow(rows).write_csv(path, header=False)
+        fields = columns(rows, "`").replace("TIMESTAMP", "TIMESTAMP(3)")
+        source = f"WITH ('connector' = 'filesystem', 'path' = '{path}', 'format' = 'csv')"
+        self.sql(f"CREATE TABLE {name} ({fields}) {source}")
+        watermark = "WATERMARK FOR date_time AS date_time - INTERVAL '4' SECOND"
+        self.sql(f"CREATE TABLE timed_{name} ({fields}, {watermark}) {source}")
+
+    def maintain(self, query: str) -> float:
+        """Runs a query over all events."""
+        for pattern, spelling in FLINK_SPELLING:
+            query = re.sub(pattern, spelling, query)
+        self.sinks += 1
+        return self.sql(f"CREATE TABLE s{self.sinks} WITH ('connector' = 'blackhole') AS {query}")
+
+
+def run(binary: str) -> None:
+    """Prints the time of each query on both systems."""
+    data = {name: duckdb.sql(query).to_arrow_table() for name, query in STREAMS.items()}
+    ours = queries("../nexmark/queries.sql")
+    theirs = ours | queries("../nexmark/flink.sql")
+    package = importlib.util.find_spec("pyflink")
+    assert package and package.submodule_search_locations
+    jars = f"{next(iter(package.submodule_search_locations))}/lib/*"
+    java = ["java", "-cp", jars, str(HERE / "Queries.java"), str(os.cpu_count())]
+    pipe, quiet = subprocess.PIPE, subprocess.DEVNULL
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        subprocess.Popen(java, stdin=pipe, stdout=pipe, stderr=quiet, text=True) as process,
+        cluster(binary, 1) as [node],
+    ):
+        flink, ratios = Flink(process), []
+        for name, rows in data.items():
+            flink.add(name, rows, f"{folder}/{name}.csv")
+        flink.maintain(theirs["q0"])
+        head(f"query, {EVENTS:,} events", "Alluvium, s", "Flink, s", "Flink / Alluvium")
+        for name, query in ours.items():
+            own = median(maintain, node, query, data)
+            if name == "q6":
+                row(name, own, "not supported", "")
+                continue
+            peer = median(flink.maintain, theirs[name])
+            ratios.append(peer / own)
+            row(name, own, peer, peer / own)
+        row("geometric mean", "", "", statistics.geometric_mean(ratios))
