@@ -9,6 +9,7 @@ use alluvium_base::clock::{self, Stopwatch};
 use alluvium_base::config::Config;
 use alluvium_base::metrics::{ActorKind, Metrics};
 use alluvium_base::trace::export::SpanQueue;
+use alluvium_connectors::Connectors;
 use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::meta::{Meta, MetaCommand};
 use alluvium_core::partition::seal::SealPolicy;
@@ -38,6 +39,7 @@ use alluvium_service::append::AppendService;
 use alluvium_service::auth::Authenticator;
 use alluvium_service::auth::audit::Audit;
 use alluvium_service::auth::jwt::Jwt;
+use alluvium_service::foreign;
 use alluvium_service::node::compaction;
 use alluvium_service::node::dataflows;
 use alluvium_service::node::erasure;
@@ -316,7 +318,9 @@ impl Starting<'_> {
             statements.clone(),
         );
         let reads = Arc::new(ReadMemory::new(&compiler, &engine_options(config)));
+        let connectors = Arc::new(Connectors::new(config, config.data_dir.join(SPILL_DIR))?);
         let host = host.with_dataflows(flows).with_read_memory(reads.clone());
+        let host = host.with_connectors(connectors.clone());
         let host = Arc::new(host.keeping_dropped_streams(config.undrop_window));
         let engine = Engine::with_compiler(host, compiler.clone(), engine_options(config))?;
         let view_reader =
@@ -348,6 +352,7 @@ impl Starting<'_> {
             query_runtime: runtime,
             limits: config.limits,
             statements,
+            connectors,
             metrics,
             store,
             cluster,
@@ -467,6 +472,7 @@ fn spawn_upkeep(node: &Arc<Node>, dataflows: Arc<Dataflows>, io: &tokio::runtime
     node.query_runtime.spawn(compaction::run(node.clone(), dataflows.clone()));
     node.query_runtime.spawn(dataflows::run(node.clone(), dataflows));
     node.query_runtime.spawn(view_upgrade::run(node.clone()));
+    node.query_runtime.spawn(foreign::run(node.clone()));
     io.spawn(healing::save_peers(node.clone()));
     io.spawn(healing::retire_former_ids(node.clone()));
 }

@@ -12,6 +12,7 @@
 //! |---|---|
 //! | [`ids`], [`time`] | identifier, offset and time types |
 //! | [`schema`], [`stream`], [`view`] | definitions of streams and views |
+//! | [`foreign`] | definitions of servers, foreign tables, sources and sinks |
 //! | [`routing`] | hash partitioning of events |
 //! | [`partition`] | the state machine of a partition: offsets and idempotent producers |
 //! | [`meta`] | the state machine of the catalog: DDL, membership and replica placement |
@@ -22,6 +23,7 @@
 #![forbid(unsafe_code)]
 
 pub mod codec;
+pub mod foreign;
 #[cfg(test)]
 mod fuzz;
 pub mod ids;

@@ -5,7 +5,7 @@
 //! - Every incoming connection counts against its listener's limit and is subject to timeouts.
 //! - An identity comes only from the verified certificate of the connection itself, and ends when
 //!   that certificate is revoked.
-//! - TLS always uses the `ring` provider explicitly, never the process default.
+//! - Every TLS configuration that is built here names the `ring` provider explicitly.
 //!
 //! # Reading order
 //!

@@ -9,7 +9,7 @@
 //!
 //! - A statement reads each stream at one snapshot, and the result reports its frontier.
 //! - A scan yields each event of the snapshot exactly once.
-//! - A statement can open no file other than a pinned segment.
+//! - A statement can open no file other than a pinned segment, except through the connectors.
 //!
 //! # Reading order
 //!
@@ -23,6 +23,7 @@
 //! 6. [`distributed`]: plan fragments that run on other nodes.
 //! 7. [`views`]: compiling view definitions and reading views.
 //! 8. `dataflow`: tables, indexes, and views that join, retract and rank.
+//! 9. `foreign`: scans of files and of PostgreSQL.
 #![forbid(unsafe_code)]
 
 mod alter;
@@ -34,6 +35,7 @@ mod dialect;
 pub mod distributed;
 mod engine;
 mod error;
+mod foreign;
 mod functions;
 #[cfg(test)]
 mod fuzz;
@@ -60,6 +62,7 @@ pub use self::engine::describe::{ResultShape, StatementDescription};
 pub use self::engine::partitioned::PartitionedQuery;
 pub use self::engine::result::ROW_COUNT;
 pub use self::engine::stored::{Followed, Found, StoredRows};
+pub use self::parser::foreign::is_copy_to_file;
 pub use self::parser::parameters::{PARAMETERS_MAX, Parameter};
 pub use self::parser::starts_query;
 pub use copy::{CopyBatch, CopyIn, CopyOut, CopyRows};

@@ -22,6 +22,7 @@ use crate::dialect;
 use crate::dialect::relations::{NullSafeKeys, SeparateInLists};
 use crate::distributed::{Functions, RemotePushdown};
 use crate::error::SqlError;
+use crate::foreign::aggregates::RemoteAggregates;
 use crate::functions::{aggregates, date_bin, size_limit, window};
 use crate::limits::guard;
 use crate::optimizer::cooperative_join::CooperativeJoins;
@@ -154,6 +155,7 @@ fn logical_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     rules.insert(index, Arc::new(GroupedCountDistinct::new()));
     let index = rules.iter().position(|rule| rule.name() == ExtractEquijoinPredicate::new().name());
     rules.insert(index.expect("DataFusion has this rule"), Arc::new(NullSafeKeys));
+    rules.push(Arc::new(RemoteAggregates));
     rules.insert(0, Arc::new(SeparateInLists));
     rules.insert(0, Arc::new(ConditionalArguments));
     rules.into_iter().map(guard::logical).collect()

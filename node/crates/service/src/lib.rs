@@ -22,6 +22,7 @@
 pub mod append;
 pub mod auth;
 pub mod client;
+pub mod foreign;
 pub mod node;
 pub mod query_host;
 pub mod read;

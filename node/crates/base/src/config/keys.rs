@@ -304,6 +304,27 @@ pub const KEYS: &[Key] = &[
         help: "Time for which UNDROP STREAM can bring a dropped stream back; 0s deletes at once",
     },
     Key {
+        name: "import_dir",
+        flag: "import-dir",
+        value_name: Some("DIR"),
+        default: "",
+        help: "Directory below which SQL may read and write files; without it, there is none",
+    },
+    Key {
+        name: "connect_allow",
+        flag: "connect-allow",
+        value_name: Some("HOSTS"),
+        default: "",
+        help: "Hosts, *.domains and networks to which SQL may connect, separated by commas",
+    },
+    Key {
+        name: "secret_key_file",
+        flag: "secret-key-file",
+        value_name: Some("FILE"),
+        default: "",
+        help: "File with the key that encrypts the values of CREATE SECRET; the same on all nodes",
+    },
+    Key {
         name: "segment_bytes",
         flag: "segment-bytes",
         value_name: Some("SIZE"),

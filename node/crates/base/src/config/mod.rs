@@ -8,6 +8,7 @@
 //! An unknown key is an error in every source, and the error suggests the closest known key. A
 //! misspelt key that was silently ignored would be noticed only in production.
 
+mod connect;
 pub mod environment;
 mod exposure;
 pub mod jwt;
@@ -32,6 +33,7 @@ use config::{Environment, FileFormat, Source, Value, ValueKind};
 use self::jwt::JwtConfig;
 use self::tls::TlsFiles;
 
+pub use self::connect::AllowList;
 pub use self::environment::Variables;
 pub use self::limits::Limits;
 pub use self::seeds::Discovery;
@@ -94,6 +96,12 @@ pub struct Config {
     pub scrub_bytes: u64,
     /// The time for which a dropped stream can be brought back.
     pub undrop_window: Duration,
+    /// The directory below which SQL may read and write files.
+    pub import_dir: Option<PathBuf>,
+    /// The addresses to which SQL may connect.
+    pub connect_allow: AllowList,
+    /// The file with the key that encrypts secrets.
+    pub secret_key_file: Option<PathBuf>,
     /// The size at which a partition's tail is sealed into a segment.
     pub segment_bytes: u64,
     /// The age at which a tail is sealed regardless of its size.

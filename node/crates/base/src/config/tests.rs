@@ -84,6 +84,7 @@ const EVERY_KEY: &str = "data_dir = 'd'\nname = 'n'\ncluster_name = 'k'\n\
     jwt_user_claim = 'upn'\n\
     log = 'warn,alluvium=debug'\nlog_format = 'json'\nmemory_bytes = 134217728\n\
     scrub_bytes = '2MB'\nundrop_window = '3h'\n\
+    import_dir = 'i'\nconnect_allow = ['h:1']\nsecret_key_file = 'k'\n\
     segment_bytes = '1MB'\nsegment_age = '2s'\ninject_view_panic = 'v'\n\
     query_timeout = '5s'\nquery_memory_bytes = '9MB'\nspill_bytes = '1GB'\n\
     result_rows = 7\nresult_bytes = '8MB'\nconnection_calls = 3\n\
@@ -142,6 +143,9 @@ fn every_key_is_accepted_from_every_source() {
         ("memory_bytes", "128MB"),
         ("scrub_bytes", "2MB"),
         ("undrop_window", "3h"),
+        ("import_dir", "i"),
+        ("connect_allow", "h:1"),
+        ("secret_key_file", "k"),
         ("segment_bytes", "1MB"),
         ("segment_age", "2000ms"),
         ("query_timeout", "5s"),

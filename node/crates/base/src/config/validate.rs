@@ -14,8 +14,8 @@ use super::seeds::parse_seeds;
 use super::size::{parse_bytes, parse_duration};
 use super::tls::{Pair, TlsFiles};
 use super::{
-    Config, ConfigError, JoinToken, Limits, LogConfig, LogFormat, Memory, Origin, Settings,
-    TracingConfig, keys,
+    AllowList, Config, ConfigError, JoinToken, Limits, LogConfig, LogFormat, Memory, Origin,
+    Settings, TracingConfig, keys,
 };
 
 /// Validates all settings and applies the defaults.
@@ -58,6 +58,9 @@ pub(super) fn check(settings: &Settings) -> Result<Config, ConfigError> {
         },
         scrub_bytes: settings.or_default("scrub_bytes", parse_bytes)?,
         undrop_window: settings.or_default("undrop_window", parse_duration)?,
+        import_dir: settings.parse("import_dir", parse_path)?,
+        connect_allow: settings.parse("connect_allow", AllowList::parse)?.unwrap_or_default(),
+        secret_key_file: settings.parse("secret_key_file", parse_path)?,
         segment_bytes: settings.or_default("segment_bytes", parse_segment_bytes)?,
         segment_age: settings.or_default("segment_age", parse_segment_age)?,
         limits: Limits::of(settings)?,

@@ -27,6 +27,17 @@ pub struct OutcomeLabels {
     pub outcome: &'static str,
 }
 
+/// The labels of a source or sink.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct LinkLabels {
+    /// `source` or `sink`.
+    pub kind: &'static str,
+    /// The name.
+    pub name: String,
+    /// The state, as in `system.sources`.
+    pub state: &'static str,
+}
+
 /// Labels for the state of a cluster member.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
 pub struct MemberLabels {
@@ -109,6 +120,8 @@ pub struct Gauges {
     pub ready: Gauge,
     /// Members of the cluster.
     pub nodes: Family<MemberLabels, Gauge>,
+    /// The lag of each source and sink, on the node that runs them.
+    pub link_lag_seconds: Family<LinkLabels, Gauge>,
     /// Partitions that would become unavailable if one more node failed.
     pub partitions_at_risk: Gauge,
     /// Replicas on this node that are damaged.
@@ -290,6 +303,13 @@ impl Metrics {
         registry.register("connections_turned_away", help, gauges.connections_rejected.clone());
         registry.register("ready", "1 while appends and queries are served", gauges.ready.clone());
         registry.register("nodes", "Members of the cluster", gauges.nodes.clone());
+        let help = "Time for which a source or sink has been behind";
+        registry.register_with_unit(
+            "link_lag",
+            help,
+            Unit::Seconds,
+            gauges.link_lag_seconds.clone(),
+        );
         let at_risk = gauges.partitions_at_risk.clone();
         let help = "Partitions that would become unavailable if one more node failed";
         registry.register("partitions_at_risk", help, at_risk);

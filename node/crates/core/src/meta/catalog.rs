@@ -20,6 +20,7 @@ use super::rename::RenameView;
 use super::version::KEEPS_HISTORY;
 use super::views::{CreateView, Views};
 use crate::codec::Malformed;
+use crate::foreign::ForeignCatalog;
 use crate::ids::{Epoch, GroupId, Index, NodeId, ProducerId, StreamId};
 use crate::replica::{CorruptCheckpoint, CorruptCommand, Machine};
 use crate::stream::{Stream, StreamDefinition};
@@ -60,6 +61,7 @@ pub struct Meta {
     /// The reverse index of `producers`.
     pub(super) producer_names: BTreeMap<ProducerId, String>,
     pub(super) views: Views,
+    pub(super) foreign: ForeignCatalog,
     pub(super) members: Members,
     pub(super) placements: Placements,
     /// In an `Arc`, so that authorization checks can share it.
@@ -85,6 +87,7 @@ impl Default for Meta {
             producers: BTreeMap::new(),
             producer_names: BTreeMap::new(),
             views: Views::default(),
+            foreign: ForeignCatalog::default(),
             members: Members::default(),
             placements: Placements::default(),
             access: Arc::default(),
@@ -201,7 +204,8 @@ impl Meta {
         for producer in producers.values_mut() {
             producer.epoch = Epoch(producer.epoch.0.saturating_add(EPOCHS_SKIPPED));
         }
-        Meta { next_producer, producers, members, placements, ..self.clone() }
+        let foreign = self.paused_foreign();
+        Meta { next_producer, producers, foreign, members, placements, ..self.clone() }
     }
 
     fn create_stream(
@@ -305,6 +309,13 @@ impl Meta {
         if let Some(missing) = command.new_table_name().and_then(|name| self.missing_schema(name)) {
             return MetaOutcome::SchemaRefused(missing);
         }
+        match self.foreign_obstacle(&command) {
+            Some(refusal) => MetaOutcome::ForeignRefused(refusal),
+            None => self.dispatch(index, command),
+        }
+    }
+
+    fn dispatch(&mut self, index: Index, command: MetaCommand) -> MetaOutcome {
         match command {
             MetaCommand::CreateStream { definition, if_not_exists, created_at } => {
                 self.create_stream(definition, if_not_exists, created_at)
@@ -362,6 +373,7 @@ impl Meta {
             MetaCommand::DropSchema { name, if_exists } => self.drop_schema(name, if_exists),
             MetaCommand::RenameView(rename) => self.rename_view(&rename),
             MetaCommand::AlterStream(alter) => self.alter_stream(&alter),
+            MetaCommand::Foreign(command) => self.change_foreign(command),
             MetaCommand::Access(command) => self.change_access(command),
             MetaCommand::Owned { owner, create } => self.create_owned(index, &owner, *create),
         }
@@ -381,7 +393,9 @@ impl Meta {
     }
 
     fn change_access(&mut self, command: AccessCommand) -> MetaOutcome {
-        let is_table = |name: &str| self.is_table(name) || self.is_schema_key(name);
+        let is_table = |name: &str| {
+            self.is_table(name) || self.is_schema_key(name) || self.is_foreign_key(name)
+        };
         match self.access.execute(command, &is_table) {
             Ok(next) if next == *self.access => MetaOutcome::NothingToDo,
             Ok(next) => {
@@ -401,6 +415,11 @@ impl Meta {
         let outcome = self.execute(index, create);
         if let MetaOutcome::SchemaCreated { name } = &outcome {
             Arc::make_mut(&mut self.access).own(&schema_key(name), owner);
+        }
+        if let MetaOutcome::ForeignChanged { key } = &outcome
+            && self.foreign.contains_key(key)
+        {
+            Arc::make_mut(&mut self.access).own(key, owner);
         }
         if let MetaOutcome::StreamCreated(stream) = &outcome {
             Arc::make_mut(&mut self.access).own(&stream.definition.name, owner);

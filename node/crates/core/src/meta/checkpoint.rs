@@ -3,7 +3,7 @@
 //! Layout, in the notation of [`crate::codec`]:
 //!
 //! ```text
-//! version u8 = 6 to 10 | next stream id u64 | next group id u64 | next producer id u64
+//! version u8 = 6 to 11 | next stream id u64 | next group id u64 | next producer id u64
 //! stream count u32   | each, in name order: id u64 | created_at i64 | groups: list of u64
 //!                                           | definition
 //! producer count u32 | each, in name order: name text | id u64 | epoch u32
@@ -11,6 +11,7 @@
 //! members, as in `super::member_codec`
 //! placements, as in `super::placement`
 //! version 10: schemas, as in `super::schemas`
+//! version 11: foreign objects, as in `super::foreign_codec`
 //! access, as in `super::access`
 //! surviving count u32 | each stream with a zone or region goal: id u64 | survive
 //! version 7: quotas, as in `super::access`
@@ -21,9 +22,9 @@
 //! The dropped streams follow the named ones in the list of streams.
 //!
 //! Version 7 is written only if a role has a quota, version 8 only if a stream has a locality,
-//! version 9 only while a dropped stream is kept, and version 10 only while a created schema
-//! exists, so nodes without those features can read all other checkpoints. Older versions remain
-//! readable:
+//! version 9 only while a dropped stream is kept, version 10 only while a created schema exists,
+//! and version 11 only while a foreign object does, so nodes without those features can read all
+//! other checkpoints. Older versions remain readable:
 //!
 //! | version | lacks | default |
 //! |---|---|---|
@@ -42,6 +43,7 @@ use super::access::{decode_access, decode_quotas, encode_access, encode_quotas};
 use super::catalog::{Meta, Producer};
 use super::definition::{decode_definition, decode_survive, encode_definition, encode_survive};
 use super::dropped::DroppedStream;
+use super::foreign_codec::{decode_objects, encode_objects};
 use super::member_codec::{decode_locality, decode_members, encode_locality, encode_members};
 use super::placement::{Placements, WithAsOf};
 use super::schemas::{decode_schemas, encode_schemas};
@@ -51,7 +53,8 @@ use crate::ids::{Epoch, GroupId, ProducerId, StreamId};
 use crate::stream::{Stream, Survive};
 use crate::time::Time;
 
-const VERSION: u8 = 10;
+const VERSION: u8 = 11;
+const VERSION_WITHOUT_FOREIGN: u8 = 10;
 const VERSION_WITHOUT_SCHEMAS: u8 = 9;
 const VERSION_WITHOUT_DROPPED: u8 = 8;
 const VERSION_WITHOUT_LOCALITY: u8 = 7;
@@ -69,17 +72,7 @@ type Streams = BTreeMap<StreamId, Stream>;
 pub(super) fn encode(meta: &Meta) -> Bytes {
     let mut writer = Writer::new();
     let local = || meta.stored_streams().filter(|it| !it.definition.locality.is_empty());
-    let version = if !meta.schemas.is_empty() {
-        VERSION
-    } else if !meta.dropped.is_empty() {
-        VERSION_WITHOUT_SCHEMAS
-    } else if local().next().is_some() {
-        VERSION_WITHOUT_DROPPED
-    } else if meta.access.roles().values().any(|role| !role.quotas.is_empty()) {
-        VERSION_WITHOUT_LOCALITY
-    } else {
-        VERSION_WITHOUT_QUOTAS
-    };
+    let version = oldest_version(meta);
     writer.u8(version);
     writer.u64(meta.next_stream);
     writer.u64(meta.next_group);
@@ -97,6 +90,9 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
     meta.placements.encode(&mut writer);
     if VERSION_WITHOUT_SCHEMAS < version {
         encode_schemas(&mut writer, &meta.schemas);
+    }
+    if VERSION_WITHOUT_FOREIGN < version {
+        encode_objects(&mut writer, &meta.foreign);
     }
     encode_access(&mut writer, &meta.access);
     let surviving = || meta.stored_streams().filter(|it| it.definition.survive != Survive::Node);
@@ -124,6 +120,23 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
         }
     }
     writer.finish()
+}
+
+/// Returns the oldest version that can hold the state.
+fn oldest_version(meta: &Meta) -> u8 {
+    if !meta.foreign.is_empty() {
+        VERSION
+    } else if !meta.schemas.is_empty() {
+        VERSION_WITHOUT_FOREIGN
+    } else if !meta.dropped.is_empty() {
+        VERSION_WITHOUT_SCHEMAS
+    } else if meta.stored_streams().any(|it| !it.definition.locality.is_empty()) {
+        VERSION_WITHOUT_DROPPED
+    } else if meta.access.roles().values().any(|role| !role.quotas.is_empty()) {
+        VERSION_WITHOUT_LOCALITY
+    } else {
+        VERSION_WITHOUT_QUOTAS
+    }
 }
 
 fn encode_stream(writer: &mut Writer, stream: &Stream) {
@@ -169,15 +182,12 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
     if VERSION_WITHOUT_SCHEMAS < version {
         meta.schemas = decode_schemas(&mut reader)?;
     }
+    if VERSION_WITHOUT_FOREIGN < version {
+        meta.foreign = decode_objects(&mut reader)?;
+    }
     if VERSION_WITHOUT_ACCESS < version {
-        let is_stream = |name: &str| streams.values().any(|it| it.definition.name == name);
-        let is_table = |name: &str| {
-            is_stream(name)
-                || meta.is_table(name)
-                || DroppedStream::is_key(name)
-                || meta.is_schema_key(name)
-        };
-        meta.access = Arc::new(decode_access(&mut reader, &is_table)?);
+        meta.access =
+            Arc::new(decode_access(&mut reader, &|key| has_grants(&meta, &streams, key))?);
     }
     if VERSION_WITHOUT_SURVIVE < version {
         decode_surviving(&mut reader, &mut streams)?;
@@ -202,6 +212,15 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
     meta.check_schemas()?;
     meta.views.check(&meta.streams)?;
     Ok(meta)
+}
+
+/// Returns true if `key` is that of something that can have an owner and grants.
+fn has_grants(meta: &Meta, streams: &Streams, key: &str) -> bool {
+    streams.values().any(|it| it.definition.name == key)
+        || meta.is_table(key)
+        || DroppedStream::is_key(key)
+        || meta.is_schema_key(key)
+        || meta.is_foreign_key(key)
 }
 
 fn decode_producers(reader: &mut Reader<'_>, meta: &mut Meta) -> Result<(), Malformed> {

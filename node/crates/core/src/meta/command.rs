@@ -23,7 +23,7 @@
 //! kind 17, raise version:    version u32
 //! kind 18, moved:            group u64 | voters: nodes | as_of u64 | by u64
 //! kind 19, access:           access command, as in `access::codec`
-//! kind 20, owned:            owner text | create schema, stream or view, as bytes
+//! kind 20, owned:            owner text | a command that creates something, as bytes
 //! kind 21, create stream with a zone or region goal: survive | as kind 1
 //! kind 22, create stream with a locality: survive | locality | as kind 1
 //! kind 23, drop stream, keeping it: if_exists flag | name text | dropped_at i64 | purge_at i64
@@ -36,6 +36,7 @@
 //! kind 30, upgrade view:            created_at i64 | name text | id u64
 //! kind 31, alter stream:            as in `alter`
 //! kind 32, index view:              name text | creates flag | index, or its name text
+//! kind 33, foreign object:          as in `foreign_codec`
 //! ```
 //!
 //! `member_codec` defines registration, state and nodes.
@@ -48,6 +49,7 @@ use super::definition::{
     decode_definition, decode_placement_options, decode_survive, encode_definition,
     encode_placement_options,
 };
+use super::foreign::{ForeignChange, ForeignCommand};
 use super::member_codec::{
     decode_nodes, decode_registration, decode_state, encode_nodes, encode_registration,
     encode_state,
@@ -57,6 +59,7 @@ use super::names::{check_producer_name, check_schema_name, check_table_name};
 use super::rename::RenameView;
 use super::view_codec::{decode_view_definition, encode_view_definition};
 use crate::codec::{Malformed, Reader, Writer};
+use crate::foreign::Definition;
 use crate::ids::{GroupId, Index, NodeId, PartitionNumber, StreamId, ViewId};
 use crate::index::IndexChange;
 use crate::replica::CorruptCommand;
@@ -289,7 +292,9 @@ pub enum MetaCommand {
         /// The index to create or drop.
         change: IndexChange,
     },
-    /// Creates a schema, stream or view with an owning role.
+    /// Changes a secret, server, foreign table, source or sink.
+    Foreign(ForeignCommand),
+    /// Creates an object with an owning role.
     Owned {
         /// The owning role.
         owner: String,
@@ -331,6 +336,7 @@ const KIND_RENAME_VIEW: u8 = 29;
 const KIND_UPGRADE_VIEW: u8 = 30;
 const KIND_ALTER_STREAM: u8 = 31;
 const KIND_INDEX_VIEW: u8 = 32;
+const KIND_FOREIGN: u8 = 33;
 
 impl MetaCommand {
     /// Returns the name that the command gives to a stream or view.
@@ -342,6 +348,10 @@ impl MetaCommand {
             MetaCommand::UndropStream { name, .. } => Some(name),
             MetaCommand::RenameView(rename) => Some(&rename.new_name),
             MetaCommand::AlterStream(alter) => Some(&alter.definition.name),
+            MetaCommand::Foreign(ForeignCommand {
+                name,
+                change: ForeignChange::Create(Definition::Table(_)),
+            }) => Some(name),
             _ => None,
         }
     }
@@ -396,6 +406,7 @@ impl MetaCommand {
             MetaCommand::RenameView(_) => KIND_RENAME_VIEW,
             MetaCommand::AlterStream(_) => KIND_ALTER_STREAM,
             MetaCommand::IndexView { .. } => KIND_INDEX_VIEW,
+            MetaCommand::Foreign(_) => KIND_FOREIGN,
         }
     }
 
@@ -434,7 +445,6 @@ impl MetaCommand {
                 writer.i64(created_at.0);
                 encode_view_definition(writer, definition);
             }
-
             MetaCommand::RebuildView { name, created_at } => {
                 writer.i64(created_at.0);
                 writer.text(name);
@@ -445,6 +455,7 @@ impl MetaCommand {
             }
             MetaCommand::RenameView(rename) => rename.encode(writer),
             MetaCommand::AlterStream(alter) => alter.encode(writer),
+            MetaCommand::Foreign(command) => command.encode(writer),
             MetaCommand::IndexView { name, change } => {
                 writer.text(name);
                 change.encode(writer);
@@ -541,6 +552,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
         }
         KIND_RENAME_VIEW => MetaCommand::RenameView(RenameView::decode(&mut reader)?),
         KIND_ALTER_STREAM => MetaCommand::AlterStream(AlterStream::decode(&mut reader)?),
+        KIND_FOREIGN => MetaCommand::Foreign(ForeignCommand::decode(&mut reader)?),
         KIND_INDEX_VIEW => {
             let name = reader.text()?.to_owned();
             MetaCommand::IndexView { name, change: IndexChange::decode(&mut reader)? }
@@ -561,7 +573,7 @@ fn decode_owned(reader: &mut Reader<'_>) -> Result<MetaCommand, Malformed> {
     let bytes = reader.bytes()?;
     match bytes.get(1) {
         Some(&(KIND_CREATE_SCHEMA | KIND_CREATE_STREAM | KIND_CREATE_VIEW)) => {}
-        Some(&(KIND_CREATE_SURVIVING | KIND_CREATE_LOCAL)) => {}
+        Some(&(KIND_CREATE_SURVIVING | KIND_CREATE_LOCAL | KIND_FOREIGN)) => {}
         _ => return Err(Malformed::inconsistent("only streams and views have an owner")),
     }
     Ok(MetaCommand::Owned { owner, create: Box::new(decode(bytes)?) })

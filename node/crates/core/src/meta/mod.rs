@@ -7,7 +7,8 @@
 //! - the id and current epoch of each named producer;
 //! - the cluster's members and the cluster version;
 //! - the actual and desired replicas, and the preferred leader, of each group;
-//! - roles, grants and row policies.
+//! - roles, grants and row policies;
+//! - secrets, servers, foreign tables, sources and sinks.
 //!
 //! Every change is a [`MetaCommand`] in the group's log. Applying it is deterministic and yields a
 //! [`MetaOutcome`]; a rejected command is an outcome too. Ids come from counters in the state and
@@ -27,11 +28,11 @@
 //! | modules | subject |
 //! |---|---|
 //! | [`command`], `alter`, `rename`, `admission`, [`outcome`] | log entries, their validation and their results |
-//! | [`catalog`], `schemas`, `dropped`, `views`, [`members`], [`access`] | the state and its transitions |
+//! | [`catalog`], `schemas`, `dropped`, `views`, `foreign`, [`members`], [`access`] | the state and its transitions |
 //! | [`placement`], [`locality`], `learners`, [`plan`](mod@plan) | replica placement |
 //! | [`version`] | feature gates for rolling upgrades |
 //! | [`names`] | name validation |
-//! | [`definition`], `schema_codec`, [`view_codec`], [`member_codec`], `checkpoint` | encodings |
+//! | [`definition`], `schema_codec`, [`view_codec`], [`member_codec`], `foreign_codec`, `checkpoint` | encodings |
 
 pub mod access;
 mod admission;
@@ -41,6 +42,8 @@ mod checkpoint;
 pub mod command;
 pub mod definition;
 mod dropped;
+mod foreign;
+mod foreign_codec;
 mod learners;
 pub mod locality;
 pub mod member_codec;
@@ -61,6 +64,7 @@ pub use alter::AlterStream;
 pub use catalog::{ANONYMOUS_PRODUCERS_MAX, Meta, SchemaCatalog};
 pub use command::MetaCommand;
 pub use dropped::DroppedStream;
+pub use foreign::{FOREIGN_OBJECTS_MAX, ForeignChange, ForeignCommand, ForeignRefusal};
 pub use member_codec::{InvalidMember, check_locality, check_member};
 pub use members::{Addresses, FIRST_NODE, Locality, Member, MemberState};
 pub use names::{
@@ -74,6 +78,7 @@ pub use plan::{NodeReport, plan};
 pub use rename::RenameView;
 pub use schemas::SCHEMAS_MAX;
 pub use version::{
-    ClusterVersionTooLow, DATAFLOWS, KEEPS_HISTORY, POSTGRES_DIALECT, SCHEMA_CHANGES, TABLES,
+    ClusterVersionTooLow, DATAFLOWS, FEDERATION, KEEPS_HISTORY, POSTGRES_DIALECT, SCHEMA_CHANGES,
+    TABLES,
 };
 pub use view_codec::{InvalidView, check_view};

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::access::InvalidAccess;
+use super::foreign::ForeignRefusal;
 use super::members::MemberState;
 use crate::ids::{Epoch, GroupId, NodeId, ProducerId, ViewId};
 use crate::stream::Stream;
@@ -211,6 +212,13 @@ pub enum MetaOutcome {
     },
     /// The view has its new name.
     ViewRenamed,
+    /// A foreign object was created, changed or dropped.
+    ForeignChanged {
+        /// Its key.
+        key: String,
+    },
+    /// The command does not fit the foreign objects; nothing changed.
+    ForeignRefused(ForeignRefusal),
     /// The indexes of a view were changed.
     ViewIndexed,
     /// The view or its readers changed after the rename was prepared; nothing changed.

@@ -214,7 +214,7 @@ fn decode_names(reader: &mut Reader<'_>) -> Result<Vec<String>, Malformed> {
 }
 
 /// Reads a tag from 0 to `last`.
-fn tag(reader: &mut Reader<'_>, last: u8, what: &'static str) -> Result<u8, Malformed> {
+pub(super) fn tag(reader: &mut Reader<'_>, last: u8, what: &'static str) -> Result<u8, Malformed> {
     let at = reader.position();
     match reader.u8()? {
         found if last < found => Err(Malformed::Unknown { what, found: u64::from(found), at }),
@@ -222,7 +222,7 @@ fn tag(reader: &mut Reader<'_>, last: u8, what: &'static str) -> Result<u8, Malf
     }
 }
 
-fn encode_columns(writer: &mut Writer, columns: &[Column]) {
+pub(super) fn encode_columns(writer: &mut Writer, columns: &[Column]) {
     writer.count(columns.len());
     for column in columns {
         writer.text(&column.name);

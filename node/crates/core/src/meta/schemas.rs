@@ -76,7 +76,8 @@ impl Meta {
     }
 
     fn table_names(&self) -> impl Iterator<Item = &String> {
-        self.streams.keys().chain(self.views().keys())
+        let foreign = self.foreign.keys().filter(|key| split_table_name(key).0 != PUBLIC);
+        self.streams.keys().chain(self.views().keys()).chain(foreign)
     }
 }
 

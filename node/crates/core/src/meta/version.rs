@@ -40,6 +40,9 @@ pub const DATAFLOWS: u32 = 7;
 /// have indexes, and dataflows can have shards.
 pub const TABLES: u32 = 8;
 
+/// From this version on, the catalog has secrets, servers, foreign tables, sources and sinks.
+pub const FEDERATION: u32 = 9;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -107,6 +110,7 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
     let uses_schema =
         command.new_table_name().is_some_and(|name| split_table_name(name).0 != PUBLIC);
     match command {
+        MetaCommand::Foreign(_) => ("use foreign data", FEDERATION),
         MetaCommand::AlterStream(_) => ("alter stream", SCHEMA_CHANGES),
         MetaCommand::IndexView { .. } => ("change the indexes of a view", TABLES),
         MetaCommand::CreateStream { definition, .. } if !definition.schema.is_plain() => {

@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use super::{Column, ColumnType, InvalidSchema, StreamSchema};
+use super::{Column, ColumnType, Computed, InvalidSchema, StreamSchema};
 use crate::index::IndexDefinition;
 
 /// The column that is true in an event that deletes its row. Producers may set it.
@@ -85,6 +85,13 @@ impl StreamSchema {
     pub fn own_columns(&self) -> &[Column] {
         let added = if self.is_table() { CHANGE_COLUMNS.len() } else { 0 };
         &self.columns[..self.columns.len() - added]
+    }
+
+    /// Returns the columns whose values a writer supplies: the own ones that are not generated.
+    pub fn input_columns(&self) -> impl Iterator<Item = &Column> {
+        let is_generated =
+            |it: &Column| matches!(it.options.computed, Some(Computed::Generated(_)));
+        self.own_columns().iter().filter(move |column| !is_generated(column))
     }
 }
 

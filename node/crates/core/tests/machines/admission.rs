@@ -141,6 +141,7 @@ fn strain(command: &mut MetaCommand, edge: Edge) {
         | MetaCommand::DropSchema { name, .. }
         | MetaCommand::CancelView { name } => *name = edge.name(),
         MetaCommand::RenameView(rename) => rename.new_name = edge.name(),
+        MetaCommand::Foreign(command) => command.name = edge.name(),
         MetaCommand::AlterStream(alter) => strain_stream(&mut alter.definition, edge),
         MetaCommand::PurgeStream { id } => id.0 = edge.pick(&[0, u64::MAX]),
         MetaCommand::Join { name, addresses, locality, versions, .. }

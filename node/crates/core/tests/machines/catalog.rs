@@ -278,6 +278,8 @@ fn began_and_ended(outcome: &MetaOutcome) -> (Vec<ViewId>, Vec<ViewId>) {
         | MetaOutcome::SchemaRefused(_)
         | MetaOutcome::ViewRenamed
         | MetaOutcome::ViewIndexed
+        | MetaOutcome::ForeignChanged { .. }
+        | MetaOutcome::ForeignRefused(_)
         | MetaOutcome::StreamAltered
         | MetaOutcome::AlterOutdated { .. }
         | MetaOutcome::RenameOutdated { .. }

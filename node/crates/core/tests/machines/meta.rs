@@ -310,6 +310,8 @@ fn show_outcome(outcome: MetaOutcome) -> String {
         MetaOutcome::SchemaRefused(refusal) => format!("refused: {refusal}"),
         MetaOutcome::ViewRenamed => "renamed".into(),
         MetaOutcome::ViewIndexed => "indexed".into(),
+        MetaOutcome::ForeignChanged { key } => format!("{key} changed"),
+        MetaOutcome::ForeignRefused(refusal) => format!("refused: {refusal}"),
         MetaOutcome::StreamAltered => "altered".into(),
         MetaOutcome::AlterOutdated { name } => format!("{name} has changed"),
         MetaOutcome::RenameOutdated { name } => format!("{name} has changed"),

@@ -6,7 +6,6 @@ use super::csv::Layout;
 use super::error::FileError;
 use super::input::{Input, Source};
 use super::lines::line_column;
-use super::mapping::input_columns;
 use super::options::{FileFormat, ReadOptions};
 use super::text::Text;
 
@@ -55,7 +54,7 @@ pub(super) fn format(
     // Any text is a sequence of lines, so the name or the stream must also suggest them.
     let takes_lines = |schema: &StreamSchema| {
         line_column(schema)
-            .is_some_and(|column| column.name == "line" || input_columns(schema).count() == 1)
+            .is_some_and(|column| column.name == "line" || schema.input_columns().count() == 1)
     };
     if matches!(extension.as_str(), "log" | "txt") || is_text && schema.is_none_or(takes_lines) {
         return Ok(FileFormat::Lines);

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, Cursor, Read};
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,6 +19,13 @@ const LAYERS_MAX: usize = 2;
 pub enum Source {
     /// A local file or a named pipe.
     Path(PathBuf),
+    /// A regular file that is open already. It need not have a path.
+    Open {
+        /// The name in messages. Its extension tells the format.
+        name: String,
+        /// The file.
+        file: Arc<File>,
+    },
     /// Standard input.
     Stdin,
     /// Bytes in memory.
@@ -80,7 +88,7 @@ impl Input {
         let path = match &source {
             Source::Path(path) => path.display().to_string(),
             Source::Stdin => "standard input".into(),
-            Source::Bytes { name, .. } => name.clone(),
+            Source::Bytes { name, .. } | Source::Open { name, .. } => name.clone(),
         };
         let (inner, total_bytes) =
             open_stream(&source).map_err(|error| FileError::of_io(&path, error))?;
@@ -98,11 +106,12 @@ impl Input {
             Source::Path(path) if layers == 0 && total_bytes.is_some() => {
                 input.seekable = Some(path);
             }
+            Source::Open { file, .. } if layers == 0 => input.seekable = Some(path_of(&file)),
             Source::Bytes { unpacked_bytes_max: bytes_max, .. } => {
                 input.reader = Box::new(Limited { inner: input.reader, bytes_max, read_bytes: 0 });
                 input.unpacked_bytes_max = Some(bytes_max);
             }
-            Source::Path(_) | Source::Stdin => {}
+            Source::Path(_) | Source::Open { .. } | Source::Stdin => {}
         }
         Ok(input)
     }
@@ -155,6 +164,12 @@ impl Input {
     }
 }
 
+/// Returns a path that opens `file` again, with a position of its own.
+#[must_use]
+pub fn path_of(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
 /// Also returns the size, which a pipe does not have.
 fn open_stream(source: &Source) -> io::Result<(Stream, Option<u64>)> {
     Ok(match source {
@@ -163,6 +178,7 @@ fn open_stream(source: &Source) -> io::Result<(Stream, Option<u64>)> {
             let metadata = file.metadata()?;
             (Box::new(file), metadata.is_file().then_some(metadata.len()))
         }
+        Source::Open { file, .. } => open_stream(&Source::Path(path_of(file)))?,
         Source::Stdin => (Box::new(io::stdin()), None),
         Source::Bytes { bytes, .. } => {
             (Box::new(Cursor::new(bytes.clone())), Some(bytes.len() as u64))

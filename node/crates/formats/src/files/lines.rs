@@ -8,13 +8,13 @@ use arrow::datatypes::SchemaRef;
 
 use super::chunks::{ChunkRows, Decoder, Draft, Step};
 use super::error::FileError;
-use super::mapping::{Mapping, input_columns};
+use super::mapping::Mapping;
 use super::options::ReadOptions;
 use super::text::{RECORD_BYTES_MAX, Text, line_end_bytes};
 
 /// Returns the column that takes the lines: the text column named `line`, or else the only one.
 pub(super) fn line_column(schema: &StreamSchema) -> Option<&Column> {
-    let texts = || input_columns(schema).filter(|column| column.column_type == ColumnType::Text);
+    let texts = || schema.input_columns().filter(|column| column.column_type == ColumnType::Text);
     let only = |mut columns: Vec<_>| columns.pop().filter(|_| columns.is_empty());
     texts()
         .find(|column| column.name == "line")

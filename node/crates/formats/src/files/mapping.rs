@@ -26,11 +26,6 @@ pub(super) fn letters(name: &str) -> String {
     name.chars().filter(|letter| letter.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-/// Returns the columns that a file can supply.
-pub(super) fn input_columns(schema: &StreamSchema) -> impl Iterator<Item = &Column> {
-    schema.own_columns().iter().filter(|column| !is_generated(column))
-}
-
 fn is_generated(column: &Column) -> bool {
     matches!(column.options.computed, Some(Computed::Generated(_)))
 }

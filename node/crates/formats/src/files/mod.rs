@@ -41,6 +41,6 @@ pub use self::csv::{Cells, is_null_word};
 pub use self::error::FileError;
 pub use self::findings::Findings;
 pub use self::infer::{Inference, InferredStream, InvalidStream, StreamOptions};
-pub use self::input::{Progress, Source};
+pub use self::input::{Progress, Source, path_of};
 pub use self::options::{ExtraColumns, FileFormat, InvalidOption, ReadOptions, Spelling};
 pub use self::reader::{Raw, RawChunks, Reader};

@@ -40,20 +40,25 @@ pub enum Spelling {
     Flag,
     /// As in a URL: `date_order=dmy`.
     Parameter,
+    /// As in SQL: `date_order => 'dmy'`.
+    Sql,
 }
 
 impl Spelling {
     fn name(self, name: &str) -> String {
         match self {
             Spelling::Flag => format!("--{}", name.replace('_', "-")),
-            Spelling::Parameter => name.into(),
+            Spelling::Parameter | Spelling::Sql => name.into(),
         }
     }
 
     /// Writes an option with its value.
     pub(super) fn option(self, name: &str, value: &str) -> String {
-        let separator = if self == Spelling::Flag { ' ' } else { '=' };
-        format!("{}{separator}{value}", self.name(name))
+        match self {
+            Spelling::Flag => format!("{} {value}", self.name(name)),
+            Spelling::Parameter => format!("{name}={value}"),
+            Spelling::Sql => format!("{name} => '{value}'"),
+        }
     }
 }
 

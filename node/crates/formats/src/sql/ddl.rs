@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use alluvium_core::index::{IndexColumn, IndexDefinition};
+use alluvium_core::meta::split_table_name;
 use alluvium_core::schema::table::HISTORY_DEFAULT;
 use alluvium_core::schema::{Column, ColumnType, Computed, InputPolicy, UnknownFields};
 use alluvium_core::stream::{StreamDefinition, Survive};
@@ -145,6 +146,13 @@ fn with(options: &[(&str, Option<String>)]) -> String {
 
 fn text_of(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
+}
+
+/// Writes a catalog name with its schema, so that no search path changes its meaning.
+#[must_use]
+pub fn qualified(table: &str) -> String {
+    let (schema, table) = split_table_name(table);
+    format!("{}.{}", name(schema), name(table))
 }
 
 /// Renders the catalog name of a stream or view.

@@ -268,15 +268,15 @@ fn for_peers(
 /// Returns a client configuration for an HTTPS server. It verifies the host name, and trusts only
 /// `ca` if given, or else the machine's root certificates.
 pub fn for_web(ca: Option<&Path>) -> Result<ClientConfig, TlsError> {
-    let roots = match ca {
-        Some(ca) => authorities(ca)?,
-        None => Arc::new(native_roots()?),
-    };
-    Ok(http_client_config(roots))
+    Ok(http_client_config(trusted_roots(ca)?))
+}
+
+pub(super) fn trusted_roots(ca: Option<&Path>) -> Result<Arc<RootCertStore>, TlsError> {
+    ca.map_or_else(|| native_roots().map(Arc::new), authorities)
 }
 
 /// Returns a client configuration that trusts no server, for plain HTTP requests.
-pub(crate) fn without_roots() -> ClientConfig {
+pub fn without_roots() -> ClientConfig {
     http_client_config(Arc::new(RootCertStore::empty()))
 }
 

@@ -8,6 +8,7 @@
 //! configuration.
 
 pub mod ca;
+pub mod database;
 pub mod files;
 pub mod material;
 mod verify;

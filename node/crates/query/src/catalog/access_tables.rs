@@ -56,17 +56,23 @@ pub(crate) fn grants(
     tables.extend(views.keys().map(|name| (name, "view")));
     let kind_of = |table: &str| {
         let found = tables.iter().find(|(name, _)| *name == table);
-        found.map_or("stream", |(_, kind)| *kind)
+        found.map_or("foreign table", |(_, kind)| *kind)
     };
     for ((role, object), privileges) in rights.access().grants() {
         let (kind, name) = match object {
             Object::Cluster => ("cluster", String::new()),
             Object::Schema(name) => ("schema", name.clone()),
             Object::Table(name) if DroppedStream::is_key(name) => continue,
-            Object::Table(name) => (kind_of(name), name.clone()),
+            Object::Table(key) => match key.split_once(' ') {
+                Some(("server", name)) => ("server", name.into()),
+                Some(("wrapper", name)) => ("wrapper", name.into()),
+                Some(_) | None => (kind_of(key), key.clone()),
+            },
         };
         for privilege in privileges {
-            rows.push((role.clone(), privilege.to_string(), kind, name.clone()));
+            let is_usage = *privilege == Privilege::Select && matches!(kind, "server" | "wrapper");
+            let privilege = if is_usage { "USAGE".into() } else { privilege.to_string() };
+            rows.push((role.clone(), privilege, kind, name.clone()));
         }
     }
     for (table, kind) in &tables {

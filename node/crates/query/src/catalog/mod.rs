@@ -6,6 +6,7 @@
 
 pub(crate) mod access_tables;
 pub(crate) mod describe;
+mod foreign_tables;
 pub mod pg_catalog;
 pub(crate) mod search_path;
 pub(crate) mod system;
@@ -30,6 +31,8 @@ pub(crate) use alluvium_core::meta::PUBLIC;
 pub(crate) const SYSTEM: &str = "system";
 /// An unlisted schema that holds the target of an `INSERT`, without its hidden columns.
 pub(crate) const TARGET: &str = "_target";
+/// An unlisted schema that holds a table for each call of a function that reads files.
+pub(crate) const FILES: &str = "_files";
 
 /// The unlisted schema of PostgreSQL's catalog tables.
 pub(crate) const PG_CATALOG: &str = "pg_catalog";
@@ -174,7 +177,7 @@ pub(crate) fn folded(name: &Ident) -> String {
 
 /// Returns true if the schema cannot hold streams and views.
 pub(crate) fn is_reserved(schema: &str) -> bool {
-    [SYSTEM, TARGET, PG_CATALOG, INFORMATION].contains(&schema)
+    [SYSTEM, TARGET, FILES, PG_CATALOG, INFORMATION].contains(&schema)
 }
 
 /// Returns the catalog name of the stream or view that a reference would denote. A name without a

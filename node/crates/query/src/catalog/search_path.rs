@@ -3,13 +3,14 @@
 //! A table on which the caller has no privilege is passed over, so that a lookup does not reveal
 //! whether it exists.
 
+use alluvium_core::foreign::ForeignCatalog;
 use alluvium_core::meta::access::Privilege;
 
 use alluvium_core::meta::{SchemaCatalog, table_name};
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::ViewCatalog;
 
-use super::{INFORMATION, PG_CATALOG, PUBLIC, SYSTEM, TARGET, is_reserved, pg_catalog, system};
+use super::{INFORMATION, PG_CATALOG, PUBLIC, SYSTEM, is_reserved, pg_catalog, system};
 use crate::error::SqlError;
 use crate::rights::Rights;
 
@@ -22,6 +23,7 @@ pub(crate) struct SearchPath {
     schemas: Vec<String>,
     streams: StreamCatalog,
     views: ViewCatalog,
+    foreign: ForeignCatalog,
     rights: Rights,
 }
 
@@ -32,16 +34,17 @@ impl SearchPath {
         created: &SchemaCatalog,
         streams: StreamCatalog,
         views: ViewCatalog,
+        foreign: ForeignCatalog,
         rights: Rights,
     ) -> SearchPath {
         let mut schemas: Vec<String> = Vec::new();
         for name in setting {
-            let is_built_in = name == PUBLIC || (is_reserved(name) && name != TARGET);
+            let is_built_in = name == PUBLIC || (is_reserved(name) && !name.starts_with('_'));
             if (is_built_in || created.contains_key(name)) && !schemas.iter().any(|it| it == name) {
                 schemas.push(name.to_owned());
             }
         }
-        SearchPath { schemas, streams, views, rights }
+        SearchPath { schemas, streams, views, foreign, rights }
     }
 
     /// Returns the schemas of the path that exist, in order.
@@ -93,7 +96,9 @@ impl SearchPath {
             _ => {
                 let table = table_name(schema, name);
                 let may = |privilege| self.rights.on_table(privilege, &table).is_ok();
-                let exists = self.streams.contains_key(&table) || self.views.contains_key(&table);
+                let exists = self.streams.contains_key(&table)
+                    || self.views.contains_key(&table)
+                    || self.foreign.contains_key(&table);
                 exists && (may(Privilege::Select) || may(Privilege::Insert))
             }
         }

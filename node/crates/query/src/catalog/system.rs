@@ -18,7 +18,7 @@ use arrow::array::{
 };
 use arrow::datatypes::{Field, Schema};
 
-use super::access_tables;
+use super::{access_tables, foreign_tables};
 use crate::error::SqlError;
 use crate::host::{
     Host, MoveRow, NodeRow, PartitionRow, ProducerRow, QuarantineRow, QueryRow, SegmentRow,
@@ -28,7 +28,7 @@ use crate::integers::{to_i32, to_i64};
 use crate::rights::Rights;
 
 /// The tables of schema `system`. A table's position determines its oid, so new ones go last.
-pub(crate) const TABLES: [&str; 13] = [
+pub(crate) const TABLES: [&str; 18] = [
     "grants",
     "moves",
     "nodes",
@@ -42,6 +42,11 @@ pub(crate) const TABLES: [&str; 13] = [
     "users",
     "views",
     "dropped_streams",
+    "secrets",
+    "servers",
+    "foreign_tables",
+    "sources",
+    "sinks",
 ];
 
 /// Reads a table of schema `system`. Tables about streams and views are filtered to those that the
@@ -52,6 +57,9 @@ pub(crate) async fn table(
     rights: &Rights,
     name: &str,
 ) -> Result<RecordBatch, SqlError> {
+    if let Some(kind) = foreign_tables::kind_in(name) {
+        return foreign_tables::table(kind, &host.foreign(), rights, host.now());
+    }
     let operates = || rights.on_cluster(Privilege::Operate);
     let sees = |name: &str| rights.sees(name);
     match name {
@@ -104,6 +112,9 @@ pub(crate) async fn table(
 
 /// Returns an empty table of schema `system`, without calling the host.
 pub(crate) fn empty_table(name: &str) -> Result<RecordBatch, SqlError> {
+    if let Some(kind) = foreign_tables::kind_in(name) {
+        return foreign_tables::table(kind, &Arc::default(), &no_rights(), Time(0));
+    }
     match name {
         "streams" => streams(&StreamCatalog::default(), &[]),
         "dropped_streams" => dropped_streams(&[]),

@@ -14,6 +14,7 @@ use super::{EngineInner, Pinned};
 use crate::catalog::{PUBLIC, pg_catalog, table_of};
 use crate::dialect::relations::is_set_returning;
 use crate::error::SqlError;
+use crate::foreign::calls;
 use crate::host::HostError;
 use crate::parser::parameters::Placeholders;
 use crate::parser::{self, Statement};
@@ -40,6 +41,7 @@ impl EngineInner {
     pub(crate) fn is_built_in(&self, name: &str) -> bool {
         self.base.table_functions().contains_key(name)
             || is_set_returning(name)
+            || calls::is_function(name)
             || pg_catalog::is_table(name)
     }
 
@@ -50,7 +52,8 @@ impl EngineInner {
             return Ok(());
         };
         let references = self.base.resolve_table_references(&read.statement)?;
-        self.check_references(&references, &self.listed())
+        self.check_references(&references, &self.listed())?;
+        self.refuse_foreign(&references)
     }
 
     /// Checks that the caller may read `name`, and returns the stream if it is one.

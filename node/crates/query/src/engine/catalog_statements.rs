@@ -7,6 +7,7 @@ use alluvium_formats::suggest;
 use super::{EngineInner, QueryResult};
 use crate::catalog::{PUBLIC, SYSTEM, describe, is_reserved, system};
 use crate::error::SqlError;
+use crate::foreign;
 use crate::parser::catalog::{CatalogStatement, ObjectKind};
 
 impl EngineInner {
@@ -76,7 +77,12 @@ impl EngineInner {
             }
             _ => match self.readable(name)? {
                 Some(stream) => describe::describe_stream(&stream.definition)?,
-                None => self.describe_view(name)?,
+                None => match foreign::table(&self.host.foreign(), name) {
+                    Some(table) => {
+                        describe::describe_schema(&foreign::scan_schema(&table.columns)?)?
+                    }
+                    None => self.describe_view(name)?,
+                },
             },
         };
         Ok(QueryResult::of(batch, "DESCRIBE"))

@@ -15,11 +15,13 @@ use datafusion::sql::sqlparser::ast;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use super::Pinned;
 use super::insert::Target;
 use super::{Engine, EngineInner, is_target, partitioned};
 use crate::catalog::Tables;
 use crate::error::SqlError;
 use crate::parameter_types::ParameterTypes;
+use crate::parser::foreign::ForeignStatement;
 use crate::parser::parameters::{Parameter, Placeholders};
 use crate::parser::{self, Read, Statement};
 use crate::rewrite::hidden_columns;
@@ -111,7 +113,9 @@ impl EngineInner {
             }
             described => described?,
         };
-        self.cache_description(sql, known, version, &described);
+        if !self.may_name_foreign(sql) {
+            self.cache_description(sql, known, version, &described);
+        }
         Ok(described)
     }
 
@@ -158,6 +162,7 @@ impl EngineInner {
             | Statement::CreateStreamAs(_)
             | Statement::Stream(_)
             | Statement::Catalog(_)
+            | Statement::Foreign(_)
             | Statement::KillQuery { .. } => ResultShape::None,
             Statement::Access(statement) if statement.has_rows() => ResultShape::Some,
             Statement::Access(_) => ResultShape::None,
@@ -192,6 +197,9 @@ impl EngineInner {
                     let Some((_, query)) = self.deletion(&delete)? else { break };
                     self.plan_over_empty_tables(query).await.map(|(_, plan)| vec![plan])
                 }
+                Err(Statement::Foreign(ForeignStatement::Copy { query, .. })) => {
+                    self.plan_over_empty_tables(*query).await.map(|(_, plan)| vec![plan])
+                }
                 Err(Statement::CreateStreamAs(statement)) => {
                     self.plan_over_empty_tables(statement.query).await.map(|(_, plan)| vec![plan])
                 }
@@ -224,6 +232,7 @@ impl EngineInner {
         match &mut statement {
             Statement::Read(read) => read_syntax(read, types),
             Statement::CreateStreamAs(statement) => read_syntax(&mut statement.query, types),
+            Statement::Foreign(ForeignStatement::Copy { query, .. }) => read_syntax(query, types),
             Statement::Insert { insert, .. } => types.read_syntax(insert),
             Statement::Change(statement) => types.read_syntax(statement),
             _ => {
@@ -271,7 +280,7 @@ impl EngineInner {
     ) -> Result<(SessionState, LogicalPlan), SqlError> {
         let Read { mut statement, names_hidden, .. } = read;
         let references = self.base.resolve_table_references(&statement)?;
-        let listed = self.listed();
+        let listed = Pinned { foreign: self.foreign_tables(&references).await?, ..self.listed() };
         self.check_references(&references, &listed)?;
         let mut shown = HiddenColumns::Excluded;
         if names_hidden {
@@ -306,9 +315,10 @@ impl EngineInner {
         shown: HiddenColumns,
         tables: Tables,
     ) -> Result<(SessionState, LogicalPlan), SqlError> {
-        let (parsed, listed) = (Parsed::Statement(Box::new(statement)), self.listed());
+        let parsed = Parsed::Statement(Box::new(statement));
         let mut references = self.base.resolve_table_references(&parsed)?;
         references.retain(|reference| !is_target(reference));
+        let listed = Pinned { foreign: self.foreign_tables(&references).await?, ..self.listed() };
         self.check_references(&references, &listed)?;
         let state = self.listing(&listed, shown, &references, tables)?;
         let plan = self.plan_unresolved(&state, parsed).await?;

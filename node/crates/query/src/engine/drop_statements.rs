@@ -20,6 +20,8 @@ use crate::parser::catalog::{DropObjects, ObjectKind};
 struct Targets {
     schemas: BTreeSet<String>,
     tables: BTreeSet<String>,
+    /// The keys of the foreign tables in the schemas.
+    foreign: BTreeSet<String>,
     /// Streams that were dropped earlier, and whose events are deleted now.
     purged: Vec<DroppedStream>,
 }
@@ -39,6 +41,9 @@ impl EngineInner {
         let tables = readers_first(&targets.tables, &views, drop.cascade)?;
         let rights = self.rights();
         tables.iter().try_for_each(|table| rights.drops(table))?;
+        targets.foreign.iter().try_for_each(|table| rights.drops(table))?;
+        let all = tables.iter().copied().chain(targets.foreign.iter().map(String::as_str));
+        let mut notices = self.drop_foreign(all.map(str::to_owned).collect(), drop.cascade).await?;
         for table in &tables {
             match views.contains_key(*table) {
                 true => self.host.drop_view(table, drop.if_exists).await?,
@@ -55,9 +60,10 @@ impl EngineInner {
             .iter()
             .filter(|table| drop.kind == ObjectKind::Schema || !targets.tables.contains(**table));
         let unnamed: Vec<&str> = unnamed.copied().collect();
-        let notice = (!unnamed.is_empty()).then(|| format!("also dropped {}", unnamed.join(", ")));
+        notices
+            .extend((!unnamed.is_empty()).then(|| format!("also dropped {}", unnamed.join(", "))));
         let done = QueryResult::done(&format!("DROP {}", drop.kind.keywords()));
-        Ok(QueryResult { notices: Vec::from_iter(notice), ..done })
+        Ok(QueryResult { notices, ..done })
     }
 
     fn target_schema(
@@ -79,10 +85,14 @@ impl EngineInner {
         let (streams, views) = (self.host.catalog(), self.host.views());
         let tables = streams.keys().chain(views.keys());
         let mut tables = tables.filter(|table| split_table_name(table).0 == name).peekable();
-        if !drop.cascade && tables.peek().is_some() {
+        let foreign = self.host.foreign();
+        let mut foreign =
+            foreign.keys().filter(|table| split_table_name(table).0 == name).peekable();
+        if !drop.cascade && tables.peek().or(foreign.peek()).is_some() {
             return Err(HostError::from(SchemaRefusal::NotEmpty { name: name.to_owned() }).into());
         }
         targets.tables.extend(tables.cloned());
+        targets.foreign.extend(foreign.cloned());
         targets.schemas.insert(name.to_owned());
         Ok(())
     }
@@ -102,6 +112,11 @@ impl EngineInner {
             }
         }
         self.check_drop(name, drop.if_exists)?;
+        if self.host.foreign().contains_key(name) {
+            return Err(SqlError::invalid(format!(
+                "\"{name}\" is a foreign table: use DROP FOREIGN TABLE"
+            )));
+        }
         let wanted = if drop.kind == ObjectKind::Table { ObjectKind::Stream } else { drop.kind };
         let found = match self.kind_of(name) {
             Ok(found) => found,

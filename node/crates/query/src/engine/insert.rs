@@ -107,6 +107,11 @@ impl EngineInner {
                 "\"{table}\" is a view: insert into the streams that it reads"
             )));
         }
+        if self.host.foreign().contains_key(&table) {
+            return Err(SqlError::unsupported(format!(
+                "\"{table}\" is a foreign table: write to it with CREATE SINK"
+            )));
+        }
         let known = self.host.catalog();
         let unknown = || SqlError::unknown_stream(&table, known.keys().map(String::as_str));
         known.get(&table).cloned().ok_or_else(unknown)

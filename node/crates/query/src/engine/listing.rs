@@ -19,8 +19,10 @@ use crate::catalog::{
 };
 use crate::dialect;
 use crate::error::SqlError;
+use crate::foreign;
 use crate::host::Freshness;
 use crate::rewrite::duplicate_aggregates::DuplicateAggregates;
+use crate::rights::Rights;
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable};
 
@@ -35,6 +37,7 @@ impl EngineInner {
             direct: BTreeSet::new(),
             pins: Vec::new(),
             named: Vec::new(),
+            foreign: Tables::new(),
         }
     }
 
@@ -46,7 +49,7 @@ impl EngineInner {
         references: &[TableReference],
         target: Tables,
     ) -> Result<SessionState, SqlError> {
-        let mut public = Tables::new();
+        let mut public = listed.foreign.clone();
         self.list(listed, hidden, &mut public);
         let system = self.empty_system_tables()?;
         let pg_catalog = self.add_pg_catalog(listed, references, &mut public)?;
@@ -88,6 +91,11 @@ impl EngineInner {
     /// Adds an empty table for every stream and view that the caller may read.
     pub(crate) fn list(&self, pinned: &Pinned, hidden: HiddenColumns, public: &mut Tables) {
         self.list_views(pinned, public);
+        let foreign = self.host.foreign();
+        for (name, table) in foreign::tables(&foreign).filter(|(name, _)| pinned.rights.sees(name))
+        {
+            public.extend(foreign::provider(&self.host, table).ok().map(|it| (name.clone(), it)));
+        }
         let seen = pinned.catalog.iter().filter(|(name, _)| pinned.rights.sees(name));
         for (name, stream) in seen {
             if !stream.definition.schema.is_table() {
@@ -144,6 +152,25 @@ impl EngineInner {
 }
 
 impl EngineInner {
+    fn foreign_relations(&self, rights: &Rights) -> Vec<Relation> {
+        let (catalog, created) = (self.host.foreign(), self.host.schemas());
+        let seen = foreign::tables(&catalog).filter(|(name, _)| rights.sees(name));
+        let relations = seen.filter_map(|(key, table)| {
+            let (schema, name) = split_table_name(key);
+            Some(Relation {
+                oid: oid(catalog[key].id, 0),
+                namespace: created.get(schema).map_or(PUBLIC_OID, |id| oid(*id, 0)),
+                schema: schema.into(),
+                name: name.into(),
+                kind: Kind::ForeignTable,
+                columns: columns_of(&*foreign::scan_schema(&table.columns).ok()?),
+                query: None,
+                reads: Vec::new(),
+            })
+        });
+        relations.collect()
+    }
+
     /// Returns all relations that the caller may read.
     pub(crate) fn relations(&self, pinned: &Pinned) -> Vec<Relation> {
         let mut relations = Vec::new();
@@ -189,6 +216,7 @@ impl EngineInner {
                 reads: view.definition.reads.iter().filter_map(oid_of).collect(),
             });
         }
+        relations.extend(self.foreign_relations(rights));
         for (oid, name) in SYSTEM_TABLE_OIDS.zip(system::TABLES) {
             let Ok(table) = system::empty_table(name) else { continue };
             relations.push(Relation {

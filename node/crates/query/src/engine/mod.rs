@@ -14,6 +14,7 @@ mod definition;
 mod delete_events;
 pub(crate) mod describe;
 mod drop_statements;
+mod foreign;
 pub(crate) mod fragment;
 mod frontier;
 mod indexes;
@@ -158,6 +159,8 @@ pub(crate) struct Pinned {
     pub(crate) pins: Vec<(Arc<Stream>, Vec<PartitionPin>)>,
     /// The referenced views in dependency order, sources first.
     pub(crate) named: Vec<ReferencedView>,
+    /// The referenced foreign tables and calls that read files.
+    pub(crate) foreign: Tables,
 }
 
 /// The context in which one statement is planned and executed.
@@ -360,6 +363,9 @@ impl EngineInner {
             Statement::Describe { name } => self.describe_table(&name),
             Statement::View(statement) => Box::pin(self.run_view_statement(statement)).await,
             Statement::Access(statement) => Box::pin(self.run_access_statement(statement)).await,
+            Statement::Foreign(statement) => {
+                Box::pin(self.run_foreign(statement, &freshness)).await
+            }
             Statement::KillQuery { id } => {
                 let rights = self.rights();
                 let is_operator = rights.on_cluster(Privilege::Operate).is_ok();
@@ -389,7 +395,8 @@ impl EngineInner {
         let plan = self.plan(&planning.state, statement).await?;
         let plan = output::unions_to_text(plan)?;
         let query = query.filter(|_| matches!(hidden, HiddenColumns::Excluded));
-        self.execute(query, &pinned, &planning, &plan, tag).await
+        let result = self.execute(query, &pinned, &planning, &plan, tag).await?;
+        if tag == "EXPLAIN" { foreign::with_pruning(result, &pinned.foreign) } else { Ok(result) }
     }
 
     /// Concurrently pins every stream that the statement references, directly or through a view.
@@ -400,11 +407,13 @@ impl EngineInner {
     ) -> Result<Pinned, SqlError> {
         let (catalog, views) = self.host.catalogs();
         let rights = self.rights();
+        let foreign = self.foreign_tables(references).await?;
         let mut direct = BTreeSet::new();
         let mut names = BTreeSet::new();
         let mut named = Vec::new();
         for reference in references {
-            let Some(name) = table_of(reference) else { continue };
+            let name = table_of(reference).filter(|name| !foreign.contains_key(name));
+            let Some(name) = name else { continue };
             let name = name.as_str();
             let is_present = catalog.contains_key(name) || views.contains_key(name);
             // A missing table gets the same error as a missing privilege.
@@ -429,7 +438,7 @@ impl EngineInner {
         });
         let pins = try_join_all(pins).await?;
         let freshness = freshness.clone();
-        Ok(Pinned { catalog, views, freshness, rights, direct, pins, named })
+        Ok(Pinned { catalog, views, freshness, rights, direct, pins, named, foreign })
     }
 
     /// Builds the context in which one statement is planned and executed.
@@ -446,6 +455,9 @@ impl EngineInner {
             self.list(pinned, HiddenColumns::Excluded, &mut public);
         }
         let (groups, dataflows) = self.add_referenced(pinned, hidden, &mut public)?;
+        for (name, table) in &pinned.foreign {
+            public.insert(name.clone(), self.rows_for(&pinned.rights, name, Arc::clone(table))?);
+        }
         let mut system = Tables::new();
         for reference in references.iter().filter(|name| name.schema() == Some(SYSTEM)) {
             let name = reference.table();

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use alluvium_core::foreign::ForeignKind;
 use alluvium_core::meta::access::{Granted, Object};
 use alluvium_core::meta::split_table_name;
 use datafusion::sql::parser::Statement as Parsed;
@@ -13,9 +14,11 @@ use super::EngineInner;
 use crate::catalog::folded_parts;
 use crate::catalog::search_path::SearchPath;
 use crate::error::SqlError;
+use crate::foreign::calls;
 use crate::parser::access::AccessStatement;
 use crate::parser::alter::Alter;
 use crate::parser::catalog::{CatalogStatement, ObjectKind, Rename};
+use crate::parser::foreign::{ForeignStatement, NewObject, RemoteEnd};
 use crate::parser::index::CreateIndex;
 use crate::parser::name::written_name;
 use crate::parser::parameters::Placeholders;
@@ -24,12 +27,20 @@ use crate::parser::view::ViewStatement;
 use crate::parser::{self, Statement};
 use crate::rewrite::table_names::{ident, qualify};
 use crate::views::query_text;
+use crate::walk::Edit;
 
 impl EngineInner {
     /// Returns the session's search path over the current catalog.
     pub(crate) fn search_path(&self) -> SearchPath {
         let (setting, host) = (&self.settings.search_path, &self.host);
-        SearchPath::new(setting, &host.schemas(), host.catalog(), host.views(), self.rights())
+        SearchPath::new(
+            setting,
+            &host.schemas(),
+            host.catalog(),
+            host.views(),
+            host.foreign(),
+            self.rights(),
+        )
     }
 
     /// Parses a statement and resolves its names.
@@ -48,7 +59,8 @@ fn resolve(statement: &mut Statement, path: &SearchPath) -> Result<(), SqlError>
     match statement {
         Statement::Read(read) => resolve_read(&mut read.statement, path),
         Statement::Insert { insert, .. } => resolve_insert(insert, path),
-        Statement::Change(statement) => qualify(statement, path),
+        Statement::Change(statement) => resolve_tables(statement, path),
+        Statement::Foreign(statement) => resolve_foreign(statement, path),
         Statement::CreateStream { definition, .. } => place(&mut definition.name, path),
         Statement::CreateStreamAs(statement) => {
             resolve_read(&mut statement.query.statement, path)?;
@@ -81,7 +93,7 @@ fn resolve(statement: &mut Statement, path: &SearchPath) -> Result<(), SqlError>
 
 fn resolve_read(statement: &mut Parsed, path: &SearchPath) -> Result<(), SqlError> {
     match statement {
-        Parsed::Statement(statement) => qualify(statement.as_mut(), path),
+        Parsed::Statement(statement) => resolve_tables(statement.as_mut(), path),
         Parsed::Explain(explain) => resolve_read(&mut explain.statement, path),
         Parsed::CreateExternalTable(_) | Parsed::CopyTo(_) | Parsed::Reset(_) => Ok(()),
     }
@@ -95,7 +107,29 @@ fn resolve_insert(insert: &mut Insert, path: &SearchPath) -> Result<(), SqlError
     }
     qualify(&mut insert.on, path)?;
     qualify(&mut insert.returning, path)?;
-    qualify(&mut insert.source, path)
+    resolve_tables(&mut insert.source, path)
+}
+
+fn resolve_tables(tree: &mut impl Edit, path: &SearchPath) -> Result<(), SqlError> {
+    qualify(tree, path)?;
+    calls::rewrite(tree)
+}
+
+fn resolve_foreign(statement: &mut ForeignStatement, path: &SearchPath) -> Result<(), SqlError> {
+    match statement {
+        ForeignStatement::Create { name, object: NewObject::Table { .. }, .. } => place(name, path),
+        ForeignStatement::Create { object: NewObject::Link(link), .. } => {
+            if let RemoteEnd::Table(name) = &mut link.remote {
+                find(name, path)?;
+            }
+            find(&mut link.local, path)
+        }
+        ForeignStatement::Drop { kind: ForeignKind::Table, names, .. } => {
+            names.iter_mut().try_for_each(|name| find(name, path))
+        }
+        ForeignStatement::Copy { query, .. } => resolve_read(&mut query.statement, path),
+        _ => Ok(()),
+    }
 }
 
 fn resolve_catalog(statement: &mut CatalogStatement, path: &SearchPath) -> Result<(), SqlError> {
@@ -120,8 +154,9 @@ fn resolve_access(statement: &mut AccessStatement, path: &SearchPath) -> Result<
         AccessStatement::Grant { granted, .. } | AccessStatement::Revoke { granted, .. } => {
             let Granted::Privileges(_, objects) = granted else { return Ok(()) };
             let resolved = objects.iter().map(|object| match object {
-                Object::Table(name) => path.find(name).map(Object::Table),
-                Object::Cluster | Object::Schema(_) => Ok(object.clone()),
+                // Only the key of a server or wrapper has a space.
+                Object::Table(name) if !name.contains(' ') => path.find(name).map(Object::Table),
+                Object::Cluster | Object::Schema(_) | Object::Table(_) => Ok(object.clone()),
             });
             *objects = resolved.collect::<Result<BTreeSet<_>, _>>()?;
             Ok(())

@@ -16,7 +16,7 @@ use crate::dialect::planned_table::PlannedTable;
 use crate::error::SqlError;
 use crate::rights::Rights;
 use crate::scan::table::visible;
-use crate::{dialect, parser};
+use crate::{dialect, foreign, parser};
 
 impl EngineInner {
     /// Restricts a table to the rows that the caller may see.
@@ -50,7 +50,10 @@ impl EngineInner {
     pub(crate) fn check_condition(&self, table: &str, condition: &str) -> Result<(), SqlError> {
         let schema = match self.host.catalog().get(table) {
             Some(stream) => visible(&columns::query_schema(&stream.definition.schema)),
-            None => Arc::clone(&self.compiled_view(table)?.schema),
+            None => match foreign::table(&self.host.foreign(), table) {
+                Some(table) => foreign::scan_schema(&table.columns)?,
+                None => Arc::clone(&self.compiled_view(table)?.schema),
+            },
         };
         let schema = DFSchema::try_from(schema)?;
         parse(&dialect::condition_state(&self.base)?, condition, &schema).map(|_| ())

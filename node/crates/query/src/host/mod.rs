@@ -6,8 +6,8 @@
 mod catalog;
 pub mod copies;
 pub mod feed;
+mod foreign;
 mod rates;
-
 mod remote;
 pub mod roles;
 pub mod streams;
@@ -18,13 +18,14 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use alluvium_core::ids::StreamId;
-use alluvium_core::meta::SchemaRefusal;
+use alluvium_core::meta::{ForeignRefusal, SchemaRefusal};
 use alluvium_core::stream::Frontier;
 
 use self::roles::RoleHost;
 use crate::error::SqlError;
 
 pub use self::catalog::CatalogHost;
+pub use self::foreign::ForeignHost;
 pub use self::remote::{FragmentOutput, RemotePartition};
 pub use self::streams::{ColumnStatistics, PartitionPin, SegmentPin, StreamHost, TailPin};
 pub use self::system::{
@@ -39,12 +40,12 @@ pub use self::views::{
 /// All services that the engine needs from its node. It is implemented for every type that
 /// implements the supertraits.
 pub trait Host:
-    CatalogHost + StreamHost + ViewHost + SystemHost + RoleHost + Debug + 'static
+    CatalogHost + StreamHost + ViewHost + SystemHost + RoleHost + ForeignHost + Debug + 'static
 {
 }
 
 impl<T> Host for T where
-    T: CatalogHost + StreamHost + ViewHost + SystemHost + RoleHost + Debug + 'static
+    T: CatalogHost + StreamHost + ViewHost + SystemHost + RoleHost + ForeignHost + Debug + 'static
 {
 }
 
@@ -110,6 +111,9 @@ pub enum HostError {
     /// The change does not fit the existing schemas.
     #[error(transparent)]
     Schema(#[from] SchemaRefusal),
+    /// The change does not fit the existing foreign objects.
+    #[error(transparent)]
+    Foreign(#[from] ForeignRefusal),
     /// No query with this id is running.
     #[error("query \"{id}\" is not running; system.queries lists the running queries")]
     UnknownQuery {
@@ -165,12 +169,15 @@ impl From<HostError> for SqlError {
             | HostError::StreamChanged { .. }
             | HostError::UnknownView { .. }
             | HostError::Schema(SchemaRefusal::Unknown { .. })
+            | HostError::Foreign(ForeignRefusal::Unknown(_))
             | HostError::UnknownQuery { .. } => SqlError::NotFound { reason },
             HostError::StreamExists { .. }
             | HostError::NameTaken { .. }
+            | HostError::Foreign(ForeignRefusal::Exists(_))
             | HostError::Schema(SchemaRefusal::Exists { .. }) => SqlError::AlreadyExists { reason },
             HostError::Invalid { .. }
             | HostError::HasDependants { .. }
+            | HostError::Foreign(ForeignRefusal::InUse(..) | ForeignRefusal::TooMany)
             | HostError::Schema(SchemaRefusal::NotEmpty { .. } | SchemaRefusal::TooMany { .. }) => {
                 SqlError::InvalidArgument { reason }
             }

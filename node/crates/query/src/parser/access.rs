@@ -19,6 +19,7 @@
 
 use std::collections::BTreeSet;
 
+use alluvium_core::foreign::{ForeignKind, Wrapper};
 use alluvium_core::meta::access::caller::Secret;
 use alluvium_core::meta::access::{
     AccessCommand, CONDITION_BYTES_MAX, Granted, Object, Policy, Privilege, Quota, QuotaChanges,
@@ -30,6 +31,7 @@ use alluvium_formats::suggest;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
+use super::foreign;
 use super::name::{simple_name, stream_name};
 use super::stream::{pairs, set_once};
 use super::words::{end, expect, identifier, is_word, list, words};
@@ -319,6 +321,15 @@ fn granted(parser: &mut Parser) -> Result<Granted, SqlError> {
     if has_name && words(parser, &["SCHEMA"]) {
         return on_schemas(parser, &names);
     }
+    if words(parser, &["FOREIGN", "SERVER"]) {
+        let servers =
+            list(parser, simple_name)?.into_iter().map(|name| ForeignKind::Server.key(&name));
+        return on_foreign(&names, servers, &[Privilege::Select, Privilege::Insert]);
+    }
+    if words(parser, &["FOREIGN", "DATA", "WRAPPER"]) {
+        let wrappers = list(parser, foreign::wrapper)?.into_iter().map(Wrapper::key);
+        return on_foreign(&names, wrappers, &[Privilege::Select]);
+    }
     let is_cluster = words(parser, &["CLUSTER"]);
     let objects: BTreeSet<Object> = if is_cluster {
         BTreeSet::from([Object::Cluster])
@@ -332,6 +343,28 @@ fn granted(parser: &mut Parser) -> Result<Granted, SqlError> {
         names.iter().map(|name| privilege(name)).collect::<Result<_, _>>()?
     };
     Ok(Granted::Privileges(privileges, objects))
+}
+
+/// Returns privileges on servers or wrappers. The catalog keeps `USAGE` as `SELECT`.
+fn on_foreign(
+    names: &[String],
+    keys: impl Iterator<Item = String>,
+    all: &[Privilege],
+) -> Result<Granted, SqlError> {
+    let mut privileges = BTreeSet::new();
+    for name in names {
+        privileges.extend(match name.as_str() {
+            "all" => all,
+            "usage" => &[Privilege::Select],
+            "insert" if all.contains(&Privilege::Insert) => &[Privilege::Insert],
+            _ => {
+                return Err(SqlError::unsupported(
+                    "the privileges are USAGE, and on a server also INSERT",
+                ));
+            }
+        });
+    }
+    Ok(Granted::Privileges(privileges, keys.map(Object::Table).collect()))
 }
 
 /// Parses the names after `ON SCHEMA`.

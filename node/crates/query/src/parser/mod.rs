@@ -10,6 +10,7 @@ pub(crate) mod between;
 pub(crate) mod catalog;
 pub(crate) mod column_type;
 pub(crate) mod columns;
+pub(crate) mod foreign;
 pub(crate) mod index;
 pub(crate) mod input_options;
 pub(crate) mod like_escape;
@@ -38,6 +39,7 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use self::access::AccessStatement;
 use self::catalog::CatalogStatement;
+use self::foreign::ForeignStatement;
 use self::operators::tokenize;
 use self::parameters::Placeholders;
 use self::stream::{CreateAs, StreamStatement};
@@ -77,6 +79,8 @@ pub(crate) enum Statement {
     View(ViewStatement),
     /// A statement about roles, grants or policies.
     Access(AccessStatement),
+    /// A statement about foreign data.
+    Foreign(ForeignStatement),
     /// `KILL QUERY 'id'`
     KillQuery { id: String },
 }
@@ -113,6 +117,9 @@ pub(crate) fn parse(sql: &str, parameters: Placeholders<'_>) -> Result<Statement
         tokens.into_iter().filter(|token| !is_separator(&token.token)).collect();
     let words: Vec<String> = leading_words(&tokens);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    if foreign::is_foreign_statement(&words) {
+        return foreign::parse(tokens).map(Statement::Foreign);
+    }
     if view::is_view_statement(&words) {
         // A view's definition is stored as written, so it cannot have parameters.
         if 0 < parameters::count(&tokens)? {
@@ -167,6 +174,10 @@ fn parse_words(words: &[&str], tokens: Vec<TokenWithSpan>) -> Result<Statement, 
         ["EXPLAIN", ..] => parse_read(tokens, "EXPLAIN"),
         ["INSERT" | "UPDATE" | "DELETE", ..] => parse_write(tokens),
         ["KILL", "QUERY", ..] => parse_kill(&tokens),
+        ["COPY", ..] => match foreign::copy_target(tokens.iter().map(|it| &it.token)) {
+            Some(to) => foreign::parse_copy(tokens, to).map(Statement::Foreign),
+            None => Err(refusal(words)),
+        },
         _ => Err(refusal(words)),
     }
 }
@@ -333,7 +344,8 @@ const STATEMENTS: &str = "statements are SELECT, WITH, VALUES, EXPLAIN, INSERT, 
     SHOW STREAMS, SHOW VIEWS, SHOW COLUMNS, DESCRIBE, EXPLAIN VIEW, AUDIT VIEW, REBUILD VIEW, \
     RESUME VIEW, CANCEL VIEW, KILL QUERY, CREATE, ALTER and DROP USER, ROLE and POLICY, GRANT, \
     REVOKE, SHOW USERS, SHOW ROLES, SHOW GRANTS, CREATE and DROP TABLE and SCHEMA, ALTER STREAM, \
-    ALTER VIEW, SHOW CREATE STREAM, UPDATE, DELETE, CREATE INDEX, DROP INDEX and SHOW INDEXES";
+    ALTER VIEW, SHOW CREATE STREAM, UPDATE, DELETE, CREATE INDEX, DROP INDEX, SHOW INDEXES, COPY, \
+    CREATE and DROP SECRET, SERVER, FOREIGN TABLE, SOURCE and SINK, and IMPORT FOREIGN SCHEMA";
 
 /// Returns the error for an unsupported statement, based on its leading words.
 fn refusal(words: &[&str]) -> SqlError {
@@ -357,7 +369,9 @@ fn refusal(words: &[&str]) -> SqlError {
             )
         }
         ["COPY", ..] => {
-            "COPY is not supported: use INSERT, the ingest command or the append call".into()
+            "COPY is not supported here, except TO 'url': use INSERT, read_csv, the ingest command \
+             or the append call"
+                .into()
         }
         ["SET" | "RESET" | "SHOW", ..] => {
             format!(

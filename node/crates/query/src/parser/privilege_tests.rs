@@ -62,6 +62,7 @@ kinds! {
     Statement::Access(AccessStatement::CreatePolicy { .. }) => "CREATE POLICY",
     Statement::Access(AccessStatement::DropPolicy { .. }) => "DROP POLICY",
     Statement::Access(AccessStatement::Show(_)) => "SHOW GRANTS",
+    Statement::Foreign(_) => "CREATE SERVER",
 }
 
 #[test]

@@ -80,7 +80,10 @@ impl Footers {
             .with_page_index_policy(PageIndexPolicy::Optional)
             .load_and_finish(reader, file_bytes)
             .await?;
-        let metadata = Arc::new(without_false_bounds(metadata, &segment)?);
+        // The segment's own statistics have no bounds for a column that holds NaN.
+        let has_bounds =
+            |name: &str| segment.columns.iter().any(|it| it.name == name && it.max.is_some());
+        let metadata = Arc::new(without_bounds(metadata, has_bounds)?);
         self.keep(path, &metadata);
         Ok(metadata)
     }
@@ -119,17 +122,15 @@ impl Footers {
 }
 
 /// Removes the bounds of the float columns that may hold NaN. Parquet's bounds ignore it, so
-/// pruning by them would skip it. The segment's own statistics have no bounds for such a column.
-fn without_false_bounds(
+/// pruning by them would skip it.
+pub(crate) fn without_bounds(
     metadata: ParquetMetaData,
-    segment: &SegmentPin,
+    has_no_nan: impl Fn(&str) -> bool,
 ) -> ParquetResult<ParquetMetaData> {
-    let has_bounds =
-        |name: &str| segment.columns.iter().any(|it| it.name == name && it.max.is_some());
     let columns = metadata.file_metadata().schema_descr().columns().iter().enumerate();
     let doubtful: Vec<usize> = columns
         .filter(|(_, column)| matches!(column.physical_type(), Type::FLOAT | Type::DOUBLE))
-        .filter(|(_, column)| !has_bounds(&column.path().string()))
+        .filter(|(_, column)| !has_no_nan(&column.path().string()))
         .map(|(index, _)| index)
         .collect();
     let mut builder = metadata.into_builder();

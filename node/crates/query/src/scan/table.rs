@@ -324,7 +324,10 @@ impl TableProvider for StreamTable {
 }
 
 /// Gives the columns of a segment scan, which have their stored names, the names in `shown`.
-fn named_like(scan: Arc<dyn ExecutionPlan>, shown: &Schema) -> Result<Arc<dyn ExecutionPlan>> {
+pub(crate) fn named_like(
+    scan: Arc<dyn ExecutionPlan>,
+    shown: &Schema,
+) -> Result<Arc<dyn ExecutionPlan>> {
     let stored = scan.schema();
     let pairs = || stored.fields().iter().zip(shown.fields());
     if pairs().all(|(stored, shown)| stored.name() == shown.name()) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use alluvium_core::meta::access::Access;
 
 use super::MemHost;
+use crate::host::ForeignHost;
 use crate::host::roles::RoleHost;
 
 impl MemHost {
@@ -19,3 +20,5 @@ impl RoleHost for MemHost {
         self.access.get().cloned().unwrap_or_default()
     }
 }
+
+impl ForeignHost for MemHost {}

@@ -13,6 +13,7 @@ mod syncs;
 use std::collections::{BTreeMap, BTreeSet};
 
 use alluvium_base::metrics::ReplicationMetrics;
+use alluvium_core::foreign::ForeignCatalog;
 use alluvium_core::ids::{GroupId, NodeId, ProducerId};
 use alluvium_core::meta::access::Access;
 use alluvium_core::meta::{DroppedStream, Member, MemberState, Meta, Placement, SchemaCatalog};
@@ -45,6 +46,8 @@ pub struct ClusterSnapshot {
     pub dropped: Vec<DroppedStream>,
     /// The created schemas.
     pub schemas: SchemaCatalog,
+    /// The secrets, servers, foreign tables, sources and sinks.
+    pub foreign: ForeignCatalog,
 }
 
 /// Shared cluster state. Changes are announced through [`Cluster::changes`].
@@ -97,6 +100,7 @@ impl ClusterSnapshot {
             named_producers: meta.named_producers().collect(),
             dropped: meta.dropped_streams().values().cloned().collect(),
             schemas: meta.schemas().clone(),
+            foreign: meta.foreign().clone(),
         }
     }
 }

@@ -105,8 +105,9 @@ impl AppendService {
         let expected = resume_range(states.iter().map(|state| state.next));
         let (next, end) = expected.ok_or(ProducerError::Forgotten)?;
         let position_of = |sequence: Sequence| {
-            let mut batches = states.iter().flat_map(|state| &state.window);
-            batches.find(|batch| batch.sequence == sequence).map(|batch| batch.position)
+            // Positions differ if a source has completed a batch with an empty one.
+            let batches = states.iter().flat_map(|state| &state.window);
+            batches.filter(|batch| batch.sequence == sequence).map(|batch| batch.position).min()
         };
         let position = next.0.checked_sub(1).map(Sequence).and_then(position_of).unwrap_or(0);
         Ok(ProducerEpoch { id, epoch, next, end, position, next_position: position_of(next) })

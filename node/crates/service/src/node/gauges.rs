@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use alluvium_base::metrics::{ActorKind, MemberLabels};
+use alluvium_base::clock;
+use alluvium_base::metrics::{ActorKind, LinkLabels, MemberLabels};
 use alluvium_core::ids::GroupId;
 
 use super::Node;
@@ -59,6 +60,20 @@ impl Node {
         for (labels, count) in &counts {
             gauges.nodes.get_or_create(labels).set(*count);
         }
+        self.sample_links();
         self.metrics.encode()
+    }
+
+    fn sample_links(&self) {
+        let (gauge, known) = (&self.metrics.gauges().link_lag_seconds, self.cluster.known());
+        gauge.clear();
+        let runs_them = self.cluster.owner(GroupId::META) == Some(self.cluster.me());
+        for object in
+            known.foreign.values().filter(|it| runs_them && it.definition.link().is_some())
+        {
+            let (kind, name) = (object.definition.kind().name(), object.name.clone());
+            let lag = object.status.lag(clock::now()).as_secs().cast_signed();
+            gauge.get_or_create(&LinkLabels { kind, name, state: object.state() }).set(lag);
+        }
     }
 }

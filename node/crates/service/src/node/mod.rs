@@ -17,6 +17,7 @@ use std::time::Duration;
 use alluvium_base::clock::Stopwatch;
 use alluvium_base::config::Limits;
 use alluvium_base::metrics::Metrics;
+use alluvium_connectors::Connectors;
 use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Caller;
@@ -99,6 +100,8 @@ pub struct Node {
     pub limits: Limits,
     /// The statement service.
     pub statements: Arc<StatementService>,
+    /// The clients of other systems.
+    pub connectors: Arc<Connectors>,
     /// The node's metrics.
     pub metrics: Arc<Metrics>,
     /// The local storage.

@@ -3,6 +3,7 @@
 //! The engine reaches the catalog, streams, views and system tables only through these traits.
 
 pub mod cluster;
+mod foreign;
 pub mod queries;
 mod streams;
 mod views;
@@ -11,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_base::clock;
+use alluvium_connectors::Connectors;
 use alluvium_core::ids::NodeId;
 use alluvium_core::ids::{Offset, StreamId};
 use alluvium_core::index::IndexChange;
@@ -66,6 +68,7 @@ pub struct NodeHost {
     undrop_window: Duration,
     dataflows: Option<Arc<Dataflows>>,
     read_memory: Option<Arc<ReadMemory>>,
+    connectors: Option<Arc<Connectors>>,
 }
 
 impl NodeHost {
@@ -92,6 +95,7 @@ impl NodeHost {
             undrop_window: Duration::ZERO,
             dataflows: None,
             read_memory: None,
+            connectors: None,
         }
     }
 
@@ -105,6 +109,12 @@ impl NodeHost {
     #[must_use]
     pub fn with_dataflows(self, dataflows: Arc<Dataflows>) -> NodeHost {
         NodeHost { dataflows: Some(dataflows), ..self }
+    }
+
+    /// Reaches foreign data through these connectors.
+    #[must_use]
+    pub fn with_connectors(self, connectors: Arc<Connectors>) -> NodeHost {
+        NodeHost { connectors: Some(connectors), ..self }
     }
 
     /// Limits the memory in which the groups of folds are merged.
@@ -213,10 +223,12 @@ fn accepted(outcome: MetaOutcome) -> Result<MetaOutcome, HostError> {
         | MetaOutcome::SchemaDropped
         | MetaOutcome::ViewRenamed
         | MetaOutcome::ViewIndexed
+        | MetaOutcome::ForeignChanged { .. }
         | MetaOutcome::StreamAltered
         | MetaOutcome::AccessChanged) => Ok(done),
         MetaOutcome::AccessRefused(refused) => invalid(refused.to_string()),
         MetaOutcome::SchemaRefused(refusal) => Err(refusal.into()),
+        MetaOutcome::ForeignRefused(refusal) => Err(refusal.into()),
         MetaOutcome::AlterOutdated { name } => Err(HostError::StreamChanged { name }),
         MetaOutcome::RenameOutdated { name } => {
             invalid(format!("view \"{name}\" or a view that reads it has just changed; try again"))

@@ -19,7 +19,7 @@ const CHUNK_BYTES: usize = 2 << 20;
 
 /// The name of the column that marks a row as an upsert or a removal.
 pub const CHANGE: &str = "_change";
-pub(super) const UPSERT: &str = "upsert";
+pub(crate) const UPSERT: &str = "upsert";
 pub(super) const REMOVE: &str = "remove";
 
 /// A subscription request.

@@ -5,7 +5,7 @@
 //! holds the state that is prepared once for each generation of a view. Requests reach the node
 //! through a [`ViewReader`].
 
-mod changes;
+pub(crate) mod changes;
 pub(crate) mod dataflow_lag;
 pub mod dataflow_store;
 mod finality;

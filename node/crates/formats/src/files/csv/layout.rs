@@ -9,7 +9,7 @@ use alluvium_core::schema::StreamSchema;
 
 use super::records::{CELLS_MAX, Dialect, Record, Records};
 use crate::files::error::FileError;
-use crate::files::mapping::{input_columns, letters};
+use crate::files::mapping::letters;
 use crate::files::options::ReadOptions;
 use crate::files::text::Text;
 use crate::rows::{DecimalMark, TextKind, ValueStyle, decimal_mark_of, probe};
@@ -290,7 +290,7 @@ impl Reading {
         let mut headers: Vec<String> = match (has_header, schema) {
             (true, _) => top.values().map(|name| name.trim().into()).collect(),
             (false, Some(schema)) if options.header.is_some() => {
-                let names = input_columns(schema).map(|column| column.name.clone());
+                let names = schema.input_columns().map(|column| column.name.clone());
                 names.chain(std::iter::repeat(String::new())).take(top.cell_count).collect()
             }
             (false, _) => vec![String::new(); top.cell_count],

@@ -48,7 +48,7 @@ pub(super) fn depend(relations: &[Relation]) -> Result<RecordBatch, SqlError> {
 }
 
 fn views(relations: &[Relation]) -> impl Iterator<Item = &Relation> {
-    relations.iter().filter(|relation| relation.kind != Kind::Table)
+    relations.iter().filter(|relation| matches!(relation.kind, Kind::View | Kind::MaterializedView))
 }
 
 fn ids(values: impl Iterator<Item = i32>) -> ArrayRef {

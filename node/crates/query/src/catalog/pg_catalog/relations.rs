@@ -43,6 +43,7 @@ pub(crate) enum Kind {
     Table,
     View,
     MaterializedView,
+    ForeignTable,
 }
 
 impl Kind {
@@ -51,6 +52,7 @@ impl Kind {
         match self {
             Kind::Table => "r",
             Kind::View => "v",
+            Kind::ForeignTable => "f",
             Kind::MaterializedView => "m",
         }
     }

@@ -185,7 +185,7 @@ fn classes(relations: &[Relation]) -> Result<RecordBatch, SqlError> {
             "relam",
             ids(relations.iter().map(|relation| match relation.kind {
                 Kind::Table | Kind::MaterializedView => HEAP_OID,
-                Kind::View => 0,
+                Kind::View | Kind::ForeignTable => 0,
             })),
         )
         .add("relfilenode", zero())
@@ -358,7 +358,7 @@ fn views(relations: &[Relation], kind: Kind) -> Result<RecordBatch, SqlError> {
     let views: Vec<_> = relations.iter().filter(|one| one.kind == kind).collect();
     let (name, owner) = match kind {
         Kind::MaterializedView => ("matviewname", "matviewowner"),
-        Kind::View | Kind::Table => ("viewname", "viewowner"),
+        Kind::View | Kind::Table | Kind::ForeignTable => ("viewname", "viewowner"),
     };
     Rows::default()
         .add("schemaname", text(views.iter().map(|view| schema_of(view).into())))

@@ -93,7 +93,7 @@ pub fn read(sql: &str) -> Result<Option<SessionCommand>, Fault> {
         "MOVE" => SessionCommand::Fetch(cursor::fetch(&mut words, false)?),
         "CLOSE" => SessionCommand::Close(words.all_or(Words::name)?),
         "UNLISTEN" => return Ok(Some(SessionCommand::NoOp("UNLISTEN"))),
-        "COPY" => return Ok(Some(SessionCommand::Copy)),
+        "COPY" if !alluvium_query::is_copy_to_file(sql) => return Ok(Some(SessionCommand::Copy)),
         _ => return Ok(None),
     };
     words.end()?;

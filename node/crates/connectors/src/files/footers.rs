@@ -1,0 +1,81 @@
+//! Reads and caches the footers of Parquet files.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use alluvium_formats::files::Source;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
+
+use super::{FileEntry, Store};
+use crate::{ConnectorError, Result};
+
+const MAGIC: &[u8] = b"PAR1";
+
+/// The length of the metadata, and the magic number.
+const TRAILER_BYTES: usize = 8;
+
+/// The size of the first request for a footer. It is enough for most.
+const GUESSED_BYTES: u64 = 16 << 10;
+
+/// The memory of the cache, which is also the limit for one footer.
+const CACHE_BYTES_MAX: usize = 64 << 20;
+
+/// The footer of a Parquet file.
+#[derive(Clone, Debug)]
+pub struct Footer {
+    /// The parsed footer, without a page index.
+    pub metadata: Arc<ParquetMetaData>,
+    /// A file of nothing but the footer, from which the readers of ingest can tell the columns.
+    pub(super) alone: Source,
+}
+
+/// Footers by URL and version, with their total size. A full cache is cleared.
+#[derive(Debug, Default)]
+pub(crate) struct Footers(Mutex<(HashMap<String, Footer>, usize)>);
+
+impl Store {
+    /// Returns the footer of a file, or `None` unless it is Parquet that can be read in ranges.
+    pub async fn footer(&self, entry: &FileEntry) -> Result<Option<Footer>> {
+        let (url, cache) = (self.url(&entry.path), &self.connectors.footers.0);
+        let key = format!("{url} {} {}", entry.size, entry.version);
+        if let Some(footer) = cache.lock().0.get(&key) {
+            return Ok(Some(footer.clone()));
+        }
+        let mut tail = match self.tail(entry, GUESSED_BYTES).await {
+            // The server does not serve ranges.
+            Err(ConnectorError::Invalid(_)) => return Ok(None),
+            tail => tail?,
+        };
+        let length = tail.strip_suffix(MAGIC).and_then(|rest| rest.last_chunk());
+        let Some(length) = length.map(|it| u32::from_le_bytes(*it) as usize + TRAILER_BYTES) else {
+            return Ok(None);
+        };
+        if CACHE_BYTES_MAX < length || entry.size < length as u64 {
+            return Ok(None);
+        }
+        if tail.len() < length {
+            tail = self.tail(entry, length as u64).await?;
+        }
+        let bytes = Bytes::from([MAGIC, &tail[tail.len().saturating_sub(length)..]].concat());
+        let metadata = ParquetMetaDataReader::new().parse_and_finish(&bytes);
+        let metadata =
+            metadata.map_err(|error| ConnectorError::Invalid(format!("{url}: {error}")))?;
+        let size = metadata.memory_size() + length;
+        let alone = Source::Bytes { name: url, bytes, unpacked_bytes_max: u64::MAX };
+        let footer = Footer { metadata: Arc::new(metadata), alone };
+        let mut cache = cache.lock();
+        if CACHE_BYTES_MAX < cache.1 + size {
+            *cache = Default::default();
+        }
+        cache.0.insert(key, footer.clone());
+        cache.1 += size;
+        Ok(Some(footer))
+    }
+
+    async fn tail(&self, entry: &FileEntry, count: u64) -> Result<Bytes> {
+        let range = entry.size.saturating_sub(count)..entry.size;
+        Ok(self.ranges(entry, &[range]).await?.pop().unwrap_or_default())
+    }
+}

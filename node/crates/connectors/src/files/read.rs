@@ -1,0 +1,144 @@
+//! Infers the columns of files, and reads their rows.
+
+use std::collections::BTreeMap;
+
+use alluvium_core::foreign::Options;
+use alluvium_core::schema::{Column, StreamSchema};
+use alluvium_formats::files::{
+    Chunk, ExtraColumns, FileFormat, Inference, ReadOptions, Reader, Source, Spelling,
+    StreamOptions,
+};
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+
+use super::paths::{FILENAME, path_columns};
+use super::{FileEntry, Store};
+use crate::{ConnectorError, Result, blocking};
+
+/// The most files from which columns are inferred.
+const SAMPLED_FILES_MAX: usize = 32;
+
+/// The number of files that are fetched at a time.
+const FETCHES_MAX: usize = 8;
+
+/// The options with which files are read: those of ingest, and those about paths.
+#[derive(Clone, Debug)]
+pub struct FileOptions {
+    /// The options of ingest.
+    pub read: ReadOptions,
+    pub(super) hive_partitioning: bool,
+    pub(super) filename: bool,
+}
+
+/// The result of inference.
+#[derive(Debug, Default)]
+pub struct Inferred {
+    /// The columns in the files, followed by those in their paths.
+    pub columns: Vec<Column>,
+    /// By path, the files that were fetched whole, so that a scan need not fetch them again.
+    pub fetched: BTreeMap<String, Source>,
+}
+
+impl FileOptions {
+    /// Parses the options.
+    pub fn parse(options: &Options) -> Result<FileOptions> {
+        let read = ReadOptions { spelling: Spelling::Sql, ..ReadOptions::default() };
+        let mut parsed = FileOptions { read, hive_partitioning: true, filename: false };
+        for (name, value) in options {
+            let invalid = |reason: &str| ConnectorError::Invalid(format!("{name} {reason}"));
+            let flag = || value.to_lowercase().parse().map_err(|_| invalid("takes true or false"));
+            match name.as_str() {
+                "hive_partitioning" => parsed.hive_partitioning = flag()?,
+                FILENAME => parsed.filename = flag()?,
+                "keep_going" => return Err(invalid("applies only to ingest")),
+                _ => parsed
+                    .read
+                    .set(name, value)
+                    .map_err(|it| ConnectorError::Invalid(it.to_string()))?,
+            }
+        }
+        Ok(parsed)
+    }
+
+    /// Returns true if a file is worth a look for a Parquet footer.
+    #[must_use]
+    pub fn may_be_parquet(&self, file: &FileEntry) -> bool {
+        self.read.format.map_or(file.path.ends_with(".parquet"), |it| it == FileFormat::Parquet)
+    }
+
+    /// Returns the options for a reader that wants some of the columns of a file.
+    #[must_use]
+    pub fn ignoring_extra_columns(&self) -> ReadOptions {
+        let extra_columns = self.read.extra_columns.or(Some(ExtraColumns::Ignore));
+        ReadOptions { extra_columns, ..self.read.clone() }
+    }
+}
+
+impl Store {
+    /// Infers columns from a sample that is spread over the files, and notes in `options` what it
+    /// has found out about dates.
+    pub async fn infer(&self, files: &[FileEntry], options: &mut FileOptions) -> Result<Inferred> {
+        if files.is_empty() {
+            return Err(ConnectorError::NotFound(format!("no file matches {self}")));
+        }
+        let count = files.len().min(SAMPLED_FILES_MAX);
+        let sample =
+            (0..count).map(|at| files[at * (files.len() - 1) / (count - 1).max(1)].clone());
+        let given = options.clone();
+        let mut sources = stream::iter(sample)
+            .map(|file| self.sample(file, &given))
+            .buffered(FETCHES_MAX)
+            .boxed();
+        let (mut inference, mut fetched, mut kept_bytes) =
+            (Inference::default(), BTreeMap::new(), 0);
+        while let Some((file, source)) = sources.try_next().await? {
+            kept_bytes += file.size;
+            if matches!(source, Source::Open { .. }) && kept_bytes <= self.connectors.temp_bytes_max
+            {
+                fetched.insert(file.path, source.clone());
+            }
+            let read = options.read.clone();
+            inference = blocking(move || {
+                inference.add(&mut Reader::open(source, &read)?)?;
+                Ok(inference)
+            })
+            .await?;
+        }
+        options.read.date_order = options.read.date_order.or(inference.date_order());
+        let stream = inference.stream("files", &StreamOptions::default());
+        let stream = stream.map_err(|error| ConnectorError::Invalid(format!("{self}: {error}")))?;
+        let mut columns = stream.definition.schema.columns().to_vec();
+        for column in path_columns(files, options) {
+            if columns.iter().all(|it| it.name != column.name) {
+                columns.push(column);
+            }
+        }
+        Ok(Inferred { columns, fetched })
+    }
+
+    /// Returns as much of a file as inference needs.
+    async fn sample(&self, file: FileEntry, options: &FileOptions) -> Result<(FileEntry, Source)> {
+        if options.may_be_parquet(&file)
+            && let Some(footer) = self.footer(&file).await?
+        {
+            return Ok((file, footer.alone));
+        }
+        let source = self.fetch(&file).await?;
+        Ok((file, source))
+    }
+}
+
+/// Reads a file as ingest would for a stream with this schema.
+pub fn read_chunks(
+    source: Source,
+    (schema, options): (StreamSchema, ReadOptions),
+    chunk_rows: usize,
+) -> BoxStream<'static, Result<Chunk>> {
+    let open = blocking(move || Ok(Reader::open(source, &options)?.chunks(&schema, chunk_rows)?));
+    let chunks = stream::once(open).map_ok(|chunks| {
+        stream::try_unfold(chunks, |mut chunks| {
+            blocking(move || Ok(chunks.next().transpose()?.map(|chunk| (chunk, chunks))))
+        })
+    });
+    chunks.try_flatten().boxed()
+}

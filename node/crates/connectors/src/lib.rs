@@ -1,0 +1,83 @@
+//! Clients of the systems in which foreign data lives: [`postgres`] and [`files`].
+//!
+//! The crate knows neither SQL planning nor this node's storage. Foreign tables, sources and sinks
+//! are built on it.
+//!
+//! # Invariants
+//!
+//! - Every connection goes to an address that `connect_allow` lists.
+//! - Every local file that is opened is below `import_dir`.
+//! - The value of a secret appears in no error and in no `Debug` output.
+#![forbid(unsafe_code)]
+
+mod error;
+pub mod files;
+mod guard;
+mod link;
+pub mod postgres;
+mod secrets;
+mod server;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use alluvium_base::config::Config;
+
+use self::files::{Footers, GuardedClient, ImportDir};
+use self::guard::Guard;
+use self::postgres::Pool;
+
+pub use self::error::{ConnectorError, Result};
+pub use self::link::Method;
+pub use self::secrets::SecretKey;
+pub use self::server::{Settings, check_server};
+
+/// A node's access to other systems.
+#[derive(Debug)]
+pub struct Connectors {
+    /// The key that encrypts secrets.
+    pub secret_key: SecretKey,
+    import_dir: Option<ImportDir>,
+    guard: Guard,
+    http: GuardedClient,
+    pool: Arc<Pool>,
+    footers: Footers,
+    temp_dir: PathBuf,
+    /// The most that one statement downloads into `temp_dir` at a time.
+    temp_bytes_max: u64,
+}
+
+impl Connectors {
+    /// Creates the connectors of a node, which keeps temporary files in `temp_dir`.
+    ///
+    /// # Errors
+    /// Fails if the import directory or the key file cannot be read.
+    pub fn new(config: &Config, temp_dir: PathBuf) -> Result<Connectors> {
+        let guard = Guard::new(config.connect_allow.clone());
+        Ok(Connectors {
+            secret_key: SecretKey::load(config.secret_key_file.as_deref())?,
+            import_dir: config.import_dir.as_deref().map(ImportDir::open).transpose()?,
+            http: GuardedClient::new(guard.clone()),
+            guard,
+            pool: Arc::default(),
+            footers: Footers::default(),
+            temp_dir,
+            temp_bytes_max: config.limits.spill_bytes,
+        })
+    }
+
+    fn import_dir(&self) -> Result<&ImportDir> {
+        self.import_dir.as_ref().ok_or_else(|| {
+            let reason = "this node gives no access to local files; start it with --import-dir";
+            ConnectorError::Denied(reason.into())
+        })
+    }
+}
+
+/// Runs work that blocks or takes long on a thread of its own.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let outcome = tokio::task::spawn_blocking(work).await;
+    outcome.map_err(|error| ConnectorError::Unavailable(error.to_string()))?
+}

@@ -1,0 +1,72 @@
+//! The options of sources and sinks.
+
+use std::time::Duration;
+
+use alluvium_base::config::size::parse_duration;
+use alluvium_core::foreign::{ForeignKind, Options, Remote};
+
+use crate::files::FileOptions;
+use crate::{ConnectorError, Result};
+
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// The way in which a source or sink copies.
+#[derive(Clone, Debug)]
+pub enum Method {
+    /// From PostgreSQL by logical replication, through an existing publication if one is named.
+    Replicate(Option<String>),
+    /// From PostgreSQL by reading the whole table at an interval.
+    Poll(Duration),
+    /// From files, which are listed at an interval.
+    Load(Duration, FileOptions),
+    /// Into PostgreSQL.
+    Mirror,
+    /// Into Parquet files, which are written at an interval.
+    Export(Duration),
+}
+
+impl Method {
+    /// Parses the options of a source or sink.
+    pub fn parse(kind: ForeignKind, remote: &Remote, options: &Options) -> Result<Method> {
+        let mut left = options.clone();
+        let method = match (kind, remote) {
+            (ForeignKind::Sink, Remote::Table { .. }) => Method::Mirror,
+            (ForeignKind::Sink, Remote::Files { .. }) => {
+                left.retain(|name, value| {
+                    name != "format" || !value.eq_ignore_ascii_case("parquet")
+                });
+                Method::Export(interval(&mut left, "1m")?)
+            }
+            (_, Remote::Files { .. }) => {
+                return Ok(Method::Load(interval(&mut left, "10s")?, FileOptions::parse(&left)?));
+            }
+            (_, Remote::Table { .. }) => match left.remove("mode").as_deref() {
+                None | Some("replicate") => Method::Replicate(left.remove("publication")),
+                Some("poll") => Method::Poll(interval(&mut left, "10s")?),
+                Some(_) => {
+                    return Err(ConnectorError::Invalid("mode takes replicate or poll".into()));
+                }
+            },
+        };
+        let known = match method {
+            Method::Replicate(_) => "mode and publication",
+            Method::Poll(_) | Method::Load(..) => "mode and interval",
+            Method::Mirror => "no options",
+            Method::Export(_) => "interval, and format 'parquet'",
+        };
+        match left.keys().next() {
+            None => Ok(method),
+            Some(name) => Err(ConnectorError::Invalid(format!(
+                "option {name} does not apply; this {} takes {known}",
+                kind.name()
+            ))),
+        }
+    }
+}
+
+fn interval(options: &mut Options, default: &str) -> Result<Duration> {
+    let parsed = parse_duration(options.remove("interval").as_deref().unwrap_or(default));
+    parsed.ok().filter(|interval| INTERVAL_MIN <= *interval).ok_or_else(|| {
+        ConnectorError::Invalid("interval takes a time of at least 100ms, such as '30s'".into())
+    })
+}

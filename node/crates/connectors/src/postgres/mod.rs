@@ -1,0 +1,26 @@
+//! PostgreSQL as a place to query, to follow and to write to.
+//!
+//! Values cross the connection as text, in the styles that every [`Connection`] sets, and are
+//! parsed like those of `COPY`. Names and values enter SQL only through [`identifier`] and
+//! [`literal`], or as parameters.
+
+mod changes;
+mod connection;
+mod pool;
+mod rows;
+mod slot;
+mod table;
+mod target;
+mod text;
+
+pub(crate) use self::connection::check_settings;
+pub(crate) use self::pool::Pool;
+
+pub use self::changes::{Change, ChangeStream, Row};
+pub use self::connection::Connection;
+pub use self::pool::Pooled;
+pub use self::rows::TextRows;
+pub use self::slot::Slot;
+pub use self::table::{RemoteColumn, RemoteTable};
+pub use self::target::Target;
+pub use self::text::{identifier, literal, texts, type_name};

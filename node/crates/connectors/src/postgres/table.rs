@@ -1,0 +1,223 @@
+//! The columns of a remote table, and the types as which they may be read.
+
+use alluvium_core::schema::{Column, ColumnType};
+use alluvium_formats::postgres::types::column_type_of;
+use alluvium_formats::suggest;
+
+use super::{Connection, Row, identifier, literal, type_name};
+use crate::{ConnectorError, Result};
+
+const BPCHAR: u32 = 1042;
+
+/// The types with an equivalent in `column_type_of` that does not compare or range like them.
+const INEXACT: [u32; 5] = [18, 19, 26, BPCHAR, 1014];
+
+/// One row for each column of the tables and views that match a condition.
+const COLUMNS: &str = "SELECT c.relname, c.oid, c.reltuples::bigint, c.relreplident IN ('d', 'f'), \
+    a.attname, coalesce(nullif(t.typbasetype, 0), t.oid), greatest(a.atttypmod, t.typtypmod), \
+    format_type(a.atttypid, a.atttypmod), format_type(a.atttypid, -1), a.atttypid, a.atttypmod, \
+    a.attnum = ANY ((i.indkey::int2[])[:i.indnkeyatts - 1]), coalesce(o.collisdeterministic, true), \
+    a.attgenerated <> '', a.attnum \
+    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+    JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
+    JOIN pg_type t ON t.oid = a.atttypid LEFT JOIN pg_collation o ON o.oid = a.attcollation \
+    LEFT JOIN pg_index i ON i.indrelid = c.oid AND i.indisprimary AND i.indimmediate \
+    WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f')";
+
+/// A table or view, as the server describes it now.
+#[derive(Clone, Debug)]
+pub struct RemoteTable {
+    /// The name without the schema.
+    pub name: String,
+    /// The quoted name with the schema.
+    pub sql: String,
+    /// The columns.
+    pub columns: Vec<RemoteColumn>,
+    /// The planner's estimate, if there is one.
+    pub row_count: Option<usize>,
+    pub(super) oid: u32,
+    /// True if the log of an update or delete has the primary key.
+    pub(super) logs_key: bool,
+}
+
+/// A column of a [`RemoteTable`].
+#[derive(Clone, Debug)]
+pub struct RemoteColumn {
+    /// The name.
+    pub name: String,
+    /// True if it is part of the primary key.
+    pub is_key: bool,
+    /// The type, or that under its domain.
+    base: u32,
+    /// The equivalent here, if there is one.
+    equivalent: Option<ColumnType>,
+    /// True if values compare like those of the equivalent, and all of them fit it.
+    is_exact: bool,
+    is_deterministic: bool,
+    shown_type: String,
+    /// The name of the type without a length, so that a cast to it cuts nothing off.
+    pub(super) cast_type: String,
+    /// The OID and the modifier of the type, as logical replication sends them.
+    pub(super) declared: (u32, i32),
+    pub(super) is_generated: bool,
+    /// The number, which a column that is dropped and added again does not keep.
+    pub(super) number: i16,
+}
+
+impl Connection {
+    /// Describes a table or view.
+    pub async fn describe(&self, schema: &str, table: &str) -> Result<RemoteTable> {
+        let found = self.tables(schema, &format!("c.relname = {}", literal(table))).await?.pop();
+        found.ok_or_else(|| {
+            let server = &self.settings.name;
+            ConnectorError::NotFound(format!("server \"{server}\" has no table {schema}.{table}"))
+        })
+    }
+
+    /// Describes the tables and views of a schema, without the partitions of other tables.
+    pub async fn describe_schema(&self, schema: &str) -> Result<Vec<RemoteTable>> {
+        let sql = format!("SELECT 1 FROM pg_namespace WHERE nspname = {}", literal(schema));
+        if self.query(&sql).await?.is_empty() {
+            let reason = format!("server \"{}\" has no schema \"{schema}\"", self.settings.name);
+            return Err(ConnectorError::NotFound(reason));
+        }
+        self.tables(schema, "NOT c.relispartition").await
+    }
+
+    async fn tables(&self, schema: &str, condition: &str) -> Result<Vec<RemoteTable>> {
+        let of_schema = format!("n.nspname = {}", literal(schema));
+        let sql = format!("{COLUMNS} AND {of_schema} AND {condition} ORDER BY 1, a.attnum");
+        let rows = self.query(&sql).await?;
+        let table = |rows: &[Row]| {
+            let name: String = field(&rows[0], 0)?;
+            Some(RemoteTable {
+                sql: format!("{}.{}", identifier(schema), identifier(&name)),
+                name,
+                oid: field(&rows[0], 1)?,
+                row_count: field(&rows[0], 2),
+                logs_key: field(&rows[0], 3) == Some('t'),
+                columns: rows.iter().map(RemoteColumn::parse).collect::<Option<_>>()?,
+            })
+        };
+        let tables: Option<_> = rows.chunk_by(|a, b| a.first() == b.first()).map(table).collect();
+        tables.ok_or_else(|| {
+            ConnectorError::Invalid("the server's catalog is not PostgreSQL's".into())
+        })
+    }
+}
+
+fn field<T: std::str::FromStr>(row: &Row, index: usize) -> Option<T> {
+    row.get(index)?.as_ref()?.parse().ok()
+}
+
+impl RemoteTable {
+    /// Returns the remote column for each of `columns`. Fails, naming the column, unless it exists
+    /// and has a type that can be read as the local one.
+    pub fn matching(&self, columns: &[Column]) -> Result<Vec<&RemoteColumn>> {
+        let matching = columns.iter().map(|Column { name, column_type, .. }| {
+            let remote = self.column(name)?;
+            if !is_readable(remote.equivalent.as_ref(), column_type) {
+                return Err(ConnectorError::Invalid(format!(
+                    "column \"{name}\" of {} is {}, which cannot be read as {column_type}; change \
+                     its type here",
+                    self.sql, remote.shown_type
+                )));
+            }
+            Ok(remote)
+        });
+        matching.collect()
+    }
+
+    pub(super) fn column(&self, name: &str) -> Result<&RemoteColumn> {
+        self.columns.iter().find(|column| column.name == name).ok_or_else(|| {
+            let hint = suggest::hint(name, self.columns.iter().map(|it| it.name.as_str()));
+            ConnectorError::Invalid(format!(
+                "{} has no column \"{name}\"{hint}; drop or rename it here too",
+                self.sql
+            ))
+        })
+    }
+
+    /// Returns the columns with their local types. A type without an equivalent becomes text.
+    #[must_use]
+    pub fn local_columns(&self) -> Vec<Column> {
+        let local = |it: &RemoteColumn| {
+            Column::new(&it.name, it.equivalent.clone().unwrap_or(ColumnType::Text), true)
+        };
+        self.columns.iter().map(local).collect()
+    }
+}
+
+impl RemoteColumn {
+    fn parse(row: &Row) -> Option<RemoteColumn> {
+        let (base, modifier): (u32, i32) = (field(row, 5)?, field(row, 6)?);
+        let (equivalent, has_scale) = match base {
+            26 => (Some(ColumnType::BigInt), true),
+            _ => column_type_of(base).map_or((None, true), |it| with_modifier(it, modifier)),
+        };
+        Some(RemoteColumn {
+            name: field(row, 4)?,
+            base,
+            equivalent,
+            is_exact: has_scale && !INEXACT.contains(&base),
+            shown_type: field(row, 7)?,
+            cast_type: field(row, 8)?,
+            declared: (field(row, 9)?, field(row, 10)?),
+            is_key: field(row, 11) == Some('t'),
+            is_deterministic: field(row, 12) == Some('t'),
+            is_generated: field(row, 13) == Some('t'),
+            number: field(row, 14)?,
+        })
+    }
+
+    /// Returns an expression whose values are those that are read as `local`, and compare like
+    /// them. It is the bare name where possible, so that the server can use its indexes.
+    #[must_use]
+    pub fn read_as(&self, local: &ColumnType) -> String {
+        let name = identifier(&self.name);
+        if !self.is_deterministic {
+            format!("({name}::{} COLLATE \"C\")", type_name(local))
+        } else if self.is_exact && self.equivalent.as_ref() == Some(local) {
+            name
+        } else {
+            format!("{name}::{}", type_name(local))
+        }
+    }
+
+    /// Returns a value's text without the padding of `char(n)`, which means nothing.
+    pub(super) fn unpadded(&self, mut text: String) -> String {
+        if self.base == BPCHAR {
+            text.truncate(text.trim_end_matches(' ').len());
+        }
+        text
+    }
+}
+
+/// Applies a type modifier to NUMERIC. Also returns false if values are rounded to fit the result.
+fn with_modifier(column_type: ColumnType, modifier: i32) -> (Option<ColumnType>, bool) {
+    match column_type {
+        ColumnType::List(item) => {
+            let (item, is_exact) = with_modifier(*item, modifier);
+            (item.map(|item| ColumnType::List(Box::new(item))), is_exact)
+        }
+        ColumnType::Numeric { .. } => match (modifier - 4).to_be_bytes() {
+            [0, precision @ 1..=38, 0, scale] if scale <= precision => {
+                (Some(ColumnType::Numeric { precision, scale }), true)
+            }
+            _ => (Some(column_type), false),
+        },
+        _ => (Some(column_type), true),
+    }
+}
+
+/// Returns true if the text of a remote value is either read as the same value or refused.
+fn is_readable(remote: Option<&ColumnType>, local: &ColumnType) -> bool {
+    use ColumnType::{BigInt, Double, Integer, List, Numeric, SmallInt, Text};
+    match (remote, local) {
+        (_, Text)
+        | (Some(SmallInt | Integer | BigInt), SmallInt | Integer | BigInt)
+        | (Some(SmallInt | Integer | BigInt | Numeric { .. }), Numeric { .. } | Double) => true,
+        (Some(List(remote)), List(local)) => is_readable(Some(remote), local),
+        (remote, local) => remote == Some(local),
+    }
+}

@@ -1,0 +1,115 @@
+//! Writes rows into a remote table by its primary key.
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::Schema;
+use tokio_postgres::types::ToSql;
+
+use super::{Connection, RemoteColumn, RemoteTable, identifier, texts};
+use crate::{ConnectorError, Result};
+
+/// The temporary table that collects the rows of a replacement.
+const STAGED: &str = "pg_temp.alluvium_rows";
+
+/// A table, and those of its columns that are written.
+#[derive(Debug)]
+pub struct Target {
+    table: String,
+    columns: Vec<RemoteColumn>,
+    /// The indices of the primary key among the written columns.
+    pub key: Vec<usize>,
+}
+
+impl Target {
+    /// Checks that rows of this schema can be written to the table.
+    pub fn new(table: &RemoteTable, rows: &Schema) -> Result<Target> {
+        let columns = rows.fields().iter().map(|field| table.column(field.name()).cloned());
+        let columns: Vec<RemoteColumn> = columns.collect::<Result<_>>()?;
+        let key: Vec<usize> = (0..columns.len()).filter(|at| columns[*at].is_key).collect();
+        if key.is_empty() || key.len() != table.columns.iter().filter(|it| it.is_key).count() {
+            return Err(ConnectorError::Invalid(format!(
+                "{} needs a primary key whose columns the sink writes",
+                table.sql
+            )));
+        }
+        Ok(Target { table: table.sql.clone(), columns, key })
+    }
+
+    /// Begins a transaction that makes the table equal to the rows that are [staged](Self::stage).
+    pub async fn begin_replacement(&self, connection: &Connection) -> Result<()> {
+        let (names, table) = (self.names("", &self.all()), &self.table);
+        let create = format!("CREATE TEMP TABLE {STAGED} ON COMMIT DROP");
+        let sql = format!("BEGIN; {create} AS SELECT {names} FROM {table} WITH NO DATA");
+        connection.query(&sql).await.map(drop)
+    }
+
+    /// Adds rows to the replacement.
+    pub async fn stage(&self, connection: &Connection, rows: &RecordBatch) -> Result<()> {
+        let sql = format!("INSERT INTO {STAGED} {}", self.parameters(&self.all()));
+        execute(connection, &sql, rows).await
+    }
+
+    /// Applies the replacement, touching only the rows that differ. The caller commits.
+    pub async fn replace(&self, connection: &Connection) -> Result<()> {
+        let (own, staged) = (self.names("t.", &self.key), self.names("s.", &self.key));
+        let (table, upsert) = (&self.table, self.upsert_of(&format!("TABLE {STAGED}")));
+        let is_staged = format!("EXISTS (SELECT FROM {STAGED} s WHERE ({staged}) = ({own}))");
+        let sql =
+            format!("ANALYZE {STAGED}; DELETE FROM {table} t WHERE NOT {is_staged}; {upsert}");
+        connection.query(&sql).await.map(drop)
+    }
+
+    /// Inserts or updates rows with distinct keys.
+    pub async fn upsert(&self, connection: &Connection, rows: &RecordBatch) -> Result<()> {
+        execute(connection, &self.upsert_of(&self.parameters(&self.all())), rows).await
+    }
+
+    /// Inserts rows whose keys the table must not have.
+    pub async fn insert(&self, connection: &Connection, rows: &RecordBatch) -> Result<()> {
+        let (names, query) = (self.names("", &self.all()), self.parameters(&self.all()));
+        execute(connection, &format!("INSERT INTO {} ({names}) {query}", self.table), rows).await
+    }
+
+    /// Deletes the rows that have the keys of these.
+    pub async fn delete(&self, connection: &Connection, rows: &RecordBatch) -> Result<()> {
+        let (table, key) = (&self.table, self.names("", &self.key));
+        let sql = format!("DELETE FROM {table} WHERE ({key}) IN ({})", self.parameters(&self.key));
+        execute(connection, &sql, &rows.project(&self.key)?).await
+    }
+
+    fn upsert_of(&self, query: &str) -> String {
+        let [names, old, new] = ["", "t.", "excluded."].map(|table| self.names(table, &self.all()));
+        // Some types, such as json, have no equality, but all have a text.
+        format!(
+            "INSERT INTO {} AS t ({names}) {query} ON CONFLICT ({}) DO UPDATE \
+             SET ({names}) = ROW({new}) WHERE ROW({old})::text <> ROW({new})::text",
+            self.table,
+            self.names("", &self.key)
+        )
+    }
+
+    /// Returns a query of rows whose columns are sent as one array of texts each.
+    fn parameters(&self, columns: &[usize]) -> String {
+        let values = columns.iter().zip(1..).map(|(at, number)| {
+            format!("unnest(${number}::text[])::{}", self.columns[*at].cast_type)
+        });
+        format!("SELECT {}", values.collect::<Vec<_>>().join(", "))
+    }
+
+    fn all(&self) -> Vec<usize> {
+        (0..self.columns.len()).collect()
+    }
+
+    fn names(&self, prefix: &str, columns: &[usize]) -> String {
+        let name = |at: &usize| format!("{prefix}{}", identifier(&self.columns[*at].name));
+        columns.iter().map(name).collect::<Vec<_>>().join(", ")
+    }
+}
+
+async fn execute(connection: &Connection, sql: &str, rows: &RecordBatch) -> Result<()> {
+    if rows.num_rows() == 0 {
+        return Ok(());
+    }
+    let columns: Vec<_> = rows.columns().iter().map(|it| texts(it)).collect::<Result<_>>()?;
+    let parameters: Vec<_> = columns.iter().map(|it| it as &(dyn ToSql + Sync)).collect();
+    connection.client.execute(sql, &parameters).await.map(drop).map_err(|it| connection.failed(&it))
+}

@@ -1,0 +1,108 @@
+//! The options of servers.
+
+use alluvium_core::foreign::{Definition, ForeignCatalog, ForeignKind, Options, Server, Wrapper};
+use alluvium_formats::suggest;
+
+use crate::files::Location;
+use crate::postgres::check_settings;
+use crate::{ConnectorError, Connectors, Result};
+
+/// The options whose value must come from a secret.
+const SECRET_OPTIONS: [&str; 5] =
+    ["password", "secret_access_key", "session_token", "access_key", "sas_token"];
+
+/// A server's options, with the values of its secrets.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Settings {
+    pub(crate) name: String,
+    pub(crate) wrapper: Wrapper,
+    values: Options,
+}
+
+impl std::fmt::Debug for Settings {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Settings").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl Settings {
+    pub(crate) fn get(&self, option: &str) -> Option<&str> {
+        self.values.get(option).map(String::as_str)
+    }
+
+    pub(crate) fn required(&self, option: &str) -> Result<&str> {
+        self.get(option).ok_or_else(|| {
+            ConnectorError::Invalid(format!("server \"{}\" needs the option {option}", self.name))
+        })
+    }
+}
+
+impl Connectors {
+    /// Returns the settings of the server `name`.
+    pub fn settings(&self, catalog: &ForeignCatalog, name: &str) -> Result<Settings> {
+        let find = |kind: ForeignKind, name| catalog.get(&kind.key(name)).map(|it| &it.definition);
+        let unknown = |what: &str| ConnectorError::NotFound(format!("{what} does not exist"));
+        let Some(Definition::Server(server)) = find(ForeignKind::Server, name) else {
+            return Err(unknown(&format!("server \"{name}\"")));
+        };
+        let mut values = server.options.clone();
+        for (option, secret) in &server.secrets {
+            let Some(Definition::Secret(sealed)) = find(ForeignKind::Secret, secret) else {
+                return Err(unknown(&format!("secret \"{secret}\"")));
+            };
+            values.insert(option.clone(), self.secret_key.open(secret, sealed)?);
+        }
+        Ok(Settings { name: name.to_owned(), wrapper: server.wrapper, values })
+    }
+}
+
+/// Checks the options of a server, without connecting to it.
+pub fn check_server(name: &str, server: &Server) -> Result<()> {
+    let known: &[&str] = match server.wrapper {
+        Wrapper::Postgres => {
+            &["host", "port", "dbname", "user", "password", "sslmode", "sslrootcert"]
+        }
+        Wrapper::S3 => {
+            &["url", "endpoint", "region", "access_key_id", "secret_access_key", "session_token"]
+        }
+        Wrapper::Azure => &["url", "endpoint", "account", "access_key", "sas_token"],
+        Wrapper::Http | Wrapper::File => &["url"],
+    };
+    let invalid = |reason| Err(ConnectorError::Invalid(reason));
+    for option in server.options.keys().chain(server.secrets.keys()) {
+        if !known.contains(&option.as_str()) {
+            let (hint, known) = (suggest::hint(option, known.iter().copied()), known.join(", "));
+            return invalid(format!("there is no option {option}{hint}; the options are {known}"));
+        }
+        let is_secret = server.secrets.contains_key(option);
+        if SECRET_OPTIONS.contains(&option.as_str()) && !is_secret {
+            return invalid(format!(
+                "{option} must not be stored as text: run CREATE SECRET name AS '…', and write \
+                 {option} SECRET name"
+            ));
+        }
+        if is_secret && !SECRET_OPTIONS.contains(&option.as_str()) && option != "access_key_id" {
+            return invalid(format!(
+                "{option} appears in plans and errors, so it cannot be a secret"
+            ));
+        }
+    }
+    let (wrapper, values) = (server.wrapper, server.options.clone());
+    let settings = Settings { name: name.to_owned(), wrapper, values };
+    if wrapper == Wrapper::Postgres {
+        return check_settings(&settings);
+    }
+    let url = settings.required("url")?;
+    if Location::parse(url)?.wrapper != wrapper {
+        return invalid(format!("{url} is not a URL for the wrapper {}", wrapper.name()));
+    }
+    if let Some(endpoint) = settings.get("endpoint")
+        && Location::parse(endpoint)?.wrapper != Wrapper::Http
+    {
+        return invalid("endpoint must start with https:// or http://".into());
+    }
+    if wrapper == Wrapper::Azure {
+        settings.required("account")?;
+    }
+    Ok(())
+}

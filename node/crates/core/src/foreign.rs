@@ -1,0 +1,293 @@
+//! The catalog's objects for data that lives elsewhere: secrets, servers, foreign tables, and the
+//! sources and sinks that keep a copy on the other side.
+//!
+//! An object is known by its *key*. That of a foreign table is its name, which it shares with
+//! streams and views. Any other key has the form `server shop`. Owners and grants use the same
+//! keys: `SELECT` on a server allows reading through it, and `INSERT` writing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::schema::Column;
+use crate::time::Time;
+
+/// The options of an object, by name.
+pub type Options = BTreeMap<String, String>;
+
+/// All objects, by key.
+pub type ForeignCatalog = Arc<BTreeMap<String, Arc<ForeignObject>>>;
+
+/// The kind of an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ForeignKind {
+    /// A password or key.
+    Secret,
+    /// A database or object store.
+    Server,
+    /// A table that is read from a server at each query.
+    Table,
+    /// A continuous copy into a stream or table.
+    Source,
+    /// A continuous copy out of a stream, table or view.
+    Sink,
+}
+
+/// The protocol of a server, which SQL calls its foreign data wrapper.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wrapper {
+    /// PostgreSQL.
+    Postgres,
+    /// Amazon S3 or a compatible store.
+    S3,
+    /// Azure Blob Storage.
+    Azure,
+    /// A web server.
+    Http,
+    /// The import directory of a node.
+    File,
+}
+
+/// A server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Server {
+    /// The protocol.
+    pub wrapper: Wrapper,
+    /// The options whose values may be shown.
+    pub options: Options,
+    /// The other options, each with the name of the secret that holds its value.
+    pub secrets: Options,
+}
+
+/// Data in another system.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Remote {
+    /// A table or view of PostgreSQL.
+    Table {
+        /// The name of the server.
+        server: String,
+        /// The schema on the server.
+        schema: String,
+        /// The name on the server.
+        table: String,
+    },
+    /// Files.
+    Files {
+        /// The name of the server. Only admins reach files without one.
+        server: Option<String>,
+        /// A file, a directory or a glob.
+        url: String,
+    },
+}
+
+/// A foreign table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForeignTable {
+    /// The data.
+    pub remote: Remote,
+    /// The columns, which are matched to the remote ones by name.
+    pub columns: Vec<Column>,
+    /// The options with which files are read.
+    pub options: Options,
+}
+
+/// The two ends of a source or sink.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Link {
+    /// The stream, table or view of this cluster.
+    pub local: String,
+    /// The other end.
+    pub remote: Remote,
+    /// The table in which a source of files records those that it has loaded.
+    pub files_table: Option<String>,
+    /// The options.
+    pub options: Options,
+    /// The proposer's time.
+    pub created_at: Time,
+}
+
+/// The definition of an object.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Definition {
+    /// A secret, encrypted by the node that received it.
+    Secret(Vec<u8>),
+    /// A server.
+    Server(Server),
+    /// A foreign table.
+    Table(ForeignTable),
+    /// A source.
+    Source(Link),
+    /// A sink.
+    Sink(Link),
+}
+
+/// The progress of a source or sink, as last reported.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Status {
+    /// True once the data that existed at the start has been copied.
+    pub is_following: bool,
+    /// The position reached, in the notation of the system that is read.
+    pub position: String,
+    /// The time since which changes may be missing from the copy, if any are known to be.
+    pub behind_since: Option<Time>,
+    /// True from a failure until the next success.
+    pub is_failing: bool,
+    /// The latest failure.
+    pub last_error: Option<(Time, String)>,
+}
+
+/// An object in the catalog.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForeignObject {
+    /// The id, which no stream, schema or other object ever has.
+    pub id: u64,
+    /// The name.
+    pub name: String,
+    /// The definition.
+    pub definition: Definition,
+    /// True if a source or sink must not run.
+    pub is_paused: bool,
+    /// The progress of a source or sink.
+    pub status: Status,
+}
+
+impl ForeignKind {
+    /// All kinds, in the order of their tags in the catalog's encoding.
+    pub const ALL: [ForeignKind; 5] = [
+        ForeignKind::Secret,
+        ForeignKind::Server,
+        ForeignKind::Table,
+        ForeignKind::Source,
+        ForeignKind::Sink,
+    ];
+
+    /// Returns the words for this kind, in lower case.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            ForeignKind::Secret => "secret",
+            ForeignKind::Server => "server",
+            ForeignKind::Table => "foreign table",
+            ForeignKind::Source => "source",
+            ForeignKind::Sink => "sink",
+        }
+    }
+
+    /// Returns the key of the object of this kind that has a name.
+    #[must_use]
+    pub fn key(self, name: &str) -> String {
+        if self == ForeignKind::Table { name.to_owned() } else { format!("{} {name}", self.name()) }
+    }
+}
+
+impl Wrapper {
+    /// All wrappers, in the order of their tags in the catalog's encoding.
+    pub const ALL: [Wrapper; 5] =
+        [Wrapper::Postgres, Wrapper::S3, Wrapper::Azure, Wrapper::Http, Wrapper::File];
+
+    /// Returns the name in SQL.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Wrapper::Postgres => "postgres",
+            Wrapper::S3 => "s3",
+            Wrapper::Azure => "azure",
+            Wrapper::Http => "http",
+            Wrapper::File => "file",
+        }
+    }
+
+    /// Returns the key on which `SELECT` allows creating servers with this wrapper.
+    #[must_use]
+    pub fn key(self) -> String {
+        format!("wrapper {}", self.name())
+    }
+}
+
+impl Remote {
+    /// Returns the name of the server, if there is one.
+    #[must_use]
+    pub fn server(&self) -> Option<&str> {
+        match self {
+            Remote::Table { server, .. } => Some(server),
+            Remote::Files { server, .. } => server.as_deref(),
+        }
+    }
+}
+
+impl std::fmt::Display for Remote {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Remote::Table { schema, table, .. } => write!(f, "{schema}.{table}"),
+            Remote::Files { url, .. } => f.write_str(url),
+        }
+    }
+}
+
+impl Definition {
+    /// Returns the kind of object that this defines.
+    #[must_use]
+    pub fn kind(&self) -> ForeignKind {
+        match self {
+            Definition::Secret(_) => ForeignKind::Secret,
+            Definition::Server(_) => ForeignKind::Server,
+            Definition::Table(_) => ForeignKind::Table,
+            Definition::Source(_) => ForeignKind::Source,
+            Definition::Sink(_) => ForeignKind::Sink,
+        }
+    }
+
+    /// Returns the ends of a source or sink.
+    #[must_use]
+    pub fn link(&self) -> Option<&Link> {
+        match self {
+            Definition::Source(link) | Definition::Sink(link) => Some(link),
+            Definition::Secret(_) | Definition::Server(_) | Definition::Table(_) => None,
+        }
+    }
+
+    /// Returns the keys of the objects, and the names of the streams and views, that it needs.
+    #[must_use]
+    pub fn uses(&self) -> Vec<String> {
+        let server = |remote: &Remote| remote.server().map(|name| ForeignKind::Server.key(name));
+        match self {
+            Definition::Secret(_) => Vec::new(),
+            Definition::Server(server) => {
+                server.secrets.values().map(|name| ForeignKind::Secret.key(name)).collect()
+            }
+            Definition::Table(table) => Vec::from_iter(server(&table.remote)),
+            Definition::Source(link) | Definition::Sink(link) => {
+                let uses =
+                    [server(&link.remote), Some(link.local.clone()), link.files_table.clone()];
+                uses.into_iter().flatten().collect()
+            }
+        }
+    }
+}
+
+impl Status {
+    /// Returns the time for which the copy has been behind.
+    #[must_use]
+    pub fn lag(&self, now: Time) -> Duration {
+        self.behind_since.map_or(Duration::ZERO, |since| now.since(since))
+    }
+}
+
+impl ForeignObject {
+    /// Returns the object's key.
+    #[must_use]
+    pub fn key(&self) -> String {
+        self.definition.kind().key(&self.name)
+    }
+
+    /// Returns the state of a source or sink, as the system tables name it.
+    #[must_use]
+    pub fn state(&self) -> &'static str {
+        match (self.is_paused, self.status.is_failing, self.status.is_following) {
+            (true, _, _) => "paused",
+            (false, true, _) => "failing",
+            (false, false, false) => "copying",
+            (false, false, true) => "running",
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! The encoding of [foreign objects](crate::foreign), in the notation of [`crate::codec`].
+//!
+//! ```text
+//! command:    name text | change u8 | kind u8 |
+//!             0, create, and 1, replace: definition
+//!             2, drop: nothing
+//!             3, pause: time, absent to resume
+//!             4, report: id u64 | status
+//! objects:    count u32 | each: id u64 | name text | kind u8 | definition | paused flag | status
+//! definition: secret: bytes
+//!             server: wrapper u8 | options | secrets as options
+//!             table:  remote | columns, as a stream's schema | options
+//!             source, sink: local text | remote | files table text, or empty | options | created_at i64
+//! remote:     files flag | server text, empty for none | url text, or schema text | table text
+//! options:    count u32 | each: name text | value text
+//! status:     following flag | position text | behind: time | failing flag | error: time | text
+//! time:       present flag | i64 if present
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::foreign::{ForeignChange, ForeignCommand};
+use super::names::{check_name, check_table_name};
+use super::schema_codec::{decode_schema, encode_columns, tag};
+use crate::codec::{Malformed, Reader, Writer};
+use crate::foreign::{
+    Definition, ForeignCatalog, ForeignKind, ForeignObject, ForeignTable, Link, Options, Remote,
+    Server, Status, Wrapper,
+};
+use crate::time::Time;
+
+const CREATE: u8 = 0;
+const REPLACE: u8 = 1;
+const DROP: u8 = 2;
+const PAUSE: u8 = 3;
+const REPORT: u8 = 4;
+
+/// Maximum length of a secret, a URL or the value of an option.
+const VALUE_BYTES_MAX: usize = 16 << 10;
+
+impl ForeignCommand {
+    pub(super) fn encode(&self, writer: &mut Writer) {
+        writer.text(&self.name);
+        writer.u8(match self.change {
+            ForeignChange::Create(_) => CREATE,
+            ForeignChange::Replace(_) => REPLACE,
+            ForeignChange::Drop(_) => DROP,
+            ForeignChange::Pause(..) => PAUSE,
+            ForeignChange::Report(..) => REPORT,
+        });
+        writer.u8(self.change.kind() as u8);
+        match &self.change {
+            ForeignChange::Create(it) | ForeignChange::Replace(it) => encode_definition(writer, it),
+            ForeignChange::Drop(_) => {}
+            ForeignChange::Pause(_, at) => encode_time(writer, *at),
+            ForeignChange::Report(_, id, status) => {
+                writer.u64(*id);
+                encode_status(writer, status);
+            }
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<ForeignCommand, Malformed> {
+        let name = reader.text()?.to_owned();
+        let change = tag(reader, REPORT, "change to a foreign object")?;
+        let kind = decode_kind(reader, &name)?;
+        let change = match change {
+            CREATE => ForeignChange::Create(decode_definition(reader, kind, &name)?),
+            REPLACE => ForeignChange::Replace(decode_definition(reader, kind, &name)?),
+            DROP => ForeignChange::Drop(kind),
+            PAUSE => ForeignChange::Pause(kind, decode_time(reader)?),
+            _ => ForeignChange::Report(kind, reader.u64()?, decode_status(reader)?),
+        };
+        Ok(ForeignCommand { name, change })
+    }
+}
+
+pub(super) fn encode_objects(writer: &mut Writer, objects: &ForeignCatalog) {
+    writer.count(objects.len());
+    for object in objects.values() {
+        writer.u64(object.id);
+        writer.text(&object.name);
+        writer.u8(object.definition.kind() as u8);
+        encode_definition(writer, &object.definition);
+        writer.flag(object.is_paused);
+        encode_status(writer, &object.status);
+    }
+}
+
+pub(super) fn decode_objects(reader: &mut Reader<'_>) -> Result<ForeignCatalog, Malformed> {
+    let mut objects = BTreeMap::new();
+    for _ in 0..reader.count(24)? {
+        let (id, name) = (reader.u64()?, reader.text()?.to_owned());
+        let kind = decode_kind(reader, &name)?;
+        let definition = decode_definition(reader, kind, &name)?;
+        let (is_paused, status) = (reader.flag()?, decode_status(reader)?);
+        let object = ForeignObject { id, name, definition, is_paused, status };
+        objects.insert(object.key(), Arc::new(object));
+    }
+    Ok(Arc::new(objects))
+}
+
+/// Reads the kind of an object, and checks that its name suits that kind.
+fn decode_kind(reader: &mut Reader<'_>, name: &str) -> Result<ForeignKind, Malformed> {
+    let kind = tag(reader, ForeignKind::Sink as u8, "kind of foreign object")?;
+    let kind = ForeignKind::ALL[usize::from(kind)];
+    let checked =
+        if kind == ForeignKind::Table { check_table_name(name) } else { check_name(name) };
+    checked.map(|()| kind).map_err(|invalid| Malformed::inconsistent(invalid.to_string()))
+}
+
+fn encode_definition(writer: &mut Writer, definition: &Definition) {
+    match definition {
+        Definition::Secret(sealed) => writer.bytes(sealed),
+        Definition::Server(server) => {
+            writer.u8(server.wrapper as u8);
+            encode_options(writer, &server.options);
+            encode_options(writer, &server.secrets);
+        }
+        Definition::Table(table) => {
+            encode_remote(writer, &table.remote);
+            encode_columns(writer, &table.columns);
+            encode_options(writer, &table.options);
+        }
+        Definition::Source(link) | Definition::Sink(link) => {
+            writer.text(&link.local);
+            encode_remote(writer, &link.remote);
+            writer.text(link.files_table.as_deref().unwrap_or_default());
+            encode_options(writer, &link.options);
+            writer.i64(link.created_at.0);
+        }
+    }
+}
+
+fn decode_definition(
+    reader: &mut Reader<'_>,
+    kind: ForeignKind,
+    name: &str,
+) -> Result<Definition, Malformed> {
+    Ok(match kind {
+        ForeignKind::Secret => Definition::Secret(limited(reader.bytes()?)?.to_vec()),
+        ForeignKind::Server => Definition::Server(Server {
+            wrapper: Wrapper::ALL[usize::from(tag(reader, Wrapper::File as u8, "wrapper")?)],
+            options: decode_options(reader)?,
+            secrets: decode_options(reader)?,
+        }),
+        ForeignKind::Table => Definition::Table(ForeignTable {
+            remote: decode_remote(reader)?,
+            columns: decode_schema(reader, name)?.columns().to_vec(),
+            options: decode_options(reader)?,
+        }),
+        ForeignKind::Source => Definition::Source(decode_link(reader)?),
+        ForeignKind::Sink => Definition::Sink(decode_link(reader)?),
+    })
+}
+
+fn decode_link(reader: &mut Reader<'_>) -> Result<Link, Malformed> {
+    Ok(Link {
+        local: value(reader)?,
+        remote: decode_remote(reader)?,
+        files_table: Some(value(reader)?).filter(|name| !name.is_empty()),
+        options: decode_options(reader)?,
+        created_at: Time(reader.i64()?),
+    })
+}
+
+fn encode_remote(writer: &mut Writer, remote: &Remote) {
+    writer.flag(matches!(remote, Remote::Files { .. }));
+    writer.text(remote.server().unwrap_or_default());
+    match remote {
+        Remote::Files { url, .. } => writer.text(url),
+        Remote::Table { schema, table, .. } => {
+            writer.text(schema);
+            writer.text(table);
+        }
+    }
+}
+
+fn decode_remote(reader: &mut Reader<'_>) -> Result<Remote, Malformed> {
+    let (is_files, server) = (reader.flag()?, value(reader)?);
+    Ok(if is_files {
+        Remote::Files { server: Some(server).filter(|it| !it.is_empty()), url: value(reader)? }
+    } else {
+        Remote::Table { server, schema: value(reader)?, table: value(reader)? }
+    })
+}
+
+fn encode_options(writer: &mut Writer, options: &Options) {
+    writer.count(options.len());
+    for (name, value) in options {
+        writer.text(name);
+        writer.text(value);
+    }
+}
+
+fn decode_options(reader: &mut Reader<'_>) -> Result<Options, Malformed> {
+    (0..reader.count(8)?).map(|_| Ok((value(reader)?, value(reader)?))).collect()
+}
+
+fn encode_status(writer: &mut Writer, status: &Status) {
+    writer.flag(status.is_following);
+    writer.text(&status.position);
+    encode_time(writer, status.behind_since);
+    writer.flag(status.is_failing);
+    encode_time(writer, status.last_error.as_ref().map(|(at, _)| *at));
+    writer.text(status.last_error.as_ref().map_or("", |(_, error)| error));
+}
+
+fn decode_status(reader: &mut Reader<'_>) -> Result<Status, Malformed> {
+    Ok(Status {
+        is_following: reader.flag()?,
+        position: reader.text()?.to_owned(),
+        behind_since: decode_time(reader)?,
+        is_failing: reader.flag()?,
+        last_error: decode_time(reader)?.zip(Some(reader.text()?.to_owned())),
+    })
+}
+
+fn encode_time(writer: &mut Writer, time: Option<Time>) {
+    writer.flag(time.is_some());
+    if let Some(time) = time {
+        writer.i64(time.0);
+    }
+}
+
+fn decode_time(reader: &mut Reader<'_>) -> Result<Option<Time>, Malformed> {
+    reader.flag()?.then(|| reader.i64().map(Time)).transpose()
+}
+
+fn value(reader: &mut Reader<'_>) -> Result<String, Malformed> {
+    Ok(limited(reader.text()?)?.to_owned())
+}
+
+fn limited<T: AsRef<[u8]> + ?Sized>(value: &T) -> Result<&T, Malformed> {
+    if VALUE_BYTES_MAX < value.as_ref().len() {
+        let reason = format!("a secret, URL or option may have at most {VALUE_BYTES_MAX} bytes");
+        return Err(Malformed::inconsistent(reason));
+    }
+    Ok(value)
+}

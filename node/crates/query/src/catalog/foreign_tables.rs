@@ -1,0 +1,95 @@
+//! The system tables about foreign objects. Each lists those that the caller owns or may use.
+
+use alluvium_core::foreign::{
+    Definition, ForeignCatalog, ForeignKind, ForeignObject, Options, Remote,
+};
+use alluvium_core::meta::access::Privilege;
+use alluvium_core::time::Time;
+use arrow::array::RecordBatch;
+
+use super::system::{Rows, big, maybe_text, text, time};
+use crate::error::SqlError;
+use crate::rights::Rights;
+
+/// Returns the kind of object that a system table lists, if it is one of these tables.
+pub(super) fn kind_in(table: &str) -> Option<ForeignKind> {
+    ForeignKind::ALL.into_iter().find(|kind| format!("{}s", kind.name().replace(' ', "_")) == table)
+}
+
+pub(super) fn table(
+    kind: ForeignKind,
+    catalog: &ForeignCatalog,
+    rights: &Rights,
+    now: Time,
+) -> Result<RecordBatch, SqlError> {
+    let operates = rights.on_cluster(Privilege::Operate).is_ok();
+    let is_seen =
+        |it: &ForeignObject| rights.sees(&it.key()) || operates && it.definition.link().is_some();
+    let objects = catalog
+        .values()
+        .map(AsRef::as_ref)
+        .filter(|it| it.definition.kind() == kind && is_seen(it));
+    let objects: Vec<&ForeignObject> = objects.collect();
+    let column = |value: fn(&Definition) -> Option<String>| {
+        maybe_text(objects.iter().map(|it| value(&it.definition)))
+    };
+    let rows = Rows::default().add("name", text(objects.iter().map(|it| it.name.clone())));
+    let rows = match kind {
+        ForeignKind::Secret => rows,
+        ForeignKind::Server => rows.add("wrapper", column(wrapper)).add("options", column(options)),
+        ForeignKind::Table | ForeignKind::Source | ForeignKind::Sink => rows
+            .add("server", column(|it| remote(it)?.server().map(str::to_owned)))
+            .add("remote", column(|it| remote(it).map(|it| without_query(&it.to_string()))))
+            .add("options", column(options)),
+    };
+    let statuses = || objects.iter().map(|it| &it.status);
+
+    let rows = match kind {
+        ForeignKind::Secret | ForeignKind::Server | ForeignKind::Table => rows,
+        ForeignKind::Source | ForeignKind::Sink => rows
+            .add("local", column(|it| Some(it.link()?.local.clone())))
+            .add("state", text(objects.iter().map(|it| it.state().into())))
+            .add("position", text(statuses().map(|it| it.position.clone())))
+            .add("lag_seconds", big(statuses().map(|it| it.lag(now).as_secs().cast_signed())))
+            .add("last_error", maybe_text(statuses().map(|it| Some(it.last_error.clone()?.1))))
+            .add("last_error_at", time(statuses().map(|it| Some(it.last_error.as_ref()?.0)))),
+    };
+    rows.add(
+        "owner",
+        maybe_text(objects.iter().map(|it| rights.access().owner(&it.key()).map(str::to_owned))),
+    )
+    .build()
+}
+
+fn wrapper(definition: &Definition) -> Option<String> {
+    let Definition::Server(server) = definition else { return None };
+    Some(server.wrapper.name().into())
+}
+
+fn remote(definition: &Definition) -> Option<&Remote> {
+    match definition {
+        Definition::Table(table) => Some(&table.remote),
+        other => other.link().map(|link| &link.remote),
+    }
+}
+
+/// Writes the options as a statement would.
+fn options(definition: &Definition) -> Option<String> {
+    let none = Options::new();
+    let (plain, secrets) = match definition {
+        Definition::Secret(_) => return None,
+        Definition::Server(server) => (&server.options, &server.secrets),
+        Definition::Table(table) => (&table.options, &none),
+        Definition::Source(link) | Definition::Sink(link) => (&link.options, &none),
+    };
+    let plain = plain
+        .iter()
+        .map(|(name, value)| format!("{name} '{}'", without_query(value).replace('\'', "''")));
+    let secrets = secrets.iter().map(|(name, secret)| format!("{name} SECRET {secret}"));
+    Some(plain.chain(secrets).collect::<Vec<_>>().join(", "))
+}
+
+/// Removes the query string of a web address, which may hold a signature.
+fn without_query(url: &str) -> String {
+    url.split_once('?').filter(|_| url.starts_with("http")).map_or(url, |(start, _)| start).into()
+}

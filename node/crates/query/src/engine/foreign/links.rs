@@ -1,0 +1,181 @@
+//! Creates sources and sinks. Whatever would stop one at its start is refused here instead.
+
+use alluvium_connectors::Method;
+use alluvium_connectors::postgres::{Slot, Target};
+use alluvium_core::foreign::{Definition, ForeignKind, Link, Remote};
+use alluvium_core::meta::access::Privilege;
+use alluvium_core::meta::{ForeignChange, split_table_name, table_name};
+use alluvium_core::schema::Column;
+use alluvium_formats::sql::ddl::{self, qualified};
+
+use crate::engine::{EngineInner, QueryResult, Run};
+use crate::error::SqlError;
+use crate::foreign;
+use crate::host::Freshness;
+use crate::parser::foreign::{NewLink, RemoteEnd};
+
+/// The columns of a source's table of files.
+const FILES_COLUMNS: &str = "path TEXT PRIMARY KEY, version TEXT, state TEXT, rows BIGINT, \
+    updated_at TIMESTAMPTZ, first_batch BIGINT, batch_rows BIGINT";
+
+impl EngineInner {
+    /// Creates a source or a sink, and returns notices.
+    pub(super) async fn create_link(
+        &self,
+        name: String,
+        new: NewLink,
+    ) -> Result<Vec<String>, SqlError> {
+        let NewLink { kind, local, remote, mut options } = new;
+        let privilege =
+            if kind == ForeignKind::Sink { Privilege::Insert } else { Privilege::Select };
+        let (remote, columns) = match remote {
+            RemoteEnd::Url(url) => (self.files_at(url, privilege)?, None),
+            RemoteEnd::Table(table) => {
+                self.check_read(&table)?;
+                let found = foreign::table(&self.host.foreign(), &table).cloned();
+                let table = found.ok_or_else(|| SqlError::NotFound {
+                    reason: format!("there is no foreign table \"{table}\""),
+                })?;
+                self.usable_server(table.remote.server().unwrap_or_default(), privilege)?;
+                options = table.options.into_iter().chain(options).collect();
+                (table.remote, Some(table.columns))
+            }
+        };
+        let method = Method::parse(kind, &remote, &options)?;
+        let mut link =
+            Link { local, remote, files_table: None, options, created_at: self.host.now() };
+        if kind == ForeignKind::Sink {
+            self.check_sink(&link).await?;
+            self.change_foreign(name, ForeignChange::Create(Definition::Sink(link))).await?;
+            return Ok(Vec::new());
+        }
+        let statements = match method {
+            Method::Load(..) => self.tables_for_files(&name, &mut link, columns).await?,
+            method => Vec::from_iter(
+                self.table_for_rows(&link, &method, columns.unwrap_or_default()).await?,
+            ),
+        };
+        for sql in &statements {
+            self.run_sql(sql).await?;
+        }
+        self.change_foreign(name, ForeignChange::Create(Definition::Source(link))).await?;
+        Ok(statements.into_iter().map(|sql| format!("ran {sql}")).collect())
+    }
+
+    async fn run_sql(&self, sql: &str) -> Result<QueryResult, SqlError> {
+        self.run(sql, &[], Freshness::Linearizable).await
+    }
+
+    async fn check_sink(&self, link: &Link) -> Result<(), SqlError> {
+        self.check_view_rows(std::slice::from_ref(&link.local))?;
+        let rows =
+            self.run_sql(&format!("SELECT * FROM {} LIMIT 0", qualified(&link.local))).await?;
+        let Remote::Table { server, schema, table } = &link.remote else {
+            return Ok(self.store(&link.remote)?.check_writable()?);
+        };
+        let is_table =
+            self.host.catalog().get(&link.local).is_some_and(|it| it.definition.schema.is_table());
+        let is_maintained =
+            self.host.views().get(&link.local).is_some_and(|it| it.current.definition.materialized);
+        if !is_table && !is_maintained {
+            return Err(SqlError::unsupported(format!(
+                "a sink into PostgreSQL needs a table or a materialized view, and \"{}\" is neither",
+                link.local
+            )));
+        }
+        Target::new(&self.connect(server).await?.describe(schema, table).await?, &rows.schema)?;
+        Ok(())
+    }
+
+    /// Checks a source from PostgreSQL, and returns the statement that creates its table if needed.
+    async fn table_for_rows(
+        &self,
+        link: &Link,
+        method: &Method,
+        mut columns: Vec<Column>,
+    ) -> Result<Option<String>, SqlError> {
+        let (Remote::Table { server, schema, table }, local) = (&link.remote, &link.local) else {
+            return Ok(None);
+        };
+        let connection = self.connect(server).await?;
+        let (remote, existing) =
+            (connection.describe(schema, table).await?, self.host.catalog().get(local).cloned());
+        if let Some(existing) = &existing {
+            self.check_owned(local)?;
+            let is_filled =
+                |it: &Definition| matches!(it, Definition::Source(it) if it.local == *local);
+            if let Some(other) = self.host.foreign().values().find(|it| is_filled(&it.definition)) {
+                return Err(SqlError::invalid(format!(
+                    "\"{local}\" is filled by source \"{}\" already",
+                    other.name
+                )));
+            }
+            columns = existing.definition.schema.input_columns().cloned().collect();
+        }
+        let is_key = Vec::from_iter(remote.matching(&columns)?.iter().map(|it| it.is_key));
+        if existing.is_none() {
+            columns
+                .iter_mut()
+                .zip(is_key)
+                .for_each(|(column, is_key)| column.options.is_key = is_key);
+        }
+        let key: Vec<_> =
+            columns.iter().filter(|it| it.options.is_key).map(|it| ddl::name(&it.name)).collect();
+        let is_partial =
+            existing.is_none() && key.len() < remote.columns.iter().filter(|it| it.is_key).count();
+        if key.is_empty() || is_partial {
+            return Err(SqlError::invalid(format!(
+                "the source needs a key: create \"{local}\" as a table with a PRIMARY KEY first"
+            )));
+        }
+        if let Method::Replicate(publication) = method {
+            let slot = Slot::new("", publication.as_deref(), &remote, &columns)?;
+            connection.check_replication().await?;
+            if publication.is_some() {
+                connection.check_publication(&slot).await?;
+            }
+        }
+        let (name, columns, key) = (qualified(local), column_list(&columns), key.join(", "));
+        Ok(existing
+            .is_none()
+            .then(|| format!("CREATE TABLE {name} ({columns}, PRIMARY KEY ({key}))")))
+    }
+
+    /// Checks a source from files, and returns the statements that create its tables.
+    async fn tables_for_files(
+        &self,
+        name: &str,
+        link: &mut Link,
+        columns: Option<Vec<Column>>,
+    ) -> Result<Vec<String>, SqlError> {
+        self.store(&link.remote)?;
+        let files_table = table_name(split_table_name(&link.local).0, &format!("{name}_files"));
+        let mut statements =
+            vec![format!("CREATE TABLE {} ({FILES_COLUMNS})", qualified(&files_table))];
+        link.files_table = Some(files_table);
+        if self.host.catalog().contains_key(&link.local) {
+            self.rights().on_table(Privilege::Insert, &link.local)?;
+            return Ok(statements);
+        }
+        self.check_create(&link.local, false)?;
+        if self.is_present(&link.local) || self.host.foreign().contains_key(&link.local) {
+            return Err(SqlError::invalid(format!("\"{}\" is not a stream or table", link.local)));
+        }
+        let columns = match columns {
+            Some(columns) => columns,
+            None => self.inferred_columns(&link.remote, &mut link.options).await?,
+        };
+        statements.push(format!(
+            "CREATE STREAM {} ({})",
+            qualified(&link.local),
+            column_list(&columns)
+        ));
+        Ok(statements)
+    }
+}
+
+fn column_list(columns: &[Column]) -> String {
+    let column =
+        |it: &Column| format!("{} {}", ddl::name(&it.name), ddl::column_type(&it.column_type));
+    columns.iter().map(column).collect::<Vec<_>>().join(", ")
+}

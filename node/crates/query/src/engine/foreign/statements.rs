@@ -1,0 +1,131 @@
+//! Runs the statements about foreign objects, except those that create them.
+
+use std::collections::BTreeSet;
+
+use alluvium_core::foreign::{Definition, ForeignKind, ForeignObject};
+use alluvium_core::meta::{ForeignChange, ForeignCommand, ForeignRefusal};
+
+use crate::engine::{EngineInner, QueryResult};
+use crate::error::SqlError;
+use crate::host::{Freshness, HostError};
+use crate::parser::foreign::{ForeignStatement, change_options};
+
+impl EngineInner {
+    pub(in crate::engine) async fn run_foreign(
+        &self,
+        statement: ForeignStatement,
+        freshness: &Freshness,
+    ) -> Result<QueryResult, SqlError> {
+        // An outdated catalog could give a server's former address or secret.
+        self.host.catch_up().await?;
+        let (verb, kind, notices) = match statement {
+            ForeignStatement::Copy { query, url, options } => {
+                return self.copy_to(*query, (url, options), freshness).await;
+            }
+            ForeignStatement::Import(import) => return self.import(&import).await,
+            ForeignStatement::Create { name, if_not_exists, object } => (
+                "CREATE",
+                object.kind(),
+                Box::pin(self.create_foreign(name, if_not_exists, object)).await?,
+            ),
+            ForeignStatement::AlterSecret { name, value } => {
+                self.owned_object(ForeignKind::Secret, &name)?;
+                let (secret, notices) = self.sealed(&name, &value)?;
+                self.change_foreign(name, ForeignChange::Replace(secret)).await?;
+                ("ALTER", ForeignKind::Secret, notices)
+            }
+            ForeignStatement::AlterServer { name, changes } => {
+                let Definition::Server(mut server) =
+                    self.owned_object(ForeignKind::Server, &name)?.definition
+                else {
+                    return Err(SqlError::internal("the key of a server is another object's"));
+                };
+                change_options(&mut server, changes);
+                self.check_server(&name, &server)?;
+                self.change_foreign(name, ForeignChange::Replace(Definition::Server(server)))
+                    .await?;
+                ("ALTER", ForeignKind::Server, Vec::new())
+            }
+            ForeignStatement::Pause { kind, name, is_paused } => {
+                self.owned_object(kind, &name)?;
+                self.change_foreign(
+                    name,
+                    ForeignChange::Pause(kind, is_paused.then(|| self.host.now())),
+                )
+                .await?;
+                (if is_paused { "PAUSE" } else { "RESUME" }, kind, Vec::new())
+            }
+            ForeignStatement::Drop { kind, mut names, if_exists, cascade } => {
+                let catalog = self.host.foreign();
+                names.retain(|name| !if_exists || catalog.contains_key(&kind.key(name)));
+                let keys = names.iter().map(|name| Ok(self.owned_object(kind, name)?.key()));
+                (
+                    "DROP",
+                    kind,
+                    self.drop_foreign(keys.collect::<Result<_, SqlError>>()?, cascade).await?,
+                )
+            }
+        };
+        Ok(QueryResult {
+            notices,
+            ..QueryResult::done(&format!("{verb} {}", kind.name().to_uppercase()))
+        })
+    }
+
+    pub(super) async fn change_foreign(
+        &self,
+        name: String,
+        change: ForeignChange,
+    ) -> Result<(), SqlError> {
+        let owner = self.caller.owner().filter(|_| matches!(change, ForeignChange::Create(_)));
+        Ok(self.host.change_foreign(ForeignCommand { name, change }, owner).await?)
+    }
+
+    pub(super) fn owned_object(
+        &self,
+        kind: ForeignKind,
+        name: &str,
+    ) -> Result<ForeignObject, SqlError> {
+        let key = kind.key(name);
+        self.check_owned(&key)?;
+        self.host.foreign().get(&key).map(|it| ForeignObject::clone(it)).ok_or_else(|| unknown(key))
+    }
+
+    /// Drops the foreign objects among `keys`, which may also name streams and views. With
+    /// `cascade`, first drops those that use any of them. Returns notices.
+    pub(in crate::engine) async fn drop_foreign(
+        &self,
+        named: BTreeSet<String>,
+        cascade: bool,
+    ) -> Result<Vec<String>, SqlError> {
+        let (catalog, mut keys, mut notices) = (self.host.foreign(), named.clone(), Vec::new());
+        // Secrets come first, and each kind is used only by those after it.
+        let of_kind = |kind| catalog.values().filter(move |it| it.definition.kind() == kind);
+        let objects: Vec<_> = ForeignKind::ALL.into_iter().flat_map(of_kind).collect();
+        for object in &objects {
+            let Some(used) = object.definition.uses().into_iter().find(|it| keys.contains(it))
+            else {
+                continue;
+            };
+            if keys.insert(object.key()) && !cascade {
+                return Err(HostError::from(ForeignRefusal::InUse(used, object.key())).into());
+            }
+            self.check_owned(&object.key())?;
+        }
+        for object in objects.into_iter().rev().filter(|it| keys.contains(&it.key())) {
+            let kind = object.definition.kind();
+            self.change_foreign(object.name.clone(), ForeignChange::Drop(kind)).await?;
+            if !named.contains(&object.key()) {
+                notices.push(format!("also dropped {} {}", kind.name(), object.name));
+            }
+            if kind == ForeignKind::Source {
+                notices.extend(self.host.clean_up(object).await.err());
+            }
+        }
+        Ok(notices)
+    }
+}
+
+pub(super) fn unknown(key: String) -> SqlError {
+    HostError::from(ForeignRefusal::Unknown(key)).into()
+}

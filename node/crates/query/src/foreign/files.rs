@@ -1,0 +1,270 @@
+//! The table over a set of files.
+//!
+//! Conditions on the columns in paths rule files out before they are opened. Of the others, the
+//! Parquet files with plain types are read in ranges, and the rest by the readers of ingest.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use alluvium_connectors::files::{
+    FileEntry, FileOptions, Store, path_columns, path_values, read_chunks,
+};
+use alluvium_core::schema::{Column, StreamSchema};
+use alluvium_formats::files::{ChunkRows, ReadOptions, Source};
+use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
+use arrow::compute::cast;
+use arrow::datatypes::SchemaRef;
+use async_trait::async_trait;
+use datafusion::catalog::Session;
+use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::datasource::{TableProvider, TableType};
+use datafusion::error::Result;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::empty::EmptyExec;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
+use datafusion::physical_plan::union::UnionExec;
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::{external, parquet, scan_schema, stream_schema};
+use crate::error::SqlError;
+use crate::host::Host;
+use crate::host::copies::lock;
+
+/// The files of a table.
+#[derive(Debug)]
+pub(crate) enum FileSet {
+    /// They are listed by each scan.
+    Unlisted { host: Arc<dyn Host>, server: Option<String>, url: String },
+    /// They were listed for inference, which has fetched some of them.
+    Listed { store: Store, files: Vec<FileEntry>, fetched: BTreeMap<String, Source> },
+}
+
+#[derive(Debug)]
+pub(crate) struct FilesTable {
+    files: FileSet,
+    columns: Vec<Column>,
+    schema: SchemaRef,
+    options: FileOptions,
+    /// A line for each scan that says how many files it reads.
+    pruning: Mutex<Vec<String>>,
+}
+
+/// A file that a scan reads.
+#[derive(Clone, Debug)]
+pub(super) struct ScannedFile {
+    pub(super) entry: FileEntry,
+    /// The values in its path, by the name of their column.
+    pub(super) constants: BTreeMap<String, ScalarValue>,
+    fetched: Option<Source>,
+}
+
+impl FilesTable {
+    pub(crate) fn new(
+        files: FileSet,
+        columns: Vec<Column>,
+        options: FileOptions,
+    ) -> Result<FilesTable, SqlError> {
+        Ok(FilesTable {
+            files,
+            schema: scan_schema(&columns)?,
+            columns,
+            options,
+            pruning: Mutex::default(),
+        })
+    }
+
+    /// Returns what `EXPLAIN` says about the scans that have been planned.
+    pub(crate) fn pruning(&self) -> Vec<String> {
+        lock(&self.pruning).clone()
+    }
+
+    /// Lists the files that can have rows which pass the filters.
+    async fn select(
+        &self,
+        state: &dyn Session,
+        filters: &[Expr],
+    ) -> Result<(Store, Vec<ScannedFile>), SqlError> {
+        let (store, entries, fetched) = match &self.files {
+            FileSet::Listed { store, files, fetched } => {
+                (store.clone(), files.clone(), Some(fetched))
+            }
+            FileSet::Unlisted { host, server, url } => {
+                let store = host.connectors()?.store(&host.foreign(), server.as_deref(), url)?;
+                let files = store.list().await?;
+                (store, files, None)
+            }
+        };
+        let paths = self.path_rows(&store, &entries)?;
+        let (passes, total, mut files) =
+            (passing(state, &paths, filters)?, entries.len(), Vec::new());
+        for (row, entry) in entries.into_iter().enumerate().filter(|(row, _)| passes[*row]) {
+            let values = paths.schema_ref().fields().iter().zip(paths.columns());
+            let constants = values.map(|(field, values)| {
+                Ok((field.name().clone(), ScalarValue::try_from_array(values, row)?))
+            });
+            let fetched = fetched.and_then(|fetched| fetched.get(&entry.path).cloned());
+            files.push(ScannedFile {
+                entry,
+                constants: constants.collect::<Result<_>>()?,
+                fetched,
+            });
+        }
+        let (read, pruned) = (files.len(), total - files.len());
+        lock(&self.pruning).push(format!("{store}: {read} of {total} files read, {pruned} pruned"));
+        Ok((store, files))
+    }
+
+    /// Returns a row for each file, with the columns whose values are in the paths.
+    fn path_rows(&self, store: &Store, files: &[FileEntry]) -> Result<RecordBatch, SqlError> {
+        let in_paths = path_columns(files, &self.options);
+        let indices: Vec<usize> =
+            in_paths.iter().filter_map(|it| self.schema.index_of(&it.name).ok()).collect();
+        let values = indices.iter().map(|&at| {
+            Ok(cast(
+                &path_values(store, files, &self.columns[at])?,
+                self.schema.field(at).data_type(),
+            )?)
+        });
+        let values = values.collect::<Result<_, SqlError>>()?;
+        batch(Arc::new(self.schema.project(&indices)?), values, files.len())
+    }
+}
+
+/// Returns false for each row that one of the filters rules out by these columns alone.
+fn passing(state: &dyn Session, rows: &RecordBatch, filters: &[Expr]) -> Result<Vec<bool>> {
+    let (schema, mut passes) = (DFSchema::try_from(rows.schema())?, vec![true; rows.num_rows()]);
+    for filter in filters.iter().filter(|filter| !filter.is_volatile()) {
+        if filter.column_refs().iter().any(|it| rows.column_by_name(&it.name).is_none()) {
+            continue;
+        }
+        // An earlier condition may guard this one. If the error is real, the scan's filter has it.
+        let outcome =
+            state.create_physical_expr(filter.clone(), &schema).and_then(|it| it.evaluate(rows));
+        if let Ok(outcome) = outcome.and_then(|it| it.into_array(rows.num_rows())) {
+            let outcomes = outcome.as_boolean_opt().into_iter().flatten();
+            passes.iter_mut().zip(outcomes).for_each(|(passes, it)| *passes &= it == Some(true));
+        }
+    }
+    Ok(passes)
+}
+
+fn batch(
+    schema: SchemaRef,
+    columns: Vec<ArrayRef>,
+    row_count: usize,
+) -> Result<RecordBatch, SqlError> {
+    let options = RecordBatchOptions::new().with_row_count(Some(row_count));
+    Ok(RecordBatch::try_new_with_options(schema, columns, &options)?)
+}
+
+#[async_trait]
+impl TableProvider for FilesTable {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn supports_filters_pushdown(
+        &self,
+        filters: &[&Expr],
+    ) -> Result<Vec<TableProviderFilterPushDown>> {
+        Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let projection = projection.cloned().unwrap_or_else(|| (0..self.columns.len()).collect());
+        let schema = Arc::new(self.schema.project(&projection)?);
+        let (store, files) = self.select(state, filters).await?;
+        let wanted: Vec<&Column> = projection.iter().map(|at| &self.columns[*at]).collect();
+        let (groups, others) = parquet::sort_out(&store, files, &wanted, &self.options).await?;
+        let scans = groups.into_iter().map(|group| group.scan(state, &store, &schema, limit));
+        let mut scans = scans.collect::<Result<Vec<_>>>()?;
+        if let Some(first) = others.first() {
+            let stored = self.columns.iter().filter(|it| !first.constants.contains_key(&it.name));
+            let read = (
+                stream_schema(&Vec::from_iter(stored.cloned()))?,
+                self.options.ignoring_extra_columns(),
+            );
+            let shares = others.chunks(others.len().div_ceil(state.config().target_partitions()));
+            let partitions = shares.map(|files| -> Arc<dyn PartitionStream> {
+                let (store, files, schema) = (store.clone(), files.to_vec(), Arc::clone(&schema));
+                Arc::new(WholeFiles { store, files, schema, read: read.clone() })
+            });
+            let partitions = partitions.collect();
+            scans.push(Arc::new(StreamingTableExec::try_new(
+                Arc::clone(&schema),
+                partitions,
+                None,
+                [],
+                false,
+                limit,
+            )?));
+        }
+        if scans.is_empty() {
+            Ok(Arc::new(EmptyExec::new(schema)))
+        } else {
+            UnionExec::try_new(scans)
+        }
+    }
+}
+
+/// Files that are read from start to end, one after the other.
+#[derive(Clone, Debug)]
+struct WholeFiles {
+    store: Store,
+    files: Vec<ScannedFile>,
+    schema: SchemaRef,
+    read: (StreamSchema, ReadOptions),
+}
+
+impl PartitionStream for WholeFiles {
+    fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
+
+    fn execute(&self, context: Arc<TaskContext>) -> SendableRecordBatchStream {
+        let WholeFiles { store, files, schema, read } = self.clone();
+        let rows_max = context.session_config().batch_size();
+        let batches = stream::iter(files).then(move |file| {
+            let (store, schema, read) = (store.clone(), Arc::clone(&schema), read.clone());
+            async move {
+                let source = match file.fetched.clone() {
+                    Some(source) => source,
+                    None => store.fetch(&file.entry).await?,
+                };
+                let chunks = read_chunks(source, read, rows_max);
+                Ok::<_, SqlError>(chunks.map(move |chunk| file.rows(&schema, chunk?.rows)))
+            }
+        });
+        Box::pin(RecordBatchStreamAdapter::new(
+            Arc::clone(&self.schema),
+            batches.try_flatten().map_err(external),
+        ))
+    }
+}
+
+impl ScannedFile {
+    /// Returns rows of the file in the schema of the scan.
+    fn rows(&self, schema: &SchemaRef, rows: ChunkRows) -> Result<RecordBatch, SqlError> {
+        let ChunkRows::Batch(rows) = rows else {
+            return Err(SqlError::internal("rows without computed columns were left as JSON"));
+        };
+        let columns = schema.fields().iter().map(|field| match self.constants.get(field.name()) {
+            Some(constant) => constant.to_array_of_size(rows.num_rows()),
+            None => Ok(cast(&rows[field.name()], field.data_type())?),
+        });
+        batch(Arc::clone(schema), columns.collect::<Result<_>>()?, rows.num_rows())
+    }
+}

@@ -1,0 +1,89 @@
+//! Tables whose rows live elsewhere.
+//!
+//! `calls` turns `read_parquet('…')` and its like into names of tables. `files` scans files, those
+//! in Parquet by `parquet`. `postgres` scans a PostgreSQL table, and leaves to the server the
+//! conditions that `remote_sql` can express and the aggregates that `aggregates` finds.
+//!
+//! Foreign rows have no frontier: each scan sees them as they are when it starts.
+
+pub(crate) mod aggregates;
+pub(crate) mod calls;
+pub(crate) mod files;
+mod parquet;
+mod postgres;
+mod postgres_scan;
+mod remote_sql;
+
+use std::sync::Arc;
+
+use alluvium_connectors::ConnectorError;
+use alluvium_connectors::files::FileOptions;
+use alluvium_core::foreign::{Definition, ForeignCatalog, ForeignTable, Remote};
+use alluvium_core::schema::{Column, StreamSchema};
+use alluvium_formats::columns::query_schema;
+use arrow::datatypes::SchemaRef;
+use datafusion::datasource::TableProvider;
+use datafusion::error::DataFusionError;
+
+use self::files::{FileSet, FilesTable};
+use self::postgres::PostgresTable;
+use crate::error::SqlError;
+use crate::host::Host;
+use crate::scan::table::visible;
+
+/// Returns the foreign table that has a name.
+pub(crate) fn table<'a>(catalog: &'a ForeignCatalog, name: &str) -> Option<&'a ForeignTable> {
+    match &catalog.get(name)?.definition {
+        Definition::Table(table) => Some(table),
+        _ => None,
+    }
+}
+
+/// Returns all foreign tables with their names.
+pub(crate) fn tables(catalog: &ForeignCatalog) -> impl Iterator<Item = (&String, &ForeignTable)> {
+    catalog.keys().filter_map(|name| Some((name, table(catalog, name)?)))
+}
+
+/// Returns the provider of a foreign table. It contacts nothing until it is scanned.
+pub(crate) fn provider(
+    host: &Arc<dyn Host>,
+    table: &ForeignTable,
+) -> Result<Arc<dyn TableProvider>, SqlError> {
+    let (host, columns) = (Arc::clone(host), table.columns.clone());
+    Ok(match table.remote.clone() {
+        Remote::Table { server, schema, table } => {
+            Arc::new(PostgresTable::new(host, [server, schema, table], columns)?)
+        }
+        Remote::Files { server, url } => {
+            let (files, options) =
+                (FileSet::Unlisted { host, server, url }, FileOptions::parse(&table.options)?);
+            Arc::new(FilesTable::new(files, columns, options)?)
+        }
+    })
+}
+
+/// Returns the schema in which a scan yields these columns.
+pub(crate) fn scan_schema(columns: &[Column]) -> Result<SchemaRef, SqlError> {
+    Ok(visible(&query_schema(&stream_schema(columns)?)))
+}
+
+fn stream_schema(columns: &[Column]) -> Result<StreamSchema, SqlError> {
+    StreamSchema::new(columns.to_vec()).map_err(|error| SqlError::invalid(error.to_string()))
+}
+
+/// Carries an error through DataFusion.
+fn external(error: impl Into<SqlError>) -> DataFusionError {
+    error.into().into()
+}
+
+impl From<ConnectorError> for SqlError {
+    fn from(error: ConnectorError) -> SqlError {
+        match error {
+            ConnectorError::Invalid(reason) => SqlError::InvalidArgument { reason },
+            ConnectorError::Denied(reason) => SqlError::Denied { reason },
+            ConnectorError::NotFound(reason) => SqlError::NotFound { reason },
+            ConnectorError::Exists(reason) => SqlError::AlreadyExists { reason },
+            ConnectorError::Unavailable(reason) => SqlError::Unavailable { reason },
+        }
+    }
+}

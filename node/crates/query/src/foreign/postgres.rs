@@ -1,0 +1,149 @@
+//! The table over a query that PostgreSQL runs.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use alluvium_core::schema::Column;
+use arrow::datatypes::SchemaRef;
+use async_trait::async_trait;
+use datafusion::catalog::Session;
+use datafusion::datasource::source::DataSourceExec;
+use datafusion::datasource::{TableProvider, TableType};
+use datafusion::error::Result;
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, ident};
+use datafusion::physical_plan::ExecutionPlan;
+
+use super::postgres_scan::PostgresScan;
+use super::remote_sql::{self, Sql};
+use super::scan_schema;
+use crate::error::SqlError;
+use crate::host::Host;
+
+#[derive(Clone, Debug)]
+pub(super) struct PostgresTable {
+    host: Arc<dyn Host>,
+    /// The names of the server, the schema and the table.
+    names: [String; 3],
+    /// The columns of the foreign table.
+    declared: Vec<Column>,
+    /// The columns of this table, each with its expression over the declared ones.
+    pub(super) outputs: Vec<(Column, Expr)>,
+    pub(super) schema: SchemaRef,
+    /// The aggregation that gives the outputs, if there is one.
+    pub(super) grouping: Option<Grouping>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Grouping {
+    pub(super) filters: Vec<Expr>,
+    pub(super) keys: Vec<Expr>,
+}
+
+impl PostgresTable {
+    pub(super) fn new(
+        host: Arc<dyn Host>,
+        names: [String; 3],
+        declared: Vec<Column>,
+    ) -> Result<PostgresTable, SqlError> {
+        let outputs = declared.iter().map(|column| (column.clone(), ident(&column.name))).collect();
+        Ok(PostgresTable {
+            host,
+            names,
+            schema: scan_schema(&declared)?,
+            declared,
+            outputs,
+            grouping: None,
+        })
+    }
+
+    /// Returns true if the server can compute and compare the values of an expression.
+    pub(super) fn can_push(&self, expr: &Expr) -> bool {
+        let column = |name: &str| {
+            let column = self.declared.iter().find(|column| column.name == name)?;
+            Some(Sql { text: String::new(), of: column.column_type.clone() })
+        };
+        self.grouping.is_none() && remote_sql::comparable(expr, &column).is_some()
+    }
+
+    /// Checks the columns that a scan uses against the remote table as it is now, and writes its
+    /// query.
+    async fn plan(&self, projection: &[usize], filters: &[Expr]) -> Result<PostgresScan, SqlError> {
+        let (connectors, [server, schema, table]) = (self.host.connectors()?, &self.names);
+        let settings = connectors.settings(&self.host.foreign(), server)?;
+        let pooled = connectors.pooled(&settings).await?;
+        let table = pooled.connection.describe(schema, table).await?;
+        pooled.release();
+
+        let (filters, keys) =
+            self.grouping.as_ref().map_or((filters, &[][..]), |it| (&it.filters, &it.keys));
+        let (columns, outputs): (Vec<_>, Vec<_>) =
+            projection.iter().map(|at| self.outputs[*at].clone()).unzip();
+        let expressions = outputs.iter().chain(filters).chain(keys);
+        let names: HashSet<&str> =
+            expressions.flat_map(Expr::column_refs).map(|it| it.name()).collect();
+        let used: Vec<Column> =
+            self.declared.iter().filter(|it| names.contains(&*it.name)).cloned().collect();
+        let remote = table.matching(&used)?.into_iter().zip(&used).map(|(remote, column)| {
+            let of = column.column_type.clone();
+            (column.name.as_str(), Sql { text: remote.read_as(&of), of })
+        });
+        let remote: BTreeMap<&str, Sql> = remote.collect();
+        let write = |expressions: &[Expr]| {
+            let all = expressions
+                .iter()
+                .map(|it| remote_sql::write(it, &|name| remote.get(name).cloned()));
+            all.collect::<Option<Vec<_>>>()
+                .ok_or_else(|| SqlError::internal("a pushed expression has no SQL"))
+        };
+        let row_count = match &self.grouping {
+            Some(_) if keys.is_empty() => Some(1),
+            // DataFusion assumes the same of a filter that it knows nothing about.
+            _ => table.row_count.map(|count| if filters.is_empty() { count } else { count / 5 }),
+        };
+        Ok(PostgresScan {
+            outputs: write(&outputs)?,
+            conditions: write(filters)?,
+            keys: self.grouping.is_some().then(|| write(keys)).transpose()?,
+            schema: Arc::new(self.schema.project(projection)?),
+            server: server.clone(),
+            connectors,
+            settings,
+            table,
+            columns,
+            row_count,
+            limit: None,
+            join_filters: Vec::new(),
+        })
+    }
+}
+
+#[async_trait]
+impl TableProvider for PostgresTable {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn supports_filters_pushdown(
+        &self,
+        filters: &[&Expr],
+    ) -> Result<Vec<TableProviderFilterPushDown>> {
+        use TableProviderFilterPushDown::{Exact, Unsupported};
+        Ok(filters.iter().map(|it| if self.can_push(it) { Exact } else { Unsupported }).collect())
+    }
+
+    async fn scan(
+        &self,
+        _state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let projection = projection.cloned().unwrap_or_else(|| (0..self.outputs.len()).collect());
+        let scan = self.plan(&projection, filters).await?;
+        Ok(DataSourceExec::from_data_source(PostgresScan { limit, ..scan }))
+    }
+}

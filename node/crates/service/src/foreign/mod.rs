@@ -1,0 +1,131 @@
+//! Runs the sources and sinks, on the leader of the meta group.
+//!
+//! Each is a [`Task`] that may be cancelled at any point, and is started again after a failure, a
+//! change of leader, or a change to anything that it uses. What makes that safe is the task's own:
+//!
+//! | module | copies | resumes from | excludes its former self by |
+//! |---|---|---|---|
+//! | `replicate` | PostgreSQL into a table | the position in its producer's batches | the producer's epoch, and a lock |
+//! | `reconcile` | the same, by comparing | nothing | the producer's epoch |
+//! | `load` | files into a stream | its table of files | the producer's epoch |
+//! | `mirror` | a view into PostgreSQL | a comparison | an advisory lock |
+//! | `export` | a stream into Parquet | the files that exist | files that are never replaced |
+
+mod export;
+mod load;
+mod mirror;
+mod reconcile;
+mod replicate;
+mod task;
+mod writer;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_base::clock::Stopwatch;
+use alluvium_core::foreign::{Definition, ForeignCatalog, ForeignObject, Status};
+use alluvium_core::ids::{GroupId, ViewId};
+use alluvium_core::meta::{ForeignChange, ForeignCommand, MetaCommand};
+use alluvium_core::stream::StreamDefinition;
+use tokio::task::JoinHandle;
+
+use self::task::Task;
+use crate::node::Node;
+
+pub(crate) use self::replicate::remove_slots;
+pub(crate) use self::writer::producer_names;
+
+/// The interval at which the running tasks are compared with the catalog.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The shortest interval between two reports of mere progress. Each is an entry in the meta log.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Everything that a task takes for granted.
+#[derive(PartialEq)]
+struct Premises {
+    /// Those of the source or sink, its server and its secrets.
+    definitions: Vec<Definition>,
+    stream: Option<StreamDefinition>,
+    view: Option<ViewId>,
+    is_permitted: bool,
+}
+
+struct Running {
+    task: Arc<Task>,
+    premises: Premises,
+    handle: JoinHandle<()>,
+    reported: Stopwatch,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.handle.abort();
+    }
+}
+
+/// Keeps the tasks equal to the catalog's sources and sinks until the node stops.
+pub async fn run(node: Arc<Node>) {
+    let mut running: BTreeMap<u64, Running> = BTreeMap::new();
+    while !node.is_stopping() {
+        let (catalog, mut before) =
+            (node.cluster.known().foreign.clone(), std::mem::take(&mut running));
+        let wanted = catalog.values().filter(|it| is_leader(&node) && !it.is_paused);
+        for object in wanted {
+            let Some(task) = Task::new(&node, &catalog, object) else { continue };
+            let premises = Premises::of(&task, &catalog, object);
+            let kept = before
+                .remove(&object.id)
+                .filter(|it| it.premises == premises && !it.handle.is_finished());
+            let mut current = kept.unwrap_or_else(|| {
+                let task = Arc::new(task);
+                let handle = tokio::spawn(Arc::clone(&task).run());
+                Running { task, premises, handle, reported: Stopwatch::start() }
+            });
+            current.report(&node, object);
+            running.insert(object.id, current);
+        }
+        drop(before);
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+fn is_leader(node: &Node) -> bool {
+    node.cluster.owner(GroupId::META) == Some(node.cluster.me())
+}
+
+impl Premises {
+    fn of(task: &Task, catalog: &ForeignCatalog, object: &ForeignObject) -> Premises {
+        let (mut definitions, mut left) = (Vec::new(), vec![object.key()]);
+        while let Some(key) = left.pop() {
+            let Some(used) = catalog.get(&key) else { continue };
+            left.extend(used.definition.uses());
+            definitions.push(used.definition.clone());
+        }
+        Premises {
+            definitions,
+            stream: task.stream().ok().map(|stream| stream.definition.clone()),
+            view: task.node.views.catalog().get(&task.link.local).map(|entry| entry.current.id),
+            is_permitted: task.check_privileges().is_ok(),
+        }
+    }
+}
+
+impl Running {
+    fn report(&mut self, node: &Node, object: &ForeignObject) {
+        let (status, known) = (self.task.status(), &object.status);
+        let state = |it: &Status| (it.is_failing, it.is_following);
+        if status != *known
+            && (state(&status) != state(known) || REPORT_INTERVAL <= self.reported.elapsed())
+        {
+            let change = ForeignChange::Report(object.definition.kind(), object.id, status);
+            let (meta, name) = (Arc::clone(&node.meta), object.name.clone());
+            // A report that is lost is made again, since the catalog still differs.
+            tokio::spawn(async move {
+                meta.propose_here(MetaCommand::Foreign(ForeignCommand { name, change })).await
+            });
+            self.reported = Stopwatch::start();
+        }
+    }
+}

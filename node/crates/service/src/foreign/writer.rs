@@ -1,0 +1,88 @@
+//! The producer through which a source appends, one batch at a time.
+
+use std::sync::Arc;
+
+use alluvium_core::ids::Sequence;
+use alluvium_core::partition::ProducerSequence;
+use alluvium_core::schema::table::DELETED;
+use alluvium_formats::columns::log_schema;
+use arrow::array::{BooleanArray, RecordBatch};
+use arrow::datatypes::{DataType, Field, Schema};
+
+use super::task::{Result, Task};
+use crate::append::Input;
+use crate::append::producers::ProducerEpoch;
+
+pub(super) struct Writer<'a> {
+    task: &'a Task,
+    stream: &'a str,
+    /// Its `next` and `position` follow the acknowledged batches.
+    producer: ProducerEpoch,
+}
+
+/// Returns the names of a source's producers: for its stream, and for its table of files.
+pub(crate) fn producer_names(source: u64) -> [String; 2] {
+    [format!("source:{source}"), format!("source:{source}:files")]
+}
+
+impl<'a> Writer<'a> {
+    /// Fences the source's earlier attempts.
+    pub(super) async fn open(task: &'a Task, stream: &'a str) -> Result<Writer<'a>> {
+        let name = &producer_names(task.object.id)[usize::from(stream != task.link.local)];
+        Ok(Writer { task, stream, producer: task.node.appends.open_producer(name, stream).await? })
+    }
+
+    /// Like [`Writer::open`], for a source that does not send the same batch again.
+    pub(super) async fn open_settled(task: &'a Task, stream: &'a str) -> Result<Writer<'a>> {
+        let mut writer = Writer::open(task, stream).await?;
+        writer.settle().await?;
+        Ok(writer)
+    }
+
+    /// Gives up a batch that has reached only some partitions. Those would take a different batch
+    /// with its number for a duplicate.
+    pub(super) async fn settle(&mut self) -> Result<()> {
+        while self.producer.next < self.producer.end {
+            let position = self.position().min(self.producer.next_position.unwrap_or(u64::MAX));
+            self.mark(position).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the position that all partitions have reached, or 0 if there is none.
+    pub(super) fn position(&self) -> u64 {
+        self.producer.position
+    }
+
+    /// Returns the number of the next batch.
+    pub(super) fn next(&self) -> Sequence {
+        self.producer.next
+    }
+
+    /// Stores a position without rows.
+    pub(super) async fn mark(&mut self, position: u64) -> Result<()> {
+        let served = self.task.node.appends.stream(self.stream).await?;
+        let schema = &served.stream.definition.schema;
+        let columns = schema.input_columns().filter_map(|it| schema.position(&it.name));
+        let none = RecordBatch::new_empty(log_schema(schema)).project(&Vec::from_iter(columns))?;
+        self.append(none, position).await
+    }
+
+    /// Appends rows, and with them the position from which the source resumes.
+    pub(super) async fn append(&mut self, rows: impl Into<Input>, position: u64) -> Result<()> {
+        let ProducerEpoch { id, epoch, next, .. } = self.producer;
+        let stamp = ProducerSequence { producer: id, epoch, sequence: next, position };
+        let appends = &self.task.node.appends;
+        Box::pin(appends.append_waiting(&self.task.caller, self.stream, Some(stamp), rows)).await?;
+        (self.producer.next, self.producer.position) = (next.next(), position);
+        Ok(())
+    }
+}
+
+/// Adds the column that tells which rows of a table are deleted.
+pub(super) fn with_deletions(rows: &RecordBatch, is_deleted: Vec<bool>) -> Result<RecordBatch> {
+    let (mut fields, mut columns) = (rows.schema().fields().to_vec(), rows.columns().to_vec());
+    fields.push(Arc::new(Field::new(DELETED, DataType::Boolean, true)));
+    columns.push(Arc::new(BooleanArray::from(is_deleted)));
+    Ok(RecordBatch::try_new(Arc::new(Schema::new(fields)), columns)?)
+}

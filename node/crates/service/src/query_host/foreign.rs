@@ -1,0 +1,49 @@
+//! The foreign objects and connectors of a node, as the SQL engine sees them.
+
+use std::sync::Arc;
+
+use alluvium_base::clock;
+use alluvium_connectors::Connectors;
+use alluvium_core::foreign::{ForeignCatalog, ForeignObject};
+use alluvium_core::meta::{ForeignCommand, MetaCommand};
+use alluvium_core::time::Time;
+use alluvium_query::host::{CatalogHost, ForeignHost, HostError};
+use async_trait::async_trait;
+
+use super::{NodeHost, owned};
+use crate::foreign::{producer_names, remove_slots};
+
+#[async_trait]
+impl ForeignHost for NodeHost {
+    fn foreign(&self) -> ForeignCatalog {
+        self.cluster.known().foreign.clone()
+    }
+
+    fn connectors(&self) -> Result<Arc<Connectors>, HostError> {
+        let none = || HostError::Unavailable { reason: "this node has no connectors".into() };
+        self.connectors.clone().ok_or_else(none)
+    }
+
+    fn now(&self) -> Time {
+        clock::now()
+    }
+
+    async fn change_foreign(
+        &self,
+        command: ForeignCommand,
+        owner: Option<String>,
+    ) -> Result<(), HostError> {
+        self.change(owned(owner, MetaCommand::Foreign(command))).await.map(drop)
+    }
+
+    async fn clean_up(&self, source: &ForeignObject) -> Result<(), String> {
+        let connectors = self.connectors().map_err(|error| error.to_string())?;
+        let removed = remove_slots(&connectors, &self.foreign(), &self.cluster.id(), source).await;
+        for name in producer_names(source.id) {
+            if let Err(error) = self.drop_producer(&name, true).await {
+                return removed.and(Err(format!("{error}; drop the producer \"{name}\" later")));
+            }
+        }
+        removed
+    }
+}
