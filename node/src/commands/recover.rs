@@ -56,13 +56,16 @@ fn run(args: &RecoverArgs) -> anyhow::Result<String> {
     ahead.iter().try_for_each(|view| store.views().mark_lost(view.id))?;
     let members = Members::of_voters([FIRST_NODE]);
     let groups: Vec<GroupId> = catalog.placements().keys().copied().collect();
+    let mut recovered = catalog.for_restored_cluster();
     for group in groups.iter().filter(|group| **group != GroupId::META) {
+        let end = replay::<Partition>(&store, *group).map(|(_, partition)| partition.end());
+        recovered.cut_tier(*group, end.unwrap_or_default());
         // The report names the partitions that do not load.
         if let Ok(stored) = store.load(*group) {
             store.force_members(*group, &stored.restored, &members)?;
         }
     }
-    store.force_catalog(&meta.restored, catalog.for_restored_cluster().checkpoint(), &members)?;
+    store.force_catalog(&meta.restored, recovered.checkpoint(), &members)?;
     let identity = Identity { cluster_id: clock::random_wide(), node_id: FIRST_NODE, ..identity };
     store.finish_recovery(&groups, &identity)?;
     store.close()?;

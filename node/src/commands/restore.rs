@@ -37,7 +37,7 @@ pub async fn restore(args: &RestoreArgs) -> Result<Manifest, CliError> {
     let folder = Folder::open(&args.folder).await?;
     let manifest = folder.choose(args.backup.as_deref()).await?;
     let damaged = |error: ManifestError| CliError::Failed(format!("{}: {error}", manifest.id));
-    let catalog = manifest.catalog()?.for_restored_cluster();
+    let catalog = manifest.catalog()?.for_restored_cluster().without_tier();
     let partitions = manifest.streams.iter().flat_map(|stream| &stream.partitions);
     let partitions: BTreeMap<GroupId, &PartitionEntry> =
         partitions.map(|partition| (partition.group(), partition)).collect();

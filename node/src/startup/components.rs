@@ -9,7 +9,7 @@ use alluvium_base::clock::{self, Stopwatch};
 use alluvium_base::config::Config;
 use alluvium_base::metrics::{ActorKind, Metrics};
 use alluvium_base::trace::export::SpanQueue;
-use alluvium_connectors::Connectors;
+use alluvium_connectors::{Connectors, TierClient};
 use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::meta::{Meta, MetaCommand};
 use alluvium_core::partition::seal::SealPolicy;
@@ -39,16 +39,17 @@ use alluvium_service::append::AppendService;
 use alluvium_service::auth::Authenticator;
 use alluvium_service::auth::audit::Audit;
 use alluvium_service::auth::jwt::Jwt;
-use alluvium_service::foreign;
 use alluvium_service::node::compaction;
 use alluvium_service::node::dataflows;
 use alluvium_service::node::erasure;
 use alluvium_service::node::{Addresses, Node, NodeIdentity, view_upgrade};
 use alluvium_service::query_host::NodeHost;
 use alluvium_service::statement::StatementService;
+use alluvium_service::statement::registry::StatementRegistry;
 use alluvium_service::statement::throttle::Throttle;
 use alluvium_service::view::dataflow_store::DataflowStores;
 use alluvium_service::view::node_reader::NodeViewReader;
+use alluvium_service::{foreign, tiering};
 use alluvium_store::{Store, nice};
 use anyhow::Context;
 use tokio::runtime::Runtime;
@@ -66,6 +67,7 @@ const SETTLE_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Starting<'a> {
     pub config: &'a Config,
     pub store: Arc<Store>,
+    pub tier: Option<Arc<TierClient>>,
     pub addresses: Addresses,
     pub query: &'a Runtime,
     pub io: &'a Runtime,
@@ -122,6 +124,33 @@ struct Components {
     compiler: ViewCompiler,
     supervisor: Addr<Supervisor>,
     meta: Arc<MetaHandle>,
+}
+
+impl Components {
+    /// Creates the service that appends events, and the host through which statements use it.
+    fn appends_and_host(
+        &self,
+        config: &Config,
+        store: &Arc<Store>,
+        statements: Arc<StatementRegistry>,
+    ) -> (Arc<AppendService>, NodeHost) {
+        let Components { cluster, peers, streams, views, metrics, meta, .. } = self;
+        let (limits, wait_max) = (ingest_limits(config), config.limits.query_timeout);
+        let ingest = Ingest::new(store.clone(), metrics.clone(), cluster.clone(), limits);
+        let appends =
+            AppendService::new(ingest, streams.clone(), meta.clone(), metrics.clone(), wait_max);
+        let appends = Arc::new(appends);
+        let host = NodeHost::new(
+            streams.clone(),
+            views.clone(),
+            appends.clone(),
+            meta.clone(),
+            store.clone(),
+            peers.clone(),
+            statements,
+        );
+        (appends, host)
+    }
 }
 
 impl Starting<'_> {
@@ -299,24 +328,11 @@ impl Starting<'_> {
         syncs: Arc<Syncs>,
         flows: Arc<Dataflows>,
     ) -> anyhow::Result<Started> {
+        let (config, store) = (self.config, self.store);
+        let statements = self.state.membership().statements.clone();
+        let (appends, host) = parts.appends_and_host(config, &store, statements.clone());
         let Components { cluster, peers, streams, views, metrics, compiler, supervisor, meta } =
             parts;
-        let (config, store) = (self.config, self.store);
-        let (limits, wait_max) = (ingest_limits(config), config.limits.query_timeout);
-        let ingest = Ingest::new(store.clone(), metrics.clone(), cluster.clone(), limits);
-        let appends =
-            AppendService::new(ingest, streams.clone(), meta.clone(), metrics.clone(), wait_max);
-        let appends = Arc::new(appends);
-        let statements = self.state.membership().statements.clone();
-        let host = NodeHost::new(
-            streams.clone(),
-            views.clone(),
-            appends.clone(),
-            meta.clone(),
-            store.clone(),
-            peers.clone(),
-            statements.clone(),
-        );
         let reads = Arc::new(ReadMemory::new(&compiler, &engine_options(config)));
         let connectors = Arc::new(Connectors::new(config, config.data_dir.join(SPILL_DIR))?);
         let host = host.with_dataflows(flows).with_read_memory(reads.clone());
@@ -353,6 +369,7 @@ impl Starting<'_> {
             limits: config.limits,
             statements,
             connectors,
+            tier: self.tier,
             metrics,
             store,
             cluster,
@@ -473,6 +490,9 @@ fn spawn_upkeep(node: &Arc<Node>, dataflows: Arc<Dataflows>, io: &tokio::runtime
     node.query_runtime.spawn(dataflows::run(node.clone(), dataflows));
     node.query_runtime.spawn(view_upgrade::run(node.clone()));
     node.query_runtime.spawn(foreign::run(node.clone()));
+    if let Some(tier) = &node.tier {
+        io.spawn(tiering::run(node.clone(), tier.clone()));
+    }
     io.spawn(healing::save_peers(node.clone()));
     io.spawn(healing::retire_former_ids(node.clone()));
 }

@@ -14,13 +14,12 @@ mod storage;
 mod systemd;
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::System;
 use alluvium_base::clock::Stopwatch;
-use alluvium_base::config::{Config, size};
+use alluvium_base::config::Config;
 use alluvium_base::panic;
 use alluvium_base::trace::export::SpanQueue;
 use alluvium_cli::greeting::Greeting;
@@ -29,11 +28,13 @@ use alluvium_net::tls::Tls;
 use alluvium_server::listeners;
 use alluvium_server::state::ServerState;
 use alluvium_service::node::{Node, insecure};
-use alluvium_store::{Store, StoreOptions, nice};
+use alluvium_store::nice;
 use anyhow::Context;
 use futures::FutureExt;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
+
+use self::storage::Storage;
 
 /// The time that requests in flight get to finish at shutdown. Together with the other shutdown
 /// timeouts it stays within 10 s, after which many supervisors kill the process.
@@ -76,17 +77,9 @@ pub fn run(
     abort_on_panic();
     heap::set_up();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let options = StoreOptions {
-        log_memtable_bytes: config.memory.log_memtable_bytes,
-        state_memtable_bytes: config.memory.state_memtable_bytes,
-        cache_bytes: config.memory.cache_bytes,
-        segment_bytes: config.segment_bytes,
-        scrub_bytes_per_second: config.scrub_bytes,
-        flush_bytes_per_second: size::flush_bytes_per_second(cores),
-        ..StoreOptions::new(Arc::new(Stopwatch::start()))
-    };
     let io = runtime("io", IO_THREADS_MIN.max(cores / 2), 0)?;
-    let store = Arc::new(storage::open(&config, options, &io)?);
+    let storage = Storage::open(&config, cores, &io)?;
+    let store = storage.store.clone();
     if let Some(path) = &config.ready_file {
         ready_file::forget(path)?;
     }
@@ -99,7 +92,7 @@ pub fn run(
     let query = runtime("query", cores, nice::QUERY)?;
     let served = System::new().block_on(serve(
         &config,
-        store.clone(),
+        storage,
         &io,
         &query,
         started,
@@ -166,7 +159,7 @@ fn abort_on_panic() {
 
 async fn serve(
     config: &Config,
-    store: Arc<Store>,
+    Storage { store, tier }: Storage,
     io: &Runtime,
     query: &Runtime,
     started: Stopwatch,
@@ -186,8 +179,17 @@ async fn serve(
     let (mut servers, mut peers) = listeners::start(&state, listeners, io, &stopped);
     let running = async {
         let state = &state;
-        let starting =
-            components::Starting { config, store, addresses, query, started, traces, io, state };
+        let starting = components::Starting {
+            config,
+            store,
+            tier,
+            addresses,
+            query,
+            started,
+            traces,
+            io,
+            state,
+        };
         let node = starting.start().await?;
         if let Some(path) = &config.ready_file {
             ready_file::write(path, &addresses)?;

@@ -4,10 +4,17 @@
 //! copy: it starts if no more than its last write is lost, which a disk that tears writes can
 //! cause, and otherwise leaves the decision to the operator.
 
+use std::sync::Arc;
+
+use alluvium_base::clock::Stopwatch;
 use alluvium_base::config::Config;
+use alluvium_base::config::size;
+use alluvium_connectors::TierClient;
 use alluvium_core::ids::GroupId;
 use alluvium_core::meta::Meta;
 use alluvium_net::tls::Tls;
+use alluvium_service::tiering;
+use alluvium_store::Tier;
 use alluvium_store::{Replacement, Store, StoreOptions};
 use anyhow::Context;
 use tokio::runtime::Runtime;
@@ -21,8 +28,34 @@ pub(super) fn has_peers(config: &Config) -> bool {
     saved.map_or(!config.seeds.is_empty(), |peers| !peers.is_empty())
 }
 
+/// The places in which a node keeps events.
+pub(super) struct Storage {
+    pub store: Arc<Store>,
+    pub tier: Option<Arc<TierClient>>,
+}
+
+impl Storage {
+    pub(super) fn open(config: &Config, cores: usize, io: &Runtime) -> anyhow::Result<Storage> {
+        let tier = config.tier_url.as_deref().map(|url| io.block_on(TierClient::open(url)));
+        let tier = tier.transpose().context("open tiered storage")?.map(Arc::new);
+        let cached =
+            |client| Tier::new(Arc::new(tiering::Reader(client)), config.memory.tier_cache_bytes);
+        let options = StoreOptions {
+            log_memtable_bytes: config.memory.log_memtable_bytes,
+            state_memtable_bytes: config.memory.state_memtable_bytes,
+            cache_bytes: config.memory.cache_bytes,
+            segment_bytes: config.segment_bytes,
+            scrub_bytes_per_second: config.scrub_bytes,
+            flush_bytes_per_second: size::flush_bytes_per_second(cores),
+            tier: tier.clone().map(cached).map(Arc::new),
+            ..StoreOptions::new(Arc::new(Stopwatch::start()))
+        };
+        Ok(Storage { store: Arc::new(open(config, options, io)?), tier })
+    }
+}
+
 /// Opens the store, in an emptied directory if other nodes can replace a damaged one.
-pub(super) fn open(config: &Config, options: StoreOptions, io: &Runtime) -> anyhow::Result<Store> {
+fn open(config: &Config, options: StoreOptions, io: &Runtime) -> anyhow::Result<Store> {
     let (dir, has_peers) = (Replacement(&config.data_dir), has_peers(config));
     let lost_writes_max = if config.accept_outdated { u64::MAX } else { u64::from(!has_peers) };
     let options = StoreOptions { lost_writes_max, ..options };

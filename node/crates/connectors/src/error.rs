@@ -71,7 +71,9 @@ pub(crate) fn causes<'a>(
     std::iter::successors(Some(error), |error| (*error).source())
 }
 
-/// Returns the text of the innermost cause. The outer ones of network libraries say little.
+/// Returns the text of the innermost cause, since the outer ones of network libraries say little.
+/// The body of a response is left out, because S3 repeats the request's token in it.
 pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
-    causes(error).last().unwrap_or(error).to_string()
+    let text = causes(error).last().unwrap_or(error).to_string();
+    text.split(['<', '\n']).next().unwrap_or_default().trim_end_matches([':', ' ']).to_owned()
 }

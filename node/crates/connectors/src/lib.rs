@@ -1,15 +1,16 @@
 //! Clients of the systems in which foreign data lives: [`postgres`] and [`files`].
 //!
 //! The crate knows neither SQL planning nor this node's storage. Foreign tables, sources and sinks
-//! are built on it.
+//! are built on it. [`cloud`] and [`TierClient`] serve the operator's own stores instead.
 //!
 //! # Invariants
 //!
-//! - Every connection goes to an address that `connect_allow` lists.
-//! - Every local file that is opened is below `import_dir`.
+//! - Every connection for SQL goes to an address that `connect_allow` lists.
+//! - Every local file that SQL opens is below `import_dir`.
 //! - The value of a secret appears in no error and in no `Debug` output.
 #![forbid(unsafe_code)]
 
+pub mod cloud;
 mod error;
 pub mod files;
 mod guard;
@@ -17,6 +18,8 @@ mod link;
 pub mod postgres;
 mod secrets;
 mod server;
+mod settings;
+mod tier;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,7 +33,9 @@ use self::postgres::Pool;
 pub use self::error::{ConnectorError, Result};
 pub use self::link::Method;
 pub use self::secrets::SecretKey;
-pub use self::server::{Settings, check_server};
+pub use self::server::check_server;
+pub use self::settings::Settings;
+pub use self::tier::TierClient;
 
 /// A node's access to other systems.
 #[derive(Debug)]
@@ -56,7 +61,11 @@ impl Connectors {
         let guard = Guard::new(config.connect_allow.clone());
         Ok(Connectors {
             secret_key: SecretKey::load(config.secret_key_file.as_deref())?,
-            import_dir: config.import_dir.as_deref().map(ImportDir::open).transpose()?,
+            import_dir: config
+                .import_dir
+                .as_deref()
+                .map(|path| ImportDir::open("import_dir", path))
+                .transpose()?,
             http: GuardedClient::new(guard.clone()),
             guard,
             pool: Arc::default(),

@@ -1,60 +1,15 @@
-//! The options of servers.
+//! Checks the options of servers.
 
-use alluvium_core::foreign::{Definition, ForeignCatalog, ForeignKind, Options, Server, Wrapper};
+use alluvium_core::foreign::{Server, Wrapper};
 use alluvium_formats::suggest;
 
 use crate::files::Location;
 use crate::postgres::check_settings;
-use crate::{ConnectorError, Connectors, Result};
+use crate::{ConnectorError, Result, Settings};
 
 /// The options whose value must come from a secret.
 const SECRET_OPTIONS: [&str; 5] =
     ["password", "secret_access_key", "session_token", "access_key", "sas_token"];
-
-/// A server's options, with the values of its secrets.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Settings {
-    pub(crate) name: String,
-    pub(crate) wrapper: Wrapper,
-    values: Options,
-}
-
-impl std::fmt::Debug for Settings {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Settings").field("name", &self.name).finish_non_exhaustive()
-    }
-}
-
-impl Settings {
-    pub(crate) fn get(&self, option: &str) -> Option<&str> {
-        self.values.get(option).map(String::as_str)
-    }
-
-    pub(crate) fn required(&self, option: &str) -> Result<&str> {
-        self.get(option).ok_or_else(|| {
-            ConnectorError::Invalid(format!("server \"{}\" needs the option {option}", self.name))
-        })
-    }
-}
-
-impl Connectors {
-    /// Returns the settings of the server `name`.
-    pub fn settings(&self, catalog: &ForeignCatalog, name: &str) -> Result<Settings> {
-        let find = |kind: ForeignKind, name| catalog.get(&kind.key(name)).map(|it| &it.definition);
-        let unknown = |what: &str| ConnectorError::NotFound(format!("{what} does not exist"));
-        let Some(Definition::Server(server)) = find(ForeignKind::Server, name) else {
-            return Err(unknown(&format!("server \"{name}\"")));
-        };
-        let mut values = server.options.clone();
-        for (option, secret) in &server.secrets {
-            let Some(Definition::Secret(sealed)) = find(ForeignKind::Secret, secret) else {
-                return Err(unknown(&format!("secret \"{secret}\"")));
-            };
-            values.insert(option.clone(), self.secret_key.open(secret, sealed)?);
-        }
-        Ok(Settings { name: name.to_owned(), wrapper: server.wrapper, values })
-    }
-}
 
 /// Checks the options of a server, without connecting to it.
 pub fn check_server(name: &str, server: &Server) -> Result<()> {

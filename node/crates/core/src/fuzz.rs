@@ -8,12 +8,16 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use cluster_fuzz::Target;
 
+use crate::foreign::{
+    Definition, ForeignKind, ForeignTable, Link, Options, Remote, Server, Status, Wrapper,
+};
 use crate::ids::{Epoch, GroupId, Index, NodeId, Offset, ProducerId, Sequence, StreamId, ViewId};
 use crate::index::{IndexChange, IndexColumn, IndexDefinition};
 use crate::meta::access::{
     AccessCommand, Granted, Object, Policy, Privilege, Quota, QuotaChanges, Verifiers,
 };
 use crate::meta::{Addresses, AlterStream, MemberState, Meta, MetaCommand};
+use crate::meta::{ForeignChange, ForeignCommand, TierChange, TieredFile};
 use crate::partition::{Append, Command, Part, Partition, ProducerSequence};
 use crate::replica::Machine;
 use crate::schema::table::{HISTORY_DEFAULT, TableOptions};
@@ -32,6 +36,7 @@ fn stream() -> StreamDefinition {
         event_time: Some(2),
         partitions: 2,
         retention: Some(std::time::Duration::from_secs(60)),
+        local_retention: None,
         replicas: 1,
         survive: Survive::Node,
         locality: Vec::new(),
@@ -80,7 +85,7 @@ fn meta_commands() -> Vec<MetaCommand> {
     let policy = Policy { roles: BTreeSet::from(["ann".into()]), condition: "id = 1".into() };
     let voters = vec![NodeId(1)];
     let orders = BTreeSet::from([Object::Table("orders".into())]);
-    vec![
+    [
         MetaCommand::Owned { owner: "admin".into(), create: Box::new(create.clone()) },
         create,
         MetaCommand::OpenProducer { name: "p1".into() },
@@ -119,6 +124,38 @@ fn meta_commands() -> Vec<MetaCommand> {
         }),
         MetaCommand::DropStream { name: "orders".into(), if_exists: true },
     ]
+    .into_iter()
+    .chain(foreign())
+    .collect()
+}
+
+/// Returns commands about foreign objects and tiered files.
+fn foreign() -> Vec<MetaCommand> {
+    let options = Options::from([("a".into(), "b".into())]);
+    let remote = Remote::Table { server: "s".into(), schema: "a".into(), table: "b".into() };
+    let link = Link {
+        local: "orders".into(),
+        remote: remote.clone(),
+        files_table: None,
+        options: options.clone(),
+        created_at: Time(1),
+    };
+    let server = Server { wrapper: Wrapper::S3, options: options.clone(), secrets: Options::new() };
+    let columns = stream().schema.columns().to_vec();
+    let changes = [
+        ForeignChange::Create(Definition::Server(server)),
+        ForeignChange::Create(Definition::Table(ForeignTable { remote, columns, options })),
+        ForeignChange::Create(Definition::Sink(link)),
+        ForeignChange::Report(ForeignKind::Sink, 4, Status::default()),
+    ];
+    let file = TieredFile { id: 1, first: Offset(0), end: Offset(2), deleted: 0 };
+    let tier = [TierChange::Begin(1), TierChange::Commit(file)]
+        .map(|change| MetaCommand::Tier { group: GroupId(1), change });
+    changes
+        .map(|change| MetaCommand::Foreign(ForeignCommand { name: "s".into(), change }))
+        .into_iter()
+        .chain(tier)
+        .collect()
 }
 
 /// Returns a change to the first stream, with every part of a schema's encoding.

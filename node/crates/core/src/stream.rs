@@ -59,6 +59,9 @@ pub struct StreamDefinition {
     /// The retention period, by event time if the stream has one and by append time otherwise.
     /// `None` retains events forever.
     pub retention: Option<Duration>,
+    /// The time for which events stay on disk if they are also in tiered storage. `None` is for as
+    /// long as they are retained.
+    pub local_retention: Option<Duration>,
     /// The replication factor.
     pub replicas: u32,
     /// The survival goal. For a zone or region, an event must be in two of them before it is

@@ -93,6 +93,7 @@ fn definition(schema: StreamSchema, partitions: u32) -> StreamDefinition {
         event_time: Some(0),
         partitions,
         retention: None,
+        local_retention: None,
         replicas: 1,
         survive: Survive::Node,
         locality: Vec::new(),

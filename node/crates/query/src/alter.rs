@@ -23,7 +23,7 @@ use crate::rewrite::table_names::ident;
 use crate::walk::Edit;
 
 /// The options of `CREATE STREAM` that can change later, besides those of the input policy.
-const OPTIONS: [&str; 2] = ["retention", "replicas"];
+const OPTIONS: [&str; 3] = ["retention", "replicas", "local_retention"];
 
 /// A definition in the course of one statement.
 pub(crate) struct Draft<'a> {

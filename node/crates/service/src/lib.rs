@@ -27,4 +27,5 @@ pub mod node;
 pub mod query_host;
 pub mod read;
 pub mod statement;
+pub mod tiering;
 pub mod view;

@@ -377,6 +377,7 @@ fn stream(group: GroupId, rows: &RecordBatch) -> Arc<Stream> {
             event_time: None,
             partitions: 1,
             retention: None,
+            local_retention: None,
             replicas: 1,
             survive: Survive::Node,
             locality: Vec::new(),

@@ -19,6 +19,14 @@ pub enum StoreError {
         /// The process that holds the lock, if it recorded its id.
         pid: Option<u32>,
     },
+    /// A file in tiered storage cannot be read. The call can be retried.
+    #[error("cannot read {key} from tiered storage: {reason}")]
+    Tier {
+        /// The key of the file.
+        key: String,
+        /// The cause.
+        reason: String,
+    },
     /// The directory has a format that this version does not support.
     #[error("data directory {} has format {found:?}, expected {known:?}", dir.display())]
     Format {
@@ -190,6 +198,7 @@ impl StoreError {
             | StoreError::Corrupt { .. }
             | StoreError::CorruptView { .. }
             | StoreError::Gone { .. }
+            | StoreError::Tier { .. }
             | StoreError::UnknownGroup { .. }
             | StoreError::Removed { .. }
             | StoreError::Replaced { .. }

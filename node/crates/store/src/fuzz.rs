@@ -17,6 +17,7 @@ use crate::entry;
 use crate::keys::add_checksum;
 use crate::segment::encode::{Content, Encoder, OFFSET};
 use crate::segment::health::Health;
+use crate::segment::stub;
 use crate::segment::{Segment, file_name, manifest, read_footer};
 use crate::snapshot::{SegmentOffer, SnapshotOffer};
 
@@ -58,6 +59,7 @@ pub(crate) fn segment(path: PathBuf, content: Content) -> Segment {
         checksums,
         condemned: AtomicBool::new(false),
         blocks: blocks.into(),
+        tiered: None,
         health,
     }
 }
@@ -122,5 +124,22 @@ fn segment_footer() {
         if let Ok(read) = segment.parse_footer(input) {
             assert!(read.num_row_groups() <= input.len());
         }
+    });
+}
+
+#[test]
+fn tier_stub() {
+    fn repair(bytes: &mut Vec<u8>) {
+        let body = add_checksum(&bytes[..bytes.len().saturating_sub(12)]);
+        *bytes = [&body[..], &(body.len() as u32).to_le_bytes(), b"PAR1"].concat();
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let segment = written(dir.path());
+    let seed = stub::encode(7, "a/b.parquet", &segment, segment.open().unwrap().block_checksums());
+    let target = Target::new("tier_stub", env!("CARGO_MANIFEST_DIR")).repair(repair);
+    target.heap(256, 64 << 10).run(vec![seed.to_vec()], |input| {
+        let Ok(stub::Stub { content, file, blocks }) = stub::decode(GROUP, input) else { return };
+        let again = stub::decode(GROUP, &stub::encode(file.upload, &file.key, &content, &blocks));
+        assert_eq!(again.unwrap().blocks, blocks);
     });
 }

@@ -14,6 +14,7 @@
 //! - [`ViewStates`]: view checkpoints.
 //! - [`Segment`]: an immutable file of sealed events.
 //! - [`SegmentWriter`]: sealing, merging and retention.
+//! - [`Tier`]: segments whose events are in an object store.
 //! - [`GroupSnapshot`], [`Staging`] and [`Staged`]: snapshot transfer between nodes.
 //! - [`Restoring`]: restore from a backup.
 //! - `scrub`, `corruption` and [`Replacement`]: finding and repairing corruption.
@@ -69,6 +70,7 @@ mod staged;
 mod store;
 mod syncs;
 mod tail;
+
 mod tombstone;
 mod view_partition;
 mod views;
@@ -86,7 +88,9 @@ pub use options::{Clock, FatalHook, SealStep, StepHook, StoreOptions};
 pub use partition_log::{PartitionLog, PartitionView};
 pub use replacement::Replacement;
 pub use restore::Restoring;
+pub use sealing::tiering::Upload;
 pub use sealing::{SealDone, SealTask, SegmentBusy, SegmentWriter};
+pub use segment::tier::{RemoteFile, Tier, TierReader};
 pub use segment::{ColumnStatistics, Segment, SegmentFile, SegmentRows};
 pub use snapshot::{GroupSnapshot, SegmentOffer, SnapshotOffer, Staging};
 pub use staged::Staged;

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use crate::segment::tier::Tier;
+
 pub use alluvium_core::time::Clock;
 
 /// Called when a write that durability depends on fails. The default logs the error and aborts the
@@ -69,6 +71,8 @@ pub struct StoreOptions {
     pub lost_writes_max: u64,
     /// True if small adjacent segments are merged in the background.
     pub merge: bool,
+    /// The tiered storage, if the node has any.
+    pub tier: Option<Arc<Tier>>,
     /// Called on a fatal write error.
     pub on_fatal: FatalHook,
     /// Called at each crash point. Only tests set it.
@@ -93,6 +97,7 @@ impl StoreOptions {
             scrub_bytes_per_second: 0,
             lost_writes_max: 0,
             merge: true,
+            tier: None,
             on_fatal: Arc::new(abort),
             on_step: None,
         }

@@ -348,17 +348,19 @@ impl PartitionLog {
         });
     }
 
-    /// Replaces adjacent segments with their merged output.
-    pub(crate) fn publish_merge(&self, inputs: &[Arc<Segment>], output: Arc<Segment>) {
-        self.shared.metrics.segments.raise(1);
-        self.shared.metrics.segment_bytes.raise(output.file_bytes);
-        output.health.report_to(&self.suspect);
+    /// Replaces adjacent segments with others that have the same events.
+    pub(crate) fn publish_merge(&self, inputs: &[Arc<Segment>], outputs: &[Arc<Segment>]) {
+        for output in outputs {
+            self.shared.metrics.segments.raise(1);
+            self.shared.metrics.segment_bytes.raise(output.file_bytes);
+            output.health.report_to(&self.suspect);
+        }
         let state = self.state.lock();
         self.change(state, |state| {
             let mut segments = Vec::with_capacity(state.segments.len());
             for segment in state.segments.iter() {
                 if segment.id == inputs[0].id {
-                    segments.push(Arc::clone(&output));
+                    segments.extend_from_slice(outputs);
                 }
                 if !inputs.iter().any(|input| input.id == segment.id) {
                     segments.push(Arc::clone(segment));

@@ -155,6 +155,7 @@ impl World<ClusterScenario> {
             event_time: None,
             partitions: self.scenario.config.streams[index],
             retention: None,
+            local_retention: None,
             replicas: 3,
             survive: if survives_zone { Survive::Zone } else { Survive::Node },
             locality: Vec::new(),

@@ -325,6 +325,13 @@ pub const KEYS: &[Key] = &[
         help: "File with the key that encrypts the values of CREATE SECRET; the same on all nodes",
     },
     Key {
+        name: "tier_url",
+        flag: "tier-url",
+        value_name: Some("URL"),
+        default: "",
+        help: "Store for sealed segments: s3://, az:// or file://; the same on all nodes",
+    },
+    Key {
         name: "segment_bytes",
         flag: "segment-bytes",
         value_name: Some("SIZE"),

@@ -102,6 +102,8 @@ pub struct Config {
     pub connect_allow: AllowList,
     /// The file with the key that encrypts secrets.
     pub secret_key_file: Option<PathBuf>,
+    /// The object store or directory for tiered storage.
+    pub tier_url: Option<String>,
     /// The size at which a partition's tail is sealed into a segment.
     pub segment_bytes: u64,
     /// The age at which a tail is sealed regardless of its size.

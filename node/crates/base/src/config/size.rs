@@ -20,6 +20,8 @@ pub struct Memory {
     pub dataflow_bytes: usize,
     /// The share for the block cache of the databases.
     pub cache_bytes: usize,
+    /// The share for blocks from tiered storage.
+    pub tier_cache_bytes: usize,
     /// The share for the parsed footers of segments.
     pub footer_bytes: usize,
     /// The size of one memtable of the log database, which has up to three. Entries that are sealed
@@ -50,10 +52,19 @@ impl Memory {
             group_bytes: size(part(8, 16)),
             dataflow_bytes: size(part(5, 32)),
             cache_bytes: size(part(4, 32)),
+            tier_cache_bytes: 0,
             footer_bytes: size(part(1, 8).min(256 << 20)),
             log_memtable_bytes: size(part(2, 16).min(256 << 20)),
             state_memtable_bytes: size(part(1, 8).min(64 << 20)),
         }
+    }
+
+    /// Takes the cache for tiered storage from the share of the statements that read through it.
+    #[must_use]
+    pub fn with_tier_cache(self) -> Memory {
+        let bytes = self.total_bytes / 64;
+        let tier_cache_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        Memory { query_bytes: self.query_bytes - bytes, tier_cache_bytes, ..self }
     }
 
     /// Returns the default limit of one statement, which leaves some memory to the others.

@@ -84,7 +84,7 @@ const EVERY_KEY: &str = "data_dir = 'd'\nname = 'n'\ncluster_name = 'k'\n\
     jwt_user_claim = 'upn'\n\
     log = 'warn,alluvium=debug'\nlog_format = 'json'\nmemory_bytes = 134217728\n\
     scrub_bytes = '2MB'\nundrop_window = '3h'\n\
-    import_dir = 'i'\nconnect_allow = ['h:1']\nsecret_key_file = 'k'\n\
+    import_dir = 'i'\ntier_url = 'u'\nconnect_allow = ['h:1']\nsecret_key_file = 'k'\n\
     segment_bytes = '1MB'\nsegment_age = '2s'\ninject_view_panic = 'v'\n\
     query_timeout = '5s'\nquery_memory_bytes = '9MB'\nspill_bytes = '1GB'\n\
     result_rows = 7\nresult_bytes = '8MB'\nconnection_calls = 3\n\
@@ -94,71 +94,75 @@ const EVERY_KEY: &str = "data_dir = 'd'\nname = 'n'\ncluster_name = 'k'\n\
     [tracing]\notlp_endpoint = 'http://c:4317'\nsampling_ratio = 0.25\n\
     service_name = 's'\n";
 
+/// The values of [`EVERY_KEY`], as they are typed on a command line.
+const EVERY_FLAG: [(&str, &str); 54] = [
+    ("data_dir", "d"),
+    ("name", "n"),
+    ("cluster_name", "k"),
+    ("listen", "localhost:0"),
+    ("peer_listen", "[::1]:0"),
+    ("http_listen", "0.0.0.0:0"),
+    ("pg_listen", "127.0.0.1:0"),
+    ("seeds", "a:1,b:2"),
+    ("advertise", "h"),
+    ("locality", "region=eu,zone=a"),
+    ("rejoin", "true"),
+    ("accept_outdated", "true"),
+    ("dead_after", "7s"),
+    ("ready_file", "r"),
+    ("insecure", "true"),
+    ("certs_dir", "c"),
+    ("join_token", "t"),
+    ("tls_cert", "tc"),
+    ("tls_key", "tk"),
+    ("tls_client_ca", "ta"),
+    ("tls_peer_cert", "pc"),
+    ("tls_peer_key", "pk"),
+    ("tls_peer_ca", "pa"),
+    ("tls_crl", "r.pem"),
+    ("auth", "required"),
+    ("admin_password_file", "p"),
+    ("jwt_issuer", "https://i"),
+    ("jwt_audience", "a"),
+    ("jwt_keys", "https://i/keys"),
+    ("jwt_user_claim", "upn"),
+    ("log", "warn,alluvium=debug"),
+    ("log_format", "json"),
+    ("tracing_otlp_endpoint", "http://c:4317"),
+    ("tracing_sampling_ratio", "0.25"),
+    ("tracing_service_name", "s"),
+    ("memory_bytes", "128MB"),
+    ("scrub_bytes", "2MB"),
+    ("undrop_window", "3h"),
+    ("import_dir", "i"),
+    ("tier_url", "u"),
+    ("connect_allow", "h:1"),
+    ("secret_key_file", "k"),
+    ("segment_bytes", "1MB"),
+    ("segment_age", "2000ms"),
+    ("query_timeout", "5s"),
+    ("query_memory_bytes", "9MB"),
+    ("spill_bytes", "1GB"),
+    ("result_rows", "7"),
+    ("result_bytes", "8MB"),
+    ("connection_calls", "3"),
+    ("connection_age", "2h"),
+    ("message_bytes", "9MB"),
+    ("call_timeout", "9s"),
+    ("inject_view_panic", "v"),
+];
+
 #[test]
 fn every_key_is_accepted_from_every_source() {
     let (_dir, config) = load_all(EVERY_KEY, Variables::default(), Flags::new());
     let from_file = config.unwrap();
     assert_eq!(from_file.locality, [("region", "eu"), ("zone", "a")].map(owned));
-    assert_eq!(from_file.memory, Memory::share(128 << 20));
+    assert_eq!(from_file.memory, Memory::share(128 << 20).with_tier_cache());
     assert_eq!(from_file.log.format, LogFormat::Json);
     assert!(from_file.listen.ip().is_loopback());
     assert_eq!(from_file.tracing.as_ref().map(|tracing| tracing.sampled_ppm), Some(250_000));
 
-    let configured = [
-        ("data_dir", "d"),
-        ("name", "n"),
-        ("cluster_name", "k"),
-        ("listen", "localhost:0"),
-        ("peer_listen", "[::1]:0"),
-        ("http_listen", "0.0.0.0:0"),
-        ("pg_listen", "127.0.0.1:0"),
-        ("seeds", "a:1,b:2"),
-        ("advertise", "h"),
-        ("locality", "region=eu,zone=a"),
-        ("rejoin", "true"),
-        ("accept_outdated", "true"),
-        ("dead_after", "7s"),
-        ("ready_file", "r"),
-        ("insecure", "true"),
-        ("certs_dir", "c"),
-        ("join_token", "t"),
-        ("tls_cert", "tc"),
-        ("tls_key", "tk"),
-        ("tls_client_ca", "ta"),
-        ("tls_peer_cert", "pc"),
-        ("tls_peer_key", "pk"),
-        ("tls_peer_ca", "pa"),
-        ("tls_crl", "r.pem"),
-        ("auth", "required"),
-        ("admin_password_file", "p"),
-        ("jwt_issuer", "https://i"),
-        ("jwt_audience", "a"),
-        ("jwt_keys", "https://i/keys"),
-        ("jwt_user_claim", "upn"),
-        ("log", "warn,alluvium=debug"),
-        ("log_format", "json"),
-        ("tracing_otlp_endpoint", "http://c:4317"),
-        ("tracing_sampling_ratio", "0.25"),
-        ("tracing_service_name", "s"),
-        ("memory_bytes", "128MB"),
-        ("scrub_bytes", "2MB"),
-        ("undrop_window", "3h"),
-        ("import_dir", "i"),
-        ("connect_allow", "h:1"),
-        ("secret_key_file", "k"),
-        ("segment_bytes", "1MB"),
-        ("segment_age", "2000ms"),
-        ("query_timeout", "5s"),
-        ("query_memory_bytes", "9MB"),
-        ("spill_bytes", "1GB"),
-        ("result_rows", "7"),
-        ("result_bytes", "8MB"),
-        ("connection_calls", "3"),
-        ("connection_age", "2h"),
-        ("message_bytes", "9MB"),
-        ("call_timeout", "9s"),
-        ("inject_view_panic", "v"),
-    ];
+    let configured = EVERY_FLAG;
     assert_eq!(configured.len(), keys::KEYS.len(), "a key is missing from this test");
     let mut typed = flags(configured);
     let token = typed.remove("join_token").unwrap();

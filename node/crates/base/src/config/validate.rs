@@ -61,11 +61,15 @@ pub(super) fn check(settings: &Settings) -> Result<Config, ConfigError> {
         import_dir: settings.parse("import_dir", parse_path)?,
         connect_allow: settings.parse("connect_allow", AllowList::parse)?.unwrap_or_default(),
         secret_key_file: settings.parse("secret_key_file", parse_path)?,
+        tier_url: settings.parse("tier_url", parse_text)?,
         segment_bytes: settings.or_default("segment_bytes", parse_segment_bytes)?,
         segment_age: settings.or_default("segment_age", parse_segment_age)?,
         limits: Limits::of(settings)?,
         inject_view_panic: settings.parse("inject_view_panic", parse_name)?,
     };
+    if config.tier_url.is_some() {
+        config.memory = config.memory.with_tier_cache();
+    }
     settings.check_ports(&config)?;
     let is_auth_required = settings.parse("auth", parse_auth)?;
     config.auth_required = is_auth_required.unwrap_or(!insecure && is_reachable(&config));

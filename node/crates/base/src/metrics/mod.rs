@@ -122,6 +122,14 @@ pub struct Gauges {
     pub nodes: Family<MemberLabels, Gauge>,
     /// The lag of each source and sink, on the node that runs them.
     pub link_lag_seconds: Family<LinkLabels, Gauge>,
+    /// Bytes read from tiered storage since the start.
+    pub tier_read_bytes: Gauge,
+    /// Bytes written to tiered storage since the start.
+    pub tier_written_bytes: Gauge,
+    /// Bytes of local segments that are not in tiered storage yet.
+    pub tier_waiting_bytes: Gauge,
+    /// 1 while segments cannot be moved to tiered storage.
+    pub tier_failing: Gauge,
     /// Partitions that would become unavailable if one more node failed.
     pub partitions_at_risk: Gauge,
     /// Replicas on this node that are damaged.
@@ -303,13 +311,7 @@ impl Metrics {
         registry.register("connections_turned_away", help, gauges.connections_rejected.clone());
         registry.register("ready", "1 while appends and queries are served", gauges.ready.clone());
         registry.register("nodes", "Members of the cluster", gauges.nodes.clone());
-        let help = "Time for which a source or sink has been behind";
-        registry.register_with_unit(
-            "link_lag",
-            help,
-            Unit::Seconds,
-            gauges.link_lag_seconds.clone(),
-        );
+        register_foreign(registry, gauges);
         let at_risk = gauges.partitions_at_risk.clone();
         let help = "Partitions that would become unavailable if one more node failed";
         registry.register("partitions_at_risk", help, at_risk);
@@ -423,4 +425,18 @@ fn latencies() -> Histogram {
 
 fn outcome(ok: bool) -> OutcomeLabels {
     OutcomeLabels { outcome: if ok { "ok" } else { "error" } }
+}
+
+fn register_foreign(registry: &mut Registry, gauges: &Gauges) {
+    let help = "Time for which a source or sink has been behind";
+    registry.register_with_unit("link_lag", help, Unit::Seconds, gauges.link_lag_seconds.clone());
+    for (name, help, gauge) in [
+        ("tier_read", "Data read from tiered storage", &gauges.tier_read_bytes),
+        ("tier_written", "Data written to tiered storage", &gauges.tier_written_bytes),
+        ("tier_waiting", "Segments that are not in tiered storage yet", &gauges.tier_waiting_bytes),
+    ] {
+        registry.register_with_unit(name, help, Unit::Bytes, gauge.clone());
+    }
+    let help = "1 while segments cannot be moved to tiered storage";
+    registry.register("tier_failing", help, gauges.tier_failing.clone());
 }

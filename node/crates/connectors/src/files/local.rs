@@ -26,14 +26,13 @@ pub(crate) struct ImportDir {
 }
 
 impl ImportDir {
-    pub(crate) fn open(path: &Path) -> Result<ImportDir> {
+    pub(crate) fn open(setting: &str, path: &Path) -> Result<ImportDir> {
         let open = || {
             let paths = [std::path::absolute(path)?, path.canonicalize()?];
             io::Result::Ok(ImportDir { paths, root: Arc::new(File::open(path.join("."))?) })
         };
-        open().map_err(|error| {
-            ConnectorError::of_io(&format!("import_dir {}", path.display()), error)
-        })
+        open()
+            .map_err(|error| ConnectorError::of_io(&format!("{setting} {}", path.display()), error))
     }
 
     /// Returns a path without this directory's own, if it is absolute.
@@ -77,7 +76,7 @@ impl ImportDir {
     }
 
     /// Visits the paths of all files below a directory. Links to directories are not followed.
-    pub(super) fn walk(&self, base: &str, visit: &mut dyn FnMut(&str) -> Result<()>) -> Result<()> {
+    pub(crate) fn walk(&self, base: &str, visit: &mut dyn FnMut(&str) -> Result<()>) -> Result<()> {
         let mut left = vec![base.to_owned()];
         while let Some(directory) = left.pop() {
             let failed = |error| ConnectorError::of_io(&directory, error);
@@ -98,10 +97,15 @@ impl ImportDir {
     }
 
     /// Stores a file durably. It has its name only once it is whole.
-    pub(super) fn put(&self, path: &str, mut content: File, existing: Existing) -> Result<()> {
+    pub(crate) fn put(
+        &self,
+        path: &str,
+        mut content: impl io::Read,
+        existing: Existing,
+    ) -> Result<()> {
         let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
         let (directory, draft) =
-            (self.create_directory(parent)?, format!(".{:x}.tmp", random_id()));
+            (self.create_directory(parent)?, format!(".{name}.{:x}.tmp", random_id()));
         let mut write = || {
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
             let mode = Mode::from_raw_mode(0o666);
@@ -118,6 +122,13 @@ impl ImportDir {
         // The draft is gone already if it was renamed.
         let _ = unlinkat(&directory, &draft, AtFlags::empty());
         written.map_err(|error| ConnectorError::of_io(path, error))
+    }
+
+    pub(crate) fn remove(&self, path: &str) -> Result<()> {
+        let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
+        let directory = self.beneath(parent, OFlags::RDONLY | OFlags::DIRECTORY)?;
+        unlinkat(&directory, name, AtFlags::empty())
+            .map_err(|error| ConnectorError::of_io(path, error))
     }
 
     fn create_directory(&self, path: &str) -> Result<File> {

@@ -347,10 +347,7 @@ impl Store {
         if let Some(own) = causes(error).find_map(|it| it.downcast_ref::<ConnectorError>()) {
             return own.clone();
         }
-        // The body of a response is left out, because S3 repeats the request's token in it.
         let cause = root_cause(error);
-        let cause =
-            cause.split(['<', '\n']).next().unwrap_or_default().trim_end_matches([':', ' ']);
         match error {
             NotFound { .. } => ConnectorError::NotFound(format!("{url} does not exist")),
             AlreadyExists { .. } => ConnectorError::Exists(format!("{url} exists already")),

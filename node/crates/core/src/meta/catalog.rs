@@ -17,6 +17,7 @@ use super::names::is_anonymous_producer;
 use super::outcome::{MetaOutcome, TableKind};
 use super::placement::{Placement, Placements, Report, unmet_goal};
 use super::rename::RenameView;
+use super::tier::TierCatalog;
 use super::version::KEEPS_HISTORY;
 use super::views::{CreateView, Views};
 use crate::codec::Malformed;
@@ -62,6 +63,7 @@ pub struct Meta {
     pub(super) producer_names: BTreeMap<ProducerId, String>,
     pub(super) views: Views,
     pub(super) foreign: ForeignCatalog,
+    pub(super) tier: Arc<TierCatalog>,
     pub(super) members: Members,
     pub(super) placements: Placements,
     /// In an `Arc`, so that authorization checks can share it.
@@ -88,6 +90,7 @@ impl Default for Meta {
             producer_names: BTreeMap::new(),
             views: Views::default(),
             foreign: ForeignCatalog::default(),
+            tier: Arc::default(),
             members: Members::default(),
             placements: Placements::default(),
             access: Arc::default(),
@@ -373,6 +376,7 @@ impl Meta {
             MetaCommand::DropSchema { name, if_exists } => self.drop_schema(name, if_exists),
             MetaCommand::RenameView(rename) => self.rename_view(&rename),
             MetaCommand::AlterStream(alter) => self.alter_stream(&alter),
+            MetaCommand::Tier { group, change } => self.change_tier(index, group, change),
             MetaCommand::Foreign(command) => self.change_foreign(command),
             MetaCommand::Access(command) => self.change_access(command),
             MetaCommand::Owned { owner, create } => self.create_owned(index, &owner, *create),
@@ -465,6 +469,7 @@ impl Machine for Meta {
         };
         let outcome = self.execute(index, command);
         self.views.forget_ended();
+        self.forget_tier_of_removed();
         self.drop_access_of_dropped(&outcome);
         Ok(outcome)
     }

@@ -11,7 +11,7 @@
 //! members, as in `super::member_codec`
 //! placements, as in `super::placement`
 //! version 10: schemas, as in `super::schemas`
-//! version 11: foreign objects, as in `super::foreign_codec`
+//! version 11: foreign objects, as in `super::foreign_codec` | tiered files, as in `super::tier`
 //! access, as in `super::access`
 //! surviving count u32 | each stream with a zone or region goal: id u64 | survive
 //! version 7: quotas, as in `super::access`
@@ -23,8 +23,8 @@
 //!
 //! Version 7 is written only if a role has a quota, version 8 only if a stream has a locality,
 //! version 9 only while a dropped stream is kept, version 10 only while a created schema exists,
-//! and version 11 only while a foreign object does, so nodes without those features can read all
-//! other checkpoints. Older versions remain readable:
+//! and version 11 only while a foreign object or a tiered file does, so nodes without those
+//! features can read all other checkpoints. Older versions remain readable:
 //!
 //! | version | lacks | default |
 //! |---|---|---|
@@ -47,6 +47,7 @@ use super::foreign_codec::{decode_objects, encode_objects};
 use super::member_codec::{decode_locality, decode_members, encode_locality, encode_members};
 use super::placement::{Placements, WithAsOf};
 use super::schemas::{decode_schemas, encode_schemas};
+use super::tier::TierCatalog;
 use super::views::{Views, WithPartitions};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{Epoch, GroupId, ProducerId, StreamId};
@@ -93,6 +94,7 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
     }
     if VERSION_WITHOUT_FOREIGN < version {
         encode_objects(&mut writer, &meta.foreign);
+        meta.tier.encode(&mut writer);
     }
     encode_access(&mut writer, &meta.access);
     let surviving = || meta.stored_streams().filter(|it| it.definition.survive != Survive::Node);
@@ -124,7 +126,7 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
 
 /// Returns the oldest version that can hold the state.
 fn oldest_version(meta: &Meta) -> u8 {
-    if !meta.foreign.is_empty() {
+    if !meta.foreign.is_empty() || meta.tier.token != 0 {
         VERSION
     } else if !meta.schemas.is_empty() {
         VERSION_WITHOUT_FOREIGN
@@ -184,6 +186,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
     }
     if VERSION_WITHOUT_FOREIGN < version {
         meta.foreign = decode_objects(&mut reader)?;
+        meta.tier = Arc::new(TierCatalog::decode(&mut reader)?);
     }
     if VERSION_WITHOUT_ACCESS < version {
         meta.access =

@@ -37,6 +37,7 @@
 //! kind 31, alter stream:            as in `alter`
 //! kind 32, index view:              name text | creates flag | index, or its name text
 //! kind 33, foreign object:          as in `foreign_codec`
+//! kind 34, tiered files:            as in `tier`
 //! ```
 //!
 //! `member_codec` defines registration, state and nodes.
@@ -57,6 +58,7 @@ use super::member_codec::{
 use super::members::{Addresses, Locality, MemberState, Registration};
 use super::names::{check_producer_name, check_schema_name, check_table_name};
 use super::rename::RenameView;
+use super::tier::TierChange;
 use super::view_codec::{decode_view_definition, encode_view_definition};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::foreign::Definition;
@@ -294,6 +296,13 @@ pub enum MetaCommand {
     },
     /// Changes a secret, server, foreign table, source or sink.
     Foreign(ForeignCommand),
+    /// Changes the tiered files of a partition.
+    Tier {
+        /// The partition's group.
+        group: GroupId,
+        /// The change.
+        change: TierChange,
+    },
     /// Creates an object with an owning role.
     Owned {
         /// The owning role.
@@ -337,6 +346,7 @@ const KIND_UPGRADE_VIEW: u8 = 30;
 const KIND_ALTER_STREAM: u8 = 31;
 const KIND_INDEX_VIEW: u8 = 32;
 const KIND_FOREIGN: u8 = 33;
+const KIND_TIER: u8 = 34;
 
 impl MetaCommand {
     /// Returns the name that the command gives to a stream or view.
@@ -407,6 +417,7 @@ impl MetaCommand {
             MetaCommand::AlterStream(_) => KIND_ALTER_STREAM,
             MetaCommand::IndexView { .. } => KIND_INDEX_VIEW,
             MetaCommand::Foreign(_) => KIND_FOREIGN,
+            MetaCommand::Tier { .. } => KIND_TIER,
         }
     }
 
@@ -439,6 +450,34 @@ impl MetaCommand {
             MetaCommand::OpenProducer { name }
             | MetaCommand::ResumeView { name }
             | MetaCommand::CancelView { name } => writer.text(name),
+            MetaCommand::CreateView { .. }
+            | MetaCommand::RebuildView { .. }
+            | MetaCommand::SwitchView { .. }
+            | MetaCommand::IndexView { .. }
+            | MetaCommand::UpgradeView { .. } => self.encode_view_body(writer),
+            MetaCommand::RenameView(rename) => rename.encode(writer),
+            MetaCommand::AlterStream(alter) => alter.encode(writer),
+            MetaCommand::Foreign(command) => command.encode(writer),
+            MetaCommand::Access(command) => encode_access_command(writer, command),
+            MetaCommand::Owned { owner, create } => {
+                writer.text(owner);
+                writer.bytes(&create.encode());
+            }
+            MetaCommand::Join { .. }
+            | MetaCommand::Announce { .. }
+            | MetaCommand::SetMemberState { .. }
+            | MetaCommand::SetAlive { .. }
+            | MetaCommand::Place { .. }
+            | MetaCommand::Moved { .. }
+            | MetaCommand::PartCaughtUp { .. }
+            | MetaCommand::Tier { .. }
+            | MetaCommand::RaiseVersion { .. } => self.encode_cluster_body(writer),
+        }
+    }
+
+    #[allow(clippy::wildcard_enum_match_arm, reason = "`encode_body` lists the commands")]
+    fn encode_view_body(&self, writer: &mut Writer) {
+        match self {
             MetaCommand::CreateView { definition, if_not_exists, or_replace, created_at } => {
                 writer.flag(*if_not_exists);
                 writer.flag(*or_replace);
@@ -453,9 +492,6 @@ impl MetaCommand {
                 writer.text(name);
                 writer.u64(id.0);
             }
-            MetaCommand::RenameView(rename) => rename.encode(writer),
-            MetaCommand::AlterStream(alter) => alter.encode(writer),
-            MetaCommand::Foreign(command) => command.encode(writer),
             MetaCommand::IndexView { name, change } => {
                 writer.text(name);
                 change.encode(writer);
@@ -465,19 +501,7 @@ impl MetaCommand {
                 writer.text(name);
                 writer.u64(id.0);
             }
-            MetaCommand::Access(command) => encode_access_command(writer, command),
-            MetaCommand::Owned { owner, create } => {
-                writer.text(owner);
-                writer.bytes(&create.encode());
-            }
-            MetaCommand::Join { .. }
-            | MetaCommand::Announce { .. }
-            | MetaCommand::SetMemberState { .. }
-            | MetaCommand::SetAlive { .. }
-            | MetaCommand::Place { .. }
-            | MetaCommand::Moved { .. }
-            | MetaCommand::PartCaughtUp { .. }
-            | MetaCommand::RaiseVersion { .. } => self.encode_cluster_body(writer),
+            _ => unreachable!("the command changes no view"),
         }
     }
 
@@ -518,6 +542,10 @@ impl MetaCommand {
                 writer.u32(partition.0);
             }
             MetaCommand::RaiseVersion { version } => writer.u32(*version),
+            MetaCommand::Tier { group, change } => {
+                writer.u64(group.0);
+                change.encode(writer);
+            }
             _ => unreachable!("the command changes nothing of the cluster"),
         }
     }
@@ -552,6 +580,10 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
         }
         KIND_RENAME_VIEW => MetaCommand::RenameView(RenameView::decode(&mut reader)?),
         KIND_ALTER_STREAM => MetaCommand::AlterStream(AlterStream::decode(&mut reader)?),
+        KIND_TIER => {
+            let group = GroupId(reader.u64()?);
+            MetaCommand::Tier { group, change: TierChange::decode(&mut reader)? }
+        }
         KIND_FOREIGN => MetaCommand::Foreign(ForeignCommand::decode(&mut reader)?),
         KIND_INDEX_VIEW => {
             let name = reader.text()?.to_owned();

@@ -3,7 +3,8 @@
 //! Layout, in the notation of [`crate::codec`]:
 //!
 //! ```text
-//! definition: name text | schema | partition_by: list of u32 | event_time: optional u32
+//! definition: [empty text | local retention in seconds u64, if there is one]
+//!             | name text | schema | partition_by: list of u32 | event_time: optional u32
 //!             | partitions u32 | retention in microseconds: optional u64 | replicas u32
 //! survive:    u8, 0 node, 1 zone, 2 region; stored outside the definition, if needed
 //! locality:   as in `member_codec`; stored outside the definition, if not empty
@@ -57,6 +58,10 @@ pub fn check_definition(definition: &StreamDefinition) -> Result<(), Malformed> 
 
 /// Writes a definition.
 pub fn encode_definition(writer: &mut Writer, definition: &StreamDefinition) {
+    if let Some(kept) = definition.local_retention {
+        writer.text("");
+        writer.u64(kept.as_secs());
+    }
     writer.text(&definition.name);
     encode_schema(writer, &definition.schema);
     writer.count(definition.partition_by.len());
@@ -133,7 +138,14 @@ pub(super) fn decode_whole_definition(
 /// Reads and validates a definition. The survival goal and locality are stored separately, and are
 /// returned with their defaults.
 pub fn decode_definition(reader: &mut Reader<'_>) -> Result<StreamDefinition, Malformed> {
-    let name = reader.text()?.to_owned();
+    let (mut name, mut local_retention) = (reader.text()?.to_owned(), None);
+    if name.is_empty() {
+        // Earlier releases skip a command with an empty name, so no such command may stop a
+        // replica.
+        let nameless = |_| Malformed::inconsistent("the name of a stream must not be empty");
+        local_retention = Some(Duration::from_secs(reader.u64().map_err(nameless)?));
+        reader.text().map_err(nameless)?.clone_into(&mut name);
+    }
     let schema = decode_schema(reader, &name)?;
     let mut partition_by = Vec::new();
     for _ in 0..reader.count(4)? {
@@ -156,6 +168,7 @@ pub fn decode_definition(reader: &mut Reader<'_>) -> Result<StreamDefinition, Ma
         event_time,
         partitions,
         retention,
+        local_retention,
         replicas,
         survive: Survive::Node,
         locality: Vec::new(),

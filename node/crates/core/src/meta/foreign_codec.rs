@@ -10,7 +10,8 @@
 //! definition: secret: bytes
 //!             server: wrapper u8 | options | secrets as options
 //!             table:  remote | columns, as a stream's schema | options
-//!             source, sink: local text | remote | files table text, or empty | options | created_at i64
+//!             source, sink: local text | remote | files table text, or empty | options |
+//!                           created_at i64
 //! remote:     files flag | server text, empty for none | url text, or schema text | table text
 //! options:    count u32 | each: name text | value text
 //! status:     following flag | position text | behind: time | failing flag | error: time | text

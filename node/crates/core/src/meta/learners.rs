@@ -75,6 +75,7 @@ mod tests {
             event_time: None,
             partitions: 1,
             retention: None,
+            local_retention: None,
             replicas,
             survive: Survive::Node,
             locality: within.map(region).unwrap_or_default(),

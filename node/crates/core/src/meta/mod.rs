@@ -8,7 +8,8 @@
 //! - the cluster's members and the cluster version;
 //! - the actual and desired replicas, and the preferred leader, of each group;
 //! - roles, grants and row policies;
-//! - secrets, servers, foreign tables, sources and sinks.
+//! - secrets, servers, foreign tables, sources and sinks;
+//! - the files in tiered storage.
 //!
 //! Every change is a [`MetaCommand`] in the group's log. Applying it is deterministic and yields a
 //! [`MetaOutcome`]; a rejected command is an outcome too. Ids come from counters in the state and
@@ -28,7 +29,7 @@
 //! | modules | subject |
 //! |---|---|
 //! | [`command`], `alter`, `rename`, `admission`, [`outcome`] | log entries, their validation and their results |
-//! | [`catalog`], `schemas`, `dropped`, `views`, `foreign`, [`members`], [`access`] | the state and its transitions |
+//! | [`catalog`], `schemas`, `dropped`, `views`, `foreign`, `tier`, [`members`], [`access`] | the state and its transitions |
 //! | [`placement`], [`locality`], `learners`, [`plan`](mod@plan) | replica placement |
 //! | [`version`] | feature gates for rolling upgrades |
 //! | [`names`] | name validation |
@@ -55,6 +56,7 @@ pub mod plan;
 mod rename;
 mod schema_codec;
 mod schemas;
+mod tier;
 pub mod version;
 pub mod view_codec;
 mod views;
@@ -77,6 +79,7 @@ pub use placement::Placement;
 pub use plan::{NodeReport, plan};
 pub use rename::RenameView;
 pub use schemas::SCHEMAS_MAX;
+pub use tier::{TierCatalog, TierChange, TieredFile};
 pub use version::{
     ClusterVersionTooLow, DATAFLOWS, FEDERATION, KEEPS_HISTORY, POSTGRES_DIALECT, SCHEMA_CHANGES,
     TABLES,

@@ -217,6 +217,13 @@ pub enum MetaOutcome {
         /// Its key.
         key: String,
     },
+    /// The tiered files of a partition changed.
+    TierChanged {
+        /// The name of the cluster's directory in the store.
+        token: u64,
+        /// The id of the upload, if one has begun.
+        upload: u64,
+    },
     /// The command does not fit the foreign objects; nothing changed.
     ForeignRefused(ForeignRefusal),
     /// The indexes of a view were changed.

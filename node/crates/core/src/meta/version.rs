@@ -40,7 +40,8 @@ pub const DATAFLOWS: u32 = 7;
 /// have indexes, and dataflows can have shards.
 pub const TABLES: u32 = 8;
 
-/// From this version on, the catalog has secrets, servers, foreign tables, sources and sinks.
+/// From this version on, the catalog has secrets, servers, foreign tables, sources and sinks, and
+/// segments can be in tiered storage.
 pub const FEDERATION: u32 = 9;
 
 /// A command requires a newer cluster version and was not proposed.
@@ -79,6 +80,15 @@ fn check(spoken: u32, command: &MetaCommand) -> Result<(), ClusterVersionTooLow>
     if spoken < needed { Err(ClusterVersionTooLow { what, needed, spoken }) } else { Ok(()) }
 }
 
+/// Returns true for a command with a definition that has a local retention.
+fn has_local_retention(command: &MetaCommand) -> bool {
+    matches!(
+        command,
+        MetaCommand::AlterStream(AlterStream { definition, .. })
+        | MetaCommand::CreateStream { definition, .. } if definition.local_retention.is_some()
+    )
+}
+
 /// Returns the name of a command with a definition that needs [`TABLES`].
 fn needs_tables(command: &MetaCommand) -> Option<&'static str> {
     match command {
@@ -104,12 +114,16 @@ fn needs_tables(command: &MetaCommand) -> Option<&'static str> {
 /// Returns a command's name and minimum cluster version. If an encoding inside a command is
 /// extended, the extended encoding counts as a separate kind of command.
 fn required_version(command: &MetaCommand) -> (&'static str, u32) {
+    if has_local_retention(command) {
+        return ("set local_retention", FEDERATION);
+    }
     if let Some(what) = needs_tables(command) {
         return (what, TABLES);
     }
     let uses_schema =
         command.new_table_name().is_some_and(|name| split_table_name(name).0 != PUBLIC);
     match command {
+        MetaCommand::Tier { .. } => ("use tiered storage", FEDERATION),
         MetaCommand::Foreign(_) => ("use foreign data", FEDERATION),
         MetaCommand::AlterStream(_) => ("alter stream", SCHEMA_CHANGES),
         MetaCommand::IndexView { .. } => ("change the indexes of a view", TABLES),
@@ -182,6 +196,7 @@ mod tests {
             event_time: None,
             partitions: 1,
             retention: None,
+            local_retention: None,
             replicas: 1,
             survive: Survive::Node,
             locality: Vec::new(),

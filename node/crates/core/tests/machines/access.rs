@@ -221,6 +221,7 @@ pub fn create(name: &str) -> MetaCommand {
         event_time: None,
         partitions: 1,
         retention: None,
+        local_retention: None,
         replicas: 1,
         survive: Survive::Node,
         locality: Vec::new(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use alluvium_core::ids::{Index, NodeId};
 use alluvium_core::meta::access::{AccessCommand, CONDITION_BYTES_MAX, Granted};
-use alluvium_core::meta::{Meta, MetaCommand, MetaOutcome, NotAdmitted, TABLES};
+use alluvium_core::meta::{FEDERATION, Meta, MetaCommand, MetaOutcome, NotAdmitted};
 use alluvium_core::replica::Machine as _;
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::{PARTITIONS_MAX, StreamDefinition};
@@ -20,6 +20,7 @@ use proptest::test_runner::TestRunner;
 
 use super::access::{access_commands, create};
 use super::catalog::{check_names_of, meta_commands};
+use super::foreign::foreign_commands;
 use super::members::check_cluster_of;
 
 /// The kind of a move report that is still decoded but no longer written.
@@ -141,6 +142,7 @@ fn strain(command: &mut MetaCommand, edge: Edge) {
         | MetaCommand::DropSchema { name, .. }
         | MetaCommand::CancelView { name } => *name = edge.name(),
         MetaCommand::RenameView(rename) => rename.new_name = edge.name(),
+        MetaCommand::Tier { group, .. } => group.0 = edge.pick(&[0, u64::MAX]),
         MetaCommand::Foreign(command) => command.name = edge.name(),
         MetaCommand::AlterStream(alter) => strain_stream(&mut alter.definition, edge),
         MetaCommand::PurgeStream { id } => id.0 = edge.pick(&[0, u64::MAX]),
@@ -179,13 +181,14 @@ fn known_kinds() -> BTreeSet<u8> {
 #[test]
 fn every_admitted_command_applies_and_its_state_is_restored() {
     let edges = any::<(u8, u8)>().prop_map(|(field, value)| Edge { field, value });
-    let commands = prop_oneof![3 => meta_commands(), 1 => access_commands()];
+    let commands =
+        prop_oneof![6 => meta_commands(), 2 => access_commands(), 1 => foreign_commands()];
     let logs = vec((commands, option::weighted(0.3, edges)), 80);
     let mut runner = TestRunner::deterministic();
     let (mut kinds, mut refused) = (BTreeSet::from([KIND_LEGACY]), 0);
     for case in 0..300 {
         let mut meta = Meta::default();
-        let raise = MetaCommand::RaiseVersion { version: 1 + case % TABLES };
+        let raise = MetaCommand::RaiseVersion { version: 1 + case % FEDERATION };
         let log = [(raise, None)].into_iter().chain(logs.new_tree(&mut runner).unwrap().current());
         for (index, (mut command, edge)) in (1..).map(Index).zip(log) {
             if let Some(edge) = edge {

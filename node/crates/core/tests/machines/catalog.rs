@@ -71,6 +71,7 @@ fn definitions() -> impl Strategy<Value = StreamDefinition> {
             schema: StreamSchema::new(columns(types)).expect("names are unique"),
             partitions,
             retention: retention.map(|micros| Duration::from_micros(u64::from(micros))),
+            local_retention: None,
             replicas: 1 + partitions % 4,
             survive: if partitions == 4 { Survive::Zone } else { Survive::Node },
             locality: if partitions == 3 { vec![("zone".into(), "a".into())] } else { vec![] },
@@ -280,6 +281,7 @@ fn began_and_ended(outcome: &MetaOutcome) -> (Vec<ViewId>, Vec<ViewId>) {
         | MetaOutcome::ViewIndexed
         | MetaOutcome::ForeignChanged { .. }
         | MetaOutcome::ForeignRefused(_)
+        | MetaOutcome::TierChanged { .. }
         | MetaOutcome::StreamAltered
         | MetaOutcome::AlterOutdated { .. }
         | MetaOutcome::RenameOutdated { .. }

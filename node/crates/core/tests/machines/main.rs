@@ -8,6 +8,7 @@ mod catalog;
 mod dialects;
 mod dropped;
 mod expiry;
+mod foreign;
 mod members;
 mod meta;
 mod partition;

@@ -32,6 +32,10 @@ pub fn create_stream(definition: &StreamDefinition) -> String {
         ("event_time", event_time),
         ("partitions", Some(definition.partitions.to_string())),
         ("retention", retention),
+        (
+            "local_retention",
+            definition.local_retention.map(|it| text_of(&retention_text(Some(it)))),
+        ),
         ("history", history.map(|kept| text_of(&retention_text(Some(kept))))),
         ("replicas", Some(definition.replicas.to_string())),
         ("survive", survive),

@@ -322,6 +322,8 @@ fn segments(rows: &[SegmentRow]) -> Result<RecordBatch, SqlError> {
         .add("event_time_max", time(rows.iter().map(|row| row.event_time_max)))
         .add("created_at", time(rows.iter().map(|row| Some(row.created_at))))
         .add("file", text(rows.iter().map(|row| row.file.clone())))
+        .add("tiered_file", maybe_text(rows.iter().map(|row| Some(row.tiered.clone()?.0))))
+        .add("tiered_bytes", maybe_big(rows.iter().map(|row| Some(row.tiered.as_ref()?.1))))
         .build()
 }
 

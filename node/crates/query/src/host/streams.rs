@@ -136,6 +136,11 @@ pub type ReadRange =
 pub trait SegmentSource: std::fmt::Debug + Send + Sync {
     /// Opens the segment at `path`, or returns the reason why it cannot. Blocks.
     fn open(&self, path: &std::path::Path) -> Result<ReadRange, String>;
+
+    /// Returns true if a read may wait for the network.
+    fn is_remote(&self) -> bool {
+        false
+    }
 }
 
 /// A plain file without checksums.

@@ -197,6 +197,8 @@ pub struct SegmentRow {
     pub file_bytes: u64,
     /// Merge level, 0 for a newly sealed segment.
     pub level: u32,
+    /// The key and the size of the file in tiered storage, if only that has the events.
+    pub tiered: Option<(String, u64)>,
     /// Earliest event time, if the stream has an event time.
     pub event_time_min: Option<Time>,
     /// Latest event time, if the stream has an event time.

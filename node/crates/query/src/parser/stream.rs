@@ -35,8 +35,8 @@ const REPLICAS_MAX: u32 = 9;
 /// The default replication factor: the smallest that survives the loss of a node.
 const REPLICAS_DEFAULT: u32 = 3;
 
-const OPTIONS: [&str; 6] =
-    ["event_time", "partitions", "retention", "replicas", "survive", "locality"];
+const OPTIONS: [&str; 7] =
+    ["event_time", "partitions", "retention", "replicas", "survive", "locality", "local_retention"];
 
 /// The parts of `CREATE STREAM` apart from the columns.
 #[derive(Debug)]
@@ -182,6 +182,7 @@ impl StreamClauses {
             event_time: None,
             partitions: 1,
             retention: None,
+            local_retention: None,
             replicas: REPLICAS_DEFAULT,
             survive: Survive::Node,
             locality: Vec::new(),
@@ -372,6 +373,10 @@ pub(crate) fn set_option(
             ));
         }
         "retention" => definition.retention = parse_length(key, value)?,
+        "local_retention" if definition.schema.is_table() => {
+            return Err(SqlError::invalid("a table with a primary key is not tiered"));
+        }
+        "local_retention" => definition.local_retention = parse_length(key, value)?,
         "history" if definition.schema.is_table() => set_history(&mut definition.schema, value)?,
         "survive" => {
             definition.survive = Survive::from_name(value).ok_or_else(|| {

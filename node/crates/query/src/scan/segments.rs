@@ -20,6 +20,7 @@ use datafusion::execution::object_store::ObjectStoreUrl;
 use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use object_store::coalesce_ranges;
 use parquet::arrow::arrow_reader::ArrowReaderOptions;
 use parquet::arrow::async_reader::AsyncFileReader;
 use parquet::basic::Type;
@@ -29,7 +30,11 @@ use parquet::file::page_index::column_index::ColumnIndexMetaData;
 
 use crate::error::SqlError;
 use crate::host::SegmentPin;
+use crate::host::copies::{blocking, unavailable};
 use crate::host::streams::ReadRange;
+
+/// Ranges of a tiered segment that are closer than this are fetched by one request.
+const REMOTE_GAP_BYTES: u64 = 32 << 10;
 
 /// Returns the URL of the only object store, which is empty.
 pub(crate) fn store_url() -> ObjectStoreUrl {
@@ -174,23 +179,29 @@ impl ParquetFileReaderFactory for SegmentReaders {
             metrics: ParquetFileMetrics::new(partition_index, location, metrics),
             footers: Arc::clone(&self.footers),
             segment,
-            file: opened,
+            file: Arc::new(opened),
         }))
     }
 }
 
-/// An open segment. Reads block the calling thread, which is acceptable because queries have their
-/// own runtime and most reads hit the page cache.
+/// An open segment. Local reads block the calling thread, which is acceptable because queries have
+/// their own runtime and most reads hit the page cache.
 struct SegmentReader {
     metrics: ParquetFileMetrics,
     footers: Arc<Footers>,
     segment: SegmentPin,
-    file: ReadRange,
+    file: Arc<ReadRange>,
 }
 
 impl SegmentReader {
-    fn read(&self, range: Range<u64>) -> ParquetResult<Bytes> {
-        let bytes = (self.file)(range).map_err(ParquetError::General)?;
+    async fn read(&self, range: Range<u64>) -> ParquetResult<Bytes> {
+        let bytes = if self.segment.guard.is_remote() {
+            let file = Arc::clone(&self.file);
+            let read = blocking(move || file(range).map_err(unavailable)).await.flatten();
+            read.map_err(|error| ParquetError::External(Box::new(error)))?
+        } else {
+            (self.file)(range).map_err(ParquetError::General)?
+        };
         self.metrics.bytes_scanned.add(bytes.len());
         Ok(bytes)
     }
@@ -198,16 +209,26 @@ impl SegmentReader {
 
 impl AsyncFileReader for SegmentReader {
     fn get_bytes(&mut self, range: Range<u64>) -> BoxFuture<'_, ParquetResult<Bytes>> {
-        let result = self.read(range);
-        async move { result }.boxed()
+        self.read(range).boxed()
     }
 
     fn get_byte_ranges(
         &mut self,
         ranges: Vec<Range<u64>>,
     ) -> BoxFuture<'_, ParquetResult<Vec<Bytes>>> {
-        let result = ranges.into_iter().map(|range| self.read(range)).collect();
-        async move { result }.boxed()
+        let reader = &*self;
+        async move {
+            if reader.segment.guard.is_remote() {
+                return coalesce_ranges(&ranges, |range| reader.read(range), REMOTE_GAP_BYTES)
+                    .await;
+            }
+            let mut all = Vec::with_capacity(ranges.len());
+            for range in ranges {
+                all.push(reader.read(range).await?);
+            }
+            Ok(all)
+        }
+        .boxed()
     }
 
     fn get_metadata<'a>(

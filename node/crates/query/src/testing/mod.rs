@@ -578,6 +578,7 @@ impl SystemHost for MemHost {
                 for (segment_id, segment) in (1..).zip(&partition.segments) {
                     let file = segment.path.file_name().unwrap_or_default();
                     rows.push(SegmentRow {
+                        tiered: None,
                         stream: name.clone(),
                         partition: number,
                         segment: segment_id,

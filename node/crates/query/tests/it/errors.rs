@@ -44,7 +44,7 @@ async fn errors_say_what_to_do() {
         ("SET x = 1", Unsupported, "SET of settings is not supported"),
         ("RESET x", Unsupported, "RESET of settings is not supported"),
         ("SHOW ALL", Unsupported, "SHOW of settings is not supported"),
-        ("COPY rides TO 'x'", Unsupported, "COPY is not supported"),
+        ("COPY rides TO 'x'", InvalidArgument, "give FORMAT parquet"),
         ("CREATE TEMP TABLE t (a INT)", Unsupported, "use CREATE STREAM"),
         ("CREATE EXTERNAL TABLE t STORED AS CSV LOCATION 'x'", Unsupported, "CREATE STREAM"),
         ("CREATE UNIQUE INDEX i ON rides (rider)", Unsupported, "only a PRIMARY KEY is unique"),

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use alluvium_base::metrics::ReplicationMetrics;
 use alluvium_core::foreign::ForeignCatalog;
 use alluvium_core::ids::{GroupId, NodeId, ProducerId};
+use alluvium_core::meta::TierCatalog;
 use alluvium_core::meta::access::Access;
 use alluvium_core::meta::{DroppedStream, Member, MemberState, Meta, Placement, SchemaCatalog};
 use alluvium_core::replica::Sites;
@@ -48,6 +49,8 @@ pub struct ClusterSnapshot {
     pub schemas: SchemaCatalog,
     /// The secrets, servers, foreign tables, sources and sinks.
     pub foreign: ForeignCatalog,
+    /// The files in tiered storage.
+    pub tier: std::sync::Arc<TierCatalog>,
 }
 
 /// Shared cluster state. Changes are announced through [`Cluster::changes`].
@@ -101,6 +104,7 @@ impl ClusterSnapshot {
             dropped: meta.dropped_streams().values().cloned().collect(),
             schemas: meta.schemas().clone(),
             foreign: meta.foreign().clone(),
+            tier: meta.tier().clone(),
         }
     }
 }

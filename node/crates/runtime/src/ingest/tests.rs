@@ -20,6 +20,7 @@ fn keyless_stream() -> ServedStream {
         event_time: None,
         partitions: 2,
         retention: None,
+        local_retention: None,
         replicas: 1,
         survive: alluvium_core::stream::Survive::Node,
         locality: Vec::new(),

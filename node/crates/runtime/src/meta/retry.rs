@@ -65,6 +65,7 @@ mod tests {
             event_time: None,
             partitions: 1,
             retention: None,
+            local_retention: None,
             replicas: 3,
             survive: Survive::Node,
             locality: Vec::new(),

@@ -203,7 +203,8 @@ async fn seal(
         return Ok((group, PartitionSnapshot::Remote(snapshot)));
     }
     let store = node.store.clone();
-    let snapshot = tokio::task::spawn_blocking(move || store.snapshot(group)).await;
+    let snapshot =
+        tokio::task::spawn_blocking(move || store.snapshot(group).map(GroupSnapshot::whole)).await;
     let snapshot = snapshot.map_err(|error| failed(error.to_string()))?;
     let snapshot = snapshot.map_err(|error| failed(error.to_string()))?;
     Ok((group, PartitionSnapshot::Local(Arc::new(snapshot))))

@@ -133,7 +133,9 @@ impl Snapshots {
         let store = self.store.clone();
         let opened = tokio::task::spawn_blocking(move || store.snapshot(group)).await;
         let snapshot = opened.map_err(|error| error.to_string())?;
-        let snapshot = Arc::new(snapshot.map_err(|error| error.to_string())?);
+        let snapshot = snapshot.map_err(|error| error.to_string())?;
+        let snapshot =
+            Arc::new(if purpose == Purpose::Backup { snapshot.whole() } else { snapshot });
         if snapshot.offer.segments.is_empty() {
             // There are no files to pin. This is the case for the catalog, which a node needs in
             // order to start, so the limit must not apply.

@@ -1,6 +1,7 @@
 //! Gauges that are sampled when the metrics are scraped.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use alluvium_base::clock;
 use alluvium_base::metrics::{ActorKind, LinkLabels, MemberLabels};
@@ -61,6 +62,10 @@ impl Node {
             gauges.nodes.get_or_create(labels).set(*count);
         }
         self.sample_links();
+        if let Some(tier) = &self.tier {
+            gauges.tier_read_bytes.set(signed(tier.read_bytes.load(Ordering::Relaxed)));
+            gauges.tier_written_bytes.set(signed(tier.written_bytes.load(Ordering::Relaxed)));
+        }
         self.metrics.encode()
     }
 

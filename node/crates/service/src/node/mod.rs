@@ -17,7 +17,7 @@ use std::time::Duration;
 use alluvium_base::clock::Stopwatch;
 use alluvium_base::config::Limits;
 use alluvium_base::metrics::Metrics;
-use alluvium_connectors::Connectors;
+use alluvium_connectors::{Connectors, TierClient};
 use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Caller;
@@ -102,6 +102,8 @@ pub struct Node {
     pub statements: Arc<StatementService>,
     /// The clients of other systems.
     pub connectors: Arc<Connectors>,
+    /// The client of tiered storage, if the node has any.
+    pub tier: Option<Arc<TierClient>>,
     /// The node's metrics.
     pub metrics: Arc<Metrics>,
     /// The local storage.

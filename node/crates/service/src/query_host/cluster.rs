@@ -166,6 +166,7 @@ mod tests {
             event_time: None,
             partitions: 1,
             retention: None,
+            local_retention: None,
             replicas,
             survive: Survive::Node,
             locality: Vec::new(),

@@ -166,18 +166,14 @@ fn owned(owner: Option<String>, create: MetaCommand) -> MetaCommand {
 /// Returns the outcome if the catalog accepted the command, and otherwise the matching error.
 fn accepted(outcome: MetaOutcome) -> Result<MetaOutcome, HostError> {
     let invalid = |reason| Err(HostError::Invalid { reason });
+    let taken = |name, what| Err(HostError::NameTaken { name, what });
     match outcome {
         MetaOutcome::StreamUnknown { name } => Err(HostError::UnknownStream { name }),
         MetaOutcome::StreamExists { name } => Err(HostError::StreamExists { name }),
         MetaOutcome::ViewUnknown { name } => Err(HostError::UnknownView { name }),
-        MetaOutcome::ViewExists { name } => Err(HostError::NameTaken { name, what: "view" }),
-        MetaOutcome::NameTaken { name, what } => {
-            let what = match what {
-                TableKind::Stream => "stream",
-                TableKind::View => "view",
-            };
-            Err(HostError::NameTaken { name, what })
-        }
+        MetaOutcome::ViewExists { name } => taken(name, "view"),
+        MetaOutcome::NameTaken { name, what: TableKind::View } => taken(name, "view"),
+        MetaOutcome::NameTaken { name, what: TableKind::Stream } => taken(name, "stream"),
         MetaOutcome::HasDependants { name, dependants } => {
             Err(HostError::HasDependants { name, dependants })
         }
@@ -224,6 +220,7 @@ fn accepted(outcome: MetaOutcome) -> Result<MetaOutcome, HostError> {
         | MetaOutcome::ViewRenamed
         | MetaOutcome::ViewIndexed
         | MetaOutcome::ForeignChanged { .. }
+        | MetaOutcome::TierChanged { .. }
         | MetaOutcome::StreamAltered
         | MetaOutcome::AccessChanged) => Ok(done),
         MetaOutcome::AccessRefused(refused) => invalid(refused.to_string()),
@@ -568,6 +565,7 @@ fn segment_row(stream: &str, handle: &PartitionHandle, segment: &Segment) -> Seg
         end: segment.end,
         file_bytes: segment.file_bytes,
         level: segment.level,
+        tiered: segment.tiered().map(|file| (file.key.clone(), file.file_bytes)),
         event_time_min: segment.event_times.map(|(oldest, _)| oldest),
         event_time_max: segment.event_times.map(|(_, newest)| newest),
         created_at: segment.created_at,

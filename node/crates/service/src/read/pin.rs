@@ -325,7 +325,7 @@ fn segment_pin(segment: &Arc<Segment>) -> SegmentPin {
     });
     SegmentPin {
         path: segment.path.clone(),
-        file_bytes: segment.file_bytes,
+        file_bytes: segment.parquet_bytes(),
         first: segment.first,
         end: segment.end,
         columns: Arc::new(columns.collect()),
@@ -338,6 +338,10 @@ fn segment_pin(segment: &Arc<Segment>) -> SegmentPin {
 struct VerifiedSegment(Arc<Segment>);
 
 impl SegmentSource for VerifiedSegment {
+    fn is_remote(&self) -> bool {
+        self.0.tiered().is_some()
+    }
+
     fn open(&self, _path: &std::path::Path) -> Result<ReadRange, String> {
         let file = self.0.open().map_err(|error| error.to_string())?;
         Ok(Box::new(move |range| file.read_range(range).map_err(|error| error.to_string())))

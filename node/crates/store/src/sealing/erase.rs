@@ -36,7 +36,8 @@ impl PartitionLog {
     pub fn erase_deleted(self: &Arc<Self>, segment: &Arc<Segment>) -> Result<bool, StoreError> {
         let layout = self.layout();
         let (blanks, mut next) = (Blanks::of(self, &layout)?, segment.first);
-        if blanks.deleted.count(segment.first..segment.end) == 0 {
+        // The owner of the partition uploads a tiered file again.
+        if segment.tiered.is_some() || blanks.deleted.count(segment.first..segment.end) == 0 {
             return Ok(true);
         }
         for events in segment.read(&layout)? {

@@ -49,7 +49,10 @@ pub(crate) struct Candidate {
 
 impl From<&Arc<Segment>> for Candidate {
     fn from(segment: &Arc<Segment>) -> Candidate {
-        Candidate { level: segment.level, bytes: segment.file_bytes }
+        // No merge has room for a tiered segment.
+        let bytes =
+            if segment.tiered.is_some() { OUTPUT_BYTES_MAX + 1 } else { segment.file_bytes };
+        Candidate { level: segment.level, bytes }
     }
 }
 
@@ -110,9 +113,8 @@ pub(crate) fn merge_once(
         return Err(StoreError::Closing);
     }
     let output = Arc::new(write_merged(log, inputs, stopping)?);
-    let swapped = swap(log, inputs.to_vec(), &output).inspect_err(|_| output.condemn())?;
-    if !swapped {
-        output.condemn();
+    output.condemn();
+    if !swap(log, inputs.to_vec(), vec![output])? {
         return Ok(false);
     }
     shared.metrics.merges.increment();
@@ -146,14 +148,14 @@ pub(crate) fn expire(log: &Arc<PartitionLog>) -> Result<bool, StoreError> {
     })
 }
 
-/// Replaces the inputs with the output in the manifest and for readers. Returns false if an input
-/// has been removed in the meantime.
-pub(super) fn swap(
+/// Replaces the inputs with the outputs in the manifest and for readers, and keeps the files of the
+/// outputs. Returns false if an input has been removed in the meantime.
+pub(crate) fn swap(
     log: &Arc<PartitionLog>,
     inputs: Vec<Arc<Segment>>,
-    output: &Arc<Segment>,
+    outputs: Vec<Arc<Segment>>,
 ) -> Result<bool, StoreError> {
-    let (merged, output) = (Arc::clone(log), Arc::clone(output));
+    let merged = Arc::clone(log);
     log.shared().with_manifest(move |shared| {
         let log = merged;
         if log.check_open().is_err() {
@@ -169,14 +171,17 @@ pub(super) fn swap(
         for input in &inputs {
             batch.delete_cf(meta, keys::segment::encode(log.group(), input.id));
         }
-        batch.put_cf(
-            meta,
-            keys::segment::encode(log.group(), output.id),
-            manifest::encode(&output),
-        );
+        for output in &outputs {
+            batch.put_cf(
+                meta,
+                keys::segment::encode(log.group(), output.id),
+                manifest::encode(output),
+            );
+        }
         shared.write_manifest(batch)?;
+        outputs.iter().for_each(|output| output.keep());
         shared.reach(SealStep::MergeManifestWritten);
-        log.publish_merge(&inputs, output);
+        log.publish_merge(&inputs, &outputs);
         Ok(true)
     })
 }

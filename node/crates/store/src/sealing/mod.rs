@@ -4,14 +4,16 @@
 //!
 //! - [`seal`] and [`merge`]: the operations that create segments.
 //! - [`threads`] and [`pacing`]: their scheduling.
+//! - [`tiering`]: uploads, and the replacement of segments with stubs.
 
 mod blanks;
 mod erase;
-mod merge;
+pub(crate) mod merge;
 mod pacing;
 mod repair;
-mod seal;
+pub(crate) mod seal;
 mod threads;
+pub(crate) mod tiering;
 
 pub use seal::{SealDone, SealTask};
 pub(crate) use threads::SegmentThreads;

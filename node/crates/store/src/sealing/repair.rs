@@ -3,6 +3,7 @@
 //! merge independently, so its files may hold the same events between different boundaries. The
 //! events are then encoded again, and the result replaces the segment like the output of a merge.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -39,8 +40,7 @@ impl PartitionLog {
         if damaged.first < first {
             // The other replica has deleted events that only a view holds here. That view imports
             // its state instead.
-            self.override_holds(start);
-            merge::expire(self)?;
+            self.abandon_before(start)?;
             if self.view().start < first {
                 return Err(self.rows_error(format!("the other replica starts at {first}")));
             }
@@ -52,6 +52,7 @@ impl PartitionLog {
             let mut source = manifest::decode(self.group(), offer.id, Path::new(""), &offer.row)
                 .map_err(|malformed| self.rows_error(malformed.to_string()))?;
             source.move_to(copy.clone());
+            source.join(self.shared().options.tier.as_ref());
             Ok(Arc::new(source))
         });
         self.rewrite(damaged, first, &copies.collect::<Result<Vec<_>, StoreError>>()?).map(drop)
@@ -65,15 +66,23 @@ impl PartitionLog {
         first: Offset,
         sources: &[Arc<Segment>],
     ) -> Result<bool, StoreError> {
-        let id = self.shared().take_segment_id();
-        let write = |path: &PathBuf| self.encode_range(first, old.end, sources, path);
+        merge::swap(self, vec![Arc::clone(old)], vec![self.encoded(first..old.end, sources)?])
+    }
+
+    /// Writes a range of the events in `sources` as a segment, which is deleted again unless the
+    /// manifest takes it.
+    pub(crate) fn encoded(
+        &self,
+        range: Range<Offset>,
+        sources: &[Arc<Segment>],
+    ) -> Result<Arc<Segment>, StoreError> {
+        let (id, level) =
+            (self.shared().take_segment_id(), sources.iter().map(|it| it.level).max());
+        let write = |path: &PathBuf| self.encode_range(range.start, range.end, sources, path);
         let content = seal::write_file(self.shared(), self.group(), id, write)?;
-        let new = Arc::new(seal::segment(self, id, first, old.end, old.level, content));
-        let swapped = merge::swap(self, vec![Arc::clone(old)], &new);
-        if !matches!(swapped, Ok(true)) {
-            new.condemn();
-        }
-        swapped
+        let segment = seal::segment(self, id, range.start, range.end, level.unwrap_or(0), content);
+        segment.condemn();
+        Ok(Arc::new(segment))
     }
 
     fn replace_file(&self, damaged: &Segment, copy: &Path) -> Result<(), StoreError> {
@@ -104,6 +113,9 @@ impl PartitionLog {
         for source in sources {
             let mut at = source.first;
             for batch in source.read(&layout)? {
+                if next == end {
+                    break;
+                }
                 let batch = batch?;
                 let after = at.advance(batch.num_rows() as u64);
                 if at <= next && next < after.min(end) {

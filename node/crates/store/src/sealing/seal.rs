@@ -255,6 +255,7 @@ pub(crate) fn segment(
         path,
         checksums,
         condemned: AtomicBool::new(false),
+        tiered: None,
         blocks: blocks.into(),
     }
 }

@@ -16,11 +16,15 @@ use rustix::buffer::spare_capacity;
 use rustix::io::{Errno, pread};
 
 use super::health::Health;
+use super::tier::RemoteFile;
 use crate::error::StoreError;
 
 /// The unit of verification. A read is widened to whole blocks, and their checksums take 128 MiB of
 /// memory for each TiB that has been read.
-const BLOCK_BYTES: usize = 32 << 10;
+pub(crate) const BLOCK_BYTES: usize = 32 << 10;
+
+/// The blocks that a sequential reader of a tiered file fetches beyond those that it asks for.
+const BLOCKS_AHEAD: usize = 8;
 
 /// The CRC32 of each block of a file.
 pub(crate) type BlockChecksums = Arc<[u32]>;
@@ -62,6 +66,8 @@ impl BlockHasher {
 #[derive(Clone, Debug)]
 pub struct SegmentFile {
     file: Arc<File>,
+    /// The file that is read in place of the local one.
+    tiered: Option<Arc<RemoteFile>>,
     file_bytes: u64,
     blocks: BlockChecksums,
     health: Arc<Health>,
@@ -80,6 +86,7 @@ impl SegmentFile {
     ) -> SegmentFile {
         SegmentFile {
             file: Arc::new(file),
+            tiered: None,
             file_bytes,
             blocks,
             health,
@@ -88,11 +95,25 @@ impl SegmentFile {
         }
     }
 
+    /// Returns the tiered file of which this is the stub.
+    pub(super) fn of_tiered(self, file: RemoteFile, blocks: BlockChecksums) -> SegmentFile {
+        SegmentFile { file_bytes: file.file_bytes, tiered: Some(Arc::new(file)), blocks, ..self }
+    }
+
+    pub(crate) fn block_checksums(&self) -> &BlockChecksums {
+        &self.blocks
+    }
+
     /// Reads and verifies a range of the file. Blocks.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] if the range is damaged or lies outside the file.
     pub fn read_range(&self, range: Range<u64>) -> Result<Bytes, StoreError> {
+        self.read_before(range, 0)
+    }
+
+    /// Reads a range, and expects `ahead` further blocks to be read next.
+    fn read_before(&self, range: Range<u64>, ahead: usize) -> Result<Bytes, StoreError> {
         const BLOCK: u64 = BLOCK_BYTES as u64;
         let Range { start, end } = range;
         if end < start || self.file_bytes < end {
@@ -101,6 +122,11 @@ impl SegmentFile {
         let first = start / BLOCK * BLOCK;
         let length = end.next_multiple_of(BLOCK).min(self.file_bytes) - first;
         let size = |bytes: u64| usize::try_from(bytes).expect("a segment fits the address space");
+        let part = size(start - first)..size(end - first);
+        if let Some(file) = &self.tiered {
+            let wanted = size(first / BLOCK)..size(end.div_ceil(BLOCK));
+            return Ok(Bytes::from(file.read_blocks(wanted, ahead, &self.blocks)?).slice(part));
+        }
         let bytes = read_exact_at(&self.file, first, size(length))
             .map_err(|error| self.health.unreadable(error))?;
         for (block, number) in bytes.chunks(BLOCK_BYTES).zip(size(first / BLOCK)..) {
@@ -111,7 +137,7 @@ impl SegmentFile {
                     .corrupt(&format!("the checksum of the block at byte {at} does not match")));
             }
         }
-        Ok(Bytes::from(bytes).slice(size(start - first)..size(end - first)))
+        Ok(Bytes::from(bytes).slice(part))
     }
 }
 
@@ -136,7 +162,7 @@ impl Read for SegmentFile {
         if self.ahead.is_empty() && self.position < self.file_bytes {
             let end = (self.position + buffer.len() as u64).next_multiple_of(BLOCK_BYTES as u64);
             let range = self.position..end.min(self.file_bytes);
-            self.ahead = self.read_range(range).map_err(io::Error::other)?;
+            self.ahead = self.read_before(range, BLOCKS_AHEAD).map_err(io::Error::other)?;
         }
         let count = buffer.len().min(self.ahead.len());
         self.ahead.copy_to_slice(&mut buffer[..count]);
@@ -172,7 +198,7 @@ impl ChunkReader for SegmentFile {
     }
 
     fn get_bytes(&self, start: u64, length: usize) -> Result<Bytes, ParquetError> {
-        let read = self.read_range(start..start.saturating_add(length as u64));
+        let read = self.read_before(start..start.saturating_add(length as u64), BLOCKS_AHEAD);
         read.map_err(|error| ParquetError::External(Box::new(error)))
     }
 }

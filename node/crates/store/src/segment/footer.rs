@@ -27,7 +27,11 @@ impl Segment {
         let footer = read_footer(file).map_err(|error| self.health.unreadable(error))?;
         let matches = footer.len() as u64 == self.checksums.footer_bytes
             && crc32fast::hash(&footer) == self.checksums.footer;
-        if matches { Ok(footer) } else { Err(self.corrupt("its footer checksum does not match")) }
+        if matches {
+            Ok(footer)
+        } else {
+            Err(self.health.corrupt("its footer checksum does not match"))
+        }
     }
 
     /// Reads, verifies and parses the footer.
@@ -35,7 +39,11 @@ impl Segment {
         &self,
         file: &mut (impl Read + Seek),
     ) -> Result<Arc<ParquetMetaData>, StoreError> {
-        let metadata = self.parse_footer(&self.footer(file)?);
+        let footer = match self.tiered {
+            Some(_) => read_footer(file).map_err(|error| self.corrupt(&error.to_string()))?,
+            None => self.footer(file)?,
+        };
+        let metadata = self.parse_footer(&footer);
         metadata.map(Arc::new).map_err(|reason| self.corrupt(&reason))
     }
 
@@ -48,7 +56,7 @@ impl Segment {
             let row_count = u64::try_from(group.num_rows()).ok();
             let after = row_count.and_then(|row_count| left.checked_sub(row_count));
             left = after.ok_or("its footer declares more rows than the manifest")?;
-            if !group.columns().iter().all(|column| is_inside(column, self.file_bytes)) {
+            if !group.columns().iter().all(|column| is_inside(column, self.parquet_bytes())) {
                 return Err("its footer points outside the file".into());
             }
         }

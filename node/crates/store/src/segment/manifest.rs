@@ -7,6 +7,12 @@
 //! list of column statistics | CRC32
 //! ```
 //!
+//! Version 2 is that of a tiered segment, whose file is a stub. Before the last CRC32, it has:
+//!
+//! ```text
+//! upload u64 | key text | bytes and the three checksum fields of the Parquet file
+//! ```
+//!
 //! [`super::statistics`] encodes the column statistics. The group and segment id are in the key,
 //! and determine the file's path.
 
@@ -19,10 +25,12 @@ use alluvium_core::ids::{GroupId, Offset, SegmentId};
 use alluvium_core::time::Time;
 
 use super::health::Health;
+use super::tier::RemoteFile;
 use super::{Checksums, Segment, file_name, statistics};
 use crate::keys::{add_checksum, strip_checksum};
 
 const VERSION: u8 = 1;
+const VERSION_TIERED: u8 = 2;
 
 /// The largest valid end offset, which no partition reaches. Files store offsets as signed
 /// integers.
@@ -33,7 +41,7 @@ const LEVEL_MAX: u32 = 32;
 
 pub(crate) fn encode(segment: &Segment) -> Vec<u8> {
     let mut row = Writer::with_capacity(128 + 64 * segment.columns.len());
-    row.u8(VERSION);
+    row.u8(if segment.tiered.is_some() { VERSION_TIERED } else { VERSION });
     row.u64(segment.first.0);
     row.u64(segment.end.0);
     row.u64(segment.file_bytes);
@@ -46,14 +54,39 @@ pub(crate) fn encode(segment: &Segment) -> Vec<u8> {
         row.i64(oldest.0);
         row.i64(newest.0);
     }
-    row.u32(segment.checksums.file);
-    row.u32(segment.checksums.footer);
-    row.u64(segment.checksums.footer_bytes);
+    encode_checksums(segment.checksums, &mut row);
     row.count(segment.columns.len());
     for column in segment.columns.iter() {
         statistics::encode(column, &mut row);
     }
+    if let Some(file) = &segment.tiered {
+        row.u64(file.upload);
+        row.text(&file.key);
+        row.u64(file.file_bytes);
+        encode_checksums(file.checksums, &mut row);
+    }
     add_checksum(&row.finish())
+}
+
+fn encode_checksums(checksums: Checksums, row: &mut Writer) {
+    row.u32(checksums.file);
+    row.u32(checksums.footer);
+    row.u64(checksums.footer_bytes);
+}
+
+fn decode_checksums(row: &mut Reader<'_>) -> Result<Checksums, Malformed> {
+    Ok(Checksums { file: row.u32()?, footer: row.u32()?, footer_bytes: row.u64()? })
+}
+
+fn decode_tiered(row: &mut Reader<'_>) -> Result<RemoteFile, Malformed> {
+    let (upload, key, file_bytes) = (row.u64()?, row.text()?.to_owned(), row.u64()?);
+    Ok(RemoteFile {
+        upload,
+        key,
+        file_bytes,
+        checksums: decode_checksums(row)?,
+        tier: OnceLock::new(),
+    })
 }
 
 pub(crate) fn decode(
@@ -63,7 +96,7 @@ pub(crate) fn decode(
     encoded: &[u8],
 ) -> Result<Segment, Malformed> {
     let mut row = Reader::new(strip_checksum(encoded)?);
-    row.version(VERSION)?;
+    let version = row.version_up_to(VERSION_TIERED)?;
     let first = Offset(row.u64()?);
     let end = Offset(row.u64()?);
     if end <= first {
@@ -81,7 +114,7 @@ pub(crate) fn decode(
     let oldest_appended_at = Time(row.i64()?);
     let newest_appended_at = Time(row.i64()?);
     let event_times = if row.flag()? { Some((Time(row.i64()?), Time(row.i64()?))) } else { None };
-    let checksums = Checksums { file: row.u32()?, footer: row.u32()?, footer_bytes: row.u64()? };
+    let checksums = decode_checksums(&mut row)?;
     let count = row.count(statistics::ENCODED_BYTES_MIN)?;
     let mut columns = Vec::with_capacity(count);
     for _ in 0..count {
@@ -91,6 +124,7 @@ pub(crate) fn decode(
         }
         columns.push(column);
     }
+    let tiered = (version == VERSION_TIERED).then(|| decode_tiered(&mut row)).transpose()?;
     row.end()?;
     Ok(Segment {
         group,
@@ -106,6 +140,7 @@ pub(crate) fn decode(
         columns: Arc::new(columns),
         path: dir.join(file_name(id)),
         checksums,
+        tiered,
         condemned: AtomicBool::new(false),
         blocks: OnceLock::new(),
         health: Health::new(group, dir.join(file_name(id))),
@@ -171,6 +206,7 @@ mod tests {
             columns: Arc::new(columns()),
             path: Path::new(DIR).join(file_name(SegmentId(12))),
             checksums: Checksums { file: 1, footer: 2, footer_bytes: 3 },
+            tiered: None,
             condemned: AtomicBool::new(false),
             blocks: OnceLock::new(),
             health: Health::new(GroupId(7), Path::new(DIR).join(file_name(SegmentId(12)))),

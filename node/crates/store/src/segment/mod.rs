@@ -22,6 +22,8 @@ pub(crate) mod pages;
 pub(crate) mod read;
 pub(crate) mod schema;
 pub(crate) mod statistics;
+pub(crate) mod stub;
+pub(crate) mod tier;
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -36,6 +38,7 @@ use alluvium_formats::layout::Layout;
 
 use self::blocks::{BlockChecksums, BlockHasher};
 use self::health::Health;
+use self::tier::{RemoteFile, Tier};
 use crate::error::StoreError;
 use crate::removal;
 
@@ -59,7 +62,7 @@ pub struct Segment {
     pub first: Offset,
     /// The offset after the last event. The file has one row per offset in `[first, end)`.
     pub end: Offset,
-    /// Size of the file.
+    /// Size of the local file, which is a stub if the segment is tiered.
     pub file_bytes: u64,
     /// The number of merges that the events have been through: 0 for a newly sealed segment.
     pub level: u32,
@@ -77,6 +80,7 @@ pub struct Segment {
     /// The path of the file.
     pub path: PathBuf,
     pub(crate) checksums: Checksums,
+    pub(crate) tiered: Option<RemoteFile>,
     pub(crate) condemned: AtomicBool,
     /// Set once this process has written the file or verified its checksum.
     pub(crate) blocks: OnceLock<BlockChecksums>,
@@ -163,7 +167,9 @@ impl Segment {
         while left != 0 {
             let count = file.read(buffer).map_err(|error| self.health.unreadable(error))?;
             let Some(rest) = left.checked_sub(count as u64).filter(|_| count != 0) else {
-                return Err(self.corrupt(&format!("it does not have {} bytes", self.file_bytes)));
+                return Err(self
+                    .health
+                    .corrupt(&format!("it does not have {} bytes", self.file_bytes)));
             };
             left = rest;
             hasher.update(&buffer[..count]);
@@ -173,7 +179,7 @@ impl Segment {
         }
         let (checksum, blocks) = hasher.finish();
         if checksum != self.checksums.file {
-            return Err(self.corrupt("its checksum does not match"));
+            return Err(self.health.corrupt("its checksum does not match"));
         }
         self.blocks.get_or_init(|| blocks);
         self.health.clear();
@@ -187,7 +193,7 @@ impl Segment {
         let length = file.metadata().map_err(|error| self.health.unreadable(error))?.len();
         if length != self.file_bytes {
             let reason = format!("it has {length} bytes, expected {}", self.file_bytes);
-            return Err(self.corrupt(&reason));
+            return Err(self.health.corrupt(&reason));
         }
         self.footer(&mut file).map(drop)
     }
@@ -200,12 +206,58 @@ impl Segment {
         read::rows(self, layout)
     }
 
-    /// Opens the file for verified reads. Blocks to read all of it if this process has not done so
-    /// yet.
+    /// Returns the file in tiered storage, if only that has the events.
+    #[must_use]
+    pub fn tiered(&self) -> Option<&RemoteFile> {
+        self.tiered.as_ref()
+    }
+
+    /// Returns the size of the Parquet file, wherever it is.
+    #[must_use]
+    pub fn parquet_bytes(&self) -> u64 {
+        self.tiered().map_or(self.file_bytes, |file| file.file_bytes)
+    }
+
+    /// Opens the Parquet file for verified reads. Blocks to read all of the local file if this
+    /// process has not done so yet.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] if the file is missing or corrupt.
+    /// [`StoreError::Corrupt`] if the local file is missing or corrupt.
     pub fn open(&self) -> Result<SegmentFile, StoreError> {
+        let local = self.open_local()?;
+        if self.tiered.is_none() {
+            return Ok(local);
+        }
+        let stub = stub::decode(self.group, &local.read_range(0..self.file_bytes)?);
+        let stub = stub.map_err(|malformed| self.health.corrupt(&malformed.to_string()))?;
+        let tier = self.tiered().map(|file| file.tier.clone()).unwrap_or_default();
+        Ok(local.of_tiered(RemoteFile { tier, ..stub.file }, stub.blocks))
+    }
+
+    /// Lets a tiered segment read through the store's tier.
+    pub(crate) fn join(&self, tier: Option<&Arc<Tier>>) {
+        if let (Some(file), Some(tier)) = (&self.tiered, tier) {
+            file.tier.get_or_init(|| Arc::clone(tier));
+        }
+    }
+
+    /// Describes the Parquet file as if it were the local one.
+    pub(crate) fn as_local(&self) -> Segment {
+        Segment {
+            file_bytes: self.parquet_bytes(),
+            checksums: self.tiered().map_or(self.checksums, |file| file.checksums),
+            tiered: None,
+            columns: Arc::clone(&self.columns),
+            path: self.path.clone(),
+            condemned: AtomicBool::new(false),
+            blocks: OnceLock::new(),
+            health: Arc::clone(&self.health),
+            ..*self
+        }
+    }
+
+    /// Opens the local file for verified reads.
+    pub(crate) fn open_local(&self) -> Result<SegmentFile, StoreError> {
         if !self.is_verified() {
             self.verify()?;
         }
@@ -238,9 +290,9 @@ impl Segment {
         self.condemned.store(false, Ordering::Release);
     }
 
-    /// Marks the segment as damaged and returns the error for the reader.
+    /// Returns the error for a reader of the Parquet file, and marks a local one as damaged.
     pub(crate) fn corrupt(&self, reason: &str) -> StoreError {
-        self.health.corrupt(reason)
+        self.tiered().map_or_else(|| self.health.corrupt(reason), |file| file.failed(reason))
     }
 }
 

@@ -23,6 +23,8 @@ pub struct GroupSnapshot {
     pub offer: SnapshotOffer,
     group: GroupId,
     pinned: BTreeMap<SegmentId, Arc<Segment>>,
+    /// True if it offers the Parquet files of tiered segments instead of their stubs.
+    is_whole: bool,
 }
 
 /// Reads a group's durable checkpoint and pins the segments up to it.
@@ -58,10 +60,19 @@ pub(crate) fn take_snapshot(
     };
     let checkpoint = Checkpoint { position: row.truncated, members: row.members, state };
     let pinned = segments.iter().map(|segment| (segment.id, Arc::clone(segment))).collect();
-    Ok(GroupSnapshot { checkpoint, offer, group, pinned })
+    Ok(GroupSnapshot { checkpoint, offer, group, pinned, is_whole: false })
 }
 
 impl GroupSnapshot {
+    /// Returns the snapshot with the events of tiered segments, which a backup needs.
+    #[must_use]
+    pub fn whole(mut self) -> GroupSnapshot {
+        for offer in &mut self.offer.segments {
+            *offer = SegmentOffer::new(&self.pinned[&offer.id].as_local());
+        }
+        GroupSnapshot { is_whole: true, ..self }
+    }
+
     /// Opens a segment's file for verified reads; see [`Segment::open`].
     ///
     /// # Errors
@@ -73,7 +84,7 @@ impl GroupSnapshot {
             return Err(StoreError::Staging { group: self.group, reason });
         };
 
-        pinned.open()
+        if self.is_whole { pinned.open() } else { pinned.open_local() }
     }
 }
 

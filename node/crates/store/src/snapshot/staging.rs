@@ -18,6 +18,7 @@ use crate::files;
 use crate::open_logs::OpenLogs;
 use crate::options::SealStep;
 use crate::segment::file_writer::{self, SegmentFileWriter};
+use crate::segment::stub;
 use crate::segment::{Segment, file_name, pages, read_footer};
 use crate::shared::Shared;
 use crate::staged::Staged;
@@ -291,6 +292,10 @@ impl Fetched {
     /// True if the footer and page metadata are valid. A file from another node must pass this
     /// check even if its checksum matches the offer.
     fn is_well_formed(&self) -> bool {
+        if self.segment.tiered.is_some() {
+            return std::fs::read(&self.path)
+                .is_ok_and(|it| stub::decode(self.segment.group, &it).is_ok());
+        }
         let Ok(mut file) = std::fs::File::open(&self.path) else { return false };
         let Ok(footer) = read_footer(&mut file) else { return false };
         let metadata = self.segment.parse_footer(&footer);
@@ -320,6 +325,7 @@ fn name_files(
                 segment.move_to(dir.join(file_name(segment.id)));
                 std::fs::rename(&path, &segment.path).map_err(StoreError::io("rename", &path))?;
                 segment.condemn();
+                segment.join(shared.options.tier.as_ref());
                 is_any_new = true;
                 Arc::new(segment)
             }

@@ -380,6 +380,7 @@ fn load_segments(
     for (id, encoded) in shared.manifest_rows(group)? {
         let segment = manifest::decode(group, id, &dir, &encoded)
             .map_err(StoreError::malformed(group, "the manifest"))?;
+        segment.join(shared.options.tier.as_ref());
         match segment.check_ends() {
             // The segment has recorded its damage, and the rest of the partition is usable.
             Ok(()) | Err(StoreError::Corrupt { .. }) => {}

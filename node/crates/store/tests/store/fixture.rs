@@ -304,6 +304,7 @@ pub fn stream() -> Arc<Stream> {
             event_time: Some(1),
             partitions: 1,
             retention: None,
+            local_retention: None,
             replicas: 1,
             survive: Survive::Node,
             locality: Vec::new(),

@@ -3,15 +3,15 @@
 //! An object is visible only once its upload completes. The store may keep the parts of an
 //! unfinished upload until its lifecycle rules remove them.
 //!
-//! [`address`] resolves the store and its credentials, and [`lease`] excludes concurrent writers.
+//! [`cloud`] resolves the store and its credentials, and [`lease`] excludes concurrent writers.
 
-mod address;
 mod lease;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use alluvium_connectors::cloud;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -44,7 +44,8 @@ pub struct Cloud {
 impl Cloud {
     /// Resolves `scheme://rest`. An unreachable store is detected only on first use.
     pub async fn find(scheme: &str, rest: &str) -> Result<Cloud, CliError> {
-        let (store, prefix) = address::find(scheme, rest).await?;
+        let (store, prefix) =
+            cloud::find(scheme, rest).await.map_err(|error| CliError::Usage(error.to_string()))?;
         let name = format!("{scheme}://{}", rest.trim_end_matches('/'));
         Ok(Cloud::new(store, prefix, name))
     }

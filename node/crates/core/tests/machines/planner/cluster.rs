@@ -126,6 +126,7 @@ impl Cluster {
             event_time: None,
             partitions,
             retention: None,
+            local_retention: None,
             replicas,
             survive,
             locality,

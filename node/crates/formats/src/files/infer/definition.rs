@@ -100,6 +100,7 @@ impl Inference {
             event_time,
             partitions,
             retention: None,
+            local_retention: None,
             replicas: REPLICAS,
             survive: Survive::Node,
             locality: Vec::new(),

@@ -72,6 +72,7 @@ fn definition(schema: StreamSchema, partition_by: &[usize], partitions: u32) -> 
         event_time: None,
         partitions,
         retention: None,
+        local_retention: None,
         replicas: 1,
         survive: Survive::Node,
         locality: Vec::new(),

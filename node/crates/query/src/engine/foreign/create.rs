@@ -112,7 +112,8 @@ impl EngineInner {
         Ok(ForeignTable { remote: Remote::Table { server, schema, table }, columns, options })
     }
 
-    /// Infers the columns of files, and adds the order of day and month that they have to `options`.
+    /// Infers the columns of files, and adds the order of day and month that they have to
+    /// `options`.
     pub(super) async fn inferred_columns(
         &self,
         remote: &Remote,

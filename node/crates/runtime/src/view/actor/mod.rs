@@ -220,6 +220,9 @@ impl ViewActor {
             Ok(Some(slice)) => slice,
             Ok(None) => return self.caught_up(),
             Err(StoreError::Gone { .. }) => return self.lacks_history(ctx),
+            Err(error @ StoreError::Tier { .. }) => {
+                return self.park_briefly(error.to_string(), ctx);
+            }
             Err(error @ StoreError::Corrupt { .. }) => {
                 self.awaits_repair = self.parts.log.damage().is_some();
                 return self.park_briefly(

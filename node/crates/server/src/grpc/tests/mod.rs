@@ -159,6 +159,7 @@ fn stream() -> Arc<Stream> {
             event_time: None,
             partitions: PARTITIONS,
             retention: None,
+            local_retention: None,
             replicas: 1,
             survive: Survive::Node,
             locality: Vec::new(),

@@ -4,6 +4,7 @@ import { onLink, onSignIn } from "./api.js";
 import { fill, h } from "./dom.js";
 import * as cluster from "./cluster.js";
 import * as tables from "./tables.js";
+import * as connectors from "./connectors.js";
 import * as load from "./load.js";
 import * as editor from "./editor.js";
 import * as queries from "./queries.js";
@@ -13,6 +14,7 @@ const PAGES = [
   ["cluster", "Cluster", cluster],
   ["tables", "Streams and views", tables],
   ["load", "Load a file", load],
+  ["connectors", "Sources and sinks", connectors],
   ["sql", "SQL", editor],
   ["queries", "Queries", queries],
   ["tail", "Live view", tail],

@@ -43,7 +43,7 @@ const fn file(name: &'static str, kind: &'static str, text: &'static str) -> Fil
     File { name, kind, text }
 }
 
-const FILES: [File; 19] = [
+const FILES: [File; 20] = [
     file("", HTML, include_str!("index.html")),
     file("app.css", CSS, include_str!("app.css")),
     file("icon.svg", SVG, include_str!("icon.svg")),
@@ -61,6 +61,7 @@ const FILES: [File; 19] = [
     file("words.js", JS, include_str!("words.js")),
     file("history.js", JS, include_str!("history.js")),
     file("chart.js", JS, include_str!("chart.js")),
+    file("connectors.js", JS, include_str!("connectors.js")),
     file("queries.js", JS, include_str!("queries.js")),
     file("tail.js", JS, include_str!("tail.js")),
 ];

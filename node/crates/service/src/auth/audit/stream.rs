@@ -83,6 +83,7 @@ pub fn definition() -> StreamDefinition {
         event_time: Some(0),
         partitions: 1,
         retention: Some(RETENTION),
+        local_retention: None,
         replicas: 3,
         survive: Survive::Node,
         locality: Vec::new(),

@@ -1,4 +1,4 @@
-//! Resolves an object store URL and its credentials.
+//! Resolves the URL of an object store that the operator has named, and its credentials.
 //!
 //! Credentials are looked up as the provider's own tools do: environment variables, then files,
 //! then the identity of the machine or container. They are never arguments, which other local users
@@ -15,15 +15,18 @@ use object_store::azure::{AzureConfigKey, MicrosoftAzure, MicrosoftAzureBuilder}
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ClientOptions, Error, ObjectStore};
 
-use crate::error::CliError;
+use crate::ConnectorError;
 
 /// Request timeout, enough for four concurrent 8 MiB parts on a 1 Mbit/s link.
 const REQUEST_TIMEOUT: &str = "300s";
 
 /// Returns the store and the prefix for `scheme://rest`.
-pub async fn find(scheme: &str, rest: &str) -> Result<(Arc<dyn ObjectStore>, Path), CliError> {
+pub async fn find(
+    scheme: &str,
+    rest: &str,
+) -> Result<(Arc<dyn ObjectStore>, Path), ConnectorError> {
     let (root, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-    let wrong = |reason: &str| CliError::Usage(format!("{scheme}://{rest}: {reason}"));
+    let wrong = |reason: &str| ConnectorError::Invalid(format!("{scheme}://{rest}: {reason}"));
     if root.is_empty() {
         return Err(wrong("the name of the bucket or container is missing"));
     }
@@ -93,7 +96,7 @@ struct Credentials {
 impl Credentials {
     /// Reads the credentials of `AWS_PROFILE`, or of the `default` profile if it has any. Returns
     /// `None` if the environment has credentials that take precedence.
-    fn find(variables: &Variables) -> Result<Option<Credentials>, CliError> {
+    fn find(variables: &Variables) -> Result<Option<Credentials>, ConnectorError> {
         let goes_before = ["AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE"];
         if goes_before.iter().any(|name| variables.get(name).is_some()) {
             return Ok(None);
@@ -107,7 +110,7 @@ impl Credentials {
         let text = std::fs::read_to_string(&file).unwrap_or_default();
         let keys = Credentials::parse(&text, named.unwrap_or("default"));
         match named {
-            Some(profile) if keys.is_none() => Err(CliError::Usage(format!(
+            Some(profile) if keys.is_none() => Err(ConnectorError::Invalid(format!(
                 "{} has no credentials for profile {profile}; set the variables printed by `aws \
                  configure export-credentials --profile {profile} --format env`",
                 file.display()
@@ -177,7 +180,7 @@ mod tests {
         for (scheme, rest) in [("gs", "backups"), ("s3", ""), ("s3", "/a"), ("s3", "backups/a//b")]
         {
             let error = find(scheme, rest).await.err();
-            assert!(matches!(error, Some(CliError::Usage(_))), "{scheme}://{rest}");
+            assert!(matches!(error, Some(ConnectorError::Invalid(_))), "{scheme}://{rest}");
         }
     }
 }

@@ -1,0 +1,251 @@
+//! The catalog's record of the files in tiered storage.
+//!
+//! An upload has three steps: [`TierChange::Begin`] gives it an id, the files are written under
+//! that id, and [`TierChange::Commit`] lists them. A partition has one pending upload at most, and
+//! only that one can commit. An id that is neither listed nor pending therefore never will be, and
+//! its files can be deleted without asking who wrote them.
+//!
+//! Invariant: the files of a partition are contiguous and in offset order.
+//!
+//! ```text
+//! command:    group u64 | 0, begin: token u64; 1, commit: file; 2, expire: start u64
+//! checkpoint: token u64 | removals u64 | kept: list of u64
+//!             | list of (group u64 | pending u64 | list of file)
+//! file:       id u64 | first u64 | end u64 | deleted u64
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::catalog::Meta;
+use super::outcome::MetaOutcome;
+use super::schema_codec::tag;
+use crate::codec::{Malformed, Reader, Writer};
+use crate::ids::{GroupId, Index, Offset};
+
+/// The files of all partitions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TierCatalog {
+    /// The name of this cluster's directory in the store. It is 0 until the first upload.
+    pub token: u64,
+    /// A count that rises whenever the objects of some upload are no longer needed.
+    pub removals: u64,
+    partitions: BTreeMap<GroupId, Arc<TieredPartition>>,
+    /// The uploads that a recovery has taken from their partitions. They may be the only copy of
+    /// their events, so they are left to the operator.
+    kept: BTreeSet<u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct TieredPartition {
+    files: Vec<TieredFile>,
+    /// The id of the upload that may commit, or 0.
+    pending: u64,
+}
+
+/// A Parquet file in the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TieredFile {
+    /// The id of its upload. A later upload has a higher one.
+    pub id: u64,
+    /// The offset of the first event.
+    pub first: Offset,
+    /// The offset after the last event.
+    pub end: Offset,
+    /// The number of its events that were deleted when it was written, and so have no values.
+    pub deleted: u64,
+}
+
+/// A change to the files of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TierChange {
+    /// Starts an upload, and gives up the pending one. The token applies if there is none yet.
+    Begin(u64),
+    /// Lists the pending upload after the last file, or in place of the file with the same end.
+    Commit(TieredFile),
+    /// Forgets the files that end at or before an offset, and gives up the pending upload.
+    Expire(Offset),
+}
+
+impl TierCatalog {
+    /// Returns the files of a partition in offset order.
+    #[must_use]
+    pub fn files(&self, group: GroupId) -> &[TieredFile] {
+        self.partitions.get(&group).map_or(&[], |partition| &partition.files)
+    }
+
+    /// Returns true if an upload of the partition has begun and not ended.
+    #[must_use]
+    pub fn is_uploading(&self, group: GroupId) -> bool {
+        self.partitions.get(&group).is_some_and(|partition| partition.pending != 0)
+    }
+
+    /// Returns the ids whose files must not be deleted.
+    #[must_use]
+    pub fn live_uploads(&self) -> BTreeSet<u64> {
+        let listed = self.partitions.values().flat_map(|it| &it.files).map(|file| file.id);
+        let pending = self.partitions.values().map(|it| it.pending).filter(|id| *id != 0);
+        listed.chain(pending).chain(self.kept.iter().copied()).collect()
+    }
+
+    pub(super) fn encode(&self, writer: &mut Writer) {
+        writer.u64(self.token);
+        writer.u64(self.removals);
+        writer.count(self.kept.len());
+        self.kept.iter().for_each(|id| writer.u64(*id));
+        writer.count(self.partitions.len());
+        for (group, partition) in &self.partitions {
+            writer.u64(group.0);
+            writer.u64(partition.pending);
+            writer.count(partition.files.len());
+            partition.files.iter().for_each(|file| file.encode(writer));
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<TierCatalog, Malformed> {
+        let (token, removals) = (reader.u64()?, reader.u64()?);
+        let kept = (0..reader.count(8)?).map(|_| reader.u64()).collect::<Result<_, _>>()?;
+        let mut partitions = BTreeMap::new();
+        for _ in 0..reader.count(20)? {
+            let (group, pending) = (GroupId(reader.u64()?), reader.u64()?);
+            let files = (0..reader.count(32)?).map(|_| TieredFile::decode(reader));
+            let files: Vec<TieredFile> = files.collect::<Result<_, _>>()?;
+            if files.windows(2).any(|pair| pair[0].end != pair[1].first) {
+                return Err(Malformed::inconsistent(format!(
+                    "the tiered files of {group} have a gap"
+                )));
+            }
+            partitions.insert(group, Arc::new(TieredPartition { files, pending }));
+        }
+        Ok(TierCatalog { token, removals, partitions, kept })
+    }
+}
+
+impl TieredPartition {
+    fn upload_count(&self) -> usize {
+        self.files.len() + usize::from(self.pending != 0)
+    }
+
+    /// Lists a file if it is the pending upload and keeps the files contiguous.
+    fn commit(&mut self, file: TieredFile) -> bool {
+        if self.pending == 0 || self.pending != file.id {
+            return false;
+        }
+        match self.files.iter().position(|it| it.end == file.end) {
+            // Retention may have taken the start of the first file.
+            Some(at) if at == 0 || self.files[at].first == file.first => self.files[at] = file,
+            None if self.files.last().is_none_or(|last| last.end == file.first) => {
+                self.files.push(file)
+            }
+            Some(_) | None => return false,
+        }
+        self.pending = 0;
+        true
+    }
+}
+
+impl TieredFile {
+    fn encode(&self, writer: &mut Writer) {
+        [self.id, self.first.0, self.end.0, self.deleted].into_iter().for_each(|it| writer.u64(it));
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<TieredFile, Malformed> {
+        let (id, first, end) = (reader.u64()?, Offset(reader.u64()?), Offset(reader.u64()?));
+        if end <= first {
+            return Err(Malformed::inconsistent("a tiered file holds no events"));
+        }
+        Ok(TieredFile { id, first, end, deleted: reader.u64()? })
+    }
+}
+
+impl TierChange {
+    pub(super) fn encode(&self, writer: &mut Writer) {
+        match self {
+            TierChange::Begin(token) => {
+                writer.u8(0);
+                writer.u64(*token);
+            }
+            TierChange::Commit(file) => {
+                writer.u8(1);
+                file.encode(writer);
+            }
+            TierChange::Expire(start) => {
+                writer.u8(2);
+                writer.u64(start.0);
+            }
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<TierChange, Malformed> {
+        Ok(match tag(reader, 2, "change to tiered files")? {
+            0 => TierChange::Begin(reader.u64()?),
+            1 => TierChange::Commit(TieredFile::decode(reader)?),
+            _ => TierChange::Expire(Offset(reader.u64()?)),
+        })
+    }
+}
+
+impl Meta {
+    /// Returns the files in tiered storage.
+    #[must_use]
+    pub fn tier(&self) -> &Arc<TierCatalog> {
+        &self.tier
+    }
+
+    /// Returns the catalog without tiered files, for a cluster that has all events of a backup on
+    /// its disks. That cluster uploads into a directory of its own.
+    #[must_use]
+    pub fn without_tier(self) -> Meta {
+        Meta { tier: Arc::default(), ..self }
+    }
+
+    /// Takes from a partition the files that reach beyond `end`, where a recovery has cut it off.
+    /// New events will have those offsets.
+    pub fn cut_tier(&mut self, group: GroupId, end: Offset) {
+        let tier = Arc::make_mut(&mut self.tier);
+        if let Some(partition) = tier.partitions.get_mut(&group).map(Arc::make_mut) {
+            tier.kept.extend(partition.files.extract_if(.., |it| end < it.end).map(|it| it.id));
+        }
+    }
+
+    pub(super) fn change_tier(
+        &mut self,
+        index: Index,
+        group: GroupId,
+        change: TierChange,
+    ) -> MetaOutcome {
+        if self.placement(group).is_none()
+            || self.tier.token == 0 && !matches!(change, TierChange::Begin(1..))
+        {
+            return MetaOutcome::NothingToDo;
+        }
+        let tier = Arc::make_mut(&mut self.tier);
+        let partition = Arc::make_mut(tier.partitions.entry(group).or_default());
+        let expected =
+            partition.upload_count() + usize::from(matches!(change, TierChange::Begin(_)));
+        match change {
+            TierChange::Begin(token) => {
+                partition.pending = index.0;
+                tier.token = if tier.token == 0 { token } else { tier.token };
+            }
+            TierChange::Commit(file) if partition.commit(file) => {}
+            TierChange::Commit(_) => return MetaOutcome::NothingToDo,
+            TierChange::Expire(start) => {
+                partition.pending = 0;
+                partition.files.retain(|file| start < file.end);
+            }
+        }
+        tier.removals = tier.removals.wrapping_add(u64::from(partition.upload_count() < expected));
+        MetaOutcome::TierChanged { token: tier.token, upload: index.0 }
+    }
+
+    /// Forgets the files of partitions that no longer exist.
+    pub(super) fn forget_tier_of_removed(&mut self) {
+        let placed = self.placements.rows();
+        if self.tier.partitions.keys().any(|group| !placed.contains_key(group)) {
+            let tier = Arc::make_mut(&mut self.tier);
+            tier.partitions.retain(|group, _| placed.contains_key(group));
+            tier.removals = tier.removals.wrapping_add(1);
+        }
+    }
+}

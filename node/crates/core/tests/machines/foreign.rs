@@ -1,0 +1,199 @@
+//! Foreign objects, and the files in tiered storage.
+
+use alluvium_core::foreign::{
+    Definition, ForeignKind, ForeignTable, Link, Options, Remote, Server, Status, Wrapper,
+};
+use alluvium_core::ids::{GroupId, Index, Offset};
+use alluvium_core::meta::access::{Object, Privilege};
+use alluvium_core::meta::{
+    FEDERATION, ForeignChange, ForeignCommand, Meta, MetaCommand, MetaOutcome, NotAdmitted, TABLES,
+    TierChange, TieredFile,
+};
+use alluvium_core::replica::Machine as _;
+use alluvium_core::schema::{Column, ColumnType};
+use alluvium_core::time::Time;
+use proptest::prelude::*;
+
+use super::access::create;
+use super::schemas::{at_version, grant, run};
+
+const GROUP: GroupId = GroupId(1);
+
+fn change(name: &str, change: ForeignChange) -> MetaCommand {
+    MetaCommand::Foreign(ForeignCommand { name: name.into(), change })
+}
+
+/// Returns an object of each kind. They use objects named `a`, and the stream `b`.
+fn definition(kind: ForeignKind) -> Definition {
+    let options = Options::from([("o".into(), "a".into())]);
+    let table = Remote::Table { server: "a".into(), schema: "s".into(), table: "t".into() };
+    let link = |remote| Link {
+        local: "b".into(),
+        remote,
+        files_table: None,
+        options: options.clone(),
+        created_at: Time(5),
+    };
+    match kind {
+        ForeignKind::Secret => Definition::Secret(vec![1, 2]),
+        ForeignKind::Server => Definition::Server(Server {
+            wrapper: Wrapper::S3,
+            options: Options::new(),
+            secrets: options,
+        }),
+        ForeignKind::Table => {
+            let columns = vec![Column::new("n", ColumnType::BigInt, true)];
+            Definition::Table(ForeignTable { remote: table, columns, options })
+        }
+        ForeignKind::Source => Definition::Source(link(table)),
+        ForeignKind::Sink => {
+            Definition::Sink(link(Remote::Files { server: None, url: "u".into() }))
+        }
+    }
+}
+
+fn status() -> Status {
+    let last_error = Some((Time(7), "e".into()));
+    Status {
+        is_following: true,
+        position: "p".into(),
+        behind_since: None,
+        is_failing: true,
+        last_error,
+    }
+}
+
+fn file(id: u64, first: u64, end: u64) -> TierChange {
+    TierChange::Commit(TieredFile { id, first: Offset(first), end: Offset(end), deleted: 0 })
+}
+
+pub fn foreign_commands() -> impl Strategy<Value = MetaCommand> {
+    let changes = proptest::sample::select(ForeignKind::ALL.to_vec()).prop_flat_map(|kind| {
+        prop_oneof![
+            5 => Just(ForeignChange::Create(definition(kind))),
+            1 => Just(ForeignChange::Replace(definition(kind))),
+            1 => Just(ForeignChange::Drop(kind)),
+            1 => Just(ForeignChange::Pause(kind, Some(Time(1)))),
+            1 => (1..6_u64).prop_map(move |id| ForeignChange::Report(kind, id, status())),
+        ]
+    });
+    let tier = prop_oneof![
+        (0..3_u64).prop_map(TierChange::Begin),
+        (0..40_u64, 0..3_u64).prop_map(|(id, first)| file(id, first, first + 1)),
+        (0..3_u64).prop_map(|start| TierChange::Expire(Offset(start))),
+    ];
+    prop_oneof![
+        ("[ab]", changes).prop_map(|(name, it)| change(&name, it)),
+        (0..3_u64, tier)
+            .prop_map(|(group, change)| MetaCommand::Tier { group: GroupId(group), change }),
+    ]
+}
+
+fn with_objects() -> Meta {
+    let mut meta = at_version(FEDERATION);
+    run(&mut meta, &create("b"));
+    for kind in ForeignKind::ALL {
+        let outcome = run(&mut meta, &change("a", ForeignChange::Create(definition(kind))));
+        assert_eq!(outcome, MetaOutcome::ForeignChanged { key: kind.key("a") });
+    }
+    meta
+}
+
+fn tier(meta: &mut Meta, index: u64, change: TierChange) -> bool {
+    let entry = meta.admit(&MetaCommand::Tier { group: GROUP, change }).unwrap();
+    meta.apply(Index(index), &entry).unwrap() != MetaOutcome::NothingToDo
+}
+
+#[test]
+fn nothing_that_is_used_can_go_and_names_are_shared_with_streams() {
+    let mut meta = with_objects();
+    let before = meta.clone();
+    for (command, expected) in [
+        (
+            change("a", ForeignChange::Drop(ForeignKind::Secret)),
+            "secret \"a\" is used by server \"a\"",
+        ),
+        (change("a", ForeignChange::Drop(ForeignKind::Server)), "server \"a\" is used by table"),
+        (
+            MetaCommand::DropStream { name: "b".into(), if_exists: true },
+            "\"b\" is used by sink \"a\"",
+        ),
+        (create("a"), "table \"a\" exists already"),
+        (change("b", ForeignChange::Create(definition(ForeignKind::Table))), "exists already"),
+        (change("a", ForeignChange::Report(ForeignKind::Sink, 99, status())), "does not exist"),
+    ] {
+        let MetaOutcome::ForeignRefused(refusal) = run(&mut meta, &command) else {
+            panic!("{command:?}")
+        };
+        assert!(refusal.to_string().contains(expected), "{refusal}");
+    }
+    assert_eq!(meta, before);
+}
+
+#[test]
+fn grants_go_with_their_object_and_a_restore_pauses_all_copying() {
+    let mut meta = with_objects();
+    let granted = run(&mut meta, &grant(Privilege::Select, &Object::Table("a".into())));
+    assert_eq!(granted, MetaOutcome::AccessChanged);
+    run(&mut meta, &change("a", ForeignChange::Drop(ForeignKind::Table)));
+    assert!(meta.access().grants().is_empty());
+    let restored = meta.for_restored_cluster();
+    assert_eq!(["source a", "sink a"].map(|key| restored.foreign()[key].state()), ["paused"; 2]);
+}
+
+#[test]
+fn an_older_cluster_takes_none_of_it() {
+    let (mut meta, mut stream) = (at_version(TABLES), create("s"));
+    if let MetaCommand::CreateStream { definition, .. } = &mut stream {
+        definition.local_retention = Some(std::time::Duration::ZERO);
+    }
+    let begin = MetaCommand::Tier { group: GROUP, change: TierChange::Begin(1) };
+    for command in [change("a", ForeignChange::Drop(ForeignKind::Sink)), begin, stream] {
+        assert!(matches!(meta.admit(&command), Err(NotAdmitted::ClusterVersionTooLow(_))));
+    }
+    let wrapper = grant(Privilege::Select, &Object::Table(Wrapper::S3.key()));
+    assert!(matches!(run(&mut meta, &wrapper), MetaOutcome::AccessRefused(_)));
+    assert_eq!(run(&mut at_version(FEDERATION), &wrapper), MetaOutcome::AccessChanged);
+}
+
+#[test]
+fn only_the_pending_upload_commits_and_only_without_a_gap() {
+    let mut meta = with_objects();
+    let live = |meta: &Meta| Vec::from_iter(meta.tier().live_uploads());
+    assert!(tier(&mut meta, 10, TierChange::Begin(7)) && tier(&mut meta, 11, TierChange::Begin(8)));
+    assert_eq!((meta.tier().token, live(&meta)), (7, vec![11]));
+    assert!(!tier(&mut meta, 12, file(10, 0, 5)) && tier(&mut meta, 13, file(11, 0, 5)));
+    tier(&mut meta, 14, TierChange::Begin(7));
+    assert!(!tier(&mut meta, 15, file(14, 6, 9)) && !tier(&mut meta, 16, file(14, 4, 9)));
+    assert!(tier(&mut meta, 17, file(14, 5, 9)) && !tier(&mut meta, 18, file(14, 9, 10)));
+    tier(&mut meta, 19, TierChange::Begin(7));
+    assert!(!tier(&mut meta, 20, file(19, 6, 9)) && tier(&mut meta, 21, file(19, 5, 9)));
+    assert_eq!((live(&meta), meta.tier().removals), (vec![11, 19], 2));
+
+    let mut recovered = meta.clone();
+    recovered.cut_tier(GROUP, Offset(8));
+    assert_eq!((recovered.tier().files(GROUP).len(), live(&recovered)), (1, vec![11, 19]));
+
+    tier(&mut meta, 22, TierChange::Expire(Offset(8)));
+    assert_eq!(live(&meta), [19]);
+    for kind in [ForeignKind::Source, ForeignKind::Sink] {
+        run(&mut meta, &change("a", ForeignChange::Drop(kind)));
+    }
+    run(&mut meta, &MetaCommand::DropStream { name: "b".into(), if_exists: false });
+    assert_eq!((live(&meta), meta.tier().removals), (vec![], 4));
+}
+
+/// The fixture is a checkpoint of version 11. Later releases must restore it to the same state.
+#[test]
+fn the_stored_form_is_kept() {
+    let (mut meta, mut stream) = (with_objects(), create("c"));
+    if let MetaCommand::CreateStream { definition, .. } = &mut stream {
+        definition.local_retention = Some(std::time::Duration::from_secs(60));
+    }
+    run(&mut meta, &stream);
+    run(&mut meta, &change("a", ForeignChange::Report(ForeignKind::Sink, 6, status())));
+    assert!(tier(&mut meta, 10, TierChange::Begin(7)) && tier(&mut meta, 11, file(10, 0, 5)));
+    let fixture = include_str!("foreign_checkpoint.hex").replace('\n', "");
+    let restored = Meta::restore(&super::unhex(&fixture).unwrap());
+    assert_eq!(restored.as_ref(), Ok(&meta), "{}", super::hex(&meta.checkpoint()));
+}

@@ -1,0 +1,24 @@
+//! The layout of tiered storage, which docs/TIERING.md documents.
+
+use alluvium_core::ids::Offset;
+use alluvium_store::PartitionLog;
+
+/// Returns the directory of a cluster.
+pub(super) fn root(token: u64) -> String {
+    format!("{token:016x}")
+}
+
+pub(super) fn file(token: u64, log: &PartitionLog, first: Offset, upload: u64) -> String {
+    let (stream, partition) = (log.stream().id.0, log.number().0);
+    format!("{}/{stream}/{partition}-{:020}-{upload}.parquet", root(token), first.0)
+}
+
+pub(super) fn stub(token: u64, upload: u64) -> String {
+    format!("{}/stubs/stub-{upload}", root(token))
+}
+
+/// Returns the upload of a file, of a stub, or of the draft of one in a directory.
+pub(super) fn upload_of(key: &str) -> Option<u64> {
+    let stem = key.rsplit('/').next()?.trim_start_matches('.').split('.').next()?;
+    stem.rsplit_once('-')?.1.parse().ok()
+}
