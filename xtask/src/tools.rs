@@ -49,7 +49,10 @@ impl Tool {
         let Tool { binary, crate_name, version, .. } = self;
         let dir = repository::cache_dir()?.join(format!("tools/{binary}-{version}"));
         let path = dir.join("bin").join(binary);
-        if path.is_file() || self.install_from_pypi(&dir) || self.install_from_conda(&dir) {
+        if path.is_file()
+            || self.install_from_pypi(&dir)
+            || install_from_conda(&dir, &format!("{binary}={version}")).is_ok()
+        {
             return Ok(path);
         }
         println!("Compiling {crate_name} {version}. With micromamba, it would be downloaded.");
@@ -62,13 +65,22 @@ impl Tool {
         let package = format!("{}=={}", self.binary, self.version);
         self.on_pypi && python::install(dir, &["--only-binary", ":all:", &package]).is_ok()
     }
+}
 
-    fn install_from_conda(&self, dir: &Path) -> bool {
-        // micromamba refuses a directory that an earlier attempt has left behind.
-        std::fs::remove_dir_all(dir).ok();
-        let mut command = Command::new("micromamba");
-        command.args(["create", "--yes", "--override-channels", "--channel", "conda-forge"]);
-        command.arg("--prefix").arg(dir).arg(format!("{}={}", self.binary, self.version));
-        process::stdout(&mut command).is_ok()
+/// Installs the S3 server against which the end-to-end tests run, unless it is cached.
+pub fn ensure_seaweedfs() -> Result<()> {
+    const VERSION: &str = "4.18";
+    let dir = repository::cache_dir()?.join(format!("tools/seaweedfs-{VERSION}"));
+    if dir.join("bin/weed").is_file() {
+        return Ok(());
     }
+    install_from_conda(&dir, &format!("seaweedfs={VERSION}"))
+}
+
+fn install_from_conda(dir: &Path, package: &str) -> Result<()> {
+    // micromamba refuses a directory that an earlier attempt has left behind.
+    std::fs::remove_dir_all(dir).ok();
+    let mut command = Command::new("micromamba");
+    command.args(["create", "--yes", "--override-channels", "--channel", "conda-forge"]);
+    process::stdout(command.arg("--prefix").arg(dir).arg(package)).map(drop)
 }

@@ -183,10 +183,14 @@ impl<'a> Runner<'a> {
                 println!("warning: {name} could not be installed: {error:#}");
             }
         }
-        if let Err(error) =
-            npm::environment(self.root, "clients-node", &format!("{dir}/clients/node"))
+        for (name, source) in [("clients-node", "clients/node"), ("azurite", "federation/azurite")]
         {
-            println!("warning: the JavaScript clients could not be installed: {error:#}");
+            if let Err(error) = npm::environment(self.root, name, &format!("{dir}/{source}")) {
+                println!("warning: {name} could not be installed: {error:#}");
+            }
+        }
+        if let Err(error) = tools::ensure_seaweedfs() {
+            println!("warning: SeaweedFS could not be installed with micromamba: {error:#}");
         }
         cargo::build(self.root, &["alluvium"])?;
         // A cluster under load uses every core, and would make a concurrent test time out.

@@ -17,7 +17,7 @@ use crate::skip;
 /// Timeout for the whole run.
 const RUN_MAX: Duration = Duration::from_secs(900);
 
-fn has_postgres_server() -> bool {
+pub fn has_postgres_server() -> bool {
     let mut versions = Path::new("/usr/lib/postgresql").read_dir().into_iter().flatten().flatten();
     versions.any(|version| version.path().join("bin/initdb").is_file())
 }

@@ -27,6 +27,7 @@ mod deleted_events;
 mod differential;
 mod drivers;
 mod event_times;
+mod federation;
 mod forwarding;
 mod full_disk;
 mod hibernation;

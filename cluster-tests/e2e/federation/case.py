@@ -1,0 +1,50 @@
+"""What the tests have in common."""
+
+import tempfile
+import unittest
+from pathlib import Path
+
+from .servers import Database, Node, until
+
+
+class Case(unittest.TestCase):
+    maxDiff = 2000
+
+    @classmethod
+    def directory(cls):
+        return Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
+
+    def three_nodes(self, *flags):
+        first = self.enterContext(Node(*flags))
+        nodes = [first, *(self.enterContext(Node(*flags, seed=first)) for _ in range(2))]
+        settled = "SELECT count(*), (SELECT count(*) FROM system.moves) FROM system.nodes"
+        until(lambda: self.assertEqual(first.sql(settled), [(3, 0)]))
+        return nodes
+
+    def leader(self, nodes):
+        """Returns the node that runs the sources and sinks."""
+
+        def find():
+            running = [node for node in nodes if "link_lag_seconds{" in node.metrics()]
+            return running[0] if len(running) == 1 else False
+
+        return until(find)
+
+    def converges(self, ours: Database, theirs: Database, query, their_query=None):
+        """Waits until a query has the same result on both sides."""
+
+        def compare():
+            found, expected = ours.sql(query), theirs.sql(their_query or query)
+            # A diff of long lists would take minutes.
+            wrong = [pair for pair in zip(found, expected, strict=False) if pair[0] != pair[1]]
+            self.assertEqual((len(found), wrong[:3]), (len(expected), []))
+
+        until(compare)
+
+    def fails_with(self, node, kind, name, text):
+        def probe():
+            state, error = node.status(kind, name)
+            self.assertIn(text, error)
+            self.assertEqual(state, "failing")
+
+        until(probe)

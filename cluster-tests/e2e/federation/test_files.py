@@ -1,0 +1,206 @@
+"""Queries over files, and `COPY` to them."""
+
+import datetime
+import decimal
+import functools
+import gzip
+import http.server
+import re
+import threading
+import uuid
+
+import duckdb
+import pyarrow
+import pyarrow.parquet
+
+from .case import Case
+from .servers import S3, Azurite, Node, Postgres, allow
+
+TYPED = """SELECT n, n::int AS small, n / 4.0::float8 AS ratio, (n / 100.0)::numeric(9, 2) AS price,
+    CASE WHEN n % 3 <> 0 THEN 'a,"b" ' || n END AS name, n % 2 = 0 AS even,
+    DATE '2024-01-01' + n::int AS day, TIMESTAMPTZ '2024-01-01 00:00:00.5+00' AS at
+    FROM generate_series(1, 300) AS t(n)"""
+
+
+class Web(http.server.SimpleHTTPRequestHandler):
+    """Serves a directory without ranges, and redirects `/to/PORT/path`."""
+
+    def send_head(self):
+        if found := re.fullmatch(r"/to/(\d+)(/.*)", self.path):
+            self.send_response(302)
+            self.send_header("Location", f"http://127.0.0.1:{found[1]}{found[2]}")
+            self.end_headers()
+            return None
+        return super().send_head()
+
+    def log_message(self, *_):
+        self.server.requests += 1
+
+
+class Files(Case):
+    @classmethod
+    def web_server(cls):
+        handler = functools.partial(Web, directory=cls.files)
+        server = cls.enterClassContext(http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler))
+        server.port, server.requests = server.server_port, 0
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        cls.addClassCleanup(server.shutdown)
+        return server
+
+    @classmethod
+    def setUpClass(cls):
+        cls.files = cls.directory()
+        cls.s3, cls.azure = cls.enterClassContext(S3()), cls.enterClassContext(Azurite())
+        cls.postgres = cls.enterClassContext(Postgres(log_statement="all"))
+        cls.web = cls.web_server()
+        cls.flags = [f"--import-dir={cls.files}", allow(cls.s3, cls.azure, cls.postgres, cls.web)]
+        cls.node = cls.enterClassContext(Node(*cls.flags))
+        cls.node.sql(f"{cls.s3.server('s3')}; {cls.azure.server('azure')}")
+
+    def write(self, path, rows, **options):
+        (self.files / path).parent.mkdir(parents=True, exist_ok=True)
+        pyarrow.parquet.write_table(pyarrow.table(rows), self.files / path, **options)
+
+    def plan(self, query):
+        return "\n".join(plan for _, plan in self.node.sql(f"EXPLAIN {query}"))
+
+    def test_one_query_over_four_systems_equals_duckdb(self):
+        duck, nodes = duckdb.connect(), self.three_nodes(*self.flags)
+        rows = "SELECT n AS id, n % 50 AS customer, n % 7 AS product, n % 5 + 1 AS quantity"
+        orders = f"{rows} FROM generate_series(1, 5000) AS t(n)"
+        customers = """CREATE TABLE customers AS SELECT n AS id, 'c' || n % 4 AS country,
+            n * 10 AS credit FROM generate_series(0, 49) AS t(n)"""
+        self.postgres.sql(customers)
+        duck.execute(f"{customers}; CREATE TABLE orders AS {orders}")
+        products = duck.sql("SELECT n AS id, (n + 0.25)::numeric(6, 2) AS price FROM range(7) t(n)")
+        self.write("products.parquet", products.to_arrow_table())
+        self.s3.put("shop/products.parquet", (self.files / "products.parquet").read_bytes())
+        (self.files / "countries.csv").write_text("Code;Name\nc0;Åland\nc1;Peru\nc2;Chad\n")
+        nodes[0].sql(f"""{self.s3.server("s3")}; {self.postgres.server("shop")};
+            CREATE FOREIGN TABLE customers SERVER shop;
+            CREATE STREAM orders (id BIGINT, customer BIGINT, product BIGINT, quantity BIGINT)
+                PARTITION BY (id) WITH (partitions = 3, replicas = 1);
+            INSERT INTO orders {orders}""")
+        query = """SELECT n.name, count(*), sum(o.quantity * p.price) FROM orders o
+            JOIN customers c ON c.id = o.customer JOIN read_parquet('{}') p ON p.id = o.product
+            LEFT JOIN read_csv('{}') n ON n.code = c.country
+            WHERE c.credit > 123 GROUP BY 1 ORDER BY 1"""
+        local = query.format(self.files / "products.parquet", self.files / "countries.csv")
+        expected = duck.sql(local).fetchall()
+        self.assertEqual(len(expected), 4)
+        for node in nodes:
+            found = node.sql(query.format("s3://lake/shop/*.parquet", "countries.csv"))
+            self.assertEqual(found, expected)
+        self.assertIn('"customers" WHERE ("credit" > 123)', self.postgres.output())
+
+    def test_every_format_returns_from_every_store_what_was_written(self):
+        expected = self.node.sql(f"{TYPED} ORDER BY n")
+        casts = "n, small, ratio, price::numeric(9, 2), name, even, day, at"
+        for place in ["", f"{self.files}/", "s3://lake/", "az://lake/"]:
+            for kind in ["parquet", "csv", "json"]:
+                with self.subTest(place=place, kind=kind), self.node.connect() as session:
+                    url = f"{place}new dir/é.{kind}"
+                    copied = session.execute(f"COPY ({TYPED}) TO '{url}'")
+                    self.assertEqual(copied.statusmessage, "COPY 300")
+                    query = f"SELECT {casts} FROM read_{kind}('{url}') WHERE n > %s ORDER BY n"
+                    self.assertEqual(session.execute(query, [0]).fetchall(), expected)
+        written = pyarrow.parquet.read_table("lake/new dir/é.parquet", filesystem=self.s3.files)
+        self.assertEqual([tuple(row.values()) for row in written.to_pylist()], expected)
+
+    def test_a_large_file_is_uploaded_in_parts(self):
+        rows = "SELECT repeat(md5(n::text), 20) AS t FROM generate_series(1, 30000) AS t(n)"
+        for url in ["s3://lake/large.csv", "az://lake/large.csv"]:
+            self.node.sql(f"COPY ({rows}) TO '{url}'")
+            found = self.node.sql(
+                f"SELECT count(DISTINCT t), min(length(t)) FROM read_csv('{url}')"
+            )
+            self.assertEqual(found, [(30000, 640)])
+
+    def test_hive_partitions_are_columns_and_rule_files_out(self):
+        for day, shop in [(1, "a%2Fb"), (2, "c"), (3, "__HIVE_DEFAULT_PARTITION__")]:
+            self.write(f"hive/day=2024-03-0{day}/shop={shop}/0.parquet", {"Order ID": [day, 10]})
+        (self.files / "hive/_SUCCESS").write_text("done")
+        query = "SELECT * FROM read_parquet('hive') WHERE order_id < 10 ORDER BY 1"
+        days = [datetime.date(2024, 3, day) for day in (1, 2, 3)]
+        expected = [(1, days[0], "a/b"), (2, days[1], "c"), (3, days[2], None)]
+        self.assertEqual(self.node.sql(query), expected)
+        self.node.sql("""CREATE SERVER here FOREIGN DATA WRAPPER file OPTIONS (url 'hive');
+            CREATE FOREIGN TABLE hive SERVER here OPTIONS (path '**/*.parquet', filename 'true')""")
+        (self.files / "hive/day=2024-03-01/shop=a%2Fb/0.parquet").write_text("damaged")
+        query = "SELECT filename, sum(order_id) FROM hive WHERE day = '2024-03-02' GROUP BY 1"
+        self.assertEqual(self.node.sql(query), [("hive/day=2024-03-02/shop=c/0.parquet", 12)])
+        self.assertIn("1 of 3 files read, 2 pruned", self.plan(query))
+        self.assertIn("day=2024-03-01", self.node.error("SELECT * FROM hive"))
+
+    def test_files_of_different_ages_are_read_by_name(self):
+        key = uuid.UUID(int=7)
+        self.write("ages/1.parquet", {"n": pyarrow.array([1], pyarrow.int16())})
+        self.write("ages/2.parquet", {"id": pyarrow.array([key.bytes], pyarrow.uuid()), "n": [2]})
+        found = self.node.sql("SELECT n, id FROM read_parquet('ages/*') ORDER BY n")
+        self.assertEqual(found, [(1, None), (2, key)])
+        self.assertEqual(self.node.sql("SELECT count(*) FROM read_parquet('ages/*')"), [(2,)])
+
+    def test_statistics_skip_row_groups_but_never_nan(self):
+        rows = {"n": range(100_000), "x": [float("nan")] + [1.0] * 99_999}
+        self.write("groups.parquet", rows, row_group_size=10_000)
+        query = "SELECT n FROM read_parquet('groups.parquet') WHERE "
+        self.assertEqual(self.node.sql(query + "x > 5"), [(0,)])
+        plan = self.plan(f"ANALYZE {query} n = 55555")
+        self.assertIn("row_groups_pruned_statistics=10 total → 1 matched", plan)
+
+    def test_text_is_read_as_ingest_reads_it(self):
+        text = "Amount;Day\r\n1,5;03/04/2024\r\n2,25;25/04/2024\r\n".encode("utf-16")
+        (self.files / "saved.csv.gz").write_bytes(gzip.compress(text))
+        found = self.node.sql("SELECT sum(amount)::numeric(5, 2), min(day) FROM read_csv('saved*')")
+        self.assertEqual(found, [(decimal.Decimal("3.75"), datetime.date(2024, 4, 3))])
+        (self.files / "bare.txt").write_text("a|1\nb|2\n")
+        bare = "read_csv('bare.txt', header => false, delimiter = '|')"
+        self.node.sql(f"CREATE STREAM bare AS SELECT * FROM {bare}")
+        self.node.sql(f"INSERT INTO bare SELECT * FROM {bare}")
+        self.assertEqual(self.node.sql("SELECT count(*) FROM bare"), [(4,)])
+
+    def test_a_web_server_is_followed_only_to_allowed_addresses(self):
+        self.write("web.parquet", {"n": [1, 2]})
+        other, base = self.web_server(), f"http://127.0.0.1:{self.web.port}"
+        query = "SELECT sum(n) FROM read_parquet('{}/web.parquet')"
+        self.assertEqual(self.node.sql(query.format(f"{base}/to/{self.web.port}")), [(3,)])
+        for url in [f"{base}/to/{other.port}", f"http://localhost:{other.port}"]:
+            self.assertIn("--connect-allow", self.node.error(query.format(url)))
+        self.assertEqual(other.requests, 0)
+
+    def test_no_path_leaves_the_import_directory(self):
+        outside = self.directory()
+        (outside / "a.csv").write_text("n\n1\n")
+        (self.files / "link").symlink_to(outside)
+        for path in [outside / "a.csv", f"../{outside.name}/a.csv", "link/a.csv", "link/*"]:
+            for statement in [
+                "SELECT * FROM read_csv('{}')",
+                "COPY (SELECT 2) TO '{}' (FORMAT csv)",
+            ]:
+                error = self.node.error(statement.format(path))
+                self.assertRegex(error, r"outside --import-dir|must not contain \.\.|a glob")
+        self.assertEqual([path.read_text() for path in outside.iterdir()], ["n\n1\n"])
+
+    def test_a_node_reaches_nothing_by_default(self):
+        node, before = self.enterContext(Node()), self.web.requests
+        self.assertIn("--import-dir", node.error("SELECT * FROM read_csv('a.csv')"))
+        url = f"http://127.0.0.1:{self.web.port}/a.csv"
+        self.assertIn("--connect-allow", node.error(f"SELECT * FROM read_csv('{url}')"))
+        self.assertEqual(self.web.requests, before)
+
+    def test_errors_name_the_cause(self):
+        (self.files / "bad.csv").write_text('a,b\n1,"open\n')
+        for statement, expected in [
+            ("SELECT * FROM read_csv('none/*.csv')", "no file matches none/*.csv"),
+            ("SELECT * FROM read_csv('s3://lake/none.csv')", "no file matches"),
+            ("SELECT * FROM read_csv('s3://other/a.csv')", "CREATE SERVER"),
+            ("SELECT * FROM read_csv('bad.csv')", "line 2"),
+            ("SELECT * FROM read_csv('bad.csv', delimeter => ';')", '"delimiter"'),
+            ("SELECT * FROM read_csv(now()::text)", "constants"),
+            ("COPY (SELECT 1) TO 'a.xls'", "FORMAT"),
+            ("COPY (SELECT 1 / 0) TO 'failed.csv'", "zero"),
+            ("CREATE MATERIALIZED VIEW v AS SELECT * FROM read_csv('bad.csv')", "CREATE SOURCE"),
+        ]:
+            with self.subTest(statement):
+                self.assertIn(expected, self.node.error(statement))
+        self.assertFalse((self.files / "failed.csv").exists())

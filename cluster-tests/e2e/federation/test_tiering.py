@@ -1,0 +1,196 @@
+"""Tiered storage: events leave the disks and stay readable, and leave the store when they end."""
+
+import subprocess
+import time
+
+import duckdb
+import pyarrow.parquet
+
+from .case import Case
+from .servers import S3, STORE_KEY, Azurite, Node, until
+
+SEALING = ["--segment-age=1s", "--undrop-window=0s"]
+STREAM = """CREATE STREAM logs (n BIGINT, kind INT, line TEXT) PARTITION BY (n)
+    WITH (partitions = 2, local_retention = '1 second')"""
+TOTALS = "SELECT kind, count(*) AS events, sum(n) AS total FROM logs GROUP BY kind"
+
+
+def insert(node, first, end):
+    """Appends events of about 150 bytes that do not compress."""
+    line = " || ".join(f"encode(sha256(n::text || '{salt}'), 'base64')" for salt in "abc")
+    rows = f"SELECT n, n % 3, {line} FROM generate_series({first}, {end - 1}) AS t(n)"
+    node.sql(f"INSERT INTO logs {rows}")
+
+
+def totals(end):
+    return [(kind, len(range(kind, end, 3)), sum(range(kind, end, 3))) for kind in range(3)]
+
+
+def metric(node, name):
+    return float(node.metrics().split(f"\nalluvium_{name} ")[1].split()[0])
+
+
+class Tiering(Case):
+    def in_s3(self, s3, *flags, **options):
+        node = Node("--tier-url=s3://lake/tier", *flags, **options)
+        node.options["env"] = {
+            "AWS_ENDPOINT_URL": s3.endpoint,
+            "AWS_ACCESS_KEY_ID": "test",
+            "AWS_SECRET_ACCESS_KEY": STORE_KEY,
+        }
+        return node
+
+    def evicted(self, node, count):
+        """Waits until a node's replicas have this many events, all of them only in the store."""
+        query = """SELECT sum(events), count(*) - count(tiered_file) FROM system.segments
+            WHERE stream = 'logs'"""
+        until(lambda: self.assertEqual(node.sql(query), [(count, 0)]))
+
+    def limit_disk(self, node, size):
+        disk = node.folder / "data"
+        disk.mkdir()
+        if subprocess.run(["mount", "-t", "tmpfs", f"-osize={size}", "tmpfs", disk]).returncode:
+            self.skipTest("mounting a small disk needs root")
+        self.enterContext(node)
+        self.addCleanup(subprocess.run, ["umount", "--lazy", disk], check=True)
+        return node
+
+    def test_ten_times_the_disk_is_served_by_three_empty_nodes(self):
+        s3, disk, step = self.enterContext(S3()), 96 << 20, 25_000
+        flags = [*SEALING, "--memory-bytes=128MB", "--segment-bytes=4MB", "--query-timeout=5m"]
+        old = [self.limit_disk(self.in_s3(s3, *flags), disk)]
+        old += [self.limit_disk(self.in_s3(s3, *flags, seed=old[0]), disk) for _ in range(2)]
+        until(lambda: old[0].sql("SELECT count(*) FROM system.nodes") == [(3,)])
+        old[0].sql(STREAM)
+        stored, count = "SELECT coalesce(sum(tiered_bytes), 0) FROM system.segments", 0
+        while old[0].sql(stored)[0][0] < 10 * disk:
+            insert(old[0], count, count + step)
+            count += step
+            until(lambda: all(metric(node, "tier_waiting_bytes") < disk / 10 for node in old))
+        self.evicted(old[0], count)
+        self.assertEqual(old[1].sql(f"{TOTALS} ORDER BY 1"), totals(count))
+
+        new = [self.limit_disk(self.in_s3(s3, *flags, seed=old[0]), disk) for _ in range(3)]
+        for node in old:
+            self.decommission(node, new[0])
+        for node in new:
+            self.evicted(node, count)
+            self.assertLess(metric(node, "tier_read_bytes"), disk / 10)
+        self.assertEqual(new[1].sql(f"{TOTALS} ORDER BY 1"), totals(count))
+        self.assertLess(metric(new[1], "tier_read_bytes"), 2 * disk)
+        self.assertEqual(new[2].sql("SELECT sum(length(line)) / count(*) FROM logs"), [(132,)])
+
+    def decommission(self, node, through):
+        [(number,)] = through.sql(f"SELECT node FROM system.nodes WHERE peer = '{node.peer}'")
+        through.run("node", "decommission", f"n{str(number).lstrip('n')}")
+        node.kill()
+
+    def test_views_backups_and_other_readers_get_every_event(self):
+        store, backups = self.directory(), self.directory()
+        nodes = self.three_nodes(f"--tier-url=file://{store}", *SEALING)
+        nodes[0].sql(STREAM)
+        for number in range(6):
+            insert(nodes[0], number * 20_000, (number + 1) * 20_000)
+            time.sleep(0.9 + number / 20)
+            nodes[number % 3].kill()
+            nodes[number % 3].start()
+            until(lambda: nodes[0].sql("SELECT count(*) FROM logs"))
+        for node in nodes:
+            self.evicted(node, 120_000)
+        nodes[0].sql(f"""CREATE MATERIALIZED VIEW folded AS {TOTALS};
+            CREATE MATERIALIZED VIEW flowing WITH (dataflow = true) AS {TOTALS}""")
+        for view in ["folded", "flowing"]:
+            found = until(lambda view=view: nodes[1].sql(f"SELECT * FROM {view} ORDER BY 1"))
+            self.assertEqual(found, totals(120_000))
+        self.assertIn("equal", nodes[2].sql("AUDIT VIEW folded")[0])
+        files = [
+            str(store / key)
+            for (key,) in nodes[0].sql(
+                "SELECT tiered_file FROM system.segments WHERE stream = 'logs'"
+            )
+        ]
+        direct = TOTALS.replace("logs", f"read_parquet({files})")
+        self.assertEqual(duckdb.sql(f"{direct} ORDER BY 1").fetchall(), totals(120_000))
+
+        nodes[0].run("backup", "create", str(backups))
+        restored = Node()
+        restored.run("backup", "restore", str(backups), "--data-dir=data", online=False)
+        self.assertEqual(self.enterContext(restored).sql(f"{TOTALS} ORDER BY 1"), totals(120_000))
+
+    def test_deleted_expired_dropped_and_orphaned_events_leave_the_store(self):
+        store = self.directory()
+        node = self.enterContext(Node(f"--tier-url=file://{store}", "--query-timeout=3s", *SEALING))
+        node.sql(f"{STREAM}; INSERT INTO logs VALUES (1, 0, 'private'), (2, 0, 'a'), (3, 0, 'b')")
+        self.evicted(node, 3)
+
+        def lines():
+            files = [pyarrow.parquet.read_table(path) for path in store.rglob("*.parquet")]
+            return sorted(str(line) for file in files for line in file["line"].to_pylist())
+
+        self.assertEqual(lines(), ["a", "b", "private"])
+        orphan = next(store.rglob("*.parquet"))
+        orphan.with_name("0-0-99999.parquet").write_bytes(orphan.read_bytes())
+        node.sql("DELETE FROM logs WHERE n = 1")
+        until(lambda: self.assertEqual(lines(), ["None", "a", "b"]))
+        self.assertEqual(node.sql("SELECT line FROM logs ORDER BY n"), [("a",), ("b",)])
+        node.sql("ALTER STREAM logs SET (retention = '1 second')")
+        until(lambda: self.assertEqual(lines(), []))
+        node.sql(
+            "ALTER STREAM logs SET (retention = 'forever'); INSERT INTO logs VALUES (4, 0, 'c')"
+        )
+        until(lambda: self.assertEqual(lines(), ["c"]))
+        node.sql("DROP STREAM logs")
+        until(lambda: self.assertEqual([it for it in store.rglob("*") if it.is_file()], []))
+
+    def test_an_outage_stops_neither_ingest_nor_local_reads(self):
+        azure = self.enterContext(Azurite())
+        node = Node("--tier-url=az://lake/tier", *SEALING)
+        node.options["env"] = {
+            "AZURE_STORAGE_ENDPOINT": azure.endpoint,
+            "AZURE_STORAGE_ACCOUNT": "test",
+            "AZURE_STORAGE_KEY": STORE_KEY,
+        }
+        self.enterContext(node).sql(STREAM)
+        insert(node, 0, 1000)
+        self.evicted(node, 1000)
+        with azure.frozen():
+            insert(node, 1000, 2000)
+            until(lambda: metric(node, "tier_failing") == 1)
+            self.assertIn("tiered storage", node.error(TOTALS))
+            node.sql(f"CREATE MATERIALIZED VIEW folded AS {TOTALS}")
+            insert(node, 2000, 3000)
+            recent = "SELECT count(*), min(length(line)) FROM logs WHERE n >= 1000"
+            self.assertEqual(node.sql(recent), [(2000, 132)])
+            self.assertEqual(metric(node, "partitions_damaged"), 0)
+        self.evicted(node, 3000)
+        until(lambda: self.assertEqual(node.sql("SELECT * FROM folded ORDER BY 1"), totals(3000)))
+
+    def test_damage_is_never_read_and_a_stub_is_fetched_again(self):
+        store = self.directory()
+        node = self.enterContext(Node(f"--tier-url=file://{store}", *SEALING))
+        node.sql(STREAM)
+        insert(node, 0, 1000)
+        self.evicted(node, 1000)
+        node.kill()
+        for stub in node.folder.glob("data/segments/*/*.parquet"):
+            stub.write_bytes(stub.read_bytes()[:-20])
+        file = next(store.rglob("*.parquet"))
+        intact = file.read_bytes()
+        file.write_bytes(intact[:100] + bytes([intact[100] ^ 1]) + intact[101:])
+        node.start()
+        until(lambda: self.assertIn("do not match their checksums", node.error(TOTALS)))
+        file.write_bytes(intact)
+        self.assertEqual(node.sql(f"{TOTALS} ORDER BY 1"), totals(1000))
+
+    def test_events_stay_on_disk_for_the_local_retention(self):
+        store = self.directory()
+        node = self.enterContext(Node(f"--tier-url=file://{store}", *SEALING))
+        node.sql(STREAM.replace("1 second", "1 hour").replace("partitions = 2", "partitions = 1"))
+        insert(node, 0, 300_000)
+        until(lambda: list(store.rglob("stub-*")) != [])
+        self.assertEqual(node.sql(f"{TOTALS} ORDER BY 1"), totals(300_000))
+        self.assertEqual(metric(node, "tier_read_bytes"), 0)
+        node.sql("ALTER STREAM logs SET (local_retention = '1 second')")
+        self.assertIn("local_retention = '1 second'", node.sql("SHOW CREATE STREAM logs")[0][-1])
+        self.evicted(node, 300_000)
+        self.assertEqual(node.sql(f"{TOTALS} ORDER BY 1"), totals(300_000))

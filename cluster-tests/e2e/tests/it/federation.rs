@@ -1,0 +1,65 @@
+//! Foreign data and tiered storage, against PostgreSQL, SeaweedFS and Azurite.
+//!
+//! The tests are in the Python package `federation/`, which starts the servers and the nodes.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use cluster_e2e::node::binary;
+use cluster_e2e::{paths, process_group};
+use tokio::process::Command;
+
+use crate::clients::{NO_PYTHON, python};
+use crate::differential::has_postgres_server;
+use crate::skip;
+
+/// Timeout for one module.
+const RUN_MAX: Duration = Duration::from_secs(900);
+
+async fn run(module: &str) -> Result<()> {
+    let Some(python) = python() else {
+        skip(NO_PYTHON);
+        return Ok(());
+    };
+    let is_cached = |path| paths::cache_dir().is_ok_and(|cache| cache.join(path).exists());
+    if !has_postgres_server()
+        || !["tools/seaweedfs-4.18", "azurite/node_modules"].into_iter().all(is_cached)
+    {
+        skip("PostgreSQL, SeaweedFS or Azurite is missing; `cargo xtask test` installs them");
+        return Ok(());
+    }
+    let mut command = Command::new(python);
+    command.current_dir(paths::package_dir()).env("ALLUVIUM_BIN", std::path::absolute(binary()?)?);
+    command.args(["-m", "unittest", &format!("federation.{module}")]);
+    let (status, output) = process_group::run(&mut command, RUN_MAX).await?;
+    ensure!(status.success(), "{status}\n{output}");
+    if output.contains("skipped=") {
+        skip("mounting a small disk needs root");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn files_are_queried_and_written() -> Result<()> {
+    run("test_files").await
+}
+
+#[tokio::test]
+async fn postgres_tables_are_queried() -> Result<()> {
+    run("test_postgres").await
+}
+
+#[tokio::test]
+async fn sources_copy_exactly_once() -> Result<()> {
+    run("test_sources").await
+}
+
+#[tokio::test]
+async fn sinks_lose_and_repeat_nothing() -> Result<()> {
+    run("test_sinks").await
+}
+
+#[tokio::test]
+async fn segments_move_to_an_object_store() -> Result<()> {
+    run("test_tiering").await
+}
