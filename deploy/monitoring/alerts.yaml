@@ -74,6 +74,27 @@ groups:
           summary: "A log sync on {{ $labels.instance }} takes {{ $value | humanizeDuration }}"
           description: "Every append waits for a sync. The disk is too slow or is shared with other
             heavy workloads."
+      - alert: AlluviumSourceOrSinkFailing
+        expr: alluvium_link_lag_seconds{state="failing"} > 120
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.name }} is failing"
+          description: "system.sources and system.sinks show the error. PostgreSQL keeps its log for
+            a source that fails."
+      - alert: AlluviumSourceOrSinkBehind
+        expr: alluvium_link_lag_seconds{state="running"} > 300
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.name }} is more than five minutes behind"
+          description: "Changes arrive faster than they are copied."
+      - alert: AlluviumTieringFailing
+        expr: alluvium_tier_failing > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Segments do not reach tiered storage from {{ $labels.instance }}"
+          description: "The node's log has the cause. The segments stay on disk meanwhile."
       - alert: AlluviumViewParked
         expr: alluvium_views_parked > 0
         for: 2m

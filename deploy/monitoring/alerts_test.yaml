@@ -137,6 +137,20 @@ tests:
               description: "Every append waits for a sync. The disk is too slow or is shared with
                 other heavy workloads."
 
+  - name: a failing source raises an alert, and a paused one does not
+    interval: 1m
+    input_series:
+      - { series: 'alluvium_link_lag_seconds{kind="source",name="a",state="failing"}', values: "0+60x4" }
+      - { series: 'alluvium_link_lag_seconds{kind="source",name="b",state="paused"}', values: "0+60x4" }
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: AlluviumSourceOrSinkFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, kind: source, name: a, state: failing }
+            exp_annotations:
+              summary: "The source a is failing"
+              description: "system.sources and system.sinks show the error. PostgreSQL keeps its
+                log for a source that fails."
   - name: a view that stays parked raises an alert
     interval: 1m
     input_series:
