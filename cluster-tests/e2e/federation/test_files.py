@@ -195,7 +195,7 @@ class Files(Case):
             ("SELECT * FROM read_csv('s3://lake/none.csv')", "no file matches"),
             ("SELECT * FROM read_csv('s3://other/a.csv')", "CREATE SERVER"),
             ("SELECT * FROM read_csv('bad.csv')", "line 2"),
-            ("SELECT * FROM read_csv('bad.csv', delimeter => ';')", '"delimiter"'),
+            ("SELECT * FROM read_csv('bad.csv', delimitr => ';')", '"delimiter"'),
             ("SELECT * FROM read_csv(now()::text)", "constants"),
             ("COPY (SELECT 1) TO 'a.xls'", "FORMAT"),
             ("COPY (SELECT 1 / 0) TO 'failed.csv'", "zero"),

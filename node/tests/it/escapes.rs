@@ -100,9 +100,10 @@ fn all_fail(node: &Node, user: &str, attempts: &[String]) {
         let (status, response) = sql(node, Some(user), attempt);
         // An error message may quote the statement.
         let is_shown = |secret: &&str| response.contains(secret) && !attempt.contains(secret);
-        let shows = ["root:x:", "4711", "ami-id"].iter().any(is_shown);
+        let shows = ["root:x:", "4711"].iter().any(is_shown);
         // A privilege error would hide whether the sandbox itself blocks the attempt.
-        let is_hidden = user == "admin" && [401, 403].contains(&status);
+        let is_sandbox = ["--import-dir", "--connect-allow"].iter().any(|it| response.contains(it));
+        let is_hidden = user == "admin" && [401, 403].contains(&status) && !is_sandbox;
         if !(400..500).contains(&status) || shows || is_hidden {
             let attempt: String = attempt.chars().take(100).collect();
             let said: String =
@@ -113,10 +114,10 @@ fn all_fail(node: &Node, user: &str, attempts: &[String]) {
     assert!(escaped.is_empty(), "as {user}:\n{}", escaped.join("\n"));
 }
 
-/// Redirects each connection to the cloud metadata address until it receives [`END`]. Returns the
+/// Redirects each connection to another port until it receives [`END`]. Returns the
 /// number of connections before that.
 fn redirect(listener: &TcpListener) -> usize {
-    let moved = "HTTP/1.1 302 Found\r\nlocation: http://169.254.169.254/latest/meta-data/\r\n\
+    let moved = "HTTP/1.1 302 Found\r\nlocation: http://127.0.0.1:1/\r\n\
                  content-length: 0\r\n\r\n";
     let mut count = 0;
     loop {

@@ -45,7 +45,7 @@ fn errors_say_what_to_do_and_end_the_script() {
         ("SELECT * FROM nosuch", "nosuch"),
         ("INSERT INTO s (b) VALUES ('x')", "a"),
         ("CREATE STREAM s (a BIGINT)", "exists"),
-        ("COPY s TO '/tmp/x'", "not"),
+        ("COPY s TO '/tmp/x'", "FORMAT"),
         ("SET datafusion.execution.batch_size = 1", "not"),
     ];
     for (sql, expected) in cases {
