@@ -1,5 +1,6 @@
 """What the tests have in common."""
 
+import subprocess
 import tempfile
 import unittest
 from pathlib import Path
@@ -13,6 +14,18 @@ class Case(unittest.TestCase):
     @classmethod
     def directory(cls):
         return Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
+
+    def certificates(self, *names):
+        """Returns a directory with a self-signed certificate of localhost for each name."""
+        files = self.directory()
+        files.chmod(0o755)
+        for name in names:
+            words = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=t"]
+            words += ["-addext", "basicConstraints=critical,CA:FALSE"]
+            words += ["-addext", "subjectAltName=DNS:localhost", "-keyout", f"{name}.key"]
+            words += ["-out", f"{name}.pem"]
+            subprocess.run(words, cwd=files, check=True, capture_output=True)
+        return files
 
     def three_nodes(self, *flags):
         first = self.enterContext(Node(*flags))

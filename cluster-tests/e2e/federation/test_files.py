@@ -6,6 +6,7 @@ import functools
 import gzip
 import http.server
 import re
+import ssl
 import threading
 import uuid
 
@@ -39,9 +40,11 @@ class Web(http.server.SimpleHTTPRequestHandler):
 
 class Files(Case):
     @classmethod
-    def web_server(cls):
+    def web_server(cls, tls=None):
         handler = functools.partial(Web, directory=cls.files)
         server = cls.enterClassContext(http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler))
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
         server.port, server.requests = server.server_port, 0
         threading.Thread(target=server.serve_forever, daemon=True).start()
         cls.addClassCleanup(server.shutdown)
@@ -167,6 +170,20 @@ class Files(Case):
         for url in [f"{base}/to/{other.port}", f"http://localhost:{other.port}"]:
             self.assertIn("--connect-allow", self.node.error(query.format(url)))
         self.assertEqual(other.requests, 0)
+
+    def test_https_needs_a_trusted_certificate_for_the_host(self):
+        self.write("tls.parquet", {"n": [1, 2]})
+        keys, tls = self.certificates("web"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(keys / "web.pem", keys / "web.key")
+        web = self.web_server(tls)
+        flag = f"{allow(web)},localhost:{web.port}"
+        trusting, distrusting = Node(flag), Node(flag)
+        trusting.options["env"]["SSL_CERT_FILE"] = str(keys / "web.pem")
+        query = f"SELECT sum(n) FROM read_parquet('https://localhost:{web.port}/tls.parquet')"
+        with trusting, distrusting:
+            self.assertEqual(trusting.sql(query), [(3,)])
+            self.assertIn("certificate", trusting.error(query.replace("localhost", "127.0.0.1")))
+            self.assertIn("certificate", distrusting.error(query))
 
     def test_no_path_leaves_the_import_directory(self):
         outside = self.directory()

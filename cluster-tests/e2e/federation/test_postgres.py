@@ -1,7 +1,6 @@
 """Foreign tables over PostgreSQL, and the privileges and secrets of servers."""
 
 import os
-import subprocess
 
 from .case import Case
 from .servers import PASSWORD, Node, Postgres, allow, until
@@ -210,13 +209,7 @@ class Tables(Case):
         self.assertIn("another key", node.error("SELECT * FROM many"))
 
     def test_sslmode_verifies_what_it_promises(self):
-        files = self.directory()
-        files.chmod(0o755)
-        for name in ["own", "other"]:
-            words = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=t"]
-            words += ["-addext", "basicConstraints=critical,CA:FALSE"]
-            words += ["-addext", "subjectAltName=DNS:localhost", "-keyout", f"{name}.key"]
-            subprocess.run([*words, "-out", f"{name}.pem"], cwd=files, check=True, stderr=-3)
+        files = self.certificates("own", "other")
         tls = {"ssl": "on", "ssl_cert_file": f"{files}/own.pem", "ssl_key_file": f"{files}/own.key"}
         postgres = Postgres(**tls)
         os.chown(files / "own.key", postgres.folder.stat().st_uid, -1)
