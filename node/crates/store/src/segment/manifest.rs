@@ -155,7 +155,7 @@ mod tests {
         TimestampMicrosecondArray,
     };
 
-    use super::super::ColumnStatistics;
+    use super::super::{ColumnStatistics, stub};
     use super::*;
 
     fn columns() -> Vec<ColumnStatistics> {
@@ -226,6 +226,31 @@ mod tests {
             assert_eq!(format!("{:?}", read(&row).unwrap()), format!("{segment:?}"));
             assert!(read(&row[1..]).is_err());
         }
+    }
+
+    /// A stub of version 1 and a row of version 2. Later releases must read them.
+    const STUB: &str = "\
+        01090000000000000003000000612f624e000000016400000000000000c80000000000000067120000000000\
+        0002000000010000000000000002000000000000000300000000000000000100000002000000030000000000\
+        000000000000196fb72a010000004d000000a40b3ee36e00000050415231";
+    const TIERED_ROW: &str = "\
+        026400000000000000c800000000000000671200000000000002000000010000000000000002000000000000\
+        000300000000000000000100000002000000030000000000000000000000090000000000000003000000612f\
+        62671200000000000001000000020000000300000000000000d61f9386";
+
+    #[test]
+    fn the_stored_forms_of_a_tiered_segment_are_kept() {
+        let unhex = |text: &str| -> Vec<u8> {
+            let pairs = (0..text.len()).step_by(2).map(|at| &text[at..at + 2]);
+            pairs.map(|pair| u8::from_str_radix(pair, 16).unwrap()).collect()
+        };
+        let mut expected = segment();
+        expected.columns = Arc::default();
+        let stub::Stub { content, file, blocks } = stub::decode(GroupId(7), &unhex(STUB)).unwrap();
+        assert_eq!(encode(&content), encode(&expected));
+        assert_eq!((file.upload, file.key.as_str(), &blocks[..]), (9, "a/b", &[77][..]));
+        expected.tiered = Some(file);
+        assert_eq!(format!("{:?}", read(&unhex(TIERED_ROW)).unwrap()), format!("{expected:?}"));
     }
 
     #[test]
