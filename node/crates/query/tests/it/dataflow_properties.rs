@@ -80,6 +80,18 @@ impl Case<'_> {
         outcome.unwrap_or_else(|error| panic!("{error}\n{}", self.log.join(";\n")));
     }
 
+    /// Creates a view. Returns false if it is refused because the optimizer has found its result to
+    /// be constant, as with `WHERE 'x' < 'c'`.
+    async fn create_view(&mut self, sql: String) -> bool {
+        let outcome = self.world.run(&sql).await.map(drop);
+        if outcome.as_ref().is_err_and(|error| error.to_string().contains("reads no events")) {
+            return false;
+        }
+        self.log.push(sql);
+        outcome.unwrap_or_else(|error| panic!("{error}\n{}", self.log.join(";\n")));
+        true
+    }
+
     /// Returns a query. Some of its parts are created as plain or materialized views.
     async fn relation(&mut self, depth: u64) -> String {
         if depth == 0 {
@@ -99,8 +111,10 @@ impl Case<'_> {
             if self.rng.below(5) == 0 {
                 let (kind, view) =
                     (self.rng.pick(&["", "MATERIALIZED"]), format!("v{}", self.views));
-                self.run(format!("CREATE {kind} VIEW {view} AS SELECT * FROM {input} AS z")).await;
-                (input, self.views) = (view, self.views + 1);
+                let sql = format!("CREATE {kind} VIEW {view} AS SELECT * FROM {input} AS z");
+                if self.create_view(sql).await {
+                    (input, self.views) = (view, self.views + 1);
+                }
             }
             text = text.replace(&format!("#{name}"), &format!("{input} AS {name}"));
         }
@@ -150,7 +164,7 @@ impl Case<'_> {
         Ok(rows)
     }
 
-    /// Returns false if the query itself is not supported.
+    /// Returns false if the query itself is not supported, or is constant.
     async fn check(&mut self) -> bool {
         for stream in ["s1", "s2"] {
             let columns = "(k BIGINT, a BIGINT, t TEXT) PARTITION BY (k) WITH (partitions = 2)";
@@ -169,7 +183,10 @@ impl Case<'_> {
         if let Some(mutant) = self.mutant {
             self.world.host.restart_with_mutant(mutant);
         }
-        self.run(format!("CREATE MATERIALIZED VIEW v WITH (dataflow = true) AS {query}")).await;
+        let sql = format!("CREATE MATERIALIZED VIEW v WITH (dataflow = true) AS {query}");
+        if !self.create_view(sql).await {
+            return false;
+        }
         let sharded = format!("CREATE MATERIALIZED VIEW sharded WITH (shards = 3) AS {query}");
         let has_shards = match self.world.run(&sharded).await {
             Err(error) if error.to_string().contains("shards need a key") => false,
