@@ -97,7 +97,7 @@ def errors(conn):
     fails("42601", lambda: conn.execute("SELECT 1 +"))
     fails("0A000", lambda: conn.execute("CREATE EXTERNAL TABLE x STORED AS CSV LOCATION '/etc'"))
     fails("0A000", lambda: conn.execute("COPY clients_pg FROM '/etc/passwd'"))
-    fails("0A000", lambda: conn.execute("COPY clients_pg TO '/tmp/x'"))
+    fails("42501", lambda: conn.execute("COPY clients_pg TO '/tmp/x.csv'"))
     fails("42704", lambda: conn.execute("SET datafusion.runtime.memory_limit = '1T'"))
     fails("42P07", lambda: conn.execute(CREATE))
     assert conn.execute("SELECT 1").fetchone() == (1,)
