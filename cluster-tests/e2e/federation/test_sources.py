@@ -94,7 +94,7 @@ class Replication(Case):
             "TRUNCATE docs; INSERT INTO docs VALUES ('last')",
         ]:
             self.change("docs", statements)
-        self.assertEqual(self.node.status("source", "docs"), ("running", ""))
+        until(lambda: self.assertEqual(self.node.status("source", "docs"), ("running", "")))
 
     def test_a_schema_change_is_followed_or_named(self):
         self.source("moving", "(id int PRIMARY KEY, n int, day date)")
