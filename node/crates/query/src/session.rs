@@ -13,6 +13,7 @@ use datafusion::optimizer::single_distinct_to_groupby::SingleDistinctToGroupBy;
 use datafusion::optimizer::{Optimizer, OptimizerRule};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::ensure_coop::EnsureCooperative;
+use datafusion::physical_optimizer::filter_pushdown::FilterPushdown;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::prelude::SessionConfig;
 use object_store::memory::InMemory;
@@ -31,6 +32,7 @@ use crate::optimizer::dictionary_like::DictionaryLike;
 use crate::optimizer::direct_aggregate::DirectAggregation;
 use crate::optimizer::eager_aggregation::EagerAggregation;
 use crate::optimizer::fast_expressions::FastExpressions;
+use crate::optimizer::filter_pushdown::UnambiguousFilterPushdown;
 use crate::optimizer::guarded_conditions::GuardedConditions;
 use crate::optimizer::runtime_filter::RuntimeFilterPushdown;
 use crate::optimizer::topk_pushdown::TopKPushdown;
@@ -174,6 +176,8 @@ fn physical_rules(
     shuffled_rows_min: u64,
 ) -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let mut rules = PhysicalOptimizer::new().rules;
+    let index = rules.iter().position(|rule| rule.name() == FilterPushdown::new().name());
+    rules[index.expect("DataFusion has this rule")] = Arc::new(UnambiguousFilterPushdown);
     let index = rules.iter().position(|rule| rule.name() == EnsureCooperative::new().name());
     let index = index.expect("DataFusion has this rule");
     rules.insert(index, Arc::new(TopKPushdown));
