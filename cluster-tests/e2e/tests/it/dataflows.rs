@@ -61,7 +61,8 @@ impl Bank {
         let mut round = 0;
         while !self.is_closed.load(Ordering::Relaxed) {
             let connect = async || Ok(Client::connect_with(address, reach).await.ok());
-            let client = poll(WAIT_MAX, connect).await?;
+            // The node is down for as long as the others take to do their reads.
+            let Ok(client) = poll(WAIT_MAX, connect).await else { continue };
             while !self.is_closed.load(Ordering::Relaxed) {
                 round += 1;
                 let (source, target, amount) = (round % 50, round * 7 % 50, 1 + round % 9);
