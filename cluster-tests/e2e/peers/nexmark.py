@@ -1,5 +1,6 @@
 """The queries of Nexmark as materialized views, beside Flink SQL."""
 
+import functools
 import importlib.util
 import os
 import pathlib
@@ -66,7 +67,9 @@ def maintain(node: Node, query: str, data: dict[str, pyarrow.Table]) -> float:
     for name, rows in data.items():
         node.sql(f"CREATE STREAM {name} ({columns(rows, '')}) WITH (event_time = 'date_time')")
     node.sql(f"CREATE MATERIALIZED VIEW v AS {query}")
-    taken = seconds(node.load, data) + seconds(node.sql, "SELECT * FROM v LIMIT 1")
+    # The view's columns differ between queries, so the driver must not prepare the read.
+    read = functools.partial(node.session.execute, "SELECT * FROM v LIMIT 1", prepare=False)
+    taken = seconds(node.load, data) + seconds(read)
     node.sql("DROP MATERIALIZED VIEW v")
     for name in data:
         node.sql(f"DROP STREAM {name} PURGE")

@@ -97,4 +97,6 @@ pub use staged::Staged;
 pub use store::{Store, StoredGroup};
 pub use tail::{Tail, TailBatch};
 pub use view_partition::{QuarantinedEvent, ViewPartitionId};
-pub use views::{QuarantineRow, ViewCheckpoint, ViewChunk, ViewImport, ViewStates, VisitGroup};
+pub use views::{
+    GroupCursor, QuarantineRow, ViewCheckpoint, ViewChunk, ViewImport, ViewStates, VisitGroup,
+};

@@ -10,6 +10,7 @@
 //! Invariants: a checkpoint is atomic, even across a crash; a crash preserves a prefix of the
 //! checkpoints; a value is returned only unchanged and under the key that it was written with.
 
+mod cursor;
 mod transfer;
 
 use std::collections::VecDeque;
@@ -27,6 +28,7 @@ use crate::keys::{self, view_group, view_quarantine, view_row, view_value};
 use crate::shared::Shared;
 use crate::view_partition::{QuarantinedEvent, ViewPartitionId};
 
+pub use cursor::GroupCursor;
 pub(crate) use transfer::clear_imports;
 pub use transfer::{ViewChunk, ViewImport};
 
@@ -128,8 +130,11 @@ impl ViewStates {
         for group in checkpoint.deletes {
             batch.delete(view_group::key(id, group));
         }
+        // The memtable inserts a key fastest just after the previous one.
+        let mut puts = Vec::from_iter(checkpoint.puts);
+        puts.sort_by_key(|(group, _)| group);
         let mut value = Vec::new();
-        for (group, state) in checkpoint.puts {
+        for (group, state) in puts {
             let key = view_group::key(id, group);
             view_group::encode(&key, state, &mut value);
             batch.put(key, &value);

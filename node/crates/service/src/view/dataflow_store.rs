@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use alluvium_core::ids::{PartitionNumber, ViewId};
 use alluvium_query::host::copies::{StateStore, StateStores};
 use alluvium_store::{Store, StoreError, ViewCheckpoint, ViewPartitionId, ViewStates};
-use alluvium_views::dataflow::{StorageError, Stored, Visit, Writes};
+use alluvium_views::dataflow::{Scan, StorageError, Stored, Visit, Writes};
 
 /// The stores of a node's dataflows.
 #[derive(Debug)]
@@ -52,6 +52,13 @@ impl Stored for DataflowStore {
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError> {
         self.states.scan(self.place, start, end, visit).map_err(|error| self.failed(&error))
+    }
+
+    fn cursor<'a>(&'a self, end: Option<&[u8]>) -> Box<Scan<'a>> {
+        let mut cursor = self.states.cursor(self.place, end);
+        Box::new(move |start, end, visit| {
+            cursor.scan(start, end, visit).map_err(|error| self.failed(&error))
+        })
     }
 }
 

@@ -54,6 +54,11 @@ const STATE_BLOCK_BYTES: usize = 8 << 10;
 /// Fraction of a state memtable used for its Bloom filter, which lets most reads skip the memtable.
 const STATE_MEMTABLE_BLOOM: f64 = 0.05;
 
+/// A scan that skips this many deleted or overwritten entries of a state memtable in a row has it
+/// flushed. Each change of a dataflow's row leaves a tombstone, which every read of the view would
+/// otherwise pass until the memtable is full.
+const SKIPPED_ENTRIES_MAX: u32 = 20_000;
+
 /// Refill period of the flush rate limiter. A WAL sync waits for at most one period's worth of
 /// flushed bytes.
 const FLUSH_REFILL_MICROS: i64 = 5_000;
@@ -341,6 +346,11 @@ impl Rows<'_> {
         Ok(self.rows.item())
     }
 
+    /// Returns the row that the last call has returned.
+    pub(crate) fn current(&self) -> Option<Row<'_>> {
+        self.rows.item()
+    }
+
     /// Returns the next row, or `None` at the end of the range.
     pub(crate) fn next(&mut self) -> Result<Option<Row<'_>>, StoreError> {
         if self.started {
@@ -496,7 +506,14 @@ fn open_state(
     tables.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     tables.set_partition_filters(true);
     tables.set_pin_top_level_index_and_filter(true);
-    let mut state = Options::default();
+    // A checkpoint writes its keys in order, so an insert hint per view partition shortens the skip
+    // list search. The Rust bindings have no setters for these options.
+    let state = Options::default().get_options_from_string(format!(
+        "memtable_insert_with_hint_prefix_extractor=fixed:{};\
+         memtable_op_scan_flush_trigger={SKIPPED_ENTRIES_MAX}",
+        keys::VIEW_KEY_BYTES
+    ));
+    let mut state = state.expect("valid RocksDB options");
     state.set_block_based_table_factory(&tables);
     state.set_write_buffer_size(memtable_bytes);
     state.set_max_write_buffer_number(3);

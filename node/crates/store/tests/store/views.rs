@@ -365,3 +365,38 @@ fn attributes_sst_corruption_to_the_view_being_read() {
     let error = store.views().scan(id(5, 0), &[], None, &mut visit).unwrap_err();
     assert_eq!(damage(&error).0, id(5, 0));
 }
+
+#[test]
+fn a_cursor_reads_what_separate_scans_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path(), options()).unwrap();
+    let views = store.views();
+    let keys = (0..40_u8).filter(|it| it % 3 != 0).flat_map(|it| [[it, 1], [it, 2], [it, 3]]);
+    let puts = Vec::from_iter(keys.map(|key| (key.to_vec(), key.to_vec())));
+    for id in [id(1, 0), id(1, 1)] {
+        views.write(id, ViewCheckpoint { puts: &puts, ..Default::default() }).unwrap();
+    }
+    views.flush().unwrap();
+    let deletes = Vec::from_iter(puts.iter().step_by(4).map(|(key, _)| key.clone()));
+    views.write(id(1, 0), ViewCheckpoint { deletes: &deletes, ..Default::default() }).unwrap();
+    for (step, limit) in [(1, 9), (1, 1), (2, 2), (7, 9)] {
+        let (mut cursor, mut found) = (views.cursor(id(1, 0), None), [Vec::new(), Vec::new()]);
+        for first in (0..50).step_by(step) {
+            let [mut one, mut other] = found.each_mut().map(|found| {
+                let enough = found.len() + limit;
+                move |key: &[u8], value: &[u8]| {
+                    found.push([key, value].concat());
+                    if found.len() < enough {
+                        ControlFlow::Continue(())
+                    } else {
+                        ControlFlow::Break(())
+                    }
+                }
+            });
+            cursor.scan(&[first], Some(&[first + 1]), &mut one).unwrap();
+            views.scan(id(1, 0), &[first], Some(&[first + 1]), &mut other).unwrap();
+        }
+        assert!(!found[0].is_empty());
+        assert_eq!(found[0], found[1]);
+    }
+}

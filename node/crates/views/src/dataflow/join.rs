@@ -149,6 +149,8 @@ impl Join {
             NullBuffer::union(nulls.as_ref(), rows.column(*column).logical_nulls().as_ref())
         });
         let mut partners = Partners::default();
+        let Some(last) = rows.num_rows().checked_sub(1) else { return Ok(partners) };
+        let mut other = other.cursor(keys.get(last));
         for run in keys.runs(rows.num_rows()) {
             if nulls.as_ref().is_some_and(|nulls| nulls.is_null(run.start)) {
                 continue;

@@ -15,6 +15,10 @@ pub(super) const ENTRY_OVERHEAD: usize = 96;
 /// A callback that receives a key and its value, and decides whether the scan continues.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
+/// A function that does what [`Stored::scan`] does.
+pub type Scan<'a> =
+    dyn FnMut(&[u8], Option<&[u8]>, &mut Visit<'_>) -> Result<(), StorageError> + 'a;
+
 /// Read access to the state of a dataflow. Calls may block.
 pub trait Stored: Send + Sync + Debug {
     /// Returns the value of each key.
@@ -27,6 +31,12 @@ pub trait Stored: Send + Sync + Debug {
         end: Option<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError>;
+
+    /// Returns a scan that visits ranges below `end`. They must ascend and not overlap, which lets
+    /// a store serve them all from one iterator.
+    fn cursor<'a>(&'a self, _end: Option<&[u8]>) -> Box<Scan<'a>> {
+        Box::new(|start, end, visit| self.scan(start, end, visit))
+    }
 }
 
 /// The message of a failure to read or write the state.
@@ -74,6 +84,12 @@ pub(super) struct Space<'a> {
     prefix: Vec<u8>,
     stored: &'a dyn Stored,
     pending: BTreeMap<Vec<u8>, Pending>,
+}
+
+/// Scans a [`Space`] by ascending prefixes.
+pub(super) struct Cursor<'a> {
+    space: &'a Space<'a>,
+    stored: Box<Scan<'a>>,
 }
 
 struct Pending {
@@ -132,16 +148,29 @@ impl<'a> Space<'a> {
         self.set(key, None, copies.encode());
     }
 
+    /// Replaces the [`Copies`] of distinct keys, each of which had the given count.
+    pub fn update(&mut self, entries: impl Iterator<Item = (Vec<u8>, i64, Copies)>) {
+        let entries = entries.map(|(key, before, copies)| {
+            let stored_bytes = (before != 0).then_some(Copies::BYTES);
+            (key, Pending { stored_bytes, value: copies.encode() })
+        });
+        if self.pending.is_empty() {
+            // A map is built from sorted keys without a search for each.
+            self.pending = entries.collect();
+        } else {
+            entries.for_each(|(key, it)| self.set(key, it.stored_bytes, it.value));
+        }
+    }
+
     /// Adds to the counts of distinct keys and replaces their notes. Returns the former counts.
     pub fn add(&mut self, changes: Vec<(Vec<u8>, Copies)>) -> Result<Vec<i64>, StorageError> {
         let known = self.get(&changes.iter().map(|(key, _)| key.as_slice()).collect::<Vec<_>>())?;
-        let mut counts = Vec::with_capacity(known.len());
-        for ((key, change), known) in changes.into_iter().zip(known) {
-            let before = known.as_deref().map_or(0, |value| Copies::decode(value).count);
-            let copies = Copies { count: before + change.count, ..change };
-            self.set(key, known.map(|value| value.len()), copies.encode());
-            counts.push(before);
-        }
+        let count =
+            |value: &Option<Vec<u8>>| value.as_deref().map_or(0, |it| Copies::decode(it).count);
+        let counts: Vec<i64> = known.iter().map(count).collect();
+        self.update(changes.into_iter().zip(&counts).map(|((key, change), before)| {
+            (key, *before, Copies { count: before + change.count, ..change })
+        }));
         Ok(counts)
     }
 
@@ -155,6 +184,26 @@ impl<'a> Space<'a> {
         &self,
         prefix: &[u8],
         first: &[u8],
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
+        self.merge(
+            &mut |start, end, visit| self.stored.scan(start, end, visit),
+            (prefix, first),
+            visit,
+        )
+    }
+
+    /// Returns a cursor for prefixes up to `last`.
+    pub fn cursor(&self, last: &[u8]) -> Cursor<'_> {
+        let end = after(&[&self.prefix[..], last].concat());
+        Cursor { space: self, stored: self.stored.cursor(end.as_deref()) }
+    }
+
+    /// Visits the stored entries with the pending writes laid over them.
+    fn merge(
+        &self,
+        stored: &mut Scan<'_>,
+        (prefix, first): (&[u8], &[u8]),
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError> {
         let from = (std::ops::Bound::Included(first), std::ops::Bound::Unbounded);
@@ -171,7 +220,7 @@ impl<'a> Space<'a> {
             visit(key, value)
         };
         let [start, all] = [first, prefix].map(|key| [&self.prefix[..], key].concat());
-        self.stored.scan(&start, after(&all).as_deref(), &mut |key, value| {
+        stored(&start, after(&all).as_deref(), &mut |key, value| {
             flow = merge(&key[self.prefix.len()..], value);
             flow
         })?;
@@ -201,5 +250,12 @@ impl<'a> Space<'a> {
             }
         }
         memory
+    }
+}
+
+impl Cursor<'_> {
+    /// Like [`Space::scan`]. The prefix must sort after all keys with an earlier one.
+    pub fn scan(&mut self, prefix: &[u8], visit: &mut Visit<'_>) -> Result<(), StorageError> {
+        self.space.merge(&mut self.stored, (prefix, prefix), visit)
     }
 }

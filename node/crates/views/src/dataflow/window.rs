@@ -3,18 +3,21 @@
 //! The input is stored by partition, in sort order, and ties are broken by the whole row. When a
 //! partition changes, its rows within the [`Bound`] are evaluated before and after, and only the
 //! difference goes on. A change therefore costs as much as the bound allows rows.
+//!
+//! One pass over the stored rows and the changes, both in order, yields both versions.
 
+use std::iter::Peekable;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 
 use super::changes::Changes;
 use super::codec::{KeyCodec, RowCodec, SortKey, ascending};
 use super::context::{Context, StepError};
-use super::state::{Copies, ENTRY_OVERHEAD, Space};
+use super::state::{Copies, Cursor, ENTRY_OVERHEAD, Space};
 use crate::fold::Evaluate;
 
 /// The rows of each partition that the result shows.
@@ -38,6 +41,26 @@ impl Bound {
     pub const ALL: Bound = Bound::Rows { start: 0, end: u64::MAX };
 }
 
+/// A window function whose value follows from a row's position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rank {
+    /// `row_number()`
+    RowNumber,
+    /// `rank()`
+    Sparse,
+    /// `dense_rank()`
+    Dense,
+}
+
+/// The functions of one window.
+#[derive(Debug)]
+pub enum Functions {
+    /// Only ranks, or no function at all. A row is reported only if its ranks change.
+    Ranks(Vec<Rank>),
+    /// Functions that are evaluated on all rows of a partition, in order.
+    Others(Vec<Arc<dyn Evaluate>>),
+}
+
 /// Appends the values of window functions to the rows within a bound.
 #[derive(Debug)]
 pub struct Window {
@@ -45,24 +68,43 @@ pub struct Window {
     /// The partition and the sort keys. Rows that agree in these are peers.
     peers: KeyCodec,
     rows: RowCodec,
-    /// Each is evaluated on the rows of one partition, in order.
-    functions: Vec<Arc<dyn Evaluate>>,
+    functions: Functions,
     bound: Bound,
     /// True if the input is append-only, so that a row beyond the bound never returns.
     forgets: bool,
     output: RowCodec,
 }
 
-/// The shown rows of one partition, encoded, each with its number of copies.
-type Shown = Vec<(Vec<u8>, u64)>;
+/// The copies of a row that the result shows, and the ranks of the first.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Place {
+    copies: u64,
+    row_number: u64,
+    rank: u64,
+    dense_rank: u64,
+}
 
-/// The position of a scan within a partition.
+/// The shown rows of one version of a partition, encoded.
+type Shown = Vec<(Vec<u8>, Place)>;
+
+/// The position of a pass within one version of a partition.
 #[derive(Default)]
 struct Position {
     rows: u64,
     rank: u64,
     dense_rank: u64,
-    peers: Option<Vec<u8>>,
+    peers: Vec<u8>,
+    is_beyond: bool,
+}
+
+/// A pass over the rows of a partition. Each pair holds the version before and after the changes.
+struct Pass<'a> {
+    window: &'a Window,
+    positions: [Position; 2],
+    shown: [Shown; 2],
+    bytes: usize,
+    /// The entries that change, each with its former count.
+    updates: &'a mut Vec<(Vec<u8>, i64, Copies)>,
 }
 
 impl Window {
@@ -73,7 +115,7 @@ impl Window {
     pub fn new(
         (input, is_append_only): (&SchemaRef, bool),
         (partition, order): (Vec<usize>, &[SortKey]),
-        functions: Vec<Arc<dyn Evaluate>>,
+        functions: Functions,
         bound: Bound,
         output: &SchemaRef,
     ) -> Result<Window, ArrowError> {
@@ -98,54 +140,31 @@ impl Window {
     ) -> Result<Changes, StepError> {
         let sorted = self.rows.consolidate(input)?;
         let Changes { rows, weights } = &sorted.changes;
+        let Some(last) = rows.num_rows().checked_sub(1) else {
+            return Ok(Changes::none(&self.output.schema));
+        };
         let (partitions, peers) = (self.partition.encode(rows)?, self.peers.encode(rows)?);
-        let runs = partitions.runs(rows.num_rows());
-        let mut before = Vec::with_capacity(runs.len());
-        for run in &runs {
-            before.push(self.read(partitions.get(run.start), space, context)?);
-        }
         // The note of an entry is the length of the prefix that its peers share.
-        let entries = weights.iter().enumerate().map(|(row, count)| {
-            let note = peers.get(row).len() as i64;
-            (sorted.bytes(row).to_vec(), Copies { count: *count, note })
-        });
-        space.add(entries.collect())?;
-        let mut versions = Vec::new();
-        for (run, before) in runs.iter().zip(before) {
-            let after = self.read(partitions.get(run.start), space, context)?;
+        let change = |row: usize| {
+            (sorted.bytes(row), Copies { count: weights[row], note: peers.get(row).len() as i64 })
+        };
+        let (mut updates, mut unseen, mut versions) = (Vec::new(), Vec::new(), Vec::new());
+        let mut cursor = space.cursor(partitions.get(last));
+        for run in partitions.runs(rows.num_rows()) {
+            let mut pass = Pass::new(self, &mut updates);
+            let partition = partitions.get(run.start);
+            let rest = pass.run(&mut cursor, partition, run.map(change), context)?;
+            unseen.extend(rest.map(|(row, copies)| (row.to_vec(), copies)));
+            let [before, after] = pass.shown;
             if after != before {
                 versions.extend([(before, -1), (after, 1)]);
             }
         }
+        drop(cursor);
+        space.update(updates.into_iter());
+        space.add(unseen)?;
         let changes = self.evaluate(&versions, context)?;
         Ok(self.output.consolidate(&changes)?.changes)
-    }
-
-    /// Returns the shown rows of a partition, and removes the rows that can be forgotten.
-    fn read(
-        &self,
-        partition: &[u8],
-        space: &mut Space<'_>,
-        context: &mut Context<'_>,
-    ) -> Result<Shown, StepError> {
-        let (mut position, mut shown, mut beyond) = (Position::default(), Vec::new(), Vec::new());
-        let (left, mut bytes) = (context.bytes_left(), 0_usize);
-        space.scan(partition, &mut |row, value| {
-            match position.advance(row, Copies::decode(value), self.bound) {
-                Some(0) => {}
-                Some(copies) => {
-                    let more = (ENTRY_OVERHEAD + 2 * row.len()).saturating_mul(copies as usize);
-                    bytes = bytes.saturating_add(more);
-                    shown.push((row.to_vec(), copies));
-                }
-                None if self.forgets => beyond.push(row.to_vec()),
-                None => return ControlFlow::Break(()),
-            }
-            if left < bytes { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        })?;
-        context.spend(bytes)?;
-        beyond.into_iter().for_each(|row| space.replace(row, Copies::default()));
-        Ok(shown)
     }
 
     /// Evaluates the functions on versions of partitions, each of which has a weight.
@@ -154,14 +173,30 @@ impl Window {
         versions: &[(Shown, i64)],
         context: &mut Context<'_>,
     ) -> Result<Changes, StepError> {
-        let copies = versions.iter().flat_map(|(shown, _)| shown);
-        let copies = copies.flat_map(|(row, count)| std::iter::repeat_n(&row[..], *count as usize));
-        let all = self.rows.decode(copies)?;
+        let copies = || {
+            versions.iter().flat_map(|(shown, weight)| {
+                let numbers = |place: &Place| 0..place.copies;
+                shown.iter().flat_map(move |it| numbers(&it.1).map(move |copy| (it, copy, *weight)))
+            })
+        };
+        let all = self.rows.decode(copies().map(|((row, _), ..)| &row[..]))?;
+        let functions = match &self.functions {
+            Functions::Others(functions) => functions,
+            Functions::Ranks(ranks) => {
+                let column = |rank: &Rank| {
+                    let values =
+                        copies().map(|((_, place), copy, _)| place.get(*rank, copy) as i64);
+                    Arc::new(Int64Array::from_iter_values(values)) as ArrayRef
+                };
+                let weights = copies().map(|(.., weight)| weight).collect();
+                return Ok(self.extended(&all, ranks.iter().map(column).collect(), weights)?);
+            }
+        };
         let (mut parts, mut end) = (Vec::with_capacity(versions.len()), 0);
         for (shown, weight) in versions.iter().filter(|(shown, _)| !shown.is_empty()) {
-            let rows = end..end + shown.iter().map(|(_, count)| *count as usize).sum::<usize>();
+            let rows = end..end + shown.iter().map(|(_, it)| it.copies as usize).sum::<usize>();
             end = rows.end;
-            match self.with_functions(&all, rows.clone(), *weight) {
+            match self.with_functions(functions, (&all, rows.clone()), *weight) {
                 Ok(part) => parts.push(part),
                 Err(reason) => context.quarantine(&reason, weight * rows.len() as i64),
             }
@@ -171,38 +206,120 @@ impl Window {
 
     fn with_functions(
         &self,
-        all: &RecordBatch,
-        rows: Range<usize>,
+        functions: &[Arc<dyn Evaluate>],
+        (all, rows): (&RecordBatch, Range<usize>),
         weight: i64,
     ) -> Result<Changes, String> {
         let partition = all.slice(rows.start, rows.len());
-        let width = self.output.schema.fields().len() - self.functions.len();
-        let mut columns = partition.columns()[..width].to_vec();
-        for function in &self.functions {
-            columns.push(function.evaluate(&partition).map_err(|error| error.0)?);
-        }
-        Changes::of(&self.output.schema, columns, vec![weight; rows.len()])
+        let values = functions.iter().map(|it| it.evaluate(&partition).map_err(|error| error.0));
+        self.extended(&partition, values.collect::<Result<_, _>>()?, vec![weight; rows.len()])
             .map_err(|error| error.to_string())
+    }
+
+    /// Returns the output for input rows and the values of the functions.
+    fn extended(
+        &self,
+        rows: &RecordBatch,
+        values: Vec<ArrayRef>,
+        weights: Vec<i64>,
+    ) -> Result<Changes, ArrowError> {
+        let width = self.output.schema.fields().len() - values.len();
+        Changes::of(&self.output.schema, [&rows.columns()[..width], &values].concat(), weights)
+    }
+}
+
+impl<'a> Pass<'a> {
+    fn new(window: &'a Window, updates: &'a mut Vec<(Vec<u8>, i64, Copies)>) -> Pass<'a> {
+        Pass { window, positions: Default::default(), shown: Default::default(), bytes: 0, updates }
+    }
+
+    /// Merges the stored rows of a partition with its changes until both versions are beyond the
+    /// bound. Returns the changes that lie further on.
+    fn run<'c, I: Iterator<Item = (&'c [u8], Copies)>>(
+        &mut self,
+        stored: &mut Cursor<'_>,
+        partition: &[u8],
+        changes: I,
+        context: &mut Context<'_>,
+    ) -> Result<Peekable<I>, StepError> {
+        let (mut changes, left, mut has_ended_early) =
+            (changes.peekable(), context.bytes_left(), false);
+        stored.scan(partition, &mut |row, value| {
+            while let Some((new, copies)) = changes.next_if(|(new, _)| *new < row) {
+                self.visit(new, 0, copies);
+            }
+            let known = Copies::decode(value);
+            let gained = changes.next_if(|(new, _)| *new == row).map_or(0, |(_, it)| it.count);
+            self.visit(row, known.count, Copies { count: known.count + gained, ..known });
+            has_ended_early = left < self.bytes || self.positions.iter().all(|it| it.is_beyond);
+            if has_ended_early { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        if !has_ended_early {
+            changes.by_ref().for_each(|(new, copies)| self.visit(new, 0, copies));
+        }
+        context.spend(self.bytes)?;
+        Ok(changes)
+    }
+
+    /// Passes a row that had the count `before`.
+    fn visit(&mut self, row: &[u8], before: i64, mut after: Copies) {
+        let Window { bound, functions, forgets, .. } = self.window;
+        let [old, new] = &mut self.positions;
+        let peers = &row[..after.note as usize];
+        let places = [old.advance(peers, before, *bound), new.advance(peers, after.count, *bound)];
+        if *forgets && new.is_beyond {
+            after.count = 0;
+        }
+        if after.count != before {
+            self.updates.push((row.to_vec(), before, after));
+        }
+        if let (Functions::Ranks(ranks), [old, new]) = (functions, places)
+            && old.copies == new.copies
+            && ranks.iter().all(|rank| old.get(*rank, 0) == new.get(*rank, 0))
+        {
+            return;
+        }
+        for (shown, place) in self.shown.iter_mut().zip(places).filter(|it| it.1.copies != 0) {
+            let more = (ENTRY_OVERHEAD + 2 * row.len()).saturating_mul(place.copies as usize);
+            self.bytes = self.bytes.saturating_add(more);
+            shown.push((row.to_vec(), place));
+        }
+    }
+}
+
+impl Place {
+    /// Returns a rank of the copy with this number, counted from zero.
+    fn get(&self, rank: Rank, copy: u64) -> u64 {
+        match rank {
+            Rank::RowNumber => self.row_number + copy,
+            Rank::Sparse => self.rank,
+            Rank::Dense => self.dense_rank,
+        }
     }
 }
 
 impl Position {
-    /// Passes the copies of a row. Returns how many of them are shown, or `None` if the row and all
-    /// later ones are beyond the bound.
-    fn advance(&mut self, row: &[u8], copies: Copies, bound: Bound) -> Option<u64> {
-        let (first, count) = (self.rows, copies.count.unsigned_abs());
+    /// Passes `count` copies of a row that begins with `peers`, and returns those that are shown.
+    fn advance(&mut self, peers: &[u8], count: i64, bound: Bound) -> Place {
+        if count == 0 || self.is_beyond {
+            return Place::default();
+        }
+        let (first, count) = (self.rows, count.unsigned_abs());
         self.rows += count;
-        let peers = &row[..copies.note as usize];
-        if !matches!(bound, Bound::Rows { .. }) && self.peers.as_deref() != Some(peers) {
+        if first == 0 || self.peers != peers {
             (self.rank, self.dense_rank) = (first + 1, self.dense_rank + 1);
-            self.peers = Some(peers.to_vec());
+            peers.clone_into(&mut self.peers);
         }
-        match bound {
+        let shown = match bound {
             Bound::Rows { start, end } => {
-                (first < end).then(|| self.rows.min(end).saturating_sub(first.max(start)))
+                (first < end).then(|| first.max(start)..self.rows.min(end))
             }
-            Bound::Rank(last) => (self.rank <= last).then_some(count),
-            Bound::DenseRank(last) => (self.dense_rank <= last).then_some(count),
-        }
+            Bound::Rank(last) => (self.rank <= last).then_some(first..self.rows),
+            Bound::DenseRank(last) => (self.dense_rank <= last).then_some(first..self.rows),
+        };
+        self.is_beyond = shown.is_none();
+        let Range { start, end } = shown.unwrap_or_default();
+        let (rank, dense_rank) = (self.rank, self.dense_rank);
+        Place { copies: end.saturating_sub(start), row_number: start + 1, rank, dense_rank }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use alluvium_views::dataflow::{Bound, Operator, SortKey, Window, nullable};
+use alluvium_views::dataflow::{Bound, Functions, Operator, Rank, SortKey, Window, nullable};
 use alluvium_views::fold::{Evaluate, EvaluateError};
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, SchemaRef};
@@ -37,7 +37,7 @@ impl Evaluate for OverPartition {
 struct Spec<'a> {
     partition: &'a [Expr],
     order: &'a [SortExpr],
-    functions: Vec<Arc<dyn Evaluate>>,
+    functions: Functions,
     bound: Bound,
     output: SchemaRef,
     note: Note,
@@ -76,6 +76,8 @@ impl Builder<'_> {
                 let function = create_window_expr(expr, &columns, props, &context)?;
                 functions.push(Arc::new(OverPartition(function)));
             }
+            let ranks = exprs.iter().map(rank_of).collect::<Option<_>>();
+            let functions = ranks.map_or(Functions::Others(functions), Functions::Ranks);
             let operator = format!("Window: {}", listed(exprs));
             let note = match bound {
                 Some(_) => Note::new(operator, BOUNDED),
@@ -121,7 +123,8 @@ impl Builder<'_> {
             _ => Note::new(format!("Rows {} to {end} by {}", start + 1, listed(&keys)), BOUNDED),
         };
         let (output, bound) = (nullable(input.schema().fields()), Bound::Rows { start, end });
-        let spec = Spec { partition: &[], order, functions: Vec::new(), bound, output, note };
+        let functions = Functions::Ranks(Vec::new());
+        let spec = Spec { partition: &[], order, functions, bound, output, note };
         let edge = self.add_window((edge, input.schema()), spec)?;
         Ok(Edge { order: sorted_columns(order, input.schema()), ..edge })
     }
@@ -147,6 +150,15 @@ pub(crate) fn function_of(expr: &Expr) -> Option<&WindowFunction> {
     }
 }
 
+fn rank_of(expr: &Expr) -> Option<Rank> {
+    match function_of(expr)?.fun.name() {
+        "row_number" => Some(Rank::RowNumber),
+        "rank" => Some(Rank::Sparse),
+        "dense_rank" => Some(Rank::Dense),
+        _ => None,
+    }
+}
+
 fn same_window(one: &Expr, other: &Expr) -> bool {
     function_of(one).zip(function_of(other)).is_some_and(|(one, other)| {
         one.params.partition_by == other.params.partition_by
@@ -157,20 +169,17 @@ fn same_window(one: &Expr, other: &Expr) -> bool {
 /// Returns the bound that a condition puts on the rows of a window whose functions are all ranks.
 /// The rank of a row does not depend on later rows, so those can be left out.
 fn bound_of(condition: &Expr, window: &logical::Window) -> Option<Bound> {
-    let names = window.window_expr.iter().map(|expr| Some(function_of(expr)?.fun.name()));
-    let names = names.collect::<Option<Vec<&str>>>()?;
-    let is_rank = |name: &&str| ["row_number", "rank", "dense_rank"].contains(name);
-    let is_one_window = window.window_expr.windows(2).all(|pair| same_window(&pair[0], &pair[1]));
-    if !is_one_window || !names.iter().all(is_rank) {
+    let ranks = window.window_expr.iter().map(rank_of).collect::<Option<Vec<Rank>>>()?;
+    if !window.window_expr.windows(2).all(|pair| same_window(&pair[0], &pair[1])) {
         return None;
     }
     split_conjunction(condition).into_iter().find_map(|term| {
         let (column, last) = upper_limit(term)?;
         let index = column_of(column, &window.schema)?;
-        Some(match names[index.checked_sub(window.input.schema().fields().len())?] {
-            "rank" => Bound::Rank(last),
-            "dense_rank" => Bound::DenseRank(last),
-            _ => Bound::Rows { start: 0, end: last },
+        Some(match ranks[index.checked_sub(window.input.schema().fields().len())?] {
+            Rank::Sparse => Bound::Rank(last),
+            Rank::Dense => Bound::DenseRank(last),
+            Rank::RowNumber => Bound::Rows { start: 0, end: last },
         })
     })
 }
