@@ -199,6 +199,7 @@ impl Run<'_> {
                 schema: SchemaRef::clone(&self.schema),
             },
             BATCH_ROWS,
+            false,
         );
         let skipped = kept(deleted, file.first, file.end) - (end - self.session.position);
         batches.skip(skipped)?;

@@ -45,8 +45,8 @@ pub struct Batches<S = Input> {
     read: VecDeque<RecordBatch>,
     /// Number of rows before the next batch.
     position: u64,
-    /// Checksum of the rows before `position`.
-    checksum: Checksum,
+    /// Checksum of the rows before `position`, if a later run may compare it.
+    checksum: Option<Checksum>,
     /// The required end of the next batch, if some partitions already hold that batch.
     next_end: Option<u64>,
     /// The batch size of an earlier run, and the number of further batches that must use it.
@@ -55,14 +55,15 @@ pub struct Batches<S = Input> {
 
 impl<S: RowSource> Batches<S> {
     /// Creates batches of `batch_rows` rows, or fewer if the rows are large or the input ends.
-    pub fn new(source: S, batch_rows: u64) -> Batches<S> {
+    /// The checksum takes a third of the time, so it is optional.
+    pub fn new(source: S, batch_rows: u64, has_checksum: bool) -> Batches<S> {
         Batches {
             source,
             batch_rows,
             batch_bytes_max: alluvium_client::producer::BATCH_BYTES_MAX,
             read: VecDeque::new(),
             position: 0,
-            checksum: Checksum::default(),
+            checksum: has_checksum.then(Checksum::default),
             next_end: None,
             earlier: None,
         }
@@ -84,8 +85,8 @@ impl<S: RowSource> Batches<S> {
     }
 
     /// Returns the checksum of the rows up to the end of the last batch.
-    pub fn checksum(&self) -> &Checksum {
-        &self.checksum
+    pub fn checksum(&self) -> Option<u64> {
+        self.checksum.as_ref().map(Checksum::value)
     }
 
     /// Skips `rows` rows and returns the number skipped, which is smaller only if the input ends.
@@ -104,8 +105,7 @@ impl<S: RowSource> Batches<S> {
         let count = self.available().min(position - self.position);
         if count != 0 {
             let passed = self.take(count);
-            self.checksum.add(&self.source.compared(&passed));
-            self.position += count;
+            self.pass(&passed);
         }
         Ok(self.position < position)
     }
@@ -165,10 +165,15 @@ impl<S: RowSource> Batches<S> {
     }
 
     fn advance(&mut self, batch: &RecordBatch, rows: Bytes) -> EncodedBatch {
-        let event_count = row_count(batch);
-        self.position += event_count;
-        self.checksum.add(&self.source.compared(batch));
-        EncodedBatch { rows, event_count, is_json: json_rows::is_json(batch) }
+        self.pass(batch);
+        EncodedBatch { rows, event_count: row_count(batch), is_json: json_rows::is_json(batch) }
+    }
+
+    fn pass(&mut self, rows: &RecordBatch) {
+        self.position += row_count(rows);
+        if let Some(checksum) = &mut self.checksum {
+            checksum.add(&self.source.compared(rows));
+        }
     }
 
     /// Takes up to `wanted` buffered rows and halves the batch until it fits the size limit, so the
@@ -295,7 +300,7 @@ mod tests {
 
     fn batches(sizes: &[i64], batch_rows: u64, text_bytes: usize) -> Batches<Pieces> {
         let pieces = Pieces { sizes: sizes.iter().copied().collect(), first: 0, text_bytes };
-        let mut batches = Batches::new(pieces, batch_rows);
+        let mut batches = Batches::new(pieces, batch_rows, true);
         batches.batch_bytes_max = 4_096;
         batches
     }
@@ -344,7 +349,7 @@ mod tests {
             rest.source.sizes.push_back(2);
             assert_eq!(rest.skip(end).unwrap(), end);
             assert_eq!(ends(&mut rest), whole[index + 1..]);
-            assert_eq!(rest.checksum().value(), all.checksum().value());
+            assert_eq!(rest.checksum().unwrap(), all.checksum().unwrap());
         }
     }
 

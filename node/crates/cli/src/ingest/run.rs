@@ -45,7 +45,7 @@ pub async fn append(
     let appender = Appender::new(client, &target.name, producer);
     let mut run = Run {
         progress: Progress::new(&target.name, input.bytes_total(), args.quiet),
-        batches: Batches::new(input, args.batch_rows),
+        batches: Batches::new(input, args.batch_rows, args.producer.is_some()),
         stalls: StallReporter::new(client.addr(), appender.trouble()),
         appender,
         dead_letters,
@@ -124,7 +124,9 @@ impl Run {
 
     /// Returns the position after the last batch.
     fn position(&self) -> Result<Position, CliError> {
-        Position::new(self.batches.position(), self.batches.checksum().value())
+        let checksum = self.batches.checksum();
+        let position = Position::new(self.batches.position(), checksum.unwrap_or_default())?;
+        Ok(if checksum.is_some() { position } else { position.unchecked() })
     }
 
     async fn append_all(&mut self, name: &str, first: u64) -> Result<(), CliError> {
