@@ -14,6 +14,7 @@ pub mod retry;
 pub mod sqlstate;
 pub mod throttle;
 
+use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -241,13 +242,23 @@ impl StatementService {
             }
             completion_guard.finish(ended);
         };
-        // Statements run on their own runtime, so that a long one cannot delay appends.
-        self.runtime.spawn(run.instrument(span));
+        self.launch(run.instrument(span));
         Ok(async move {
             let ResultHeader { schema, as_of, tag, notices } =
                 begun.await.unwrap_or_else(|_| Err(completion::aborted()))?;
             Ok(RunningStatement { schema, as_of, tag, notices, batches })
         })
+    }
+
+    /// Runs a statement on the query runtime, where a long one cannot delay appends. A caller on
+    /// that runtime takes the first turn itself, so a lookup needs no task and wakes no thread.
+    fn launch(&self, run: impl Future<Output = ()> + Send + 'static) {
+        let mut run = Box::pin(run);
+        let is_here = Handle::try_current().is_ok_and(|it| it.id() == self.runtime.id());
+        // After a panic, the statement's completion guard reports the error.
+        if !is_here || AssertUnwindSafe(&mut run).catch_unwind().now_or_never().is_none() {
+            self.runtime.spawn(run);
+        }
     }
 }
 
