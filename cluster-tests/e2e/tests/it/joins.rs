@@ -19,6 +19,8 @@ async fn joins_run_on_the_nodes_that_hold_the_events() {
     let sum = ROWS * (ROWS - 1) / 2;
     let cases = [
         ("shops b ON a.n % 100 = b.n", "NetworkBroadcastExec", 1..100_000),
+        // Both streams are partitioned by this key, so only the sums travel.
+        ("payments b ON a.n = b.n", "HashJoinExec", 1..10_000),
         // The shuffle moves two thirds of three 8-byte columns, compressed.
         ("payments b ON a.mirrored = b.n", "NetworkShuffleExec", ROWS..16 * ROWS),
     ];

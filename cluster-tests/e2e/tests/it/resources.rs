@@ -1,12 +1,14 @@
-//! Many partitions and groups within little memory, and many segments within few open files.
+//! Many partitions and groups within little memory, many segments within few open files, and the
+//! disk space of the log.
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use cluster_e2e::cluster::status::poll;
 use cluster_e2e::node::Node;
 use cluster_e2e::node::NodeOptions;
 
-use crate::steps::{SEAL_AT_ONCE, WAIT_MAX, number, run, wait_sealed};
+use crate::steps::{SEAL_AT_ONCE, WAIT_MAX, number, run, sealing_node, wait_sealed};
 
 /// The tails fill their share of memory while each is still below a megabyte.
 #[tokio::test]
@@ -83,5 +85,29 @@ async fn views_with_more_groups_than_fit_into_memory_equal_their_queries() -> Re
         }
         run(&client, &["DROP MATERIALIZED VIEW v"]).await?;
     }
+    Ok(())
+}
+
+/// These events fit into a memtable of the log, so no flush or compaction would remove them.
+#[tokio::test]
+async fn the_log_gives_up_its_disk_space_after_a_bulk_load() -> Result<()> {
+    let (mut node, client) = sealing_node().await?;
+    let insert = "INSERT INTO s SELECT repeat('x', 1000) FROM range(60000)";
+    run(&client, &["CREATE STREAM s (t TEXT)", insert]).await?;
+    poll(WAIT_MAX, async || {
+        let mut bytes = 0;
+        for file in std::fs::read_dir(node.data_dir().join("raft"))? {
+            bytes += file?.metadata()?.len();
+        }
+        ensure!(bytes < 5 << 20, "the log has {bytes} bytes");
+        Ok(Some(()))
+    })
+    .await?;
+    node.kill().await?;
+    node.restart().await?;
+    assert_eq!(
+        number(&node.client().await?, "SELECT sum(length(t))::bigint FROM s").await?,
+        60_000_000
+    );
     Ok(())
 }

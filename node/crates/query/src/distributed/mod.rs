@@ -6,7 +6,8 @@
 //! - A statement with few remote events runs on the coordinator. It *pulls* those events: a replica
 //!   executes a *fragment*, which is a scan with a filter and a limit (`pull`).
 //! - Any other is cut into *stages* (`stages`), each of which runs as one *task* on each of the
-//!   statement's nodes (`routing`, `worker`). Tasks exchange rows through `channel`.
+//!   statement's nodes (`routing`, `worker`). Tasks exchange rows through `channel`, unless the
+//!   partitioning of their streams makes that unnecessary (`colocation`).
 //!
 //! Invariant: routing affects speed but never the result. A scan names offsets instead of files,
 //! and pulls those that its node cannot read (`scan`).
@@ -17,7 +18,9 @@
 mod batches;
 mod channel;
 pub(crate) mod codec;
+mod colocation;
 mod coordinator;
+mod local;
 mod memory;
 mod metrics;
 pub(crate) mod pull;

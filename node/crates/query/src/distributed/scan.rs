@@ -35,6 +35,7 @@ use tokio::sync::OnceCell;
 
 use super::batches::RECEIVED;
 use super::codec::{Codec, Expression};
+use super::colocation::Placement;
 use super::routing::Routing;
 use super::{Plan, metrics};
 use crate::error::SqlError;
@@ -225,6 +226,19 @@ impl RangeScanExec {
     fn with_scan(&self, scan: Scan) -> Plan {
         let (opened, metrics) = (Arc::default(), ExecutionPlanMetricsSet::new());
         Arc::new(RangeScanExec { scan, opened, metrics, ..self.clone() })
+    }
+
+    /// Returns the placement of the rows, if the stream has a key and every task reads a part of it.
+    /// Otherwise a shuffle gives the statement more memory.
+    pub(super) fn placement(&self) -> Option<Placement> {
+        let (Scan { stream, definition, columns, .. }, routing) =
+            (&self.scan, self.routing.as_ref()?);
+        let partitions = (0..definition.partitions).map(PartitionNumber);
+        let tasks = Vec::from_iter(partitions.map(|it| routing.task_of(*stream, it)));
+        let holders = |key: &usize| (0..columns.len()).filter(|it| columns[*it] == *key).collect();
+        let key = Vec::from_iter(definition.partition_by.iter().map(holders));
+        let is_spread = (0..routing.nodes.len()).all(|task| tasks.contains(&task));
+        (is_spread && !key.is_empty()).then_some(Placement { tasks, key })
     }
 
     fn partitions(&self) -> usize {

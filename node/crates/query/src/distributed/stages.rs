@@ -31,7 +31,9 @@ use futures::FutureExt;
 
 use super::Plan;
 use super::codec::Codec;
+use super::colocation::colocate;
 use super::coordinator::CoordinatorExec;
+use super::local::reveal;
 use super::routing::Routing;
 use super::scan::RangeScanExec;
 
@@ -86,6 +88,7 @@ impl QueryPlanner for Planned {
 /// Returns the plan as the stages of a `DistributedExec`.
 fn cut(plan: Plan, routing: &Routing, options: &ConfigOptions) -> Result<Plan> {
     let (codec, tasks) = (Codec::on(&routing.node)?, routing.nodes.len());
+    let plan = colocate(&plan, &|plan| stays(plan, &codec))?;
     let checker = codec.clone();
     let task_count = move |event: DesiredTaskCountEvent<'_>| {
         if event.plan.is::<RangeScanExec>() {
@@ -116,6 +119,7 @@ fn cut(plan: Plan, routing: &Routing, options: &ConfigOptions) -> Result<Plan> {
     if !stages.is::<DistributedExec>() {
         return not_impl_err!("no stage can have several tasks");
     }
+    let stages = reveal(stages)?;
     stages.apply(|plan| {
         if plan.as_network_boundary().is_some_and(|it| 1 < it.input_stage().task_count()) {
             if plan.is::<NetworkShuffleExec>() && plan.output_ordering().is_some() {

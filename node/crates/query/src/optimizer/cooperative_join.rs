@@ -1,7 +1,7 @@
 //! Cooperative yielding for joins that produce many rows from few.
 //!
 //! Deadlines and cancellation take effect only when a statement yields. DataFusion makes sources
-//! yield periodically, but a cross join can poll its source once and then produce rows for minutes,
+//! yield periodically, but a join can poll its source once and then produce rows for minutes,
 //! so it must yield as well.
 
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use datafusion::error::Result;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::coop::CooperativeExec;
-use datafusion::physical_plan::joins::{CrossJoinExec, NestedLoopJoinExec};
+use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec};
 
-/// Wraps cross joins and nested loop joins in a [`CooperativeExec`].
+/// Wraps joins in a [`CooperativeExec`].
 #[derive(Debug)]
 pub(crate) struct CooperativeJoins;
 
@@ -33,8 +33,9 @@ impl PhysicalOptimizerRule for CooperativeJoins {
         _config: &ConfigOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         plan.transform_up(|plan| {
-            let multiplies = plan.downcast_ref::<CrossJoinExec>().is_some()
-                || plan.downcast_ref::<NestedLoopJoinExec>().is_some();
+            let multiplies = plan.is::<CrossJoinExec>()
+                || plan.is::<NestedLoopJoinExec>()
+                || plan.is::<HashJoinExec>();
             if !multiplies {
                 return Ok(Transformed::no(plan));
             }

@@ -44,6 +44,16 @@ fn queries() -> Vec<String> {
         all.push(format!(
             "SELECT a.t, count(*) FROM {a} a JOIN {b} b USING (k) GROUP BY 1 ORDER BY 1"
         ));
+        // An aggregate by the partition key stays in place, and the other input may not.
+        let groups = |of| format!("(SELECT k, count(*) AS n FROM {of} GROUP BY k)");
+        for kind in ["INNER", "LEFT", "FULL"] {
+            let join = format!("{} a {kind} JOIN {} b ON a.k = b.k", groups(a), groups(b));
+            all.push(format!("SELECT * FROM {join} ORDER BY 1, 2, 3, 4"));
+            let join = format!("{a} a {kind} JOIN {b} b ON a.k = b.k");
+            all.push(format!("SELECT b.k, count(*) FROM {join} GROUP BY 1 ORDER BY 1"));
+        }
+        let both = format!("{} UNION ALL {}", groups(a), groups(b));
+        all.push(format!("SELECT k, sum(n) FROM ({both}) GROUP BY k ORDER BY k"));
         for on in conditions {
             for kind in ["INNER", "LEFT", "RIGHT", "FULL"] {
                 let join = format!("{a} a {kind} JOIN {b} b ON ({on})");
@@ -82,7 +92,14 @@ async fn the_exchange_follows_from_the_join_type() {
         ("big LEFT JOIN small USING (k)", 1, 0),
         // Every node would emit the unmatched rows of a broadcast input.
         ("small LEFT JOIN big USING (k)", 0, 2),
-        ("big FULL JOIN twin USING (k)", 0, 2),
+        ("big FULL JOIN thirds USING (k)", 0, 2),
+        ("big FULL JOIN twin USING (t)", 0, 2),
+        // Equal keys of these streams are on the same node.
+        ("big JOIN twin USING (k)", 0, 0),
+        ("big FULL JOIN twin USING (k)", 0, 0),
+        ("small JOIN big USING (k) JOIN twin ON big.k = twin.k", 1, 0),
+        ("big JOIN (SELECT k FROM twin GROUP BY k HAVING count(*) > 1) USING (k)", 0, 0),
+        ("big JOIN (SELECT k FROM by_text GROUP BY k HAVING count(*) > 1) USING (k)", 1, 1),
     ] {
         let plan = world.plan(&format!("SELECT sum(big.v) FROM {from}")).await;
         let count = |operator| plan.matches(operator).count();

@@ -234,6 +234,8 @@ async fn a_runaway_join_is_cancelled_promptly() {
          CROSS JOIN generate_series(1, 200000) b",
         "SELECT count(*) FROM generate_series(1, 200000) a \
          JOIN generate_series(1, 200000) b ON a.value * 3 < b.value * b.value",
+        "SELECT sum(a.value * b.value % 7) FROM generate_series(1, 200000) a \
+         JOIN generate_series(1, 200000) b ON a.value % 2 = b.value % 2",
     ] {
         let begun = std::time::Instant::now();
         let ended = tokio::time::timeout(Duration::from_millis(100), world.csv(sql)).await;
