@@ -1,16 +1,17 @@
-//! Partial aggregation by a single integer or text key that avoids the hash table for most rows.
+//! Partial aggregation by one or two integer, time or text keys that avoids the hash table for most
+//! rows.
 //!
-//! With many groups, DataFusion's hash table misses the CPU caches on nearly every row.
-//! [`DirectMap`] exploits that ids are mostly dense and often ordered. [`TextMap`] exploits that
-//! text is mostly dictionary-encoded. If nearly all text values turn out to be distinct, each row
-//! is passed on as its own group, as in DataFusion. The accumulators and the final aggregate are
+//! With many groups, DataFusion's hash table misses the CPU caches on nearly every row. A
+//! [`GroupMap`] exploits that ids and times are mostly dense and often ordered, and that text is
+//! mostly dictionary-encoded. If nearly all texts or pairs turn out to be distinct, each row is
+//! passed on as its own group, as in DataFusion. The accumulators and the final aggregate are
 //! DataFusion's.
 
 use std::fmt;
 use std::sync::Arc;
 
-use alluvium_views::kernels::direct_map::{DirectMap, SLOTS};
-use alluvium_views::kernels::text_map::TextMap;
+use alluvium_views::kernels::direct_map::SLOTS;
+use alluvium_views::kernels::group_map::GroupMap;
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
@@ -73,22 +74,24 @@ fn fits(aggregate: &AggregateExec) -> bool {
     let is_grouped = |function: &Arc<AggregateFunctionExpr>| {
         function.groups_accumulator_supported() && function.order_bys().is_empty()
     };
-    // An integer key may be assigned more than one state, so states must be small.
+    // A key other than a single text may be assigned more than one state, so states must be small.
     let is_small = |function: &Arc<AggregateFunctionExpr>| {
         let states = function.state_fields();
         states.is_ok_and(|states| states.iter().all(|it| it.data_type().is_primitive()))
     };
-    let takes = |key: &DataType| {
-        *key == DataType::Utf8View
-            || DirectMap::takes(key) && aggregate.aggr_expr().iter().all(is_small)
-    };
+    let key = key_types(aggregate);
     *aggregate.mode() == AggregateMode::Partial
         && *aggregate.input_order_mode() == InputOrderMode::Linear
         && aggregate.limit_options().is_none()
         && aggregate.group_expr().is_single()
-        && aggregate.group_expr().expr().len() == 1
         && aggregate.aggr_expr().iter().all(is_grouped)
-        && takes(aggregate.schema().field(0).data_type())
+        && GroupMap::takes(&key)
+        && (key == [DataType::Utf8View] || aggregate.aggr_expr().iter().all(is_small))
+}
+
+fn key_types(aggregate: &AggregateExec) -> Vec<DataType> {
+    let (schema, count) = (aggregate.schema(), aggregate.group_expr().expr().len());
+    schema.fields().iter().take(count).map(|field| field.data_type().clone()).collect()
 }
 
 fn reads_many(plan: &Plan) -> Result<bool> {
@@ -111,50 +114,6 @@ struct DirectAggregateExec {
 impl DirectAggregateExec {
     fn like(plain: &AggregateExec) -> Plan {
         Arc::new(Self { plain: plain.clone(), metrics: ExecutionPlanMetricsSet::new() })
-    }
-}
-
-/// Maps keys to group indexes.
-enum GroupMap {
-    Integers(DirectMap),
-    Texts(TextMap),
-}
-
-impl GroupMap {
-    fn new(key: &DataType) -> GroupMap {
-        if DirectMap::takes(key) {
-            GroupMap::Integers(DirectMap::new(key))
-        } else {
-            GroupMap::Texts(TextMap::default())
-        }
-    }
-
-    fn number(&mut self, keys: &ArrayRef, numbers: &mut Vec<usize>) {
-        match self {
-            GroupMap::Integers(map) => map.number(keys, numbers),
-            GroupMap::Texts(map) => map.number(keys.as_string_view(), numbers),
-        }
-    }
-
-    fn count(&self) -> usize {
-        match self {
-            GroupMap::Integers(map) => map.count(),
-            GroupMap::Texts(map) => map.count(),
-        }
-    }
-
-    fn bytes(&self) -> usize {
-        match self {
-            GroupMap::Integers(map) => map.bytes(),
-            GroupMap::Texts(map) => map.bytes(),
-        }
-    }
-
-    fn take(&mut self) -> ArrayRef {
-        match self {
-            GroupMap::Integers(map) => map.take(),
-            GroupMap::Texts(map) => map.take(),
-        }
     }
 }
 
@@ -189,7 +148,7 @@ impl Groups {
             self.add(&rows)?;
             row_count += rows.num_rows();
             let (count, (rows_min, share)) = (self.map.count(), self.skip_threshold);
-            self.is_skipping = matches!(self.map, GroupMap::Texts(_))
+            self.is_skipping = !matches!(self.map, GroupMap::Integers(..))
                 && rows_min <= row_count
                 && share * (row_count as f64) < count as f64;
             let bytes = self.map.bytes() + self.states.iter().map(|it| it.size()).sum::<usize>();
@@ -203,7 +162,7 @@ impl Groups {
             return Ok(None);
         }
         self.metrics.record_output(self.map.count());
-        let mut columns = vec![self.map.take()];
+        let mut columns = self.map.take()?;
         for states in &mut self.states {
             columns.extend(states.state(EmitTo::All)?);
         }
@@ -214,7 +173,7 @@ impl Groups {
     fn add(&mut self, rows: &RecordBatch) -> Result<()> {
         let _timer = self.metrics.elapsed_compute().timer();
         let (keys, arguments) = self.columns(rows)?;
-        self.map.number(&keys, &mut self.numbers);
+        self.map.number(&keys, &mut self.numbers)?;
         for (states, (values, passes)) in self.states.iter_mut().zip(arguments) {
             let passes = passes.as_ref().map(AsArray::as_boolean);
             states.update_batch(&values, &self.numbers, passes, self.map.count())?;
@@ -225,8 +184,7 @@ impl Groups {
     /// Converts each row to its own group.
     fn pass_through(&self, rows: &RecordBatch) -> Result<RecordBatch> {
         let _timer = self.metrics.elapsed_compute().timer();
-        let (keys, arguments) = self.columns(rows)?;
-        let mut columns = vec![keys];
+        let (mut columns, arguments) = self.columns(rows)?;
         for (states, (values, passes)) in self.states.iter().zip(arguments) {
             let passes = passes.as_ref().map(AsArray::as_boolean);
             columns.extend(states.convert_to_state(&values, passes)?);
@@ -237,7 +195,7 @@ impl Groups {
     }
 
     /// Evaluates the group keys and the arguments of each function.
-    fn columns(&self, rows: &RecordBatch) -> Result<(ArrayRef, Vec<Arguments>)> {
+    fn columns(&self, rows: &RecordBatch) -> Result<(Vec<ArrayRef>, Vec<Arguments>)> {
         let column =
             |expr: &Arc<dyn PhysicalExpr>| expr.evaluate(rows)?.into_array(rows.num_rows());
         let mut arguments = Vec::with_capacity(self.states.len());
@@ -245,7 +203,8 @@ impl Groups {
             let values = function.expressions().iter().map(column).collect::<Result<_>>()?;
             arguments.push((values, filter.as_ref().map(column).transpose()?));
         }
-        Ok((column(&self.plain.group_expr().expr()[0].0)?, arguments))
+        let keys = self.plain.group_expr().expr().iter().map(|(key, _)| column(key));
+        Ok((keys.collect::<Result<_>>()?, arguments))
     }
 }
 
@@ -299,7 +258,7 @@ impl ExecutionPlan for DirectAggregateExec {
         let options = &task.session_config().options().execution;
         let groups = Groups {
             plain: self.plain.clone(),
-            map: GroupMap::new(self.schema().field(0).data_type()),
+            map: GroupMap::new(&key_types(&self.plain)),
             numbers: Vec::new(),
             states: states.collect::<Result<_>>()?,
             skip_threshold: (

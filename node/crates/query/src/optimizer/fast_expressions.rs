@@ -3,7 +3,8 @@
 //! For `a AND b`, DataFusion copies all columns of the rows that pass `a` before it evaluates `b`.
 //! That costs more than comparing numbers. Numeric comparisons therefore move into their own
 //! filter, which evaluates each of them on every row. The remaining predicates see only the rows
-//! that pass it.
+//! that pass it. A date that is compared with a timestamp, as in `day < DATE '…' + INTERVAL '…'`,
+//! is compared with a date instead of being converted.
 //!
 //! Invariant: results equal DataFusion's. Only expressions that cannot fail are evaluated on
 //! additional rows.
@@ -11,14 +12,16 @@
 use std::fmt;
 use std::sync::Arc;
 
+use alluvium_formats::calendar::MICROS_PER_DAY;
 use arrow::array::{AsArray, RecordBatch};
 use arrow::compute::and_kleene;
 use arrow::datatypes::{DataType, Schema};
+use datafusion::common::ScalarValue;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::error::Result;
 use datafusion::logical_expr::{ColumnarValue, Operator};
-use datafusion::physical_expr::expressions::{BinaryExpr, Column, Literal};
+use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, Literal, lit};
 use datafusion::physical_expr::{PhysicalExpr, conjunction, split_conjunction};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
@@ -56,15 +59,17 @@ impl PhysicalOptimizerRule for FastExpressions {
 
 fn comparisons_first(filter: &FilterExec) -> Result<Option<Plan>> {
     let schema = filter.input().schema();
-    let all = split_conjunction(filter.predicate()).into_iter().cloned();
+    let terms = split_conjunction(filter.predicate());
+    let has_dates = terms.iter().any(|it| as_dates(it, &schema).is_some());
+    let all = terms.into_iter().map(|it| as_dates(it, &schema).unwrap_or_else(|| Arc::clone(it)));
     let (cheap, others): (Vec<_>, Vec<_>) = all.partition(|it| compares_numbers(it, &schema));
-    if cheap.len() < 2 {
+    if cheap.len() < 2 && !has_dates {
         return Ok(None);
     }
     let both = |left, right| -> Expr {
         Arc::new(FastExpr { plain: BinaryExpr::new(left, Operator::And, right) })
     };
-    let cheap = cheap.into_iter().reduce(both).expect("there are at least two comparisons");
+    let cheap = cheap.into_iter().reduce(both).expect("there is a comparison");
     let last = FilterExecBuilder::from(filter);
     let last = if others.is_empty() {
         last.with_predicate(cheap)
@@ -73,6 +78,23 @@ fn comparisons_first(filter: &FilterExec) -> Result<Option<Plan>> {
         last.with_input(Arc::new(first)).with_predicate(conjunction(others))
     };
     Ok(Some(Arc::new(last.build()?)))
+}
+
+/// Rewrites an inequality between a date column and a timestamp without a time zone.
+fn as_dates(expr: &Expr, schema: &Schema) -> Option<Expr> {
+    let comparison = expr.downcast_ref::<BinaryExpr>()?;
+    let date = comparison.left().downcast_ref::<CastExpr>()?.expr();
+    let time = comparison.right().downcast_ref::<Literal>()?.value();
+    let ScalarValue::TimestampMicrosecond(Some(micros), None) = *time else { return None };
+    let day = micros.div_euclid(MICROS_PER_DAY);
+    let day = match comparison.op() {
+        Operator::LtEq | Operator::Gt => day,
+        Operator::Lt | Operator::GtEq => day + i64::from(micros % MICROS_PER_DAY != 0),
+        _ => return None,
+    };
+    let day = lit(ScalarValue::Date32(Some(day.try_into().ok()?)));
+    (date.is::<Column>() && date.data_type(schema).ok()? == DataType::Date32)
+        .then(|| Arc::new(BinaryExpr::new(Arc::clone(date), *comparison.op(), day)) as Expr)
 }
 
 /// Returns true for a comparison of numeric columns or literals, including times and dates.

@@ -1,5 +1,5 @@
-//! Tests that direct aggregation agrees with DataFusion's. It applies only to segments, so the same
-//! events in tails provide the expected results.
+//! Tests that direct aggregation and rewritten filters agree with DataFusion's. They apply only to
+//! segments, so the same events in tails provide the expected results.
 
 use crate::world::World;
 
@@ -16,6 +16,15 @@ const TEXT_GROUPS: [&str; 4] = [
     "SELECT t, approx_distinct(k) AS a, count(DISTINCT k) AS b, max(u) AS c FROM facts GROUP BY t",
     "SELECT count(*) AS a, sum(length(t)) AS b FROM (SELECT t FROM facts GROUP BY t)",
     NEARLY_ALL_DIFFERENT,
+];
+
+/// Covers times, and pairs with few and with nearly all different values.
+const TIMES_AND_PAIRS: [&str; 5] = [
+    "SELECT to_timestamp(k % 900 * 60) AS at, count(*) AS a FROM facts GROUP BY 1",
+    "SELECT DATE '2026-01-01' + (k % 40)::int AS day, t, sum(n) AS a FROM facts GROUP BY 1, 2",
+    "SELECT t, k * k % 31 AS k, avg(n) AS a, count(*) AS b FROM facts GROUP BY 1, 2",
+    "SELECT u, t, max(k) AS a FROM facts GROUP BY 1, 2",
+    "SELECT k, n % 3 AS r FROM facts GROUP BY 1, 2",
 ];
 
 const NEARLY_ALL_DIFFERENT: &str = "SELECT a, count(*) AS n, sum(b) AS b, min(u) AS u FROM (\
@@ -35,7 +44,7 @@ async fn facts(memory_bytes_max: usize) -> World {
 
 /// Asserts that the results are the same before and after sealing.
 async fn compare(world: &World, groups: &[&str]) {
-    let queries = groups.iter().map(|groups| format!("{groups} ORDER BY 1 LIMIT 30000"));
+    let queries = groups.iter().map(|groups| format!("{groups} ORDER BY 1, 2 LIMIT 30000"));
     let mut expected = Vec::new();
     for sql in queries {
         assert!(!world.plan(&sql).await.contains("DirectAggregateExec"), "{sql}");
@@ -52,7 +61,9 @@ async fn compare(world: &World, groups: &[&str]) {
 async fn groups_are_the_same_with_much_memory_and_with_little() {
     for memory_bytes_max in [1 << 30, 16 << 20] {
         compare(&facts(memory_bytes_max).await, &GROUPS).await;
+        compare(&facts(memory_bytes_max).await, &TIMES_AND_PAIRS[..3]).await;
     }
+    compare(&facts(1 << 30).await, &TIMES_AND_PAIRS[3..]).await;
     compare(&facts(16 << 20).await, &TEXT_GROUPS[..1]).await;
 }
 
@@ -65,5 +76,28 @@ async fn texts_are_grouped_unless_nearly_all_are_different() {
         let (_, last) = done.rsplit_once("DirectAggregateExec").expect(&done);
         let (_, skipped) = last.split_once("skipped_aggregation_rows=").expect(&done);
         assert_eq!(!skipped.starts_with('0'), is_skipped, "{done}");
+    }
+}
+
+#[tokio::test]
+async fn dates_are_compared_with_timestamps_without_a_cast() {
+    let world = World::new();
+    let days = "CREATE STREAM days (day DATE); INSERT INTO days \
+                SELECT DATE '1970-01-01' + nullif(value - 3, 3)::int FROM range(7)";
+    world.script(days).await;
+    let mut expected = Vec::new();
+    for time in ["1969-12-31", "1969-12-31 12:00", "1970-01-02", "1970-01-02 00:00:00.000001"] {
+        for operator in ["<", "<=", ">", ">=", "=", "<>"] {
+            let sql =
+                format!("SELECT day FROM days WHERE day {operator} TIMESTAMP '{time}' ORDER BY 1");
+            expected.push((world.rows(&sql).await, operator, sql));
+        }
+    }
+    world.host.seal("days").unwrap();
+    for (expected, operator, sql) in expected {
+        assert_eq!(world.rows(&sql).await, expected, "{sql}");
+        let plan = world.plan(&sql).await;
+        let has_cast = plan.lines().any(|it| it.contains("FilterExec") && it.contains("CAST"));
+        assert!(!has_cast || ["=", "<>"].contains(&operator), "{plan}");
     }
 }

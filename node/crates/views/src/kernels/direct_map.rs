@@ -32,13 +32,7 @@ pub struct DirectMap {
 }
 
 impl DirectMap {
-    /// Returns true if keys of this type are supported.
-    #[must_use]
-    pub fn takes(data_type: &DataType) -> bool {
-        matches!(data_type, DataType::Int32 | DataType::Int64)
-    }
-
-    /// Creates a map for keys of a [supported](DirectMap::takes) type.
+    /// Creates a map for keys of the type `Int32` or `Int64`.
     #[must_use]
     pub fn new(data_type: &DataType) -> DirectMap {
         let is_narrow = *data_type == DataType::Int32;

@@ -4,6 +4,7 @@
 pub mod decimal;
 pub mod direct_map;
 pub mod distinct;
+pub mod group_map;
 pub mod key_set;
 pub mod like_pattern;
 pub mod shortest_path;
