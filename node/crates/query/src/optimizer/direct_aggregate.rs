@@ -3,8 +3,8 @@
 //!
 //! With many groups, DataFusion's hash table misses the CPU caches on nearly every row. A
 //! [`GroupMap`] exploits that ids and times are mostly dense and often ordered, and that text is
-//! mostly dictionary-encoded. If nearly all texts or pairs turn out to be distinct, each row is
-//! passed on as its own group, as in DataFusion. The accumulators and the final aggregate are
+//! mostly dictionary-encoded. If nearly all times, texts or pairs turn out to be distinct, each row
+//! is passed on as its own group, as in DataFusion. The accumulators and the final aggregate are
 //! DataFusion's.
 
 use std::fmt;
@@ -148,7 +148,7 @@ impl Groups {
             self.add(&rows)?;
             row_count += rows.num_rows();
             let (count, (rows_min, share)) = (self.map.count(), self.skip_threshold);
-            self.is_skipping = !matches!(self.map, GroupMap::Integers(..))
+            self.is_skipping = !matches!(&self.map, GroupMap::Integers(_, of) if of.is_integer())
                 && rows_min <= row_count
                 && share * (row_count as f64) < count as f64;
             let bytes = self.map.bytes() + self.states.iter().map(|it| it.size()).sum::<usize>();
