@@ -42,6 +42,7 @@ mod fuzz;
 pub mod host;
 mod integers;
 mod limits;
+mod lineage;
 mod optimizer;
 mod output;
 mod parameter_types;

@@ -1,8 +1,8 @@
 //! Keeps joins and aggregates off the network if their rows are already in the right task.
 //!
-//! A stream's partition key decides the partition of an event, and the routing decides the task of a
-//! partition. An exchange on that key is therefore needed only between the cores of a node. So is a
-//! join on the keys of two streams whose partitions have the same tasks.
+//! A stream's partition key decides the partition of an event, and the routing decides the task of
+//! a partition. An exchange on that key is therefore needed only between the cores of a node. So is
+//! a join on the keys of two streams whose partitions have the same tasks.
 //!
 //! Invariant: both inputs of a join are divided among the tasks in the same way, either by their
 //! partitions or by the library's shuffle.
@@ -22,7 +22,7 @@ use super::Plan;
 use super::codec::Expression;
 use super::local::{hidden, hide};
 use super::scan::RangeScanExec;
-use crate::optimizer::lineage::{index, key_columns, origins};
+use crate::lineage::{index, key_columns, origins};
 
 /// Describes rows each of which is in the task that reads the partition of its key.
 #[derive(Clone, Debug)]
@@ -41,8 +41,8 @@ struct Placed {
     has_hidden: bool,
 }
 
-/// Hides the exchanges and joins that need no network. `stays` tells whether an operator must run on
-/// the coordinator.
+/// Hides the exchanges and joins that need no network. `stays` tells whether an operator must run
+/// on the coordinator.
 pub(super) fn colocate(plan: &Plan, stays: &dyn Fn(&Plan) -> bool) -> Result<Plan> {
     Ok(place(plan, stays)?.plan)
 }

@@ -228,8 +228,8 @@ impl RangeScanExec {
         Arc::new(RangeScanExec { scan, opened, metrics, ..self.clone() })
     }
 
-    /// Returns the placement of the rows, if the stream has a key and every task reads a part of it.
-    /// Otherwise a shuffle gives the statement more memory.
+    /// Returns the placement of the rows, if the stream has a key and every task reads a part of
+    /// it. Otherwise a shuffle gives the statement more memory.
     pub(super) fn placement(&self) -> Option<Placement> {
         let (Scan { stream, definition, columns, .. }, routing) =
             (&self.scan, self.routing.as_ref()?);

@@ -1,7 +1,7 @@
 //! Scans many key ranges of a view partition with one iterator.
 //!
-//! An iterator that already stands at or beyond the start of a range needs no seek. Most ranges of a
-//! large, sorted batch of keys are empty, and then cost one comparison.
+//! An iterator that already stands at or beyond the start of a range needs no seek. Most ranges of
+//! a large, sorted batch of keys are empty, and then cost one comparison.
 
 use std::fmt;
 

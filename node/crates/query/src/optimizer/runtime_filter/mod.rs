@@ -27,8 +27,8 @@ use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
 
 use self::exec::{Keys, RuntimeFilterExec};
-use super::lineage::{key_columns, origins};
 use crate::distributed::scan::RangeScanExec;
+use crate::lineage::{key_columns, origins};
 use crate::scan::table::reads_segments;
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -102,7 +102,9 @@ fn push_down(plan: Plan, column: usize, keys: &Arc<Keys>) -> Result<Plan> {
         return Ok(RuntimeFilterExec::probe(plan, column, Arc::clone(keys)));
     }
     let mut children: Vec<Plan> = plan.children().into_iter().cloned().collect();
-    for (child, column) in origins(&plan, column) {
+    let origins =
+        if plan.is::<RuntimeFilterExec>() { vec![(0, column)] } else { origins(&plan, column) };
+    for (child, column) in origins {
         children[child] = push_down(Arc::clone(&children[child]), column, keys)?;
     }
     replace_children_if_necessary(plan, children)

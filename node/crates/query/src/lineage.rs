@@ -15,8 +15,6 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::union::UnionExec;
 
-use crate::distributed::ADDED_OPERATOR;
-
 type Plan = Arc<dyn ExecutionPlan>;
 
 /// The index of a plan's child and the index of a column in that child.
@@ -42,7 +40,6 @@ pub(crate) fn origins(plan: &Plan, column: usize) -> Vec<Origin> {
         || plan.is::<CoalescePartitionsExec>()
         || plan.is::<CooperativeExec>()
         || plan.is::<UnionExec>()
-        || plan.name() == ADDED_OPERATOR
     {
         (0..plan.children().len()).map(|child| (child, column)).collect()
     } else {
