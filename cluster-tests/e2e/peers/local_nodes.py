@@ -19,6 +19,9 @@ from adbc_driver_flightsql import dbapi
 REPETITIONS = 5
 BATCH_ROWS = 10_000
 
+# A node refuses to start with a variable of its prefix that is not a setting.
+ENVIRONMENT = {name: value for name, value in os.environ.items() if name != "ALLUVIUM_BIN"}
+
 
 class Node:
     """A running node."""
@@ -66,7 +69,8 @@ def cluster(binary: str, size: int, *flags: str) -> Iterator[list[Node]]:
             words += [f"--seeds={it.addresses['peer']}" for it in nodes[:1]]
             words += ["--query-timeout=20m", *flags]
             quiet = subprocess.DEVNULL
-            process = running.enter_context(subprocess.Popen(words, stdout=quiet, stderr=quiet))
+            process = subprocess.Popen(words, stdout=quiet, stderr=quiet, env=ENVIRONMENT)
+            running.enter_context(process)
             running.callback(process.kill)
             while not ready.exists():
                 assert process.poll() is None, f"{words} has failed"
