@@ -27,6 +27,9 @@ CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "alluvi
 PASSWORD = "it's-a-\\-password"
 STORE_KEY = base64.b64encode(b"a key that the test has made up").decode()
 
+# The unused ports. They lie below the range from which the kernel gives ports to connections.
+PORTS = random.sample(range(15_000, 22_000), 7_000)
+
 
 def until(probe: Callable[[], Any], seconds: float = 60) -> Any:
     """Calls `probe` until it neither fails nor returns false."""
@@ -42,10 +45,10 @@ def until(probe: Callable[[], Any], seconds: float = 60) -> Any:
 
 
 def free_port() -> int:
-    """Returns a port below the range from which the kernel gives ports to connections."""
+    """Returns a port that is free and has not been returned before."""
     while True:
         with socket.socket() as probe, suppress(OSError):
-            probe.bind(("127.0.0.1", random.randrange(15_000, 22_000)))
+            probe.bind(("127.0.0.1", PORTS.pop()))
             return int(probe.getsockname()[1])
 
 
