@@ -15,6 +15,7 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::ensure_coop::EnsureCooperative;
 use datafusion::physical_optimizer::filter_pushdown::FilterPushdown;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
+use datafusion::physical_optimizer::sanity_checker::SanityCheckPlan;
 use datafusion::prelude::SessionConfig;
 use object_store::memory::InMemory;
 
@@ -31,6 +32,7 @@ use crate::optimizer::cooperative_join::CooperativeJoins;
 use crate::optimizer::count_distinct::GroupedCountDistinct;
 use crate::optimizer::eager_aggregation::EagerAggregation;
 use crate::optimizer::filter_pushdown::UnambiguousFilterPushdown;
+use crate::optimizer::missing_sorts::MissingSorts;
 use crate::optimizer::topk_pushdown::TopKPushdown;
 use crate::rewrite::conditional_arguments::ConditionalArguments;
 use crate::rewrite::literals::Literals;
@@ -169,6 +171,8 @@ fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let index = index.expect("DataFusion has this rule");
     rules.insert(index, Arc::new(TopKPushdown));
     rules.insert(index, Arc::new(EagerAggregation));
+    let index = rules.iter().position(|rule| rule.name() == SanityCheckPlan::new().name());
+    rules[index.expect("DataFusion has this rule")] = Arc::new(MissingSorts);
     rules.push(Arc::new(CooperativeJoins));
     rules.push(Arc::new(Stages { finish: crate::optimizer::finish }));
     rules.into_iter().map(guard::physical).collect()

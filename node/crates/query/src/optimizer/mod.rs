@@ -10,6 +10,7 @@ pub(crate) mod eager_aggregation;
 pub(crate) mod fast_expressions;
 pub(crate) mod filter_pushdown;
 pub(crate) mod guarded_conditions;
+pub(crate) mod missing_sorts;
 pub(crate) mod runtime_filter;
 pub(crate) mod topk_pushdown;
 

@@ -272,3 +272,13 @@ async fn oversized_function_results_are_rejected() {
                   + cardinality(range(5)) + length(replace('xx', 'x', 'yyy'))";
     assert_eq!(world.rows(little).await, "1001011\n");
 }
+
+#[tokio::test]
+async fn two_windows_over_an_aggregate_are_not_an_error() {
+    let world = World::new();
+    world.script("CREATE STREAM s (t TEXT); INSERT INTO s VALUES ('b'), ('a')").await;
+    let sql = "SELECT k, t, rank() OVER (ORDER BY a) AS n FROM \
+               (SELECT k, count(*) OVER (PARTITION BY t) AS a, t FROM \
+               (SELECT count(t) AS k, min(t) AS t FROM s) AS x) AS y";
+    assert_eq!(Vec::from_iter(world.csv(sql).await.lines()), ["k,t,n", "2,a,1"]);
+}
