@@ -2,7 +2,8 @@
 //! round a dataflow must equal its query, whole and in shards, and at the end its state must equal
 //! that of a rebuild byte for byte.
 //!
-//! `ALLUVIUM_SEED` reruns one case, and `ALLUVIUM_CASES` sets the number of cases.
+//! `ALLUVIUM_CASES` sets the number of cases, and `ALLUVIUM_SEED` the seed of the first. That alone
+//! reruns one case.
 
 use std::panic::AssertUnwindSafe;
 
@@ -223,8 +224,8 @@ impl Case<'_> {
 
 async fn check_shard(shard: u64) {
     let number = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
-    let seeds = number("ALLUVIUM_SEED").map(|seed| seed..seed + 1);
-    let seeds = seeds.unwrap_or(0..number("ALLUVIUM_CASES").unwrap_or(CASES));
+    let (first, count) = number("ALLUVIUM_SEED").map_or((0, CASES), |seed| (seed, 1));
+    let seeds = first..first + number("ALLUVIUM_CASES").unwrap_or(count);
     let (world, mut counts) = (World::new(), [0, 0]);
     for seed in seeds.filter(|seed| seed % SHARDS == shard) {
         let log = vec![format!("-- seed {seed}")];
