@@ -11,6 +11,7 @@
 //! checkpoints; a value is returned only unchanged and under the key that it was written with.
 
 mod cursor;
+mod sorted_keys;
 mod transfer;
 
 use std::collections::VecDeque;

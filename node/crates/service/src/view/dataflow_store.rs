@@ -42,7 +42,7 @@ impl DataflowStore {
 
 impl Stored for DataflowStore {
     fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StorageError> {
-        self.states.get(self.place, keys).map_err(|error| self.failed(&error))
+        self.states.get_sorted(self.place, keys).map_err(|error| self.failed(&error))
     }
 
     fn scan(

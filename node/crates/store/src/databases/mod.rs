@@ -59,6 +59,9 @@ const STATE_MEMTABLE_BLOOM: f64 = 0.05;
 /// otherwise pass until the memtable is full.
 const SKIPPED_ENTRIES_MAX: u32 = 20_000;
 
+/// The most entries that one step of [`Databases::live_state_rows`] skips.
+const DEAD_RUN_MAX: u64 = 64;
+
 /// Refill period of the flush rate limiter. A WAL sync waits for at most one period's worth of
 /// flushed bytes.
 const FLUSH_REFILL_MICROS: i64 = 5_000;
@@ -280,6 +283,14 @@ impl Databases {
     pub(crate) fn state_rows_once(&self, first: &[u8], after: &[u8]) -> Rows<'_> {
         let mut options = range(first, after);
         options.fill_cache(false);
+        self.rows(Database::State, self.state.raw_iterator_opt(options))
+    }
+
+    /// Like [`Databases::state_rows`], but a step fails instead of passing a long run of deleted or
+    /// overwritten entries. A seek clears the failure.
+    pub(crate) fn live_state_rows(&self, first: &[u8], after: &[u8]) -> Rows<'_> {
+        let mut options = range(first, after);
+        options.set_max_skippable_internal_keys(DEAD_RUN_MAX);
         self.rows(Database::State, self.state.raw_iterator_opt(options))
     }
 

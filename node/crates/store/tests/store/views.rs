@@ -400,3 +400,29 @@ fn a_cursor_reads_what_separate_scans_read() {
         assert_eq!(found[0], found[1]);
     }
 }
+
+#[test]
+fn sorted_reads_equal_lookups_in_gaps_dense_ranges_and_deleted_runs() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path(), options()).unwrap();
+    let (views, key) = (store.views(), |number: u32| number.to_be_bytes().to_vec());
+    let stored = (0..20_000).chain((30_000..60_000).step_by(50)).chain(60_000..61_000);
+    let puts = Vec::from_iter(stored.map(|number| (key(number), key(number + 1))));
+    for id in [id(1, 0), id(1, 1)] {
+        views.write(id, ViewCheckpoint { puts: &puts, ..Default::default() }).unwrap();
+    }
+    views.flush().unwrap();
+    let deletes = Vec::from_iter((0..300).chain(5_000..9_000).chain(60_990..61_000).map(key));
+    let puts = Vec::from_iter((7_000..7_010).chain(25_000..25_010).map(|it| (key(it), vec![])));
+    let changes = ViewCheckpoint { deletes: &deletes, puts: &puts, ..Default::default() };
+    views.write(id(1, 0), changes).unwrap();
+    for step in [1, 3, 5, 40, 200] {
+        let keys = Vec::from_iter((0..70_000).step_by(step).chain([69_999; 2]).map(key));
+        let mut keys = Vec::from_iter(keys.iter().map(Vec::as_slice));
+        for _order in ["ascending", "descending"] {
+            let found = views.get_sorted(id(1, 0), &keys).unwrap();
+            assert!(found == views.get(id(1, 0), &keys).unwrap(), "every {step}th key");
+            keys.reverse();
+        }
+    }
+}
