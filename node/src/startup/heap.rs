@@ -12,7 +12,7 @@
 use std::ffi::{c_int, c_long};
 use std::time::Duration;
 
-use alluvium_base::clock;
+use alluvium_base::clock::{self, Stopwatch};
 use alluvium_base::process::resident_bytes;
 use libmimalloc_sys::{mi_collect, mi_option_set, mi_option_t};
 use nix::libc::{M_MMAP_THRESHOLD, M_TOP_PAD, M_TRIM_THRESHOLD, malloc_trim, mallopt};
@@ -28,11 +28,14 @@ const PURGE_DELAY_MILLIS: c_long = 300_000;
 const C_OPTIONS: [(c_int, c_int); 3] =
     [(M_MMAP_THRESHOLD, 32 << 20), (M_TRIM_THRESHOLD, c_int::MAX), (M_TOP_PAD, 64 << 20)];
 
-/// The interval between samples of the node's resource usage.
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest and the longest interval between samples of the resident memory.
+const SAMPLE_MILLIS: (u64, u64) = (50, 1_000);
 
-/// A node is idle if it uses less than [`IDLE_CPU_TIME`] during this many samples.
-const IDLE_SAMPLES: u32 = 20;
+/// The growth that a busy node can reach. The next sample is due when that would use up the budget.
+const GROWTH_BYTES_PER_MILLI: u64 = 2 << 20;
+
+/// A node is idle if it uses less than [`IDLE_CPU_TIME`] during this time.
+const IDLE_PERIOD: Duration = Duration::from_secs(20);
 const IDLE_CPU_TIME: Duration = Duration::from_secs(1);
 
 /// Configures the allocators. Must be called before any thread is spawned.
@@ -53,25 +56,31 @@ pub(super) fn set_up() {
 /// budget. Never completes.
 pub(super) async fn release_when_due(budget_bytes: u64) {
     loop {
-        let before = clock::process_time();
-        for sample in 1..=IDLE_SAMPLES {
-            tokio::time::sleep(SAMPLE_INTERVAL).await;
-            let is_idle = sample == IDLE_SAMPLES && clock::process_time() - before < IDLE_CPU_TIME;
-            if is_idle || budget_bytes < resident_bytes() {
-                // This fails only during runtime shutdown.
-                let _ = tokio::task::spawn_blocking(release).await;
+        let (period, before) = (Stopwatch::start(), clock::process_time());
+        while period.elapsed() < IDLE_PERIOD {
+            let left_bytes = budget_bytes.saturating_sub(resident_bytes());
+            if left_bytes == 0 {
+                release().await;
             }
+            let (least, most) = SAMPLE_MILLIS;
+            let millis = (left_bytes / GROWTH_BYTES_PER_MILLI).clamp(least, most);
+            tokio::time::sleep(Duration::from_millis(millis)).await;
+        }
+        if clock::process_time() - before < IDLE_CPU_TIME {
+            release().await;
         }
     }
 }
 
 #[allow(unsafe_code, reason = "the allocators' calls have no safe wrapper")]
-fn release() {
+async fn release() {
     // SAFETY: both functions are thread-safe at any time and touch no live allocation.
-    unsafe {
+    let collect = || unsafe {
         mi_collect(true);
         malloc_trim(0);
-    }
+    };
+    // This fails only during runtime shutdown.
+    let _ = tokio::task::spawn_blocking(collect).await;
 }
 
 #[cfg(test)]
