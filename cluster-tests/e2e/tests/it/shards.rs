@@ -1,10 +1,16 @@
 //! Dataflows with shards: their state is divided among the nodes, and survives the loss of one.
 
-use alluvium_proto::v1::LookupRequest;
+use std::collections::BTreeMap;
+
 use alluvium_proto::v1::lookup_request::Keys;
+use alluvium_proto::v1::subscribe_request::From;
+use alluvium_proto::v1::{LookupRequest, SubscribeRequest};
 use anyhow::Result;
-use cluster_e2e::client::Client;
+use arrow::array::AsArray;
+use arrow::datatypes::Int64Type;
+use cluster_e2e::client::{Client, Subscription};
 use cluster_e2e::cluster::Cluster;
+use tonic::{Code, Status};
 
 use crate::steps::{WAIT_MAX, assert_refused, number, run, wait_for};
 
@@ -61,4 +67,84 @@ async fn each_node_stores_its_share_of_a_join_and_any_node_reads_all_of_it() -> 
     wait_for(&client, "SELECT count(*) FROM v", 3_000).await?;
     run(&client, &["INSERT INTO orders VALUES (4, -1)"]).await?;
     assert_equals_query(&client).await
+}
+
+/// A subscriber's copy of the view `seated`: the round of each guest.
+struct Seating {
+    subscription: Subscription,
+    rounds: BTreeMap<i64, i64>,
+}
+
+impl Seating {
+    async fn subscribe(client: &Client) -> Result<Seating, Status> {
+        let from = Some(From::Snapshot(true));
+        let request = SubscribeRequest { view: "seated".into(), from, ..Default::default() };
+        Ok(Seating { subscription: client.subscribe(request).await?, rounds: BTreeMap::new() })
+    }
+
+    /// Applies changes until a round is complete. Every frontier must show all guests in one round.
+    async fn follow(&mut self, round: i64) -> Result<(), Status> {
+        loop {
+            let (batches, frontier) = self.subscription.next().await?;
+            for batch in &batches {
+                let numbers = |column: usize| batch.column(column).as_primitive::<Int64Type>();
+                for (row, change) in batch.column(0).as_string::<i32>().iter().enumerate() {
+                    let (guest, round) = (numbers(1).value(row), numbers(2).value(row));
+                    match change {
+                        Some("upsert") => assert_eq!(self.rounds.insert(guest, round), None),
+                        _ => assert_eq!(self.rounds.remove(&guest), Some(round)),
+                    }
+                }
+            }
+            if frontier.is_some() {
+                assert_eq!(Vec::from_iter(self.rounds.values()), [&self.rounds[&0]; 30]);
+                if self.rounds[&0] == round {
+                    return Ok(());
+                }
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn subscribers_see_rows_move_between_shards_at_one_frontier() -> Result<()> {
+    let mut cluster = Cluster::start_on_loopback(3, &[]).await?;
+    let (client, other) = (cluster.client(0).await?, cluster.client(1).await?);
+    let statements = [
+        "CREATE STREAM seats (seat BIGINT, label TEXT)",
+        "CREATE TABLE guests (id BIGINT PRIMARY KEY, seat BIGINT, turn BIGINT) \
+         WITH (partitions = 1)",
+        "INSERT INTO seats SELECT n, 's' || n FROM generate_series(0, 29) AS g (n)",
+        "INSERT INTO guests SELECT n, n, 0 FROM generate_series(0, 29) AS g (n)",
+        "CREATE MATERIALIZED VIEW seated WITH (shards = 3, replicas = 1) AS \
+         SELECT id, turn, label FROM guests JOIN seats USING (seat)",
+    ];
+    run(&client, &statements).await?;
+    let shift = "UPDATE guests SET seat = (seat + 7) % 30, turn = turn + 1";
+    let mut subscribers = tokio::task::JoinSet::new();
+    for round in 0..100 {
+        if round % 10 == 0 {
+            let mut seating = Seating::subscribe([&client, &other][round / 10 % 2]).await?;
+            subscribers.spawn(async move { seating.follow(100).await.map(|()| seating) });
+        }
+        run(&client, &[shift]).await?;
+    }
+    let seatings = subscribers.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
+
+    cluster.wait_replicated(WAIT_MAX).await?;
+    cluster.kill(2).await?;
+    for mut seating in seatings {
+        let status = seating.follow(101).await.unwrap_err();
+        assert_eq!(status.code(), Code::Unavailable, "{status}");
+        assert!(status.message().ends_with("begin again FROM SNAPSHOT"), "{status}");
+    }
+    wait_for(&client, "SELECT count(*) FROM seated", 30).await?;
+    let mut seating = Seating::subscribe(&client).await?;
+    run(&client, &[shift]).await?;
+    seating.follow(101).await?;
+
+    run(&client, &["DROP MATERIALIZED VIEW seated"]).await?;
+    let status = seating.follow(102).await.unwrap_err();
+    assert!(status.message().contains("was dropped or replaced"), "{status}");
+    Ok(())
 }

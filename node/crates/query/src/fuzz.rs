@@ -10,8 +10,9 @@ use alluvium_formats::sql::script::split_statements;
 use alluvium_views::dataflow::{KeyRange, Progress};
 use cluster_fuzz::Target;
 
-use crate::dataflow::request::{ShardId, ShardRequest};
+use crate::dataflow::request::{ShardId, ShardRequest, decode_update, encode_update};
 use crate::host::Freshness;
+use crate::host::feed::Update;
 use crate::testing::MemHost;
 use crate::{CopyOut, Engine, EngineOptions};
 
@@ -105,9 +106,15 @@ fn shard_request() {
     let requests = [ShardRequest::Hold(id, Default::default()), ShardRequest::Scan(5, vec![range])];
     let mut seeds = requests.map(|request| request.encode().to_vec()).to_vec();
     seeds.push(Progress::default().encode());
+    let updates = [Update::Reached(Default::default()), Update::Interrupted("gone".into())];
+    seeds.extend(updates.map(|update| encode_update(&update).to_vec()));
+    let schema = arrow::datatypes::Schema::empty().into();
     Target::new("shard_request", env!("CARGO_MANIFEST_DIR")).run(seeds, |input| {
         if let Ok(request) = ShardRequest::decode(input) {
             assert_eq!(ShardRequest::decode(&request.encode()), Ok(request));
+        }
+        if let Ok(update) = decode_update(&input.to_vec().into(), &schema) {
+            decode_update(&encode_update(&update), &schema).unwrap();
         }
         if let Ok(progress) = Progress::decode(input) {
             assert_eq!(Progress::decode(&progress.encode()), Ok(progress));

@@ -13,6 +13,7 @@
 //!
 //! The current rows of a table are the result of such a dataflow too. A view with shards has a
 //! copy for each shard on a few nodes instead, which `shards` reads with the calls of `request`.
+//! `relay` merges their changes for subscribers.
 //!
 //! Invariants:
 //!
@@ -27,6 +28,7 @@ mod chain;
 pub(crate) mod log;
 pub(crate) mod ranges;
 mod ranks;
+pub(crate) mod relay;
 pub(crate) mod request;
 pub(crate) mod shards;
 pub(crate) mod shortcuts;

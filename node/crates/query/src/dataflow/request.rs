@@ -1,23 +1,43 @@
-//! What a statement asks of the node that maintains a shard.
+//! What a statement asks of the node that maintains a shard, and the updates that a shard sends.
 //!
 //! Layout, in the notation of [`alluvium_core::codec`]:
 //!
 //! ```text
-//! version u8 = 1 | kind u8 | then, for the kinds 1 to 5:
+//! version u8 = 1 | kind u8 | then, for the kinds 1 to 6:
 //! reach, hold: view u64 | shard u32 | fingerprint u64 | frontiers
 //! advance:     lease u64 | frontiers
 //! scan:        lease u64 | list of (start bytes | end bytes)
 //! audit:       view u64 | shard u32 | fingerprint u64
+//! follow:      lease u64
 //! frontiers:   list of (stream u64 | list of (partition u32 | next offset u64))
+//! ```
+//!
+//! An update, in response to a request of that version:
+//!
+//! ```text
+//! kind u8 | then, for the kinds 1 to 4:
+//! rows:        list of (weight i64) | Arrow IPC stream bytes
+//! reached:     frontiers
+//! overflow:    nothing
+//! interrupted: reason text
 //! ```
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use alluvium_core::codec::{Malformed, Reader, Writer};
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::stream::Frontier;
-use alluvium_views::dataflow::KeyRange;
+use alluvium_formats::wire;
+use alluvium_views::dataflow::{Changes, KeyRange, conform};
+use arrow::array::RecordBatch;
+use arrow::compute::concat_batches;
+use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
+
+use crate::error::SqlError;
+use crate::host::copies::unavailable;
+use crate::host::feed::Update;
 
 const VERSION: u8 = 1;
 
@@ -44,6 +64,9 @@ pub(crate) enum ShardRequest {
     Scan(u64, Vec<KeyRange>),
     /// Audits the shard. The response is the row of `AUDIT VIEW`.
     Audit(ShardId),
+    /// Subscribes to a held shard. The response has its frontiers and then its further updates, and
+    /// outlasts the lease.
+    Follow(u64),
 }
 
 impl ShardRequest {
@@ -71,6 +94,10 @@ impl ShardRequest {
                 writer.u8(5);
                 id.encode(&mut writer);
             }
+            ShardRequest::Follow(lease) => {
+                writer.u8(6);
+                writer.u64(*lease);
+            }
         }
         writer.finish()
     }
@@ -91,6 +118,7 @@ impl ShardRequest {
                 ShardRequest::Scan(lease, ranges.collect::<Result<_, Malformed>>()?)
             }
             5 => ShardRequest::Audit(ShardId::decode(reader)?),
+            6 => ShardRequest::Follow(reader.u64()?),
             found => {
                 return Err(Malformed::Unknown { what: "request", found: found.into(), at: 1 });
             }
@@ -112,6 +140,71 @@ impl ShardId {
             shard: reader.u32()?,
             fingerprint: reader.u64()?,
         })
+    }
+}
+
+pub(crate) fn encode_update(update: &Update) -> Bytes {
+    let mut writer = Writer::new();
+    match update {
+        Update::Rows(changes) => {
+            writer.u8(1);
+            writer.count(changes.weights.len());
+            changes.weights.iter().for_each(|weight| writer.i64(*weight));
+            writer.bytes(&wire::encode_batch(&changes.rows));
+        }
+        Update::Reached(frontiers) => {
+            writer.u8(2);
+            encode_frontiers(&mut writer, frontiers);
+        }
+        Update::Overflow => writer.u8(3),
+        Update::Interrupted(reason) => {
+            writer.u8(4);
+            writer.text(reason);
+        }
+    }
+    writer.finish()
+}
+
+/// Reads an update of a result with the columns of `schema`.
+pub(crate) fn decode_update(bytes: &Bytes, schema: &SchemaRef) -> Result<Update, Malformed> {
+    let reader = &mut Reader::new(bytes);
+    let update = match reader.u8()? {
+        1 => {
+            let weights = (0..reader.count(8)?).map(|_| reader.i64());
+            let weights = weights.collect::<Result<Vec<_>, _>>()?;
+            let rows = decode_rows(bytes.slice_ref(reader.bytes()?), schema)
+                .map_err(|error| Malformed::inconsistent(error.to_string()))?;
+            if rows.num_rows() != weights.len() {
+                return Err(Malformed::inconsistent("the rows and their weights differ in number"));
+            }
+            Update::Rows(Arc::new(Changes { rows, weights }))
+        }
+        2 => Update::Reached(Arc::new(decode_frontiers(reader)?)),
+        3 => Update::Overflow,
+        4 => Update::Interrupted(reader.text()?.into()),
+        found => return Err(Malformed::Unknown { what: "update", found: found.into(), at: 0 }),
+    };
+    reader.end().map(|()| update)
+}
+
+pub(crate) fn decode_rows(bytes: Bytes, schema: &SchemaRef) -> Result<RecordBatch, SqlError> {
+    let (sent, batches) = wire::decode_batches(bytes).map_err(unavailable)?;
+    let rows = concat_batches(&sent, &batches)?;
+    Ok(conform(schema, rows.columns().into(), rows.num_rows())?)
+}
+
+/// Returns true if no partition of `frontiers` lies before `floor`.
+pub(crate) fn includes(frontiers: &Frontiers, floor: &Frontiers) -> bool {
+    floor.iter().all(|(stream, ends)| {
+        let next = |partition| frontiers.get(stream).and_then(|it| it.0.get(partition).copied());
+        ends.0.iter().all(|(partition, end)| *end <= next(partition).unwrap_or_default())
+    })
+}
+
+/// Advances each partition of `frontiers` that lies before `other`.
+pub(crate) fn merge(frontiers: &mut Frontiers, other: &Frontiers) {
+    for (stream, reached) in other {
+        frontiers.entry(*stream).or_default().merge(reached);
     }
 }
 
@@ -140,6 +233,8 @@ fn decode_frontiers(reader: &mut Reader<'_>) -> Result<Frontiers, Malformed> {
 
 #[cfg(test)]
 mod tests {
+    use arrow::array::{ArrayRef, Int64Array};
+
     use super::*;
 
     #[test]
@@ -151,5 +246,17 @@ mod tests {
         let request = ShardRequest::Advance(7, [(StreamId(9), frontier)].into());
         assert_eq!(request.encode(), bytes);
         assert_eq!(ShardRequest::decode(&bytes), Ok(request));
+        let follow = [vec![1, 6], word(7)].concat();
+        assert_eq!(ShardRequest::decode(&follow), Ok(ShardRequest::Follow(7)));
+
+        let values: ArrayRef = Arc::new(Int64Array::from(vec![5]));
+        let rows = RecordBatch::try_from_iter([("n", values)]).unwrap();
+        let ipc = wire::encode_batch(&rows).to_vec();
+        let removal = [vec![1], half(1), word(u64::MAX), half(ipc.len() as u32), ipc].concat();
+        let reached = [&[2], &bytes[10..]].concat();
+        for update in [removal, reached, vec![3], [vec![4], half(2), b"no".into()].concat()] {
+            let decoded = decode_update(&update.clone().into(), &rows.schema()).unwrap();
+            assert_eq!(encode_update(&decoded), update);
+        }
     }
 }

@@ -8,18 +8,17 @@ use std::time::Duration;
 
 use alluvium_core::ids::NodeId;
 use alluvium_core::view::View;
-use alluvium_formats::wire;
-use alluvium_views::dataflow::{KeyRange, Progress, conform};
-use arrow::compute::concat_batches;
-use arrow::datatypes::SchemaRef;
+use alluvium_views::dataflow::{KeyRange, Progress};
 use bytes::Bytes;
 use futures::future::{BoxFuture, try_join_all};
+use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 
-use super::request::{Frontiers, ShardId, ShardRequest};
+use super::request::{Frontiers, ShardId, ShardRequest, decode_rows, decode_update, merge};
 use super::table::Batches;
 use crate::error::SqlError;
 use crate::host::copies::unavailable;
+use crate::host::feed::Update;
 use crate::host::{FragmentOutput, Host};
 use crate::views::dataflow::DataflowPlan;
 
@@ -30,6 +29,9 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// Serves a request for a shard on this node.
 pub(crate) type Serve =
     Arc<dyn Fn(ShardRequest) -> BoxFuture<'static, Result<FragmentOutput, SqlError>> + Send + Sync>;
+
+/// The updates of one shard, which end when it is discarded.
+pub(crate) type ShardUpdates = BoxStream<'static, Result<Update, SqlError>>;
 
 /// The means to reach the shards of one view.
 #[derive(Clone)]
@@ -139,6 +141,18 @@ impl Shards {
         })
     }
 
+    /// Stops all shards at one frontier at or beyond `floor`, and returns their totals.
+    pub(crate) async fn settle(
+        &self,
+        mut floor: Frontiers,
+    ) -> Result<(Leases, Progress), SqlError> {
+        self.reach(&floor).await?;
+        let leases = self.hold(&floor).await?;
+        leases.progress.iter().for_each(|shard| merge(&mut floor, &shard.frontiers));
+        let totals = leases.advance(floor).await?;
+        Ok((leases, totals))
+    }
+
     /// Returns the encoded result of the audit of each shard.
     pub(crate) async fn audit(&self) -> Result<Vec<Bytes>, SqlError> {
         let audits = self.numbers().map(|shard| async move {
@@ -167,24 +181,40 @@ impl Leases {
 }
 
 impl Leased {
-    /// Begins to read at least these ranges of each shard, in stored order.
-    pub(crate) async fn begin(&self, ranges: &[KeyRange]) -> Result<Vec<Batches>, SqlError> {
+    /// Returns the node of each shard, unless that is this one.
+    pub(crate) fn nodes(&self) -> Vec<Option<NodeId>> {
+        self.leases.iter().map(|(node, _)| *node).collect()
+    }
+
+    async fn ask_each(
+        &self,
+        request: impl Fn(u64) -> ShardRequest,
+    ) -> Result<Vec<FragmentOutput>, SqlError> {
         let mut each = Vec::new();
         for (node, lease) in self.leases.iter().copied() {
-            each.push(self.of.ask(node, ShardRequest::Scan(lease, ranges.to_vec())));
+            each.push(self.of.ask(node, request(lease)));
         }
-        let (responses, schema) = (try_join_all(each).await?, self.of.plan.graph.output.schema());
-        Ok(responses.into_iter().map(|response| decoded(response, Arc::clone(schema))).collect())
+        try_join_all(each).await
     }
-}
 
-fn decoded(response: FragmentOutput, schema: SchemaRef) -> Batches {
-    let batches = response.map(move |bytes| {
-        let (sent, batches) = wire::decode_batches(bytes?).map_err(unavailable)?;
-        let rows = concat_batches(&sent, &batches)?;
-        Ok(conform(&schema, rows.columns().into(), rows.num_rows())?)
-    });
-    batches.boxed()
+    /// Begins to read at least these ranges of each shard, in stored order.
+    pub(crate) async fn begin(&self, ranges: &[KeyRange]) -> Result<Vec<Batches>, SqlError> {
+        let responses = self.ask_each(|lease| ShardRequest::Scan(lease, ranges.to_vec())).await?;
+        let decoded = responses.into_iter().map(|response| {
+            let schema = Arc::clone(self.of.plan.graph.output.schema());
+            response.map(move |bytes| decode_rows(bytes?, &schema)).boxed()
+        });
+        Ok(decoded.collect())
+    }
+
+    /// Subscribes to each shard.
+    pub(crate) async fn follow(&self) -> Result<Vec<ShardUpdates>, SqlError> {
+        let decoded = self.ask_each(ShardRequest::Follow).await?.into_iter().map(|response| {
+            let schema = Arc::clone(self.of.plan.graph.output.schema());
+            response.map(move |bytes| decode_update(&bytes?, &schema).map_err(unavailable)).boxed()
+        });
+        Ok(decoded.collect())
+    }
 }
 
 async fn first(response: &mut FragmentOutput) -> Result<Bytes, SqlError> {

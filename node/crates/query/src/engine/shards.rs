@@ -6,18 +6,20 @@ use std::time::Duration;
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::view::View;
+use alluvium_formats::rows::own_bytes;
 use alluvium_formats::wire;
-use alluvium_views::dataflow::{KeyRange, Progress};
+use alluvium_views::dataflow::KeyRange;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 
 use super::{Engine, EngineInner};
-use crate::dataflow::request::{Frontiers, ShardId, ShardRequest};
+use crate::dataflow::request::{Frontiers, ShardId, ShardRequest, encode_update, includes};
 use crate::dataflow::shards::Shards;
 use crate::dataflow::table::begin_ranges;
 use crate::error::SqlError;
 use crate::host::copies::{Dataflows, Leased, lock, unavailable};
+use crate::host::feed::{BACKLOG_BYTES_MAX, Update};
 use crate::host::{FragmentOutput, Freshness};
 use crate::views::dataflow::DataflowPlan;
 
@@ -69,6 +71,7 @@ impl ServeShards for EngineInner {
             ShardRequest::Hold(id, floor) => self.hold_shard(id, floor).boxed(),
             ShardRequest::Advance(lease, frontiers) => self.advance_shard(lease, frontiers).boxed(),
             ShardRequest::Scan(lease, ranges) => self.scan_shard(lease, ranges).boxed(),
+            ShardRequest::Follow(lease) => self.follow_shard(lease).boxed(),
             ShardRequest::Audit(id) => async move {
                 let (view, plan) = self.planned(id)?;
                 let rows = self.audit_copy(&view, &plan).await?.collect().await?;
@@ -136,7 +139,7 @@ impl EngineInner {
     async fn hold_shard(&self, id: ShardId, floor: Frontiers) -> Result<FragmentOutput, SqlError> {
         let (view, plan) = self.planned(id)?;
         let (mut state, progress) = self.lock(&view, &plan).await?;
-        if !includes(&progress, &floor) {
+        if !includes(&progress.frontiers, &floor) {
             let known =
                 self.pin_sources(&plan, &Freshness::AtLeast(floor.into_iter().collect())).await?;
             let pins = self.pin_beyond(&plan, &progress, &known).await?;
@@ -193,12 +196,22 @@ impl EngineInner {
         let (_, batches) = begin_ranges(plan, Arc::clone(&state.store), 0, ranges).await?;
         Ok(Box::pin(batches.map_ok(|rows| wire::encode_batch(&rows))))
     }
-}
 
-fn includes(progress: &Progress, floor: &Frontiers) -> bool {
-    floor.iter().all(|(stream, ends)| {
-        ends.0.iter().all(|(partition, end)| *end <= progress.next(*stream, *partition))
-    })
+    async fn follow_shard(&self, lease: u64) -> Result<FragmentOutput, SqlError> {
+        let mut leased = self.leased(lease).await?;
+        let (state, ..) = leased.as_mut().ok_or_else(expired)?;
+        let frontiers = state.progress.clone().unwrap_or_default().frontiers;
+        let updates = state.feed.subscribe(&self.dataflows()?.backlog);
+        let later = stream::unfold(updates, |mut updates| async move {
+            let update = match updates.next().await? {
+                Update::Rows(it) if BACKLOG_BYTES_MAX < own_bytes(&it.rows) => Update::Overflow,
+                update => update,
+            };
+            Some((update, updates))
+        });
+        let all = stream::iter([Update::Reached(Arc::new(frontiers))]).chain(later);
+        Ok(Box::pin(all.map(|update| Ok(encode_update(&update)))))
+    }
 }
 
 fn expired() -> SqlError {

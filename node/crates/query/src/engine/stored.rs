@@ -21,6 +21,7 @@ use futures::future::BoxFuture;
 use super::dataflows::Held;
 use super::dataflows::frontiers;
 use super::{Engine, EngineInner};
+use crate::dataflow::relay;
 use crate::dataflow::table::{RowsTable, begin_all};
 use crate::error::SqlError;
 use crate::host::Freshness;
@@ -182,13 +183,13 @@ impl ReadStored for EngineInner {
     fn follow<'a>(&'a self, stored: &'a StoredRows) -> BoxFuture<'a, Result<Followed, SqlError>> {
         async move {
             let RowsTable { view, plan, .. } = &stored.rows;
-            if plan.shards().is_some() {
-                return Err(SqlError::unsupported(
-                    "the shards of a view advance separately, so it has no subscriptions; \
-                     subscribe to a view without shards",
-                ));
-            }
             let acknowledged = self.pin_sources(plan, &Freshness::Linearizable).await?;
+            if plan.shards().is_some() {
+                let (shards, floor) = (self.shards(view, plan), frontiers(plan, &acknowledged));
+                let (frontiers, snapshot, updates) =
+                    relay::subscribe(&shards, self.dataflows()?, floor).await?;
+                return Ok(Followed { snapshot, frontiers, updates });
+            }
             let (state, progress) = self.lock(view, plan).await?;
             let pins = self.pin_beyond(plan, &progress, &acknowledged).await?;
             let mut state = self.advance(view, plan, state, &pins).await?;
@@ -253,14 +254,9 @@ impl EngineInner {
         (limit, bytes_max): (usize, usize),
         freshness: &Freshness,
     ) -> Result<Found, SqlError> {
-        let mut floor = frontiers(plan, &self.pin_sources(plan, freshness).await?);
-        let shards = self.shards(view, plan);
-        shards.reach(&floor).await?;
-        let leases = shards.hold(&floor).await?;
-        for (stream, reached) in leases.progress.iter().flat_map(|it| &it.frontiers) {
-            floor.entry(*stream).or_default().merge(reached);
-        }
-        let Progress { frontiers, quarantined, .. } = leases.advance(floor).await?;
+        let floor = frontiers(plan, &self.pin_sources(plan, freshness).await?);
+        let (leases, Progress { frontiers, quarantined, .. }) =
+            self.shards(view, plan).settle(floor).await?;
         let each = leases.leased.begin(ranges).await?;
         drop(leases);
         let (output, mut found) = (&plan.graph.output, Vec::new());

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use alluvium_core::ids::ViewId;
+use alluvium_core::ids::{NodeId, ViewId};
 use alluvium_core::time::Clock;
 use alluvium_views::dataflow::{self, Mutant, Progress, StorageError, Stored, Writes};
-use tokio::sync::{OwnedRwLockWriteGuard, RwLock, Semaphore};
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock, Semaphore, mpsc};
 
-use super::feed::{Backlog, Feed};
+use super::feed::{Backlog, Feed, Joining};
 use super::rates::{Rates, Timer};
 use crate::error::SqlError;
 
@@ -50,6 +50,8 @@ pub struct Dataflows {
     copies: Mutex<BTreeMap<(ViewId, u32), Arc<Copy>>>,
     /// The shards that statements hold, by the numbers of their leases.
     pub(crate) leases: Mutex<BTreeMap<u64, Arc<tokio::sync::Mutex<Option<Leased>>>>>,
+    /// The tasks that merge the changes of shards for subscribers.
+    pub(crate) relays: Mutex<BTreeMap<RelayId, mpsc::UnboundedSender<Joining>>>,
     pub(crate) steps: Arc<Semaphore>,
     pub(crate) step_bytes_max: usize,
     pub(crate) backlog: Arc<Backlog>,
@@ -60,6 +62,9 @@ pub struct Dataflows {
 
 /// The lock that a lease holds, with the view and the number of the shard.
 pub(crate) type Leased = (OwnedRwLockWriteGuard<State>, ViewId, u32);
+
+/// A view, and the node from which each of its shards is followed.
+type RelayId = (ViewId, Vec<Option<NodeId>>);
 
 /// The copy of one generation of a view.
 #[derive(Debug)]
@@ -113,6 +118,7 @@ impl Dataflows {
             backlog: Backlog::new(memory_bytes / 5),
             step_events_max: 32_768,
             leases: Mutex::default(),
+            relays: Mutex::default(),
             mutant: None,
             clock: None,
         }

@@ -11,10 +11,10 @@ use alluvium_core::ids::StreamId;
 use alluvium_core::stream::Frontier;
 use alluvium_formats::rows::own_bytes;
 use alluvium_views::dataflow::Changes;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 /// The size of the changes that may wait for one subscriber.
-const BACKLOG_BYTES_MAX: usize = 64 << 20;
+pub(crate) const BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 /// The size that is assumed for a message besides its rows.
 const MESSAGE_BYTES: usize = 1_024;
@@ -28,6 +28,15 @@ pub enum Update {
     Reached(Arc<BTreeMap<StreamId, Frontier>>),
     /// The subscriber was too slow, and later changes are lost to it.
     Overflow,
+    /// The changes of a shard can no longer be received, for this reason.
+    Interrupted(Arc<str>),
+}
+
+/// A subscriber's request to join a feed once that has reached these frontiers.
+#[derive(Debug)]
+pub(crate) struct Joining {
+    pub(crate) frontiers: BTreeMap<StreamId, Frontier>,
+    pub(crate) reply: oneshot::Sender<Updates>,
 }
 
 /// The changes that wait for the subscribers of all copies.
@@ -120,6 +129,10 @@ impl Feed {
         all.push(Arc::downgrade(&queue));
         self.0.push((Arc::downgrade(&queue), Arc::clone(backlog)));
         Updates(queue)
+    }
+
+    pub(crate) fn has_subscribers(&self) -> bool {
+        self.0.iter().any(|(queue, _)| queue.strong_count() != 0)
     }
 
     /// Sends an update. `update` is not called if there is no subscriber.

@@ -27,6 +27,7 @@ mod pruning;
 mod runtime_filters;
 mod schemas;
 mod session_zone;
+mod shard_subscriptions;
 mod snapshots;
 mod statements;
 mod tables;

@@ -330,10 +330,9 @@ fn maintained(served: &ServedView) -> Result<(&Arc<dyn ViewPlan>, &Maintained), 
     let compiled = served.compiled.as_ref().map_err(|reason| unavailable(name, reason))?;
     match compiled.maintained() {
         Some(maintained) => Ok((compiled, maintained)),
-        None if served.view.definition.options.dataflow => Err(ViewAccessError::NeedsSql {
-            name: name.clone(),
-            reason: "is a dataflow, which has no lookups or subscriptions".into(),
-        }),
+        None if served.view.definition.options.dataflow => {
+            Err(unavailable(name, "it has just become a dataflow; try again"))
+        }
         None => Err(ViewAccessError::NeedsSql {
             name: name.clone(),
             reason: "is not maintained from a stream but computed when it is read".into(),

@@ -111,7 +111,10 @@ pub enum ViewAccessError {
         name: String,
     },
     /// The view can be read only with SQL.
-    #[error("view \"{name}\" {reason}; read it with SQL")]
+    #[error(
+        "view \"{name}\" {reason}; read it with SQL, or make it a materialized view WITH \
+         (dataflow = true)"
+    )]
     NeedsSql {
         /// The view's name.
         name: String,

@@ -95,6 +95,10 @@ impl Subscription<'_> {
                 Some(Update::Overflow) => {
                     return Err(End::Failed(ViewAccessError::Forgotten { view }));
                 }
+                Some(Update::Interrupted(cause)) => {
+                    let reason = format!("view \"{view}\": {cause}; begin again FROM SNAPSHOT");
+                    return Err(SqlError::Unavailable { reason }.into());
+                }
                 None => return Err(End::Failed(ViewAccessError::Ended { view })),
             }
         }

@@ -237,6 +237,14 @@ impl Output {
         self.codec.decode(found.into_iter().take(limit))
     }
 
+    /// Returns the sum of some changes, with each row once.
+    ///
+    /// # Errors
+    /// Fails if the rows have other columns than the result.
+    pub fn net(&self, parts: Vec<Changes>) -> Result<Changes, ArrowError> {
+        Ok(self.codec.consolidate(&Changes::concat(self.schema(), parts)?)?.changes)
+    }
+
     /// Stores changes, and returns them with each row once.
     pub(super) fn apply(
         &self,
