@@ -96,6 +96,7 @@ impl Subscription<'_> {
                     return Err(End::Failed(ViewAccessError::Forgotten { view }));
                 }
                 Some(Update::Interrupted(cause)) => {
+                    let cause = cause.trim_end_matches("; try again");
                     let reason = format!("view \"{view}\": {cause}; begin again FROM SNAPSHOT");
                     return Err(SqlError::Unavailable { reason }.into());
                 }
