@@ -28,10 +28,10 @@ use std::sync::Arc;
 use alluvium_core::codec::{Malformed, Reader, Writer};
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::stream::Frontier;
+use alluvium_formats::rows::decode_any_payload;
 use alluvium_formats::wire;
 use alluvium_views::dataflow::{Changes, KeyRange, conform};
 use arrow::array::RecordBatch;
-use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 
@@ -187,9 +187,9 @@ pub(crate) fn decode_update(bytes: &Bytes, schema: &SchemaRef) -> Result<Update,
     reader.end().map(|()| update)
 }
 
+/// Reads an IPC stream of one batch in place, so that a wrong length in it allocates nothing.
 pub(crate) fn decode_rows(bytes: Bytes, schema: &SchemaRef) -> Result<RecordBatch, SqlError> {
-    let (sent, batches) = wire::decode_batches(bytes).map_err(unavailable)?;
-    let rows = concat_batches(&sent, &batches)?;
+    let rows = decode_any_payload(bytes).map_err(unavailable)?;
     Ok(conform(schema, rows.columns().into(), rows.num_rows())?)
 }
 
@@ -258,5 +258,7 @@ mod tests {
             let decoded = decode_update(&update.clone().into(), &rows.schema()).unwrap();
             assert_eq!(encode_update(&decoded), update);
         }
+        let empty = decode_rows(wire::encode_batch(&rows.slice(0, 0)), &rows.schema());
+        assert_eq!(empty.unwrap().num_rows(), 0);
     }
 }
