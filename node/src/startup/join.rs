@@ -28,7 +28,7 @@ use tokio::runtime::Handle;
 use super::cluster_name;
 
 /// The oldest and newest cluster versions that this binary supports.
-pub(super) const VERSIONS: (u32, u32) = (1, 10);
+pub(super) const VERSIONS: (u32, u32) = (1, 11);
 
 /// The interval between rounds of probing the seeds.
 const PROBE_INTERVAL: Duration = Duration::from_millis(300);
