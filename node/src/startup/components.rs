@@ -11,6 +11,7 @@ use alluvium_base::metrics::{ActorKind, Metrics};
 use alluvium_base::trace::export::SpanQueue;
 use alluvium_connectors::{Connectors, TierClient};
 use alluvium_core::ids::{GroupId, NodeId};
+use alluvium_core::meta::version::NEWEST_VERSION;
 use alluvium_core::meta::{Meta, MetaCommand};
 use alluvium_core::partition::seal::SealPolicy;
 use alluvium_core::replica::{Members, Replica};
@@ -56,7 +57,9 @@ use anyhow::Context;
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
-use super::{Expelled, SPILL_DIR, first_admin, healing, join, presence, rediscovery};
+use super::{
+    Expelled, SPILL_DIR, cluster_version, first_admin, healing, join, presence, rediscovery,
+};
 
 /// The time allowed for leadership transfers at shutdown, a little longer than an election.
 const STEP_DOWN_MAX: Duration = Duration::from_secs(2);
@@ -172,19 +175,10 @@ impl Starting<'_> {
             let (name, cluster_id) = (self.config.name.clone(), identity.cluster_id.clone());
             self.io.spawn(traces.export(config, name, identity.node_id, cluster_id));
         }
-        let me = presence::Presence {
-            cluster: parts.cluster.clone(),
-            peers: parts.peers.clone(),
-            meta: parts.meta.clone(),
-            store: self.store.clone(),
-            state: self.state.clone(),
-            name: self.config.name.clone(),
-            locality: self.config.locality.clone(),
-            token: self.store.token(clock::random_wide())?,
-            rejoin: self.config.rejoin,
-        };
+        let me = self.presence(&parts)?;
         let announced = self.io.spawn(me.clone().announce());
         self.io.spawn(me.beat());
+        self.io.spawn(cluster_version::mark_when_raised(parts.cluster.clone(), self.store.clone()));
         let (tls, io) = (self.state.tls().clone(), self.io.handle().clone());
         let finding = rediscovery::find(parts.cluster.clone(), tls, io, self.config.clone());
         // Discovery providers must stay on the thread that ran the initial seed search.
@@ -322,6 +316,21 @@ impl Starting<'_> {
         Ok(Components { cluster, peers, streams, views, metrics, compiler, supervisor, meta })
     }
 
+    fn presence(&self, parts: &Components) -> anyhow::Result<presence::Presence> {
+        Ok(presence::Presence {
+            cluster: parts.cluster.clone(),
+            peers: parts.peers.clone(),
+            meta: parts.meta.clone(),
+            store: self.store.clone(),
+            state: self.state.clone(),
+            name: self.config.name.clone(),
+            locality: self.config.locality.clone(),
+            token: self.store.token(clock::random_wide())?,
+            versions: cluster_version::announced(self.config),
+            rejoin: self.config.rejoin,
+        })
+    }
+
     fn finish(
         self,
         identity: NodeIdentity,
@@ -394,7 +403,7 @@ async fn raise_version(parts: &Components, announced: tokio::task::JoinHandle<()
         let version = parts.meta.catalog().await.ok()?.version_to_raise_to()?;
         parts.meta.change(MetaCommand::RaiseVersion { version }).await.ok()
     };
-    if parts.cluster.known().version < join::VERSIONS.1 {
+    if parts.cluster.known().version < NEWEST_VERSION {
         // If this fails, the planner raises the version a little later.
         let _ = tokio::time::timeout(SETTLE_MAX, raise).await;
     }

@@ -25,10 +25,7 @@ use alluvium_store::{Identity, Replacement, Store};
 use anyhow::Error;
 use tokio::runtime::Handle;
 
-use super::cluster_name;
-
-/// The oldest and newest cluster versions that this binary supports.
-pub(super) const VERSIONS: (u32, u32) = (1, 11);
+use super::{cluster_name, cluster_version};
 
 /// The interval between rounds of probing the seeds.
 const PROBE_INTERVAL: Duration = Duration::from_millis(300);
@@ -251,7 +248,7 @@ impl Joiner<'_> {
             name: self.config.name.clone(),
             addresses: self.addresses.clone(),
             locality: self.config.locality.clone(),
-            versions: VERSIONS,
+            versions: cluster_version::announced(self.config),
             cluster_name: self.config.cluster_name.clone(),
         };
         let mut addr = addr;
@@ -269,6 +266,7 @@ impl Joiner<'_> {
                     return Ok(Err("the cluster's meta group to have a leader".into()));
                 }
                 Err(PeerError::Refused { peer, reason }) => {
+                    let reason = cluster_version::with_remedy(reason, joining.versions);
                     anyhow::bail!("{peer} refused to let this node join: {reason}");
                 }
                 Err(error) => {

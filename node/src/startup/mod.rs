@@ -2,6 +2,7 @@
 //! and shuts down in order.
 
 pub(crate) mod cluster_name;
+mod cluster_version;
 mod components;
 mod first_admin;
 mod healing;

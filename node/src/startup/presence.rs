@@ -13,7 +13,7 @@ use alluvium_runtime::peer::{PeerError, Peers};
 use alluvium_server::state::ServerState;
 use alluvium_store::Store;
 
-use super::join::VERSIONS;
+use super::cluster_version;
 
 /// The interval between heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,6 +33,8 @@ pub(super) struct Presence {
     pub name: String,
     pub locality: Vec<(String, String)>,
     pub token: u128,
+    /// The oldest and newest cluster versions to announce.
+    pub versions: (u32, u32),
     /// True if a removed node joins as a new node on its next start.
     pub rejoin: bool,
 }
@@ -48,7 +50,7 @@ impl Presence {
                 name: self.name.clone(),
                 addresses: self.state.advertised().clone(),
                 locality: self.locality.clone(),
-                versions: VERSIONS,
+                versions: self.versions,
                 at: clock::now(),
             };
             match self.meta.change(command).await {
@@ -58,6 +60,7 @@ impl Presence {
                     return self.state.expel(reason);
                 }
                 Ok(MetaOutcome::MemberRefused { node, reason }) => {
+                    let reason = cluster_version::with_remedy(reason, self.versions);
                     return self.state.expel(format!("the cluster refuses node {node}: {reason}"));
                 }
                 Ok(MetaOutcome::MemberUnknown { node }) => {

@@ -18,6 +18,7 @@ use crate::meta::access::{
 };
 use crate::meta::{Addresses, AlterStream, MemberState, Meta, MetaCommand};
 use crate::meta::{ForeignChange, ForeignCommand, TierChange, TieredFile};
+use crate::partition::retention::Exempt;
 use crate::partition::{Append, Command, Part, Partition, ProducerSequence};
 use crate::replica::Machine;
 use crate::schema::table::{HISTORY_DEFAULT, TableOptions};
@@ -206,6 +207,7 @@ fn commands() -> Vec<Command> {
         append(vec![part(Some(stamp(1)), 0)], b""),
         Command::Retain { start: Offset(1) },
         Command::Clock { now: Time(9) },
+        Command::Exempt(Exempt { end: Offset(2), newest_event: Time(7) }),
         Command::Fence { producer: ProducerId(1), epoch: Epoch(2), now: Time(9) },
     ]
 }

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use alluvium_core::ids::NodeId;
+use alluvium_core::meta::version::NEWEST_VERSION;
 
 use crate::error::StoreError;
 use crate::files;
@@ -15,6 +16,9 @@ const TOKEN_FILE: &str = "token";
 /// The format marker that [`check_format`] writes to a new directory and expects in an existing
 /// one.
 const FORMAT: &str = "alluvium data directory, format 1";
+
+/// The text between [`FORMAT`] and the cluster version that a release must support, if one follows.
+const VERSION_LABEL: &str = ", cluster version ";
 
 /// The node that owns a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +38,7 @@ pub struct Identity {
 pub(crate) fn check_format(dir: &Path) -> Result<(), StoreError> {
     let path = dir.join(FORMAT_FILE);
     match std::fs::read_to_string(&path) {
-        Ok(found) if found.trim_end() == FORMAT => Ok(()),
+        Ok(found) if is_supported(found.trim_end()) => Ok(()),
         Ok(found) => {
             let found = found.trim_end().to_owned();
             Err(StoreError::Format { dir: dir.to_path_buf(), found, known: FORMAT })
@@ -44,6 +48,24 @@ pub(crate) fn check_format(dir: &Path) -> Result<(), StoreError> {
         }
         Err(error) => Err(StoreError::io("read", &path)(error)),
     }
+}
+
+fn is_supported(marker: &str) -> bool {
+    match marker.split_once(VERSION_LABEL) {
+        Some((format, version)) => {
+            format == FORMAT && version.parse().is_ok_and(|version: u32| version <= NEWEST_VERSION)
+        }
+        None => marker == FORMAT,
+    }
+}
+
+/// Adds a cluster version to the format marker, so that releases without it refuse the directory.
+pub(crate) fn require_version(dir: &Path, version: u32) -> Result<(), StoreError> {
+    let marker = format!("{FORMAT}{VERSION_LABEL}{version}\n");
+    if std::fs::read_to_string(dir.join(FORMAT_FILE)).is_ok_and(|found| found == marker) {
+        return Ok(());
+    }
+    files::write_atomic(dir, FORMAT_FILE, marker.as_bytes())
 }
 
 /// Reads the identity, if the directory has one.
@@ -173,6 +195,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         check_format(dir.path()).unwrap();
         check_format(dir.path()).unwrap();
+        require_version(dir.path(), NEWEST_VERSION).unwrap();
+        check_format(dir.path()).unwrap();
+        require_version(dir.path(), NEWEST_VERSION + 1).unwrap();
+        assert!(matches!(check_format(dir.path()), Err(StoreError::Format { .. })));
         std::fs::write(dir.path().join(FORMAT_FILE), "alluvium data directory, format 2\n")
             .unwrap();
         assert!(matches!(check_format(dir.path()), Err(StoreError::Format { .. })));

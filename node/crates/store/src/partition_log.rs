@@ -19,7 +19,8 @@ use alluvium_core::stream::Stream;
 use alluvium_core::time::Time;
 use alluvium_formats::layout::{Layout, version_of};
 use arc_swap::ArcSwap;
-use arrow::array::RecordBatch;
+use arrow::array::{AsArray, RecordBatch};
+use arrow::datatypes::TimestampMicrosecondType;
 
 use parking_lot::{Mutex, MutexGuard};
 
@@ -474,6 +475,18 @@ impl PartitionView {
         }
         let segment = self.segments.iter().find(|segment| holds(segment.first, segment.end));
         segment.map(|segment| segment.created_at)
+    }
+
+    /// Returns the highest event time, if any event has one. `column` is the stored name of the
+    /// stream's event time column.
+    #[must_use]
+    pub fn newest_event_time(&self, column: &str) -> Option<Time> {
+        let sealed = self.segments.iter().filter_map(|segment| Some(segment.event_times?.1));
+        let unsealed = self.tail.iter().filter_map(|batch| {
+            let times = batch.rows.column_by_name(column)?;
+            arrow::compute::max(times.as_primitive_opt::<TimestampMicrosecondType>()?).map(Time)
+        });
+        sealed.chain(unsealed).max()
     }
 
     /// Returns the tail's rows in `[start, end)` without copying them.

@@ -151,6 +151,14 @@ pub const KEYS: &[Key] = &[
         help: "Time after which a dead node's replicas are recreated on other nodes",
     },
     Key {
+        name: "hold_cluster_version",
+        flag: "hold-cluster-version",
+        value_name: Some("VERSION"),
+        default: "",
+        help: "Keeps the cluster version from rising above this one, so that nodes can return to \
+               the previous release [default: none, rise once all nodes are upgraded]",
+    },
+    Key {
         name: "ready_file",
         flag: "ready-file",
         value_name: Some("FILE"),

@@ -93,6 +93,8 @@ pub struct Config {
     pub accept_outdated: bool,
     /// The time after which a dead node's replicas are recreated on other nodes.
     pub dead_after: Duration,
+    /// The cluster version above which this node does not let the cluster go.
+    pub hold_cluster_version: Option<u32>,
     /// A file to which the node writes its bound addresses once it serves requests.
     pub ready_file: Option<PathBuf>,
     /// The log filter and format.

@@ -79,7 +79,7 @@ const EVERY_KEY: &str = "data_dir = 'd'\nname = 'n'\ncluster_name = 'k'\n\
     metrics_listen = '127.0.0.1:0'\n\
     kafka_listen = '127.0.0.1:0'\nkafka_advertise = 'h:9'\nkafka_schema_registry = 'http://r'\n\
     advertise = 'h'\nlocality = ['region=eu', 'zone=a']\nrejoin = true\n\
-    accept_outdated = true\ndead_after = '7s'\n\
+    accept_outdated = true\ndead_after = '7s'\nhold_cluster_version = 10\n\
     ready_file = 'r'\ninsecure = true\n\
     certs_dir = 'c'\njoin_token = 't'\nauth = 'required'\nadmin_password_file = 'p'\n\
     jwt_issuer = 'https://i'\njwt_audience = 'a'\njwt_keys = 'https://i/keys'\n\
@@ -97,7 +97,7 @@ const EVERY_KEY: &str = "data_dir = 'd'\nname = 'n'\ncluster_name = 'k'\n\
     service_name = 's'\n";
 
 /// The values of [`EVERY_KEY`], as they are typed on a command line.
-const EVERY_FLAG: [(&str, &str); 58] = [
+const EVERY_FLAG: [(&str, &str); 59] = [
     ("data_dir", "d"),
     ("name", "n"),
     ("cluster_name", "k"),
@@ -115,6 +115,7 @@ const EVERY_FLAG: [(&str, &str); 58] = [
     ("rejoin", "true"),
     ("accept_outdated", "true"),
     ("dead_after", "7s"),
+    ("hold_cluster_version", "10"),
     ("ready_file", "r"),
     ("insecure", "true"),
     ("certs_dir", "c"),

@@ -52,6 +52,7 @@ pub(super) fn check(settings: &Settings) -> Result<Config, ConfigError> {
         rejoin: settings.parse("rejoin", parse_bool)?.unwrap_or(false),
         accept_outdated: settings.parse("accept_outdated", parse_bool)?.unwrap_or(false),
         dead_after: settings.or_default("dead_after", parse_duration)?,
+        hold_cluster_version: settings.parse("hold_cluster_version", parse_cluster_version)?,
         ready_file: settings.parse("ready_file", parse_path)?,
         log: LogConfig {
             filter: settings.parse("log", parse_filter)?.unwrap_or_else(|| default("log").into()),
@@ -319,6 +320,11 @@ fn parse_bool(text: &str) -> Result<bool, String> {
         "false" | "0" | "no" => Ok(false),
         _ => Err("must be true or false".into()),
     }
+}
+
+fn parse_cluster_version(text: &str) -> Result<u32, String> {
+    let version = text.parse().ok().filter(|version| 0 < *version);
+    version.ok_or_else(|| "expected a cluster version, such as 10".to_owned())
 }
 
 fn parse_name(text: &str) -> Result<String, String> {

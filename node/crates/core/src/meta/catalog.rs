@@ -66,6 +66,8 @@ pub struct Meta {
     pub(super) tier: Arc<TierCatalog>,
     pub(super) members: Members,
     pub(super) placements: Placements,
+    /// The stored value of [`Meta::last_exempt_stream`].
+    pub(super) last_exempt_stream: Option<StreamId>,
     /// In an `Arc`, so that authorization checks can share it.
     pub(super) access: Arc<Access>,
 }
@@ -93,6 +95,7 @@ impl Default for Meta {
             tier: Arc::default(),
             members: Members::default(),
             placements: Placements::default(),
+            last_exempt_stream: None,
             access: Arc::default(),
         }
     }
@@ -369,7 +372,7 @@ impl Meta {
                 let report = Report { voters, as_of, by };
                 self.placements.moved(group, report, &self.members)
             }
-            MetaCommand::RaiseVersion { version } => self.members.raise_version(version),
+            MetaCommand::RaiseVersion { version } => self.raise_version(version),
             MetaCommand::CreateSchema { name, if_not_exists } => {
                 self.create_schema(name, if_not_exists)
             }

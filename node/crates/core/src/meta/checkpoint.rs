@@ -3,7 +3,7 @@
 //! Layout, in the notation of [`crate::codec`]:
 //!
 //! ```text
-//! version u8 = 6 to 11 | next stream id u64 | next group id u64 | next producer id u64
+//! version u8 = 6 to 12 | next stream id u64 | next group id u64 | next producer id u64
 //! stream count u32   | each, in name order: id u64 | created_at i64 | groups: list of u64
 //!                                           | definition
 //! producer count u32 | each, in name order: name text | id u64 | epoch u32
@@ -17,14 +17,16 @@
 //! version 7: quotas, as in `super::access`
 //! version 8: count u32 | each stream with a locality: id u64 | locality
 //! version 9: count u32 | each dropped stream: id u64 | dropped_at i64 | purge_at i64
+//! version 12: optional last exempt stream u64
 //! ```
 //!
 //! The dropped streams follow the named ones in the list of streams.
 //!
 //! Version 7 is written only if a role has a quota, version 8 only if a stream has a locality,
 //! version 9 only while a dropped stream is kept, version 10 only while a created schema exists,
-//! and version 11 only while a foreign object or a tiered file does, so nodes without those
-//! features can read all other checkpoints. Older versions remain readable:
+//! version 11 only while a foreign object or a tiered file does, and version 12 only for state that
+//! needs cluster version 11, so nodes without those features can read all other checkpoints. Older
+//! versions remain readable:
 //!
 //! | version | lacks | default |
 //! |---|---|---|
@@ -54,7 +56,8 @@ use crate::ids::{Epoch, GroupId, ProducerId, StreamId};
 use crate::stream::{Stream, Survive};
 use crate::time::Time;
 
-const VERSION: u8 = 11;
+const VERSION: u8 = 12;
+const VERSION_WITHOUT_EXEMPT: u8 = 11;
 const VERSION_WITHOUT_FOREIGN: u8 = 10;
 const VERSION_WITHOUT_SCHEMAS: u8 = 9;
 const VERSION_WITHOUT_DROPPED: u8 = 8;
@@ -121,13 +124,19 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
             writer.i64(dropped.purge_at.0);
         }
     }
+    if VERSION_WITHOUT_EXEMPT < version {
+        writer.flag(meta.last_exempt_stream.is_some());
+        meta.last_exempt_stream.iter().for_each(|stream| writer.u64(stream.0));
+    }
     writer.finish()
 }
 
 /// Returns the oldest version that can hold the state.
 fn oldest_version(meta: &Meta) -> u8 {
-    if !meta.foreign.is_empty() || meta.tier.token != 0 {
+    if meta.last_exempt_stream.is_some() {
         VERSION
+    } else if !meta.foreign.is_empty() || meta.tier.token != 0 {
+        VERSION_WITHOUT_EXEMPT
     } else if !meta.schemas.is_empty() {
         VERSION_WITHOUT_FOREIGN
     } else if !meta.dropped.is_empty() {
@@ -203,6 +212,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
     }
     if VERSION_WITHOUT_DROPPED < version {
         meta.dropped = decode_dropped(&mut reader, &mut streams)?;
+    }
+    if VERSION_WITHOUT_EXEMPT < version && reader.flag()? {
+        meta.last_exempt_stream = Some(StreamId(reader.u64()?));
     }
     reader.end()?;
     for stream in streams.into_values() {

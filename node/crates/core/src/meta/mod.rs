@@ -43,6 +43,7 @@ mod checkpoint;
 pub mod command;
 pub mod definition;
 mod dropped;
+mod exemption;
 mod foreign;
 mod foreign_codec;
 mod learners;

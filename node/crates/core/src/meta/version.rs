@@ -4,6 +4,8 @@
 //! the older ones. Each kind of command therefore has a minimum cluster version and is not proposed
 //! below it. The planner raises the cluster version once all members support a newer one.
 //!
+//! A node that is configured to hold the version back announces that it supports no newer one.
+//!
 //! The behaviour of an existing command can change too. It then depends on the cluster version at
 //! the command's position in the log, so all members apply it identically.
 
@@ -15,7 +17,10 @@ use super::names::{PUBLIC, split_table_name};
 use crate::view::Dialect;
 
 /// The version of a new cluster.
-pub(super) const FIRST_VERSION: u32 = 1;
+pub const FIRST_VERSION: u32 = 1;
+
+/// The newest version that this release supports.
+pub const NEWEST_VERSION: u32 = 11;
 
 /// From this version on, a new partition may have replicas on members that are down or draining.
 pub(super) const PLACED_ON_ABSENT: u32 = 2;
@@ -49,11 +54,15 @@ pub const FEDERATION: u32 = 9;
 /// batches of Kafka producers.
 pub const KAFKA: u32 = 10;
 
+/// From this version on, the catalog and the partitions record the events that keep the retention
+/// rule of the releases before [`KEEPS_HISTORY`].
+pub const RETENTION_EXEMPTIONS: u32 = 11;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "\"{what}\" requires cluster version {needed}, but the cluster is at version {spoken}; \
-     try again when every node runs the newer release"
+     try again when every node runs the newer release and none sets hold_cluster_version"
 )]
 pub struct ClusterVersionTooLow {
     /// The name of the command.
@@ -76,7 +85,9 @@ impl Meta {
     /// Returns the version to upgrade to, if all members support one above the current version.
     #[must_use]
     pub fn version_to_raise_to(&self) -> Option<u32> {
-        self.max_supported_version().filter(|served| self.cluster_version() < *served)
+        let version = self.max_supported_version()?;
+        (self.cluster_version() < version && !self.would_lose_exemptions(version))
+            .then_some(version)
     }
 }
 

@@ -12,6 +12,7 @@
 //! kind 3, clock:  now i64
 //! kind 4, fence:  producer u64 | epoch u32 | now i64
 //! kind 5, expire: list of producer u64
+//! kind 6, exempt: end u64 | newest event i64
 //! ```
 //!
 //! The payload starts at a multiple of 64 bytes, so an Arrow reader can use the columns in place if
@@ -19,6 +20,7 @@
 
 use bytes::Bytes;
 
+use super::retention::Exempt;
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::replica::CorruptCommand;
@@ -46,6 +48,9 @@ pub enum Command {
         /// Producers that are anonymous or were dropped.
         producers: Vec<ProducerId>,
     },
+    /// Records the events that keep the retention rule of an older release. Only the first such
+    /// command counts. It requires cluster version [`crate::meta::version::RETENTION_EXEMPTIONS`].
+    Exempt(Exempt),
     /// Starts a new producer epoch and fences all earlier ones. Returns the producer's state, so
     /// that it can resume where it stopped.
     Fence {
@@ -106,6 +111,7 @@ const KIND_RETAIN: u8 = 2;
 const KIND_CLOCK: u8 = 3;
 const KIND_FENCE: u8 = 4;
 const KIND_EXPIRE: u8 = 5;
+const KIND_EXEMPT: u8 = 6;
 
 const HEADER_BYTES: usize = 16;
 const PART_BYTES_MIN: usize = 5;
@@ -131,6 +137,11 @@ impl Command {
                 let mut writer = begin(KIND_EXPIRE, HEADER_BYTES + 8 * producers.len());
                 writer.count(producers.len());
                 producers.iter().for_each(|producer| writer.u64(producer.0));
+                writer.finish()
+            }
+            Command::Exempt(exempt) => {
+                let mut writer = begin(KIND_EXEMPT, 2 * HEADER_BYTES);
+                encode_exempt(&mut writer, *exempt);
                 writer.finish()
             }
             Command::Fence { producer, epoch, now } => {
@@ -201,6 +212,7 @@ fn decode(bytes: &Bytes) -> Result<Command, Malformed> {
             let producers = (0..reader.count(8)?).map(|_| reader.u64().map(ProducerId));
             Command::Expire { producers: producers.collect::<Result<_, _>>()? }
         }
+        KIND_EXEMPT => Command::Exempt(decode_exempt(&mut reader)?),
         KIND_FENCE => Command::Fence {
             producer: ProducerId(reader.u64()?),
             epoch: Epoch(reader.u32()?),
@@ -213,6 +225,15 @@ fn decode(bytes: &Bytes) -> Result<Command, Malformed> {
     };
     reader.end()?;
     Ok(command)
+}
+
+pub(super) fn encode_exempt(writer: &mut Writer, exempt: Exempt) {
+    writer.u64(exempt.end.0);
+    writer.i64(exempt.newest_event.0);
+}
+
+pub(super) fn decode_exempt(reader: &mut Reader<'_>) -> Result<Exempt, Malformed> {
+    Ok(Exempt { end: Offset(reader.u64()?), newest_event: Time(reader.i64()?) })
 }
 
 fn decode_append(reader: &mut Reader<'_>, bytes: &Bytes) -> Result<Append, Malformed> {

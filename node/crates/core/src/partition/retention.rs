@@ -7,6 +7,8 @@
 //! Event times come from producers, so the append times that the log records bound them. An event
 //! without a time counts as happening when it was appended. So does one dated far ahead, apart from
 //! an allowance for clocks and time zones; it would otherwise keep every later segment too.
+//!
+//! Releases before cluster version 4 had no such bound. The events that they stored are [`Exempt`].
 
 use std::time::Duration;
 
@@ -29,10 +31,30 @@ pub struct Sealed {
     pub newest_append: Time,
 }
 
+/// The events at the front of a partition whose times count in full, however far ahead they are.
+///
+/// They are identified by offset, so the exemption does not depend on which file holds them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Exempt {
+    /// The offset after the last of them.
+    pub end: Offset,
+    /// Their highest event time. A later event in the same segment counts no further than this.
+    pub newest_event: Time,
+}
+
+impl Exempt {
+    /// No event is exempt.
+    pub const NONE: Exempt = Exempt { end: Offset(0), newest_event: Time(i64::MIN) };
+
+    /// Every event is exempt.
+    pub const ALL: Exempt = Exempt { end: Offset(u64::MAX), newest_event: Time(i64::MAX) };
+}
+
 impl Sealed {
-    /// Returns the time from which the segment's retention period runs.
-    fn newest(&self, retention: Duration) -> Time {
-        let latest = self.newest_append.after(AHEAD_MAX.min(retention));
+    /// Returns the time from which the segment's retention period runs. An event time counts in
+    /// full up to `trusted`.
+    fn newest(&self, retention: Duration, trusted: Time) -> Time {
+        let latest = self.newest_append.after(AHEAD_MAX.min(retention)).max(trusted);
         let dated = self.newest_event.map(|newest| newest.min(latest));
         let undated = self.has_undated.then_some(self.newest_append);
         dated.max(undated).unwrap_or(self.newest_append)
@@ -46,6 +68,7 @@ pub fn start_after(
     start: Offset,
     segments: impl IntoIterator<Item = Sealed>,
     retention: Option<Duration>,
+    exempt: Exempt,
     now: Time,
 ) -> Offset {
     let Some(retention) = retention else {
@@ -54,7 +77,9 @@ pub fn start_after(
     let oldest_kept = now.before(retention);
     let mut kept_from = start;
     for segment in segments {
-        if oldest_kept <= segment.newest(retention) {
+        // The segment's retained events begin at `kept_from`.
+        let trusted = if kept_from < exempt.end { exempt } else { Exempt::NONE }.newest_event;
+        if oldest_kept <= segment.newest(retention, trusted) {
             break;
         }
         kept_from = kept_from.max(segment.end);
@@ -87,7 +112,7 @@ mod tests {
         ];
         for (start, retention, now, expected) in cases {
             let retention = retention.map(Duration::from_micros);
-            let kept = start_after(Offset(start), segments, retention, Time(now));
+            let kept = start_after(Offset(start), segments, retention, Exempt::NONE, Time(now));
             assert_eq!(kept, Offset(expected), "start {start}, {retention:?}, now {now}");
         }
     }
@@ -118,12 +143,41 @@ mod tests {
         for (event, has_undated, retention, from) in cases {
             let segment = sealed(event, has_undated, appended);
             let period = Some(Duration::from_micros(retention.unsigned_abs()));
-            let start = |now| start_after(Offset(0), [segment], period, Time(now)).0;
+            let start = |now| start_after(Offset(0), [segment], period, Exempt::NONE, Time(now)).0;
             assert_eq!(
                 [start(from + retention), start(from + retention + 1)],
                 [0, 1],
                 "{segment:?}"
             );
+        }
+    }
+
+    #[test]
+    fn exempt_events_are_kept_by_their_own_times() {
+        let exempt = Exempt { end: Offset(15), newest_event: Time(500) };
+        // Segments as (end, newest event), all appended at time 0, and when each one expires.
+        let cases = [
+            (Exempt::NONE, &[(15, 500)][..], &[101][..]),
+            (Exempt::ALL, &[(15, 500), (20, 9_000)], &[551, 9_051]),
+            // An outlier after the exempt events is bounded, in its own segment or in theirs.
+            (exempt, &[(10, 300), (15, 500), (20, 9_000)], &[351, 551, 551]),
+            (exempt, &[(10, 300), (20, 9_000)], &[351, 551]),
+            (exempt, &[(20, 9_000)], &[551]),
+            // The events that were dated ahead have been erased.
+            (exempt, &[(15, 7), (20, 9_000)], &[58, 101]),
+        ];
+        for (exempt, segments, expiries) in cases {
+            let start = |now| {
+                let segments = segments.iter().map(|(end, newest)| Sealed {
+                    end: Offset(*end),
+                    ..sealed(Some(*newest), false, 0)
+                });
+                let period = Some(Duration::from_micros(50));
+                start_after(Offset(0), segments, period, exempt, Time(now)).0
+            };
+            for ((end, _), expiry) in segments.iter().zip(expiries) {
+                assert!(start(expiry - 1) < *end && *end <= start(*expiry), "{end}: {segments:?}");
+            }
         }
     }
 }

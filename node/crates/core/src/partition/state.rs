@@ -3,25 +3,29 @@
 //! Checkpoint layout, in the notation of [`crate::codec`]:
 //!
 //! ```text
-//! version u8 = 1 or 2 | start u64 | end u64 | time i64 | producer count u32
+//! version u8 = 1 to 3 | start u64 | end u64 | time i64 | producer count u32
 //! each producer: id u64 | epoch u32 | next u64 | last_appended_at i64 | batch count u32
 //! each batch:    sequence u64 | first u64 | end u64 | position u64
+//! version 3:     has applied an expire command flag | exempt end u64 | newest event i64
 //! ```
 //!
-//! Version 2 has the same layout, and marks a partition that has applied an expire command.
+//! Version 2 has the layout of version 1, and marks a partition that has applied an expire command.
+//! Version 3 is written only after an exempt command.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::command::{Append, Command, Part};
+use super::command::{Append, Command, Part, decode_exempt, encode_exempt};
 use super::producers::{ProducerState, Producers, SequenceCheck};
+use super::retention::Exempt;
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{Epoch, Index, Offset, ProducerId, Sequence};
 use crate::replica::{CorruptCheckpoint, CorruptCommand, Machine};
 use crate::time::Time;
 
-const CHECKPOINT_VERSION: u8 = 2;
+const CHECKPOINT_VERSION: u8 = 3;
+const VERSION_WITHOUT_EXEMPT: u8 = 2;
 const VERSION_EXPIRING_ALL: u8 = 1;
 
 /// A partition's offset range and producer states. The default is an empty partition.
@@ -33,6 +37,7 @@ pub struct Partition {
     /// clock is behind.
     time: Time,
     producers: Producers,
+    exempt: Option<Exempt>,
 }
 
 /// The result of applying a command.
@@ -45,7 +50,7 @@ pub enum Outcome {
         /// The new log start offset.
         start: Offset,
     },
-    /// The partition's time advanced, or producers expired.
+    /// The partition's time advanced, producers expired, or exempt events were recorded.
     Clock,
     /// A fence was applied.
     Fenced {
@@ -130,6 +135,12 @@ impl Partition {
         self.producers.keeps_named
     }
 
+    /// Returns the events that [`Command::Exempt`] has recorded, if it was applied.
+    #[must_use]
+    pub fn exempt(&self) -> Option<Exempt> {
+        self.exempt
+    }
+
     /// Returns a producer's state.
     #[must_use]
     pub fn producer(&self, producer: ProducerId) -> Option<&ProducerState> {
@@ -211,6 +222,10 @@ impl Machine for Partition {
                 self.producers.expire_listed(&producers, self.time);
                 Ok(Outcome::Clock)
             }
+            Command::Exempt(exempt) => {
+                self.exempt.get_or_insert(exempt);
+                Ok(Outcome::Clock)
+            }
             Command::Fence { producer, epoch, now } => {
                 self.time = self.time.max(now);
                 let known = self.producers.fence(producer, epoch, self.time).clone();
@@ -221,8 +236,10 @@ impl Machine for Partition {
 
     fn checkpoint(&self) -> Bytes {
         let mut writer = Writer::new();
-        writer.u8(if self.producers.keeps_named {
+        writer.u8(if self.exempt.is_some() {
             CHECKPOINT_VERSION
+        } else if self.producers.keeps_named {
+            VERSION_WITHOUT_EXEMPT
         } else {
             VERSION_EXPIRING_ALL
         });
@@ -230,6 +247,10 @@ impl Machine for Partition {
         writer.u64(self.end.0);
         writer.i64(self.time.0);
         self.producers.encode(&mut writer);
+        if let Some(exempt) = self.exempt {
+            writer.flag(self.producers.keeps_named);
+            encode_exempt(&mut writer, exempt);
+        }
         writer.finish()
     }
 
@@ -247,9 +268,14 @@ fn restore(bytes: &[u8]) -> Result<Partition, Malformed> {
     let time = Time(reader.i64()?);
     let mut producers = Producers::decode(&mut reader)?;
     producers.keeps_named = VERSION_EXPIRING_ALL < version;
+    let mut exempt = None;
+    if VERSION_WITHOUT_EXEMPT < version {
+        producers.keeps_named = reader.flag()?;
+        exempt = Some(decode_exempt(&mut reader)?);
+    }
     reader.end()?;
     if end < start {
         return Err(Malformed::inconsistent(format!("start {start} is after end {end}")));
     }
-    Ok(Partition { start, end, time, producers })
+    Ok(Partition { start, end, time, producers, exempt })
 }

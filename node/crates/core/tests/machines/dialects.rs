@@ -23,11 +23,11 @@ fn with_stream(version: u32) -> Meta {
     meta
 }
 
-fn in_utc() -> Dialect {
+pub fn in_utc() -> Dialect {
     Dialect::Postgres { time_zone: "UTC".into() }
 }
 
-fn create_view(dialect: Dialect) -> MetaCommand {
+pub fn create_view(dialect: Dialect) -> MetaCommand {
     let definition = ViewDefinition {
         name: "v".into(),
         query: "q".into(),

@@ -7,6 +7,7 @@ mod alter;
 mod catalog;
 mod dialects;
 mod dropped;
+mod exemption;
 mod expiry;
 mod foreign;
 mod members;

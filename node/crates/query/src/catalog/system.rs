@@ -275,6 +275,8 @@ fn nodes(rows: &[NodeRow]) -> Result<RecordBatch, SqlError> {
         .add("replicas", big(rows.iter().map(|row| signed(row.replicas))))
         .add("owned", big(rows.iter().map(|row| signed(row.owned))))
         .add("leads_meta", flag(rows.iter().map(|row| row.leads_meta)))
+        .add("cluster_version", big(rows.iter().map(|row| i64::from(row.cluster_version))))
+        .add("max_cluster_version", big(rows.iter().map(|row| i64::from(row.max_cluster_version))))
         .build()
 }
 

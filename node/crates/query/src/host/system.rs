@@ -117,6 +117,10 @@ pub struct NodeRow {
     pub owned: u64,
     /// True if the node leads the meta group.
     pub leads_meta: bool,
+    /// The version of the cluster, which is the same in every row.
+    pub cluster_version: u32,
+    /// The newest cluster version that the node's release supports and its configuration allows.
+    pub max_cluster_version: u32,
 }
 
 /// A row of `system.moves`.

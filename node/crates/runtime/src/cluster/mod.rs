@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use alluvium_base::metrics::ReplicationMetrics;
 use alluvium_core::foreign::ForeignCatalog;
-use alluvium_core::ids::{GroupId, NodeId, ProducerId};
+use alluvium_core::ids::{GroupId, NodeId, ProducerId, StreamId};
 use alluvium_core::meta::TierCatalog;
 use alluvium_core::meta::access::Access;
 use alluvium_core::meta::{DroppedStream, Member, MemberState, Meta, Placement, SchemaCatalog};
@@ -41,6 +41,8 @@ pub struct ClusterSnapshot {
     pub access: std::sync::Arc<Access>,
     /// The cluster version.
     pub version: u32,
+    /// The newest stream that may have events under the retention rule of an older release.
+    pub last_exempt_stream: Option<StreamId>,
     /// The producers whose state is kept until they are dropped.
     pub named_producers: BTreeSet<ProducerId>,
     /// The dropped streams that can be brought back.
@@ -100,6 +102,7 @@ impl ClusterSnapshot {
             learners,
             access: meta.access().clone(),
             version: meta.cluster_version(),
+            last_exempt_stream: meta.last_exempt_stream(),
             named_producers: meta.named_producers().collect(),
             dropped: meta.dropped_streams().values().cloned().collect(),
             schemas: meta.schemas().clone(),

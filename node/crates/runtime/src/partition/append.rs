@@ -237,6 +237,7 @@ impl Handler<Append> for PartitionActor {
             }
             Origin::Client | Origin::Peer => {}
         }
+        self.record_exempt_if_due(ctx);
         self.appends.pending.push_back(append);
         self.propose_pending(ctx);
     }

@@ -12,6 +12,7 @@ mod placement;
 mod producers;
 mod recency;
 pub(crate) mod removal;
+mod retention;
 mod seal;
 mod suspension;
 mod ticks;
@@ -20,7 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actix::{Actor, ActorContext, Context, Handler, Message, Recipient};
-use alluvium_base::clock;
+use alluvium_base::clock::{self, Stopwatch};
 use alluvium_base::metrics::{Activity, ActorKind, Metrics};
 use alluvium_core::ids::{Epoch, GroupId, Index, Offset, PartitionNumber, ProducerId, RequestId};
 use alluvium_core::partition::{Command, Outcome, Partition, ProducerState};
@@ -157,6 +158,8 @@ pub struct PartitionActor {
     ready: Vec<(Index, Reader)>,
     requests: u64,
     clocked_at: Time,
+    /// The time since this replica last proposed an exempt command.
+    exempt_proposed: Option<Stopwatch>,
     activity: Arc<Activity>,
     metrics: Arc<Metrics>,
 }
@@ -198,6 +201,7 @@ impl PartitionActor {
             ready: Vec::new(),
             requests: 0,
             clocked_at: clock::now(),
+            exempt_proposed: None,
             activity,
             metrics: parts.metrics,
         }

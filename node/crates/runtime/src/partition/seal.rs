@@ -1,4 +1,4 @@
-//! Decides when a partition seals its tail into a segment and when retention drops old segments.
+//! Decides when a partition seals its tail into a segment.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,8 +6,8 @@ use std::time::Duration;
 use actix::{AsyncContext, Context, Handler, Message};
 use alluvium_base::clock::{self, Stopwatch};
 use alluvium_core::ids::{Index, Offset};
+use alluvium_core::partition::Command;
 use alluvium_core::partition::seal::SealPolicy;
-use alluvium_core::partition::{Command, retention};
 use alluvium_core::replica::{Checkpoint, Input};
 use alluvium_core::time::Time;
 use alluvium_store::{
@@ -152,27 +152,6 @@ impl PartitionActor {
         let share = limits.pressure_bytes / self.sealing.store.tails.get().max(1);
         limits.policy.due(view.tail_bytes, view.tail_oldest, now)
             || pressed && PRESSURE_TAIL_BYTES_MIN.min(share) < view.tail_bytes
-    }
-
-    /// Proposes a later start when old segments have outlived the stream's retention.
-    pub(super) fn retain_if_due(&mut self, ctx: &mut Context<Self>) {
-        let stream = self.log.stream();
-        let keep = stream.definition.retention;
-        if keep.is_none() {
-            return;
-        }
-        let view = self.log.view();
-        // Retain events that a view has not durably folded, regardless of age.
-        let held = self.log.held().unwrap_or(view.end);
-        let aged = view
-            .segments
-            .iter()
-            .take_while(|segment| segment.end <= held)
-            .map(|segment| segment.for_retention(stream.definition.stored_event_time()));
-        let start = retention::start_after(self.start(), aged, keep, clock::now());
-        if self.start() < start {
-            self.propose_own(&Command::Retain { start }, ctx);
-        }
     }
 }
 

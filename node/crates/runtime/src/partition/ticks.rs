@@ -25,6 +25,7 @@ impl PartitionActor {
             self.update_sites(ctx);
             self.step(Input::Tick, ctx);
             self.reconcile_placement(ctx);
+            self.record_exempt_if_due(ctx);
             if self.shell.machine().producers().any(|(id, _)| !id.is_node()) {
                 self.keep_named_producers(ctx);
             }

@@ -61,7 +61,8 @@ pub(super) fn init_producer(
 }
 
 fn check_version(topics: &Topics, code: Code) -> Result<()> {
-    let reason = "idempotent producers can write once every node runs this release";
+    let reason = "idempotent producers can write once every node runs this release and none sets \
+                  hold_cluster_version";
     (KAFKA <= topics.node().cluster.known().version).then_some(()).ok_or(Refusal::new(code, reason))
 }
 

@@ -24,9 +24,10 @@ use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::access::decide::Refused;
 use alluvium_core::meta::locality;
+use alluvium_core::meta::version::NEWEST_VERSION;
 use alluvium_net::tls::Tls;
-use alluvium_runtime::cluster::Cluster;
 use alluvium_runtime::cluster::risk::{self, ReplicationProgress, Risk};
+use alluvium_runtime::cluster::{Cluster, ClusterSnapshot};
 use alluvium_runtime::ingest::streams::Streams;
 use alluvium_runtime::meta::MetaHandle;
 use alluvium_runtime::peer::Peers;
@@ -248,6 +249,7 @@ impl Node {
         if !self.insecure.is_empty() {
             warnings.push(insecure(&self.insecure));
         }
+        warnings.extend(version_held_back(&self.cluster.known()));
         if !self.store.has_space() {
             warnings.push("the disk is full: appends are refused, but queries still run".into());
         }
@@ -275,6 +277,21 @@ impl Node {
         }
         warnings
     }
+}
+
+/// Names the nodes that keep the cluster version below this release's, if there are any.
+fn version_held_back(known: &ClusterSnapshot) -> Option<String> {
+    let members = known.members.values().filter(|member| member.is_member());
+    let holders = members.filter(|member| member.versions.1 < NEWEST_VERSION);
+    let names: Vec<&str> = holders.map(|member| member.name.as_str()).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "the cluster version is held at {} by {}; it rises to {NEWEST_VERSION} when every node \
+             runs this release and none sets hold_cluster_version",
+            known.version,
+            names.join(", ")
+        )
+    })
 }
 
 /// Formats the warning about unencrypted listeners, for the startup log and the node's status.

@@ -38,6 +38,8 @@ pub fn node_rows(cluster: &Cluster) -> Vec<NodeRow> {
             replicas: held.count() as u64,
             owned: owned.count() as u64,
             leads_meta: cluster.owner(GroupId::META) == Some(node),
+            cluster_version: known.version,
+            max_cluster_version: member.versions.1,
         }
     });
     rows.collect()

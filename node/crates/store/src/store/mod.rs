@@ -121,6 +121,14 @@ impl Store {
         decommission::mark(&self.shared.dir)
     }
 
+    /// Records that only releases with this cluster version may open the directory.
+    ///
+    /// # Errors
+    /// If the marker cannot be written.
+    pub fn require_version(&self, version: u32) -> Result<(), StoreError> {
+        identity::require_version(&self.shared.dir, version)
+    }
+
     /// Returns the directory's random token. If it has none yet, `candidate` is stored permanently.
     ///
     /// # Errors
