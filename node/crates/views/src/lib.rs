@@ -9,13 +9,15 @@
 //! 2. [`aggregate`] maintains the aggregate states of those slots.
 //! 3. [`fold`] applies events to a view's groups, checkpoints them and reads them.
 //! 4. [`dataflow`] maintains any other query as a graph of operators that can retract rows.
-//! 5. [`plan`] is the interface to the SQL planner.
-//! 6. [`kernels`] has fast paths for joins, grouping, arithmetic and patterns in queries.
+//! 5. [`fingerprint`] writes the texts by which stored state is recognized.
+//! 6. [`plan`] is the interface to the SQL planner.
+//! 7. [`kernels`] has fast paths for joins, grouping, arithmetic and patterns in queries.
 #![forbid(unsafe_code)]
 
 pub mod aggregate;
 mod bytes_column;
 pub mod dataflow;
+pub mod fingerprint;
 pub mod fold;
 pub mod group;
 pub mod kernels;

@@ -52,7 +52,8 @@ impl Slot {
         }
         let shapes =
             local.iter().zip(&columns).map(|(own, RemoteColumn { number, declared, .. })| {
-                format!("{} {} {number} {declared:?},", own.name, own.column_type)
+                let (type_id, modifier) = declared;
+                format!("{} {} {number} ({type_id}, {modifier}),", own.name, own.column_type)
             });
         let shape = format!("{} {}", table.oid, shapes.collect::<String>());
         let digest = xxhash_rust::xxh3::xxh3_64(shape.as_bytes()) >> 32;

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use alluvium_core::ids::NodeId;
+use alluvium_core::meta::version::GRAPH_FINGERPRINTS;
 use alluvium_core::view::View;
 use alluvium_views::dataflow::{KeyRange, Progress};
 use bytes::Bytes;
@@ -88,7 +89,9 @@ impl Shards {
         shard: u32,
         request: impl Fn(ShardId) -> ShardRequest,
     ) -> Result<(Option<NodeId>, FragmentOutput), SqlError> {
-        let fingerprint = self.plan.of_shard(shard)?.fingerprint;
+        let plan = self.plan.of_shard(shard)?;
+        let knows_graphs = GRAPH_FINGERPRINTS <= self.host.cluster_version();
+        let fingerprint = if knows_graphs { plan.fingerprint } else { plan.text_fingerprint };
         let request = request(ShardId { view: self.view.id, shard, fingerprint });
         let mut reason = "no node is alive".to_owned();
         for _ in 0..ATTEMPTS_MAX {

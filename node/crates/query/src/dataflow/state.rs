@@ -1,11 +1,16 @@
 //! Opens the stored state of a copy, and writes steps to it. Everything here blocks.
+//!
+//! The state has two fingerprints. That of the graph is an entry of its own, and decides whether a
+//! plan can use the state. The stored progress has that of the plan's text, which is all that
+//! releases up to cluster version 10 read and write. In memory, the progress has that of the graph.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use alluvium_views::dataflow::{
-    self, Changes, Index, Limits, Progress, StepError, Stepped, Usage, Writes, remove_index,
+    self, Changes, Index, Limits, Progress, StepError, Stepped, StoredFingerprint, Usage, Writes,
+    remove_index,
 };
 use arrow::array::RecordBatch;
 
@@ -31,8 +36,16 @@ impl State {
         };
         let is_empty = stored.is_none() && !self.store.is_damaged();
         let progress = stored.and_then(|bytes| Progress::decode(&bytes).ok());
-        let progress = progress.filter(|progress| progress.fingerprint == plan.fingerprint);
+        let progress = match progress {
+            Some(progress) if self.adopt(plan, &progress).map_err(unavailable)? => {
+                Some(Progress { fingerprint: plan.fingerprint, ..progress })
+            }
+            Some(_) | None => None,
+        };
         if progress.is_none() && !is_empty {
+            let streams = plan.streams.iter().map(|stream| stream.definition.name.as_str());
+            let streams = streams.collect::<Vec<_>>().join(", ");
+            tracing::info!(streams, "discarding the stored state of a dataflow");
             self.clear()?;
         }
         let empty = || Progress { fingerprint: plan.fingerprint, ..Progress::default() };
@@ -44,6 +57,23 @@ impl State {
         self.status().progress.clone_from(&progress);
         self.progress = Some(progress);
         Ok(())
+    }
+
+    /// Returns true if the plan can use the state with this stored progress. Gives the state of an
+    /// older release the fingerprint of the graph.
+    fn adopt(&self, plan: &DataflowPlan, stored: &Progress) -> Result<bool, StepError> {
+        match StoredFingerprint::compare(&*self.store, plan.fingerprint)? {
+            StoredFingerprint::Equal => return Ok(true),
+            StoredFingerprint::Different => return Ok(false),
+            StoredFingerprint::Absent => {}
+        }
+        if stored.fingerprint != plan.text_fingerprint {
+            return Ok(false);
+        }
+        let mut writes = Writes::default();
+        writes.put_fingerprint(plan.fingerprint);
+        self.write(plan, &writes, stored)?;
+        Ok(true)
     }
 
     /// Removes the indexes that the plan lacks or that a crash has interrupted, and builds others.
@@ -58,7 +88,7 @@ impl State {
                 if writes.deletes.is_empty() {
                     progress.indexes.remove(&id);
                 }
-                self.write(&writes, progress)?;
+                self.write(plan, &writes, progress)?;
             }
         }
         for index in &plan.graph.indexes {
@@ -80,7 +110,7 @@ impl State {
             let (weights, mut writes) = (vec![1; rows.num_rows()], Writes::default());
             let changes = Changes { rows, weights };
             index.apply(&changes, &*self.store, (&mut writes, result_usage(progress)))?;
-            self.write(&writes, progress)
+            self.write(plan, &writes, progress)
         };
         let (result, mut outcome) = (&plan.graph.output, Ok(()));
         result.read(&*self.store, &result.all(), &mut |rows| {
@@ -89,14 +119,20 @@ impl State {
         })?;
         outcome?;
         progress.indexes.insert(index.id, true);
-        self.write(&Writes::default(), progress)
+        self.write(plan, &Writes::default(), progress)
     }
 
-    fn write(&self, writes: &Writes, progress: &Progress) -> Result<(), StepError> {
+    fn write(
+        &self,
+        plan: &DataflowPlan,
+        writes: &Writes,
+        progress: &Progress,
+    ) -> Result<(), StepError> {
         if self.stop.load(Ordering::Relaxed) {
             return Err(StepError::Stopped);
         }
-        Ok(self.store.write(writes, &progress.encode())?)
+        let stored = Progress { fingerprint: plan.text_fingerprint, ..progress.clone() };
+        Ok(self.store.write(writes, &stored.encode())?)
     }
 
     /// Applies events, after which the frontiers are those of `progress`.
@@ -108,12 +144,16 @@ impl State {
         (bytes_max, of): (usize, &Dataflows),
     ) -> Result<(), StepError> {
         let limits = Limits { bytes_max, stop: Arc::clone(&self.stop), mutant: of.mutant };
-        let Stepped { writes, changes, emitted } =
+        let is_first = progress.usage.is_empty();
+        let Stepped { mut writes, changes, emitted } =
             dataflow::step(&plan.graph, events, &*self.store, &mut progress, &limits)?;
+        if is_first {
+            writes.put_fingerprint(plan.fingerprint);
+        }
         // If the write fails, only the store knows whether it had an effect.
         (self.progress, self.is_readable) = (None, false);
         let feed = std::mem::take(&mut self.feed);
-        self.write(&writes, &progress)?;
+        self.write(plan, &writes, &progress)?;
         self.feed = feed;
         self.status().rates.add(&emitted, of.now());
         if !changes.weights.is_empty() {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::NodeId;
 use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_core::meta::version::NEWEST_VERSION;
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use alluvium_core::view::View;
@@ -43,6 +44,11 @@ pub trait ViewHost: Send + Sync {
     /// Has another node run [`crate::Engine::serve_shard`]. Returns once the response has begun.
     async fn ask_shard(&self, node: NodeId, _request: Bytes) -> Result<FragmentOutput, SqlError> {
         Err(SqlError::Unavailable { reason: format!("{node} cannot be reached") })
+    }
+
+    /// Returns the cluster version that this node knows of.
+    fn cluster_version(&self) -> u32 {
+        NEWEST_VERSION
     }
 
     /// Returns false while a node of the cluster knows only the original dialect of views.

@@ -7,6 +7,7 @@ use alluvium_core::stream::Stream;
 use alluvium_core::view::ViewOptions;
 use alluvium_formats::columns::{APPENDED_AT, OFFSET};
 use alluvium_formats::layout::Layout;
+use alluvium_views::fingerprint::hash;
 use alluvium_views::fold::{
     AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, Window, WindowKind,
 };
@@ -29,9 +30,6 @@ use crate::views::aggregate_calls::{Call, call_of, grouping_sets_refusal};
 use crate::views::flatten::flatten;
 use crate::views::placeholder::stream_of;
 use crate::views::validation;
-
-/// The version of the stored group layout. Increment it whenever the layout changes.
-const LAYOUT_VERSION: u64 = 1;
 
 /// The maintained part of a view and its description.
 pub(crate) struct MaintainedPart {
@@ -201,9 +199,10 @@ fn texts(groups: &[Expr], filters: &[Expr], calls: &[(Call, Option<Expr>, String
 
 /// Sets the fingerprint and the identity. `meaning` is the result of [`meaning`].
 fn identified(definition: Definition, meaning: &str) -> Definition {
-    let fingerprint = fingerprint(&definition);
+    let fingerprint = definition.layout_hash();
     let ViewOptions { retention, lateness, on_error, .. } = &definition.options;
-    let identity = fnv(&format!("{fingerprint}|{retention:?}|{lateness:?}|{on_error:?}|{meaning}"));
+    let identity =
+        hash(&format!("{fingerprint}|{retention:?}|{lateness:?}|{on_error:?}|{meaning}"));
     Definition { fingerprint, identity, ..definition }
 }
 
@@ -220,7 +219,7 @@ fn meaning(
         for expr in list {
             // The text of an expression omits some parentheses, so that of every node is needed.
             expr.clone().unalias_nested().data.apply(|node| {
-                form.push_str(&format!("{:x},", fnv(&node.to_string())));
+                form.push_str(&format!("{:x},", hash(&node.to_string())));
                 Ok(TreeNodeRecursion::Continue)
             })?;
             form.push(';');
@@ -399,27 +398,4 @@ pub(crate) fn text(expr: &Expr) -> String {
     let text = numbers::as_written(expr.clone().unalias()).human_display().to_string();
     // The planner rewrites `count(*)` to `count(1)`.
     text.replace("count(1)", "count(*)").replace("count(Int64(1))", "count(*)")
-}
-
-/// Returns an FNV-1a hash of everything that determines the layout of stored groups. The
-/// expressions are excluded: they only determine the values, and a view's query never changes
-/// within a generation.
-fn fingerprint(definition: &Definition) -> u64 {
-    let mut form = format!("{LAYOUT_VERSION}");
-    for group in &definition.groups {
-        form.push_str(&format!("|{}", group.data_type));
-    }
-    for column in &definition.aggregates {
-        form.push_str(&format!("|{:?}", column.call));
-    }
-    form.push_str(&format!("|{:?}", definition.window));
-    fnv(&form)
-}
-
-pub(crate) fn fnv(form: &str) -> u64 {
-    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
-    for byte in form.bytes() {
-        hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    }
-    hash
 }

@@ -28,6 +28,7 @@ mod condition;
 pub(crate) mod dataflow;
 pub(crate) mod expand;
 mod explain;
+mod expression_text;
 mod flatten;
 pub(crate) mod groups;
 mod inline;

@@ -16,6 +16,7 @@ mod dropped_streams;
 mod eager_aggregation;
 mod errors;
 mod files;
+mod fingerprints;
 mod hidden_columns;
 mod indexes;
 mod insert;

@@ -385,6 +385,10 @@ impl ViewHost for NodeHost {
         Ok(fragment::ask_shard(&self.peers, node, request).await?)
     }
 
+    fn cluster_version(&self) -> u32 {
+        self.cluster.known().version
+    }
+
     fn has_postgres_dialect(&self) -> bool {
         POSTGRES_DIALECT <= self.cluster.known().version
     }

@@ -14,9 +14,11 @@ use arrow::error::ArrowError;
 use super::changes::{Changes, take_all};
 use super::codec::{Encoded, RowCodec, SortKey};
 use super::context::{Context, StepError};
+use super::fingerprint::column_text;
 use super::state::{Copies, ENTRY_OVERHEAD, Space};
 use crate::aggregate::retractable::Totals;
 use crate::aggregate::{Aggregate, AggregateCall, AggregateMode, Order, States};
+use crate::fingerprint::call_text;
 
 /// An aggregate over columns of the input.
 #[derive(Debug)]
@@ -104,6 +106,19 @@ impl Call {
         let schema = Arc::new(Schema::new(input.fields()[arguments.clone()].to_vec()));
         let values = RowCodec::new(&schema, &first.map(|(order, _)| order).unwrap_or_default())?;
         Ok(Call { call, arguments, filter, method, values })
+    }
+
+    /// See [`super::Graph::description`].
+    pub(super) fn description(&self) -> String {
+        let method = match self.method {
+            Method::Totals => "totals",
+            Method::Folded => "folded",
+            Method::First { forgets: true, .. } => "first",
+            Method::First { forgets: false, .. } => "ordered",
+            Method::Recomputed => "recomputed",
+        };
+        let filter = column_text(self.filter);
+        format!("{} from {} if {filter} {method}", call_text(&self.call), self.arguments.start)
     }
 
     /// Returns true if each change reads all values of its group.

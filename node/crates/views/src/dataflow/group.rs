@@ -19,6 +19,7 @@ use super::codec::{KeyCodec, RowCodec, ascending};
 use super::context::{Context, StepError, bisect};
 use super::state::{Space, StorageError};
 use crate::aggregate::States;
+use crate::fingerprint::list;
 
 /// Groups rows by their leading columns.
 #[derive(Debug)]
@@ -53,6 +54,12 @@ impl Group {
     ) -> Result<Group, ArrowError> {
         let keys = KeyCodec::new(input, ascending(0..keys))?;
         Ok(Group { keys, calls, output: RowCodec::new(output, &[])? })
+    }
+
+    /// See [`super::Graph::description`].
+    pub(super) fn description(&self) -> String {
+        let calls = list(self.calls.iter().map(Call::description));
+        format!("group by {} computes {calls}", self.keys.keys.len())
     }
 
     pub(super) fn keeps_append_only(&self) -> bool {

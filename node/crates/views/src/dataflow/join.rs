@@ -16,8 +16,10 @@ use arrow::error::ArrowError;
 use super::changes::{Changes, nullable, take_all};
 use super::codec::{KeyCodec, RowCodec, Sorted, ascending};
 use super::context::{Context, StepError};
+use super::fingerprint::keys_text;
 use super::map;
 use super::state::{Copies, ENTRY_OVERHEAD, Space};
+use crate::fingerprint::list;
 use crate::fold::Evaluate;
 
 /// The number of pairs on which the condition is evaluated at a time.
@@ -95,6 +97,21 @@ impl JoinInput {
 }
 
 impl Join {
+    /// See [`super::Graph::description`].
+    pub(super) fn description(&self) -> String {
+        let inputs = self.inputs.iter().map(|input| {
+            let alone = match input.alone {
+                Alone::Never => "never",
+                Alone::Unmatched => "unmatched",
+                Alone::Matched => "matched",
+                Alone::Marked => "marked",
+            };
+            format!("{} by {} {alone}", input.width, keys_text(&input.keys.keys))
+        });
+        let has_condition = self.condition.is_some();
+        format!("join {} {} {} {has_condition}", list(inputs), self.shows_pairs, self.nulls_match)
+    }
+
     pub(super) fn keeps_append_only(&self) -> bool {
         self.inputs.iter().all(|input| matches!(input.alone, Alone::Never | Alone::Matched))
     }

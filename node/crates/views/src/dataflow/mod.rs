@@ -15,13 +15,14 @@
 //! 2. `changes`, `codec` and `state` are what all operators share.
 //! 3. `upsert`, `map`, `unnest`, `join`, `group` (with `calls`) and `window` are the operators.
 //! 4. `output` stores and reads the result, and `index` (with `counts`) its further orders.
-//! 5. `progress` records the position.
+//! 5. `progress` records the position, and `fingerprint` the graph to which the state belongs.
 
 mod calls;
 mod changes;
 mod codec;
 mod context;
 mod counts;
+mod fingerprint;
 mod graph;
 mod group;
 mod index;
@@ -39,6 +40,7 @@ pub use self::calls::Call;
 pub use self::changes::{Changes, canonical, conform, nullable};
 pub use self::codec::SortKey;
 pub use self::context::{Limits, Mutant, StepError};
+pub use self::fingerprint::StoredFingerprint;
 pub use self::graph::{Graph, Node, NodeId, Operator};
 pub use self::group::Group;
 pub use self::index::{Index, Ranking, remove_index};

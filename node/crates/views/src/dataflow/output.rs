@@ -266,7 +266,11 @@ impl Output {
 pub fn quarantine(stored: &dyn Stored, limit: usize) -> Result<Vec<(String, i64)>, StorageError> {
     let mut reasons = Vec::new();
     Space::new(stored, OUTPUT_NODE, QUARANTINE_PART).scan(&[], &mut |reason, value| {
-        reasons.push((String::from_utf8_lossy(reason).into_owned(), Copies::decode(value).count));
+        // A negative count is of rows that an earlier release counted in other words.
+        let count = Copies::decode(value).count;
+        if 0 < count {
+            reasons.push((String::from_utf8_lossy(reason).into_owned(), count));
+        }
         if reasons.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     Ok(reasons)

@@ -1,5 +1,8 @@
 //! Runs every operator of a graph once.
 
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
 use arrow::array::RecordBatch;
 
 use super::changes::Changes;
@@ -8,7 +11,7 @@ use super::graph::{Graph, Node, Operator};
 use super::map;
 use super::output::{OUTPUT_NODE, QUARANTINE_PART, ROWS_PART};
 use super::progress::{Progress, Usage};
-use super::state::{Copies, Space, Stored, Writes};
+use super::state::{Copies, Space, StorageError, Stored, Writes};
 
 /// The outcome of a step.
 #[derive(Debug)]
@@ -84,13 +87,35 @@ pub fn step(
     }
     progress.rows += result.weights.iter().sum::<i64>();
 
-    let mut reasons = Space::new(stored, OUTPUT_NODE, QUARANTINE_PART);
     progress.quarantined += context.quarantined.values().sum::<i64>();
-    let changes = context.quarantined.into_iter();
-    reasons.add(changes.map(|(why, count)| (why.into(), Copies::of(count))).collect())?;
+    let reasons = count_reasons(stored, context.quarantined, progress.quarantined)?;
     reasons.finish(&mut writes, usage);
     let emitted = outputs.iter().chain([&result]).map(Changes::len).collect();
     Ok(Stepped { writes, changes: result, emitted })
+}
+
+/// Applies changes to the number of quarantined rows of each reason. `total` is that of all rows
+/// afterwards.
+fn count_reasons(
+    stored: &dyn Stored,
+    changes: BTreeMap<String, i64>,
+    total: i64,
+) -> Result<Space<'_>, StorageError> {
+    let mut reasons = Space::new(stored, OUTPUT_NODE, QUARANTINE_PART);
+    if total != 0 || changes.is_empty() {
+        let changes = changes.into_iter().map(|(why, count)| (why.into(), Copies::of(count)));
+        reasons.add(changes.collect())?;
+        return Ok(reasons);
+    }
+    // A reason is the text of an error. A row that an earlier release counted may be retracted in
+    // other words, so the counts need not return to zero by themselves.
+    let mut known = Vec::new();
+    reasons.scan(&[], &mut |reason, _| {
+        known.push(reason.to_vec());
+        ControlFlow::Continue(())
+    })?;
+    known.into_iter().for_each(|reason| reasons.replace(reason, Copies::of(0)));
+    Ok(reasons)
 }
 
 /// Returns the number of maps in which a node keeps its state.

@@ -15,7 +15,9 @@ use arrow::error::ArrowError;
 use super::changes::{Changes, conform};
 use super::codec::{KeyCodec, RowCodec, ascending};
 use super::context::{Context, StepError};
+use super::fingerprint::{column_text, keys_text};
 use super::state::{Space, StorageError};
+use crate::fingerprint::list;
 
 /// The positions of the columns that say what an event of a table does.
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +60,12 @@ impl Upsert {
     ) -> Result<Upsert, ArrowError> {
         let (key, output) = (KeyCodec::new(input, ascending(key))?, RowCodec::new(output, &[])?);
         Ok(Upsert { events, key, columns, output })
+    }
+
+    /// See [`super::Graph::description`].
+    pub(super) fn description(&self) -> String {
+        let columns = list(self.columns.iter().copied().map(column_text));
+        format!("upsert by {} keeps {columns}", keys_text(&self.key.keys))
     }
 
     /// Applies events, of which none may end a snapshot.

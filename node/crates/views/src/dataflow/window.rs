@@ -17,7 +17,9 @@ use arrow::error::ArrowError;
 use super::changes::Changes;
 use super::codec::{KeyCodec, RowCodec, SortKey, ascending};
 use super::context::{Context, StepError};
+use super::fingerprint::keys_text;
 use super::state::{Copies, Cursor, ENTRY_OVERHEAD, Space};
+use crate::fingerprint::list;
 use crate::fold::Evaluate;
 
 /// The rows of each partition that the result shows.
@@ -130,6 +132,25 @@ impl Window {
             forgets: is_append_only && bound != Bound::ALL,
             output: RowCodec::new(output, &[])?,
         })
+    }
+
+    /// See [`super::Graph::description`].
+    pub(super) fn description(&self) -> String {
+        let bound = match self.bound {
+            Bound::Rows { start, end } => format!("rows {start} {end}"),
+            Bound::Rank(last) => format!("rank {last}"),
+            Bound::DenseRank(last) => format!("dense rank {last}"),
+        };
+        let functions = match &self.functions {
+            Functions::Ranks(ranks) => list(ranks.iter().map(|rank| match rank {
+                Rank::RowNumber => "row number",
+                Rank::Sparse => "rank",
+                Rank::Dense => "dense rank",
+            })),
+            Functions::Others(others) => others.len().to_string(),
+        };
+        let keys = keys_text(&self.peers.keys);
+        format!("window {} of {keys} {bound} computes {functions}", self.partition.keys.len())
     }
 
     pub(super) fn apply(

@@ -21,6 +21,7 @@ mod checkpoint;
 mod definition;
 mod error;
 mod evaluate;
+mod fingerprint;
 mod layout;
 mod merge;
 mod overflow;

@@ -16,6 +16,7 @@ use super::canonical::Canonical;
 use super::{Note, Scan};
 use crate::error::SqlError;
 use crate::rewrite::scalar_subquery::has_subquery;
+use crate::views::expression_text::{Reference, expression_text};
 use crate::views::maintained_part::{Physical, text};
 
 /// The maximum number of operators in a dataflow.
@@ -41,6 +42,9 @@ pub(super) struct Builder<'a> {
     pub scans: Vec<Scan>,
     /// The subplans that have a node. One that occurs twice, such as a CTE, is maintained once.
     pub lowered: HashMap<LogicalPlan, Edge>,
+    /// What the fingerprint needs and the graph cannot tell: the expressions of the operators and
+    /// the columns of the sources, in the order in which they were added.
+    pub description: String,
 }
 
 impl Note {
@@ -55,8 +59,8 @@ impl Note {
 
 impl<'a> Builder<'a> {
     pub fn new(state: &'a SessionState) -> Builder<'a> {
-        let (nodes, notes, streams, scans, lowered) = Default::default();
-        Builder { state, nodes, notes, streams, scans, lowered }
+        let (nodes, notes, streams, scans, lowered, description) = Default::default();
+        Builder { state, nodes, notes, streams, scans, lowered, description }
     }
 
     pub fn add(
@@ -80,14 +84,31 @@ impl<'a> Builder<'a> {
     }
 
     /// Compiles an expression over the columns of `input`.
-    pub fn compile(&self, expr: &Expr, input: &DFSchema) -> Result<Arc<dyn Evaluate>, SqlError> {
+    pub fn compile(
+        &mut self,
+        expr: &Expr,
+        input: &DFSchema,
+    ) -> Result<Arc<dyn Evaluate>, SqlError> {
         if has_subquery(expr) {
             return Err(SqlError::unsupported(
                 "a subquery in this position is not maintained: move it into WHERE, the select \
                  list or a join",
             ));
         }
-        Ok(Arc::new(Physical::new(self.state, expr.clone().unalias(), input)?))
+        let compiled = Physical::new(self.state, expr.clone().unalias(), input)?;
+        self.describe(expr, input)?;
+        Ok(Arc::new(compiled))
+    }
+
+    /// Adds an expression over the columns of `input` to the description.
+    pub fn describe(&mut self, expr: &Expr, input: &DFSchema) -> Result<(), SqlError> {
+        self.description += &expression_text(expr, &mut |reference| match reference {
+            Reference::Column(column) => Ok(format!("column {}", input.index_of_column(column)?)),
+            Reference::OuterColumn(_) | Reference::Subquery(_) => {
+                Err(SqlError::unsupported("a subquery in this position is not maintained"))
+            }
+        })?;
+        Ok(())
     }
 
     /// Adds a projection whose columns are `fields`. Those at the indexes `keys` will be compared.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use alluvium_core::stream::Stream;
 use alluvium_formats::columns::scan_schema;
 use alluvium_views::dataflow::{EmptyLists, Operator, SortKey, Unnest, conform, nullable};
+use alluvium_views::fingerprint::type_text;
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::{SortOptions, concat_batches};
 use datafusion::common::{DFSchema, NullHandling};
@@ -88,6 +89,10 @@ impl Builder<'_> {
         }
         let all = || (0..scan.projected_schema.fields().len()).collect();
         let columns = scan.projection.clone().unwrap_or_else(all);
+        for field in scan.projected_schema.fields() {
+            let data_type = type_text(field.data_type());
+            self.description += &format!("{} {data_type} {};", field.name(), field.is_nullable());
+        }
         if stream.definition.schema.is_table() {
             return self.table(stream, &columns);
         }
@@ -123,13 +128,13 @@ impl Builder<'_> {
         let (schema, nothing) = (nullable(plan.schema().fields()), DFSchema::empty());
         let broken = |error: arrow::error::ArrowError| SqlError::invalid(error.to_string());
         let one_row = conform(nothing.inner(), Vec::new(), 1).map_err(broken)?;
-        let value = |expr: &Expr| -> Result<ArrayRef, SqlError> {
+        let mut value = |expr: &Expr| -> Result<ArrayRef, SqlError> {
             let value = self.compile(expr, &nothing)?.evaluate(&one_row);
             value.map_err(|error| SqlError::invalid(error.0))
         };
         let mut batches: Vec<RecordBatch> = Vec::with_capacity(rows.len());
         for row in rows {
-            let values = row.iter().map(value).collect::<Result<_, _>>()?;
+            let values = row.iter().map(&mut value).collect::<Result<_, _>>()?;
             batches.push(conform(&schema, values, 1).map_err(broken)?);
         }
         let rows = concat_batches(&schema, &batches).map_err(broken)?;

@@ -11,6 +11,7 @@ mod lower;
 mod prepare;
 mod shards;
 pub(crate) mod tables;
+mod text_fingerprint;
 mod windows;
 
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use alluvium_core::index::IndexDefinition;
 use alluvium_core::stream::Stream;
 use alluvium_core::view::{Sharding, ViewOptions};
 use alluvium_views::dataflow::{Graph, Index, Output, Progress, SortKey};
+use alluvium_views::fingerprint::{hash, list};
 use arrow::compute::SortOptions;
 use arrow::datatypes::SchemaRef;
 use datafusion::execution::SessionState;
@@ -30,11 +32,6 @@ use self::builder::{Builder, Edge, unstorable};
 pub(crate) use self::lower::options_of;
 pub(crate) use self::windows::function_of;
 use crate::error::SqlError;
-use crate::views::maintained_part::fnv;
-
-/// The version of the stored state. Increment it whenever an operator stores or computes something
-/// else, so that existing copies are built again.
-const STATE_VERSION: u32 = 1;
 
 /// A graph and its connection to SQL.
 #[derive(Debug)]
@@ -50,6 +47,8 @@ pub(crate) struct DataflowPlan {
     pub(crate) order: Vec<SortKey>,
     /// Equal for two plans only if they can use each other's state.
     pub(crate) fingerprint: u64,
+    /// The fingerprint that releases up to cluster version 10 give the plan.
+    pub(crate) text_fingerprint: u64,
     /// The shard that the graph computes. A view without shards has only shard 0.
     pub(crate) shard: u32,
     /// The plans of the other shards, if this is shard 0 of a view with shards.
@@ -156,7 +155,9 @@ fn lowered(
     }
     let indexes =
         indexes_of(indexes, &result.schema, |name| names.iter().position(|it| it == name))?;
-    builder.finish(result, indexes, &format!("{inlined:?}|{}", optimized.display_indent_schema()))
+    builder.description += &format!("views {}", list(inlined.iter().map(|view| view.0)));
+    let text_fingerprint = text_fingerprint::of_view(&builder.streams, inlined, optimized);
+    builder.finish(result, indexes, text_fingerprint)
 }
 
 /// Returns the indexes whose columns `find` knows. A replaced view may have lost some.
@@ -180,20 +181,18 @@ fn indexes_of(
 }
 
 impl Builder<'_> {
-    /// Returns the plan with this result. `text` describes all that its state depends on.
+    /// Returns the plan with this result.
     fn finish(
         self,
         result: Edge,
         indexes: Vec<Index>,
-        text: &str,
+        text_fingerprint: u64,
     ) -> Result<DataflowPlan, SqlError> {
         let output = Output::new(&result.schema, &result.order).map_err(unstorable)?;
-        let Builder { nodes, notes, streams, scans, .. } = self;
-        let ids: Vec<_> = streams.iter().map(|stream| stream.id).collect();
-        // The encoding of rows belongs to Arrow, which may change it in any release.
-        let versions = (STATE_VERSION, arrow::ARROW_VERSION, datafusion::DATAFUSION_VERSION);
-        let fingerprint = fnv(&format!("{versions:?}|{ids:?}|{text}"));
+        let Builder { nodes, notes, streams, scans, description, .. } = self;
         let graph = Graph { nodes, output, indexes };
+        let ids = list(scans.iter().map(|scan| streams[scan.stream].id.0));
+        let fingerprint = hash(&format!("{}|{ids}|{description}", graph.description()));
         Ok(DataflowPlan {
             graph,
             streams,
@@ -201,6 +200,7 @@ impl Builder<'_> {
             notes,
             order: result.order,
             fingerprint,
+            text_fingerprint,
             shard: 0,
             others: None,
         })

@@ -11,7 +11,7 @@ use arrow::compute::SortOptions;
 use datafusion::execution::SessionState;
 
 use super::builder::{Builder, Edge, unstorable};
-use super::{DataflowPlan, Note, indexes_of};
+use super::{DataflowPlan, Note, indexes_of, text_fingerprint};
 use crate::error::SqlError;
 
 /// Plans the dataflow that holds all columns of a table's rows, in the order of their keys.
@@ -24,9 +24,8 @@ pub(crate) fn plan(state: &SessionState, table: &Arc<Stream>) -> Result<Dataflow
     let indexes = schema.table().map_or(&[][..], |options| &options.indexes);
     let indexes = indexes_of(indexes, &rows.schema, |name| schema.position(name))?;
     // Stored names stay when a column is renamed, and so does the state.
-    let columns = schema.stored_columns().iter().zip(schema.own_columns());
-    let columns = Vec::from_iter(columns.map(|(stored, it)| (&stored.name, &it.column_type)));
-    builder.finish(Edge { order, ..rows }, indexes, &format!("{columns:?}"))
+    builder.description += &text_fingerprint::columns_text(schema);
+    builder.finish(Edge { order, ..rows }, indexes, text_fingerprint::of_table(table))
 }
 
 /// Returns the positions of a table's event columns in its scan schema.

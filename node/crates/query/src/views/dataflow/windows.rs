@@ -74,6 +74,7 @@ impl Builder<'_> {
                 let (props, context) =
                     (self.state.execution_props(), PhysicalPlanningContext::default());
                 let function = create_window_expr(expr, &columns, props, &context)?;
+                self.describe(expr, &columns)?;
                 functions.push(Arc::new(OverPartition(function)));
             }
             let ranks = exprs.iter().map(rank_of).collect::<Option<_>>();
