@@ -48,8 +48,8 @@ impl Meta {
         outcome
     }
 
-    /// Returns a time by which the cluster had left the older release, or `None` if nothing suggests
-    /// that it ever ran one.
+    /// Returns a time by which the cluster had left the older release, or `None` if nothing
+    /// suggests that it ever ran one.
     fn upgraded_by(&self) -> Option<Time> {
         let never = Time(i64::MAX);
         if self.cluster_version() < KEEPS_HISTORY {

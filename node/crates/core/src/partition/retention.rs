@@ -13,6 +13,7 @@
 use std::time::Duration;
 
 use crate::ids::Offset;
+use crate::schema::OffsetSet;
 use crate::time::Time;
 
 /// The furthest that an event time counts beyond the append time.
@@ -62,13 +63,15 @@ impl Sealed {
 }
 
 /// Returns the new log start offset for [`super::Command::Retain`], which is never below `start`.
-/// `segments` must be in offset order.
+/// `segments` must be in offset order. A segment loses its exemption once all its exempt events are
+/// `deleted`, which lets the stream's owner undo a mistaken date.
 #[must_use]
 pub fn start_after(
     start: Offset,
     segments: impl IntoIterator<Item = Sealed>,
     retention: Option<Duration>,
     exempt: Exempt,
+    deleted: &OffsetSet,
     now: Time,
 ) -> Offset {
     let Some(retention) = retention else {
@@ -78,7 +81,8 @@ pub fn start_after(
     let mut kept_from = start;
     for segment in segments {
         // The segment's retained events begin at `kept_from`.
-        let trusted = if kept_from < exempt.end { exempt } else { Exempt::NONE }.newest_event;
+        let has_exempt = !deleted.others(kept_from..segment.end.min(exempt.end)).is_empty();
+        let trusted = if has_exempt { exempt } else { Exempt::NONE }.newest_event;
         if oldest_kept <= segment.newest(retention, trusted) {
             break;
         }
@@ -112,9 +116,26 @@ mod tests {
         ];
         for (start, retention, now, expected) in cases {
             let retention = retention.map(Duration::from_micros);
-            let kept = start_after(Offset(start), segments, retention, Exempt::NONE, Time(now));
+            let kept =
+                start_after(Offset(start), segments, retention, Exempt::NONE, &none(), Time(now));
             assert_eq!(kept, Offset(expected), "start {start}, {retention:?}, now {now}");
         }
+    }
+
+    #[test]
+    fn a_segment_whose_exempt_events_are_all_deleted_is_bounded() {
+        let exempt = Exempt { end: Offset(5), newest_event: Time(9_000) };
+        let segment = Sealed { end: Offset(8), ..sealed(Some(9_000), false, 0) };
+        for (deleted_end, expected) in [(4, 0), (5, 8)] {
+            let deleted = std::iter::once(Offset(0)..Offset(deleted_end)).collect();
+            let period = Some(Duration::from_micros(50));
+            let start = start_after(Offset(0), [segment], period, exempt, &deleted, Time(101));
+            assert_eq!(start, Offset(expected));
+        }
+    }
+
+    fn none() -> OffsetSet {
+        OffsetSet::default()
     }
 
     fn sealed(event: Option<i64>, has_undated: bool, append: i64) -> Sealed {
@@ -143,7 +164,8 @@ mod tests {
         for (event, has_undated, retention, from) in cases {
             let segment = sealed(event, has_undated, appended);
             let period = Some(Duration::from_micros(retention.unsigned_abs()));
-            let start = |now| start_after(Offset(0), [segment], period, Exempt::NONE, Time(now)).0;
+            let start =
+                |now| start_after(Offset(0), [segment], period, Exempt::NONE, &none(), Time(now)).0;
             assert_eq!(
                 [start(from + retention), start(from + retention + 1)],
                 [0, 1],
@@ -163,7 +185,7 @@ mod tests {
             (exempt, &[(10, 300), (15, 500), (20, 9_000)], &[351, 551, 551]),
             (exempt, &[(10, 300), (20, 9_000)], &[351, 551]),
             (exempt, &[(20, 9_000)], &[551]),
-            // The events that were dated ahead have been erased.
+            // The exemption does not prolong events that are not dated ahead.
             (exempt, &[(15, 7), (20, 9_000)], &[58, 101]),
         ];
         for (exempt, segments, expiries) in cases {
@@ -173,7 +195,7 @@ mod tests {
                     ..sealed(Some(*newest), false, 0)
                 });
                 let period = Some(Duration::from_micros(50));
-                start_after(Offset(0), segments, period, exempt, Time(now)).0
+                start_after(Offset(0), segments, period, exempt, &none(), Time(now)).0
             };
             for ((end, _), expiry) in segments.iter().zip(expiries) {
                 assert!(start(expiry - 1) < *end && *end <= start(*expiry), "{end}: {segments:?}");

@@ -30,7 +30,9 @@ impl PartitionActor {
             .iter()
             .take_while(|segment| segment.end <= held)
             .map(|segment| segment.for_retention(stream.definition.stored_event_time()));
-        let start = retention::start_after(self.start(), aged, keep, self.exempt(), clock::now());
+        let deleted = stream.definition.schema.deleted().of(self.number);
+        let start =
+            retention::start_after(self.start(), aged, keep, self.exempt(), &deleted, clock::now());
         if self.start() < start {
             self.propose_own(&Command::Retain { start }, ctx);
         }
