@@ -289,6 +289,12 @@ impl Node {
         read_addresses(&std::fs::read_to_string(&self.ready_file)?).context("the node is not ready")
     }
 
+    /// Returns the address of the Kafka listener, which is off unless the options set it.
+    pub fn kafka_address(&self) -> Result<String> {
+        let ready: serde_json::Value = serde_json::from_slice(&std::fs::read(&self.ready_file)?)?;
+        Ok(ready["kafka"].as_str().context("the node has no Kafka listener")?.to_owned())
+    }
+
     /// Returns true if the process was started and has not been stopped through this handle.
     pub fn is_running(&self) -> bool {
         self.running.is_some()

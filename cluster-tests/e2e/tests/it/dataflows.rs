@@ -189,5 +189,6 @@ async fn a_dataflow_is_restored_from_a_backup_and_replaced() -> Result<()> {
 #[tokio::test]
 async fn a_stored_dataflow_opens() -> Result<()> {
     let (node, _data_dir) = fixture_node("dataflow.tar.gz").await?;
-    check_ratios(&node.client().await?).await
+    check_ratios(&node.client().await?).await?;
+    crate::stored_state::check_opened(&node, 1, &[])
 }

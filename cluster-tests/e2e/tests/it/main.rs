@@ -60,6 +60,7 @@ mod shards;
 mod shutdown;
 mod single_event;
 mod steps;
+mod stored_state;
 mod survival_goals;
 mod tables;
 mod telemetry;
@@ -72,6 +73,7 @@ mod view_replacement;
 mod view_upgrade;
 mod views;
 mod views_without_sql;
+mod workload;
 
 use std::io::Write;
 

@@ -2,23 +2,28 @@
 //! same results and accept new writes, and every name in their interfaces must still exist.
 //!
 //! Each test runs on a copy of every fixture in `fixtures/`, whose README describes the format.
-//! [`session`] drives a node as a user would, and [`surface`] lists its interface.
+//! [`fixture`] makes the copies, [`session`] drives a node as a user would, [`probes`] reads what
+//! SQL does not show, and [`surface`] lists the interface. [`hold`] and [`retention`] test the
+//! steps of an upgrade.
 
+mod fixture;
+mod hold;
+mod kafka;
+mod probes;
+mod retention;
 mod session;
 mod surface;
 
 use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use arrow::temporal_conversions::timestamp_s_to_datetime;
-use cluster_e2e::fake_clock::FakeClock;
-use cluster_e2e::paths;
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
+use self::fixture::{Fixture, for_each_fixture};
 use self::session::{Session, alluvium, basic};
+use crate::stored_state::check_opened;
 
 /// Relative and absolute tolerances for doubles, whose sums depend on the order of evaluation.
 const RELATIVE_TOLERANCE: f64 = 1e-11;
@@ -31,20 +36,22 @@ const NEW_RIDES: Range<u64> = 9_000..9_010;
 async fn a_released_data_directory_opens_and_accepts_writes() -> Result<()> {
     for_each_fixture(async |fixture| {
         let Fixture { expected, .. } = fixture;
-        let mut session = Session::start(&fixture.unpack("data").await?, Vec::new()).await?;
+        let mut session = fixture.start(&fixture.copy().await?, Vec::new()).await?;
         check_state(&session, &expected["data"]).await.context("after opening")?;
+        check_opened(&session.node, fixture.view_count()?, &fixture.rebuilt()?)?;
 
         let wrong_password = basic("ann", "not her password")?;
         let response = session.post_sql("SELECT 1", &wrong_password).await?;
         ensure!(response.status == 401, "a wrong password is not rejected: {response:?}");
 
         session.append(range(&expected["more"]["rides"])?, None).await?;
-        for statement in array(&expected["more"]["statements"])? {
-            session.rows(string(statement)?).await?;
+        for step in array(&expected["more"]["statements"])? {
+            session.step(step).await?;
         }
         check_state(&session, &expected["after"]).await.context("after more writes")?;
         session.restart().await?;
-        check_state(&session, &expected["after"]).await.context("after a restart")
+        check_state(&session, &expected["after"]).await.context("after a restart")?;
+        check_opened(&session.node, 2 * fixture.view_count()?, &fixture.rebuilt()?)
     })
     .await
 }
@@ -53,9 +60,10 @@ async fn a_released_data_directory_opens_and_accepts_writes() -> Result<()> {
 async fn a_released_backup_restores_and_can_be_extended() -> Result<()> {
     for_each_fixture(async |fixture| {
         let expected = &fixture.expected["backup"];
-        let backup = fixture.unpack("backup").await?;
+        let folder = fixture.restore().await?;
+        let backup = folder.join("backup");
         alluvium(&["backup", "list", utf8(&backup)?, "--verify"], &[]).await?;
-        let session = Session::start(&restore(&backup, &[]).await?, Vec::new()).await?;
+        let session = fixture.start(&folder, Vec::new()).await?;
         check_state(&session, expected).await.context("after the restore")?;
 
         session.append(NEW_RIDES, None).await?;
@@ -66,25 +74,18 @@ async fn a_released_backup_restores_and_can_be_extended() -> Result<()> {
     .await
 }
 
-/// A node forgets a producer after seven idle days, so this test sets the clock back to an hour
-/// after the fixture was recorded.
+/// Release `2a75aba` forgot a producer after seven idle days, so this test needs an early clock.
 #[tokio::test]
 async fn released_producers_resume_without_duplicates() -> Result<()> {
-    let clock = match FakeClock::new() {
-        Ok(clock) => clock,
-        Err(reason) => {
-            crate::skip(&reason);
+    for_each_fixture(async |fixture| {
+        if !fixture.set_age(3_600)? {
             return Ok(());
         }
-    };
-    for_each_fixture(async |fixture| {
-        let Fixture { expected, .. } = fixture;
-        let now = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs())?;
-        clock.set(i64::try_from(integer(&expected["made_at"])?)? + 3_600 - now)?;
-        let restored = restore(&fixture.unpack("backup").await?, &clock.settings()).await?;
-        for (source, dir) in [("data", fixture.unpack("data").await?), ("backup", restored)] {
-            let session = Session::start(&dir, clock.settings()).await?;
-            check_producers(&session, &expected[source]["producers"]).await.context(source)?;
+        let copies = [("data", fixture.copy().await?), ("backup", fixture.restore().await?)];
+        for (source, folder) in copies {
+            let session = fixture.start(&folder, Vec::new()).await?;
+            let state = &fixture.expected[source]["producers"];
+            check_producers(&session, state).await.context(source)?;
         }
         Ok(())
     })
@@ -94,7 +95,7 @@ async fn released_producers_resume_without_duplicates() -> Result<()> {
 #[tokio::test]
 async fn every_released_name_still_exists() -> Result<()> {
     for_each_fixture(async |fixture| {
-        let session = Session::start(&fixture.unpack("data").await?, Vec::new()).await?;
+        let session = fixture.start(&fixture.copy().await?, Vec::new()).await?;
         session.wait_for_views().await?;
         // Some metrics appear only after the first append.
         session.append(NEW_RIDES, None).await?;
@@ -123,53 +124,17 @@ fn only_doubles_are_compared_with_a_tolerance() {
     assert!(!same(&json!(1.0), &json!("1.0")));
 }
 
-/// The files recorded from one release, and a scratch directory for copies of them.
-struct Fixture {
-    dir: PathBuf,
-    /// The contents of `expected.json`.
-    expected: Value,
-    scratch: TempDir,
-}
-
-impl Fixture {
-    /// Unpacks `NAME.tar.gz`, which holds the directory `NAME`, and returns that directory.
-    async fn unpack(&self, name: &str) -> Result<PathBuf> {
-        let archive = self.dir.join(format!("{name}.tar.gz"));
-        let mut tar = tokio::process::Command::new("tar");
-        tar.args(["--no-same-owner", "-xzf"]).arg(&archive).arg("-C").arg(self.scratch.path());
-        ensure!(tar.status().await?.success(), "cannot unpack {}", archive.display());
-        Ok(self.scratch.path().join(name))
-    }
-}
-
-/// Runs `test` on every subdirectory of `fixtures/`. Fails if there is none.
-async fn for_each_fixture(test: impl AsyncFn(&Fixture) -> Result<()>) -> Result<()> {
-    let mut count = 0;
-    for entry in std::fs::read_dir(paths::package_dir().join("fixtures"))? {
-        let dir = entry?.path();
-        if dir.is_dir() {
-            let expected = read_json(&dir.join("expected.json"))?;
-            let fixture = Fixture { dir, expected, scratch: tempfile::tempdir()? };
-            test(&fixture).await.with_context(|| format!("fixture {}", fixture.dir.display()))?;
-            count += 1;
-        }
-    }
-    ensure!(0 < count, "there are no fixtures");
-    Ok(())
-}
-
-/// Restores a backup into a sibling directory and returns that directory.
-async fn restore(backup: &Path, environment: &[(String, String)]) -> Result<PathBuf> {
-    let dir = backup.with_file_name("restored");
-    alluvium(&["backup", "restore", utf8(backup)?, "--data-dir", utf8(&dir)?], environment).await?;
-    Ok(dir)
-}
-
-/// Waits for the views to catch up, then checks the recorded results and audit verdicts.
+/// Waits for the views to catch up, then checks the recorded results, verdicts and probes.
 async fn check_state(session: &Session, expected: &Value) -> Result<()> {
     session.wait_for_views().await?;
     check_results(session, &expected["answers"]).await?;
-    check_audits(session, &expected["audits"]).await
+    check_audits(session, &expected["audits"]).await?;
+    for probe in expected["probes"].as_array().into_iter().flatten() {
+        let found = probes::run(session, string(&probe[0])?, &probe[1]).await;
+        let found = found.with_context(|| format!("probe {probe}"))?;
+        ensure!(found == probe[2], "probe {probe} gives {found}");
+    }
+    Ok(())
 }
 
 /// Runs each recorded query as its user, and reports all results that differ.
@@ -178,6 +143,11 @@ async fn check_results(session: &Session, cases: &Value) -> Result<()> {
     for case in array(cases)? {
         let (sql, user) = (string(&case["sql"])?, string(&case["user"])?);
         let (mut found, expected) = (session.observe(sql, user).await?, &case["answer"]);
+        if sql.contains("system.views") && !same(&found, expected) {
+            // The upgrade may have begun to rebuild a view.
+            session.wait_for_views().await?;
+            found = session.observe(sql, user).await?;
+        }
         undo_corrections(&mut found, expected);
         if !same(&found, expected) {
             failures.push(format!("{sql} (as {user}): {}", difference(&found, expected)));

@@ -9,6 +9,8 @@ use cluster_e2e::cluster::status::poll;
 use cluster_e2e::node::{self, Node, NodeOptions};
 use cluster_e2e::process_group;
 
+use crate::stored_state::LOG_OPENINGS;
+
 /// Timeout for each wait.
 pub const WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -31,6 +33,7 @@ pub async fn fixture_node(archive: &str) -> Result<(Node, tempfile::TempDir)> {
     tar.args(["--no-same-owner", "-xzf"]).arg(archive).arg("-C").arg(scratch.path());
     anyhow::ensure!(tar.status().await?.success(), "cannot unpack the fixture");
     let options = NodeOptions::default().set("ALLUVIUM_NAME", "fixture");
+    let options = options.set(LOG_OPENINGS.0, LOG_OPENINGS.1);
     Ok((Node::start(options.data_dir(&scratch.path().join("data"))).await?, scratch))
 }
 

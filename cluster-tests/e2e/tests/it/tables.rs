@@ -177,5 +177,6 @@ async fn a_compacted_table_is_restored_from_a_backup() -> Result<()> {
 #[tokio::test]
 async fn a_stored_table_opens() -> Result<()> {
     let (node, _data_dir) = fixture_node("table.tar.gz").await?;
-    check_stock(&node.client().await?).await
+    check_stock(&node.client().await?).await?;
+    crate::stored_state::check_opened(&node, 2, &[])
 }

@@ -15,9 +15,13 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 
 use super::{array, rides, string, utf8};
+use crate::stored_state::LOG_OPENINGS;
 
 /// Timeout for a request, a command or a wait.
 pub const WAIT_MAX: Duration = Duration::from_secs(90);
+
+/// Environment variables.
+pub type Settings = Vec<(String, String)>;
 
 /// A running node that requires authentication.
 pub struct Session {
@@ -41,14 +45,16 @@ impl Response {
 }
 
 impl Session {
-    /// Starts a node on `data_dir` with additional environment variables.
-    pub async fn start(data_dir: &Path, settings: Vec<(String, String)>) -> Result<Session> {
-        let password_file = data_dir.with_file_name("admin.password");
+    /// Starts a node on the directory `data` of a folder.
+    pub async fn start(folder: &Path, flags: Vec<String>, settings: Settings) -> Result<Session> {
+        let password_file = folder.join("admin.password");
         std::fs::write(&password_file, password("admin"))?;
-        let flags = ["--name", "fixture", "--auth", "required", "--admin-password-file"];
-        let flags = flags.into_iter().chain([utf8(&password_file)?]).map(str::to_owned).collect();
+        let login = ["--name", "fixture", "--auth", "required", "--admin-password-file"];
+        let login = login.into_iter().chain([utf8(&password_file)?]).map(str::to_owned);
+        let flags = login.chain(flags).collect();
         let options = NodeOptions { settings, flags, ..NodeOptions::default() };
-        Ok(Session { node: Node::start(options.data_dir(data_dir)).await?, password_file })
+        let options = options.set(LOG_OPENINGS.0, LOG_OPENINGS.1).data_dir(&folder.join("data"));
+        Ok(Session { node: Node::start(options).await?, password_file })
     }
 
     /// Stops the node with SIGTERM and starts it again.
@@ -68,6 +74,35 @@ impl Session {
             Ok(Some(()))
         });
         caught_up.await
+    }
+
+    /// Carries out one of the `statements` of `expected.json`.
+    pub async fn step(&self, step: &Value) -> Result<()> {
+        if let Some(stream) = step["append"].as_str() {
+            let rows: String = array(&step["rows"])?.iter().map(|row| format!("{row}\n")).collect();
+            let route = format!("POST /v1/streams/{stream}/events");
+            let headers = ["content-type: application/x-ndjson".to_owned()];
+            self.http(&route, &credentials("admin")?, &headers, &rows).await?.json().map(drop)
+        } else if let Some(path) = step["file"].as_str() {
+            // A source must not see a file before it is complete.
+            let draft = self.password_file.with_file_name("draft");
+            std::fs::write(&draft, string(&step["text"])?)?;
+            Ok(std::fs::rename(&draft, draft.with_file_name("files").join(path))?)
+        } else if let Some(sql) = step["until"].as_str() {
+            self.wait_until(sql).await
+        } else {
+            self.rows(string(step)?).await.map(drop)
+        }
+    }
+
+    /// Waits until a query selects true.
+    pub async fn wait_until(&self, sql: &str) -> Result<()> {
+        let holds = status::poll(WAIT_MAX, async || {
+            let result = self.observe(sql, "admin").await?;
+            ensure!(result["rows"] == json!([[true]]), "{sql} gives {result}");
+            Ok(Some(()))
+        });
+        holds.await
     }
 
     /// Runs a statement as `admin` and returns its rows as JSON objects.
@@ -139,6 +174,23 @@ impl Session {
         headers: &[String],
         body: &str,
     ) -> Result<Response> {
+        let mut socket = self.request(route, authorization, headers, body).await?;
+        let mut response = String::new();
+        let read = tokio::time::timeout(WAIT_MAX, socket.read_to_string(&mut response)).await;
+        read.with_context(|| format!("{route} timed out"))??;
+        let (head, body) = response.split_once("\r\n\r\n").context("incomplete HTTP response")?;
+        let status = head.split(' ').nth(1).context("no HTTP status")?.parse()?;
+        Ok(Response { status, body: body.to_owned() })
+    }
+
+    /// Sends one request, and returns the connection from which to read the response.
+    pub async fn request(
+        &self,
+        route: &str,
+        authorization: &str,
+        headers: &[String],
+        body: &str,
+    ) -> Result<TcpStream> {
         let address = &self.node.addresses()?.http;
         let headers: String = headers.iter().map(|header| header.clone() + "\r\n").collect();
         let request = format!(
@@ -148,12 +200,7 @@ impl Session {
         );
         let mut socket = TcpStream::connect(address).await?;
         socket.write_all(request.as_bytes()).await?;
-        let mut response = String::new();
-        let read = tokio::time::timeout(WAIT_MAX, socket.read_to_string(&mut response)).await;
-        read.with_context(|| format!("{route} timed out"))??;
-        let (head, body) = response.split_once("\r\n\r\n").context("incomplete HTTP response")?;
-        let status = head.split(' ').nth(1).context("no HTTP status")?.parse()?;
-        Ok(Response { status, body: body.to_owned() })
+        Ok(socket)
     }
 }
 
@@ -176,6 +223,7 @@ pub fn basic(user: &str, password: &str) -> Result<String> {
     Ok(Authorization::basic(user, password).header().context("no header")?.to_owned())
 }
 
-fn password(user: &str) -> String {
+/// Returns the password of one of a fixture's users.
+pub fn password(user: &str) -> String {
     format!("fixture {user}")
 }

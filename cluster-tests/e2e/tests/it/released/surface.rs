@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, bail, ensure};
 use cluster_e2e::node::binary;
-use cluster_e2e::process_group;
+use cluster_e2e::{paths, process_group};
 use serde_json::Value;
 use tokio::process::Command;
 use tonic::Request;
 use tonic::transport::Channel;
 
 use super::session::{Session, WAIT_MAX, alluvium, credentials};
-use super::{array, string};
+use super::{array, kafka, string};
 use crate::protobuf::{Fields, Verbatim, field};
 
 type Names = BTreeSet<String>;
@@ -49,6 +49,8 @@ pub async fn list(session: &Session, kind: &str, released: &[&str]) -> Result<Na
         "grpc" => grpc(session).await,
         "system_columns" => system_columns(session, released).await,
         "metrics" => metrics(session).await,
+        "kafka" => kafka_requests(session).await,
+        "python" => python().await,
         _ => bail!("unknown kind of name"),
     }
 }
@@ -253,4 +255,20 @@ async fn metrics(session: &Session) -> Result<Names> {
     let text = session.get("/metrics").await?.body;
     let declarations = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     Ok(declarations.map(|declaration| declaration.replacen(' ', ": ", 1)).collect())
+}
+
+/// Lists the versions of Kafka's requests.
+async fn kafka_requests(session: &Session) -> Result<Names> {
+    let supported = tokio::time::timeout(WAIT_MAX, kafka::supported(session)).await??;
+    Ok(supported.iter().map(|(key, version)| format!("request {key} version {version}")).collect())
+}
+
+/// Lists the classes, attributes, methods and parameters of the Python package.
+async fn python() -> Result<Names> {
+    let mut command = Command::new("python3");
+    command.arg(paths::package_dir().join("clients/python_surface.py"));
+    command.arg(paths::repository_dir().join("proto/python/src/alluvium_client"));
+    let (status, output) = process_group::run(&mut command, WAIT_MAX).await?;
+    ensure!(status.success(), "{status}\n{output}");
+    Ok(output.lines().map(str::to_owned).collect())
 }

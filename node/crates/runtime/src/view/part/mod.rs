@@ -166,7 +166,7 @@ impl ViewPart {
         start: Offset,
         memory: Share,
     ) -> Result<ViewPart, String> {
-        let state = open_state(definition, &stored, start, &memory)?;
+        let state = open_state(name, definition, &stored, start, &memory)?;
         let next = state.progress().next;
         let (status, _) = watch::channel(PartStatus { next, condition: Condition::Building });
         Ok(ViewPart {
@@ -197,7 +197,8 @@ impl ViewPart {
     /// Returns a description if the stored state is unusable.
     pub fn reopen(&self, start: Offset) -> Result<(), String> {
         self.close();
-        let mut state = open_state(&self.definition, &self.stored, start, &self.memory)?;
+        let mut state =
+            open_state(&self.name, &self.definition, &self.stored, start, &self.memory)?;
         state.omit(self.deleted.clone());
         let next = state.progress().next;
         *self.state.write() = state;
@@ -512,12 +513,14 @@ fn limits(memory: &Share) -> Limits {
 }
 
 fn open_state(
+    view: &str,
     definition: &Arc<Definition>,
     stored: &StoredPart,
     start: Offset,
     memory: &Share,
 ) -> Result<ViewState, String> {
     let row = stored.states.row(stored.place).map_err(|error| error.to_string())?;
+    tracing::debug!(target: "alluvium::view_state", view, stored = row.is_some(), "opening a fold");
     ViewState::open(Arc::clone(definition), start, row.as_deref(), limits(memory))
         .map_err(|error| error.to_string())
 }
