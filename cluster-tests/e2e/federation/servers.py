@@ -68,14 +68,22 @@ class Process:
         socket.create_connection(("127.0.0.1", self.port)).close()
 
     def start(self) -> None:
+        self.launch()
+        self.await_start()
+
+    def launch(self) -> None:
         with open(self.folder / "output", "ab") as output:
-            self.process = process = subprocess.Popen(
+            self.process = subprocess.Popen(
                 self.command(),
                 stdout=output,
                 stderr=output,
                 preexec_fn=die_with_parent,
                 **self.options,
             )
+
+    def await_start(self) -> None:
+        process = self.process
+        assert process is not None
         try:
             until(lambda: process.poll() is not None or self.probe())
             assert process.poll() is None
