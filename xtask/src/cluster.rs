@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::{cargo, process, setup};
+use crate::{cargo, process, python, setup};
 
 /// Runs the simulator. It needs neither RocksDB nor DataFusion, so it builds quickly.
 pub fn sim(root: &Path, args: &[String]) -> Result<()> {
@@ -17,10 +17,30 @@ pub fn sim(root: &Path, args: &[String]) -> Result<()> {
 
 /// Injects faults into real nodes under load, and verifies their data afterwards.
 pub fn chaos(root: &Path, args: &[String]) -> Result<()> {
+    if let Some(("workload", rest)) = args.split_first().map(|(first, rest)| (&**first, rest)) {
+        return process::run(workload_command(root)?.args(rest));
+    }
     if args.first().is_some_and(|scenario| ["cluster", "clouds"].contains(&scenario.as_str())) {
         setup::try_network();
     }
     process::run(e2e_command(root, "chaos")?.args(args))
+}
+
+/// Runs the Python package `cluster-tests/e2e/workload`, which compares a cluster with PostgreSQL.
+pub fn workload_command(root: &Path) -> Result<Command> {
+    setup::ensure_build()?;
+    setup::ensure_postgres_server()?;
+    let package = root.join("cluster-tests/e2e");
+    let requirements = "cluster-tests/e2e/clients/requirements.txt";
+    let bin = python::environment(root, "clients-venv", requirements)?;
+    let node = match std::env::var_os("ALLUVIUM_BIN") {
+        Some(path) => std::path::absolute(path)?,
+        None => cargo::build(root, &["alluvium"])?.join("alluvium"),
+    };
+    // The working directory stays the user's, to which the path of a script is relative.
+    let mut command = Command::new(bin.join("python"));
+    command.env("PYTHONPATH", package).env("ALLUVIUM_BIN", node).args(["-m", "workload"]);
+    Ok(command)
 }
 
 /// Benchmarks a node, and the systems that it is compared with if they are installed.

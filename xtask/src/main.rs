@@ -54,6 +54,8 @@ Usage: cargo xtask COMMAND
   chaos cluster [--rounds N]      Kill, pause and partition the nodes of a cluster, N times each
   chaos clouds [--plain]          Isolate one of three clouds that are 60 ms apart
   chaos hostile [--seconds N]     Open a thousand misbehaving connections while a client queries
+  chaos workload [--seed N] [--rounds N | --minutes N | --replay SCRIPT]
+                                  Mix all features and faults, and compare with PostgreSQL
   bench [ARGUMENTS]               Run the benchmarks of docs/BENCHMARKS.md
 ";
 

@@ -244,6 +244,9 @@ impl<'a> Runner<'a> {
             report.run(cluster::e2e_command(self.root, "chaos")?.arg(scenario))?;
             report.counts.passed += usize::from(report.skips.len() == skips);
         }
+        println!("\n     Running chaos workload");
+        report.run(cluster::workload_command(self.root)?.args(["--minutes", "60"]))?;
+        report.counts.passed += 1;
         Ok(())
     }
 }

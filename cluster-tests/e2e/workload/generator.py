@@ -1,0 +1,110 @@
+"""Turns a seed into rounds of steps."""
+
+from collections.abc import Collection, Iterator, Mapping
+from typing import TypeVar
+
+from . import alterations, definitions, faults, writes
+from .catalog import Relation
+from .context import Context, Deck
+from .deployment import PASSWORD
+from .steps import ADMIN, TENANTS, Comparison, Fault, Lookup, Reading, Step
+
+#: A round has this many changes of definitions, and `WRITES_EACH` writes after each.
+DEFINITIONS_EACH_ROUND = 4
+WRITES_EACH = 3
+
+_DEFINITIONS = {**definitions.ACTIONS, **alterations.ACTIONS}
+#: The names that `--without` accepts.
+FEATURES = ["policies", *writes.ACTIONS, *_DEFINITIONS, *faults.ACTIONS]
+#: After this many rounds, every action has had its turn.
+ROUNDS_FOR_ALL = max(len(faults.ACTIONS), -(-len(_DEFINITIONS) // DEFINITIONS_EACH_ROUND))
+
+AnyAction = TypeVar("AnyAction")
+
+
+class Generator:
+    def __init__(self, seed: int, without: Collection[str] = ()) -> None:
+        self.context = Context(seed, has_policies="policies" not in without)
+        self.writes = self._deck(writes.ACTIONS, without)
+        self.definitions = self._deck(_DEFINITIONS, without)
+        self.faults = self._deck(faults.ACTIONS, without)
+
+    def _deck(self, actions: Mapping[str, AnyAction], without: Collection[str]) -> Deck[AnyAction]:
+        kept = [action for name, action in actions.items() if name not in without]
+        return Deck(self.context.random, kept)
+
+    def set_up(self) -> Iterator[Step]:
+        context = self.context
+        yield from definitions.create_users(context, PASSWORD)
+        yield context.definition("SELECT 1", "CREATE TABLE otel_logs (body TEXT)")
+        yield from writes.export_log(context)
+
+        compacted = "partitions = 2, history = '2 seconds'"
+        tiered = "partitions = 2, local_retention = '1 second'"
+        yield from definitions.create_relation(context, "accounts", True, compacted)
+        yield from definitions.create_relation(context, "orders", True, "partitions = 1")
+        yield from definitions.create_relation(context, "events", False, tiered)
+        yield from definitions.create_relation(context, faults.ARCHIVED, False, tiered, True)
+        retained = f"{tiered}, retention = '365 days'"
+        yield from definitions.create_relation(context, faults.EXPIRING, False, retained, True)
+        context.catalog.named(faults.EXPIRING).era = 0
+        yield context.definition("SELECT 1", f"ALTER TABLE {faults.EXPIRING} ADD era INT DEFAULT 0")
+
+        yield Fault("create_sinks", {"stream": faults.ARCHIVED})
+        for name in ["accounts", "events", faults.EXPIRING]:
+            yield from definitions.aggregate_of(context, context.catalog.named(name))
+            yield from definitions.protect(context, context.catalog.named(name))
+        yield from definitions.create_join(context)
+        yield from definitions.create_view_of_views(context)
+
+    def round(self) -> Iterator[Step]:
+        yield from self.faults.deal()(self.context, self._work)
+        yield self._comparison()
+        yield Fault("check_sinks")
+
+    def _work(self) -> Iterator[Step]:
+        for _ in range(DEFINITIONS_EACH_ROUND):
+            yield from self.definitions.deal()(self.context)
+            for _ in range(WRITES_EACH):
+                yield from self.writes.deal()(self.context)
+
+    def _comparison(self) -> Comparison:
+        catalog = self.context.catalog
+        logs = "SELECT body FROM otel_logs"
+        readings = [Reading(ADMIN, logs, logs)]
+        lookups = []
+        for user in [ADMIN, *TENANTS]:
+            for relation in catalog.relations:
+                readings += _readings(relation, user)
+                if relation.is_table:
+                    lookups.append(self._lookup(relation, user))
+            for view in catalog.views:
+                sql = f"SELECT * FROM {view.name}"
+                is_filtered = view.has_policy and user != ADMIN
+                readings.append(Reading(user, sql, sql + f" WHERE tenant = '{user}'" * is_filtered))
+                if view.indexes and not is_filtered:
+                    page = f"SELECT n FROM {view.name} ORDER BY n DESC LIMIT 3 OFFSET 1"
+                    readings.append(Reading(user, page, page))
+        audits = [view.name for view in catalog.views if view.is_materialized]
+        return Comparison(readings, lookups, audits)
+
+    def _lookup(self, table: Relation, user: str) -> Lookup:
+        keys = self.context.random.sample(writes.KEYS, 20)
+        columns = [table.key.name, "tenant", table.amount.name]
+        condition = f"{table.key.name} IN ({', '.join(map(str, keys))})"
+        model = f"SELECT {', '.join(columns)} FROM {table.name} WHERE {condition}"
+        return Lookup(user, table.name, [{table.key.name: key} for key in keys], columns, model)
+
+
+def _readings(relation: Relation, user: str) -> Iterator[Reading]:
+    current = "true" if relation.era is None else f"era = {relation.era}"
+    yield Reading(user, relation.query, f"{relation.query} WHERE {current}")
+    if relation.has_policy and user != ADMIN:
+        # The condition fails on every row that the policy hides.
+        probe = f"(CASE WHEN tenant = '{user}' THEN '1' ELSE tenant END)::INTEGER = 1"
+        count = f"SELECT count(*) FROM {relation.name} WHERE"
+        yield Reading(user, f"{count} {probe}", f"{count} {current}")
+    if relation.indexes:
+        order = f"{relation.amount.name} DESC, {relation.key.name}"
+        page = f"{relation.query} WHERE {relation.group.name} = 1 ORDER BY {order} LIMIT 3 OFFSET 2"
+        yield Reading(user, page, page)
