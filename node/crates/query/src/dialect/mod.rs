@@ -7,6 +7,7 @@
 //! time zones are arguments. A view's plan is resolved once, under the view's own settings, and
 //! is put into a reader's plan only after that plan is resolved ([`planned_table`]).
 
+pub(crate) mod bytea;
 pub(crate) mod column_names;
 pub(crate) mod numbers;
 pub(crate) mod planned_table;

@@ -205,7 +205,8 @@ impl EngineInner {
                     self.plan_over_empty_tables(statement.query).await.map(|(_, plan)| vec![plan])
                 }
                 Err(Statement::Insert { mut insert, names_hidden }) => {
-                    let tables = Target::new(&*self.target(&insert)?, &mut insert, None)?.tables;
+                    let tables =
+                        Target::new(&*self.target(&insert)?, &mut insert, Vec::new())?.tables;
                     self.plan_insert_over(*insert, names_hidden, tables)
                         .await
                         .map(|plan| vec![plan])

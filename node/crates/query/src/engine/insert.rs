@@ -13,7 +13,7 @@ use alluvium_formats::columns;
 use arrow::datatypes::{Field, Schema};
 use datafusion::datasource::TableProvider;
 use datafusion::datasource::empty::EmptyTable;
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::{DmlStatement, LogicalPlan};
 
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast;
@@ -21,7 +21,7 @@ use datafusion::sql::sqlparser::ast;
 use super::appends::Appends;
 
 use super::insert_columns::Defaulted;
-use super::{EngineInner, QueryResult, insert_times, is_target};
+use super::{EngineInner, QueryResult, insert_texts, insert_times, is_target};
 use crate::catalog::{CATALOG, TARGET, Tables, table_named};
 use crate::error::SqlError;
 use crate::host::Freshness;
@@ -49,7 +49,7 @@ impl EngineInner {
         if insert.on.is_some() || insert.returning.is_some() {
             return Err(needs_key("ON CONFLICT and RETURNING need", &stream));
         }
-        let Target { tables, defaulted } = Target::new(&stream, &mut insert, None)?;
+        let Target { tables, defaulted } = Target::new(&stream, &mut insert, Vec::new())?;
         let source = self.run_source(&stream, (insert, names_hidden), tables, freshness).await?;
         let mut appends = Appends::new(self, &stream, defaulted);
         let appended = appends.append_all(source.batches).await;
@@ -79,11 +79,18 @@ impl EngineInner {
         }
         let planning = self.state(&pinned, shown, &references, tables).await?;
         let parsed = Parsed::Statement(Box::new(ast::Statement::Insert(insert)));
-        let LogicalPlan::Dml(statement) = self.plan(&planning.state, parsed).await? else {
-            return Err(SqlError::internal("an INSERT was planned as something else"));
-        };
-        let input = insert_times::rewrite(&statement.input, &stream.definition.schema)?;
-        self.execute(None, &pinned, &planning, &input, "INSERT").await
+        let mut statement = planned_insert(self.plan_unresolved(&planning.state, parsed).await?)?;
+
+        // The dialect reads a literal by the type of its cast, so literals move before it runs.
+        statement.input = Arc::new(insert_texts::cast_literals(&statement.input)?);
+        let statement =
+            planned_insert(self.resolve(&planning.state, LogicalPlan::Dml(statement))?)?;
+
+        // Remove the casts that DataFusion would get wrong: numbers to times, and text to bytes.
+        let schema = &stream.definition.schema;
+        let input = insert_texts::keep_texts(&insert_times::rewrite(&statement.input, schema)?)?;
+        let source = self.execute(None, &pinned, &planning, &input, "INSERT").await?;
+        Ok(QueryResult { batches: insert_texts::read_bytes(source.batches, schema), ..source })
     }
 
     /// Returns the stream into which the caller may insert.
@@ -120,14 +127,14 @@ impl EngineInner {
 
 impl Target {
     /// Redirects a statement to an internal copy of its stream's table, which has no hidden columns
-    /// even if the query names them. `last` is a further column for the statement to fill.
+    /// even if the query names them. `last` are further columns for the statement to fill.
     ///
     /// All columns are nullable. Row validation then reports a forbidden null with its row number,
     /// instead of DataFusion failing with a schema violation.
     pub(super) fn new(
         stream: &Stream,
         insert: &mut ast::Insert,
-        last: Option<Field>,
+        last: Vec<Field>,
     ) -> Result<Target, SqlError> {
         let (name, schema) = (&stream.definition.name, &stream.definition.schema);
         let defaulted = Defaulted::rewrite(insert, schema.own_columns())?;
@@ -139,6 +146,13 @@ impl Target {
         let inner = [CATALOG, TARGET, name.as_str()].map(ast::Ident::new).to_vec();
         insert.table = ast::TableObject::TableName(ast::ObjectName::from(inner));
         Ok(Target { tables: Tables::from([(name.clone(), target)]), defaulted })
+    }
+}
+
+fn planned_insert(plan: LogicalPlan) -> Result<DmlStatement, SqlError> {
+    match plan {
+        LogicalPlan::Dml(statement) => Ok(statement),
+        _ => Err(SqlError::internal("an INSERT was planned as something else")),
     }
 }
 

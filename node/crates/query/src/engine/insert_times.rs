@@ -13,8 +13,8 @@ use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{
-    Cast, ColumnarValue, Distinct, Expr, ExprSchemable, LogicalPlan, Projection,
-    ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+    Cast, ColumnarValue, Expr, ExprSchemable, LogicalPlan, Projection, ScalarFunctionArgs,
+    ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
 use crate::error::SqlError;
@@ -53,12 +53,7 @@ fn convert_listed(plan: &LogicalPlan, index: usize, column: &Column) -> Result<L
             Expr::Column(name) => projection.input.schema().index_of_column(&name)?,
             _ => return Ok(plan.clone()),
         },
-        LogicalPlan::SubqueryAlias(_)
-        | LogicalPlan::Filter(_)
-        | LogicalPlan::Sort(_)
-        | LogicalPlan::Limit(_)
-        | LogicalPlan::Union(_)
-        | LogicalPlan::Distinct(Distinct::All(_)) => index,
+        LogicalPlan::Limit(_) | LogicalPlan::Union(_) => index,
         _ => return Ok(plan.clone()),
     };
     let convert = |input| convert_listed(&input, index, column).map(Transformed::yes);

@@ -21,6 +21,7 @@ mod frontier;
 mod indexes;
 pub(crate) mod insert;
 mod insert_columns;
+mod insert_texts;
 mod insert_times;
 pub(crate) mod listing;
 pub(crate) mod memory_quota;
@@ -531,7 +532,8 @@ impl EngineInner {
         state: &SessionState,
         plan: LogicalPlan,
     ) -> Result<LogicalPlan, SqlError> {
-        let plan = planned_table::inline(dialect::resolve(state, plan)?)?;
+        let plan = dialect::bytea::read_literals(dialect::resolve(state, plan)?)?;
+        let plan = planned_table::inline(plan)?;
         let plan = window_rewrite::rewrite(plan)?;
         let plan = scalar_subquery::rewrite(set_operations::rewrite(plan)?)?;
         // The parser's allow-list already enforces this. Check again as defense in depth.

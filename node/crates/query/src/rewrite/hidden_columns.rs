@@ -52,9 +52,17 @@ pub(crate) fn rewrite_insert(
     is_stream: &dyn Fn(&ObjectName) -> bool,
 ) -> Result<(), SqlError> {
     match &mut insert.source {
-        Some(source) => walk(source.as_mut(), is_stream, false),
+        Some(source) => rewrite_query(source, is_stream),
         None => Ok(()),
     }
+}
+
+/// Rewrites the wildcards of a query.
+pub(crate) fn rewrite_query(
+    query: &mut Query,
+    is_stream: &dyn Fn(&ObjectName) -> bool,
+) -> Result<(), SqlError> {
+    walk(query, is_stream, false)
 }
 
 fn walk(
@@ -278,7 +286,7 @@ fn hidden() -> Vec<Ident> {
 }
 
 /// Adds columns to a wildcard's exclusion list, without duplicates.
-fn leave_out(options: &mut WildcardAdditionalOptions, columns: &[Ident]) {
+pub(crate) fn leave_out(options: &mut WildcardAdditionalOptions, columns: &[Ident]) {
     let mut left: Vec<Ident> = Vec::new();
     if let Some(except) = options.opt_except.take() {
         left.push(except.first_element);

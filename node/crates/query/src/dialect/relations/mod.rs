@@ -5,6 +5,7 @@ mod calls;
 mod clauses;
 mod conditions;
 mod in_lists;
+mod inserted_values;
 mod list_items;
 mod null_safe_keys;
 mod ordering;
@@ -15,6 +16,8 @@ mod set_returning;
 mod subqueries;
 mod syntax;
 mod using;
+
+use std::sync::Arc;
 
 use datafusion::common::Result;
 use datafusion::execution::{FunctionRegistry, SessionState};
@@ -44,6 +47,7 @@ fn register(state: &mut SessionState) -> Result<()> {
         state.register_udf(function)?;
     }
     state.register_udf(as_of::marker())?;
+    state.register_relation_planner(Arc::new(inserted_values::NestedValues))?;
     let options = state.config_mut().options_mut();
     // `ordering` removes the sorts of subqueries, after it has seen what depends on them.
     options.sql_parser.enable_subquery_sort_elimination = false;
@@ -59,7 +63,9 @@ fn syntax(statement: &mut Statement, state: &SessionState) -> Result<()> {
     calls::rewrite(statement, state)?;
     set_returning::rewrite(statement, state)?;
     using::rewrite(statement, state)?;
-    conditions::rewrite(statement)
+    conditions::rewrite(statement)?;
+    inserted_values::rewrite(statement);
+    Ok(())
 }
 
 fn before_coercion(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {

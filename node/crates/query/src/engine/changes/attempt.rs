@@ -15,6 +15,7 @@ use datafusion::sql::sqlparser::ast;
 use futures::TryStreamExt;
 
 use super::events::{self, Keys, Marks};
+use super::returning::Carried;
 use super::statements::{Change, EXCLUDED, EXISTING, Existing};
 use crate::catalog::Tables;
 use crate::engine::insert::Target;
@@ -31,13 +32,16 @@ const KEY_BYTES: usize = 96;
 pub(super) struct Prepared {
     pub rows: RecordBatch,
     pub read_at: Frontier,
+    /// For each row, the values of the [`Carried`] columns.
+    pub carried: RecordBatch,
 }
 
 /// The attempts of one statement.
 pub(super) struct Attempts<'a> {
     engine: &'a EngineInner,
     change: &'a Change,
-    memory: MemoryReservation,
+    memory: &'a MemoryReservation,
+    carried: Carried,
     /// The rows of an `INSERT`, once its query has run.
     proposed: Option<RecordBatch>,
     /// The keys that are still to be written, after the first attempt.
@@ -50,9 +54,28 @@ pub(super) fn version_field() -> Field {
     Field::new(REPLACES, DataType::Int64, true)
 }
 
+impl Prepared {
+    /// Returns rows that carry no columns.
+    pub fn plain(rows: RecordBatch, read_at: Frontier) -> Result<Prepared, SqlError> {
+        Ok(Prepared { carried: rows.project(&[])?, rows, read_at })
+    }
+
+    fn filter(self, is_kept: &BooleanArray) -> Result<Prepared, SqlError> {
+        let rows = filter_record_batch(&self.rows, is_kept)?;
+        let carried = filter_record_batch(&self.carried, is_kept)?;
+        Ok(Prepared { rows, carried, read_at: self.read_at })
+    }
+}
+
 impl<'a> Attempts<'a> {
-    pub fn new(engine: &'a EngineInner, change: &'a Change, memory: MemoryReservation) -> Self {
-        Attempts { engine, change, memory, proposed: None, left: None, notices: Vec::new() }
+    pub fn new(
+        engine: &'a EngineInner,
+        change: &'a Change,
+        memory: &'a MemoryReservation,
+        carried: Carried,
+    ) -> Self {
+        let notices = Vec::new();
+        Attempts { engine, change, memory, carried, proposed: None, left: None, notices }
     }
 
     /// Limits later attempts to the keys of these rows.
@@ -69,10 +92,9 @@ impl<'a> Attempts<'a> {
                 let all = self.run((insert, true), Some(Tables::new())).await?;
                 // As in PostgreSQL, one of the partners that a join gives a row decides.
                 let is_first = firsts(&Keys::of(&change.table, &all.rows)?);
-                Prepared {
-                    rows: self.only_left(&filter_record_batch(&all.rows, &is_first)?)?,
-                    ..all
-                }
+                let distinct = all.filter(&is_first)?;
+                let is_left = self.is_left(&distinct.rows)?;
+                distinct.filter(&is_left)?
             }
             (None, Existing::Fail | Existing::Keep) => {
                 return Err(SqlError::internal("the statement has no rows"));
@@ -84,10 +106,11 @@ impl<'a> Attempts<'a> {
         Ok(prepared)
     }
 
-    fn only_left(&self, rows: &RecordBatch) -> Result<RecordBatch, SqlError> {
-        let Some(left) = &self.left else { return Ok(rows.clone()) };
+    /// Marks the rows that are still to be written.
+    fn is_left(&self, rows: &RecordBatch) -> Result<BooleanArray, SqlError> {
+        let Some(left) = &self.left else { return Ok(vec![true; rows.num_rows()].into()) };
         let keys = Keys::of(&self.change.table, rows)?;
-        Ok(filter_record_batch(rows, &keys.iter().map(|key| Some(left.contains(key))).collect())?)
+        Ok(keys.iter().map(|key| Some(left.contains(key))).collect())
     }
 
     async fn insert(
@@ -103,7 +126,7 @@ impl<'a> Attempts<'a> {
                 self.distinct(&rows)?
             }
         };
-        let proposed = self.only_left(&all)?;
+        let proposed = filter_record_batch(&all, &self.is_left(&all)?)?;
         self.proposed = Some(proposed.clone());
         let keys = Keys::of(table, &proposed)?;
         let stored = self.engine.rows_table(table)?;
@@ -132,7 +155,7 @@ impl<'a> Attempts<'a> {
                 rows.push(self.run((update, false), Some(given.into())).await?.rows);
             }
         }
-        Ok(Prepared { rows: concat_batches(proposed.schema_ref(), &rows)?, read_at })
+        Prepared::plain(concat_batches(proposed.schema_ref(), &rows)?, read_at)
     }
 
     /// Checks that no key is proposed twice, or keeps only its first row.
@@ -159,18 +182,22 @@ impl<'a> Attempts<'a> {
     ) -> Result<Prepared, SqlError> {
         let (engine, table, mut insert) = (self.engine, &self.change.table, insert.clone());
         let replaces = given.is_some();
-        let Target { mut tables, defaulted } =
-            Target::new(table, &mut insert, replaces.then(version_field))?;
+        let mut last = Vec::from_iter(replaces.then(version_field));
+        last.extend(self.carried.fields.iter().cloned());
+        self.carried.add_to(&mut insert);
+        let Target { mut tables, defaulted } = Target::new(table, &mut insert, last)?;
         tables.extend(given.into_iter().flatten());
         let mut source = engine
             .run_source(table, (insert, names_hidden), tables, &Freshness::Linearizable)
             .await?;
         let mut batches = Vec::new();
+        let mut carried = Vec::new();
         while let Some(mut rows) = source.batches.try_next().await? {
             let count = rows.num_rows();
             self.memory
                 .try_grow(COPIES * own_bytes(&rows) + KEY_BYTES * count)
                 .map_err(|_| too_large())?;
+            carried.push(self.carried.take_from(&mut rows)?);
             let replaces = Some(match replaces {
                 true => rows.remove_column(rows.num_columns() - 1),
                 false => Arc::new(Int64Array::from_value(NO_ROW, count)),
@@ -187,7 +214,8 @@ impl<'a> Attempts<'a> {
         }
         let read_at = source.as_of.into_iter().find(|(name, _)| *name == table.definition.name);
         let read_at = read_at.map(|(_, frontier)| frontier).unwrap_or_default();
-        Ok(Prepared { rows: concat_batches(&events::log_schema(table), &batches)?, read_at })
+        let rows = concat_batches(&events::log_schema(table), &batches)?;
+        Ok(Prepared { rows, read_at, carried: concat_batches(&self.carried.schema(), &carried)? })
     }
 }
 
@@ -230,7 +258,7 @@ fn duplicate(table: &Stream, keys: &Keys, row: usize) -> SqlError {
     ))
 }
 
-fn too_large() -> SqlError {
+pub(super) fn too_large() -> SqlError {
     let reason = "the rows that the statement changes do not fit into its memory: change fewer at \
                   once, or raise query_memory_bytes";
     SqlError::ResourceExhausted { reason: reason.into(), retry_after: None }

@@ -1,7 +1,5 @@
 //! Infers the parameter types and the result of a statement that changes a table.
 
-use std::sync::Arc;
-
 use alluvium_core::stream::Stream;
 use alluvium_formats::columns::query_schema;
 use arrow::array::RecordBatch;
@@ -10,14 +8,14 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::sqlparser::ast::{self, SelectItem, SetExpr};
 
 use super::attempt::version_field;
-use super::statements::{Change, EXCLUDED, EXISTING, Existing, RETURNED};
+use super::statements::{Change, EXCLUDED, EXISTING, Existing};
 use crate::catalog::Tables;
 use crate::engine::insert::Target;
 use crate::engine::{EngineInner, in_memory};
 use crate::error::SqlError;
 use crate::parameter_types::ParameterTypes;
 use crate::parser::Statement;
-use crate::scan::table::{HiddenColumns, visible};
+use crate::scan::table::visible;
 
 impl EngineInner {
     /// Returns the change that a statement makes to a table, or else the statement.
@@ -50,13 +48,13 @@ impl EngineInner {
         if let Existing::Replace(insert) = &change.existing {
             read_assignments(table, insert, types);
             let mut insert = ast::Insert::clone(insert);
-            let mut tables = Target::new(table, &mut insert, Some(version_field()))?.tables;
+            let mut tables = Target::new(table, &mut insert, vec![version_field()])?.tables;
             tables.extend(empty_tables(table)?);
             plans.push(self.plan_insert_over(insert, true, tables).await?);
         }
         plans.extend(self.plan_returning(&change).await?.map(|(_, plan)| plan));
         if let Some((mut insert, names_hidden)) = change.proposed {
-            let tables = Target::new(table, &mut insert, None)?.tables;
+            let tables = Target::new(table, &mut insert, Vec::new())?.tables;
             plans.push(self.plan_insert_over(insert, names_hidden, tables).await?);
         }
         Ok(plans)
@@ -67,9 +65,8 @@ impl EngineInner {
         &self,
         change: &Change,
     ) -> Result<Option<(SessionState, LogicalPlan)>, SqlError> {
-        let Some(query) = change.returning.clone() else { return Ok(None) };
-        let (statement, tables) = (ast::Statement::Query(query), empty_tables(&change.table)?);
-        self.plan_listed(statement, HiddenColumns::Excluded, tables).await.map(Some)
+        let Some(returning) = self.returning(change).await? else { return Ok(None) };
+        self.plan_list(&returning).await.map(Some)
     }
 }
 
@@ -92,7 +89,5 @@ fn empty_tables(table: &Stream) -> Result<Tables, SqlError> {
     let all = query_schema(&table.definition.schema);
     let own = in_memory(RecordBatch::new_empty(visible(&all)))?;
     let existing = in_memory(RecordBatch::new_empty(all))?;
-    Ok([(EXISTING, existing), (EXCLUDED, Arc::clone(&own)), (RETURNED, own)]
-        .map(|(name, it)| (name.into(), it))
-        .into())
+    Ok([(EXISTING.into(), existing), (EXCLUDED.into(), own)].into())
 }

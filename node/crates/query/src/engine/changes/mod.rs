@@ -6,11 +6,13 @@
 //! therefore changes atomically, and no lock spans nodes. There is no atomicity across rows.
 //!
 //! `statements` reduces each statement to queries, `attempt` runs them, and `write` appends
-//! what `events` builds. `describe` plans the queries without running them.
+//! what `events` builds. `returning` evaluates `RETURNING`, and `describe` plans the queries
+//! without running them.
 
 mod attempt;
 mod describe;
 pub(super) mod events;
+mod returning;
 pub(super) mod statements;
 mod write;
 
@@ -20,25 +22,22 @@ use alluvium_core::ids::ViewId;
 use alluvium_core::stream::{Frontier, Stream};
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::{concat_batches, filter_record_batch, not};
-use datafusion::execution::memory_pool::MemoryConsumer;
-use datafusion::sql::parser::Statement as Parsed;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::sql::sqlparser::ast;
 
 use self::attempt::{Attempts, Prepared};
-
-use self::statements::{Change, RETURNED, Verb};
-use super::{EngineInner, QueryResult, in_memory, is_target};
-use crate::catalog::Tables;
+use self::returning::Returning;
+use self::statements::{Change, Verb};
+use super::{EngineInner, QueryResult};
 use crate::error::SqlError;
-use crate::host::Freshness;
-use crate::output;
-use crate::scan::table::HiddenColumns;
 
 /// The effect of a statement so far.
 #[derive(Default)]
 struct Done {
     /// The rows that were changed, in the log schema.
     rows: Vec<RecordBatch>,
+    /// The results of a row-wise `RETURNING` list for those rows.
+    returned: Vec<RecordBatch>,
     frontier: Frontier,
 }
 
@@ -67,13 +66,16 @@ impl EngineInner {
     }
 
     async fn run_change(&self, change: Change) -> Result<QueryResult, SqlError> {
-        // A mistake in RETURNING must show before anything is written.
-        self.returned(&change, &[]).await?;
+        let returning = Box::pin(self.returning(&change)).await?;
+        let returning = returning.as_ref();
         let memory = MemoryConsumer::new("the changed rows").register(&self.runtime().memory_pool);
-        let (mut attempts, mut done) = (Attempts::new(self, &change, memory), Done::default());
+        let carried = returning.map(Returning::carried).unwrap_or_default();
+        let mut attempts = Attempts::new(self, &change, &memory, carried);
+        let mut done = Done::default();
         let outcome = async {
-            Box::pin(self.write_all(&change, &mut attempts, &mut done)).await?;
-            self.returned(&change, &done.rows).await
+            Box::pin(self.write_all(&change, returning, &memory, &mut attempts, &mut done)).await?;
+            let Some(returning) = returning else { return Ok(None) };
+            Box::pin(self.returned(&change, returning, &memory, &done)).await.map(Some)
         };
         let returned = outcome.await.map_err(|error| match error {
             // These errors would make the engine run the whole statement again.
@@ -86,7 +88,7 @@ impl EngineInner {
             (done.count(), vec![(change.table.definition.name.clone(), done.frontier)]);
         let tag = format!("{} {count}", change.verb.tag());
         let result = match returned {
-            Some(rows) => rows,
+            Some(rows) => QueryResult::of(rows, &tag),
             None if change.verb == Verb::Insert => QueryResult::inserted(count, Vec::new())?,
             None => QueryResult::done(&tag),
         };
@@ -97,12 +99,21 @@ impl EngineInner {
     async fn write_all(
         &self,
         change: &Change,
+        returning: Option<&Returning>,
+        memory: &MemoryReservation,
         attempts: &mut Attempts<'_>,
         done: &mut Done,
     ) -> Result<(), SqlError> {
         let (table, mut turn) = (&change.table, None);
         loop {
-            let Prepared { rows, read_at } = attempts.prepare().await?;
+            let prepared = attempts.prepare().await?;
+            // Every list runs before the write, which an error in it must prevent.
+            let mut results = None;
+            if let Some(returning) = returning {
+                let all = Box::pin(self.evaluate_list(returning, &prepared, memory)).await?;
+                results = returning.is_row_wise.then_some(all);
+            }
+            let Prepared { rows, read_at, .. } = prepared;
             let events = match change.verb {
                 Verb::Delete => events::deleting(table, &rows)?,
                 Verb::Insert | Verb::Update => rows.clone(),
@@ -110,6 +121,9 @@ impl EngineInner {
             let applied = self.write_events(table, &events, (&read_at, &mut done.frontier)).await?;
             let applied = BooleanArray::from(applied);
             done.rows.push(filter_record_batch(&rows, &applied)?);
+            if let Some(results) = results {
+                done.returned.push(returning::of_applied(results, &applied)?);
+            }
             if applied.false_count() == 0 {
                 return Ok(());
             }
@@ -123,22 +137,19 @@ impl EngineInner {
         }
     }
 
-    /// Runs the `RETURNING` list of a statement, if it has one.
+    /// Returns the result of the `RETURNING` list, once all rows are written.
     async fn returned(
         &self,
         change: &Change,
-        rows: &[RecordBatch],
-    ) -> Result<Option<QueryResult>, SqlError> {
-        let Some(query) = &change.returning else { return Ok(None) };
-        let rows = concat_batches(&events::log_schema(&change.table), rows)?;
-        let tables =
-            Tables::from([(RETURNED.into(), in_memory(events::own(&change.table, &rows)?)?)]);
-        let statement = Parsed::Statement(Box::new(ast::Statement::Query(query.clone())));
-        let mut references = self.base.resolve_table_references(&statement)?;
-        references.retain(|reference| !is_target(reference));
-        let pinned = self.pin(&references, &Freshness::Linearizable).await?;
-        let planning = self.state(&pinned, HiddenColumns::Excluded, &references, tables).await?;
-        let plan = output::unions_to_text(self.plan(&planning.state, statement).await?)?;
-        self.execute(None, &pinned, &planning, &plan, "SELECT").await.map(Some)
+        returning: &Returning,
+        memory: &MemoryReservation,
+        done: &Done,
+    ) -> Result<RecordBatch, SqlError> {
+        if let Some(first) = done.returned.first() {
+            return Ok(concat_batches(first.schema_ref(), &done.returned)?);
+        }
+        // The list summarizes the rows, and only those that took effect may count.
+        let rows = concat_batches(&events::log_schema(&change.table), &done.rows)?;
+        self.evaluate_list(returning, &Prepared::plain(rows, Frontier::default())?, memory).await
     }
 }

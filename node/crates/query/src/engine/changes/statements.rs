@@ -35,7 +35,6 @@ use crate::parser::stream::index;
 /// The names of the tables in memory, in the schema [`TARGET`]. No stream can have such a name.
 pub(in crate::engine) const EXISTING: &str = "existing rows";
 pub(in crate::engine) const EXCLUDED: &str = "excluded rows";
-pub(in crate::engine) const RETURNED: &str = "changed rows";
 
 /// A statement that changes a table.
 pub(in crate::engine) struct Change {
@@ -45,8 +44,16 @@ pub(in crate::engine) struct Change {
     pub proposed: Option<(ast::Insert, bool)>,
     /// The treatment of rows that exist.
     pub existing: Existing,
-    /// The `RETURNING` list, as a query of [`RETURNED`].
-    pub returning: Option<Box<ast::Query>>,
+    pub returning: Option<ReturningList>,
+}
+
+/// A `RETURNING` list as it was written.
+pub(in crate::engine) struct ReturningList {
+    /// The name by which the list knows the table.
+    pub alias: String,
+    pub items: Vec<SelectItem>,
+    /// The tables of an `UPDATE` or `DELETE`, the changed one first.
+    pub from: Vec<TableWithJoins>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,8 +117,7 @@ impl EngineInner {
                 return Err(SqlError::unsupported("ON DUPLICATE KEY is written ON CONFLICT"));
             }
         };
-        let returning =
-            insert.returning.take().map(|items| aliased.returning(items)).transpose()?;
+        let returning = insert.returning.take().map(|items| aliased.returning(items, &[]));
         let proposed = Some((insert, names_hidden));
         Ok(Change { table, verb: Verb::Insert, proposed, existing, returning })
     }
@@ -152,9 +158,9 @@ impl EngineInner {
             return Err(needs_key(&format!("{} needs", verb.tag()), &table));
         }
         let aliased = Aliased::new(&table, alias.as_ref().map(|alias| &alias.name));
-        let from = target.into_iter().chain(others.into_iter().flatten()).collect();
+        let from: Vec<_> = target.into_iter().chain(others.into_iter().flatten()).collect();
+        let returning = returning.map(|items| aliased.returning(items, &from));
         let existing = Existing::Replace(aliased.replacing(assignments, from, selection)?);
-        let returning = returning.map(|items| aliased.returning(items)).transpose()?;
         Ok(Change { table, verb, proposed: None, existing, returning })
     }
 
@@ -183,7 +189,7 @@ fn one_table() -> SqlError {
 impl<'a> Aliased<'a> {
     fn new(table: &'a Stream, alias: Option<&Ident>) -> Aliased<'a> {
         let own = || split_table_name(&table.definition.name).1.to_owned();
-        Aliased { table, alias: quoted(&alias.map_or_else(own, folded)) }
+        Aliased { table, alias: alias.map_or_else(own, folded) }
     }
 
     fn columns(&self) -> &'a [Column] {
@@ -206,7 +212,7 @@ impl<'a> Aliased<'a> {
 
     /// Returns the join of the existing rows with the proposed ones.
     fn with_excluded(&self) -> Result<Vec<TableWithJoins>, SqlError> {
-        let alias = &self.alias;
+        let alias = quoted(&self.alias);
         let equal = self.key().map(|key| format!("{alias}.{0} = excluded.{0}", quoted(key)));
         let text = format!(
             "{TARGET}.\"{EXISTING}\" AS {alias} JOIN {TARGET}.\"{EXCLUDED}\" AS excluded ON {}",
@@ -215,13 +221,8 @@ impl<'a> Aliased<'a> {
         Ok(vec![parser(&text)?.parse_table_and_joins()?])
     }
 
-    fn returning(&self, items: Vec<SelectItem>) -> Result<Box<ast::Query>, SqlError> {
-        let text = format!("SELECT 1 FROM {TARGET}.\"{RETURNED}\" AS {}", self.alias);
-        let mut query = parser(&text)?.parse_query()?;
-        if let SetExpr::Select(select) = query.body.as_mut() {
-            select.projection = items;
-        }
-        Ok(query)
+    fn returning(&self, items: Vec<SelectItem>, from: &[TableWithJoins]) -> ReturningList {
+        ReturningList { alias: self.alias.clone(), items, from: from.to_vec() }
     }
 
     /// Returns the statement that computes the new rows.
@@ -237,8 +238,9 @@ impl<'a> Aliased<'a> {
             |it: &Column| matches!(it.options.computed, Some(Computed::Generated(_)));
         let stored = self.columns().iter().filter(|column| !is_generated(column));
         let stored = stored.map(|column| (column.name.as_str(), column.name.as_str()));
+        let alias = quoted(&self.alias);
         for (name, source) in stored.chain([(REPLACES, OFFSET)]) {
-            let kept = || Ok(parser(&format!("{}.{}", self.alias, quoted(source)))?.parse_expr()?);
+            let kept = || Ok(parser(&format!("{alias}.{}", quoted(source)))?.parse_expr()?);
             let expr = assigned.remove(name).map_or_else(kept, Ok::<Expr, SqlError>)?;
             items.push(SelectItem::ExprWithAlias { expr, alias: Ident::with_quote('"', name) });
             names.push(quoted(name));
@@ -309,10 +311,10 @@ fn value_of(column: &Column, value: Expr) -> Result<Option<Expr>, SqlError> {
     }
 }
 
-fn quoted(name: &str) -> String {
+pub(super) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-fn parser(text: &str) -> Result<Parser<'static>, SqlError> {
+pub(super) fn parser(text: &str) -> Result<Parser<'static>, SqlError> {
     Ok(Parser::new(&Sql).try_with_sql(text)?)
 }
