@@ -27,7 +27,6 @@ impl EngineInner {
     pub(super) async fn alter_stream(&self, alter: &Alter) -> Result<QueryResult, SqlError> {
         let Alter { tag, name, if_exists, actions } = alter;
         let mut done = QueryResult::done(tag);
-        self.host.catch_up().await?;
         self.check_drop(name, *if_exists)?;
         match self.kind_of(name) {
             Ok(ObjectKind::Stream) => {}

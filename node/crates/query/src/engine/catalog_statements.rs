@@ -8,7 +8,35 @@ use super::{EngineInner, QueryResult};
 use crate::catalog::{PUBLIC, SYSTEM, describe, is_reserved, system};
 use crate::error::SqlError;
 use crate::foreign;
+use crate::parser::Statement;
 use crate::parser::catalog::{CatalogStatement, ObjectKind};
+use crate::parser::stream::StreamStatement;
+
+/// Returns true if a statement must see every change that any node has acknowledged. One that
+/// changes the catalog could otherwise refuse, skip or choose an object by what is long gone.
+pub(super) fn needs_current_catalog(statement: &Statement) -> bool {
+    match statement {
+        Statement::CreateStream { .. }
+        | Statement::CreateStreamAs(_)
+        | Statement::Catalog(_)
+        | Statement::Stream(StreamStatement::Undrop { .. } | StreamStatement::DropProducer { .. })
+        // `COPY … TO` changes nothing, but could use a server's former address or secret.
+        | Statement::Foreign(_) => true,
+        Statement::View(statement) => !statement.has_rows(),
+        Statement::Access(statement) => !statement.has_rows(),
+        Statement::Read(_)
+        | Statement::Insert { .. }
+        | Statement::Change(_)
+        | Statement::Stream(
+            StreamStatement::AdvanceConsumer { .. } | StreamStatement::DropConsumer { .. },
+        )
+        | Statement::ShowCreate { .. }
+        | Statement::ShowStreams
+        | Statement::ShowIndexes
+        | Statement::Describe { .. }
+        | Statement::KillQuery { .. } => false,
+    }
+}
 
 impl EngineInner {
     pub(crate) async fn run_catalog_statement(

@@ -25,7 +25,6 @@ impl EngineInner {
         self.check_create(&definition.name, false)?;
         if !definition.schema.is_plain() {
             // A statement that creates nothing must not leave a dead-letter table behind.
-            self.host.catch_up().await?;
             if self.host.catalog().contains_key(&definition.name) {
                 let exists = HostError::StreamExists { name: definition.name };
                 return if if_not_exists { Ok(()) } else { Err(exists.into()) };

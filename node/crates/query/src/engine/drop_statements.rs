@@ -28,8 +28,6 @@ struct Targets {
 
 impl EngineInner {
     pub(super) async fn drop_objects(&self, drop: &DropObjects) -> Result<QueryResult, SqlError> {
-        // An outdated catalog could select other objects than the caller means to drop.
-        self.host.catch_up().await?;
         let mut targets = Targets::default();
         for name in &drop.names {
             match drop.kind {

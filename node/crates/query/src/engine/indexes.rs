@@ -19,7 +19,6 @@ use crate::parser::view::HistoryLoss;
 impl EngineInner {
     pub(super) async fn create_index(&self, create: CreateIndex) -> Result<QueryResult, SqlError> {
         let CreateIndex { name, if_not_exists, table, columns } = create;
-        self.host.catch_up().await?;
         self.check_owned(&table)?;
         self.check_index_columns(&table, &columns)?;
         let (all, (schema, short)) = (self.indexes(), split_table_name(&table));
@@ -121,7 +120,6 @@ impl EngineInner {
     }
 
     pub(super) async fn drop_indexes(&self, drop: &DropIndexes) -> Result<QueryResult, SqlError> {
-        self.host.catch_up().await?;
         let (all, path, rights) = (self.indexes(), self.search_path(), self.rights());
         let mut found = Vec::new();
         for written in &drop.names {

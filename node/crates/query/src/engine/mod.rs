@@ -64,6 +64,7 @@ use datafusion::sql::sqlparser::ast;
 use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
 
+use self::catalog_statements::needs_current_catalog;
 use self::compaction::Compact;
 use self::dataflows::Maintain;
 use self::describe::{Describe, StatementDescription};
@@ -341,8 +342,13 @@ impl EngineInner {
         {
             return Ok(answer);
         }
-        let statement = self.parse(sql, Placeholders::Values(parameters))?;
+        let mut statement = self.parse(sql, Placeholders::Values(parameters))?;
         self.check_may_run(&statement, sql)?;
+        if needs_current_catalog(&statement) {
+            // The names are resolved again, since the search path may lead to other objects.
+            self.host.catch_up().await?;
+            statement = self.parse(sql, Placeholders::Values(parameters))?;
+        }
         match statement {
             Statement::Read(read) => Box::pin(self.read(read, &freshness, query)).await,
             Statement::Insert { insert, names_hidden } => {

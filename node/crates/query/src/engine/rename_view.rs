@@ -13,8 +13,6 @@ use crate::parser::catalog::{NewName, ObjectKind, Rename};
 
 impl EngineInner {
     pub(super) async fn rename_table(&self, rename: &Rename) -> Result<(), SqlError> {
-        // An outdated catalog could lack a view that reads this one.
-        self.host.catch_up().await?;
         let Rename { kind, name, if_exists, to } = rename;
         self.check_drop(name, *if_exists)?;
         let found = match self.kind_of(name) {

@@ -40,8 +40,6 @@ impl EngineInner {
     }
 
     async fn undrop(&self, name: &str, new_name: &str) -> Result<(), SqlError> {
-        // An outdated catalog could lack the most recent drop.
-        self.host.catch_up().await?;
         self.check_create_in(split_table_name(new_name).0)?;
         let dropped = self.owned_dropped(name).into_iter();
         let Some(latest) = dropped.max_by_key(|it| (it.dropped_at, it.stream.id)) else {

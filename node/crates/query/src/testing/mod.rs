@@ -38,7 +38,7 @@ use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 
-use crate::host::copies::Dataflows;
+use crate::host::copies::{Dataflows, lock};
 use crate::host::{
     CatalogHost, ColumnStatistics, Freshness, HostError, PartitionRow, ProducerRow, QuarantineRow,
     SegmentPin, SegmentRow, SystemHost, ViewChange, ViewHost, ViewPartition, ViewRead, ViewRow,
@@ -66,6 +66,8 @@ pub struct MemHost {
     access: OnceLock<Arc<Access>>,
     stores: Arc<MemStores>,
     dataflows: Mutex<Arc<Dataflows>>,
+    /// The catalogs that the host shows while it lags.
+    outdated: Mutex<Option<(StreamCatalog, ViewCatalog)>>,
 }
 
 #[derive(Debug, Default)]
@@ -149,7 +151,15 @@ impl MemHost {
             compiler: OnceLock::new(),
             nodes: OnceLock::new(),
             access: OnceLock::new(),
+            outdated: Mutex::default(),
         }
+    }
+
+    /// Hides later changes of streams and views until a statement catches up, like a node that has
+    /// not yet applied them.
+    pub fn lag_behind(&self) {
+        let catalogs = self.catalogs();
+        *lock(&self.outdated) = Some(catalogs);
     }
 
     /// Returns the stored state of a dataflow.
@@ -376,11 +386,18 @@ fn edge(column: &ArrayRef, descending: bool) -> Option<ArrayRef> {
 #[async_trait]
 impl CatalogHost for MemHost {
     fn catalog(&self) -> StreamCatalog {
-        self.lock().catalog()
+        let outdated = lock(&self.outdated).clone();
+        outdated.map_or_else(|| self.lock().catalog(), |(streams, _)| streams)
     }
 
     fn views(&self) -> ViewCatalog {
-        self.lock().views()
+        let outdated = lock(&self.outdated).clone();
+        outdated.map_or_else(|| self.lock().views(), |(_, views)| views)
+    }
+
+    async fn catch_up(&self) -> Result<(), HostError> {
+        *lock(&self.outdated) = None;
+        Ok(())
     }
 
     async fn create_view(

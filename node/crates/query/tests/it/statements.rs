@@ -1,6 +1,30 @@
 //! Basic tests of each kind of statement.
 
+use alluvium_query::host::CatalogHost;
+
 use crate::world::World;
+
+#[tokio::test]
+async fn a_definition_sees_what_another_node_has_dropped() {
+    const VIEW: &str = "v AS SELECT count(*) AS n FROM s";
+    let world = World::new();
+    world.script("CREATE STREAM s (k BIGINT); INSERT INTO s VALUES (1)").await;
+    world.csv(&format!("CREATE MATERIALIZED VIEW {VIEW}")).await;
+    for create in ["CREATE MATERIALIZED VIEW", "CREATE MATERIALIZED VIEW IF NOT EXISTS"] {
+        world.host.lag_behind();
+        world.host.drop_view("v", false).await.unwrap();
+        world.csv(&format!("{create} {VIEW}")).await;
+        world.host.catch_up().await.unwrap();
+        assert_eq!(world.rows("TABLE v").await, "1\n", "{create}");
+    }
+
+    // The name of a dropped stream is free for a view.
+    world.csv("CREATE STREAM gone (k BIGINT)").await;
+    world.host.lag_behind();
+    world.host.drop_stream("gone", false, true).await.unwrap();
+    world.csv("CREATE VIEW gone AS SELECT k FROM s").await;
+    assert_eq!(world.rows("TABLE gone").await, "1\n");
+}
 
 #[tokio::test]
 async fn a_stream_is_created_shown_described_and_dropped() {

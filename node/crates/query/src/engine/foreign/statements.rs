@@ -16,8 +16,6 @@ impl EngineInner {
         statement: ForeignStatement,
         freshness: &Freshness,
     ) -> Result<QueryResult, SqlError> {
-        // An outdated catalog could give a server's former address or secret.
-        self.host.catch_up().await?;
         let (verb, kind, notices) = match statement {
             ForeignStatement::Copy { query, url, options } => {
                 return self.copy_to(*query, (url, options), freshness).await;
