@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use alluvium_core::ids::NodeId;
 use alluvium_core::meta::version::GRAPH_FINGERPRINTS;
+use alluvium_core::stream::Stream;
 use alluvium_core::view::View;
 use alluvium_views::dataflow::{KeyRange, Progress};
 use bytes::Bytes;
@@ -75,12 +76,17 @@ impl Shards {
         }
     }
 
+    /// Returns true if the catalog still has the view and its streams as they were planned.
     fn is_in_catalog(&self) -> bool {
-        let entry = self.host.views().get(&self.view.definition.name).cloned();
-        entry
-            .iter()
-            .flat_map(|it| it.next.iter().chain([&it.current]))
-            .any(|it| it.id == self.view.id)
+        let (streams, views) = self.host.catalogs();
+        let is_unaltered = |planned: &Arc<Stream>| {
+            let present = streams.get(&planned.definition.name);
+            present.is_some_and(|present| present.definition.schema == planned.definition.schema)
+        };
+        let entry = views.get(&self.view.definition.name);
+        let mut generations = entry.iter().flat_map(|it| it.next.iter().chain([&it.current]));
+        generations.any(|view| view.id == self.view.id)
+            && self.plan.streams.iter().all(is_unaltered)
     }
 
     /// Returns the first of a shard's nodes that answers, and its response.

@@ -18,7 +18,7 @@ use crate::dataflow::request::{Frontiers, ShardId, ShardRequest, encode_update, 
 use crate::dataflow::shards::Shards;
 use crate::dataflow::table::begin_ranges;
 use crate::error::SqlError;
-use crate::host::copies::{Dataflows, Leased, lock, unavailable};
+use crate::host::copies::{Dataflows, Leased, State, lock, unavailable};
 use crate::host::feed::{BACKLOG_BYTES_MAX, Update};
 use crate::host::{FragmentOutput, Freshness};
 use crate::views::dataflow::DataflowPlan;
@@ -119,6 +119,20 @@ impl EngineInner {
         Ok((Arc::clone(view), self.dataflow_of(view)?.of_shard(shard)?))
     }
 
+    /// Returns the plan of a held shard, unless `ALTER` has changed it since the shard was opened.
+    fn leased_plan(
+        &self,
+        state: &State,
+        id: ViewId,
+        shard: u32,
+    ) -> Result<(Arc<View>, Arc<DataflowPlan>), SqlError> {
+        let (view, plan) = self.shard_plan(id, shard)?;
+        if state.progress_of(&plan).is_none() {
+            return Err(unavailable("the view has just changed; try again"));
+        }
+        Ok((view, plan))
+    }
+
     /// Shards that were planned differently would divide the rows differently.
     fn planned(&self, id: ShardId) -> Result<(Arc<View>, Arc<DataflowPlan>), SqlError> {
         let found = self.shard_plan(id.view, id.shard)?;
@@ -175,7 +189,7 @@ impl EngineInner {
         let (mut state, id, shard) = leased.take().ok_or_else(expired)?;
         if !state.is_readable || state.progress.as_ref().is_none_or(|it| it.frontiers != frontiers)
         {
-            let (view, plan) = self.shard_plan(id, shard)?;
+            let (view, plan) = self.leased_plan(&state, id, shard)?;
             let pins =
                 self.pin_sources(&plan, &Freshness::AsOf(frontiers.into_iter().collect())).await?;
             state = self.advance(&view, &plan, state, &pins).await?;
@@ -192,7 +206,7 @@ impl EngineInner {
     ) -> Result<FragmentOutput, SqlError> {
         let leased = self.leased(lease).await?;
         let (state, id, shard) = leased.as_ref().ok_or_else(expired)?;
-        let (_, plan) = self.shard_plan(*id, *shard)?;
+        let (_, plan) = self.leased_plan(state, *id, *shard)?;
         let (_, batches) = begin_ranges(plan, Arc::clone(&state.store), 0, ranges).await?;
         Ok(Box::pin(batches.map_ok(|rows| wire::encode_batch(&rows))))
     }

@@ -1,9 +1,9 @@
 //! Keeps the meaning of views while the tables that they read change.
 //!
-//! A view is stored as text and bound to names each time it is compiled. When a table is renamed or
-//! a stream's columns change, the text is therefore edited in the same change of the catalog, until
-//! it compiles to the same columns and the same state as before. A change for which no such text
-//! exists is refused.
+//! A view is stored as text, whose names are resolved each time it is compiled. When a table is
+//! renamed or a stream's columns change, the text is therefore edited in the same change of the
+//! catalog, until it has the same [`Binding`], the same columns and the same state as before. A
+//! change for which no such text exists is refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,11 +13,10 @@ use alluvium_core::schema::{HIDDEN_COLUMNS, SchemaChange, StreamSchema};
 use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
-use datafusion::logical_expr::{Expr, LogicalPlan};
-use datafusion::optimizer::optimize_projections::OptimizeProjections;
-use datafusion::optimizer::{OptimizerContext, OptimizerRule};
+use datafusion::logical_expr::Expr;
 
 use crate::error::SqlError;
+use crate::views::binding::{Binding, MASKED_NAME};
 use crate::views::{CompiledView, ViewCompiler, query_text};
 
 /// Compiles the variants of views against the catalog as it is before a change.
@@ -70,7 +69,9 @@ impl Binder {
         Arc::make_mut(&mut views).extend(self.views.get(from).map(|it| (to.into(), it.clone())));
         let compile = |view: &ViewDefinition| self.compiler.compile(view, &streams, &views);
         let query = query_text::redirect(&view.definition.query, from, to)?;
-        like_before(&*compile(&view.definition)?, with_query(view, query), &compile)
+        let before = compile(&view.definition)?;
+        let binding = Binding::of(&before, &views)?;
+        like_before(&before, &binding, with_query(view, query), &compile, &views)
     }
 
     /// Checks that no dataflow needs all events of a stream.
@@ -90,7 +91,7 @@ impl Binder {
         Ok(())
     }
 
-    /// Returns true if the plan of `view` depends on the column of `stream` at `index`.
+    /// Returns true if `view` names or depends on the column of `stream` at `index`.
     pub(super) fn reads_column(
         &self,
         view: &View,
@@ -100,12 +101,12 @@ impl Binder {
         let Ok(before) = self.compiler.compile(&view.definition, &self.streams, &self.views) else {
             return Ok(false);
         };
-        // No query can contain this name, so the column is as good as gone.
-        let hidden =
-            stream.definition.schema.altered(SchemaChange::RenameColumn(index, "\0".into()));
-        let hidden = hidden.map_err(|error| SqlError::internal(error.to_string()))?;
-        let without = self.compile_with(&view.definition, stream, &hidden);
-        Ok(!without.is_ok_and(|without| pruned_text(&without) == pruned_text(&before)))
+        let mask = SchemaChange::RenameColumn(index, MASKED_NAME.into());
+        let masked = altered(&stream.definition.schema, mask)?;
+        let Ok(without) = self.compile_with(&view.definition, stream, &masked) else {
+            return Ok(true);
+        };
+        Ok(Binding::of(&without, &self.views)? != Binding::of(&before, &self.views)?)
     }
 
     /// Returns the query with which `view` keeps its meaning when `stream` gets `schema`. The view
@@ -121,26 +122,54 @@ impl Binder {
         let Ok(before) = self.compiler.compile(&view.definition, &self.streams, &self.views) else {
             return Ok(query.clone());
         };
+        let old = &stream.definition.schema;
+        // A column that may be null can change the shape of a plan, but not its meaning.
+        let reference = match with_nulls_of(old, schema)? {
+            Some(relaxed) => self.compile_with(&view.definition, stream, &relaxed)?,
+            None => Arc::clone(&before),
+        };
+        let binding = Binding::of(&reference, &self.views)?;
+
+        // First choice: the query as it is.
         let compile = |view: &ViewDefinition| self.compile_with(view, stream, schema);
-        if compile(&view.definition).is_ok_and(|after| plan_text(&after) == plan_text(&before)) {
+        if let Ok(after) = compile(&view.definition)
+            && Binding::of(&after, &self.views)? == binding
+            && names(&after) == names(&before)
+            && layout(&after) == layout(&before)
+        {
             return Ok(query.clone());
         }
-        let (old, used) = (&stream.definition.schema, column_names(&before)?);
-        let mut columns = Vec::new();
-        for (index, (known, stored)) in old.columns().iter().zip(old.stored_columns()).enumerate() {
-            let kept = schema.stored_columns().iter().position(|it| it.name == stored.name);
-            // A column that the subquery lists without need could no longer be dropped.
-            if let Some(kept) = kept
-                && used.contains(&known.name)
-                && self.reads_column(view, stream, index)?
-            {
-                columns.push((schema.columns()[kept].name.as_str(), known.name.as_str()));
+
+        // Otherwise a subquery gives the query the columns that it knew. One that the subquery
+        // lists without need could no longer be dropped, so it lists all only if the query
+        // depends on their positions.
+        let with_columns = |columns: &[usize]| {
+            let kept = columns.iter().filter_map(|index| {
+                let present = &schema.columns()[position_in(schema, old, *index)?];
+                Some((present.name.as_str(), old.columns()[*index].name.as_str()))
+            });
+            let query = through_subquery(view, &before, stream, kept.collect())?;
+            like_before(&before, &binding, with_query(view, query), &compile, &self.views)
+        };
+        let all: Vec<usize> = (0..old.own_columns().len()).collect();
+        with_columns(&self.columns_read(view, &before, stream)?).or_else(|_| with_columns(&all))
+    }
+
+    /// Returns the indexes of the columns of `stream` that a view reads.
+    fn columns_read(
+        &self,
+        view: &View,
+        compiled: &CompiledView,
+        stream: &Stream,
+    ) -> Result<Vec<usize>, SqlError> {
+        let named = column_names(compiled)?;
+        let mut read = Vec::new();
+        for (index, column) in stream.definition.schema.own_columns().iter().enumerate() {
+            if named.contains(&column.name) && self.reads_column(view, stream, index)? {
+                read.push(index);
             }
         }
-        let hidden = HIDDEN_COLUMNS.into_iter().filter(|name| used.contains(*name));
-        columns.extend(hidden.map(|name| (name, name)));
-        let query = query_text::through_subquery(query, &stream.definition.name, &columns)?;
-        like_before(&before, with_query(view, query), &compile)
+        Ok(read)
     }
 
     /// Compiles a view as if `stream` had `schema`. The other views that it reads keep their
@@ -163,16 +192,55 @@ fn with_query(view: &View, query: String) -> ViewDefinition {
     ViewDefinition { query, ..view.definition.clone() }
 }
 
-/// Returns the query of `view` if it has the columns and the state of `before`.
+fn altered(schema: &StreamSchema, change: SchemaChange) -> Result<StreamSchema, SqlError> {
+    schema.altered(change).map_err(|error| SqlError::internal(error.to_string()))
+}
+
+/// Returns the index in `new` of the column at `index` in `old`, unless it was dropped.
+fn position_in(new: &StreamSchema, old: &StreamSchema, index: usize) -> Option<usize> {
+    let stored = &old.stored_columns()[index].name;
+    new.stored_columns().iter().position(|column| column.name == *stored)
+}
+
+/// Returns `old` without the `NOT NULL` constraints that `new` has dropped, if there are any.
+fn with_nulls_of(old: &StreamSchema, new: &StreamSchema) -> Result<Option<StreamSchema>, SqlError> {
+    let mut relaxed = None;
+    for (index, column) in old.columns().iter().enumerate() {
+        let kept = position_in(new, old, index).map(|kept| &new.columns()[kept]);
+        if !column.nullable && kept.is_some_and(|kept| kept.nullable) {
+            let so_far = relaxed.as_ref().unwrap_or(old);
+            relaxed = Some(altered(so_far, SchemaChange::DropNotNull(index))?);
+        }
+    }
+    Ok(relaxed)
+}
+
+/// Returns the query of `view` that reads `stream` through a subquery, with the hidden columns that
+/// it uses. Each pair holds the name of a column and the name by which the query knows it.
+fn through_subquery(
+    view: &View,
+    compiled: &CompiledView,
+    stream: &Stream,
+    mut columns: Vec<(&str, &str)>,
+) -> Result<String, SqlError> {
+    let named = column_names(compiled)?;
+    let hidden = HIDDEN_COLUMNS.into_iter().filter(|name| named.contains(*name));
+    columns.extend(hidden.map(|name| (name, name)));
+    query_text::through_subquery(&view.definition.query, &stream.definition.name, &columns)
+}
+
+/// Returns the query of `view` if it has this binding, and the columns and the state of `before`.
 fn like_before(
     before: &CompiledView,
+    binding: &Binding,
     mut view: ViewDefinition,
     compile: &dyn Fn(&ViewDefinition) -> Result<Arc<CompiledView>, SqlError>,
+    views: &ViewCatalog,
 ) -> Result<String, SqlError> {
-    let names = |view: &CompiledView| {
-        Vec::from_iter(view.schema.fields().iter().map(|it| it.name().clone()))
-    };
     let mut after = compile(&view)?;
+    if Binding::of(&after, views)? != *binding {
+        return Err(SqlError::invalid("it would read other columns; drop or replace it first"));
+    }
     if names(&after) != names(before) {
         // The name of a column such as `sum(public.t.x)` includes the table's name.
         view.query = query_text::with_columns(&view, &names(before))?;
@@ -180,8 +248,7 @@ fn like_before(
     }
     let form = |view: &CompiledView| {
         let types = Vec::from_iter(view.schema.fields().iter().map(|it| it.data_type().clone()));
-        let state = view.maintained.as_ref().map(|it| it.definition.fingerprint);
-        (names(view), types, state, view.is_outdated)
+        (names(view), types, layout(view), view.is_outdated)
     };
     if form(&after) != form(before) {
         return Err(SqlError::invalid("its columns or its state would change; drop it first"));
@@ -189,22 +256,13 @@ fn like_before(
     Ok(view.query)
 }
 
-/// Returns the plans of a view, before optimization.
-fn plans(view: &CompiledView) -> impl Iterator<Item = &LogicalPlan> {
-    std::iter::once(view.plan.logical()).chain(view.plan.part())
+fn names(view: &CompiledView) -> Vec<String> {
+    view.schema.fields().iter().map(|field| field.name().clone()).collect()
 }
 
-fn plan_text(view: &CompiledView) -> String {
-    plans(view).map(|plan| plan.display_indent().to_string()).collect()
-}
-
-/// Like [`plan_text`], without the columns that an operator passes on and no other one uses.
-fn pruned_text(view: &CompiledView) -> String {
-    let pruned = |plan: &LogicalPlan| {
-        let pruned = OptimizeProjections::new().rewrite(plan.clone(), &OptimizerContext::new());
-        pruned.as_ref().map_or(plan, |pruned| &pruned.data).display_indent().to_string()
-    };
-    plans(view).map(pruned).collect()
+/// Returns the fingerprint of a fold. A dataflow can always be built again, so its may change.
+fn layout(view: &CompiledView) -> Option<u64> {
+    view.maintained.as_ref().map(|part| part.definition.fingerprint)
 }
 
 /// Returns the names of all columns that a view's expressions refer to, in whichever table.
@@ -216,8 +274,7 @@ fn column_names(view: &CompiledView) -> Result<BTreeSet<String>, SqlError> {
         }
         Ok(TreeNodeRecursion::Continue)
     };
-    for plan in plans(view) {
-        plan.apply_with_subqueries(|node| node.apply_expressions(|expr| expr.apply(&mut note)))?;
-    }
+    let query = view.plan.query();
+    query.apply_with_subqueries(|node| node.apply_expressions(|expr| expr.apply(&mut note)))?;
     Ok(names)
 }

@@ -9,6 +9,7 @@
 //! - Any other query over events becomes a `dataflow`, after `inline` has replaced
 //!   the views in it.
 //! - The operators above the aggregate remain a logical plan over `placeholder` tables.
+//! - `binding` tells whether two queries read the same columns, when `ALTER` changes their names.
 //!
 //! At read time:
 //!
@@ -22,6 +23,7 @@
 
 mod aggregate_calls;
 mod analysis;
+pub(crate) mod binding;
 mod cache;
 pub(crate) mod compile;
 mod condition;

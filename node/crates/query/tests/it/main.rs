@@ -37,6 +37,7 @@ mod types;
 mod uuid;
 mod value_forms;
 mod view_audit;
+mod view_binding;
 mod view_properties;
 mod view_renames;
 mod view_statements;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use alluvium_core::stream::Stream;
 use alluvium_formats::columns::scan_schema;
 use alluvium_views::dataflow::{EmptyLists, Operator, SortKey, Unnest, conform, nullable};
-use alluvium_views::fingerprint::type_text;
+use alluvium_views::fingerprint::{quoted, type_text};
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::{SortOptions, concat_batches};
 use datafusion::common::{DFSchema, NullHandling};
@@ -89,10 +89,6 @@ impl Builder<'_> {
         }
         let all = || (0..scan.projected_schema.fields().len()).collect();
         let columns = scan.projection.clone().unwrap_or_else(all);
-        for field in scan.projected_schema.fields() {
-            let data_type = type_text(field.data_type());
-            self.description += &format!("{} {data_type} {};", field.name(), field.is_nullable());
-        }
         if stream.definition.schema.is_table() {
             return self.table(stream, &columns);
         }
@@ -103,6 +99,15 @@ impl Builder<'_> {
     pub fn source(&mut self, stream: Arc<Stream>, columns: Vec<usize>) -> Result<Edge, SqlError> {
         let all = scan_schema(&stream.definition.schema);
         let schema = nullable(columns.iter().map(|column| &all.fields()[*column]));
+        // The state belongs to the ids and types of the columns, whatever their names are. They
+        // include the key of a table, which the query need not name.
+        let stored = stream.definition.schema.stored_columns();
+        for column in &columns {
+            let field = all.field(*column);
+            let id = quoted(stored.get(*column).map_or(field.name(), |stored| &stored.name));
+            let data_type = type_text(field.data_type());
+            self.description += &format!("{id} {data_type} {};", field.is_nullable());
+        }
         let names: Vec<&str> = schema.fields().iter().map(|field| field.name().as_str()).collect();
         let operator = format!("events of {} ({})", stream.definition.name, names.join(", "));
         let known = self.streams.iter().position(|known| known.id == stream.id);

@@ -23,8 +23,6 @@ pub(crate) fn plan(state: &SessionState, table: &Arc<Stream>) -> Result<Dataflow
     let order = table.definition.partition_by.iter().map(|key| (*key, ascending)).collect();
     let indexes = schema.table().map_or(&[][..], |options| &options.indexes);
     let indexes = indexes_of(indexes, &rows.schema, |name| schema.position(name))?;
-    // Stored names stay when a column is renamed, and so does the state.
-    builder.description += &text_fingerprint::columns_text(schema);
     builder.finish(Edge { order, ..rows }, indexes, text_fingerprint::of_table(table))
 }
 

@@ -33,7 +33,7 @@ fn of_text(streams: &[Arc<Stream>], text: &str) -> u64 {
 }
 
 /// Returns the stored name and the type of each column of a table.
-pub(super) fn columns_text(schema: &StreamSchema) -> String {
+fn columns_text(schema: &StreamSchema) -> String {
     let columns = schema.stored_columns().iter().zip(schema.own_columns());
     list(columns.map(|(stored, column)| {
         format!("({}, {})", quoted(&stored.name), type_text(&column.column_type))
