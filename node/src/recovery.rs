@@ -1,11 +1,36 @@
 //! Replays stored logs offline, to find what a data directory still holds after a loss.
 
-use alluvium_core::ids::{GroupId, Offset};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::Meta;
 use alluvium_core::partition::Partition;
-use alluvium_core::replica::{EntryKind, Machine};
+use alluvium_core::replica::{EntryKind, LogEntry, Machine, Restored};
+use alluvium_core::view::View;
 use alluvium_runtime::view::StoredPart;
-use alluvium_store::{Store, StoredGroup, ViewPartitionId};
+use alluvium_service::view::dataflow_store::stored_progress;
+use alluvium_store::{Store, StoreError, StoredGroup, ViewPartitionId};
+
+/// Stored state that includes events which the log no longer has. New events would take the
+/// offsets of the lost ones, so it must be discarded.
+#[derive(Debug)]
+pub enum StateAhead {
+    /// One partition of a fold.
+    Fold {
+        /// The view's name.
+        name: String,
+        /// The view partition.
+        place: ViewPartitionId,
+    },
+    /// All copies of a table or a dataflow, with their indexes and shards.
+    Dataflow {
+        /// What the report calls it, such as `table "prices"`.
+        label: String,
+        /// The id under which its state is stored.
+        id: ViewId,
+    },
+}
 
 /// Loads a group and applies its whole log, whether or not the entries are known to be committed.
 pub fn replay<M: Machine + Default>(
@@ -13,45 +38,167 @@ pub fn replay<M: Machine + Default>(
     group: GroupId,
 ) -> anyhow::Result<(StoredGroup, M)> {
     let stored = store.load(group)?;
-    let mut machine = stored.checkpoint.as_deref().map(M::restore).transpose()?.unwrap_or_default();
-    let commands = stored
-        .restored
-        .entries
-        .iter()
-        .filter(|entry| entry.kind == EntryKind::Normal && !entry.data.is_empty());
-    for entry in commands {
-        machine.apply(entry.index, &entry.data)?;
-    }
+    let machine = apply(&stored, &stored.restored.entries)?;
     Ok((stored, machine))
 }
 
-/// A view partition that has folded events which the log no longer has.
-#[derive(Debug)]
-pub struct ViewAhead {
-    /// The view's name.
-    pub name: String,
-    /// The view partition.
-    pub id: ViewPartitionId,
+/// Returns the state that is ahead of its logs.
+pub fn state_ahead(store: &Store, catalog: &Meta) -> anyhow::Result<Vec<StateAhead>> {
+    let mut ahead = folds_ahead(store, catalog)?;
+    ahead.extend(dataflows_ahead(store, catalog)?);
+    Ok(ahead)
 }
 
-/// Returns the view partitions that are ahead of their logs. New events would take the offsets of
-/// the lost ones, so such state must be discarded.
-pub fn views_ahead(store: &Store, catalog: &Meta) -> anyhow::Result<Vec<ViewAhead>> {
+impl StateAhead {
+    /// Durably discards the state. It is built again from the logs.
+    pub fn discard(&self, store: &Store) -> Result<(), StoreError> {
+        match self {
+            StateAhead::Fold { place, .. } => store.views().mark_lost(*place),
+            StateAhead::Dataflow { id, .. } => store.views().remove(*id),
+        }
+    }
+}
+
+impl fmt::Display for StateAhead {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            StateAhead::Fold { name, place } => {
+                write!(f, "view \"{name}\", partition {}: folded again", place.partition)?;
+            }
+            StateAhead::Dataflow { label, .. } => write!(f, "{label}: built again")?,
+        }
+        f.write_str(", without the missing events")
+    }
+}
+
+fn folds_ahead(store: &Store, catalog: &Meta) -> anyhow::Result<Vec<StateAhead>> {
     let mut ahead = Vec::new();
-    let generations = catalog
-        .views()
-        .values()
-        .flat_map(|entry| std::iter::once(&entry.current).chain(&entry.next));
-    for view in generations {
-        let folded = catalog.streams().values().filter(|it| Some(it.id) == view.definition.folds);
+    for view in generations(catalog) {
+        let streams = catalog.streams().values();
+        let folded = streams.filter(|stream| Some(stream.id) == view.definition.folds);
         for (partition, group) in folded.flat_map(|stream| stream.partitions()) {
-            let id = ViewPartitionId { view: view.id, partition };
-            let Some(next) = StoredPart::new(store.views(), id).durable_next()? else { continue };
-            let end = replay::<Partition>(store, group).map_or(Offset::ZERO, |(_, it)| it.end());
-            if end < next {
-                ahead.push(ViewAhead { name: view.definition.name.clone(), id });
+            let place = ViewPartitionId { view: view.id, partition };
+            let Some(next) = StoredPart::new(store.views(), place).durable_next()? else {
+                continue;
+            };
+            let replayed = replay::<Partition>(store, group);
+            if replayed.map_or(Offset::ZERO, |(_, partition)| partition.end()) < next {
+                ahead.push(StateAhead::Fold { name: view.definition.name.clone(), place });
             }
         }
     }
     Ok(ahead)
+}
+
+/// Returns the tables and dataflows of which some copy is ahead. Unlike a fold, a copy also reads
+/// from other nodes: partitions without a replica here, and those whose replica lags.
+fn dataflows_ahead(store: &Store, catalog: &Meta) -> anyhow::Result<Vec<StateAhead>> {
+    let mut labels = BTreeMap::new();
+    for table in catalog.stored_streams().filter(|stream| stream.definition.schema.is_table()) {
+        labels.insert(ViewId::of_table(table.id), format!("table \"{}\"", table.definition.name));
+    }
+    for view in generations(catalog).filter(|view| view.definition.options.dataflow) {
+        labels.insert(view.id, format!("view \"{}\"", view.definition.name));
+    }
+    let mut ends = AgreedEnds { store, catalog, held: store.groups()?, known: BTreeMap::new() };
+    let mut ahead = BTreeSet::new();
+    for place in store.views().partitions()? {
+        if !labels.contains_key(&place.view) {
+            continue;
+        }
+        let Some(progress) = stored_progress(store, place) else { continue };
+
+        // A copy that loads a table's snapshot has read beyond its frontier.
+        let mut positions = Vec::from_iter(progress.loading);
+        for (stream, frontier) in progress.frontiers {
+            positions.extend(frontier.0.into_iter().map(|(number, next)| ((stream, number), next)));
+        }
+        if positions.into_iter().any(|((stream, number), next)| ends.of(stream, number) < next) {
+            ahead.insert(place.view);
+        }
+    }
+    labels.retain(|id, _| ahead.contains(id));
+    Ok(labels.into_iter().map(|(id, label)| StateAhead::Dataflow { label, id }).collect())
+}
+
+/// For each partition, the offset before which this log has the same events as any other had.
+struct AgreedEnds<'a> {
+    store: &'a Store,
+    catalog: &'a Meta,
+    held: Vec<GroupId>,
+    known: BTreeMap<GroupId, Offset>,
+}
+
+impl AgreedEnds<'_> {
+    /// Returns the end of a partition. It is zero if there is no replica that can be read.
+    fn of(&mut self, stream: StreamId, number: PartitionNumber) -> Offset {
+        let stream = self.catalog.stored_streams().find(|stored| stored.id == stream);
+        let group = stream.and_then(|stream| stream.groups.get(number.0 as usize));
+        let Some(&group) = group.filter(|group| self.held.contains(group)) else {
+            return Offset::ZERO;
+        };
+        *self.known.entry(group).or_insert_with(|| {
+            let stored = self.store.load(group).map_err(anyhow::Error::from);
+            let partition = stored.and_then(|log| apply::<Partition>(&log, agreed(&log.restored)));
+            partition.map_or(Offset::ZERO, |partition| partition.end())
+        })
+    }
+}
+
+/// Returns the entries that no other replica can have replaced. A new leader may have committed
+/// other events in the place of the rest, and a copy may have read those.
+fn agreed(log: &Restored) -> &[LogEntry] {
+    let was_alone = log.members.voters.len() + log.members.learners.len() == 1
+        && log.entries.iter().all(|entry| entry.kind == EntryKind::Normal);
+    if was_alone {
+        return &log.entries;
+    }
+    &log.entries[..log.entries.partition_point(|entry| entry.index <= log.hard_state.commit)]
+}
+
+/// Applies entries to the checkpoint of a group.
+fn apply<M: Machine + Default>(stored: &StoredGroup, entries: &[LogEntry]) -> anyhow::Result<M> {
+    let mut machine = stored.checkpoint.as_deref().map(M::restore).transpose()?.unwrap_or_default();
+    for entry in entries {
+        if entry.kind == EntryKind::Normal && !entry.data.is_empty() {
+            machine.apply(entry.index, &entry.data)?;
+        }
+    }
+    Ok(machine)
+}
+
+fn generations(catalog: &Meta) -> impl Iterator<Item = &View> {
+    let entries = catalog.views().values();
+    entries.flat_map(|entry| std::iter::once(&entry.current).chain(&entry.next)).map(AsRef::as_ref)
+}
+
+#[cfg(test)]
+mod tests {
+    use alluvium_core::ids::{Index, NodeId, Term};
+    use alluvium_core::replica::{HardState, Members};
+
+    use super::*;
+
+    #[test]
+    fn only_a_sole_member_can_trust_its_uncommitted_entries() {
+        let entry = |index| LogEntry {
+            index: Index(index),
+            term: Term(1),
+            kind: EntryKind::Normal,
+            context: Default::default(),
+            data: Default::default(),
+        };
+        let mut log = Restored {
+            hard_state: HardState { commit: Index(2), ..HardState::default() },
+            members: Members::of_voters([NodeId(1)]),
+            entries: (1..=4).map(entry).collect(),
+            ..Restored::default()
+        };
+        assert_eq!(agreed(&log).len(), 4);
+        log.entries[0].kind = EntryKind::ConfChangeV2;
+        assert_eq!(agreed(&log).len(), 2);
+        log.entries[0].kind = EntryKind::Normal;
+        log.members = Members::of_voters([1, 2, 3].map(NodeId));
+        assert_eq!(agreed(&log).len(), 2);
+    }
 }

@@ -11,6 +11,7 @@ use alluvium_base::clock::{self, Stopwatch};
 use alluvium_cli::error::CliError;
 use alluvium_cli::output::moment;
 use alluvium_cli::recover::RecoverArgs;
+use alluvium_connectors::TierDirectory;
 use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::meta::{FIRST_NODE, Meta};
 use alluvium_core::partition::Partition;
@@ -18,7 +19,7 @@ use alluvium_core::replica::{Machine, Members};
 use alluvium_store::{Identity, Replacement, Store, StoreOptions};
 use anyhow::Context;
 
-use crate::recovery::{replay, views_ahead};
+use crate::recovery::{replay, state_ahead};
 
 /// Recovers a data directory and returns the report for the operator.
 pub fn recover(args: &RecoverArgs) -> Result<String, CliError> {
@@ -40,31 +41,30 @@ fn run(args: &RecoverArgs) -> anyhow::Result<String> {
     let store = Store::open(&args.data_dir, options)?;
     let (meta, catalog) = replay::<Meta>(&store, GroupId::META).context("read the catalog")?;
     let mut report = describe(&store, &catalog, identity.node_id)?;
-    let ahead = views_ahead(&store, &catalog)?;
-    for view in &ahead {
-        writeln!(
-            report,
-            "view \"{}\", partition {}: folded again, without the missing events",
-            view.name, view.id.partition
-        )?;
+    let ahead = state_ahead(&store, &catalog)?;
+    for state in &ahead {
+        writeln!(report, "{state}")?;
     }
     if args.dry_run {
         return Ok(report + "nothing was changed\n");
     }
 
     store.begin_recovery()?;
-    ahead.iter().try_for_each(|view| store.views().mark_lost(view.id))?;
+    ahead.iter().try_for_each(|state| state.discard(&store))?;
     let members = Members::of_voters([FIRST_NODE]);
     let groups: Vec<GroupId> = catalog.placements().keys().copied().collect();
     let mut recovered = catalog.for_restored_cluster();
     for group in groups.iter().filter(|group| **group != GroupId::META) {
         let end = replay::<Partition>(&store, *group).map(|(_, partition)| partition.end());
-        recovered.cut_tier(*group, end.unwrap_or_default());
+        let end = end.unwrap_or_default();
+        recovered.cut_tier(*group, end);
+        recovered.cut_deleted(*group, end);
         // The report names the partitions that do not load.
         if let Ok(stored) = store.load(*group) {
             store.force_members(*group, &stored.restored, &members)?;
         }
     }
+    recovered.inherit_tier();
     store.force_catalog(&meta.restored, recovered.checkpoint(), &members)?;
     let identity = Identity { cluster_id: clock::random_wide(), node_id: FIRST_NODE, ..identity };
     store.finish_recovery(&groups, &identity)?;
@@ -73,7 +73,20 @@ fn run(args: &RecoverArgs) -> anyhow::Result<String> {
         report,
         "{dir} now holds a new cluster of one node; start it with: alluvium start --data-dir {dir}"
     )?;
-    Ok(report + "other nodes join it with empty data directories\n")
+    report += "other nodes join it with empty data directories\n";
+    Ok(report + &tier_advice(recovered.tier().token, identity.cluster_id))
+}
+
+/// Says how the new cluster gets the directory in tiered storage, if the former one had any.
+fn tier_advice(token: u64, cluster: u128) -> String {
+    if token == 0 {
+        return String::new();
+    }
+    let command = TierDirectory { token, cluster }.claim_command("TIER_URL");
+    format!(
+        "it only reads from tiered storage; if the former cluster will never run again, take its \
+         objects over with: {command}\n"
+    )
 }
 
 /// Describes what each partition holds, and what it may lack.

@@ -20,7 +20,7 @@ use anyhow::Context;
 use tokio::runtime::Runtime;
 
 use super::join;
-use crate::recovery::{replay, views_ahead};
+use crate::recovery::{replay, state_ahead};
 
 /// True if the node is known to have other members, or may have some.
 pub(super) fn has_peers(config: &Config) -> bool {
@@ -97,8 +97,8 @@ fn accept_loss(store: &Store) -> anyhow::Result<()> {
         "the end of the log is damaged; acknowledged events in these writes are lost"
     );
     let (_, catalog) = replay::<Meta>(store, GroupId::META)?;
-    for view in views_ahead(store, &catalog)? {
-        store.views().mark_lost(view.id)?;
+    for state in state_ahead(store, &catalog)? {
+        state.discard(store)?;
     }
     Ok(store.accept_lost_writes()?)
 }

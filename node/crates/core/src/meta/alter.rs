@@ -18,7 +18,7 @@ use super::placement::unmet_goal;
 use super::rename::{decode_readers, encode_readers, redirect};
 use super::{Meta, MetaOutcome, TableKind};
 use crate::codec::{Malformed, Reader, Writer};
-use crate::ids::{StreamId, ViewId};
+use crate::ids::{GroupId, Offset, StreamId, ViewId};
 use crate::stream::{Stream, StreamDefinition};
 use crate::view::View;
 
@@ -61,6 +61,20 @@ impl AlterStream {
 }
 
 impl Meta {
+    /// Forgets which events of a partition were deleted from `end` on, where a recovery has cut it
+    /// off. New events will have those offsets.
+    pub fn cut_deleted(&mut self, group: GroupId, end: Offset) {
+        let dropped = self.dropped.values_mut().map(|dropped| &mut dropped.stream);
+        for stream in self.streams.values_mut().chain(dropped) {
+            let partition = stream.partitions().find(|(_, own)| *own == group);
+            let Some((number, _)) = partition else { continue };
+            let schema = &mut Arc::make_mut(stream).definition.schema;
+            let mut history = schema.history().clone();
+            history.deleted.cut(number, end);
+            *schema = schema.clone().with_history(history);
+        }
+    }
+
     pub(super) fn alter_stream(&mut self, alter: &AlterStream) -> MetaOutcome {
         let new = &alter.definition;
         let Some(stream) = self.streams.values().find(|stream| stream.id == alter.id).cloned()

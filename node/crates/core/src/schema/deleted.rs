@@ -103,6 +103,12 @@ impl DeletedEvents {
         }
     }
 
+    /// Forgets the deleted offsets of a partition from `end` on.
+    pub(crate) fn cut(&mut self, partition: PartitionNumber, end: Offset) {
+        let all = self.0.remove(&partition).unwrap_or_default();
+        self.add(partition, all.within(Offset::ZERO..end).collect());
+    }
+
     /// Returns the number of ranges.
     #[must_use]
     pub fn ranges(&self) -> usize {
@@ -190,6 +196,19 @@ mod tests {
             [(0, 99), (5, 7), (8, 8)].map(|(a, b)| set.count(Offset(a)..Offset(b))),
             [5, 0, 0]
         );
+    }
+
+    #[test]
+    fn a_cut_keeps_the_earlier_offsets_of_its_partition() {
+        let mut deleted = DeletedEvents::default();
+        deleted.add(PartitionNumber(0), ranges(&[(2, 4), (6, 9), (12, 13)]));
+        deleted.add(PartitionNumber(1), ranges(&[(20, 30)]));
+        deleted.cut(PartitionNumber(0), Offset(7));
+        assert_eq!(deleted.of(PartitionNumber(0)).0[..], ranges(&[(2, 4), (6, 7)]));
+        assert_eq!(deleted.events(), 13);
+        deleted.cut(PartitionNumber(0), Offset(2));
+        deleted.cut(PartitionNumber(1), Offset::ZERO);
+        assert!(deleted.is_empty());
     }
 
     #[test]

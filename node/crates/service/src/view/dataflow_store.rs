@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use alluvium_core::ids::{PartitionNumber, ViewId};
 use alluvium_query::host::copies::{StateStore, StateStores};
 use alluvium_store::{Store, StoreError, ViewCheckpoint, ViewPartitionId, ViewStates};
-use alluvium_views::dataflow::{Scan, StorageError, Stored, Visit, Writes};
+use alluvium_views::dataflow::{Progress, Scan, StorageError, Stored, Visit, Writes};
 
 /// The stores of a node's dataflows.
 #[derive(Debug)]
@@ -20,6 +20,13 @@ struct DataflowStore {
     states: ViewStates,
     place: ViewPartitionId,
     is_damaged: AtomicBool,
+}
+
+/// Returns the progress of the copy that is stored at `place`, or `None` if it has none that can be
+/// read. A copy without one starts empty when it is opened.
+#[must_use]
+pub fn stored_progress(store: &Store, place: ViewPartitionId) -> Option<Progress> {
+    Progress::decode(&store.views().row(place).ok()??).ok()
 }
 
 impl StateStores for DataflowStores {
