@@ -1,6 +1,9 @@
 //! The ways back: from the loss of a majority, and from `DROP STREAM`.
 
+use std::path::Path;
+
 use anyhow::Result;
+use cluster_e2e::client::Client;
 use cluster_e2e::cluster::Cluster;
 use cluster_e2e::cluster::status::poll;
 use cluster_e2e::node::Node;
@@ -39,6 +42,97 @@ async fn the_survivor_of_three_nodes_becomes_a_working_cluster() -> Result<()> {
     let seeds = node.addresses()?.peer.clone();
     let joined = Node::start(NodeOptions::default().flag("--seeds").flag(seeds)).await?;
     wait_for(&joined.client().await?, COUNT, 2_000).await
+}
+
+/// A table with an index, and dataflows over it with and without shards.
+const DATAFLOWS: [&str; 3] = [
+    "CREATE INDEX ON t (era)",
+    "CREATE MATERIALIZED VIEW whole AS SELECT era, count(*) AS n FROM t GROUP BY era",
+    "CREATE MATERIALIZED VIEW split WITH (shards = 2, replicas = 3) AS \
+     SELECT era, count(*) AS n FROM t GROUP BY era",
+];
+
+/// Inserts the rows of one era, numbered from `first`.
+async fn insert_era(client: &Client, era: i64, first: i64, count: i64) -> Result<()> {
+    let rows = format!("SELECT {first} + value, {era} FROM range({count})");
+    run(client, &[&format!("INSERT INTO t {rows}")]).await
+}
+
+/// Asserts that the table, its index and both dataflows have this many rows of an era.
+async fn assert_era(client: &Client, era: i64, expected: i64) -> Result<()> {
+    for sql in [
+        format!("SELECT count(*) FROM t WHERE era + 0 = {era}"),
+        format!("SELECT count(*) FROM t WHERE era = {era}"),
+        format!("SELECT coalesce(max(n), 0) FROM whole WHERE era = {era}"),
+        format!("SELECT coalesce(max(n), 0) FROM split WHERE era = {era}"),
+    ] {
+        assert_eq!(number(client, &sql).await?, expected, "{sql}");
+    }
+    Ok(())
+}
+
+/// Recovers a data directory, and starts a node on it.
+async fn recovered(dir: &Path) -> Result<Node> {
+    let report = command(&["recover", "--data-dir", &dir.to_string_lossy()], None).await?;
+    assert!(report.contains("table \"t\": built again"), "{report}");
+    Node::start(NodeOptions::default().data_dir(dir)).await
+}
+
+#[tokio::test]
+async fn a_survivor_forgets_the_rows_of_partitions_that_it_lacks() -> Result<()> {
+    let mut cluster = Cluster::start_on_loopback(3, &[]).await?;
+    let client = cluster.client(0).await?;
+    let table = "CREATE TABLE t (id BIGINT PRIMARY KEY, era BIGINT) \
+                 WITH (partitions = 3, replicas = 1)";
+    let stream = "CREATE STREAM s (n BIGINT) PARTITION BY (n) WITH (partitions = 3, replicas = 1)";
+    run(&client, &[table, stream, INSERT, "DELETE FROM s"]).await?;
+    run(&client, &DATAFLOWS).await?;
+    insert_era(&client, 1, 0, 300).await?;
+    assert_era(&client, 1, 300).await?;
+    cluster.kill(1).await?;
+    cluster.kill(2).await?;
+    cluster.node_mut(0).terminate(WAIT_MAX).await?;
+
+    let node = recovered(cluster.node(0).data_dir()).await?;
+    let client = node.client().await?;
+    let kept = "SELECT sum(end_offset)::bigint FROM system.partitions WHERE stream = 't'";
+    let kept = number(&client, kept).await?;
+    assert!(kept < 300, "the survivor had every partition");
+    insert_era(&client, 2, 1_000, 600).await?;
+    assert_era(&client, 1, kept).await?;
+    assert_era(&client, 2, 600).await?;
+
+    // The new events have the offsets of deleted ones.
+    run(&client, &[INSERT]).await?;
+    assert_eq!(number(&client, COUNT).await?, 1_000);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_survivor_forgets_the_rows_that_its_log_is_behind() -> Result<()> {
+    let (mut node, client) = crate::node().await;
+    run(&client, &["CREATE TABLE t (id BIGINT PRIMARY KEY, era BIGINT)"]).await?;
+    run(&client, &DATAFLOWS).await?;
+    insert_era(&client, 1, 0, 10).await?;
+    assert_era(&client, 1, 10).await?;
+    let log = rot::raft_log(&node)?;
+    let records = rot::log_records(&std::fs::read(&log)?);
+    insert_era(&client, 2, 100, 10).await?;
+    assert_era(&client, 2, 10).await?;
+    // An audit ends by making all state durable.
+    run(&client, &["AUDIT VIEW whole"]).await?;
+    node.kill().await?;
+    let mut bytes = std::fs::read(&log)?;
+    bytes.truncate(records[records.len() - 1]);
+    std::fs::write(log, bytes)?;
+
+    let survivor = recovered(node.data_dir()).await?;
+    let client = survivor.client().await?;
+    insert_era(&client, 3, 200, 30).await?;
+    for (era, expected) in [(1, 10), (2, 0), (3, 30)] {
+        assert_era(&client, era, expected).await?;
+    }
+    Ok(())
 }
 
 #[tokio::test]
