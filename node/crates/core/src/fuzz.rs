@@ -14,7 +14,8 @@ use crate::foreign::{
 use crate::ids::{Epoch, GroupId, Index, NodeId, Offset, ProducerId, Sequence, StreamId, ViewId};
 use crate::index::{IndexChange, IndexColumn, IndexDefinition};
 use crate::meta::access::{
-    AccessCommand, Granted, Object, Policy, Privilege, Quota, QuotaChanges, Verifiers,
+    AccessCommand, Granted, Object, Policy, PolicyClauses, Privilege, Quota, QuotaChanges,
+    Verifiers,
 };
 use crate::meta::{Addresses, AlterStream, MemberState, Meta, MetaCommand};
 use crate::meta::{ForeignChange, ForeignCommand, TierChange, TieredFile};
@@ -83,7 +84,8 @@ fn meta_commands() -> Vec<MetaCommand> {
     let locality = vec![("zone".into(), "a".into())];
     let create =
         MetaCommand::CreateStream { definition: stream(), if_not_exists: true, created_at: at };
-    let policy = Policy { roles: BTreeSet::from(["ann".into()]), condition: "id = 1".into() };
+    let clauses = Some(PolicyClauses { check: Some("id < 9".into()), ..PolicyClauses::default() });
+    let policy = Policy { roles: ["ann".into()].into(), condition: "id = 1".into(), clauses };
     let voters = vec![NodeId(1)];
     let orders = BTreeSet::from([Object::Table("orders".into())]);
     [

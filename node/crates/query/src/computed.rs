@@ -25,7 +25,7 @@ use datafusion::physical_expr::PhysicalExpr;
 use futures::FutureExt;
 
 use crate::catalog::{Catalog, OneCatalog, Tables};
-use crate::dialect;
+use crate::dialect::{self, SessionFunctions};
 use crate::error::SqlError;
 use crate::parser::parameters::Placeholders;
 use crate::parser::{self, Statement};
@@ -37,6 +37,13 @@ const ROW: &str = "new";
 /// The compiled expressions of one stream, by column index.
 #[derive(Debug)]
 pub(crate) struct ComputedColumns(BTreeMap<usize, Expression>);
+
+/// The expressions of one stream, with the `current_user` and the settings of a writer.
+#[derive(Debug)]
+pub(crate) struct SessionColumns {
+    pub(crate) columns: Arc<ComputedColumns>,
+    pub(crate) functions: SessionFunctions,
+}
 
 /// The compiled expressions of the stream definitions that are in use.
 #[derive(Debug, Default)]
@@ -108,10 +115,10 @@ impl ComputedColumns {
     }
 }
 
-impl Compute for ComputedColumns {
+impl Compute for SessionColumns {
     fn evaluate(&self, column: usize, rows: &RecordBatch) -> Result<ArrayRef, String> {
-        let expression = self.0.get(&column).ok_or("the column has no expression")?;
-        expression.evaluate(rows).map_err(|error| error.to_string())
+        let expression = self.columns.0.get(&column).ok_or("the column has no expression")?;
+        expression.evaluate(rows, Some(&self.functions)).map_err(|error| error.to_string())
     }
 }
 
@@ -126,7 +133,7 @@ pub(crate) fn constant_default(
     }
     let expression = Expression::of(base, column, &[])?;
     let constant = expression.filter(|it| it.varying_function.is_none());
-    constant.map(|it| converted(it.evaluate(&one_row())?, column)).transpose()
+    constant.map(|it| converted(it.evaluate(&one_row(), None)?, column)).transpose()
 }
 
 impl Expression {
@@ -153,7 +160,7 @@ impl Expression {
             error.with_suffix(" (a default reads no columns; a generated column does)")
         })?;
         let expression = Expression::new(planned)?;
-        converted(expression.evaluate(&one_row())?, column)?;
+        converted(expression.evaluate(&one_row(), None)?, column)?;
         Ok(expression)
     }
 
@@ -198,15 +205,19 @@ impl Expression {
         })?;
         let code = match is_per_batch {
             true => Code::PerBatch(Box::new(planned)),
-            false => Code::Fixed(planned.physical()?),
+            false => Code::Fixed(planned.physical(None)?),
         };
         Ok(Expression { code, varying_function, reads })
     }
 
-    fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, SqlError> {
+    fn evaluate(
+        &self,
+        rows: &RecordBatch,
+        session: Option<&SessionFunctions>,
+    ) -> Result<ArrayRef, SqlError> {
         let value = match &self.code {
             Code::Fixed(physical) => physical.evaluate(rows)?,
-            Code::PerBatch(planned) => planned.physical()?.evaluate(rows)?,
+            Code::PerBatch(planned) => planned.physical(session)?.evaluate(rows)?,
         };
         Ok(value.into_array(rows.num_rows())?)
     }
@@ -260,13 +271,20 @@ impl Planned {
         Ok(self.expr.get_type(&self.input)?)
     }
 
-    fn physical(&self) -> Result<Arc<dyn PhysicalExpr>, SqlError> {
+    fn physical(
+        &self,
+        session: Option<&SessionFunctions>,
+    ) -> Result<Arc<dyn PhysicalExpr>, SqlError> {
         let context = SimplifyContext::builder()
             .with_schema(Arc::clone(&self.input))
             .with_config_options(Arc::clone(self.state.config_options()))
             .with_current_time()
             .build();
-        let expr = ExprSimplifier::new(context).simplify(self.expr.clone())?;
+        let expr = match session {
+            Some(session) => session.bind(self.expr.clone())?.data,
+            None => self.expr.clone(),
+        };
+        let expr = ExprSimplifier::new(context).simplify(expr)?;
         Ok(self.state.create_physical_expr(expr, &self.input)?)
     }
 }

@@ -24,7 +24,7 @@ const WORLD: [&str; 4] = [
 ];
 
 /// Seed statements that cover each statement kind and the main expression forms.
-const STATEMENTS: [&str; 31] = [
+const STATEMENTS: [&str; 32] = [
     "CREATE SECRET s AS 'x'; CREATE SERVER p FOREIGN DATA WRAPPER s3 OPTIONS (url 'a', b SECRET s)",
     "CREATE FOREIGN TABLE f (a INT) SERVER p OPTIONS (path 'a'); DROP SERVER IF EXISTS p CASCADE",
     "IMPORT FOREIGN SCHEMA s EXCEPT (a, b) FROM SERVER p INTO public; PAUSE SINK k",
@@ -50,6 +50,7 @@ const STATEMENTS: [&str; 31] = [
     "EXPLAIN SELECT count(DISTINCT rider) FROM rides",
     "CREATE USER ann PASSWORD 'x'; GRANT SELECT ON rides TO ann",
     "CREATE POLICY p ON rides TO ann USING (id = 1)",
+    "CREATE POLICY p ON rides AS RESTRICTIVE FOR UPDATE USING (id IN (1, 2)) WITH CHECK (0 < id)",
     "SELECT relname FROM pg_catalog.pg_class WHERE relname ~ '^(rides)$'",
     "DESCRIBE rides -- a remark",
     "CREATE SCHEMA s; CREATE TABLE s.t (a INT); CREATE INDEX ON s.t (a); DROP SCHEMA s, u CASCADE",

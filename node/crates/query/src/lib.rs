@@ -19,7 +19,8 @@
 //!    `INSERT` and the plan cache.
 //! 4. `scan`: reading segments and tails. `catalog` holds the system tables and `pg_catalog`.
 //! 5. `session`: the DataFusion setup, which registers `rewrite`, `optimizer` and `functions`.
-//!    `dialect` adds the rules that give PostgreSQL's results.
+//!    `dialect` adds the rules that give PostgreSQL's results, and `barrier` protects the rows that
+//!    a policy hides.
 //! 6. [`distributed`]: statements that run on several nodes.
 //! 7. [`views`]: compiling view definitions and reading views.
 //! 8. `dataflow`: tables, indexes, and views that join, retract and rank.
@@ -27,6 +28,7 @@
 #![forbid(unsafe_code)]
 
 mod alter;
+mod barrier;
 pub mod catalog;
 mod computed;
 mod copy;
@@ -59,9 +61,11 @@ mod uuid_mark;
 pub mod views;
 mod walk;
 
+pub use self::engine::changes::guard::CheckedEvents;
 pub use self::engine::describe::{ResultShape, StatementDescription};
 pub use self::engine::partitioned::PartitionedQuery;
 pub use self::engine::result::ROW_COUNT;
+pub use self::engine::row_policy::filter::RowFilter;
 pub use self::engine::stored::{Followed, Found, StoredRows};
 pub use self::parser::foreign::is_copy_to_file;
 pub use self::parser::parameters::{PARAMETERS_MAX, Parameter};

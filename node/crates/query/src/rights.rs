@@ -13,7 +13,10 @@ use std::sync::Arc;
 
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::access::decide::{self, Refused};
-use alluvium_core::meta::access::{Access, Object, Privilege, Quota, RowsVisible};
+use alluvium_core::meta::access::{
+    Access, Object, Privilege, Quota, RowCommand, RowsVisible, policy,
+};
+use alluvium_core::stream::Stream;
 
 use crate::error::SqlError;
 
@@ -107,10 +110,68 @@ impl Rights {
     /// Returns the rows of a readable stream or view that row policies let the caller see.
     #[must_use]
     pub fn rows(&self, table: &str) -> RowsVisible {
+        self.existing_rows(table, RowCommand::Select)
+    }
+
+    /// Returns the stored rows that row policies let the caller read, replace or delete.
+    pub(crate) fn existing_rows(&self, table: &str, command: RowCommand) -> RowsVisible {
         match &self.caller {
             Caller::Unrestricted => RowsVisible::All,
-            Caller::Role(role) => decide::rows_visible(&self.access, role, table),
+            Caller::Role(role) => policy::existing_rows(&self.access, role, table, command),
         }
+    }
+
+    /// Returns the rows that row policies let the caller insert, or update a row to.
+    pub(crate) fn new_rows(&self, table: &str, command: RowCommand) -> RowsVisible {
+        match &self.caller {
+            Caller::Unrestricted => RowsVisible::All,
+            Caller::Role(role) => policy::new_rows(&self.access, role, table, command),
+        }
+    }
+
+    /// Returns true if no row policy applies to the caller's upserts and deletes without SQL.
+    pub(crate) fn has_unchecked_writes(&self, table: &str) -> bool {
+        match &self.caller {
+            Caller::Unrestricted => true,
+            Caller::Role(role) => policy::has_unchecked_writes(&self.access, role, table),
+        }
+    }
+
+    /// Returns true if the caller, who may add rows to a stream, may append any event to it.
+    #[must_use]
+    pub fn appends_any(&self, stream: &Stream) -> bool {
+        let name = &stream.definition.name;
+        if !stream.definition.schema.is_table() {
+            return self.new_rows(name, RowCommand::Insert) == RowsVisible::All;
+        }
+        self.has_unchecked_writes(name)
+            && self.on_table(Privilege::Update, name).is_ok()
+            && self.on_table(Privilege::Delete, name).is_ok()
+    }
+
+    /// Checks that the caller may have bad rows set aside in a stream. Nodes write those unchecked.
+    pub fn takes_dead_letters(&self, stream: &str) -> Result<(), SqlError> {
+        self.on_table(Privilege::Insert, stream)?;
+        if self.new_rows(stream, RowCommand::Insert) == RowsVisible::All {
+            return Ok(());
+        }
+        let reason = format!(
+            "permission denied: a policy restricts your writes to \"{stream}\", so it cannot take \
+             your dead letters"
+        );
+        Err(SqlError::Denied { reason })
+    }
+
+    /// Checks that the caller may take a role with `SET ROLE`.
+    pub fn takes_role(&self, name: &str) -> Result<(), SqlError> {
+        if self.on_cluster(Privilege::Admin).is_err() && !self.has_role(name) {
+            let reason = format!("permission denied to set role \"{name}\": you are not a member");
+            return Err(SqlError::Denied { reason });
+        }
+        if !self.access.roles().contains_key(name) {
+            return Err(SqlError::invalid(format!("role \"{name}\" does not exist")));
+        }
+        Ok(())
     }
 
     /// Returns true if the caller is the named role or a member of it.

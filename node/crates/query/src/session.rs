@@ -9,6 +9,7 @@ use datafusion::execution::object_store::ObjectStoreUrl;
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::execution::{FunctionRegistry, SessionState, SessionStateBuilder};
 use datafusion::optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
+use datafusion::optimizer::push_down_filter::PushDownFilter;
 use datafusion::optimizer::single_distinct_to_groupby::SingleDistinctToGroupBy;
 use datafusion::optimizer::{Optimizer, OptimizerRule};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
@@ -19,6 +20,7 @@ use datafusion::physical_optimizer::sanity_checker::SanityCheckPlan;
 use datafusion::prelude::SessionConfig;
 use object_store::memory::InMemory;
 
+use crate::barrier::{self, BarrierPlanner, RemoveBarriers};
 use crate::catalog::{CATALOG, PUBLIC, pg_catalog};
 use crate::dialect;
 use crate::dialect::relations::{NullSafeKeys, SeparateInLists};
@@ -126,6 +128,7 @@ fn build(options: &EngineOptions) -> Result<SessionState, EngineError> {
         .with_config(config(options))
         .with_runtime_env(Arc::new(runtime))
         .with_default_features()
+        .with_query_planner(Arc::new(BarrierPlanner))
         .with_optimizer_rules(logical_rules())
         .with_physical_optimizer_rules(physical_rules())
         .build();
@@ -154,6 +157,9 @@ fn logical_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     rules.insert(index, Arc::new(GroupedCountDistinct::new()));
     let index = rules.iter().position(|rule| rule.name() == ExtractEquijoinPredicate::new().name());
     rules.insert(index.expect("DataFusion has this rule"), Arc::new(NullSafeKeys));
+    let index = rules.iter().position(|rule| rule.name() == PushDownFilter::new().name());
+    rules[index.expect("DataFusion has this rule")] =
+        Arc::new(barrier::FilterPushdown(PushDownFilter::new()));
     rules.push(Arc::new(RemoteAggregates));
     rules.insert(0, Arc::new(SeparateInLists));
     rules.insert(0, Arc::new(ConditionalArguments));
@@ -173,6 +179,7 @@ fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     rules.insert(index, Arc::new(EagerAggregation));
     let index = rules.iter().position(|rule| rule.name() == SanityCheckPlan::new().name());
     rules[index.expect("DataFusion has this rule")] = Arc::new(MissingSorts);
+    rules.push(Arc::new(RemoveBarriers));
     rules.push(Arc::new(CooperativeJoins));
     rules.push(Arc::new(Stages { finish: crate::optimizer::finish }));
     rules.into_iter().map(guard::physical).collect()

@@ -5,11 +5,12 @@ mod values;
 
 use std::sync::Arc;
 
+use alluvium_core::meta::access::caller::Caller;
 use datafusion::execution::SessionState;
 
 pub(crate) use self::table::SERVER_VERSION;
 pub use self::table::{SETTINGS, Setting, SettingError};
-pub use self::values::{SessionHandle, SettingChange, SettingValues};
+pub use self::values::{ROLE, SessionHandle, SettingChange, SettingValues};
 
 /// The zone of a session that has not chosen one, and of stored `TIMESTAMPTZ` values.
 pub const UTC: &str = "UTC";
@@ -76,6 +77,31 @@ impl SessionSettings {
         let read_only = values.is_read_only();
         let spread = values.known("alluvium.spread_queries") == "on";
         SessionSettings { time_zone, search_path, column_names, read_only, spread, session }
+    }
+
+    /// Returns the default settings, except that `current_setting` reads these values.
+    #[must_use]
+    pub fn of_request(values: SettingValues) -> SessionSettings {
+        SessionSettings { session: SessionHandle::read_only(values), ..SessionSettings::default() }
+    }
+
+    /// Returns the user who has logged in, for a statement that runs as `caller`. They differ after
+    /// `SET ROLE`. Quotas and the audit log go by the user.
+    #[must_use]
+    pub fn user(&self, caller: &Caller) -> Caller {
+        let values = self.session.values();
+        match values.role() {
+            Some(_) => Caller::Role(values.user().into()),
+            None => caller.clone(),
+        }
+    }
+
+    /// Returns a caller's name. Without authentication, it is the one that the client has sent.
+    pub(crate) fn name_of<'a>(&'a self, caller: &'a Caller) -> &'a str {
+        match caller {
+            Caller::Role(role) => role,
+            Caller::Unrestricted => self.session.values().user(),
+        }
     }
 
     /// Returns the settings of the statement that `state` plans.

@@ -18,6 +18,12 @@ pub enum AppendError {
     /// The rows do not match the stream's schema. Nothing was appended.
     #[error("{0}{remedy}", remedy = .0.remedy())]
     Invalid(#[from] InvalidRows),
+    /// The caller's privileges or row policies forbid one of the rows.
+    #[error("{reason}")]
+    Denied {
+        /// The privilege or policy.
+        reason: String,
+    },
     /// Backpressure: a queue or budget is full. Safe to retry later, because either nothing was
     /// appended or the batch has a producer sequence.
     #[error("{reason}; try again in {} ms", RETRY_AFTER.as_millis())]

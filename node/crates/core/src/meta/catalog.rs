@@ -403,7 +403,7 @@ impl Meta {
         let is_table = |name: &str| {
             self.is_table(name) || self.is_schema_key(name) || self.is_foreign_key(name)
         };
-        match self.access.execute(command, &is_table) {
+        match self.access.execute(command, self.cluster_version(), &is_table) {
             Ok(next) if next == *self.access => MetaOutcome::NothingToDo,
             Ok(next) => {
                 self.access = Arc::new(next);

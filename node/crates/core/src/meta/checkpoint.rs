@@ -17,7 +17,7 @@
 //! version 7: quotas, as in `super::access`
 //! version 8: count u32 | each stream with a locality: id u64 | locality
 //! version 9: count u32 | each dropped stream: id u64 | dropped_at i64 | purge_at i64
-//! version 12: optional last exempt stream u64
+//! version 12: optional last exempt stream u64 | policy clauses, as in `super::access`
 //! ```
 //!
 //! The dropped streams follow the named ones in the list of streams.
@@ -41,7 +41,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::access::{decode_access, decode_quotas, encode_access, encode_quotas};
+use super::access::{
+    decode_access, decode_policy_clauses, decode_quotas, encode_access, encode_policy_clauses,
+    encode_quotas,
+};
 use super::catalog::{Meta, Producer};
 use super::definition::{decode_definition, decode_survive, encode_definition, encode_survive};
 use super::dropped::DroppedStream;
@@ -127,13 +130,14 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
     if VERSION_WITHOUT_EXEMPT < version {
         writer.flag(meta.last_exempt_stream.is_some());
         meta.last_exempt_stream.iter().for_each(|stream| writer.u64(stream.0));
+        encode_policy_clauses(&mut writer, &meta.access);
     }
     writer.finish()
 }
 
 /// Returns the oldest version that can hold the state.
 fn oldest_version(meta: &Meta) -> u8 {
-    if meta.last_exempt_stream.is_some() {
+    if meta.last_exempt_stream.is_some() || meta.access.uses_row_security() {
         VERSION
     } else if !meta.foreign.is_empty() || meta.tier.token != 0 {
         VERSION_WITHOUT_EXEMPT
@@ -213,8 +217,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
     if VERSION_WITHOUT_DROPPED < version {
         meta.dropped = decode_dropped(&mut reader, &mut streams)?;
     }
-    if VERSION_WITHOUT_EXEMPT < version && reader.flag()? {
-        meta.last_exempt_stream = Some(StreamId(reader.u64()?));
+    if VERSION_WITHOUT_EXEMPT < version {
+        meta.last_exempt_stream = reader.flag()?.then(|| reader.u64().map(StreamId)).transpose()?;
+        decode_policy_clauses(&mut reader, Arc::make_mut(&mut meta.access))?;
     }
     reader.end()?;
     for stream in streams.into_values() {

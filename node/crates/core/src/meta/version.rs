@@ -9,6 +9,7 @@
 //! The behaviour of an existing command can change too. It then depends on the cluster version at
 //! the command's position in the log, so all members apply it identically.
 
+use super::access::AccessCommand;
 use super::alter::AlterStream;
 use super::catalog::Meta;
 use super::command::MetaCommand;
@@ -57,6 +58,13 @@ pub const KAFKA: u32 = 10;
 /// From this version on, the catalog and the partitions record the events that keep the retention
 /// rule of the releases before [`KEEPS_HISTORY`].
 pub const RETENTION_EXEMPTIONS: u32 = 11;
+
+/// From this version on, policies have the clauses of PostgreSQL's, and the right to add rows can be
+/// granted apart from the rights to replace and delete them.
+pub const ROW_SECURITY: u32 = 11;
+
+/// From this version on, a request for a shard names its plan by the fingerprint of the graph.
+pub const GRAPH_FINGERPRINTS: u32 = 11;
 
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -190,12 +198,17 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         MetaCommand::CreateSchema { .. } => ("create schema", POSTGRES_DIALECT),
         MetaCommand::DropSchema { .. } => ("drop schema", POSTGRES_DIALECT),
         MetaCommand::RenameView(_) => ("rename view", POSTGRES_DIALECT),
-        MetaCommand::Access(command) if command.names_schema() => {
-            ("change access to a schema", POSTGRES_DIALECT)
-        }
-        MetaCommand::Access(_) => ("change access", FIRST_VERSION),
+        MetaCommand::Access(command) => required_for_access(command),
         // The wrapper is in the first version, but the wrapped command may be newer.
         MetaCommand::Owned { create, .. } => required_version(create),
+    }
+}
+
+fn required_for_access(command: &AccessCommand) -> (&'static str, u32) {
+    match command.needs_row_security() {
+        Some(what) => (what, ROW_SECURITY),
+        None if command.names_schema() => ("change access to a schema", POSTGRES_DIALECT),
+        None => ("change access", FIRST_VERSION),
     }
 }
 

@@ -134,6 +134,15 @@ pub(super) struct Producers {
 }
 
 impl ProducerState {
+    /// Returns true if the partition has appended the batch with this stamp.
+    #[must_use]
+    pub fn has_appended(&self, stamp: &ProducerSequence) -> bool {
+        if stamp.producer.is_kafka() {
+            return matches!(kafka_sequence::check(self, stamp), SequenceCheck::Duplicate { .. });
+        }
+        stamp.sequence < self.next
+    }
+
     /// Returns the source position sent with the last batch.
     #[must_use]
     pub fn position(&self) -> u64 {

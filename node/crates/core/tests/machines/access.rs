@@ -10,13 +10,16 @@
 //! revoke PRIVILEGES OBJECT… from=ROLES
 //! join ROLES to=ROLES                     grant role membership
 //! leave ROLES from=ROLES
-//! policy NAME TABLE CONDITION to=ROLES
+//! policy NAME TABLE CONDITION to=ROLES    a policy without clauses
+//! policy NAME TABLE CONDITION [to=ROLES] for=COMMAND [check=CONDITION] [restrictive=true]
 //! drop_policy NAME TABLE [if_exists=true]
 //! owner TABLE ROLE
 //! may ROLE PRIVILEGE OBJECT               check a privilege
 //! owns ROLE TABLE                         check ownership
 //! drops ROLE TABLE                        check permission to drop
-//! rows ROLE TABLE                         print the row filter
+//! rows ROLE TABLE [for=COMMAND]           print the conditions on existing rows
+//! new_rows ROLE TABLE for=COMMAND         print the conditions on new rows
+//! unchecked ROLE TABLE                    check for writes that no policy restricts
 //! show
 //! restart                                 checkpoint and restore
 //! restore HEX                             restore from these bytes
@@ -27,11 +30,13 @@ use std::error::Error;
 use std::fmt::Write as _;
 
 use alluvium_core::ids::Index;
-use alluvium_core::meta::access::decide::{allows, drops, owns, roles_of, rows_visible};
+use alluvium_core::meta::access::decide::{allows, drops, owns, roles_of};
+use alluvium_core::meta::access::policy::{existing_rows, has_unchecked_writes, new_rows};
 use alluvium_core::meta::access::{
-    ADMIN, AccessCommand, Granted, Object, Policy, Privilege, Quota, QuotaChanges, RowsVisible,
-    Verifiers,
+    ADMIN, AccessCommand, Granted, Object, Policy, PolicyClauses, Privilege, Quota, QuotaChanges,
+    RowCommand, RowsVisible, Verifiers,
 };
+use alluvium_core::meta::version::ROW_SECURITY;
 use alluvium_core::meta::{Meta, MetaCommand, MetaOutcome};
 use alluvium_core::replica::Machine as _;
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
@@ -79,10 +84,16 @@ impl goldenscript::Runner for AccessRunner {
                 let decision = drops(access, &pos(&mut args)?, &pos(&mut args)?);
                 decision.map_or_else(|refused| refused.to_string(), |()| "yes".into()) + "\n"
             }
-            "rows" => match rows_visible(access, &pos(&mut args)?, &pos(&mut args)?) {
-                RowsVisible::All => "all\n".into(),
-                RowsVisible::Where(conditions) => format!("where {conditions:?}\n"),
-            },
+            name @ ("rows" | "new_rows") => {
+                let command = args.take_key("for").and_then(row_command);
+                let rows = if name == "rows" { existing_rows } else { new_rows };
+                let role = pos(&mut args)?;
+                let table = pos(&mut args)?;
+                show_rows(&rows(access, &role, &table, command.unwrap_or(RowCommand::Select)))
+            }
+            "unchecked" => {
+                format!("{}\n", has_unchecked_writes(access, &pos(&mut args)?, &pos(&mut args)?))
+            }
             "show" => show(&self.driven.machine),
             "restart" => self.driven.restart()?,
             "restore" => {
@@ -148,12 +159,7 @@ fn meta_command(
             let from = names(args.take_key("from"));
             AccessCommand::Revoke { granted: Granted::Roles(names(Some(&pos(args)?))), from }
         }
-        "policy" => {
-            let roles = names(args.take_key("to"));
-            let (name, table) = (pos(args)?, pos(args)?);
-            let policy = Policy { roles, condition: pos(args)? };
-            AccessCommand::CreatePolicy { name, table, policy }
-        }
+        "policy" => create_policy(args)?,
         "drop_policy" => AccessCommand::DropPolicy {
             if_exists: number(args.take_key("if_exists"), false)?,
             name: pos(args)?,
@@ -163,6 +169,33 @@ fn meta_command(
         name => return Err(format!("unknown command {name}").into()),
     };
     Ok(MetaCommand::Access(command))
+}
+
+fn create_policy(args: &mut ArgumentConsumer<'_>) -> Result<AccessCommand, Box<dyn Error>> {
+    let roles = names(args.take_key("to"));
+    let check = args.take_key("check").map(str::to_owned);
+    let is_restrictive = number(args.take_key("restrictive"), false)?;
+    let clauses = args.take_key("for").map(|command| PolicyClauses {
+        command: row_command(command),
+        check,
+        is_public: roles.is_empty(),
+        is_restrictive,
+    });
+    let name = pos(args)?;
+    let table = pos(args)?;
+    let policy = Policy { roles, condition: pos(args)?, clauses };
+    Ok(AccessCommand::CreatePolicy { name, table, policy })
+}
+
+/// Returns `None` for `ALL`.
+fn row_command(text: &str) -> Option<RowCommand> {
+    RowCommand::ALL.into_iter().find(|command| command.keyword() == text)
+}
+
+fn show_rows(rows: &RowsVisible) -> String {
+    let RowsVisible::Where(lists) = rows else { return "all\n".into() };
+    let lists = Vec::from_iter(lists.iter().map(|conditions| format!("{conditions:?}")));
+    format!("where {}\n", lists.join(" and "))
 }
 
 fn granted(args: &mut ArgumentConsumer<'_>) -> Result<Granted, String> {
@@ -283,6 +316,18 @@ fn grants() -> impl Strategy<Value = Granted> {
     ]
 }
 
+fn clauses() -> impl Strategy<Value = PolicyClauses> {
+    let command = option::of(sample::select(RowCommand::ALL.to_vec()));
+    (command, option::of("id < [1-9]"), any::<bool>(), any::<bool>()).prop_map(
+        |(command, check, is_public, is_restrictive)| PolicyClauses {
+            command,
+            check,
+            is_public,
+            is_restrictive,
+        },
+    )
+}
+
 fn quota_changes() -> impl Strategy<Value = QuotaChanges> {
     btree_map(sample::select(Quota::ALL.to_vec()), option::of(any::<u64>()), 0..3)
 }
@@ -314,10 +359,12 @@ pub fn access_commands() -> impl Strategy<Value = MetaCommand> {
         (grants(), roles()).prop_map(|(granted, to)| AccessCommand::Grant { granted, to }),
         (grants(), roles()).prop_map(|(granted, to)| AccessCommand::Grant { granted, to }),
         (grants(), roles()).prop_map(|(granted, from)| AccessCommand::Revoke { granted, from }),
-        ("[p-q]", "[x-z]", roles()).prop_map(|(name, table, roles)| {
-            let policy = Policy { roles, condition: "id = 1".into() };
-            AccessCommand::CreatePolicy { name, table, policy }
-        }),
+        ("[p-q]", "[x-z]", roles(), option::of(clauses())).prop_map(
+            |(name, table, roles, clauses)| {
+                let policy = Policy { roles, condition: "id = 1".into(), clauses };
+                AccessCommand::CreatePolicy { name, table, policy }
+            }
+        ),
         ("[p-q]", "[x-z]", any::<bool>()).prop_map(|(name, table, if_exists)| {
             AccessCommand::DropPolicy { name, table, if_exists }
         }),
@@ -332,6 +379,44 @@ pub fn access_commands() -> impl Strategy<Value = MetaCommand> {
         }),
         1 => "[x-z]".prop_map(|name| MetaCommand::DropStream { name, if_exists: true }),
     ]
+}
+
+/// Returns a policy with every clause, and a grant of each part of `INSERT`, both on `x`.
+fn row_security_commands() -> [MetaCommand; 2] {
+    let roles = BTreeSet::from(["operator".to_owned()]);
+    let clauses = PolicyClauses {
+        command: Some(RowCommand::Update),
+        check: Some("b".into()),
+        is_public: false,
+        is_restrictive: true,
+    };
+    let policy = Policy { roles: roles.clone(), condition: "a".into(), clauses: Some(clauses) };
+    let granted = Granted::Privileges(Privilege::WRITES.into(), [object("x")].into());
+    let create = AccessCommand::CreatePolicy { name: "p".into(), table: "x".into(), policy };
+    [create, AccessCommand::Grant { granted, to: roles }].map(MetaCommand::Access)
+}
+
+#[test]
+fn row_security_has_pinned_encodings_and_needs_its_cluster_version() {
+    let hex = |bytes: &[u8]| String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
+    let operator = "01000000080000006f70657261746f72";
+    let clauses = "030101000000620001";
+    let entries = [
+        format!("130b01000000700100000078{operator}0100000061{clauses}"),
+        format!("1304010300000006070801000000010100000078{operator}"),
+    ];
+    // Version 12 ends with the exempt stream, and with the clauses of each policy.
+    let ends = [format!("0001{clauses}"), "00".to_owned()];
+    for ((command, entry), end) in row_security_commands().iter().zip(entries).zip(ends) {
+        assert!(hex(&command.encode()).ends_with(&entry), "{}", hex(&command.encode()));
+        let mut meta = Meta::default();
+        assert_eq!(meta.check_cluster_version(command).unwrap_err().needed, ROW_SECURITY);
+        meta.apply(Index(1), &create("x").encode()).unwrap();
+        assert!(meta.checkpoint()[0] < 12);
+        meta.apply(Index(2), &command.encode()).unwrap();
+        let checkpoint = hex(&meta.checkpoint());
+        assert!(checkpoint.starts_with("0c") && checkpoint.ends_with(&end), "{checkpoint}");
+    }
 }
 
 proptest! {

@@ -4,8 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use alluvium_core::ids::{GroupId, Index, StreamId};
-use alluvium_core::meta::access::decide::{allows, owns, rows_visible};
-use alluvium_core::meta::access::{AccessCommand, Granted, Object, Policy, Privilege, RowsVisible};
+use alluvium_core::meta::access::decide::{allows, owns};
+use alluvium_core::meta::access::policy::existing_rows;
+use alluvium_core::meta::access::{
+    AccessCommand, Granted, Object, Policy, Privilege, RowCommand, RowsVisible,
+};
 use alluvium_core::meta::{
     ANONYMOUS_PRODUCERS_MAX, KEEPS_HISTORY, Meta, MetaCommand, MetaOutcome, NotAdmitted,
     anonymous_producer_name, plan,
@@ -61,7 +64,7 @@ fn with_dropped_stream() -> Meta {
     };
     let granted =
         Granted::Privileges([Privilege::Select].into(), [Object::Table("s".into())].into());
-    let policy = Policy { roles: ["bob".into()].into(), condition: "id = 1".into() };
+    let policy = Policy { roles: ["bob".into()].into(), condition: "id = 1".into(), clauses: None };
     for command in [
         role("ann"),
         role("bob"),
@@ -81,7 +84,7 @@ fn rights(meta: &Meta, table: &str) -> [bool; 3] {
     [
         owns(access, "ann", table).is_ok(),
         allows(access, "bob", Privilege::Select, &Object::Table(table.into())).is_ok(),
-        matches!(rows_visible(access, "bob", table), RowsVisible::Where(_)),
+        matches!(existing_rows(access, "bob", table, RowCommand::Select), RowsVisible::Where(_)),
     ]
 }
 

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use alluvium_core::meta::DroppedStream;
-use alluvium_core::meta::access::{Object, Privilege, Quota, Role, is_built_in};
+use alluvium_core::meta::access::{
+    Object, Policy, Privilege, Quota, Role, RowCommand, is_built_in,
+};
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::ViewCatalog;
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 
-use super::system::{Rows, flag, text};
+use super::system::{Rows, flag, maybe_text, text};
 use crate::error::SqlError;
 use crate::rights::Rights;
 
@@ -96,17 +98,28 @@ pub(crate) fn policies(rights: &Rights) -> Result<RecordBatch, SqlError> {
         rights.access().policies().iter().filter(|((table, _), _)| !DroppedStream::is_key(table));
     let policies: Vec<_> = policies
         .filter(|((table, _), policy)| {
-            rights.owns(table).is_ok() || policy.roles.iter().any(|role| shows(rights, role))
+            rights.owns(table).is_ok()
+                || policy.is_public() && rights.sees(table)
+                || policy.roles.iter().any(|role| shows(rights, role))
         })
         .collect();
-    let roles = |policy: &alluvium_core::meta::access::Policy| {
-        let names: Vec<&str> = policy.roles.iter().map(String::as_str).collect();
-        names.join(", ")
+    let roles = |policy: &Policy| {
+        let named = policy.roles.iter().map(String::as_str);
+        Vec::from_iter(policy.is_public().then_some("public").into_iter().chain(named)).join(", ")
     };
+    // A policy from before the clauses existed has no command.
+    let command = |policy: &Policy| {
+        let clauses = policy.clauses.as_ref()?;
+        Some(clauses.command.map_or("ALL", RowCommand::keyword).to_owned())
+    };
+    let each = || policies.iter().map(|(_, policy)| *policy);
     Rows::default()
         .add("name", text(policies.iter().map(|((_, name), _)| name.clone())))
         .add("on_name", text(policies.iter().map(|((table, _), _)| table.clone())))
         .add("roles", text(policies.iter().map(|(_, policy)| roles(policy))))
         .add("condition", text(policies.iter().map(|(_, policy)| policy.condition.clone())))
+        .add("command", maybe_text(each().map(command)))
+        .add("with_check", maybe_text(each().map(|policy| policy.check().map(str::to_owned))))
+        .add("restrictive", flag(each().map(Policy::is_restrictive)))
         .build()
 }

@@ -10,6 +10,7 @@ use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
 
 use super::table::RowsTable;
+use crate::barrier;
 use crate::dialect::numbers::without_merged_zeros;
 use crate::views::dataflow::column_of;
 
@@ -48,7 +49,7 @@ impl Chain {
             }
             LogicalPlan::SubqueryAlias(alias) => Chain::of(&alias.input),
             LogicalPlan::Sort(sort) if sort.fetch.is_none() => Chain::of(&sort.input),
-            _ => None,
+            other => Chain::of(barrier::input_of(other)?),
         }
     }
 

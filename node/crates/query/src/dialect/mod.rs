@@ -30,6 +30,8 @@ use crate::error::SqlError;
 use crate::limits;
 use crate::settings::SessionSettings;
 
+pub(crate) use self::session::functions::SessionFunctions;
+
 /// The corrections of one subject, in the order in which they apply.
 struct Rules {
     /// Adds functions and planners to the state that all statements share.

@@ -4,10 +4,13 @@ use std::sync::Arc;
 
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::access::{AccessCommand, Granted, Object, Privilege, schema_key};
+use alluvium_core::stream::Stream;
 use datafusion::execution::runtime_env::RuntimeEnv;
 
 use super::{EngineInner, QueryResult};
 use crate::catalog::access_tables::{grants, users};
+use crate::computed::SessionColumns;
+use crate::dialect::SessionFunctions;
 use crate::error::SqlError;
 use crate::parser::access::{AccessStatement, ShowTarget};
 use crate::rights::Rights;
@@ -20,7 +23,26 @@ impl EngineInner {
 
     /// Returns a runtime environment for one statement, limited by the caller's memory quota.
     pub(crate) fn runtime(&self) -> Arc<RuntimeEnv> {
-        self.runtimes.of(self.base.runtime_env(), &self.rights())
+        self.runtimes.of(self.base.runtime_env(), &Rights::new(self.user(), self.host.access()))
+    }
+
+    /// Returns the user whose quotas the statement counts against.
+    pub(crate) fn user(&self) -> Caller {
+        self.settings.user(&self.caller)
+    }
+
+    /// Returns `current_user` and the like for the caller's session.
+    pub(crate) fn session_functions(&self) -> SessionFunctions {
+        SessionFunctions { caller: self.caller.clone(), settings: Arc::clone(&self.settings) }
+    }
+
+    /// Returns the defaults and generated columns of a stream, for rows that the caller writes.
+    pub(crate) fn columns_in_session(
+        &self,
+        stream: &Arc<Stream>,
+    ) -> Result<SessionColumns, SqlError> {
+        let columns = self.computed.get(&self.base, stream)?;
+        Ok(SessionColumns { columns, functions: self.session_functions() })
     }
 
     pub(crate) async fn run_access_statement(
@@ -28,11 +50,8 @@ impl EngineInner {
         statement: AccessStatement,
     ) -> Result<QueryResult, SqlError> {
         let rights = self.rights();
-        check(&rights, &statement)?;
+        check(&rights, &self.user(), &statement)?;
         if let Some(command) = statement.command() {
-            if let AccessCommand::CreatePolicy { table, policy, .. } = &command {
-                self.check_condition(table, &policy.condition)?;
-            }
             self.host.change_access(command).await?;
             return Ok(QueryResult::done(tag(&statement)));
         }
@@ -56,6 +75,10 @@ impl EngineInner {
                 self.host.change_access(alter).await?;
                 Ok(QueryResult::done(tag))
             }
+            AccessStatement::CreatePolicy { name, table, policy } => {
+                Box::pin(self.create_policy(name, table, policy)).await?;
+                Ok(QueryResult::done("CREATE POLICY"))
+            }
             AccessStatement::Show(target) => match target {
                 ShowTarget::Users => Ok(QueryResult::of(users(&rights, true)?, "SHOW USERS")),
                 ShowTarget::Roles => Ok(QueryResult::of(users(&rights, false)?, "SHOW ROLES")),
@@ -67,7 +90,6 @@ impl EngineInner {
             AccessStatement::DropRole { .. }
             | AccessStatement::Grant { .. }
             | AccessStatement::Revoke { .. }
-            | AccessStatement::CreatePolicy { .. }
             | AccessStatement::DropPolicy { .. } => {
                 Err(SqlError::internal("an access command was not executed"))
             }
@@ -77,12 +99,14 @@ impl EngineInner {
 
 /// Authorizes a statement. Admins may run all of them, owners may manage their own streams and
 /// views, and users may change their own password.
-fn check(rights: &Rights, statement: &AccessStatement) -> Result<(), SqlError> {
+fn check(rights: &Rights, user: &Caller, statement: &AccessStatement) -> Result<(), SqlError> {
+    // A role that was taken with `SET ROLE` does not bring its password along.
+    let is_logged_in = rights.caller() == user;
     let admin = || rights.on_cluster(Privilege::Admin);
     match statement {
         AccessStatement::CreateRole { .. } | AccessStatement::DropRole { .. } => admin()?,
         AccessStatement::AlterRole { name, login: None, quotas, .. }
-            if quotas.is_empty() && is_caller(rights, name) => {}
+            if quotas.is_empty() && is_caller(rights, name) && is_logged_in => {}
         AccessStatement::AlterRole { .. } => admin()?,
         AccessStatement::Grant { granted, .. } | AccessStatement::Revoke { granted, .. } => {
             match granted {

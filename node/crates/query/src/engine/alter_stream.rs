@@ -13,7 +13,7 @@ use alluvium_core::stream::{Stream, StreamDefinition};
 
 use super::view_binding::Binder;
 use super::{EngineInner, QueryResult};
-use crate::alter::{Draft, mentions};
+use crate::alter::Draft;
 use crate::error::SqlError;
 use crate::host::HostError;
 use crate::parser::alter::Alter;
@@ -71,7 +71,6 @@ impl EngineInner {
         for attempt in 1.. {
             let (stream, binder) = self.present(name)?;
             check_not_audit(name)?;
-            self.check_policies(name, alluvium_core::meta::split_table_name(name).1)?;
             let schema = stream.definition.schema.altered(SchemaChange::RenameStream(name.clone()));
             let schema = schema.map_err(|error| SqlError::invalid(error.to_string()))?;
             let definition =
@@ -120,13 +119,11 @@ impl EngineInner {
         if (old.columns(), old.input()) != (schema.columns(), schema.input()) {
             check_not_audit(name)?;
         }
+        self.check_policies_allow_columns(name, old, schema)?;
         for (index, (column, stored)) in old.columns().iter().zip(old.stored_columns()).enumerate()
         {
             let kept = schema.stored_columns().iter().position(|it| it.name == stored.name);
             let kept = kept.map(|index| &schema.columns()[index]);
-            if kept.is_none_or(|kept| kept.name != column.name) {
-                self.check_policies(name, &column.name)?;
-            }
             let change = match kept {
                 None => "be dropped",
                 Some(kept) if kept.column_type != column.column_type => "change its type",
@@ -156,18 +153,6 @@ impl EngineInner {
                 ))),
             });
         queries.collect()
-    }
-
-    /// Checks that no row policy of a stream contains an identifier that is about to go.
-    fn check_policies(&self, stream: &str, identifier: &str) -> Result<(), SqlError> {
-        for ((table, name), policy) in self.host.access().policies() {
-            if table == stream && mentions(&policy.condition, identifier)? {
-                return Err(SqlError::invalid(format!(
-                    "policy \"{name}\" refers to \"{identifier}\"; replace the policy first"
-                )));
-            }
-        }
-        Ok(())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use alluvium_core::meta::access::RowCommand;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::columns;
 use alluvium_formats::rows::{self, Intake, Sifted, dead_letters};
@@ -89,12 +90,13 @@ impl<'a> Appends<'a> {
         let has_table = self.stream.definition.schema.input().dead_letters.is_some();
         let Sifted { batch, mut bad, .. } =
             self.engine.sift(self.stream, &self.defaulted, batch, has_table)?;
+        self.engine.check_new_rows(self.stream, RowCommand::Insert, &batch).await?;
         let (host, count) = (&self.engine.host, batch.num_rows() as u64);
         if self.notice.is_none() {
             self.notice = host.append_notice(self.stream, &batch);
         }
         let bad_bytes: usize = bad.iter().map(|bad| bad.row.len()).sum();
-        host.pace(&self.engine.caller, rows::own_bytes(&batch) + bad_bytes).await;
+        host.pace(&self.engine.user(), rows::own_bytes(&batch) + bad_bytes).await;
         if !bad.is_empty() {
             bad.iter_mut().for_each(|row| row.position += self.done + self.set_aside);
             host.append_dead_letters(self.stream, &bad).await?;
@@ -127,8 +129,8 @@ impl EngineInner {
             let conformed = rows::conform(&columns::log_schema(schema), schema, batch);
             conformed.map(|batch| Sifted { batch, bad: Vec::new(), source: None })
         } else {
-            let computed = self.computed.get(&self.base, stream)?;
-            let intake = Intake::new(schema).computing(computed.as_ref());
+            let computed = self.columns_in_session(stream)?;
+            let intake = Intake::new(schema).computing(&computed);
             if sets_aside { intake.keep_going() } else { intake }.batch_omitting(batch, omitted)
         };
         sifted.map_err(|error| SqlError::invalid(error.to_string()))

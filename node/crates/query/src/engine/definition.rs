@@ -1,7 +1,6 @@
 //! Checks the parts of a stream's definition that need the engine: its expressions and its
 //! dead-letter table.
 
-use alluvium_core::meta::access::Privilege;
 use alluvium_core::schema::{Computed, UnknownFields};
 use alluvium_core::stream::StreamDefinition;
 use alluvium_formats::rows::dead_letters;
@@ -50,7 +49,7 @@ impl EngineInner {
             };
             self.host.create_stream(definition, true, self.caller.owner()).await?;
         }
-        self.rights().on_table(Privilege::Insert, table)?;
+        self.rights().takes_dead_letters(table)?;
         match self.host.catalog().get(table) {
             Some(found) => dead_letters::check(&found.definition).map_err(SqlError::invalid),
             None => Err(SqlError::invalid(format!("dead_letters: \"{table}\" is not a stream"))),

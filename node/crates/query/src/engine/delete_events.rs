@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_core::meta::access::Privilege;
 use alluvium_core::schema::{DELETED_RANGES_MAX, DeletedEvents, SchemaChange};
 use alluvium_core::stream::{Stream, StreamDefinition};
 use alluvium_formats::columns::{OFFSET, PARTITION};
@@ -47,7 +48,7 @@ impl EngineInner {
         };
         if self.rights().drops(&stream.definition.name).is_err() {
             // A caller without any privilege gets the error for a table that does not exist.
-            self.writable(name)?;
+            self.writable(name, Privilege::Delete)?;
             self.rights().drops(&stream.definition.name)?;
         }
         let is_plain =

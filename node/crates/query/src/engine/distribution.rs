@@ -54,7 +54,7 @@ impl EngineInner {
         let coordinator = Coordinator {
             node: Arc::new(self.clone()),
             tasks: Arc::clone(&self.tasks),
-            caller: self.caller.clone(),
+            caller: self.user(),
             is_analyzed: matches!(plan, LogicalPlan::Analyze(_)),
         };
         let Some(routing) = coordinator.route(readers, choice).await else { return Ok(None) };

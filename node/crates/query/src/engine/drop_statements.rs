@@ -40,6 +40,7 @@ impl EngineInner {
         let rights = self.rights();
         tables.iter().try_for_each(|table| rights.drops(table))?;
         targets.foreign.iter().try_for_each(|table| rights.drops(table))?;
+        self.check_policies_allow_drop(&tables)?;
         let all = tables.iter().copied().chain(targets.foreign.iter().map(String::as_str));
         let mut notices = self.drop_foreign(all.map(str::to_owned).collect(), drop.cascade).await?;
         for table in &tables {

@@ -98,17 +98,21 @@ impl EngineInner {
         let ast::TableObject::TableName(name) = &insert.table else {
             return Err(SqlError::unsupported("the target of INSERT must be the name of a stream"));
         };
-        self.writable(name)
+        self.writable(name, Privilege::Insert)
     }
 
-    /// Returns the stream of this name if the caller may write to it.
-    pub(super) fn writable(&self, name: &ast::ObjectName) -> Result<Arc<Stream>, SqlError> {
+    /// Returns the stream of this name if the caller has a privilege to write to it.
+    pub(super) fn writable(
+        &self,
+        name: &ast::ObjectName,
+        privilege: Privilege,
+    ) -> Result<Arc<Stream>, SqlError> {
         let Some(table) = table_named(name) else {
             return Err(SqlError::invalid(format!(
                 "\"{name}\" is not a stream: INSERT supports only streams"
             )));
         };
-        self.rights().on_table(Privilege::Insert, &table)?;
+        self.rights().on_table(privilege, &table)?;
         if self.host.views().contains_key(&table) {
             return Err(SqlError::invalid(format!(
                 "\"{table}\" is a view: insert into the streams that it reads"

@@ -9,6 +9,7 @@ use alluvium_formats::postgres::types;
 use datafusion::common::TableReference;
 use datafusion::execution::{FunctionRegistry, SessionState};
 
+use super::row_policy::Policies;
 use super::{EngineInner, Pinned, in_memory};
 use crate::catalog::pg_catalog::relations::{
     Column, Kind, PUBLIC_OID, Relation, SYSTEM_OID, SYSTEM_TABLE_OIDS, columns_of, oid,
@@ -38,6 +39,7 @@ impl EngineInner {
             pins: Vec::new(),
             named: Vec::new(),
             foreign: Tables::new(),
+            policies: Policies::default(),
         }
     }
 
@@ -85,6 +87,7 @@ impl EngineInner {
         state.mark_start_execution();
         crate::limits::start(&mut state);
         dialect::prepare(&mut state, Arc::clone(&self.settings))?;
+        self.session_functions().register(&mut state)?;
         Ok(state)
     }
 
@@ -141,7 +144,8 @@ impl EngineInner {
                 continue;
             }
             let relations = relations.get_or_insert_with(|| self.relations(pinned));
-            let table = in_memory(pg_catalog::table(name, relations, &self.host.schemas())?)?;
+            let user = self.settings.name_of(&self.caller);
+            let table = in_memory(pg_catalog::table(name, relations, &self.host.schemas(), user)?)?;
             tables.insert(name.into(), Arc::clone(&table));
             if reference.schema().is_none() {
                 public.insert(name.into(), table);

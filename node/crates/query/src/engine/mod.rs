@@ -5,7 +5,7 @@ mod alter_stream;
 mod appends;
 pub(crate) mod authorize;
 mod catalog_statements;
-mod changes;
+pub(crate) mod changes;
 mod compaction;
 mod create_stream;
 mod dataflow_audit;
@@ -45,8 +45,8 @@ mod view_upgrade;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::meta::access::{Privilege, RowCommand};
 
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog};
 use alluvium_core::view::ViewCatalog;
@@ -65,6 +65,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
 
 use self::catalog_statements::needs_current_catalog;
+use self::changes::guard::GuardAppends;
 use self::compaction::Compact;
 use self::dataflows::Maintain;
 use self::describe::{Describe, StatementDescription};
@@ -72,6 +73,9 @@ use self::fragment::ServeFragments;
 use self::memory_quota::Runtimes;
 use self::plan_cache::{CacheableQuery, CachedPlan, PlanCache};
 use self::prepared_insert::InsertTemplate;
+use self::row_policy::Policies;
+use self::row_policy::filter::FilterRows;
+use self::row_policy::writes::is_violation;
 use self::shards::ServeShards;
 use self::stored::ReadStored;
 use self::view_upgrade::CheckUpgrade;
@@ -112,6 +116,8 @@ pub(crate) trait Run:
     Describe
     + CheckUpgrade
     + Compact
+    + FilterRows
+    + GuardAppends
     + Maintain
     + ReadStored
     + ServeShards
@@ -142,6 +148,9 @@ pub(crate) struct EngineInner {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) caller: Caller,
     pub(crate) settings: Arc<SessionSettings>,
+    /// The table whose rows the statement updates or deletes, if its policies for that command hide
+    /// more rows than those for reading.
+    pub(crate) changed: Option<(String, RowCommand)>,
     pub(crate) base: Arc<SessionState>,
     pub(crate) compiler: ViewCompiler,
     pub(crate) computed: Arc<ComputedCache>,
@@ -169,6 +178,8 @@ pub(crate) struct Pinned {
     pub(crate) named: Vec<ReferencedView>,
     /// The referenced foreign tables and calls that read files.
     pub(crate) foreign: Tables,
+    /// The row policies on the referenced tables.
+    pub(crate) policies: Policies,
 }
 
 /// The context in which one statement is planned and executed.
@@ -200,6 +211,7 @@ impl Engine {
             host,
             caller: Caller::Unrestricted,
             settings: Arc::default(),
+            changed: None,
             base: Arc::new(compiler.base().clone()),
             compiler,
             computed: Arc::default(),
@@ -285,7 +297,7 @@ impl Run for EngineInner {
     }
 
     fn computed_columns(&self, stream: &Arc<Stream>) -> Result<Arc<dyn Compute>, SqlError> {
-        Ok(self.computed.get(&self.base, stream)?)
+        Ok(Arc::new(self.columns_in_session(stream)?))
     }
 
     fn for_session(&self, caller: Caller, settings: Arc<SessionSettings>) -> Arc<dyn Run> {
@@ -321,6 +333,7 @@ impl EngineInner {
         freshness: Freshness,
     ) -> Result<QueryResult, SqlError> {
         match self.run_one(sql, parameters, freshness.clone()).await {
+            Err(error) if is_violation(&error) => Err(error),
             Err(SqlError::NotFound { .. } | SqlError::Denied { .. }) => {
                 self.host.catch_up().await?;
                 self.run_one(sql, parameters, freshness).await
@@ -427,11 +440,13 @@ impl EngineInner {
     ) -> Result<Pinned, SqlError> {
         let (catalog, views) = self.host.catalogs();
         let rights = self.rights();
-        let foreign = self.foreign_tables(references).await?;
+        let mut references = references.to_vec();
+        let policies = self.policies(&rights, &mut references)?;
+        let foreign = self.foreign_tables(&references).await?;
         let mut direct = BTreeSet::new();
         let mut names = BTreeSet::new();
         let mut named = Vec::new();
-        for reference in references {
+        for reference in &references {
             let name = table_of(reference).filter(|name| !foreign.contains_key(name));
             let Some(name) = name else { continue };
             let name = name.as_str();
@@ -458,7 +473,7 @@ impl EngineInner {
         });
         let pins = try_join_all(pins).await?;
         let freshness = freshness.clone();
-        Ok(Pinned { catalog, views, freshness, rights, direct, pins, named, foreign })
+        Ok(Pinned { catalog, views, freshness, rights, direct, pins, named, foreign, policies })
     }
 
     /// Builds the context in which one statement is planned and executed.
@@ -467,7 +482,7 @@ impl EngineInner {
         pinned: &Pinned,
         hidden: HiddenColumns,
         references: &[TableReference],
-        target: Tables,
+        mut target: Tables,
     ) -> Result<Planning, SqlError> {
         let mut public = Tables::new();
         let lists_all = references.iter().any(|name| name.schema() == Some(INFORMATION));
@@ -475,9 +490,8 @@ impl EngineInner {
             self.list(pinned, HiddenColumns::Excluded, &mut public);
         }
         let (groups, dataflows) = self.add_referenced(pinned, hidden, &mut public)?;
-        for (name, table) in &pinned.foreign {
-            public.insert(name.clone(), self.rows_for(&pinned.rights, name, Arc::clone(table))?);
-        }
+        public.extend(pinned.foreign.clone());
+        Box::pin(self.apply_policies(pinned, hidden, &mut public, &mut target)).await?;
         let mut system = Tables::new();
         for reference in references.iter().filter(|name| name.schema() == Some(SYSTEM)) {
             let name = reference.table();

@@ -38,6 +38,7 @@ impl EngineInner {
             let what = if taken == ObjectKind::Stream { "stream" } else { "view" };
             return Err(HostError::NameTaken { name: new_name, what }.into());
         }
+        self.check_policies_allow_rename(name)?;
         if found == ObjectKind::Stream {
             return self.rename_stream(name, &new_name).await;
         }

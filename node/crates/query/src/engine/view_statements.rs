@@ -95,8 +95,7 @@ impl EngineInner {
         };
         // A stream that is only read through a view must not be accessible by name.
         for name in pinned.direct.iter().filter(|name| pinned.catalog.contains_key(*name)) {
-            let table = provider(name, &|_| hidden)?;
-            public.insert(name.clone(), self.rows_for(&pinned.rights, name, table)?);
+            public.insert(name.clone(), provider(name, &|_| hidden)?);
         }
         let stream = |name: &str, schema: &SchemaRef| {
             provider(name, &|stream| {
@@ -121,8 +120,9 @@ impl EngineInner {
             crate::limits::check_plan(&plan)?;
             let name = &view.definition.name;
             if pinned.direct.contains(name) {
-                let table = Arc::new(PlannedTable::new(plan.clone(), Some(&view.definition.query)));
-                public.insert(name.clone(), self.rows_for(&pinned.rights, name, table)?);
+                let bound = self.session_functions().bind_plan(plan.clone())?;
+                let table = PlannedTable::new(bound, Some(&view.definition.query));
+                public.insert(name.clone(), Arc::new(table));
             }
             plans.insert(name.clone(), plan);
             all_groups.extend(groups);

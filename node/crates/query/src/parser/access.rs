@@ -4,11 +4,13 @@
 //! CREATE USER | ROLE [IF NOT EXISTS] name [WITH] [LOGIN | NOLOGIN] [PASSWORD '…'] [WITH (quotas)]
 //! ALTER USER | ROLE name [WITH] [LOGIN | NOLOGIN] [PASSWORD '…'] [SET (quotas)]
 //! DROP USER | ROLE [IF EXISTS] name
-//! GRANT SELECT, INSERT | ALL [PRIVILEGES] ON [STREAM | VIEW | TABLE] name, … TO role, …
+//! GRANT SELECT, INSERT, APPEND, UPDATE, DELETE | ALL [PRIVILEGES]
+//!     ON [STREAM | VIEW | TABLE] name, … TO role, …
 //! GRANT CREATE, OPERATE, ADMIN ON CLUSTER TO role, …
 //! GRANT role, … TO role, …
 //! REVOKE … FROM role, …
-//! CREATE POLICY name ON table TO role, … USING (condition)
+//! CREATE POLICY name ON table [AS PERMISSIVE | RESTRICTIVE] [FOR ALL | command] [TO role, …]
+//!     [USING (condition)] [WITH CHECK (condition)]
 //! DROP POLICY [IF EXISTS] name ON table
 //! GRANT CREATE ON SCHEMA name, … TO role, …
 //! SHOW USERS | ROLES | GRANTS
@@ -22,7 +24,8 @@ use std::collections::BTreeSet;
 use alluvium_core::foreign::{ForeignKind, Wrapper};
 use alluvium_core::meta::access::caller::Secret;
 use alluvium_core::meta::access::{
-    AccessCommand, CONDITION_BYTES_MAX, Granted, Object, Policy, Privilege, Quota, QuotaChanges,
+    AccessCommand, CONDITION_BYTES_MAX, Granted, Object, Policy, PolicyClauses, Privilege, Quota,
+    QuotaChanges, RowCommand,
 };
 use alluvium_core::meta::{PUBLIC, check_role_name};
 use alluvium_formats::sql::dialect::Sql;
@@ -111,10 +114,6 @@ impl AccessStatement {
             AccessStatement::Revoke { granted, from } => {
                 Some(AccessCommand::Revoke { granted: granted.clone(), from: from.clone() })
             }
-            AccessStatement::CreatePolicy { name, table, policy } => {
-                let (name, table, policy) = (name.clone(), table.clone(), policy.clone());
-                Some(AccessCommand::CreatePolicy { name, table, policy })
-            }
             AccessStatement::DropPolicy { name, table, if_exists } => {
                 let (name, table, if_exists) = (name.clone(), table.clone(), *if_exists);
                 Some(AccessCommand::DropPolicy { name, table, if_exists })
@@ -122,6 +121,7 @@ impl AccessStatement {
 
             AccessStatement::CreateRole { .. }
             | AccessStatement::AlterRole { .. }
+            | AccessStatement::CreatePolicy { .. }
             | AccessStatement::Show(_) => None,
         }
     }
@@ -144,9 +144,6 @@ pub(crate) fn parse(
     leading: &[&str],
     tokens: Vec<TokenWithSpan>,
 ) -> Result<AccessStatement, SqlError> {
-    if let ["CREATE", "POLICY", ..] = leading {
-        return create_policy(sql, tokens);
-    }
     let mut parser = Parser::new(&Sql).with_tokens_with_locations(tokens);
     parser.next_token();
     let statement = match leading {
@@ -168,7 +165,10 @@ pub(crate) fn parse(
                 _ => ShowTarget::Grants,
             })
         }
-
+        ["CREATE", "POLICY", ..] => {
+            parser.next_token();
+            create_policy(sql, &mut parser)?
+        }
         ["DROP", "POLICY", ..] => {
             parser.next_token();
             let if_exists = words(&mut parser, &["IF", "EXISTS"]);
@@ -336,9 +336,10 @@ fn granted(parser: &mut Parser) -> Result<Granted, SqlError> {
     } else {
         list(parser, table)?.into_iter().map(Object::Table).collect()
     };
-    let privileges = if all {
-        let of_object = |privilege: &Privilege| privilege.is_of_tables() != is_cluster;
-        Privilege::ALL.into_iter().filter(of_object).collect()
+    let privileges = if all && is_cluster {
+        Privilege::ALL.into_iter().filter(|privilege| !privilege.is_of_tables()).collect()
+    } else if all {
+        BTreeSet::from([Privilege::Select, Privilege::Insert])
     } else {
         names.iter().map(|name| privilege(name)).collect::<Result<_, _>>()?
     };
@@ -432,38 +433,68 @@ fn checked(name: String) -> Result<String, SqlError> {
     Ok(name)
 }
 
-/// Parses `CREATE POLICY`, keeping the original text of the condition.
-fn create_policy(sql: &str, mut tokens: Vec<TokenWithSpan>) -> Result<AccessStatement, SqlError> {
-    let is_using = |token: &TokenWithSpan| match &token.token {
-        Token::Word(word) => word.quote_style.is_none() && word.value.eq_ignore_ascii_case("USING"),
-        _ => false,
-    };
-    let odd = || {
-        SqlError::syntax("CREATE POLICY name ON table TO role, … USING (condition) was expected")
-    };
-    let using = tokens.iter().position(is_using).ok_or_else(odd)?;
-    let condition = tokens.split_off(using);
-    let condition = match condition.as_slice() {
-        [_, open, .., close] if open.token == Token::LParen && close.token == Token::RParen => {
-            let byte_of = byte_finder(sql);
-            sql[byte_of(open.span.start) + 1..byte_of(close.span.start)].trim().to_owned()
+/// Parses what follows `CREATE POLICY`.
+fn create_policy(sql: &str, parser: &mut Parser) -> Result<AccessStatement, SqlError> {
+    let name = role(parser)?;
+    expect(parser, "ON")?;
+    let table = table(parser)?;
+    let is_restrictive = words(parser, &["AS", "RESTRICTIVE"]);
+    if !is_restrictive {
+        words(parser, &["AS", "PERMISSIVE"]);
+    }
+    let command = if words(parser, &["FOR"]) { policy_command(parser)? } else { None };
+    let is_public = !words(parser, &["TO"]);
+    let roles = if is_public { BTreeSet::new() } else { roles(parser)? };
+    let using = words(parser, &["USING"]).then(|| condition(sql, parser)).transpose()?;
+    let check = words(parser, &["WITH", "CHECK"]).then(|| condition(sql, parser)).transpose()?;
+    if using.is_none() && check.is_none() {
+        let token = parser.next_token();
+        return Ok(parser.expected("USING (condition) or WITH CHECK (condition)", token)?);
+    }
+    if command == Some(RowCommand::Insert) && using.is_some() {
+        return Err(SqlError::syntax("a policy FOR INSERT takes WITH CHECK instead of USING"));
+    }
+    if matches!(command, Some(RowCommand::Select | RowCommand::Delete)) && check.is_some() {
+        return Err(SqlError::syntax(
+            "a policy FOR SELECT or DELETE takes USING instead of WITH CHECK",
+        ));
+    }
+    let clauses = Some(PolicyClauses { command, check, is_public, is_restrictive });
+    let policy = Policy { roles, condition: using.unwrap_or_default(), clauses };
+    Ok(AccessStatement::CreatePolicy { name, table, policy })
+}
+
+/// Parses the word after `FOR`. Returns `None` for `ALL`.
+fn policy_command(parser: &mut Parser) -> Result<Option<RowCommand>, SqlError> {
+    let token = parser.next_token();
+    let command =
+        RowCommand::ALL.into_iter().find(|command| is_word(&token.token, command.keyword()));
+    if command.is_none() && !is_word(&token.token, "ALL") {
+        return Ok(parser.expected("ALL, SELECT, INSERT, UPDATE or DELETE", token)?);
+    }
+    Ok(command)
+}
+
+/// Parses a condition in parentheses, and returns its original text.
+fn condition(sql: &str, parser: &mut Parser) -> Result<String, SqlError> {
+    let open = parser.expect_token(&Token::LParen)?;
+    let mut depth = 0_usize;
+    let close = loop {
+        let token = parser.next_token();
+        match token.token {
+            Token::RParen if depth == 0 => break token,
+            Token::RParen => depth -= 1,
+            Token::LParen => depth += 1,
+            Token::EOF => return Ok(parser.expected(") after the condition", token)?),
+            _ => {}
         }
-        _ => return Err(odd()),
     };
+    let byte_of = byte_finder(sql);
+    let condition = sql[byte_of(open.span.start) + 1..byte_of(close.span.start)].trim();
     if condition.is_empty() || CONDITION_BYTES_MAX < condition.len() {
         return Err(SqlError::invalid(format!(
             "the condition of a policy has 1 to {CONDITION_BYTES_MAX} bytes"
         )));
     }
-    let mut parser = Parser::new(&Sql).with_tokens_with_locations(tokens);
-    parser.next_token(); // CREATE
-    parser.next_token(); // POLICY
-    let name = role(&mut parser)?;
-    expect(&mut parser, "ON")?;
-    let table = table(&mut parser)?;
-    words(&mut parser, &["FOR", "SELECT"]);
-    expect(&mut parser, "TO")?;
-    let roles = roles(&mut parser)?;
-    end(&mut parser, "USING (condition)")?;
-    Ok(AccessStatement::CreatePolicy { name, table, policy: Policy { roles, condition } })
+    Ok(condition.to_owned())
 }

@@ -63,7 +63,8 @@ fn step(rest: &[TokenWithSpan], in_cast: bool, plain: &mut Vec<TokenWithSpan>) -
     if is(0, "collate") && !after_dot {
         return if dot(2) { 4 } else { 2 };
     }
-    if is(0, "current_schema") && token(1) != Some(&Token::LParen) && !after_dot && !dot(1) {
+    let is_bare_function = is(0, "current_schema") || is(0, "current_role");
+    if is_bare_function && token(1) != Some(&Token::LParen) && !after_dot && !dot(1) {
         plain.push(rest[0].clone());
         for part in [Token::LParen, Token::RParen] {
             plain.push(TokenWithSpan::new(part, rest[0].span));

@@ -13,6 +13,12 @@ const CHANGED_MAX: usize = 128;
 /// The maximum length of a setting's name and value together.
 const SETTING_BYTES_MAX: usize = 4 << 10;
 
+/// The setting that `SET ROLE` changes. The session checks that its user may take the role.
+pub const ROLE: &str = "role";
+
+/// The setting that names the session's user.
+const USER: &str = "session_authorization";
+
 /// The values of all settings. It is cheap to clone.
 ///
 /// As in PostgreSQL, an application may define settings whose names contain a dot.
@@ -23,6 +29,24 @@ pub struct SettingValues {
 }
 
 impl SettingValues {
+    /// Returns the default values for a session of this user.
+    #[must_use]
+    pub fn of_user(name: &str) -> SettingValues {
+        SettingValues { changed: Arc::new(BTreeMap::from([(USER.into(), name.into())])) }
+    }
+
+    /// Returns the name of the session's user.
+    #[must_use]
+    pub fn user(&self) -> &str {
+        self.known(USER)
+    }
+
+    /// Returns the role that the session has taken instead of its user's.
+    #[must_use]
+    pub fn role(&self) -> Option<&str> {
+        self.changed.get(ROLE).map(String::as_str).filter(|role| *role != "none")
+    }
+
     /// Returns the value of a setting, or `None` if there is no such setting.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
@@ -56,6 +80,17 @@ impl SettingValues {
         self.known("transaction_read_only") == "on"
     }
 
+    /// Defines a setting of an application. Fails for a setting of the server.
+    pub fn define(&mut self, name: &str, value: &str) -> Result<(), SettingError> {
+        if !is_application_name(name) {
+            return Err(SettingError::Invalid(format!(
+                "\"{name}\" is not a setting of an application: use a name with a dot, such as \
+                 app.tenant"
+            )));
+        }
+        self.set(name, value)
+    }
+
     /// Changes a setting. Fails if the setting is unknown or does not accept the value.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), SettingError> {
         if SETTING_BYTES_MAX < name.len() + value.len() {
@@ -63,6 +98,13 @@ impl SettingValues {
             return Err(SettingError::Invalid(reason));
         }
         let (name, value) = match Setting::find(name) {
+            Some(setting) if setting.name == USER => {
+                if value == self.user() || setting.canonical(value).is_ok() {
+                    return Ok(());
+                }
+                let reason = format!("{USER} cannot be changed; use SET ROLE");
+                return Err(SettingError::Unsupported(reason));
+            }
             Some(setting) => (setting.name.to_owned(), setting.canonical(value)?),
             None if is_application_name(name) => (name.to_lowercase(), value.to_owned()),
             None => return Err(SettingError::unknown(name)),
@@ -113,6 +155,11 @@ impl SessionHandle {
     #[must_use]
     pub fn new(values: SettingValues) -> SessionHandle {
         SessionHandle { values, requested: Some(Arc::default()) }
+    }
+
+    /// Creates a handle through which statements can only read.
+    pub(super) fn read_only(values: SettingValues) -> SessionHandle {
+        SessionHandle { values, requested: None }
     }
 
     /// Returns the values at the start of the statement.

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use alluvium_views::fold::Evaluate;
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::DFSchema;
-use datafusion::logical_expr::{EmptyRelation, ExprSchemable, Filter, LogicalPlan};
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::{EmptyRelation, Expr, ExprSchemable, Filter, LogicalPlan};
 
 use super::compile::ViewCompiler;
-use super::maintained_part::Physical;
+use super::maintained_part::{Physical, unqualified};
 use super::validation;
 use crate::dialect;
 use crate::error::SqlError;
@@ -48,6 +49,15 @@ impl ViewCompiler {
         else {
             return Err(SqlError::unsupported("a condition must depend on one row alone"));
         };
-        Ok(Arc::new(Physical::new(&state, filter.predicate, &schema)?))
+        ViewCompiler::predicate(&state, filter.predicate, &schema)
+    }
+
+    /// Compiles a resolved predicate over the columns of one table.
+    pub(crate) fn predicate(
+        state: &SessionState,
+        predicate: Expr,
+        columns: &DFSchema,
+    ) -> Result<Arc<dyn Evaluate>, SqlError> {
+        Ok(Arc::new(Physical::new(state, unqualified(predicate)?, columns)?))
     }
 }

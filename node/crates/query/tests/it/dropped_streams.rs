@@ -77,7 +77,11 @@ fn catalog_after_drop(world: &World) -> Meta {
         granted: Granted::Privileges([privilege].into(), [object].into()),
         to: [to.to_owned()].into(),
     };
-    let policy = Policy { roles: BTreeSet::from(["bob".to_owned()]), condition: "k = 1".into() };
+    let policy = Policy {
+        roles: BTreeSet::from(["bob".to_owned()]),
+        condition: "k = 1".into(),
+        clauses: None,
+    };
     let access = [
         role("ann"),
         role("bob"),

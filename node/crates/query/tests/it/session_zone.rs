@@ -78,7 +78,7 @@ async fn a_reader_cannot_move_a_policy_by_changing_zones() {
     let granted =
         Granted::Privileges([Privilege::Select].into(), [Object::Table("t".into())].into());
     let grant = AccessCommand::Grant { granted, to: roles.clone() };
-    let policy = Policy { roles, condition: "ts::date = '2024-07-01'".into() };
+    let policy = Policy { roles, condition: "ts::date = '2024-07-01'".into(), clauses: None };
     let policy = AccessCommand::CreatePolicy { name: "p".into(), table, policy };
     let mut meta = Meta::default();
     for command in [create, MetaCommand::Access(grant), MetaCommand::Access(policy)] {

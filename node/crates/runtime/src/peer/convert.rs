@@ -482,6 +482,7 @@ pub fn part_response(result: Result<PartOutcome, AppendError>) -> proto::PartRes
             | AppendError::Refused { .. }
             | AppendError::UnknownStream { .. }
             | AppendError::Invalid(_)
+            | AppendError::Denied { .. }
             | AppendError::OverQuota { .. }
             | AppendError::Fenced { .. }
             | AppendError::OutOfSequence { .. }),

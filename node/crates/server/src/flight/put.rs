@@ -121,8 +121,9 @@ impl FlightSql {
             name = writable(&self.node, requester, name).await?;
             for first in (0..batch.num_rows()).step_by(APPEND_ROWS) {
                 let piece = batch.slice(first, APPEND_ROWS.min(batch.num_rows() - first));
-                let (caller, piece) = (&requester.caller, ClientRows::Columns(piece));
-                let appended = self.node.appends.append_waiting(caller, &name, stamp, piece).await;
+                let piece = ClientRows::Columns(piece);
+                let appended =
+                    self.node.appends.append_waiting(requester, &name, stamp, piece).await;
                 let ack = appended.map_err(|error| refused(error, stamp.as_ref(), count))?;
                 notices.add(ack.notices);
                 count += ack.event_count;

@@ -173,6 +173,7 @@ pub fn lookup(request: proto::LookupRequest, known: &VisibleStreams<'_>) -> Resu
         columns: request.columns,
         wait,
         json_rows: request.json_rows,
+        filter: None,
     })
 }
 

@@ -73,8 +73,7 @@ impl Ingest for IngestService {
         let (requester, routing) = (requester(&request), routing(&request));
         let AppendCall { stream, stamp, rows, .. } = convert::append_call(request.into_inner())?;
         let stream = writable(&self.node, &requester, stream).await?;
-        let request =
-            AppendRequest { caller: &requester.caller, stream: &stream, stamp, rows, routing };
+        let request = AppendRequest { by: &requester, stream: &stream, stamp, rows, routing };
         match self.node.appends.append(request).await {
             Ok(ack) => Ok(Response::new(convert::append_response(&stream, ack))),
             Err(error) => Err(status::here_status(&error)),
@@ -191,8 +190,8 @@ async fn submit(
 ) -> Result<(String, Submitted), Status> {
     let AppendCall { stream, stamp, rows, byte_count } = convert::append_call(request)?;
     let stream = writable(node, &context.requester, stream).await?;
-    let (caller, routing) = (&context.requester.caller, context.routing);
-    let request = AppendRequest { caller, stream: &stream, stamp, rows, routing };
+    let routing = context.routing;
+    let request = AppendRequest { by: &context.requester, stream: &stream, stamp, rows, routing };
     match node.appends.submit(request, byte_count).await {
         Ok(submitted) => Ok((stream, submitted)),
         // The call was sent to the wrong node, so it fails as a whole.

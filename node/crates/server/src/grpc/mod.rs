@@ -14,9 +14,12 @@ mod stream_events;
 mod tests;
 pub mod transport;
 
+use std::sync::Arc;
+
 use alluvium_base::trace::TRACEPARENT;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_net::channel;
+use alluvium_query::settings::SessionSettings;
 use alluvium_service::client::ClientContext;
 use tonic::Request;
 
@@ -41,7 +44,11 @@ pub(crate) fn caller<T>(request: &Request<T>) -> Caller {
     known.unwrap_or_else(|| Caller::Role("".into()))
 }
 
-/// Returns the caller together with its network address.
+/// Returns the caller together with its network address and the settings of the call.
 pub(crate) fn requester<T>(request: &Request<T>) -> ClientContext {
-    ClientContext { caller: caller(request), client: channel::remote_of(request) }
+    let requester = ClientContext::new(caller(request), channel::remote_of(request));
+    match request.extensions().get::<Arc<SessionSettings>>() {
+        Some(settings) => ClientContext { settings: Arc::clone(settings), ..requester },
+        None => requester,
+    }
 }

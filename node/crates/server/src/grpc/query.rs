@@ -13,7 +13,7 @@ use alluvium_service::client::{ClientContext, Protocol};
 use alluvium_service::node::Node;
 use alluvium_service::statement::{RunningStatement, StatementError, StatementRequest};
 use alluvium_service::subscription;
-use alluvium_service::view::{self, ViewReader};
+use alluvium_service::view::{self, ViewReader, VisibleRows};
 use futures::StreamExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -95,7 +95,7 @@ impl Query for QueryService {
     ) -> Result<Response<proto::LookupResponse>, Status> {
         let (requester, is_only_here) = (requester(&request), is_only_here(&request));
         let request = request.into_inner();
-        check_view(&self.node, &requester, &request.view).await?;
+        let filter = visible_rows(&self.node, &requester, &request.view).await?.filter;
         let (json_rows, timeout_ms) = (request.json_rows, request.timeout_ms);
         self.learn_view(&request.view).await?;
         if is_only_here {
@@ -103,7 +103,7 @@ impl Query for QueryService {
         }
         let rights = self.node.guard.rights(&requester.caller);
         let known = VisibleStreams { streams: &self.node.streams, rights: &rights };
-        let requested = convert::lookup(request, &known)?;
+        let requested = view::Lookup { filter, ..convert::lookup(request, &known)? };
         let timeout = timeout(timeout_ms, LOOKUP_TIMEOUT_MAX);
         let found =
             tokio::time::timeout(timeout, view::lookup(self.reader.as_ref(), &requested)).await;
@@ -127,7 +127,8 @@ impl Query for QueryService {
             let responses = stream_events::subscribe(&self.node, &requester, served, request);
             return Ok(Response::new(Box::pin(responses.await?)));
         }
-        check_view(&self.node, &requester, &request.view).await?;
+        let VisibleRows { allowed, filter } =
+            visible_rows(&self.node, &requester, &request.view).await?;
         if let Some(proto::subscribe_request::From::Stream(_)) = request.from {
             return Err(status::sql_status(&subscription::not_a_stream(&request.view)));
         }
@@ -137,12 +138,12 @@ impl Query for QueryService {
         let reader = self.reader.clone();
         let (node, view) = (self.node.clone(), requested.view.clone());
         self.node.query_runtime.spawn(async move {
-            view::subscribe(reader.as_ref(), &requested, parts).await;
+            view::subscribe_filtered(reader.as_ref(), &requested, filter, parts).await;
         });
         let responses = ReceiverStream::new(responses)
             .map(|part| part.map(convert::subscribe_response).map_err(status::view_status));
-        let responses =
-            responses.take_until(async move { node.revoked(&requester.caller, &view).await });
+        let responses = responses
+            .take_until(async move { node.revoked(&requester.caller, &view, &allowed).await });
         Ok(Response::new(Box::pin(responses)))
     }
 }
@@ -169,8 +170,8 @@ impl QueryService {
     }
 }
 
-async fn check_view(node: &Node, requester: &ClientContext, view: &str) -> Result<(), Status> {
-    node.check_all_rows_visible(requester, view).await.map_err(Status::permission_denied)
+async fn visible_rows(node: &Node, by: &ClientContext, view: &str) -> Result<VisibleRows, Status> {
+    node.visible_rows(by, view).await.map_err(|error| status::sql_status(&error))
 }
 
 /// Returns the requested timeout, capped at `max`. Zero selects `max`.

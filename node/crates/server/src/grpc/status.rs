@@ -27,6 +27,7 @@ pub fn append_code(error: &AppendError) -> (Code, Option<Duration>) {
     match error {
         AppendError::UnknownStream { .. } => (Code::NotFound, None),
         AppendError::Invalid(_) => (Code::InvalidArgument, None),
+        AppendError::Denied { .. } => (Code::PermissionDenied, None),
         AppendError::Busy { .. } => (Code::ResourceExhausted, Some(RETRY_AFTER)),
         AppendError::OverQuota { retry_after } => (Code::ResourceExhausted, Some(*retry_after)),
         AppendError::DiskFull => (Code::ResourceExhausted, None),

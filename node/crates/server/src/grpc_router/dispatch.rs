@@ -24,6 +24,7 @@ use alluvium_proto::v1::ingest_server::IngestServer;
 use alluvium_proto::v1::query_server::QueryServer;
 use alluvium_service::auth::rules::{self, Rule};
 use alluvium_service::auth::{Authenticator, Origin};
+use alluvium_service::client::{SETTING_HEADER, header_settings};
 use futures::TryFutureExt;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -70,6 +71,12 @@ impl Dispatcher {
     }
 
     fn enter(&mut self, rule: Rule, mut request: Request<Body>) -> ResponseFuture {
+        let headers = request.headers().get_all(SETTING_HEADER);
+        match header_settings(headers.iter().map(|header| header.as_bytes())) {
+            Ok(Some(settings)) => drop(request.extensions_mut().insert(settings)),
+            Ok(None) => {}
+            Err(reason) => return refused(Status::invalid_argument(reason)),
+        }
         if !self.guard.is_required() {
             mark_authenticated(&request);
             request.extensions_mut().insert(Caller::Unrestricted);

@@ -8,7 +8,7 @@ use alluvium_core::meta::access::caller::Caller;
 use alluvium_net::connection::identity;
 use alluvium_service::auth::rules::{self, Rule};
 use alluvium_service::auth::{AuthError, Origin};
-use alluvium_service::client::ClientContext;
+use alluvium_service::client::{ClientContext, SETTING_HEADER, header_settings};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
@@ -37,6 +37,14 @@ pub async fn admit(
     };
     let connection = request.extensions().get::<identity::ConnectionInfo>().cloned();
     let client = connection.as_ref().map(|connection| connection.remote);
+    let headers = request.headers().get_all(SETTING_HEADER);
+    let settings = match header_settings(headers.iter().map(HeaderValue::as_bytes)) {
+        Ok(settings) => settings.unwrap_or_default(),
+        Err(reason) => {
+            return Failure::new(StatusCode::BAD_REQUEST, "22023", reason).into_response();
+        }
+    };
+    let requester = |caller| ClientContext { caller, client, settings };
     let let_in = || {
         if let Some(connection) = &connection {
             connection.mark_authenticated();
@@ -44,7 +52,7 @@ pub async fn admit(
     };
     if !guard.is_required() {
         let_in();
-        request.extensions_mut().insert(ClientContext { caller: Caller::Unrestricted, client });
+        request.extensions_mut().insert(requester(Caller::Unrestricted));
         return run_traced(request, next, rule).await;
     }
     match rule {
@@ -71,7 +79,7 @@ pub async fn admit(
                             .into_response();
                     }
                     let_in();
-                    request.extensions_mut().insert(ClientContext { caller, client });
+                    request.extensions_mut().insert(requester(caller));
                     run_traced(request, next, Some(rule)).await
                 }
                 Err(error) => unauthenticated(&error, request.headers()),

@@ -18,7 +18,8 @@ use alluvium_query::SqlError;
 use alluvium_service::client::ClientContext;
 
 use alluvium_service::view::{
-    Begin, Subscribe, SubscriptionMessage, ViewAccessError, ViewReader, subscribe,
+    Begin, Subscribe, SubscriptionMessage, ViewAccessError, ViewReader, VisibleRows,
+    subscribe_filtered,
 };
 use axum::Extension;
 use axum::extract::{Path, Query, State};
@@ -63,8 +64,9 @@ pub async fn changes(
     Query(request): Query<ChangesQuery>,
 ) -> Result<Response, Failure> {
     let node = super::node(&state)?;
-    let allowed = node.check_all_rows_visible(&requester, &view).await;
-    allowed.map_err(|reason| Failure::new(StatusCode::FORBIDDEN, "42501", reason))?;
+    let visible = node.visible_rows(&requester, &view).await;
+    let VisibleRows { allowed, filter } =
+        visible.map_err(|error| Failure::of_run("", &error.into()))?;
     let from = begin(&request.from)?;
     if node.views.get(&view).is_none() {
         // The view may just have been created through another node.
@@ -76,7 +78,8 @@ pub async fn changes(
     let (parts, mut received) = mpsc::channel(PARTS_BUFFERED);
     let reader = node.view_reader.clone();
     let keys = keys(reader.as_ref(), &name).map_err(|error| Failure::of_view(&condition, error))?;
-    node.query_runtime.spawn(async move { subscribe(reader.as_ref(), &request, parts).await });
+    node.query_runtime
+        .spawn(async move { subscribe_filtered(reader.as_ref(), &request, filter, parts).await });
     let begun = match received.recv().await {
         Some(Ok(part)) => event(Ok(part), &keys, &condition),
         Some(Err(error)) => return Err(Failure::of_view(&condition, error)),
@@ -85,8 +88,9 @@ pub async fn changes(
     let rest = ReceiverStream::new(received).map(move |part| event(part, &keys, &condition));
     let events = futures::stream::once(async move { begun }).chain(rest);
     let node = node.clone();
-    let events =
-        events.take_until(async move { node.ends_subscription(&requester.caller, &name).await });
+    let events = events.take_until(async move {
+        node.ends_subscription(&requester.caller, &name, &allowed).await
+    });
     let events = Sse::new(events.map(Ok::<Event, Infallible>));
     let events = events.keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL));
     Ok(([(header::CACHE_CONTROL, "no-store")], events).into_response())

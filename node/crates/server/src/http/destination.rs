@@ -72,8 +72,13 @@ impl Destination {
         reading::decode(move || Ok(file.chunks(&schema)?)).await
     }
 
-    /// Checks all rows of a file as an append would, and stores nothing.
-    pub async fn check(&self, node: &Node, file: BodyFile) -> Result<Findings, Failure> {
+    /// Checks that all rows of a file fit the stream, and stores nothing.
+    pub async fn check(
+        &self,
+        node: &Node,
+        by: &ClientContext,
+        file: BodyFile,
+    ) -> Result<Findings, Failure> {
         let mut findings = Findings::default();
         let mut chunks = self.chunks(file).await?;
         while let Some((Chunk { rows, positions, mut bad_rows }, rest)) =
@@ -84,7 +89,7 @@ impl Destination {
                 ChunkRows::Json(lines) => ClientRows::Json(lines.into()),
                 ChunkRows::Batch(batch) => ClientRows::Rows(batch),
             };
-            let sifted = node.appends.check(self.name(), Input::from(rows)).await;
+            let sifted = node.appends.check(by, self.name(), Input::from(rows)).await;
             let failed = sifted.map_err(|error| Failure::of_append(&error))?.bad;
             let good_count = positions.len() - failed.len();
             let in_file =
@@ -151,6 +156,9 @@ async fn prepare_dead_letters(
         node.statements.run(request).await.map_err(|error| Failure::of_run("", &error))?;
     }
     let table = writable(node, requester, name).await?;
+    let rights = node.guard.rights(&requester.caller);
+    let allowed = rights.takes_dead_letters(&table.stream.definition.name);
+    allowed.map_err(|error| Failure::of_run("", &error.into()))?;
     dead_letters::check(&table.stream.definition).map_err(invalid)?;
     Ok(table.stream.definition.name.clone())
 }

@@ -52,7 +52,9 @@ pub async fn events(
     parameters.read.keep_going = parameters.dry_run || destination.has_dead_letters();
     let file = BodyFile { parameters, bytes, unpacked_bytes_max: BATCH_BYTES_MAX as u64 };
     if file.parameters.dry_run {
-        return Ok(Json(reading::dry_run_report(&destination.check(node, file).await?)));
+        return Ok(Json(reading::dry_run_report(
+            &destination.check(node, &requester, file).await?,
+        )));
     }
     let (input, mut notices) = match undecoded(&file) {
         Some(rows) => (destination.input(rows), Vec::new()),
@@ -61,14 +63,15 @@ pub async fn events(
             reading::decode(move || read_batch(&file, &destination)).await?
         }
     };
-    let (caller, stream) = (&requester.caller, destination.name());
+    let stream = destination.name();
     let ack = match producer {
         None => {
-            let appended = node.appends.append_waiting(caller, stream, None, input).await;
+            let appended = node.appends.append_waiting(&requester, stream, None, input).await;
             appended.map_err(|error| Failure::of_append(&error))?
         }
         Some(batch_of) => {
-            let appended = node.appends.append_as_producer(caller, batch_of, stream, input).await;
+            let appended =
+                node.appends.append_as_producer(&requester, batch_of, stream, input).await;
             appended.map_err(|error| Failure::of_producer(&error))?
         }
     };

@@ -112,6 +112,7 @@ impl Failure {
         let (status, code, retry_after) = match error {
             AppendError::UnknownStream { .. } => (StatusCode::NOT_FOUND, "42P01", None),
             AppendError::Invalid(_) => (StatusCode::BAD_REQUEST, "22023", None),
+            AppendError::Denied { .. } => (StatusCode::FORBIDDEN, "42501", None),
             AppendError::Busy { .. } => (StatusCode::TOO_MANY_REQUESTS, "53400", soon),
             AppendError::OverQuota { retry_after } => {
                 (StatusCode::TOO_MANY_REQUESTS, "53400", Some(*retry_after))

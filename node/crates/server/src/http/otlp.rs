@@ -83,6 +83,7 @@ where
         let mut request =
             tonic::Request::new(message.map_err(|error| Status::internal(error.to_string()))??);
         request.extensions_mut().insert(requester.caller);
+        request.extensions_mut().insert(requester.settings);
         let response = call(OtlpService::new(node.clone()), request).await?;
         encoding.encode(&name("Response"), response.get_ref()).map_err(Status::internal)
     };

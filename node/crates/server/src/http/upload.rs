@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::stream::Frontier;
 use alluvium_formats::files::{FileFormat, Findings, Inference};
 use alluvium_formats::names;
@@ -69,7 +68,7 @@ pub async fn load(
     // A task of its own completes the load even if the client disconnects.
     let load = tokio::spawn(async move {
         let _permit = permit;
-        let findings = destination.check(&node, file.clone()).await?;
+        let findings = destination.check(&node, &requester, file.clone()).await?;
         if file.parameters.dry_run {
             return Ok(reading::dry_run_report(&findings));
         }
@@ -79,7 +78,7 @@ pub async fn load(
             return Err(invalid(message));
         }
         let mut loaded = Loaded { notices: findings.notices, ..Loaded::default() };
-        let appended = loaded.append(&node, &requester.caller, &destination, file).await;
+        let appended = loaded.append(&node, &requester, &destination, file).await;
         loaded.response(appended)
     });
     Ok(Json(load.await.map_err(Failure::internal)??))
@@ -140,7 +139,7 @@ impl Loaded {
     async fn append(
         &mut self,
         node: &Node,
-        caller: &Caller,
+        by: &ClientContext,
         destination: &Destination,
         file: BodyFile,
     ) -> Result<(), Failure> {
@@ -148,7 +147,7 @@ impl Loaded {
         while let Some((chunk, rest)) = reading::next_chunk(chunks).await? {
             chunks = rest;
             let input = destination.input_of_chunk(chunk);
-            let ack = node.appends.append_waiting(caller, destination.name(), None, input).await;
+            let ack = node.appends.append_waiting(by, destination.name(), None, input).await;
             let ack = ack.map_err(|error| Failure::of_append(&error))?;
             self.event_count += ack.event_count;
             self.dead_letter_count += ack.dead_letter_count;

@@ -175,7 +175,7 @@ impl Connection {
         let caller = self.login.caller.clone().context("the client has not logged in")?;
         self.info.mark_authenticated();
         let (coordinator, version) = (&self.coordinator, header.request_api_version);
-        let by = ClientContext { caller, client: Some(self.info.remote) };
+        let by = ClientContext::new(caller, Some(self.info.remote));
         let topics = &Topics { brokers: Arc::clone(&coordinator.brokers), by };
         let context = (coordinator.as_ref(), topics);
         let response = match request {

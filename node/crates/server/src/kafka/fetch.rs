@@ -101,12 +101,7 @@ impl Cursors {
                     let key = (served.stream.id, topics::partition(served, asked.partition)?);
                     let open = before.remove(&key).filter(|it| it.reader.present().is_ok());
                     let mut cursor = open.unwrap_or_else(|| Cursor {
-                        reader: PartitionReader::new(
-                            topics.node(),
-                            &topics.by.caller,
-                            served,
-                            key.1,
-                        ),
+                        reader: PartitionReader::new(topics.node(), &topics.by, served, key.1),
                         left: Default::default(),
                         confirmed: None,
                     });

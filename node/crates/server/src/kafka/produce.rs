@@ -131,7 +131,7 @@ impl Sent {
         let (stamp, rows) = (stamp.transpose()?, self.rows(topics, records).await?);
         let (appends, served) = (Arc::clone(&topics.node().appends), Arc::clone(&self.served));
         let rows = RecordRows { partition, stamp, rows, count };
-        let submitted = appends.submit_records(&topics.by.caller, served, rows).await;
+        let submitted = appends.submit_records(&topics.by, served, rows).await;
         Ok(tokio::spawn(async move { appends.acknowledged(submitted, None).await }))
     }
 

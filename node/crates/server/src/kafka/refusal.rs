@@ -59,6 +59,7 @@ impl From<AppendError> for Refusal {
                 InvalidRows::TooManyBytes { .. } | InvalidRows::TooManyEvents { .. },
             ) => Code::MessageTooLarge,
             AppendError::Invalid(_) => Code::InvalidRecord,
+            AppendError::Denied { .. } => Code::TopicAuthorizationFailed,
             // Every client retries this code, and knows that nothing was appended.
             AppendError::Busy { .. }
             | AppendError::OverQuota { .. }

@@ -17,7 +17,6 @@ mod traces;
 
 use std::sync::Arc;
 
-use alluvium_core::meta::access::caller::Caller;
 use alluvium_formats::rows::BATCH_BYTES_MAX;
 use alluvium_proto::opentelemetry::collector::logs::v1 as logs_wire;
 use alluvium_proto::opentelemetry::collector::logs::v1::logs_service_server::LogsService;
@@ -84,15 +83,7 @@ impl OtlpService {
         writable(node, &requester, stream.to_owned()).await?;
         node.appends.stream(stream).await.map_err(|error| export_status(&error))?;
         let (lines, rejected) = (Vec::new(), Rejected::default());
-        Ok(Export {
-            node,
-            by: requester.caller,
-            stream,
-            lines,
-            byte_count: 0,
-            rejected,
-            notice: None,
-        })
+        Ok(Export { node, by: requester, stream, lines, byte_count: 0, rejected, notice: None })
     }
 }
 
@@ -195,7 +186,7 @@ impl TraceService for OtlpService {
 /// An export request that is being appended to its stream.
 struct Export<'a> {
     node: &'a Node,
-    by: Caller,
+    by: ClientContext,
     stream: &'static str,
     /// The buffered rows as NDJSON.
     lines: Vec<u8>,
@@ -269,8 +260,9 @@ impl Export<'_> {
 
     async fn append(&mut self) -> Result<(), Status> {
         let rows = ClientRows::Json(std::mem::take(&mut self.lines).into());
-        let (caller, stream, routing) = (&self.by, self.stream, Routing::Forward);
-        let request = AppendRequest { caller, stream, stamp: None, rows, routing };
+        let routing = Routing::Forward;
+        let request =
+            AppendRequest { by: &self.by, stream: self.stream, stamp: None, rows, routing };
         let outcome = self.node.appends.append(request).await;
         let ack = outcome.map_err(|error| status::export_status(status::here_status(&error)))?;
         self.notice = self.notice.take().or(ack.notices.into_iter().next());

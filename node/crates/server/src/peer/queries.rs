@@ -64,7 +64,7 @@ mod tests {
     fn a_listed_query_keeps_its_caller() {
         for caller in [Caller::Role("ann".into()), Caller::Unrestricted] {
             let statements: Arc<StatementRegistry> = Arc::default();
-            let requester = ClientContext { caller: caller.clone(), client: None };
+            let requester = ClientContext::new(caller.clone(), None);
             let _place = statements.admit("SELECT 1", Protocol::Grpc, &requester, None).unwrap();
             let row = query_from_proto(query_to_proto(rows(NodeId(3), &statements).remove(0)));
             assert_eq!((row.caller, row.id.as_str()), (caller, "3-1"));
@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn another_node_stops_what_its_caller_may_stop() {
         let statements: Arc<StatementRegistry> = Arc::default();
-        let requester = ClientContext { caller: Caller::Role("ann".into()), client: None };
+        let requester = ClientContext::new(Caller::Role("ann".into()), None);
         let _place = statements.admit("SELECT 1", Protocol::Grpc, &requester, None).unwrap();
         let number = statements.running()[0].0;
         let request = |number, role: Option<&str>| {

@@ -17,7 +17,8 @@ use alluvium_runtime::ingest::ClientRows;
 use alluvium_runtime::ingest::streams::ServedStream;
 use arrow::record_batch::RecordBatch;
 
-use super::AppendService;
+use super::{AppendService, EngineSource};
+use crate::client::ClientContext;
 
 /// The largest input whose expressions are evaluated on the caller's thread. A larger one could
 /// hold up the other requests of that thread for milliseconds.
@@ -39,12 +40,14 @@ pub struct Input {
     pub dead_letters: Option<String>,
     /// The position that dead letters record for each row. If empty, rows are counted from 1.
     pub positions: Vec<u64>,
+    /// True for rows that the node keeps about a client. Only the client's quota applies to them.
+    pub is_internal: bool,
 }
 
 impl From<ClientRows> for Input {
     fn from(rows: ClientRows) -> Input {
         let (bad, source, positions) = Default::default();
-        Input { rows, bad, source, dead_letters: None, positions }
+        Input { rows, bad, source, dead_letters: None, positions, is_internal: false }
     }
 }
 
@@ -85,6 +88,7 @@ impl AppendService {
     /// bad rows, even if the stream has no dead-letter table.
     pub async fn check(
         &self,
+        by: &ClientContext,
         stream: &str,
         input: impl Into<Input>,
     ) -> Result<Sifted, AppendError> {
@@ -95,7 +99,7 @@ impl AppendService {
             let policy = InputPolicy { unknown_fields: UnknownFields::Ignore, dead_letters: None };
             schema = schema.with_input(policy).expect("ignoring fields needs no column");
         }
-        let mut sifted = self.sift(&served, schema, &input.rows, true).await?;
+        let mut sifted = self.sift(by, &served, schema, &input.rows, true).await?;
         sifted.bad.extend(input.bad);
         sifted.bad.sort_by_key(|bad| bad.position);
         Ok(sifted)
@@ -104,10 +108,11 @@ impl AppendService {
     /// Returns the good and the bad rows, and the version of the stream that they fit.
     pub(super) async fn fit(
         &self,
+        by: &ClientContext,
         mut served: Arc<ServedStream>,
         input: &Input,
     ) -> Result<(Arc<ServedStream>, Sifted), AppendError> {
-        let mut outcome = self.read(&served, input).await;
+        let mut outcome = self.read(by, &served, input).await;
         for attempt in 0..REREADS_MAX {
             if !is_due_to_columns(&outcome) {
                 break;
@@ -118,7 +123,7 @@ impl AppendService {
             }
             let Some(newer) = newer else { break };
             served = newer;
-            outcome = self.read(&served, input).await;
+            outcome = self.read(by, &served, input).await;
         }
         let mut sifted = outcome?;
         for bad in &mut sifted.bad {
@@ -145,22 +150,28 @@ impl AppendService {
         (present.stream.definition != served.stream.definition).then_some(present)
     }
 
-    async fn read(&self, served: &ServedStream, input: &Input) -> Result<Sifted, AppendError> {
+    async fn read(
+        &self,
+        by: &ClientContext,
+        served: &ServedStream,
+        input: &Input,
+    ) -> Result<Sifted, AppendError> {
         let (schema, has_table) = (&served.stream.definition.schema, input.table(served).is_some());
         if has_table || !rows::is_direct(schema) {
-            return self.sift(served, schema.clone(), &input.rows, has_table).await;
+            return self.sift(by, served, schema.clone(), &input.rows, has_table).await;
         }
         Ok(Sifted { batch: input.rows.decode(served)?, bad: Vec::new(), source: None })
     }
 
     async fn sift(
         &self,
+        by: &ClientContext,
         served: &ServedStream,
         schema: StreamSchema,
         rows: &ClientRows,
         keeps_going: bool,
     ) -> Result<Sifted, AppendError> {
-        let computed = self.engine()?.computed_columns(&served.stream).map_err(refusal)?;
+        let computed = self.engine_of(by)?.computed_columns(&served.stream).map_err(refusal)?;
         let (rows, is_inline) = (rows.clone(), rows.byte_count() <= INLINE_BYTES_MAX);
         let sift = move || {
             let intake = Intake::new(&schema).computing(computed.as_ref());
@@ -216,8 +227,16 @@ impl AppendService {
     }
 
     pub(crate) fn engine(&self) -> Result<Engine, AppendError> {
-        let source = self.engines.get().and_then(Weak::upgrade);
-        Ok(source.ok_or(AppendError::Stopping)?.unrestricted_engine())
+        Ok(self.source()?.unrestricted_engine())
+    }
+
+    /// Returns the engine with the privileges and settings of a client.
+    pub(super) fn engine_of(&self, by: &ClientContext) -> Result<Engine, AppendError> {
+        Ok(self.engine()?.for_session(by.caller.clone(), Arc::clone(&by.settings)))
+    }
+
+    pub(super) fn source(&self) -> Result<Arc<dyn EngineSource>, AppendError> {
+        self.engines.get().and_then(Weak::upgrade).ok_or(AppendError::Stopping)
     }
 }
 

@@ -11,9 +11,11 @@
 //! | [`submit`](AppendService::submit) | waits; the ack follows later | gRPC `AppendStream` |
 //! | [`submit_records`](AppendService::submit_records) | the same | Kafka's Produce |
 //!
-//! The caller checks privileges first, because each protocol reports a refusal in its own way.
+//! The caller checks first that the client may add rows, because each protocol reports that refusal
+//! in its own way. What depends on the rows is checked here (`guard`).
 
 mod dead_letters;
+mod guard;
 mod intake;
 mod patience;
 pub mod producers;
@@ -29,28 +31,37 @@ use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::partition::ProducerSequence;
 use alluvium_core::stream::Stream;
 use alluvium_formats::rows::{self, BadRow, Sifted};
+use alluvium_query::rights::Rights;
 use alluvium_query::{Engine, SqlError};
 use alluvium_runtime::error::{AppendError, RETRY_AFTER};
 use alluvium_runtime::ingest::streams::{NotLocalOwner, ServedStream, Streams};
 use alluvium_runtime::ingest::{
-    AppendAck, ClientRows, Ingest, LocalAppendError, PendingAppend, SMALL_BYTES_MAX, SmallRows,
+    AppendAck, ClientRows, Ingest, LocalAppendError, SMALL_BYTES_MAX, SmallRows,
 };
 use alluvium_runtime::meta::MetaHandle;
 use alluvium_runtime::partition::Permit;
 use arrow::record_batch::RecordBatch;
 
 use self::dead_letters::{Letters, Receipt};
+use self::guard::HandedOver;
 use self::intake::names_a_column;
 use self::patience::Patience;
 use self::producers::OpenProducers;
+use crate::client::ClientContext;
 
 pub use self::intake::Input;
 pub use self::records::{RecordRows, bad_record};
 
-/// Supplies the SQL engine that computes and adds columns.
+/// Supplies the SQL engine that computes and adds columns, and the privileges of clients.
 pub trait EngineSource: std::fmt::Debug + Send + Sync {
     /// Returns an engine whose statements are not subject to privileges.
     fn unrestricted_engine(&self) -> Engine;
+
+    /// Returns the current privileges of a caller.
+    fn rights(&self, caller: &Caller) -> Rights;
+
+    /// Records in the audit log that a batch was denied.
+    fn record_denial(&self, by: &ClientContext, stream: &str, reason: &str);
 }
 
 /// Appends batches to streams on behalf of clients and of the node itself.
@@ -72,8 +83,8 @@ pub struct AppendService {
 /// One batch from a client.
 #[derive(Debug)]
 pub struct AppendRequest<'a> {
-    /// The user whose quota the batch counts against.
-    pub caller: &'a Caller,
+    /// The client, whose quota and row policies apply.
+    pub by: &'a ClientContext,
     /// The name of the stream.
     pub stream: &'a str,
     /// The producer and sequence number that make a retry idempotent, if the client sent them.
@@ -103,7 +114,7 @@ pub struct Submitted {
 /// A batch whose bad rows are durable, and whose good rows are with their partitions.
 #[derive(Debug)]
 struct Dispatched {
-    good: PendingAppend,
+    good: HandedOver,
     bad: Option<Receipt>,
 }
 
@@ -167,12 +178,13 @@ impl AppendService {
         mut served: Arc<ServedStream>,
         request: AppendRequest<'_>,
     ) -> Result<AppendAck, LocalAppendError> {
-        let AppendRequest { caller, stamp, rows, routing, .. } = request;
+        let AppendRequest { by, stamp, rows, routing, .. } = request;
         let may_share = stamp.is_none()
             && routing == Routing::Forward
-            && rows::is_direct(&served.stream.definition.schema);
+            && rows::is_direct(&served.stream.definition.schema)
+            && !self.is_restricted(by, &served.stream)?;
         if let Some(small) = rows.small().filter(|_| may_share) {
-            let permit = self.ingest.admit(caller, rows.byte_count())?;
+            let permit = self.ingest.admit(&by.user(), rows.byte_count())?;
             served = match self.ingest.append_small(&served, small, permit).await {
                 Err(error) if names_a_column(&error) => {
                     Box::pin(self.caught_up(&served)).await.ok_or(error)?
@@ -180,9 +192,10 @@ impl AppendService {
                 outcome => return Ok(outcome?),
             };
         }
-        let permit = Arc::new(self.ingest.admit(caller, rows.byte_count())?);
+        let permit = Arc::new(self.ingest.admit(&by.user(), rows.byte_count())?);
         let input = Input::from(rows);
-        let dispatched = Box::pin(self.dispatch(served, stamp, &input, routing, permit)).await?;
+        let dispatched =
+            Box::pin(self.dispatch(by, served, stamp, &input, routing, permit)).await?;
         Ok(dispatched.acknowledged(None).await?)
     }
 
@@ -191,7 +204,7 @@ impl AppendService {
     /// finds no memory for several seconds fails with [`AppendError::Busy`].
     pub async fn append_waiting(
         &self,
-        caller: &Caller,
+        by: &ClientContext,
         stream: &str,
         stamp: Option<ProducerSequence>,
         input: impl Into<Input>,
@@ -202,11 +215,11 @@ impl AppendService {
         let mut patience = Patience::new(self.wait_max);
         loop {
             let is_late = self.wait_max < watch.elapsed();
-            match self.ingest.admit_waiting(caller, byte_count).await {
+            match self.ingest.admit_waiting(&by.user(), byte_count).await {
                 Ok(permit) => {
                     let pending = async {
                         let served = self.known_stream(stream)?;
-                        self.dispatch(served, stamp, &input, Routing::Forward, permit).await
+                        self.dispatch(by, served, stamp, &input, Routing::Forward, permit).await
                     };
                     let pending = pending.await.map_err(forwarded);
                     let outcome = self.acknowledged(Submitted { pending, watch }, None).await;
@@ -231,13 +244,14 @@ impl AppendService {
         request: AppendRequest<'_>,
         byte_count: usize,
     ) -> Result<Submitted, NotLocalOwner> {
-        let AppendRequest { caller, stream, stamp, rows, routing } = request;
+        let AppendRequest { by, stream, stamp, rows, routing } = request;
         let watch = Stopwatch::start();
         let pending = async {
             self.stream(stream).await?;
-            let permit = self.ingest.admit_waiting(caller, byte_count).await?;
+            let permit = self.ingest.admit_waiting(&by.user(), byte_count).await?;
             // The stream may have changed during the wait.
-            self.dispatch(self.known_stream(stream)?, stamp, &rows.into(), routing, permit).await
+            self.dispatch(by, self.known_stream(stream)?, stamp, &rows.into(), routing, permit)
+                .await
         };
         match pending.await {
             Ok(pending) => Ok(Submitted { pending: Ok(pending), watch }),
@@ -249,13 +263,19 @@ impl AppendService {
     /// Fits a batch to its stream, writes its bad rows, and hands the others to their partitions.
     async fn dispatch(
         &self,
+        by: &ClientContext,
         served: Arc<ServedStream>,
         stamp: Option<ProducerSequence>,
         input: &Input,
         routing: Routing,
         permit: Permit,
     ) -> Result<Dispatched, LocalAppendError> {
-        let (served, Sifted { batch, bad, source }) = self.fit(served, input).await?;
+        let (served, Sifted { batch, bad, source }) = self.fit(by, served, input).await?;
+        let (batch, settlement) = if input.is_internal {
+            (batch, None)
+        } else {
+            self.guard(by, &served, stamp, batch).await?
+        };
         let split = match routing {
             Routing::Forward => self.ingest.split(Arc::clone(&served), stamp, batch),
             Routing::LocalOnly => self.ingest.split_here(Arc::clone(&served), stamp, batch)?,
@@ -267,11 +287,13 @@ impl AppendService {
             let letters = Letters { stream: &served, table, source: &source, stamp, rows: &bad };
             receipt = Some(Box::pin(self.write_dead_letters(letters, &permit)).await?);
         }
-        Ok(Dispatched { good: split.hand_over(permit)?, bad: receipt })
+        let good = HandedOver::of(split.hand_over(permit)?, settlement).await;
+        Ok(Dispatched { good, bad: receipt })
     }
 
     /// Waits for the outcome of a submitted batch. `previous` is the batch that the same client
-    /// had acknowledged just before it; see [`PendingAppend::acknowledged`].
+    /// had acknowledged just before it; see
+    /// [`alluvium_runtime::ingest::PendingAppend::acknowledged`].
     pub async fn acknowledged(
         &self,
         submitted: Submitted,
@@ -292,8 +314,8 @@ impl AppendService {
         stream: &str,
         rows: ClientRows,
     ) -> Result<AppendAck, AppendError> {
-        let (caller, routing) = (&Caller::Unrestricted, Routing::Forward);
-        let request = AppendRequest { caller, stream, stamp: None, rows, routing };
+        let by = &ClientContext::new(Caller::Unrestricted, None);
+        let request = AppendRequest { by, stream, stamp: None, rows, routing: Routing::Forward };
         self.append_to(self.known_stream(stream)?, request).await.map_err(forwarded)
     }
 
@@ -414,6 +436,7 @@ pub fn sql_error(error: AppendError) -> SqlError {
     match error {
         AppendError::UnknownStream { .. } => SqlError::NotFound { reason },
         AppendError::Invalid(_) => SqlError::InvalidArgument { reason },
+        AppendError::Denied { .. } => SqlError::Denied { reason },
         AppendError::Busy { .. } | AppendError::OverQuota { .. } | AppendError::DiskFull => {
             SqlError::ResourceExhausted { reason, retry_after: None }
         }
@@ -442,6 +465,7 @@ fn is_transient(appended: &Result<AppendAck, AppendError>) -> bool {
         | Err(
             AppendError::UnknownStream { .. }
             | AppendError::Invalid(_)
+            | AppendError::Denied { .. }
             | AppendError::OverQuota { .. }
             | AppendError::DiskFull
             | AppendError::Damaged { .. }

@@ -11,7 +11,6 @@
 use std::collections::BTreeMap;
 
 use alluvium_core::ids::{Epoch, ProducerId, Sequence};
-use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::{MetaCommand, MetaOutcome, check_producer_name, is_anonymous_producer};
 use alluvium_core::partition::{
     NO_EPOCH, ProducerSequence, ProducerState, is_partially_expired, resume_range,
@@ -22,6 +21,7 @@ use alluvium_runtime::ingest::streams::ServedStream;
 use parking_lot::Mutex;
 
 use super::{AppendService, Input};
+use crate::client::ClientContext;
 
 /// The maximum number of cached producers. A full cache is cleared, and its producers are reopened
 /// on their next use.
@@ -116,7 +116,7 @@ impl AppendService {
     /// Appends a named producer's batch exactly once, however often the client sends it.
     pub async fn append_as_producer(
         &self,
-        caller: &Caller,
+        by: &ClientContext,
         (name, sequence): (&str, Sequence),
         stream: &str,
         input: impl Into<Input>,
@@ -137,7 +137,7 @@ impl AppendService {
                 sequence,
                 position: 0,
             };
-            let outcome = self.append_waiting(caller, stream, Some(stamp), input.clone()).await;
+            let outcome = self.append_waiting(by, stream, Some(stamp), input.clone()).await;
             if just_opened || !self.is_stale(&key, producer.id, &outcome).await {
                 return Ok(outcome?);
             }

@@ -4,15 +4,16 @@ use std::sync::Arc;
 
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::PartitionNumber;
-use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::partition::ProducerSequence;
 use alluvium_formats::rows::BadRow;
 use alluvium_runtime::error::AppendError;
 use alluvium_runtime::ingest::ClientRows;
 use alluvium_runtime::ingest::streams::ServedStream;
 
+use super::guard::HandedOver;
 use super::intake::refusal;
 use super::{AppendService, Dispatched, Input, Submitted};
+use crate::client::ClientContext;
 
 /// The rows of one batch of records.
 #[derive(Debug)]
@@ -32,22 +33,24 @@ impl AppendService {
     /// records from the first, so no row may be set aside: a bad one refuses the batch.
     pub async fn submit_records(
         &self,
-        caller: &Caller,
+        by: &ClientContext,
         served: Arc<ServedStream>,
         RecordRows { partition, stamp, rows, count }: RecordRows,
     ) -> Submitted {
         let watch = Stopwatch::start();
         let pending = async {
-            let permit = self.admit_patiently(caller, rows.byte_count()).await?;
-            let (served, sifted) = self.fit(served, &Input::from(rows)).await?;
+            let permit = self.admit_patiently(&by.user(), rows.byte_count()).await?;
+            let (served, sifted) = self.fit(by, served, &Input::from(rows)).await?;
             if let Some(bad) = sifted.bad.first() {
                 return Err(bad_record(bad.position - 1, bad));
             }
             if sifted.batch.num_rows() != count {
                 return Err(refusal("the value of a record has more than one JSON object"));
             }
-            let split = self.ingest.split_at(served, stamp, sifted.batch, partition);
-            Ok(Dispatched { good: split.hand_over(permit)?, bad: None })
+            let (batch, settlement) = self.guard(by, &served, stamp, sifted.batch).await?;
+            let split = self.ingest.split_at(served, stamp, batch, partition);
+            let good = HandedOver::of(split.hand_over(permit)?, settlement).await;
+            Ok(Dispatched { good, bad: None })
         };
         Submitted { pending: pending.await, watch }
     }

@@ -10,7 +10,7 @@ pub enum Rule {
     Open,
     /// Any authenticated user.
     User,
-    /// `SELECT` on the named stream, or on the named view with no rows hidden by a policy.
+    /// `SELECT` on the named stream or view.
     Select,
     /// `INSERT` on the destination stream.
     Insert,

@@ -12,6 +12,7 @@ use arrow::datatypes::{DataType, Field, Schema};
 use super::task::{Result, Task};
 use crate::append::Input;
 use crate::append::producers::ProducerEpoch;
+use crate::client::ClientContext;
 
 pub(super) struct Writer<'a> {
     task: &'a Task,
@@ -93,7 +94,8 @@ impl<'a> Writer<'a> {
         let ProducerEpoch { id, epoch, next, .. } = self.producer;
         let stamp = ProducerSequence { producer: id, epoch, sequence: next, position };
         let appends = &self.task.node.appends;
-        Box::pin(appends.append_waiting(&self.task.caller, self.stream, Some(stamp), rows)).await?;
+        let owner = ClientContext::new(self.task.caller.clone(), None);
+        Box::pin(appends.append_waiting(&owner, self.stream, Some(stamp), rows)).await?;
         (self.producer.next, self.producer.position) = (next.next(), position);
         Ok(())
     }

@@ -20,12 +20,14 @@ use alluvium_base::config::Limits;
 use alluvium_base::metrics::Metrics;
 use alluvium_connectors::{Connectors, TierClient};
 use alluvium_core::ids::{GroupId, NodeId};
-use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::access::decide::Refused;
+use alluvium_core::meta::access::{Privilege, RowsVisible};
 use alluvium_core::meta::locality;
 use alluvium_core::meta::version::NEWEST_VERSION;
 use alluvium_net::tls::Tls;
+use alluvium_query::SqlError;
+use alluvium_query::rights::Rights;
 use alluvium_runtime::cluster::risk::{self, ReplicationProgress, Risk};
 use alluvium_runtime::cluster::{Cluster, ClusterSnapshot};
 use alluvium_runtime::ingest::streams::Streams;
@@ -40,6 +42,7 @@ use crate::auth::Authenticator;
 use crate::client::ClientContext;
 use crate::read::ends::RemoteEnds;
 use crate::statement::StatementService;
+use crate::view::VisibleRows;
 use crate::view::node_reader::NodeViewReader;
 
 /// The interval at which a subscriber's privileges are rechecked.
@@ -155,41 +158,41 @@ impl Node {
         refused
     }
 
-    /// Checks that the client may read all rows of a view. Reads that bypass SQL require this,
-    /// because only the SQL engine applies row-level policies.
-    pub async fn check_all_rows_visible(
+    /// Checks that the client may read a view or table without SQL, and returns the rows that its
+    /// row policies allow.
+    pub async fn visible_rows(
         &self,
         by: &ClientContext,
         view: &str,
-    ) -> Result<(), String> {
-        // Fast path: `sees_all` implies the `SELECT` privilege.
-        if self.guard.rights(&by.caller).sees_all(view) {
-            return Ok(());
+    ) -> Result<VisibleRows, SqlError> {
+        let mut rights = self.guard.rights(&by.caller);
+        if !rights.sees(view) {
+            self.allowed(by, Privilege::Select, view).await?;
+            rights = self.guard.rights(&by.caller);
+            rights.on_table(Privilege::Select, view)?;
         }
-        let allowed = self.allowed(by, Privilege::Select, view).await;
-        allowed.map_err(|refused| refused.to_string())?;
-        if self.guard.rights(&by.caller).sees_all(view) {
-            return Ok(());
+        let allowed = rights.rows(view);
+        if allowed == RowsVisible::All {
+            return Ok(VisibleRows { allowed, filter: None });
         }
-        let refused =
-            "permission denied: a policy hides rows of this view from you; ask for it by SQL";
-        let action = Privilege::Select.to_string();
-        self.guard.audit().table_refused(by, &action, view, refused.into());
-        Err(refused.into())
+        let filter = self.statements.engine_of(by).row_filter(view, &allowed).await?;
+        Ok(VisibleRows { allowed, filter: filter.map(Arc::new) })
     }
 
-    /// Completes when a subscriber loses the right to read all rows of a view.
-    pub async fn revoked(&self, caller: &Caller, view: &str) {
+    /// Completes when a subscriber loses the right to read a view, or its policies stop being those
+    /// that gave it `allowed`.
+    pub async fn revoked(&self, caller: &Caller, view: &str, allowed: &RowsVisible) {
         if *caller == Caller::Unrestricted {
             return std::future::pending().await;
         }
-        while self.guard.rights(caller).sees_all(view) {
+        let is_unchanged = |rights: Rights| rights.sees(view) && rights.rows(view) == *allowed;
+        while is_unchanged(self.guard.rights(caller)) {
             tokio::time::sleep(REVOKED_POLL).await;
         }
     }
 
     /// Completes when the node shuts down, which waits for that, or [`Node::revoked`] completes.
-    pub async fn ends_subscription(&self, caller: &Caller, view: &str) {
+    pub async fn ends_subscription(&self, caller: &Caller, view: &str, allowed: &RowsVisible) {
         let stopping = async {
             while !self.is_stopping() {
                 tokio::time::sleep(STOPPING_POLL).await;
@@ -197,7 +200,7 @@ impl Node {
         };
         tokio::select! {
             () = stopping => {}
-            () = self.revoked(caller, view) => {}
+            () = self.revoked(caller, view, allowed) => {}
         }
     }
 

@@ -160,7 +160,7 @@ mod tests {
     use crate::statement::registry::StatementState;
 
     fn requester(caller: Caller) -> ClientContext {
-        ClientContext { caller, client: "127.0.0.1:4711".parse().ok() }
+        ClientContext::new(caller, "127.0.0.1:4711".parse().ok())
     }
 
     #[test]

@@ -129,6 +129,7 @@ fn append_error(error: AppendError) -> HostError {
     match error {
         AppendError::UnknownStream { name } => HostError::UnknownStream { name },
         AppendError::Invalid(_)
+        | AppendError::Denied { .. }
         | AppendError::Fenced { .. }
         | AppendError::OutOfSequence { .. } => HostError::Invalid { reason },
         AppendError::Busy { .. } => HostError::Busy { reason, retry_after: RETRY_AFTER },

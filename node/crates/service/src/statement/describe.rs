@@ -80,7 +80,7 @@ mod tests {
     #[tokio::test]
     async fn planning_times_out_and_can_be_cancelled() {
         let statements: Arc<StatementRegistry> = Arc::default();
-        let requester = ClientContext { caller: Caller::Unrestricted, client: None };
+        let requester = ClientContext::new(Caller::Unrestricted, None);
         let place = statements.admit("SELECT 1", Protocol::Postgres, &requester, None).unwrap();
         assert_eq!(with_deadline(&place, None, async { Ok(7) }).await.unwrap(), 7);
         let endless = std::future::pending::<Result<(), SqlError>>;

@@ -27,7 +27,7 @@ use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::Frontier;
 use alluvium_query::host::Freshness;
-use alluvium_query::settings::SessionSettings;
+use alluvium_query::rights::Rights;
 use alluvium_query::{Engine, Parameter, SqlError};
 use alluvium_runtime::ingest::streams::Streams;
 use arrow::datatypes::{Field, Schema, SchemaRef};
@@ -95,8 +95,6 @@ pub struct StatementRequest {
     pub protocol: Protocol,
     /// The client that sent the request.
     pub requester: ClientContext,
-    /// The settings of the client's session.
-    pub settings: Arc<SessionSettings>,
 }
 
 impl StatementRequest {
@@ -115,7 +113,6 @@ impl StatementRequest {
             exact_schema: false,
             protocol,
             requester,
-            settings: Arc::default(),
         }
     }
 }
@@ -161,6 +158,14 @@ impl EngineSource for StatementService {
     fn unrestricted_engine(&self) -> Engine {
         self.engine(&Caller::Unrestricted)
     }
+
+    fn rights(&self, caller: &Caller) -> Rights {
+        self.guard.rights(caller)
+    }
+
+    fn record_denial(&self, by: &ClientContext, stream: &str, reason: &str) {
+        self.guard.audit().table_refused(by, "INSERT", stream, reason.to_owned());
+    }
 }
 
 impl StatementService {
@@ -184,7 +189,12 @@ impl StatementService {
 
     /// Returns the SQL engine with the privileges and settings of a request.
     pub fn engine_for(&self, asked: &StatementRequest) -> Engine {
-        self.engine.for_session(asked.requester.caller.clone(), Arc::clone(&asked.settings))
+        self.engine_of(&asked.requester)
+    }
+
+    /// Returns the SQL engine with the privileges and settings of a client.
+    pub fn engine_of(&self, by: &ClientContext) -> Engine {
+        self.engine.for_session(by.caller.clone(), Arc::clone(&by.settings))
     }
 
     /// Registers a statement as running, unless the node's limit or the user's quota is reached.
@@ -194,8 +204,9 @@ impl StatementService {
         protocol: Protocol,
         requester: &ClientContext,
     ) -> Result<StatementPermit, StatementError> {
-        let queries_max = self.guard.rights(&requester.caller).quota(Quota::Queries);
-        self.registry.admit(sql, protocol, requester, queries_max)
+        let user = ClientContext::new(requester.user(), requester.client);
+        let queries_max = self.guard.rights(&user.caller).quota(Quota::Queries);
+        self.registry.admit(sql, protocol, &user, queries_max)
     }
 
     /// Starts a statement and returns once the columns of its result are known.

@@ -24,7 +24,8 @@ use serde_json::{Value, json};
 
 use super::position::check_frontier;
 use super::reader::held_offsets;
-use crate::append::{AppendService, sql_error};
+use crate::append::{AppendService, Input, sql_error};
+use crate::client::ClientContext;
 use crate::node::Node;
 use crate::view::Begin;
 
@@ -248,7 +249,9 @@ impl<'a> Consumers<'a> {
             row.to_string()
         });
         let rows = ClientRows::Json(String::from_iter(lines).into());
-        let appended = Box::pin(self.appends.append_waiting(&by.caller, table.0, None, rows)).await;
+        let rows = Input { is_internal: true, ..Input::from(rows) };
+        let owner = ClientContext::new(by.caller.clone(), None);
+        let appended = Box::pin(self.appends.append_waiting(&owner, table.0, None, rows)).await;
         appended.map(drop).map_err(sql_error)
     }
 

@@ -162,7 +162,7 @@ pub async fn subscribe(
     let compile = || node.view_reader.condition(&schema, condition);
     let condition = (!condition.is_empty()).then(compile).transpose()?;
     let frontier = Box::pin(start(node, &by.caller, &served, &request)).await?;
-    let reader = |(number, _)| PartitionReader::new(node, &by.caller, &served, number);
+    let reader = |(number, _)| PartitionReader::new(node, by, &served, number);
     let (sender, messages) = mpsc::channel(1);
     let mut follower = Follower {
         node: Arc::clone(node),

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::meta::access::Privilege;
-use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::columns::log_schema;
 use alluvium_formats::rows::own_bytes;
@@ -24,6 +23,7 @@ use arrow::datatypes::{Schema, SchemaRef};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::client::ClientContext;
 use crate::node::Node;
 use crate::read::read_error;
 
@@ -37,7 +37,7 @@ const READ_BYTES: usize = 1 << 20;
 /// A reader of one partition, with the privileges of a caller.
 pub struct PartitionReader {
     node: Arc<Node>,
-    caller: Caller,
+    by: ClientContext,
     /// The version of the stream whose columns are read.
     served: Arc<ServedStream>,
     schema: SchemaRef,
@@ -96,13 +96,13 @@ impl PartitionReader {
     /// Creates a reader. The stream must have the partition.
     pub fn new(
         node: &Arc<Node>,
-        caller: &Caller,
+        by: &ClientContext,
         served: &Arc<ServedStream>,
         partition: PartitionNumber,
     ) -> PartitionReader {
         PartitionReader {
             node: Arc::clone(node),
-            caller: caller.clone(),
+            by: by.clone(),
             served: Arc::clone(served),
             schema: event_schema(served),
             partition,
@@ -185,7 +185,7 @@ impl PartitionReader {
         if held.end <= first {
             return Ok(Read::Pending);
         }
-        let (present, rights) = (self.present()?, self.node.guard.rights(&self.caller));
+        let (present, rights) = (self.present()?, self.node.guard.rights(&self.by.caller));
         let definition = &present.stream.definition;
         rights.on_table(Privilege::Select, &definition.name)?;
         let is_whole = rights.sees_all(&definition.name) && definition.schema.deleted().is_empty();
@@ -244,7 +244,7 @@ impl PartitionReader {
         );
         let reached =
             Freshness::AtLeast(vec![(*id, Frontier([(self.partition, range.end)].into()))]);
-        let engine = self.node.statements.engine(&self.caller);
+        let engine = self.node.statements.engine_of(&self.by);
         let batches = engine.run(&sql, reached).await?.collect().await?;
         // A query leaves out what retention has deleted, and does not say so.
         let start = held_offsets(present, self.partition).await?.start;

@@ -245,6 +245,17 @@ impl ViewGroups {
         self.encode(&values, groups.num_rows())
     }
 
+    /// Returns a row of the view for each group, in which only the key columns are set.
+    pub(super) fn key_rows(&self, groups: &RecordBatch) -> Result<RecordBatch, EvaluateError> {
+        let fields = self.schema.fields().iter();
+        let columns = fields.zip(&self.shows).map(|(field, group)| match group {
+            Some(group) => cast(groups.column(*group), field.data_type()),
+            None => Ok(arrow::array::new_null_array(field.data_type(), groups.num_rows())),
+        });
+        RecordBatch::try_new(nullable(&self.schema), columns.collect::<Result<_, _>>()?)
+            .map_err(|error| EvaluateError(error.to_string()))
+    }
+
     /// Decodes keys into groups in which all but the key columns are null.
     ///
     /// # Errors

@@ -1,16 +1,19 @@
 //! Looks up the rows of a view or table by key or key prefix.
 
+use std::sync::Arc;
+
 use alluvium_core::stream::Frontier;
 use alluvium_formats::print::{Format, to_text};
 use alluvium_formats::wire;
 use alluvium_query::host::{Freshness, quarantine_notice, quarantined_rows_notice};
-use alluvium_query::{Found, StoredRows};
+use alluvium_query::{Engine, Found, RowFilter, StoredRows};
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 
 use super::groups::{ROWS_MAX, RawKeys, ReadKeys, ViewGroups};
+use super::policy::visible;
 use super::reader::{GroupsRead, ViewAccessError, ViewReader, Wait};
 use super::stored_keys;
 
@@ -32,6 +35,8 @@ pub struct Lookup {
     pub wait: Wait,
     /// True to return the rows as JSON instead of Arrow.
     pub json_rows: bool,
+    /// The filter of the client's row policies, if they hide any rows.
+    pub filter: Option<Arc<RowFilter>>,
 }
 
 /// The result of a lookup.
@@ -55,13 +60,7 @@ pub async fn lookup(
 ) -> Result<LookupResult, ViewAccessError> {
     let (rows, frontier, notice) = match reader.stored(&request.view)? {
         Some((engine, stored)) => {
-            let keys = stored_keys::read((&request.view, &stored), &request.keys)?;
-            let (limits, freshness) = (
-                (request.row_limit(keys.is_prefix)?, 2 * RESULT_BYTES_MAX),
-                freshness(&request.wait, &stored)?,
-            );
-            let Found { rows, mut frontiers, quarantined } =
-                engine.lookup(&stored, (keys.order, keys.values), limits, &freshness).await?;
+            let Found { rows, mut frontiers, quarantined } = find(engine, &stored, request).await?;
             let stream = &stored.streams()[0];
             let frontier =
                 (stream.definition.name.clone(), frontiers.remove(&stream.id).unwrap_or_default());
@@ -81,7 +80,8 @@ pub async fn lookup(
                 reader.read(&view, &request.wait, keys).await?;
             let groups =
                 groups.all().map_err(|it| ViewAccessError::Invalid { reason: it.to_string() })?;
-            let rows = projected(rows(&view, &groups, limit)?, columns.as_deref())?;
+            let rows = rows(&view, &groups, request.filter.as_deref(), limit).await?;
+            let rows = projected(rows, columns.as_deref())?;
             (
                 rows,
                 (view.stream.definition.name.clone(), frontier),
@@ -99,6 +99,30 @@ pub async fn lookup(
         return Err(ViewAccessError::TooLarge { bytes: rows.len() });
     }
     Ok(LookupResult { rows, frontier, notices: Vec::from_iter(notice) })
+}
+
+/// Returns the first visible rows of a table or dataflow that have the requested keys.
+async fn find(
+    engine: &Engine,
+    stored: &StoredRows,
+    request: &Lookup,
+) -> Result<Found, ViewAccessError> {
+    let keys = stored_keys::read((&request.view, stored), &request.keys)?;
+    let limit = request.row_limit(keys.is_prefix)?;
+    let freshness = freshness(&request.wait, stored)?;
+    // Hidden rows do not count, so the read grows until it has enough or exceeds its bytes.
+    let mut read_max = limit;
+    loop {
+        let wanted = (keys.order, keys.values.clone());
+        let found =
+            engine.lookup(stored, wanted, (read_max, 2 * RESULT_BYTES_MAX), &freshness).await?;
+        let is_complete = found.rows.num_rows() < read_max;
+        let rows = visible(request.filter.as_deref(), found.rows).await?;
+        if is_complete || limit <= rows.num_rows() {
+            return Ok(Found { rows: rows.slice(0, rows.num_rows().min(limit)), ..found });
+        }
+        read_max = read_max.saturating_mul(8);
+    }
 }
 
 fn freshness(wait: &Wait, rows: &StoredRows) -> Result<Freshness, ViewAccessError> {
@@ -151,9 +175,10 @@ impl Lookup {
     }
 }
 
-fn rows(
+async fn rows(
     view: &ViewGroups,
     groups: &[RecordBatch],
+    filter: Option<&RowFilter>,
     limit: usize,
 ) -> Result<RecordBatch, ViewAccessError> {
     let computed = |reason| ViewAccessError::Computed { view: view.name.clone(), reason };
@@ -163,7 +188,7 @@ fn rows(
         if left == 0 {
             break;
         }
-        let rows = view.rows(groups).map_err(computed)?;
+        let rows = visible(filter, view.rows(groups).map_err(computed)?).await?;
         let rows = rows.slice(0, rows.num_rows().min(left));
         left -= rows.num_rows();
         found.push(rows);

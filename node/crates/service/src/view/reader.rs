@@ -86,6 +86,16 @@ impl GroupsRead {
         };
         rows.map_err(|reason| ViewAccessError::Invalid { reason })
     }
+
+    /// Returns one part of the groups, as the changes that lead to them from nothing.
+    pub(super) async fn changes(&self, part: usize) -> Result<GroupsChanged, ViewAccessError> {
+        Ok(GroupsChanged {
+            groups: self.part(part).await?,
+            removed: Vec::new(),
+            frontier: self.frontier.clone(),
+            watermark: self.watermark,
+        })
+    }
 }
 
 /// The groups that changed after a frontier.

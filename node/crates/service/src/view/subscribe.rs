@@ -13,13 +13,15 @@ use std::time::Duration;
 use alluvium_core::stream::Frontier;
 use arrow::datatypes::SchemaRef;
 
+use alluvium_query::RowFilter;
 use alluvium_query::host::Freshness;
 use alluvium_views::fold::{Evaluate, EvaluateError, Keys};
-use arrow::array::{RecordBatch, new_null_array};
+use arrow::array::RecordBatch;
 
 use super::changes::{Begin, Disconnected, Parts, REMOVE, Sender, Subscribe, UPSERT};
 use super::finality::Finality;
-use super::groups::{ViewGroups, cast, keep, mask};
+use super::groups::{ViewGroups, keep, mask};
+use super::policy::GroupPolicy;
 use super::reader::{GroupsChanged, GroupsRead, ViewAccessError, ViewReader, Wait};
 use super::stored_changes;
 
@@ -32,6 +34,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 struct Subscription {
     view: Arc<ViewGroups>,
+    /// Applied before the condition, which must not see a hidden row.
+    policy: Option<GroupPolicy>,
     condition: Option<Arc<dyn Evaluate>>,
     sender: Sender,
 }
@@ -39,7 +43,17 @@ struct Subscription {
 /// Streams a view's changes until the subscriber disconnects or the view is dropped or replaced. A
 /// [`ViewAccessError`] is sent to `parts` as the last message.
 pub async fn subscribe(reader: &dyn ViewReader, request: &Subscribe, parts: Parts) {
-    let done = begin(reader, request, &parts);
+    subscribe_filtered(reader, request, None, parts).await;
+}
+
+/// Like [`subscribe`], for the rows that pass the filter of a subscriber's row policies.
+pub async fn subscribe_filtered(
+    reader: &dyn ViewReader,
+    request: &Subscribe,
+    filter: Option<Arc<RowFilter>>,
+    parts: Parts,
+) {
+    let done = begin(reader, request, filter, &parts);
     if let Err(error) = done.await {
         // The send fails only if the subscriber is gone.
         let _ = parts.send(Err(error)).await;
@@ -49,6 +63,7 @@ pub async fn subscribe(reader: &dyn ViewReader, request: &Subscribe, parts: Part
 async fn begin(
     reader: &dyn ViewReader,
     request: &Subscribe,
+    filter: Option<Arc<RowFilter>>,
     parts: &Parts,
 ) -> Result<(), ViewAccessError> {
     let condition = |columns: &SchemaRef| match request.condition.trim() {
@@ -57,7 +72,7 @@ async fn begin(
     };
     if let Some((engine, rows)) = reader.stored(&request.view)? {
         let condition = condition(&rows.schema)?;
-        return stored_changes::follow((engine, &rows), request, condition, parts).await;
+        return stored_changes::follow((engine, &rows), request, filter, condition, parts).await;
     }
     let view = reader.groups(&request.view)?;
     if let Some(hidden) = view.hidden_key() {
@@ -66,7 +81,8 @@ async fn begin(
         return Err(ViewAccessError::NeedsSql { name: view.name.clone(), reason });
     }
     let (condition, sender) = (condition(&view.schema)?, Sender::new(view.id, &view.schema, parts));
-    let subscription = Subscription { view, condition, sender };
+    let policy = filter.map(|filter| GroupPolicy::new(filter, &view));
+    let mut subscription = Subscription { view, policy, condition, sender };
     match subscription.follow(reader, &request.from).await? {
         Ok(()) | Err(Disconnected) => Ok(()),
     }
@@ -74,7 +90,7 @@ async fn begin(
 
 impl Subscription {
     async fn follow(
-        &self,
+        &mut self,
         reader: &dyn ViewReader,
         from: &Begin,
     ) -> Result<Result<(), Disconnected>, ViewAccessError> {
@@ -91,12 +107,9 @@ impl Subscription {
         let mut since = match start {
             Start::At(frontier) => frontier,
             Start::With(read) => {
-                let (frontier, watermark, parts) =
-                    (&read.frontier, read.watermark, read.groups.parts());
+                let parts = read.groups.parts();
                 for part in 0..parts {
-                    let (groups, frontier) = (read.part(part).await?, frontier.clone());
-                    let changed =
-                        GroupsChanged { groups, removed: Vec::new(), frontier, watermark };
+                    let changed = read.changes(part).await?;
                     let kind = Published::Snapshot { is_complete: part + 1 == parts };
                     let before = Frontier::default();
                     if self
@@ -128,7 +141,7 @@ impl Subscription {
     /// Sends the changes after `before`, except those held back until they are final. Returns the
     /// frontier from which to poll next.
     async fn publish(
-        &self,
+        &mut self,
         reader: &dyn ViewReader,
         mut changed: GroupsChanged,
         before: &Frontier,
@@ -152,6 +165,9 @@ impl Subscription {
             }
             sent = finality.sent(&changed.frontier);
         }
+        if let Some(policy) = &mut self.policy {
+            policy.restrict(&self.view, &mut changed).await?;
+        }
         let rows = match kind {
             Published::Changes => self.changes(&changed),
             Published::Snapshot { .. } => {
@@ -167,12 +183,27 @@ impl Subscription {
         })
     }
 
-    async fn start(&self, reader: &dyn ViewReader, from: &Begin) -> Result<Start, ViewAccessError> {
+    async fn start(
+        &mut self,
+        reader: &dyn ViewReader,
+        from: &Begin,
+    ) -> Result<Start, ViewAccessError> {
         let latest = Wait::For(Freshness::Linearizable);
+        let remembering = self.policy.as_mut().filter(|policy| policy.remembers_keys());
         match from {
             Begin::Now => {
-                let read = reader.read(&self.view, &latest, Keys::These(Vec::new())).await?;
+                let keys = if remembering.is_some() { Keys::All } else { Keys::These(Vec::new()) };
+                let read = reader.read(&self.view, &latest, keys).await?;
+                if let Some(policy) = remembering {
+                    for part in 0..read.groups.parts() {
+                        policy.restrict(&self.view, &mut read.changes(part).await?).await?;
+                    }
+                }
                 Ok(Start::At(read.frontier))
+            }
+            // Nothing tells which groups the subscriber could see at that frontier.
+            Begin::Frontier { .. } if remembering.is_some() => {
+                Err(ViewAccessError::Forgotten { view: self.view.name.clone() })
             }
             Begin::Snapshot => Ok(Start::With(reader.read(&self.view, &latest, Keys::All).await?)),
             Begin::Frontier { stream, frontier, view } => {
@@ -239,13 +270,11 @@ impl Subscription {
 
     /// Returns removal rows for `groups`, in which only the key columns are set.
     fn removed(&self, groups: &RecordBatch) -> Result<RecordBatch, EvaluateError> {
-        let fields = self.view.schema.fields();
-        let columns = fields.iter().zip(&self.view.shows).map(|(field, group)| match group {
-            Some(group) => cast(groups.column(*group), field.data_type()),
-            None => Ok(new_null_array(field.data_type(), groups.num_rows())),
-        });
-        let columns = columns.collect::<Result<Vec<_>, _>>()?;
-        self.sender.marked(REMOVE, columns, groups.num_rows())
+        self.sender.marked(
+            REMOVE,
+            self.view.key_rows(groups)?.columns().to_vec(),
+            groups.num_rows(),
+        )
     }
 
     fn computed(&self, reason: EvaluateError) -> ViewAccessError {

@@ -11,7 +11,8 @@
 //! verifiers:  iterations u32 | salt bytes | stored key 32 bytes | server key 32 bytes
 //!             | argon2 text
 //! object:     u8: 0 the cluster, 1 a table: name text, 2 a schema: name text
-//! privileges: list of u8: 1 select, 2 insert, 3 create, 4 operate, 5 admin
+//! privileges: list of u8: 1 select, 2 insert, 3 create, 4 operate, 5 admin, 6 append, 7 update,
+//!             8 delete
 //! granted:    u8: 1 privileges | objects: list; 2 roles: texts
 //! ```
 //!
@@ -20,6 +21,14 @@
 //!
 //! ```text
 //! quotas: role count u32 | each, in name order: role text | quotas, as in `super::quotas`
+//! ```
+//!
+//! So are the clauses of policies:
+//!
+//! ```text
+//! policy clauses: for each policy of `access`, in its order: optional clauses
+//! clauses: command u8: 0 all, 1 select, 2 insert, 3 update, 4 delete | optional check text
+//!          | public flag | restrictive flag
 //! ```
 
 use std::collections::BTreeSet;
@@ -30,7 +39,7 @@ use super::verifiers::{
 };
 use super::{
     ADMIN, Access, AccessCommand, CONDITION_BYTES_MAX, Granted, OPERATOR, Object, Policy,
-    Privilege, QuotaChanges, Role, check_privileges, decide, schema_key,
+    PolicyClauses, Privilege, QuotaChanges, Role, RowCommand, check_privileges, decide, schema_key,
 };
 use crate::codec::{Malformed, Reader, Writer};
 use crate::meta::names::check_role_name;
@@ -55,6 +64,7 @@ const KIND_DROP_POLICY: u8 = 7;
 const KIND_SET_OWNER: u8 = 8;
 const KIND_CREATE_LIMITED_ROLE: u8 = 9;
 const KIND_ALTER_LIMITED_ROLE: u8 = 10;
+const KIND_CREATE_POLICY_WITH_CLAUSES: u8 = 11;
 
 /// Returns the kind tag of an access command.
 fn kind_of(command: &AccessCommand) -> u8 {
@@ -66,7 +76,10 @@ fn kind_of(command: &AccessCommand) -> u8 {
         AccessCommand::DropRole { .. } => KIND_DROP_ROLE,
         AccessCommand::Grant { .. } => KIND_GRANT,
         AccessCommand::Revoke { .. } => KIND_REVOKE,
-        AccessCommand::CreatePolicy { .. } => KIND_CREATE_POLICY,
+        AccessCommand::CreatePolicy { policy, .. } if policy.clauses.is_none() => {
+            KIND_CREATE_POLICY
+        }
+        AccessCommand::CreatePolicy { .. } => KIND_CREATE_POLICY_WITH_CLAUSES,
         AccessCommand::DropPolicy { .. } => KIND_DROP_POLICY,
         AccessCommand::SetOwner { .. } => KIND_SET_OWNER,
     }
@@ -156,6 +169,26 @@ pub(in crate::meta) fn decode_quotas(
     Ok(())
 }
 
+pub(in crate::meta) fn encode_policy_clauses(writer: &mut Writer, access: &Access) {
+    for policy in access.policies.values() {
+        writer.flag(policy.clauses.is_some());
+        policy.clauses.iter().for_each(|clauses| encode_clauses(writer, clauses));
+    }
+}
+
+/// Reads the output of [`encode_policy_clauses`].
+pub(in crate::meta) fn decode_policy_clauses(
+    reader: &mut Reader<'_>,
+    access: &mut Access,
+) -> Result<(), Malformed> {
+    for policy in access.policies.values_mut() {
+        if reader.flag()? {
+            policy.clauses = Some(decode_clauses(reader)?);
+        }
+    }
+    Ok(())
+}
+
 fn check(access: &Access, is_table: &dyn Fn(&str) -> bool) -> Result<(), Malformed> {
     let broken = |what: String| Err(Malformed::inconsistent(what));
     for name in [ADMIN, OPERATOR] {
@@ -226,6 +259,7 @@ pub(in crate::meta) fn encode_access_command(writer: &mut Writer, command: &Acce
             writer.text(name);
             writer.text(table);
             encode_policy(writer, policy);
+            policy.clauses.iter().for_each(|clauses| encode_clauses(writer, clauses));
         }
         AccessCommand::DropPolicy { name, table, if_exists } => {
             writer.text(name);
@@ -273,9 +307,13 @@ pub(in crate::meta) fn decode_access_command(
             let granted = decode_granted(reader)?;
             AccessCommand::Revoke { granted, from: decode_texts(reader)? }
         }
-        KIND_CREATE_POLICY => {
+        KIND_CREATE_POLICY | KIND_CREATE_POLICY_WITH_CLAUSES => {
             let (name, table) = (role_name(reader)?, reader.text()?.to_owned());
-            AccessCommand::CreatePolicy { name, table, policy: decode_policy(reader)? }
+            let mut policy = decode_policy(reader)?;
+            if kind == KIND_CREATE_POLICY_WITH_CLAUSES {
+                policy.clauses = Some(decode_clauses(reader)?);
+            }
+            AccessCommand::CreatePolicy { name, table, policy }
         }
         KIND_DROP_POLICY => {
             let (name, table) = (reader.text()?.to_owned(), reader.text()?.to_owned());
@@ -400,6 +438,9 @@ fn encode_privileges(writer: &mut Writer, privileges: &BTreeSet<Privilege>) {
             Privilege::Create => 3,
             Privilege::Operate => 4,
             Privilege::Admin => 5,
+            Privilege::Append => 6,
+            Privilege::Update => 7,
+            Privilege::Delete => 8,
         });
     }
 }
@@ -425,11 +466,43 @@ fn encode_policy(writer: &mut Writer, policy: &Policy) {
 
 fn decode_policy(reader: &mut Reader<'_>) -> Result<Policy, Malformed> {
     let roles = decode_texts(reader)?;
-    let condition = reader.text()?.to_owned();
+    Ok(Policy { roles, condition: decode_condition(reader)?, clauses: None })
+}
+
+fn encode_clauses(writer: &mut Writer, clauses: &PolicyClauses) {
+    writer.u8(match clauses.command {
+        None => 0,
+        Some(RowCommand::Select) => 1,
+        Some(RowCommand::Insert) => 2,
+        Some(RowCommand::Update) => 3,
+        Some(RowCommand::Delete) => 4,
+    });
+    writer.flag(clauses.check.is_some());
+    clauses.check.iter().for_each(|check| writer.text(check));
+    writer.flag(clauses.is_public);
+    writer.flag(clauses.is_restrictive);
+}
+
+fn decode_clauses(reader: &mut Reader<'_>) -> Result<PolicyClauses, Malformed> {
+    let at = reader.position();
+    let command = match reader.u8()? {
+        0 => None,
+        1 => Some(RowCommand::Select),
+        2 => Some(RowCommand::Insert),
+        3 => Some(RowCommand::Update),
+        4 => Some(RowCommand::Delete),
+        found => return unknown("command of a policy", found, at),
+    };
+    let check = if reader.flag()? { Some(decode_condition(reader)?) } else { None };
+    Ok(PolicyClauses { command, check, is_public: reader.flag()?, is_restrictive: reader.flag()? })
+}
+
+fn decode_condition(reader: &mut Reader<'_>) -> Result<String, Malformed> {
+    let condition = reader.text()?;
     if CONDITION_BYTES_MAX < condition.len() {
         return Err(Malformed::inconsistent("the condition of a policy is too long"));
     }
-    Ok(Policy { roles, condition })
+    Ok(condition.to_owned())
 }
 
 fn encode_texts(writer: &mut Writer, texts: &BTreeSet<String>) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Object, Policy, Privilege, QuotaChanges, Verifiers};
+use super::{Object, Policy, Privilege, QuotaChanges, Verifiers, names_a_write};
 
 /// The subject of a `GRANT` or `REVOKE`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,6 +89,22 @@ pub enum AccessCommand {
 }
 
 impl AccessCommand {
+    /// Returns the command's name if it requires [`crate::meta::version::ROW_SECURITY`].
+    pub(in crate::meta) fn needs_row_security(&self) -> Option<&'static str> {
+        match self {
+            AccessCommand::CreatePolicy { policy, .. } if policy.clauses.is_some() => {
+                Some("create policy with AS, FOR, WITH CHECK, PUBLIC or a subquery")
+            }
+            AccessCommand::Grant { granted: Granted::Privileges(privileges, _), .. }
+            | AccessCommand::Revoke { granted: Granted::Privileges(privileges, _), .. }
+                if names_a_write(privileges) =>
+            {
+                Some("grant or revoke APPEND, UPDATE or DELETE")
+            }
+            _ => None,
+        }
+    }
+
     /// Returns true if the command grants or revokes a privilege on a schema.
     pub(in crate::meta) fn names_schema(&self) -> bool {
         let (AccessCommand::Grant { granted, .. } | AccessCommand::Revoke { granted, .. }) = self

@@ -1,4 +1,5 @@
-//! Authorization. All protocols use these pure functions, and no other code decides access.
+//! Authorization. All protocols use these pure functions and those of [`super::policy`], and no
+//! other code decides access.
 //!
 //! Access is denied unless one of these rules allows it:
 //!
@@ -13,7 +14,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{ADMIN, AUDIT, Access, OPERATOR, Object, Privilege, RowsVisible, schema_key};
+use super::{ADMIN, AUDIT, Access, OPERATOR, Object, Privilege, schema_key};
 
 /// A permission error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -77,7 +78,7 @@ pub fn allows(
     object: &Object,
 ) -> Result<(), Refused> {
     let roles = existing(access, role)?;
-    if privilege == Privilege::Insert && is_audit(object) {
+    if Privilege::Insert.satisfies(privilege) && is_audit(object) {
         return Err(Refused::Audit);
     }
     let is_owner = match object {
@@ -87,10 +88,7 @@ pub fn allows(
         }
         Object::Cluster => false,
     };
-    let is_operating = match privilege {
-        Privilege::Operate => roles.contains(OPERATOR),
-        Privilege::Select | Privilege::Insert | Privilege::Create | Privilege::Admin => false,
-    };
+    let is_operating = privilege == Privilege::Operate && roles.contains(OPERATOR);
     let is_granted = has_grant(access, &roles, privilege, object);
     if is_owner || is_operating || is_granted || is_admin(access, role) {
         return Ok(());
@@ -113,19 +111,6 @@ pub fn owns(access: &Access, role: &str, table: &str) -> Result<(), Refused> {
         return Ok(());
     }
     Err(Refused::NotOwner { role: role.to_owned(), table: table.to_owned() })
-}
-
-/// Returns the row filter for a role that may read the table.
-#[must_use]
-pub fn rows_visible(access: &Access, role: &str, table: &str) -> RowsVisible {
-    let of_table = || access.policies.iter().filter(|((of, _), _)| of == table);
-    if of_table().next().is_none() || owns(access, role, table).is_ok() {
-        return RowsVisible::All;
-    }
-    let roles = roles_of(access, role);
-    let mine = of_table()
-        .filter(|(_, policy)| policy.roles.iter().any(|role| roles.contains(role.as_str())));
-    RowsVisible::Where(mine.map(|(_, policy)| policy.condition.clone()).collect())
 }
 
 fn is_audit(object: &Object) -> bool {
@@ -153,5 +138,5 @@ fn has_grant(
         let key = ((*role).to_owned(), object.clone());
         access.grants.get(&key)
     });
-    held.any(|privileges| privileges.contains(&privilege))
+    held.any(|privileges| privileges.iter().any(|granted| granted.satisfies(privilege)))
 }

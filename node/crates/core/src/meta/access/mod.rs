@@ -4,7 +4,8 @@
 //! role inherits the privileges of the roles it is a member of. The catalog never sees passwords:
 //! the node that receives one derives [`Verifiers`] from it.
 //!
-//! [`decide`] authorizes requests, `quotas` defines per-user limits, and `codec` is the encoding.
+//! [`decide`] authorizes requests, [`policy`] limits them to some rows, `quotas` defines per-user
+//! limits, and `codec` is the encoding.
 //!
 //! Invariants:
 //!
@@ -17,22 +18,23 @@ pub mod caller;
 mod codec;
 mod command;
 pub mod decide;
+pub mod policy;
 mod quotas;
-mod rows;
 mod verifiers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::meta::DroppedStream;
+use crate::meta::version::ROW_SECURITY;
 
 pub(super) use codec::{
-    decode_access, decode_access_command, decode_quotas, encode_access, encode_access_command,
-    encode_quotas,
+    decode_access, decode_access_command, decode_policy_clauses, decode_quotas, encode_access,
+    encode_access_command, encode_policy_clauses, encode_quotas,
 };
 pub use command::{AccessCommand, Granted, InvalidAccess};
+pub use policy::{Policy, PolicyClauses, RowCommand, RowsVisible};
 pub use quotas::{Quota, QuotaChanges, RateLimiter};
-pub use rows::RowsVisible;
 pub use verifiers::{ITERATIONS_MAX, ITERATIONS_MIN, KEY_BYTES, SALT_BYTES_MAX, Verifiers};
 
 /// The built-in superuser role.
@@ -48,7 +50,10 @@ pub const AUDIT: &str = "audit";
 pub(super) const SCHEMA_KEY_PREFIX: &str = "schema ";
 
 /// Maximum number of roles. Every node holds all of them in memory and in its checkpoints.
-pub const ROLES_MAX: usize = 10_000;
+pub const ROLES_MAX: usize = 20_000;
+
+/// Maximum number of roles below cluster version [`ROW_SECURITY`].
+const FIRST_ROLES_MAX: usize = 10_000;
 
 /// Maximum number of policies per table. Each is a condition evaluated on every read of the table.
 pub const POLICIES_MAX: usize = 64;
@@ -61,7 +66,8 @@ pub const CONDITION_BYTES_MAX: usize = 8 << 10;
 pub enum Privilege {
     /// Read a stream or a view.
     Select,
-    /// Append to a stream.
+    /// Write to a stream or table. A grant includes [`Privilege::WRITES`]. A request for it is one
+    /// to add rows, which [`Privilege::Append`] satisfies too.
     Insert,
     /// Create streams and views in a schema. On the cluster: in `public`, and create schemas.
     Create,
@@ -69,25 +75,48 @@ pub enum Privilege {
     Operate,
     /// Everything.
     Admin,
+    /// Add rows, without replacing or deleting any.
+    Append,
+    /// Replace rows of a table.
+    Update,
+    /// Delete rows of a table.
+    Delete,
 }
 
 impl Privilege {
     /// All privileges, in order.
-    pub const ALL: [Privilege; 5] = [
+    pub const ALL: [Privilege; 8] = [
         Privilege::Select,
         Privilege::Insert,
         Privilege::Create,
         Privilege::Operate,
         Privilege::Admin,
+        Privilege::Append,
+        Privilege::Update,
+        Privilege::Delete,
     ];
+
+    /// The parts of [`Privilege::Insert`]. They require cluster version [`ROW_SECURITY`].
+    pub const WRITES: [Privilege; 3] = [Privilege::Append, Privilege::Update, Privilege::Delete];
 
     /// Returns true if the privilege applies to tables, and false if it applies to the cluster.
     #[must_use]
     pub fn is_of_tables(self) -> bool {
         match self {
-            Privilege::Select | Privilege::Insert => true,
+            Privilege::Select
+            | Privilege::Insert
+            | Privilege::Append
+            | Privilege::Update
+            | Privilege::Delete => true,
             Privilege::Create | Privilege::Operate | Privilege::Admin => false,
         }
+    }
+
+    /// Returns true if a grant of this privilege satisfies a request for another.
+    fn satisfies(self, requested: Privilege) -> bool {
+        self == requested
+            || self == Privilege::Insert && Privilege::WRITES.contains(&requested)
+            || self == Privilege::Append && requested == Privilege::Insert
     }
 }
 
@@ -99,6 +128,9 @@ impl fmt::Display for Privilege {
             Privilege::Create => "CREATE",
             Privilege::Operate => "OPERATE",
             Privilege::Admin => "ADMIN",
+            Privilege::Append => "APPEND",
+            Privilege::Update => "UPDATE",
+            Privilege::Delete => "DELETE",
         })
     }
 }
@@ -146,16 +178,6 @@ impl Role {
             };
         }
     }
-}
-
-/// A row-level security policy. Once a table has any policy, roles other than its owner and admins
-/// see only the rows that match one of their policies.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Policy {
-    /// The roles that the policy applies to. Empty once all of them have been dropped.
-    pub roles: BTreeSet<String>,
-    /// The SQL condition, as written.
-    pub condition: String,
 }
 
 /// Roles, grants, owners and policies.
@@ -217,15 +239,26 @@ impl Access {
         self.roles.values().any(|role| role.login)
     }
 
+    /// Returns true if a grant or policy requires cluster version [`ROW_SECURITY`].
+    pub(super) fn uses_row_security(&self) -> bool {
+        self.grants.values().any(names_a_write)
+            || self.policies.values().any(|policy| policy.clauses.is_some())
+    }
+
     /// Returns the state that results from applying a command.
     pub(super) fn execute(
         &self,
         command: AccessCommand,
+        cluster_version: u32,
         is_table: &dyn Fn(&str) -> bool,
     ) -> Result<Access, InvalidAccess> {
         let had_admin = self.has_admin();
         let mut next = self.clone();
         next.change(command, is_table)?;
+        let count_max = if cluster_version < ROW_SECURITY { FIRST_ROLES_MAX } else { ROLES_MAX };
+        if count_max.max(self.roles.len()) < next.roles.len() {
+            return Err(InvalidAccess::TooMany { what: "roles", count_max });
+        }
         if had_admin && !next.has_admin() {
             return Err(InvalidAccess::LastAdmin);
         }
@@ -324,9 +357,6 @@ impl Access {
             (true, false) => return Err(InvalidAccess::RoleExists { name }),
             (false, _) => {}
         }
-        if ROLES_MAX <= self.roles.len() {
-            return Err(InvalidAccess::TooMany { what: "roles", count_max: ROLES_MAX });
-        }
         self.roles.insert(name, role);
         Ok(())
     }
@@ -402,7 +432,7 @@ impl Access {
                     for object in objects {
                         let key = (role.clone(), object.clone());
                         let Some(held) = self.grants.get_mut(&key) else { continue };
-                        held.retain(|privilege| !privileges.contains(privilege));
+                        withdraw(held, privileges);
                         if held.is_empty() {
                             self.grants.remove(&key);
                         }
@@ -483,6 +513,22 @@ pub fn is_built_in(name: &str) -> bool {
 #[must_use]
 pub fn schema_key(schema: &str) -> String {
     format!("{SCHEMA_KEY_PREFIX}{schema}")
+}
+
+/// Returns true if one of [`Privilege::WRITES`] is among the privileges.
+fn names_a_write(privileges: &BTreeSet<Privilege>) -> bool {
+    Privilege::WRITES.iter().any(|write| privileges.contains(write))
+}
+
+/// Removes privileges. Revoking `INSERT` takes all its parts, and revoking a part leaves the rest.
+fn withdraw(held: &mut BTreeSet<Privilege>, revoked: &BTreeSet<Privilege>) {
+    if names_a_write(revoked) && held.remove(&Privilege::Insert) {
+        held.extend(Privilege::WRITES);
+    }
+    held.retain(|privilege| !revoked.contains(privilege));
+    if revoked.contains(&Privilege::Insert) {
+        held.retain(|privilege| !Privilege::WRITES.contains(privilege));
+    }
 }
 
 fn check_table(name: &str, is_table: &dyn Fn(&str) -> bool) -> Result<(), InvalidAccess> {

@@ -29,6 +29,8 @@ use crate::catalog::{CATALOG, folded};
 pub(crate) fn register(state: &mut SessionState) -> Result<()> {
     let none = Behavior::Text(None);
     let functions = [
+        // A session replaces the next four.
+        ("current_role", Behavior::Text(Some(USER))),
         ("current_user", Behavior::Text(Some(USER))),
         ("session_user", Behavior::Text(Some(USER))),
         ("user", Behavior::Text(Some(USER))),

@@ -109,6 +109,7 @@ pub(crate) fn table(
     name: &str,
     relations: &[Relation],
     schemas: &SchemaCatalog,
+    current_user: &str,
 ) -> Result<RecordBatch, SqlError> {
     match name {
         "pg_am" => access_methods(),
@@ -121,7 +122,7 @@ pub(crate) fn table(
         "pg_matviews" => views(relations, Kind::MaterializedView),
         "pg_namespace" => namespaces(schemas),
         "pg_range" => empty("rngtypid:o rngsubtype:o rngmultitypid:o rngcollation:o"),
-        "pg_roles" | "pg_user" => users(name),
+        "pg_roles" | "pg_user" => users(name, current_user),
         "pg_settings" => settings(),
         "pg_tables" => tables(relations),
         "pg_tablespace" => tablespaces(),
@@ -296,20 +297,24 @@ fn databases() -> Result<RecordBatch, SqlError> {
         .build()
 }
 
-fn users(table: &str) -> Result<RecordBatch, SqlError> {
+/// Lists the owner of all objects, and the current user, whom clients look up by name.
+fn users(table: &str, current_user: &str) -> Result<RecordBatch, SqlError> {
     let (name, id) = if table == "pg_user" { ("usename", "usesysid") } else { ("rolname", "oid") };
+    let mut names = vec![USER.to_owned(), current_user.to_owned()];
+    names.dedup();
+    let count = names.len();
     Rows::default()
-        .add(id, same(1, USER_OID))
-        .add(name, words(1, USER))
-        .add("rolsuper", all_flags(1, true))
-        .add("rolinherit", all_flags(1, true))
-        .add("rolcreaterole", all_flags(1, false))
-        .add("rolcreatedb", all_flags(1, false))
-        .add("rolcanlogin", all_flags(1, true))
-        .add("rolreplication", all_flags(1, false))
-        .add("rolbypassrls", all_flags(1, false))
-        .add("rolconnlimit", same(1, -1))
-        .add("rolvaliduntil", maybe_text([None].into_iter()))
+        .add(id, ids((USER_OID..).take(count)))
+        .add(name, text(names.into_iter()))
+        .add("rolsuper", all_flags(count, true))
+        .add("rolinherit", all_flags(count, true))
+        .add("rolcreaterole", all_flags(count, false))
+        .add("rolcreatedb", all_flags(count, false))
+        .add("rolcanlogin", all_flags(count, true))
+        .add("rolreplication", all_flags(count, false))
+        .add("rolbypassrls", all_flags(count, false))
+        .add("rolconnlimit", same(count, -1))
+        .add("rolvaliduntil", maybe_text(std::iter::repeat_n(None, count)))
         .build()
 }
 

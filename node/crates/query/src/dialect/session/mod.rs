@@ -1,5 +1,7 @@
 //! The functions that concern the client's session: `current_setting`, `set_config` and
-//! `pg_advisory_unlock_all`.
+//! `pg_advisory_unlock_all`. [`functions`] binds those that policies and views may use.
+
+pub(super) mod functions;
 
 use std::sync::{Arc, LazyLock};
 

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use alluvium_core::meta::access::RowCommand;
 use alluvium_core::schema::table::{NO_ROW, REPLACES};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::rows::own_bytes;
@@ -16,7 +17,7 @@ use futures::TryStreamExt;
 
 use super::events::{self, Keys, Marks};
 use super::returning::Carried;
-use super::statements::{Change, EXCLUDED, EXISTING, Existing};
+use super::statements::{Change, EXCLUDED, EXISTING, Existing, Verb};
 use crate::catalog::Tables;
 use crate::engine::insert::Target;
 use crate::engine::stored::Found;
@@ -93,6 +94,9 @@ impl<'a> Attempts<'a> {
                 // As in PostgreSQL, one of the partners that a join gives a row decides.
                 let is_first = firsts(&Keys::of(&change.table, &all.rows)?);
                 let distinct = all.filter(&is_first)?;
+                if change.verb == Verb::Update {
+                    self.check(RowCommand::Update, &distinct.rows).await?;
+                }
                 let is_left = self.is_left(&distinct.rows)?;
                 distinct.filter(&is_left)?
             }
@@ -104,6 +108,11 @@ impl<'a> Attempts<'a> {
             self.engine.check_present(&change.table).await?;
         }
         Ok(prepared)
+    }
+
+    /// Checks new rows against the table's policies.
+    async fn check(&self, command: RowCommand, rows: &RecordBatch) -> Result<(), SqlError> {
+        Box::pin(self.engine.check_new_rows(&self.change.table, command, rows)).await
     }
 
     /// Marks the rows that are still to be written.
@@ -123,6 +132,7 @@ impl<'a> Attempts<'a> {
             Some(all) => all,
             None => {
                 let rows = self.run((insert, names_hidden), None).await?.rows;
+                self.check(RowCommand::Insert, &rows).await?;
                 self.distinct(&rows)?
             }
         };
@@ -149,10 +159,15 @@ impl<'a> Attempts<'a> {
             Existing::Fail => return Err(duplicate(table, &known, 0)),
             Existing::Keep => {}
             Existing::Replace(update) => {
+                // No expression of the statement may see a row that fails this check.
+                Box::pin(self.engine.check_existing_rows(table, RowCommand::Update, &found))
+                    .await?;
                 let excluded = events::own(table, &filter_record_batch(&proposed, &exists)?)?;
                 let given =
                     [(EXISTING.into(), in_memory(found)?), (EXCLUDED.into(), in_memory(excluded)?)];
-                rows.push(self.run((update, false), Some(given.into())).await?.rows);
+                let updated = self.run((update, false), Some(given.into())).await?.rows;
+                self.check(RowCommand::Update, &updated).await?;
+                rows.push(updated);
             }
         }
         Prepared::plain(concat_batches(proposed.schema_ref(), &rows)?, read_at)
@@ -180,7 +195,10 @@ impl<'a> Attempts<'a> {
         (insert, names_hidden): (&ast::Insert, bool),
         given: Option<Tables>,
     ) -> Result<Prepared, SqlError> {
-        let (engine, table, mut insert) = (self.engine, &self.change.table, insert.clone());
+        let Change { table, verb, .. } = self.change;
+        let mut insert = insert.clone();
+        let engine =
+            self.engine.restrict_target(&table.definition.name, verb.command(), &mut insert)?;
         let replaces = given.is_some();
         let mut last = Vec::from_iter(replaces.then(version_field));
         last.extend(self.carried.fields.iter().cloned());

@@ -7,11 +7,12 @@
 //!
 //! `statements` reduces each statement to queries, `attempt` runs them, and `write` appends
 //! what `events` builds. `returning` evaluates `RETURNING`, and `describe` plans the queries
-//! without running them.
+//! without running them. `guard` writes the events of a restricted client in the same way.
 
 mod attempt;
 mod describe;
 pub(super) mod events;
+pub(crate) mod guard;
 mod returning;
 pub(super) mod statements;
 mod write;

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use alluvium_core::meta::access::Privilege;
+use alluvium_core::meta::access::{Privilege, RowCommand};
 use alluvium_core::meta::split_table_name;
 use alluvium_core::schema::table::REPLACES;
 use alluvium_core::schema::{Column, Computed};
@@ -80,6 +80,23 @@ impl Verb {
             Verb::Delete => "DELETE",
         }
     }
+
+    /// Returns the command whose row policies apply.
+    pub fn command(self) -> RowCommand {
+        match self {
+            Verb::Insert => RowCommand::Insert,
+            Verb::Update => RowCommand::Update,
+            Verb::Delete => RowCommand::Delete,
+        }
+    }
+
+    fn privilege(self) -> Privilege {
+        match self {
+            Verb::Insert => Privilege::Insert,
+            Verb::Update => Privilege::Update,
+            Verb::Delete => Privilege::Delete,
+        }
+    }
 }
 
 /// The table of a statement, and the name by which its expressions know it.
@@ -103,7 +120,9 @@ impl EngineInner {
                 match conflict.action {
                     OnConflictAction::DoNothing => Existing::Keep,
                     OnConflictAction::DoUpdate(update) => {
-                        self.check_sees_all(&table.definition.name)?;
+                        for privilege in [Privilege::Select, Privilege::Update] {
+                            self.rights().on_table(privilege, &table.definition.name)?;
+                        }
                         let from = aliased.with_excluded()?;
                         Existing::Replace(aliased.replacing(
                             update.assignments,
@@ -153,7 +172,7 @@ impl EngineInner {
         if !joins.is_empty() || alias.as_ref().is_some_and(|alias| !alias.columns.is_empty()) {
             return Err(one_table());
         }
-        let table = self.writable(name)?;
+        let table = self.writable(name, verb.privilege())?;
         if !table.definition.schema.is_table() {
             return Err(needs_key(&format!("{} needs", verb.tag()), &table));
         }
@@ -162,20 +181,6 @@ impl EngineInner {
         let returning = returning.map(|items| aliased.returning(items, &from));
         let existing = Existing::Replace(aliased.replacing(assignments, from, selection)?);
         Ok(Change { table, verb, proposed: None, existing, returning })
-    }
-
-    /// `ON CONFLICT DO UPDATE` finds rows by their keys, without regard to row policies.
-    fn check_sees_all(&self, table: &str) -> Result<(), SqlError> {
-        let rights = self.rights();
-        rights.on_table(Privilege::Select, table)?;
-        if rights.sees_all(table) {
-            return Ok(());
-        }
-        let reason = format!(
-            "permission denied: a policy hides rows of \"{table}\", so you cannot use ON CONFLICT \
-             DO UPDATE on it"
-        );
-        Err(SqlError::Denied { reason })
     }
 }
 

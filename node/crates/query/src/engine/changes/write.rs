@@ -31,6 +31,13 @@ struct Event {
     deletes: bool,
 }
 
+/// The rows of a batch of events that one partition has appended, and their offsets.
+pub(super) struct Part<'a> {
+    pub partition: PartitionNumber,
+    pub rows: &'a [u64],
+    pub offsets: &'a [Offset],
+}
+
 impl EngineInner {
     /// Appends events with distinct keys, whose versions were read at `read_at`, and moves
     /// `written` past them. Returns true for each that took effect.
@@ -40,7 +47,7 @@ impl EngineInner {
         events: &RecordBatch,
         (read_at, written): (&Frontier, &mut Frontier),
     ) -> Result<Vec<bool>, SqlError> {
-        self.host.pace(&self.caller, own_bytes(events)).await;
+        self.host.pace(&self.user(), own_bytes(events)).await;
         let mut rows: BTreeMap<PartitionNumber, Vec<u64>> = BTreeMap::new();
         for (row, partition) in (0..).zip(partitions_of(&table.definition, events, 0)) {
             rows.entry(partition).or_default().push(row);
@@ -65,21 +72,35 @@ impl EngineInner {
             let start = read_at.0.get(&partition).copied().unwrap_or_default();
             let end = offsets.last().map_or(start, |last| last.advance(1));
             written.merge(&Frontier([(partition, end)].into()));
-            if end.since(start) == offsets.len() as u64 {
-                // No other writer came in between.
-                continue;
-            }
-            let own = take_record_batch(events, &UInt64Array::from(rows.clone()))?;
-            let found = self.events_between(table, (partition, start, end), &own).await;
-            let found = found.map_err(|error| SqlError::InDoubt {
-                reason: format!("the rows were sent, but their outcome is unknown: {error}"),
-            })?;
-            let versions = own.column(event_columns(table).replaces).as_primitive::<Int64Type>();
-            for row in superseded(versions, &offsets, found) {
-                applied[rows[row] as usize] = false;
+            let part = Part { partition, rows, offsets: &offsets };
+            for row in self.superseded_rows(table, events, part, read_at).await? {
+                applied[row] = false;
             }
         }
         Ok(applied)
+    }
+
+    /// Returns the rows of `events` that are in `part` and had no effect.
+    pub(super) async fn superseded_rows(
+        &self,
+        table: &Arc<Stream>,
+        events: &RecordBatch,
+        Part { partition, rows, offsets }: Part<'_>,
+        read_at: &Frontier,
+    ) -> Result<Vec<usize>, SqlError> {
+        let start = read_at.0.get(&partition).copied().unwrap_or_default();
+        let end = offsets.last().map_or(start, |last| last.advance(1));
+        if end.since(start) == offsets.len() as u64 {
+            // No other writer came in between.
+            return Ok(Vec::new());
+        }
+        let own = take_record_batch(events, &UInt64Array::from(rows.to_vec()))?;
+        let found = self.events_between(table, (partition, start, end), &own).await;
+        let found = found.map_err(|error| SqlError::InDoubt {
+            reason: format!("the rows were sent, but their outcome is unknown: {error}"),
+        })?;
+        let versions = own.column(event_columns(table).replaces).as_primitive::<Int64Type>();
+        Ok(superseded(versions, offsets, found).into_iter().map(|row| rows[row] as usize).collect())
     }
 
     /// Appends events to one partition in pieces of a permitted size, and adds the offset of each

@@ -20,6 +20,7 @@ fn statements(dir: &Path) -> EngineInner {
         host: Arc::new(MemHost::new(dir)),
         caller: Caller::Unrestricted,
         settings: Arc::default(),
+        changed: None,
         base: Arc::new(compiler.base().clone()),
         compiler,
         footers: Arc::new(Footers::new(options.footer_bytes_max)),

@@ -23,6 +23,7 @@ fn request(keys: &str) -> Lookup {
         columns: Vec::new(),
         wait: Wait::For(Freshness::Linearizable),
         json_rows: true,
+        filter: None,
     }
 }
 

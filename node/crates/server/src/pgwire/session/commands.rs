@@ -60,11 +60,11 @@ impl Session {
                         if change.name == READ_ONLY { "SET TRANSACTION" } else { "SET LOCAL" };
                     self.notify(&Fault { severity: "WARNING", ..needs_block(command) });
                 }
-                self.set(change).map(|()| "SET")?
+                self.set(change).await.map(|()| "SET")?
             }
             SessionCommand::Reset(Some(name)) => {
                 let change = SettingChange { name: name.clone(), value: None, is_local: false };
-                self.set(&change).map(|()| "RESET")?
+                self.set(&change).await.map(|()| "RESET")?
             }
             SessionCommand::Reset(None) => self.reset_all().map(|()| "RESET")?,
             SessionCommand::Show(name) => {
@@ -114,7 +114,8 @@ impl Session {
         }
         self.statements.clear();
         self.portals.clear();
-        self.reset_all()
+        self.settings.reset();
+        Ok(())
     }
 
     /// Returns the result of `SHOW name`, or of `SHOW ALL` without a name.

@@ -18,6 +18,7 @@ impl Session {
     /// Appends rows until `CopyDone` and returns their number. Rows appended before a failure
     /// remain, and the error reports their count.
     pub(super) async fn copy_in(&mut self, sql: &str) -> Result<u64, SessionError> {
+        self.check_current_role().await?;
         let engine = self.node.statements.engine_for(&self.request(sql));
         let mut copy = engine.copy_in(sql);
         if matches!(copy, Err(SqlError::NotFound { .. } | SqlError::Denied { .. })) {
@@ -97,9 +98,10 @@ impl Session {
         let name = &stream.definition.name;
         for CopyBatch { rows, bad } in batches {
             // Checked for each batch, so that a revocation takes effect during the `COPY`.
-            self.node.allowed(&self.requester(), Privilege::Insert, name).await?;
+            let requester = self.requester();
+            self.node.allowed(&requester, Privilege::Insert, name).await?;
             let input = Input { bad, source: "COPY".into(), ..Input::from(rows) };
-            let appended = self.node.appends.append_waiting(&self.caller, name, None, input);
+            let appended = self.node.appends.append_waiting(&requester, name, None, input);
             let span = trace::call("PostgreSQL COPY", || None);
             let ack = appended.instrument(span).await.map_err(sql_error)?;
             for notice in ack.notices {

@@ -9,6 +9,7 @@ mod copy_out;
 mod cursors;
 mod portals;
 mod results;
+mod role;
 mod settings;
 mod subscribe;
 mod transaction;
@@ -20,7 +21,7 @@ use std::sync::Arc;
 
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_formats::sql::script::split_statements;
-use alluvium_service::client::ClientContext;
+use alluvium_query::settings::SettingValues;
 use alluvium_service::node::Node;
 use alluvium_service::statement::{StatementError, sqlstate};
 use tokio::sync::watch;
@@ -37,6 +38,7 @@ use super::startup::StartupMessage;
 /// An authenticated client session.
 pub struct Session {
     node: Arc<Node>,
+    /// The user who has logged in. Statements run as [`Session::requester`].
     caller: Caller,
     wire: Wire,
     settings: Settings,
@@ -118,18 +120,19 @@ impl Session {
         }
     }
 
-    /// Returns the caller and its network address.
-    fn requester(&self) -> ClientContext {
-        ClientContext { caller: self.caller.clone(), client: Some(self.wire.caller().remote) }
-    }
-
     /// Handles messages until the client disconnects or the node shuts down.
     pub async fn serve(mut self, start: &StartupMessage, key: (i32, i32)) -> io::Result<()> {
         self.wire.out.authentication_ok();
+        let named = start.options.iter().find(|(name, _)| name == "user");
+        let user = self.caller.owner().or_else(|| named.map(|(_, user)| user.clone()));
+        let values = user.as_deref().map(SettingValues::of_user).unwrap_or_default();
         let out = &mut self.wire.out;
-        match start.settings().and_then(|requested| Settings::at_start(&requested, out)) {
+        match start.settings().and_then(|requested| Settings::at_start(values, &requested, out)) {
             Ok(settings) => self.settings = settings,
             Err(fault) => return self.close(&fault).await,
+        }
+        if let Err(fault) = self.check_current_role().await {
+            return self.close(&Fault { severity: "FATAL", ..fault }).await;
         }
         self.settings.report(&mut self.wire.out);
         self.wire.out.key(key.0, key.1);

@@ -59,7 +59,6 @@ impl Session {
     pub(super) fn request(&self, sql: &str) -> StatementRequest {
         StatementRequest {
             timeout: self.settings.current.statement_timeout,
-            settings: Arc::clone(&self.settings.current.engine),
             ..StatementRequest::new(sql, Protocol::Postgres, self.requester())
         }
     }
@@ -69,7 +68,9 @@ impl Session {
         &mut self,
         request: StatementRequest,
     ) -> Result<OpenResult, SessionError> {
-        let (sql, settings) = (request.sql.clone(), Arc::clone(&request.settings));
+        self.check_current_role().await?;
+        let sql = request.sql.clone();
+        let settings = Arc::clone(&request.requester.settings);
         self.transaction.has_queried = true;
         // The protocol cannot carry a client's trace context.
         let span = trace::call("PostgreSQL", || None);
@@ -128,7 +129,9 @@ impl Session {
             left => left,
         };
         let Some(mut batch) = batch else {
-            open.settings.session.take_changes().iter().try_for_each(|change| self.set(change))?;
+            for change in open.settings.session.take_changes() {
+                self.set(&change).await?;
+            }
             return Ok(None);
         };
         if let Some(max) = usize::try_from(max).ok().filter(|max| *max < batch.num_rows()) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_query::settings::{
-    SessionHandle, SessionSettings, Setting, SettingChange, SettingError, SettingValues,
+    ROLE, SessionHandle, SessionSettings, Setting, SettingChange, SettingError, SettingValues,
 };
 
 use crate::pgwire::message::{Backend, Fault};
@@ -82,10 +82,10 @@ impl Default for Effective {
 impl Settings {
     /// Applies the settings of a startup message, and writes warnings about them.
     pub(super) fn at_start(
+        mut values: SettingValues,
         requested: &[(String, String)],
         out: &mut Backend,
     ) -> Result<Settings, Fault> {
-        let mut values = SettingValues::default();
         for (name, value) in requested {
             match values.set(name, value) {
                 Ok(()) => {}
@@ -132,6 +132,18 @@ impl Settings {
     pub(super) fn reset(&mut self) {
         self.lasting = self.initial.clone();
         self.adopt(self.initial.clone());
+    }
+
+    /// Like [`Settings::reset`], but keeps the role, as `RESET ALL` does in PostgreSQL.
+    pub(super) fn reset_all_but_role(&mut self) -> Result<(), Fault> {
+        let with_role_of = |other: &SettingValues| {
+            let mut values = self.initial.clone();
+            values.set(ROLE, other.known(ROLE)).map(|()| values)
+        };
+        let current = with_role_of(self.values())?;
+        self.lasting = with_role_of(&self.lasting)?;
+        self.adopt(current);
+        Ok(())
     }
 
     pub(super) fn commit(&mut self) {

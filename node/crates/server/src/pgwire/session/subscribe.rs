@@ -99,9 +99,7 @@ async fn of_view(
     request: Subscribe,
 ) -> Result<RunningStatement, StatementError> {
     let view = request.view.clone();
-    node.check_all_rows_visible(&requester, &view)
-        .await
-        .map_err(|reason| SqlError::Denied { reason })?;
+    let view::VisibleRows { allowed, filter } = node.visible_rows(&requester, &view).await?;
     if node.views.get(&view).is_none() {
         // The view may just have been created through another node.
         node.statements
@@ -113,8 +111,9 @@ async fn of_view(
     }
     let reader = node.view_reader.clone();
     let (parts, mut messages) = mpsc::channel(1);
-    node.query_runtime
-        .spawn(async move { view::subscribe(reader.as_ref(), &request, parts).await });
+    node.query_runtime.spawn(async move {
+        view::subscribe_filtered(reader.as_ref(), &request, filter, parts).await
+    });
     let SubscriptionMessage::Schema(columns) = next(&mut messages).await? else {
         return Err(internal("the subscription began without its columns").into());
     };
@@ -122,13 +121,13 @@ async fn of_view(
     let (rows, batches) = mpsc::channel(1);
     let (columns, running) = (schema.clone(), node.clone());
     node.query_runtime.spawn(async move {
-        let ends = running.ends_subscription(&requester.caller, &view);
+        let ends = running.ends_subscription(&requester.caller, &view, &allowed);
         let error = tokio::select! {
             () = rows.closed() => return,
             Err(error) = forward(&mut messages, &columns, &rows) => error,
             () = ends => match running.is_stopping() {
                 true => SqlError::Unavailable { reason: "the node is stopping".into() },
-                false => SqlError::Denied { reason: format!("you may no longer read \"{view}\"") },
+                false => SqlError::Denied { reason: format!("you may no longer read \"{view}\" as before") },
             },
         };
         // The client may have gone away.

@@ -179,7 +179,8 @@ impl Session {
     }
 
     /// Applies a change that `SET`, `RESET` or `set_config` requests.
-    pub(super) fn set(&mut self, change: &SettingChange) -> Result<(), Fault> {
+    pub(super) async fn set(&mut self, change: &SettingChange) -> Result<(), Fault> {
+        self.check_change(change).await?;
         self.change_settings(|settings| settings.change(change))
     }
 
@@ -199,10 +200,11 @@ impl Session {
         Ok(())
     }
 
-    /// Runs `RESET ALL`, which leaves the access mode of a transaction block as it is.
+    /// Runs `RESET ALL`, which leaves the role and the access mode of a transaction block as they
+    /// are.
     pub(super) fn reset_all(&mut self) -> Result<(), Fault> {
         let is_read_only = self.settings.values().is_read_only();
-        self.settings.reset();
+        self.settings.reset_all_but_role()?;
         if self.transaction.status == Status::Idle {
             return Ok(());
         }

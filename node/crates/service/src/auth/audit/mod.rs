@@ -95,7 +95,7 @@ impl Audit {
 
     /// Records a call that was denied to an authenticated user.
     pub fn call_refused(&self, caller: &Caller, origin: &Origin, call: &str, reason: String) {
-        let by = ClientContext { caller: caller.clone(), client: origin.remote };
+        let by = ClientContext::new(caller.clone(), origin.remote);
         self.note(&by, Event { action: call, reason: Some(reason), ..Event::default() });
     }
 
@@ -139,7 +139,7 @@ impl Audit {
     }
 
     fn note(&self, by: &ClientContext, event: Event<'_>) {
-        let who = by.caller.to_string();
+        let who = by.user().to_string();
         let client = by.client.map(|client| client.to_string());
         let source = (by.client.map(|client| client.ip()), who.clone());
         self.write(source, Event { who: Some(&who), client, ..event });

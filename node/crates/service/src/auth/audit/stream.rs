@@ -169,6 +169,7 @@ fn is_transient(error: &AppendError) -> bool {
         | AppendError::InDoubt => true,
         AppendError::UnknownStream { .. }
         | AppendError::Invalid(_)
+        | AppendError::Denied { .. }
         | AppendError::OverQuota { .. }
         | AppendError::Damaged { .. }
         | AppendError::Fenced { .. }

@@ -1,0 +1,237 @@
+//! Applies privileges and policies to events that a client appends without SQL.
+//!
+//! An event of a table replaces or deletes the row with its key, whatever that row is. For a
+//! restricted caller the rows are therefore read first, and each event is made conditional on the
+//! version that was checked. An event that meets another writer's is checked and written again, like
+//! a row of a statement.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_core::meta::access::{Privilege, RowCommand};
+use alluvium_core::schema::table::{DELETED, NO_ROW};
+use alluvium_core::stream::{Frontier, Stream};
+use alluvium_formats::columns::OFFSET;
+use alluvium_formats::rows::partitions_of;
+use arrow::array::{AsArray, BooleanArray, Int64Array, RecordBatch, UInt64Array};
+use arrow::compute::{filter_record_batch, take_record_batch};
+use arrow::datatypes::Int64Type;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+
+use super::events::Keys;
+use super::write::Part;
+use crate::engine::stored::Found;
+use crate::engine::{Engine, EngineInner};
+use crate::error::SqlError;
+use crate::host::Freshness;
+use crate::views::dataflow::tables::event_columns;
+
+/// A version that no row has. An event that replaces it has no effect.
+const NO_VERSION: i64 = NO_ROW - 1;
+
+/// The most times that an event is written again. In each round, some writer of its row succeeds.
+const ROUNDS_MAX: usize = 256;
+
+/// Events that the caller may append.
+#[derive(Debug)]
+pub struct CheckedEvents {
+    /// The events in the log schema, as many as were given and in their order.
+    pub events: RecordBatch,
+    /// The frontier at which the rows of a table were read.
+    read_at: Frontier,
+}
+
+/// One event of a table, and the stored row with its key.
+struct Write {
+    command: RowCommand,
+    event: u64,
+    stored: Option<u64>,
+}
+
+/// The part of the engine's interface that guards appends.
+pub(crate) trait GuardAppends {
+    fn check_events<'a>(
+        &'a self,
+        stream: &'a Arc<Stream>,
+        events: RecordBatch,
+        skipped: &'a [PartitionNumber],
+    ) -> BoxFuture<'a, Result<CheckedEvents, SqlError>>;
+
+    fn settle_events<'a>(
+        &'a self,
+        table: &'a Arc<Stream>,
+        checked: CheckedEvents,
+        firsts: &'a [(PartitionNumber, Offset)],
+    ) -> BoxFuture<'a, Result<Frontier, SqlError>>;
+}
+
+impl Engine {
+    /// Checks events in the log schema. `skipped` are partitions of a table that have appended
+    /// their share already, which is not checked and can have no effect.
+    ///
+    /// # Errors
+    /// Fails with [`SqlError::Denied`] if the caller may not append one of the events.
+    pub fn check_events<'a>(
+        &'a self,
+        stream: &'a Arc<Stream>,
+        events: RecordBatch,
+        skipped: &'a [PartitionNumber],
+    ) -> BoxFuture<'a, Result<CheckedEvents, SqlError>> {
+        self.inner.check_events(stream, events, skipped)
+    }
+
+    /// Writes those checked events of a table again that had no effect. `firsts` has the offset at
+    /// which each partition appended its share. Returns the frontier after all writes.
+    ///
+    /// # Errors
+    /// Fails if another writer has stored a row that the caller may not change, or the outcome
+    /// cannot be read. Other events may have taken effect.
+    pub fn settle_events<'a>(
+        &'a self,
+        table: &'a Arc<Stream>,
+        checked: CheckedEvents,
+        firsts: &'a [(PartitionNumber, Offset)],
+    ) -> BoxFuture<'a, Result<Frontier, SqlError>> {
+        self.inner.settle_events(table, checked, firsts)
+    }
+}
+
+impl GuardAppends for EngineInner {
+    fn check_events<'a>(
+        &'a self,
+        stream: &'a Arc<Stream>,
+        events: RecordBatch,
+        skipped: &'a [PartitionNumber],
+    ) -> BoxFuture<'a, Result<CheckedEvents, SqlError>> {
+        async move {
+            if stream.definition.schema.is_table() && events.num_rows() != 0 {
+                return self.check_table_events(stream, &events, skipped).await;
+            }
+            self.check_new_rows(stream, RowCommand::Insert, &events).await?;
+            Ok(CheckedEvents { events, read_at: Frontier::default() })
+        }
+        .boxed()
+    }
+
+    fn settle_events<'a>(
+        &'a self,
+        table: &'a Arc<Stream>,
+        CheckedEvents { mut events, read_at }: CheckedEvents,
+        firsts: &'a [(PartitionNumber, Offset)],
+    ) -> BoxFuture<'a, Result<Frontier, SqlError>> {
+        async move {
+            let mut written = Frontier::default();
+            let mut applied = vec![true; events.num_rows()];
+            let partitions = partitions_of(&table.definition, &events, 0);
+            for &(partition, first) in firsts {
+                let own = (0..).zip(&partitions).filter(|(_, own)| **own == partition);
+                let rows = Vec::from_iter(own.map(|(row, _)| row));
+                let offsets = Vec::from_iter((first.0..).take(rows.len()).map(Offset));
+                let part = Part { partition, rows: &rows, offsets: &offsets };
+                for row in self.superseded_rows(table, &events, part, &read_at).await? {
+                    applied[row] = false;
+                }
+            }
+            for _ in 0..ROUNDS_MAX {
+                if !applied.contains(&false) {
+                    return Ok(written);
+                }
+                let is_left = BooleanArray::from_iter(applied.iter().map(|applied| Some(!applied)));
+                let left = filter_record_batch(&events, &is_left)?;
+                let again = self.check_table_events(table, &left, &[]).await?;
+                events = again.events;
+                applied = self.write_events(table, &events, (&again.read_at, &mut written)).await?;
+            }
+            Err(SqlError::InDoubt { reason: "other writers keep changing the same rows".into() })
+        }
+        .boxed()
+    }
+}
+
+impl EngineInner {
+    async fn check_table_events(
+        &self,
+        table: &Arc<Stream>,
+        events: &RecordBatch,
+        skipped: &[PartitionNumber],
+    ) -> Result<CheckedEvents, SqlError> {
+        // Read the rows that have the events' keys.
+        let keys = Keys::of(table, events)?;
+        let rows = self.rows_table(table)?;
+        let wanted = (0, keys.columns.clone());
+        let found = self.find(&rows, wanted, (usize::MAX, usize::MAX), &Freshness::Linearizable);
+        let Found { rows: stored, mut frontiers, .. } = found.await?;
+        let stored_keys = Keys::of(table, &stored)?;
+        let stored_rows: HashMap<&[u8], u64> = stored_keys.iter().zip(0..).collect();
+
+        // Find out what each event does. Of the events for one key, only the last takes effect.
+        let partitions = partitions_of(&table.definition, events, 0);
+        let deletes = events[DELETED].as_boolean().iter();
+        let mut writes = Vec::new();
+        let mut lasts = HashMap::new();
+        for (event, (key, deletes)) in keys.iter().zip(deletes).enumerate() {
+            if skipped.contains(&partitions[event]) {
+                continue;
+            }
+            let stored = stored_rows.get(key).copied();
+            let is_repeated = lasts.insert(key, (event, stored)).is_some();
+            let command = if deletes == Some(true) {
+                RowCommand::Delete
+            } else if is_repeated || stored.is_some() {
+                RowCommand::Update
+            } else {
+                RowCommand::Insert
+            };
+            writes.push(Write { command, event: event as u64, stored });
+        }
+        self.check_writes(table, &writes, events, &stored).await?;
+
+        // Name the version that each event was checked against.
+        let versions = stored[OFFSET].as_primitive::<Int64Type>();
+        let mut replaces = vec![NO_VERSION; events.num_rows()];
+        for (event, stored) in lasts.into_values() {
+            replaces[event] = stored.map_or(NO_ROW, |row| versions.value(row as usize));
+        }
+        let mut columns = events.columns().to_vec();
+        columns[event_columns(table).replaces] = Arc::new(Int64Array::from(replaces));
+        Ok(CheckedEvents {
+            events: RecordBatch::try_new(events.schema(), columns)?,
+            read_at: frontiers.remove(&table.id).unwrap_or_default(),
+        })
+    }
+
+    async fn check_writes(
+        &self,
+        table: &Stream,
+        writes: &[Write],
+        events: &RecordBatch,
+        stored: &RecordBatch,
+    ) -> Result<(), SqlError> {
+        let rights = self.rights();
+        let name = &table.definition.name;
+        for (command, privilege, cause) in [
+            (RowCommand::Insert, Privilege::Insert, ""),
+            (RowCommand::Update, Privilege::Update, ", and a row with one of these keys exists"),
+            (RowCommand::Delete, Privilege::Delete, ""),
+        ] {
+            let own = Vec::from_iter(writes.iter().filter(|write| write.command == command));
+            if own.is_empty() {
+                continue;
+            }
+            let allowed = rights.on_table(privilege, name);
+            allowed.map_err(|refused| SqlError::from(refused).with_suffix(cause))?;
+            if rights.has_unchecked_writes(name) {
+                continue;
+            }
+            let old = UInt64Array::from_iter_values(own.iter().filter_map(|write| write.stored));
+            self.check_existing_rows(table, command, &take_record_batch(stored, &old)?).await?;
+            if command != RowCommand::Delete {
+                let new = UInt64Array::from_iter_values(own.iter().map(|write| write.event));
+                self.check_new_rows(table, command, &take_record_batch(events, &new)?).await?;
+            }
+        }
+        Ok(())
+    }
+}

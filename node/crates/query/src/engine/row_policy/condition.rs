@@ -1,0 +1,87 @@
+//! The condition of a table's policies, as a query for the rows that pass it.
+
+use std::sync::Arc;
+
+use alluvium_core::meta::access::RowsVisible;
+use alluvium_core::meta::split_table_name;
+use datafusion::common::TableReference;
+use datafusion::datasource::TableProvider;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::sql::parser::Statement as Parsed;
+
+use crate::catalog::{TARGET, Tables};
+use crate::dialect;
+use crate::engine::{EngineInner, is_target};
+use crate::error::SqlError;
+use crate::parser::parameters::Placeholders;
+use crate::parser::{self, Statement};
+use crate::settings::SessionSettings;
+
+/// A parsed condition.
+#[derive(Clone, Debug)]
+pub(super) struct Condition {
+    pub table: String,
+    pub text: String,
+    /// Selects from the table of the same name in the schema [`TARGET`].
+    pub query: Parsed,
+    /// The tables of the subqueries.
+    pub reads: Vec<TableReference>,
+}
+
+impl EngineInner {
+    /// Combines the conditions of several policies.
+    pub(super) fn condition(&self, table: &str, rows: &RowsVisible) -> Result<Condition, SqlError> {
+        let RowsVisible::Where(lists) = rows else { return self.parse_condition(table, "TRUE") };
+        let any_of = |list: &Vec<String>| {
+            let each = Vec::from_iter(list.iter().map(|text| enclosed(text)));
+            enclosed(&if each.is_empty() { "FALSE".into() } else { each.join(" OR ") })
+        };
+        self.parse_condition(table, &Vec::from_iter(lists.iter().map(any_of)).join(" AND "))
+    }
+
+    pub(super) fn parse_condition(&self, table: &str, text: &str) -> Result<Condition, SqlError> {
+        let name = split_table_name(table).1;
+        let sql =
+            format!("SELECT * FROM {TARGET}.\"{table}\" AS \"{name}\" WHERE {}", enclosed(text));
+        let Statement::Read(read) = parser::parse(&sql, Placeholders::NONE)? else {
+            return Err(SqlError::internal("a query was parsed as something else"));
+        };
+        let mut reads = self.base.resolve_table_references(&read.statement)?;
+        reads.retain(|reference| !is_target(reference));
+        Ok(Condition { table: table.into(), text: text.into(), query: read.statement, reads })
+    }
+
+    /// Plans the query of a condition over `rows`. Its subqueries read `tables`.
+    pub(super) async fn plan_condition(
+        &self,
+        condition: Condition,
+        rows: Arc<dyn TableProvider>,
+        tables: Tables,
+    ) -> Result<(SessionState, LogicalPlan), SqlError> {
+        let engine = self.for_policies();
+        let target = Tables::from([(condition.table, rows)]);
+        let state = engine.state_over(tables, Tables::new(), target, Tables::new())?;
+        let plan = engine.plan_unresolved(&state, condition.query).await?;
+        let plan = dialect::bytea::read_literals(dialect::resolve(&state, plan)?)?;
+        Ok((state, plan))
+    }
+
+    /// Returns the engine that plans conditions. It has the default time zone and search path, or
+    /// a reader could change which rows a policy shows.
+    pub(super) fn for_policies(&self) -> EngineInner {
+        let settings = SessionSettings::of_request(self.settings.session.values().clone());
+        EngineInner { settings: Arc::new(settings), changed: None, ..self.clone() }
+    }
+}
+
+/// Returns the reference to a stream or view.
+pub(super) fn reference(table: &str) -> TableReference {
+    let (schema, name) = split_table_name(table);
+    TableReference::partial(schema, name)
+}
+
+/// Puts a condition into parentheses. It may end in a line comment.
+fn enclosed(text: &str) -> String {
+    format!("({text}\n)")
+}

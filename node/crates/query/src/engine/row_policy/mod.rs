@@ -1,0 +1,137 @@
+//! Row-level security: applies the conditions that [`alluvium_core::meta::access::policy`] chooses.
+//!
+//! A statement reads a table under a policy as a filtered plan behind a [`crate::barrier`].
+//! `condition` plans conditions, `filter` evaluates them on rows outside a statement, `writes`
+//! checks what statements write, and `catalog` creates policies and protects what they refer to.
+//!
+//! Invariant: a subquery of a policy reads with the caller's privileges and under the caller's
+//! policies, as in PostgreSQL. Of the session's settings, a policy sees only those that it names.
+
+mod catalog;
+mod condition;
+pub(crate) mod filter;
+pub(super) mod writes;
+
+use std::sync::Arc;
+
+use alluvium_core::meta::access::RowCommand;
+use datafusion::common::TableReference;
+use datafusion::datasource::TableProvider;
+
+use self::condition::Condition;
+use self::writes::CHANGEABLE;
+use super::{EngineInner, Pinned};
+use crate::barrier;
+use crate::catalog::{Tables, table_of};
+use crate::dialect::planned_table::PlannedTable;
+use crate::error::SqlError;
+use crate::rewrite::hidden_columns;
+use crate::rights::Rights;
+use crate::scan::table::HiddenColumns;
+
+/// The conditions on the tables of one statement.
+#[derive(Default)]
+pub(crate) struct Policies {
+    /// The condition for reading each table, after those of the tables that it reads.
+    read: Vec<Condition>,
+    /// The condition for changing the table in [`EngineInner::changed`].
+    changed: Option<Condition>,
+}
+
+impl EngineInner {
+    /// Returns the conditions on the referenced tables, and adds the tables that they read to
+    /// `references`.
+    pub(super) fn policies(
+        &self,
+        rights: &Rights,
+        references: &mut Vec<TableReference>,
+    ) -> Result<Policies, SqlError> {
+        let mut policies = Policies::default();
+        if let Some((table, command)) = &self.changed {
+            references.push(condition::reference(table));
+            // The table may have lost its policies since the statement was rewritten.
+            let condition = self.condition(table, &rights.existing_rows(table, *command))?;
+            references.extend_from_slice(&condition.reads);
+            policies.changed = Some(condition);
+        }
+        if !rights.access().policies().is_empty() {
+            self.add_conditions(rights, references, &mut Vec::new(), &mut policies.read)?;
+        }
+        references.extend(policies.read.iter().flat_map(|condition| condition.reads.clone()));
+        Ok(policies)
+    }
+
+    /// Searches depth first. `path` has the tables whose conditions lead to `references`.
+    fn add_conditions(
+        &self,
+        rights: &Rights,
+        references: &[TableReference],
+        path: &mut Vec<String>,
+        found: &mut Vec<Condition>,
+    ) -> Result<(), SqlError> {
+        // A table that the caller may not read is refused later, like one that does not exist.
+        for table in references.iter().filter_map(table_of).filter(|table| rights.sees(table)) {
+            if rights.sees_all(&table) || found.iter().any(|known| known.table == table) {
+                continue;
+            }
+            if path.contains(&table) {
+                return Err(SqlError::invalid(format!(
+                    "infinite recursion detected in policy for \"{table}\": its subqueries lead \
+                     back to the table; let them read a view of it instead"
+                )));
+            }
+            let allowed = rights.existing_rows(&table, RowCommand::Select);
+            let condition = self.condition(&table, &allowed)?;
+            path.push(table);
+            self.add_conditions(rights, &condition.reads, path, found)?;
+            path.pop();
+            found.push(condition);
+        }
+        Ok(())
+    }
+
+    /// Restricts the tables in `public` to the rows that the caller may see, and adds the rows
+    /// that the caller may change to `target`.
+    pub(super) async fn apply_policies(
+        &self,
+        pinned: &Pinned,
+        hidden: HiddenColumns,
+        public: &mut Tables,
+        target: &mut Tables,
+    ) -> Result<(), SqlError> {
+        let Policies { read, changed } = &pinned.policies;
+        if read.is_empty() && changed.is_none() {
+            return Ok(());
+        }
+        let whole = public.clone();
+        for condition in read {
+            let rows = self.restricted(pinned, hidden, condition, &whole, public).await?;
+            public.insert(condition.table.clone(), rows);
+        }
+        if let Some(condition) = changed {
+            let rows = self.restricted(pinned, hidden, condition, &whole, public).await?;
+            target.insert(CHANGEABLE.into(), rows);
+        }
+        Ok(())
+    }
+
+    /// Returns the rows of a table in `whole` that pass its condition, which reads `visible`.
+    async fn restricted(
+        &self,
+        pinned: &Pinned,
+        hidden: HiddenColumns,
+        condition: &Condition,
+        whole: &Tables,
+        visible: &Tables,
+    ) -> Result<Arc<dyn TableProvider>, SqlError> {
+        let Some(rows) = whole.get(&condition.table) else {
+            return Err(SqlError::internal("a table with a policy was not pinned"));
+        };
+        let mut condition = condition.clone();
+        if hidden == HiddenColumns::Included {
+            hidden_columns::rewrite(&mut condition.query, &|name| pinned.has(name))?;
+        }
+        let (_, plan) = self.plan_condition(condition, Arc::clone(rows), visible.clone()).await?;
+        Ok(Arc::new(PlannedTable::new(barrier::above(plan), None)))
+    }
+}

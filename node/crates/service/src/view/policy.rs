@@ -1,0 +1,100 @@
+//! Applies row policies to the changes of a fold.
+//!
+//! A removal names a group by its key, and must not reveal a group that the subscriber may not see.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use alluvium_core::meta::access::RowsVisible;
+use alluvium_query::{RowFilter, SqlError};
+use arrow::array::{BooleanArray, RecordBatch};
+use arrow::compute::filter_record_batch;
+
+use super::groups::{ViewGroups, keep};
+use super::reader::{GroupsChanged, ViewAccessError};
+
+/// The most keys that one subscription remembers: about 50 MB.
+const KNOWN_MAX: usize = 1_000_000;
+
+/// The rows of a view or table that a client may read.
+#[derive(Clone, Debug)]
+pub struct VisibleRows {
+    /// The conditions of the client's policies. A subscription ends when they change.
+    pub allowed: RowsVisible,
+    /// Their filter, or `None` if the client sees all rows.
+    pub filter: Option<Arc<RowFilter>>,
+}
+
+/// The policies on one subscription to a fold.
+pub(super) struct GroupPolicy {
+    filter: Arc<RowFilter>,
+    /// The keys of the groups that the subscriber has been allowed to see. It is `None` if the
+    /// policies read only key columns, so that a key tells whether its removal may be sent.
+    known: Option<HashSet<Vec<u8>>>,
+}
+
+/// Returns the rows that pass a filter, or all of them if there is none.
+pub(super) async fn visible(
+    filter: Option<&RowFilter>,
+    rows: RecordBatch,
+) -> Result<RecordBatch, SqlError> {
+    let Some(filter) = filter else { return Ok(rows) };
+    Ok(filter_record_batch(&rows, &filter.passes(&rows).await?)?)
+}
+
+impl GroupPolicy {
+    pub fn new(filter: Arc<RowFilter>, view: &ViewGroups) -> GroupPolicy {
+        let mut columns = view.schema.fields().iter().zip(&view.shows);
+        let reads_values = columns.any(|(field, key)| key.is_none() && filter.reads(field.name()));
+        GroupPolicy { filter, known: reads_values.then(HashSet::new) }
+    }
+
+    /// Returns true if a group can move out of sight, so that the policy must have seen every group
+    /// that the subscriber holds.
+    pub fn remembers_keys(&self) -> bool {
+        self.known.is_some()
+    }
+
+    /// Leaves the groups that the subscriber may see, and the removals of those that it may have.
+    pub async fn restrict(
+        &mut self,
+        view: &ViewGroups,
+        changed: &mut GroupsChanged,
+    ) -> Result<(), ViewAccessError> {
+        let computed = |reason| ViewAccessError::Computed { view: view.name.clone(), reason };
+
+        // A group without a visible row counts as removed.
+        let mut shown = Vec::new();
+        for groups in &mut changed.groups {
+            let rows = visible(Some(&self.filter), view.rows(groups).map_err(computed)?).await?;
+            let others = view.without_row(groups, &rows).map_err(computed)?;
+            let others: HashSet<_> = view.keys_of(&others).map_err(computed)?.into_iter().collect();
+            let keys = view.keys_of(groups).map_err(computed)?;
+            let is_shown =
+                BooleanArray::from_iter(keys.iter().map(|key| Some(!others.contains(key))));
+            *groups = keep(groups, &is_shown).map_err(computed)?;
+            shown.extend(keys.into_iter().filter(|key| !others.contains(key)));
+            changed.removed.extend(others);
+        }
+
+        // Keep the removals that reveal no key.
+        if let Some(known) = &mut self.known {
+            changed.removed.retain(|key| known.remove(key));
+            known.extend(shown);
+            if KNOWN_MAX < known.len() {
+                let reason = format!(
+                    "a subscription follows at most {KNOWN_MAX} groups under a policy that reads \
+                     more than their keys; let the policy of \"{}\" use only columns of GROUP BY",
+                    view.name
+                );
+                return Err(ViewAccessError::Invalid { reason });
+            }
+        } else if !changed.removed.is_empty() {
+            let groups = view.groups_of(&changed.removed).map_err(computed)?;
+            let verdicts = self.filter.passes(&view.key_rows(&groups).map_err(computed)?).await?;
+            let mut verdicts = verdicts.values().iter();
+            changed.removed.retain(|_| verdicts.next() == Some(true));
+        }
+        Ok(())
+    }
+}
