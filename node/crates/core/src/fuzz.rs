@@ -176,7 +176,14 @@ fn alter() -> MetaCommand {
     let altered = changes.into_iter().try_fold(schema(), |schema, change| schema.altered(change));
     let definition = stream().with_schema(altered.expect("valid changes"));
     let readers = [(ViewId(1), "SELECT count(*) FROM orders".into())].into();
-    MetaCommand::AlterStream(AlterStream { id: StreamId(1), based_on: 0, definition, readers })
+    let former_queries = [].into();
+    MetaCommand::AlterStream(AlterStream {
+        id: StreamId(1),
+        based_on: 0,
+        definition,
+        readers,
+        former_queries,
+    })
 }
 
 fn schema() -> StreamSchema {

@@ -1,13 +1,14 @@
 //! The command that changes a stream's definition, and its encoding.
 //!
 //! The proposer computes the new definition, and the queries with which the stream's views keep
-//! their meaning. The command takes effect only if neither the stream nor the set of its views has
-//! changed since.
+//! their meaning. The command takes effect only if neither the stream, nor the set of its views,
+//! nor their queries have changed since.
 //!
 //! Layout, in the notation of [`crate::codec`]:
 //!
 //! ```text
 //! id u64 | based on u32 | survive | locality | definition | readers, as in `rename`
+//! | in kind 37: former queries, in the same form
 //! ```
 
 use std::collections::BTreeMap;
@@ -15,7 +16,9 @@ use std::sync::Arc;
 
 use super::definition::{decode_whole_definition, encode_whole_definition};
 use super::placement::unmet_goal;
-use super::rename::{decode_readers, encode_readers, redirect};
+use super::rename::{
+    decode_former_queries, decode_readers, encode_former_queries, encode_readers, redirect,
+};
 use super::{Meta, MetaOutcome, TableKind};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{GroupId, Offset, StreamId, ViewId};
@@ -34,6 +37,9 @@ pub struct AlterStream {
     pub definition: StreamDefinition,
     /// The new query of each generation that reads the stream.
     pub readers: BTreeMap<ViewId, String>,
+    /// The queries from which the new ones were derived, for the readers that also read another
+    /// table. A change of that table edits them too, and its edit must not be overwritten.
+    pub former_queries: BTreeMap<ViewId, String>,
 }
 
 impl AlterStream {
@@ -47,6 +53,7 @@ impl AlterStream {
         writer.u32(self.based_on);
         encode_whole_definition(writer, &self.definition);
         encode_readers(writer, &self.readers);
+        encode_former_queries(writer, &self.former_queries);
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<AlterStream, Malformed> {
@@ -56,7 +63,13 @@ impl AlterStream {
             return Err(Malformed::inconsistent("a change must raise the version of its stream"));
         }
         let readers = decode_readers(reader, &definition.name)?;
-        Ok(AlterStream { id, based_on, definition, readers })
+        Ok(AlterStream { id, based_on, definition, readers, former_queries: BTreeMap::new() })
+    }
+
+    pub(super) fn decode_with_former(reader: &mut Reader<'_>) -> Result<AlterStream, Malformed> {
+        let alter = AlterStream::decode(reader)?;
+        let former_queries = decode_former_queries(reader, &alter.definition.name)?;
+        Ok(AlterStream { former_queries, ..alter })
     }
 }
 
@@ -112,7 +125,9 @@ impl Meta {
         // No change alters these options, so other values come from another definition.
         let is_same_layout = (old.partitions, old.survive, &old.locality)
             == (new.partitions, new.survive, &new.locality);
-        let is_current = is_same_layout && old.schema.version() == alter.based_on;
+        let is_current = is_same_layout
+            && old.schema.version() == alter.based_on
+            && self.views.have_queries(&alter.former_queries);
         if !is_current || !readers.iter().eq(alter.readers.keys()) {
             return Some(MetaOutcome::AlterOutdated { name: old.name.clone() });
         }

@@ -38,6 +38,8 @@
 //! kind 32, index view:              name text | creates flag | index, or its name text
 //! kind 33, foreign object:          as in `foreign_codec`
 //! kind 34, tiered files:            as in `tier`
+//! kind 37, alter stream, with the former queries of views: as in `alter`
+//! kind 38, rename view, with the former queries of views:  as in `rename`
 //! ```
 //!
 //! `member_codec` defines registration, state and nodes.
@@ -347,6 +349,8 @@ const KIND_ALTER_STREAM: u8 = 31;
 const KIND_INDEX_VIEW: u8 = 32;
 const KIND_FOREIGN: u8 = 33;
 const KIND_TIER: u8 = 34;
+const KIND_ALTER_WITH_FORMER: u8 = 37;
+const KIND_RENAME_WITH_FORMER: u8 = 38;
 
 impl MetaCommand {
     /// Returns the name that the command gives to a stream or view.
@@ -413,8 +417,10 @@ impl MetaCommand {
             MetaCommand::Owned { .. } => KIND_OWNED,
             MetaCommand::CreateSchema { .. } => KIND_CREATE_SCHEMA,
             MetaCommand::DropSchema { .. } => KIND_DROP_SCHEMA,
-            MetaCommand::RenameView(_) => KIND_RENAME_VIEW,
-            MetaCommand::AlterStream(_) => KIND_ALTER_STREAM,
+            MetaCommand::RenameView(rename) if rename.former_queries.is_empty() => KIND_RENAME_VIEW,
+            MetaCommand::RenameView(_) => KIND_RENAME_WITH_FORMER,
+            MetaCommand::AlterStream(alter) if alter.former_queries.is_empty() => KIND_ALTER_STREAM,
+            MetaCommand::AlterStream(_) => KIND_ALTER_WITH_FORMER,
             MetaCommand::IndexView { .. } => KIND_INDEX_VIEW,
             MetaCommand::Foreign(_) => KIND_FOREIGN,
             MetaCommand::Tier { .. } => KIND_TIER,
@@ -580,6 +586,12 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
         }
         KIND_RENAME_VIEW => MetaCommand::RenameView(RenameView::decode(&mut reader)?),
         KIND_ALTER_STREAM => MetaCommand::AlterStream(AlterStream::decode(&mut reader)?),
+        KIND_RENAME_WITH_FORMER => {
+            MetaCommand::RenameView(RenameView::decode_with_former(&mut reader)?)
+        }
+        KIND_ALTER_WITH_FORMER => {
+            MetaCommand::AlterStream(AlterStream::decode_with_former(&mut reader)?)
+        }
         KIND_TIER => {
             let group = GroupId(reader.u64()?);
             MetaCommand::Tier { group, change: TierChange::decode(&mut reader)? }

@@ -7,6 +7,7 @@
 //!
 //! ```text
 //! name text | id u64 | new name text | count u32 | each, in id order: view id u64 | query text
+//! | in kind 38: the former queries, in the same form as the new ones
 //! ```
 
 use std::collections::BTreeMap;
@@ -29,6 +30,8 @@ pub struct RenameView {
     pub new_name: String,
     /// The new query of each generation that reads the view.
     pub readers: BTreeMap<ViewId, String>,
+    /// See [`super::AlterStream::former_queries`].
+    pub former_queries: BTreeMap<ViewId, String>,
 }
 
 impl RenameView {
@@ -48,6 +51,7 @@ impl RenameView {
         writer.u64(self.id.0);
         writer.text(&self.new_name);
         encode_readers(writer, &self.readers);
+        encode_former_queries(writer, &self.former_queries);
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<RenameView, Malformed> {
@@ -56,7 +60,12 @@ impl RenameView {
         check_table_name(&new_name)
             .map_err(|invalid| Malformed::inconsistent(invalid.to_string()))?;
         let readers = decode_readers(reader, &name)?;
-        Ok(RenameView { name, id, new_name, readers })
+        Ok(RenameView { name, id, new_name, readers, former_queries: BTreeMap::new() })
+    }
+
+    pub(super) fn decode_with_former(reader: &mut Reader<'_>) -> Result<RenameView, Malformed> {
+        let rename = RenameView::decode(reader)?;
+        Ok(RenameView { former_queries: decode_former_queries(reader, &rename.name)?, ..rename })
     }
 }
 
@@ -85,6 +94,25 @@ pub(super) fn decode_readers(
         readers.insert(id, query.to_owned());
     }
     Ok(readers)
+}
+
+/// Writes the former queries, if there are any. The kind of the command says whether there are.
+pub(super) fn encode_former_queries(writer: &mut Writer, queries: &BTreeMap<ViewId, String>) {
+    if !queries.is_empty() {
+        encode_readers(writer, queries);
+    }
+}
+
+/// Reads the former queries of a command that has some.
+pub(super) fn decode_former_queries(
+    reader: &mut Reader<'_>,
+    name: &str,
+) -> Result<BTreeMap<ViewId, String>, Malformed> {
+    let queries = decode_readers(reader, name)?;
+    if queries.is_empty() {
+        return Err(Malformed::inconsistent("the command lacks the former queries of its views"));
+    }
+    Ok(queries)
 }
 
 /// Makes a generation know the table `from` as `to`, and gives it its query from `readers`.

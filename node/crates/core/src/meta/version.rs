@@ -15,6 +15,7 @@ use super::catalog::Meta;
 use super::command::MetaCommand;
 use super::foreign::{ForeignChange, ForeignCommand};
 use super::names::{PUBLIC, split_table_name};
+use super::rename::RenameView;
 use crate::view::Dialect;
 
 /// The version of a new cluster.
@@ -66,6 +67,10 @@ pub const ROW_SECURITY: u32 = 11;
 /// From this version on, a request for a shard names its plan by the fingerprint of the graph.
 pub const GRAPH_FINGERPRINTS: u32 = 11;
 
+/// From this version on, every node binds views to the ids of columns, and the commands that edit
+/// the queries of views check that no other command has edited them first.
+pub const VIEW_BINDINGS: u32 = 11;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -104,6 +109,14 @@ fn check(spoken: u32, command: &MetaCommand) -> Result<(), ClusterVersionTooLow>
     if spoken < needed { Err(ClusterVersionTooLow { what, needed, spoken }) } else { Ok(()) }
 }
 
+fn has_former_queries(command: &MetaCommand) -> bool {
+    matches!(
+        command,
+        MetaCommand::AlterStream(AlterStream { former_queries, .. })
+        | MetaCommand::RenameView(RenameView { former_queries, .. }) if !former_queries.is_empty()
+    )
+}
+
 /// Returns true for a command with a definition that has a local retention.
 fn has_local_retention(command: &MetaCommand) -> bool {
     matches!(
@@ -138,6 +151,9 @@ fn needs_tables(command: &MetaCommand) -> Option<&'static str> {
 /// Returns a command's name and minimum cluster version. If an encoding inside a command is
 /// extended, the extended encoding counts as a separate kind of command.
 fn required_version(command: &MetaCommand) -> (&'static str, u32) {
+    if has_former_queries(command) {
+        return ("check the queries of views", VIEW_BINDINGS);
+    }
     if has_local_retention(command) {
         return ("set local_retention", FEDERATION);
     }

@@ -264,7 +264,10 @@ impl Views {
             return MetaOutcome::ViewUnknown { name };
         };
         let readers = self.readers(&name);
-        if entry.current.id != rename.id || !readers.iter().eq(rename.readers.keys()) {
+        if entry.current.id != rename.id
+            || !readers.iter().eq(rename.readers.keys())
+            || !self.have_queries(&rename.former_queries)
+        {
             return MetaOutcome::RenameOutdated { name };
         }
         self.change_each(|view| rename.concerns(view), |view| rename.apply_to(view));
@@ -290,6 +293,12 @@ impl Views {
     pub fn readers(&self, table: &String) -> BTreeSet<ViewId> {
         let all = self.entries.values().flat_map(generations);
         all.filter(|view| view.definition.reads.contains(table)).map(|view| view.id).collect()
+    }
+
+    /// Returns true if no generation has another query than the one listed for it.
+    pub fn have_queries(&self, queries: &BTreeMap<ViewId, String>) -> bool {
+        let mut all = self.entries.values().flat_map(generations);
+        all.all(|view| queries.get(&view.id).is_none_or(|query| *query == view.definition.query))
     }
 
     /// Changes the generations that `concerns` selects. They keep their ids, and so their state.

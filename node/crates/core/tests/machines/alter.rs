@@ -3,8 +3,9 @@
 use alluvium_core::ids::ViewId;
 use alluvium_core::meta::access::decide::allows;
 use alluvium_core::meta::access::{OPERATOR, Object, Privilege};
+use alluvium_core::meta::version::VIEW_BINDINGS;
 use alluvium_core::meta::{
-    AlterStream, Meta, MetaCommand, MetaOutcome, NotAdmitted, SCHEMA_CHANGES,
+    AlterStream, Meta, MetaCommand, MetaOutcome, NotAdmitted, RenameView, SCHEMA_CHANGES,
 };
 use alluvium_core::schema::{
     Column, ColumnType, Computed, EpochUnit, FORMER_NAMES_MAX, InputPolicy, SchemaChange,
@@ -25,7 +26,13 @@ fn alter(meta: &Meta, change: SchemaChange) -> AlterStream {
     let stream = meta.streams().values().next().unwrap();
     let schema = &stream.definition.schema;
     let definition = stream.definition.with_schema(schema.altered(change).unwrap());
-    AlterStream { id: stream.id, based_on: schema.version(), definition, readers: [].into() }
+    AlterStream {
+        id: stream.id,
+        based_on: schema.version(),
+        definition,
+        readers: [].into(),
+        former_queries: [].into(),
+    }
 }
 
 fn add(name: &str, column_type: ColumnType) -> SchemaChange {
@@ -95,6 +102,66 @@ fn a_change_is_outdated_by_another_change_or_a_new_view() {
     let late = MetaCommand::AlterStream(alter(&meta, add("a", ColumnType::Text)));
     run(&mut meta, &view("v", &["s"]));
     assert_eq!(run(&mut meta, &late), outdated);
+}
+
+/// Creates the stream `s`, the view `a` of it, and the view `joined` of both. Returns a change of
+/// `s` and a rename of `a`, which were prepared at the same time.
+fn changes_of_one_view(meta: &mut Meta) -> [MetaCommand; 2] {
+    run(meta, &view("a", &["s"]));
+    run(meta, &view("joined", &["a", "s"]));
+    let former = (ViewId(2), meta.views()["joined"].current.definition.query.clone());
+    let alter = AlterStream {
+        readers: [(ViewId(1), "a".into()), (ViewId(2), "altered".into())].into(),
+        former_queries: [former.clone()].into(),
+        ..alter(meta, add("n", ColumnType::Text))
+    };
+    let rename = RenameView {
+        name: "a".into(),
+        id: ViewId(1),
+        new_name: "b".into(),
+        readers: [(ViewId(2), "renamed".into())].into(),
+        former_queries: [former].into(),
+    };
+    [MetaCommand::AlterStream(alter), MetaCommand::RenameView(rename)]
+}
+
+#[test]
+fn a_change_does_not_overwrite_the_query_that_another_has_edited() {
+    let query = |meta: &Meta| meta.views()["joined"].current.definition.query.clone();
+    let mut meta = with_stream(VIEW_BINDINGS);
+    let [alter, rename] = changes_of_one_view(&mut meta);
+    assert_eq!(run(&mut meta, &alter), MetaOutcome::StreamAltered);
+    assert_eq!(run(&mut meta, &rename), MetaOutcome::RenameOutdated { name: "a".into() });
+    assert_eq!(query(&meta), "altered");
+
+    let mut meta = with_stream(VIEW_BINDINGS);
+    let [alter, rename] = changes_of_one_view(&mut meta);
+    assert_eq!(run(&mut meta, &rename), MetaOutcome::ViewRenamed);
+    assert_eq!(run(&mut meta, &alter), MetaOutcome::AlterOutdated { name: "s".into() });
+    assert_eq!(query(&meta), "renamed");
+}
+
+#[test]
+fn former_queries_follow_the_released_encoding_and_wait_for_the_cluster_version() {
+    let mut meta = with_stream(VIEW_BINDINGS - 1);
+    let [alter, rename] = changes_of_one_view(&mut meta);
+    let (MetaCommand::AlterStream(mut plain_alter), MetaCommand::RenameView(mut plain_rename)) =
+        (alter.clone(), rename.clone())
+    else {
+        unreachable!("the commands have these kinds")
+    };
+    let query = plain_alter.former_queries.remove(&ViewId(2)).unwrap();
+    plain_rename.former_queries.clear();
+    let length = u32::try_from(query.len()).unwrap().to_le_bytes();
+    let added = [&[1, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0], &length[..], query.as_bytes()].concat();
+    for (command, kind, plain) in [
+        (alter, 37, MetaCommand::AlterStream(plain_alter)),
+        (rename, 38, MetaCommand::RenameView(plain_rename)),
+    ] {
+        assert_eq!(command.encode(), [&[1, kind], &plain.encode()[2..], &added].concat());
+        assert_eq!(meta.check_cluster_version(&command).unwrap_err().needed, VIEW_BINDINGS);
+        assert_eq!(meta.check_cluster_version(&plain), Ok(()));
+    }
 }
 
 #[test]

@@ -195,7 +195,8 @@ fn naming_commands() -> impl Strategy<Value = MetaCommand> {
         1 => ("[st]", any::<bool>())
             .prop_map(|(name, if_exists)| MetaCommand::DropSchema { name, if_exists }),
         4 => (name(), id(), name(), readers).prop_map(|(name, id, new_name, readers)| {
-            MetaCommand::RenameView(RenameView { name, id, new_name, readers })
+            let former_queries = [].into();
+            MetaCommand::RenameView(RenameView { name, id, new_name, readers, former_queries })
         }),
     ]
 }
@@ -208,7 +209,8 @@ fn alter_commands() -> impl Strategy<Value = MetaCommand> {
         let change = SchemaChange::AddColumn { column, missing_value: None };
         let definition = old.with_schema(old.schema.altered(change).expect("the name is new"));
         let (id, based_on) = (StreamId(id), old.schema.version());
-        MetaCommand::AlterStream(AlterStream { id, based_on, definition, readers })
+        let former_queries = [].into();
+        MetaCommand::AlterStream(AlterStream { id, based_on, definition, readers, former_queries })
     })
 }
 

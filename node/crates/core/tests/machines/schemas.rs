@@ -60,7 +60,8 @@ pub fn view(name: &str, reads: &[&str]) -> MetaCommand {
 fn rename(new_name: &str, readers: &[u64]) -> MetaCommand {
     let readers = readers.iter().map(|id| (ViewId(*id), "after".into())).collect();
     let (name, new_name) = ("a".into(), new_name.into());
-    MetaCommand::RenameView(RenameView { name, id: ViewId(1), new_name, readers })
+    let former_queries = [].into();
+    MetaCommand::RenameView(RenameView { name, id: ViewId(1), new_name, readers, former_queries })
 }
 
 #[test]

@@ -55,7 +55,7 @@ impl EngineInner {
             }
             let readers = self.check_columns(&stream, &definition.schema, &binder)?;
             self.prepare_definition(&definition, Some(&stream.definition)).await?;
-            if self.propose(&stream, definition, readers, attempt).await? {
+            if self.propose(&stream, &binder, definition, readers, attempt).await? {
                 break;
             }
         }
@@ -76,7 +76,7 @@ impl EngineInner {
             let definition =
                 StreamDefinition { name: new_name.into(), schema, ..stream.definition.clone() };
             let readers = binder.readers_after_rename(name, new_name)?;
-            if self.propose(&stream, definition, readers, attempt).await? {
+            if self.propose(&stream, &binder, definition, readers, attempt).await? {
                 break;
             }
         }
@@ -95,12 +95,16 @@ impl EngineInner {
     pub(super) async fn propose(
         &self,
         stream: &Stream,
+        binder: &Binder,
         definition: StreamDefinition,
         readers: BTreeMap<ViewId, String>,
         attempt: usize,
     ) -> Result<bool, SqlError> {
         let (id, based_on) = (stream.id, stream.definition.schema.version());
-        match self.host.alter_stream(AlterStream { id, based_on, definition, readers }).await {
+        let version = self.host.cluster_version();
+        let former_queries = binder.former_queries(&stream.definition.name, version);
+        let alter = AlterStream { id, based_on, definition, readers, former_queries };
+        match self.host.alter_stream(alter).await {
             Ok(()) => Ok(true),
             Err(HostError::StreamChanged { .. }) if attempt < ATTEMPTS_MAX => Ok(false),
             Err(error) => Err(error.into()),

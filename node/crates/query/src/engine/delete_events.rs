@@ -97,7 +97,7 @@ impl EngineInner {
                 .readers(&stream.definition.name)
                 .map(|it| (it.id, it.definition.query.clone()));
             let definition = StreamDefinition { schema, ..stream.definition.clone() };
-            if self.propose(&stream, definition, readers.collect(), attempt).await? {
+            if self.propose(&stream, &binder, definition, readers.collect(), attempt).await? {
                 return Ok(done);
             }
         }

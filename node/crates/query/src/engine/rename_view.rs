@@ -50,8 +50,9 @@ impl EngineInner {
         let Some(id) = views.get(name).map(|entry| entry.current.id) else {
             return Err(HostError::UnknownView { name: name.clone() }.into());
         };
-        let readers =
-            Binder::new(&self.compiler, streams, views).readers_after_rename(name, &new_name)?;
-        Ok(RenameView { name: name.clone(), id, new_name, readers })
+        let binder = Binder::new(&self.compiler, streams, views);
+        let readers = binder.readers_after_rename(name, &new_name)?;
+        let former_queries = binder.former_queries(name, self.host.cluster_version());
+        Ok(RenameView { name: name.clone(), id, new_name, readers, former_queries })
     }
 }

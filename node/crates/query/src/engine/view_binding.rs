@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
+use alluvium_core::meta::version::VIEW_BINDINGS;
 use alluvium_core::schema::{HIDDEN_COLUMNS, SchemaChange, StreamSchema};
 use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
@@ -43,6 +44,16 @@ impl Binder {
             .values()
             .flat_map(|entry| std::iter::once(&entry.current).chain(&entry.next));
         all.filter(|view| view.definition.reads.contains(table))
+    }
+
+    /// Returns the queries that a change of `table` must find unchanged: those of its readers that
+    /// a change of another table edits too. Older nodes cannot check that.
+    pub(super) fn former_queries(&self, table: &String, version: u32) -> BTreeMap<ViewId, String> {
+        if version < VIEW_BINDINGS {
+            return BTreeMap::new();
+        }
+        let shared = self.readers(table).filter(|view| 1 < view.definition.reads.len());
+        shared.map(|view| (view.id, view.definition.query.clone())).collect()
     }
 
     /// Returns the query with which each reader of the table `from` reads it under the name `to`.
