@@ -94,6 +94,14 @@ groups:
         annotations:
           summary: "The {{ $labels.kind }} {{ $labels.name }} is more than five minutes behind"
           description: "Changes arrive faster than they are copied."
+      - alert: AlluviumTieredFilesLost
+        expr: alluvium_tier_lost_files > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Tiered storage has lost files that {{ $labels.instance }} needs"
+          description: "No replica has uploaded them again. The node's log names each file and what
+            to do."
       - alert: AlluviumTieringFailing
         expr: alluvium_tier_failing > 0
         for: 10m

@@ -194,6 +194,21 @@ tests:
               summary: "Segments do not reach tiered storage from a"
               description: "The node's log has the cause. The segments stay on disk meanwhile."
 
+  - name: a lost tiered file raises an alert, unless it is uploaded again
+    interval: 1m
+    input_series:
+      - { series: 'alluvium_tier_lost_files{instance="a"}', values: "1x3" }
+      - { series: 'alluvium_tier_lost_files{instance="b"}', values: "0 0 1 0" }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: AlluviumTieredFilesLost
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: a }
+            exp_annotations:
+              summary: "Tiered storage has lost files that a needs"
+              description: "No replica has uploaded them again. The node's log names each file and
+                what to do."
+
   - name: a repair raises an alert for an hour
     interval: 1m
     input_series:

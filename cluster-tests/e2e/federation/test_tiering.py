@@ -1,9 +1,14 @@
 """Tiered storage: events leave the disks and stay readable, and leave the store when they end."""
 
+import os
+import re
+import shutil
 import subprocess
 import time
+from contextlib import suppress
 
 import duckdb
+import psycopg
 import pyarrow.parquet
 
 from .case import Case
@@ -28,6 +33,34 @@ def totals(end):
 
 def metric(node, name):
     return float(node.metrics().split(f"\nalluvium_{name} ")[1].split()[0])
+
+
+def files_with(folder, text):
+    found = []
+    for path in folder.rglob("*"):
+        with suppress(OSError):
+            if text.encode() in path.read_bytes():
+                found.append(path)
+    return found
+
+
+def uploads(store):
+    return {path: path.read_bytes() for path in store.glob("*/*/*-*")}
+
+
+def offline(node, *words):
+    """Runs a command of the CLI in a node's folder, and returns all that it prints."""
+    done = subprocess.run(
+        [os.environ["ALLUVIUM_BIN"], *words], cwd=node.folder, env={}, capture_output=True
+    )
+    return (done.stdout + done.stderr).decode()
+
+
+def claim_in(text, store):
+    """Returns the arguments of the command that a report or a log proposes."""
+    found = re.search(r"tier claim \S+ (--directory \w+ --cluster-id \w+( --empty)?)", text)
+    assert found, text[-1000:]
+    return ["tier", "claim", f"file://{store}", *found[1].split()]
 
 
 class Tiering(Case):
@@ -194,3 +227,151 @@ class Tiering(Case):
         self.assertIn("local_retention = '1 second'", node.sql("SHOW CREATE STREAM logs")[0][-1])
         self.evicted(node, 300_000)
         self.assertEqual(node.sql(f"{TOTALS} ORDER BY 1"), totals(300_000))
+
+    def test_a_deleted_value_is_in_no_file_of_the_node_or_the_store(self):
+        store, secret, timeout = self.directory(), "~m3%tY7!bR9?", 2
+        node = Node(f"--tier-url=file://{store}", f"--query-timeout={timeout}s", *SEALING)
+        self.enterContext(node).sql(STREAM.replace("partitions = 2", "partitions = 1"))
+        node.sql(f"INSERT INTO logs VALUES (1, 0, '{secret}'), (2, 0, 'Hc2+nF6=dL4~')")
+        self.evicted(node, 2)
+        node.kill()
+        node.start()
+        self.assertEqual(len(files_with(store, secret)), 2, "the file and its stub")
+        self.assertIn(".sst", [path.suffix for path in files_with(node.folder / "data", secret)])
+        node.sql("DELETE FROM logs WHERE n = 1")
+
+        def left():
+            return files_with(store, secret) + files_with(node.folder / "data", secret)
+
+        # The segment age, the wait of a replaced object, and time to rewrite.
+        until(lambda: self.assertEqual(left(), []), 1 + 1.1 * timeout + 15)
+        self.assertEqual(len(files_with(store, "Hc2+nF6=dL4~")), 2)
+
+    def test_a_copy_changes_nothing_in_the_store_until_it_is_given_the_directory(self):
+        store = self.directory()
+        flags = [f"--tier-url=file://{store}", "--query-timeout=2s", *SEALING]
+        live, recovered, plain = self.enterContext(Node(*flags)), Node(*flags), Node(*flags)
+        live.sql(STREAM)
+        insert(live, 0, 100)
+        self.evicted(live, 100)
+        live.kill()
+        for copy in [recovered, plain]:
+            shutil.copytree(live.folder / "data", copy.folder / "data")
+        live.start()
+        insert(live, 100, 200)
+        self.evicted(live, 200)
+        report = offline(recovered, "recover", "--data-dir=data")
+        before = uploads(store)
+
+        for copy in [recovered, plain]:
+            self.enterContext(copy)
+            self.assertEqual(copy.sql(f"{TOTALS} ORDER BY 1"), totals(100))
+            insert(copy, 100, 150)
+        plain.sql("DROP STREAM logs")
+        time.sleep(5)
+        self.assertEqual(uploads(store), before)
+        self.assertEqual(metric(recovered, "tier_failing"), 1)
+        self.assertIn("belongs to cluster", recovered.output())
+        self.assertEqual(metric(live, "tier_failing"), 0)
+
+        # The directory of an earlier release has no owner, and still is not the copy's.
+        plain.kill()
+        live.kill()
+        recovered.kill()
+        next(store.glob("*/owner")).unlink()
+        recovered.start()
+        until(lambda: "from which this was recovered" in recovered.output())
+        recovered.run(*claim_in(report, store), online=False)
+        self.evicted(recovered, 150)
+        self.assertEqual(recovered.sql(f"{TOTALS} ORDER BY 1"), totals(150))
+        live.start()
+        until(lambda: "belongs to cluster" in live.output())
+
+    def test_a_replica_keeps_the_last_copy_and_uploads_it_again(self):
+        store = self.directory()
+        nodes = self.three_nodes(f"--tier-url=file://{store}", *SEALING)
+        nodes[0].sql(
+            STREAM.replace("1 second", "1 hour").replace("partitions = 2", "partitions = 3")
+        )
+        insert(nodes[0], 0, 1000)
+        sealed = "SELECT sum(events) FROM system.segments WHERE stream = 'logs'"
+        until(lambda: nodes[2].sql(sealed) == [(1000,)])
+        nodes[2].kill()
+        until(lambda: nodes[0].sql("ALTER STREAM logs SET (local_retention = '1 second')"))
+        for node in nodes[:2]:
+            self.evicted(node, 1000)
+        missing, flipped, short = (min(store.rglob(f"{number}-*.parquet")) for number in range(3))
+        missing.unlink()
+        intact = flipped.read_bytes()
+        flipped.write_bytes(intact[:100] + bytes([intact[100] ^ 1]) + intact[101:])
+        short.write_bytes(b"")
+
+        nodes[2].start()
+        self.evicted(nodes[2], 1000)
+        query = "SELECT count(DISTINCT line), sum(n) FROM logs"
+        for node in nodes:
+            until(lambda node=node: self.assertEqual(node.sql(query), [(1000, 499_500)]), 20)
+            until(lambda node=node: metric(node, "tier_lost_files") == 0)
+        self.assertIn("replaced a file that tiered storage had lost", nodes[2].output())
+
+    def test_a_lost_file_is_reported_and_its_events_can_be_given_up(self):
+        store, backups = self.directory(), str(self.directory())
+        node = self.enterContext(Node(f"--tier-url=file://{store}", *SEALING))
+        node.sql(
+            STREAM.replace("partitions = 2", "partitions = 1").replace("INT,", "INT NOT NULL,")
+        )
+        insert(node, 0, 100)
+        self.evicted(node, 100)
+        [file] = store.rglob("*.parquet")
+        node.kill()
+        file.unlink()
+        node.start()
+        until(lambda: metric(node, "tier_lost_files") == 1, 10)
+        give_up = "DELETE FROM logs WHERE _partition = 0 AND _offset >= 0 AND _offset < 100"
+        self.assertIn(give_up, node.output())
+        with self.assertRaisesRegex(psycopg.errors.DataCorrupted, f"has lost .*{file.name}"):
+            node.sql(TOTALS)
+        refusal = offline(node, "backup", "create", backups, f"--addr={node.client}")
+        self.assertRegex(refusal, "_offset >= 0 AND _offset < 100: tiered storage has lost.*DELETE")
+
+        # A file that cannot be written again holds up no other.
+        node.sql("DELETE FROM logs WHERE _offset = 7")
+        insert(node, 0, 50)
+        self.evicted(node, 150)
+        node.sql(give_up)
+        self.assertEqual(node.sql(f"{TOTALS} ORDER BY 1"), totals(50))
+        until(lambda: metric(node, "tier_lost_files") == 0)
+        node.sql(f"CREATE MATERIALIZED VIEW folded AS {TOTALS}")
+        until(lambda: self.assertEqual(node.sql("SELECT * FROM folded ORDER BY 1"), totals(50)))
+        node.run("backup", "create", backups)
+
+    def test_a_mistyped_url_gets_no_events_and_a_store_without_an_owner_goes_on(self):
+        store, wrong = self.directory(), self.directory()
+        node = self.enterContext(Node(f"--tier-url=file://{store}", *SEALING))
+        node.sql(STREAM)
+        insert(node, 0, 100)
+        self.evicted(node, 100)
+        node.kill()
+        node.flags[0] = f"--tier-url=file://{wrong}"
+        node.start()
+        insert(node, 100, 200)
+        until(
+            lambda: metric(node, "tier_failing") == 1 and metric(node, "tier_waiting_bytes") > 0, 10
+        )
+        self.assertIn("correct --tier-url", node.output())
+        claim = claim_in(node.output(), wrong)
+        self.assertIn("does not have directory", offline(node, *claim[:-1]))
+        time.sleep(2.5)
+        self.assertEqual(list(wrong.iterdir()), [])
+
+        # This is how an earlier release leaves the store.
+        node.kill()
+        [directory] = store.iterdir()
+        (directory / "owner").unlink()
+        shutil.rmtree(directory / "leases")
+        (node.folder / "data/tier-lease").unlink()
+        node.flags[0] = f"--tier-url=file://{store}"
+        node.start()
+        self.evicted(node, 200)
+        self.assertEqual(node.sql(f"{TOTALS} ORDER BY 1"), totals(200))
+        self.assertTrue((directory / "owner").exists())

@@ -1,4 +1,7 @@
-//! `DELETE` on a stream: what queries, views, disks and backups have afterwards.
+//! `DELETE` on a stream: what queries, views, disks and backups have afterwards. The search of
+//! the disks covers tables too.
+
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_e2e::client::Client;
@@ -7,11 +10,21 @@ use cluster_e2e::cluster::status::poll;
 
 use crate::steps::{
     SEAL_AT_ONCE, WAIT_MAX, assert_refused, command, files_with, number, run, sealing_node,
-    wait_sealed,
+    wait_for, wait_sealed,
 };
 
 /// Texts without repetitions are stored as they are, even in compressed blocks.
 const TEXTS: [&str; 2] = ["Zq8#vK1&xW5@", "Hc2+nF6=dL4~"];
+
+/// The time that the documented bounds allow for rewriting a few small files, on a busy machine.
+const REWRITE_TIME: Duration = Duration::from_secs(15);
+
+/// Returns the files of all nodes that have a text, plainly or in hexadecimal as RocksDB logs keys.
+fn holders(cluster: &Cluster, text: &str) -> Vec<String> {
+    let hexadecimal = String::from_iter(text.bytes().map(|byte| format!("{byte:02X}")));
+    let dirs = (0..cluster.len()).map(|node| cluster.node(node).data_dir());
+    dirs.flat_map(|dir| [files_with(dir, text), files_with(dir, &hexadecimal)].concat()).collect()
+}
 
 /// The count and the sum from the stream, from a fold and from a dataflow.
 async fn assert_totals(client: &Client, expected: [i64; 2]) -> Result<()> {
@@ -70,6 +83,68 @@ async fn deleted_events_leave_queries_views_and_every_disk() -> Result<()> {
     assert_eq!(number(&client, "SELECT min(n) FROM s").await?, 3);
     let audit = client.query("AUDIT VIEW by_note").await?;
     assert_eq!(audit.texts(audit.column("verdict")?)?, ["equal"; 3]);
+    Ok(())
+}
+
+/// The erased values are the bounds of their segments, the first keys of files of view state, and
+/// on one of the nodes in no replica at all.
+#[tokio::test(flavor = "multi_thread")]
+async fn erased_values_are_in_no_file_after_their_bounds() -> Result<()> {
+    let [least, greatest, purged] = ["!q8#vK1&xW5@", "~m3%tY7!bR9?", "Pw6^jD0*uE8$"];
+    let [key, replaced, kept] = ["#g5)sN2(hT4_", "}x7=aB9+yC1;", "Hc2+nF6=dL4~"];
+    let mut cluster = Cluster::start_on_loopback(3, &[SEAL_AT_ONCE]).await?;
+    let statements = [
+        "CREATE STREAM s (note TEXT) WITH (partitions = 1, replicas = 2)",
+        "CREATE STREAM p (note TEXT) WITH (partitions = 1, replicas = 2)",
+        "CREATE TABLE t (id TEXT PRIMARY KEY, note TEXT) \
+         WITH (partitions = 1, replicas = 2, history = '1 second')",
+        "CREATE MATERIALIZED VIEW by_note AS SELECT note, count(*) AS n FROM s GROUP BY note",
+        "CREATE MATERIALIZED VIEW dropped AS SELECT note, id FROM t",
+        &format!("INSERT INTO s VALUES ('{least}'), ('{kept}'), ('{greatest}')"),
+        &format!("INSERT INTO p VALUES ('{purged}')"),
+        &format!("INSERT INTO t VALUES ('{key}', 'a'), ('b', '{replaced}'), ('c', '{kept}')"),
+    ];
+    run(&cluster.client(0).await?, &statements).await?;
+    let sealed = "SELECT count(*) FROM system.streams WHERE 0 < tail_bytes";
+    for node in 0..3 {
+        let client = cluster.client(node).await?;
+        assert_eq!(number(&client, "SELECT count(*) FROM dropped, by_note").await?, 9);
+        wait_for(&client, sealed, 0).await?;
+    }
+    // A start moves the statistics of the segments from the WAL into a table of RocksDB.
+    for node in 0..3 {
+        cluster.kill(node).await?;
+    }
+    cluster.restart_dead().await?;
+    cluster.wait_ready().await?;
+    for text in [least, greatest, purged, key, replaced] {
+        let is_table = |path: &String| path.contains("/raft/") && path.ends_with(".sst");
+        ensure!(holders(&cluster, text).iter().any(is_table), "the search does not find {text}");
+    }
+
+    let client = cluster.client(0).await?;
+    let of_table = [
+        "DROP MATERIALIZED VIEW dropped",
+        &format!("DELETE FROM t WHERE id = '{key}'"),
+        "UPDATE t SET note = '' WHERE id = 'b'",
+    ];
+    let delete = format!("DELETE FROM s WHERE note <> '{kept}'");
+    // Three times the history plus the segment age, and the segment age.
+    let cases: [(&[&str], &[&str], u64); 3] = [
+        (&of_table, &[key, replaced], 3_100),
+        (&[&delete], &[least, greatest], 100),
+        (&["DROP STREAM p PURGE"], &[purged], 100),
+    ];
+    for (statements, texts, bound_millis) in cases {
+        run(&client, statements).await?;
+        poll(Duration::from_millis(bound_millis) + REWRITE_TIME, async || {
+            let left = Vec::from_iter(texts.iter().flat_map(|text| holders(&cluster, text)));
+            ensure!(left.is_empty(), "after {statements:?}, still in {left:?}");
+            Ok(Some(()))
+        })
+        .await?;
+    }
+    ensure!(!holders(&cluster, kept).is_empty(), "the search finds nothing");
     Ok(())
 }
 

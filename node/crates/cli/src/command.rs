@@ -10,7 +10,8 @@ use tokio::runtime::Runtime;
 
 use crate::error::{CliError, Exit, say};
 use crate::{
-    backup, cert, check, debug, demo, generate, ingest, node, recover, sql, start, status, top,
+    backup, cert, check, debug, demo, generate, ingest, node, recover, sql, start, status, tier,
+    top,
 };
 
 /// The parsed command line.
@@ -66,6 +67,8 @@ pub enum ClientCommand {
     /// has lost its end. It prints what may be missing. Never start the other nodes of the old
     /// cluster again.
     Recover(recover::RecoverArgs),
+    /// Manage tiered storage
+    Tier(tier::TierArgs),
     /// Create, list and revoke TLS certificates
     Cert(cert::CertArgs),
     /// Check that this machine can run a node; accepts the flags of `start`
@@ -111,6 +114,7 @@ pub fn run(command: ClientCommand, server: &ServerCommands) -> Exit {
         ClientCommand::Init(args) => (server.init)(&runtime, &args),
         ClientCommand::Backup(args) => backup::run(&runtime, &args, server.restore),
         ClientCommand::Recover(args) => recover::run(&args, server.recover),
+        ClientCommand::Tier(args) => runtime.block_on(tier::run(&args)),
         ClientCommand::Cert(args) => cert::run(&runtime, &args),
         ClientCommand::Check(args) => runtime.block_on(check::run(&args)),
         ClientCommand::Debug(args) => runtime.block_on(debug::run(&args)),

@@ -27,4 +27,5 @@ pub mod recover;
 pub mod sql;
 pub mod start;
 pub mod status;
+pub mod tier;
 pub mod top;

@@ -37,7 +37,7 @@ pub use self::link::Method;
 pub use self::secrets::SecretKey;
 pub use self::server::check_server;
 pub use self::settings::Settings;
-pub use self::tier::TierClient;
+pub use self::tier::{TierClient, TierDirectory, TierLease};
 
 /// A node's access to other systems.
 #[derive(Debug)]

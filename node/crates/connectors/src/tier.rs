@@ -3,6 +3,8 @@
 //! Views wait for reads on threads that other views need too. After a read has found the store
 //! unreachable, further ones therefore fail at once, until a probe gets an answer.
 
+mod owner;
+
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -13,13 +15,15 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, ObjectStoreExt};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use crate::error::root_cause;
 use crate::files::{Existing, ImportDir};
 use crate::{ConnectorError, Result, blocking, cloud};
+
+pub use self::owner::{TierDirectory, TierLease};
 
 /// The time limit of a request, to which each MiB adds a second.
 const REQUEST_TIME: Duration = Duration::from_secs(5);
@@ -29,6 +33,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Tiered storage.
 #[derive(Debug)]
 pub struct TierClient {
+    /// The URL of the store.
+    pub url: String,
     backend: Backend,
     runtime: Handle,
     /// The error of the last read, while the store is unreachable.
@@ -58,6 +64,7 @@ impl TierClient {
         };
         let (read_bytes, written_bytes) = Default::default();
         Ok(TierClient {
+            url: url.to_owned(),
             backend,
             runtime: Handle::current(),
             outage: Mutex::default(),
@@ -90,36 +97,18 @@ impl TierClient {
         outcome.recv().map_err(|_| ConnectorError::Unavailable("the node is stopping".into()))?
     }
 
-    /// Reads a range of an object, or all of a small one.
+    /// Reads a range of an object, or all of a small one. An object that ends early gives fewer
+    /// bytes.
     pub async fn read(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes> {
-        let length = range.as_ref().map_or(0, |range| range.end - range.start);
-        let bytes = match (self.backend.clone(), range) {
-            (Backend::Objects(store), Some(range)) => {
-                timed(length, store.get_range(&key.into(), range)).await
-            }
-            (Backend::Objects(store), None) => {
-                timed(0, async { store.get(&key.into()).await?.bytes().await }).await
-            }
-            (Backend::Directory(dir), range) => {
-                let key = key.to_owned();
-                blocking(move || read_file(&dir, &key, range)).await
-            }
-        }?;
+        let bytes = self.get(key, range).await?;
         self.read_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         Ok(bytes)
     }
 
-    /// Writes an object durably, by one request: the parts of an interrupted upload would linger.
-    pub async fn write(&self, key: &str, bytes: Bytes) -> Result<()> {
-        let (key, length) = (key.to_owned(), bytes.len() as u64);
-        match self.backend.clone() {
-            Backend::Directory(dir) => {
-                blocking(move || dir.put(&key, &bytes[..], Existing::Replace)).await?
-            }
-            Backend::Objects(store) => {
-                timed(length, store.put(&key.into(), bytes.into())).await.map(drop)?
-            }
-        }
+    /// Writes a new object. Fails with [`ConnectorError::Exists`] instead of replacing one.
+    pub async fn create(&self, key: &str, bytes: Bytes) -> Result<()> {
+        let length = bytes.len() as u64;
+        self.put(key, bytes, Existing::Keep).await?;
         self.written_bytes.fetch_add(length, Ordering::Relaxed);
         Ok(())
     }
@@ -154,16 +143,94 @@ impl TierClient {
         };
         if matches!(deleted, Err(ConnectorError::NotFound(_))) { Ok(()) } else { deleted }
     }
+
+    async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes> {
+        match (self.backend.clone(), range) {
+            (Backend::Objects(store), Some(range)) => {
+                timed(range.end - range.start, read_object(&*store, &key.into(), range)).await
+            }
+            (Backend::Objects(store), None) => {
+                timed(0, async { store.get(&key.into()).await?.bytes().await }).await
+            }
+            (Backend::Directory(dir), range) => {
+                let key = key.to_owned();
+                blocking(move || read_file(&dir, &key, range)).await
+            }
+        }
+    }
+
+    /// Writes an object durably, by one request: the parts of an interrupted upload would linger.
+    async fn put(&self, key: &str, bytes: Bytes, existing: Existing) -> Result<()> {
+        match self.backend.clone() {
+            Backend::Directory(dir) => {
+                let key = key.to_owned();
+                blocking(move || write_file(&dir, &key, &bytes, existing)).await
+            }
+            Backend::Objects(store) => {
+                timed(bytes.len() as u64, write_object(&*store, &key.into(), bytes, existing)).await
+            }
+        }
+    }
 }
 
 fn read_file(dir: &ImportDir, key: &str, range: Option<Range<u64>>) -> Result<Bytes> {
     let file = dir.file(key)?;
     let read = || {
-        let range = range.map_or_else(|| file.metadata().map(|it| 0..it.len()), Ok)?;
-        let mut bytes = vec![0; (range.end - range.start) as usize];
+        let length = file.metadata()?.len();
+        let range = range.unwrap_or(0..length);
+        let mut bytes = vec![0; range.end.min(length).saturating_sub(range.start) as usize];
         file.read_exact_at(&mut bytes, range.start).map(|()| bytes.into())
     };
     read().map_err(|error| ConnectorError::of_io(key, error))
+}
+
+fn write_file(dir: &ImportDir, key: &str, bytes: &[u8], existing: Existing) -> Result<()> {
+    match dir.put(key, bytes, existing) {
+        // An exclusive write needs hard links, which some shared file systems lack.
+        Err(_) if existing == Existing::Keep => match dir.file(key) {
+            Ok(_) => Err(ConnectorError::Exists(format!("{key} exists already"))),
+            Err(ConnectorError::NotFound(_)) => dir.put(key, bytes, Existing::Replace),
+            Err(error) => Err(error),
+        },
+        written => written,
+    }
+}
+
+async fn read_object(
+    store: &dyn ObjectStore,
+    key: &Path,
+    range: Range<u64>,
+) -> object_store::Result<Bytes> {
+    match store.get_range(key, range.clone()).await {
+        // A store refuses a range that begins after the end of its object.
+        Err(error @ object_store::Error::Generic { .. }) => {
+            let is_short = store.head(key).await?.size <= range.start;
+            if is_short { Ok(Bytes::new()) } else { Err(error) }
+        }
+        read => read,
+    }
+}
+
+async fn write_object(
+    store: &dyn ObjectStore,
+    key: &Path,
+    bytes: Bytes,
+    existing: Existing,
+) -> object_store::Result<()> {
+    use object_store::Error::{AlreadyExists, NotFound, NotImplemented};
+    if existing == Existing::Keep {
+        match store.put_opts(key, bytes.clone().into(), PutMode::Create.into()).await {
+            // The operator has turned conditional writes off, because the store lacks them.
+            Err(NotImplemented { .. }) => {}
+            written => return written.map(drop),
+        }
+        match store.head(key).await {
+            Ok(_) => return Err(AlreadyExists { path: key.to_string(), source: "found".into() }),
+            Err(NotFound { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    store.put(key, bytes.into()).await.map(drop)
 }
 
 async fn timed<T>(bytes: u64, request: impl Future<Output = object_store::Result<T>>) -> Result<T> {
@@ -181,6 +248,35 @@ fn failed(error: &object_store::Error) -> ConnectorError {
         object_store::Error::NotFound { .. } => {
             ConnectorError::NotFound("the store does not have it".into())
         }
+        object_store::Error::AlreadyExists { path, .. } => {
+            ConnectorError::Exists(format!("{path} exists already"))
+        }
         _ => ConnectorError::Unavailable(root_cause(error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::memory::InMemory;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn no_object_is_replaced_and_a_short_one_is_no_outage() {
+        let dir = tempfile::tempdir().unwrap();
+        let url = dir.path().to_str().unwrap();
+        let files = TierClient::open(url).await.unwrap();
+        let backend = Backend::Objects(Arc::new(InMemory::new()));
+        let objects = TierClient { backend, ..TierClient::open(url).await.unwrap() };
+        for client in [files, objects] {
+            client.create("a/b", "first".into()).await.unwrap();
+            let again = client.create("a/b", "second".into()).await;
+            assert!(matches!(again, Err(ConnectorError::Exists(_))), "{again:?}");
+            assert_eq!(client.read("a/b", None).await.unwrap(), "first");
+            assert_eq!(client.read("a/b", Some(3..9)).await.unwrap(), "st");
+            assert_eq!(client.read("a/b", Some(7..9)).await.unwrap(), "");
+            let missing = client.read("a/c", Some(0..1)).await;
+            assert!(matches!(missing, Err(ConnectorError::NotFound(_))), "{missing:?}");
+        }
     }
 }

@@ -45,7 +45,7 @@ pub enum ErrorKind {
     Denied,
     /// Some or all rows may have been appended, so a retry may duplicate them.
     InDoubt,
-    /// A bug in the node.
+    /// A bug in the node, or stored data that is lost.
     Internal,
 }
 

@@ -27,6 +27,17 @@ pub enum StoreError {
         /// The cause.
         reason: String,
     },
+    /// A file in tiered storage is missing or damaged. A retry fails in the same way.
+    #[error(
+        "tiered storage has lost {key}: {reason}; check --tier-url and put the object back, or \
+         give up its events with a DELETE by _partition and _offset, as in the node's log"
+    )]
+    TierLost {
+        /// The key of the file.
+        key: String,
+        /// What is wrong with it.
+        reason: String,
+    },
     /// The directory has a format that this version does not support.
     #[error("data directory {} has format {found:?}, expected {known:?}", dir.display())]
     Format {
@@ -199,6 +210,7 @@ impl StoreError {
             | StoreError::CorruptView { .. }
             | StoreError::Gone { .. }
             | StoreError::Tier { .. }
+            | StoreError::TierLost { .. }
             | StoreError::UnknownGroup { .. }
             | StoreError::Removed { .. }
             | StoreError::Replaced { .. }

@@ -88,7 +88,7 @@ pub use options::{Clock, FatalHook, SealStep, StepHook, StoreOptions};
 pub use partition_log::{PartitionLog, PartitionView};
 pub use replacement::Replacement;
 pub use restore::Restoring;
-pub use sealing::tiering::Upload;
+pub use sealing::tiering::{TierStub, Upload};
 pub use sealing::{SealDone, SealTask, SegmentBusy, SegmentWriter};
 pub use segment::tier::{RemoteFile, Tier, TierReader};
 pub use segment::{ColumnStatistics, Segment, SegmentFile, SegmentRows};

@@ -6,7 +6,7 @@
 //!
 //! Segments are moved to the `removed` directory. RocksDB deletes its own files at any time, so the
 //! thread hard-links each of them into `removed` as soon as it is created, and RocksDB's deletion
-//! only drops a link. A file whose only link is in `removed` is unused.
+//! only drops a link. A file in `removed` is unused unless a database has another link to it.
 //!
 //! Between steps, the thread also runs the eviction in [`crate::page_cache`].
 //!
@@ -191,7 +191,7 @@ impl Worker {
         }
     }
 
-    /// Hard-links new database files into `removed`, and queues the files that have no other link.
+    /// Hard-links new database files into `removed`, and queues the files that are unused.
     fn scan(&mut self) {
         let removed = self.dir.join(REMOVED);
         for database in DATABASES {
@@ -209,8 +209,17 @@ impl Worker {
         let shrinking = self.shrinking.as_ref().map(|shrinking| shrinking.path.clone());
         self.queue = files(&removed)
             .filter(|path| shrinking.as_ref() != Some(path))
-            .filter(|path| std::fs::symlink_metadata(path).is_ok_and(|found| found.nlink() == 1))
+            .filter(|path| self.is_unused(path))
             .collect();
+    }
+
+    /// True if no database has a link to a file in `removed`. A link elsewhere, such as in a copy
+    /// of the data directory, must not keep its contents in this one.
+    fn is_unused(&self, path: &Path) -> bool {
+        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        let original = name.split_once('-').filter(|(database, _)| DATABASES.contains(database));
+        std::fs::symlink_metadata(path).is_ok_and(|found| found.nlink() == 1)
+            || original.is_none_or(|(database, name)| !self.dir.join(database).join(name).exists())
     }
 
     fn step(&mut self) {
@@ -313,6 +322,20 @@ mod tests {
         // The open file was truncated to zero. A plain unlink would have left it 5 MiB long.
         assert_eq!(shrinking.metadata().unwrap().len(), 0);
         assert_eq!(std::fs::read(&second).unwrap(), vec![8; 3 << 20]);
+        drop(remover);
+    }
+
+    #[test]
+    fn a_link_outside_the_databases_neither_keeps_a_file_nor_loses_its_contents() {
+        let scratch = tempfile::tempdir().unwrap();
+        let dir = scratch.path();
+        let remover = Remover::start(dir).unwrap();
+        std::fs::write(dir.join("raft/1.sst"), vec![7; 2 << 20]).unwrap();
+        std::fs::hard_link(dir.join("raft/1.sst"), dir.join("copy")).unwrap();
+        wait_until("linking", || names(dir) == ["raft-1.sst"]);
+        std::fs::remove_file(dir.join("raft/1.sst")).unwrap();
+        wait_until("deletion", || names(dir).is_empty());
+        assert_eq!(std::fs::read(dir.join("copy")).unwrap(), vec![7; 2 << 20]);
         drop(remover);
     }
 

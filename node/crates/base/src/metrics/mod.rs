@@ -130,6 +130,8 @@ pub struct Gauges {
     pub tier_waiting_bytes: Gauge,
     /// 1 while segments cannot be moved to tiered storage.
     pub tier_failing: Gauge,
+    /// Files of this node's replicas that tiered storage has lost.
+    pub tier_lost_files: Gauge,
     /// Partitions that would become unavailable if one more node failed.
     pub partitions_at_risk: Gauge,
     /// Replicas on this node that are damaged.
@@ -439,4 +441,6 @@ fn register_foreign(registry: &mut Registry, gauges: &Gauges) {
     }
     let help = "1 while segments cannot be moved to tiered storage";
     registry.register("tier_failing", help, gauges.tier_failing.clone());
+    let help = "Files of this node's replicas that are missing or damaged in tiered storage";
+    registry.register("tier_lost_files", help, gauges.tier_lost_files.clone());
 }

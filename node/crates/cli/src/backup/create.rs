@@ -9,6 +9,7 @@ use std::fmt;
 
 use alluvium_base::clock;
 use alluvium_base::config::size::format_bytes;
+use alluvium_client::ClientError;
 use alluvium_client::Frontier;
 use alluvium_client::backup::{
     BackupFiles, Offered, OfferedPartition, OfferedSegment, OfferedViewState,
@@ -169,7 +170,7 @@ impl Copier<'_> {
             // An interrupted backup may have copied the file already.
             if !self.folder.has(&file) {
                 self.files.ask(group.0, segment.id).await?;
-                self.copy(&file).await?;
+                self.copy(&file).await.map_err(|error| locate(error, stream, number, &file))?;
             }
             files.push(file);
         }
@@ -238,6 +239,17 @@ impl Copier<'_> {
         }
         Ok(())
     }
+}
+
+/// Adds to a node's refusal to send a file which events that file has.
+fn locate(error: CliError, stream: &str, number: PartitionNumber, file: &FileEntry) -> CliError {
+    let CliError::Client(ClientError::Refused { message, retry }) = error else { return error };
+    let message = format!(
+        "cannot back up the events of stream \"{stream}\" with _partition = {} AND _offset >= {} \
+         AND _offset < {}: {message}",
+        number.0, file.first, file.end
+    );
+    CliError::Client(ClientError::Refused { message, retry })
 }
 
 /// Returns files that cover exactly the offsets `[first, end)`, in order.

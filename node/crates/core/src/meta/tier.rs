@@ -13,6 +13,8 @@
 //!             | list of (group u64 | pending u64 | list of file)
 //! file:       id u64 | first u64 | end u64 | deleted u64
 //! ```
+//!
+//! The kept uploads of an inherited directory include [`INHERITED`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,6 +24,10 @@ use super::outcome::MetaOutcome;
 use super::schema_codec::tag;
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{GroupId, Index, Offset};
+
+/// The id that marks a directory as inherited. No upload has it, so a release that does not know
+/// the mark preserves it like any other kept upload.
+const INHERITED: u64 = 0;
 
 /// The files of all partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -74,10 +80,37 @@ impl TierCatalog {
         self.partitions.get(&group).map_or(&[], |partition| &partition.files)
     }
 
-    /// Returns true if an upload of the partition has begun and not ended.
+    /// Returns the upload of a partition that has begun and not ended.
     #[must_use]
-    pub fn is_uploading(&self, group: GroupId) -> bool {
-        self.partitions.get(&group).is_some_and(|partition| partition.pending != 0)
+    pub fn pending_upload(&self, group: GroupId) -> Option<u64> {
+        self.partitions.get(&group).map(|partition| partition.pending).filter(|id| *id != 0)
+    }
+
+    /// Returns true if any partition has a file.
+    #[must_use]
+    pub fn has_files(&self) -> bool {
+        self.partitions.values().any(|partition| !partition.files.is_empty())
+    }
+
+    /// Returns true if the cluster needs nothing in its directory.
+    #[must_use]
+    pub fn is_unused(&self) -> bool {
+        self.kept.is_empty()
+            && self.partitions.values().all(|partition| partition.upload_count() == 0)
+    }
+
+    /// Returns true if the directory was that of the cluster from which this one was recovered.
+    /// That cluster may still run, so only an operator can give the directory to this one.
+    #[must_use]
+    pub fn is_inherited(&self) -> bool {
+        self.kept.contains(&INHERITED)
+    }
+
+    /// Returns true if an upload may start the directory in a store that does not have it. At most
+    /// one upload may at a time, so nodes that disagree on the store do not both use theirs.
+    #[must_use]
+    pub fn may_start_directory(&self, upload: u64) -> bool {
+        !self.has_files() && self.live_uploads().first() == Some(&upload)
     }
 
     /// Returns the ids whose files must not be deleted.
@@ -197,6 +230,14 @@ impl Meta {
     #[must_use]
     pub fn without_tier(self) -> Meta {
         Meta { tier: Arc::default(), ..self }
+    }
+
+    /// Marks the directory, if there is one, as that of the cluster from which this one is
+    /// recovered.
+    pub fn inherit_tier(&mut self) {
+        if self.tier.token != 0 {
+            Arc::make_mut(&mut self.tier).kept.insert(INHERITED);
+        }
     }
 
     /// Takes from a partition the files that reach beyond `end`, where a recovery has cut it off.

@@ -213,6 +213,32 @@ fn only_the_pending_upload_commits_and_only_without_a_gap() {
     assert_eq!((live(&meta), meta.tier().removals), (vec![], 4));
 }
 
+#[test]
+fn only_the_oldest_upload_of_an_empty_directory_starts_it() {
+    let mut meta = with_objects();
+    assert!(meta.tier().is_unused());
+    assert!(tier(&mut meta, 10, TierChange::Begin(7)));
+    assert!(meta.tier().may_start_directory(10) && !meta.tier().may_start_directory(11));
+    assert!(!meta.tier().is_unused());
+    assert!(tier(&mut meta, 11, file(10, 0, 5)));
+    assert!(!meta.tier().may_start_directory(10));
+    tier(&mut meta, 12, TierChange::Expire(Offset(5)));
+    assert!(meta.tier().is_unused());
+}
+
+#[test]
+fn a_recovered_cluster_never_starts_the_directory_that_it_inherits() {
+    let mut meta = with_objects();
+    meta.inherit_tier();
+    assert!(!meta.tier().is_inherited(), "there is no directory yet");
+    tier(&mut meta, 10, TierChange::Begin(7));
+    let format = meta.checkpoint()[0];
+    meta.inherit_tier();
+    assert_eq!(meta.checkpoint()[0], format, "the mark needs no newer checkpoint");
+    let meta = Meta::restore(&meta.checkpoint()).unwrap();
+    assert!(meta.tier().is_inherited() && !meta.tier().may_start_directory(10));
+}
+
 /// The fixture is a checkpoint of version 11. Later releases must restore it to the same state.
 #[test]
 fn the_stored_form_is_kept() {

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use alluvium_formats::suggest;
 use datafusion::common::SchemaError;
 use datafusion::error::DataFusionError;
+use parquet::errors::ParquetError;
 use regex::Regex;
 
 use super::wording::reword;
@@ -37,9 +38,7 @@ pub(super) fn translate(error: &DataFusionError) -> SqlError {
             SqlError::ResourceExhausted { reason, retry_after: None }
         }
         DataFusionError::ArrowError(arrow, _) => of_arrow(arrow),
-        DataFusionError::ParquetError(parquet) => {
-            SqlError::Unavailable { reason: format!("read a segment: {parquet}") }
-        }
+        DataFusionError::ParquetError(parquet) => of_parquet(parquet),
         DataFusionError::ObjectStore(store) => {
             SqlError::Unavailable { reason: format!("read a segment: {store}") }
         }
@@ -53,6 +52,16 @@ pub(super) fn translate(error: &DataFusionError) -> SqlError {
         | DataFusionError::Substrait(text)
         | DataFusionError::Ffi(text) => worded(text, SqlError::internal),
     }
+}
+
+/// Classifies a failed read of a segment. A retry may succeed, unless the host has said otherwise.
+fn of_parquet(parquet: &ParquetError) -> SqlError {
+    if let ParquetError::External(inner) = parquet
+        && let Some(final_error @ SqlError::Internal { .. }) = inner.downcast_ref::<SqlError>()
+    {
+        return final_error.clone();
+    }
+    SqlError::Unavailable { reason: format!("read a segment: {parquet}") }
 }
 
 fn of_schema(schema: &SchemaError) -> SqlError {

@@ -10,6 +10,7 @@ use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
 
 use super::{Freshness, HostError, RemotePartition, Workers};
+use crate::error::SqlError;
 
 /// Access to the events of streams: snapshots for scans, replica locations and appends.
 #[async_trait]
@@ -123,7 +124,7 @@ pub struct SegmentPin {
 /// Reads a range of an open segment. It returns the bytes that were written or the reason why it
 /// cannot, never other bytes. Blocks.
 pub type ReadRange =
-    Box<dyn Fn(std::ops::Range<u64>) -> Result<bytes::Bytes, String> + Send + Sync>;
+    Box<dyn Fn(std::ops::Range<u64>) -> Result<bytes::Bytes, SqlError> + Send + Sync>;
 
 /// The storage behind a [`SegmentPin`].
 pub trait SegmentSource: std::fmt::Debug + Send + Sync {

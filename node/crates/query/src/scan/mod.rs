@@ -1,8 +1,9 @@
 //! Scans of streams.
 //!
 //! `snapshot` selects the segments and tail rows that a query reads, `table` plans the scan, and
-//! `segments` reads the Parquet files.
+//! `segments` reads the Parquet files, unless `positions` can do without them.
 
+mod positions;
 pub(crate) mod segments;
 pub(crate) mod snapshot;
 pub(crate) mod table;

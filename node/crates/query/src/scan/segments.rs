@@ -30,7 +30,7 @@ use parquet::file::page_index::column_index::ColumnIndexMetaData;
 
 use crate::error::SqlError;
 use crate::host::SegmentPin;
-use crate::host::copies::{blocking, unavailable};
+use crate::host::copies::blocking;
 use crate::host::streams::ReadRange;
 
 /// Ranges of a tiered segment that are closer than this are fetched by one request.
@@ -197,10 +197,10 @@ impl SegmentReader {
     async fn read(&self, range: Range<u64>) -> ParquetResult<Bytes> {
         let bytes = if self.segment.guard.is_remote() {
             let file = Arc::clone(&self.file);
-            let read = blocking(move || file(range).map_err(unavailable)).await.flatten();
+            let read = blocking(move || file(range)).await.flatten();
             read.map_err(|error| ParquetError::External(Box::new(error)))?
         } else {
-            (self.file)(range).map_err(ParquetError::General)?
+            (self.file)(range).map_err(|error| ParquetError::General(error.to_string()))?
         };
         self.metrics.bytes_scanned.add(bytes.len());
         Ok(bytes)

@@ -41,6 +41,7 @@ use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 use datafusion::physical_plan::union::UnionExec;
 use parquet::arrow::arrow_reader::RowSelection;
 
+use super::positions;
 use super::segments::{Footers, PinnedSegment, SegmentReaders, store_url};
 use super::snapshot::{OffsetBounds, ReadSnapshot, SegmentBounds, SegmentPart, TailPart};
 use super::versions::VersionAdapters;
@@ -153,9 +154,16 @@ impl StreamTable {
         projection: &[usize],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let snapshot = snapshot.without(self.stream.definition.schema.deleted())?;
+        let mut snapshot = snapshot.without(self.stream.definition.schema.deleted())?;
         let schema = Arc::new(self.shown.project(projection)?);
         let mut inputs: Vec<Arc<dyn ExecutionPlan>> = Vec::new();
+        if positions::are_all_columns(&schema) {
+            let tiered = snapshot.segments.extract_if(.., |part| part.segment.guard.is_remote());
+            let tiered = Vec::from_iter(tiered);
+            if !tiered.is_empty() {
+                inputs.push(positions::scan(&schema, &tiered, limit)?);
+            }
+        }
         if !snapshot.segments.is_empty() {
             inputs.push(self.scan_segments(state, snapshot.segments, projection, limit)?);
         }

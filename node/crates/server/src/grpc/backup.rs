@@ -331,7 +331,12 @@ async fn send_remote(
     segment: SegmentId,
     parts: &Parts,
 ) -> Result<(), Status> {
-    let broken = |error: PeerError| Status::unavailable(error.to_string());
+    let broken = |error: PeerError| match error {
+        PeerError::Refused { reason, .. } => Status::data_loss(reason),
+        PeerError::Unknown { .. } | PeerError::Unreachable { .. } => {
+            Status::unavailable(error.to_string())
+        }
+    };
     let chunks = node.peers.read_snapshot(snapshot.node, snapshot.id, segment, 0).await;
     let mut chunks = chunks.map_err(broken)?;
     while let Some((_, data)) = chunks.next().await.map_err(broken)? {

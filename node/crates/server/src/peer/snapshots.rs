@@ -12,7 +12,7 @@ use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::{GroupId, SegmentId};
 use alluvium_proto::peer::v1 as proto;
 use alluvium_runtime::peer::convert;
-use alluvium_store::{GroupSnapshot, Store};
+use alluvium_store::{GroupSnapshot, Store, StoreError};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -187,11 +187,20 @@ impl Snapshots {
             let file = snapshot.open(segment).map_err(io::Error::other);
             if let Err(error) = file.and_then(|file| send(file, offset, BYTES_PER_SECOND, give)) {
                 // The reader may have disconnected.
-                let _ = chunks.blocking_send(Err(Status::data_loss(error.to_string())));
+                let _ = chunks.blocking_send(Err(read_failure(&error)));
             }
         });
         Ok(received)
     }
+}
+
+/// Converts a failed read. The loss of a tiered file is a refusal, since a retry cannot succeed.
+fn read_failure(error: &io::Error) -> Status {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<StoreError>());
+    if matches!(cause, Some(StoreError::TierLost { .. })) {
+        return Status::failed_precondition(error.to_string());
+    }
+    Status::data_loss(error.to_string())
 }
 
 /// Releases a snapshot when it expires, even if no other snapshot is opened. Its files hold disk

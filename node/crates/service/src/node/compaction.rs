@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_base::clock::{self, Stopwatch};
-use alluvium_core::ids::{GroupId, Offset, StreamId};
+use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_query::host::copies::{CopyStatus, Dataflows};
 use alluvium_runtime::ingest::streams::ServedStream;
@@ -27,8 +27,17 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 struct Rounds {
     last: Stopwatch,
     has_succeeded: bool,
-    /// For each local replica, the offset before which nothing is left on disk.
-    erased: BTreeMap<GroupId, Offset>,
+    erased: Erased,
+}
+
+/// How much of a table has been erased from this node's disk.
+#[derive(Default)]
+struct Erased {
+    /// For each local replica, the offset before which nothing is left.
+    starts: BTreeMap<GroupId, Offset>,
+    /// The position of each dataflow in the partitions without a local replica, when its state was
+    /// last rewritten.
+    remote_ends: BTreeMap<(ViewId, PartitionNumber), Offset>,
 }
 
 /// Runs the rounds, one table at a time, until the node stops.
@@ -42,7 +51,7 @@ pub async fn run(node: Arc<Node>, dataflows: Arc<Dataflows>) {
             let first = || Rounds {
                 last: Stopwatch::start(),
                 has_succeeded: false,
-                erased: BTreeMap::new(),
+                erased: Erased::default(),
             };
             let rounds = tables.entry(served.stream.id).or_insert_with(first);
             let interval = options.history / ROUNDS_PER_HISTORY;
@@ -64,22 +73,28 @@ async fn round(
     node: &Arc<Node>,
     dataflows: &Dataflows,
     table: &Arc<ServedStream>,
-    erased: &mut BTreeMap<GroupId, Offset>,
+    erased: &mut Erased,
 ) -> Result<(), String> {
     let mut views = Vec::from_iter(dataflows.copies().into_iter().map(|(view, _)| view));
     views.dedup();
     let reads_it = |copy: &CopyStatus| copy.progress.frontiers.contains_key(&table.stream.id);
     views.retain(|view| dataflows.statuses(*view).iter().any(|(_, copy)| reads_it(copy)));
-    let (store, replicas, known) = (node.store.clone(), table.clone(), erased.clone());
+    // A node without a replica does not see the start advance, but has the rows in its dataflows.
+    let remote_ends = remote_ends(dataflows, &views, table);
+    let has_remote_changes = remote_ends != erased.remote_ends;
+    let store = node.store.clone();
+    let replicas = table.clone();
+    let known = erased.starts.clone();
     let erase = move || {
         let reached = erase_segments(&replicas, &known)?;
-        if !reached.is_empty() {
+        if !reached.is_empty() || has_remote_changes {
             store.erase_deleted(&views)?;
         }
         Ok::<_, StoreError>(reached)
     };
     let reached = tokio::task::spawn_blocking(erase).await.map_err(|error| error.to_string())?;
-    erased.extend(reached.map_err(|error| error.to_string())?);
+    erased.starts.extend(reached.map_err(|error| error.to_string())?);
+    erased.remote_ends = remote_ends;
 
     let owned = table.partitions.iter().filter(|it| it.owner() == Some(node.cluster.me()));
     let owned: Vec<_> = owned.map(|partition| partition.number).collect();
@@ -90,6 +105,27 @@ async fn round(
     engine.compact(&table.stream, &owned, clock::now()).await.map_err(|error| error.to_string())
 }
 
+/// Returns how far the local copies of `views` have read the partitions of a table that have no
+/// replica here. The positions of a view's shards are added up, so the sum moves when any does.
+fn remote_ends(
+    dataflows: &Dataflows,
+    views: &[ViewId],
+    table: &ServedStream,
+) -> BTreeMap<(ViewId, PartitionNumber), Offset> {
+    let mut ends: BTreeMap<_, Offset> = BTreeMap::new();
+    for view in views {
+        for (_, copy) in dataflows.statuses(*view) {
+            let Some(frontier) = copy.progress.frontiers.get(&table.stream.id) else { continue };
+            for partition in table.partitions.iter().filter(|partition| partition.log().is_none()) {
+                let end = frontier.0.get(&partition.number).copied().unwrap_or_default();
+                let sum = ends.entry((*view, partition.number)).or_default();
+                *sum = sum.advance(end.0);
+            }
+        }
+    }
+    ends
+}
+
 /// Returns the new start of each replica whose segments no longer have earlier events. Blocks.
 fn erase_segments(
     table: &ServedStream,
@@ -98,8 +134,13 @@ fn erase_segments(
     let mut reached = Vec::new();
     for partition in &table.partitions {
         let Some(log) = partition.log() else { continue };
-        let (start, known) = (log.view().start, erased.get(&partition.group));
-        if known.copied().unwrap_or_default() < start && log.erase_expired()? {
+        let view = log.view();
+        let start = view.start;
+        // A snapshot from another replica can bring back events that were erased here.
+        let has_earlier = view.segments.first().is_some_and(|segment| segment.first < start);
+        drop(view);
+        let known = erased.get(&partition.group).copied().unwrap_or_default();
+        if (known < start || has_earlier) && log.erase_expired()? {
             reached.push((partition.group, start));
         }
     }

@@ -8,6 +8,7 @@ use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::layout::{Layout, LayoutError};
 use alluvium_formats::rows;
+use alluvium_query::SqlError;
 use alluvium_query::host::streams::{ReadRange, SegmentSource};
 use alluvium_query::host::{
     ColumnStatistics, Freshness, HostError, PartitionPin, SegmentPin, TailPin,
@@ -15,7 +16,7 @@ use alluvium_query::host::{
 use alluvium_runtime::error::ReadError;
 use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_runtime::partition::{LAG_MAX, PartitionHandle};
-use alluvium_store::{PartitionView, Segment};
+use alluvium_store::{PartitionView, Segment, StoreError};
 
 use super::read_error;
 use super::remote::RemoteReplicas;
@@ -344,6 +345,13 @@ impl SegmentSource for VerifiedSegment {
 
     fn open(&self, _path: &std::path::Path) -> Result<ReadRange, String> {
         let file = self.0.open().map_err(|error| error.to_string())?;
-        Ok(Box::new(move |range| file.read_range(range).map_err(|error| error.to_string())))
+        let failed = |error: StoreError| {
+            let reason = error.to_string();
+            if matches!(error, StoreError::TierLost { .. }) {
+                return SqlError::Internal { reason };
+            }
+            SqlError::Unavailable { reason }
+        };
+        Ok(Box::new(move |range| file.read_range(range).map_err(failed)))
     }
 }

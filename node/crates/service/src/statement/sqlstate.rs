@@ -63,6 +63,8 @@ fn of_sql(error: &SqlError) -> &'static str {
         ErrorKind::Denied => "42501",
         // PostgreSQL's `statement_completion_unknown`.
         ErrorKind::InDoubt => "40003",
+        // PostgreSQL's `data_corrupted`.
+        ErrorKind::Internal if outline.starts_with("tiered storage has lost") => "XX001",
         ErrorKind::Internal => "XX000",
     }
 }

@@ -1,55 +1,73 @@
 //! The work of every replica: replacing local segments with the stubs of tiered files.
+//!
+//! The store reads each file back first, so the last good copy of an event is never deleted.
 
 use std::sync::Arc;
 
 use alluvium_base::clock;
-use alluvium_connectors::TierClient;
 use alluvium_core::meta::TieredFile;
-use alluvium_store::{PartitionLog, PartitionView, Segment};
+use alluvium_store::{PartitionLog, Segment};
 use tokio::task::spawn_blocking;
 
-use super::{TierError, keys};
-use crate::node::Node;
+use super::losses::{self, LostObject};
+use super::{Access, TierError, Tiering, covering};
 
 /// The most files that one step takes.
 const FILES_MAX: usize = 64;
 
+/// A step takes no further file once it has this much to read back, since uploads wait for it.
+const STEP_BYTES: u64 = 256 << 20;
+
 /// Replaces the first run of segments that is due, and returns true if there was one.
 pub(super) async fn step(
-    node: &Node,
-    client: &TierClient,
+    tiering: Tiering<'_>,
     log: &Arc<PartitionLog>,
+    access: Access,
 ) -> Result<bool, TierError> {
-    let (tier, view, local) = (Arc::clone(&node.cluster.known().tier), log.view(), Arc::clone(log));
+    let tier = Arc::clone(&tiering.node.cluster.known().tier);
+    let view = log.view();
+    let local = Arc::clone(log);
     let files = tier.files(log.group());
-    let is_forgotten = |it: &Arc<Segment>| {
-        it.tiered().is_some() && files.first().is_none_or(|file| it.end <= file.first)
+    let is_forgotten = |segment: &&Arc<Segment>| {
+        segment.tiered().is_some() && files.first().is_none_or(|file| segment.end <= file.first)
     };
-    if let Some(end) = view.segments.first().filter(|it| is_forgotten(it)).map(|it| it.end) {
+    if let Some(end) = view.segments.first().filter(is_forgotten).map(|segment| segment.end) {
         spawn_blocking(move || local.abandon_before(end)).await??;
         return Ok(false);
     }
-    let oldest_kept = log.stream().definition.local_retention.map(|kept| clock::now().before(kept));
+    let stream = log.stream();
+    let deleted = stream.definition.schema.deleted().of(log.number());
+    let oldest_kept = stream.definition.local_retention.map(|kept| clock::now().before(kept));
+    let is_old = |segment: &Arc<Segment>| {
+        segment.tiered().is_none() && Some(segment.newest_appended_at) <= oldest_kept
+    };
     let is_due = |file: &&TieredFile| {
-        let is_stale = |it: &Arc<Segment>| {
-            it.damage().is_some() || it.tiered().is_some_and(|it| it.upload < file.id)
-        };
-        let is_old =
-            |it: &Arc<Segment>| it.tiered().is_none() && Some(it.newest_appended_at) <= oldest_kept;
         let covering = covering(&view, file);
-        covering.iter().any(is_stale) || !covering.is_empty() && covering.iter().all(is_old)
+        let is_stale = |segment: &Arc<Segment>| {
+            segment.damage().is_some() || segment.tiered().is_some_and(|old| old.upload < file.id)
+        };
+        // The stub of a file that awaits its replacement may have values that were deleted.
+        let may_leave = access == Access::ReadWrite
+            && !covering.is_empty()
+            && covering.iter().all(is_old)
+            && deleted.count(file.first..file.end) <= file.deleted;
+        (may_leave || covering.iter().any(is_stale))
+            && match tiering.losses.of(file.id) {
+                None => true,
+                Some(LostObject::File) => covering.iter().all(|segment| segment.tiered().is_some()),
+                Some(LostObject::Stub) => false,
+            }
     };
     let mut stubs = Vec::new();
-    for file in files.iter().skip_while(|it| !is_due(it)).take_while(is_due).take(FILES_MAX) {
-        stubs.push(client.read(&keys::stub(tier.token, file.id), None).await?);
+    let mut bytes = 0;
+    for file in files.iter().skip_while(|file| !is_due(file)).take_while(is_due).take(FILES_MAX) {
+        let Some(stub) = losses::read_stub(tiering, tier.token, log, file).await? else { break };
+        bytes += stub.file().file_bytes;
+        stubs.push(stub);
+        if STEP_BYTES <= bytes {
+            break;
+        }
     }
     drop(view);
     Ok(!stubs.is_empty() && spawn_blocking(move || local.evict(&stubs)).await??)
-}
-
-/// Returns the segments that have events of a file, or none until all of those are sealed here.
-fn covering<'a>(view: &'a PartitionView, file: &TieredFile) -> &'a [Arc<Segment>] {
-    let first = view.segments.partition_point(|segment| segment.end <= file.first);
-    let end = view.segments.partition_point(|segment| segment.first < file.end);
-    if file.end <= view.sealed_end { &view.segments[first..end] } else { &[] }
 }

@@ -1,6 +1,6 @@
 //! The layout of tiered storage, which docs/TIERING.md documents.
 
-use alluvium_core::ids::Offset;
+use alluvium_core::meta::TieredFile;
 use alluvium_store::PartitionLog;
 
 /// Returns the directory of a cluster.
@@ -8,9 +8,11 @@ pub(super) fn root(token: u64) -> String {
     format!("{token:016x}")
 }
 
-pub(super) fn file(token: u64, log: &PartitionLog, first: Offset, upload: u64) -> String {
-    let (stream, partition) = (log.stream().id.0, log.number().0);
-    format!("{}/{stream}/{partition}-{:020}-{upload}.parquet", root(token), first.0)
+/// Returns the key of a Parquet file.
+pub(super) fn file(token: u64, log: &PartitionLog, file: &TieredFile) -> String {
+    let stream = log.stream().id.0;
+    let partition = log.number().0;
+    format!("{}/{stream}/{partition}-{:020}-{}.parquet", root(token), file.first.0, file.id)
 }
 
 pub(super) fn stub(token: u64, upload: u64) -> String {

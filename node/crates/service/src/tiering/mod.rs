@@ -1,13 +1,17 @@
 //! Moves sealed events to tiered storage. The catalog is the only record of what is there.
 //!
+//! - `ownership`: a node writes and deletes only in a directory that is its cluster's own.
 //! - `upload`: the owner of a partition writes its files, and forgets those that have expired.
 //! - `evict`: every replica replaces its old segments with the stubs of those files.
+//! - `losses`: every replica looks for lost objects, which `upload` then replaces if it can.
 //! - `sweep`: the meta leader deletes the objects that the catalog does not list.
 //!
 //! Nothing waits for these steps, so while the store is unreachable events just stay on disk.
 
 mod evict;
 mod keys;
+mod losses;
+mod ownership;
 mod sweep;
 mod upload;
 
@@ -16,11 +20,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_connectors::{ConnectorError, TierClient};
-use alluvium_core::meta::FEDERATION;
+use alluvium_core::meta::{FEDERATION, TieredFile};
 use alluvium_runtime::error::ChangeError;
-use alluvium_store::{PartitionLog, StoreError, TierReader};
+use alluvium_store::{PartitionLog, PartitionView, Segment, StoreError, TierReader};
 use bytes::Bytes;
 
+use self::losses::Losses;
+use self::ownership::Ownership;
+use self::upload::Uploader;
 use crate::node::Node;
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
@@ -33,13 +40,19 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 pub struct Reader(pub Arc<TierClient>);
 
 impl TierReader for Reader {
-    fn read(&self, key: &str, range: Range<u64>) -> Result<Bytes, String> {
-        self.0.read_blocking(key, range).map_err(|error| error.to_string())
+    fn read(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>, String> {
+        match self.0.read_blocking(key, range) {
+            Err(ConnectorError::NotFound(_)) => Ok(None),
+            read => read.map(Some).map_err(|error| error.to_string()),
+        }
     }
 }
 
 #[derive(Debug, thiserror::Error)]
 enum TierError {
+    /// The directory is not this node's to change. The text has the reason and the remedy.
+    #[error("{0}")]
+    NotOwner(String),
     #[error(transparent)]
     Remote(#[from] ConnectorError),
     #[error(transparent)]
@@ -50,40 +63,87 @@ enum TierError {
     Task(#[from] tokio::task::JoinError),
 }
 
-/// Runs until the node stops.
-pub async fn run(node: Arc<Node>, client: Arc<TierClient>) {
-    tokio::join!(move_segments(&node, &client), sweep::run(&node, &client));
+/// What the tasks of tiering share.
+#[derive(Clone, Copy)]
+struct Tiering<'a> {
+    node: &'a Node,
+    client: &'a TierClient,
+    ownership: &'a Ownership<'a>,
+    losses: &'a Losses,
 }
 
-async fn move_segments(node: &Node, client: &TierClient) {
+/// A tiered replica on this node.
+struct TieredLog {
+    log: Arc<PartitionLog>,
+    /// True if this node owns the partition.
+    is_owner: bool,
+}
+
+/// What a round may do with the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Access {
+    ReadWrite,
+    /// The directory is not known to be this cluster's, so nothing is entrusted to it.
+    ReadOnly,
+}
+
+/// Runs until the node stops.
+pub async fn run(node: Arc<Node>, client: Arc<TierClient>) {
+    let tier = node.store.tier().expect("a node with a tier_url opens its store with a tier");
+    let losses = Losses::new(Arc::clone(tier));
+    let ownership = Ownership::new(&node, &client);
+    let tiering = Tiering { node: &node, client: &client, ownership: &ownership, losses: &losses };
+    tokio::join!(move_segments(tiering), losses::watch(tiering), sweep::run(tiering));
+}
+
+async fn move_segments(tiering: Tiering<'_>) {
+    let node = tiering.node;
     let gauges = node.metrics.gauges();
+    let mut uploader = Uploader::new(tiering);
+    let mut last_failure = None;
     while !node.is_stopping() {
-        let (mut has_moved, mut failure, mut waiting_bytes) = (false, None, 0);
-        for (log, is_owner) in tiered_logs(node) {
-            let uploaded =
-                if is_owner { upload::step(node, client, &log).await } else { Ok(false) };
-            for outcome in [uploaded, evict::step(node, client, &log).await] {
+        let logs = tiered_logs(node);
+        tiering.losses.report(node, &logs);
+        let mut failure = tiering.ownership.check().await.err();
+        let access = if failure.is_none() { Access::ReadWrite } else { Access::ReadOnly };
+        let mut has_moved = false;
+        let mut waiting_bytes = 0;
+        for replica in &logs {
+            let uploaded = uploader.step(replica, access).await;
+            for outcome in [uploaded, evict::step(tiering, &replica.log, access).await] {
                 match outcome {
                     Ok(is_done) => has_moved |= is_done,
-                    Err(error) => failure = Some(error),
+                    // The next round reports it, and uploads the events again.
+                    Err(TierError::Local(StoreError::TierLost { .. })) => {}
+                    Err(error) => failure = failure.or(Some(error)),
                 }
             }
-            waiting_bytes += upload::waiting_bytes(node, &log);
+            waiting_bytes += upload::waiting_bytes(node, &replica.log);
         }
         gauges.tier_waiting_bytes.set(waiting_bytes.cast_signed());
-        let was_failing = gauges.tier_failing.set(i64::from(failure.is_some())) != 0;
-        if let Some(error) = failure.as_ref().filter(|_| !was_failing) {
-            tracing::warn!(%error, "cannot move segments to tiered storage; will retry");
+        gauges.tier_failing.set(i64::from(failure.is_some()));
+        let kind = failure.as_ref().map(std::mem::discriminant);
+        match failure.as_ref().filter(|_| kind != last_failure) {
+            Some(error @ TierError::NotOwner(_)) => {
+                tracing::error!(%error, "this node only reads from tiered storage");
+            }
+            Some(error) => {
+                tracing::warn!(%error, "cannot move segments to tiered storage; will retry");
+            }
+            None => {}
         }
+        last_failure = kind;
         if !has_moved {
             tokio::time::sleep(if failure.is_some() { RETRY_DELAY } else { ROUND_INTERVAL }).await;
         }
     }
 }
 
-/// Returns the local replicas that are tiered, each with true if this node owns its partition.
-fn tiered_logs(node: &Node) -> Vec<(Arc<PartitionLog>, bool)> {
-    let (streams, mut logs) = (node.streams.all(), Vec::new());
+/// Returns the local replicas that are tiered. Those of dropped streams are among them, because
+/// the streams can come back, and their deleted events must leave the store.
+fn tiered_logs(node: &Node) -> Vec<TieredLog> {
+    let streams = node.streams.stored();
+    let mut logs = Vec::new();
     for served in streams.values().filter(|_| FEDERATION <= node.cluster.known().version) {
         let definition = &served.stream.definition;
         // The store may be anywhere, so events that are bound to a place leave it only on request.
@@ -91,10 +151,16 @@ fn tiered_logs(node: &Node) -> Vec<(Arc<PartitionLog>, bool)> {
         for partition in served.partitions.iter().filter(|_| !definition.schema.is_table()) {
             let has_files = !node.cluster.known().tier.files(partition.group).is_empty();
             let log = partition.log().filter(|_| !is_bound || has_files);
-            logs.extend(
-                log.map(|log| (Arc::clone(log), partition.owner() == Some(node.cluster.me()))),
-            );
+            let is_owner = partition.owner() == Some(node.cluster.me());
+            logs.extend(log.map(|log| TieredLog { log: Arc::clone(log), is_owner }));
         }
     }
     logs
+}
+
+/// Returns the segments that have events of a file, or none until all of those are sealed here.
+fn covering<'a>(view: &'a PartitionView, file: &TieredFile) -> &'a [Arc<Segment>] {
+    let first = view.segments.partition_point(|segment| segment.end <= file.first);
+    let end = view.segments.partition_point(|segment| segment.first < file.end);
+    if file.end <= view.sealed_end { &view.segments[first..end] } else { &[] }
 }

@@ -93,6 +93,8 @@ pub(crate) struct Databases {
     state: DB,
     /// The log memtable size, after adjusting it to the disk's reserve.
     log_memtable_bytes: u64,
+    /// Held while the log database is rewritten.
+    erasing: parking_lot::Mutex<()>,
     pub(crate) findings: Findings,
     /// The number of synced writes that were missing when the log was opened.
     pub(crate) lost_writes: u64,
@@ -137,17 +139,25 @@ impl Databases {
         let memtables = WriteBufferManager::new_write_buffer_manager(memtable_bytes, false);
         let env = environment()?;
         let tables = table_options(&cache, LOG_BLOCK_BYTES);
-        let common = common_options(&env, &memtables, options.flush_bytes_per_second);
+        let common = |base| common_options(base, &env, &memtables, options.flush_bytes_per_second);
         let open = |mode, access| {
-            open_raft(&dir.join("raft"), options, common.clone(), &tables, (mode, access))
+            open_raft(
+                &dir.join("raft"),
+                options,
+                common(Options::default()),
+                &tables,
+                (mode, access),
+            )
         };
         let (raft, lost_writes) = log_tail::recover(dir, options.lost_writes_max, open)?;
         let findings = Findings::new(dir);
-        let open = |path: &Path| open_state(path, &common, &cache, options.state_memtable_bytes);
+        let database = common(erase::without_key_history());
+        let open = |path: &Path| open_state(path, &database, &cache, options.state_memtable_bytes);
         salvage::run(dir, &findings, open)?;
         let state = open(&dir.join("state"))?;
         let log_memtable_bytes = log_memtable_bytes as u64;
-        Ok(Databases { raft, state, log_memtable_bytes, findings, lost_writes, memtables })
+        let erasing = parking_lot::Mutex::new(());
+        Ok(Databases { raft, state, log_memtable_bytes, erasing, findings, lost_writes, memtables })
     }
 
     fn failed(
@@ -423,11 +433,16 @@ fn table_options(cache: &Cache, block_bytes: usize) -> BlockBasedOptions {
     tables
 }
 
-fn common_options(env: &Env, memtables: &WriteBufferManager, bytes_per_second: u64) -> Options {
+fn common_options(
+    mut base: Options,
+    env: &Env,
+    memtables: &WriteBufferManager,
+    bytes_per_second: u64,
+) -> Options {
     // Wait for the writeback of one range before starting the next, so that no queue builds up
     // ahead of WAL syncs on a disk that is slower than the rate limit below. The Rust bindings have
     // no setter for this option.
-    let options = Options::default().get_options_from_string("strict_bytes_per_sync=true");
+    let options = base.get_options_from_string("strict_bytes_per_sync=true");
     let mut options = options.expect("a valid RocksDB option");
     options.set_env(env);
     options.create_if_missing(true);

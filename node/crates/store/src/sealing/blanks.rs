@@ -3,17 +3,24 @@
 //! A value becomes null, or zero or empty in a column without nulls. The event time stays, because
 //! retention goes by it.
 
+use std::ops::Range;
+use std::sync::Arc;
+
 use alluvium_core::ids::{GroupId, Offset};
 use alluvium_core::schema::OffsetSet;
 use alluvium_formats::columns::log_schema;
 use alluvium_formats::layout::Layout;
-use arrow::array::{ArrayRef, RecordBatch, StructArray, make_array, new_null_array};
-use arrow::compute::interleave;
+use arrow::array::{
+    ArrayRef, Int64Array, RecordBatch, StructArray, UInt32Array, make_array, new_null_array,
+};
+use arrow::compute::{cast, interleave, take};
 use arrow::datatypes::{DataType, Field};
 use arrow::error::ArrowError;
 
 use crate::error::StoreError;
 use crate::partition_log::PartitionLog;
+use crate::segment::ColumnStatistics;
+use crate::segment::encode::OFFSET;
 
 /// The deleted events of a partition, and the values that they get.
 pub(super) struct Blanks {
@@ -65,6 +72,38 @@ impl Blanks {
         let rows = rows.and_then(|columns| RecordBatch::try_new(events.schema(), columns));
         let (group, action) = (self.group, "overwrite deleted events");
         rows.map_err(|error| StoreError::Rows { group, action, reason: error.to_string() })
+    }
+
+    /// Returns deleted events in the segment schema without reading them. A column that is kept
+    /// gets its greatest value in `statistics`.
+    pub(super) fn events(
+        &self,
+        layout: &Layout,
+        offsets: Range<Offset>,
+        statistics: &[ColumnStatistics],
+    ) -> Result<RecordBatch, StoreError> {
+        let offsets = (offsets.start.0..offsets.end.0).map(u64::cast_signed);
+        let offsets = Int64Array::from_iter_values(offsets);
+        let first_rows = UInt32Array::from_value(0, offsets.len());
+        let columns = layout.segment().fields().iter().enumerate().map(|(index, field)| {
+            if field.name() == OFFSET {
+                return Ok(Arc::new(offsets.clone()) as ArrayRef);
+            }
+            let known = statistics.iter().find(|column| column.name == *field.name());
+            let blank = self.values.get(index).cloned().flatten();
+            let value = match blank.or_else(|| known?.max.clone()) {
+                Some(value) => cast(&value, field.data_type())?,
+                None => new_null_array(field.data_type(), 1),
+            };
+            take(&value, &first_rows, None)
+        });
+        let rows = columns.collect::<Result<_, ArrowError>>();
+        let rows = rows.and_then(|columns| RecordBatch::try_new(layout.segment().clone(), columns));
+        rows.map_err(|error| StoreError::Rows {
+            group: self.group,
+            action: "write deleted events",
+            reason: error.to_string(),
+        })
     }
 }
 

@@ -28,8 +28,8 @@ impl PartitionLog {
         }
     }
 
-    /// Overwrites the values of the deleted events in a segment, if it still has any. Returns false
-    /// if the segment was replaced meanwhile. Blocks.
+    /// Returns true if a local segment has no values of deleted events. Otherwise replaces it with
+    /// one that has none, unless it has been replaced meanwhile. Blocks.
     ///
     /// # Errors
     /// Fails if the segment cannot be read or written.
@@ -43,7 +43,8 @@ impl PartitionLog {
         for events in segment.read(&layout)? {
             let events = events?;
             if blanks.applied(&events, next)? != events {
-                return self.rewrite(segment, segment.first, std::slice::from_ref(segment));
+                self.rewrite(segment, segment.first, std::slice::from_ref(segment))?;
+                return Ok(false);
             }
             next = next.advance(events.num_rows() as u64);
         }

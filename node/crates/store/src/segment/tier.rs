@@ -3,8 +3,9 @@
 //! Such a segment keeps a small local file, its [stub](super::stub). That is what the manifest's
 //! checksums, the scrub, snapshots and repair deal with, so a new replica copies only stubs.
 //! Reading the events goes through the node's [`Tier`], and checks every block against the stub.
+//! A file that is missing or fails that check is recorded as lost, whichever reader finds it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
@@ -15,10 +16,16 @@ use super::Checksums;
 use super::blocks::{BLOCK_BYTES, BlockChecksums};
 use crate::error::StoreError;
 
+/// The blocks that one request of a verification fetches: 8 MiB.
+const VERIFIED_BLOCKS: usize = 256;
+
+const MISSING: &str = "the store does not have it";
+
 /// The client of the object store.
 pub trait TierReader: std::fmt::Debug + Send + Sync {
-    /// Returns a range of an object, or the reason why it cannot. Blocks.
-    fn read(&self, key: &str, range: Range<u64>) -> Result<Bytes, String>;
+    /// Returns what an object has of a range, `None` if the store answers that there is no such
+    /// object, or the reason why it does not answer. Blocks.
+    fn read(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>, String>;
 }
 
 /// A node's access to tiered storage, with a cache of verified blocks.
@@ -26,6 +33,15 @@ pub trait TierReader: std::fmt::Debug + Send + Sync {
 pub struct Tier {
     reader: Arc<dyn TierReader>,
     cache: Mutex<Cache>,
+    /// The files that this process has found missing or damaged, by upload.
+    losses: Mutex<BTreeMap<u64, Loss>>,
+}
+
+#[derive(Clone, Debug)]
+struct Loss {
+    reason: String,
+    /// A block that cannot be read.
+    block: usize,
 }
 
 /// Blocks by upload and number. When `recent` is full it replaces `older`, so a block stays only if
@@ -55,7 +71,27 @@ impl Tier {
     /// Creates the tier with a cache of at most `cache_bytes`.
     pub fn new(reader: Arc<dyn TierReader>, cache_bytes: usize) -> Tier {
         let cache = Cache { recent_max: cache_bytes / BLOCK_BYTES / 2, ..Cache::default() };
-        Tier { reader, cache: Mutex::new(cache) }
+        Tier { reader, cache: Mutex::new(cache), losses: Mutex::default() }
+    }
+
+    /// Returns what is wrong with the file of an upload, if it is known to be lost.
+    pub fn loss(&self, upload: u64) -> Option<String> {
+        self.losses.lock().get(&upload).map(|loss| loss.reason.clone())
+    }
+
+    /// Returns true if any file is known to be lost.
+    pub fn has_losses(&self) -> bool {
+        !self.losses.lock().is_empty()
+    }
+
+    /// Records that the store does not have the file of an upload.
+    pub fn note_missing(&self, upload: u64) {
+        self.losses.lock().insert(upload, Loss { reason: MISSING.into(), block: 0 });
+    }
+
+    /// Forgets the losses of the uploads that are not needed.
+    pub fn retain_losses(&self, is_needed: impl Fn(u64) -> bool) {
+        self.losses.lock().retain(|upload, _| is_needed(*upload));
     }
 }
 
@@ -84,7 +120,7 @@ impl RemoteFile {
         ahead: usize,
         checksums: &BlockChecksums,
     ) -> Result<Vec<u8>, StoreError> {
-        let tier = self.tier.get().ok_or_else(|| self.failed("this node has no --tier-url"))?;
+        let tier = self.joined()?;
         let mut blocks: Vec<Option<Bytes>> = {
             let mut cache = tier.cache.lock();
             wanted.clone().map(|number| cache.get((self.upload, number))).collect()
@@ -94,14 +130,7 @@ impl RemoteFile {
         {
             let numbers =
                 wanted.start + first..checksums.len().min(wanted.start + last + 1 + ahead);
-            let byte_of = |number: usize| self.file_bytes.min((number * BLOCK_BYTES) as u64);
-            let range = byte_of(numbers.start)..byte_of(numbers.end);
-            let bytes =
-                tier.reader.read(&self.key, range.clone()).map_err(|it| self.failed(&it))?;
-            let found = bytes.chunks(BLOCK_BYTES).map(crc32fast::hash);
-            if !found.eq(checksums[numbers.clone()].iter().copied()) {
-                return Err(self.failed(&format!("bytes {range:?} do not match their checksums")));
-            }
+            let bytes = self.fetch(numbers.clone(), checksums)?;
             let mut cache = tier.cache.lock();
             for (number, block) in
                 numbers.zip(bytes.chunks(BLOCK_BYTES).map(Bytes::copy_from_slice))
@@ -115,8 +144,59 @@ impl RemoteFile {
         Ok(Vec::from_iter(blocks.into_iter().flatten()).concat())
     }
 
+    /// Reads the whole file from the store, past the cache, and compares it with its checksums.
+    /// Success ends a recorded loss.
+    pub(crate) fn verify(&self, checksums: &BlockChecksums) -> Result<(), StoreError> {
+        let tier = self.joined()?;
+        // A file that is still damaged is recognised without reading all of it.
+        let suspect = tier.losses.lock().get(&self.upload).map(|loss| loss.block);
+        if let Some(block) = suspect.filter(|block| *block < checksums.len()) {
+            self.fetch(block..block + 1, checksums)?;
+        }
+        for first in (0..checksums.len()).step_by(VERIFIED_BLOCKS) {
+            self.fetch(first..checksums.len().min(first + VERIFIED_BLOCKS), checksums)?;
+        }
+        tier.losses.lock().remove(&self.upload);
+        Ok(())
+    }
+
     /// Returns the error for a failed read. It says nothing about the health of this replica.
     pub(crate) fn failed(&self, reason: &str) -> StoreError {
-        StoreError::Tier { key: self.key.clone(), reason: reason.to_owned() }
+        let key = self.key.clone();
+        // The Parquet reader passes on only the text of an error, so a loss is looked up again.
+        match self.tier.get().and_then(|tier| tier.loss(self.upload)) {
+            Some(reason) => StoreError::TierLost { key, reason },
+            None => StoreError::Tier { key, reason: reason.to_owned() },
+        }
+    }
+
+    fn joined(&self) -> Result<&Arc<Tier>, StoreError> {
+        self.tier.get().ok_or_else(|| self.failed("this node has no --tier-url"))
+    }
+
+    /// Returns consecutive verified blocks from the store.
+    fn fetch(
+        &self,
+        numbers: Range<usize>,
+        checksums: &BlockChecksums,
+    ) -> Result<Bytes, StoreError> {
+        let tier = self.joined()?;
+        let lost = |block: usize, reason: String| {
+            tier.losses.lock().insert(self.upload, Loss { reason: reason.clone(), block });
+            StoreError::TierLost { key: self.key.clone(), reason }
+        };
+        let byte_of = |number: usize| self.file_bytes.min((number * BLOCK_BYTES) as u64);
+        let read = tier.reader.read(&self.key, byte_of(numbers.start)..byte_of(numbers.end));
+        let Some(bytes) = read.map_err(|reason| self.failed(&reason))? else {
+            return Err(lost(0, MISSING.into()));
+        };
+        let mut found = bytes.chunks(BLOCK_BYTES).map(crc32fast::hash);
+        for number in numbers {
+            if found.next() != Some(checksums[number]) {
+                let range = byte_of(number)..byte_of(number + 1);
+                return Err(lost(number, format!("bytes {range:?} do not match their checksums")));
+            }
+        }
+        Ok(bytes)
     }
 }

@@ -6,6 +6,7 @@ mod partitions;
 mod recovery;
 mod snapshots;
 mod syncs;
+mod tier;
 
 use std::fmt;
 use std::path::Path;
@@ -235,34 +236,26 @@ impl Store {
         ViewStates::new(Arc::clone(&self.shared))
     }
 
-    /// Rewrites the Raft logs and the state of `views` without the entries that were deleted from
-    /// them. Blocks for about as long as it takes to copy them.
+    /// Rewrites the databases without truncated entries, the statistics of removed segments, the
+    /// state of removed views, and the rows that were deleted from the state of `views`. Blocks for
+    /// about as long as it takes to copy the Raft logs and the state of `views`.
     ///
     /// # Errors
     /// If a database cannot be written.
     pub fn erase_deleted(&self, views: &[ViewId]) -> Result<(), StoreError> {
-        for view in views {
-            let prefix = keys::view_prefix(keys::view_group::TAG, *view);
-            self.shared.databases.erase_state(&prefix, &keys::after_prefix(&prefix))?;
-        }
-        self.shared.databases.erase_truncated()
-    }
-
-    /// Rewrites the databases without the state of removed views and without truncated entries.
-    /// Blocks.
-    ///
-    /// # Errors
-    /// Fails if a database cannot be written.
-    pub fn erase_removed_views(&self) -> Result<(), StoreError> {
-        let stored = self.views().partitions()?.into_iter().map(|place| place.view.0);
+        let stored = self.views().partitions()?.into_iter().map(|place| place.view);
+        let untouched = stored.filter(|view| !views.contains(view)).map(|view| view.0);
+        // All ids between two untouched views are those of `views` or of removed ones.
+        let mut ranges = Vec::new();
         let mut first = 0;
-        for next in stored.chain([u64::MAX]) {
+        for next in untouched.chain([u64::MAX]) {
             for tag in keys::VIEW_FAMILIES.into_iter().filter(|_| first < next) {
-                let [first, after] = [first, next].map(|id| keys::view_prefix(tag, ViewId(id)));
-                self.shared.databases.erase_state(&first, &after)?;
+                let prefix = |id| keys::view_prefix(tag, ViewId(id)).to_vec();
+                ranges.push(prefix(first)..prefix(next));
             }
             first = next.saturating_add(1);
         }
+        self.shared.databases.erase_state(&ranges)?;
         self.shared.databases.erase_truncated()
     }
 
@@ -278,10 +271,16 @@ impl Store {
     /// # Errors
     /// Fails if the database cannot be written.
     pub fn reclaim_log(&self) -> Result<(), StoreError> {
-        if !self.shared.has_space_for(self.shared.metrics.tail_bytes.get()) {
+        if !self.has_space_to_rewrite_log() {
             return Ok(());
         }
         self.shared.databases.erase_truncated()
+    }
+
+    /// True if the disk has room for a second copy of the entries that the log still needs.
+    #[must_use]
+    pub fn has_space_to_rewrite_log(&self) -> bool {
+        self.shared.has_space_for(self.shared.metrics.tail_bytes.get())
     }
 
     /// True if appends may be accepted, which requires the reserve to be free. Cheap enough to call

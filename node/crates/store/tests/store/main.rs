@@ -4,6 +4,7 @@
 
 mod corruption;
 mod crash;
+mod erasure;
 mod events;
 mod fixture;
 mod merge;

@@ -220,7 +220,7 @@ impl ViewActor {
             Ok(Some(slice)) => slice,
             Ok(None) => return self.caught_up(),
             Err(StoreError::Gone { .. }) => return self.lacks_history(ctx),
-            Err(error @ StoreError::Tier { .. }) => {
+            Err(error @ (StoreError::Tier { .. } | StoreError::TierLost { .. })) => {
                 return self.park_briefly(error.to_string(), ctx);
             }
             Err(error @ StoreError::Corrupt { .. }) => {

@@ -1,0 +1,217 @@
+//! Decides whether this node may write and delete in its cluster's directory of the store.
+//!
+//! A copy of a node has the same catalog, and so the same directory. Two records there tell them
+//! apart ([`TierClient::owner`] and [`TierClient::lease`]):
+//!
+//! - The *owner* is a cluster id. A recovered copy has another one.
+//! - A node's *lease* counts its renewals, as does a file in its data directory. A copy that is
+//!   started as it is has the same ids, but its count has fallen behind.
+//!
+//! A store without the directory is the wrong store, unless the cluster has no files yet.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_base::clock::{self, Stopwatch};
+use alluvium_connectors::{TierClient, TierDirectory, TierLease};
+use alluvium_core::meta::TierCatalog;
+use alluvium_core::time::Time;
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
+
+use super::{TierError, keys};
+use crate::node::Node;
+
+/// The interval at which an idle node renews its lease. An older copy of it is never accepted.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
+
+/// This node's hold on the directory.
+pub(super) struct Ownership<'a> {
+    node: &'a Node,
+    client: &'a TierClient,
+    tenure: Mutex<Option<Tenure>>,
+}
+
+/// The time for which this process has held its lease.
+struct Tenure {
+    since: Time,
+    renewed: Stopwatch,
+}
+
+/// The state of a directory that no other cluster has a claim to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// It is this cluster's, and this node has just renewed its lease.
+    Held,
+    /// It does not exist, and the catalog has no files.
+    Vacant,
+}
+
+impl<'a> Ownership<'a> {
+    pub(super) fn new(node: &'a Node, client: &'a TierClient) -> Ownership<'a> {
+        Ownership { node, client, tenure: Mutex::default() }
+    }
+
+    /// Renews the lease if the cluster has files and a renewal is due.
+    pub(super) async fn check(&self) -> Result<(), TierError> {
+        let tier = self.catalog();
+        let mut tenure = self.tenure.lock().await;
+        if tier.is_unused() {
+            // The sweep gives the directory up.
+            *tenure = None;
+        }
+        let is_fresh = |tenure: &Tenure| tenure.renewed.elapsed() < RENEWAL_INTERVAL;
+        if !tier.has_files() || tenure.as_ref().is_some_and(is_fresh) {
+            return Ok(());
+        }
+        drop(tenure);
+        self.renew().await.map(drop)
+    }
+
+    /// Confirms with the store that this node may change the directory. Precedes every change.
+    pub(super) async fn renew(&self) -> Result<Standing, TierError> {
+        let tier = self.catalog();
+        if tier.token == 0 {
+            return Ok(Standing::Vacant);
+        }
+        let mut tenure = self.tenure.lock().await;
+        let standing = self.confirm(&tier, &mut tenure).await;
+        if matches!(standing, Err(TierError::NotOwner(_))) {
+            *tenure = None;
+        }
+        standing
+    }
+
+    /// Creates a vacant directory for an upload that has begun. Returns false if another upload
+    /// goes first.
+    pub(super) async fn start_directory(&self, upload: u64) -> Result<bool, TierError> {
+        self.node.meta.catch_up().await?;
+        let tier = self.catalog();
+        if tier.may_start_directory(upload) {
+            self.client.claim(self.directory(&tier)).await?;
+        }
+        Ok(self.renew().await? == Standing::Held)
+    }
+
+    /// Returns the cluster's directory.
+    pub(super) fn directory(&self, tier: &TierCatalog) -> TierDirectory {
+        TierDirectory { token: tier.token, cluster: self.node.identity.cluster }
+    }
+
+    fn catalog(&self) -> Arc<TierCatalog> {
+        Arc::clone(&self.node.cluster.known().tier)
+    }
+
+    async fn confirm(
+        &self,
+        tier: &TierCatalog,
+        tenure: &mut Option<Tenure>,
+    ) -> Result<Standing, TierError> {
+        let directory = self.directory(tier);
+        let mut owner = self.client.owner(directory).await?;
+        if owner.is_none() {
+            // An earlier release has written the directory, or the record is lost, or the store is
+            // not the right one. A process that has held the lease knows that its store is.
+            if tenure.is_none() && tier.is_inherited() {
+                return Err(self.refusal(directory, "the cluster from which this was recovered"));
+            }
+            let is_right_store = tenure.is_some() && (tier.has_files() || tier.is_inherited())
+                || self.has_uploads(directory).await?;
+            if !is_right_store {
+                return self.absence(directory, tier);
+            }
+            self.client.claim(directory).await?;
+            owner = self.client.owner(directory).await?;
+        }
+        match owner {
+            Some(owner) if owner == format!("{:032x}", directory.cluster) => {}
+            Some(owner) => return Err(self.refusal(directory, &format!("cluster {owner}"))),
+            // The sweep has just given it up.
+            None => return self.absence(directory, tier),
+        }
+        self.renew_lease(directory, tenure).await?;
+        Ok(Standing::Held)
+    }
+
+    async fn renew_lease(
+        &self,
+        directory: TierDirectory,
+        tenure: &mut Option<Tenure>,
+    ) -> Result<(), TierError> {
+        let me = self.node.cluster.me();
+        let found = self.client.lease(directory, me).await?;
+        let store = Arc::clone(&self.node.store);
+        let own = spawn_blocking(move || store.lease_renewals()).await??;
+        let held_since = tenure.as_ref().map(|tenure| tenure.since);
+        let Some(renewals) = next_renewal(own, held_since, found) else {
+            return Err(self.refusal(directory, "a newer copy of this node's data directory"));
+        };
+        // The disk goes first, so that a crash never leaves it behind the store.
+        let store = Arc::clone(&self.node.store);
+        spawn_blocking(move || store.set_lease_renewals(renewals)).await??;
+        let since = held_since.unwrap_or_else(clock::now);
+        self.client.write_lease(directory, me, TierLease { renewals, since }).await?;
+        *tenure = Some(Tenure { since, renewed: Stopwatch::start() });
+        Ok(())
+    }
+
+    async fn has_uploads(&self, directory: TierDirectory) -> Result<bool, TierError> {
+        let objects = self.client.list(&directory.to_string()).await?;
+        Ok(objects.iter().any(|key| keys::upload_of(key).is_some()))
+    }
+
+    /// Judges a store that does not have the directory.
+    fn absence(&self, directory: TierDirectory, tier: &TierCatalog) -> Result<Standing, TierError> {
+        if !tier.has_files() {
+            return Ok(Standing::Vacant);
+        }
+        let url = &self.client.url;
+        Err(TierError::NotOwner(format!(
+            "{url} does not have directory {directory} with this cluster's files; correct \
+             --tier-url, or if they are gone for good, run: {} --empty",
+            directory.claim_command(url)
+        )))
+    }
+
+    fn refusal(&self, directory: TierDirectory, holder: &str) -> TierError {
+        TierError::NotOwner(format!(
+            "directory {directory} belongs to {holder}; if that will never run again, take the \
+             objects over with: {}",
+            directory.claim_command(&self.client.url)
+        ))
+    }
+}
+
+/// Returns the count for the next renewal of a lease, or `None` if another copy of the node has it.
+///
+/// A copy that starts before the original's next renewal has the same count, so both renew. The
+/// process that has held the lease for longer then takes it back.
+fn next_renewal(own: u64, held_since: Option<Time>, found: Option<TierLease>) -> Option<u64> {
+    match found {
+        Some(found) if own < found.renewals => {
+            let is_senior = held_since.is_some_and(|since| since < found.since);
+            is_senior.then_some(found.renewals.saturating_add(1))
+        }
+        Some(_) | None => Some(own.saturating_add(1)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lease_stays_with_the_newest_disk_or_the_senior_process() {
+        let found = Some(TierLease { renewals: 5, since: Time(100) });
+        for (case, own, held_since, found, expected) in [
+            ("the first lease", 0, None, None, Some(1)),
+            ("a restart", 5, None, found, Some(6)),
+            ("a crash before the store was written", 6, None, found, Some(7)),
+            ("an older copy", 4, None, found, None),
+            ("the original, after a fresh copy has renewed", 4, Some(Time(99)), found, Some(6)),
+            ("that copy, after the original has renewed", 4, Some(Time(101)), found, None),
+        ] {
+            assert_eq!(next_renewal(own, held_since, found), expected, "{case}");
+        }
+    }
+}
