@@ -35,6 +35,15 @@ pub struct Footer {
 #[derive(Debug, Default)]
 pub(crate) struct Footers(Mutex<(HashMap<String, Footer>, usize)>);
 
+impl Footer {
+    /// Returns a value of the file's metadata.
+    #[must_use]
+    pub fn annotation(&self, key: &str) -> Option<&str> {
+        let pairs = self.metadata.file_metadata().key_value_metadata()?;
+        pairs.iter().find(|pair| pair.key == key)?.value.as_deref()
+    }
+}
+
 impl Store {
     /// Returns the footer of a file, or `None` unless it is Parquet that can be read in ranges.
     pub async fn footer(&self, entry: &FileEntry) -> Result<Option<Footer>> {

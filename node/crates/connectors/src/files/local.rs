@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use alluvium_base::clock::random_id;
+use alluvium_core::time::Time;
 use alluvium_formats::files::path_of;
 use rustix::fs::{
     AtFlags, Mode, OFlags, ResolveFlags, linkat, mkdirat, openat2, renameat, unlinkat,
@@ -62,6 +63,12 @@ impl ImportDir {
             path: path.into(),
             size: metadata.len(),
             version: version(&metadata),
+            written_by: Time(
+                metadata
+                    .mtime()
+                    .saturating_mul(1_000_000)
+                    .saturating_add(metadata.mtime_nsec() / 1_000),
+            ),
             tag: None,
         })
     }

@@ -5,6 +5,7 @@
 //! read in ranges, guided by its [`Footer`]. A [`FileWriter`] writes a file, which appears whole or
 //! not at all.
 
+mod attachment;
 mod footers;
 mod http;
 mod local;

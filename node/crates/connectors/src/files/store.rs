@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::foreign::{ForeignCatalog, Wrapper};
+use alluvium_core::time::Time;
 use alluvium_formats::files::Source;
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -42,6 +43,8 @@ pub struct FileEntry {
     pub size: u64,
     /// A text that changes with the content.
     pub version: String,
+    /// A time, by the store's clock, at which this version had been written.
+    pub written_by: Time,
     /// The entity tag, with which a read makes sure that it gets this version.
     pub(super) tag: Option<String>,
 }
@@ -389,11 +392,14 @@ fn entry_of(object: ObjectMeta) -> FileEntry {
         Some(tag) => tag.trim_matches('"').to_owned(),
         None => format!("{size}-{}", last_modified.timestamp()),
     };
+    // Stores cut off the fraction of a second.
+    let written_by = Time(last_modified.timestamp_micros()).after(Duration::from_secs(1));
     // A weak tag never satisfies `If-Match`.
     FileEntry {
         path: location.into(),
         size,
         version,
+        written_by,
         tag: e_tag.filter(|it| !it.starts_with("W/")),
     }
 }

@@ -13,7 +13,7 @@ use parquet::file::metadata::KeyValue;
 use parquet::file::properties::WriterProperties;
 
 use super::store::temp_failed;
-use super::{Existing, Store};
+use super::{Existing, Store, attachment};
 use crate::{ConnectorError, Result};
 
 /// The most rows and bytes in a row group, which a writer holds in memory.
@@ -126,6 +126,14 @@ impl FileWriter {
     pub fn annotate(&mut self, key: &str, value: String) {
         if let Encoder::Parquet(writer) = &mut self.encoder {
             writer.append_key_value_metadata(KeyValue::new(key.into(), value));
+        }
+    }
+
+    /// Adds a table to a Parquet file, for [`Store::attachment`]. It is not among the file's rows.
+    pub fn attach(&mut self, name: &str, rows: &RecordBatch) -> Result<()> {
+        match &mut self.encoder {
+            Encoder::Parquet(writer) => attachment::write(writer, name, rows),
+            Encoder::Text(..) => Ok(()),
         }
     }
 

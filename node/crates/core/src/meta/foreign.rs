@@ -181,11 +181,14 @@ impl Meta {
     }
 
     /// Returns the objects with all sources and sinks paused. A restored cluster must not write
-    /// where the original one may still be writing.
+    /// where the original one may still be writing. A sink also stops following: its position may
+    /// lie beyond the restored events, so it has to check that first.
     pub(super) fn paused_foreign(&self) -> ForeignCatalog {
         let paused = self.foreign.iter().map(|(key, object)| {
-            let is_paused = object.definition.link().is_some();
-            (key.clone(), Arc::new(ForeignObject { is_paused, ..ForeignObject::clone(object) }))
+            let mut object = ForeignObject::clone(object);
+            object.is_paused = object.definition.link().is_some();
+            object.status.is_following &= object.definition.kind() != ForeignKind::Sink;
+            (key.clone(), Arc::new(object))
         });
         Arc::new(paused.collect())
     }

@@ -1,26 +1,27 @@
 //! Writes a stream, a table or a view into Parquet files.
 //!
 //! The files of a stream form a chain for each partition. A file is named after its first offset,
-//! has its end in its metadata, and is never replaced. Whoever writes the next file thus continues
-//! exactly where the others have stopped. A table or view is one file, which is replaced.
+//! records which events it holds, and is never replaced. Whoever writes the next file thus
+//! continues exactly where the others have stopped. After a restore, a file with the next name may
+//! hold other events. The chain then forks: the new file gets the name with the first free number.
+//!
+//! A table or view is one file, which is replaced.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use alluvium_base::clock;
 use alluvium_connectors::ConnectorError;
-use alluvium_connectors::files::{Existing, FileWriter, Store, WriteOptions};
+use alluvium_connectors::files::{Existing, FileEntry, FileWriter, Store, WriteOptions};
 use alluvium_core::ids::{Offset, PartitionNumber};
-use alluvium_core::stream::{Frontier, Stream};
+use alluvium_core::stream::Frontier;
 use alluvium_formats::sql::ddl;
-use alluvium_query::host::Freshness;
-use alluvium_query::{QueryResult, SqlError};
+use alluvium_query::QueryResult;
 use futures::TryStreamExt;
 
-use super::task::{Result, Task, TaskError};
+use super::coverage;
+use super::task::{Result, Task};
 use crate::view::Begin;
-
-/// The key in a file's metadata for the offset after its last event.
-const END: &str = "alluvium.end";
 
 /// The most events and bytes in the file of a stream, which is uploaded from memory.
 const FILE_EVENTS_MAX: u64 = 1 << 20;
@@ -28,9 +29,10 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 
 pub(super) async fn run(task: &Task, interval: Duration) -> Result<()> {
     let store = task.store()?;
-    match task.stream().ok().filter(|stream| !stream.definition.schema.is_table()) {
-        Some(stream) => export_events(task, &store, &stream, interval).await,
-        None => export_rows(task, &store, interval).await,
+    if task.stream().is_ok_and(|stream| !stream.definition.schema.is_table()) {
+        export_events(task, &store, interval).await
+    } else {
+        export_rows(task, &store, interval).await
     }
 }
 
@@ -56,34 +58,14 @@ async fn export_rows(task: &Task, store: &Store, interval: Duration) -> Result<(
     }
 }
 
-async fn export_events(
-    task: &Task,
-    store: &Store,
-    stream: &Stream,
-    interval: Duration,
-) -> Result<()> {
-    // The reported position spares reading the whole chain, whose older files may be gone.
-    let mut reached = match Begin::after(&format!("={}", task.status().position)) {
-        Some(Begin::Frontier { frontier, .. }) => frontier,
-        _ => Frontier::default(),
-    };
-    let host = task.node.statements.engine(&task.caller).host().clone();
+async fn export_events(task: &Task, store: &Store, interval: Duration) -> Result<()> {
+    let mut reached = start(task, store).await?;
     loop {
-        let (started_at, pins) = (
-            clock::now(),
-            host.pin(stream, &Freshness::Linearizable).await.map_err(SqlError::from)?,
-        );
-        let ranges: Vec<_> =
-            pins.into_iter().map(|pin| (pin.partition, pin.start, pin.end)).collect();
-        for (partition, start, end) in ranges {
+        let started_at = clock::now();
+        for (partition, kept) in coverage::kept_offsets(task).await? {
             let mut next = *reached.0.entry(partition).or_default();
-            if end < next {
-                return Err(TaskError::Other(
-                    "the files have events that the stream has not; create the sink again".into(),
-                ));
-            }
-            while next < end {
-                next = export_file(task, store, (partition, next), start..end).await?;
+            while next < kept.end {
+                next = export_file(task, store, partition, next, &kept).await?;
                 reached.0.insert(partition, next);
                 task.reached(frontier_text(&reached), Some(started_at));
             }
@@ -93,20 +75,81 @@ async fn export_events(
     }
 }
 
-/// Makes sure that the file which starts at `first` exists, and returns its end.
+/// Returns the frontier from which the sink goes on.
+async fn start(task: &Task, store: &Store) -> Result<Frontier> {
+    // The reported position spares reading the whole chain, whose older files may be gone.
+    let status = task.status();
+    let Some(Begin::Frontier { mut frontier, .. }) = Begin::after(&format!("={}", status.position))
+    else {
+        return Ok(Frontier::default());
+    };
+
+    // A restore clears `is_following`, and may have lost events before the position.
+    let kept = coverage::kept_offsets(task).await?;
+    let end_of = |partition| kept.get(&partition).map_or(Offset::ZERO, |offsets| offsets.end);
+    let is_beyond = frontier.0.iter().any(|(partition, position)| end_of(*partition) < *position);
+    if frontier.0.is_empty() || status.is_following && !is_beyond {
+        return Ok(frontier);
+    }
+    let files = store.list().await?;
+    for (partition, position) in &mut frontier.0 {
+        let bound = end_of(*partition).min(*position);
+        *position = rewind(task, store, &files, *partition, bound).await?;
+    }
+    Ok(frontier)
+}
+
+/// Walks back from `position` to the last file that has events of this history, and returns the
+/// offset after those. Files that have been removed are taken to have had their events.
+async fn rewind(
+    task: &Task,
+    store: &Store,
+    files: &[FileEntry],
+    partition: PartitionNumber,
+    mut position: Offset,
+) -> Result<Offset> {
+    let prefix = prefix(task, store, partition);
+    let earlier = files.iter().filter_map(|file| {
+        let digits = file.path.strip_prefix(&prefix)?.split(['-', '.']).next()?;
+        Some((Offset(digits.parse().ok()?), file)).filter(|(first, _)| *first < position)
+    });
+    // The listing is sorted by name, and so by offset.
+    let earlier: Vec<(Offset, &FileEntry)> = earlier.collect();
+    for (first, file) in earlier.into_iter().rev() {
+        let covered = coverage::covered_end(task, store, file, partition, first).await?;
+        if first < covered {
+            return Ok(covered);
+        }
+        position = first;
+    }
+    Ok(position)
+}
+
+/// Returns the start of the paths of a partition's files. The time tells them from another sink's.
+fn prefix(task: &Task, store: &Store, partition: PartitionNumber) -> String {
+    store.path(Some(&format!("{:x}-{}-", task.link.created_at.0, partition.0)))
+}
+
+/// Makes sure that a file has the events from `first` on, and returns the offset after them.
 async fn export_file(
     task: &Task,
     store: &Store,
-    (partition, first): (PartitionNumber, Offset),
-    kept: std::ops::Range<Offset>,
+    partition: PartitionNumber,
+    first: Offset,
+    kept: &Range<Offset>,
 ) -> Result<Offset> {
-    // The time tells the files of this sink from those of another.
-    let path = store.path(Some(&format!(
-        "{:x}-{}-{:020}.parquet",
-        task.link.created_at.0, partition.0, first.0
-    )));
-    if let Some(end) = end_of(store, &path).await? {
-        return Ok(end);
+    let stem = format!("{}{:020}", prefix(task, store, partition), first.0);
+    let mut path = format!("{stem}.parquet");
+    for fork in 1_u64.. {
+        let file = match store.entry(&path).await {
+            Err(ConnectorError::NotFound(_)) => break,
+            file => file?,
+        };
+        let covered = coverage::covered_end(task, store, &file, partition, first).await?;
+        if first < covered {
+            return Ok(covered);
+        }
+        path = format!("{stem}-{fork}.parquet");
     }
     let from = first.max(kept.start);
     if first.0 != 0 && first < from {
@@ -118,34 +161,17 @@ async fn export_file(
     }
     let mut count = FILE_EVENTS_MAX.min(kept.end.since(from));
     loop {
-        let (stream, end) = (ddl::qualified(&task.link.local), from.advance(count));
-        let range = format!(
-            "_partition = {} AND _offset >= {} AND _offset < {}",
-            partition.0, from.0, end.0
-        );
-        let rows = task.query(&format!("SELECT * FROM {stream} WHERE {range}")).await?;
-        let Some(mut file) =
-            write(store, rows, if count <= 1 { u64::MAX } else { FILE_BYTES_MAX }).await?
-        else {
+        let offsets = from..from.advance(count);
+        let rows = task.query(&coverage::select(task, "*", partition, &offsets)).await?;
+        let bytes_max = if count <= 1 { u64::MAX } else { FILE_BYTES_MAX };
+        let Some(mut file) = write(store, rows, bytes_max).await? else {
             count /= 2;
             continue;
         };
-        file.annotate(END, end.0.to_string());
-        return Ok(file.finish(&path, Existing::Keep).await.map(|()| end)?);
+        coverage::record(task, &mut file, partition, &offsets).await?;
+        file.finish(&path, Existing::Keep).await?;
+        return Ok(offsets.end);
     }
-}
-
-async fn end_of(store: &Store, path: &str) -> Result<Option<Offset>> {
-    let footer = match store.entry(path).await {
-        Err(ConnectorError::NotFound(_)) => return Ok(None),
-        entry => store.footer(&entry?).await?,
-    };
-    let end = footer.and_then(|footer| {
-        let pairs = footer.metadata.file_metadata().key_value_metadata()?;
-        pairs.iter().find(|pair| pair.key == END)?.value.as_ref()?.parse().ok()
-    });
-    let foreign = || TaskError::Other(format!("{} was not written by this sink", store.url(path)));
-    end.map(|end| Some(Offset(end))).ok_or_else(foreign)
 }
 
 /// Encodes a result, unless it takes more than `bytes_max`.

@@ -9,11 +9,12 @@
 //! | `reconcile` | the same, by comparing | nothing | the producer's epoch |
 //! | `load` | files into a stream | its table of files | the producer's epoch |
 //! | `mirror` | a view into PostgreSQL | a comparison | an advisory lock |
-//! | `export` | a stream into Parquet | the files that exist | files that are never replaced |
+//! | `export` | a stream into Parquet | the appends that its files list | files that are never replaced |
 //! | `consume` | Kafka into a stream | the positions of its producers | their epochs |
 //! | `publish` | a view into Kafka | a comparison | nothing: it stops when its node does not lead |
 
 mod consume;
+mod coverage;
 mod export;
 mod load;
 mod mirror;
