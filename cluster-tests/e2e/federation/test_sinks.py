@@ -1,6 +1,7 @@
 """Sinks keep PostgreSQL's tables and Parquet files complete, and write nothing twice."""
 
 import random
+import shutil
 import time
 
 import pyarrow.parquet
@@ -71,6 +72,49 @@ class Sinks(Case):
         node.sql("UPDATE t SET x = 1")
         self.fails_with(node, "sink", "t", '"x"')
 
+    def test_a_postgres_table_that_is_emptied_is_filled_again(self):
+        postgres = self.enterContext(Postgres())
+        node = self.enterContext(Node(allow(postgres)))
+        steps = {
+            "recreated": "DROP TABLE {0}; CREATE TABLE {0} (id int PRIMARY KEY, n int)",
+            "truncated": "TRUNCATE {0}",
+            "emptied": "DELETE FROM {0}",
+            "thinned": "DELETE FROM {0} WHERE id = 2",
+        }
+        node.sql(f"""{postgres.server("app")}; CREATE TABLE t (id INT PRIMARY KEY, n INT);
+            INSERT INTO t VALUES (1, 10), (2, 20)""")
+        for name in steps:
+            postgres.sql(f"CREATE TABLE {name} (id int PRIMARY KEY, n int)")
+            node.sql(f"CREATE FOREIGN TABLE {name} SERVER app")
+            node.sql(f"CREATE SINK {name} FROM t INTO {name}")
+        rows = "SELECT * FROM {} ORDER BY 1"
+        for change in ["SELECT 1", "INSERT INTO t VALUES (3, 30)"]:
+            for name, step in steps.items():
+                self.converges(node, postgres, rows.format("t"), rows.format(name))
+                postgres.sql(step.format(name))
+            node.sql(change)
+        for name in steps:
+            self.converges(node, postgres, rows.format("t"), rows.format(name))
+
+    def test_keys_that_are_equal_only_in_postgres_stop_the_sink(self):
+        postgres = self.enterContext(Postgres())
+        node = self.enterContext(Node(allow(postgres)))
+        postgres.sql("""CREATE EXTENSION citext; CREATE TABLE t (name citext PRIMARY KEY, n bigint);
+            CREATE TABLE v (name citext PRIMARY KEY, n bigint)""")
+        node.sql(f"""{postgres.server("app")}; CREATE SCHEMA app;
+            IMPORT FOREIGN SCHEMA public FROM SERVER app INTO app;
+            CREATE TABLE t (name TEXT PRIMARY KEY, n BIGINT); CREATE STREAM s (name TEXT, n INT);
+            CREATE MATERIALIZED VIEW v AS SELECT name, sum(n) AS n FROM s GROUP BY 1;
+            CREATE SINK t FROM t INTO app.t; CREATE SINK v FROM v INTO app.v""")
+        for local, sink in [("t", "t"), ("s", "v")]:
+            node.sql(f"INSERT INTO {local} VALUES ('Ann', 1)")
+            self.converges(node, postgres, f"SELECT * FROM {sink}")
+            node.sql(f"INSERT INTO {local} VALUES ('ann', 2)")
+            self.fails_with(node, "sink", sink, "which are equal in the primary key")
+            self.assertEqual(postgres.sql(f"SELECT * FROM {sink}"), [("Ann", 1)])
+        node.sql("DELETE FROM t WHERE name = 'Ann'")
+        self.converges(node, postgres, "SELECT * FROM t")
+
     def test_a_stream_reaches_files_once_through_kills(self):
         s3, azure, files = self.enterContext(S3()), self.enterContext(Azurite()), self.directory()
         nodes, seeded = (
@@ -104,3 +148,106 @@ class Sinks(Case):
             sorted(read("lake/out", filesystem=s3.files)["n"].to_pylist()), [*range(count)]
         )
         until(lambda: self.assertEqual(read(files / "views").to_pylist(), [{"n": count}]))
+
+
+class Restores(Case):
+    """A restored cluster gives the offsets of the events that it has lost to new ones."""
+
+    def setUp(self):
+        self.files, self.expected, self.written = self.directory(), [], {}
+        self.node = self.enterContext(Node(f"--import-dir={self.files}"))
+        self.node.sql("""CREATE STREAM events (n BIGINT) PARTITION BY (n) WITH (partitions = 2);
+            CREATE SINK archive FROM events INTO 'out' WITH (interval = '100ms')""")
+
+    def add(self, first, count):
+        self.node.sql(f"INSERT INTO events SELECT * FROM generate_series({first}, {first + count})")
+        self.expected += range(first, first + count + 1)
+
+    def check(self):
+        """Waits until the files have each event once, and checks that none of them has changed."""
+
+        def compare():
+            found = pyarrow.parquet.read_table(self.files / "out").to_pydict()
+            self.assertEqual(sorted(found.get("n", [])), sorted(self.expected))
+
+        until(compare)
+        until(lambda: self.node.status("sink", "archive") == ("running", ""))
+        written = {path: path.read_bytes() for path in self.files.glob("out/*.parquet")}
+        self.assertLessEqual(self.written.items(), written.items())
+        self.written = written
+
+    def restore(self):
+        self.node.kill()
+        shutil.rmtree(self.node.folder / "data")
+        self.node.run("backup", "restore", "backups", "--data-dir=data", online=False)
+        self.node.start()
+
+    def test_a_restore_from_between_two_files_or_from_within_one(self):
+        self.add(0, 20)
+        self.check()
+        self.node.sql("PAUSE SINK archive")
+        self.add(100, 20)
+        self.node.run("backup", "create", "backups")
+        self.add(200, 20)
+        self.node.sql("RESUME SINK archive")
+        self.check()
+        # The same values are new events, and so are those that precede the resumption.
+        for first in [200, 300]:
+            self.restore()
+            self.add(first, 50)
+            self.node.sql("RESUME SINK archive")
+            self.check()
+        self.node.run("backup", "create", "backups")
+        self.add(400, 20)
+        self.check()
+        self.restore()
+        self.node.sql("RESUME SINK archive")
+        self.add(500, 50)
+        self.check()
+        self.node.kill()
+        self.node.start()
+        self.add(600, 20)
+        self.check()
+
+    def test_a_recovery_from_a_copy_of_the_disk(self):
+        self.add(0, 20)
+        self.check()
+        with self.node.frozen():
+            shutil.copytree(self.node.folder / "data", self.node.folder / "copy")
+        self.add(100, 20)
+        self.check()
+        self.node.kill()
+        shutil.rmtree(self.node.folder / "data")
+        (self.node.folder / "copy").rename(self.node.folder / "data")
+        self.node.run("recover", "--data-dir=data", online=False)
+        self.node.start()
+        self.add(200, 50)
+        self.node.sql("RESUME SINK archive")
+        self.check()
+
+    def test_files_list_their_appends_and_those_of_earlier_releases_need_not(self):
+        self.node.sql("PAUSE SINK archive")
+        self.add(0, 20)
+        self.node.run("backup", "create", "backups")
+        self.add(100, 20)
+        self.node.sql("RESUME SINK archive")
+        self.check()
+        listed = []
+        for path, content in self.written.items():
+            metadata = pyarrow.parquet.read_metadata(path).metadata
+            start, end = map(int, metadata[b"alluvium.appends.v1"].split(b"-"))
+            appends = pyarrow.parquet.read_table(pyarrow.BufferReader(content[start:end]))
+            listed += [(row["appended_at"], row["last_offset"]) for row in appends.to_pylist()]
+            rows = pyarrow.parquet.read_table(path)
+            rows = rows.replace_schema_metadata({"alluvium.end": metadata[b"alluvium.end"]})
+            pyarrow.parquet.write_table(rows, path)
+        appends = """SELECT (extract(epoch FROM _appended_at) * 1000000)::bigint, max(_offset)
+            FROM events GROUP BY _partition, _appended_at"""
+        self.assertCountEqual(listed, self.node.sql(appends))
+        self.written = {}
+        # Such files are told from later events by their time, which may be a little off.
+        time.sleep(0.3)
+        self.restore()
+        self.node.sql("RESUME SINK archive")
+        self.add(200, 50)
+        self.check()

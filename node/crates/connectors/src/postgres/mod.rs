@@ -5,6 +5,7 @@
 //! [`literal`], or as parameters.
 
 mod changes;
+mod comparison;
 mod connection;
 mod pool;
 mod rows;
@@ -17,10 +18,11 @@ pub(crate) use self::connection::check_settings;
 pub(crate) use self::pool::Pool;
 
 pub use self::changes::{Change, ChangeStream, Row};
+pub use self::comparison::Comparison;
 pub use self::connection::Connection;
 pub use self::pool::Pooled;
 pub use self::rows::TextRows;
 pub use self::slot::Slot;
-pub use self::table::{RemoteColumn, RemoteTable};
-pub use self::target::Target;
+pub use self::table::{RemoteColumn, RemoteTable, TextColumn};
+pub use self::target::{Storage, Target};
 pub use self::text::{identifier, literal, texts, type_name};

@@ -4,23 +4,36 @@ use alluvium_core::schema::{Column, ColumnType};
 use alluvium_formats::postgres::types::column_type_of;
 use alluvium_formats::suggest;
 
-use super::{Connection, Row, identifier, literal, type_name};
+use super::{Comparison, Connection, Row, identifier, literal, type_name};
 use crate::{ConnectorError, Result};
 
+const CIDR: u32 = 650;
+const MONEY: u32 = 790;
+const INET: u32 = 869;
 const BPCHAR: u32 = 1042;
+
+/// The text of an amount on a server whose `lc_monetary` is one that [`Comparison::Money`] reads.
+const PLAIN_MONEY: &str = "-$1,234.50";
 
 /// The types with an equivalent in `column_type_of` that does not compare or range like them.
 const INEXACT: [u32; 5] = [18, 19, 26, BPCHAR, 1014];
 
-/// One row for each column of the tables and views that match a condition.
+/// One row for each column of the tables and views that match a condition. `t` is the type
+/// below all domains.
 const COLUMNS: &str = "SELECT c.relname, c.oid, c.reltuples::bigint, c.relreplident IN ('d', 'f'), \
-    a.attname, coalesce(nullif(t.typbasetype, 0), t.oid), greatest(a.atttypmod, t.typtypmod), \
+    a.attname, t.oid, base.typmod, \
     format_type(a.atttypid, a.atttypmod), format_type(a.atttypid, -1), a.atttypid, a.atttypmod, \
     a.attnum = ANY ((i.indkey::int2[])[:i.indnkeyatts - 1]), coalesce(o.collisdeterministic, true), \
-    a.attgenerated <> '', a.attnum \
+    a.attgenerated <> '', a.attnum, format_type(t.oid, -1), t.typname, (-1234.5)::money, \
+    (SELECT json_agg(enumlabel ORDER BY enumsortorder) FROM pg_enum WHERE enumtypid = t.oid) \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
-    JOIN pg_type t ON t.oid = a.atttypid LEFT JOIN pg_collation o ON o.oid = a.attcollation \
+    CROSS JOIN LATERAL (WITH RECURSIVE chain (oid, typmod, depth) AS ( \
+        SELECT a.atttypid, a.atttypmod, 0 UNION ALL \
+        SELECT d.typbasetype, greatest(chain.typmod, d.typtypmod), depth + 1 \
+        FROM chain JOIN pg_type d ON d.oid = chain.oid AND d.typtype = 'd') \
+        SELECT * FROM chain ORDER BY depth DESC LIMIT 1) base \
+    JOIN pg_type t ON t.oid = base.oid LEFT JOIN pg_collation o ON o.oid = a.attcollation \
     LEFT JOIN pg_index i ON i.indrelid = c.oid AND i.indisprimary AND i.indimmediate \
     WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f')";
 
@@ -47,14 +60,17 @@ pub struct RemoteColumn {
     pub name: String,
     /// True if it is part of the primary key.
     pub is_key: bool,
-    /// The type, or that under its domain.
+    /// The type, or that under its domains, and its name.
     base: u32,
+    base_name: String,
+    /// The way in which values compare, unless their texts compare alike.
+    comparison: Option<Comparison>,
     /// The equivalent here, if there is one.
     equivalent: Option<ColumnType>,
     /// True if values compare like those of the equivalent, and all of them fit it.
     is_exact: bool,
     is_deterministic: bool,
-    shown_type: String,
+    pub(super) shown_type: String,
     /// The name of the type without a length, so that a cast to it cuts nothing off.
     pub(super) cast_type: String,
     /// The OID and the modifier of the type, as logical replication sends them.
@@ -62,6 +78,21 @@ pub struct RemoteColumn {
     pub(super) is_generated: bool,
     /// The number, which a column that is dropped and added again does not keep.
     pub(super) number: i16,
+}
+
+/// A remote column that is read as text, and whose values do not compare as their texts do.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct TextColumn {
+    /// The name.
+    pub name: String,
+    /// The quoted name of its table.
+    pub table: String,
+    /// The type, as messages show it.
+    pub shown_type: String,
+    /// The type below all domains, as SQL names it.
+    pub type_name: String,
+    /// The way in which the values compare.
+    pub comparison: Comparison,
 }
 
 impl Connection {
@@ -138,6 +169,21 @@ impl RemoteTable {
         })
     }
 
+    /// Returns the column with this name, if reading it as text loses its order or equality.
+    #[must_use]
+    pub fn text_column(&self, name: &str) -> Option<TextColumn> {
+        let column = self.columns.iter().find(|column| column.name == name)?;
+        let collation =
+            if column.is_deterministic { "" } else { " with a nondeterministic collation" };
+        Some(TextColumn {
+            comparison: column.comparison.clone()?,
+            name: name.into(),
+            table: self.sql.clone(),
+            shown_type: format!("{}{collation}", column.shown_type),
+            type_name: column.base_name.clone(),
+        })
+    }
+
     /// Returns the columns with their local types. A type without an equivalent becomes text.
     #[must_use]
     pub fn local_columns(&self) -> Vec<Column> {
@@ -155,16 +201,30 @@ impl RemoteColumn {
             26 => (Some(ColumnType::BigInt), true),
             _ => column_type_of(base).map_or((None, true), |it| with_modifier(it, modifier)),
         };
+        let is_deterministic = field(row, 12) == Some('t');
+        let text = |index| field::<String>(row, index).unwrap_or_default();
+        let comparison = match base {
+            _ if !is_deterministic => Some(Comparison::Collated),
+            _ if equivalent == Some(ColumnType::Text) => None,
+            INET | CIDR => Some(Comparison::Network),
+            MONEY if text(17) == PLAIN_MONEY => Some(Comparison::Money),
+            _ if text(16) == "citext" => Some(Comparison::CaseInsensitive),
+            _ => {
+                Some(serde_json::from_str(&text(18)).map_or(Comparison::Unknown, Comparison::Enum))
+            }
+        };
         Some(RemoteColumn {
             name: field(row, 4)?,
             base,
+            base_name: field(row, 15)?,
+            comparison,
             equivalent,
             is_exact: has_scale && !INEXACT.contains(&base),
             shown_type: field(row, 7)?,
             cast_type: field(row, 8)?,
             declared: (field(row, 9)?, field(row, 10)?),
             is_key: field(row, 11) == Some('t'),
-            is_deterministic: field(row, 12) == Some('t'),
+            is_deterministic,
             is_generated: field(row, 13) == Some('t'),
             number: field(row, 14)?,
         })
@@ -177,6 +237,9 @@ impl RemoteColumn {
         let name = identifier(&self.name);
         if !self.is_deterministic {
             format!("({name}::{} COLLATE \"C\")", type_name(local))
+        } else if self.base == INET {
+            // A cast would add `/32`, which the type's own text does not have.
+            format!("abbrev({name})")
         } else if self.is_exact && self.equivalent.as_ref() == Some(local) {
             name
         } else {

@@ -4,7 +4,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::Schema;
 use tokio_postgres::types::ToSql;
 
-use super::{Connection, RemoteColumn, RemoteTable, identifier, texts};
+use super::{Connection, RemoteColumn, RemoteTable, identifier, literal, texts};
 use crate::{ConnectorError, Result};
 
 /// The temporary table that collects the rows of a replacement.
@@ -17,6 +17,15 @@ pub struct Target {
     columns: Vec<RemoteColumn>,
     /// The indices of the primary key among the written columns.
     pub key: Vec<usize>,
+}
+
+/// The state of a table's storage, which is cheap to ask for.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Storage {
+    /// The OID and the file number, which change if the table is created anew or truncated.
+    pub identity: String,
+    /// True if the table has no rows.
+    pub is_empty: bool,
 }
 
 impl Target {
@@ -44,12 +53,13 @@ impl Target {
 
     /// Adds rows to the replacement.
     pub async fn stage(&self, connection: &Connection, rows: &RecordBatch) -> Result<()> {
-        let sql = format!("INSERT INTO {STAGED} {}", self.parameters(&self.all()));
+        let sql = format!("INSERT INTO {STAGED} {}", self.parameters());
         execute(connection, &sql, rows).await
     }
 
     /// Applies the replacement, touching only the rows that differ. The caller commits.
     pub async fn replace(&self, connection: &Connection) -> Result<()> {
+        self.check_staged_keys(connection).await?;
         let (own, staged) = (self.names("t.", &self.key), self.names("s.", &self.key));
         let (table, upsert) = (&self.table, self.upsert_of(&format!("TABLE {STAGED}")));
         let is_staged = format!("EXISTS (SELECT FROM {STAGED} s WHERE ({staged}) = ({own}))");
@@ -58,21 +68,61 @@ impl Target {
         connection.query(&sql).await.map(drop)
     }
 
+    /// Checks that no two staged rows have keys that the table takes for equal. An upsert notices
+    /// that only if it changes the row both times.
+    async fn check_staged_keys(&self, connection: &Connection) -> Result<()> {
+        let key = self.names("", &self.key);
+        let text = format!("ROW({key})::text");
+        let sql = format!(
+            "SELECT min({text}), max({text}) FROM {STAGED} GROUP BY {key} HAVING count(*) > 1 LIMIT 1"
+        );
+        let Some(row) = connection.query(&sql).await?.pop() else { return Ok(()) };
+        Err(ConnectorError::Invalid(format!(
+            "server \"{}\": two rows have the keys {}, which are equal in the primary key of {}; \
+             remove one, or give that table a key that tells them apart",
+            connection.settings.name,
+            Vec::from_iter(row.into_iter().flatten()).join(" and "),
+            self.table
+        )))
+    }
+
+    /// Returns the state of the table's storage.
+    pub async fn storage(&self, connection: &Connection) -> Result<Storage> {
+        let sql = format!(
+            "SELECT oid || ' ' || relfilenode, EXISTS (SELECT FROM {}) FROM pg_class \
+             WHERE oid = {}::regclass",
+            self.table,
+            literal(&self.table)
+        );
+        let mut values = connection.query(&sql).await?.into_iter().flatten().flatten();
+        let identity = values.next().unwrap_or_default();
+        Ok(Storage { identity, is_empty: values.next().as_deref() != Some("t") })
+    }
+
+    /// Counts the table's rows.
+    pub async fn count(&self, connection: &Connection) -> Result<i64> {
+        let rows = connection.query(&format!("SELECT count(*) FROM {}", self.table)).await?;
+        let count = rows.into_iter().flatten().flatten().find_map(|count| count.parse().ok());
+        Ok(count.unwrap_or_default())
+    }
+
     /// Inserts or updates rows with distinct keys.
     pub async fn upsert(&self, connection: &Connection, rows: &RecordBatch) -> Result<()> {
-        execute(connection, &self.upsert_of(&self.parameters(&self.all())), rows).await
+        execute(connection, &self.upsert_of(&self.parameters()), rows).await
     }
 
     /// Inserts rows whose keys the table must not have.
     pub async fn insert(&self, connection: &Connection, rows: &RecordBatch) -> Result<()> {
-        let (names, query) = (self.names("", &self.all()), self.parameters(&self.all()));
+        let (names, query) = (self.names("", &self.all()), self.parameters());
         execute(connection, &format!("INSERT INTO {} ({names}) {query}", self.table), rows).await
     }
 
     /// Deletes the rows that have the keys of these.
     pub async fn delete(&self, connection: &Connection, rows: &RecordBatch) -> Result<()> {
         let (table, key) = (&self.table, self.names("", &self.key));
-        let sql = format!("DELETE FROM {table} WHERE ({key}) IN ({})", self.parameters(&self.key));
+        // The keys are rounded as they were when they were stored.
+        let keys = select(self.key.iter().map(|at| &self.columns[*at].shown_type));
+        let sql = format!("DELETE FROM {table} WHERE ({key}) IN ({keys})");
         execute(connection, &sql, &rows.project(&self.key)?).await
     }
 
@@ -87,12 +137,9 @@ impl Target {
         )
     }
 
-    /// Returns a query of rows whose columns are sent as one array of texts each.
-    fn parameters(&self, columns: &[usize]) -> String {
-        let values = columns.iter().zip(1..).map(|(at, number)| {
-            format!("unnest(${number}::text[])::{}", self.columns[*at].cast_type)
-        });
-        format!("SELECT {}", values.collect::<Vec<_>>().join(", "))
+    /// Returns the query of the rows that are written.
+    fn parameters(&self) -> String {
+        select(self.columns.iter().map(|column| &column.cast_type))
     }
 
     fn all(&self) -> Vec<usize> {
@@ -103,6 +150,12 @@ impl Target {
         let name = |at: &usize| format!("{prefix}{}", identifier(&self.columns[*at].name));
         columns.iter().map(name).collect::<Vec<_>>().join(", ")
     }
+}
+
+/// Returns a query of rows with these types, whose columns are sent as one array of texts each.
+fn select<'a>(types: impl Iterator<Item = &'a String>) -> String {
+    let values = types.zip(1..).map(|(name, number)| format!("unnest(${number}::text[])::{name}"));
+    format!("SELECT {}", values.collect::<Vec<_>>().join(", "))
 }
 
 async fn execute(connection: &Connection, sql: &str, rows: &RecordBatch) -> Result<()> {

@@ -1,20 +1,23 @@
 //! Keeps a table in PostgreSQL equal to a view or table here.
 //!
 //! Each attempt starts with all rows and changes those that differ, so it needs no position. After
-//! that, the changes up to each frontier are one transaction.
+//! that, the changes up to each frontier are one transaction. If somebody else empties or replaces
+//! the table, the attempt ends, and the next one fills it again.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::hash::BuildHasher;
 
 use alluvium_connectors::postgres::{Connection, Target};
 use alluvium_formats::wire::decode_batches;
 use arrow::array::{AsArray, RecordBatch, UInt64Array};
 use arrow::compute::{concat_batches, take_record_batch};
 use arrow::datatypes::Schema;
-use arrow::row::{RowConverter, SortField};
+use arrow::row::{RowConverter, Rows, SortField};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::export::frontier_text;
+use super::target_watch::{CHECK_INTERVAL, TargetWatch};
 use super::task::{Result, Task, TaskError};
 use crate::view::changes::UPSERT;
 use crate::view::subscribe;
@@ -27,15 +30,16 @@ pub(super) type Messages =
 struct Mirror<'a> {
     connection: &'a Connection,
     target: Target,
-    /// True if the changes count rows, as those of a dataflow do. Those of a fold replace groups.
-    counts_rows: bool,
+    /// The hashes of the keys of a fold's groups, whose changes do not say which groups are new.
+    /// `None` for a table or a dataflow, whose changes count rows.
+    groups: Option<HashSet<u64>>,
 }
 
 pub(super) async fn run(task: &Task) -> Result<()> {
     let connection = &task.connect().await?;
     connection.take_over(&task.remote_name()).await?;
     task.copying();
-    let mirror = Mirror::new(task, connection).await?;
+    let mut mirror = Mirror::new(task, connection).await?;
     let request = Subscribe {
         view: task.link.local.clone(),
         condition: String::new(),
@@ -61,72 +65,108 @@ impl<'a> Mirror<'a> {
             let groups = reader.groups(name)?;
             let target = Target::new(&table, &groups.schema)?;
             check_key(&target, &groups.schema, &groups.primary_key())?;
-            return Ok(Mirror { connection, target, counts_rows: false });
+            return Ok(Mirror { connection, target, groups: Some(HashSet::new()) });
         };
-        Ok(Mirror { connection, target: Target::new(&table, &rows.schema)?, counts_rows: true })
+        Ok(Mirror { connection, target: Target::new(&table, &rows.schema)?, groups: None })
     }
 
-    async fn follow(&self, task: &Task, mut messages: Messages) -> Result<()> {
-        let Mirror { connection, target, .. } = self;
-        target.begin_replacement(connection).await?;
-        let (mut is_replacing, mut changes) = (true, Vec::new());
-        while let Some(message) = messages.recv().await {
+    async fn follow(&mut self, task: &Task, mut messages: Messages) -> Result<()> {
+        let Some(mut watch) = self.replace(task, &mut messages).await? else { return Ok(()) };
+        let mut changes = Vec::new();
+        while watch.is_intact(&self.target, self.connection).await? {
+            let Ok(message) = tokio::time::timeout(CHECK_INTERVAL, messages.recv()).await else {
+                continue;
+            };
+            let Some(message) = message else { return Ok(()) };
             let SubscriptionMessage::Changes { batch, frontier, .. } = message? else { continue };
             changes.extend(decoded(batch)?);
-            if is_replacing {
-                for rows in std::mem::take(&mut changes) {
-                    target
-                        .stage(
-                            connection,
-                            &rows_of(
-                                &rows,
-                                (0..rows.num_rows()).filter(|at| is_upsert(&rows, *at)),
-                            )?,
-                        )
-                        .await?;
-                }
-            }
             let Some((_, frontier)) = frontier else { continue };
-            if std::mem::take(&mut is_replacing) {
-                target.replace(connection).await?;
-                connection.query("COMMIT").await?;
-            } else if let Some(first) = changes.first() {
-                self.apply(&concat_batches(&first.schema(), &changes)?).await?;
+            if let Some(first) = changes.first() {
+                watch.add_rows(self.apply(&concat_batches(&first.schema(), &changes)?).await?);
                 changes.clear();
             }
             task.reached(frontier_text(&frontier), None);
         }
+        tracing::info!(name = task.object.name, "the target of a sink has changed; comparing it");
+        task.copying();
         Ok(())
     }
 
-    /// Applies the last change to each key.
-    async fn apply(&self, changes: &RecordBatch) -> Result<()> {
-        let Mirror { connection, target, counts_rows } = self;
-        let key: Vec<_> = target.key.iter().map(|at| changes.column(at + 1).clone()).collect();
-        let fields = key.iter().map(|values| SortField::new(values.data_type().clone()));
-        let keys = RowConverter::new(fields.collect())?.convert_columns(&key)?;
+    /// Makes the table equal to the subscription's snapshot. Returns `None` if that ends early.
+    async fn replace(
+        &mut self,
+        task: &Task,
+        messages: &mut Messages,
+    ) -> Result<Option<TargetWatch>> {
+        self.target.begin_replacement(self.connection).await?;
+        while let Some(message) = messages.recv().await {
+            let SubscriptionMessage::Changes { batch, frontier, .. } = message? else { continue };
+            for changes in decoded(batch)? {
+                let upserts = (0..changes.num_rows()).filter(|at| is_upsert(&changes, *at));
+                let rows = rows_of(&changes, upserts)?;
+                if let Some(groups) = &mut self.groups {
+                    for key in &keys_of(&self.target, &rows)? {
+                        groups.insert(groups.hasher().hash_one(key.data()));
+                    }
+                }
+                self.target.stage(self.connection, &rows).await?;
+            }
+            let Some((_, frontier)) = frontier else { continue };
+            self.target.replace(self.connection).await?;
+            let watch = TargetWatch::start(&self.target, self.connection).await?;
+            self.connection.query("COMMIT").await?;
+            task.reached(frontier_text(&frontier), None);
+            return Ok(Some(watch));
+        }
+        Ok(None)
+    }
+
+    /// Applies the last change to each key, and returns the number of rows that the table gains.
+    async fn apply(&mut self, changes: &RecordBatch) -> Result<i64> {
+        let Mirror { connection, target, groups } = self;
+        let keys = keys_of(target, &without_kind(changes)?)?;
         // By key, the last change and the number of rows gained.
         let mut last: HashMap<&[u8], (usize, i64)> = HashMap::new();
         for (at, key) in keys.iter().enumerate() {
             let entry = last.entry(key.data()).or_default();
             *entry = (at, entry.1 + if is_upsert(changes, at) { 1 } else { -1 });
         }
-        let (mut deleted, mut upserted, mut inserted) = (Vec::new(), Vec::new(), Vec::new());
-        for (at, gained) in last.into_values() {
-            match is_upsert(changes, at) {
-                false => deleted.push(at),
-                // The server thus refuses a second row with the same key.
-                true if *counts_rows && 0 < gained => inserted.extend((0..gained).map(|_| at)),
-                true => upserted.push(at),
+        let mut deleted = Vec::new();
+        let mut upserted = Vec::new();
+        let mut inserted = Vec::new();
+        for (key, (at, gained)) in last {
+            let stays = is_upsert(changes, at);
+            let gained = groups.as_mut().map_or(gained, |groups| track(groups, key, stays));
+            if 0 < gained {
+                // The server thus refuses a second row with a key that it takes for the same.
+                inserted.extend((0..gained).map(|_| at));
+            } else if stays {
+                upserted.push(at);
+            } else if gained < 0 {
+                deleted.push(at);
             }
         }
+        let gained = inserted.len() as i64 - deleted.len() as i64;
         connection.query("BEGIN").await?;
         target.delete(connection, &rows_of(changes, deleted)?).await?;
         target.upsert(connection, &rows_of(changes, upserted)?).await?;
         target.insert(connection, &rows_of(changes, inserted)?).await?;
         connection.query("COMMIT").await?;
-        Ok(())
+        Ok(gained)
     }
+}
+
+/// Notes whether a fold has a group after a change, and returns the number of groups gained.
+fn track(groups: &mut HashSet<u64>, key: &[u8], stays: bool) -> i64 {
+    let hash = groups.hasher().hash_one(key);
+    if stays { i64::from(groups.insert(hash)) } else { -i64::from(groups.remove(&hash)) }
+}
+
+/// Encodes the values that rows have in the table's primary key.
+fn keys_of(target: &Target, rows: &RecordBatch) -> Result<Rows> {
+    let key: Vec<_> = target.key.iter().map(|at| rows.column(*at).clone()).collect();
+    let fields = key.iter().map(|values| SortField::new(values.data_type().clone()));
+    Ok(RowConverter::new(fields.collect())?.convert_columns(&key)?)
 }
 
 /// Checks that the table's key is that of a fold's groups, which is all that a removal has.
@@ -156,5 +196,9 @@ pub(super) fn is_upsert(changes: &RecordBatch, row: usize) -> bool {
 /// Returns some of the changes without the column that tells their kind.
 fn rows_of(changes: &RecordBatch, rows: impl IntoIterator<Item = usize>) -> Result<RecordBatch> {
     let indices = UInt64Array::from_iter_values(rows.into_iter().map(|at| at as u64));
-    Ok(take_record_batch(&changes.project(&Vec::from_iter(1..changes.num_columns()))?, &indices)?)
+    Ok(take_record_batch(&without_kind(changes)?, &indices)?)
+}
+
+fn without_kind(changes: &RecordBatch) -> Result<RecordBatch> {
+    Ok(changes.project(&Vec::from_iter(1..changes.num_columns()))?)
 }

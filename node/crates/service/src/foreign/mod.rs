@@ -21,6 +21,7 @@ mod mirror;
 mod publish;
 mod reconcile;
 mod replicate;
+mod target_watch;
 mod task;
 mod writer;
 
