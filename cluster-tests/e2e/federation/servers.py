@@ -132,6 +132,14 @@ class Database(Process):
             cursor = session.execute(text)
             return list(cursor.fetchall()) if cursor.description else []
 
+    def noticed(self, text: str, **login: Any) -> tuple[list[Any], str]:
+        """Runs a statement, and returns its rows and its notices, one in each line."""
+        notices: list[str] = []
+        with self.connect(**login) as session:
+            session.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+            cursor = session.execute(text)
+            return list(cursor.fetchall()) if cursor.description else [], "\n".join(notices)
+
     def error(self, text: str, **login: Any) -> str:
         """Runs a statement that must fail, and returns its message."""
         try:

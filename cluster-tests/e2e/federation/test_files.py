@@ -9,24 +9,38 @@ import re
 import ssl
 import threading
 import uuid
+from pathlib import Path
 
 import duckdb
 import pyarrow
 import pyarrow.parquet
 
 from .case import Case
-from .servers import S3, Azurite, Node, Postgres, allow
+from .servers import S3, Azurite, Node, Postgres, allow, until
 
 TYPED = """SELECT n, n::int AS small, n / 4.0::float8 AS ratio, (n / 100.0)::numeric(9, 2) AS price,
     CASE WHEN n % 3 <> 0 THEN 'a,"b" ' || n END AS name, n % 2 = 0 AS even,
     DATE '2024-01-01' + n::int AS day, TIMESTAMPTZ '2024-01-01 00:00:00.5+00' AS at
     FROM generate_series(1, 300) AS t(n)"""
 
+FOOTER_WITHOUT_COUNT = (
+    Path(__file__).parents[3] / "node/crates/formats/src/files/binary/footer_without_count.parquet"
+)
+
 
 class Web(http.server.SimpleHTTPRequestHandler):
-    """Serves a directory without ranges, and redirects `/to/PORT/path`."""
+    """Serves a directory without ranges, and redirects `/to/PORT/path`.
+
+    With `signed` in the query string it refuses HEAD, and with `unsized` it tells no length.
+    """
+
+    def send_header(self, keyword, value):
+        if "unsized" not in self.path or keyword not in ["Content-Length", "Last-Modified"]:
+            super().send_header(keyword, value)
 
     def send_head(self):
+        if "signed" in self.path and self.command == "HEAD":
+            return self.send_error(403)
         if found := re.fullmatch(r"/to/(\d+)(/.*)", self.path):
             self.send_response(302)
             self.send_header("Location", f"http://127.0.0.1:{found[1]}{found[2]}")
@@ -63,6 +77,11 @@ class Files(Case):
     def write(self, path, rows, **options):
         (self.files / path).parent.mkdir(parents=True, exist_ok=True)
         pyarrow.parquet.write_table(pyarrow.table(rows), self.files / path, **options)
+
+    def write_text(self, path, text):
+        (self.files / path).parent.mkdir(parents=True, exist_ok=True)
+        (self.files / ".draft").write_text(text)
+        (self.files / ".draft").rename(self.files / path)
 
     def plan(self, query):
         return "\n".join(plan for _, plan in self.node.sql(f"EXPLAIN {query}"))
@@ -161,6 +180,98 @@ class Files(Case):
         self.node.sql(f"CREATE STREAM bare AS SELECT * FROM {bare}")
         self.node.sql(f"INSERT INTO bare SELECT * FROM {bare}")
         self.assertEqual(self.node.sql("SELECT count(*) FROM bare"), [(4,)])
+
+    def test_a_footer_that_says_no_rows_hides_none(self):
+        (self.files / "old.parquet").write_bytes(FOOTER_WITHOUT_COUNT.read_bytes())
+        for options in ["", ", time_zone => 'UTC'"]:
+            found = self.node.sql(f"SELECT * FROM read_parquet('old.parquet'{options}) ORDER BY 1")
+            self.assertEqual(found, [(1, "tea"), (2, "jam"), (3, "oats")])
+
+    def test_a_directory_keeps_its_leading_zero(self):
+        self.write_text("zips/zip=02134/floor=0/a.csv", "n\n1\n")
+        self.write_text("zips/zip=2134/floor=-1/a.csv", "n\n2\n")
+        found = self.node.sql("SELECT * FROM read_csv('zips') ORDER BY n")
+        self.assertEqual(found, [(1, "02134", 0), (2, "2134", -1)])
+
+    def test_files_share_their_decimal_mark(self):
+        self.write_text("german/part=1/a.csv", "item;euros\nsofa;2.100\n")
+        self.write_text("german/part=2/a.csv", "item;euros\ndesk;1.234,50\n")
+        self.node.sql("""CREATE SERVER german FOREIGN DATA WRAPPER file OPTIONS (url 'german');
+            CREATE FOREIGN TABLE german SERVER german;
+            CREATE SOURCE german FROM 'german' INTO german_copy""")
+        paths = map(str, sorted(self.files.glob("german/*/a.csv")))
+        self.node.run("ingest", "--create", "german_load", *paths)
+        until(lambda: self.node.sql("SELECT count(*) FROM german_copy") == [(2,)])
+        for table in [
+            "read_csv('german')",
+            "read_csv('german') AS t (item TEXT, euros NUMERIC(9, 2))",
+            "german",
+            "german WHERE part = 1",
+            "german_copy",
+            "german_load",
+        ]:
+            self.assertEqual(self.node.noticed(f"SELECT max(euros) FROM {table}"), ([(2100,)], ""))
+
+    def test_statements_pass_on_the_notices_of_the_readers(self):
+        self.write_text("guess/a.csv", "Prices;\nitem;euros\nsofa;2.100\n")
+        self.node.sql("CREATE SERVER guess FOREIGN DATA WRAPPER file OPTIONS (url 'guess')")
+        for statement in [
+            "SELECT * FROM read_csv('guess')",
+            "SELECT * FROM read_csv('guess') t (item TEXT, euros REAL)",
+            "CREATE FOREIGN TABLE guess SERVER guess",
+            "SELECT * FROM guess",
+            "CREATE STREAM guessed AS SELECT * FROM guess",
+            "INSERT INTO guessed SELECT * FROM guess",
+            "CREATE SOURCE guess FROM 'guess' INTO guess_copy",
+        ]:
+            notices = self.node.noticed(statement)[1]
+            self.assertEqual(notices.count("guess/a.csv: took line 2 as the header"), 1, statement)
+            self.assertEqual(notices.count("2.100 was read as a number with"), 1, statement)
+
+    def test_a_query_or_a_source_declares_its_columns(self):
+        self.write_text("typed/a.csv", "Zip,n,more\n2134,1.5,x\n")
+        columns, expected = "n NUMERIC(9, 2), zip TEXT", [(decimal.Decimal("1.50"), "2134")]
+        self.node.sql(f"CREATE SOURCE typed ({columns}) FROM 'typed' INTO typed")
+        until(lambda: self.assertEqual(self.node.sql("SELECT * FROM typed"), expected))
+        for call in [f"'typed') AS t ({columns})", f"'typed', columns => '{columns}')"]:
+            self.assertEqual(self.node.sql(f"SELECT * FROM read_csv({call}"), expected)
+        bare = "read_csv('typed', header => false, skip_rows => 1) t (\"A b\" INT, c REAL)"
+        self.assertEqual(self.node.sql(f'SELECT t."A b", c FROM {bare}'), [(2134, 1.5)])
+        for statement, error in [
+            ("SELECT * FROM read_csv('typed') t (more INT)", 'column "more"'),
+            ("SELECT * FROM read_csv('typed') t (zip, n INT)", "zip needs a type"),
+            ("SELECT * FROM read_csv('typed', columns => 'n INT) x')", "end of the columns"),
+            ("SELECT * FROM read_csv('none') t (n INT)", "no file matches"),
+            ("CREATE SOURCE other (zip INT) FROM 'typed' INTO typed", 'no column "zip" of type'),
+        ]:
+            self.assertIn(error, self.node.error(statement))
+
+    def test_a_dropped_source_is_created_again(self):
+        create = "CREATE SOURCE again FROM 'again' INTO again WITH (interval = '100ms')"
+        self.write_text("again/0.csv", "n\n0\n")
+        self.node.sql(create)
+        steps = ["SELECT 1", "DROP STREAM again", "DROP STREAM again; CREATE STREAM again (n INT)"]
+        for count, step in enumerate([*steps, "DROP TABLE again_files, again"], 1):
+            loaded = "SELECT count(*) FROM again_files WHERE state = 'loaded'"
+            until(lambda count=count, loaded=loaded: self.node.sql(loaded) == [(count,)])
+            self.node.sql(f"DROP SOURCE again; {step}")
+            self.write_text(f"again/{count}.csv", f"n\n{count}\n")
+            self.assertEqual("not loaded again" in self.node.noticed(create)[1], count == 1)
+            expected = [(n,) for n in range(count + 1)]
+            until(lambda rows=expected: self.node.sql("SELECT n FROM again ORDER BY 1") == rows)
+        self.node.sql("CREATE TABLE taken_files (path TEXT PRIMARY KEY)")
+        error = self.node.error("CREATE SOURCE taken FROM 'again' INTO again")
+        self.assertIn("not a table of loaded files", error)
+
+    def test_a_web_server_needs_neither_head_nor_a_length(self):
+        self.write("plain.parquet", {"n": [1, 2]})
+        self.write_text("plain.csv", "n\n1\n2\n")
+        for kind in ["parquet", "csv"]:
+            for query in ["signed", "unsized", "signed&unsized"]:
+                url = f"http://127.0.0.1:{self.web.port}/plain.{kind}?{query}"
+                self.assertEqual(self.node.sql(f"SELECT sum(n) FROM read_{kind}('{url}')"), [(3,)])
+        url = f"http://127.0.0.1:{self.web.port}/none.csv?signed"
+        self.assertIn("does not exist", self.node.error(f"SELECT * FROM read_csv('{url}')"))
 
     def test_a_web_server_is_followed_only_to_allowed_addresses(self):
         self.write("web.parquet", {"n": [1, 2]})

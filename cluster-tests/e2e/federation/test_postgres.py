@@ -61,12 +61,63 @@ AGGREGATES = [
     "SELECT count(*), sum(id) FROM {} WHERE id < 0",
 ]
 
+LOGINS = """
+CREATE EXTENSION citext;
+CREATE DOMAIN amount AS numeric(9, 2);
+CREATE DOMAIN fee AS amount CHECK (VALUE > 0);
+CREATE TYPE level AS ENUM ('low', 'mid', 'high');
+CREATE DOMAIN grade AS level;
+CREATE TABLE logins (id int PRIMARY KEY, address inet, fee fee, paid money, level level,
+    grade grade, email citext, span int4range);
+INSERT INTO logins VALUES (1, '192.0.2.1', 9, 9, 'low', 'mid', 'Bob@x', '[9,10)'),
+    (2, '192.0.2.10/24', 100, 1200.5, 'high', 'low', 'ann@x', '[10,11)'),
+    (3, '::1', 20, -3, 'mid', 'high', 'ANN@x', NULL),
+    (4, '9.0.0.1', 1, 80, 'mid', 'mid', 'c', NULL);
+INSERT INTO logins (id) VALUES (5)"""
+
+# These have PostgreSQL's rows, without a notice.
+AS_IN_POSTGRES = [
+    "SELECT id, paid, level, email, span IS NULL FROM {} ORDER BY id",
+    "SELECT max(fee), sum(fee) FROM {}",
+    "SELECT id FROM {} WHERE address = '192.0.2.1'",
+    "SELECT id FROM {} WHERE address IN ('192.0.2.1/32', '0:0::1') ORDER BY id",
+    "SELECT id FROM {} ORDER BY address",
+    "SELECT id FROM {} ORDER BY paid DESC",
+    "SELECT id FROM {} WHERE paid BETWEEN '9' AND '$100' ORDER BY id",
+    "SELECT id FROM {} WHERE level > 'low' AND 'high' > level ORDER BY id",
+    "SELECT id, level >= 'mid' FROM {} ORDER BY level, id",
+    "SELECT id FROM (SELECT id, level AS l FROM {} LIMIT 9) t WHERE l > 'low' ORDER BY id",
+    "SELECT level, count(*) FROM {} GROUP BY 1 ORDER BY 1",
+    "SELECT DISTINCT level FROM {} ORDER BY level",
+    "SELECT count(*) FROM {} WHERE level <> 'mid' OR level > 'mid'",
+    "SELECT id FROM {} ORDER BY grade, id",
+    "SELECT id FROM {} ORDER BY level::text, id",
+    "SELECT id FROM {} WHERE email = 'Ann@X' ORDER BY id",
+    "SELECT id FROM {} ORDER BY email, id",
+    "SELECT a.id, b.id FROM {0} a JOIN {0} b ON a.email = b.email AND a.level < b.level",
+]
+# These go by the text of a column, and say so.
+BY_TEXT = [
+    ("level", "SELECT max(level) FROM {}"),
+    ("level", "SELECT rank() OVER (ORDER BY level) FROM {}"),
+    ("level", "SELECT id FROM {} WHERE level > 'none'"),
+    ("paid", "SELECT array_agg(id ORDER BY paid) FROM {}"),
+    ("email", "SELECT email, count(*) FROM {} GROUP BY 1"),
+    ("email", "SELECT DISTINCT email FROM {}"),
+    ("email", "SELECT count(DISTINCT email) FROM {}"),
+    ("email", "SELECT id FROM {} WHERE email LIKE 'a%'"),
+    ("email", "SELECT a.id FROM {0} a JOIN {0} b USING (email) JOIN copied c ON c.name = a.email"),
+    ("span", "SELECT id FROM {} ORDER BY span"),
+    ("span", "SELECT id FROM {} WHERE span = '[9,9]'"),
+]
+
 
 class Tables(Case):
     @classmethod
     def setUpClass(cls):
         cls.postgres = cls.enterClassContext(Postgres(log_statement="all"))
         cls.postgres.sql(THINGS)
+        cls.postgres.sql(LOGINS)
         cls.node = cls.enterClassContext(Node(allow(cls.postgres)))
         cls.node.sql(f"""{cls.postgres.server("shop")}; CREATE SCHEMA shop;
             IMPORT FOREIGN SCHEMA public FROM SERVER shop INTO shop;
@@ -107,6 +158,23 @@ class Tables(Case):
         self.check_against_copy("SELECT ok, count(*) FROM {} GROUP BY ROLLUP (ok)")
         self.check_against_copy("SELECT count(*) FROM (SELECT id FROM {} LIMIT 2) t")
         self.check_against_copy("SELECT count(*) FROM (SELECT max(id) FROM {}) t")
+
+    def test_types_that_are_read_as_text_keep_their_order_and_equality(self):
+        for query in AS_IN_POSTGRES:
+            with self.subTest(query):
+                expected = self.postgres.sql(query.format("logins"))
+                self.assertEqual(self.node.noticed(query.format("shop.logins")), (expected, ""))
+        found = self.node.sql("SELECT address FROM shop.logins WHERE id < 3 ORDER BY id")
+        self.assertEqual(found, [("192.0.2.1",), ("192.0.2.10/24",)])
+        query = "SELECT id FROM shop.logins WHERE grade > 'mid'"
+        self.assertEqual(self.node.sql(query), [(3,)])
+        self.assertIn(""""grade"::level > 'mid'""", self.remote_sql(query))
+
+    def test_a_comparison_by_text_is_noticed(self):
+        for column, query in BY_TEXT:
+            with self.subTest(query):
+                notices = self.node.noticed(query.format("shop.logins"))[1]
+                self.assertIn(f'column "{column}" of "public"."logins" is', notices)
 
     def test_columns_limits_and_join_keys_are_pushed(self):
         sent = self.remote_sql("SELECT kind FROM shop.many LIMIT 3")

@@ -35,12 +35,22 @@ impl From<FileError> for CliError {
 
 impl Files {
     /// Checks that all files exist, so that a wrong path does not cause a partial ingest.
-    pub fn new(paths: &[PathBuf], options: ReadOptions) -> Result<Files, CliError> {
+    pub fn new(paths: &[PathBuf], mut options: ReadOptions) -> Result<Files, CliError> {
         if 1 < paths.iter().filter(|path| is_stdin(path)).count() {
             return Err(CliError::Usage("standard input (-) can be read only once".into()));
         }
         let file = |path: &PathBuf| Ok(File { path: path.clone(), size: size(path)?, begun: None });
-        Ok(Files { files: paths.iter().map(file).collect::<Result<_, CliError>>()?, options })
+        let files: Vec<File> = paths.iter().map(file).collect::<Result<_, CliError>>()?;
+        if 1 < files.len() && options.decimal_mark.is_none() {
+            // A pipe cannot be read twice, and the load reports a file that cannot be read at all.
+            for file in files.iter().filter(|file| file.size.is_some()) {
+                let reader = Reader::open(Source::from_argument(&file.path), &options);
+                if let Ok(evidence) = reader.and_then(Reader::mark_evidence) {
+                    options.shared_marks.add(evidence);
+                }
+            }
+        }
+        Ok(Files { files, options })
     }
 
     /// Returns the number of files.

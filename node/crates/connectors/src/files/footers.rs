@@ -6,7 +6,9 @@ use std::sync::Arc;
 use alluvium_formats::files::Source;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
+use parquet::file::metadata::{
+    FileMetaData, ParquetMetaData, ParquetMetaDataReader, RowGroupMetaData,
+};
 
 use super::{FileEntry, Store};
 use crate::{ConnectorError, Result};
@@ -47,6 +49,10 @@ impl Footer {
 impl Store {
     /// Returns the footer of a file, or `None` unless it is Parquet that can be read in ranges.
     pub async fn footer(&self, entry: &FileEntry) -> Result<Option<Footer>> {
+        // The size of a file on a web server is 0 if it is not known.
+        if entry.size < TRAILER_BYTES as u64 {
+            return Ok(None);
+        }
         let (url, cache) = (self.url(&entry.path), &self.connectors.footers.0);
         let key = format!("{url} {} {}", entry.size, entry.version);
         if let Some(footer) = cache.lock().0.get(&key) {
@@ -73,7 +79,7 @@ impl Store {
             metadata.map_err(|error| ConnectorError::Invalid(format!("{url}: {error}")))?;
         let size = metadata.memory_size() + length;
         let alone = Source::Bytes { name: url, bytes, unpacked_bytes_max: u64::MAX };
-        let footer = Footer { metadata: Arc::new(metadata), alone };
+        let footer = Footer { metadata: Arc::new(with_counted_rows(metadata)), alone };
         let mut cache = cache.lock();
         if CACHE_BYTES_MAX < cache.1 + size {
             *cache = Default::default();
@@ -87,4 +93,20 @@ impl Store {
         let range = entry.size.saturating_sub(count)..entry.size;
         Ok(self.ranges(entry, &[range]).await?.pop().unwrap_or_default())
     }
+}
+
+/// Replaces the file's count of rows by that of its row groups. Some writers leave it at 0, and the
+/// decoder makes no batch larger than it.
+fn with_counted_rows(metadata: ParquetMetaData) -> ParquetMetaData {
+    let counts = metadata.row_groups().iter().map(RowGroupMetaData::num_rows);
+    let file = metadata.file_metadata();
+    let file = FileMetaData::new(
+        file.version(),
+        counts.fold(0, i64::saturating_add),
+        file.created_by().map(str::to_owned),
+        file.key_value_metadata().cloned(),
+        file.schema_descr_ptr(),
+        file.column_orders().cloned(),
+    );
+    ParquetMetaData::new(file, metadata.into_builder().take_row_groups())
 }

@@ -13,6 +13,8 @@ mod location;
 mod paths;
 mod read;
 mod store;
+mod survey;
+mod web;
 mod write;
 
 pub(crate) use self::footers::Footers;
@@ -24,4 +26,5 @@ pub use self::location::Location;
 pub use self::paths::{path_columns, path_values};
 pub use self::read::{FileOptions, Inferred, read_chunks};
 pub use self::store::{Existing, FileEntry, Store};
+pub use self::survey::{Fetched, mark_evidence};
 pub use self::write::{FileWriter, WriteOptions};

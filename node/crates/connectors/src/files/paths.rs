@@ -26,7 +26,7 @@ pub fn path_columns(files: &[FileEntry], options: &FileOptions) -> Vec<Column> {
             continue;
         };
         let all = |test: fn(&str) -> bool| values.iter().flatten().all(|value| test(value));
-        let column_type = if all(|it| !it.starts_with('+') && it.parse::<i64>().is_ok()) {
+        let column_type = if all(is_integer) {
             ColumnType::BigInt
         } else if all(is_date) {
             ColumnType::Date
@@ -61,6 +61,11 @@ fn pairs(path: &str) -> impl Iterator<Item = (String, &str)> {
 fn value(path: &str, column: &str) -> Option<Option<String>> {
     let (_, value) = pairs(path).filter(|(name, _)| name == column).last()?;
     Some((!NULLS.contains(&value)).then(|| percent_decode_str(value).decode_utf8_lossy().into()))
+}
+
+/// Returns true if a number would keep all of a text. It would lose the zero of `02134`.
+fn is_integer(text: &str) -> bool {
+    text.parse::<i64>().is_ok_and(|number| number.to_string() == text)
 }
 
 fn is_date(text: &str) -> bool {

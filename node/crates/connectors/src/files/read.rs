@@ -1,9 +1,7 @@
 //! Infers the columns of files, and reads their rows.
 
-use std::collections::BTreeMap;
-
 use alluvium_core::foreign::Options;
-use alluvium_core::schema::{Column, StreamSchema};
+use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_formats::files::{
     Chunk, ExtraColumns, FileFormat, Inference, ReadOptions, Reader, Source, Spelling,
     StreamOptions,
@@ -12,14 +10,9 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 
 use super::paths::{FILENAME, path_columns};
-use super::{FileEntry, Store};
+use super::survey::{FETCHES_MAX, SAMPLED_FILES_MAX, spread};
+use super::{Fetched, FileEntry, Store};
 use crate::{ConnectorError, Result, blocking};
-
-/// The most files from which columns are inferred.
-const SAMPLED_FILES_MAX: usize = 32;
-
-/// The number of files that are fetched at a time.
-const FETCHES_MAX: usize = 8;
 
 /// The options with which files are read: those of ingest, and those about paths.
 #[derive(Clone, Debug)]
@@ -35,8 +28,10 @@ pub struct FileOptions {
 pub struct Inferred {
     /// The columns in the files, followed by those in their paths.
     pub columns: Vec<Column>,
-    /// By path, the files that were fetched whole, so that a scan need not fetch them again.
-    pub fetched: BTreeMap<String, Source>,
+    /// The files that were fetched whole, so that a scan need not fetch them again.
+    pub fetched: Fetched,
+    /// What the readers have guessed or left out.
+    pub notices: Vec<String>,
 }
 
 impl FileOptions {
@@ -66,6 +61,15 @@ impl FileOptions {
         self.read.format.map_or(file.path.ends_with(".parquet"), |it| it == FileFormat::Parquet)
     }
 
+    /// Returns declared columns with the one that the option `filename` asks for.
+    #[must_use]
+    pub fn with_filename(&self, mut columns: Vec<Column>) -> Vec<Column> {
+        if self.filename && columns.iter().all(|column| column.name != FILENAME) {
+            columns.push(Column::new(FILENAME, ColumnType::Text, true));
+        }
+        columns
+    }
+
     /// Returns the options for a reader that wants some of the columns of a file.
     #[must_use]
     pub fn ignoring_extra_columns(&self) -> ReadOptions {
@@ -76,27 +80,24 @@ impl FileOptions {
 
 impl Store {
     /// Infers columns from a sample that is spread over the files, and notes in `options` what it
-    /// has found out about dates.
+    /// has found out about dates and numbers.
     pub async fn infer(&self, files: &[FileEntry], options: &mut FileOptions) -> Result<Inferred> {
         if files.is_empty() {
             return Err(ConnectorError::NotFound(format!("no file matches {self}")));
         }
-        let count = files.len().min(SAMPLED_FILES_MAX);
-        let sample =
-            (0..count).map(|at| files[at * (files.len() - 1) / (count - 1).max(1)].clone());
+        let mut fetched = Fetched::default();
+        if 1 < files.len() {
+            self.share_marks(files, options, &mut fetched).await;
+        }
         let given = options.clone();
-        let mut sources = stream::iter(sample)
-            .map(|file| self.sample(file, &given))
+        let known = fetched.clone();
+        let mut sources = stream::iter(spread(files, SAMPLED_FILES_MAX))
+            .map(|file| self.sample(file, &given, &known))
             .buffered(FETCHES_MAX)
             .boxed();
-        let (mut inference, mut fetched, mut kept_bytes) =
-            (Inference::default(), BTreeMap::new(), 0);
+        let mut inference = Inference::default();
         while let Some((file, source)) = sources.try_next().await? {
-            kept_bytes += file.size;
-            if matches!(source, Source::Open { .. }) && kept_bytes <= self.connectors.temp_bytes_max
-            {
-                fetched.insert(file.path, source.clone());
-            }
+            fetched.keep(&file, &source, self.connectors.temp_bytes_max);
             let read = options.read.clone();
             inference = blocking(move || {
                 inference.add(&mut Reader::open(source, &read)?)?;
@@ -105,6 +106,7 @@ impl Store {
             .await?;
         }
         options.read.date_order = options.read.date_order.or(inference.date_order());
+        let notices = inference.notices().to_vec();
         let stream = inference.stream("files", &StreamOptions::default());
         let stream = stream.map_err(|error| ConnectorError::Invalid(format!("{self}: {error}")))?;
         let mut columns = stream.definition.schema.columns().to_vec();
@@ -113,18 +115,22 @@ impl Store {
                 columns.push(column);
             }
         }
-        Ok(Inferred { columns, fetched })
+        Ok(Inferred { columns, fetched, notices })
     }
 
     /// Returns as much of a file as inference needs.
-    async fn sample(&self, file: FileEntry, options: &FileOptions) -> Result<(FileEntry, Source)> {
+    async fn sample(
+        &self,
+        file: FileEntry,
+        options: &FileOptions,
+        fetched: &Fetched,
+    ) -> Result<(FileEntry, Source)> {
         if options.may_be_parquet(&file)
             && let Some(footer) = self.footer(&file).await?
         {
             return Ok((file, footer.alone));
         }
-        let source = self.fetch(&file).await?;
-        Ok((file, source))
+        self.fetch_once(file, fetched).await
     }
 }
 

@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use alluvium_base::clock::random_id;
 use alluvium_core::foreign::{ForeignCatalog, Wrapper};
 use alluvium_core::time::Time;
 use alluvium_formats::files::Source;
@@ -21,6 +22,7 @@ use object_store::{
     WriteMultipart, coalesce_ranges,
 };
 
+use super::web::WebClient;
 use super::{ImportDir, Location};
 use crate::error::{causes, root_cause};
 use crate::{ConnectorError, Connectors, Result, Settings, blocking};
@@ -39,7 +41,7 @@ const PART_BYTES: u64 = 16 << 20;
 pub struct FileEntry {
     /// The path in its store.
     pub path: String,
-    /// The size in bytes.
+    /// The size in bytes, or 0 if a web server does not tell it.
     pub size: u64,
     /// A text that changes with the content.
     pub version: String,
@@ -131,7 +133,7 @@ impl Connectors {
     fn web(&self, location: &Location) -> object_store::Result<Backend> {
         let query = location.query.as_ref().map(|it| format!("?{it}")).unwrap_or_default();
         let builder = HttpBuilder::new().with_url(format!("{}{query}", location.root));
-        let builder = builder.with_http_connector(self.http.following_redirects());
+        let builder = builder.with_http_connector(WebClient(self.http.following_redirects()));
         Ok(Backend::Remote(Arc::new(builder.with_retry(retries()).build()?)))
     }
 
@@ -390,6 +392,8 @@ fn entry_of(object: ObjectMeta) -> FileEntry {
     let ObjectMeta { location, size, e_tag, last_modified, .. } = object;
     let version = match &e_tag {
         Some(tag) => tag.trim_matches('"').to_owned(),
+        // Nothing tells whether such a file has changed.
+        None if size == 0 && last_modified.timestamp() == 0 => format!("{:x}", random_id()),
         None => format!("{size}-{}", last_modified.timestamp()),
     };
     // Stores cut off the fraction of a second.

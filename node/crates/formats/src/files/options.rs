@@ -2,6 +2,7 @@
 
 use encoding_rs::Encoding;
 
+use super::marks::SharedMarks;
 use crate::rows::{DateOrder, DecimalMark};
 use crate::suggest;
 use crate::zone::Zone;
@@ -73,6 +74,8 @@ pub struct ReadOptions {
     pub quote: Option<u8>,
     /// The character before the fraction of a number.
     pub decimal_mark: Option<DecimalMark>,
+    /// The marks of the other files, for one whose own numbers prove none.
+    pub shared_marks: SharedMarks,
     /// The encoding of a text file without a byte-order mark.
     pub encoding: Option<&'static Encoding>,
     /// Whether a row names the columns. Without one, cells are in the stream's order.
@@ -104,6 +107,7 @@ impl Default for ReadOptions {
             delimiter: None,
             quote: Some(b'"'),
             decimal_mark: None,
+            shared_marks: SharedMarks::default(),
             encoding: None,
             header: None,
             skip_rows: None,

@@ -9,6 +9,7 @@ use super::error::FileError;
 use super::input::{Input, Progress, Source};
 use super::json::JsonDecoder;
 use super::lines::LineDecoder;
+use super::marks::MarkEvidence;
 use super::objects::Objects;
 use super::options::{FileFormat, ReadOptions};
 use super::text::Text;
@@ -104,6 +105,14 @@ impl Reader {
             FileFormat::Parquet => declared(binary::parquet_columns(input))?,
             FileFormat::Arrow => declared(binary::arrow_columns(input))?,
         })
+    }
+
+    /// Returns what the first rows say about the decimal mark.
+    pub fn mark_evidence(mut self) -> Result<MarkEvidence, FileError> {
+        if detect::format(&mut self.input, None, &self.options)? != FileFormat::Csv {
+            return Ok(MarkEvidence::Absent);
+        }
+        csv::cells(self.input, &self.options)?.mark_evidence()
     }
 
     /// Reads the rows for a stream, in chunks of at most `chunk_rows`.

@@ -3,21 +3,24 @@
 //! DataFusion plans a table function without waiting for anything, but the columns of files are
 //! known only after reading them. A call therefore becomes the name of a table in the schema
 //! [`FILES`], which the engine looks up beside the statement's other tables. That name is the
-//! call's URL and options as JSON.
+//! call's URL and options as JSON. Columns that its alias declares become the option [`COLUMNS`].
 
 use std::ops::ControlFlow;
 
 use alluvium_core::foreign::Options;
 use datafusion::common::TableReference;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, TableFactor, Value,
-    VisitorMut,
+    BinaryOperator, Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, TableAlias, TableFactor,
+    Value, VisitorMut,
 };
 
 use crate::catalog::{FILES, folded, folded_parts};
 use crate::error::SqlError;
 use crate::rewrite::table_names::TableUse;
 use crate::walk::Edit;
+
+/// The option that declares the columns, so that they are not inferred.
+pub(crate) const COLUMNS: &str = "columns";
 
 /// The functions, each with the format that it implies.
 const FUNCTIONS: [(&str, &str); 3] =
@@ -50,7 +53,11 @@ impl VisitorMut for Calls {
         let called =
             FUNCTIONS.into_iter().find(|(it, _)| args.is_some() && folded_parts(name) == [*it]);
         let Some((function, format)) = called else { return ControlFlow::Continue(()) };
-        let Some(call) = args.take().and_then(|args| encode(&args.args, format)) else {
+        let columns = match alias.as_mut().map_or(Ok(None), take_columns) {
+            Ok(columns) => columns,
+            Err(error) => return ControlFlow::Break(error),
+        };
+        let Some(call) = args.take().and_then(|args| encode(&args.args, format, columns)) else {
             return ControlFlow::Break(SqlError::syntax(format!(
                 "{function} takes a URL and named options, all of them constants: \
                  {function}('data/*.{format}', filename => true)"
@@ -62,11 +69,27 @@ impl VisitorMut for Calls {
     }
 }
 
-fn encode(arguments: &[FunctionArg], format: &str) -> Option<String> {
+/// Removes the columns of an alias such as `t (a INT, b TEXT)`, and returns their text.
+fn take_columns(alias: &mut TableAlias) -> Result<Option<String>, SqlError> {
+    if alias.columns.iter().all(|column| column.data_type.is_none()) {
+        return Ok(None);
+    }
+    let columns = alias.columns.drain(..).map(|column| match &column.data_type {
+        Some(data_type) => Ok(format!("{} {data_type}", column.name)),
+        None => Err(SqlError::syntax(format!(
+            "column {} needs a type, since the other columns have one",
+            column.name
+        ))),
+    });
+    Ok(Some(columns.collect::<Result<Vec<_>, _>>()?.join(", ")))
+}
+
+fn encode(arguments: &[FunctionArg], format: &str, columns: Option<String>) -> Option<String> {
     let (FunctionArg::Unnamed(FunctionArgExpr::Expr(url)), named) = arguments.split_first()? else {
         return None;
     };
     let mut options = named.iter().map(option).collect::<Option<Options>>()?;
+    options.extend(columns.map(|columns| (COLUMNS.into(), columns)));
     options.entry("format".into()).or_insert_with(|| format.into());
     serde_json::to_string(&(constant(url)?, options)).ok()
 }

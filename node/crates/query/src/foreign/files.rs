@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use alluvium_connectors::files::{
-    FileEntry, FileOptions, Store, path_columns, path_values, read_chunks,
+    Fetched, FileEntry, FileOptions, Store, path_columns, path_values, read_chunks,
 };
 use alluvium_core::schema::{Column, StreamSchema};
 use alluvium_formats::files::{ChunkRows, ReadOptions, Source};
@@ -33,13 +33,16 @@ use crate::error::SqlError;
 use crate::host::Host;
 use crate::host::copies::lock;
 
+/// The most notices about the files of one table. A thousand files may all have the same.
+const NOTICES_MAX: usize = 10;
+
 /// The files of a table.
 #[derive(Debug)]
 pub(crate) enum FileSet {
     /// They are listed by each scan.
     Unlisted { host: Arc<dyn Host>, server: Option<String>, url: String },
-    /// They were listed for inference, which has fetched some of them.
-    Listed { store: Store, files: Vec<FileEntry>, fetched: BTreeMap<String, Source> },
+    /// They were listed for the statement. Inference may have fetched some of them.
+    Listed { store: Store, files: Vec<FileEntry>, fetched: Fetched },
 }
 
 #[derive(Debug)]
@@ -50,6 +53,8 @@ pub(crate) struct FilesTable {
     options: FileOptions,
     /// A line for each scan that says how many files it reads.
     pruning: Mutex<Vec<String>>,
+    /// What inference and the scans that have been planned guess or leave out.
+    notices: Mutex<Vec<String>>,
 }
 
 /// A file that a scan reads.
@@ -73,7 +78,23 @@ impl FilesTable {
             columns,
             options,
             pruning: Mutex::default(),
+            notices: Mutex::default(),
         })
+    }
+
+    /// Adds those of some notices that are new.
+    pub(crate) fn add_notices(&self, notices: Vec<String>) {
+        let mut known = lock(&self.notices);
+        for notice in notices {
+            if !known.contains(&notice) {
+                known.push(notice);
+            }
+        }
+    }
+
+    /// Returns what the readers guess or leave out, as far as planning has found.
+    pub(crate) fn notices(&self) -> Vec<String> {
+        first_notices(lock(&self.notices).clone())
     }
 
     /// Returns what `EXPLAIN` says about the scans that have been planned.
@@ -81,40 +102,63 @@ impl FilesTable {
         lock(&self.pruning).clone()
     }
 
-    /// Lists the files that can have rows which pass the filters.
+    /// Lists all files, and those that can have rows which pass the filters.
     async fn select(
         &self,
         state: &dyn Session,
         filters: &[Expr],
-    ) -> Result<(Store, Vec<ScannedFile>), SqlError> {
-        let (store, entries, fetched) = match &self.files {
-            FileSet::Listed { store, files, fetched } => {
-                (store.clone(), files.clone(), Some(fetched))
-            }
+    ) -> Result<(Store, Vec<FileEntry>, Vec<ScannedFile>), SqlError> {
+        let (store, entries) = match &self.files {
+            FileSet::Listed { store, files, .. } => (store.clone(), files.clone()),
             FileSet::Unlisted { host, server, url } => {
                 let store = host.connectors()?.store(&host.foreign(), server.as_deref(), url)?;
                 let files = store.list().await?;
-                (store, files, None)
+                (store, files)
             }
         };
         let paths = self.path_rows(&store, &entries)?;
         let (passes, total, mut files) =
             (passing(state, &paths, filters)?, entries.len(), Vec::new());
-        for (row, entry) in entries.into_iter().enumerate().filter(|(row, _)| passes[*row]) {
+        for (row, entry) in entries.iter().cloned().enumerate().filter(|(row, _)| passes[*row]) {
             let values = paths.schema_ref().fields().iter().zip(paths.columns());
             let constants = values.map(|(field, values)| {
                 Ok((field.name().clone(), ScalarValue::try_from_array(values, row)?))
             });
-            let fetched = fetched.and_then(|fetched| fetched.get(&entry.path).cloned());
             files.push(ScannedFile {
                 entry,
                 constants: constants.collect::<Result<_>>()?,
-                fetched,
+                fetched: None,
             });
         }
         let (read, pruned) = (files.len(), total - files.len());
         lock(&self.pruning).push(format!("{store}: {read} of {total} files read, {pruned} pruned"));
-        Ok((store, files))
+        Ok((store, entries, files))
+    }
+
+    /// Looks at the start of the files that are read whole, and returns the options to read them.
+    async fn survey(
+        &self,
+        store: &Store,
+        all: &[FileEntry],
+        read: &mut [ScannedFile],
+        stored: &StreamSchema,
+    ) -> ReadOptions {
+        let mut options = self.options.clone();
+        let mut fetched = match &self.files {
+            FileSet::Listed { fetched, .. } => fetched.clone(),
+            FileSet::Unlisted { .. } => Fetched::default(),
+        };
+        let entries: Vec<FileEntry> = read.iter().map(|file| file.entry.clone()).collect();
+        if 1 < all.len() && options.read.shared_marks.is_empty() {
+            let is_open = store.share_marks(&entries, &mut options, &mut fetched).await;
+            // A condition that rules files out must not change the values of the others.
+            if is_open && entries.len() < all.len() {
+                store.share_marks(all, &mut options, &mut fetched).await;
+            }
+        }
+        self.add_notices(store.notices(&entries, stored, &options, &mut fetched).await);
+        read.iter_mut().for_each(|file| file.fetched = fetched.get(&file.entry));
+        options.ignoring_extra_columns()
     }
 
     /// Returns a row for each file, with the columns whose values are in the paths.
@@ -131,6 +175,15 @@ impl FilesTable {
         let values = values.collect::<Result<_, SqlError>>()?;
         batch(Arc::new(self.schema.project(&indices)?), values, files.len())
     }
+}
+
+/// Replaces the notices beyond [`NOTICES_MAX`] by their count.
+pub(crate) fn first_notices(mut notices: Vec<String>) -> Vec<String> {
+    if NOTICES_MAX < notices.len() {
+        let count = notices.drain(NOTICES_MAX..).count();
+        notices.push(format!("and {count} more about these files"));
+    }
+    notices
 }
 
 /// Returns false for each row that one of the filters rules out by these columns alone.
@@ -186,17 +239,16 @@ impl TableProvider for FilesTable {
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let projection = projection.cloned().unwrap_or_else(|| (0..self.columns.len()).collect());
         let schema = Arc::new(self.schema.project(&projection)?);
-        let (store, files) = self.select(state, filters).await?;
+        let (store, all, files) = self.select(state, filters).await?;
         let wanted: Vec<&Column> = projection.iter().map(|at| &self.columns[*at]).collect();
-        let (groups, others) = parquet::sort_out(&store, files, &wanted, &self.options).await?;
+        let (groups, mut others) = parquet::sort_out(&store, files, &wanted, &self.options).await?;
         let scans = groups.into_iter().map(|group| group.scan(state, &store, &schema, limit));
         let mut scans = scans.collect::<Result<Vec<_>>>()?;
         if let Some(first) = others.first() {
             let stored = self.columns.iter().filter(|it| !first.constants.contains_key(&it.name));
-            let read = (
-                stream_schema(&Vec::from_iter(stored.cloned()))?,
-                self.options.ignoring_extra_columns(),
-            );
+            let stored = stream_schema(&Vec::from_iter(stored.cloned()))?;
+            let options = self.survey(&store, &all, &mut others, &stored).await;
+            let read = (stored, options);
             let shares = others.chunks(others.len().div_ceil(state.config().target_partitions()));
             let partitions = shares.map(|files| -> Arc<dyn PartitionStream> {
                 let (store, files, schema) = (store.clone(), files.to_vec(), Arc::clone(&schema));

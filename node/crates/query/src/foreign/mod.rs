@@ -3,16 +3,21 @@
 //! `calls` turns `read_parquet('…')` and its like into names of tables. `files` scans files, those
 //! in Parquet by `parquet`. `postgres` scans a PostgreSQL table, and leaves to the server the
 //! conditions that `remote_sql` can express and the aggregates that `aggregates` finds.
+//! `text_types` keeps the order of the remote types that are read as text, with the help of
+//! `origins` and `order_functions`.
 //!
 //! Foreign rows have no frontier: each scan sees them as they are when it starts.
 
 pub(crate) mod aggregates;
 pub(crate) mod calls;
 pub(crate) mod files;
+mod order_functions;
+mod origins;
 mod parquet;
 mod postgres;
 mod postgres_scan;
 mod remote_sql;
+pub(crate) mod text_types;
 
 use std::sync::Arc;
 
@@ -27,8 +32,10 @@ use datafusion::error::DataFusionError;
 
 use self::files::{FileSet, FilesTable};
 use self::postgres::PostgresTable;
+use crate::catalog::{FILES, Tables};
 use crate::error::SqlError;
 use crate::host::Host;
+use crate::rights::Rights;
 use crate::scan::table::visible;
 
 /// Returns the foreign table that has a name.
@@ -61,6 +68,15 @@ pub(crate) fn provider(
             Arc::new(FilesTable::new(files, columns, options)?)
         }
     })
+}
+
+/// Returns the notices about the files that a planned statement reads. A notice may quote a value,
+/// so there are none for a table of which a policy hides rows.
+pub(crate) fn file_notices(tables: &Tables, rights: &Rights) -> Vec<String> {
+    let is_call = |name: &str| name.split_once('.').is_some_and(|(schema, _)| schema == FILES);
+    let shown = tables.iter().filter(|(name, _)| is_call(name) || rights.sees_all(name));
+    let files = shown.filter_map(|(_, table)| table.downcast_ref::<FilesTable>());
+    files.flat_map(FilesTable::notices).collect()
 }
 
 /// Returns the schema in which a scan yields these columns.

@@ -1,9 +1,11 @@
 //! The table over a query that PostgreSQL runs.
 
 use std::collections::{BTreeMap, HashSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use alluvium_core::schema::Column;
+use alluvium_connectors::postgres::{RemoteTable, TextColumn};
+use alluvium_connectors::{ConnectorError, Connectors, Settings};
+use alluvium_core::schema::{Column, ColumnType};
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::catalog::Session;
@@ -31,6 +33,8 @@ pub(super) struct PostgresTable {
     pub(super) schema: SchemaRef,
     /// The aggregation that gives the outputs, if there is one.
     pub(super) grouping: Option<Grouping>,
+    /// The server's answer about the table, which a statement asks for once.
+    described: Arc<OnceLock<std::result::Result<RemoteTable, ConnectorError>>>,
 }
 
 #[derive(Clone, Debug)]
@@ -53,7 +57,45 @@ impl PostgresTable {
             declared,
             outputs,
             grouping: None,
+            described: Arc::default(),
         })
+    }
+
+    /// Asks the server which columns are a [`TextColumn`], and returns true if any is. A failure is
+    /// left for the scan to report, since the optimizer may remove that.
+    pub(super) async fn find_text_columns(&self) -> bool {
+        self.declared.iter().any(|column| column.column_type == ColumnType::Text)
+            && self.describe().await.is_ok()
+            && self.declared.iter().any(|column| self.text_column(&column.name).is_some())
+    }
+
+    /// Returns one of the columns that [`Self::find_text_columns`] has found.
+    pub(super) fn text_column(&self, name: &str) -> Option<Arc<TextColumn>> {
+        let declared = self.declared.iter().find(|column| column.name == name)?;
+        let table = self.described.get()?.as_ref().ok()?;
+        table.text_column(name).filter(|_| declared.column_type == ColumnType::Text).map(Arc::new)
+    }
+
+    fn server(&self) -> Result<(Arc<Connectors>, Settings), SqlError> {
+        let connectors = self.host.connectors()?;
+        let settings = connectors.settings(&self.host.foreign(), &self.names[0])?;
+        Ok((connectors, settings))
+    }
+
+    async fn describe(&self) -> Result<RemoteTable, SqlError> {
+        if let Some(described) = self.described.get() {
+            return Ok(described.clone()?);
+        }
+        let (connectors, settings) = self.server()?;
+        let [_, schema, table] = &self.names;
+        let described = Box::pin(async {
+            let pooled = connectors.pooled(&settings).await?;
+            let table = pooled.connection.describe(schema, table).await?;
+            pooled.release();
+            Ok(table)
+        });
+        let described = described.await;
+        Ok(self.described.get_or_init(|| described).clone()?)
     }
 
     /// Returns true if the server can compute and compare the values of an expression.
@@ -68,11 +110,8 @@ impl PostgresTable {
     /// Checks the columns that a scan uses against the remote table as it is now, and writes its
     /// query.
     async fn plan(&self, projection: &[usize], filters: &[Expr]) -> Result<PostgresScan, SqlError> {
-        let (connectors, [server, schema, table]) = (self.host.connectors()?, &self.names);
-        let settings = connectors.settings(&self.host.foreign(), server)?;
-        let pooled = connectors.pooled(&settings).await?;
-        let table = pooled.connection.describe(schema, table).await?;
-        pooled.release();
+        let (connectors, settings) = self.server()?;
+        let table = self.describe().await?;
 
         let (filters, keys) =
             self.grouping.as_ref().map_or((filters, &[][..]), |it| (&it.filters, &it.keys));
@@ -105,7 +144,7 @@ impl PostgresTable {
             conditions: write(filters)?,
             keys: self.grouping.is_some().then(|| write(keys)).transpose()?,
             schema: Arc::new(self.schema.project(projection)?),
-            server: server.clone(),
+            server: self.names[0].clone(),
             connectors,
             settings,
             table,

@@ -10,6 +10,7 @@ use datafusion::common::ScalarValue;
 use datafusion::logical_expr::expr::{AggregateFunction, Between, InList, Like};
 use datafusion::logical_expr::{BinaryExpr, Cast, Expr, Operator};
 
+use super::order_functions;
 use ColumnType::{BigInt, Boolean, Double, Integer, Numeric, Real, SmallInt, Text};
 
 /// An expression on the server.
@@ -36,6 +37,7 @@ pub(super) fn write(expr: &Expr, columns: Columns<'_>) -> Option<Sql> {
         Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
             binary(compared(left)?, *op, compared(right)?)?
         }
+        Expr::ScalarFunction(call) => order_functions::remote_condition(call)?,
         Expr::Not(inner) => format!("NOT {}", text(inner)?),
         Expr::IsNull(inner) => format!("{} IS NULL", compared(inner)?.text),
         Expr::IsNotNull(inner) => format!("{} IS NOT NULL", compared(inner)?.text),

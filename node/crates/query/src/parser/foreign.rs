@@ -6,7 +6,7 @@
 //! ALTER SERVER name OPTIONS ([ADD | SET] option {'value' | SECRET name} | DROP option, …)
 //! CREATE FOREIGN TABLE name [(column type, …)] SERVER server [options]
 //! IMPORT FOREIGN SCHEMA schema [{LIMIT TO | EXCEPT} (table, …)] FROM SERVER server INTO schema
-//! CREATE SOURCE name FROM remote INTO name [options]
+//! CREATE SOURCE name [(column type, …)] FROM remote INTO name [options]
 //! CREATE SINK name FROM name INTO remote [options]
 //! {PAUSE | RESUME} {SOURCE | SINK} name
 //! DROP kind [IF EXISTS] name, … [CASCADE | RESTRICT]
@@ -62,6 +62,8 @@ pub(crate) struct NewLink {
     pub(crate) kind: ForeignKind,
     pub(crate) local: String,
     pub(crate) remote: RemoteEnd,
+    /// The columns that a source declares.
+    pub(crate) columns: Option<Vec<Column>>,
     pub(crate) options: Options,
 }
 
@@ -243,20 +245,26 @@ fn new_object(parser: &mut Parser, kind: ForeignKind) -> Result<NewObject, SqlEr
             NewObject::Server(server)
         }
         ForeignKind::Table => {
-            let has_columns = parser.peek_token_ref().token == Token::LParen;
-            let columns = has_columns.then(|| columns(parser)).transpose()?;
+            let columns = optional_columns(parser)?;
             expect(parser, "SERVER")?;
             NewObject::Table { columns, server: simple_name(parser)?, options: options(parser)? }
         }
         ForeignKind::Source => {
+            let columns = optional_columns(parser)?;
             let remote = expect(parser, "FROM").and_then(|()| remote_end(parser))?;
             let local = expect(parser, "INTO").and_then(|()| stream_name(parser))?;
-            NewObject::Link(NewLink { kind, local, remote, options: options(parser)? })
+            NewObject::Link(NewLink { kind, local, remote, columns, options: options(parser)? })
         }
         ForeignKind::Sink => {
             let local = expect(parser, "FROM").and_then(|()| stream_name(parser))?;
             let remote = expect(parser, "INTO").and_then(|()| remote_end(parser))?;
-            NewObject::Link(NewLink { kind, local, remote, options: options(parser)? })
+            NewObject::Link(NewLink {
+                kind,
+                local,
+                remote,
+                columns: None,
+                options: options(parser)?,
+            })
         }
     })
 }
@@ -270,12 +278,26 @@ pub(super) fn wrapper(parser: &mut Parser) -> Result<Wrapper, SqlError> {
     })
 }
 
+/// Parses columns that are given as a text, without parentheses.
+pub(crate) fn parse_columns(text: &str) -> Result<Vec<Column>, SqlError> {
+    let tokens = [vec![Token::LParen], super::tokens(text)?, vec![Token::RParen]].concat();
+    let parser = &mut Parser::new(&Sql).with_tokens(tokens);
+    let columns = columns(parser)?;
+    end(parser, "the end of the columns")?;
+    Ok(columns)
+}
+
+fn optional_columns(parser: &mut Parser) -> Result<Option<Vec<Column>>, SqlError> {
+    let has_columns = parser.peek_token_ref().token == Token::LParen;
+    has_columns.then(|| columns(parser)).transpose()
+}
+
 /// Parses columns. NOT NULL is accepted and not kept, since nothing here could enforce it.
 fn columns(parser: &mut Parser) -> Result<Vec<Column>, SqlError> {
     let plain = column_list(parser)?.0.into_iter().map(|column| {
         if column.options != Default::default() {
             return Err(SqlError::unsupported(format!(
-                "column \"{}\" of a foreign table can have only a name and a type",
+                "column \"{}\" of foreign data can have only a name and a type",
                 column.name
             )));
         }

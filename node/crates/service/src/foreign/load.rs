@@ -11,10 +11,10 @@ use std::time::Duration;
 use alluvium_base::clock;
 use alluvium_connectors::ConnectorError;
 use alluvium_connectors::files::{
-    FileEntry, FileOptions, Store, path_columns, path_values, read_chunks,
+    Fetched, FileEntry, FileOptions, Store, mark_evidence, path_columns, path_values, read_chunks,
 };
 use alluvium_core::schema::{Column, StreamSchema};
-use alluvium_formats::files::{Chunk, ChunkRows, ReadOptions, Source};
+use alluvium_formats::files::{Chunk, ChunkRows, MarkEvidence, ReadOptions, Source};
 use alluvium_formats::sql::ddl;
 use alluvium_runtime::ingest::ClientRows;
 use arrow::array::{
@@ -46,7 +46,10 @@ struct Record {
 
 struct Loader<'a> {
     store: Store,
-    options: &'a FileOptions,
+    /// The options, with the decimal marks of the files that have been seen.
+    options: FileOptions,
+    /// True once the files of the latest listing have been searched for a decimal mark.
+    has_searched: bool,
     schema: StreamSchema,
     rows: Writer<'a>,
     records: Writer<'a>,
@@ -59,7 +62,8 @@ pub(super) async fn run(task: &Task, interval: Duration, options: &FileOptions) 
         Writer::open(task, &task.link.local).await?,
     );
     let (store, schema) = (task.store()?, task.stream()?.definition.schema.clone());
-    let mut loader = Loader { store, options, schema, rows, records };
+    let mut loader =
+        Loader { store, options: options.clone(), has_searched: false, schema, rows, records };
     let (mut known, interrupted) = read_records(task, files_table).await?;
     if let Some(record) = interrupted {
         loader.resume(&record).await?;
@@ -70,6 +74,7 @@ pub(super) async fn run(task: &Task, interval: Duration, options: &FileOptions) 
     loop {
         let (listed_at, files) = (clock::now(), loader.store.list().await?);
         let before = std::mem::take(&mut refused);
+        loader.has_searched = false;
         for file in files {
             if known.contains(&file.path) {
                 continue;
@@ -130,7 +135,7 @@ impl Loader<'_> {
             batch_rows: BATCH_ROWS.min(BATCH_VALUES / self.schema.columns().len()) as i64,
         };
         let check = async {
-            let source = self.store.fetch(file).await?;
+            let source = self.fetch(file).await?;
             self.batches(file, source.clone(), &record)?.try_for_each(|_| async { Ok(()) }).await?;
             Ok::<_, TaskError>(source)
         };
@@ -142,10 +147,31 @@ impl Loader<'_> {
         self.append(file, source, &record).await.map(|()| None)
     }
 
+    /// Fetches a file. If its numbers leave the decimal mark open, looks for that in the others.
+    async fn fetch(&mut self, file: &FileEntry) -> Result<Source> {
+        let source = self.store.fetch(file).await?;
+        if self.options.read.decimal_mark.is_some() {
+            return Ok(source);
+        }
+        // The read that follows reports a bad file.
+        let evidence = mark_evidence(source.clone(), &self.options).await;
+        let evidence = evidence.unwrap_or(MarkEvidence::Absent);
+        self.options.read.shared_marks.add(evidence);
+        let is_open =
+            evidence == MarkEvidence::Ambiguous && self.options.read.shared_marks.is_empty();
+        if is_open && !self.has_searched {
+            self.has_searched = true;
+            let files = self.store.list().await?;
+            self.store.share_marks(&files, &mut self.options, &mut Fetched::default()).await;
+        }
+        Ok(source)
+    }
+
     async fn resume(&mut self, record: &Record) -> Result<()> {
         match self.store.entry(&record.path).await {
             Ok(file) if file.version == record.version => {
-                self.append(&file, self.store.fetch(&file).await?, record).await
+                let source = self.fetch(&file).await?;
+                self.append(&file, source, record).await
             }
             Ok(_) | Err(ConnectorError::NotFound(_)) => {
                 self.give_up(record, "it changed or was removed").await
@@ -189,7 +215,7 @@ impl Loader<'_> {
         source: Source,
         record: &Record,
     ) -> Result<BoxStream<'static, Result<(Input, usize)>>> {
-        let in_path = path_columns(std::slice::from_ref(file), self.options);
+        let in_path = path_columns(std::slice::from_ref(file), &self.options);
         let (constant, stored): (Vec<&Column>, Vec<&Column>) = self
             .schema
             .input_columns()

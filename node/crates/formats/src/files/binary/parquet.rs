@@ -65,7 +65,10 @@ fn lossless(metadata: ParquetMetaData) -> Result<ArrowReaderMetadata> {
     let schema = parquet_to_arrow_schema(&read, pairs)?;
     let mut leaves = written.columns().iter();
     let fields: Vec<_> = schema.fields().iter().map(|it| annotated(it, &mut leaves)).collect();
-    let file = FileMetaData::new(file.version(), file.num_rows(), None, None, read.into(), None);
+    // Some writers leave the file's own count at 0, which the decoder takes for a batch's size.
+    let counts = metadata.row_groups().iter().map(RowGroupMetaData::num_rows);
+    let row_count = counts.fold(0, i64::saturating_add);
+    let file = FileMetaData::new(file.version(), row_count, None, None, read.into(), None);
     let metadata = ParquetMetaData::new(file, metadata.into_builder().take_row_groups());
     let options = ArrowReaderOptions::new().with_schema(Arc::new(Schema::new(fields)));
     ArrowReaderMetadata::try_new(Arc::new(metadata), options)

@@ -139,6 +139,12 @@ fn a_data_frame_is_read_from_every_format_plain_or_compressed() {
 }
 
 #[test]
+fn the_row_groups_count_if_the_footer_says_that_there_are_no_rows() {
+    let bytes = include_bytes!("footer_without_count.parquet").to_vec();
+    assert_eq!(read("f.parquet", bytes).unwrap(), ["id BIGINT: 1 2 3", "name TEXT: tea jam oats"]);
+}
+
+#[test]
 fn a_small_file_may_not_unpack_without_bound() {
     let text = "x".repeat(1_000);
     let texts = arrow::array::StringArray::from(vec![text.as_str(); 2_000]);

@@ -2,10 +2,11 @@
 
 use arrow::array::StringArray;
 
-use super::style::Style;
+use super::style::{self, Style};
 use super::table::Table;
 use crate::files::chunks::{CHUNK_BYTES, Draft, Step, rows_max};
 use crate::files::error::FileError;
+use crate::files::marks::MarkEvidence;
 use crate::names::column_names;
 use crate::rows::ValueStyle;
 
@@ -19,6 +20,8 @@ pub struct Cells {
     pub columns: Vec<StringArray>,
     /// The way in which the file writes its values, as far as it is known.
     pub style: ValueStyle,
+    /// What the reader has guessed or left out so far.
+    pub notices: Vec<String>,
 }
 
 pub(in crate::files) struct CellReader {
@@ -39,6 +42,28 @@ impl CellReader {
 
     /// Reads the next rows, leaving out malformed ones. Returns `None` at the end.
     pub fn read(&mut self) -> Result<Option<Cells>, FileError> {
+        self.gather()?;
+        if self.table.row_count() == 0 {
+            return Ok(None);
+        }
+        // Between commas, a quoted `1,2` is as likely to be a list as a number, so it stays text.
+        if self.table.layout.dialect.delimiter != b',' && !self.style.is_mark_settled() {
+            let numbers = self.number_columns();
+            self.style.settle_mark(&mut self.table, &numbers, &[])?;
+        }
+        let columns = self.columns().map(|column| self.table.texts(column).collect()).collect();
+        let notices = self.style.notices(&self.table);
+        Ok(Some(Cells { columns, style: self.style.values, notices }))
+    }
+
+    /// Reads the first rows for what they say about the decimal mark.
+    pub fn mark_evidence(mut self) -> Result<MarkEvidence, FileError> {
+        self.gather()?;
+        let numbers = self.number_columns();
+        style::mark_evidence(&mut self.table, &numbers)
+    }
+
+    fn gather(&mut self) -> Result<(), FileError> {
         self.table.clear();
         let rows_max = rows_max(CHUNK_ROWS, self.table.width());
         let mut draft = Draft::default();
@@ -50,16 +75,11 @@ impl CellReader {
                 break;
             }
         }
-        if self.table.row_count() == 0 {
-            return Ok(None);
-        }
-        // Between commas, a quoted `1,2` is as likely to be a list as a number, so it stays text.
-        if self.table.layout.dialect.delimiter != b',' && !self.style.is_mark_settled() {
-            let numbers: Vec<usize> = self.columns().filter(|&at| self.has_numbers(at)).collect();
-            self.style.settle_mark(&mut self.table, &numbers, &[])?;
-        }
-        let columns = self.columns().map(|column| self.table.texts(column).collect()).collect();
-        Ok(Some(Cells { columns, style: self.style.values }))
+        Ok(())
+    }
+
+    fn number_columns(&self) -> Vec<usize> {
+        self.columns().filter(|&at| self.has_numbers(at)).collect()
     }
 
     fn columns(&self) -> std::ops::Range<usize> {

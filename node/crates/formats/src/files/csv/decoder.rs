@@ -61,14 +61,9 @@ impl CsvDecoder {
         let mapping = Mapping::new(&headers, is_index, schema, options)
             .map_err(|reason| table.records.text.invalid(reason))?;
         let output = mapping.arrow_schema(schema);
-        let Mapping { mut columns, unknown, mut notices } = mapping;
+        let Mapping { mut columns, unknown, notices } = mapping;
         for (name, index) in unknown {
             columns.push((Column::new(name, ColumnType::Text, true), Some(index)));
-        }
-        if layout.title_count != 0 {
-            let option = options.spelling.option("skip_rows", "N");
-            let line = table.records.text.line() - 1;
-            notices.push(format!("took line {line} as the header; {option} chooses another"));
         }
         Ok(CsvDecoder { style: Style::new(options), table, columns, output, notices })
     }
@@ -163,13 +158,6 @@ impl Decoder for CsvDecoder {
     }
 
     fn notices(&self) -> Vec<String> {
-        let spelling = self.table.options.spelling;
-        let skipped = self.table.has_skipped.then(|| {
-            let option = spelling.option("empty_rows", "keep");
-            format!("skipped rows without values; {option} loads them as rows of nulls")
-        });
-        let encoding = self.table.records.text.encoding_notice(spelling);
-        let later = [encoding, skipped, self.style.notice.clone()].into_iter().flatten();
-        self.notices.iter().cloned().chain(later).collect()
+        [self.notices.clone(), self.style.notices(&self.table)].concat()
     }
 }

@@ -225,8 +225,45 @@ impl Reading {
             is_comment
                 || record.fault.is_none() && extent(record) < full && 2 * filled(record) <= full
         };
-        let first = self.rows_from(0).enumerate().find(|(_, record)| !is_title(record));
-        first.filter(|(_, record)| !has_values(record)).map_or(0, |(index, _)| index)
+        let Some(wide) = self.rows_from(0).position(|record| !is_title(record)) else { return 0 };
+        let first = self.header_above_notes(wide).unwrap_or(wide);
+        if has_values(&self.records[first].0) { 0 } else { first }
+    }
+
+    /// Returns the index of the header if the record at `wide` is wider than those above it only
+    /// because it has notes beside a table. The table then goes on below it as it was above.
+    fn header_above_notes(&self, wide: usize) -> Option<usize> {
+        let noted = &self.records[wide].0;
+        let is_alike = |record: &&Record| record.cell_count == noted.cell_count;
+
+        // The table is as wide as most records above, and starts with the first that fills it.
+        let above = self.rows_from(0).take(wide).filter(is_alike);
+        let mut extents: Vec<usize> = above.map(extent).collect();
+        extents.sort_unstable();
+        let width = *extents.get(extents.len() / 2)?;
+        let header = self.rows_from(0).take(wide).position(|record| {
+            is_alike(&record) && width <= filled(record) && !record.text.starts_with('#')
+        })?;
+
+        // An empty line, or a change from names to numbers, sets a real header off from titles.
+        let mut between = self.rows_from(header + 1).take(wide - header - 1);
+        let row_count = wide - header - 1;
+        let is_set_off = self.records[wide - 1].1 < noted.line
+            || !between.any(has_values) && self.rows_from(wide + 1).any(has_values);
+        if is_set_off && !has_values(noted) || has_values(&self.records[header].0) {
+            return None;
+        }
+
+        // One name above a table is a title, and so are some lines above a header without rows.
+        let below_count = self.records.len() - wide - 1;
+        let narrow_count = self.rows_from(wide + 1).filter(|row| extent(row) <= width).count();
+        let goes_on = if below_count == 0 {
+            1 < width && row_count != 0
+        } else {
+            let is_usual = below_count <= 2 * narrow_count || below_count <= row_count;
+            narrow_count != 0 && is_usual && (1 < width || row_count != 0)
+        };
+        goes_on.then_some(header)
     }
 
     /// Returns true for R's `write.table`, whose header omits the column of quoted row names.

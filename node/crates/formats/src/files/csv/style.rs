@@ -5,6 +5,7 @@
 
 use super::table::Table;
 use crate::files::error::FileError;
+use crate::files::marks::MarkEvidence;
 use crate::files::options::ReadOptions;
 use crate::rows::{DecimalMark, ValueStyle, date_order_of, decimal_mark_of};
 
@@ -13,7 +14,7 @@ const VOTES_MAX: usize = 256;
 
 pub(super) struct Style {
     pub values: ValueStyle,
-    pub notice: Option<String>,
+    notice: Option<String>,
     is_mark_settled: bool,
     is_order_settled: bool,
 }
@@ -54,6 +55,29 @@ fn is_ambiguous(value: &str) -> bool {
     parts.is_some_and(|(whole, rest)| is_digits(whole) && is_digits(rest))
 }
 
+/// Returns what the numbers in some columns of the chunk say about the decimal mark.
+pub(super) fn mark_evidence(
+    table: &mut Table,
+    numbers: &[usize],
+) -> Result<MarkEvidence, FileError> {
+    let Votes { points, commas, ambiguous } = Votes::count(table, numbers);
+    let mark = match (points, commas) {
+        (0, 0) if ambiguous.is_some() => table.search_ahead(numbers, decimal_mark_of)?,
+        (1.., 0) => Some(DecimalMark::Point),
+        (0, 1..) => Some(DecimalMark::Comma),
+        _ => return Ok(MarkEvidence::Absent),
+    };
+    let delimiter = table.layout.dialect.delimiter;
+    // Between commas, a quoted `1,2` may be a list. Only a number such as `1.234,5` proves a comma.
+    if delimiter == b',' && mark == Some(DecimalMark::Comma) {
+        let mut values = numbers.iter().flat_map(|&column| table.values(column)).flatten();
+        if !values.any(|value| value.contains('.') && decimal_mark_of(value) == mark) {
+            return Ok(MarkEvidence::Absent);
+        }
+    }
+    Ok(mark.map_or(MarkEvidence::Ambiguous, |mark| MarkEvidence::Proven { delimiter, mark }))
+}
+
 impl Style {
     pub fn new(options: &ReadOptions) -> Style {
         let usual = ValueStyle::default();
@@ -69,6 +93,21 @@ impl Style {
             is_mark_settled: options.decimal_mark.is_some(),
             is_order_settled: options.date_order.is_some(),
         }
+    }
+
+    /// Describes what has been guessed about a table or left out of it so far.
+    pub fn notices(&self, table: &Table) -> Vec<String> {
+        let spelling = table.options.spelling;
+        let header = table.header_line.map(|line| {
+            let option = spelling.option("skip_rows", "N");
+            format!("took line {line} as the header; {option} chooses another")
+        });
+        let skipped = table.has_skipped.then(|| {
+            let option = spelling.option("empty_rows", "keep");
+            format!("skipped rows without values; {option} loads them as rows of nulls")
+        });
+        let encoding = table.records.text.encoding_notice(spelling);
+        [header, encoding, skipped, self.notice.clone()].into_iter().flatten().collect()
     }
 
     pub fn is_mark_settled(&self) -> bool {
@@ -95,11 +134,12 @@ impl Style {
         }
         let Some((value, column)) = ambiguous else { return Ok(()) };
         let (delimiter, has_point) = (table.layout.dialect.delimiter, value.contains('.'));
-        if delimiter == b',' && has_point {
+        let shared = table.options.shared_marks.of(delimiter);
+        if delimiter == b',' && has_point && shared != Some(DecimalMark::Comma) {
             self.set_mark(DecimalMark::Point, false);
             return Ok(());
         }
-        if let Some(mark) = table.search_ahead(numbers, decimal_mark_of)? {
+        if let Some(mark) = table.search_ahead(numbers, decimal_mark_of)?.or(shared) {
             self.set_mark(mark, true);
             return Ok(());
         }

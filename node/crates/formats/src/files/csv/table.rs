@@ -27,6 +27,8 @@ pub(super) struct Table {
     pub options: ReadOptions,
     /// Whether an empty row has been skipped that could have been a row of nulls.
     pub has_skipped: bool,
+    /// The line of the header, if titles above it have been skipped.
+    pub header_line: Option<u64>,
     pub records: Records,
     /// The source, if it can be read a second time.
     source: Option<Source>,
@@ -47,6 +49,7 @@ impl Table {
     ) -> Result<Table, FileError> {
         text.skip_lines(layout.head_lines)?;
         Ok(Table {
+            header_line: (layout.title_count != 0).then(|| text.line() - 1),
             records: Records::new(text, layout.dialect, options),
             columns: vec![Vec::new(); layout.headers.len()],
             layout,

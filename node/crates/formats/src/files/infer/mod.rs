@@ -30,6 +30,8 @@ pub struct Inference {
     row_count: u64,
     /// The orders of day and month that some date has proved.
     date_orders: Vec<DateOrder>,
+    /// What the readers of tables have guessed or left out.
+    notices: Vec<String>,
 }
 
 /// Fields in the order of their first appearance.
@@ -55,9 +57,14 @@ impl Inference {
             Raw::Table { names, chunks } => {
                 let indices: Vec<usize> =
                     names.iter().map(|name| self.columns.index(name, name)).collect();
+                let mut notices = Vec::new();
                 for cells in chunks {
-                    self.add_cells(&indices, &cells?);
+                    let cells = cells?;
+                    self.add_cells(&indices, &cells);
+                    notices = cells.notices;
                 }
+                let file = reader.name();
+                self.notices.extend(notices.iter().map(|notice| format!("{file}: {notice}")));
             }
             Raw::Objects(chunks) => {
                 for objects in chunks {
@@ -85,6 +92,12 @@ impl Inference {
             [order] => Some(order),
             _ => None,
         }
+    }
+
+    /// Returns what the readers of tables have guessed or left out.
+    #[must_use]
+    pub fn notices(&self) -> &[String] {
+        &self.notices
     }
 
     fn add_cells(&mut self, indices: &[usize], cells: &Cells) {

@@ -57,6 +57,64 @@ fn every_dialect_is_detected_without_a_stream() {
 }
 
 #[test]
+fn notes_beside_a_table_do_not_make_a_row_the_header() {
+    let tables = [
+        "name,city,,,\nAnn,Oslo,,,\nBob,Rome,,,\nEve,Bern,call,back,monday\nKim,Graz,,,\n",
+        "name,city,,,\nAnn,Oslo,call,back,monday\nBob,Rome,,,\nEve,Bern,,,\nKim,Graz,,,\n",
+        "name,city,,,\nAnn,Oslo,,,\nBob,Rome,,,\nEve,Bern,,,\nKim,Graz,call,back,monday\n",
+        "name,city,,,\nAnn,Oslo,,,\nBob,,,,\nEve,Bern,,,see above\nKim,Graz,,,\n",
+        "Guests,,,,\nname,age,,,\nAnn,31,,,\nBob,45,,,\nEve,27,call,back,monday\nKim,52,,,\n",
+        "name,,\nAnn,,\nBob,,\nEve,call,back\nKim,,\n",
+    ];
+    for content in tables {
+        let (names, chunks) = raw_table(content);
+        assert_eq!(names[0], "name", "{content:?}");
+        let values: Vec<_> = chunks[0].columns[0].iter().flatten().collect();
+        assert_eq!(values, ["Ann", "Bob", "Eve", "Kim"], "{content:?}");
+    }
+}
+
+#[test]
+fn titles_above_a_sparse_table_stay_titles() {
+    let tables = [
+        "Guests,,,\nname,city,note,more\nAnn,,,\n",
+        "Guests,,,\nOf the summer,,,\nname,city,note,more\n",
+        "Report,Guests,,\nBy,Kim,,\nname,city,note,more\nAnn,Oslo,a,b\n",
+        "Report,Guests,,\n\nname,city,note,more\nAnn,Oslo,,\n",
+        "Report,Guests,,\nname,age,note,more\nAnn,31,,\n",
+    ];
+    for content in tables {
+        assert_eq!(raw_table(content).0[0], "name", "{content:?}");
+    }
+    assert!(raw_table(tables[0]).1[0].notices[0].starts_with("took line 2 as the header"));
+}
+
+#[test]
+fn other_files_settle_the_mark_only_of_a_file_that_cannot() {
+    let stream = schema(&[("id", ColumnType::BigInt), ("x", ColumnType::Double)]);
+    let cases: [(&[&str], &str, &str, usize); 8] = [
+        (&["id;x\n1;1.234,50\n"], "id;x\n1;2.100\n", "1|2100.0", 0),
+        (&["id;x\n1;1.5\n"], "id;x\n1;2,100\n", "1|2100.0", 0),
+        (&["id;x\n1;1,5\n"], "id;x\n1.000;2\n", "1000|2.0", 0),
+        (&["id,x\n1,\"1.234,50\"\n"], "id,x\n1,2.100\n", "1|2100.0", 0),
+        (&["id;x\n1;1,5\n"], "id;x\n1;2.5\n", "1|2.5", 0),
+        (&["id;x\n1;1,5\n"], "id,x\n1,2.100\n", "1|2.1", 0),
+        (&["id,list\n1,\"1,2\"\n"], "id,x\n1,2.100\n", "1|2.1", 0),
+        (&["id;x\n1;1,5\n", "id;x\n1;1.5\n"], "id;x\n1;2.100\n", "1|2.1", 1),
+    ];
+    for (others, content, expected, notice_count) in cases {
+        let mut options = options("");
+        for other in others {
+            let reader = Reader::open(source("other.csv", other), &options).unwrap();
+            options.shared_marks.add(reader.mark_evidence().unwrap());
+        }
+        let loaded = load(source("a.csv", content), &stream, &options, 10).unwrap();
+        assert_eq!(loaded.rows, [expected], "{others:?}");
+        assert_eq!(loaded.notices.len(), notice_count, "{others:?}");
+    }
+}
+
+#[test]
 fn options_override_detection() {
     let cases = [
         ("1,a\n", "header=false", "1|a"),

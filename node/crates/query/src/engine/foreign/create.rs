@@ -17,6 +17,7 @@ use alluvium_formats::rows::DateOrder;
 
 use crate::engine::{EngineInner, QueryResult};
 use crate::error::SqlError;
+use crate::foreign::files::first_notices;
 use crate::host::HostError;
 use crate::parser::foreign::{Import, NewObject};
 
@@ -47,10 +48,9 @@ impl EngineInner {
             }
             NewObject::Table { columns, server, options } => {
                 self.check_create(&name, false)?;
-                (
-                    Definition::Table(self.foreign_table(&name, columns, (server, options)).await?),
-                    Vec::new(),
-                )
+                let (table, notices) =
+                    self.foreign_table(&name, columns, (server, options)).await?;
+                (Definition::Table(table), notices)
             }
         };
         self.change_foreign(name, ForeignChange::Create(definition)).await?;
@@ -78,12 +78,13 @@ impl EngineInner {
         secrets.try_for_each(|secret| self.owned_object(ForeignKind::Secret, secret).map(drop))
     }
 
+    /// Returns the definition of a foreign table, and notices.
     async fn foreign_table(
         &self,
         name: &str,
         columns: Option<Vec<Column>>,
         (server, mut options): (String, Options),
-    ) -> Result<ForeignTable, SqlError> {
+    ) -> Result<(ForeignTable, Vec<String>), SqlError> {
         let (wrapper, of_server) = self.usable_server(&server, Privilege::Select)?;
         if wrapper == Wrapper::Kafka {
             return Err(SqlError::unsupported(format!(
@@ -97,11 +98,11 @@ impl EngineInner {
                 Remote::Files { server: Some(server), url: Vec::from_iter(parts).join("/") };
             FileOptions::parse(&options)?;
             self.store(&remote)?;
-            let columns = match columns {
-                Some(columns) => columns,
+            let (columns, notices) = match columns {
+                Some(columns) => (columns, Vec::new()),
                 None => self.inferred_columns(&remote, &mut options).await?,
             };
-            return Ok(ForeignTable { remote, columns, options });
+            return Ok((ForeignTable { remote, columns, options }, notices));
         }
         let schema = options.remove("schema_name").unwrap_or_else(|| "public".into());
         let table = options.remove("table_name").unwrap_or_else(|| split_table_name(name).1.into());
@@ -114,16 +115,17 @@ impl EngineInner {
             Some(columns) => columns,
             None => self.connect(&server).await?.describe(&schema, &table).await?.local_columns(),
         };
-        Ok(ForeignTable { remote: Remote::Table { server, schema, table }, columns, options })
+        let remote = Remote::Table { server, schema, table };
+        Ok((ForeignTable { remote, columns, options }, Vec::new()))
     }
 
     /// Infers the columns of files, and adds the order of day and month that they have to
-    /// `options`.
+    /// `options`. Also returns notices.
     pub(super) async fn inferred_columns(
         &self,
         remote: &Remote,
         options: &mut Options,
-    ) -> Result<Vec<Column>, SqlError> {
+    ) -> Result<(Vec<Column>, Vec<String>), SqlError> {
         let mut own = options.clone();
         own.remove("interval");
         let (store, mut parsed) = (self.store(remote)?, FileOptions::parse(&own)?);
@@ -134,7 +136,7 @@ impl EngineInner {
                 if order == DateOrder::DayFirst { "dmy" } else { "mdy" }.into(),
             );
         }
-        Ok(inferred.columns)
+        Ok((inferred.columns, first_notices(inferred.notices)))
     }
 
     pub(super) async fn connect(&self, server: &str) -> Result<Connection, SqlError> {

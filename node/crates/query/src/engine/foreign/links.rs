@@ -15,10 +15,6 @@ use crate::foreign;
 use crate::host::Freshness;
 use crate::parser::foreign::{NewLink, RemoteEnd};
 
-/// The columns of a source's table of files.
-const FILES_COLUMNS: &str = "path TEXT PRIMARY KEY, version TEXT, state TEXT, rows BIGINT, \
-    updated_at TIMESTAMPTZ, first_batch BIGINT, batch_rows BIGINT";
-
 impl EngineInner {
     /// Creates a source or a sink, and returns notices.
     pub(super) async fn create_link(
@@ -26,7 +22,7 @@ impl EngineInner {
         name: String,
         new: NewLink,
     ) -> Result<Vec<String>, SqlError> {
-        let NewLink { kind, local, remote, mut options } = new;
+        let NewLink { kind, local, remote, columns: declared, mut options } = new;
         let privilege =
             if kind == ForeignKind::Sink { Privilege::Insert } else { Privilege::Select };
         let (remote, columns) = match remote {
@@ -57,8 +53,13 @@ impl EngineInner {
             self.change_foreign(name, ForeignChange::Create(Definition::Sink(link))).await?;
             return Ok(Vec::new());
         }
+        self.check_declared(&link, declared.as_deref())?;
+        let columns = declared.or(columns);
+        let mut notices = Vec::new();
         let statements = match method {
-            Method::Load(..) => self.tables_for_files(&name, &mut link, columns).await?,
+            Method::Load(..) => {
+                self.tables_for_files(&name, &mut link, columns, &mut notices).await?
+            }
             Method::Consume(options) => {
                 Vec::from_iter(self.stream_for_topic(&mut link, &options).await?)
             }
@@ -70,10 +71,35 @@ impl EngineInner {
             self.run_sql(sql).await?;
         }
         self.change_foreign(name, ForeignChange::Create(Definition::Source(link))).await?;
-        Ok(statements.into_iter().map(|sql| format!("ran {sql}")).collect())
+        Ok(statements.into_iter().map(|sql| format!("ran {sql}")).chain(notices).collect())
     }
 
-    async fn run_sql(&self, sql: &str) -> Result<QueryResult, SqlError> {
+    /// Checks the columns that a source declares. A target that exists must have them.
+    fn check_declared(&self, link: &Link, declared: Option<&[Column]>) -> Result<(), SqlError> {
+        let Some(declared) = declared else { return Ok(()) };
+        if let Remote::Topic { .. } = link.remote {
+            return Err(SqlError::unsupported(format!(
+                "a source from a topic takes no columns; create \"{}\" with them first",
+                link.local
+            )));
+        }
+        foreign::scan_schema(declared)?;
+        let Some(target) = self.host.catalog().get(&link.local).cloned() else { return Ok(()) };
+        self.rights().on_table(Privilege::Insert, &link.local)?;
+        let own = target.definition.schema.columns();
+        for Column { name, column_type, .. } in declared {
+            if !own.iter().any(|own| own.name == *name && own.column_type == *column_type) {
+                return Err(SqlError::invalid(format!(
+                    "\"{}\" exists and has no column \"{name}\" of type {column_type}; change \
+                     it, or leave out the source's columns",
+                    link.local
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn run_sql(&self, sql: &str) -> Result<QueryResult, SqlError> {
         self.run(sql, &[], Freshness::Linearizable).await
     }
 
@@ -166,11 +192,13 @@ impl EngineInner {
         name: &str,
         link: &mut Link,
         columns: Option<Vec<Column>>,
+        notices: &mut Vec<String>,
     ) -> Result<Vec<String>, SqlError> {
         self.store(&link.remote)?;
         let files_table = table_name(split_table_name(&link.local).0, &format!("{name}_files"));
-        let mut statements =
-            vec![format!("CREATE TABLE {} ({FILES_COLUMNS})", qualified(&files_table))];
+        let (mut statements, recorded) =
+            self.prepare_files_table(&files_table, &link.local).await?;
+        notices.extend(recorded);
         link.files_table = Some(files_table);
         if self.host.catalog().contains_key(&link.local) {
             self.rights().on_table(Privilege::Insert, &link.local)?;
@@ -182,7 +210,12 @@ impl EngineInner {
         }
         let columns = match columns {
             Some(columns) => columns,
-            None => self.inferred_columns(&link.remote, &mut link.options).await?,
+            None => {
+                let (columns, guessed) =
+                    self.inferred_columns(&link.remote, &mut link.options).await?;
+                notices.extend(guessed);
+                columns
+            }
         };
         statements.push(format!(
             "CREATE STREAM {} ({})",

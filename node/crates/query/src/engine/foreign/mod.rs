@@ -4,13 +4,15 @@
 //! `USAGE` when it is created, and afterwards only its own grants, like a view.
 
 mod create;
+mod files_table;
 mod links;
 mod statements;
 mod topics;
 
 use std::sync::Arc;
 
-use alluvium_connectors::files::{Existing, FileOptions, Store, WriteOptions};
+use alluvium_connectors::ConnectorError;
+use alluvium_connectors::files::{Existing, FileOptions, Inferred, Store, WriteOptions};
 use alluvium_core::foreign::{Definition, ForeignKind, Options, Remote, Wrapper};
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::split_table_name;
@@ -26,6 +28,7 @@ use crate::foreign::files::{FileSet, FilesTable};
 use crate::foreign::{self, calls};
 use crate::host::Freshness;
 use crate::output;
+use crate::parser::foreign::parse_columns;
 use crate::parser::{self, Read};
 
 impl EngineInner {
@@ -37,7 +40,7 @@ impl EngineInner {
         let (catalog, mut tables) = (self.host.foreign(), Tables::new());
         for reference in references {
             if let Some((url, options)) = calls::decode(reference) {
-                let table = Box::pin(self.files_table(url, &options)).await?;
+                let table = Box::pin(self.files_table(url, options)).await?;
                 tables.insert(format!("{FILES}.{}", reference.table()), Arc::new(table));
             } else if let Some(name) = table_of(reference)
                 && let Some(table) = foreign::table(&catalog, &name)
@@ -49,16 +52,24 @@ impl EngineInner {
         Ok(tables)
     }
 
-    async fn files_table(&self, url: String, options: &Options) -> Result<FilesTable, SqlError> {
-        let mut options = FileOptions::parse(options)?;
+    async fn files_table(&self, url: String, mut options: Options) -> Result<FilesTable, SqlError> {
+        let declared =
+            options.remove(calls::COLUMNS).map(|text| parse_columns(&text)).transpose()?;
+        let mut options = FileOptions::parse(&options)?;
         let store = self.store(&self.files_at(url, Privilege::Select)?)?;
         let files = store.list().await?;
-        let inferred = store.infer(&files, &mut options).await?;
-        FilesTable::new(
-            FileSet::Listed { store, files, fetched: inferred.fetched },
-            inferred.columns,
-            options,
-        )
+        let Inferred { columns, fetched, notices } = match declared {
+            Some(_) if files.is_empty() => {
+                return Err(ConnectorError::NotFound(format!("no file matches {store}")).into());
+            }
+            Some(columns) => {
+                Inferred { columns: options.with_filename(columns), ..Inferred::default() }
+            }
+            None => store.infer(&files, &mut options).await?,
+        };
+        let table = FilesTable::new(FileSet::Listed { store, files, fetched }, columns, options)?;
+        table.add_notices(notices);
+        Ok(table)
     }
 
     /// Returns a URL with the server through which the caller may reach it: of those that cover it,

@@ -35,6 +35,7 @@ use super::result::QueryResult;
 use super::{EngineInner, Pinned, Planning};
 
 use crate::error::SqlError;
+use crate::foreign;
 use crate::host::{Freshness, quarantine_notice};
 use crate::output;
 use crate::parser::parameters::Parameter;
@@ -288,8 +289,12 @@ impl EngineInner {
         plan: &LogicalPlan,
         tag: &str,
     ) -> Result<QueryResult, SqlError> {
-        let Physical { plan: physical, as_of, notices } =
+        let remote = Box::pin(foreign::text_types::rewrite(plan, &pinned.foreign)).await?;
+        let plan = remote.as_ref().map_or(plan, |(plan, _)| plan);
+        let Physical { plan: physical, as_of, mut notices } =
             self.physical(pinned, planning, plan).await?;
+        notices.extend(remote.iter().flat_map(|(_, notices)| notices.clone()));
+        notices.extend(foreign::file_notices(&pinned.foreign, &pinned.rights));
         let physical = match self.try_cache(query, pinned, planning, plan, &physical, tag) {
             // Execution leaves state in a plan, so run a copy of the cached one.
             Cached::Yes => reset_plan_states(physical)?,
@@ -447,7 +452,7 @@ fn reads_one_view(plan: &LogicalPlan) -> Result<bool> {
             | LogicalPlan::Window(_)
             | LogicalPlan::Distinct(_)
             | LogicalPlan::SubqueryAlias(_) => true,
-            _ => false,
+            other => crate::barrier::input_of(other).is_some(),
         };
         node.apply_expressions(|expr| {
             expr.apply(|part| {
