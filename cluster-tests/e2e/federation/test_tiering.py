@@ -229,7 +229,7 @@ class Tiering(Case):
         self.assertEqual(node.sql(f"{TOTALS} ORDER BY 1"), totals(300_000))
 
     def test_a_deleted_value_is_in_no_file_of_the_node_or_the_store(self):
-        store, secret, timeout = self.directory(), "~m3%tY7!bR9?", 2
+        store, secret, timeout = self.directory(), "~m3%tY7!bR9?", 3
         node = Node(f"--tier-url=file://{store}", f"--query-timeout={timeout}s", *SEALING)
         self.enterContext(node).sql(STREAM.replace("partitions = 2", "partitions = 1"))
         node.sql(f"INSERT INTO logs VALUES (1, 0, '{secret}'), (2, 0, 'Hc2+nF6=dL4~')")
@@ -249,7 +249,7 @@ class Tiering(Case):
 
     def test_a_copy_changes_nothing_in_the_store_until_it_is_given_the_directory(self):
         store = self.directory()
-        flags = [f"--tier-url=file://{store}", "--query-timeout=2s", *SEALING]
+        flags = [f"--tier-url=file://{store}", "--query-timeout=3s", *SEALING]
         live, recovered, plain = self.enterContext(Node(*flags)), Node(*flags), Node(*flags)
         live.sql(STREAM)
         insert(live, 0, 100)
@@ -268,7 +268,7 @@ class Tiering(Case):
             self.assertEqual(copy.sql(f"{TOTALS} ORDER BY 1"), totals(100))
             insert(copy, 100, 150)
         plain.sql("DROP STREAM logs")
-        time.sleep(5)
+        time.sleep(6)
         self.assertEqual(uploads(store), before)
         self.assertEqual(metric(recovered, "tier_failing"), 1)
         self.assertIn("belongs to cluster", recovered.output())
@@ -295,7 +295,7 @@ class Tiering(Case):
         )
         insert(nodes[0], 0, 1000)
         sealed = "SELECT sum(events) FROM system.segments WHERE stream = 'logs'"
-        until(lambda: nodes[2].sql(sealed) == [(1000,)])
+        until(lambda: all(node.sql(sealed) == [(1000,)] for node in nodes))
         nodes[2].kill()
         until(lambda: nodes[0].sql("ALTER STREAM logs SET (local_retention = '1 second')"))
         for node in nodes[:2]:

@@ -79,7 +79,11 @@ class Operator:
         for other in [member for member in self.deployment.members if member is not survivor]:
             self.deployment.discard(other)
         survivor.kill(signal.SIGKILL)
-        self.deployment.command("recover", f"--data-dir={survivor.folder}/data")
+        report = self.deployment.command("recover", f"--data-dir={survivor.folder}/data")
+        _, _, claim = report.partition("alluvium tier claim TIER_URL")
+        if claim:
+            url = f"file://{self.deployment.folder}/tier"
+            self.deployment.command("tier", "claim", url, *claim.split(), "--empty")
         survivor.flags = [flag for flag in survivor.flags if not flag.startswith("--seeds=")]
         survivor.start()
         self._resume_sinks()
