@@ -41,7 +41,7 @@ use crate::views::expand::{self, Tables};
 use crate::views::window_rewrite;
 
 /// The allowed difference between two doubles, relative to the larger one.
-const DOUBLE_TOLERANCE: f64 = 1e-12;
+pub(super) const DOUBLE_TOLERANCE: f64 = 1e-12;
 
 /// The audit result for one partition.
 struct Finding {
@@ -382,7 +382,8 @@ fn keys(groups: &RecordBatch, count: usize) -> Result<Vec<Vec<u8>>, SqlError> {
     Ok(rows.iter().map(|row| row.as_ref().to_vec()).collect())
 }
 
-fn key_text(groups: &RecordBatch, count: usize, row: usize) -> Result<String, SqlError> {
+/// Returns the first `count` values of a row as text.
+pub(super) fn key_text(groups: &RecordBatch, count: usize, row: usize) -> Result<String, SqlError> {
     let options = FormatOptions::default().with_null("NULL");
     let values = groups.columns()[..count].iter().map(|column| {
         let formatter = ArrayFormatter::try_new(column.as_ref(), &options).map_err(broken)?;

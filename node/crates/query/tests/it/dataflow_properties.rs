@@ -213,6 +213,10 @@ impl Case<'_> {
         }
         self.run("TABLE v".into()).await;
         self.world.host.restart_dataflows(MEMORY, 1_000);
+        if self.rng.below(10) == 0 {
+            let audit = self.world.rows("AUDIT VIEW v").await;
+            assert!(audit.ends_with(",equal,0,,,\n"), "{audit}{}", self.log.join(";\n"));
+        }
         self.run("REBUILD VIEW v".into()).await;
         self.run("TABLE v".into()).await;
         let (kept, rebuilt) = (store.contents(), self.world.host.store_of("v").contents().clone());

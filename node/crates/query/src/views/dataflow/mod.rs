@@ -9,6 +9,7 @@ mod canonical;
 mod joins;
 mod lower;
 mod prepare;
+pub(crate) mod reference;
 mod shards;
 pub(crate) mod tables;
 mod text_fingerprint;

@@ -160,7 +160,7 @@ fn rank_of(expr: &Expr) -> Option<Rank> {
     }
 }
 
-fn same_window(one: &Expr, other: &Expr) -> bool {
+pub(super) fn same_window(one: &Expr, other: &Expr) -> bool {
     function_of(one).zip(function_of(other)).is_some_and(|(one, other)| {
         one.params.partition_by == other.params.partition_by
             && one.params.order_by == other.params.order_by

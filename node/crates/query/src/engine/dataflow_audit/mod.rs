@@ -1,18 +1,27 @@
-//! `AUDIT VIEW` for a dataflow: builds a second copy from the streams and compares the results.
+//! `AUDIT VIEW` for a dataflow, which makes two comparisons.
 //!
-//! A dataflow's result is a function of its events, so the two must be equal row for row. A query
-//! could not serve as the reference, because it breaks ties and rounds sums in its own way.
+//! Each copy or shard is first compared with a second copy, built from the streams. A dataflow's
+//! result is a function of its events, so the two must be equal bit for bit. That finds state which
+//! is damaged or stale, but a faulty operator agrees with itself. The whole result is therefore
+//! also compared with the view's [`query`].
 
+mod matcher;
+mod query;
+
+use std::iter::repeat_n;
 use std::sync::Arc;
 
 use alluvium_core::ids::PartitionNumber;
 use alluvium_core::view::View;
 use alluvium_formats::wire;
 use alluvium_views::fold::group_hash;
+use arrow::array::{AsArray, RecordBatch};
 use arrow::compute::concat_batches;
 use arrow::row::{RowConverter, SortField};
 use futures::TryStreamExt;
 
+use self::matcher::Difference;
+use self::query::{Outcome, QueryAudit};
 use super::{EngineInner, QueryResult};
 use crate::catalog::system::{Rows, big, maybe_text, partition, text};
 use crate::dataflow::ranges::Pins;
@@ -20,7 +29,11 @@ use crate::dataflow::table::{self, Batches};
 use crate::error::SqlError;
 use crate::host::copies::{State, blocking, unavailable};
 use crate::host::{Freshness, quarantined_rows_notice};
+use crate::output;
 use crate::views::dataflow::DataflowPlan;
+
+const DIFFERS: &str = "differs";
+const EQUAL_EXCEPT_QUARANTINED: &str = "equal except quarantined";
 
 /// The rows of a result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,9 +48,28 @@ impl EngineInner {
         view: &Arc<View>,
         plan: &Arc<DataflowPlan>,
     ) -> Result<QueryResult, SqlError> {
-        if plan.shards().is_none() {
-            return self.audit_copy(view, plan).await;
+        let mut result = match plan.shards() {
+            None => self.audit_copy(view, plan).await?,
+            Some(_) => self.audit_shards(view, plan).await?,
+        };
+        let copies: Vec<RecordBatch> = result.batches.try_collect().await?;
+        let mut copies = concat_batches(&result.schema, &copies)?;
+        let verdicts = copies["verdict"].as_string::<i32>();
+        let has = |verdict: &str| verdicts.iter().any(|found| found == Some(verdict));
+        if !has(DIFFERS) {
+            let audit = QueryAudit::new(self, view, plan);
+            let outcome = Box::pin(audit.run(has(EQUAL_EXCEPT_QUARANTINED))).await?;
+            copies = with_outcome(&copies, outcome)?;
         }
+        result.batches = output::ready(vec![copies]);
+        Ok(result)
+    }
+
+    async fn audit_shards(
+        &self,
+        view: &Arc<View>,
+        plan: &Arc<DataflowPlan>,
+    ) -> Result<QueryResult, SqlError> {
         let mut rows = Vec::new();
         for bytes in self.shards(view, plan).audit().await? {
             rows.extend(wire::decode_batches(bytes).map_err(unavailable)?.1);
@@ -47,6 +79,7 @@ impl EngineInner {
         Ok(QueryResult::of(concat_batches(&schema, &rows)?, "AUDIT VIEW"))
     }
 
+    /// Compares this node's copy of a shard with one that is built again.
     pub(super) async fn audit_copy(
         &self,
         view: &View,
@@ -72,13 +105,10 @@ impl EngineInner {
         let (verdict, detail) = match progress.quarantined {
             _ if stored != rebuilt => {
                 let Summary { rows, digest } = rebuilt;
-                (
-                    "differs",
-                    Some(format!("rebuilt, it has {rows} rows and the digest {digest:032x}")),
-                )
+                (DIFFERS, Some(format!("rebuilt, it has {rows} rows and the digest {digest:032x}")))
             }
             0 => ("equal", None),
-            count => ("equal except quarantined", Some(format!("{count} rows were left out"))),
+            count => (EQUAL_EXCEPT_QUARANTINED, Some(format!("{count} rows were left out"))),
         };
         let events = progress.frontiers.values().flat_map(|it| it.0.values()).map(|it| it.0 as i64);
         let rows = Rows::default()
@@ -112,6 +142,42 @@ impl EngineInner {
         }
         Ok(pins)
     }
+}
+
+/// Adds the outcome of the comparison with the query to the row of each shard.
+fn with_outcome(copies: &RecordBatch, outcome: Outcome) -> Result<RecordBatch, SqlError> {
+    let count = copies.num_rows();
+    let mut replaced = Vec::new();
+    let note = match outcome {
+        Outcome::Equal { open_columns } if open_columns.is_empty() => return Ok(copies.clone()),
+        Outcome::Equal { open_columns } => format!(
+            "these columns depend on the order of the events, and were compared only with a second \
+             copy: {}",
+            open_columns.join(", ")
+        ),
+        Outcome::NotCompared(reason) => {
+            format!("compared only with a second copy and not with the query, because {reason}")
+        }
+        Outcome::Differs(Difference { missing, surplus, first, last }) => {
+            replaced.extend([
+                ("verdict", text(repeat_n(DIFFERS.to_owned(), count))),
+                ("differing", big(repeat_n(missing.max(surplus), count))),
+                ("first", maybe_text(repeat_n(first, count))),
+                ("last", maybe_text(repeat_n(last, count))),
+            ]);
+            format!("rows of its query that the view lacks: {missing}; rows in excess: {surplus}")
+        }
+    };
+    let details = copies["detail"].as_string::<i32>().iter().map(|before| match before {
+        Some(before) => Some(format!("{before}; {note}")),
+        None => Some(note.clone()),
+    });
+    replaced.push(("detail", maybe_text(details)));
+    let mut columns = copies.columns().to_vec();
+    for (name, values) in replaced {
+        columns[copies.schema().index_of(name)?] = values;
+    }
+    Ok(RecordBatch::try_new(copies.schema(), columns)?)
 }
 
 async fn all(plan: &Arc<DataflowPlan>, state: &State) -> Batches {
