@@ -2,8 +2,8 @@
 //!
 //! DataFusion casts the columns of the query to the types of the target. The rules that read a
 //! literal by its type, such as `'\xcafe'`, `'{a,b}'` or `'today'`, then see only a column. A
-//! literal is therefore copied into its cast. Other text for a `BYTEA` column is converted after the
-//! query has run.
+//! literal is therefore copied into its cast. Other text for a `BYTEA` column is converted after
+//! the query has run.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Evaluates the `RETURNING` list of a statement that changes a table.
 //!
-//! The list is a query of the new rows, which are in memory. It runs before they are written, so its
-//! subqueries see the table as it was, and an error in it changes nothing. Each row has a number,
-//! by which the results of rows that then lose to another writer are discarded.
+//! The list is a query of the new rows, which are in memory. It runs before they are written, so
+//! its subqueries see the table as it was, and an error in it changes nothing. Each row has a
+//! number, by which the results of rows that then lose to another writer are discarded.
 //!
 //! A *partner* is a table in `FROM` or `USING`. The statement's query carries the partners' columns
 //! that the list may name. Each partner becomes a further table in memory, joined by row number.
