@@ -109,6 +109,13 @@ groups:
         annotations:
           summary: "Segments do not reach tiered storage from {{ $labels.instance }}"
           description: "The node's log has the cause. The segments stay on disk meanwhile."
+      - alert: AlluviumDataflowLagging
+        expr: alluvium_dataflow_lag_seconds > 60
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "A table or dataflow is more than a minute behind on {{ $labels.instance }}"
+          description: "system.views shows which. Reads of it on that node wait or fail."
       - alert: AlluviumViewParked
         expr: alluvium_views_parked > 0
         for: 2m

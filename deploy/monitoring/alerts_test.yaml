@@ -166,6 +166,20 @@ tests:
               description: "system.views shows the view and the cause. Retention keeps the events
                 that the view has not processed."
 
+  - name: a table or dataflow that stays behind raises an alert
+    interval: 1m
+    input_series:
+      - { series: 'alluvium_dataflow_lag_seconds{instance="a"}', values: "10 70 130 190 250" }
+      - { series: 'alluvium_dataflow_lag_seconds{instance="b"}', values: "10 70 0 0 70" }
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: AlluviumDataflowLagging
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations:
+              summary: "A table or dataflow is more than a minute behind on a"
+              description: "system.views shows which. Reads of it on that node wait or fail."
+
   - name: a sink that stays behind raises an alert
     interval: 1m
     input_series:

@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::{Result, ensure};
 use cluster_e2e::client::{Client, ConnectOptions, json_request};
-use cluster_e2e::cluster::status::poll;
+use cluster_e2e::cluster::status::{metric, poll};
 use cluster_e2e::cluster::{Cluster, Side};
 use cluster_e2e::node::{Node, NodeOptions};
 
-use crate::steps::{WAIT_MAX, command, fixture_node, run, sealing_node, wait_for};
+use crate::steps::{WAIT_MAX, command, fixture_node, number, run, sealing_node, wait_for};
 use crate::{clients, skip};
 
 /// Two joins of the same streams, one in shards, and a fold. Each reaches the same sum its own way.
@@ -191,4 +191,56 @@ async fn a_stored_dataflow_opens() -> Result<()> {
     let (node, _data_dir) = fixture_node("dataflow.tar.gz").await?;
     check_ratios(&node.client().await?).await?;
     crate::stored_state::check_opened(&node, 1, &[])
+}
+
+#[tokio::test]
+async fn a_parked_table_and_view_show_in_metrics_status_and_system_views() -> Result<()> {
+    let node = Node::start(NodeOptions::default().set("ALLUVIUM_MEMORY_BYTES", "512MB")).await?;
+    let client = node.client().await?;
+    let addresses = node.addresses()?;
+    let statements = [
+        "CREATE TABLE docs (id BIGINT PRIMARY KEY, a INT, b INT, c INT, d INT, body TEXT)",
+        "CREATE INDEX ON docs (a)",
+        "CREATE INDEX ON docs (b)",
+        "CREATE INDEX ON docs (c)",
+        "CREATE INDEX ON docs (d)",
+        "CREATE STREAM s (body TEXT)",
+        "CREATE MATERIALIZED VIEW v AS SELECT unnest(ARRAY[1, 2, 3, 4, 5, 6, 7, 8]) AS n, body FROM s",
+        "INSERT INTO docs (id) VALUES (1)",
+        "TABLE docs",
+    ];
+    run(&client, &statements).await?;
+    assert_eq!(number(&client, "SELECT count(*) FROM system.views WHERE view = 'docs'").await?, 0);
+    assert_eq!(metric(&addresses.http, "alluvium_views_parked").await?, 0.0);
+
+    // Neither event fits into a step.
+    let large = [
+        "INSERT INTO docs (id, body) VALUES (2, repeat('x', 3000000))",
+        "INSERT INTO s VALUES (repeat('x', 3000000))",
+    ];
+    run(&client, &large).await?;
+    let parked = "SELECT count(*) FROM system.views WHERE state LIKE 'parked%' AND lag_events = 1";
+    wait_for(&client, parked, 2).await?;
+    assert_eq!(metric(&addresses.http, "alluvium_views_parked").await?, 2.0);
+    assert_eq!(metric(&addresses.http, "alluvium_view_lag_events").await?, 1.0);
+    let is_behind = async || {
+        let seconds = metric(&addresses.http, "alluvium_dataflow_lag_seconds").await?;
+        Ok((1.0 <= seconds).then_some(()))
+    };
+    poll(WAIT_MAX, is_behind).await?;
+    let status = command(&["status"], Some(&addresses.client)).await?;
+    assert!(status.contains("table \"docs\" is parked"), "{status}");
+    assert!(status.contains("view \"v\" is parked"), "{status}");
+
+    run(
+        &client,
+        &["DROP MATERIALIZED VIEW v", "DROP INDEX docs_a_idx, docs_b_idx, docs_c_idx, docs_d_idx"],
+    )
+    .await?;
+    assert_eq!(number(&client, "SELECT count(*) FROM docs").await?, 2);
+    wait_for(&client, "SELECT count(*) FROM system.views", 0).await?;
+    for gauge in ["views_parked", "view_lag_events", "dataflow_lag_seconds"] {
+        assert_eq!(metric(&addresses.http, &format!("alluvium_{gauge}")).await?, 0.0, "{gauge}");
+    }
+    Ok(())
 }

@@ -148,9 +148,11 @@ pub struct Gauges {
     pub replica_lag_entries: Gauge,
     /// Hibernating replicas.
     pub replicas_hibernating: Gauge,
-    /// The largest lag, in events, of any view partition.
+    /// The largest lag, in events, of any view partition, dataflow or table.
     pub view_lag_events: Gauge,
-    /// Views that are parked in at least one partition on this node.
+    /// The longest time for which a dataflow or table has been behind its streams.
+    pub dataflow_lag_seconds: Gauge,
+    /// Views and tables that are parked in at least one partition or shard on this node.
     pub views_parked: Gauge,
 }
 
@@ -326,9 +328,12 @@ impl Metrics {
         registry.register("replica_lag_entries", help, gauges.replica_lag_entries.clone());
         let help = "Idle replicas on this node that receive no ticks";
         registry.register("replicas_hibernating", help, gauges.replicas_hibernating.clone());
-        let help = "Largest lag of a view partition, in events";
+        let help = "Longest time for which a dataflow or table has been behind its streams";
+        registry.register("dataflow_lag_seconds", help, gauges.dataflow_lag_seconds.clone());
+        let help = "Largest lag of a view partition, dataflow or table, in events";
         registry.register("view_lag_events", help, gauges.view_lag_events.clone());
-        registry.register("views_parked", "Views parked on this node", gauges.views_parked.clone());
+        let help = "Views and tables parked on this node";
+        registry.register("views_parked", help, gauges.views_parked.clone());
     }
 
     /// Sets the seconds until each certificate expires, by file.

@@ -48,9 +48,17 @@ impl Maintain for EngineInner {
     fn maintain<'a>(&'a self, view: &'a View, shard: u32) -> BoxFuture<'a, Result<(), SqlError>> {
         async move {
             let plan = self.dataflow_of(view)?.of_shard(shard)?;
-            let (state, progress) = self.lock(view, &plan).await?;
-            let pins = self.pin_beyond(&plan, &progress, &Pins::new()).await?;
-            self.stepper(&plan)?.advance(state, &pins).await.map(drop)
+            let attempt = async {
+                let (state, progress) = self.lock(view, &plan).await?;
+                // The lag is measured in the streams that the status names, even before a step.
+                for stream in &plan.streams {
+                    state.status().progress.frontiers.entry(stream.id).or_default();
+                }
+                let pins = self.pin_beyond(&plan, &progress, &Pins::new()).await?;
+                self.stepper(&plan)?.advance(state, &pins).await.map(drop)
+            };
+            let dataflows = self.dataflows()?;
+            dataflows.keep_up(&dataflows.copy(view.id, shard), Box::pin(attempt)).await
         }
         .boxed()
     }

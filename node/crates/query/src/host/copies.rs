@@ -21,6 +21,9 @@ const STEPS_MAX: usize = 2;
 /// Arrow's 32-bit offsets limit the size of a batch, and so that of a step.
 const STEP_BYTES_MAX: usize = 1 << 30;
 
+/// The time for which upkeep may fail before the copy counts as parked. It outlasts a failover.
+const FAILURE_TOLERATED: Duration = Duration::from_secs(4);
+
 /// The stored state of one copy. Calls may block.
 pub trait StateStore: Stored {
     /// Returns the progress of the last write, unless there was none or the state is lost.
@@ -77,6 +80,8 @@ pub(crate) struct Copy {
     /// Taken in turn by the statements that repeat a write to a table after a conflict.
     pub(crate) retries: Arc<tokio::sync::Mutex<()>>,
     status: Arc<Mutex<CopyStatus>>,
+    /// The start of the first attempt of upkeep since the last one that succeeded.
+    behind_since: Mutex<Option<Duration>>,
     stop: Arc<AtomicBool>,
 }
 
@@ -104,6 +109,8 @@ pub struct CopyStatus {
     pub error: Option<String>,
     /// The changes that its operators pass on.
     pub rates: Rates,
+    /// The time for which upkeep has been trying to catch up. [`Dataflows::statuses`] sets it.
+    pub behind_for: Duration,
 }
 
 impl Dataflows {
@@ -153,7 +160,9 @@ impl Dataflows {
             let state = State::new(Arc::clone(&store), Arc::clone(&status), Arc::clone(&stop));
             let scratch =
                 State::new(self.stores.open(view, shard, true), Arc::default(), Arc::clone(&stop));
-            Arc::new(Copy { state, scratch, store, retries: Arc::default(), status, stop })
+            let retries = Arc::default();
+            let behind_since = Mutex::default();
+            Arc::new(Copy { state, scratch, store, retries, status, behind_since, stop })
         };
         Arc::clone(lock(&self.copies).entry((view, shard)).or_insert_with(create))
     }
@@ -168,7 +177,35 @@ impl Dataflows {
     #[must_use]
     pub fn statuses(&self, view: ViewId) -> Vec<(u32, CopyStatus)> {
         let copies = self.copies_of(view).into_iter();
-        copies.map(|(shard, copy)| (shard, lock(&copy.status).clone())).collect()
+        let statuses = copies.map(|(shard, copy)| {
+            let behind_for = self.behind_for(&copy);
+            (shard, CopyStatus { behind_for, ..lock(&copy.status).clone() })
+        });
+        statuses.collect()
+    }
+
+    /// Runs one attempt to catch up, and records for how long the copy has been behind and why.
+    pub(crate) async fn keep_up(
+        &self,
+        copy: &Copy,
+        attempt: impl Future<Output = Result<(), SqlError>>,
+    ) -> Result<(), SqlError> {
+        let waited = self.behind_for(copy);
+        lock(&copy.behind_since).get_or_insert(self.now());
+        let outcome = attempt.await;
+        match &outcome {
+            Ok(()) => *lock(&copy.behind_since) = None,
+            // A step that fails records that at once. Reading the events or the state does not.
+            Err(error) if FAILURE_TOLERATED <= waited => {
+                lock(&copy.status).error.get_or_insert_with(|| error.to_string());
+            }
+            Err(_) => {}
+        }
+        outcome
+    }
+
+    fn behind_for(&self, copy: &Copy) -> Duration {
+        lock(&copy.behind_since).map_or(Duration::ZERO, |since| self.now().saturating_sub(since))
     }
 
     /// Returns up to `limit` reasons for which a view omits rows, each with their number. Blocks.

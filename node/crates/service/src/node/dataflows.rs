@@ -88,7 +88,7 @@ pub async fn run(node: Arc<Node>, dataflows: Arc<Dataflows>) {
 }
 
 /// Returns the tables and the generations of dataflows, each with whether it is built and current.
-fn wanted(node: &Node) -> BTreeMap<ViewId, (Arc<View>, bool)> {
+pub(super) fn wanted(node: &Node) -> BTreeMap<ViewId, (Arc<View>, bool)> {
     let (views, streams) = (node.views.catalog(), node.streams.catalog());
     let tables = streams.values().filter(|stream| stream.definition.schema.is_table());
     let mut all = Vec::from_iter(tables.map(|table| (Arc::new(View::of_table(table)), true)));

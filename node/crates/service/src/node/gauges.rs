@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use alluvium_base::clock;
 use alluvium_base::metrics::{ActorKind, LinkLabels, MemberLabels};
@@ -18,7 +19,6 @@ impl Node {
     /// Samples the gauges and returns all metrics in the Prometheus text format.
     pub fn metrics_text(&self) -> String {
         let gauges = self.metrics.gauges();
-        let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         let store = self.store.metrics();
         self.metrics.certificates(&self.tls.seconds_left());
         for (listener, connections) in self.tls.listeners() {
@@ -44,9 +44,7 @@ impl Node {
         let lag_max = |kind| signed(self.metrics.actors().lag_max(kind));
         gauges.replica_lag_entries.set(lag_max(ActorKind::Partition));
         gauges.replicas_hibernating.set(signed(self.metrics.actors().hibernating() as u64));
-        gauges.view_lag_events.set(lag_max(ActorKind::View));
-        let parked = self.views.generations().iter().filter(|view| view.is_parked()).count();
-        gauges.views_parked.set(signed(parked as u64));
+        self.sample_views();
         let known = self.cluster.known();
         let moving = known.placements.values().filter(|placement| !placement.is_settled());
         gauges.moves.set(signed(moving.count() as u64));
@@ -69,6 +67,22 @@ impl Node {
         self.metrics.encode()
     }
 
+    /// Samples the folds, the dataflows and the tables.
+    fn sample_views(&self) {
+        let gauges = self.metrics.gauges();
+        let mut lag_events = self.metrics.actors().lag_max(ActorKind::View);
+        let mut parked = self.views.generations().iter().filter(|view| view.is_parked()).count();
+        let mut delay = Duration::ZERO;
+        for dataflow in self.dataflow_health() {
+            lag_events = lag_events.max(dataflow.lag_events);
+            parked += usize::from(dataflow.is_parked);
+            delay = delay.max(dataflow.delay);
+        }
+        gauges.view_lag_events.set(signed(lag_events));
+        gauges.views_parked.set(signed(parked as u64));
+        gauges.dataflow_lag_seconds.set(signed(delay.as_secs()));
+    }
+
     fn sample_links(&self) {
         let (gauge, known) = (&self.metrics.gauges().link_lag_seconds, self.cluster.known());
         gauge.clear();
@@ -81,4 +95,8 @@ impl Node {
             gauge.get_or_create(&LinkLabels { kind, name, state: object.state() }).set(lag);
         }
     }
+}
+
+fn signed(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
 }

@@ -4,6 +4,7 @@
 //! the node's readiness and health.
 
 pub mod compaction;
+mod dataflow_health;
 pub mod dataflows;
 pub mod erasure;
 pub mod gauges;
@@ -278,6 +279,7 @@ impl Node {
             }
             warnings.extend(stream.missing_site());
         }
+        warnings.extend(self.dataflow_warnings());
         warnings
     }
 }

@@ -21,7 +21,7 @@ use alluvium_views::fold::{Keys, Merge, Selection};
 use alluvium_views::plan::Maintained;
 
 use super::NodeHost;
-use crate::view::dataflow_lag::Lag;
+use crate::view::dataflow_lag::{DELAY_TOLERATED, Lag};
 use crate::view::partitions::{self, Gathered, Location, Retries, ViewPartitionError};
 use crate::view::together::{self, Wanted};
 
@@ -207,6 +207,24 @@ impl NodeHost {
                 rows.extend(self.rows_of_view(served));
             }
         }
+        rows.extend(self.rows_of_tables());
+        rows
+    }
+
+    /// Returns a row for each table whose copy is parked or lags. A healthy table is not listed.
+    fn rows_of_tables(&self) -> Vec<ViewRow> {
+        let Some(dataflows) = &self.dataflows else { return Vec::new() };
+        let streams = self.streams.catalog();
+        let mut rows = Vec::new();
+        for table in streams.values().filter(|stream| stream.definition.schema.is_table()) {
+            let view = View::of_table(table);
+            for (shard, copy) in dataflows.statuses(view.id) {
+                let delay = Lag::of(&self.streams, &copy.progress).delay(&copy);
+                if copy.error.is_some() || DELAY_TOLERATED < delay {
+                    rows.push(self.dataflow_row(blank_row(&view), shard, copy));
+                }
+            }
+        }
         rows
     }
 
@@ -217,12 +235,14 @@ impl NodeHost {
             let is_built = served.view.definition.options.sharding.is_some();
             copies.push((0, CopyStatus { is_built, ..CopyStatus::default() }));
         }
-        copies.into_iter().map(|(shard, copy)| self.dataflow_row(served, shard, copy)).collect()
+        let row_of = |(shard, copy)| self.dataflow_row(unfolded_row(served), shard, copy);
+        copies.into_iter().map(row_of).collect()
     }
 
-    fn dataflow_row(&self, served: &ServedView, shard: u32, copy: CopyStatus) -> ViewRow {
+    /// Completes a row with the status of a copy.
+    fn dataflow_row(&self, row: ViewRow, shard: u32, copy: CopyStatus) -> ViewRow {
         let CopyStatus { progress, is_built, error, .. } = copy;
-        let (lag, row) = (Lag::of(&self.streams, &progress), unfolded_row(served));
+        let lag = Lag::of(&self.streams, &progress);
         let last_error = row.last_error.clone().or(error);
         let state = match &last_error {
             Some(reason) => format!("parked: {reason}"),
@@ -411,10 +431,19 @@ fn as_of_error(view: &str, partition: PartitionNumber, end: Offset) -> HostError
 fn unfolded_row(served: &ServedView) -> ViewRow {
     let broken = served.compiled.as_ref().err();
     ViewRow {
-        view: served.view.definition.name.clone(),
+        state: broken.map_or("serving".into(), |reason| format!("parked: {reason}")),
+        last_error: broken.cloned(),
+        is_outdated: served.compiled.as_ref().is_ok_and(|compiled| compiled.is_outdated()),
+        ..blank_row(&served.view)
+    }
+}
+
+fn blank_row(view: &View) -> ViewRow {
+    ViewRow {
+        view: view.definition.name.clone(),
         stream: None,
         partition: PartitionNumber(0),
-        state: broken.map_or("serving".into(), |reason| format!("parked: {reason}")),
+        state: "serving".into(),
         next_offset: Offset::ZERO,
         lag_events: 0,
         lag: Duration::ZERO,
@@ -425,10 +454,10 @@ fn unfolded_row(served: &ServedView) -> ViewRow {
         expired: 0,
         quarantined: 0,
         watermark: None,
-        last_error: broken.cloned(),
-        id: served.view.id.0,
-        time_zone: served.view.definition.dialect.time_zone().into(),
-        is_outdated: served.compiled.as_ref().is_ok_and(|compiled| compiled.is_outdated()),
+        last_error: None,
+        id: view.id.0,
+        time_zone: view.definition.dialect.time_zone().into(),
+        is_outdated: false,
     }
 }
 

@@ -3,8 +3,12 @@
 use std::time::Duration;
 
 use alluvium_base::clock;
+use alluvium_query::host::copies::CopyStatus;
 use alluvium_runtime::ingest::streams::Streams;
 use alluvium_views::dataflow::Progress;
+
+/// The [`Lag::delay`] beyond which a copy counts as lagging. A healthy one needs milliseconds.
+pub(crate) const DELAY_TOLERATED: Duration = Duration::from_secs(10);
 
 /// The events that a copy has yet to read.
 #[derive(Debug, Default)]
@@ -27,13 +31,20 @@ impl Lag {
                     lag.has_remote = true;
                     continue;
                 };
-                let (events, next) =
-                    (log.view(), progress.next(served.stream.id, partition.number));
+                let events = log.view();
+                // A new copy of a compacted table begins at the start of the log.
+                let next = progress.next(served.stream.id, partition.number).max(events.start);
                 lag.events += events.end.0.saturating_sub(next.0);
                 let waiting = events.appended_at(next).map(|since| clock::now().since(since));
                 lag.age = lag.age.max(waiting.unwrap_or_default());
             }
         }
         lag
+    }
+
+    /// Returns the time for which the copy has had these events to read. One that is built again
+    /// reads old events, so their age alone would say too much.
+    pub fn delay(&self, status: &CopyStatus) -> Duration {
+        self.age.min(status.behind_for)
     }
 }
