@@ -43,7 +43,7 @@ use alluvium_service::auth::audit::Audit;
 use alluvium_service::auth::jwt::Jwt;
 use alluvium_service::node::compaction;
 use alluvium_service::node::dataflows;
-use alluvium_service::node::{Addresses, Node, NodeIdentity, view_upgrade};
+use alluvium_service::node::{Addresses, Node, NodeIdentity, view_healing, view_upgrade};
 use alluvium_service::node::{erasure, log_reclaim};
 use alluvium_service::query_host::NodeHost;
 use alluvium_service::statement::StatementService;
@@ -503,6 +503,7 @@ fn spawn_upkeep(node: &Arc<Node>, dataflows: Arc<Dataflows>, io: &tokio::runtime
     node.query_runtime.spawn(erasure::run(node.clone()));
     node.query_runtime.spawn(compaction::run(node.clone(), dataflows.clone()));
     node.query_runtime.spawn(dataflows::run(node.clone(), dataflows));
+    node.query_runtime.spawn(view_healing::run(node.clone()));
     node.query_runtime.spawn(view_upgrade::run(node.clone()));
     node.query_runtime.spawn(foreign::run(node.clone()));
     if let Some(tier) = &node.tier {

@@ -72,6 +72,7 @@ mod syncs;
 mod tail;
 
 mod tombstone;
+mod view_check;
 mod view_partition;
 mod views;
 

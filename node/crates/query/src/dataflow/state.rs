@@ -67,7 +67,7 @@ impl State {
             StoredFingerprint::Different => return Ok(false),
             StoredFingerprint::Absent => {}
         }
-        if stored.fingerprint != plan.text_fingerprint {
+        if stored.fingerprint != plan.text_fingerprint || plan.has_narrower_keys(&*self.store)? {
             return Ok(false);
         }
         let mut writes = Writes::default();

@@ -38,6 +38,7 @@ pub(crate) mod stored;
 pub(crate) mod stream_statements;
 pub(crate) mod view_audit;
 mod view_binding;
+mod view_healing;
 mod view_history;
 pub(crate) mod view_statements;
 mod view_upgrade;
@@ -78,6 +79,7 @@ use self::row_policy::filter::FilterRows;
 use self::row_policy::writes::is_violation;
 use self::shards::ServeShards;
 use self::stored::ReadStored;
+use self::view_healing::HealViews;
 use self::view_upgrade::CheckUpgrade;
 use crate::catalog::{INFORMATION, SYSTEM, TARGET, Tables, system, table_of};
 use crate::computed::ComputedCache;
@@ -118,6 +120,7 @@ pub(crate) trait Run:
     + Compact
     + FilterRows
     + GuardAppends
+    + HealViews
     + Maintain
     + ReadStored
     + ServeShards

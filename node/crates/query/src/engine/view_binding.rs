@@ -166,6 +166,27 @@ impl Binder {
         with_columns(&self.columns_read(view, &before, stream)?).or_else(|_| with_columns(&all))
     }
 
+    /// Returns the query with which `view` reads other columns of `stream` under the names that it
+    /// knows. `instead` maps the index of a column to that of its replacement.
+    pub(super) fn reading_instead(
+        &self,
+        view: &View,
+        stream: &Stream,
+        instead: &BTreeMap<usize, usize>,
+    ) -> Result<String, SqlError> {
+        let compiled = self.compiler.compile(&view.definition, &self.streams, &self.views)?;
+        let name = |index: usize| stream.definition.schema.columns()[index].name.as_str();
+        let read = self.columns_read(view, &compiled, stream)?.into_iter();
+        let columns = read.map(|index| (name(*instead.get(&index).unwrap_or(&index)), name(index)));
+        let query = through_subquery(view, &compiled, stream, columns.collect())?;
+        let definition = with_query(view, query);
+        let rebound = self.compiler.compile(&definition, &self.streams, &self.views)?;
+        if names(&rebound) == names(&compiled) {
+            return Ok(definition.query);
+        }
+        query_text::with_columns(&definition, &names(&compiled))
+    }
+
     /// Returns the indexes of the columns of `stream` that a view reads.
     fn columns_read(
         &self,

@@ -40,6 +40,7 @@ mod uuid;
 mod value_forms;
 mod view_audit;
 mod view_binding;
+mod view_healing;
 mod view_properties;
 mod view_renames;
 mod view_statements;

@@ -9,6 +9,7 @@ pub mod dataflows;
 pub mod erasure;
 pub mod gauges;
 pub mod log_reclaim;
+pub mod view_healing;
 pub mod view_upgrade;
 
 use std::net::SocketAddr;

@@ -130,6 +130,20 @@ impl Store {
         identity::require_version(&self.shared.dir, version)
     }
 
+    /// Returns true if [`Store::mark_views_checked`] was ever called for this directory.
+    #[must_use]
+    pub fn has_checked_views(&self) -> bool {
+        crate::view_check::is_marked(&self.shared.dir)
+    }
+
+    /// Records that the views need no further check for the faults of older releases.
+    ///
+    /// # Errors
+    /// If the marker cannot be written.
+    pub fn mark_views_checked(&self) -> Result<(), StoreError> {
+        crate::view_check::mark(&self.shared.dir)
+    }
+
     /// Returns the directory's random token. If it has none yet, `candidate` is stored permanently.
     ///
     /// # Errors

@@ -16,6 +16,7 @@
 //! 3. `upsert`, `map`, `unnest`, `join`, `group` (with `calls`) and `window` are the operators.
 //! 4. `output` stores and reads the result, and `index` (with `counts`) its further orders.
 //! 5. `progress` records the position, and `fingerprint` the graph to which the state belongs.
+//! 6. `key_widths` finds state that older releases have falsified.
 
 mod calls;
 mod changes;
@@ -27,6 +28,7 @@ mod graph;
 mod group;
 mod index;
 mod join;
+mod key_widths;
 mod map;
 mod output;
 mod progress;

@@ -68,6 +68,11 @@ impl Upsert {
         format!("upsert by {} keeps {columns}", keys_text(&self.key.keys))
     }
 
+    /// Returns the input columns that make up the key.
+    pub(super) fn key_columns(&self) -> impl Iterator<Item = usize> {
+        self.key.keys.iter().map(|(column, _)| *column)
+    }
+
     /// Applies events, of which none may end a snapshot.
     pub(super) fn apply(
         &self,

@@ -111,3 +111,8 @@ impl From<KeyError> for FoldError {
         }
     }
 }
+
+impl CorruptState {
+    /// The error for state with another fingerprint.
+    pub const OTHER_DEFINITION: CorruptState = CorruptState::Incompatible { what: "definition" };
+}

@@ -133,7 +133,7 @@ impl MetadataRow {
         };
         let time = |place| Some(number(place).cast_signed()).filter(|&time| time != i64::MIN);
         if number(0) != fingerprint {
-            return Err(CorruptState::Incompatible { what: "definition" });
+            return Err(CorruptState::OTHER_DEFINITION);
         }
         Ok(MetadataRow {
             fingerprint,

@@ -65,7 +65,7 @@ impl EngineInner {
         Ok(result)
     }
 
-    async fn audit_shards(
+    pub(super) async fn audit_shards(
         &self,
         view: &Arc<View>,
         plan: &Arc<DataflowPlan>,

@@ -21,7 +21,7 @@ use alluvium_core::ids::ViewId;
 use alluvium_core::index::IndexDefinition;
 use alluvium_core::stream::Stream;
 use alluvium_core::view::{Sharding, ViewOptions};
-use alluvium_views::dataflow::{Graph, Index, Output, Progress, SortKey};
+use alluvium_views::dataflow::{Graph, Index, Output, Progress, SortKey, StorageError, Stored};
 use alluvium_views::fingerprint::{hash, list};
 use arrow::compute::SortOptions;
 use arrow::datatypes::SchemaRef;
@@ -79,6 +79,23 @@ impl DataflowPlan {
     pub(crate) fn has_written(&self, progress: &Progress) -> bool {
         let indexes = self.graph.indexes.iter().map(|index| (&index.id, &true));
         progress.fingerprint == self.fingerprint && indexes.eq(&progress.indexes)
+    }
+
+    /// Returns true if an older release has kept the state when a table got a wider key. Blocks.
+    pub(crate) fn has_narrower_keys(&self, stored: &dyn Stored) -> Result<bool, StorageError> {
+        for (source, scan) in self.scans.iter().enumerate() {
+            let table = &self.streams[scan.stream];
+            let schema = &table.definition.schema;
+            // The fingerprint of a table's own rows has always included the types of its key.
+            if schema.is_table()
+                && schema.version() != 0
+                && text_fingerprint::of_table(table) != self.text_fingerprint
+                && self.graph.has_narrower_keys(source, stored)?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the number of shards, if this is the plan of a whole view that has shards.

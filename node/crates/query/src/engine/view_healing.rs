@@ -1,0 +1,341 @@
+//! Finds and heals the views that an `ALTER` of an older release has bound to another column.
+//!
+//! Releases up to cluster version 10 left a view's query alone when one statement gave the name of
+//! a column to another column. From then on, the query named the wrong one. The catalog shows which
+//! columns have taken over a name, but not whether a view is older than that. Its state does:
+//!
+//! 1. A view is suspect if it reads a column that got its name after another one was renamed.
+//! 2. Each view with state that depends on a suspect one is audited. State that differs from the
+//!    query was computed from another column, so the view is older than the change.
+//! 3. Ids rise with time, so the views with smaller ids are older too. All are replaced by a query
+//!    that reads the column which had the name.
+//!
+//! If that column cannot be told, the view is rebuilt, so that it at least equals its query. No
+//! other view is touched. A dataflow whose table got a wider key is healed when it is opened.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use alluvium_core::ids::{StreamId, ViewId};
+use alluvium_core::schema::StreamSchema;
+use alluvium_core::stream::StreamCatalog;
+use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
+use arrow::array::AsArray;
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Int64Type};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+
+use super::view_binding::Binder;
+use super::{Engine, EngineInner};
+use crate::error::{ErrorKind, SqlError};
+use crate::host::ViewChange;
+use crate::parser::view::HistoryLoss;
+use crate::rewrite::table_names::ident;
+
+/// A column that may have taken over the name of another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Reuse {
+    stream: StreamId,
+    /// The index of the column.
+    column: usize,
+    /// The index of the column that had the name, if that can be told.
+    former: Option<usize>,
+    /// True if the column was added after the stream was created.
+    is_added: bool,
+}
+
+/// The suspect columns that each generation reads itself.
+type Suspects = BTreeMap<ViewId, Vec<Reuse>>;
+
+/// What the state of a view says about its query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Evidence {
+    Agrees,
+    Differs,
+    /// The view has no state, or the events that it includes are gone.
+    Lacking,
+}
+
+/// The part of the engine's interface that heals views.
+pub(crate) trait HealViews {
+    fn heal_views<'a>(
+        &'a self,
+        unreadable: &'a BTreeSet<ViewId>,
+    ) -> BoxFuture<'a, Result<(), SqlError>>;
+}
+
+impl Engine {
+    /// Heals the views that an older release has bound to another column, and logs each. The folds
+    /// in `unreadable` are those whose stored groups have other types than their query.
+    ///
+    /// # Errors
+    /// Fails if a view cannot be audited or replaced at present. The call can be repeated.
+    pub fn heal_views<'a>(
+        &'a self,
+        unreadable: &'a BTreeSet<ViewId>,
+    ) -> BoxFuture<'a, Result<(), SqlError>> {
+        self.inner.heal_views(unreadable)
+    }
+}
+
+impl HealViews for EngineInner {
+    fn heal_views<'a>(
+        &'a self,
+        unreadable: &'a BTreeSet<ViewId>,
+    ) -> BoxFuture<'a, Result<(), SqlError>> {
+        self.heal_all(unreadable).boxed()
+    }
+}
+
+impl EngineInner {
+    async fn heal_all(&self, unreadable: &BTreeSet<ViewId>) -> Result<(), SqlError> {
+        self.host.catch_up().await?;
+        let (streams, views) = self.host.catalogs();
+        let binder = Binder::new(&self.compiler, Arc::clone(&streams), Arc::clone(&views));
+        // A view that is being replaced needs no healing.
+        let settled = views.values().filter(|entry| entry.next.is_none());
+        let mut settled: Vec<&View> = settled.map(|entry| entry.current.as_ref()).collect();
+        let suspects = suspects(&binder, &streams, &settled)?;
+
+        // The newest view comes first, because its evidence covers the older ones.
+        settled.sort_by_key(|view| std::cmp::Reverse(view.id));
+        let mut proven: BTreeSet<Reuse> = BTreeSet::new();
+        let mut outcome = Ok(());
+        let mut wrong: Vec<(&View, Vec<Reuse>)> = Vec::new();
+        for view in settled {
+            let reached = reached(view, &views, &suspects);
+            if reached.is_empty() {
+                continue;
+            }
+            let evidence = match self.evidence(view, unreadable).await {
+                Ok(evidence) => evidence,
+                Err(error) => {
+                    outcome = outcome.and(report(view, error));
+                    Evidence::Lacking
+                }
+            };
+            let certain = certain(&reached);
+            if evidence == Evidence::Differs {
+                proven.extend(&certain);
+            }
+            let own = suspects.get(&view.id).into_iter().flatten();
+            let misread: Vec<Reuse> =
+                own.clone().filter(|reuse| proven.contains(reuse)).copied().collect();
+            let has_former = own.clone().any(|reuse| reuse.former.is_some());
+            if !misread.is_empty() || evidence == Evidence::Differs && certain.is_empty() {
+                wrong.push((view, misread));
+            } else if evidence == Evidence::Lacking && has_former {
+                tracing::warn!(
+                    view = view.definition.name,
+                    "the view reads a column that took over the name of another; if the view is \
+                     older than that change, replace it with a query that names the right column"
+                );
+            }
+        }
+
+        // Healing a view rebuilds the dataflows above it, so it waits until all are audited.
+        for (view, misread) in wrong.into_iter().rev() {
+            if let Err(error) = self.heal(&binder, &streams, view, &misread).await {
+                outcome = outcome.and(report(view, error));
+            }
+        }
+        outcome
+    }
+
+    async fn evidence(
+        &self,
+        view: &View,
+        unreadable: &BTreeSet<ViewId>,
+    ) -> Result<Evidence, SqlError> {
+        if unreadable.contains(&view.id) {
+            return Ok(Evidence::Differs);
+        }
+        if !view.definition.has_state() {
+            return Ok(Evidence::Lacking);
+        }
+        // Only a second copy tells a dataflow's stale state from a faulty operator.
+        let name = &view.definition.name;
+        let audit = match self.compiled_view(name)?.dataflow.clone() {
+            Some(plan) if plan.shards().is_none() => self.audit_copy(view, &plan).boxed().await?,
+            Some(plan) => self.audit_shards(&Arc::new(view.clone()), &plan).boxed().await?,
+            None => self.audit(name).boxed().await?,
+        };
+        let mut evidence = Evidence::Lacking;
+        for rows in audit.collect().await? {
+            let column = |name: &str, data_type: DataType| {
+                cast(rows.column(rows.schema_ref().index_of(name)?), &data_type)
+            };
+            // Damaged state differs too, but in no group.
+            let differing = column("differing", DataType::Int64)?;
+            if differing.as_primitive::<Int64Type>().iter().any(|count| Some(0) < count) {
+                return Ok(Evidence::Differs);
+            }
+            let verdicts = column("verdict", DataType::Utf8)?;
+            if verdicts.as_string::<i32>().iter().flatten().any(|text| text.starts_with("equal")) {
+                evidence = Evidence::Agrees;
+            }
+        }
+        Ok(evidence)
+    }
+
+    /// Makes a view read the columns that had the names of `misread`. Without any, rebuilds it.
+    async fn heal(
+        &self,
+        binder: &Binder,
+        streams: &StreamCatalog,
+        view: &View,
+        misread: &[Reuse],
+    ) -> Result<(), SqlError> {
+        let name = &view.definition.name;
+        // The audits took time, in which another node or the view's owner may have acted.
+        self.host.catch_up().await?;
+        let (streams_now, views_now) = self.host.catalogs();
+        if views_now
+            .get(name)
+            .is_none_or(|entry| entry.next.is_some() || entry.current.id != view.id)
+        {
+            return Ok(());
+        }
+        let is_altered = |table: &String| {
+            let version = |all: &StreamCatalog| Some(all.get(table)?.definition.schema.version());
+            version(streams) != version(&streams_now)
+        };
+        if view.definition.reads.iter().any(is_altered) {
+            return Err(SqlError::Unavailable { reason: "its stream has just changed".into() });
+        }
+        if misread.is_empty() {
+            let known = self.compiled_view(name)?;
+            self.check_rebuild(view, &known, HistoryLoss::Refused).await?;
+            self.host.change_view(name, ViewChange::Rebuild).await?;
+            tracing::error!(
+                view = name,
+                "rebuilding a view that differs from its query; check that the query names the \
+                 right columns, because some have taken over the names of others"
+            );
+            return Ok(());
+        }
+        let mut rebound = view.clone();
+        for stream in view.definition.reads.iter().filter_map(|table| streams.get(table)) {
+            let of_stream = misread.iter().filter(|reuse| reuse.stream == stream.id);
+            let instead: BTreeMap<usize, usize> =
+                of_stream.filter_map(|reuse| Some((reuse.column, reuse.former?))).collect();
+            if !instead.is_empty() {
+                rebound.definition.query = binder.reading_instead(&rebound, stream, &instead)?;
+            }
+        }
+        let mut definition: ViewDefinition = rebound.definition;
+        // The replacement inherits them.
+        definition.options.indexes.clear();
+        let query = definition.query.clone();
+        Box::pin(self.create_view(definition, Vec::new(), false, true, HistoryLoss::Refused))
+            .await?;
+        tracing::warn!(view = name, query, "replacing a view that ALTER bound to another column");
+        Ok(())
+    }
+}
+
+/// Returns an error that may pass, and logs any other.
+fn report(view: &View, error: SqlError) -> Result<(), SqlError> {
+    if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::ResourceExhausted) {
+        return Err(error);
+    }
+    tracing::error!(
+        view = view.definition.name,
+        %error,
+        "cannot check or heal a view that ALTER may have bound to another column"
+    );
+    Ok(())
+}
+
+fn suspects(
+    binder: &Binder,
+    streams: &StreamCatalog,
+    views: &[&View],
+) -> Result<Suspects, SqlError> {
+    let mut suspects = Suspects::new();
+    for view in views {
+        for stream in view.definition.reads.iter().filter_map(|table| streams.get(table)) {
+            let schema = &stream.definition.schema;
+            for column in 0..schema.own_columns().len() {
+                if let Some(reuse) = reuse(stream.id, schema, column)
+                    && !reads_by_first_name(view, schema, reuse)
+                    && binder.reads_column(view, stream, column)?
+                {
+                    suspects.entry(view.id).or_default().push(reuse);
+                }
+            }
+        }
+    }
+    Ok(suspects)
+}
+
+/// Returns the name with which a column was created.
+fn first_name(schema: &StreamSchema, column: usize) -> &str {
+    let stored = &schema.stored_columns()[column].name;
+    match stored.rsplit_once('#') {
+        Some((name, version)) if version.parse::<u32>().is_ok() => name,
+        Some(_) | None => stored,
+    }
+}
+
+/// Returns a column if it was added or renamed, and another column was renamed.
+fn reuse(stream: StreamId, schema: &StreamSchema, column: usize) -> Option<Reuse> {
+    let columns = schema.own_columns();
+    let own = &columns[column];
+    let stored = &schema.stored_columns()[column].name;
+    if *stored == own.name && own.options.former_names.is_empty() {
+        return None;
+    }
+    let is_renamed = |other: &usize| {
+        first_name(schema, *other) != columns[*other].name
+            || !columns[*other].options.former_names.is_empty()
+    };
+    let renamed: Vec<usize> =
+        (0..columns.len()).filter(|other| *other != column).filter(is_renamed).collect();
+    if renamed.is_empty() {
+        return None;
+    }
+    // Of the names that a column has lost to another, the catalog keeps only the first.
+    let had_name = |other: &usize| {
+        let first = first_name(schema, *other);
+        first == own.name || own.options.former_names.iter().any(|name| name == first)
+    };
+    let former = match renamed.into_iter().filter(had_name).collect::<Vec<_>>()[..] {
+        [only] => Some(only),
+        _ => None,
+    };
+    Some(Reuse { stream, column, former, is_added: first_name(schema, column) != stored })
+}
+
+/// Returns true if the query was edited to follow the column to the name that it took over.
+fn reads_by_first_name(view: &View, schema: &StreamSchema, reuse: Reuse) -> bool {
+    let Some(former) = reuse.former else { return false };
+    let taken = ident(first_name(schema, former));
+    let own = ident(first_name(schema, reuse.column));
+    taken != own && view.definition.query.contains(&format!("{taken} AS {own}"))
+}
+
+/// Returns the suspect columns on which a view's own state or query depends.
+fn reached(view: &View, views: &ViewCatalog, suspects: &Suspects) -> BTreeSet<Reuse> {
+    let mut reached = BTreeSet::new();
+    let mut seen = BTreeSet::new();
+    let mut left = vec![view];
+    while let Some(next) = left.pop() {
+        reached.extend(suspects.get(&next.id).into_iter().flatten());
+        // Only a dataflow contains the views that it reads.
+        if view.definition.options.dataflow && seen.insert(next.id) {
+            let below = next.definition.reads.iter().filter_map(|table| views.get(table));
+            left.extend(below.map(|entry| entry.current.as_ref()));
+        }
+    }
+    reached
+}
+
+/// Returns the columns that explain why a view differs from its query. If several were added, the
+/// view may be older than only some of them.
+fn certain(reached: &BTreeSet<Reuse>) -> Vec<Reuse> {
+    let known: Vec<Reuse> =
+        reached.iter().filter(|reuse| reuse.former.is_some()).copied().collect();
+    if 1 < known.iter().filter(|reuse| reuse.is_added).count() { Vec::new() } else { known }
+}
