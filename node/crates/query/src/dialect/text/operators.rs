@@ -78,6 +78,7 @@ fn type_literal(op: &BinaryOperator, literal: &mut Expr, other: &Expr, schema: &
     let Ok(wanted) = other.get_type(schema) else { return };
     let fits = match wanted {
         DataType::Boolean => !is_concat,
+        _ if wanted.is_binary() => is_concat && text.is_some_and(|text| text.starts_with("\\x")),
         _ if wanted.is_integer() || wanted.is_floating() => {
             matches!(op, Op::Plus | Op::Minus | Op::Multiply | Op::Divide | Op::Modulo)
         }
