@@ -361,8 +361,11 @@ impl EngineInner {
         let mut statement = self.parse(sql, Placeholders::Values(parameters))?;
         self.check_may_run(&statement, sql)?;
         if needs_current_catalog(&statement) {
+            // A change of the catalog waits twice as long for an election as a read does.
+            if self.host.catch_up().await.is_err() {
+                self.host.catch_up().await?;
+            }
             // The names are resolved again, since the search path may lead to other objects.
-            self.host.catch_up().await?;
             statement = self.parse(sql, Placeholders::Values(parameters))?;
         }
         match statement {
