@@ -263,10 +263,10 @@ fn policies_revocations_and_password_changes_take_effect() {
     assert_eq!(count("CREATE VIEW mine AS SELECT * FROM rides").0, 403);
     admin("DROP POLICY p ON rides");
     admin("CREATE POLICY p ON best TO reader USING (id = 2)");
-    let mut begun = [0; "HTTP/1.1 403".len()];
+    let mut begun = [0; "HTTP/1.1 200".len()];
     let mut changes = send(&node, "GET /v1/views/best/changes", Some("reader"), "*/*", "");
     changes.read_exact(&mut begun).expect("a response");
-    assert_eq!(text(&begun), "HTTP/1.1 403", "changes are not filtered");
+    assert_eq!(text(&begun), "HTTP/1.1 200", "changes are filtered");
     admin("REVOKE SELECT ON rides FROM reader");
     assert_eq!(count("SELECT id FROM rides").0, 403);
     let (_, streams) = count("SHOW STREAMS");

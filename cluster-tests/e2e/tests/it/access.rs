@@ -83,9 +83,13 @@ async fn every_call_requires_its_documented_permission() {
 async fn a_subscription_ends_when_access_is_restricted() {
     let guarded = Guarded::start().await;
     let reader = basic("reader");
-    for (takes, gives) in [
-        ("REVOKE SELECT ON best FROM reader", "GRANT SELECT ON best TO reader"),
-        ("CREATE POLICY p ON best TO reader USING (id = 2)", "DROP POLICY p ON best"),
+    for (takes, gives, afterwards) in [
+        (
+            "REVOKE SELECT ON best FROM reader",
+            "GRANT SELECT ON best TO reader",
+            Code::PermissionDenied,
+        ),
+        ("CREATE POLICY p ON best TO reader USING (id = 2)", "DROP POLICY p ON best", Code::Ok),
     ] {
         let request = tokio_stream::iter([field(1, "best")]);
         let mut parts = guarded.call(SUBSCRIBE, Some(&reader), request).await.unwrap().into_inner();
@@ -94,7 +98,7 @@ async fn a_subscription_ends_when_access_is_restricted() {
         timeout(WAIT_MAX, end_of(parts)).await.expect(takes).unwrap();
         for (call, request) in [(LOOKUP, lookup()), (SUBSCRIBE, field(1, "best"))] {
             let found = guarded.status(call, Some(&reader), vec![request]).await;
-            assert_eq!(found.code(), Code::PermissionDenied, "{call} after {takes}: {found}");
+            assert_eq!(found.code(), afterwards, "{call} after {takes}: {found}");
         }
         guarded.admin.query(gives).await.unwrap();
     }

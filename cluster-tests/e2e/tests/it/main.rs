@@ -54,6 +54,7 @@ mod recovery;
 mod released;
 mod repair;
 mod resources;
+mod row_security;
 mod schemas;
 mod sealing;
 mod shards;

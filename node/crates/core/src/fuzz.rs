@@ -84,8 +84,6 @@ fn meta_commands() -> Vec<MetaCommand> {
     let locality = vec![("zone".into(), "a".into())];
     let create =
         MetaCommand::CreateStream { definition: stream(), if_not_exists: true, created_at: at };
-    let clauses = Some(PolicyClauses { check: Some("id < 9".into()), ..PolicyClauses::default() });
-    let policy = Policy { roles: ["ann".into()].into(), condition: "id = 1".into(), clauses };
     let voters = vec![NodeId(1)];
     let orders = BTreeSet::from([Object::Table("orders".into())]);
     [
@@ -120,16 +118,20 @@ fn meta_commands() -> Vec<MetaCommand> {
             granted: Granted::Privileges(BTreeSet::from([Privilege::Select]), orders),
             to: BTreeSet::from(["ann".into()]),
         }),
-        MetaCommand::Access(AccessCommand::CreatePolicy {
-            name: "p".into(),
-            table: "orders".into(),
-            policy,
-        }),
+        policy(),
         MetaCommand::DropStream { name: "orders".into(), if_exists: true },
     ]
     .into_iter()
     .chain(foreign())
     .collect()
+}
+
+/// Returns a command that creates a policy with clauses.
+fn policy() -> MetaCommand {
+    let clauses = Some(PolicyClauses { check: Some("id < 9".into()), ..PolicyClauses::default() });
+    let policy = Policy { roles: ["ann".into()].into(), condition: "id = 1".into(), clauses };
+    let create = AccessCommand::CreatePolicy { name: "p".into(), table: "orders".into(), policy };
+    MetaCommand::Access(create)
 }
 
 /// Returns commands about foreign objects and tiered files.

@@ -164,7 +164,10 @@ impl Rights {
 
     /// Checks that the caller may take a role with `SET ROLE`.
     pub fn takes_role(&self, name: &str) -> Result<(), SqlError> {
-        if self.on_cluster(Privilege::Admin).is_err() && !self.has_role(name) {
+        // This runs for every statement, and an application's user may have thousands of roles.
+        let user = self.caller.owner().and_then(|user| self.access.roles().get(&user));
+        let is_direct = user.is_some_and(|user| user.member_of.contains(name));
+        if !is_direct && !self.has_role(name) && self.on_cluster(Privilege::Admin).is_err() {
             let reason = format!("permission denied to set role \"{name}\": you are not a member");
             return Err(SqlError::Denied { reason });
         }

@@ -60,8 +60,8 @@ pub const KAFKA: u32 = 10;
 /// rule of the releases before [`KEEPS_HISTORY`].
 pub const RETENTION_EXEMPTIONS: u32 = 11;
 
-/// From this version on, policies have the clauses of PostgreSQL's, and the right to add rows can be
-/// granted apart from the rights to replace and delete them.
+/// From this version on, policies have the clauses of PostgreSQL's, and the right to add rows can
+/// be granted apart from the rights to replace and delete them.
 pub const ROW_SECURITY: u32 = 11;
 
 /// From this version on, a request for a shard names its plan by the fingerprint of the graph.

@@ -142,8 +142,8 @@ impl Query for QueryService {
         });
         let responses = ReceiverStream::new(responses)
             .map(|part| part.map(convert::subscribe_response).map_err(status::view_status));
-        let responses = responses
-            .take_until(async move { node.revoked(&requester.caller, &view, &allowed).await });
+        let responses =
+            responses.take_until(async move { node.revoked(&requester, &view, &allowed).await });
         Ok(Response::new(Box::pin(responses)))
     }
 }

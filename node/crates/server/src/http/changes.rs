@@ -88,9 +88,8 @@ pub async fn changes(
     let rest = ReceiverStream::new(received).map(move |part| event(part, &keys, &condition));
     let events = futures::stream::once(async move { begun }).chain(rest);
     let node = node.clone();
-    let events = events.take_until(async move {
-        node.ends_subscription(&requester.caller, &name, &allowed).await
-    });
+    let events =
+        events.take_until(async move { node.ends_subscription(&requester, &name, &allowed).await });
     let events = Sse::new(events.map(Ok::<Event, Infallible>));
     let events = events.keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL));
     Ok(([(header::CACHE_CONTROL, "no-store")], events).into_response())

@@ -111,10 +111,12 @@ impl HandedOver {
 impl Settlement {
     async fn settle(self, pending: PendingAppend) -> Result<AppendAck, AppendError> {
         let mut ack = pending.acknowledged(None).await?;
-        let appended = ack.partitions.iter().filter(|part| !part.duplicate);
-        let firsts =
-            Vec::from_iter(appended.filter_map(|part| Some((part.partition, part.offsets?.0))));
-        match self.engine.settle_events(&self.table, self.checked, &firsts).await {
+        let appended = Vec::from_iter(
+            ack.partitions
+                .iter()
+                .filter_map(|part| part.offsets.map(|(first, end)| (part.partition, first..end))),
+        );
+        match self.engine.settle_events(&self.table, self.checked, &appended).await {
             Ok(written) => ack.frontier.merge(&written),
             Err(SqlError::Denied { reason }) => {
                 let reason = format!(

@@ -181,20 +181,28 @@ impl Node {
         Ok(VisibleRows { allowed, filter: filter.map(Arc::new) })
     }
 
+    /// Checks that a subscriber's user is still a member of the role that it has set, if any.
+    pub(crate) fn check_role(&self, by: &ClientContext) -> Result<(), SqlError> {
+        match by.settings.session.values().role().filter(|_| self.guard.is_required()) {
+            Some(role) => self.guard.rights(&by.user()).takes_role(role),
+            None => Ok(()),
+        }
+    }
+
     /// Completes when a subscriber loses the right to read a view, or its policies stop being those
     /// that gave it `allowed`.
-    pub async fn revoked(&self, caller: &Caller, view: &str, allowed: &RowsVisible) {
-        if *caller == Caller::Unrestricted {
+    pub async fn revoked(&self, by: &ClientContext, view: &str, allowed: &RowsVisible) {
+        if by.caller == Caller::Unrestricted {
             return std::future::pending().await;
         }
         let is_unchanged = |rights: Rights| rights.sees(view) && rights.rows(view) == *allowed;
-        while is_unchanged(self.guard.rights(caller)) {
+        while is_unchanged(self.guard.rights(&by.caller)) && self.check_role(by).is_ok() {
             tokio::time::sleep(REVOKED_POLL).await;
         }
     }
 
     /// Completes when the node shuts down, which waits for that, or [`Node::revoked`] completes.
-    pub async fn ends_subscription(&self, caller: &Caller, view: &str, allowed: &RowsVisible) {
+    pub async fn ends_subscription(&self, by: &ClientContext, view: &str, allowed: &RowsVisible) {
         let stopping = async {
             while !self.is_stopping() {
                 tokio::time::sleep(STOPPING_POLL).await;
@@ -202,7 +210,7 @@ impl Node {
         };
         tokio::select! {
             () = stopping => {}
-            () = self.revoked(caller, view, allowed) => {}
+            () = self.revoked(by, view, allowed) => {}
         }
     }
 

@@ -101,7 +101,7 @@ pub struct Missed {
 
 struct Follower {
     node: Arc<Node>,
-    caller: Caller,
+    by: ClientContext,
     schema: SchemaRef,
     condition: Option<Arc<dyn Evaluate>>,
     /// By partition number.
@@ -166,7 +166,7 @@ pub async fn subscribe(
     let (sender, messages) = mpsc::channel(1);
     let mut follower = Follower {
         node: Arc::clone(node),
-        caller: by.caller.clone(),
+        by: by.clone(),
         schema: Arc::clone(&schema),
         condition,
         readers: served.stream.partitions().map(reader).collect(),
@@ -238,11 +238,9 @@ impl Follower {
             return Err(SqlError::Unavailable { reason: "the node is stopping".into() });
         }
         self.reached.stream.clone_from(&self.readers[0].present()?.stream.definition.name);
-        Ok(self
-            .node
-            .guard
-            .rights(&self.caller)
-            .on_table(Privilege::Select, &self.reached.stream)?)
+        self.node.check_role(&self.by)?;
+        let rights = self.node.guard.rights(&self.by.caller);
+        Ok(rights.on_table(Privilege::Select, &self.reached.stream)?)
     }
 
     /// Reads each partition once, and then waits if there was nothing.

@@ -2,10 +2,11 @@
 //!
 //! An event of a table replaces or deletes the row with its key, whatever that row is. For a
 //! restricted caller the rows are therefore read first, and each event is made conditional on the
-//! version that was checked. An event that meets another writer's is checked and written again, like
-//! a row of a statement.
+//! version that was checked. An event that meets another writer's is checked and written again,
+//! like a row of a statement.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, PartitionNumber};
@@ -26,6 +27,7 @@ use crate::engine::stored::Found;
 use crate::engine::{Engine, EngineInner};
 use crate::error::SqlError;
 use crate::host::Freshness;
+use crate::integers::to_i64;
 use crate::views::dataflow::tables::event_columns;
 
 /// A version that no row has. An event that replaces it has no effect.
@@ -41,6 +43,8 @@ pub struct CheckedEvents {
     pub events: RecordBatch,
     /// The frontier at which the rows of a table were read.
     read_at: Frontier,
+    /// For the last event of each key, the version of its row there. Others have [`NO_VERSION`].
+    versions: Vec<i64>,
 }
 
 /// One event of a table, and the stored row with its key.
@@ -63,7 +67,7 @@ pub(crate) trait GuardAppends {
         &'a self,
         table: &'a Arc<Stream>,
         checked: CheckedEvents,
-        firsts: &'a [(PartitionNumber, Offset)],
+        appended: &'a [(PartitionNumber, Range<Offset>)],
     ) -> BoxFuture<'a, Result<Frontier, SqlError>>;
 }
 
@@ -82,8 +86,8 @@ impl Engine {
         self.inner.check_events(stream, events, skipped)
     }
 
-    /// Writes those checked events of a table again that had no effect. `firsts` has the offset at
-    /// which each partition appended its share. Returns the frontier after all writes.
+    /// Writes those checked events of a table again that had no effect. `appended` has the offsets
+    /// of each partition's share. Returns the frontier after those writes.
     ///
     /// # Errors
     /// Fails if another writer has stored a row that the caller may not change, or the outcome
@@ -92,9 +96,9 @@ impl Engine {
         &'a self,
         table: &'a Arc<Stream>,
         checked: CheckedEvents,
-        firsts: &'a [(PartitionNumber, Offset)],
+        appended: &'a [(PartitionNumber, Range<Offset>)],
     ) -> BoxFuture<'a, Result<Frontier, SqlError>> {
-        self.inner.settle_events(table, checked, firsts)
+        self.inner.settle_events(table, checked, appended)
     }
 }
 
@@ -110,7 +114,7 @@ impl GuardAppends for EngineInner {
                 return self.check_table_events(stream, &events, skipped).await;
             }
             self.check_new_rows(stream, RowCommand::Insert, &events).await?;
-            Ok(CheckedEvents { events, read_at: Frontier::default() })
+            Ok(CheckedEvents { events, read_at: Frontier::default(), versions: Vec::new() })
         }
         .boxed()
     }
@@ -118,22 +122,13 @@ impl GuardAppends for EngineInner {
     fn settle_events<'a>(
         &'a self,
         table: &'a Arc<Stream>,
-        CheckedEvents { mut events, read_at }: CheckedEvents,
-        firsts: &'a [(PartitionNumber, Offset)],
+        checked: CheckedEvents,
+        appended: &'a [(PartitionNumber, Range<Offset>)],
     ) -> BoxFuture<'a, Result<Frontier, SqlError>> {
         async move {
+            let mut applied = self.outcomes(table, &checked, appended).await?;
+            let mut events = checked.events;
             let mut written = Frontier::default();
-            let mut applied = vec![true; events.num_rows()];
-            let partitions = partitions_of(&table.definition, &events, 0);
-            for &(partition, first) in firsts {
-                let own = (0..).zip(&partitions).filter(|(_, own)| **own == partition);
-                let rows = Vec::from_iter(own.map(|(row, _)| row));
-                let offsets = Vec::from_iter((first.0..).take(rows.len()).map(Offset));
-                let part = Part { partition, rows: &rows, offsets: &offsets };
-                for row in self.superseded_rows(table, &events, part, &read_at).await? {
-                    applied[row] = false;
-                }
-            }
             for _ in 0..ROUNDS_MAX {
                 if !applied.contains(&false) {
                     return Ok(written);
@@ -151,6 +146,40 @@ impl GuardAppends for EngineInner {
 }
 
 impl EngineInner {
+    /// Returns false for each appended event that had no effect, and should have had one.
+    async fn outcomes(
+        &self,
+        table: &Arc<Stream>,
+        CheckedEvents { events, read_at, versions }: &CheckedEvents,
+        appended: &[(PartitionNumber, Range<Offset>)],
+    ) -> Result<Vec<bool>, SqlError> {
+        let mut applied = vec![true; events.num_rows()];
+        let partitions = partitions_of(&table.definition, events, 0);
+        for (partition, range) in appended {
+            let own = (0..).zip(&partitions).filter(|(_, own)| *own == partition);
+            let rows: Vec<u64> = own.map(|(row, _)| row).collect();
+            let offsets = Vec::from_iter((range.start.0..range.end.0).map(Offset));
+            if rows.len() != offsets.len() {
+                // The producer has used this sequence for another batch.
+                continue;
+            }
+            if range.start < read_at.0.get(partition).copied().unwrap_or_default() {
+                // The batch was sent before, and its sender may not have seen the end. A row that
+                // is older than its event shows that the event had no effect.
+                for (row, offset) in rows.iter().zip(offsets) {
+                    let row = *row as usize;
+                    applied[row] = !(0..to_i64(offset)).contains(&versions[row]);
+                }
+                continue;
+            }
+            let part = Part { partition: *partition, rows: &rows, offsets: &offsets };
+            for row in self.superseded_rows(table, events, part, read_at).await? {
+                applied[row] = false;
+            }
+        }
+        Ok(applied)
+    }
+
     async fn check_table_events(
         &self,
         table: &Arc<Stream>,
@@ -172,11 +201,11 @@ impl EngineInner {
         let mut writes = Vec::new();
         let mut lasts = HashMap::new();
         for (event, (key, deletes)) in keys.iter().zip(deletes).enumerate() {
+            let stored = stored_rows.get(key).copied();
+            let is_repeated = lasts.insert(key, (event, stored)).is_some();
             if skipped.contains(&partitions[event]) {
                 continue;
             }
-            let stored = stored_rows.get(key).copied();
-            let is_repeated = lasts.insert(key, (event, stored)).is_some();
             let command = if deletes == Some(true) {
                 RowCommand::Delete
             } else if is_repeated || stored.is_some() {
@@ -189,16 +218,20 @@ impl EngineInner {
         self.check_writes(table, &writes, events, &stored).await?;
 
         // Name the version that each event was checked against.
-        let versions = stored[OFFSET].as_primitive::<Int64Type>();
-        let mut replaces = vec![NO_VERSION; events.num_rows()];
+        let offsets = stored[OFFSET].as_primitive::<Int64Type>();
+        let mut versions = vec![NO_VERSION; events.num_rows()];
         for (event, stored) in lasts.into_values() {
-            replaces[event] = stored.map_or(NO_ROW, |row| versions.value(row as usize));
+            versions[event] = stored.map_or(NO_ROW, |row| offsets.value(row as usize));
         }
+        let replaces = versions.iter().zip(&partitions).map(|(version, partition)| {
+            if skipped.contains(partition) { NO_VERSION } else { *version }
+        });
         let mut columns = events.columns().to_vec();
-        columns[event_columns(table).replaces] = Arc::new(Int64Array::from(replaces));
+        columns[event_columns(table).replaces] = Arc::new(Int64Array::from_iter_values(replaces));
         Ok(CheckedEvents {
             events: RecordBatch::try_new(events.schema(), columns)?,
             read_at: frontiers.remove(&table.id).unwrap_or_default(),
+            versions,
         })
     }
 

@@ -121,7 +121,7 @@ async fn of_view(
     let (rows, batches) = mpsc::channel(1);
     let (columns, running) = (schema.clone(), node.clone());
     node.query_runtime.spawn(async move {
-        let ends = running.ends_subscription(&requester.caller, &view, &allowed);
+        let ends = running.ends_subscription(&requester, &view, &allowed);
         let error = tokio::select! {
             () = rows.closed() => return,
             Err(error) = forward(&mut messages, &columns, &rows) => error,

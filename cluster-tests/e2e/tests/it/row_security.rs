@@ -1,0 +1,45 @@
+//! Row policies and write privileges, compared with PostgreSQL and through every protocol.
+//!
+//! The tests are in the Python package `row_security/`, which starts the servers.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use cluster_e2e::node::binary;
+use cluster_e2e::{paths, process_group};
+use tokio::process::Command;
+
+use crate::clients::{NO_PYTHON, python};
+use crate::differential::has_postgres_server;
+use crate::skip;
+
+/// Timeout for one module.
+const RUN_MAX: Duration = Duration::from_secs(300);
+
+async fn run(module: &str) -> Result<()> {
+    let Some(python) = python() else {
+        skip(NO_PYTHON);
+        return Ok(());
+    };
+    let mut command = Command::new(python);
+    command.current_dir(paths::package_dir()).env("ALLUVIUM_BIN", std::path::absolute(binary()?)?);
+    command.env("PYTHONPATH", paths::repository_dir().join("proto/python/src"));
+    command.args(["-m", "unittest", &format!("row_security.{module}")]);
+    let (status, output) = process_group::run(&mut command, RUN_MAX).await?;
+    ensure!(status.success(), "{status}\n{output}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn statements_under_policies_agree_with_postgres() -> Result<()> {
+    if !has_postgres_server() {
+        skip("PostgreSQL is missing; `cargo xtask test` installs it");
+        return Ok(());
+    }
+    run("test_statements").await
+}
+
+#[tokio::test]
+async fn policies_hold_without_sql() -> Result<()> {
+    run("test_protocols").await
+}
