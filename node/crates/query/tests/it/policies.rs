@@ -11,7 +11,8 @@ use alluvium_core::meta::{Meta, MetaCommand};
 use alluvium_core::replica::Machine;
 use alluvium_core::stream::StreamDefinition;
 use alluvium_core::time::Time;
-use alluvium_query::host::CatalogHost;
+use alluvium_query::ErrorKind;
+use alluvium_query::host::{CatalogHost, Freshness};
 use alluvium_query::settings::{SessionSettings, SettingValues};
 
 use crate::distributed::make_partitions_remote;
@@ -44,7 +45,7 @@ async fn cards(pulled_events_max: u64) -> World {
     world
         .script(
             "CREATE STREAM events (id BIGINT, tenant TEXT, number TEXT) WITH (partitions = 3);
-            CREATE TABLE tenants (name TEXT PRIMARY KEY); INSERT INTO tenants VALUES ('a'), ('b')",
+            CREATE STREAM tenants (name TEXT); INSERT INTO tenants VALUES ('a'), ('b')",
         )
         .await;
     for first in (1..600).step_by(100) {
@@ -183,4 +184,18 @@ async fn sessions_of_one_role_share_no_plan_that_depends_on_their_settings() {
             assert_eq!(world.rows("SELECT id FROM fold WHERE id = 10").await, expected, "{tenant}");
         }
     }
+}
+
+#[tokio::test]
+async fn an_earlier_frontier_brings_no_permission_back() {
+    let mut world = cards(u64::MAX).await;
+    let before = world.host.frontier("tenants").unwrap();
+    world.csv("INSERT INTO tenants VALUES ('not a')").await;
+    let after = world.host.frontier("tenants").unwrap();
+    restrict(&world, "'not ' || tenant NOT IN (SELECT name FROM tenants)");
+    log_in(&mut world, "a");
+    let sql = "SELECT DISTINCT tenant FROM events";
+    assert_eq!(world.as_of(sql, "tenants", &after).await, "tenant\nb\n");
+    let earlier = Freshness::AsOf(vec![(world.stream_id("tenants"), before)]);
+    assert_eq!(world.try_csv(sql, earlier).await.unwrap_err().kind(), ErrorKind::OutOfRange);
 }

@@ -20,11 +20,13 @@ use datafusion::datasource::TableProvider;
 
 use self::condition::Condition;
 use self::writes::CHANGEABLE;
+use super::dataflows::ends;
 use super::{EngineInner, Pinned};
 use crate::barrier;
 use crate::catalog::{Tables, table_of};
 use crate::dialect::planned_table::PlannedTable;
 use crate::error::SqlError;
+use crate::host::Freshness;
 use crate::rewrite::hidden_columns;
 use crate::rights::Rights;
 use crate::scan::table::HiddenColumns;
@@ -103,6 +105,7 @@ impl EngineInner {
         if read.is_empty() && changed.is_none() {
             return Ok(());
         }
+        self.check_frontiers(pinned).await?;
         let whole = public.clone();
         for condition in read {
             let rows = self.restricted(pinned, hidden, condition, &whole, public).await?;
@@ -111,6 +114,26 @@ impl EngineInner {
         if let Some(condition) = changed {
             let rows = self.restricted(pinned, hidden, condition, &whole, public).await?;
             target.insert(CHANGEABLE.into(), rows);
+        }
+        Ok(())
+    }
+
+    /// Refuses an earlier frontier of a stream that a policy reads. The caller could otherwise
+    /// bring back a permission that has been withdrawn.
+    async fn check_frontiers(&self, pinned: &Pinned) -> Result<(), SqlError> {
+        let Freshness::AsOf(chosen) = &pinned.freshness else { return Ok(()) };
+        let conditions = pinned.policies.read.iter().chain(&pinned.policies.changed);
+        let reads = Vec::from_iter(conditions.flat_map(|condition| condition.reads.clone()));
+        let current = self.for_policies().pin(&reads, &Freshness::Linearizable).await?;
+        for (stream, pins) in &current.pins {
+            if chosen.iter().any(|(id, frontier)| *id == stream.id && *frontier != ends(pins)) {
+                let reason = format!(
+                    "a row policy reads \"{}\", which has changed since that frontier; read it \
+                     without a frontier",
+                    stream.definition.name
+                );
+                return Err(SqlError::OutOfRange { reason });
+            }
         }
         Ok(())
     }
