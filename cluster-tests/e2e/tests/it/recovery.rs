@@ -95,10 +95,10 @@ async fn a_survivor_forgets_the_rows_of_partitions_that_it_lacks() -> Result<()>
 
     let node = recovered(cluster.node(0).data_dir()).await?;
     let client = node.client().await?;
-    let kept = "SELECT sum(end_offset)::bigint FROM system.partitions WHERE stream = 't'";
-    let kept = number(&client, kept).await?;
-    assert!(kept < 300, "the survivor had every partition");
     insert_era(&client, 2, 1_000, 600).await?;
+    let events = "SELECT sum(end_offset)::bigint FROM system.partitions WHERE stream = 't'";
+    let kept = number(&client, events).await? - 600;
+    assert!(kept < 300, "the survivor had every partition");
     assert_era(&client, 1, kept).await?;
     assert_era(&client, 2, 600).await?;
 
