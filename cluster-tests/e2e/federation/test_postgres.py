@@ -107,6 +107,8 @@ BY_TEXT = [
     ("email", "SELECT count(DISTINCT email) FROM {}"),
     ("email", "SELECT id FROM {} WHERE email LIKE 'a%'"),
     ("email", "SELECT a.id FROM {0} a JOIN {0} b USING (email) JOIN copied c ON c.name = a.email"),
+    ("email", "SELECT id FROM {} WHERE email ~ '^a'"),
+    ("email", "SELECT id FROM {} WHERE email = ANY (ARRAY['ann@x'])"),
     ("span", "SELECT id FROM {} ORDER BY span"),
     ("span", "SELECT id FROM {} WHERE span = '[9,9]'"),
 ]

@@ -202,17 +202,20 @@ fn operands_of_node(node: &LogicalPlan) -> Vec<(Need, &Expr)> {
 fn operands<'a>(node: &LogicalPlan, expr: &'a Expr) -> Vec<(Need, &'a Expr)> {
     let arguments = |function: &str, is_distinct: bool, arguments: &'a [Expr]| match function {
         _ if ORDERING_FUNCTIONS.contains(&function) => needing(Need::Order, arguments),
-        "nullif" => needing(Need::Equality, arguments),
-        _ if is_distinct => needing(Need::Grouping, arguments),
+        "array_has" | "array_position" | "nullif" => needing(Need::Equality, arguments),
+        // `citext` also ignores case in searches.
+        "replace" | "split_part" | "strpos" | "translate" => needing(Need::Grouping, arguments),
+        _ if is_distinct || function.contains("regexp_") => needing(Need::Grouping, arguments),
         _ => Vec::new(),
     };
     match expr {
         Expr::BinaryExpr(BinaryExpr { left, op, right }) => match need_of(*op) {
             Some(Need::Order) => needing(Need::Order, [&**left, &**right]),
             Some(Need::Equality | Need::Grouping) => equated(node, left, right),
-            // `citext` also ignores case in patterns.
-            None if op.is_numerical_operators() || *op == Operator::StringConcat => Vec::new(),
-            None => needing(Need::Grouping, [&**left]),
+            None if matches!(op, Operator::RegexMatch | Operator::RegexNotMatch) => {
+                needing(Need::Grouping, [&**left])
+            }
+            None => Vec::new(),
         },
         Expr::Between(test) => needing(Need::Order, [&*test.expr, &*test.low, &*test.high]),
         Expr::InList(test) => needing(Need::Equality, test.list.iter().chain([&*test.expr])),

@@ -9,7 +9,7 @@ use std::hash::BuildHasher;
 
 use alluvium_connectors::postgres::{Connection, Target};
 use alluvium_formats::wire::decode_batches;
-use arrow::array::{AsArray, RecordBatch, UInt64Array};
+use arrow::array::{ArrayRef, AsArray, RecordBatch, UInt64Array};
 use arrow::compute::{concat_batches, take_record_batch};
 use arrow::datatypes::Schema;
 use arrow::row::{RowConverter, Rows, SortField};
@@ -127,9 +127,13 @@ impl<'a> Mirror<'a> {
         let keys = keys_of(target, &without_kind(changes)?)?;
         // By key, the last change and the number of rows gained.
         let mut last: HashMap<&[u8], (usize, i64)> = HashMap::new();
-        for (at, key) in keys.iter().enumerate() {
-            let entry = last.entry(key.data()).or_default();
-            *entry = (at, entry.1 + if is_upsert(changes, at) { 1 } else { -1 });
+        let steps = match groups {
+            Some(_) => (0..changes.num_rows()).map(|at| (at, 0)).collect(),
+            None => net_changes(changes)?,
+        };
+        for (at, gained) in steps {
+            let entry = last.entry(keys.row(at).data()).or_default();
+            *entry = (at, entry.1 + gained);
         }
         let mut deleted = Vec::new();
         let mut upserted = Vec::new();
@@ -156,6 +160,25 @@ impl<'a> Mirror<'a> {
     }
 }
 
+/// Returns a change for each row that is gained or lost in all, with the number of copies gained.
+/// Losses come first, so that the last change to a key is the row that stays.
+fn net_changes(changes: &RecordBatch) -> Result<Vec<(usize, i64)>> {
+    let rows = encoded(without_kind(changes)?.columns())?;
+    let mut counts: HashMap<&[u8], i64> = HashMap::new();
+    for (at, row) in rows.iter().enumerate() {
+        *counts.entry(row.data()).or_default() += if is_upsert(changes, at) { 1 } else { -1 };
+    }
+    let mut net = Vec::new();
+    for (at, row) in rows.iter().enumerate() {
+        let Some(count) = counts.get_mut(row.data()) else { continue };
+        if *count != 0 && (0 < *count) == is_upsert(changes, at) {
+            net.push((at, std::mem::take(count)));
+        }
+    }
+    net.sort_by_key(|(_, count)| *count);
+    Ok(net)
+}
+
 /// Notes whether a fold has a group after a change, and returns the number of groups gained.
 fn track(groups: &mut HashSet<u64>, key: &[u8], stays: bool) -> i64 {
     let hash = groups.hasher().hash_one(key);
@@ -164,9 +187,12 @@ fn track(groups: &mut HashSet<u64>, key: &[u8], stays: bool) -> i64 {
 
 /// Encodes the values that rows have in the table's primary key.
 fn keys_of(target: &Target, rows: &RecordBatch) -> Result<Rows> {
-    let key: Vec<_> = target.key.iter().map(|at| rows.column(*at).clone()).collect();
-    let fields = key.iter().map(|values| SortField::new(values.data_type().clone()));
-    Ok(RowConverter::new(fields.collect())?.convert_columns(&key)?)
+    encoded(rows.project(&target.key)?.columns())
+}
+
+fn encoded(columns: &[ArrayRef]) -> Result<Rows> {
+    let fields = columns.iter().map(|values| SortField::new(values.data_type().clone()));
+    Ok(RowConverter::new(fields.collect())?.convert_columns(columns)?)
 }
 
 /// Checks that the table's key is that of a fold's groups, which is all that a removal has.
@@ -201,4 +227,23 @@ fn rows_of(changes: &RecordBatch, rows: impl IntoIterator<Item = usize>) -> Resu
 
 fn without_kind(changes: &RecordBatch) -> Result<RecordBatch> {
     Ok(changes.project(&Vec::from_iter(1..changes.num_columns()))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use arrow::array::StringArray;
+
+    use super::*;
+    use crate::view::changes::REMOVE;
+
+    #[test]
+    fn the_row_that_stays_is_the_last_change_whatever_their_order() {
+        let kinds = StringArray::from(vec![UPSERT, UPSERT, REMOVE, REMOVE]);
+        let rows = StringArray::from(vec!["new", "passing", "old", "passing"]);
+        let columns: [(&str, ArrayRef); 2] = [("kind", Arc::new(kinds)), ("row", Arc::new(rows))];
+        let changes = RecordBatch::try_from_iter(columns).unwrap();
+        assert_eq!(net_changes(&changes).unwrap(), [(2, -1), (0, 1)]);
+    }
 }
