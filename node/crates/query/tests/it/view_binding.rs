@@ -24,7 +24,7 @@ const VIEWS: [&str; 11] = [
     "CREATE VIEW v AS SELECT b FROM s WHERE a NOT IN (SELECT a + 1 FROM s)",
     "CREATE VIEW v AS SELECT b FROM s WHERE EXISTS (SELECT 1 WHERE s.a > 1)",
     "CREATE VIEW v AS SELECT l.n FROM s, LATERAL (SELECT s.a - s.b AS n) AS l",
-    "CREATE VIEW v AS WITH q (i, j) AS (SELECT * FROM s) SELECT j FROM q",
+    "CREATE VIEW v AS WITH q (i, j, k, l) AS (SELECT * FROM s) SELECT j FROM q",
 ];
 
 const ACTIONS: [&str; 6] = [
@@ -111,6 +111,7 @@ async fn a_view_that_uses_a_column_by_its_position_is_not_moved_to_another() {
     world
         .script(&format!("CREATE {STREAM}; INSERT INTO s VALUES (1, 2, 3, 4); {}", VIEWS[10]))
         .await;
-    world.assert_fails("ALTER STREAM s DROP id", InvalidArgument, "would read other columns").await;
+    let shift = "ALTER STREAM s DROP id, ADD n INTEGER";
+    world.assert_fails(shift, InvalidArgument, "would break view \"v\"").await;
     assert_eq!(world.rows("TABLE v").await, "2\n");
 }
