@@ -10,8 +10,9 @@
 //! 3. Ids rise with time, so the views with smaller ids are older too. All are replaced by a query
 //!    that reads the column which had the name.
 //!
-//! If that column cannot be told, the view is rebuilt, so that it at least equals its query. No
-//! other view is touched. A dataflow whose table got a wider key is healed when it is opened.
+//! If that column cannot be told, the view is rebuilt, so that it at least equals its query. The
+//! remaining suspects are only logged. A dataflow whose table got a wider key is healed when it is
+//! opened.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,8 +22,7 @@ use alluvium_core::schema::StreamSchema;
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use arrow::array::AsArray;
-use arrow::compute::cast;
-use arrow::datatypes::{DataType, Int64Type};
+use arrow::datatypes::Int64Type;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
@@ -47,15 +47,6 @@ struct Reuse {
 
 /// The suspect columns that each generation reads itself.
 type Suspects = BTreeMap<ViewId, Vec<Reuse>>;
-
-/// What the state of a view says about its query.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Evidence {
-    Agrees,
-    Differs,
-    /// The view has no state, or the events that it includes are gone.
-    Lacking,
-}
 
 /// The part of the engine's interface that heals views.
 pub(crate) trait HealViews {
@@ -108,24 +99,24 @@ impl EngineInner {
             if reached.is_empty() {
                 continue;
             }
-            let evidence = match self.evidence(view, unreadable).await {
-                Ok(evidence) => evidence,
+            let differs = match self.differs(view, unreadable).await {
+                Ok(differs) => differs,
                 Err(error) => {
                     outcome = outcome.and(report(view, error));
-                    Evidence::Lacking
+                    false
                 }
             };
             let certain = certain(&reached);
-            if evidence == Evidence::Differs {
+            if differs {
                 proven.extend(&certain);
             }
             let own = suspects.get(&view.id).into_iter().flatten();
             let misread: Vec<Reuse> =
                 own.clone().filter(|reuse| proven.contains(reuse)).copied().collect();
             let has_former = own.clone().any(|reuse| reuse.former.is_some());
-            if !misread.is_empty() || evidence == Evidence::Differs && certain.is_empty() {
+            if !misread.is_empty() || differs && certain.is_empty() {
                 wrong.push((view, misread));
-            } else if evidence == Evidence::Lacking && has_former {
+            } else if has_former {
                 tracing::warn!(
                     view = view.definition.name,
                     "the view reads a column that took over the name of another; if the view is \
@@ -143,16 +134,13 @@ impl EngineInner {
         outcome
     }
 
-    async fn evidence(
-        &self,
-        view: &View,
-        unreadable: &BTreeSet<ViewId>,
-    ) -> Result<Evidence, SqlError> {
+    /// Returns true if the state of a view is known to differ from its query.
+    async fn differs(&self, view: &View, unreadable: &BTreeSet<ViewId>) -> Result<bool, SqlError> {
         if unreadable.contains(&view.id) {
-            return Ok(Evidence::Differs);
+            return Ok(true);
         }
         if !view.definition.has_state() {
-            return Ok(Evidence::Lacking);
+            return Ok(false);
         }
         // Only a second copy tells a dataflow's stale state from a faulty operator.
         let name = &view.definition.name;
@@ -161,22 +149,14 @@ impl EngineInner {
             Some(plan) => self.audit_shards(&Arc::new(view.clone()), &plan).boxed().await?,
             None => self.audit(name).boxed().await?,
         };
-        let mut evidence = Evidence::Lacking;
         for rows in audit.collect().await? {
-            let column = |name: &str, data_type: DataType| {
-                cast(rows.column(rows.schema_ref().index_of(name)?), &data_type)
-            };
-            // Damaged state differs too, but in no group.
-            let differing = column("differing", DataType::Int64)?;
+            // The verdict on a damaged fold is "differs" too, but no group of it differs.
+            let differing = rows.column(rows.schema_ref().index_of("differing")?);
             if differing.as_primitive::<Int64Type>().iter().any(|count| Some(0) < count) {
-                return Ok(Evidence::Differs);
-            }
-            let verdicts = column("verdict", DataType::Utf8)?;
-            if verdicts.as_string::<i32>().iter().flatten().any(|text| text.starts_with("equal")) {
-                evidence = Evidence::Agrees;
+                return Ok(true);
             }
         }
-        Ok(evidence)
+        Ok(false)
     }
 
     /// Makes a view read the columns that had the names of `misread`. Without any, rebuilds it.
@@ -230,7 +210,12 @@ impl EngineInner {
         let query = definition.query.clone();
         Box::pin(self.create_view(definition, Vec::new(), false, true, HistoryLoss::Refused))
             .await?;
-        tracing::warn!(view = name, query, "replacing a view that ALTER bound to another column");
+        tracing::warn!(
+            view = name,
+            query,
+            former_query = view.definition.query,
+            "replacing a view that ALTER bound to another column"
+        );
         Ok(())
     }
 }

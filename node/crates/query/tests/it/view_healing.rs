@@ -106,14 +106,14 @@ async fn views_get_back_swapped_columns_unless_their_query_has_followed_them() {
     let world = World::new();
     let script = "CREATE STREAM s (a BIGINT, b BIGINT); INSERT INTO s VALUES (1, 100);
         CREATE VIEW followed AS SELECT b FROM (SELECT a AS b FROM s) AS s;
-        CREATE MATERIALIZED VIEW v WITH (dataflow = true) AS SELECT sum(a - b) AS n FROM s;
+        CREATE MATERIALIZED VIEW v WITH (dataflow = true) AS SELECT sum(a) AS n FROM s;
         CREATE INDEX ON v (n);
         TABLE v";
     world.script(script).await;
     let rename = |index: usize, name: &str| SchemaChange::RenameColumn(index, name.into());
     alter_as_released(&world, vec![rename(0, "x"), rename(1, "a"), rename(0, "b")], &["v"]).await;
     heal(&world).await;
-    assert_eq!(world.rows("TABLE v").await, "-99\n");
+    assert_eq!(world.rows("TABLE v").await, "1\n");
     assert_eq!(world.rows("TABLE followed").await, "100\n");
     assert_eq!(world.host.views()["v"].current.definition.options.indexes.len(), 1);
     let healed = generations(&world);
