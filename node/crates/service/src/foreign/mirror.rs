@@ -236,11 +236,10 @@ mod tests {
     use arrow::array::StringArray;
 
     use super::*;
-    use crate::view::changes::REMOVE;
 
     #[test]
     fn the_row_that_stays_is_the_last_change_whatever_their_order() {
-        let kinds = StringArray::from(vec![UPSERT, UPSERT, REMOVE, REMOVE]);
+        let kinds = StringArray::from(vec![UPSERT, UPSERT, "remove", "remove"]);
         let rows = StringArray::from(vec!["new", "passing", "old", "passing"]);
         let columns: [(&str, ArrayRef); 2] = [("kind", Arc::new(kinds)), ("row", Arc::new(rows))];
         let changes = RecordBatch::try_from_iter(columns).unwrap();
