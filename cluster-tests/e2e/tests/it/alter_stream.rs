@@ -18,6 +18,7 @@ use crate::steps::{
     WAIT_MAX, assert_refused, command, fixture_node, number, run, sealing_node, wait_for,
     wait_sealed,
 };
+use crate::stored_state::check_opened;
 
 /// The producers know only the first version of the stream. The last changes restore the names that
 /// the audit uses.
@@ -187,4 +188,18 @@ async fn a_change_rewrites_no_segment() -> Result<()> {
 async fn the_stored_form_of_an_altered_stream_stays_readable() -> Result<()> {
     let (node, _scratch) = fixture_node("altered_stream.tar.gz").await?;
     check_altered(&node.client().await?, "t").await
+}
+
+/// `fixtures/README.md` has the statements with which `6f120a5` falsified these views.
+#[tokio::test]
+async fn the_views_that_an_older_release_falsified_are_healed() -> Result<()> {
+    let (node, _scratch) = fixture_node("falsified_views.tar.gz").await?;
+    let client = node.client().await?;
+    assert_eq!(number(&client, "TABLE wider_key").await?, 20);
+    for (view, right) in [("plain", 30), ("folded", 30), ("flowing", 30), ("retyped", 5)] {
+        wait_for(&client, &format!("SELECT n::bigint FROM {view}"), right).await?;
+    }
+    assert_eq!(number(&client, "TABLE right_key").await?, 20);
+    assert_eq!(number(&client, "TABLE right_price").await?, 7777);
+    check_opened(&node, 2, &["wider_key", "folded", "flowing", "retyped"])
 }
