@@ -148,6 +148,27 @@ async fn erased_values_are_in_no_file_after_their_bounds() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_transfer_of_a_replica_keeps_no_deleted_value_once_it_has_ended() -> Result<()> {
+    let [deleted, kept] = TEXTS;
+    let mut cluster = Cluster::start_on_loopback(1, &[SEAL_AT_ONCE]).await?;
+    let client = cluster.client(0).await?;
+    let insert = format!("INSERT INTO s VALUES ('{deleted}'), ('{kept}')");
+    run(&client, &["CREATE STREAM s (note TEXT) WITH (partitions = 1)", &insert]).await?;
+    wait_sealed(&client, "s").await?;
+    cluster.add(None).await?;
+    cluster.add(None).await?;
+    cluster.wait_replicated(WAIT_MAX).await?;
+    ensure!(!holders(&cluster, deleted).is_empty(), "the search finds nothing");
+    run(&client, &[&format!("DELETE FROM s WHERE note = '{deleted}'")]).await?;
+    poll(REWRITE_TIME, async || {
+        let left = holders(&cluster, deleted);
+        ensure!(left.is_empty(), "still in {left:?}");
+        Ok(Some(()))
+    })
+    .await
+}
+
 #[tokio::test]
 async fn a_stream_is_restored_without_its_deleted_events() -> Result<()> {
     let (node, client) = sealing_node().await?;

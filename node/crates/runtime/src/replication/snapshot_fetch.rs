@@ -9,6 +9,7 @@ use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::replica::{Checkpoint, Fetch};
 use alluvium_store::{SegmentOffer, Staged, Staging, Store};
 
+use crate::peer::backup::Keep;
 use crate::peer::{PeerError, Peers};
 
 /// A checkpoint whose segments are all staged on this node.
@@ -57,6 +58,12 @@ pub async fn fetch(
     let mut staging = blocking(move || disk.stage(group, offer)).await??;
     for (segment, there) in staging.missing() {
         staging = fetch_segment(&peers, fetch.from, id, staging, segment, there).await?;
+    }
+    if files != 0 {
+        // The snapshot keeps replaced segments on the other node's disk, with any values that have
+        // been erased since. If this call fails, it expires after a minute.
+        let from = fetch.from;
+        tokio::spawn(async move { peers.keep_snapshots(from, vec![id], Keep::LetGo).await });
     }
     let staged = blocking(move || staging.finish()).await??;
     let (disk, ready, whole) = (store.clone(), staged.clone(), checkpoint.clone());
