@@ -12,6 +12,7 @@ import adbc_driver_flightsql.dbapi as flight_sql
 import alluvium_client
 import psycopg
 import pyarrow
+from confluent_kafka import KafkaError
 from event_bus.case import Broker, Case, produce
 
 PASSWORD = "a long password"
@@ -110,9 +111,9 @@ class Protocols(Case):
         login = {"security.protocol": "sasl_plaintext", "sasl.mechanism": "PLAIN"}
         login |= {"sasl.username": user, "sasl.password": PASSWORD, "enable.idempotence": False}
         [result] = produce(self.node.kafka, name, map(json.dumps, rows), **login)
-        if not isinstance(result, int):
+        if isinstance(result, KafkaError):
             self.assertEqual(result.name(), "TOPIC_AUTHORIZATION_FAILED")
-        return isinstance(result, int)
+        return not isinstance(result, KafkaError)
 
     def ways(self):
         return [

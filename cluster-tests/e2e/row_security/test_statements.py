@@ -81,7 +81,7 @@ class Statements(Case):
             server.sql(f"""DROP TABLE IF EXISTS t CASCADE;
                 CREATE TABLE t (id INT PRIMARY KEY, tenant TEXT DEFAULT {default}, number TEXT);
                 INSERT INTO t VALUES {ROWS};
-                GRANT SELECT, INSERT, UPDATE, DELETE ON t TO tenants""")
+                GRANT ALL ON t TO tenants""")
             for number, policy in enumerate(policies):
                 server.sql(f"CREATE POLICY p{number} ON t {policy}")
         self.postgres.sql("ALTER TABLE t ENABLE ROW LEVEL SECURITY")
