@@ -18,7 +18,6 @@ use crate::steps::{
     WAIT_MAX, assert_refused, command, fixture_node, number, run, sealing_node, wait_for,
     wait_sealed,
 };
-use crate::stored_state::check_opened;
 
 /// The producers know only the first version of the stream. The last changes restore the names that
 /// the audit uses.
@@ -201,5 +200,7 @@ async fn the_views_that_an_older_release_falsified_are_healed() -> Result<()> {
     }
     assert_eq!(number(&client, "TABLE right_key").await?, 20);
     assert_eq!(number(&client, "TABLE right_price").await?, 7777);
-    check_opened(&node, 2, &["wider_key", "folded", "flowing", "retyped"])
+    // Of the three copies of `accounts`, only that of `wider_key` was built again.
+    assert_eq!(node.log().matches("discarding the stored state of a dataflow").count(), 1);
+    Ok(())
 }
