@@ -129,6 +129,13 @@ class Files(Case):
         written = pyarrow.parquet.read_table("lake/new dir/é.parquet", filesystem=self.s3.files)
         self.assertEqual([tuple(row.values()) for row in written.to_pylist()], expected)
 
+    def test_intervals_return_from_parquet(self):
+        spans = "('3 mons'), ('1 day 02:30:00'), ('-00:00:00.000001'), ('0 seconds'), (NULL)"
+        rows = f"SELECT span::interval AS span FROM (VALUES {spans}) AS t (span)"
+        self.node.sql(f"COPY ({rows}) TO 'spans.parquet'")
+        found = self.node.sql("SELECT span::interval FROM read_parquet('spans.parquet')")
+        self.assertEqual(found, self.node.sql(rows))
+
     def test_a_large_file_is_uploaded_in_parts(self):
         rows = "SELECT repeat(md5(n::text), 20) AS t FROM generate_series(1, 30000) AS t(n)"
         for url in ["s3://lake/large.csv", "az://lake/large.csv"]:

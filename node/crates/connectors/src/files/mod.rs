@@ -10,6 +10,7 @@ mod footers;
 mod http;
 mod local;
 mod location;
+mod parquet_types;
 mod paths;
 mod read;
 mod store;

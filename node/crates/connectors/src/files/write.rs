@@ -13,7 +13,7 @@ use parquet::file::metadata::KeyValue;
 use parquet::file::properties::WriterProperties;
 
 use super::store::temp_failed;
-use super::{Existing, Store, attachment};
+use super::{Existing, Store, attachment, parquet_types};
 use crate::{ConnectorError, Result};
 
 /// The most rows and bytes in a row group, which a writer holds in memory.
@@ -94,6 +94,7 @@ impl Store {
                     .set_compression(Compression::ZSTD(ZstdLevel::default()))
                     .set_max_row_group_row_count(Some(GROUP_ROWS_MAX))
                     .set_max_row_group_bytes(Some(GROUP_BYTES_MAX));
+                let schema = parquet_types::file_schema(&schema);
                 let writer = ArrowWriter::try_new(file, schema, Some(properties.build()))?;
                 Encoder::Parquet(Box::new(writer))
             }
@@ -107,7 +108,7 @@ impl FileWriter {
     pub fn write(&mut self, rows: &RecordBatch) -> Result<u64> {
         let size = match &mut self.encoder {
             Encoder::Parquet(writer) => {
-                writer.write(rows)?;
+                writer.write(&parquet_types::file_rows(rows)?)?;
                 (writer.bytes_written() + writer.in_progress_size()) as u64
             }
             Encoder::Text(printer, file) => printer
