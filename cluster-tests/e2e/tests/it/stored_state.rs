@@ -11,7 +11,7 @@ pub const LOG_OPENINGS: (&str, &str) = ("ALLUVIUM_LOG", "info,alluvium::view_sta
 /// nothing only for the `rebuilt` views.
 pub fn check_opened(node: &Node, opened_min: usize, rebuilt: &[&str]) -> Result<()> {
     let log = node.log();
-    let openings = log.lines().filter(|line| line.contains("alluvium::view_state"));
+    let openings = log.lines().filter(|line| line.contains(" stored="));
     let (opened, mut built): (Vec<_>, Vec<_>) =
         openings.partition(|line| line.contains("stored=true"));
     built.retain(|line| !rebuilt.iter().any(|view| line.contains(&format!("view=\"{view}\""))));

@@ -110,9 +110,15 @@ impl Fixture {
         Ok(self.expected["data"]["audits"].as_object().context("there are no audits")?.len())
     }
 
-    /// Returns the views that an upgrade may build again.
+    /// Returns the views that have a partition without stored state.
+    pub fn stateless(&self) -> Result<Vec<&str>> {
+        array(&self.upgrade["stateless"])?.iter().map(string).collect()
+    }
+
+    /// Returns the views that an upgrade may build again, or must because they are stateless.
     pub fn rebuilt(&self) -> Result<Vec<&str>> {
-        array(&self.upgrade["rebuilt"])?.iter().map(string).collect()
+        let rebuilt = array(&self.upgrade["rebuilt"])?.iter();
+        rebuilt.chain(array(&self.upgrade["stateless"])?).map(string).collect()
     }
 
     fn clock_settings(&self) -> Settings {

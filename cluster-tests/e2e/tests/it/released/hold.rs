@@ -32,7 +32,7 @@ async fn nothing_is_migrated_until_the_hold_is_removed() -> Result<()> {
         let status = session.command(&["status"]).await?;
         ensure!(status.contains(&format!("held at {version} by fixture")), "{status}");
         stop(&mut session).await?;
-        check_opened(&session.node, fixture.view_count()?, &[])?;
+        check_opened(&session.node, fixture.view_count()?, &fixture.stateless()?)?;
         assert_eq!(format()?, RELEASED_FORMAT);
 
         let mut session = fixture.start(&folder, Vec::new()).await?;
