@@ -58,8 +58,7 @@ async fn fingerprints(world: &World, compiler: &ViewCompiler, name: &str) -> Str
 
 #[tokio::test]
 async fn fingerprints_keep_their_values() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/fingerprints.txt");
-    let cases = std::fs::read_to_string(path).unwrap();
+    let cases = std::fs::read_to_string("tests/it/fingerprints.txt").unwrap();
     let world = World::new();
     let compiler = ViewCompiler::new(&EngineOptions::new(world.dir.path().join("own"))).unwrap();
     let mut changed = Vec::new();
