@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use alluvium_core::ids::{Index, NodeId};
 use alluvium_core::meta::access::{AccessCommand, CONDITION_BYTES_MAX, Granted};
+use alluvium_core::meta::version::VIEW_BINDINGS;
 use alluvium_core::meta::{FEDERATION, Meta, MetaCommand, MetaOutcome, NotAdmitted};
 use alluvium_core::replica::Machine as _;
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
@@ -19,6 +20,7 @@ use proptest::strategy::ValueTree as _;
 use proptest::test_runner::TestRunner;
 
 use super::access::{access_commands, create};
+use super::alter::{changes_of_one_view, with_stream};
 use super::catalog::{check_names_of, meta_commands};
 use super::foreign::foreign_commands;
 use super::members::check_cluster_of;
@@ -210,6 +212,14 @@ fn every_admitted_command_applies_and_its_state_is_restored() {
         }
         check_names_of(&meta);
         check_cluster_of(&meta);
+    }
+    // These two kinds need a later version, and a view that reads two tables.
+    let mut meta = with_stream(VIEW_BINDINGS);
+    for command in changes_of_one_view(&mut meta) {
+        let entry = meta.admit(&command).unwrap();
+        kinds.insert(entry[1]);
+        meta.apply(Index(1), &entry).unwrap();
+        assert_eq!(Meta::restore(&meta.checkpoint()).as_ref(), Ok(&meta));
     }
     assert_eq!(kinds, known_kinds(), "a kind of command is never generated");
     assert!(1_000 < refused, "only {refused} commands were refused");

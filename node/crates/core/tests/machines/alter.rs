@@ -16,7 +16,7 @@ use bytes::Bytes;
 use super::access::create;
 use super::schemas::{at_version, grant, run, view};
 
-fn with_stream(version: u32) -> Meta {
+pub fn with_stream(version: u32) -> Meta {
     let mut meta = at_version(version);
     run(&mut meta, &create("s"));
     meta
@@ -106,7 +106,7 @@ fn a_change_is_outdated_by_another_change_or_a_new_view() {
 
 /// Creates the stream `s`, the view `a` of it, and the view `joined` of both. Returns a change of
 /// `s` and a rename of `a`, which were prepared at the same time.
-fn changes_of_one_view(meta: &mut Meta) -> [MetaCommand; 2] {
+pub fn changes_of_one_view(meta: &mut Meta) -> [MetaCommand; 2] {
     run(meta, &view("a", &["s"]));
     run(meta, &view("joined", &["a", "s"]));
     let former = (ViewId(2), meta.views()["joined"].current.definition.query.clone());
