@@ -35,9 +35,6 @@ impl Stepper<'_> {
         if state.progress_of(self.plan).is_none() {
             let plan = Arc::clone(self.plan);
             state = blocking(move || state.open(&plan).map(|()| state)).await??;
-            let stored = state.progress.as_ref().is_some_and(|progress| !progress.usage.is_empty());
-            let stream = self.plan.streams.first().map(|stream| stream.definition.name.as_str());
-            tracing::debug!(target: "alluvium::view_state", stream, stored, "opened a dataflow");
         }
         let progress = state.progress.clone().unwrap_or_default();
         Ok((state, progress))

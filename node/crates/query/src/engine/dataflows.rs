@@ -107,12 +107,17 @@ impl EngineInner {
         let state =
             Arc::clone(&self.dataflows()?.copy(view.id, plan.shard).state).write_owned().await;
         // An outdated plan must neither discard the state nor bring back that of a dropped view.
-        if state.progress_of(plan).is_none()
-            && !self.dataflow_of(view)?.of_shard(plan.shard)?.is_like(plan)
-        {
+        let is_open = state.progress_of(plan).is_some();
+        if !is_open && !self.dataflow_of(view)?.of_shard(plan.shard)?.is_like(plan) {
             return Err(changed(view));
         }
-        self.stepper(plan)?.open(state).await
+        let (state, progress) = self.stepper(plan)?.open(state).await?;
+        if !is_open {
+            let view = view.definition.name.as_str();
+            let stored = !progress.usage.is_empty();
+            tracing::debug!(target: "alluvium::view_state", view, stored, "opened a dataflow");
+        }
+        Ok((state, progress))
     }
 
     /// Returns a copy that includes at least the events of `pins`.
