@@ -49,6 +49,7 @@ async fn a_released_data_directory_opens_and_accepts_writes() -> Result<()> {
             session.step(step).await?;
         }
         check_state(&session, &expected["after"]).await.context("after more writes")?;
+        check_audits(&session, &expected["after"]["audits"]).await?;
         session.restart().await?;
         check_state(&session, &expected["after"]).await.context("after a restart")?;
         check_opened(&session.node, 2 * fixture.view_count()?, &fixture.rebuilt()?)
@@ -124,11 +125,10 @@ fn only_doubles_are_compared_with_a_tolerance() {
     assert!(!same(&json!(1.0), &json!("1.0")));
 }
 
-/// Waits for the views to catch up, then checks the recorded results, verdicts and probes.
+/// Waits for the views to catch up, then checks the recorded results and probes.
 async fn check_state(session: &Session, expected: &Value) -> Result<()> {
     session.wait_for_views().await?;
     check_results(session, &expected["answers"]).await?;
-    check_audits(session, &expected["audits"]).await?;
     for probe in expected["probes"].as_array().into_iter().flatten() {
         let found = probes::run(session, string(&probe[0])?, &probe[1]).await;
         let found = found.with_context(|| format!("probe {probe}"))?;

@@ -77,9 +77,10 @@ async fn cli() -> Result<Names> {
                 names.extend(flags.map(|flag| format!("{command} {flag}")));
             }
         }
-        for rest in help.split("[alias:").skip(1) {
-            let flag = rest.trim_start().split(']').next().unwrap_or_default();
-            names.insert(format!("{command} {flag}"));
+        for rest in help.split("[alias").skip(1) {
+            let words = rest.split(']').next().unwrap_or_default().split([' ', ',', '\n']);
+            let flags = words.filter(|word| word.starts_with('-'));
+            names.extend(flags.map(|flag| format!("{command} {flag}")));
         }
         for rest in help.split("[env:").skip(1) {
             let variable = rest.trim_start().split(['=', ']']).next().unwrap_or_default();
