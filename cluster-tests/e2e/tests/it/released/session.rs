@@ -79,7 +79,7 @@ impl Session {
     /// Carries out one of the `statements` of `expected.json`.
     pub async fn step(&self, step: &Value) -> Result<()> {
         if let Some(stream) = step["append"].as_str() {
-            let rows: String = array(&step["rows"])?.iter().map(|row| format!("{row}\n")).collect();
+            let rows: String = array(&step["rows"])?.iter().map(json_line).collect();
             let route = format!("POST /v1/streams/{stream}/events");
             let headers = ["content-type: application/x-ndjson".to_owned()];
             self.http(&route, &credentials("admin")?, &headers, &rows).await?.json().map(drop)
@@ -202,6 +202,13 @@ impl Session {
         socket.write_all(request.as_bytes()).await?;
         Ok(socket)
     }
+}
+
+/// Formats a flat object with the spaces of the recording, which a dead letter preserves.
+fn json_line(row: &Value) -> String {
+    let fields = row.as_object().into_iter().flatten();
+    let fields: Vec<String> = fields.map(|(key, value)| format!("{key:?}: {value}")).collect();
+    format!("{{{}}}\n", fields.join(", "))
 }
 
 /// Runs an `alluvium` command that must succeed, and returns its output.
