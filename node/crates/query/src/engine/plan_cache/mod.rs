@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{Hash, Hasher};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use alluvium_core::meta::access::Access;
 use alluvium_core::meta::access::caller::Caller;
@@ -122,15 +122,16 @@ enum Cached {
 pub(crate) struct CatalogVersion {
     catalog: StreamCatalog,
     views: ViewCatalog,
-    /// `None` for an unrestricted caller.
-    access: Option<Arc<Access>>,
+    /// `None` for an unrestricted caller. The reference is weak, because each new tenant makes
+    /// another copy of all roles, and every cached plan could keep one in memory.
+    access: Option<Weak<Access>>,
 }
 
 impl CatalogVersion {
-    fn is_same(&self, other: &CatalogVersion) -> bool {
+    pub(super) fn is_same(&self, other: &CatalogVersion) -> bool {
         Arc::ptr_eq(&self.catalog, &other.catalog)
             && Arc::ptr_eq(&self.views, &other.views)
-            && self.access.as_ref().map(Arc::as_ptr) == other.access.as_ref().map(Arc::as_ptr)
+            && self.access.as_ref().map(Weak::as_ptr) == other.access.as_ref().map(Weak::as_ptr)
     }
 }
 
@@ -317,7 +318,8 @@ impl EngineInner {
         tag: &str,
     ) -> Cached {
         let (catalog, views) = (Arc::clone(&pinned.catalog), Arc::clone(&pinned.views));
-        let version = CatalogVersion { catalog, views, access: pinned.rights.known() };
+        let access = pinned.rights.known().as_ref().map(Arc::downgrade);
+        let version = CatalogVersion { catalog, views, access };
         let (Some(query), [groups]) = (query, planning.groups.as_slice()) else {
             return Cached::No;
         };
@@ -382,7 +384,8 @@ impl EngineInner {
 
     pub(crate) fn catalog_version(&self) -> CatalogVersion {
         let (catalog, views) = (self.host.catalog(), self.host.views());
-        CatalogVersion { catalog, views, access: self.rights().known() }
+        let access = self.rights().known().as_ref().map(Arc::downgrade);
+        CatalogVersion { catalog, views, access }
     }
 }
 
