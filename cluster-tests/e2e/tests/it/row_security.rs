@@ -43,3 +43,8 @@ async fn statements_under_policies_agree_with_postgres() -> Result<()> {
 async fn policies_hold_without_sql() -> Result<()> {
     run("test_protocols").await
 }
+
+#[tokio::test]
+async fn no_subscriber_keeps_rows_that_a_policy_no_longer_allows() -> Result<()> {
+    run("test_subscriptions").await
+}

@@ -66,6 +66,7 @@ pub use self::engine::describe::{ResultShape, StatementDescription};
 pub use self::engine::partitioned::PartitionedQuery;
 pub use self::engine::result::ROW_COUNT;
 pub use self::engine::row_policy::filter::RowFilter;
+pub use self::engine::row_policy::subscription::SubscriptionFilter;
 pub use self::engine::stored::{Followed, Found, StoredRows};
 pub use self::parser::foreign::is_copy_to_file;
 pub use self::parser::parameters::{PARAMETERS_MAX, Parameter};

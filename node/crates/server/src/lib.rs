@@ -30,3 +30,4 @@ mod otlp;
 pub mod peer;
 mod pgwire;
 pub mod state;
+mod subscription_end;

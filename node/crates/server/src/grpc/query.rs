@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status};
 
 use super::convert::{self, VisibleStreams};
 use super::{is_only_here, requester, status, stream_events};
+use crate::subscription_end;
 
 /// The default and maximum timeout of a lookup. A lookup takes longer only if its view is far
 /// behind.
@@ -142,8 +143,11 @@ impl Query for QueryService {
         });
         let responses = ReceiverStream::new(responses)
             .map(|part| part.map(convert::subscribe_response).map_err(status::view_status));
-        let responses =
-            responses.take_until(async move { node.revoked(&requester, &view, &allowed).await });
+        let responses = subscription_end::until(responses, async move {
+            node.revoked(&requester, &view, &allowed).await;
+            let error = node.policy_change(&requester, &view, &allowed)?;
+            Some(Err(status::sql_status(&error)))
+        });
         Ok(Response::new(Box::pin(responses)))
     }
 }

@@ -36,6 +36,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::failure::Failure;
 use super::sql::column;
 use crate::state::ServerState;
+use crate::subscription_end;
 
 /// The messages buffered between the view and the socket. A slow reader skips intermediate states.
 const PARTS_BUFFERED: usize = 2;
@@ -88,8 +89,11 @@ pub async fn changes(
     let rest = ReceiverStream::new(received).map(move |part| event(part, &keys, &condition));
     let events = futures::stream::once(async move { begun }).chain(rest);
     let node = node.clone();
-    let events =
-        events.take_until(async move { node.ends_subscription(&requester, &name, &allowed).await });
+    let events = subscription_end::until(events, async move {
+        node.ends_subscription(&requester, &name, &allowed).await;
+        let error = node.policy_change(&requester, &name, &allowed)?;
+        Some(event(Err(error.into()), &[], ""))
+    });
     let events = Sse::new(events.map(Ok::<Event, Infallible>));
     let events = events.keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL));
     Ok(([(header::CACHE_CONTROL, "no-store")], events).into_response())

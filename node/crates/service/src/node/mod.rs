@@ -201,6 +201,23 @@ impl Node {
         }
     }
 
+    /// Returns the last message for a subscriber who may still read a view, but under other
+    /// policies. Its client would otherwise resume, and keep the rows of the former ones.
+    pub fn policy_change(
+        &self,
+        by: &ClientContext,
+        view: &str,
+        allowed: &RowsVisible,
+    ) -> Option<SqlError> {
+        let rights = self.guard.rights(&by.caller);
+        if !rights.sees(view) || rights.rows(view) == *allowed {
+            return None;
+        }
+        let reason =
+            format!("the policies on \"{view}\" have changed; subscribe again FROM SNAPSHOT");
+        Some(SqlError::OutOfRange { reason })
+    }
+
     /// Completes when the node shuts down, which waits for that, or [`Node::revoked`] completes.
     pub async fn ends_subscription(&self, by: &ClientContext, view: &str, allowed: &RowsVisible) {
         let stopping = async {

@@ -1,12 +1,13 @@
-//! Applies row policies to the changes of a fold.
+//! Applies row policies to lookups and subscriptions.
 //!
-//! A removal names a group by its key, and must not reveal a group that the subscriber may not see.
+//! A removal from a fold names a group by its key, and must not reveal a hidden group.
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use alluvium_core::meta::access::RowsVisible;
-use alluvium_query::{RowFilter, SqlError};
+use alluvium_query::{RowFilter, SqlError, SubscriptionFilter};
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 
@@ -15,6 +16,9 @@ use super::reader::{GroupsChanged, ViewAccessError};
 
 /// The most keys that one subscription remembers: about 50 MB.
 const KNOWN_MAX: usize = 1_000_000;
+
+/// The longest time for which an idle subscriber is not told that a subquery has other rows.
+const SUBQUERY_POLL: Duration = Duration::from_secs(1);
 
 /// The rows of a view or table that a client may read.
 #[derive(Clone, Debug)]
@@ -27,7 +31,7 @@ pub struct VisibleRows {
 
 /// The policies on one subscription to a fold.
 pub(super) struct GroupPolicy {
-    filter: Arc<RowFilter>,
+    filter: Arc<SubscriptionFilter>,
     /// The keys of the groups that the subscriber has been allowed to see. It is `None` if the
     /// policies read only key columns, so that a key tells whether its removal may be sent.
     known: Option<HashSet<Vec<u8>>>,
@@ -42,8 +46,27 @@ pub(super) async fn visible(
     Ok(filter_record_batch(&rows, &filter.passes(&rows).await?)?)
 }
 
+/// Like [`visible`], for the rows of a subscription.
+pub(super) async fn visible_changes(
+    filter: Option<&SubscriptionFilter>,
+    rows: RecordBatch,
+) -> Result<RecordBatch, SqlError> {
+    let Some(filter) = filter else { return Ok(rows) };
+    Ok(filter_record_batch(&rows, &filter.passes(&rows).await?)?)
+}
+
+/// Completes when the subqueries of a filter have other rows, or cannot be read.
+pub(super) async fn outdated(filter: &SubscriptionFilter) -> SqlError {
+    loop {
+        tokio::time::sleep(SUBQUERY_POLL).await;
+        if let Err(error) = filter.check_current().await {
+            return error;
+        }
+    }
+}
+
 impl GroupPolicy {
-    pub fn new(filter: Arc<RowFilter>, view: &ViewGroups) -> GroupPolicy {
+    pub fn new(filter: Arc<SubscriptionFilter>, view: &ViewGroups) -> GroupPolicy {
         let mut columns = view.schema.fields().iter().zip(&view.shows);
         let reads_values = columns.any(|(field, key)| key.is_none() && filter.reads(field.name()));
         GroupPolicy { filter, known: reads_values.then(HashSet::new) }
@@ -66,7 +89,8 @@ impl GroupPolicy {
         // A group without a visible row counts as removed.
         let mut shown = Vec::new();
         for groups in &mut changed.groups {
-            let rows = visible(Some(&self.filter), view.rows(groups).map_err(computed)?).await?;
+            let rows =
+                visible_changes(Some(&self.filter), view.rows(groups).map_err(computed)?).await?;
             let others = view.without_row(groups, &rows).map_err(computed)?;
             let others: HashSet<_> = view.keys_of(&others).map_err(computed)?.into_iter().collect();
             let keys = view.keys_of(groups).map_err(computed)?;

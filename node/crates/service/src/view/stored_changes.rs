@@ -10,7 +10,7 @@ use std::sync::Arc;
 use alluvium_core::ids::StreamId;
 use alluvium_core::stream::Frontier;
 use alluvium_query::host::feed::Update;
-use alluvium_query::{Engine, Followed, RowFilter, SqlError, StoredRows};
+use alluvium_query::{Engine, Followed, SqlError, StoredRows, SubscriptionFilter};
 use alluvium_views::dataflow::Changes;
 use alluvium_views::fold::{Evaluate, EvaluateError};
 use arrow::array::{RecordBatch, UInt64Array};
@@ -19,7 +19,7 @@ use futures::TryStreamExt;
 
 use super::changes::{Begin, Disconnected, Parts, REMOVE, Sender, Subscribe, UPSERT};
 use super::groups::{keep, mask};
-use super::policy::visible;
+use super::policy::visible_changes;
 use super::reader::ViewAccessError;
 
 /// The most rows that are encoded at once. One change can stand for any number of copies.
@@ -29,7 +29,7 @@ struct Subscription<'a> {
     name: &'a str,
     rows: &'a StoredRows,
     /// Applied before the condition, which must not see a hidden row.
-    filter: Option<Arc<RowFilter>>,
+    filter: Option<Arc<SubscriptionFilter>>,
     condition: Option<Arc<dyn Evaluate>>,
     sender: Sender,
     /// The latest rows. They wait for the frontier, so that it comes with rows if any changed.
@@ -57,7 +57,7 @@ impl From<SqlError> for End {
 pub(super) async fn follow(
     (engine, rows): (&Engine, &StoredRows),
     request: &Subscribe,
-    filter: Option<Arc<RowFilter>>,
+    filter: Option<Arc<SubscriptionFilter>>,
     condition: Option<Arc<dyn Evaluate>>,
     parts: &Parts,
 ) -> Result<(), ViewAccessError> {
@@ -130,7 +130,7 @@ impl Subscription<'_> {
     }
 
     async fn add(&mut self, change: &str, rows: &RecordBatch) -> Result<(), End> {
-        let rows = visible(self.filter.as_deref(), self.rows.shown(rows)?).await?;
+        let rows = visible_changes(self.filter.as_deref(), self.rows.shown(rows)?).await?;
         let marked = self.marked(change, rows);
         let computed = |reason| ViewAccessError::Computed { view: self.name.to_owned(), reason };
         let marked = marked.map_err(|reason| End::Failed(computed(reason)))?;

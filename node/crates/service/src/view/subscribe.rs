@@ -13,15 +13,15 @@ use std::time::Duration;
 use alluvium_core::stream::Frontier;
 use arrow::datatypes::SchemaRef;
 
-use alluvium_query::RowFilter;
 use alluvium_query::host::Freshness;
+use alluvium_query::{RowFilter, SqlError, SubscriptionFilter};
 use alluvium_views::fold::{Evaluate, EvaluateError, Keys};
 use arrow::array::RecordBatch;
 
 use super::changes::{Begin, Disconnected, Parts, REMOVE, Sender, Subscribe, UPSERT};
 use super::finality::Finality;
 use super::groups::{ViewGroups, keep, mask};
-use super::policy::GroupPolicy;
+use super::policy::{GroupPolicy, outdated};
 use super::reader::{GroupsChanged, GroupsRead, ViewAccessError, ViewReader, Wait};
 use super::stored_changes;
 
@@ -53,17 +53,44 @@ pub async fn subscribe_filtered(
     filter: Option<Arc<RowFilter>>,
     parts: Parts,
 ) {
-    let done = begin(reader, request, filter, &parts);
+    let done = follow_while_allowed(reader, request, filter, &parts);
     if let Err(error) = done.await {
         // The send fails only if the subscriber is gone.
         let _ = parts.send(Err(error)).await;
     }
 }
 
-async fn begin(
+/// Streams changes for as long as the subqueries of the subscriber's policies keep their rows.
+async fn follow_while_allowed(
     reader: &dyn ViewReader,
     request: &Subscribe,
     filter: Option<Arc<RowFilter>>,
+    parts: &Parts,
+) -> Result<(), ViewAccessError> {
+    let Some(filter) = filter else { return begin(reader, request, None, parts).await };
+    let filter = Arc::new(SubscriptionFilter::start(filter).await?);
+    if !filter.has_subqueries() {
+        return begin(reader, request, Some(filter), parts).await;
+    }
+    // Nothing tells which rows the subqueries had at that frontier.
+    if let Begin::Frontier { .. } = request.from {
+        let reason = format!(
+            "the policy on \"{}\" has a subquery, whose result may have changed since that \
+             frontier; subscribe again FROM SNAPSHOT",
+            request.view
+        );
+        return Err(SqlError::OutOfRange { reason }.into());
+    }
+    tokio::select! {
+        outcome = begin(reader, request, Some(Arc::clone(&filter)), parts) => outcome,
+        error = outdated(&filter) => Err(error.into()),
+    }
+}
+
+async fn begin(
+    reader: &dyn ViewReader,
+    request: &Subscribe,
+    filter: Option<Arc<SubscriptionFilter>>,
     parts: &Parts,
 ) -> Result<(), ViewAccessError> {
     let condition = |columns: &SchemaRef| match request.condition.trim() {

@@ -34,8 +34,8 @@ const NUMBER: &str = "row number";
 /// The policies on a table, for one caller with one session's settings.
 #[derive(Debug)]
 pub struct RowFilter {
-    engine: EngineInner,
-    condition: Condition,
+    pub(super) engine: EngineInner,
+    pub(super) condition: Condition,
     /// The table's own columns, all nullable.
     schema: SchemaRef,
     /// The condition, unless it reads other tables or the clock and so needs a query each time.
@@ -147,11 +147,7 @@ impl RowFilter {
         if rows.num_rows() == 0 {
             return Ok(BooleanArray::from(Vec::<bool>::new()));
         }
-        let mut columns = Vec::new();
-        for field in self.schema.fields() {
-            columns.push(Arc::clone(rows.column(rows.schema_ref().index_of(field.name())?)));
-        }
-        let rows = conform(&self.schema, columns, rows.num_rows())?;
+        let rows = self.own_rows(rows)?;
         // A query fails less often, because it lets one term guard another.
         let verdicts = self.compiled.as_ref().and_then(|compiled| compiled.evaluate(&rows).ok());
         match verdicts.as_ref().and_then(|verdicts| verdicts.as_boolean_opt()) {
@@ -161,37 +157,61 @@ impl RowFilter {
         }
     }
 
+    /// Returns the table's own columns of some rows.
+    pub(super) fn own_rows(&self, rows: &RecordBatch) -> Result<RecordBatch, SqlError> {
+        let mut columns = Vec::new();
+        for field in self.schema.fields() {
+            columns.push(Arc::clone(rows.column(rows.schema_ref().index_of(field.name())?)));
+        }
+        Ok(conform(&self.schema, columns, rows.num_rows())?)
+    }
+
     /// Checks that the caller can plan the condition and read the tables of its subqueries.
     pub(super) async fn validate(&self) -> Result<(), SqlError> {
+        self.plan_without_rows().await.map(drop)
+    }
+
+    pub(super) async fn plan_without_rows(
+        &self,
+    ) -> Result<(Pinned, Planning, LogicalPlan), SqlError> {
         let rows = RecordBatch::new_empty(Arc::clone(&self.schema));
-        Box::pin(self.plan(&rows)).await.map(drop)
+        Box::pin(self.plan(&rows)).await
     }
 
     async fn query(&self, rows: &RecordBatch) -> Result<BooleanArray, SqlError> {
         let (pinned, planning, plan) = self.plan(rows).await?;
         let result = self.engine.execute(None, &pinned, &planning, &plan, "SELECT").await?;
-        let mut verdicts = vec![false; rows.num_rows()];
-        for passed in result.collect().await? {
-            for number in passed[NUMBER].as_primitive::<Int64Type>().values() {
-                verdicts[number.unsigned_abs() as usize] = true;
-            }
-        }
-        Ok(verdicts.into())
+        Ok(verdicts_of(&result.collect().await?, rows.num_rows()))
     }
 
     /// Plans the query for those of the rows that pass, each with its [`NUMBER`].
     async fn plan(&self, rows: &RecordBatch) -> Result<(Pinned, Planning, LogicalPlan), SqlError> {
         let Condition { table, query, reads, .. } = &self.condition;
-        let number = Arc::new(Field::new(NUMBER, DataType::Int64, false));
-        let schema = Arc::new(Schema::new([self.schema.fields(), &[number][..]].concat()));
-        let numbers: ArrayRef = Arc::new(Int64Array::from_iter_values((0..).take(rows.num_rows())));
-        let numbered = RecordBatch::try_new(schema, [rows.columns(), &[numbers]].concat())?;
-        let target = Tables::from([(table.clone(), in_memory(numbered)?)]);
+        let target = Tables::from([(table.clone(), in_memory(numbered(rows)?)?)]);
         let pinned = self.engine.pin(reads, &Freshness::Linearizable).await?;
         let planning = self.engine.state(&pinned, HiddenColumns::Excluded, reads, target).await?;
         let plan = self.engine.plan(&planning.state, query.clone()).await?;
         Ok((pinned, planning, plan))
     }
+}
+
+/// Adds the column [`NUMBER`].
+pub(super) fn numbered(rows: &RecordBatch) -> Result<RecordBatch, SqlError> {
+    let number = Arc::new(Field::new(NUMBER, DataType::Int64, false));
+    let schema = Arc::new(Schema::new([rows.schema_ref().fields(), &[number][..]].concat()));
+    let numbers: ArrayRef = Arc::new(Int64Array::from_iter_values((0..).take(rows.num_rows())));
+    Ok(RecordBatch::try_new(schema, [rows.columns(), &[numbers]].concat())?)
+}
+
+/// Returns true for each of `row_count` [`numbered`] rows that is among those that have passed.
+pub(super) fn verdicts_of(passed: &[RecordBatch], row_count: usize) -> BooleanArray {
+    let mut verdicts = vec![false; row_count];
+    for batch in passed {
+        for number in batch[NUMBER].as_primitive::<Int64Type>().values() {
+            verdicts[number.unsigned_abs() as usize] = true;
+        }
+    }
+    verdicts.into()
 }
 
 /// Returns the predicate of a condition's query if it depends only on the row and the session.

@@ -3,6 +3,7 @@
 //! A statement reads a table under a policy as a filtered plan behind a [`crate::barrier`].
 //! `condition` plans conditions, `filter` evaluates them on rows outside a statement, `writes`
 //! checks what statements write, and `catalog` creates policies and protects what they refer to.
+//! `subscription` keeps the rows of a condition's `subqueries`, and notices when they change.
 //!
 //! Invariant: a subquery of a policy reads with the caller's privileges and under the caller's
 //! policies, as in PostgreSQL. Of the session's settings, a policy sees only those that it names.
@@ -10,6 +11,8 @@
 mod catalog;
 mod condition;
 pub(crate) mod filter;
+mod subqueries;
+pub(crate) mod subscription;
 pub(super) mod writes;
 
 use std::sync::Arc;

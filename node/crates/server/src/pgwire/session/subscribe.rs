@@ -127,7 +127,11 @@ async fn of_view(
             Err(error) = forward(&mut messages, &columns, &rows) => error,
             () = ends => match running.is_stopping() {
                 true => SqlError::Unavailable { reason: "the node is stopping".into() },
-                false => SqlError::Denied { reason: format!("you may no longer read \"{view}\" as before") },
+                false => SqlError::Denied {
+                    reason: format!(
+                        "you may no longer read \"{view}\" as before; subscribe again FROM SNAPSHOT"
+                    ),
+                },
             },
         };
         // The client may have gone away.
