@@ -48,3 +48,8 @@ async fn policies_hold_without_sql() -> Result<()> {
 async fn no_subscriber_keeps_rows_that_a_policy_no_longer_allows() -> Result<()> {
     run("test_subscriptions").await
 }
+
+#[tokio::test]
+async fn one_policy_serves_ten_thousand_tenants() -> Result<()> {
+    run("test_tenants").await
+}
