@@ -3,6 +3,8 @@
 import base64
 import itertools
 import json
+import os
+import subprocess
 import time
 import urllib.error
 import urllib.request
@@ -150,6 +152,32 @@ class Protocols(Case):
         self.assertEqual(self.stored(table), first + [(key, "cy") for key in keys])
         denials = f"SELECT count(*) > 0 FROM audit WHERE object = '{stream}' AND NOT allowed"
         self.becomes(self.node, denials, [(True,)])
+
+    def test_a_dry_run_is_denied_like_its_load(self) -> None:
+        stream = self.create(key="")
+        table = self.create()
+        for route in ["events", "load"]:
+            for name, values, is_allowed in [
+                (stream, row(3, "ann"), True),
+                (stream, row(3, "bob"), False),
+                (table, row(3, "ann"), True),
+                (table, row(3, "bob"), False),
+                (table, row(2, "ann"), False),
+                (table, row("a bad row", "ann"), True),
+            ]:
+                address = f"/v1/streams/{name}/{route}?format=json&dry_run=true"
+                self.assertEqual(self.post("ann", address, [values]), is_allowed, (address, values))
+                self.assertEqual(self.stored(name), [(1, "ann"), (2, "bob")])
+
+        # The CLI reads the rows by itself, and says what it leaves out.
+        files = self.directory()
+        (files / "password").write_text(PASSWORD)
+        (files / "rows.ndjson").write_text(json.dumps(row(3, "bob")))
+        login = {"ALLUVIUM_USER": "ann", "ALLUVIUM_PASSWORD_FILE": files / "password"}
+        login["ALLUVIUM_ADDR"] = self.node.client
+        words = [os.environ["ALLUVIUM_BIN"], "ingest", "--dry-run", table, files / "rows.ndjson"]
+        done = subprocess.run(words, env=login, capture_output=True, text=True, timeout=60)
+        self.assertIn("row policies are not checked", done.stderr)
 
     def test_prepared_inserts_and_telemetry_are_checked(self):
         stream = self.create(key="")

@@ -27,7 +27,7 @@ use alluvium_core::meta::check_table_name;
 
 use self::files::Files;
 use self::target::Target;
-use crate::error::CliError;
+use crate::error::{CliError, say_notice};
 use crate::output::print;
 
 pub use self::args::IngestArgs;
@@ -66,7 +66,16 @@ async fn check_only(args: &IngestArgs, mut files: Files) -> Result<(), CliError>
         create::print_statement(&definition)?;
         definition.schema
     } else {
-        Target::fetch(&args.connect.connect().await?, &args.stream).await?.schema
+        let client = args.connect.connect().await?;
+        let target = Target::fetch(&client, &args.stream).await?;
+        if target::has_policies(&client, &target.name).await? {
+            say_notice(&format!(
+                "--dry-run sends no rows to the node, so row policies are not checked; to check \
+                 them, post the file to /v1/streams/{}/load?dry_run=true",
+                target.name
+            ));
+        }
+        target.schema
     };
     dry_run::report(&dry_run::check(&mut files, &schema)?)
 }

@@ -40,6 +40,12 @@ struct StreamRow {
     former_names: Option<Vec<String>>,
 }
 
+/// A row of `system.policies`.
+#[derive(Debug, Deserialize)]
+struct PolicyRow {
+    on_name: String,
+}
+
 /// A row of `DESCRIBE`.
 #[derive(Debug, Deserialize)]
 struct ColumnRow {
@@ -109,6 +115,12 @@ impl ColumnRow {
 /// Returns true if the user can see a stream of this name.
 pub async fn exists(client: &Client, name: &str) -> Result<bool, CliError> {
     Ok(streams(client).await?.iter().any(|row| row.name == name))
+}
+
+/// Returns true if the user can see a row policy on the stream.
+pub async fn has_policies(client: &Client, name: &str) -> Result<bool, CliError> {
+    let policies = rows::<PolicyRow>(client, "SELECT on_name FROM system.policies").await?;
+    Ok(policies.iter().any(|row| row.on_name == name))
 }
 
 /// Runs a statement that returns no rows.

@@ -72,7 +72,7 @@ impl Destination {
         reading::decode(move || Ok(file.chunks(&schema)?)).await
     }
 
-    /// Checks that all rows of a file fit the stream, and stores nothing.
+    /// Checks that all rows of a file fit the stream and the client's policies, and stores nothing.
     pub async fn check(
         &self,
         node: &Node,

@@ -85,7 +85,8 @@ impl Input {
 
 impl AppendService {
     /// Applies a stream's rules to rows without storing or altering anything. The result has all
-    /// bad rows, even if the stream has no dead-letter table.
+    /// bad rows, even if the stream has no dead-letter table. Good rows that the client may not
+    /// write are denied, as in an append.
     pub async fn check(
         &self,
         by: &ClientContext,
@@ -100,6 +101,7 @@ impl AppendService {
             schema = schema.with_input(policy).expect("ignoring fields needs no column");
         }
         let mut sifted = self.sift(by, &served, schema, &input.rows, true).await?;
+        Box::pin(self.guard(by, &served, None, sifted.batch.clone())).await?;
         sifted.bad.extend(input.bad);
         sifted.bad.sort_by_key(|bad| bad.position);
         Ok(sifted)
