@@ -66,6 +66,8 @@ class View:
     #: The columns of relations that it reads.
     columns: list[Column]
     is_star: bool = False
+    #: True if it aggregates one stream by `tenant` and `k`.
+    is_fold: bool = False
     has_shards: bool = False
     has_policy: bool = False
     indexes: list[str] = field(default_factory=list)

@@ -11,10 +11,8 @@ from .writes import loading
 VIEWS_MAX = 10
 #: The type of each view's column `n`, which holds any sum of amounts exactly.
 TOTAL = "NUMERIC(30, 4)"
-POLICIES = (
-    "tenant = current_user",
-    "tenant IN (SELECT tenant FROM members WHERE login = current_user)",
-)
+BY_MEMBERSHIP = "tenant IN (SELECT tenant FROM members WHERE login = current_user)"
+POLICIES = ("tenant = current_user", BY_MEMBERSHIP)
 
 
 def new_column(context: Context, name: str | None = None) -> tuple[Column, str]:
@@ -112,6 +110,7 @@ def aggregate_of(context: Context, relation: Relation, name: str | None = None) 
         outputs += f", {'max' if column.type.is_ordered else 'count'}({column.name}) AS v"
     query = f"SELECT tenant, {outputs} FROM {relation.name} WHERE true GROUP BY 1, 2"
     view = View(name or context.new_name("v"), True, [relation], columns)
+    view.is_fold = not relation.is_table
     yield from create_view(context, view, query)
 
 
@@ -221,10 +220,10 @@ def index_view(context: Context) -> Iterator[Step]:
         yield context.definition(f"CREATE INDEX {view.indexes[0]} ON {view.name} (n DESC)", "")
 
 
-def protect(context: Context, relation: Relation) -> Iterator[Step]:
+def protect(context: Context, relation: Relation, condition: str | None = None) -> Iterator[Step]:
     if context.has_policies:
         relation.has_policy = True
-        condition = context.random.choice(POLICIES)
+        condition = condition or context.random.choice(POLICIES)
         sql = f"CREATE POLICY own_rows ON {relation.name} TO tenants USING ({condition})"
         model = f"{sql}; ALTER TABLE {relation.name} ENABLE ROW LEVEL SECURITY"
         yield context.definition(sql, model)

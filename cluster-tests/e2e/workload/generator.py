@@ -7,7 +7,18 @@ from . import alterations, definitions, faults, writes
 from .catalog import Relation
 from .context import Context, Deck
 from .deployment import PASSWORD
-from .steps import ADMIN, TENANTS, Comparison, Fault, Lookup, Reading, Step
+from .steps import (
+    ADMIN,
+    TENANTS,
+    Comparison,
+    Fault,
+    Lookup,
+    Reading,
+    Statement,
+    Step,
+    Subscribe,
+    Subscription,
+)
 
 #: A round has this many changes of definitions, and `WRITES_EACH` writes after each.
 DEFINITIONS_EACH_ROUND = 4
@@ -15,7 +26,7 @@ WRITES_EACH = 3
 
 _DEFINITIONS = {**definitions.ACTIONS, **alterations.ACTIONS}
 #: The names that `--without` accepts.
-FEATURES = ["policies", *writes.ACTIONS, *_DEFINITIONS, *faults.ACTIONS]
+FEATURES = ["policies", "subscriptions", *writes.ACTIONS, *_DEFINITIONS, *faults.ACTIONS]
 #: After this many rounds, every action has had its turn.
 ROUNDS_FOR_ALL = max(len(faults.ACTIONS), -(-len(_DEFINITIONS) // DEFINITIONS_EACH_ROUND))
 
@@ -25,6 +36,7 @@ AnyAction = TypeVar("AnyAction")
 class Generator:
     def __init__(self, seed: int, without: Collection[str] = ()) -> None:
         self.context = Context(seed, has_policies="policies" not in without)
+        self.has_subscriptions = "subscriptions" not in without
         self.writes = self._deck(writes.ACTIONS, without)
         self.definitions = self._deck(_DEFINITIONS, without)
         self.faults = self._deck(faults.ACTIONS, without)
@@ -53,13 +65,17 @@ class Generator:
         yield Fault("create_sinks", {"stream": faults.ARCHIVED})
         for name in ["accounts", "events", faults.EXPIRING]:
             yield from definitions.aggregate_of(context, context.catalog.named(name))
-            yield from definitions.protect(context, context.catalog.named(name))
+            # With any seed, some subscription depends on a membership.
+            condition = definitions.BY_MEMBERSHIP if name == "accounts" else None
+            yield from definitions.protect(context, context.catalog.named(name), condition)
         yield from definitions.create_join(context)
         yield from definitions.create_view_of_views(context)
 
     def round(self) -> Iterator[Step]:
         yield from self.faults.deal()(self.context, self._work)
         yield self._comparison()
+        if self.has_subscriptions:
+            yield from self._subscribed_work()
         yield Fault("check_sinks")
 
     def _work(self) -> Iterator[Step]:
@@ -67,6 +83,30 @@ class Generator:
             yield from self.definitions.deal()(self.context)
             for _ in range(WRITES_EACH):
                 yield from self.writes.deal()(self.context)
+
+    def _subscribed_work(self) -> Iterator[Step]:
+        """Writes while the admin and a tenant subscribe, and then moves the tenant's membership."""
+        tenant, other = self.context.random.sample(TENANTS, 2)
+        yield Subscribe([*self._subscriptions(ADMIN), *self._subscriptions(tenant)])
+        for _ in range(WRITES_EACH):
+            yield from self.writes.deal()(self.context)
+        yield Statement(f"UPDATE members SET tenant = '{other}' WHERE login = '{tenant}'")
+        yield Subscribe([])
+        yield Statement("UPDATE members SET tenant = login")
+
+    def _subscriptions(self, user: str) -> Iterator[Subscription]:
+        for table in self.context.catalog.relations:
+            if table.is_table:
+                columns = [table.key.name, "tenant", table.group.name, table.amount.name]
+                model = f"SELECT {', '.join(columns)} FROM {table.name}"
+                yield Subscription(user, table.name, columns, model)
+        for view in self.context.catalog.views:
+            if view.is_materialized and not view.is_star:
+                model = f"SELECT tenant, k, n FROM {view.name}"
+                if view.has_policy and user != ADMIN:
+                    model += f" WHERE tenant = '{user}'"
+                key_width = 2 if view.is_fold else 0
+                yield Subscription(user, view.name, ["tenant", "k", "n"], model, key_width)
 
     def _comparison(self) -> Comparison:
         catalog = self.context.catalog

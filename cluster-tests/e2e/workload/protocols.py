@@ -82,7 +82,7 @@ class Clients:
                     cursor = self.session(node, user).execute(sql)
                     return list(cursor.fetchall()) if cursor.description else None
                 case "grpc":
-                    with self._grpc(node, user) as client:
+                    with self.grpc(node, user) as client:
                         client.query(sql)
                 case "http":
                     _post(node, user, "/v1/sql", "text/plain", sql)
@@ -97,7 +97,7 @@ class Clients:
     def lookup(
         self, node: Broker, user: str, table: str, keys: list[dict[str, int]], columns: list[str]
     ) -> list[Any]:
-        with _failures(), self._grpc(node, user) as client:
+        with _failures(), self.grpc(node, user) as client:
             rows = client.lookup(table, keys, columns=columns).rows()
         return [[row[column] for column in columns] for row in rows]
 
@@ -140,7 +140,7 @@ class Clients:
                 case _:
                     raise ValueError(f"{load.protocol} is not a protocol for loads")
 
-    def _grpc(self, first: Broker, user: str) -> alluvium_client.Client:
+    def grpc(self, first: Broker, user: str) -> alluvium_client.Client:
         others = [node.client for node in self.deployment.running if node is not first]
         return alluvium_client.Client([first.client, *others], user=user, password=PASSWORD)
 
@@ -148,7 +148,7 @@ class Clients:
         """Appends exactly once, and goes on through another node if this one is killed."""
         self.producer_count += 1
         name = f"workload-{self.producer_count}"
-        with self._grpc(node, load.user) as client, client.producer(name, load.relation) as sink:
+        with self.grpc(node, load.user) as client, client.producer(name, load.relation) as sink:
             if load.protocol == "grpc-arrow":
                 sink.append_table(_arrow(load))
                 return

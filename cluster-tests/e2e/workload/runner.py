@@ -18,7 +18,8 @@ from .deployment import Deployment
 from .model import Model
 from .operations import Operator
 from .protocols import Clients, Failure
-from .steps import ADMIN, Comparison, Fault, Load, Refusal, Statement, Step
+from .steps import ADMIN, Comparison, Fault, Load, Refusal, Statement, Step, Subscribe
+from .subscribers import Subscriber
 
 RETRY_SECONDS = 90
 #: The errors that the generator provokes: an existing key, and a row that a policy forbids.
@@ -33,6 +34,7 @@ class Runner:
         self.model = model
         self.operator = Operator(deployment, model)
         self.clients = Clients(deployment)
+        self.subscribers: list[Subscriber] = []
         self.counts: Counter[str] = Counter()
 
     def run(self, step: Step) -> None:
@@ -47,6 +49,9 @@ class Runner:
                 getattr(self.operator, step.action)(**step.arguments)
             case Comparison():
                 self._compare(step)
+            case Subscribe():
+                self._subscribe(step)
+        self._compare_copies()
         self._require_no_crash()
 
     def _statement(self, step: Statement) -> None:
@@ -155,6 +160,18 @@ class Runner:
             if any("differs" in row for row in rows):
                 raise Difference(f"AUDIT VIEW {view}: {rows}")
             self.counts["audits"] += 1
+
+    def _subscribe(self, step: Subscribe) -> None:
+        while self.subscribers:
+            self.subscribers.pop().close()
+        for index, request in enumerate(step.subscriptions):
+            client = self.clients.grpc(self.deployment.node(index), request.user)
+            self.subscribers.append(Subscriber(client, request))
+            self.counts["subscriptions"] += 1
+
+    def _compare_copies(self) -> None:
+        for subscriber in self.subscribers:
+            subscriber.reach(self.model.query(subscriber.request.model, subscriber.request.user))
 
     def _read(self, node: Broker, user: str, sql: str) -> list[Any]:
         return self._retried(lambda: self.clients.execute(node, user, "postgres", sql)) or []

@@ -88,8 +88,27 @@ class Comparison:
     audits: list[str]
 
 
-Step = Statement | Refusal | Load | Fault | Comparison
-_KINDS = {kind.__name__: kind for kind in (Statement, Refusal, Load, Fault, Comparison)}
+@dataclass
+class Subscription:
+    """A subscription over gRPC, whose copy must reach the rows of the model's query."""
+
+    user: str
+    name: str
+    columns: list[str]
+    model: str
+    #: The number of leading columns that identify a group, or 0 if a removal has the whole row.
+    key_width: int = 0
+
+
+@dataclass
+class Subscribe:
+    """Replaces the open subscriptions. Their copies are compared now and after every step."""
+
+    subscriptions: list[Subscription]
+
+
+Step = Statement | Refusal | Load | Fault | Comparison | Subscribe
+_KINDS = {kind.__name__: kind for kind in (Statement, Refusal, Load, Fault, Comparison, Subscribe)}
 
 
 def to_line(step: Step) -> str:
@@ -102,4 +121,6 @@ def from_line(line: str) -> Step:
     if kind is Comparison:
         fields["readings"] = [Reading(**reading) for reading in fields["readings"]]
         fields["lookups"] = [Lookup(**lookup) for lookup in fields["lookups"]]
+    if kind is Subscribe:
+        fields["subscriptions"] = [Subscription(**each) for each in fields["subscriptions"]]
     return kind(**fields)
