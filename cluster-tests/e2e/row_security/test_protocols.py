@@ -130,6 +130,8 @@ class Protocols(Case):
     def test_every_way_in_checks_new_rows_and_protects_hidden_ones(self):
         stream, table = self.create(key=""), self.create()
         self.node.sql(f"GRANT APPEND ON {table} TO feed")
+        self.assertFalse(self.by_http("feed", table, [row(3, "cy")]))
+        self.node.sql(f"CREATE POLICY loads ON {table} FOR INSERT TO feed WITH CHECK (true)")
         for key, send in enumerate(self.ways(), 10):
             with self.subTest(send.__name__):
                 for user, name, values, is_allowed in [

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Access, decide};
+use super::{Access, Object, Privilege, decide};
 
 /// A row-level security policy. Policies restrict every role but the table's owner and admins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,6 +103,12 @@ impl Policy {
         self.clauses.as_ref().is_some_and(|clauses| clauses.is_restrictive)
     }
 
+    /// Returns true if the policy has only clauses that existed before policies guarded writes.
+    fn is_for_readers(&self) -> bool {
+        let covers_reads = self.command().is_none_or(|command| command == RowCommand::Select);
+        covers_reads && self.check().is_none() && !self.is_restrictive()
+    }
+
     /// Returns the condition on new rows.
     fn check_or_using(&self) -> Option<&str> {
         self.check().or(self.using())
@@ -121,14 +127,18 @@ pub fn existing_rows(access: &Access, role: &str, table: &str, command: RowComma
 }
 
 /// Returns the rows that a role may write with `INSERT` or `UPDATE`. An updated row must stay
-/// visible. A role that no policy names may add any row, unless a policy has `WITH CHECK`.
+/// visible. A role with `INSERT` that no policy names may add any row, as in earlier releases,
+/// while the policies have only the clauses of those releases.
 #[must_use]
 pub fn new_rows(access: &Access, role: &str, table: &str, command: RowCommand) -> RowsVisible {
     let Some(policies) = policies_for(access, role, table) else { return RowsVisible::All };
     let mut lists = Vec::new();
     if command != RowCommand::Insert {
         add_conditions(&mut lists, &policies, RowCommand::Select, Policy::using);
-    } else if policies.is_empty() && of_table(access, table).all(|other| other.check().is_none()) {
+    } else if policies.is_empty()
+        && has_whole_insert(access, role, table)
+        && of_table(access, table).all(Policy::is_for_readers)
+    {
         return RowsVisible::All;
     }
     add_conditions(&mut lists, &policies, command, Policy::check_or_using);
@@ -141,7 +151,17 @@ pub fn new_rows(access: &Access, role: &str, table: &str, command: RowCommand) -
 #[must_use]
 pub fn has_unchecked_writes(access: &Access, role: &str, table: &str) -> bool {
     policies_for(access, role, table).is_none_or(|policies| {
-        policies.is_empty() && of_table(access, table).all(|other| other.clauses.is_none())
+        policies.is_empty()
+            && has_whole_insert(access, role, table)
+            && of_table(access, table).all(|other| other.clauses.is_none())
+    })
+}
+
+/// Returns true if a role was granted `INSERT` itself, and not only parts of it.
+fn has_whole_insert(access: &Access, role: &str, table: &str) -> bool {
+    decide::roles_of(access, role).into_iter().any(|role| {
+        let key = (role.to_owned(), Object::Table(table.to_owned()));
+        access.grants.get(&key).is_some_and(|held| held.contains(&Privilege::Insert))
     })
 }
 
