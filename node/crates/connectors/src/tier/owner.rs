@@ -68,9 +68,11 @@ impl fmt::Display for TierDirectory {
 impl TierClient {
     /// Returns the id of the cluster that owns a directory in hexadecimal, if one is recorded.
     pub async fn owner(&self, directory: TierDirectory) -> Result<Option<String>> {
-        let Some(record) = self.record(&directory.owner_key()).await? else { return Ok(None) };
-        let text = String::from_utf8_lossy(&record);
-        Ok(Some(text.strip_prefix(OWNER_HEADER).unwrap_or("(unreadable)").trim_end().to_owned()))
+        let record = self.record(&directory.owner_key()).await?;
+        Ok(record.map(|record| match decode_owner(&record) {
+            Some(cluster) => format!("{cluster:032x}"),
+            None => "(unreadable)".into(),
+        }))
     }
 
     /// Records the cluster as the owner of a directory, unless that has one.
@@ -128,6 +130,12 @@ impl TierClient {
     }
 }
 
+/// Returns the id of the cluster that an owner's record names.
+fn decode_owner(record: &[u8]) -> Option<u128> {
+    let id = str::from_utf8(record).ok()?.strip_prefix(OWNER_HEADER)?.trim_ascii_end();
+    u128::from_str_radix(id, 16).ok().filter(|cluster| format!("{cluster:032x}") == id)
+}
+
 impl TierLease {
     fn encode(self) -> Bytes {
         let mut writer = Writer::new();
@@ -143,6 +151,28 @@ impl TierLease {
         let lease = TierLease { renewals: reader.u64()?, since: Time(reader.i64()?) };
         reader.end()?;
         Ok(lease)
+    }
+}
+
+#[cfg(test)]
+mod fuzz {
+    use cluster_fuzz::Target;
+
+    use super::*;
+
+    #[test]
+    fn tier_record() {
+        let owner_record = |cluster| TierDirectory { token: 1, cluster }.owner_record();
+        let lease = TierLease { renewals: 3, since: Time(4) };
+        let seeds = vec![owner_record(0xcafe).to_vec(), lease.encode().to_vec()];
+        Target::new("tier_record", env!("CARGO_MANIFEST_DIR")).run(seeds, |input| {
+            if let Ok(lease) = TierLease::decode(input) {
+                assert_eq!(lease.encode(), input);
+            }
+            if let Some(cluster) = decode_owner(input) {
+                assert_eq!(owner_record(cluster).trim_ascii_end(), input.trim_ascii_end());
+            }
+        });
     }
 }
 
