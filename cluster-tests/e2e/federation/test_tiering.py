@@ -287,6 +287,35 @@ class Tiering(Case):
         live.start()
         until(lambda: "belongs to cluster" in live.output())
 
+    def test_a_copy_of_a_stopped_node_only_reads_and_a_renamed_directory_goes_on(self):
+        store = self.directory()
+        flags = [f"--tier-url=file://{store}", *SEALING]
+        original, renamed, copy = self.enterContext(Node(*flags)), Node(*flags), Node(*flags)
+        original.sql(STREAM)
+        insert(original, 0, 100)
+        self.evicted(original, 100)
+        original.kill()
+        subprocess.run(["cp", "-a", original.folder / "data", copy.folder], check=True)
+        before = uploads(store)
+        insert(self.enterContext(copy), 100, 150)
+        until(lambda: "from which this was copied" in copy.output(), 20)
+        until(lambda: metric(copy, "tier_waiting_bytes") > 0)
+        self.assertEqual(copy.sql(f"{TOTALS} ORDER BY 1"), totals(150))
+        self.assertEqual(uploads(store), before)
+
+        (original.folder / "data").rename(renamed.folder / "data")
+        insert(self.enterContext(renamed), 100, 200)
+        self.evicted(renamed, 200)
+        renamed.kill()
+
+        copy.run(*claim_in(copy.output(), store), online=False)
+        self.evicted(copy, 150)
+        copy.kill()
+        copy.start()
+        insert(copy, 150, 160)
+        self.evicted(copy, 160)
+        self.assertEqual(copy.sql(f"{TOTALS} ORDER BY 1"), totals(160))
+
     def test_a_replica_keeps_the_last_copy_and_uploads_it_again(self):
         store = self.directory()
         nodes = self.three_nodes(f"--tier-url=file://{store}", *SEALING)

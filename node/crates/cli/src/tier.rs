@@ -19,7 +19,7 @@ pub struct TierArgs {
 /// Subcommands of `alluvium tier`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum TierCommand {
-    /// Give a directory of tiered storage to a recovered cluster
+    /// Give a directory of tiered storage to a recovered or copied cluster
     ///
     /// That cluster then deletes the objects there that it does not need, including those which the
     /// former owner uploaded later. Never use it for a copy of a cluster that still runs. The

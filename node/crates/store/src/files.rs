@@ -15,12 +15,19 @@ pub(crate) fn sync_dir(dir: &Path) -> Result<(), StoreError> {
 
 /// Atomically replaces the file `name`: after a crash it has either its old contents or `bytes`.
 pub(crate) fn write_atomic(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
+    replace_atomic(dir, name, |file| file.write_all(bytes))
+}
+
+/// Atomically replaces the file `name` with a new one that `write` fills.
+pub(crate) fn replace_atomic(
+    dir: &Path,
+    name: &str,
+    write: impl FnOnce(&mut File) -> std::io::Result<()>,
+) -> Result<(), StoreError> {
     let temporary = dir.join(format!("{name}.tmp"));
     let path = dir.join(name);
     let mut file = File::create(&temporary).map_err(StoreError::io("create", &temporary))?;
-    file.write_all(bytes)
-        .and_then(|()| file.sync_all())
-        .map_err(StoreError::io("write", &temporary))?;
+    write(&mut file).and_then(|()| file.sync_all()).map_err(StoreError::io("write", &temporary))?;
     std::fs::rename(&temporary, &path).map_err(StoreError::io("rename", &temporary))?;
     sync_dir(dir)
 }

@@ -71,6 +71,7 @@ mod store;
 mod syncs;
 mod tail;
 
+mod tier_lease;
 mod tombstone;
 mod view_check;
 mod view_partition;
@@ -97,6 +98,7 @@ pub use snapshot::{GroupSnapshot, SegmentOffer, SnapshotOffer, Staging};
 pub use staged::Staged;
 pub use store::{Store, StoredGroup};
 pub use tail::{Tail, TailBatch};
+pub use tier_lease::LocalLease;
 pub use view_partition::{QuarantinedEvent, ViewPartitionId};
 pub use views::{
     GroupCursor, QuarantineRow, ViewCheckpoint, ViewChunk, ViewImport, ViewStates, VisitGroup,

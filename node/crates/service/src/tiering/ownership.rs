@@ -5,7 +5,8 @@
 //!
 //! - The *owner* is a cluster id. A recovered copy has another one.
 //! - A node's *lease* counts its renewals, as does a file in its data directory. A copy that is
-//!   started as it is has the same ids, but its count has fallen behind.
+//!   started as it is has the same ids, but its count has fallen behind. While the original is
+//!   stopped the counts are equal, and only that file shows that it has been copied.
 //!
 //! A store without the directory is the wrong store, unless the cluster has no files yet.
 
@@ -141,9 +142,13 @@ impl<'a> Ownership<'a> {
         let me = self.node.cluster.me();
         let found = self.client.lease(directory, me).await?;
         let store = Arc::clone(&self.node.store);
-        let own = spawn_blocking(move || store.lease_renewals()).await??;
+        let own = spawn_blocking(move || store.local_lease()).await??;
         let held_since = tenure.as_ref().map(|tenure| tenure.since);
-        let Some(renewals) = next_renewal(own, held_since, found) else {
+        // A claim ends all leases, and so admits a copy.
+        if own.is_copy && held_since.is_none() && found.is_some() {
+            return Err(self.refusal(directory, "the data directory from which this was copied"));
+        }
+        let Some(renewals) = next_renewal(own.renewals, held_since, found) else {
             return Err(self.refusal(directory, "a newer copy of this node's data directory"));
         };
         // The disk goes first, so that a crash never leaves it behind the store.
@@ -184,8 +189,8 @@ impl<'a> Ownership<'a> {
 
 /// Returns the count for the next renewal of a lease, or `None` if another copy of the node has it.
 ///
-/// A copy that starts before the original's next renewal has the same count, so both renew. The
-/// process that has held the lease for longer then takes it back.
+/// A snapshot that starts before the original's next renewal has the same count, so both renew.
+/// The process that has held the lease for longer then takes it back.
 fn next_renewal(own: u64, held_since: Option<Time>, found: Option<TierLease>) -> Option<u64> {
     match found {
         Some(found) if own < found.renewals => {
