@@ -5,8 +5,9 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use cluster_e2e::cluster::status::poll;
 
-use crate::steps::{WAIT_MAX, fixture_node, number, run, wait_for};
+use crate::steps::{WAIT_MAX, fixture_node, number, run, sealing_node, wait_for};
 
 /// The square of 100,000 in 32 bits.
 const WRAPPED: i64 = 1_410_065_408;
@@ -55,4 +56,32 @@ async fn a_rebuild_that_parks_is_cancelled() -> Result<()> {
     wait_for(&client, "SELECT count(*) FROM system.views", 1).await?;
     assert_eq!(number(&client, "SELECT total FROM v").await?, WRAPPED);
     Ok(())
+}
+
+#[tokio::test]
+async fn a_view_that_may_read_the_wrong_column_has_a_notice_until_it_is_replaced() -> Result<()> {
+    let (mut node, client) = sealing_node().await?;
+    let statements = [
+        "CREATE STREAM s (id BIGINT, price BIGINT)",
+        "ALTER STREAM s RENAME price TO old_price, ADD price BIGINT",
+        "CREATE VIEW prices AS SELECT price FROM s",
+        "CREATE VIEW ids AS SELECT id FROM s",
+    ];
+    run(&client, &statements).await?;
+    let marker = node.data_dir().join("views-checked");
+    poll(WAIT_MAX, async || Ok(marker.exists().then_some(()))).await?;
+
+    // The directory of an older release has no marker. Only the first start checks the views.
+    std::fs::remove_file(&marker)?;
+    let suspects = "FROM system.views WHERE notice LIKE '%may read the wrong column%'";
+    for _ in 0..2 {
+        node.kill().await?;
+        node.restart().await?;
+        poll(WAIT_MAX, async || Ok(marker.exists().then_some(()))).await?;
+        let found = node.client().await?.query(&format!("SELECT view {suspects}")).await?;
+        assert_eq!(found.texts(0)?, ["prices"]);
+    }
+    let client = node.client().await?;
+    run(&client, &["CREATE OR REPLACE VIEW prices AS SELECT old_price AS price FROM s"]).await?;
+    wait_for(&client, &format!("SELECT count(*) {suspects}"), 0).await
 }

@@ -332,8 +332,19 @@ fn segments(rows: &[SegmentRow]) -> Result<RecordBatch, SqlError> {
         .build()
 }
 
+fn view_notice(row: &ViewRow) -> Option<String> {
+    let outdated = row.is_outdated.then(|| outdated_notice(&row.view));
+    let suspect = row.is_suspect.then(|| {
+        format!(
+            "view \"{}\" may read the wrong column, because one has taken over the name of \
+             another; check its query, and see docs/SCHEMAS.md, \"Views of older releases\"",
+            row.view
+        )
+    });
+    outdated.into_iter().chain(suspect).reduce(|first, second| format!("{first}; {second}"))
+}
+
 fn views(rows: &[ViewRow]) -> Result<RecordBatch, SqlError> {
-    let notice = |row: &ViewRow| row.is_outdated.then(|| outdated_notice(&row.view));
     let count = |field: fn(&ViewRow) -> u64| big(rows.iter().map(|row| signed(field(row))));
     Rows::default()
         .add("view", text(rows.iter().map(|row| row.view.clone())))
@@ -353,7 +364,7 @@ fn views(rows: &[ViewRow]) -> Result<RecordBatch, SqlError> {
         .add("last_error", maybe_text(rows.iter().map(|row| row.last_error.clone())))
         .add("id", count(|row| row.id))
         .add("time_zone", text(rows.iter().map(|row| row.time_zone.clone())))
-        .add("notice", maybe_text(rows.iter().map(notice)))
+        .add("notice", maybe_text(rows.iter().map(view_notice)))
         .build()
 }
 

@@ -43,6 +43,9 @@ use crate::views::window_rewrite;
 /// The allowed difference between two doubles, relative to the larger one.
 pub(super) const DOUBLE_TOLERANCE: f64 = 1e-12;
 
+/// The start of the detail about state that is not as the fold wrote it.
+pub(super) const WRONG_DIGEST: &str = "the digest of the stored state is";
+
 /// The audit result for one partition.
 struct Finding {
     part: ViewPartition,
@@ -140,7 +143,7 @@ impl EngineInner {
             return Ok(Finding { part, groups: 0, digest: 0, differing, verdict, detail });
         }
         let damage = (part.digest != part.digest_read)
-            .then(|| format!("the digest of the stored state is {:032x}", part.digest_read));
+            .then(|| format!("{WRONG_DIGEST} {:032x}", part.digest_read));
         let missing = missing(definition, &part, pin);
         let schema = definition.group_schema();
         let state = concat_batches(&schema, &part.batches).map_err(broken)?;

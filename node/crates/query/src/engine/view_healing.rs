@@ -10,26 +10,33 @@
 //! 3. Ids rise with time, so the views with smaller ids are older too. All are replaced by a query
 //!    that reads the column which had the name.
 //!
-//! If that column cannot be told, the view is rebuilt, so that it at least equals its query. The
-//! remaining suspects are only logged. A dataflow whose table got a wider key is healed when it is
-//! opened.
+//! State can differ for other reasons, so step 2 disregards state that fails its digest, and a view
+//! that the log shows to be newer than the column. That view is rebuilt, so that it at least equals
+//! its query, and so is one whose column cannot be told. The catalog has no time for a change, so
+//! no verdict is certain, and all these views are reported for an operator to review.
+//!
+//! A dataflow whose table got a wider key is healed when it is opened.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use alluvium_core::ids::{StreamId, ViewId};
 use alluvium_core::schema::StreamSchema;
-use alluvium_core::stream::StreamCatalog;
+use alluvium_core::stream::{Stream, StreamCatalog};
+use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
-use arrow::array::AsArray;
-use arrow::datatypes::Int64Type;
-use futures::FutureExt;
+use alluvium_formats::columns::{APPENDED_AT, scan_schema};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, make_comparator};
+use arrow::compute::{SortOptions, filter};
+use arrow::datatypes::{Int64Type, TimestampMicrosecondType};
 use futures::future::BoxFuture;
+use futures::{FutureExt, TryStreamExt};
 
+use super::view_audit::WRONG_DIGEST;
 use super::view_binding::Binder;
 use super::{Engine, EngineInner};
 use crate::error::{ErrorKind, SqlError};
-use crate::host::ViewChange;
+use crate::host::{Freshness, ViewChange};
 use crate::parser::view::HistoryLoss;
 use crate::rewrite::table_names::ident;
 
@@ -53,20 +60,23 @@ pub(crate) trait HealViews {
     fn heal_views<'a>(
         &'a self,
         unreadable: &'a BTreeSet<ViewId>,
+        to_review: &'a mut BTreeSet<ViewId>,
     ) -> BoxFuture<'a, Result<(), SqlError>>;
 }
 
 impl Engine {
     /// Heals the views that an older release has bound to another column, and logs each. The folds
-    /// in `unreadable` are those whose stored groups have other types than their query.
+    /// in `unreadable` are those whose stored groups have other types than their query. Adds to
+    /// `to_review` the generations whose query an operator should check, even if it fails.
     ///
     /// # Errors
     /// Fails if a view cannot be audited or replaced at present. The call can be repeated.
     pub fn heal_views<'a>(
         &'a self,
         unreadable: &'a BTreeSet<ViewId>,
+        to_review: &'a mut BTreeSet<ViewId>,
     ) -> BoxFuture<'a, Result<(), SqlError>> {
-        self.inner.heal_views(unreadable)
+        self.inner.heal_views(unreadable, to_review)
     }
 }
 
@@ -74,13 +84,18 @@ impl HealViews for EngineInner {
     fn heal_views<'a>(
         &'a self,
         unreadable: &'a BTreeSet<ViewId>,
+        to_review: &'a mut BTreeSet<ViewId>,
     ) -> BoxFuture<'a, Result<(), SqlError>> {
-        self.heal_all(unreadable).boxed()
+        self.heal_all(unreadable, to_review).boxed()
     }
 }
 
 impl EngineInner {
-    async fn heal_all(&self, unreadable: &BTreeSet<ViewId>) -> Result<(), SqlError> {
+    async fn heal_all(
+        &self,
+        unreadable: &BTreeSet<ViewId>,
+        to_review: &mut BTreeSet<ViewId>,
+    ) -> Result<(), SqlError> {
         self.host.catch_up().await?;
         let (streams, views) = self.host.catalogs();
         let binder = Binder::new(&self.compiler, Arc::clone(&streams), Arc::clone(&views));
@@ -106,8 +121,11 @@ impl EngineInner {
                     false
                 }
             };
-            let certain = certain(&reached);
+            let mut certain = certain(&reached);
             if differs {
+                if self.is_newer(view, &streams, &certain).boxed().await? {
+                    certain.clear();
+                }
                 proven.extend(&certain);
             }
             let own = suspects.get(&view.id).into_iter().flatten();
@@ -117,6 +135,7 @@ impl EngineInner {
             if !misread.is_empty() || differs && certain.is_empty() {
                 wrong.push((view, misread));
             } else if has_former {
+                to_review.insert(view.id);
                 tracing::warn!(
                     view = view.definition.name,
                     "the view reads a column that took over the name of another; if the view is \
@@ -130,11 +149,64 @@ impl EngineInner {
             if let Err(error) = self.heal(&binder, &streams, view, &misread).await {
                 outcome = outcome.and(report(view, error));
             }
+            to_review.insert(view.id);
+            if let Some(entry) = self.host.views().get(&view.definition.name) {
+                to_review.insert(entry.next.as_ref().unwrap_or(&entry.current).id);
+            }
         }
         outcome
     }
 
-    /// Returns true if the state of a view is known to differ from its query.
+    /// Returns true if the log shows that one of the columns was added before the view was created.
+    async fn is_newer(
+        &self,
+        view: &View,
+        streams: &StreamCatalog,
+        columns: &[Reuse],
+    ) -> Result<bool, SqlError> {
+        for reuse in columns.iter().filter(|reuse| reuse.is_added) {
+            let stream = streams.values().find(|stream| stream.id == reuse.stream);
+            if let Some(stream) = stream
+                && self.was_written_by(stream, reuse.column, view.created_at).await?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns true if an event from no later than `time` has its own value in an added column.
+    async fn was_written_by(
+        &self,
+        stream: &Arc<Stream>,
+        column: usize,
+        time: Time,
+    ) -> Result<bool, SqlError> {
+        let schema = &stream.definition.schema;
+        let has_default = schema.stored_columns()[column].missing_value.is_some();
+        let columns = [column, scan_schema(schema).index_of(APPENDED_AT)?];
+        let pins = self.host.pin(stream, &Freshness::Linearizable).await?;
+        let mut batches = self.log().read((stream, &pins[..]), &columns).await?;
+        let mut first = None;
+        while let Some(batch) = batches.try_next().await? {
+            let times = batch.column(1).as_primitive::<TimestampMicrosecondType>();
+            let is_early = BooleanArray::from_unary(times, |appended| appended <= time.0);
+            let values = filter(batch.column(0), &is_early)?;
+            if values.is_empty() {
+                continue;
+            }
+            // The events from before the column all have the same value: its default, or null.
+            let first: &ArrayRef = first.get_or_insert_with(|| values.slice(0, 1));
+            let compare = make_comparator(&values, first, SortOptions::default())?;
+            let has_several = (0..values.len()).any(|row| compare(row, 0).is_ne());
+            if has_several || !has_default && first.is_valid(0) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns true if the state of a view is intact, and known to differ from its query.
     async fn differs(&self, view: &View, unreadable: &BTreeSet<ViewId>) -> Result<bool, SqlError> {
         if unreadable.contains(&view.id) {
             return Ok(true);
@@ -152,8 +224,12 @@ impl EngineInner {
         for rows in audit.collect().await? {
             // The verdict on a damaged fold is "differs" too, but no group of it differs.
             let differing = rows.column(rows.schema_ref().index_of("differing")?);
-            if differing.as_primitive::<Int64Type>().iter().any(|count| Some(0) < count) {
-                return Ok(true);
+            let counts = differing.as_primitive::<Int64Type>();
+            for (count, detail) in counts.iter().zip(rows["detail"].as_string::<i32>()) {
+                let is_damaged = detail.is_some_and(|detail| detail.starts_with(WRONG_DIGEST));
+                if Some(0) < count && !is_damaged {
+                    return Ok(true);
+                }
             }
         }
         Ok(false)

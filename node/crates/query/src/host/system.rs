@@ -253,6 +253,8 @@ pub struct ViewRow {
     pub time_zone: String,
     /// True if the view keeps the original dialect, whose results may differ from PostgreSQL's.
     pub is_outdated: bool,
+    /// True if an `ALTER` of an older release may have bound the view to another column.
+    pub is_suspect: bool,
 }
 
 /// A row of `system.quarantine`: an event that a view could not fold.

@@ -45,6 +45,7 @@ impl Streams {
                     id: kept.entry.current.id.0,
                     time_zone: kept.entry.current.definition.dialect.time_zone().into(),
                     is_outdated: kept.is_outdated,
+                    is_suspect: false,
                 });
             }
         }

@@ -37,8 +37,12 @@ fn rename_and_add() -> Vec<SchemaChange> {
     ]
 }
 
-async fn heal(world: &World) {
-    world.engine.heal_views(&BTreeSet::new()).await.unwrap();
+/// Returns the names of the views that an operator should check.
+async fn heal(world: &World) -> Vec<String> {
+    let mut to_review = BTreeSet::new();
+    world.engine.heal_views(&BTreeSet::new(), &mut to_review).await.unwrap();
+    let views = generations(world).into_iter();
+    views.filter(|(_, id)| to_review.contains(id)).map(|(name, _)| name).collect()
 }
 
 fn generations(world: &World) -> BTreeMap<String, ViewId> {
@@ -119,4 +123,52 @@ async fn views_get_back_swapped_columns_unless_their_query_has_followed_them() {
     let healed = generations(&world);
     heal(&world).await;
     assert_eq!(generations(&world), healed);
+}
+
+#[tokio::test]
+async fn stale_state_does_not_rebind_a_view_that_is_newer_than_its_column() {
+    for (source, default) in [
+        ("STREAM s (id BIGINT, price BIGINT)", ""),
+        ("STREAM s (id BIGINT, price BIGINT)", "DEFAULT 0"),
+        ("TABLE s (id BIGINT PRIMARY KEY, price BIGINT)", ""),
+    ] {
+        let world = World::new();
+        let kind = source.split(' ').next().unwrap();
+        let script = format!(
+            "CREATE {source}; INSERT INTO s VALUES (1, 1);
+             ALTER {kind} s RENAME price TO old_price, ADD price BIGINT {default};
+             INSERT INTO s VALUES (2, 1, 100);
+             CREATE VIEW plain AS SELECT sum(price) FROM s;
+             CREATE VIEW unrelated AS SELECT sum(id) FROM s;
+             CREATE MATERIALIZED VIEW v WITH (dataflow = true) AS SELECT sum(price) FROM s;
+             TABLE v"
+        );
+        world.script(&script).await;
+        let store = world.host.store_of("v");
+        let stale = Arc::clone(&store.contents().entries);
+        world.script("INSERT INTO s VALUES (3, 1, 100); TABLE v").await;
+        store.contents().entries = stale;
+        assert_eq!(world.rows("TABLE v").await, "100\n");
+
+        assert_eq!(heal(&world).await, ["plain", "v"]);
+        assert_eq!(world.rows("TABLE v").await, "200\n", "{source} {default}");
+        assert_eq!(world.rows("TABLE plain").await, "200\n");
+    }
+}
+
+#[tokio::test]
+async fn damaged_state_rebinds_no_view() {
+    let world = World::new();
+    let script = "CREATE STREAM s (price BIGINT) WITH (partitions = 1);
+        ALTER STREAM s RENAME price TO old_price, ADD price BIGINT;
+        CREATE MATERIALIZED VIEW v AS SELECT price, count(*) FROM s GROUP BY price;
+        INSERT INTO s VALUES (1, 100);
+        AUDIT VIEW v";
+    world.script(script).await;
+    world.host.damage_view("v", 0, |value| *value.last_mut().unwrap() ^= 1);
+    let audit = world.rows("AUDIT VIEW v").await;
+    assert!(audit.contains(",differs,1,"), "{audit}");
+    let before = generations(&world);
+    assert_eq!(heal(&world).await, ["v"]);
+    assert_eq!(generations(&world), before);
 }

@@ -34,8 +34,7 @@ pub async fn run(node: Arc<Node>) {
         if is_checked && !is_final {
             continue;
         }
-        let engine = node.statements.engine(&Caller::Unrestricted);
-        if let Err(error) = engine.heal_views(&unreadable(&node)).await {
+        if let Err(error) = check(&node).await {
             tracing::debug!(%error, "the views cannot be checked yet");
             delay = (2 * delay).min(RETRY_DELAY_MAX);
             continue;
@@ -51,6 +50,18 @@ pub async fn run(node: Arc<Node>) {
         is_checked = true;
         delay = CHECK_INTERVAL;
     }
+}
+
+/// Heals the views, and records for `system.views` those that an operator should check.
+async fn check(node: &Node) -> Result<(), String> {
+    let engine = node.statements.engine(&Caller::Unrestricted);
+    let mut to_review = BTreeSet::new();
+    let healed = engine.heal_views(&unreadable(node), &mut to_review).await;
+    let store = Arc::clone(&node.store);
+    let mark = move || to_review.into_iter().try_for_each(|view| store.mark_view_suspect(view));
+    let marked = tokio::task::spawn_blocking(mark).await.map_err(|error| error.to_string())?;
+    marked.map_err(|error| error.to_string())?;
+    healed.map_err(|error| error.to_string())
 }
 
 /// Returns the folds whose stored groups have other types than their query gives.

@@ -488,7 +488,7 @@ impl SystemHost for NodeHost {
     }
 
     async fn view_rows(&self) -> Result<Vec<ViewRow>, HostError> {
-        Ok(self.rows_of_views())
+        self.rows_of_views()
     }
 
     async fn queries(&self) -> Vec<QueryRow> {

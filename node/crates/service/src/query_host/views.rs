@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_base::clock;
-use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
+use alluvium_core::ids::{Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::{KEEPS_HISTORY, MetaCommand};
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
@@ -200,15 +200,19 @@ impl NodeHost {
         Ok(audited)
     }
 
-    pub(super) fn rows_of_views(&self) -> Vec<ViewRow> {
+    pub(super) fn rows_of_views(&self) -> Result<Vec<ViewRow>, HostError> {
         let mut rows = Vec::new();
         for entry in self.views.all().values() {
             for served in std::iter::once(&entry.current).chain(&entry.next) {
                 rows.extend(self.rows_of_view(served));
             }
         }
+        let suspects = self.store.suspect_views().map_err(unavailable)?;
+        for row in &mut rows {
+            row.is_suspect = suspects.contains(&ViewId(row.id));
+        }
         rows.extend(self.rows_of_tables());
-        rows
+        Ok(rows)
     }
 
     /// Returns a row for each table whose copy is parked or lags. A healthy table is not listed.
@@ -458,6 +462,7 @@ fn blank_row(view: &View) -> ViewRow {
         id: view.id.0,
         time_zone: view.definition.dialect.time_zone().into(),
         is_outdated: false,
+        is_suspect: false,
     }
 }
 

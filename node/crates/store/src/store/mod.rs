@@ -8,6 +8,7 @@ mod snapshots;
 mod syncs;
 mod tier;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
@@ -142,6 +143,22 @@ impl Store {
     /// If the marker cannot be written.
     pub fn mark_views_checked(&self) -> Result<(), StoreError> {
         crate::view_check::mark(&self.shared.dir)
+    }
+
+    /// Returns the generations that [`Store::mark_view_suspect`] has recorded.
+    ///
+    /// # Errors
+    /// If the directory cannot be listed.
+    pub fn suspect_views(&self) -> Result<BTreeSet<ViewId>, StoreError> {
+        crate::view_check::suspects(&self.shared.dir)
+    }
+
+    /// Records that an operator should check the query of a generation.
+    ///
+    /// # Errors
+    /// If the marker cannot be written.
+    pub fn mark_view_suspect(&self, view: ViewId) -> Result<(), StoreError> {
+        crate::view_check::mark_suspect(&self.shared.dir, view)
     }
 
     /// Returns the directory's random token. If it has none yet, `candidate` is stored permanently.
