@@ -149,6 +149,43 @@ async fn erased_values_are_in_no_file_after_their_bounds() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn parked_views_keep_no_erased_value() -> Result<()> {
+    let [of_stream, of_table] = TEXTS;
+    let settings = [SEAL_AT_ONCE, ("ALLUVIUM_MEMORY_BYTES", "512MB")];
+    let cluster = Cluster::start_on_loopback(1, &settings).await?;
+    let client = cluster.client(0).await?;
+    let statements = [
+        "CREATE STREAM s (note TEXT, n INT) WITH (partitions = 1)",
+        "CREATE TABLE t (note TEXT PRIMARY KEY, n INT) WITH (partitions = 1, history = '1 second')",
+        "CREATE MATERIALIZED VIEW folded WITH (on_error = 'park') AS \
+         SELECT note, sum(1 / n) AS ratio FROM s GROUP BY note",
+        "CREATE MATERIALIZED VIEW flowing AS SELECT unnest(ARRAY[1, 2, 3, 4, 5, 6, 7, 8]) AS copy, \
+         note, repeat('x', n) AS body FROM t",
+        &format!("INSERT INTO s VALUES ('{of_stream}', 1)"),
+        &format!("INSERT INTO t VALUES ('{of_table}', 1)"),
+        "SELECT count(*) FROM folded, flowing",
+        "INSERT INTO s VALUES ('divides by zero', 0)",
+        "INSERT INTO t VALUES ('fits into no step', 3000000)",
+    ];
+    run(&client, &statements).await?;
+    let parked = "SELECT count(*) FROM system.views WHERE state LIKE 'parked%'";
+    wait_for(&client, parked, 2).await?;
+
+    // The segment age, and three times the history plus that and the pause of a parked copy.
+    for (source, text, bound_millis) in [("s", of_stream, 100), ("t", of_table, 8_100)] {
+        ensure!(!holders(&cluster, text).is_empty(), "the search finds nothing");
+        run(&client, &[&format!("DELETE FROM {source} WHERE note = '{text}'")]).await?;
+        poll(Duration::from_millis(bound_millis) + REWRITE_TIME, async || {
+            let left = holders(&cluster, text);
+            ensure!(left.is_empty(), "the value of {source} is still in {left:?}");
+            Ok(Some(()))
+        })
+        .await?;
+    }
+    wait_for(&client, parked, 2).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_transfer_of_a_replica_keeps_no_deleted_value_once_it_has_ended() -> Result<()> {
     let [deleted, kept] = TEXTS;
     let mut cluster = Cluster::start_on_loopback(1, &[SEAL_AT_ONCE]).await?;

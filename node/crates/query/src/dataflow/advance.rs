@@ -46,7 +46,12 @@ impl Stepper<'_> {
         let own = self.plan.streams.iter().map(|stream| (stream.id, pins[&stream.id].clone()));
         let pins: Pins = own.collect();
         if state.progress.as_ref().is_some_and(|progress| is_overtaken(progress, &pins)) {
-            state = blocking(move || state.clear().map(|()| state)).await??;
+            let discard = move || {
+                state.clear()?;
+                state.status().was_overtaken = true;
+                Ok::<_, SqlError>(state)
+            };
+            state = blocking(discard).await??;
             (state, _) = self.open(state).await?;
         }
         loop {

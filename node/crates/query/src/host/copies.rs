@@ -1,6 +1,6 @@
 //! This node's copies of the dataflows, and the storage that they need.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -107,6 +107,9 @@ pub struct CopyStatus {
     pub is_built: bool,
     /// The reason its last attempt to advance failed.
     pub error: Option<String>,
+    /// True if the compaction of a table has made it discard its state, since the last call of
+    /// [`Dataflows::take_overtaken`].
+    pub was_overtaken: bool,
     /// The changes that its operators pass on.
     pub rates: Rates,
     /// The time for which upkeep has been trying to catch up. [`Dataflows::statuses`] sets it.
@@ -222,6 +225,19 @@ impl Dataflows {
         Ok(reasons.collect::<Result<Vec<_>, _>>()?.concat())
     }
 
+    /// Returns the views of which a copy has discarded its state since the last call, because the
+    /// compaction of a table overtook it. That state had rows which are due to be erased.
+    #[must_use]
+    pub fn take_overtaken(&self) -> BTreeSet<ViewId> {
+        let mut views = BTreeSet::new();
+        for ((view, _), copy) in lock(&self.copies).iter() {
+            if std::mem::take(&mut lock(&copy.status).was_overtaken) {
+                views.insert(*view);
+            }
+        }
+        views
+    }
+
     /// Returns true if any copy has a subscriber.
     #[must_use]
     pub fn has_subscribers(&self) -> bool {
@@ -274,7 +290,9 @@ impl State {
     pub(crate) fn clear(&mut self) -> Result<(), SqlError> {
         (self.progress, self.is_readable) = (None, false);
         self.feed = Feed::default();
-        *self.status() = CopyStatus::default();
+        let mut status = self.status();
+        *status = CopyStatus { was_overtaken: status.was_overtaken, ..CopyStatus::default() };
+        drop(status);
         self.store.clear().map_err(unavailable)
     }
 }

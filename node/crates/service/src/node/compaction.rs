@@ -1,7 +1,7 @@
 //! Compacts the partitions of tables that this node owns, and erases from all its replicas what
 //! compaction has made obsolete.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,10 +40,41 @@ struct Erased {
     remote_ends: BTreeMap<(ViewId, PartitionNumber), Offset>,
 }
 
+/// The discarded state of dataflows that the database may still have.
+///
+/// A parked copy keeps deleted rows until it finds that compaction has overtaken it. The round
+/// that erased those rows elsewhere may be over by then.
+#[derive(Default)]
+struct Leftovers {
+    views: BTreeSet<ViewId>,
+    failed: Option<Stopwatch>,
+}
+
+impl Leftovers {
+    async fn erase(&mut self, node: &Node, dataflows: &Dataflows) {
+        self.views.extend(dataflows.take_overtaken());
+        let is_paused = self.failed.as_ref().is_some_and(|since| since.elapsed() < RETRY_DELAY);
+        if self.views.is_empty() || is_paused {
+            return;
+        }
+        let store = Arc::clone(&node.store);
+        let views = Vec::from_iter(self.views.iter().copied());
+        let error = match tokio::task::spawn_blocking(move || store.erase_deleted(&views)).await {
+            Ok(Ok(())) => return self.views.clear(),
+            Ok(Err(error)) => error.to_string(),
+            Err(error) => error.to_string(),
+        };
+        tracing::warn!(%error, "cannot erase the discarded state of a view; will retry");
+        self.failed = Some(Stopwatch::start());
+    }
+}
+
 /// Runs the rounds, one table at a time, until the node stops.
 pub async fn run(node: Arc<Node>, dataflows: Arc<Dataflows>) {
     let mut tables: BTreeMap<StreamId, Rounds> = BTreeMap::new();
+    let mut leftovers = Leftovers::default();
     while !node.is_stopping() {
+        leftovers.erase(&node, &dataflows).await;
         let streams = node.streams.all();
         tables.retain(|id, _| streams.values().any(|served| served.stream.id == *id));
         for served in streams.values() {
