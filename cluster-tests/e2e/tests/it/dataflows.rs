@@ -244,3 +244,23 @@ async fn a_parked_table_and_view_show_in_metrics_status_and_system_views() -> Re
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lag_includes_the_partitions_of_other_nodes() -> Result<()> {
+    let cluster = Cluster::start_on_loopback(3, &[("ALLUVIUM_MEMORY_BYTES", "512MB")]).await?;
+    // The first event fits into no step, and the others wait behind it.
+    let statements = [
+        "CREATE STREAM s (body TEXT) WITH (partitions = 1, replicas = 1)",
+        "CREATE MATERIALIZED VIEW v AS SELECT unnest(ARRAY[1, 2, 3, 4, 5, 6, 7, 8]) AS n, body FROM s",
+        "TABLE v",
+        "INSERT INTO s VALUES (repeat('x', 3000000))",
+        "INSERT INTO s VALUES ('a'), ('b')",
+    ];
+    run(&cluster.client(0).await?, &statements).await?;
+    for node in 0..3 {
+        let lagging = "SELECT count(*) FROM system.views WHERE lag_events = 3 AND 1000 <= lag_ms";
+        wait_for(&cluster.client(node).await?, lagging, 1).await?;
+        assert_eq!(metric(&cluster.addresses(node).http, "alluvium_view_lag_events").await?, 3.0);
+    }
+    Ok(())
+}

@@ -54,6 +54,10 @@ impl Stepper<'_> {
             state = blocking(discard).await??;
             (state, _) = self.open(state).await?;
         }
+        for (id, (_, pins)) in &pins {
+            let offsets = pins.iter().map(|pin| ((*id, pin.partition), pin.start..pin.end));
+            state.status().pinned.extend(offsets);
+        }
         loop {
             let mut progress = state.progress.clone().unwrap_or_default();
             let ranges = Ranges::next(&mut progress, pins.clone(), events_max)?;

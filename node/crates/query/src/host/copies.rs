@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use alluvium_core::ids::{NodeId, ViewId};
+use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::time::Clock;
 use alluvium_views::dataflow::{self, Mutant, Progress, StorageError, Stored, Writes};
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, Semaphore, mpsc};
@@ -103,6 +104,8 @@ pub(crate) struct State {
 pub struct CopyStatus {
     /// Its position and size after the last step.
     pub progress: Progress,
+    /// The offsets that each partition had when the copy last tried to advance.
+    pub pinned: BTreeMap<(StreamId, PartitionNumber), Range<Offset>>,
     /// True if it has caught up since it was opened or discarded.
     pub is_built: bool,
     /// The reason its last attempt to advance failed.

@@ -223,7 +223,7 @@ impl NodeHost {
         for table in streams.values().filter(|stream| stream.definition.schema.is_table()) {
             let view = View::of_table(table);
             for (shard, copy) in dataflows.statuses(view.id) {
-                let delay = Lag::of(&self.streams, &copy.progress).delay(&copy);
+                let delay = Lag::of(&self.streams, &copy).delay(&copy);
                 if copy.error.is_some() || DELAY_TOLERATED < delay {
                     rows.push(self.dataflow_row(blank_row(&view), shard, copy));
                 }
@@ -245,8 +245,8 @@ impl NodeHost {
 
     /// Completes a row with the status of a copy.
     fn dataflow_row(&self, row: ViewRow, shard: u32, copy: CopyStatus) -> ViewRow {
+        let lag = Lag::of(&self.streams, &copy);
         let CopyStatus { progress, is_built, error, .. } = copy;
-        let lag = Lag::of(&self.streams, &progress);
         let last_error = row.last_error.clone().or(error);
         let state = match &last_error {
             Some(reason) => format!("parked: {reason}"),

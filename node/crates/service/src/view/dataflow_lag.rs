@@ -1,11 +1,11 @@
-//! Measures how far the copy of a dataflow is behind the replicas on this node.
+//! Measures how far the copy of a dataflow is behind its sources.
 
 use std::time::Duration;
 
 use alluvium_base::clock;
+use alluvium_core::ids::{PartitionNumber, StreamId};
 use alluvium_query::host::copies::CopyStatus;
 use alluvium_runtime::ingest::streams::Streams;
-use alluvium_views::dataflow::Progress;
 
 /// The [`Lag::delay`] beyond which a copy counts as lagging. A healthy one needs milliseconds.
 pub(crate) const DELAY_TOLERATED: Duration = Duration::from_secs(10);
@@ -13,22 +13,23 @@ pub(crate) const DELAY_TOLERATED: Duration = Duration::from_secs(10);
 /// The events that a copy has yet to read.
 #[derive(Debug, Default)]
 pub(crate) struct Lag {
-    /// Their number, in the partitions that this node holds.
+    /// Their number. A partition without a replica here counts as the copy last saw it.
     pub events: u64,
-    /// The age of the oldest of those.
+    /// The age of the oldest. For a remote partition, the time for which the copy has been behind.
     pub age: Duration,
     /// True if some partition has no replica here, so that only its owner knows its end.
     pub has_remote: bool,
 }
 
 impl Lag {
-    pub fn of(streams: &Streams, progress: &Progress) -> Lag {
+    pub fn of(streams: &Streams, status: &CopyStatus) -> Lag {
+        let progress = &status.progress;
         let mut lag = Lag::default();
         let all = streams.all();
         for served in all.values().filter(|it| progress.frontiers.contains_key(&it.stream.id)) {
             for partition in &served.partitions {
                 let Some(log) = partition.log().filter(|_| partition.is_here()) else {
-                    lag.has_remote = true;
+                    lag.add_remote(status, served.stream.id, partition.number);
                     continue;
                 };
                 let events = log.view();
@@ -40,6 +41,16 @@ impl Lag {
             }
         }
         lag
+    }
+
+    fn add_remote(&mut self, status: &CopyStatus, stream: StreamId, partition: PartitionNumber) {
+        self.has_remote = true;
+        let Some(offsets) = status.pinned.get(&(stream, partition)) else { return };
+        let next = status.progress.next(stream, partition).max(offsets.start);
+        if next < offsets.end {
+            self.events += offsets.end.since(next);
+            self.age = self.age.max(status.behind_for);
+        }
     }
 
     /// Returns the time for which the copy has had these events to read. One that is built again
