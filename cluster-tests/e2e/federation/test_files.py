@@ -219,6 +219,30 @@ class Files(Case):
         ]:
             self.assertEqual(self.node.noticed(f"SELECT max(euros) FROM {table}"), ([(2100,)], ""))
 
+    def test_no_file_is_misread_because_the_sample_lacks_it(self):
+        def write(folder, usual, second, third):
+            """Writes so many files that the second and the third are in no sample."""
+            for number, euros in enumerate([usual, second, third, *[usual] * 797]):
+                self.write_text(f"{folder}/{number:03}.csv", f"item;euros\nsofa;{euros}\n")
+
+        query = "SELECT max(euros) FROM read_csv({}) AS t (item TEXT, euros NUMERIC(9, 2))"
+        write("many", "1,5", "2.100", "7")
+        self.assertEqual(self.node.noticed(query.format("'many'")), ([(2100,)], ""))
+        for *values, cause in [
+            ("1.5", "2.100", "1,5", "contradicts"),
+            ("1.5", "1,5", "2.100", "contradicts"),
+            ("7", "2.100", "1,5", "do not settle it"),
+        ]:
+            write("many", *values)
+            self.assertRegex(self.node.error(query.format("'many'")), f"{cause}.*decimal_mark")
+        self.assertEqual(self.node.sql(query.format("'many', decimal_mark => 'comma'")), [(2100,)])
+
+        self.node.sql("""CREATE STREAM many_copy (item TEXT, euros NUMERIC(9, 2));
+            CREATE SOURCE many FROM 'many' INTO many_copy""")
+        until(lambda: self.node.sql("SELECT count(*) > 2 FROM many_copy") == [(True,)])
+        self.node.sql("DROP SOURCE many")
+        self.assertEqual(self.node.sql("SELECT max(euros) FROM many_copy"), [(2100,)])
+
     def test_statements_pass_on_the_notices_of_the_readers(self):
         self.write_text("guess/a.csv", "Prices;\nitem;euros\nsofa;2.100\n")
         self.node.sql("CREATE SERVER guess FOREIGN DATA WRAPPER file OPTIONS (url 'guess')")

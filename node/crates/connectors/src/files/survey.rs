@@ -64,6 +64,12 @@ pub async fn mark_evidence(source: Source, options: &FileOptions) -> Result<Mark
 }
 
 impl Store {
+    /// Returns the size of the sample that gives decimal marks and notices.
+    #[must_use]
+    pub fn surveyed_files_max(&self) -> usize {
+        if self.location.wrapper == Wrapper::File { LOCAL_FILES_MAX } else { SAMPLED_FILES_MAX }
+    }
+
     /// Adds to `options` the decimal marks that a sample of the files proves. Returns true if one
     /// of them has numbers that need such a mark.
     pub async fn share_marks(
@@ -107,8 +113,7 @@ impl Store {
         fetched: &mut Fetched,
         look: impl Fn(Reader) -> std::result::Result<T, FileError> + Clone + Send + 'static,
     ) -> Vec<T> {
-        let is_local = self.location.wrapper == Wrapper::File;
-        let mut sample = spread(files, if is_local { LOCAL_FILES_MAX } else { SAMPLED_FILES_MAX });
+        let mut sample = spread(files, self.surveyed_files_max());
         sample.retain(|file| !options.may_be_parquet(file));
         let known = fetched.clone();
         let sources = stream::iter(sample).map(|file| self.fetch_once(file, &known));

@@ -43,6 +43,6 @@ pub use self::error::FileError;
 pub use self::findings::Findings;
 pub use self::infer::{Inference, InferredStream, InvalidStream, StreamOptions};
 pub use self::input::{Progress, Source, path_of};
-pub use self::marks::{MarkEvidence, SharedMarks};
+pub use self::marks::{MarkEvidence, SampleCheck, SharedMarks};
 pub use self::options::{ExtraColumns, FileFormat, InvalidOption, ReadOptions, Spelling};
 pub use self::reader::{Raw, RawChunks, Reader};

@@ -2,7 +2,7 @@
 
 use encoding_rs::Encoding;
 
-use super::marks::SharedMarks;
+use super::marks::{SampleCheck, SharedMarks};
 use crate::rows::{DateOrder, DecimalMark};
 use crate::suggest;
 use crate::zone::Zone;
@@ -76,6 +76,8 @@ pub struct ReadOptions {
     pub decimal_mark: Option<DecimalMark>,
     /// The marks of the other files, for one whose own numbers prove none.
     pub shared_marks: SharedMarks,
+    /// The check of `shared_marks`, if they come from only some of the files.
+    pub sample_check: Option<SampleCheck>,
     /// The encoding of a text file without a byte-order mark.
     pub encoding: Option<&'static Encoding>,
     /// Whether a row names the columns. Without one, cells are in the stream's order.
@@ -108,6 +110,7 @@ impl Default for ReadOptions {
             quote: Some(b'"'),
             decimal_mark: None,
             shared_marks: SharedMarks::default(),
+            sample_check: None,
             encoding: None,
             header: None,
             skip_rows: None,

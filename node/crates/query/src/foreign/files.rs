@@ -10,7 +10,7 @@ use alluvium_connectors::files::{
     Fetched, FileEntry, FileOptions, Store, path_columns, path_values, read_chunks,
 };
 use alluvium_core::schema::{Column, StreamSchema};
-use alluvium_formats::files::{ChunkRows, ReadOptions, Source};
+use alluvium_formats::files::{ChunkRows, ReadOptions, SampleCheck, Source};
 use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
 use arrow::compute::cast;
 use arrow::datatypes::SchemaRef;
@@ -157,6 +157,9 @@ impl FilesTable {
             }
         }
         self.add_notices(store.notices(&entries, stored, &options, &mut fetched).await);
+        if store.surveyed_files_max() < all.len() {
+            options.read.sample_check = Some(SampleCheck::new(&self.notices()));
+        }
         read.iter_mut().for_each(|file| file.fetched = fetched.get(&file.entry));
         options.ignoring_extra_columns()
     }

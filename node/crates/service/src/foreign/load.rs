@@ -50,6 +50,8 @@ struct Loader<'a> {
     options: FileOptions,
     /// True once the files of the latest listing have been searched for a decimal mark.
     has_searched: bool,
+    /// The paths of the files that have been searched, so that none is fetched for that twice.
+    searched: BTreeSet<String>,
     schema: StreamSchema,
     rows: Writer<'a>,
     records: Writer<'a>,
@@ -62,8 +64,15 @@ pub(super) async fn run(task: &Task, interval: Duration, options: &FileOptions) 
         Writer::open(task, &task.link.local).await?,
     );
     let (store, schema) = (task.store()?, task.stream()?.definition.schema.clone());
-    let mut loader =
-        Loader { store, options: options.clone(), has_searched: false, schema, rows, records };
+    let mut loader = Loader {
+        store,
+        options: options.clone(),
+        has_searched: false,
+        searched: BTreeSet::new(),
+        schema,
+        rows,
+        records,
+    };
     let (mut known, interrupted) = read_records(task, files_table).await?;
     if let Some(record) = interrupted {
         loader.resume(&record).await?;
@@ -161,10 +170,23 @@ impl Loader<'_> {
             evidence == MarkEvidence::Ambiguous && self.options.read.shared_marks.is_empty();
         if is_open && !self.has_searched {
             self.has_searched = true;
-            let files = self.store.list().await?;
-            self.store.share_marks(&files, &mut self.options, &mut Fetched::default()).await;
+            self.search_mark().await?;
         }
         Ok(source)
+    }
+
+    /// Searches the files until one proves a decimal mark. A sample could miss it.
+    async fn search_mark(&mut self) -> Result<()> {
+        let mut files = self.store.list().await?;
+        files.retain(|file| !self.searched.contains(&file.path));
+        for some in files.chunks(self.store.surveyed_files_max()) {
+            self.store.share_marks(some, &mut self.options, &mut Fetched::default()).await;
+            if !self.options.read.shared_marks.is_empty() {
+                break;
+            }
+            self.searched.extend(some.iter().map(|file| file.path.clone()));
+        }
+        Ok(())
     }
 
     async fn resume(&mut self, record: &Record) -> Result<()> {

@@ -5,7 +5,7 @@
 
 use super::table::Table;
 use crate::files::error::FileError;
-use crate::files::marks::MarkEvidence;
+use crate::files::marks::{GUESSED, MarkBasis, MarkEvidence};
 use crate::files::options::ReadOptions;
 use crate::rows::{DecimalMark, ValueStyle, date_order_of, decimal_mark_of};
 
@@ -130,18 +130,20 @@ impl Style {
             let mark = if points < commas { DecimalMark::Comma } else { DecimalMark::Point };
             // If both marks occur, the rarer must not pass for a separator of thousands.
             self.set_mark(mark, points == 0 || commas == 0);
-            return Ok(());
+            return self.check_mark(table, MarkBasis::Proof);
         }
         let Some((value, column)) = ambiguous else { return Ok(()) };
         let (delimiter, has_point) = (table.layout.dialect.delimiter, value.contains('.'));
         let shared = table.options.shared_marks.of(delimiter);
         if delimiter == b',' && has_point && shared != Some(DecimalMark::Comma) {
             self.set_mark(DecimalMark::Point, false);
-            return Ok(());
+            return self.check_mark(table, MarkBasis::Convention);
         }
-        if let Some(mark) = table.search_ahead(numbers, decimal_mark_of)?.or(shared) {
+        let own = table.search_ahead(numbers, decimal_mark_of)?;
+        if let Some(mark) = own.or(shared) {
             self.set_mark(mark, true);
-            return Ok(());
+            let basis = if own.is_some() { MarkBasis::Proof } else { MarkBasis::Convention };
+            return self.check_mark(table, basis);
         }
         let option = table.options.spelling.option("decimal_mark", "point");
         let remedy = format!("give {option} or comma");
@@ -153,8 +155,20 @@ impl Style {
             )));
         }
         self.set_mark(if has_point { DecimalMark::Point } else { DecimalMark::Comma }, false);
-        self.notice = Some(format!("{value} was read as a number with decimals; if not, {remedy}"));
-        Ok(())
+        self.notice = Some(format!("{value} {GUESSED}; if not, {remedy}"));
+        self.check_mark(table, MarkBasis::Guess)
+    }
+
+    /// Fails if the settled mark shows that a sample of the files was not enough.
+    fn check_mark(&self, table: &Table, basis: MarkBasis) -> Result<(), FileError> {
+        let options = &table.options;
+        let Some(check) = &options.sample_check else { return Ok(()) };
+        let delimiter = table.layout.dialect.delimiter;
+        let mark = self.values.decimal_mark;
+        check.record(&options.shared_marks, delimiter, mark, basis).map_err(|cause| {
+            let option = options.spelling.option("decimal_mark", "point");
+            table.records.text.invalid(format!("{cause}; give {option} or comma"))
+        })
     }
 
     fn set_mark(&mut self, mark: DecimalMark, grouping: bool) {
