@@ -1,10 +1,12 @@
 //! Limits the length of functions and lines, and requires a module doc in every file.
+//!
+//! A function is measured in statements, so comments, blank lines and wrapping cost nothing.
 
 use super::Finding;
 use super::source::Source;
 
-/// The maximum number of lines of a function, from `fn` to its closing brace.
-const FUNCTION_LINES_MAX: usize = 70;
+/// The maximum number of statements of a function, as [`Source::statements`] counts them.
+const FUNCTION_STATEMENTS_MAX: usize = 60;
 /// The maximum width of a line, as in `rustfmt.toml`.
 pub const LINE_COLUMNS_MAX: usize = 100;
 
@@ -12,9 +14,12 @@ pub const LINE_COLUMNS_MAX: usize = 100;
 pub fn check(source: &Source) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (name, first, last) in source.functions() {
-        let count = last - first + 1;
-        if FUNCTION_LINES_MAX < count {
-            let message = format!("`{name}` has {count} lines, more than {FUNCTION_LINES_MAX}");
+        let count = source.statements(first, last);
+        if FUNCTION_STATEMENTS_MAX < count {
+            let message = format!(
+                "`{name}` has {count} statements and match arms, more than \
+                 {FUNCTION_STATEMENTS_MAX} (move a step into a function of its own)"
+            );
             findings.push(Finding::new(&source.path, first + 1, message));
         }
     }

@@ -47,6 +47,28 @@ impl Source {
         }
         found
     }
+
+    /// Counts the statements that end in `;` and the match arms, at any depth, in the function
+    /// that has the lines `first..=last`.
+    pub fn statements(&self, first: usize, last: usize) -> usize {
+        let mut count = 0;
+        let mut open_brackets = Vec::new();
+        for line in &self.code[first..=last] {
+            count += line.matches("=>").count();
+            for c in line.chars() {
+                match c {
+                    '(' | '[' | '{' => open_brackets.push(c),
+                    ')' | ']' | '}' => {
+                        open_brackets.pop();
+                    }
+                    // Only a block has statements: the `;` of `[0; 4]` ends none.
+                    ';' if open_brackets.last() == Some(&'{') => count += 1,
+                    _ => {}
+                }
+            }
+        }
+        count
+    }
 }
 
 /// Returns true for files that contain only tests, and for example programs.

@@ -195,12 +195,30 @@ fn overlong_functions_and_lines_are_found() {
     let doc = "//! A doc.\n";
     assert_eq!(size(doc), 0);
     assert_eq!(size("fn a() {}\n"), 1, "no module doc");
-    let function = |lines: usize| format!("{doc}fn a() {{\n{}}}\n", "    b();\n".repeat(lines));
-    assert_eq!(size(&function(68)), 0);
-    assert_eq!(size(&function(69)), 1);
+    let statement = "    // A reason.\n    b(\n        c,\n    );\n\n";
+    let function = |count: usize| format!("{doc}fn a() {{\n{}}}\n", statement.repeat(count));
+    assert_eq!(size(&function(60)), 0);
+    assert_eq!(size(&function(61)), 1);
     assert_eq!(size(&format!("{doc}// {}\n", "b".repeat(97))), 0);
     assert_eq!(size(&format!("{doc}// {}\n", "b".repeat(98))), 1);
     assert_eq!(size(&format!("{doc}const A: &str = \"{}\";\n", "b".repeat(98))), 0);
+}
+
+#[test]
+fn statements_and_match_arms_are_counted() {
+    for (body, expected) in [
+        ("b(); c();", 2),
+        ("// b(); c => d\n\n/* e(); */", 0),
+        ("b(\"; =>\", ';', '(');", 1),
+        ("let b: [u8; 4] = [0; 4];", 1),
+        ("b(|c| {\nd();\ne();\n});", 3),
+        ("match b {\n0 => c(),\n_ => {\nd();\n}\n}", 3),
+    ] {
+        let text = format!("fn a(b: [u8; 2]) {{\n{body}\n}}\nfn z() {{ y(); }}\n");
+        let source = Source::parse("a.rs", &text);
+        let (_, first, last) = source.functions()[0];
+        assert_eq!(source.statements(first, last), expected, "{body}");
+    }
 }
 
 #[test]
