@@ -1,5 +1,27 @@
 //! The state of one aggregate of a dataflow, by the cheapest method that gives exact results.
 //!
+//! A step needs `f(A + ΔA)`, where `f` is the aggregate, A the rows of a group and ΔA their
+//! changes. How much of A must be kept depends on `f`:
+//!
+//! | method | relies on | example |
+//! |---|---|---|
+//! | totals | `total(A + ΔA) = total(A) + total(ΔA)`, for weights of either sign | `sum` |
+//! | folded | `state(A + ΔA) = update(state(A), ΔA)`, if ΔA only inserts | append-only `max` |
+//! | first | `f(A) = f(first value of A)`, in an order that `f` defines | `max` |
+//! | recomputed | nothing: it reads all values of A + ΔA | `corr` |
+//!
+//! With `DISTINCT`, a total counts each value `v` once. It is then given the weights
+//!
+//! ```text
+//! Δdistinct(v) = presence(A(v) + ΔA(v)) − presence(A(v))     presence(n) = 0 if n = 0, else 1
+//! ```
+//!
+//! for which the call stores `A(v)`, the number of copies of each value:
+//!
+//! ```text
+//! key: group key | arguments      value: copies
+//! ```
+//!
 //! Every method ends in the [`States`] that folds and queries use, so all three agree.
 
 use std::collections::HashMap;
@@ -12,7 +34,7 @@ use arrow::datatypes::{Schema, SchemaRef};
 use arrow::error::ArrowError;
 
 use super::changes::{Changes, take_all};
-use super::codec::{Encoded, RowCodec, SortKey};
+use super::codec::{EncodedRows, RowCodec, SortKey};
 use super::context::{Context, StepError};
 use super::fingerprint::column_text;
 use super::state::{Copies, ENTRY_OVERHEAD, Space};
@@ -32,6 +54,7 @@ pub struct Call {
     values: RowCodec,
 }
 
+/// The state that a call keeps for each group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Method {
     /// Exact totals in the group's entry. With `DISTINCT`, the values are stored as well.
@@ -56,30 +79,30 @@ pub(super) struct GroupedRows<'a> {
     pub slots: Vec<u32>,
     /// The encoded key of each slot.
     pub keys: Vec<&'a [u8]>,
-    /// A row of each slot.
-    pub examples: Vec<u32>,
+    /// The first row of each slot, from which the group's key columns are taken.
+    pub first_rows: Vec<u32>,
 }
-
-/// The unread part of each group's stored entry, and the part of its new one that is written.
-pub(super) type Inline<'a, 'b> = (&'a mut [&'b [u8]], &'a mut [Vec<u8>]);
 
 impl<'a> GroupedRows<'a> {
     /// Assigns the slots. Without keys, the only group has one even if there are no rows.
-    pub fn new(input: &'a Changes, keys: &'a Encoded, has_no_keys: bool) -> GroupedRows<'a> {
+    pub fn new(input: &'a Changes, keys: &'a EncodedRows, has_no_keys: bool) -> GroupedRows<'a> {
         if has_no_keys {
             let slots = vec![0; input.len()];
-            return GroupedRows { input, slots, keys: vec![&[]], examples: vec![0] };
+            return GroupedRows { input, slots, keys: vec![&[]], first_rows: vec![0] };
         }
-        let (mut known, mut examples) = (HashMap::new(), Vec::new());
+
+        // Number the keys in the order in which they first appear.
+        let mut slots_by_key = HashMap::new();
+        let mut first_rows = Vec::new();
         let mut slot_of = |row: usize| {
-            *known.entry(keys.get(row)).or_insert_with(|| {
-                examples.push(row as u32);
-                examples.len() as u32 - 1
+            *slots_by_key.entry(keys.get(row)).or_insert_with(|| {
+                first_rows.push(row as u32);
+                first_rows.len() as u32 - 1
             })
         };
         let slots = (0..input.len()).map(&mut slot_of).collect();
-        let keys = examples.iter().map(|row| keys.get(*row as usize)).collect();
-        GroupedRows { input, slots, keys, examples }
+        let keys = first_rows.iter().map(|row| keys.get(*row as usize)).collect();
+        GroupedRows { input, slots, keys, first_rows }
     }
 }
 
@@ -94,6 +117,7 @@ impl Call {
         arguments: Range<usize>,
         filter: Option<usize>,
     ) -> Result<Call, ArrowError> {
+        // Take the first method that applies: they are listed from the cheapest up.
         let first = first_in_order(&call.aggregate);
         let method = match &first {
             _ if Totals::supports(&call) => Method::Totals,
@@ -103,6 +127,8 @@ impl Call {
             }
             Some(_) | None => Method::Recomputed,
         };
+
+        // If one value decides the result, encode the arguments so that it sorts first.
         let schema = Arc::new(Schema::new(input.fields()[arguments.clone()].to_vec()));
         let values = RowCodec::new(&schema, &first.map(|(order, _)| order).unwrap_or_default())?;
         Ok(Call { call, arguments, filter, method, values })
@@ -128,35 +154,51 @@ impl Call {
     }
 
     /// Applies the changes, and returns the state of each slot.
+    ///
+    /// A method that keeps its state in the group's entry consumes it from the front of the slot's
+    /// `stored_states`, and appends the updated one to its `new_states`.
     pub(super) fn apply(
         &self,
         grouped: &GroupedRows<'_>,
-        (stored, written): Inline<'_, '_>,
+        stored_states: &mut [&[u8]],
+        new_states: &mut [Vec<u8>],
         space: &mut Space<'_>,
         context: &mut Context<'_>,
     ) -> Result<Box<dyn States>, StepError> {
         let arguments = &grouped.input.rows.columns()[self.arguments.clone()];
         let mut rows = self.counted(grouped.input, arguments);
-        let is_stored =
-            self.method != Method::Folded && (self.method != Method::Totals || self.call.distinct);
-        if is_stored {
+
+        // Store the values if the method needs them. `rows` then holds Δdistinct.
+        let stores_values = match self.method {
+            Method::Totals => self.call.distinct,
+            Method::Folded => false,
+            Method::First { .. } | Method::Recomputed => true,
+        };
+        if stores_values {
             rows = self.store(grouped, arguments, &rows, space)?;
         }
         let slot_of = |row: u32| grouped.slots[row as usize];
+
+        // Totals: add each row times its weight, which subtracts a retracted one.
         if self.method == Method::Totals {
-            let mut totals = Totals::read(&self.call, stored)?;
+            let mut totals = Totals::read(&self.call, stored_states)?;
             let rows = rows.iter().map(|(row, weight)| (*row as usize, slot_of(*row), *weight));
             totals.add(arguments, rows)?;
-            totals.write(written);
+            totals.write(new_states);
             return Ok(totals.into_states()?);
         }
         let mut states = self.call.states().expect("the planner has checked the call");
         states.resize(grouped.keys.len());
-        if is_stored {
+
+        // First and recomputed: fill the empty states from the values as they are now stored.
+        if stores_values {
             self.load(&grouped.keys, states.as_mut(), space, context)?;
             return Ok(states);
         }
-        for (slot, bytes) in (0..).zip(stored).filter(|(_, bytes)| !bytes.is_empty()) {
+
+        // Folded: restore the states and add the new rows. A fold takes no weights, so a row is
+        // repeated for each copy that counts.
+        for (slot, bytes) in (0..).zip(stored_states).filter(|(_, bytes)| !bytes.is_empty()) {
             states.merge(slot, bytes)?;
         }
         let copies = |weight: i64| self.copies(weight);
@@ -164,12 +206,16 @@ impl Call {
         let rows = rows.iter().flat_map(|(row, weight)| std::iter::repeat_n(*row, copies(*weight)));
         let (rows, slots): (Vec<u32>, Vec<u32>) = rows.map(|row| (row, slot_of(row))).unzip();
         states.update(&slots, &take_all(arguments, &rows)?, None)?;
-        (0..).zip(written).for_each(|(slot, bytes)| states.encode(slot, bytes));
+        for (slot, bytes) in (0..).zip(new_states) {
+            states.encode(slot, bytes);
+        }
         Ok(states)
     }
 
     /// Returns the rows that the aggregate does not ignore, with their weights.
     fn counted(&self, input: &Changes, arguments: &[ArrayRef]) -> Vec<(u32, i64)> {
+        // Totals accept no nulls, and a row that the aggregate ignores must not become the first
+        // value. The other methods leave nulls to the states.
         let not_null = match self.method {
             Method::Totals => arguments,
             Method::First { not_null: Some(index), .. } => &arguments[index..=index],
@@ -193,27 +239,36 @@ impl Call {
         rows: &[(u32, i64)],
         space: &mut Space<'_>,
     ) -> Result<Vec<(u32, i64)>, StepError> {
-        let ordered = self.values.all.keys.iter().map(|(it, _)| Arc::clone(&arguments[*it]));
+        // Encode the arguments in the order in which they are stored.
+        let keys = &self.values.all.keys;
+        let ordered = keys.iter().map(|(argument, _)| Arc::clone(&arguments[*argument]));
         let values = self.values.all.encode_columns(&ordered.collect::<Vec<_>>())?;
-        let key_of = |row: &(u32, i64)| {
-            let row = row.0 as usize;
-            (grouped.keys[grouped.slots[row] as usize], values.get(row))
-        };
-        let mut sorted: Vec<_> = rows.iter().map(|row| (key_of(row), *row)).collect();
+
+        // Sort the rows by group and value.
+        let key_of = |row: usize| (grouped.keys[grouped.slots[row] as usize], values.get(row));
+        let mut sorted: Vec<_> =
+            rows.iter().map(|&(row, weight)| (key_of(row as usize), row, weight)).collect();
         sorted.sort_unstable();
-        let (mut entries, mut changed) = (Vec::new(), Vec::new());
+
+        // Sum the weights of each value to get ΔA(v), and add that to its stored count.
+        let mut entries = Vec::new();
+        let mut changed = Vec::new();
         for equal in sorted.chunk_by(|one, other| one.0 == other.0) {
-            let ((group, value), (row, _)) = equal[0];
-            let count: i64 = equal.iter().map(|(_, (_, weight))| weight).sum();
-            if count != 0 {
-                entries.push(([group, value].concat(), Copies { count, note: 0 }));
-                changed.push((row, count));
+            let ((group, value), row, _) = equal[0];
+            let weight: i64 = equal.iter().map(|(_, _, weight)| weight).sum();
+            if weight != 0 {
+                entries.push(([group, value].concat(), Copies::of(weight)));
+                changed.push((row, weight));
             }
         }
+        let old_counts = space.add(entries)?;
+
+        // Δdistinct(v) is zero unless the count has left or reached zero.
         let presence = |count: i64| i64::from(count != 0);
-        let flipped = changed.into_iter().zip(space.add(entries)?);
-        let flipped = flipped.map(|((row, by), was)| (row, presence(was + by) - presence(was)));
-        Ok(flipped.filter(|(_, weight)| *weight != 0).collect())
+        let distinct = changed.into_iter().zip(old_counts).map(|((row, weight), old_count)| {
+            (row, presence(old_count + weight) - presence(old_count))
+        });
+        Ok(distinct.filter(|(_, weight)| *weight != 0).collect())
     }
 
     /// Adds the stored values that decide the result of each group to its state.
@@ -224,22 +279,32 @@ impl Call {
         space: &mut Space<'_>,
         context: &mut Context<'_>,
     ) -> Result<(), StepError> {
-        let (mut values, mut slots) = (Vec::new(), Vec::new());
+        let mut values = Vec::new();
+        let mut slots = Vec::new();
         for (slot, group) in (0..).zip(groups) {
-            let (left, first) = (context.bytes_left(), values.len());
-            let (mut bytes, mut forgotten) = (0_usize, Vec::new());
+            let bytes_left = context.bytes_left();
+            let first = values.len();
+            let mut bytes = 0_usize;
+            let mut forgotten = Vec::new();
             space.scan(group, &mut |key, entry| {
                 let copies = match self.method {
+                    // One copy of the group's first value decides the result.
                     Method::First { .. } if first == values.len() => 1,
+                    // The later values stay, because a retraction can make one of them the first.
                     Method::First { forgets: false, .. } => return ControlFlow::Break(()),
+                    // Without retractions that cannot happen, so they are removed.
                     Method::First { forgets: true, .. } => {
                         forgotten.push(key.to_vec());
                         return ControlFlow::Continue(());
                     }
-                    _ => self.copies(Copies::decode(entry).count),
+                    Method::Totals | Method::Folded | Method::Recomputed => {
+                        self.copies(Copies::decode(entry).count)
+                    }
                 };
+
+                // Check the memory before making the copies. After this break, `spend` fails.
                 bytes = bytes.saturating_add((ENTRY_OVERHEAD + key.len()).saturating_mul(copies));
-                if left < bytes {
+                if bytes_left < bytes {
                     return ControlFlow::Break(());
                 }
                 values.extend(std::iter::repeat_n(key[group.len()..].to_vec(), copies));
@@ -247,8 +312,12 @@ impl Call {
             })?;
             context.spend(bytes)?;
             slots.resize(values.len(), slot);
-            forgotten.into_iter().for_each(|key| space.replace(key, Copies::default()));
+            for key in forgotten {
+                space.replace(key, Copies::default());
+            }
         }
+
+        // Decode and aggregate the values of all groups in one batch.
         let rows = self.values.decode(values.iter().map(Vec::as_slice))?;
         Ok(states.update(&slots, rows.columns(), None)?)
     }
@@ -281,6 +350,7 @@ fn first_in_order(aggregate: &Aggregate) -> Option<(Vec<SortKey>, Option<usize>)
             descending: order.descending != is_reversed,
             nulls_first: order.nulls_first != is_reversed,
         };
+        // Argument 0 is the value, and the sort keys follow it.
         (1..).zip(orders.iter().map(options)).collect()
     };
     Some(match aggregate {

@@ -38,12 +38,13 @@ pub(super) struct RowCodec {
 }
 
 /// Encoded rows. Arrow cannot represent rows without columns.
-pub(super) struct Encoded(Option<Rows>);
+pub(super) struct EncodedRows(Option<Rows>);
 
 /// Changes in which each row occurs once and has a weight, in the order of a codec.
-pub(super) struct Sorted {
+pub(super) struct SortedChanges {
     pub changes: Changes,
-    encoded: Encoded,
+    encoded: EncodedRows,
+    /// For each row of `changes`, its index in `encoded`, which has the rows before sorting.
     indexes: Vec<u32>,
 }
 
@@ -55,15 +56,15 @@ impl KeyCodec {
         Ok(KeyCodec { converter: RowConverter::new(keys.iter().map(field).collect())?, keys })
     }
 
-    pub fn encode(&self, rows: &RecordBatch) -> Result<Encoded, ArrowError> {
+    pub fn encode(&self, rows: &RecordBatch) -> Result<EncodedRows, ArrowError> {
         let columns = self.keys.iter().map(|(column, _)| Arc::clone(rows.column(*column)));
         self.encode_columns(&columns.collect::<Vec<_>>())
     }
 
     /// Encodes one array for each key.
-    pub fn encode_columns(&self, columns: &[ArrayRef]) -> Result<Encoded, ArrowError> {
+    pub fn encode_columns(&self, columns: &[ArrayRef]) -> Result<EncodedRows, ArrowError> {
         let rows = (!columns.is_empty()).then(|| self.converter.convert_columns(columns));
-        Ok(Encoded(rows.transpose()?))
+        Ok(EncodedRows(rows.transpose()?))
     }
 }
 
@@ -86,6 +87,8 @@ impl RowCodec {
         }
         let parser = self.all.converter.parser();
         let decoded = self.all.converter.convert_rows(rows.iter().map(|row| parser.parse(row)))?;
+
+        // The columns were encoded in sort order. Put them back in that of the schema.
         let mut columns = vec![None; self.schema.fields().len()];
         for ((column, _), values) in self.all.keys.iter().zip(decoded) {
             columns[*column] = Some(values);
@@ -94,12 +97,16 @@ impl RowCodec {
     }
 
     /// Sorts changes, adds the weights of equal rows, and drops the rows whose weights cancel.
-    pub fn consolidate(&self, changes: &Changes) -> Result<Sorted, ArrowError> {
+    pub fn consolidate(&self, changes: &Changes) -> Result<SortedChanges, ArrowError> {
+        // Sort by the encoding, which makes equal rows adjacent.
         let encoded = self.all.encode(&changes.rows)?;
         let mut order: Vec<(&[u8], u32)> =
             (0..changes.len()).map(|row| (encoded.get(row), row as u32)).collect();
         order.sort_unstable();
-        let (mut indexes, mut weights) = (Vec::new(), Vec::new());
+
+        // Keep the first of each run of equal rows, with the sum of their weights.
+        let mut indexes = Vec::new();
+        let mut weights = Vec::new();
         for equal in order.chunk_by(|one, other| one.0 == other.0) {
             let weight: i64 = equal.iter().map(|(_, row)| changes.weights[*row as usize]).sum();
             if weight != 0 {
@@ -108,11 +115,11 @@ impl RowCodec {
             }
         }
         let changes = Changes { weights, ..changes.take(&indexes)? };
-        Ok(Sorted { changes, encoded, indexes })
+        Ok(SortedChanges { changes, encoded, indexes })
     }
 }
 
-impl Encoded {
+impl EncodedRows {
     pub fn get(&self, row: usize) -> &[u8] {
         self.0.as_ref().map_or(&[], |rows| rows.row(row).data())
     }
@@ -130,7 +137,7 @@ impl Encoded {
     }
 }
 
-impl Sorted {
+impl SortedChanges {
     /// Returns the encoding of a row of `changes`.
     pub fn bytes(&self, row: usize) -> &[u8] {
         self.encoded.get(self.indexes[row] as usize)

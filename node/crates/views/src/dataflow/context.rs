@@ -49,6 +49,7 @@ pub enum StepError {
     Arrow(#[from] ArrowError),
 }
 
+/// The memory that a step has spent, and the rows that it has quarantined.
 pub(super) struct Context<'a> {
     limits: &'a Limits,
     spent: usize,
@@ -88,15 +89,17 @@ pub(super) fn bisect<T, E>(
     rows: Range<usize>,
     mut attempt: impl FnMut(Range<usize>) -> Result<T, E>,
 ) -> Vec<(Range<usize>, Result<T, E>)> {
-    let (mut left, mut outcomes) = (vec![rows], Vec::new());
-    while let Some(rows) = left.pop() {
+    let mut stack = vec![rows];
+    let mut outcomes = Vec::new();
+    while let Some(rows) = stack.pop() {
         if rows.is_empty() {
             continue;
         }
         match attempt(rows.clone()) {
             Err(_) if 1 < rows.len() => {
                 let middle = rows.start + rows.len() / 2;
-                left.extend([middle..rows.end, rows.start..middle]);
+                // The first half goes on top, which keeps the outcomes in row order.
+                stack.extend([middle..rows.end, rows.start..middle]);
             }
             outcome => outcomes.push((rows, outcome)),
         }

@@ -30,13 +30,15 @@ struct Change<'a> {
     row: &'a [u8],
     weight: i64,
     /// The highest level in which the row gains its entry, or 0.
-    enters: u32,
+    height: u32,
+    /// True if the row has lost its last copy.
     is_gone: bool,
 }
 
 /// The entries of one level that a change touches: boundaries that go, and the first that stays.
 #[derive(Default)]
 struct Block {
+    /// The sum of the counts of these entries, before the changes.
     rows: i64,
     gone: Vec<Vec<u8>>,
     /// The key of the entry that ends the block, unless that is a rest of zero rows.
@@ -59,22 +61,27 @@ fn key_after(level: u8, row: &[u8]) -> Vec<u8> {
 
 /// Adds weights to distinct rows, which must be in order.
 pub(super) fn apply(space: &mut Space<'_>, rows: &[(&[u8], i64)]) -> Result<(), StorageError> {
-    let before = space.add(rows.iter().map(|it| (key(0, it.0), Copies::of(it.1))).collect())?;
+    // Update the rows in level 0. Their old counts tell which are new and which are gone.
+    let entries = rows.iter().map(|&(row, weight)| (key(0, row), Copies::of(weight)));
+    let before = space.add(entries.collect())?;
     let changes = rows.iter().zip(before).map(|(&(row, weight), before)| {
-        let height = || group_hash(row, &[]).trailing_zeros() / BITS_PER_LEVEL;
-        let enters = if before == 0 { height() } else { 0 };
-        Change { row, weight, enters, is_gone: before + weight == 0 }
+        // A new row reaches one more level for every five trailing zeros of its hash.
+        let height =
+            if before == 0 { group_hash(row, &[]).trailing_zeros() / BITS_PER_LEVEL } else { 0 };
+        Change { row, weight, height, is_gone: before + weight == 0 }
     });
     let changes: Vec<Change<'_>> = changes.collect();
+
+    // Update the levels from the bottom up, and each level one block at a time.
     for level in 1..=LEVELS {
-        let mut left = changes.as_slice();
-        while !left.is_empty() {
-            let block = block_of(space, level, left)?;
+        let mut remaining = changes.as_slice();
+        while !remaining.is_empty() {
+            let block = block_of(space, level, remaining)?;
             let last = block.end.as_deref().and_then(row_of);
-            let within;
-            (within, left) =
-                left.split_at(left.partition_point(|it| last.is_none_or(|last| it.row <= last)));
-            update(space, level, block, within)?;
+            let count =
+                remaining.partition_point(|change| last.is_none_or(|last| change.row <= last));
+            update(space, level, block, &remaining[..count])?;
+            remaining = &remaining[count..];
         }
     }
     Ok(())
@@ -83,8 +90,11 @@ pub(super) fn apply(space: &mut Space<'_>, rows: &[(&[u8], i64)]) -> Result<(), 
 /// Returns the block in which the first of `changes` lies.
 fn block_of(space: &Space<'_>, level: u8, changes: &[Change<'_>]) -> Result<Block, StorageError> {
     let is_gone = |row: &[u8]| {
-        changes.binary_search_by(|it| it.row.cmp(row)).is_ok_and(|at| changes[at].is_gone)
+        changes.binary_search_by(|change| change.row.cmp(row)).is_ok_and(|at| changes[at].is_gone)
     };
+
+    // The rows that a removed boundary counted pass to the next entry, so the block extends to the
+    // first entry that stays.
     let mut block = Block::default();
     space.scan_from(&[level], &key(level, changes[0].row), &mut |key, value| {
         block.rows += Copies::decode(value).count;
@@ -105,8 +115,9 @@ fn update(
     block: Block,
     changes: &[Change<'_>],
 ) -> Result<(), StorageError> {
+    // The new boundaries divide the rows of the block among themselves and its end.
     let total = block.rows + changes.iter().map(|change| change.weight).sum::<i64>();
-    let new = changes.iter().filter(|change| u32::from(level) <= change.enters);
+    let new = changes.iter().filter(|change| u32::from(level) <= change.height);
     let new: Vec<&[u8]> = new.map(|change| change.row).collect();
     // One count for each new boundary, and one for the end. The first is what the others leave,
     // because its rows begin at an unknown key.
@@ -115,13 +126,18 @@ fn update(
         let last = block.end.as_deref().and_then(row_of);
         space.scan_from(&[level - 1], &key_after(level - 1, first), &mut |key, value| {
             let row = row_of(key);
-            let place = row.map_or(new.len(), |row| new.partition_point(|it| *it < row));
-            counts[place] += Copies::decode(value).count;
+            let index =
+                row.map_or(new.len(), |row| new.partition_point(|boundary| *boundary < row));
+            counts[index] += Copies::decode(value).count;
             if row == last { Break(()) } else { Continue(()) }
         })?;
     }
     counts[0] = total - counts.iter().sum::<i64>();
-    block.gone.into_iter().for_each(|key| space.replace(key, Copies::default()));
+
+    // Replace the entries of the block.
+    for key in block.gone {
+        space.replace(key, Copies::default());
+    }
     for (row, count) in new.iter().zip(&counts) {
         space.insert(key(level, row), Copies::of(*count));
     }
@@ -138,12 +154,18 @@ fn descend(
     space: &Space<'_>,
     passes: impl Fn(&[u8], i64) -> bool,
 ) -> Result<(i64, Option<Vec<u8>>), StorageError> {
-    let (mut passed, mut last, mut next) = (0, None::<Vec<u8>>, None);
+    let mut passed = 0;
+    let mut last: Option<Vec<u8>> = None;
+    let mut next = None;
+
+    // Go as far as possible in each level, then continue after the last passed row in the level
+    // below. That reads about 32 entries in each level but the highest.
     for level in (0..=LEVELS).rev() {
         let first = last.as_ref().map_or_else(|| key(level, &[]), |row| key_after(level, row));
         next = None;
         space.scan_from(&[level, ROW], &first, &mut |key, value| {
-            let (row, up_to) = (&key[ROWS_PREFIX.len()..], passed + Copies::decode(value).count);
+            let row = &key[ROWS_PREFIX.len()..];
+            let up_to = passed + Copies::decode(value).count;
             if !passes(row, up_to) {
                 next = Some(row.to_vec());
                 return Break(());

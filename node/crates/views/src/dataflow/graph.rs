@@ -28,7 +28,7 @@ pub struct Graph {
     pub indexes: Vec<Index>,
 }
 
-/// An operator and its place in the graph.
+/// An operator and its inputs.
 #[derive(Debug)]
 pub struct Node {
     /// The computation.

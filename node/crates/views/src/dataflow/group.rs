@@ -1,7 +1,16 @@
 //! Aggregation with retractions.
 //!
-//! Each group has one entry, and [`super::calls`] decides what else its aggregates store. The entry
-//! holds the row that was last reported for the group, so that exactly this row is retracted.
+//! The result has one row for each group, which depends only on the input rows with its key. Let
+//! `A[k]` be those rows, and `row(A[k])` the group's row, or nothing if the group does not exist:
+//!
+//! ```text
+//!  result = Σ row(A[k])                           over all keys k
+//! Δresult = Σ (row(A[k] + ΔA[k]) − row(A[k]))     over the keys in ΔA; the other terms cancel
+//! ```
+//!
+//! A step therefore retracts the old row of each group that it changes, and inserts the new one.
+//! [`super::calls`] computes the aggregates of the new row, and decides what they store. The old
+//! row is kept in the group's entry, so that exactly the row that was reported is retracted:
 //!
 //! ```text
 //! row count i64 | report: kind u8, length u32, bytes | the inline state of each call
@@ -62,6 +71,8 @@ impl Group {
         format!("group by {} computes {calls}", self.keys.keys.len())
     }
 
+    /// Returns true if insertions cause no retraction. Without aggregates, a group's row is its key
+    /// and never changes.
     pub(super) fn keeps_append_only(&self) -> bool {
         self.calls.is_empty()
     }
@@ -71,53 +82,75 @@ impl Group {
         1 + self.calls.len() as u16
     }
 
+    /// Applies the changes of the input, and returns those of the result.
     pub(super) fn apply(
         &self,
         input: &Changes,
         spaces: &mut [Space<'_>],
         context: &mut Context<'_>,
     ) -> Result<Changes, StepError> {
+        // Give each group that the changes touch a slot. The vectors below are indexed by slot.
         let encoded = self.keys.encode(&input.rows)?;
         let grouped = GroupedRows::new(input, &encoded, self.keys.keys.is_empty());
-        let (groups, others) = spaces.split_first_mut().expect("the first map holds the groups");
-        let known = groups.get(&grouped.keys)?;
-        let (mut counts, mut before, mut inline) = (Vec::new(), Vec::new(), Vec::new());
-        for entry in &known {
+
+        // Read the entries of those groups. A new group has no rows, no report and empty states.
+        let (groups, call_spaces) =
+            spaces.split_first_mut().expect("the first map holds the groups");
+        let entries = groups.get(&grouped.keys)?;
+        let mut counts = Vec::new();
+        let mut before = Vec::new();
+        let mut stored_states = Vec::new();
+        for entry in &entries {
             let decoded = entry.as_deref().map_or(Some((0, Report::Absent, &[][..])), decode);
             let malformed = || StorageError("the entry of a group is malformed".into());
             let (count, report, states) = decoded.ok_or_else(malformed)?;
             counts.push(count);
             before.push(report);
-            inline.push(states);
+            stored_states.push(states);
         }
+
+        // Count the rows of each group, to know when its last one is retracted.
         for (slot, weight) in grouped.slots.iter().zip(&input.weights) {
             counts[*slot as usize] += weight;
         }
-        let mut written = vec![Vec::new(); known.len()];
+
+        // Update the aggregates. Each call that has an inline state consumes it from the front of
+        // `stored_states`, and appends the updated one to `new_states`.
+        let mut new_states = vec![Vec::new(); entries.len()];
         let mut results = Vec::with_capacity(self.calls.len());
-        for (call, space) in self.calls.iter().zip(others) {
-            results.push(call.apply(&grouped, (&mut inline, &mut written), space, context)?);
+        for (call, space) in self.calls.iter().zip(call_spaces) {
+            let states =
+                call.apply(&grouped, &mut stored_states, &mut new_states, space, context)?;
+            results.push(states);
         }
+
+        // Compute the new row of each group, and compare it with the old one.
         let after = self.reports(&grouped, &results);
-        let (mut rows, mut weights) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut weights = Vec::new();
         for (slot, after) in after.into_iter().enumerate() {
             let key = grouped.keys[slot];
             // An aggregate without keys has a row even if its input has none.
             let exists = counts[slot] != 0 || self.keys.keys.is_empty();
             let after = if exists { after } else { Report::Absent };
-            let changed = [(&before[slot], -1), (&after, 1)];
-            for (report, weight) in changed.into_iter().filter(|_| before[slot] != after) {
-                match report {
-                    Report::Absent => {}
-                    Report::Row(rest) => {
-                        rows.push([key, rest].concat());
-                        weights.push(weight);
+
+            // Retract the old report and insert the new one, unless they would cancel.
+            if before[slot] != after {
+                for (report, weight) in [(&before[slot], -1), (&after, 1)] {
+                    match report {
+                        Report::Absent => {}
+                        Report::Row(rest) => {
+                            rows.push([key, rest].concat());
+                            weights.push(weight);
+                        }
+                        Report::Quarantined(reason) => context.quarantine(reason, weight),
                     }
-                    Report::Quarantined(reason) => context.quarantine(reason, weight),
                 }
             }
-            let entry = exists.then(|| encode(counts[slot], &after, &written[slot]));
-            groups.set(key.to_vec(), known[slot].as_ref().map(Vec::len), entry);
+
+            // The count and the states may have changed even if the report has not.
+            let entry = exists.then(|| encode(counts[slot], &after, &new_states[slot]));
+            groups.set(key.to_vec(), entries[slot].as_ref().map(Vec::len), entry);
         }
         Ok(Changes { rows: self.output.decode(rows.iter().map(Vec::as_slice))?, weights })
     }
@@ -127,16 +160,21 @@ impl Group {
         let attempt = |slots: Range<usize>| {
             let rows = self.finish(grouped, results, slots.clone())?;
             let encoded = self.output.all.encode(&rows)?;
-            let rest = |(row, slot): (usize, usize)| &encoded.get(row)[grouped.keys[slot].len()..];
-            Ok::<Vec<_>, StepError>(
-                slots.enumerate().map(|it| Report::Row(rest(it).into())).collect(),
-            )
+            // The key of the entry already has the group's key, so the report leaves it out.
+            let reports = slots.enumerate().map(|(row, slot)| {
+                let key_bytes = grouped.keys[slot].len();
+                Report::Row(encoded.get(row)[key_bytes..].to_vec())
+            });
+            Ok::<Vec<_>, StepError>(reports.collect())
         };
+
+        // Try all groups at once. If that fails, quarantine only those that fail by themselves.
         let outcomes = bisect(0..grouped.keys.len(), attempt).into_iter();
         let failed = |error: StepError| vec![Report::Quarantined(error.to_string())];
         outcomes.flat_map(|(_, outcome)| outcome.unwrap_or_else(failed)).collect()
     }
 
+    /// Returns the rows of some groups: the keys, followed by the result of each call.
     fn finish(
         &self,
         grouped: &GroupedRows<'_>,
@@ -144,7 +182,7 @@ impl Group {
         slots: Range<usize>,
     ) -> Result<RecordBatch, StepError> {
         let keys = &grouped.input.rows.columns()[..self.keys.keys.len()];
-        let mut columns: Vec<ArrayRef> = take_all(keys, &grouped.examples[slots.clone()])?;
+        let mut columns: Vec<ArrayRef> = take_all(keys, &grouped.first_rows[slots.clone()])?;
         let slots: Vec<u32> = slots.map(|slot| slot as u32).collect();
         for states in results {
             columns.push(states.finish(&slots)?);
@@ -153,6 +191,7 @@ impl Group {
     }
 }
 
+/// Encodes a group's entry.
 fn encode(count: i64, report: &Report, states: &[u8]) -> Vec<u8> {
     let (kind, bytes) = match report {
         Report::Absent => (0, &[][..]),
@@ -162,6 +201,7 @@ fn encode(count: i64, report: &Report, states: &[u8]) -> Vec<u8> {
     [&count.to_le_bytes()[..], &[kind], &(bytes.len() as u32).to_le_bytes(), bytes, states].concat()
 }
 
+/// Splits a group's entry into its row count, its report and the inline states.
 fn decode(entry: &[u8]) -> Option<(i64, Report, &[u8])> {
     let (count, rest) = entry.split_first_chunk()?;
     let (kind, rest) = rest.split_first()?;

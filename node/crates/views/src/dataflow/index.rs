@@ -7,7 +7,7 @@ use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 
 use super::changes::{Changes, canonical};
-use super::codec::{Encoded, SortKey};
+use super::codec::{EncodedRows, SortKey};
 use super::context::StepError;
 use super::counts::{self, ROWS_PREFIX};
 use super::output::{INDEX_PART, KeyRange, OUTPUT_NODE, Output};
@@ -52,13 +52,16 @@ pub fn remove_index(
     stored: &dyn Stored,
     usage: &mut Usage,
 ) -> Result<Writes, StorageError> {
-    let (mut space, mut found) = (Space::below(stored, prefix(id)), Vec::new());
+    let mut space = Space::below(stored, prefix(id));
+    let mut found = Vec::new();
     space.scan(&[], &mut |key, value| {
         found.push((key.to_vec(), value.len()));
         let is_full = found.len() == REMOVED_ENTRIES_MAX;
         if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
-    found.into_iter().for_each(|(key, bytes)| space.set(key, Some(bytes), None));
+    for (key, bytes) in found {
+        space.set(key, Some(bytes), None);
+    }
     let mut writes = Writes::default();
     space.finish(&mut writes, usage);
     Ok(writes)
@@ -102,7 +105,8 @@ impl Index {
         stored: &dyn Stored,
         (writes, usage): (&mut Writes, &mut Usage),
     ) -> Result<usize, StepError> {
-        let (rows, weights) = (self.canonical(&changes.rows)?, changes.weights.clone());
+        let rows = self.canonical(&changes.rows)?;
+        let weights = changes.weights.clone();
         let sorted = self.rows.codec.consolidate(&Changes { rows, weights })?;
         let rows = sorted.changes.weights.iter().enumerate();
         let rows: Vec<_> = rows.map(|(row, weight)| (sorted.bytes(row), *weight)).collect();
@@ -123,6 +127,7 @@ impl Index {
         let space = self.space(stored);
         let position = |key: &[u8]| match key.strip_prefix(self.rows.prefix.as_slice()) {
             Some(row) => counts::position(&space, row),
+            // The end of an unbounded range lies after all keys with the prefix.
             None => counts::total(&space),
         };
         let start = position(&range.start)?;
@@ -158,7 +163,10 @@ impl Index {
         (partition, ranking): (&KeyRange, Ranking),
         ranks: Range<i64>,
     ) -> Result<KeyRange, StepError> {
+        // A rank is at most the position of its row, so no earlier row has a wanted rank.
         let mut range = KeyRange { skipped: 0, ..self.skip(stored, partition, ranks.start)? };
+
+        // The peers of the row at the last position share its rank, so the range ends after them.
         let last = self.skip(stored, partition, (ranks.end - 1).max(0))?.start;
         if last < partition.end {
             let row = self.rows.codec.decode([&last[self.rows.prefix.len()..]])?;
@@ -179,18 +187,25 @@ impl Index {
         (rows, ranking): (&RecordBatch, Ranking),
         within: &[KeyRange],
     ) -> Result<Vec<Option<i64>>, StepError> {
-        let (rows, space) = (self.canonical(rows)?, self.space(stored));
+        let rows = self.canonical(rows)?;
+        let space = self.space(stored);
         let partitions = self.leading(&rows, ranking.partition)?;
         let peers = self.leading(&rows, ranking.peers.unwrap_or(rows.num_columns()))?;
         let mut ranks = Vec::with_capacity(rows.num_rows());
         for run in peers.runs(rows.num_rows()) {
-            let (partition, first) = (partitions.get(run.start), peers.get(run.start));
+            let partition = partitions.get(run.start);
+            let first = peers.get(run.start);
             let key = self.rows.key(first);
+
+            // rank = 1 + rows before the first peer − rows before the partition
             let mut rank = None;
             if within.iter().any(|range| range.start <= key && key < range.end) {
                 let before = counts::position(&space, partition)?;
                 rank = Some(1 + counts::position(&space, first)? - before);
             }
+
+            // Peers share that rank. Without peers, the run has the copies of one row, which are
+            // numbered consecutively.
             let step = i64::from(ranking.peers.is_none());
             ranks.extend((0..run.len() as i64).map(|copy| Some(rank? + step * copy)));
         }
@@ -198,7 +213,7 @@ impl Index {
     }
 
     /// Encodes the first `width` columns of the order.
-    fn leading(&self, rows: &RecordBatch, width: usize) -> Result<Encoded, ArrowError> {
+    fn leading(&self, rows: &RecordBatch, width: usize) -> Result<EncodedRows, ArrowError> {
         self.rows.leading(width)?.encode(rows)
     }
 }

@@ -1,5 +1,7 @@
 //! The operators that treat each row by itself: filter, projection and union.
 //!
+//! They are linear: Q(A + ΔA) = Q(A) + Q(ΔA). So ΔQ = Q(ΔA), and they need no state.
+//!
 //! A row on which an expression fails is quarantined, and the others go on.
 
 use std::sync::Arc;
@@ -11,6 +13,7 @@ use super::changes::Changes;
 use super::context::{Context, StepError, bisect};
 use crate::fold::{Evaluate, EvaluateError};
 
+/// Returns the changes for whose rows a condition is true.
 pub(super) fn filter(
     condition: &Arc<dyn Evaluate>,
     input: &Changes,
@@ -40,12 +43,14 @@ pub(super) fn passing(
     kept
 }
 
+/// Evaluates one expression for each output column. The rows keep their weights.
 pub(super) fn project(
     columns: &[Arc<dyn Evaluate>],
     schema: &SchemaRef,
     input: &Changes,
     context: &mut Context<'_>,
 ) -> Result<Changes, StepError> {
+    // Try all rows at once. If that fails, quarantine only those that fail by themselves.
     let outcomes = bisect(0..input.len(), |rows| {
         let batch = slice(input, &rows);
         let values = columns.iter().map(|column| column.evaluate(&batch));
@@ -61,15 +66,20 @@ pub(super) fn project(
         }
     }
     let output = Changes::concat(schema, parts)?;
-    let computed = columns.iter().zip(output.rows.columns()).filter(|(it, _)| !it.is_trivial());
+
+    // Account for the memory of the columns that were computed.
+    let computed =
+        columns.iter().zip(output.rows.columns()).filter(|(column, _)| !column.is_trivial());
     for (_, values) in computed {
         context.spend(values.to_data().get_slice_memory_size()?)?;
     }
     Ok(output)
 }
 
+/// Returns the changes of all inputs, as `UNION ALL` does.
 pub(super) fn union(schema: &SchemaRef, inputs: &[&Changes]) -> Result<Changes, StepError> {
-    let renamed = |it: &&Changes| Changes::of(schema, it.rows.columns().into(), it.weights.clone());
+    let renamed =
+        |input: &&Changes| Changes::of(schema, input.rows.columns().into(), input.weights.clone());
     Ok(Changes::concat(schema, inputs.iter().map(renamed).collect::<Result<_, _>>()?)?)
 }
 

@@ -5,6 +5,15 @@
 //! through the [`Graph`] once. It only reads the [`Stored`] state, and returns the writes that the
 //! caller applies atomically.
 //!
+//! The formulas in these modules write A for the rows of an input so far, and ΔA for their changes
+//! in a step. A sum adds the weights of equal rows. An operator that computes Q must emit
+//!
+//! ```text
+//! ΔQ = Q(A + ΔA) − Q(A)
+//! ```
+//!
+//! and its module shows how it does that without evaluating Q on all of A.
+//!
 //! Invariant: the state, and with it the result, is a function of the events so far. Their order
 //! and their division into steps do not show. Ties are therefore broken by the whole row, and
 //! doubles are added exactly.

@@ -1,4 +1,4 @@
-//! The result of a dataflow, which is stored in sort order so that a read costs what it returns.
+//! The result of a dataflow, stored in sort order so that a read visits only the rows it returns.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -116,23 +116,26 @@ impl Output {
         lower: Bound<ArrayRef>,
         upper: Bound<ArrayRef>,
     ) -> Result<KeyRange, ArrowError> {
-        let of = |value: Option<ArrayRef>| {
+        // The rows that begin with `equal`, and then with the value if there is one.
+        let range_of = |value: Option<ArrayRef>| {
             let key = [equal, value.as_slice()].concat();
             Ok::<_, ArrowError>(self.ranges_of(&key)?.swap_remove(0))
         };
         let (column, options) = self.order()[equal.len()];
-        let nulls = of(Some(new_null_array(self.schema().field(column).data_type(), 1)))?;
+        let nulls = range_of(Some(new_null_array(self.schema().field(column).data_type(), 1)))?;
+
+        // A descending column stores the upper bound first. An open end stops short of the nulls.
         let (first, last) = if options.descending { (upper, lower) } else { (lower, upper) };
         let start = match first {
-            Bound::Included(value) => of(Some(value))?.start,
-            Bound::Excluded(value) => of(Some(value))?.end,
+            Bound::Included(value) => range_of(Some(value))?.start,
+            Bound::Excluded(value) => range_of(Some(value))?.end,
             Bound::Unbounded if options.nulls_first => nulls.end,
-            Bound::Unbounded => of(None)?.start,
+            Bound::Unbounded => range_of(None)?.start,
         };
         let end = match last {
-            Bound::Included(value) => of(Some(value))?.end,
-            Bound::Excluded(value) => of(Some(value))?.start,
-            Bound::Unbounded if options.nulls_first => of(None)?.end,
+            Bound::Included(value) => range_of(Some(value))?.end,
+            Bound::Excluded(value) => range_of(Some(value))?.start,
+            Bound::Unbounded if options.nulls_first => range_of(None)?.end,
             Bound::Unbounded => nulls.start,
         };
         Ok(KeyRange { start, end, skipped: 0 })
@@ -145,8 +148,10 @@ impl Output {
         range: &KeyRange,
         mut visit: impl FnMut(&[u8]) -> ControlFlow<B>,
     ) -> Result<ControlFlow<B>, StorageError> {
-        let (mut flow, mut skipped) = (ControlFlow::Continue(()), range.skipped);
+        let mut flow = ControlFlow::Continue(());
+        let mut skipped = range.skipped;
         stored.scan(&range.start, Some(&range.end), &mut |key, value| {
+            // Only copies of the first row are skipped.
             let mut copies = std::mem::take(&mut skipped)..Copies::decode(value).count;
             flow = copies.try_for_each(|_| visit(&key[self.prefix.len()..]));
             if flow.is_break() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -165,7 +170,9 @@ impl Output {
         range: &KeyRange,
         emit: &mut dyn FnMut(RecordBatch) -> ControlFlow<()>,
     ) -> Result<(), StepError> {
-        let (mut rows, mut rows_max, mut bytes) = (Vec::new(), FIRST_BATCH_ROWS, 0);
+        let mut rows = Vec::new();
+        let mut rows_max = FIRST_BATCH_ROWS;
+        let mut bytes = 0;
         let mut flush = |rows: Vec<Vec<u8>>| match self.codec.decode(rows.iter().map(Vec::as_slice))
         {
             Ok(batch) => emit(batch).map_break(Ok),
@@ -177,7 +184,9 @@ impl Output {
             if rows.len() < rows_max && bytes < BATCH_BYTES_MAX {
                 return ControlFlow::Continue(());
             }
-            (rows_max, bytes) = ((4 * rows_max).min(BATCH_ROWS_MAX), 0);
+            // The batch is full. A reader that goes on gets a larger one next, up to the maximum.
+            rows_max = (4 * rows_max).min(BATCH_ROWS_MAX);
+            bytes = 0;
             flush(std::mem::take(&mut rows))
         })?;
         if flow.is_continue() && !rows.is_empty() {
@@ -196,7 +205,8 @@ impl Output {
         ranges: &[KeyRange],
         (limit, bytes_max): (usize, usize),
     ) -> Result<RecordBatch, StepError> {
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         for range in ranges {
             let flow = self.visit(stored, range, |row| {
                 if rows.len() == limit || bytes_max < bytes {
@@ -231,7 +241,8 @@ impl Output {
         let mut found = Vec::from_iter((0..rows.num_rows()).map(|row| encoded.get(row)));
         found.retain(|row| {
             let key = self.key(row);
-            ranges.get(ranges.partition_point(|it| it.end <= key)).is_some_and(|it| it.start <= key)
+            let index = ranges.partition_point(|range| range.end <= key);
+            ranges.get(index).is_some_and(|range| range.start <= key)
         });
         found.sort_unstable();
         self.codec.decode(found.into_iter().take(limit))

@@ -110,7 +110,9 @@ impl Progress {
     pub fn decode(bytes: &[u8]) -> Result<Progress, Malformed> {
         let mut reader = Reader::new(bytes);
         let version = reader.version_up_to(VERSION)?;
-        let (fingerprint, rows, quarantined) = (reader.u64()?, reader.i64()?, reader.i64()?);
+        let fingerprint = reader.u64()?;
+        let rows = reader.i64()?;
+        let quarantined = reader.i64()?;
         let mut progress = Progress { fingerprint, rows, quarantined, ..Progress::default() };
         for _ in 0..reader.count(12)? {
             let frontier = progress.frontiers.entry(StreamId(reader.u64()?)).or_default();
@@ -126,8 +128,8 @@ impl Progress {
                 progress.indexes.insert(reader.u64()?, reader.flag()?);
             }
             for _ in 0..reader.count(20)? {
-                let place = (StreamId(reader.u64()?), PartitionNumber(reader.u32()?));
-                progress.loading.insert(place, Offset(reader.u64()?));
+                let partition = (StreamId(reader.u64()?), PartitionNumber(reader.u32()?));
+                progress.loading.insert(partition, Offset(reader.u64()?));
             }
         }
         reader.end().map(|()| progress)
@@ -140,7 +142,7 @@ mod tests {
 
     #[test]
     fn both_versions_are_read_and_no_part_of_them_is() {
-        let words = |words: &[u64]| words.iter().flat_map(|it| it.to_le_bytes()).collect();
+        let words = |words: &[u64]| words.iter().flat_map(|word| word.to_le_bytes()).collect();
         let half = |word: u32| word.to_le_bytes().to_vec();
         let parts = [
             vec![1],

@@ -2,6 +2,9 @@
 //!
 //! All operators of a dataflow share one map. Each [`Space`] has the keys that begin with its node
 //! and its part, both as big-endian `u16`.
+//!
+//! A space reads its own writes, but never changes the store. [`Space::finish`] hands the writes
+//! over, so a step that fails leaves the state as it was.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -57,8 +60,17 @@ pub struct Writes {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Copies {
     pub count: i64,
-    /// A number whose meaning the operator defines.
+    /// A number whose meaning the operator defines: a join stores the degree of the row, and a
+    /// window the length of the prefix that its peers share.
     pub note: i64,
+}
+
+/// A new value for an entry of [`Copies`] whose count is already known.
+pub(super) struct CopiesUpdate {
+    pub key: Vec<u8>,
+    /// Zero if the entry does not exist.
+    pub old_count: i64,
+    pub copies: Copies,
 }
 
 impl Copies {
@@ -70,10 +82,12 @@ impl Copies {
 
     pub fn decode(value: &[u8]) -> Copies {
         let word = |at: usize| value.get(at..at + 8).and_then(|word| word.try_into().ok());
-        let [count, note] = [0, 8].map(|at| word(at).map_or(0, i64::from_le_bytes));
+        let count = word(0).map_or(0, i64::from_le_bytes);
+        let note = word(8).map_or(0, i64::from_le_bytes);
         Copies { count, note }
     }
 
+    /// Returns the value to store. A row without copies has no entry.
     fn encode(self) -> Option<Vec<u8>> {
         (self.count != 0).then(|| [self.count.to_le_bytes(), self.note.to_le_bytes()].concat())
     }
@@ -83,7 +97,7 @@ impl Copies {
 pub(super) struct Space<'a> {
     prefix: Vec<u8>,
     stored: &'a dyn Stored,
-    pending: BTreeMap<Vec<u8>, Pending>,
+    pending: BTreeMap<Vec<u8>, PendingWrite>,
 }
 
 /// Scans a [`Space`] by ascending prefixes.
@@ -92,9 +106,11 @@ pub(super) struct Cursor<'a> {
     stored: Box<Scan<'a>>,
 }
 
-struct Pending {
+/// The last write of a step to one key.
+struct PendingWrite {
     /// The length of the stored value, if there is one.
     stored_bytes: Option<usize>,
+    /// The new value, or `None` to remove the entry.
     value: Option<Vec<u8>>,
 }
 
@@ -105,6 +121,7 @@ pub(super) fn prefix_of(node: u16, part: u16) -> Vec<u8> {
 
 /// Returns the first key after all that begin with `prefix`, if there is one.
 pub(super) fn after(prefix: &[u8]) -> Option<Vec<u8>> {
+    // Drop the trailing bytes that cannot be incremented, and increment the last that can.
     let mut after = prefix[..=prefix.iter().rposition(|byte| *byte != u8::MAX)?].to_vec();
     *after.last_mut()? += 1;
     Some(after)
@@ -124,6 +141,7 @@ impl<'a> Space<'a> {
     pub fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StorageError> {
         let whole: Vec<Vec<u8>> = keys.iter().map(|key| [&self.prefix[..], key].concat()).collect();
         let mut values = self.stored.get(&whole.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+        // A pending write hides the stored value.
         for (key, value) in keys.iter().zip(&mut values) {
             if let Some(pending) = self.pending.get(*key) {
                 value.clone_from(&pending.value);
@@ -134,7 +152,9 @@ impl<'a> Space<'a> {
 
     /// Replaces or removes an entry whose value has `known_bytes`, or which does not exist.
     pub fn set(&mut self, key: Vec<u8>, known_bytes: Option<usize>, value: Option<Vec<u8>>) {
-        let unchanged = Pending { stored_bytes: known_bytes, value: None };
+        // Only the first write to a key knows the stored length. A later one has seen the pending
+        // value, so its `known_bytes` is ignored.
+        let unchanged = PendingWrite { stored_bytes: known_bytes, value: None };
         self.pending.entry(key).or_insert(unchanged).value = value;
     }
 
@@ -148,28 +168,32 @@ impl<'a> Space<'a> {
         self.set(key, None, copies.encode());
     }
 
-    /// Replaces the [`Copies`] of distinct keys, each of which had the given count.
-    pub fn update(&mut self, entries: impl Iterator<Item = (Vec<u8>, i64, Copies)>) {
-        let entries = entries.map(|(key, before, copies)| {
-            let stored_bytes = (before != 0).then_some(Copies::BYTES);
-            (key, Pending { stored_bytes, value: copies.encode() })
+    /// Replaces the [`Copies`] of distinct keys without reading them.
+    pub fn update(&mut self, updates: impl Iterator<Item = CopiesUpdate>) {
+        let entries = updates.map(|CopiesUpdate { key, old_count, copies }| {
+            let stored_bytes = (old_count != 0).then_some(Copies::BYTES);
+            (key, PendingWrite { stored_bytes, value: copies.encode() })
         });
         if self.pending.is_empty() {
             // A map is built from sorted keys without a search for each.
             self.pending = entries.collect();
         } else {
-            entries.for_each(|(key, it)| self.set(key, it.stored_bytes, it.value));
+            for (key, write) in entries {
+                self.set(key, write.stored_bytes, write.value);
+            }
         }
     }
 
     /// Adds to the counts of distinct keys and replaces their notes. Returns the former counts.
     pub fn add(&mut self, changes: Vec<(Vec<u8>, Copies)>) -> Result<Vec<i64>, StorageError> {
         let known = self.get(&changes.iter().map(|(key, _)| key.as_slice()).collect::<Vec<_>>())?;
-        let count =
-            |value: &Option<Vec<u8>>| value.as_deref().map_or(0, |it| Copies::decode(it).count);
+        let count = |value: &Option<Vec<u8>>| {
+            value.as_deref().map_or(0, |bytes| Copies::decode(bytes).count)
+        };
         let counts: Vec<i64> = known.iter().map(count).collect();
-        self.update(changes.into_iter().zip(&counts).map(|((key, change), before)| {
-            (key, *before, Copies { count: before + change.count, ..change })
+        self.update(changes.into_iter().zip(&counts).map(|((key, change), &old_count)| {
+            let copies = Copies { count: old_count + change.count, ..change };
+            CopiesUpdate { key, old_count, copies }
         }));
         Ok(counts)
     }
@@ -188,7 +212,8 @@ impl<'a> Space<'a> {
     ) -> Result<(), StorageError> {
         self.merge(
             &mut |start, end, visit| self.stored.scan(start, end, visit),
-            (prefix, first),
+            prefix,
+            first,
             visit,
         )
     }
@@ -203,29 +228,38 @@ impl<'a> Space<'a> {
     fn merge(
         &self,
         stored: &mut Scan<'_>,
-        (prefix, first): (&[u8], &[u8]),
+        prefix: &[u8],
+        first: &[u8],
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError> {
         let from = (std::ops::Bound::Included(first), std::ops::Bound::Unbounded);
         let pending = self.pending.range::<[u8], _>(from);
         let mut pending = pending.take_while(|(key, _)| key.starts_with(prefix)).peekable();
-        let mut flow = ControlFlow::Continue(());
+
+        // Before each stored entry, visit the pending values up to its key. A write to the key
+        // itself replaces or removes the entry.
         let mut merge = |key: &[u8], value: &[u8]| {
-            while let Some((found, it)) = pending.next_if(|(found, _)| found.as_slice() <= key) {
-                it.value.iter().try_for_each(|value| visit(found, value))?;
+            while let Some((found, write)) = pending.next_if(|(found, _)| found.as_slice() <= key) {
+                write.value.iter().try_for_each(|value| visit(found, value))?;
                 if found == key {
                     return ControlFlow::Continue(());
                 }
             }
             visit(key, value)
         };
-        let [start, all] = [first, prefix].map(|key| [&self.prefix[..], key].concat());
-        stored(&start, after(&all).as_deref(), &mut |key, value| {
+
+        // Scan the store, whose keys also have the prefix of the space.
+        let start = [&self.prefix[..], first].concat();
+        let end = after(&[&self.prefix[..], prefix].concat());
+        let mut flow = ControlFlow::Continue(());
+        stored(&start, end.as_deref(), &mut |key, value| {
             flow = merge(&key[self.prefix.len()..], value);
             flow
         })?;
+
+        // Visit the pending values after the last stored entry.
         if flow.is_continue() {
-            let mut rest = pending.filter_map(|(key, it)| Some((key, it.value.as_ref()?)));
+            let mut rest = pending.filter_map(|(key, write)| Some((key, write.value.as_ref()?)));
             let _ended_early = rest.try_for_each(|(key, value)| visit(key, value));
         }
         Ok(())
@@ -234,7 +268,7 @@ impl<'a> Space<'a> {
     /// Moves the pending writes to `writes` and records their effect. Returns their memory.
     pub fn finish(self, writes: &mut Writes, usage: &mut Usage) -> usize {
         let mut memory = 0;
-        for (key, Pending { stored_bytes, value }) in self.pending {
+        for (key, PendingWrite { stored_bytes, value }) in self.pending {
             let key = [&self.prefix[..], &key].concat();
             if let Some(bytes) = stored_bytes {
                 usage.remove(key.len() + bytes);
@@ -256,6 +290,6 @@ impl<'a> Space<'a> {
 impl Cursor<'_> {
     /// Like [`Space::scan`]. The prefix must sort after all keys with an earlier one.
     pub fn scan(&mut self, prefix: &[u8], visit: &mut Visit<'_>) -> Result<(), StorageError> {
-        self.space.merge(&mut self.stored, (prefix, prefix), visit)
+        self.space.merge(&mut self.stored, prefix, prefix, visit)
     }
 }

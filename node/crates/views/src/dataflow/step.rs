@@ -38,10 +38,15 @@ pub fn step(
 ) -> Result<Stepped, StepError> {
     let is_first = progress.usage.is_empty();
     progress.usage.resize(graph.nodes.len() + 1, Usage::default());
-    let (mut context, mut writes) = (Context::new(limits), Writes::default());
+    let mut context = Context::new(limits);
+    let mut writes = Writes::default();
+
+    // Run the operators. Each node comes after its inputs, so their changes are ready.
     let mut outputs: Vec<Changes> = Vec::with_capacity(graph.nodes.len());
     for ((id, node), usage) in (0..OUTPUT_NODE).zip(&graph.nodes).zip(&mut progress.usage) {
         let inputs: Vec<&Changes> = node.inputs.iter().map(|input| &outputs[*input]).collect();
+        // Unchanged inputs give an unchanged output. The first step runs every operator anyway,
+        // because an aggregate without keys has a row even for an empty input.
         let is_idle = !inputs.is_empty() && inputs.iter().all(|input| input.is_empty());
         if is_idle && !is_first {
             outputs.push(Changes::none(&node.schema));
@@ -67,11 +72,15 @@ pub fn step(
             Operator::Window(window) => window.apply(inputs[0], &mut spaces[0], &mut context)?,
         };
         limits.mutant.inspect(|mutant| mutant(&node.operator, &mut output));
+
+        // Collect the operator's writes, which count towards the memory of the step.
         for space in spaces {
             context.spend(space.finish(&mut writes, usage))?;
         }
         outputs.push(output);
     }
+
+    // Apply the changes of the last node to the stored result and to its indexes.
     let (Some(result), Some(usage)) = (outputs.last(), progress.usage.last_mut()) else {
         return Ok(Stepped {
             writes,
@@ -87,6 +96,7 @@ pub fn step(
     }
     progress.rows += result.weights.iter().sum::<i64>();
 
+    // Count the rows that have entered or left the quarantine.
     progress.quarantined += context.quarantined.values().sum::<i64>();
     let reasons = count_reasons(stored, context.quarantined, progress.quarantined)?;
     reasons.finish(&mut writes, usage);
@@ -114,7 +124,9 @@ fn count_reasons(
         known.push(reason.to_vec());
         ControlFlow::Continue(())
     })?;
-    known.into_iter().for_each(|reason| reasons.replace(reason, Copies::of(0)));
+    for reason in known {
+        reasons.replace(reason, Copies::of(0));
+    }
     Ok(reasons)
 }
 

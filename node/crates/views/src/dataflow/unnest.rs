@@ -1,4 +1,6 @@
 //! Expands lists into one row for each item.
+//!
+//! The operator is linear, like those of [`super::map`]: each item has the weight of its row.
 
 use std::sync::Arc;
 
@@ -34,20 +36,27 @@ pub enum EmptyLists {
 }
 
 impl Unnest {
+    /// Returns the changes with their lists expanded.
     pub(super) fn apply(
         &self,
         schema: &SchemaRef,
         input: &Changes,
         context: &mut Context<'_>,
     ) -> Result<Changes, StepError> {
+        // Convert the expanded columns to one kind of list. The other columns have `None`.
         let mut lists = Vec::with_capacity(self.columns.len());
         for ((column, is_expanded), field) in self.columns.iter().zip(schema.fields()) {
             let values = input.rows.column(*column);
             lists.push(is_expanded.then(|| list_of(values, field.data_type())).transpose()?);
         }
+
+        // A row yields as many rows as its longest list. Check the memory before building them.
         let length = |row| lists.iter().flatten().map(|list| self.length(list, row)).max();
         let lengths: Vec<usize> = (0..input.len()).map(|row| length(row).unwrap_or(0)).collect();
         context.spend(lengths.iter().sum::<usize>() * VALUE_BYTES * self.columns.len())?;
+
+        // Repeat the values of the other columns, and take the items of the lists. A null index
+        // pads a list that has ended.
         let items = || {
             let rows = lengths.iter().enumerate();
             rows.flat_map(|(row, length)| (0..*length).map(move |item| (row, item)))

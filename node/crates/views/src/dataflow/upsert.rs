@@ -1,7 +1,13 @@
 //! Turns the events of a table into insertions and retractions of its rows.
 //!
 //! The state holds the version and the current row of each key. [`alluvium_core::schema::table`]
-//! defines the events.
+//! defines the events. The events of a key replace each other, so the rows in between cancel:
+//!
+//! ```text
+//! Δtable = Σ (row of k after the step − row of k before it)     over the keys k of the events
+//!
+//! key: primary key      value: version i64 | row
+//! ```
 
 use std::collections::BTreeMap;
 
@@ -43,7 +49,7 @@ pub struct Upsert {
 }
 
 /// The row of a key, and the last event of the step that has changed it.
-struct Current {
+struct CurrentRow {
     version: i64,
     changed_by: Option<usize>,
 }
@@ -58,7 +64,8 @@ impl Upsert {
         key: Vec<usize>,
         (output, columns): (&SchemaRef, Vec<Option<usize>>),
     ) -> Result<Upsert, ArrowError> {
-        let (key, output) = (KeyCodec::new(input, ascending(key))?, RowCodec::new(output, &[])?);
+        let key = KeyCodec::new(input, ascending(key))?;
+        let output = RowCodec::new(output, &[])?;
         Ok(Upsert { events, key, columns, output })
     }
 
@@ -81,39 +88,57 @@ impl Upsert {
         context: &mut Context<'_>,
     ) -> Result<Changes, StepError> {
         let number = |column: usize| events.column(column).as_primitive::<Int64Type>();
-        let (offsets, replaces) = (number(self.events.offset), number(self.events.replaces));
-        let (snapshot, deleted) =
-            (number(self.events.snapshot), events.column(self.events.deleted));
+        let offsets = number(self.events.offset);
+        let replaces = number(self.events.replaces);
+        let snapshot = number(self.events.snapshot);
+        let deleted = events.column(self.events.deleted);
+
+        // Encode the row that each event would write. Its version is the offset of the event,
+        // except that a snapshot repeats a row with the version that it had.
         let versions = zip(&is_not_null(snapshot)?, replaces, offsets)?;
         let rows = self.output.all.encode(&self.rows(events, &versions)?)?;
         let versions: &Int64Array = versions.as_primitive();
+
+        // Group the events by key, and read the stored row of each key.
         let keys = self.key.encode(events)?;
         let mut by_key: BTreeMap<&[u8], Vec<usize>> = BTreeMap::new();
-        (0..events.num_rows()).for_each(|row| by_key.entry(keys.get(row)).or_default().push(row));
+        for row in 0..events.num_rows() {
+            by_key.entry(keys.get(row)).or_default().push(row);
+        }
         let known = space.get(&Vec::from_iter(by_key.keys().copied()))?;
         context.spend(known.iter().flatten().map(|value| 2 * value.len()).sum())?;
 
-        let (mut changed, mut weights) = (Vec::new(), Vec::new());
+        let mut changed = Vec::new();
+        let mut weights = Vec::new();
         for ((key, mut order), known) in by_key.into_iter().zip(&known) {
             let before = known.as_deref().map(decode).transpose()?;
             let version = before.map_or(NO_ROW, |(version, _)| version);
-            let mut current = Current { version, changed_by: None };
+            let mut current = CurrentRow { version, changed_by: None };
+
+            // Replay the events in log order. A conditional one takes effect only if the row still
+            // has the version that its writer read.
             order.sort_unstable_by_key(|row| offsets.value(*row));
             for row in order {
                 let is_conditional = replaces.is_valid(row) && snapshot.is_null(row);
                 if takes_effect(is_conditional.then(|| replaces.value(row)), current.version) {
                     let is_deletion = deleted.is_valid(row) && deleted.as_boolean().value(row);
                     let version = if is_deletion { NO_ROW } else { versions.value(row) };
-                    current = Current { version, changed_by: Some(row) };
+                    current = CurrentRow { version, changed_by: Some(row) };
                 }
             }
+
+            // Store the outcome of the last event that took effect.
             let Some(row) = current.changed_by else { continue };
             let after = (current.version != NO_ROW).then(|| rows.get(row));
             let entry = after.map(|row| [&current.version.to_le_bytes(), row].concat());
             space.set(key.to_vec(), known.as_ref().map(Vec::len), entry);
+
+            // Retract the old row and insert the new one, unless they would cancel.
             let before = before.map(|(_, row)| row);
-            for (row, weight) in [(before, -1), (after, 1)].into_iter().filter(|_| before != after)
-            {
+            if before == after {
+                continue;
+            }
+            for (row, weight) in [(before, -1), (after, 1)] {
                 changed.extend(row);
                 weights.extend(row.map(|_| weight));
             }
