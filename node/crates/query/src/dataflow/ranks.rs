@@ -60,7 +60,7 @@ pub(super) fn rewrite(above: &Filter) -> Result<Option<LogicalPlan>, SqlError> {
             Ok(_) | Err(StepError::TooLarge) => return Ok(None),
             Err(error) => return Err(unavailable(error)),
         };
-    let ranks = ranked.index.ranks(store, (&rows, ranked.ranking), &ranked.partitions.ranges);
+    let ranks = ranked.index.ranks(store, &rows, ranked.ranking, &ranked.partitions.ranges);
     let ranks: ArrayRef = Arc::new(Int64Array::from(ranks.map_err(unavailable)?));
     let (is_kept, columns) = (is_not_null(&ranks)?, shown.into_iter().map(|it| rows.column(it)));
     let columns = columns.chain([&ranks]).map(|values| filter(values, &is_kept));
@@ -108,7 +108,7 @@ impl<'a> Ranked<'a> {
         let Access { order, ranges, fixed, .. } = &self.partitions;
         if let Some(ranks) = wanted_ranks(above).filter(|_| *fixed == self.ranking.partition) {
             let store = &*chain.table.source()?.store;
-            let range = self.index.with_ranks(store, (&ranges[0], self.ranking), ranks);
+            let range = self.index.with_ranks(store, &ranges[0], self.ranking, ranks);
             return Ok(Some((*order, vec![range.map_err(unavailable)?])));
         }
         let own = chain.terms_of(&above.predicate, &above.input);

@@ -109,7 +109,7 @@ impl State {
         let mut add = |rows: RecordBatch| {
             let (weights, mut writes) = (vec![1; rows.num_rows()], Writes::default());
             let changes = Changes { rows, weights };
-            index.apply(&changes, &*self.store, (&mut writes, result_usage(progress)))?;
+            index.apply(&changes, &*self.store, &mut writes, result_usage(progress))?;
             self.write(plan, &writes, progress)
         };
         let (result, mut outcome) = (&plan.graph.output, Ok(()));

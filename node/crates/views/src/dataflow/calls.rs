@@ -113,7 +113,8 @@ impl Call {
     /// Fails if an argument has a type that cannot be stored.
     pub fn new(
         call: AggregateCall,
-        (input, is_append_only): (&SchemaRef, bool),
+        input: &SchemaRef,
+        is_append_only: bool,
         arguments: Range<usize>,
         filter: Option<usize>,
     ) -> Result<Call, ArrowError> {

@@ -103,7 +103,8 @@ impl Index {
         &self,
         changes: &Changes,
         stored: &dyn Stored,
-        (writes, usage): (&mut Writes, &mut Usage),
+        writes: &mut Writes,
+        usage: &mut Usage,
     ) -> Result<usize, StepError> {
         let rows = self.canonical(&changes.rows)?;
         let weights = changes.weights.clone();
@@ -160,7 +161,8 @@ impl Index {
     pub fn with_ranks(
         &self,
         stored: &dyn Stored,
-        (partition, ranking): (&KeyRange, Ranking),
+        partition: &KeyRange,
+        ranking: Ranking,
         ranks: Range<i64>,
     ) -> Result<KeyRange, StepError> {
         // A rank is at most the position of its row, so no earlier row has a wanted rank.
@@ -184,7 +186,8 @@ impl Index {
     pub fn ranks(
         &self,
         stored: &dyn Stored,
-        (rows, ranking): (&RecordBatch, Ranking),
+        rows: &RecordBatch,
+        ranking: Ranking,
         within: &[KeyRange],
     ) -> Result<Vec<Option<i64>>, StepError> {
         let rows = self.canonical(rows)?;

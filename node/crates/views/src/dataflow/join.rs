@@ -50,7 +50,7 @@ const PAIRS_MAX: usize = 8_192;
 
 /// The rows of an input that the result shows by themselves, and not as half of a pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Alone {
+pub enum UnpairedRows {
     /// None, as in an inner join.
     Never,
     /// Those without a match, as in an outer or anti join.
@@ -66,7 +66,7 @@ pub enum Alone {
 pub struct JoinInput {
     /// The number of leading columns that the result shows. The others are computed keys.
     width: usize,
-    unpaired: Alone,
+    unpaired: UnpairedRows,
     keys: KeyCodec,
     /// Encodes a row so that it begins with its join key.
     rows: RowCodec,
@@ -134,7 +134,7 @@ impl JoinInput {
         schema: &SchemaRef,
         width: usize,
         keys: Vec<usize>,
-        unpaired: Alone,
+        unpaired: UnpairedRows,
     ) -> Result<JoinInput, ArrowError> {
         let keys = ascending(keys);
         let rows = RowCodec::new(schema, &keys)?;
@@ -147,10 +147,10 @@ impl Join {
     pub(super) fn description(&self) -> String {
         let inputs = self.inputs.iter().map(|input| {
             let unpaired = match input.unpaired {
-                Alone::Never => "never",
-                Alone::Unmatched => "unmatched",
-                Alone::Matched => "matched",
-                Alone::Marked => "marked",
+                UnpairedRows::Never => "never",
+                UnpairedRows::Unmatched => "unmatched",
+                UnpairedRows::Matched => "matched",
+                UnpairedRows::Marked => "marked",
             };
             format!("{} by {} {unpaired}", input.width, keys_text(&input.keys.keys))
         });
@@ -161,7 +161,9 @@ impl Join {
     /// Returns true if insertions cause no retraction. A first match retracts a row that was shown
     /// as unmatched, or with a false mark.
     pub(super) fn keeps_append_only(&self) -> bool {
-        self.inputs.iter().all(|input| matches!(input.unpaired, Alone::Never | Alone::Matched))
+        self.inputs
+            .iter()
+            .all(|input| matches!(input.unpaired, UnpairedRows::Never | UnpairedRows::Matched))
     }
 
     /// Applies the changes of both inputs, and returns those of the result. `changes` and `spaces`
@@ -207,13 +209,14 @@ impl Join {
 
             // Store the changes. A row whose key cannot match is in no run, and is not stored.
             let stored = candidates.runs.iter().flat_map(|run| run.changed.clone()).map(|row| {
-                let degree = if input.unpaired == Alone::Never { 0 } else { matches.degrees[row] };
+                let degree =
+                    if input.unpaired == UnpairedRows::Never { 0 } else { matches.degrees[row] };
                 (changed.bytes(row).to_vec(), Copies { count: weights[row], note: degree })
             });
             spaces[side].add(stored.collect())?;
 
             // Update the other input's degrees, and emit the effect on its unpaired rows.
-            if other.unpaired != Alone::Never {
+            if other.unpaired != UnpairedRows::Never {
                 let space = &mut spaces[other_side];
                 let unpaired = update_degrees(candidates.rows, &matches.degree_changes, space);
                 parts.push(self.show_unpaired(schema, other_side, &decoded, unpaired)?);
@@ -360,10 +363,10 @@ impl Join {
 
         // Keep the changes that this kind of join shows.
         changes.retain(|change| match input.unpaired {
-            Alone::Never => false,
-            Alone::Unmatched => !change.has_match,
-            Alone::Matched => change.has_match,
-            Alone::Marked => true,
+            UnpairedRows::Never => false,
+            UnpairedRows::Unmatched => !change.has_match,
+            UnpairedRows::Matched => change.has_match,
+            UnpairedRows::Marked => true,
         });
         if changes.is_empty() {
             return Ok(Changes::none(schema));
@@ -376,7 +379,7 @@ impl Join {
             let absent = other.rows.schema.fields()[..other.width].iter();
             columns.extend(absent.map(|field| new_null_array(field.data_type(), indexes.len())));
             columns.rotate_left(side * input.width);
-        } else if input.unpaired == Alone::Marked {
+        } else if input.unpaired == UnpairedRows::Marked {
             let marks: BooleanArray = changes.iter().map(|change| Some(change.has_match)).collect();
             columns.push(Arc::new(marks) as ArrayRef);
         }

@@ -55,7 +55,7 @@ pub use self::fingerprint::StoredFingerprint;
 pub use self::graph::{Graph, Node, NodeId, Operator};
 pub use self::group::Group;
 pub use self::index::{Index, Ranking, remove_index};
-pub use self::join::{Alone, Join, JoinInput};
+pub use self::join::{Join, JoinInput, UnpairedRows};
 pub use self::output::{KeyRange, Output, quarantine};
 pub use self::progress::{Progress, Usage};
 pub use self::state::{Scan, StorageError, Stored, Visit, Writes};

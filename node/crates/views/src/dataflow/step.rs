@@ -92,7 +92,7 @@ pub fn step(
     let result = graph.output.apply(result, &mut rows)?;
     context.spend(rows.finish(&mut writes, usage))?;
     for index in &graph.indexes {
-        context.spend(index.apply(&result, stored, (&mut writes, usage))?)?;
+        context.spend(index.apply(&result, stored, &mut writes, usage)?)?;
     }
     progress.rows += result.weights.iter().sum::<i64>();
 

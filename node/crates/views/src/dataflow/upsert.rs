@@ -60,9 +60,11 @@ impl Upsert {
     /// # Errors
     /// Fails if a column has a type that cannot be stored.
     pub fn new(
-        (input, events): (&SchemaRef, EventColumns),
+        input: &SchemaRef,
+        events: EventColumns,
         key: Vec<usize>,
-        (output, columns): (&SchemaRef, Vec<Option<usize>>),
+        output: &SchemaRef,
+        columns: Vec<Option<usize>>,
     ) -> Result<Upsert, ArrowError> {
         let key = KeyCodec::new(input, ascending(key))?;
         let output = RowCodec::new(output, &[])?;

@@ -145,8 +145,10 @@ impl Window {
     /// # Errors
     /// Fails if a column has a type that cannot be stored.
     pub fn new(
-        (input, is_append_only): (&SchemaRef, bool),
-        (partition, order): (Vec<usize>, &[SortKey]),
+        input: &SchemaRef,
+        is_append_only: bool,
+        partition: Vec<usize>,
+        order: &[SortKey],
         functions: Functions,
         bound: Bound,
         output: &SchemaRef,

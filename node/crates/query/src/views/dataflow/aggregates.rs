@@ -49,7 +49,7 @@ impl Builder<'_> {
         let operator = format!("Keys and arguments: {}", listed(&exprs));
         let input = self.project((&input, columns), &exprs, (&fields, &compared), operator)?;
         let calls = planned.into_iter().map(|(call, arguments, filter)| {
-            Call::new(call, (&input.schema, input.is_append_only), arguments, filter)
+            Call::new(call, &input.schema, input.is_append_only, arguments, filter)
         });
         let calls = calls.collect::<Result<Vec<_>, _>>().map_err(unstorable)?;
         let note = if calls.iter().any(Call::is_recomputed) {

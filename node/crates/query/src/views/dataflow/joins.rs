@@ -1,6 +1,6 @@
 //! Translates joins.
 
-use alluvium_views::dataflow::{Alone, Join, JoinInput, Operator, nullable};
+use alluvium_views::dataflow::{Join, JoinInput, Operator, UnpairedRows, nullable};
 use datafusion::common::{DFSchema, NullEquality};
 use datafusion::logical_expr::{self as logical, Expr, ExprSchemable, JoinType, LogicalPlan};
 
@@ -13,7 +13,7 @@ impl Builder<'_> {
         if join.null_aware {
             return Err(SqlError::unsupported("this NOT IN is not maintained: use NOT EXISTS"));
         }
-        let (shows_pairs, [left_alone, right_alone]) = shape(join.join_type);
+        let (shows_pairs, [left_unpaired, right_unpaired]) = shape(join.join_type);
         let (left_columns, right_columns) = (join.left.schema(), join.right.schema());
         let (mut left_keys, mut right_keys) = (Vec::new(), Vec::new());
         for (left, right) in &join.on {
@@ -21,8 +21,8 @@ impl Builder<'_> {
             // Equal values have equal encodings only if they have the same type.
             right_keys.push(right.clone().cast_to(&left.get_type(left_columns)?, right_columns)?);
         }
-        let (left, left_input) = self.join_input(&join.left, &left_keys, left_alone)?;
-        let (right, right_input) = self.join_input(&join.right, &right_keys, right_alone)?;
+        let (left, left_input) = self.join_input(&join.left, &left_keys, left_unpaired)?;
+        let (right, right_input) = self.join_input(&join.right, &right_keys, right_unpaired)?;
         let both = left_columns.iter().chain(right_columns.iter());
         let both = both.map(|(qualifier, field)| {
             (qualifier.cloned(), field.as_ref().clone().with_nullable(true).into())
@@ -50,18 +50,18 @@ impl Builder<'_> {
         &mut self,
         plan: &LogicalPlan,
         keys: &[Expr],
-        alone: Alone,
+        unpaired: UnpairedRows,
     ) -> Result<(Edge, JoinInput), SqlError> {
         let edge = self.lower(plan)?;
         let (edge, keys) = self.with_keys((edge, plan.schema()), keys)?;
-        let input = JoinInput::new(&edge.schema, plan.schema().fields().len(), keys, alone);
+        let input = JoinInput::new(&edge.schema, plan.schema().fields().len(), keys, unpaired);
         Ok((edge, input.map_err(unstorable)?))
     }
 }
 
-/// Returns whether a join shows pairs, and which rows of each input it shows alone.
-fn shape(join_type: JoinType) -> (bool, [Alone; 2]) {
-    use Alone::{Marked, Matched, Never, Unmatched};
+/// Returns whether a join shows pairs, and which rows of each input it shows unpaired.
+fn shape(join_type: JoinType) -> (bool, [UnpairedRows; 2]) {
+    use UnpairedRows::{Marked, Matched, Never, Unmatched};
     match join_type {
         JoinType::Inner => (true, [Never, Never]),
         JoinType::Left => (true, [Unmatched, Never]),

@@ -61,8 +61,7 @@ impl Builder<'_> {
         let note = Note::new(format!("rows of {}", table.definition.name), why);
         let input = self.source(table, read.into_iter().collect())?;
         let schema = nullable(columns.iter().map(|column| &shown.fields()[*column]));
-        let upsert =
-            Upsert::new((&input.schema, events), key, (&schema, kept)).map_err(unstorable)?;
+        let upsert = Upsert::new(&input.schema, events, key, &schema, kept).map_err(unstorable)?;
         self.add(Operator::Upsert(Box::new(upsert)), &[&input], schema, note)
     }
 }

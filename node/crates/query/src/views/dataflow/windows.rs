@@ -136,8 +136,15 @@ impl Builder<'_> {
         let (input, mut indexes) = self.with_keys(input, &keys.cloned().collect::<Vec<_>>())?;
         let sorted = indexes.split_off(partition.len()).into_iter();
         let order: Vec<SortKey> = sorted.zip(order.iter().map(options_of)).collect();
-        let rows = (&input.schema, input.is_append_only);
-        let window = Window::new(rows, (indexes, &order), functions, bound, &output);
+        let window = Window::new(
+            &input.schema,
+            input.is_append_only,
+            indexes,
+            &order,
+            functions,
+            bound,
+            &output,
+        );
         self.add(Operator::Window(Box::new(window.map_err(unstorable)?)), &[&input], output, note)
     }
 }
