@@ -9,13 +9,15 @@ It listens on the loopback address only, trusts the user `postgres`, and sorts t
 import ctypes
 import os
 import pwd
+import random
 import signal
 import socket
 import subprocess
 import tempfile
+import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -68,7 +70,7 @@ def reference_server() -> Iterator[ReferenceServer]:
         initdb = [f"{directory}/initdb", "--pgdata=.", "--username=postgres", "--auth=trust"]
         initdb += ["--encoding=UTF8", "--locale=C.UTF-8", "--no-sync"]
         subprocess.run(initdb, check=True, stdout=subprocess.DEVNULL, **options)
-        port = _free_port()
+        port = free_port()
         command = [f"{directory}/postgres", "-D", data, "-p", str(port)]
         command += [f"--{name}={value}" for name, value in SETTINGS.items()]
         with subprocess.Popen(command, preexec_fn=die_with_parent, **options) as process:
@@ -89,10 +91,41 @@ def _unprivileged_owner(data: str) -> dict[str, Any]:
     return {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
 
 
-def _free_port() -> int:
+def _reserve_ports() -> Iterator[int]:
+    """Yields free ports from blocks that no other process uses while this one lives.
+
+    Binding the UDP port with a block's first number reserves the block. The ports lie below those
+    that the kernel gives to connections, even when SeaweedFS adds 10,000 for its gRPC ports.
+    """
+    blocks = range(15_000, 22_000, 20)
+    with ExitStack() as reservations:
+        for first in random.SystemRandom().sample(blocks, len(blocks)):
+            if _binds(reservations.enter_context(socket.socket(type=socket.SOCK_DGRAM)), first):
+                yield from filter(_is_free, range(first, first + blocks.step))
+    raise RuntimeError("all test ports are in use")
+
+
+def _binds(unbound: socket.socket, port: int) -> bool:
+    try:
+        unbound.bind(("127.0.0.1", port))
+    except OSError:
+        return False
+    return True
+
+
+def _is_free(port: int) -> bool:
     with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
+        return _binds(probe, port)
+
+
+_PORTS = _reserve_ports()
+_PORTS_LOCK = threading.Lock()
+
+
+def free_port() -> int:
+    """Returns a port that no other test takes, even while its server is down."""
+    with _PORTS_LOCK:
+        return next(_PORTS)
 
 
 def _wait_until_ready(process: subprocess.Popen[Any], directory: Path, port: int) -> None:

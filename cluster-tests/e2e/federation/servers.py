@@ -7,7 +7,6 @@ import hmac
 import json
 import os
 import pwd
-import random
 import signal
 import socket
 import subprocess
@@ -20,15 +19,12 @@ from pathlib import Path
 from typing import Any, Self
 
 import psycopg
-from clients.reference_server import die_with_parent, programs
+from clients.reference_server import die_with_parent, free_port, programs
 from pyarrow.fs import S3FileSystem
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "alluvium"
 PASSWORD = "it's-a-\\-password"
 STORE_KEY = base64.b64encode(b"a key that the test has made up").decode()
-
-# The unused ports. They lie below the range from which the kernel gives ports to connections.
-PORTS = random.sample(range(15_000, 22_000), 7_000)
 
 
 def until(probe: Callable[[], Any], seconds: float = 60) -> Any:
@@ -42,14 +38,6 @@ def until(probe: Callable[[], Any], seconds: float = 60) -> Any:
     outcome = probe()
     assert outcome is not False, f"not within {seconds} s"
     return outcome
-
-
-def free_port() -> int:
-    """Returns a port that is free and has not been returned before."""
-    while True:
-        with socket.socket() as probe, suppress(OSError):
-            probe.bind(("127.0.0.1", PORTS.pop()))
-            return int(probe.getsockname()[1])
 
 
 class Process:

@@ -36,6 +36,7 @@ pub mod load;
 pub mod measure;
 pub mod node;
 pub mod paths;
+mod ports;
 pub mod process_group;
 pub mod rolling_restart;
 pub mod rot;

@@ -87,7 +87,8 @@ pub async fn run(
     for (number, rounds) in rounds.chunks(ROUNDS_PER_STREAM).enumerate() {
         let done = run.stream(&format!("chaos_{number}"), rounds, log).await;
         if done.is_err() || !run.report.violations.is_empty() {
-            let dir = std::env::temp_dir().join(format!("alluvium-chaos-{}", options.seed));
+            let name = format!("alluvium-chaos-{}-{}", options.seed, std::process::id());
+            let dir = std::env::temp_dir().join(name);
             run.cluster.save_logs(&dir)?;
             log(&format!("the node logs are in {}", dir.display()));
         }

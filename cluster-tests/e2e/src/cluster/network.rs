@@ -7,7 +7,7 @@
 //! Invariant: everything created here is deleted by name, when [`Namespaces`] is dropped or else by
 //! the next run.
 
-use std::net::{IpAddr, Ipv4Addr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -16,6 +16,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::measure::is_root;
 use crate::node::{Addresses, Location};
+use crate::ports::reserve_address;
 
 /// Prefix of every name. The process id, `x` and a run number follow it.
 const PREFIX: &str = "av";
@@ -96,14 +97,15 @@ impl Network {
     }
 }
 
-/// Picks free loopback ports. Another process could take them before the node binds, in which case
-/// the node reports the conflict.
+/// Reserves the loopback ports of a node.
 fn loopback() -> Result<Location> {
-    let bound = (0..4).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
-    let addresses = bound.iter().map(|socket| Ok(socket.local_addr()?.to_string()));
-    let addresses = addresses.collect::<Result<Vec<String>>>()?;
-    let [client, peer, http, pg] = <[String; 4]>::try_from(addresses).expect("four were bound");
-    Ok(Location { namespace: None, addresses: Addresses { client, peer, http, pg } })
+    let addresses = Addresses {
+        client: reserve_address()?,
+        peer: reserve_address()?,
+        http: reserve_address()?,
+        pg: reserve_address()?,
+    };
+    Ok(Location { namespace: None, addresses })
 }
 
 impl Namespaces {
@@ -243,25 +245,27 @@ fn address(net: u8, host: u8) -> IpAddr {
 }
 
 /// Removes the processes, namespaces and bridges left by crashed runs.
+///
+/// A removal may fail, because the owner or another test can remove a name after it is listed.
 fn remove_leftovers() -> Result<()> {
     for line in ip(&["netns", "list"])?.lines() {
         let name = line.split_whitespace().next().unwrap_or_default();
         if !is_leftover(name) {
             continue;
         }
-        for pid in ip(&["netns", "pids", name])?.lines() {
+        for pid in ip(&["netns", "pids", name]).unwrap_or_default().lines() {
             if let Ok(pid) = pid.trim().parse() {
                 let pid = nix::unistd::Pid::from_raw(pid);
                 // The kill fails only if the process has already exited.
                 let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
             }
         }
-        ip(&["netns", "del", name])?;
+        ip(&["netns", "del", name]).ok();
     }
     for line in ip(&["-brief", "link", "show", "type", "bridge"])?.lines() {
         let name = line.split_whitespace().next().unwrap_or_default();
         if is_leftover(name) {
-            ip(&["link", "del", name])?;
+            ip(&["link", "del", name]).ok();
         }
     }
     Ok(())
