@@ -3,6 +3,8 @@
 import json
 import time
 import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import psycopg
 import pyarrow
@@ -44,17 +46,25 @@ class Costs:
         with psycopg.connect(self.postgres) as connection:
             connection.cursor().executemany(upsert, prices)
 
+    @contextmanager
+    def new_file(self, folder: str, name: str) -> Iterator[pyarrow.NativeFile]:
+        """Writes under a name that sources pass over, so that none loads half a file."""
+        draft = f"{folder}/.{name}"
+        with self.store.open_output_stream(draft) as file:
+            yield file
+        self.store.move(draft, f"{folder}/{name}")
+
     def tag(self, resources: list[Row]) -> None:
         """Writes a file of tags. Files are loaded in the order of their names."""
-        with self.store.open_output_stream(f"lake/tags/{time.time_ns()}.json") as file:
+        with self.new_file("lake/tags", f"{time.time_ns()}.json") as file:
             file.write("\n".join(map(json.dumps, resources)).encode())
 
     def deliver_aws_bill(self, charges: list[Row]) -> None:
-        with self.store.open_output_stream(f"lake/bills/aws/{uuid.uuid4()}.parquet") as file:
+        with self.new_file("lake/bills/aws", f"{uuid.uuid4()}.parquet") as file:
             pyarrow.parquet.write_table(pyarrow.Table.from_pylist(charges), file)
 
     def deliver_azure_bill(self, charges: list[Row]) -> None:
-        with self.store.open_output_stream(f"lake/bills/azure/{uuid.uuid4()}.csv") as file:
+        with self.new_file("lake/bills/azure", f"{uuid.uuid4()}.csv") as file:
             pyarrow.csv.write_csv(pyarrow.Table.from_pylist(charges), file)
 
     def page(

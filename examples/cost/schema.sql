@@ -1,5 +1,5 @@
 -- Needs a server named `finance` for the database that has the table of postgres.sql, and one named
--- `lake` for the bucket s3://lake.
+-- `lake` for the bucket or directory that has the tags and bills.
 CREATE SCHEMA cost;
 
 CREATE STREAM cost.usage (

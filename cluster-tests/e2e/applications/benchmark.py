@@ -55,7 +55,8 @@ def feed(cluster: Deployment, name: str, application: Any, count: int) -> tuple[
 
 
 def applications(seconds: int) -> None:
-    with Deployment(NAMES, "--memory-bytes=1GB") as cluster, ThreadPoolExecutor(10) as threads:
+    deployment = Deployment(NAMES, "--memory-bytes=1GB", on_s3=True)
+    with deployment as cluster, ThreadPoolExecutor(10) as threads:
         installed, ended = {name: cluster.install(name) for name in NAMES}, threading.Event()
 
         def browse(application: Any) -> list[float]:

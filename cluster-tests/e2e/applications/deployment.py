@@ -1,8 +1,10 @@
 """Three nodes, the servers that the applications need beside them, and the applications."""
 
 import importlib
+import tempfile
 from collections.abc import Iterable
 from contextlib import ExitStack
+from pathlib import Path
 from typing import Any, Self
 
 from alluvium_client import Client
@@ -18,17 +20,31 @@ from federation.servers import (
     until_redundant,
 )
 from psycopg.conninfo import make_conninfo
+from pyarrow.fs import LocalFileSystem, SubTreeFileSystem
 
 from . import ROOT
 
 NAMES = ["retail", "fitness", "logs", "bus", "cost"]
 
 
+class DirectoryStore:
+    """A directory in the place of the object store. The nodes use it as their import directory."""
+
+    def __init__(self, folder: Path) -> None:
+        for path in ["tags", "bills/aws", "bills/azure"]:
+            (folder / "lake" / path).mkdir(parents=True)
+        self.files = SubTreeFileSystem(str(folder), LocalFileSystem())
+
+    def server(self, name: str) -> str:
+        return f"CREATE SERVER {name} FOREIGN DATA WRAPPER file OPTIONS (url 'lake')"
+
+
 class Deployment(ExitStack):
     """Starts everything on entry, and removes it on exit."""
 
-    def __init__(self, names: Iterable[str], *flags: str) -> None:
+    def __init__(self, names: Iterable[str], *flags: str, on_s3: bool = False) -> None:
         super().__init__()
+        self.on_s3 = on_s3
         self.names, self.flags = set(names), list(flags)
 
     def __enter__(self) -> Self:
@@ -42,15 +58,20 @@ class Deployment(ExitStack):
         if self.names & {"retail", "cost"}:
             self.postgres = stack.enter_context(Postgres())
             servers.append(self.postgres)
-        if self.names & {"logs", "cost"}:
-            self.s3 = stack.enter_context(S3())
-            servers.append(self.s3)
+        if self.on_s3:
+            self.store = stack.enter_context(S3())
+            servers.append(self.store)
             self.flags += ["--tier-url=s3://lake/tier"]
             environment = {
-                "AWS_ENDPOINT_URL": self.s3.endpoint,
+                "AWS_ENDPOINT_URL": self.store.endpoint,
                 "AWS_ACCESS_KEY_ID": "test",
                 "AWS_SECRET_ACCESS_KEY": STORE_KEY,
             }
+        elif self.names & {"logs", "cost"}:
+            files = stack.enter_context(tempfile.TemporaryDirectory(prefix="files-"))
+            tier = stack.enter_context(tempfile.TemporaryDirectory(prefix="tier-"))
+            self.store = DirectoryStore(Path(files))
+            self.flags += [f"--import-dir={files}", f"--tier-url=file://{tier}"]
         self.flags += [allow(*servers)] if servers else []
         self.nodes: list[Node] = []
         self.kafka = [f"127.0.0.1:{free_port()}" for _ in range(3)]
@@ -73,7 +94,7 @@ class Deployment(ExitStack):
             self.postgres.sql((folder / "postgres.sql").read_text())
             self.db.script(self.postgres.server("shop" if name == "retail" else "finance"))
         if name == "cost":
-            self.db.script(self.s3.server("lake"))
+            self.db.script(self.store.server("lake"))
         self.db.script((folder / "schema.sql").read_text())
         client = importlib.import_module(module)
         match name:
@@ -86,7 +107,7 @@ class Deployment(ExitStack):
             case "bus":
                 return client.Bus(self.db, ",".join(self.kafka))
             case _:
-                return client.Costs(self.db, self.postgres_address(), self.s3.files)
+                return client.Costs(self.db, self.postgres_address(), self.store.files)
 
     def postgres_address(self) -> str:
         login = {"user": "postgres", "password": PASSWORD}

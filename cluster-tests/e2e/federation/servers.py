@@ -12,6 +12,7 @@ import socket
 import subprocess
 import tempfile
 import time
+import unittest
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -38,6 +39,14 @@ def until(probe: Callable[[], Any], seconds: float = 60) -> Any:
     outcome = probe()
     assert outcome is not False, f"not within {seconds} s"
     return outcome
+
+
+def installed(name: str, folder: Path, pattern: str) -> Path:
+    """Returns the program of a server. If it is missing, skips the test that needs it."""
+    program = max(folder.glob(pattern), default=None)
+    if program is None:
+        raise unittest.SkipTest(f"{name} is missing; see `cargo xtask setup`")
+    return program
 
 
 class Process:
@@ -146,6 +155,7 @@ class Postgres(Database):
     login = {"user": "postgres", "password": PASSWORD, "options": "-c DateStyle=ISO"}
 
     def __init__(self, **settings: str) -> None:
+        installed("PostgreSQL", Path("/usr/lib/postgresql"), "*/bin/initdb")
         super().__init__()
         self.settings = {
             "listen_addresses": "127.0.0.1",
@@ -198,6 +208,7 @@ class S3(Process):
     """SeaweedFS with the bucket `lake`."""
 
     def __init__(self) -> None:
+        self.program = installed("SeaweedFS", CACHE, "tools/seaweedfs-*/bin/weed")
         super().__init__()
         self.endpoint = f"http://127.0.0.1:{self.port}"
         key = {"accessKey": "test", "secretKey": STORE_KEY}
@@ -214,8 +225,8 @@ class S3(Process):
         )
 
     def command(self) -> list[str]:
-        weed = max(CACHE.glob("tools/seaweedfs-*/bin/weed"))
-        words = [str(weed), "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", *self.ports]
+        words = [str(self.program), "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"]
+        words += self.ports
         words += ["-master.telemetry=false", "-master.volumeSizeLimitMB=256", "-volume.max=40"]
         return [*words, "-s3", "-s3.config=s3.json", f"-s3.port={self.port}", "-s3.port.iceberg=0"]
 
@@ -239,14 +250,14 @@ class Azurite(Process):
     """Microsoft's emulator of Blob Storage with the container `lake`."""
 
     def __init__(self) -> None:
+        self.program = installed("Azurite", CACHE, "azurite/node_modules/.bin/azurite-blob")
         super().__init__()
         self.endpoint = f"http://127.0.0.1:{self.port}/test"
         self.options["env"] = {**os.environ, "AZURITE_ACCOUNTS": f"test:{STORE_KEY}"}
 
     def command(self) -> list[str]:
-        program = CACHE / "azurite/node_modules/.bin/azurite-blob"
-        address = ["--blobHost=127.0.0.1", f"--blobPort={self.port}"]
-        return [str(program), *address, "--disableTelemetry", "--skipApiVersionCheck", "--silent"]
+        words = [str(self.program), "--blobHost=127.0.0.1", f"--blobPort={self.port}"]
+        return [*words, "--disableTelemetry", "--skipApiVersionCheck", "--silent"]
 
     def probe(self) -> Any:
         headers = {"x-ms-date": email.utils.formatdate(usegmt=True), "x-ms-version": "2023-11-03"}

@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::federation::run_module;
 
 async fn run(module: &str) -> Result<()> {
-    run_module(&format!("applications.{module}"), "Chromium is missing").await
+    run_module(&format!("applications.{module}")).await
 }
 
 #[tokio::test]

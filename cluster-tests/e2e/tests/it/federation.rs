@@ -10,36 +10,29 @@ use cluster_e2e::{paths, process_group};
 use tokio::process::Command;
 
 use crate::clients::{NO_PYTHON, python};
-use crate::differential::has_postgres_server;
 use crate::skip;
 
 /// Timeout for one module.
 const RUN_MAX: Duration = Duration::from_secs(900);
 
 async fn run(module: &str) -> Result<()> {
-    run_module(&format!("federation.{module}"), "mounting a small disk needs root").await
+    run_module(&format!("federation.{module}")).await
 }
 
-/// Runs the Python tests of a module that starts servers. `lacking` says why it may skip some.
-pub async fn run_module(module: &str, lacking: &str) -> Result<()> {
+/// Runs the Python tests of a module. A test whose server is missing is skipped.
+pub async fn run_module(module: &str) -> Result<()> {
     let Some(python) = python() else {
         skip(NO_PYTHON);
         return Ok(());
     };
-    let is_cached = |path| paths::cache_dir().is_ok_and(|cache| cache.join(path).exists());
-    if !has_postgres_server()
-        || !["tools/seaweedfs-4.18", "azurite/node_modules"].into_iter().all(is_cached)
-    {
-        skip("PostgreSQL, SeaweedFS or Azurite is missing; `cargo xtask test` installs them");
-        return Ok(());
-    }
     let mut command = Command::new(python);
     command.current_dir(paths::package_dir()).env("ALLUVIUM_BIN", std::path::absolute(binary()?)?);
-    command.args(["-m", "unittest", module]);
+    command.args(["-m", "unittest", "--verbose", module]);
     let (status, output) = process_group::run(&mut command, RUN_MAX).await?;
     ensure!(status.success(), "{status}\n{output}");
     if output.contains("skipped=") {
-        skip(lacking);
+        let reasons = output.lines().filter_map(|line| Some(line.split_once("skipped '")?.1));
+        skip(&Vec::from_iter(reasons.map(|reason| reason.trim_end_matches('\''))).join(", "));
     }
     Ok(())
 }
