@@ -15,8 +15,8 @@ use rand_chacha::ChaCha8Rng;
 use tonic::Code;
 
 use crate::steps::{
-    WAIT_MAX, assert_refused, command, fixture_node, number, run, sealing_node, wait_for,
-    wait_sealed,
+    WAIT_MAX, assert_once_available, assert_refused, command, fixture_node, number, run,
+    sealing_node, wait_background, wait_sealed,
 };
 
 /// The producers know only the first version of the stream. The last changes restore the names that
@@ -102,7 +102,7 @@ async fn a_stream_gains_and_loses_replicas() -> Result<()> {
             Ok(voters.values().all(|nodes| nodes.len() == replicas).then_some(()))
         };
         poll(WAIT_MAX, moved).await?;
-        wait_for(&client, "SELECT sum(n) FROM s", 3).await?;
+        assert_once_available(&client, "SELECT sum(n) FROM s", 3).await?;
     }
     Ok(())
 }
@@ -114,7 +114,7 @@ async fn a_new_retention_applies_to_stored_events() -> Result<()> {
     run(&client, &[create, "INSERT INTO s VALUES ('old', now() - INTERVAL '9 days')"]).await?;
     wait_sealed(&client, "s").await?;
     run(&client, &["ALTER STREAM s DROP x, RENAME at TO time, SET (retention = '1 week')"]).await?;
-    wait_for(&client, "SELECT count(*) FROM s", 0).await
+    wait_background(&client, "SELECT count(*) FROM s", 0).await
 }
 
 /// Creates the stream of `altered_stream.tar.gz`, with events of every version in segments.
@@ -196,7 +196,7 @@ async fn the_views_that_an_older_release_falsified_are_healed() -> Result<()> {
     let client = node.client().await?;
     assert_eq!(number(&client, "TABLE wider_key").await?, 20);
     for (view, right) in [("plain", 30), ("folded", 30), ("flowing", 30), ("retyped", 5)] {
-        wait_for(&client, &format!("SELECT n::bigint FROM {view}"), right).await?;
+        wait_background(&client, &format!("SELECT n::bigint FROM {view}"), right).await?;
     }
     assert_eq!(number(&client, "TABLE right_key").await?, 20);
     assert_eq!(number(&client, "TABLE right_price").await?, 7777);

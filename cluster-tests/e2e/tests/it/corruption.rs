@@ -9,7 +9,7 @@ use cluster_e2e::node::{Node, NodeOptions};
 use cluster_e2e::rot;
 use tonic::Code;
 
-use crate::steps::{WAIT_MAX, wait_for};
+use crate::steps::{WAIT_MAX, wait_background};
 
 const ROWS: i64 = 20_000;
 
@@ -80,7 +80,7 @@ async fn check_damage_is_named(node: &mut Node, file: &Path) {
     assert_eq!(whole.integer_rows::<2>().unwrap(), expected, "the other stream is served");
     append(&client, "whole", ROWS..ROWS + 1).await.expect("the other stream takes events");
     let listed = "SELECT count(*) FROM system.partitions WHERE stream = 'hurt' AND damaged <> ''";
-    wait_for(&client, listed, 1).await.unwrap();
+    wait_background(&client, listed, 1).await.unwrap();
     append(&client, "hurt", ROWS..ROWS + 1).await.expect("the damaged stream takes events");
     let newest = client.query(&format!("SELECT max(n) FROM hurt WHERE {ROWS} <= n")).await;
     assert_eq!(newest.unwrap().single().unwrap(), ROWS, "a read beside the damage is served");

@@ -8,7 +8,10 @@ use cluster_e2e::cluster::status::{metric, poll};
 use cluster_e2e::cluster::{Cluster, Side};
 use cluster_e2e::node::{Node, NodeOptions};
 
-use crate::steps::{WAIT_MAX, command, fixture_node, number, run, sealing_node, wait_for};
+use crate::steps::{
+    WAIT_MAX, assert_number, assert_once_available, command, fixture_node, number, run,
+    sealing_node, wait_background, wait_switched,
+};
 use crate::{clients, skip};
 
 /// Two joins of the same streams, one in shards, and a fold. Each reaches the same sum its own way.
@@ -143,8 +146,8 @@ async fn every_node_maintains_a_dataflow_over_partitions_that_it_lacks() -> Resu
         // Nothing has read the view here, so the node has advanced it by itself.
         let rows =
             "SELECT coalesce(sum(groups), 0)::bigint FROM system.views WHERE state = 'serving'";
-        wait_for(&client, rows, 50).await?;
-        wait_for(&client, "SELECT sum(n)::bigint FROM v", 2_550).await?;
+        wait_background(&client, rows, 50).await?;
+        assert_number(&client, "SELECT sum(n)::bigint FROM v", 2_550).await?;
     }
     Ok(())
 }
@@ -158,16 +161,16 @@ async fn ratios(client: &Client) -> Result<()> {
          FROM (SELECT DISTINCT ON (k) k, n FROM s ORDER BY k, _offset DESC) AS latest",
     ];
     run(client, &statements).await?;
-    wait_for(client, "SELECT sum(ratio)::bigint FROM v", 70).await
+    assert_number(client, "SELECT sum(ratio)::bigint FROM v", 70).await
 }
 
 async fn check_ratios(client: &Client) -> Result<()> {
-    wait_for(client, "SELECT sum(ratio)::bigint FROM v", 70).await?;
+    assert_once_available(client, "SELECT sum(ratio)::bigint FROM v", 70).await?;
     let failed = client.query("SELECT reason FROM system.quarantine").await?.texts(0)?;
     assert_eq!(failed, ["division by zero"]);
     run(client, &["INSERT INTO s VALUES (3, 100)"]).await?;
-    wait_for(client, "SELECT sum(ratio)::bigint FROM v", 71).await?;
-    wait_for(client, "SELECT count(*) FROM system.quarantine", 0).await
+    assert_number(client, "SELECT sum(ratio)::bigint FROM v", 71).await?;
+    wait_background(client, "SELECT count(*) FROM system.quarantine", 0).await
 }
 
 #[tokio::test]
@@ -182,7 +185,7 @@ async fn a_dataflow_is_restored_from_a_backup_and_replaced() -> Result<()> {
     check_ratios(&restored.client().await?).await?;
 
     run(&client, &["CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT k, n AS ratio FROM s"]).await?;
-    wait_for(&client, "SELECT sum(ratio)::bigint FROM v", 11).await?;
+    wait_switched(&client, "SELECT sum(ratio)::bigint FROM v", 70, 11).await?;
     run(&client, &["DROP MATERIALIZED VIEW v", "DROP STREAM s"]).await
 }
 
@@ -220,7 +223,7 @@ async fn a_parked_table_and_view_show_in_metrics_status_and_system_views() -> Re
     ];
     run(&client, &large).await?;
     let parked = "SELECT count(*) FROM system.views WHERE state LIKE 'parked%' AND lag_events = 1";
-    wait_for(&client, parked, 2).await?;
+    wait_background(&client, parked, 2).await?;
     assert_eq!(metric(&addresses.http, "alluvium_views_parked").await?, 2.0);
     assert_eq!(metric(&addresses.http, "alluvium_view_lag_events").await?, 1.0);
     let is_behind = async || {
@@ -238,7 +241,7 @@ async fn a_parked_table_and_view_show_in_metrics_status_and_system_views() -> Re
     )
     .await?;
     assert_eq!(number(&client, "SELECT count(*) FROM docs").await?, 2);
-    wait_for(&client, "SELECT count(*) FROM system.views", 0).await?;
+    wait_background(&client, "SELECT count(*) FROM system.views", 0).await?;
     for gauge in ["views_parked", "view_lag_events", "dataflow_lag_seconds"] {
         assert_eq!(metric(&addresses.http, &format!("alluvium_{gauge}")).await?, 0.0, "{gauge}");
     }
@@ -259,7 +262,7 @@ async fn lag_includes_the_partitions_of_other_nodes() -> Result<()> {
     run(&cluster.client(0).await?, &statements).await?;
     for node in 0..3 {
         let lagging = "SELECT count(*) FROM system.views WHERE lag_events = 3 AND 1000 <= lag_ms";
-        wait_for(&cluster.client(node).await?, lagging, 1).await?;
+        wait_background(&cluster.client(node).await?, lagging, 1).await?;
         assert_eq!(metric(&cluster.addresses(node).http, "alluvium_view_lag_events").await?, 3.0);
     }
     Ok(())

@@ -10,7 +10,7 @@ use cluster_e2e::cluster::status::poll;
 
 use crate::steps::{
     SEAL_AT_ONCE, WAIT_MAX, assert_refused, command, files_with, number, run, sealing_node,
-    wait_for, wait_sealed,
+    wait_background, wait_sealed,
 };
 
 /// Texts without repetitions are stored as they are, even in compressed blocks.
@@ -109,7 +109,7 @@ async fn erased_values_are_in_no_file_after_their_bounds() -> Result<()> {
     for node in 0..3 {
         let client = cluster.client(node).await?;
         assert_eq!(number(&client, "SELECT count(*) FROM dropped, by_note").await?, 9);
-        wait_for(&client, sealed, 0).await?;
+        wait_background(&client, sealed, 0).await?;
     }
     // A start moves the statistics of the segments from the WAL into a table of RocksDB.
     for node in 0..3 {
@@ -169,7 +169,7 @@ async fn parked_views_keep_no_erased_value() -> Result<()> {
     ];
     run(&client, &statements).await?;
     let parked = "SELECT count(*) FROM system.views WHERE state LIKE 'parked%'";
-    wait_for(&client, parked, 2).await?;
+    wait_background(&client, parked, 2).await?;
 
     // The segment age, and three times the history plus that and the pause of a parked copy.
     for (source, text, bound_millis) in [("s", of_stream, 100), ("t", of_table, 8_100)] {
@@ -182,7 +182,7 @@ async fn parked_views_keep_no_erased_value() -> Result<()> {
         })
         .await?;
     }
-    wait_for(&client, parked, 2).await
+    wait_background(&client, parked, 2).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

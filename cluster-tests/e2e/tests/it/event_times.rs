@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use crate::steps::{number, run, sealing_node, wait_for, wait_sealed};
+use crate::steps::{number, run, sealing_node, wait_background, wait_sealed};
 
 fn create(stream: &str, retention: &str) -> String {
     format!(
@@ -30,7 +30,7 @@ async fn an_event_of_2099_does_not_stop_retention() -> Result<()> {
     let future = "INSERT INTO s VALUES (0, '2099-01-01T00:00:00Z')";
     let fresh = "INSERT INTO s SELECT 1, now() FROM range(500)";
     run(&client, &[&create("s", "2 seconds"), future, fresh]).await?;
-    wait_for(&client, "SELECT count(*) FROM s", 0).await
+    wait_background(&client, "SELECT count(*) FROM s", 0).await
 }
 
 #[tokio::test]
@@ -43,7 +43,7 @@ async fn an_event_of_1970_does_not_take_undated_events_with_it() -> Result<()> {
     // Retention runs for `s` at least once while it runs twice for the control.
     for _ in 0..2 {
         let old = client.query("INSERT INTO control VALUES (0, '1970-01-01T00:00:00Z')").await?;
-        wait_for(&client, "SELECT count(*) FROM control", 0).await?;
+        wait_background(&client, "SELECT count(*) FROM control", 0).await?;
         assert_eq!(number(&client, "SELECT count(*) FROM s WHERE n = 1").await?, 2);
         notices = old.summary.notices;
     }

@@ -7,7 +7,7 @@ use cluster_e2e::cluster::Cluster;
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use crate::steps::{WAIT_MAX, run, wait_for};
+use crate::steps::{WAIT_MAX, assert_number, run};
 
 /// The number of different totals that must be read, so that the reads are known to race appends.
 const TOTALS: usize = 100;
@@ -31,7 +31,7 @@ async fn cluster(nodes: usize, replicas: u32) -> Result<Cluster> {
         ],
     )
     .await?;
-    wait_for(&client, READ, 1).await?;
+    assert_number(&client, READ, 1).await?;
     Ok(cluster)
 }
 

@@ -7,7 +7,7 @@ use cluster_e2e::node::{Node, NodeOptions};
 use tonic::{Code, Status};
 
 use crate::node;
-use crate::steps::{command, number, run, wait_for};
+use crate::steps::{assert_once_available, command, number, run};
 
 struct TestProducer<'a> {
     client: &'a Client,
@@ -141,7 +141,7 @@ async fn a_named_producer_keeps_its_position_until_it_is_dropped() -> anyhow::Re
     node.restart().await?;
     let client = node.client().await?;
     let days = "SELECT count(*) FROM s WHERE _appended_at < now() - INTERVAL '7 days'";
-    wait_for(&client, days, 1_000).await?;
+    assert_once_available(&client, days, 1_000).await?;
     assert_eq!(ingest(&node).await?, 1_000);
     run(&client, &["DROP PRODUCER weekly"]).await?;
     assert_eq!(ingest(&node).await?, 2_000);

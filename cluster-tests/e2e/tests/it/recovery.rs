@@ -11,7 +11,8 @@ use cluster_e2e::node::NodeOptions;
 use cluster_e2e::rot;
 
 use crate::steps::{
-    WAIT_MAX, assert_refused, command, number, run, sealing_node, wait_for, wait_sealed,
+    WAIT_MAX, assert_number, assert_once_available, assert_refused, command, number, run,
+    sealing_node, wait_background, wait_sealed,
 };
 
 const CREATE: &str = "CREATE STREAM s (n BIGINT) PARTITION BY (n) WITH (partitions = 3)";
@@ -25,7 +26,7 @@ async fn the_survivor_of_three_nodes_becomes_a_working_cluster() -> Result<()> {
     let view = "CREATE MATERIALIZED VIEW v AS SELECT n % 10 AS k, count(*) AS c FROM s GROUP BY 1";
     run(&client, &[CREATE, view, INSERT]).await?;
     cluster.wait_replicated(WAIT_MAX).await?;
-    wait_for(&client, "SELECT sum(next_offset) FROM system.views", 1_000).await?;
+    wait_background(&client, "SELECT sum(next_offset) FROM system.views", 1_000).await?;
     for node in 0..3 {
         cluster.kill(node).await?;
     }
@@ -37,11 +38,11 @@ async fn the_survivor_of_three_nodes_becomes_a_working_cluster() -> Result<()> {
     let client = node.client().await?;
     assert_eq!(number(&client, COUNT).await?, 1_000);
     run(&client, &[INSERT, "CREATE STREAM later (n BIGINT)"]).await?;
-    wait_for(&client, "SELECT sum(c) FROM v", 2_000).await?;
+    assert_number(&client, "SELECT sum(c) FROM v", 2_000).await?;
 
     let seeds = node.addresses()?.peer.clone();
     let joined = Node::start(NodeOptions::default().flag("--seeds").flag(seeds)).await?;
-    wait_for(&joined.client().await?, COUNT, 2_000).await
+    assert_once_available(&joined.client().await?, COUNT, 2_000).await
 }
 
 /// A table with an index, and dataflows over it with and without shards.

@@ -8,7 +8,10 @@ use cluster_e2e::node::Node;
 use cluster_e2e::rot::{self, Flip};
 use std::path::PathBuf;
 
-use crate::steps::{SEAL_AT_ONCE, WAIT_MAX, number, run, sealing_node, wait_for, wait_sealed};
+use crate::steps::{
+    SEAL_AT_ONCE, WAIT_MAX, assert_once_available, number, run, sealing_node, wait_background,
+    wait_sealed,
+};
 
 const ALL: &str = "SELECT n, note FROM s ORDER BY _offset";
 const VIEW: &str =
@@ -95,7 +98,7 @@ async fn a_damaged_owner_is_reported_and_hands_over_until_it_is_repaired() -> Re
         format!("SELECT count(*) FROM system.partitions WHERE damaged = '{id}' AND owner <> {id}");
     for node in 0..3 {
         assert_served(cluster.node(node), &rows).await?;
-        wait_for(&cluster.client(node).await?, &listed, 1).await?;
+        wait_background(&cluster.client(node).await?, &listed, 1).await?;
         let http = &cluster.addresses(node).http;
         poll(WAIT_MAX, async || {
             let is_counted = 0.0 < status::metric(http, "alluvium_partitions_damaged").await?;
@@ -107,12 +110,17 @@ async fn a_damaged_owner_is_reported_and_hands_over_until_it_is_repaired() -> Re
 
     let client = cluster.client(victim).await?;
     run(&client, &[VIEW]).await?;
-    wait_for(&client, "SELECT count(*) FROM system.views WHERE state LIKE 'parked%damaged%'", 1)
-        .await?;
+    wait_background(
+        &client,
+        "SELECT count(*) FROM system.views WHERE state LIKE 'parked%damaged%'",
+        1,
+    )
+    .await?;
 
     std::fs::remove_file(dir)?;
     std::fs::rename(&aside, dir)?;
-    wait_for(&client, "SELECT count(*) FROM system.partitions WHERE damaged <> ''", 0).await?;
+    wait_background(&client, "SELECT count(*) FROM system.partitions WHERE damaged <> ''", 0)
+        .await?;
     assert_eq!(number(&client, "SELECT sum(c)::bigint FROM v").await?, 5_000, "the view is parked");
     cluster.wait_repaired(WAIT_MAX).await?;
     assert_served(cluster.node(victim), &rows).await
@@ -126,7 +134,7 @@ async fn corrupt_view_state_is_rebuilt_by_the_same_process() -> Result<()> {
     let view = "CREATE MATERIALIZED VIEW v AS SELECT note, count(*) AS c FROM s GROUP BY 1";
     run(&client, &[view]).await?;
     // A read can run ahead of the fold, so it does not show that there is state to flush.
-    wait_for(&client, "SELECT groups FROM system.views WHERE view = 'v'", 5_000).await?;
+    wait_background(&client, "SELECT groups FROM system.views WHERE view = 'v'", 5_000).await?;
     node.terminate(WAIT_MAX).await?;
     let mut tables = rot::files(&node.data_dir().join("state"))?;
     tables.retain(|path| path.extension().is_some_and(|it| it == "sst"));
@@ -166,7 +174,7 @@ async fn a_member_with_a_corrupt_log_joins_again_under_a_new_id() -> Result<()> 
             format!("SELECT node FROM system.nodes WHERE name = '{name}' AND state = 'active'");
         assert!(i64::try_from(former)? < number(&client, &named).await?);
         assert_served(cluster.node(victim), &rows).await?;
-        wait_for(&client, "SELECT sum(c) FROM v", 5_000).await?;
+        assert_once_available(&client, "SELECT sum(c) FROM v", 5_000).await?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use cluster_e2e::node::{Node, NodeOptions};
 /// Timeout for each wait.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-async fn wait_for(client: &Client, condition: &str) -> Result<()> {
+async fn wait_storage(client: &Client, condition: &str) -> Result<()> {
     let sql = format!("SELECT count(*) FROM system.streams WHERE {condition}");
     let look = async || Ok((client.query(&sql).await?.single()? == 1).then_some(()));
     status::poll(WAIT_MAX, look).await.map_err(|error| error.context(condition.to_owned()))
@@ -30,10 +30,10 @@ async fn tails_are_sealed_when_memory_is_short() -> Result<()> {
     for megabytes in 1..=16 {
         client.query(megabyte).await?;
         if megabytes == 10 {
-            wait_for(&client, "segments = 0 AND 10000000 < tail_bytes").await?;
+            wait_storage(&client, "segments = 0 AND 10000000 < tail_bytes").await?;
         }
     }
-    wait_for(&client, "0 < segments AND tail_bytes < 10000000").await?;
+    wait_storage(&client, "0 < segments AND tail_bytes < 10000000").await?;
     assert_eq!(client.query("SELECT count(t) FROM s").await?.single()?, 16_000);
     Ok(())
 }
@@ -50,7 +50,7 @@ async fn order_by_limit_prunes_segments() -> Result<()> {
         let first = (segments - 1) * 5_000;
         let rows = format!("SELECT value % 2, {first} + value FROM range(5000)");
         client.query(&format!("INSERT INTO s {rows}")).await?;
-        wait_for(&client, &format!("segments = {segments} AND tail_bytes = 0")).await?;
+        wait_storage(&client, &format!("segments = {segments} AND tail_bytes = 0")).await?;
     }
     let check = async |filter: &str, expected: [i64; 2]| {
         let top = format!("SELECT n FROM s {filter} ORDER BY n DESC LIMIT 2");

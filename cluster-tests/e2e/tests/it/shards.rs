@@ -12,7 +12,7 @@ use cluster_e2e::client::{Client, Subscription};
 use cluster_e2e::cluster::Cluster;
 use tonic::{Code, Status};
 
-use crate::steps::{WAIT_MAX, assert_refused, number, run, wait_for};
+use crate::steps::{WAIT_MAX, assert_once_available, assert_refused, number, run};
 
 const QUERY: &str = "SELECT id, label, amount FROM orders JOIN customers ON id = customer";
 
@@ -64,7 +64,7 @@ async fn each_node_stores_its_share_of_a_join_and_any_node_reads_all_of_it() -> 
     // Another node builds the lost shard from the streams.
     cluster.wait_replicated(WAIT_MAX).await?;
     cluster.kill(2).await?;
-    wait_for(&client, "SELECT count(*) FROM v", 3_000).await?;
+    assert_once_available(&client, "SELECT count(*) FROM v", 3_000).await?;
     run(&client, &["INSERT INTO orders VALUES (4, -1)"]).await?;
     assert_equals_query(&client).await
 }
@@ -138,7 +138,7 @@ async fn subscribers_see_rows_move_between_shards_at_one_frontier() -> Result<()
         assert_eq!(status.code(), Code::Unavailable, "{status}");
         assert!(status.message().ends_with("begin again FROM SNAPSHOT"), "{status}");
     }
-    wait_for(&client, "SELECT count(*) FROM seated", 30).await?;
+    assert_once_available(&client, "SELECT count(*) FROM seated", 30).await?;
     let mut seating = Seating::subscribe(&client).await?;
     run(&client, &[shift]).await?;
     seating.follow(101).await?;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use cluster_e2e::client::Client;
 use cluster_e2e::cluster::status::poll;
 use cluster_e2e::node::{self, Node, NodeOptions};
@@ -31,7 +31,7 @@ pub async fn fixture_node(archive: &str) -> Result<(Node, tempfile::TempDir)> {
     let archive = cluster_e2e::paths::package_dir().join("fixtures").join(archive);
     let mut tar = tokio::process::Command::new("tar");
     tar.args(["--no-same-owner", "-xzf"]).arg(archive).arg("-C").arg(scratch.path());
-    anyhow::ensure!(tar.status().await?.success(), "cannot unpack the fixture");
+    ensure!(tar.status().await?.success(), "cannot unpack the fixture");
     let options = NodeOptions::default().set("ALLUVIUM_NAME", "fixture");
     let options = options.set(LOG_OPENINGS.0, LOG_OPENINGS.1);
     Ok((Node::start(options.data_dir(&scratch.path().join("data"))).await?, scratch))
@@ -50,8 +50,34 @@ pub async fn number(client: &Client, sql: &str) -> Result<i64> {
     client.query(sql).await.with_context(|| sql.to_owned())?.single()
 }
 
-/// Waits until a query selects the expected number.
-pub async fn wait_for(client: &Client, sql: &str, expected: i64) -> Result<()> {
+/// Runs a query once, and fails unless it selects the expected number. A read covers every write
+/// that was acknowledged before it.
+pub async fn assert_number(client: &Client, sql: &str, expected: i64) -> Result<()> {
+    let found = number(client, sql).await?;
+    ensure!(found == expected, "{sql} gives {found}, not {expected}");
+    Ok(())
+}
+
+/// Retries a query that fails while the cluster recovers. Its first result must be right.
+pub async fn assert_once_available(client: &Client, sql: &str, expected: i64) -> Result<()> {
+    let result = poll(WAIT_MAX, async || Ok(Some(client.query(sql).await?))).await;
+    let found = result.with_context(|| sql.to_owned())?.single()?;
+    ensure!(found == expected, "{sql} gives {found}, not {expected}");
+    Ok(())
+}
+
+/// Waits until a replaced or rebuilt view switches over. Each result must be that of the old or of
+/// the new generation.
+pub async fn wait_switched(client: &Client, sql: &str, old: i64, new: i64) -> Result<()> {
+    let changed = async || Ok(Some(number(client, sql).await?).filter(|found| *found != old));
+    let found = poll(WAIT_MAX, changed).await.with_context(|| sql.to_owned())?;
+    ensure!(found == new, "{sql} gives {found}, which is neither {old} nor {new}");
+    Ok(())
+}
+
+/// Waits for work that no acknowledgement covers, such as sealing, retention or repair, until a
+/// query selects the expected number. It accepts any result meanwhile.
+pub async fn wait_background(client: &Client, sql: &str, expected: i64) -> Result<()> {
     poll(WAIT_MAX, async || match number(client, sql).await? {
         found if found == expected => Ok(Some(())),
         found => bail!("{sql} gives {found}, not {expected}"),
@@ -65,7 +91,7 @@ pub async fn wait_sealed(client: &Client, stream: &str) -> Result<()> {
         "SELECT count(*) FROM system.streams \
          WHERE name = '{stream}' AND 0 < segments AND tail_bytes = 0"
     );
-    wait_for(client, &sql, 1).await
+    wait_background(client, &sql, 1).await
 }
 
 /// Asserts that a statement is refused with a message that contains `cause`.
@@ -79,7 +105,7 @@ pub async fn command(words: &[&str], address: Option<&str>) -> Result<String> {
     let mut command = tokio::process::Command::new(node::binary()?);
     command.args(words).env_remove("ALLUVIUM_BIN").envs(address.map(|it| ("ALLUVIUM_ADDR", it)));
     let (status, output) = process_group::run(&mut command, WAIT_MAX).await?;
-    anyhow::ensure!(status.success(), "alluvium {words:?}: {status}\n{output}");
+    ensure!(status.success(), "alluvium {words:?}: {status}\n{output}");
     Ok(output)
 }
 

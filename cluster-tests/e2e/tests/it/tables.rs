@@ -13,7 +13,7 @@ use cluster_e2e::node::{Node, NodeOptions, binary};
 use crate::clients;
 use crate::steps::files_with;
 use crate::steps::{
-    SEAL_AT_ONCE, WAIT_MAX, command, fixture_node, number, run, sealing_node, wait_for,
+    SEAL_AT_ONCE, WAIT_MAX, command, fixture_node, number, run, sealing_node, wait_background,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -89,7 +89,7 @@ async fn no_update_is_lost_under_kills_and_compaction() -> Result<()> {
         let client = cluster.client(node).await?;
         let trimmed = "SELECT sign(max(start_offset))::bigint FROM system.partitions \
                        WHERE stream = 'counters'";
-        wait_for(&client, trimmed, 1).await?;
+        wait_background(&client, trimmed, 1).await?;
         let [n, total, ids] = client.query(both).await?.integer_rows::<3>()?[0];
         ensure!(
             possible.contains(&n) && (total, ids) == (n, 100),
@@ -142,7 +142,7 @@ async fn stock(client: &Client) -> Result<()> {
     ];
     run(client, &statements).await?;
     let start = "SELECT max(start_offset)::bigint FROM system.partitions WHERE stream = 'stock'";
-    wait_for(client, start, 5).await?;
+    wait_background(client, start, 5).await?;
     let later = ["ALTER TABLE stock SET (history = '1 day')", "UPDATE stock SET n = 9 WHERE n = 2"];
     run(client, &later).await
 }

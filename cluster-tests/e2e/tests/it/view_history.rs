@@ -2,7 +2,10 @@
 
 use anyhow::Result;
 
-use crate::steps::{WAIT_MAX, assert_refused, number, run, sealing_node, wait_for, wait_sealed};
+use crate::steps::{
+    WAIT_MAX, assert_number, assert_refused, number, run, sealing_node, wait_background,
+    wait_sealed, wait_switched,
+};
 
 #[tokio::test]
 async fn count_distinct_has_no_limit_of_values() -> Result<()> {
@@ -56,25 +59,25 @@ async fn history_beyond_retention_is_carried_over_or_its_loss_must_be_accepted()
     let old = "INSERT INTO s SELECT value % 10, now() - INTERVAL '30 days' FROM range(900)";
     run(&client, &[create, &replace("", "count(*) AS n"), old]).await?;
     let total = "SELECT sum(n) FROM v";
-    wait_for(&client, total, 900).await?;
-    wait_for(&client, "SELECT sum(tail_bytes) FROM system.streams", 0).await?;
+    assert_number(&client, total, 900).await?;
+    wait_background(&client, "SELECT sum(tail_bytes) FROM system.streams", 0).await?;
     run(&client, &["INSERT INTO s SELECT value % 10, now() FROM range(100)"]).await?;
     wait_sealed(&client, "s").await?;
     // Retention waits for a durable checkpoint of the view, which a shutdown writes.
     node.terminate(WAIT_MAX).await?;
     node.restart().await?;
     let client = node.client().await?;
-    wait_for(&client, "SELECT count(*) FROM s", 100).await?;
+    wait_background(&client, "SELECT count(*) FROM s", 100).await?;
 
     let wider = "count(*) AS n, max(at) AS newest";
     assert_refused(&client, "REBUILD VIEW v", "accept_history_loss").await;
     assert_refused(&client, &replace("", wider), "accept_history_loss").await;
     assert_eq!(number(&client, total).await?, 1_000);
     run(&client, &[&replace("", "2 * count(*) AS n")]).await?;
-    wait_for(&client, total, 2_000).await?;
+    wait_switched(&client, total, 1_000, 2_000).await?;
 
     run(&client, &["REBUILD VIEW v WITH (accept_history_loss = true)"]).await?;
-    wait_for(&client, total, 200).await?;
+    wait_switched(&client, total, 2_000, 200).await?;
     run(&client, &[&replace("WITH (accept_history_loss = true)", wider)]).await?;
-    wait_for(&client, total, 100).await
+    wait_switched(&client, total, 200, 100).await
 }

@@ -7,7 +7,9 @@ use std::time::Duration;
 use anyhow::Result;
 use cluster_e2e::cluster::status::poll;
 
-use crate::steps::{WAIT_MAX, fixture_node, number, run, sealing_node, wait_for};
+use crate::steps::{
+    WAIT_MAX, fixture_node, number, run, sealing_node, wait_background, wait_switched,
+};
 
 /// The square of 100,000 in 32 bits.
 const WRAPPED: i64 = 1_410_065_408;
@@ -17,7 +19,7 @@ async fn views_are_kept_or_rebuilt_or_say_that_they_keep_their_meaning() -> Resu
     let (mut node, _scratch) = fixture_node("original_views.tar.gz").await?;
 
     // The event that overflows is quarantined, which leaves 3 * 3.
-    wait_for(&node.client().await?, "SELECT n FROM above", 10).await?;
+    wait_background(&node.client().await?, "SELECT n FROM above", 10).await?;
     node.kill().await?;
     node.restart().await?;
     let client = node.client().await?;
@@ -36,8 +38,8 @@ async fn views_are_kept_or_rebuilt_or_say_that_they_keep_their_meaning() -> Resu
         .await?;
     assert_eq!(number(&client, "SELECT total FROM outlived").await?, 2 * WRAPPED + 4);
     run(&client, &[&replace("WITH (accept_history_loss = true)")]).await?;
-    wait_for(&client, "SELECT total FROM outlived", 4).await?;
-    wait_for(&client, &format!("SELECT count(*) {outdated}"), 0).await
+    wait_switched(&client, "SELECT total FROM outlived", 2 * WRAPPED + 4, 4).await?;
+    wait_background(&client, &format!("SELECT count(*) {outdated}"), 0).await
 }
 
 #[tokio::test]
@@ -53,7 +55,7 @@ async fn a_rebuild_that_parks_is_cancelled() -> Result<()> {
         }
     };
     tokio::time::timeout(WAIT_MAX, cancelled).await?;
-    wait_for(&client, "SELECT count(*) FROM system.views", 1).await?;
+    wait_background(&client, "SELECT count(*) FROM system.views", 1).await?;
     assert_eq!(number(&client, "SELECT total FROM v").await?, WRAPPED);
     Ok(())
 }
@@ -83,5 +85,5 @@ async fn a_view_that_may_read_the_wrong_column_has_a_notice_until_it_is_replaced
     }
     let client = node.client().await?;
     run(&client, &["CREATE OR REPLACE VIEW prices AS SELECT old_price AS price FROM s"]).await?;
-    wait_for(&client, &format!("SELECT count(*) {suspects}"), 0).await
+    wait_background(&client, &format!("SELECT count(*) {suspects}"), 0).await
 }

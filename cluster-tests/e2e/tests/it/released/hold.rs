@@ -7,7 +7,7 @@ use serde_json::json;
 use super::NEW_RIDES;
 use super::fixture::for_each_fixture;
 use super::session::{Session, WAIT_MAX};
-use crate::steps::{assert_refused, run, wait_for};
+use crate::steps::{assert_refused, run, wait_background};
 use crate::stored_state::check_opened;
 
 /// The variable that holds the cluster version.
@@ -56,7 +56,8 @@ async fn a_feature_that_waits_and_a_hold_that_is_too_late_name_the_remedy() -> R
     node.settings(Vec::new());
     node.restart().await?;
     let client = node.client().await?;
-    wait_for(&client, "SELECT count(*) FROM system.nodes WHERE 4 < cluster_version", 1).await?;
+    wait_background(&client, "SELECT count(*) FROM system.nodes WHERE 4 < cluster_version", 1)
+        .await?;
     run(&client, &["CREATE SCHEMA s"]).await?;
 
     node.terminate(WAIT_MAX).await?;

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::fixture::Fixture;
 use super::hold::HOLD;
-use crate::steps::{SEAL_AT_ONCE, command, number, run, wait_for, wait_sealed};
+use crate::steps::{SEAL_AT_ONCE, command, number, run, wait_background, wait_sealed};
 
 /// The cluster version of that release.
 const UNBOUNDED: u32 = 3;
@@ -59,9 +59,9 @@ async fn events_in_the_log_keep_their_rule_through_merges_tiering_and_a_backup()
         run(&client, &[&insert("due", "2200")]).await?;
     }
     let first = "SELECT count(*) FROM system.segments WHERE stream = 'due' AND first_offset = 0";
-    wait_for(&client, &format!("{first} AND 0 < level"), 1).await?;
+    wait_background(&client, &format!("{first} AND 0 < level"), 1).await?;
     run(&client, &["ALTER STREAM due SET (local_retention = '1 second')"]).await?;
-    wait_for(&client, &format!("{first} AND tiered_file IS NOT NULL"), 1).await?;
+    wait_background(&client, &format!("{first} AND tiered_file IS NOT NULL"), 1).await?;
 
     // The restored cluster expires the newer outlier, and keeps what the release promised to keep.
     command(&["backup", "create", &path("backup")], Some(&node.addresses()?.client)).await?;
@@ -69,7 +69,7 @@ async fn events_in_the_log_keep_their_rule_through_merges_tiering_and_a_backup()
     let restored = NodeOptions::default().data_dir(&scratch.path().join("restored"));
     let restored = Node::start(restored).await?;
     for client in [client, restored.client().await?] {
-        wait_for(&client, "SELECT count(*) FROM past", 0).await?;
+        wait_background(&client, "SELECT count(*) FROM past", 0).await?;
         assert_eq!(number(&client, "SELECT count(*) FROM due").await?, 6);
     }
     Ok(())
