@@ -82,11 +82,12 @@ async fn a_cut_link_drops_packets_until_it_heals() {
 
 /// The two clusters run concurrently, because a round mostly waits for elections.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_and_five_nodes_survive_each_fault_twice() {
-    tokio::join!(survive_each_fault(3, 2), survive_each_fault(5, 2));
+async fn three_and_five_nodes_survive_each_fault() {
+    let rounds = crate::extent(1, 2);
+    tokio::join!(survive_each_fault(3, rounds), survive_each_fault(5, rounds));
 }
 
-/// Injects each fault `rounds` times. `cargo xtask test --full` runs ten rounds.
+/// Injects each fault `rounds` times. `cargo xtask chaos cluster` runs ten rounds.
 async fn survive_each_fault(nodes: usize, rounds: u32) {
     let begun = Instant::now();
     let mut report = chaos(nodes, &FAULTS, rounds).await;

@@ -27,6 +27,10 @@ pub async fn run_module(module: &str) -> Result<()> {
     };
     let mut command = Command::new(python);
     command.current_dir(paths::package_dir()).env("ALLUVIUM_BIN", std::path::absolute(binary()?)?);
+    // Three rounds kill each side at least once.
+    if std::env::var_os("FEDERATION_ROUNDS").is_none() {
+        command.env("FEDERATION_ROUNDS", crate::extent("3", "6"));
+    }
     command.args(["-m", "unittest", "--verbose", module]);
     let (status, output) = process_group::run(&mut command, RUN_MAX).await?;
     ensure!(status.success(), "{status}\n{output}");

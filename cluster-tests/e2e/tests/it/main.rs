@@ -88,6 +88,11 @@ async fn node() -> (Node, Client) {
     (node, client)
 }
 
+/// Returns the length of a loop: `full` if `E2E_FULL` is set, as `--full` does, or else `short`.
+fn extent<T>(short: T, full: T) -> T {
+    if std::env::var_os("E2E_FULL").is_some() { full } else { short }
+}
+
 /// Prints `skipped: TEST_NAME: reason`. Must be called on the test's own thread, which libtest
 /// names after the test.
 fn skip(reason: &str) {
