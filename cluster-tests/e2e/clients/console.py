@@ -24,6 +24,11 @@ WAIT_MS = 30_000
 SEGMENTS = ["Alpe", "Galibier", "Stelvio", "Ventoux", "<img src=x onerror=alert(1)>"]
 # Runs for hours unless it is stopped.
 LONG = "SELECT count(*) FROM generate_series(1, 1000000000000) AS a(x) WHERE x % 7 = 3"
+# A burst's rate is shown for one poll only, and that may be the poll before its events are.
+NOTE_RATE = """() => new MutationObserver(() => {
+    const cell = document.querySelector('[aria-label="Streams"] [data-name="Ingest rate"]');
+    if (/^[1-9]/.test(cell?.textContent)) document.body.dataset.rate = cell.textContent;
+}).observe(document.body, { childList: true, subtree: true })"""
 
 
 def section(name):
@@ -241,10 +246,10 @@ def tables(console):
     rides = page.locator('[aria-label="Streams"] tr', has_text="rides")
     expect(rides.locator('[data-name="Events"]')).to_have_text("400")
     expect(rides.locator('[data-name="Ingest rate"]')).to_contain_text("0 /s")
+    page.evaluate(NOTE_RATE)
     ingest(400, 1000)
     expect(rides.locator('[data-name="Events"]')).to_have_text("1,400")
-    seen = page.locator('[aria-label="Streams"] [data-name="Ingest rate"]')
-    expect(seen).not_to_have_text(beginning("0 /s"))
+    expect(page.locator("body")).to_have_attribute("data-rate", re.compile("^[1-9]"))
     best = page.locator('[aria-label="Views"] tr', has_text="best")
     expect(best.locator('[data-name="Partial groups"]')).to_have_text("5")
     expect(best.locator('[data-name="Lag"]')).to_have_text("none")
@@ -328,7 +333,8 @@ def queries(console, other):
     for door in ["HTTP", "PostgreSQL", "Flight SQL"]:
         row = running.filter(has=page.locator(f'[data-name="Protocol"]:text-is("{door}")'))
         expect(row.locator('[data-name="Client"]')).to_contain_text("127.0.0.1:")
-        row.get_by_role("button", name="Cancel").click()
+        # The press outlasts a poll, which must not take the button away.
+        row.get_by_role("button", name="Cancel").click(delay=1500)
         expect(row).to_have_count(0)
     expect(page.get_by_text("No running queries")).to_be_visible()
     for thread in threads:

@@ -44,6 +44,8 @@ export function fill(element, ...children) {
 export function refill(element, key, build) {
   const text = JSON.stringify(key);
   if (element.shownKey === text) return;
+  // Replacing a pressed control would lose its click. The next poll draws instead.
+  if (element.querySelector("button:active, a:active")) return;
   element.shownKey = text;
   const boxes = [...element.querySelectorAll("[data-scroll]")];
   const places = new Map(boxes.map((box) => [box.dataset.scroll, [box.scrollLeft, box.scrollTop]]));
