@@ -75,24 +75,25 @@ declare -A conda_packages=(
     [tofu]=opentofu=1.11.5
 )
 
-# Makes a tool available on PATH: require_tool SUITE TOOL. A tool that is missing is installed into
-# the cache with micromamba. If that is impossible, the suite is skipped.
-require_tool() {
-    local suite=$1 tool=$2
-    has "$tool" && return
-    local package=${conda_packages[$tool]:-}
-    [ -n "$package" ] || skip_all "$suite: $tool is not installed"
+# Makes a tool available on PATH. A tool that is missing is installed into the cache with micromamba.
+install_tool() {
+    has "$1" && return
+    local package=${conda_packages[$1]:-}
+    [ -n "$package" ] || return 1
     local prefix=$cache/conda/${package/=/-}
     if [ ! -e "$prefix/installed" ]; then
-        has micromamba \
-            || skip_all "$suite: install $tool, or install micromamba so that the test can fetch it"
+        has micromamba || return 1
         rm -rf "$prefix"
         micromamba create --yes --quiet --root-prefix "$cache/conda/root" --prefix "$prefix" \
-            --override-channels --channel conda-forge "$package" 1>&2 \
-            || skip_all "$suite: micromamba could not install $package; install $tool yourself"
+            --override-channels --channel conda-forge "$package" 1>&2 || return 1
         touch "$prefix/installed"
     fi
     export PATH=$PATH:$prefix/bin
+}
+
+# Installs a tool, or else skips the suite: require_tool SUITE TOOL.
+require_tool() {
+    install_tool "$2" || skip_all "$1: $2 is not installed, and micromamba could not fetch it"
 }
 
 # Defines `terraform` as OpenTofu, or as the command in ALLUVIUM_TERRAFORM: require_terraform SUITE.

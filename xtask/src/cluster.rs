@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::{cargo, process, python, setup};
+use crate::{cargo, process, setup};
 
 /// Runs the simulator. It needs neither RocksDB nor DataFusion, so it builds quickly.
 pub fn sim(root: &Path, args: &[String]) -> Result<()> {
@@ -31,8 +31,7 @@ pub fn workload_command(root: &Path) -> Result<Command> {
     setup::ensure_build()?;
     setup::ensure_postgres_server()?;
     let package = root.join("cluster-tests/e2e");
-    let requirements = "cluster-tests/e2e/clients/requirements.txt";
-    let bin = python::environment(root, "clients-venv", requirements)?;
+    let bin = setup::clients_environment(root)?;
     let node = match std::env::var_os("ALLUVIUM_BIN") {
         Some(path) => std::path::absolute(path)?,
         None => cargo::build(root, &["alluvium"])?.join("alluvium"),

@@ -5,14 +5,13 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::{cargo, process, python, setup};
+use crate::{cargo, process, setup};
 
 /// Builds the node, and runs the package `cluster-tests/e2e/differential` with the given arguments.
 pub fn run(root: &Path, args: &[String]) -> Result<()> {
     setup::ensure_build()?;
     setup::ensure_postgres_server()?;
-    let requirements = "cluster-tests/e2e/clients/requirements.txt";
-    let bin = python::environment(root, "clients-venv", requirements)?;
+    let bin = setup::clients_environment(root)?;
     let node = cargo::build(root, &["alluvium"])?.join("alluvium");
     let mut command = Command::new(bin.join("python"));
     command.current_dir(root.join("cluster-tests/e2e")).args(["-m", "differential"]);

@@ -27,12 +27,19 @@ enum Linter {
     Eslint,
 }
 
+const LINTERS: [Linter; 3] = [Linter::Ruff, Linter::Mypy, Linter::Eslint];
+
+/// Installs the linters unless they are cached.
+pub fn install(root: &Path) -> Result<()> {
+    LINTERS.into_iter().try_for_each(|linter| linter.install(root).map(drop))
+}
+
 /// Runs all linters, and fails if any of them reports a problem.
 pub fn run(root: &Path, args: &[String]) -> Result<()> {
     ensure!(args.is_empty(), "usage: cargo xtask lint");
     let files = without_exempt(repository::files(root)?, &repository::read(root, EXEMPT)?)?;
     let mut failed = Vec::new();
-    for linter in [Linter::Ruff, Linter::Mypy, Linter::Eslint] {
+    for linter in LINTERS {
         let dir = linter.install(root)?;
         linter.check_sample(root, &dir)?;
         // mypy rejects two scripts with the same name, so each directory is checked separately.

@@ -38,6 +38,10 @@ Usage: cargo xtask COMMAND
                                   Run all checks and tests, as CI does
                                     --light: only the steps that need no RocksDB or DataFusion
                                     --full:  also the long chaos, fuzz and deployment runs
+  test --e2e [--full] [--cores N] [NAME…]
+                                  Run the end-to-end tests whose names contain a NAME, or all
+  setup [--light | --full | --only STEP | --demo NAME]
+                                  Install what the tests or a demo need, and build nothing
   tidy [--fix [DIR]]              Check the repository's own rules; --fix wraps long comments
   lint                            Run ruff, mypy and ESLint on Python and JavaScript files
   features [--check]              Regenerate the feature pins after a change of dependencies
@@ -60,9 +64,10 @@ Usage: cargo xtask COMMAND
 ";
 
 /// The names of all commands. Tidy rejects a document that mentions any other.
-const COMMANDS: [&str; 12] = [
+const COMMANDS: [&str; 13] = [
     "demo",
     "test",
+    "setup",
     "tidy",
     "lint",
     "features",
@@ -100,6 +105,10 @@ fn dispatch(args: &[String]) -> Result<()> {
     match command.as_str() {
         "demo" => demo::run(&root, rest),
         "test" => test::run(&root, rest),
+        "setup" => match rest {
+            [flag, name] if flag == "--demo" => demo::install(&root, name),
+            _ => test::install(&root, rest),
+        },
         "tidy" => tidy::run(&root, rest),
         "lint" => lint::run(&root, rest),
         "features" => features::run(&root, rest),

@@ -45,7 +45,7 @@ impl Tool {
     }
 
     /// Installs the tool unless it is cached, and returns the path of its binary.
-    fn install(&self, root: &Path) -> Result<PathBuf> {
+    pub fn install(&self, root: &Path) -> Result<PathBuf> {
         let Tool { binary, crate_name, version, .. } = self;
         let dir = repository::cache_dir()?.join(format!("tools/{binary}-{version}"));
         let path = dir.join("bin").join(binary);

@@ -36,7 +36,8 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Runs the demo on the named example, or on `us-flights` by default.
 pub fn run(root: &Path, args: &[String]) -> Result<()> {
     if args.first().is_some_and(|name| application::exists(root, name)) {
-        return application::run(root, &binary(root)?, args);
+        let python = application::install(root, &args[0])?;
+        return application::run(root, &python, &binary(root)?, args);
     }
     let keep = args.iter().any(|arg| arg == "--keep");
     let names: Vec<&String> = args.iter().filter(|arg| *arg != "--keep").collect();
@@ -61,6 +62,16 @@ pub fn run(root: &Path, args: &[String]) -> Result<()> {
     drop(demo);
     drop(scratch);
     outcome
+}
+
+/// Installs what the demo of the named example needs.
+pub fn install(root: &Path, name: &str) -> Result<()> {
+    if application::exists(root, name) {
+        application::install(root, name)?;
+    } else {
+        Example::read(root, name)?;
+    }
+    setup::ensure_build()
 }
 
 /// Returns the binary that `ALLUVIUM_BIN` names, or builds one.

@@ -4,9 +4,14 @@
 //! was skipped that `.ci/allowed-skips` does not list. [`steps`] defines the steps, and [`report`]
 //! counts their results.
 
+mod e2e;
+mod pool;
 mod report;
 mod steps;
+mod times;
+mod usage;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -14,6 +19,8 @@ use anyhow::{Context, Result, bail};
 
 use self::report::{ALLOWED_SKIPS, Counts, Report};
 use self::steps::{Level, Runner, Step};
+use self::times::Times;
+use self::usage::Usage;
 use crate::{metadata, repository, setup};
 
 const USAGE: &str = "usage: cargo xtask test [--light | --full] [--from STEP | --only STEP]";
@@ -24,52 +31,60 @@ struct Plan {
     steps: Vec<Step>,
 }
 
-/// A row of the summary table.
+/// The results of a step.
 struct Row {
     step: String,
-    time: Duration,
-    counts: Counts,
+    usage: Usage,
+    report: Report,
 }
 
 /// Runs the selected steps and prints a summary.
 pub fn run(root: &Path, args: &[String]) -> Result<()> {
-    let plan = Plan::parse(steps::all(&metadata::workspace(root)?), args)?;
-    let allowed_skips = report::allowed_prefixes(&repository::read(root, ALLOWED_SKIPS)?)?;
-    setup::ensure_components()?;
-    setup::try_package_managers();
-    setup::try_emulator();
+    Plan::parse(steps::all(&metadata::workspace(root)?), args)?.run(root)
+}
 
-    let runner = Runner::new(root, plan.level);
-    let started = Instant::now();
-    let (mut rows, mut skips, mut panics) = (Vec::new(), Vec::new(), Vec::new());
-    let mut result = Ok(());
-    for Step { name, action, .. } in plan.steps {
-        println!("\n==== {name} [{} elapsed]", clock(started.elapsed()));
-        let step_started = Instant::now();
-        let mut report = Report::default();
-        result = action(&runner, &mut report).with_context(|| format!("step {name:?}"));
-        // A step can fail without a failed test, for example on a compile error.
-        report.counts.failed = report.counts.failed.max(usize::from(result.is_err()));
-        rows.push(Row { step: name, time: step_started.elapsed(), counts: report.counts });
-        skips.extend(report.skips);
-        panics.extend(report.panics);
-        if result.is_err() {
-            break;
-        }
-    }
-    print_summary(&rows, &skips, started.elapsed());
-    // The end of a long log is what gets read.
-    panics.iter().for_each(|line| println!("{line}"));
-    result?;
-    if setup::is_ci() {
-        report::check_skips(&skips, &allowed_skips)?;
-    }
-    Ok(())
+/// `cargo xtask setup`: installs the prerequisites of the selected steps, and runs none of them.
+pub fn install(root: &Path, args: &[String]) -> Result<()> {
+    Plan::parse(steps::all(&metadata::workspace(root)?), args)?.install(root)
 }
 
 impl Plan {
+    /// Installs all prerequisites, and runs the steps until one fails.
+    fn run(&self, root: &Path) -> Result<()> {
+        let allowed_skips = report::allowed_prefixes(&repository::read(root, ALLOWED_SKIPS)?)?;
+        let started = Instant::now();
+        self.install(root)?;
+        let usage = Usage { wall: started.elapsed(), cpu: usage::total_cpu() };
+        let mut rows = vec![Row { step: "setup".to_owned(), usage, report: Report::default() }];
+
+        let runner = Runner::new(root, self.level);
+        let result = self.steps.iter().try_for_each(|step| {
+            println!("\n==== {} [{} elapsed]", step.name, clock(started.elapsed()));
+            let (row, result) = run_step(step, &runner);
+            rows.push(row);
+            result
+        });
+        print_summary(&rows, started.elapsed());
+        result.and(record_times(root, &rows))?;
+        if setup::is_ci() {
+            let skips = Vec::from_iter(rows.into_iter().flat_map(|row| row.report.skips));
+            report::check_skips(&skips, &allowed_skips)?;
+        }
+        Ok(())
+    }
+
+    /// Installs the prerequisites of all steps.
+    fn install(&self, root: &Path) -> Result<()> {
+        let needed = self.steps.iter().flat_map(|step| step.prerequisites(self.level));
+        BTreeSet::from_iter(needed).into_iter().try_for_each(|group| group.install(root))
+    }
+
     /// Selects from `steps`. A step that is named on the command line raises the level to its own.
     fn parse(mut steps: Vec<Step>, args: &[String]) -> Result<Plan> {
+        if args.first().is_some_and(|arg| arg == "--e2e") {
+            let steps = vec![steps::selected_e2e(e2e::Options::parse(&args[1..])?)];
+            return Ok(Plan { level: Level::Default, steps });
+        }
         let (mut level, mut named_level) = (Level::Default, Level::Light);
         let mut range = 0..steps.len();
         let mut args = args.iter();
@@ -97,20 +112,61 @@ fn position(steps: &[Step], name: Option<&String>) -> Result<usize> {
     index.with_context(|| format!("expected one of these steps: {}", names.join(", ")))
 }
 
-fn print_summary(rows: &[Row], skips: &[String], elapsed: Duration) {
-    println!("\n{:<24} {:>8} {:>8} {:>8} {:>8}", "step", "time", "passed", "failed", "skipped");
-    let mut total = Counts::default();
-    for Row { step, time, counts } in rows {
-        let Counts { passed, failed, skipped } = counts;
-        let mark = if *failed == 0 { "" } else { "  FAILED" };
-        println!("{step:<24} {:>8} {passed:>8} {failed:>8} {skipped:>8}{mark}", clock(*time));
-        total += *counts;
+/// Runs a step, and measures it.
+fn run_step(step: &Step, runner: &Runner<'_>) -> (Row, Result<()>) {
+    let started = Instant::now();
+    let cpu_before = usage::total_cpu();
+    let mut report = Report::default();
+    let result =
+        (step.action)(runner, &mut report).with_context(|| format!("step {:?}", step.name));
+    // A step can fail without a failed test, for example on a compile error.
+    report.counts.failed = report.counts.failed.max(usize::from(result.is_err()));
+    // The tests' times also cover the processes that nobody has waited for.
+    let tests_cpu = report.times.iter().map(|(_, usage)| usage.cpu).sum();
+    let cpu = usage::total_cpu().saturating_sub(cpu_before).max(tests_cpu);
+    (Row { step: step.name.clone(), usage: Usage { wall: started.elapsed(), cpu }, report }, result)
+}
+
+/// Prints the tests' times, the steps' results and the failures. The end of a long log is what
+/// gets read, so the most important part comes last.
+fn print_summary(rows: &[Row], elapsed: Duration) {
+    let mut tests = Vec::from_iter(rows.iter().flat_map(|row| &row.report.times));
+    tests.sort_by_key(|(_, usage)| usage.wall);
+    if !tests.is_empty() {
+        println!("\n  wall s    CPU s  test");
     }
-    println!("{:<24} {:>8}\n", "total", clock(elapsed));
-    for skip in skips {
+    for (name, Usage { wall, cpu }) in tests {
+        println!("{:>8.1} {:>8.1}  {name}", wall.as_secs_f64(), cpu.as_secs_f64());
+    }
+
+    println!("\n{:<24}     wall      CPU   passed   failed  skipped", "step");
+    let mut total = Counts::default();
+    for Row { step, usage, report } in rows {
+        let Counts { passed, failed, skipped } = report.counts;
+        let mark = if failed == 0 { "" } else { "  FAILED" };
+        let times = format!("{:>8} {:>8}", clock(usage.wall), clock(usage.cpu));
+        println!("{step:<24} {times} {passed:>8} {failed:>8} {skipped:>8}{mark}");
+        total += report.counts;
+    }
+    let cpu = rows.iter().map(|row| row.usage.cpu).sum();
+    println!("{:<24} {:>8} {:>8}\n", "total", clock(elapsed), clock(cpu));
+
+    for skip in rows.iter().flat_map(|row| &row.report.skips) {
         println!("skipped: {skip}");
     }
+    for failure in rows.iter().flat_map(|row| &row.report.failures) {
+        println!("{failure}\n");
+    }
     println!("{total}");
+}
+
+fn record_times(root: &Path, rows: &[Row]) -> Result<()> {
+    let mut times = Times::read(root)?;
+    for row in rows {
+        times.insert(&row.step, row.usage);
+        row.report.times.iter().for_each(|(name, usage)| times.insert(name, *usage));
+    }
+    times.write(root)
 }
 
 /// Formats a duration as minutes and seconds.
@@ -147,7 +203,7 @@ mod tests {
         let light = selected(&["--light", "--from", "alluvium-core"])?;
         assert_eq!(light, ["alluvium-core", "cluster-sim"]);
         let full = selected(&["--full", "--from", "containers"])?;
-        assert_eq!(full, ["containers", "chaos", "deploy-full"]);
+        assert_eq!(full, ["containers", "chaos", "deploy-full", "fresh-machine"]);
         assert_eq!(selected(&["--only", "cluster-sim"])?, ["cluster-sim"]);
         assert_eq!(selected(&["--only", "chaos"])?, ["chaos"]);
         assert!(selected(&["--from", "nowhere"]).is_err());

@@ -5,7 +5,7 @@
 //! This module moves such a test to the skipped count. Scripts print `skipped: REASON` for a check
 //! that they omit, and end with a `test result:` line in the harness's format.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::{BufRead, BufReader, Write};
 use std::ops::AddAssign;
@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use super::usage::Usage;
 use crate::process;
 
 /// The file that lists the skips that CI accepts.
@@ -24,8 +25,8 @@ pub const ALLOWED_SKIPS: &str = ".ci/allowed-skips";
 /// command started may keep the pipe open indefinitely.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The most lines of a panic message that the summary repeats.
-const PANIC_LINES_MAX: usize = 40;
+/// The most lines that are shown from each end of a failed test's output.
+const EXCERPT_LINES: usize = 80;
 
 /// Numbers of tests by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,8 +56,10 @@ pub struct Report {
     pub counts: Counts,
     /// The text of each skip.
     pub skips: Vec<String>,
-    /// The lines of the failed tests' panic messages.
-    pub panics: Vec<String>,
+    /// An excerpt of the output of each failed test or script.
+    pub failures: Vec<String>,
+    /// The name and the times of each test that ran in a process of its own.
+    pub times: Vec<(String, Usage)>,
 }
 
 impl Report {
@@ -65,6 +68,28 @@ impl Report {
         println!("skipped: {reason}");
         self.counts.skipped += 1;
         self.skips.push(reason);
+    }
+
+    /// Records a process that has ended, with the `cause` of its failure if it failed. Returns the
+    /// text that announces its result.
+    pub fn record(
+        &mut self,
+        name: &str,
+        output: &str,
+        cause: Option<&str>,
+        usage: Usage,
+    ) -> String {
+        let mut parser = Parser::default();
+        output.lines().for_each(|line| parser.feed(line));
+        // A process that was killed has printed no counts.
+        parser.reported.failed = parser.reported.failed.max(usize::from(cause.is_some()));
+        parser.finish(self);
+        self.times.push((name.to_owned(), usage));
+        let Some(cause) = cause else { return format!("test {name} ... ok") };
+        let failure = excerpt(&format!("{name} ({cause})"), output);
+        let text = format!("test {name} ... FAILED\n{failure}\n");
+        self.failures.push(failure);
+        text
     }
 
     /// Runs a test binary or script, echoes its output, and records its results even if it fails.
@@ -85,22 +110,45 @@ impl Report {
             lines.try_for_each(|line| sender.send(String::from_utf8_lossy(&line).into_owned()))
         });
         let mut parser = Parser::default();
+        let mut output = String::new();
         loop {
             let exited = child.try_wait()?.is_some();
             match lines.recv_timeout(DRAIN_TIMEOUT) {
                 Ok(line) => {
-                    writeln!(echo, "{line}")?;
                     parser.feed(&line);
+                    if !parser.in_caught_panics {
+                        writeln!(echo, "{line}")?;
+                        output.extend([&line, "\n"]);
+                    }
                 }
                 Err(RecvTimeoutError::Timeout) if !exited => {}
                 Err(_) => break,
             }
         }
-        parser.finish(self);
         let status = child.wait().with_context(|| format!("wait for {name}"))?;
+        // A script, or a test binary that has crashed, names no failed test.
+        if !status.success() && parser.failed_output.is_empty() {
+            self.failures.push(excerpt(&name, &output));
+        }
+        parser.finish(self);
         ensure!(status.success(), "{name} failed ({status})");
         Ok(())
     }
+}
+
+/// Returns a heading and both ends of an output, without Rust's backtraces.
+fn excerpt(title: &str, output: &str) -> String {
+    let mut lines: Vec<&str> = output.trim().lines().collect();
+    let mut in_backtrace = false;
+    lines.retain(|line| {
+        in_backtrace = line.eq_ignore_ascii_case("stack backtrace:")
+            || (in_backtrace && line.starts_with(' '));
+        !in_backtrace
+    });
+    if 2 * EXCERPT_LINES < lines.len() {
+        lines.splice(EXCERPT_LINES..lines.len() - EXCERPT_LINES, ["[…]"]);
+    }
+    format!("---- {title} ----\n{}", lines.join("\n"))
 }
 
 /// A parser for the output of one script, or of one test binary that runs with `--show-output`.
@@ -118,31 +166,30 @@ struct Parser {
     /// For each `skipped:` line, the test that it may belong to and its text.
     skips: Vec<(String, String)>,
     ignored: Vec<String>,
-    /// The lines of the failed tests' panic messages.
-    panics: Vec<String>,
-    /// The number of further lines that may belong to the present panic message.
-    panic_lines_left: usize,
+    /// The captured output of each failed test.
+    failed_output: BTreeMap<String, String>,
+    /// True from the first panic of a passing test to the end of its output.
+    in_caught_panics: bool,
 }
 
 impl Parser {
-    /// Collects panic messages without their backtraces. Tests that pass may panic too, so only
-    /// those after the `failures:` heading count.
-    fn note_panic(&mut self, line: &str) {
-        if self.in_failures && line.starts_with("thread ") && line.contains(" panicked at ") {
-            self.panic_lines_left = PANIC_LINES_MAX;
-        } else if ["stack backtrace:", "Stack backtrace:", "failures:"].contains(&line)
-            || line.starts_with("---- ")
-        {
-            self.panic_lines_left = 0;
-        }
-        if let Some(left) = self.panic_lines_left.checked_sub(1) {
-            self.panic_lines_left = left;
-            self.panics.push(line.to_owned());
+    /// Keeps the captured output of failed tests, and notices panics in that of passing ones.
+    fn follow_section(&mut self, line: &str) {
+        let heading = line.strip_prefix("---- ").and_then(|rest| rest.strip_suffix(" stdout ----"));
+        if heading.is_some() || ["successes:", "failures:"].contains(&line) {
+            self.section = heading.map(str::to_owned);
+            self.in_caught_panics = false;
+        } else if let Some(test) = &self.section {
+            if self.in_failures {
+                self.failed_output.entry(test.clone()).or_default().extend([line, "\n"]);
+            } else if line.starts_with("thread ") && line.contains(" panicked at ") {
+                self.in_caught_panics = true;
+            }
         }
     }
 
     fn feed(&mut self, line: &str) {
-        self.note_panic(line);
+        self.follow_section(line);
         if let Some(text) = line.strip_prefix("skipped:").map(str::trim) {
             let named = text.split_once(": ").map_or("", |(test, _)| test);
             let test = self.section.as_deref().unwrap_or(named);
@@ -161,8 +208,6 @@ impl Parser {
             if outcome.starts_with("ignored") {
                 self.ignored.push(format!("{name}: {outcome}"));
             }
-        } else if let Some(heading) = line.strip_prefix("---- ") {
-            self.section = heading.strip_suffix(" stdout ----").map(str::to_owned);
         } else if line == "failures:" {
             self.in_failures = true;
         } else if let Some(name) = line.strip_prefix("    ").filter(|_| self.in_failures) {
@@ -180,7 +225,7 @@ impl Parser {
             failed: self.reported.failed,
             skipped: self.reported.skipped + tests.len() + checks.len(),
         };
-        report.panics.extend(self.panics);
+        report.failures.extend(self.failed_output.iter().map(|(test, text)| excerpt(test, text)));
         report.skips.extend(self.ignored);
         report.skips.extend(self.skips.into_iter().map(|(_, text)| text));
     }
@@ -241,13 +286,24 @@ mod tests {
     }
 
     #[test]
-    fn only_the_panics_of_failed_tests_are_kept() {
-        let report = parse(
-            "successes:\n\n---- a stdout ----\nthread 'a' panicked at a.rs:1:1:\nexpected\n\n\
-             failures:\n\n---- b stdout ----\nround 1\nthread 'b' panicked at b.rs:2:2:\nlost a row\n\
-             stack backtrace:\n   0: main\n\nfailures:\n    b\n",
-        );
-        assert_eq!(report.panics, ["thread 'b' panicked at b.rs:2:2:", "lost a row"]);
+    fn failed_tests_keep_their_output_and_caught_panics_are_not_echoed() {
+        let output = "successes:\n\n---- a stdout ----\nseed 7\nthread 'a' panicked at a.rs:1:\ncaught\n\
+             failures:\n\n---- b stdout ----\nthread 'b' panicked at b.rs:2:\nlost a row\n\
+             stack backtrace:\n   0: main\n---- c stdout ----\nError: refused\n\nfailures:\n    b\n";
+        let mut report = Report::default();
+        let mut echo = Vec::new();
+        report.run_into(Command::new("echo").arg(output), &mut echo).expect("echo succeeds");
+        let panic = "---- b ----\nthread 'b' panicked at b.rs:2:\nlost a row";
+        assert_eq!(report.failures, [panic, "---- c ----\nError: refused"]);
+        let echo = String::from_utf8_lossy(&echo);
+        assert!(echo.contains("seed 7") && echo.contains("lost a row") && !echo.contains("caught"));
+    }
+
+    #[test]
+    fn an_excerpt_has_both_ends_of_a_long_output() {
+        let text = excerpt("a", &format!("first\n{}last", "line\n".repeat(1_000)));
+        assert!(text.starts_with("---- a ----\nfirst\n") && text.ends_with("\nlast"), "{text}");
+        assert_eq!(text.lines().count(), 2 * EXCERPT_LINES + 2);
     }
 
     #[test]

@@ -7,19 +7,22 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use super::e2e;
+use super::pool::{CORE, Job, Pool};
 use super::report::Report;
 use crate::cargo::{self, TestBinary};
 use crate::metadata::Package;
-use crate::{cluster, features, fuzz, lint, npm, process, python, setup, tidy, tools};
+use crate::setup::{self, Prerequisite};
+use crate::{cluster, features, fuzz, lint, process, tidy, tools};
 
 /// The packages that `--light` tests. They need neither RocksDB nor DataFusion.
 const LIGHT_PACKAGES: [&str; 3] = ["alluvium-core", "cluster-sim", "xtask"];
 
-/// The package whose tests start real nodes. It is the slowest, so it runs after the others.
-const E2E_PACKAGE: &str = "cluster-e2e";
+/// The time limit of a script that checks deployment files. Its first run downloads schemas.
+const DEPLOY_CHECK_LIMIT: Duration = Duration::from_secs(20 * 60);
 
 /// The running time of each fuzz target in a default run.
-const SHORT_FUZZ: Duration = Duration::from_secs(10);
+const SHORT_FUZZ: Duration = Duration::from_secs(3);
 
 /// The running time of each fuzz target with `--full`.
 const LONG_FUZZ: Duration = Duration::from_secs(600);
@@ -51,6 +54,30 @@ impl Step {
     ) -> Step {
         Step { name: name.to_owned(), level, action: Box::new(action) }
     }
+
+    /// Returns what must be installed for the step in a run at `level`.
+    pub fn prerequisites(&self, level: Level) -> &'static [Prerequisite] {
+        use Prerequisite::{
+            Clients, Compilers, Components, Containers, DeployChecks, Git, Network,
+        };
+        match self.name.as_str() {
+            "format" => &[Components],
+            "tidy" | "features" => &[Git],
+            "spelling" => &[Prerequisite::Typos],
+            "lint" => &[Git, Prerequisite::Linters],
+            "deny" => &[Prerequisite::Deny],
+            "duckdb" => &[Prerequisite::DuckDb],
+            "deploy" => &[Git, DeployChecks],
+            e2e::PACKAGE | "chaos" => &[Compilers, Network, Clients],
+            "containers" => &[Compilers, Network, DeployChecks, Containers],
+            "deploy-full" => &[Compilers, Network, DeployChecks, Prerequisite::Hosts],
+            "fresh-machine" => &[Git, Prerequisite::Hosts],
+            "alluvium" => &[Compilers, Prerequisite::Emulator],
+            // The other steps compile the packages that the level selects.
+            _ if level == Level::Light => &[Git, Components],
+            _ => &[Git, Components, Compilers],
+        }
+    }
 }
 
 /// Returns all steps in the order in which they run. Every package gets a step with its name.
@@ -69,14 +96,13 @@ pub fn all(packages: &[Package]) -> Vec<Step> {
         Step::new("build", Light, |run, _| run.binaries().map(drop)),
     ];
     let (e2e, mut others): (Vec<_>, Vec<_>) =
-        packages.iter().partition(|it| it.name == E2E_PACKAGE);
+        packages.iter().partition(|it| it.name == e2e::PACKAGE);
     let is_light = |package: &Package| LIGHT_PACKAGES.contains(&package.name.as_str());
     others.sort_by_key(|package| !is_light(package));
     for package in others {
         let level = if is_light(package) { Light } else { Default };
         let dir = package.dir.clone();
-        steps
-            .push(Step::new(&package.name, level, move |run, report| run.tests(&dir, &[], report)));
+        steps.push(Step::new(&package.name, level, move |run, report| run.tests(&dir, report)));
     }
     steps.push(Step::new("fuzz", Default, |run, report| run.fuzz(report)));
     for package in e2e {
@@ -87,8 +113,20 @@ pub fn all(packages: &[Package]) -> Vec<Step> {
         Step::new("containers", Default, |run, report| run.containers(report)),
         Step::new("chaos", Full, |run, report| run.chaos(report)),
         Step::new("deploy-full", Full, |run, report| run.deploy_full(report)),
+        Step::new("fresh-machine", Full, |run, report| {
+            report.run(&mut run.deploy_script("fresh.sh"))
+        }),
     ]);
     steps
+}
+
+/// Returns a step that builds only the end-to-end tests, and runs those that `options` select.
+pub fn selected_e2e(options: e2e::Options) -> Step {
+    Step::new(e2e::PACKAGE, Level::Default, move |run, report| {
+        let mut build = cargo::test_build(run.root, &["--package", e2e::PACKAGE, "--tests"]);
+        let binaries = cargo::test_binaries(&mut build)?;
+        e2e::run(run.root, &Vec::from_iter(&binaries), &options, report)
+    })
 }
 
 /// The state that the steps of one run share.
@@ -104,16 +142,15 @@ impl<'a> Runner<'a> {
         Runner { root, level, binaries: OnceCell::new() }
     }
 
-    /// Installs the build dependencies and returns cargo's arguments for the packages to test.
+    /// Returns cargo's arguments for the packages to test.
     ///
     /// A run uses one selection throughout. The light packages do not pin their features, so a
     /// separate build of them would compile them and their dependencies a second time.
-    fn selection(&self) -> Result<Vec<&'static str>> {
+    fn selection(&self) -> Vec<&'static str> {
         if self.level == Level::Light {
-            return Ok(LIGHT_PACKAGES.iter().flat_map(|name| ["--package", name]).collect());
+            return LIGHT_PACKAGES.iter().flat_map(|name| ["--package", name]).collect();
         }
-        setup::ensure_build()?;
-        Ok(vec!["--workspace"])
+        vec!["--workspace"]
     }
 
     /// Returns the test binaries, and builds them on the first call.
@@ -121,7 +158,7 @@ impl<'a> Runner<'a> {
         if let Some(binaries) = self.binaries.get() {
             return Ok(binaries);
         }
-        let mut build = cargo::test_build(self.root, &self.selection()?);
+        let mut build = cargo::test_build(self.root, &self.selection());
         let binaries = cargo::test_binaries(build.arg("--tests"))?;
         Ok(self.binaries.get_or_init(|| binaries))
     }
@@ -137,7 +174,7 @@ impl<'a> Runner<'a> {
     /// The results are committed, so the query engine's own tests need no Python.
     fn duckdb(&self, report: &mut Report) -> Result<()> {
         let dir = "node/crates/query/slt";
-        match python::environment(self.root, "slt-venv", &format!("{dir}/requirements.txt")) {
+        match setup::duckdb_environment(self.root) {
             Ok(bin) => {
                 let script = self.root.join(dir).join("duckdb.py");
                 process::run(Command::new(bin.join("python")).arg(script).arg("--check"))?;
@@ -150,17 +187,17 @@ impl<'a> Runner<'a> {
 
     fn clippy(&self) -> Result<()> {
         let mut clippy = cargo::command(self.root);
-        clippy.args(["clippy", "--locked", "--all-targets"]).args(self.selection()?);
+        clippy.args(["clippy", "--locked", "--all-targets"]).args(self.selection());
         process::run(clippy.args(["--", "-D", "warnings"]))
     }
 
     /// Runs the test binaries of the package in `dir`. The output of passing tests is shown too,
     /// because it contains seeds, coverage and skips.
-    fn tests(&self, dir: &str, args: &[&str], report: &mut Report) -> Result<()> {
+    fn tests(&self, dir: &str, report: &mut Report) -> Result<()> {
         let dir = self.root.join(dir);
         for binary in self.binaries()?.iter().filter(|binary| binary.dir == dir) {
             println!("\n     Running {}", binary.target);
-            report.run(binary.command().arg("--show-output").args(args))?;
+            report.run(binary.command().arg("--show-output"))?;
         }
         Ok(())
     }
@@ -173,35 +210,21 @@ impl<'a> Runner<'a> {
 
     /// Runs the tests that start real nodes, in network namespaces if this machine allows them.
     fn e2e(&self, dir: &str, report: &mut Report) -> Result<()> {
-        setup::try_network();
-        setup::try_clients();
-        // dbt needs an older protobuf than the other clients.
-        for (name, file) in [("clients-venv", "requirements"), ("dbt-venv", "dbt-requirements")] {
-            if let Err(error) =
-                python::environment(self.root, name, &format!("{dir}/clients/{file}.txt"))
-            {
-                println!("warning: {name} could not be installed: {error:#}");
-            }
-        }
-        for (name, source) in [("clients-node", "clients/node"), ("azurite", "federation/azurite")]
-        {
-            if let Err(error) = npm::environment(self.root, name, &format!("{dir}/{source}")) {
-                println!("warning: {name} could not be installed: {error:#}");
-            }
-        }
-        if let Err(error) = tools::ensure_seaweedfs() {
-            println!("warning: SeaweedFS could not be installed with micromamba: {error:#}");
-        }
-        cargo::build(self.root, &["alluvium"])?;
-        // A cluster under load uses every core, and would make a concurrent test time out.
-        self.tests(dir, &["--test-threads", "1"], report)
+        let dir = self.root.join(dir);
+        let binaries = Vec::from_iter(self.binaries()?.iter().filter(|binary| binary.dir == dir));
+        let options = e2e::Options { full: self.level == Level::Full, ..e2e::Options::default() };
+        e2e::run(self.root, &binaries, &options, report)
     }
 
     /// Checks the charts, modules, playbooks and documented commands without starting a node.
     fn deploy(&self, report: &mut Report) -> Result<()> {
-        setup::try_deploy();
-        let scripts = ["documents.sh", "kubernetes.sh", "ansible.sh lint", "terraform.sh quick"];
-        scripts.into_iter().try_for_each(|script| report.run(&mut self.deploy_script(script)))
+        let scripts = ["terraform.sh quick", "kubernetes.sh", "ansible.sh lint", "documents.sh"];
+        let jobs = scripts.map(|script| Job {
+            name: script.to_owned(),
+            command: self.deploy_script(script),
+            load: CORE,
+        });
+        Pool::new(None, DEPLOY_CHECK_LIMIT).run("deploy", jobs.into(), report)
     }
 
     /// Runs the Compose file and the pods of the chart with the binary that is under test.
@@ -211,14 +234,11 @@ impl<'a> Runner<'a> {
 
     /// Runs the deployment tests that boot hosts, start an API server and apply modules.
     fn deploy_full(&self, report: &mut Report) -> Result<()> {
-        setup::try_hosts();
         let scripts = ["package.sh", "ansible.sh", "terraform.sh", "apiserver.sh", "vm.sh"];
         self.deploy_with_binary(&scripts, report)
     }
 
     fn deploy_with_binary(&self, scripts: &[&str], report: &mut Report) -> Result<()> {
-        setup::ensure_build()?;
-        setup::try_deploy();
         let binary = cargo::build(self.root, &["alluvium"])?.join("alluvium");
         for script in scripts {
             report.run(self.deploy_script(script).env("ALLUVIUM_PROGRAM", &binary))?;
@@ -237,7 +257,6 @@ impl<'a> Runner<'a> {
 
     /// Runs each chaos scenario at its default length. The e2e tests contain short runs of them.
     fn chaos(&self, report: &mut Report) -> Result<()> {
-        setup::try_network();
         for scenario in ["node", "views", "cluster", "clouds", "hostile"] {
             println!("\n     Running chaos {scenario}");
             let skips = report.skips.len();

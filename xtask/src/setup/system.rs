@@ -11,12 +11,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::process::{self, succeeds};
 
-/// Returns true on a CI machine, which the variable `CI` marks.
-pub fn is_ci() -> bool {
-    std::env::var_os("CI").is_some_and(|value| !value.is_empty())
-}
-
-/// Installs the build dependencies: a C++ compiler for RocksDB and AWS-LC, libclang for RocksDB's
+/// Installs the build dependencies: a C++ compiler for RocksDB, libclang for RocksDB's
 /// bindings, and make, pkg-config, OpenSSL and zlib for librdkafka.
 pub fn ensure_build() -> Result<()> {
     let has_compiler = ["c++", "g++", "clang++"].iter().any(|it| succeeds(it, &["--version"]));
@@ -60,25 +55,44 @@ pub fn try_network() {
     try_install("network partitions", &packages);
 }
 
-/// Installs Python's venv module and npm, which install the linters and test clients. CI only.
-pub fn try_package_managers() {
-    let has_venv = succeeds("python3", &["-c", "import ensurepip"]);
-    try_install_in_ci("linters", &[(has_venv, "python3-venv"), (has_program("npm"), "npm")]);
+/// Installs git, which lists the files of the repository.
+pub fn ensure_git() -> Result<()> {
+    install(&missing(&[(has_program("git"), "git")]))
 }
 
-/// Installs the programs that check `deploy/`, `terraform/` and `ansible/`. CI only.
-pub fn try_deploy() {
+/// Installs Python with its venv module.
+pub fn ensure_python() -> Result<()> {
+    let has_venv = succeeds("python3", &["-c", "import ensurepip"]);
+    install(&missing(&[(has_venv, "python3-venv ca-certificates")]))
+}
+
+/// Installs Node.js and npm.
+pub fn ensure_npm() -> Result<()> {
+    install(&missing(&[(has_program("npm"), "npm")]))
+}
+
+/// Installs the programs that check `deploy/`, `terraform/` and `ansible/`.
+pub fn try_deploy_checks() {
+    let packages = [(has_program("shellcheck"), "shellcheck"), (has_program("curl"), "curl")];
+    try_install("deployment checks", &packages);
+}
+
+/// Installs the program that checks the alerts and the dashboard.
+pub fn try_promtool() {
+    try_install("the check of the alerts", &[(has_program("promtool"), "prometheus")]);
+}
+
+/// Installs the programs that build and run containers.
+pub fn try_containers() {
     let packages = [
-        (has_program("shellcheck"), "shellcheck"),
-        (has_program("promtool"), "prometheus"),
         (has_program("podman"), "podman crun iptables containernetworking-plugins"),
         (has_program("buildah"), "buildah"),
         (has_program("dnsmasq"), "dnsmasq-base golang-github-containernetworking-plugin-dnsname"),
     ];
-    try_install_in_ci("deployment tests", &packages);
+    try_install("container tests", &packages);
 }
 
-/// Installs the programs with which the long deployment tests boot hosts. CI only.
+/// Installs the programs with which the long deployment tests boot hosts.
 pub fn try_hosts() {
     let packages = [
         (has_program("debootstrap"), "debootstrap"),
@@ -88,17 +102,19 @@ pub fn try_hosts() {
         (has_program("mkfs.vfat"), "dosfstools"),
         (has_program("mcopy"), "mtools"),
     ];
-    try_install_in_ci("tests that boot hosts", &packages);
+    try_install("tests that boot hosts", &packages);
 }
 
 /// Installs the test clients that are not Python packages, and the programs that inject clock and
-/// fsync faults. CI only.
+/// fsync faults.
 pub fn try_clients() {
     let packages = [
         (has_program("psql"), "postgresql-client"),
         (has_postgres_server(), "postgresql"),
         (has_program("chromium"), "chromium"),
         (has_program("faketime"), "faketime"),
+        (has_program("curl"), "curl"),
+        (has_program("openssl"), "openssl"),
         (has_program("kcat"), "kcat"),
         (has_program("strace"), "strace"),
         (has_program("java"), "default-jre-headless"),
@@ -108,20 +124,12 @@ pub fn try_clients() {
         (has_go_library("jackc/pgx/v4"), "golang-github-jackc-pgx-v4-dev"),
         (has_go_library("jackc/puddle"), "golang-github-jackc-puddle-dev"),
     ];
-    try_install_in_ci("client and fault tests", &packages);
+    try_install("client and fault tests", &packages);
 }
 
-/// Installs the emulator that runs the binary on an older CPU. CI only.
+/// Installs the emulator that runs the binary on an older CPU.
 pub fn try_emulator() {
-    try_install_in_ci("the test of the CPU check", &[(has_program("qemu-x86_64"), "qemu-user")]);
-}
-
-/// Calls [`try_install`] in CI only. A developer's machine should not get a browser, a container
-/// engine or a Prometheus service as a side effect of running tests.
-fn try_install_in_ci(purpose: &str, packages: &[(bool, &str)]) {
-    if is_ci() {
-        try_install(purpose, packages);
-    }
+    try_install("the test of the CPU check", &[(has_program("qemu-x86_64"), "qemu-user")]);
 }
 
 fn try_install(purpose: &str, packages: &[(bool, &str)]) {
@@ -156,6 +164,8 @@ fn install(packages: &[&str]) -> Result<()> {
             command.args(["-n", "env"]);
         }
         command.args(["DEBIAN_FRONTEND=noninteractive", "apt-get", "--quiet"]);
+        // A machine that has just booted may be installing its updates.
+        command.args(["--option", "DPkg::Lock::Timeout=300"]);
         process::run(command.args(args).stdin(Stdio::null()))
     };
     println!("Installing {}", packages.join(" "));
