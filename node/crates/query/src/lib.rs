@@ -71,6 +71,7 @@ pub use self::engine::stored::{Followed, Found, StoredRows};
 pub use self::parser::foreign::is_copy_to_file;
 pub use self::parser::parameters::{PARAMETERS_MAX, Parameter};
 pub use self::parser::starts_query;
+pub use self::parser::tag::CommandTag;
 pub use copy::{CopyBatch, CopyIn, CopyOut, CopyRows};
 pub use engine::{Engine, QueryResult};
 pub use error::{ErrorKind, SqlError};

@@ -13,6 +13,7 @@ use crate::computed::SessionColumns;
 use crate::dialect::SessionFunctions;
 use crate::error::SqlError;
 use crate::parser::access::{AccessStatement, ShowTarget};
+use crate::parser::tag::CommandTag;
 use crate::rights::Rights;
 
 impl EngineInner {
@@ -77,14 +78,21 @@ impl EngineInner {
             }
             AccessStatement::CreatePolicy { name, table, policy } => {
                 Box::pin(self.create_policy(name, table, policy)).await?;
-                Ok(QueryResult::done("CREATE POLICY"))
+                Ok(QueryResult::done(CommandTag::Create("POLICY")))
             }
             AccessStatement::Show(target) => match target {
-                ShowTarget::Users => Ok(QueryResult::of(users(&rights, true)?, "SHOW USERS")),
-                ShowTarget::Roles => Ok(QueryResult::of(users(&rights, false)?, "SHOW ROLES")),
+                ShowTarget::Users => {
+                    Ok(QueryResult::of(users(&rights, true)?, CommandTag::Show("USERS")))
+                }
+                ShowTarget::Roles => {
+                    Ok(QueryResult::of(users(&rights, false)?, CommandTag::Show("ROLES")))
+                }
                 ShowTarget::Grants => {
                     let (streams, views) = (self.host.catalog(), self.host.views());
-                    Ok(QueryResult::of(grants(&rights, &streams, &views)?, "SHOW GRANTS"))
+                    Ok(QueryResult::of(
+                        grants(&rights, &streams, &views)?,
+                        CommandTag::Show("GRANTS"),
+                    ))
                 }
             },
             AccessStatement::DropRole { .. }
@@ -138,15 +146,17 @@ fn is_caller(rights: &Rights, name: &str) -> bool {
     }
 }
 
-fn tag(statement: &AccessStatement) -> &'static str {
+fn tag(statement: &AccessStatement) -> CommandTag {
     match statement {
         AccessStatement::CreateRole { tag, .. }
         | AccessStatement::AlterRole { tag, .. }
-        | AccessStatement::DropRole { tag, .. } => tag,
-        AccessStatement::Grant { .. } => "GRANT",
-        AccessStatement::Revoke { .. } => "REVOKE",
-        AccessStatement::CreatePolicy { .. } => "CREATE POLICY",
-        AccessStatement::DropPolicy { .. } => "DROP POLICY",
-        AccessStatement::Show(_) => "SHOW",
+        | AccessStatement::DropRole { tag, .. } => *tag,
+        AccessStatement::Grant { .. } => CommandTag::Grant,
+        AccessStatement::Revoke { .. } => CommandTag::Revoke,
+        AccessStatement::CreatePolicy { .. } => CommandTag::Create("POLICY"),
+        AccessStatement::DropPolicy { .. } => CommandTag::Drop("POLICY"),
+        AccessStatement::Show(ShowTarget::Users) => CommandTag::Show("USERS"),
+        AccessStatement::Show(ShowTarget::Roles) => CommandTag::Show("ROLES"),
+        AccessStatement::Show(ShowTarget::Grants) => CommandTag::Show("GRANTS"),
     }
 }

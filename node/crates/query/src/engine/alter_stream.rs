@@ -26,7 +26,7 @@ const ATTEMPTS_MAX: usize = 64;
 impl EngineInner {
     pub(super) async fn alter_stream(&self, alter: &Alter) -> Result<QueryResult, SqlError> {
         let Alter { tag, name, if_exists, actions } = alter;
-        let mut done = QueryResult::done(tag);
+        let mut done = QueryResult::done(*tag);
         self.check_drop(name, *if_exists)?;
         match self.kind_of(name) {
             Ok(ObjectKind::Stream) => {}

@@ -11,6 +11,7 @@ use crate::foreign;
 use crate::parser::Statement;
 use crate::parser::catalog::{CatalogStatement, ObjectKind};
 use crate::parser::stream::StreamStatement;
+use crate::parser::tag::CommandTag;
 
 /// Returns true if a statement must see every change that any node has acknowledged. One that
 /// changes the catalog could otherwise refuse, skip or choose an object by what is long gone.
@@ -46,14 +47,14 @@ impl EngineInner {
         match statement {
             CatalogStatement::CreateSchema { name, if_not_exists, owner } => {
                 self.create_schema(&name, if_not_exists, owner).await?;
-                Ok(QueryResult::done("CREATE SCHEMA"))
+                Ok(QueryResult::done(CommandTag::Create("SCHEMA")))
             }
             CatalogStatement::CreateIndex(create) => self.create_index(create).await,
             CatalogStatement::DropIndexes(drop) => self.drop_indexes(&drop).await,
             CatalogStatement::Drop(drop) => self.drop_objects(&drop).await,
             CatalogStatement::Rename(rename) => {
                 self.rename_table(&rename).await?;
-                Ok(QueryResult::done(&format!("ALTER {}", rename.kind.keywords())))
+                Ok(QueryResult::done(CommandTag::Alter(rename.kind.keywords())))
             }
             CatalogStatement::Alter(alter) => self.alter_stream(&alter).await,
             CatalogStatement::SetOwner { kind, name, owner } => {
@@ -64,7 +65,7 @@ impl EngineInner {
                     _ => name,
                 };
                 self.host.change_access(AccessCommand::SetOwner { table, owner }).await?;
-                Ok(QueryResult::done(&format!("ALTER {}", kind.keywords())))
+                Ok(QueryResult::done(CommandTag::Alter(kind.keywords())))
             }
             CatalogStatement::Refresh { name } => {
                 self.check_owned(&name)?;
@@ -73,7 +74,7 @@ impl EngineInner {
                         "\"{name}\" is not a materialized view"
                     )));
                 }
-                Ok(QueryResult::done("REFRESH MATERIALIZED VIEW"))
+                Ok(QueryResult::done(CommandTag::RefreshMaterializedView))
             }
         }
     }
@@ -113,7 +114,7 @@ impl EngineInner {
                 },
             },
         };
-        Ok(QueryResult::of(batch, "DESCRIBE"))
+        Ok(QueryResult::of(batch, CommandTag::Describe))
     }
 
     async fn create_schema(

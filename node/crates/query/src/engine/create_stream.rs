@@ -15,6 +15,7 @@ use crate::catalog::system::{Rows, text};
 use crate::error::SqlError;
 use crate::host::{Freshness, Host, HostError};
 use crate::parser::stream::CreateAs;
+use crate::parser::tag::CommandTag;
 
 impl EngineInner {
     pub(super) async fn create_stream(
@@ -69,7 +70,7 @@ impl EngineInner {
         unfilled.stream = None;
         let (count, as_of, notice) = appends.finish();
         let notices = [result.notices, notice].concat();
-        Ok(QueryResult { as_of, notices, ..QueryResult::done(&format!("SELECT {count}")) })
+        Ok(QueryResult { as_of, notices, ..QueryResult::done(CommandTag::CreateAs(count)) })
     }
 
     pub(super) fn show_create_stream(&self, name: &str) -> Result<QueryResult, SqlError> {
@@ -79,7 +80,7 @@ impl EngineInner {
         };
         let statement = ddl::create_stream(&stream.definition);
         let rows = Rows::default().add("statement", text([statement].into_iter())).build()?;
-        Ok(QueryResult::of(rows, "SHOW"))
+        Ok(QueryResult::of(rows, CommandTag::ShowCreate))
     }
 }
 

@@ -25,6 +25,7 @@ use crate::catalog::table_named;
 use crate::error::SqlError;
 use crate::host::Freshness;
 use crate::parser::Read;
+use crate::parser::tag::CommandTag;
 
 /// The number of found events that are added to the ranges at once.
 const FOUND_EVENTS_MAX: usize = 1 << 20;
@@ -67,7 +68,7 @@ impl EngineInner {
             select.selection.clone_from(&delete.selection);
         }
         let statement = Parsed::Statement(Box::new(ast::Statement::Query(query)));
-        let read = Read { statement, names_hidden: true, tag: "SELECT" };
+        let read = Read { statement, names_hidden: true, tag: CommandTag::Select };
         Ok(Some((stream.definition.name.clone(), read)))
     }
 
@@ -86,7 +87,7 @@ impl EngineInner {
             let query = Read { statement: query.statement.clone(), ..query };
             let (known, found) =
                 (stream.definition.schema.deleted(), self.find_events(&stream, query).await?);
-            let done = QueryResult::done(&format!("DELETE {}", found.events() - known.events()));
+            let done = QueryResult::done(CommandTag::Delete(found.events() - known.events()));
             if found == *known {
                 return Ok(done);
             }

@@ -14,6 +14,7 @@ use crate::catalog::{PUBLIC, is_reserved};
 use crate::error::SqlError;
 use crate::host::HostError;
 use crate::parser::catalog::{DropObjects, ObjectKind};
+use crate::parser::tag::CommandTag;
 
 /// The objects that a statement drops, apart from the views that read them.
 #[derive(Default)]
@@ -61,7 +62,7 @@ impl EngineInner {
         let unnamed: Vec<&str> = unnamed.copied().collect();
         notices
             .extend((!unnamed.is_empty()).then(|| format!("also dropped {}", unnamed.join(", "))));
-        let done = QueryResult::done(&format!("DROP {}", drop.kind.keywords()));
+        let done = QueryResult::done(CommandTag::Drop(drop.kind.keywords()));
         Ok(QueryResult { notices, ..done })
     }
 

@@ -14,6 +14,7 @@ use crate::catalog::system::{Rows, text};
 use crate::error::SqlError;
 use crate::parser::alter::{Action, Alter};
 use crate::parser::index::{CreateIndex, DropIndexes};
+use crate::parser::tag::CommandTag;
 use crate::parser::view::HistoryLoss;
 
 impl EngineInner {
@@ -25,7 +26,7 @@ impl EngineInner {
         let is_taken = |name: &String| {
             all.iter().any(|(of, index)| split_table_name(of).0 == schema && index.name == *name)
         };
-        let mut done = QueryResult::done("CREATE INDEX");
+        let mut done = QueryResult::done(CommandTag::Create("INDEX"));
         let name = match name {
             Some(name) if is_taken(&name) && if_not_exists => return Ok(done),
             Some(name) if is_taken(&name) => {
@@ -115,7 +116,9 @@ impl EngineInner {
         if self.host.views().contains_key(table) {
             return Ok(self.host.index_view(table, change).await?);
         }
-        let (tag, name, actions) = (String::new(), table.to_owned(), vec![Action::Index(change)]);
+        let tag = CommandTag::Alter("TABLE");
+        let name = table.to_owned();
+        let actions = vec![Action::Index(change)];
         self.alter_stream(&Alter { tag, name, if_exists: false, actions }).await.map(drop)
     }
 
@@ -144,7 +147,7 @@ impl EngineInner {
         for (table, name) in found {
             self.change_index(table, IndexChange::Drop(name.to_owned())).await?;
         }
-        Ok(QueryResult::done("DROP INDEX"))
+        Ok(QueryResult::done(CommandTag::Drop("INDEX")))
     }
 
     pub(super) fn show_indexes(&self) -> Result<QueryResult, SqlError> {
@@ -154,7 +157,7 @@ impl EngineInner {
             .add("name", text(all.iter().map(|(_, index)| index.name.clone())))
             .add("relation", text(all.iter().map(|(table, _)| table.clone())))
             .add("columns", text(all.iter().map(|(_, index)| ddl::index_columns(index))));
-        Ok(QueryResult::of(rows.build()?, "SHOW INDEXES"))
+        Ok(QueryResult::of(rows.build()?, CommandTag::Show("INDEXES")))
     }
 
     /// Returns each index with the name of its table or view.

@@ -19,6 +19,7 @@ use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast;
 
 use super::appends::Appends;
+use crate::parser::tag::CommandTag;
 
 use super::insert_columns::Defaulted;
 use super::{EngineInner, QueryResult, insert_texts, insert_times, is_target};
@@ -89,7 +90,7 @@ impl EngineInner {
         // Remove the casts that DataFusion would get wrong: numbers to times, and text to bytes.
         let schema = &stream.definition.schema;
         let input = insert_texts::keep_texts(&insert_times::rewrite(&statement.input, schema)?)?;
-        let source = self.execute(None, &pinned, &planning, &input, "INSERT").await?;
+        let source = self.execute(None, &pinned, &planning, &input, CommandTag::Select).await?;
         Ok(QueryResult { batches: insert_texts::read_bytes(source.batches, schema), ..source })
     }
 

@@ -91,6 +91,7 @@ use crate::error::SqlError;
 use crate::host::{Freshness, Host, PartitionPin};
 use crate::output;
 use crate::parser::parameters::{Parameter, Placeholders};
+use crate::parser::tag::CommandTag;
 use crate::parser::{Read, Statement};
 use crate::rewrite::{duplicate_columns, hidden_columns, scalar_subquery, set_operations};
 use crate::rights::Rights;
@@ -397,7 +398,7 @@ impl EngineInner {
                 let catalog = self.host.catalog();
                 let host = self.host.as_ref();
                 let rows = system::table(host, &catalog, &self.rights(), "streams").await?;
-                Ok(QueryResult::of(rows, "SHOW STREAMS"))
+                Ok(QueryResult::of(rows, CommandTag::Show("STREAMS")))
             }
             Statement::Describe { name } => self.describe_table(&name),
             Statement::View(statement) => Box::pin(self.run_view_statement(statement)).await,
@@ -410,7 +411,7 @@ impl EngineInner {
                 let is_operator = rights.on_cluster(Privilege::Operate).is_ok();
                 let of = Some(rights.caller()).filter(|_| !is_operator);
                 self.host.kill_query(&id, of).await?;
-                Ok(QueryResult::done("KILL QUERY"))
+                Ok(QueryResult::done(CommandTag::KillQuery))
             }
         }
     }
@@ -435,7 +436,11 @@ impl EngineInner {
         let plan = output::unions_to_text(plan)?;
         let query = query.filter(|_| matches!(hidden, HiddenColumns::Excluded));
         let result = self.execute(query, &pinned, &planning, &plan, tag).await?;
-        if tag == "EXPLAIN" { foreign::with_pruning(result, &pinned.foreign) } else { Ok(result) }
+        if tag == CommandTag::Explain {
+            foreign::with_pruning(result, &pinned.foreign)
+        } else {
+            Ok(result)
+        }
     }
 
     /// Concurrently pins every stream that the statement references, directly or through a view.

@@ -9,6 +9,7 @@ use futures::TryStreamExt;
 
 use crate::error::SqlError;
 use crate::output::{self, BatchStream};
+use crate::parser::tag::CommandTag;
 
 /// The key in the metadata of a result's only field if that merely repeats the count in the tag.
 pub const ROW_COUNT: &str = "alluvium.row_count";
@@ -22,7 +23,7 @@ pub struct QueryResult {
     /// By stream name, the frontier at which each stream was read, or the frontier after an insert.
     pub as_of: Vec<(String, Frontier)>,
     /// The PostgreSQL command tag, such as `SELECT`, `INSERT 0 3` or `CREATE STREAM`.
-    pub tag: String,
+    pub tag: CommandTag,
     /// Warnings for the client, such as that a view omits quarantined events.
     pub notices: Vec<String>,
 }
@@ -45,22 +46,22 @@ impl QueryResult {
     }
 
     /// Returns a result without columns.
-    pub(crate) fn done(tag: &str) -> QueryResult {
+    pub(crate) fn done(tag: CommandTag) -> QueryResult {
         QueryResult {
             schema: Arc::new(Schema::empty()),
             batches: output::ready(Vec::new()),
             as_of: Vec::new(),
-            tag: tag.into(),
+            tag,
             notices: Vec::new(),
         }
     }
 
-    pub(crate) fn of(batch: RecordBatch, tag: &str) -> QueryResult {
+    pub(crate) fn of(batch: RecordBatch, tag: CommandTag) -> QueryResult {
         QueryResult {
             schema: batch.schema(),
             batches: output::ready(vec![batch]),
             as_of: Vec::new(),
-            tag: tag.into(),
+            tag,
             notices: Vec::new(),
         }
     }
@@ -75,6 +76,6 @@ impl QueryResult {
         let rows = Int64Array::from(vec![i64::try_from(count).unwrap_or(i64::MAX)]);
         let batch = RecordBatch::try_new(schema, vec![Arc::new(rows)])
             .map_err(|error| SqlError::internal(error.to_string()))?;
-        Ok(QueryResult { as_of, ..QueryResult::of(batch, &format!("INSERT 0 {count}")) })
+        Ok(QueryResult { as_of, ..QueryResult::of(batch, CommandTag::Insert(count)) })
     }
 }

@@ -6,6 +6,7 @@ use alluvium_core::meta::{DroppedStream, split_table_name};
 use crate::engine::{EngineInner, QueryResult};
 use crate::error::SqlError;
 use crate::parser::stream::StreamStatement;
+use crate::parser::tag::CommandTag;
 
 impl EngineInner {
     pub(crate) async fn run_stream_statement(
@@ -15,26 +16,26 @@ impl EngineInner {
         match statement {
             StreamStatement::Undrop { name, new_name } => {
                 self.undrop(&name, &new_name).await?;
-                Ok(QueryResult::done("UNDROP STREAM"))
+                Ok(QueryResult::done(CommandTag::UndropStream))
             }
             StreamStatement::DropProducer { name, if_exists } => {
                 self.rights().on_cluster(Privilege::Operate)?;
                 self.host.drop_producer(&name, if_exists).await?;
-                Ok(QueryResult::done("DROP PRODUCER"))
+                Ok(QueryResult::done(CommandTag::Drop("PRODUCER")))
             }
             StreamStatement::AdvanceConsumer { name, frontier } => {
                 if let Some((stream, _)) = frontier.split_once('=') {
                     self.check_read(stream)?;
                 }
                 self.host.advance_consumer(self.rights().caller(), &name, &frontier).await?;
-                Ok(QueryResult::done("ADVANCE CONSUMER"))
+                Ok(QueryResult::done(CommandTag::AdvanceConsumer))
             }
             StreamStatement::DropConsumer { name, if_exists } => {
                 if !self.host.drop_consumer(self.rights().caller(), &name).await? && !if_exists {
                     let reason = format!("you have no consumer \"{name}\"; see system.consumers");
                     return Err(SqlError::NotFound { reason });
                 }
-                Ok(QueryResult::done("DROP CONSUMER"))
+                Ok(QueryResult::done(CommandTag::Drop("CONSUMER")))
             }
         }
     }

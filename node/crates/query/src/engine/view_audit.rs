@@ -34,6 +34,7 @@ use crate::distributed::pull::{Order, RemoteRange};
 use crate::error::SqlError;
 use crate::host::{Freshness, PartitionPin, ViewPartition, quarantine_notice};
 use crate::integers::to_i64;
+use crate::parser::tag::CommandTag;
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable};
 use crate::views::compile::CompiledView;
@@ -124,7 +125,7 @@ impl EngineInner {
             let pin = pin.ok_or_else(|| SqlError::internal("a partition was not pinned"))?;
             findings.push(self.audit_part(&compiled, maintained, part, pin).await?);
         }
-        let mut answer = QueryResult::of(table(&findings)?, "AUDIT VIEW");
+        let mut answer = QueryResult::of(table(&findings)?, CommandTag::AuditView);
         answer.as_of = vec![(maintained.stream.definition.name.clone(), as_of)];
         answer.notices.extend(quarantine_notice(name, quarantined));
         Ok(answer)

@@ -24,6 +24,7 @@ use crate::dataflow::table::RowsTable;
 use crate::dialect::planned_table::PlannedTable;
 use crate::error::SqlError;
 use crate::host::{HostError, ViewChange, outdated_notice};
+use crate::parser::tag::CommandTag;
 use crate::parser::view::{HistoryLoss, ViewStatement};
 use crate::rights::Rights;
 use crate::scan::snapshot::ReadSnapshot;
@@ -165,13 +166,13 @@ impl EngineInner {
 
             ViewStatement::Show => {
                 let (views, rights) = (self.host.views(), self.rights());
-                Ok(QueryResult::of(show(&views, &rights)?, "SHOW VIEWS"))
+                Ok(QueryResult::of(show(&views, &rights)?, CommandTag::Show("VIEWS")))
             }
             ViewStatement::Explain { name } => {
                 self.check_read(&name)?;
                 let mut rows = self.compiled_view(&name)?.explanation.clone();
                 self.add_state_sizes(&name, &mut rows);
-                Ok(QueryResult::of(explain(&rows)?, "EXPLAIN VIEW"))
+                Ok(QueryResult::of(explain(&rows)?, CommandTag::ExplainView))
             }
             ViewStatement::Audit { name } => {
                 self.check_owned(&name)?;
@@ -190,7 +191,8 @@ impl EngineInner {
         loss: HistoryLoss,
     ) -> Result<QueryResult, SqlError> {
         let (catalog, views) = self.host.catalogs();
-        let tag = if definition.materialized { "CREATE MATERIALIZED VIEW" } else { "CREATE VIEW" };
+        let tag =
+            CommandTag::Create(if definition.materialized { "MATERIALIZED VIEW" } else { "VIEW" });
         let name = definition.name.clone();
         self.check_create(&name, or_replace)?;
         if catalog.contains_key(&name) {
@@ -300,10 +302,10 @@ impl EngineInner {
         let (tag, notice) = match change {
             ViewChange::Rebuild => {
                 let known = self.compiled_view(name)?;
-                ("REBUILD VIEW", self.check_rebuild(&entry.current, &known, loss).await?)
+                (CommandTag::RebuildView, self.check_rebuild(&entry.current, &known, loss).await?)
             }
-            ViewChange::Resume => ("RESUME VIEW", None),
-            ViewChange::Cancel => ("CANCEL VIEW", None),
+            ViewChange::Resume => (CommandTag::Resume("VIEW"), None),
+            ViewChange::Cancel => (CommandTag::CancelView, None),
         };
         self.host.change_view(name, change).await?;
         Ok(QueryResult { notices: Vec::from_iter(notice), ..QueryResult::done(tag) })

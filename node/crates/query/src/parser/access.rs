@@ -39,6 +39,7 @@ use super::name::{simple_name, stream_name};
 use super::stream::{pairs, set_once};
 use super::words::{end, expect, identifier, is_word, list, words};
 use crate::error::SqlError;
+use crate::parser::tag::CommandTag;
 
 /// Maximum length of a password, because key derivation reads all of it.
 const PASSWORD_BYTES_MAX: usize = 1_024;
@@ -52,19 +53,19 @@ pub(crate) enum AccessStatement {
         password: Option<Secret>,
         if_not_exists: bool,
         quotas: QuotaChanges,
-        tag: &'static str,
+        tag: CommandTag,
     },
     AlterRole {
         name: String,
         login: Option<bool>,
         password: Option<Secret>,
         quotas: QuotaChanges,
-        tag: &'static str,
+        tag: CommandTag,
     },
     DropRole {
         name: String,
         if_exists: bool,
-        tag: &'static str,
+        tag: CommandTag,
     },
     Grant {
         granted: Granted,
@@ -187,10 +188,10 @@ pub(crate) fn parse(
 }
 
 fn about_role(parser: &mut Parser, verb: &str, is_user: bool) -> Result<AccessStatement, SqlError> {
-    let tag = |user, role| if is_user { user } else { role };
+    let noun = if is_user { "USER" } else { "ROLE" };
     if verb == "DROP" {
         let if_exists = words(parser, &["IF", "EXISTS"]);
-        let tag = tag("DROP USER", "DROP ROLE");
+        let tag = CommandTag::Drop(noun);
         return Ok(AccessStatement::DropRole { name: role(parser)?, if_exists, tag });
     }
     let is_new = verb == "CREATE";
@@ -222,7 +223,7 @@ fn about_role(parser: &mut Parser, verb: &str, is_user: bool) -> Result<AccessSt
     let quotas = quotas.unwrap_or_default();
     if is_new {
         let login = login.unwrap_or(is_user);
-        let tag = tag("CREATE USER", "CREATE ROLE");
+        let tag = CommandTag::Create(noun);
         return Ok(AccessStatement::CreateRole {
             name,
             login,
@@ -237,7 +238,7 @@ fn about_role(parser: &mut Parser, verb: &str, is_user: bool) -> Result<AccessSt
             "nothing to alter: specify LOGIN, NOLOGIN, PASSWORD '…' or SET (max_queries = …)",
         ));
     }
-    let tag = tag("ALTER USER", "ALTER ROLE");
+    let tag = CommandTag::Alter(noun);
     Ok(AccessStatement::AlterRole { name, login, password, quotas, tag })
 }
 

@@ -19,11 +19,12 @@ use super::columns::{column_definition, default_expression};
 use super::stream::pairs;
 use super::words::{expect, identifier, is_word, words};
 use crate::error::SqlError;
+use crate::parser::tag::CommandTag;
 
 /// An `ALTER STREAM` statement that changes columns or options.
 #[derive(Debug)]
 pub(crate) struct Alter {
-    pub(crate) tag: String,
+    pub(crate) tag: CommandTag,
     pub(crate) name: String,
     pub(crate) if_exists: bool,
     pub(crate) actions: Vec<Action>,

@@ -20,6 +20,7 @@ use super::index::{self, CreateIndex, DropIndexes};
 use super::name::{simple_name, stream_name};
 use super::words::{end, expect, identifier, list, words};
 use crate::error::SqlError;
+use crate::parser::tag::CommandTag;
 
 /// A statement about schemas, or about any kind of object.
 #[derive(Debug)]
@@ -185,7 +186,8 @@ fn alter(parser: &mut Parser) -> Result<CatalogStatement, SqlError> {
     } else if is_table && words(parser, &["SET", "SCHEMA"]) {
         NewName::Schema(simple_name(parser)?)
     } else if matches!(kind, ObjectKind::Stream | ObjectKind::Table) {
-        let (tag, actions) = (format!("ALTER {}", kind.keywords()), list(parser, alter::action)?);
+        let tag = CommandTag::Alter(kind.keywords());
+        let actions = list(parser, alter::action)?;
         return Ok(CatalogStatement::Alter(Alter { tag, name, if_exists, actions }));
     } else if is_table {
         return Err(SqlError::unsupported(

@@ -26,6 +26,7 @@ pub(crate) mod pg_syntax;
 mod privilege_tests;
 pub(crate) mod round_trip_tests;
 pub(crate) mod stream;
+pub(crate) mod tag;
 pub(crate) mod view;
 mod window_tables;
 pub(crate) mod words;
@@ -45,6 +46,7 @@ use self::foreign::ForeignStatement;
 use self::operators::tokenize;
 use self::parameters::Placeholders;
 use self::stream::{CreateAs, StreamStatement};
+use self::tag::CommandTag;
 use self::view::ViewStatement;
 use crate::error::SqlError;
 use crate::limits::tokens::{check_chains, check_parameters};
@@ -62,7 +64,7 @@ pub(crate) enum Statement {
     /// `UPDATE` or `DELETE`
     Change(Box<ast::Statement>),
     /// `CREATE STREAM` or `CREATE TABLE`
-    CreateStream { definition: StreamDefinition, if_not_exists: bool, tag: &'static str },
+    CreateStream { definition: StreamDefinition, if_not_exists: bool, tag: CommandTag },
     /// `CREATE STREAM … AS query`
     CreateStreamAs(Box<CreateAs>),
     /// `SHOW CREATE STREAM x`, with the written name.
@@ -94,7 +96,7 @@ pub(crate) struct Read {
     /// True if the statement mentions a hidden column. Tables expose hidden columns only then.
     pub(crate) names_hidden: bool,
     /// The command tag of the result.
-    pub(crate) tag: &'static str,
+    pub(crate) tag: CommandTag,
 }
 
 /// Maximum nesting depth of parentheses, subqueries and operators. It is enough for hand-written
@@ -162,7 +164,7 @@ fn spell_table(words: &[&str], mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithS
 
 fn parse_words(words: &[&str], tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
     match words {
-        ["CREATE", "STREAM", ..] => stream::parse_create(tokens, "CREATE STREAM"),
+        ["CREATE", "STREAM", ..] => stream::parse_create(tokens, CommandTag::Create("STREAM")),
         ["CREATE", "TABLE", ..] => stream::parse_create_table(tokens),
         _ if catalog::is_catalog_statement(words) => catalog::parse(tokens).map(Statement::Catalog),
         ["UNDROP", "STREAM", ..] => stream::parse_undrop(tokens),
@@ -173,8 +175,10 @@ fn parse_words(words: &[&str], tokens: Vec<TokenWithSpan>) -> Result<Statement, 
         ["SHOW", "CREATE", "STREAM" | "TABLE", ..] => stream::parse_show_create(tokens),
         ["DESCRIBE" | "DESC", ..] => stream::parse_describe(tokens, 1),
         ["SHOW", "COLUMNS", "FROM" | "IN", ..] => stream::parse_describe(tokens, 3),
-        ["SELECT" | "WITH" | "VALUES" | "FROM" | "TABLE", ..] | [] => parse_read(tokens, "SELECT"),
-        ["EXPLAIN", ..] => parse_read(tokens, "EXPLAIN"),
+        ["SELECT" | "WITH" | "VALUES" | "FROM" | "TABLE", ..] | [] => {
+            parse_read(tokens, CommandTag::Select)
+        }
+        ["EXPLAIN", ..] => parse_read(tokens, CommandTag::Explain),
         ["INSERT" | "UPDATE" | "DELETE", ..] => parse_write(tokens),
         ["KILL", "QUERY", ..] => parse_kill(&tokens),
         ["COPY", ..] => match foreign::copy_target(tokens.iter().map(|it| &it.token)) {
@@ -266,7 +270,7 @@ fn parse_tokens(tokens: Vec<TokenWithSpan>) -> Result<Parsed, SqlError> {
     Ok(statement)
 }
 
-fn parse_read(tokens: Vec<TokenWithSpan>, tag: &'static str) -> Result<Statement, SqlError> {
+fn parse_read(tokens: Vec<TokenWithSpan>, tag: CommandTag) -> Result<Statement, SqlError> {
     let names_hidden = names_hidden(&tokens);
     let words = leading_words(&tokens);
     let mut statement = parse_tokens(pg_syntax::rewrite(tokens))?;
@@ -288,7 +292,7 @@ fn parse_query(tokens: Vec<TokenWithSpan>) -> Result<Read, SqlError> {
     if !matches!(words.as_slice(), ["SELECT" | "WITH" | "VALUES" | "FROM" | "TABLE", ..] | []) {
         return Err(not_a_query());
     }
-    match parse_read(spell_table(&words, tokens), "SELECT")? {
+    match parse_read(spell_table(&words, tokens), CommandTag::Select)? {
         Statement::Read(read) => Ok(read),
         _ => Err(not_a_query()),
     }

@@ -28,6 +28,7 @@ use super::name::{name_parts, stream_name, written_name};
 use super::words::{end, identifier, is_word, names, words};
 use super::{Read, Statement};
 use crate::error::SqlError;
+use crate::parser::tag::CommandTag;
 
 /// Maximum replication factor. A higher value is almost certainly a mistake.
 const REPLICAS_MAX: u32 = 9;
@@ -55,7 +56,7 @@ pub(crate) struct CreateAs {
     pub(crate) query: Read,
     pub(crate) with_data: bool,
     pub(crate) if_not_exists: bool,
-    pub(crate) tag: &'static str,
+    pub(crate) tag: CommandTag,
 }
 
 /// A statement that brings back a stream, or drops a producer.
@@ -97,7 +98,7 @@ impl LowercaseFirst for str {
 /// Parses `CREATE STREAM …`. The tokens must not include whitespace.
 pub(crate) fn parse_create(
     mut tokens: Vec<TokenWithSpan>,
-    tag: &'static str,
+    tag: CommandTag,
 ) -> Result<Statement, SqlError> {
     let query = tokens.split_off(head_length(&tokens));
     let mut parser = after_two_words(tokens);
@@ -107,7 +108,7 @@ pub(crate) fn parse_create(
         let (columns, key) = column_list(&mut parser)?;
         let mut clauses = StreamClauses::parse(name, &mut parser)?;
         if !key.is_empty() {
-            if tag != "CREATE TABLE" || !clauses.partition_by.is_empty() {
+            if tag != CommandTag::Create("TABLE") || !clauses.partition_by.is_empty() {
                 return Err(SqlError::invalid(
                     "PRIMARY KEY needs CREATE TABLE, and takes the place of PARTITION BY",
                 ));
@@ -227,7 +228,7 @@ pub(crate) fn parse_create_table(tokens: Vec<TokenWithSpan>) -> Result<Statement
     } else if let Some(word) = first_of(&["UNIQUE", "REFERENCES", "CHECK"]) {
         format!("{word} is not supported: the only constraints are NOT NULL and PRIMARY KEY")
     } else {
-        return parse_create(tokens, "CREATE TABLE");
+        return parse_create(tokens, CommandTag::Create("TABLE"));
     };
     Err(SqlError::unsupported(reason))
 }

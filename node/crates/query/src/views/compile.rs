@@ -22,6 +22,7 @@ use super::cache::Cache;
 use crate::catalog::{Catalog, OneCatalog, Tables, table_of};
 use crate::error::SqlError;
 use crate::parser::parameters::Placeholders;
+use crate::parser::tag::CommandTag;
 use crate::parser::{self, Read, Statement};
 use crate::rewrite::duplicate_aggregates::DuplicateAggregates;
 use crate::rewrite::hidden_columns;
@@ -253,7 +254,7 @@ impl Base {
                 "a view must be defined by a query: expected SELECT or WITH after AS",
             ));
         };
-        if read.tag != "SELECT" {
+        if read.tag != CommandTag::Select {
             return Err(SqlError::syntax(
                 "a view must be defined by a query: expected SELECT or WITH after AS",
             ));

@@ -116,7 +116,7 @@ async fn a_stream_is_created_from_a_query() {
     let world = World::new();
     let query = "SELECT n, n % 2 = 0 AS even, '{}'::json AS j FROM generate_series(1, 5) AS s(n)";
     let create = format!("CREATE STREAM t (id) PARTITION BY (id) WITH (partitions = 2) AS {query}");
-    assert_eq!(world.run(&create).await.unwrap().tag, "SELECT 5");
+    assert_eq!(world.run(&create).await.unwrap().tag.to_string(), "SELECT 5");
     world.csv("CREATE TABLE IF NOT EXISTS t AS SELECT 1").await;
     assert_eq!(world.rows("SELECT sum(id) FROM t WHERE even").await, "6\n");
     world.csv("CREATE TABLE empty AS TABLE t WITH NO DATA").await;

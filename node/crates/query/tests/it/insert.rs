@@ -14,7 +14,7 @@ async fn rows_are_inserted_by_position_by_name_and_from_a_query() {
     let answer = world
         .run("INSERT INTO t VALUES (1, 'x', 1.5, '2026-02-03', true), (2, NULL, 2, NULL, false)");
     let answer = answer.await.unwrap();
-    assert_eq!(answer.tag, "INSERT 0 2");
+    assert_eq!(answer.tag.to_string(), "INSERT 0 2");
     assert_eq!(answer.as_of[0].1.0[&PartitionNumber(0)], Offset(2));
     assert_eq!(world.csv("INSERT INTO t (c, a) VALUES (7.25, 3)").await, "count\n1\n");
     world.csv("INSERT INTO t (a, b) SELECT a + 10, upper(b) FROM t WHERE a < 3").await;

@@ -34,7 +34,7 @@ async fn a_stream_is_created_shown_described_and_dropped() {
                   WITH (event_time = 'at', partitions = 8, retention = '90 days', replicas = 1, \
                   survive = 'zone');";
     let answer = world.run(create).await.unwrap();
-    assert_eq!(answer.tag, "CREATE STREAM");
+    assert_eq!(answer.tag.to_string(), "CREATE STREAM");
     assert!(answer.schema.fields().is_empty());
     assert_eq!(
         world.csv("DESCRIBE rides").await,

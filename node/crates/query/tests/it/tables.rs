@@ -22,7 +22,7 @@ async fn bank() -> World {
 }
 
 async fn tag(world: &World, sql: &str) -> String {
-    world.run(sql).await.unwrap_or_else(|error| panic!("{sql}: {error}")).tag
+    world.run(sql).await.unwrap_or_else(|error| panic!("{sql}: {error}")).tag.to_string()
 }
 
 /// Takes one step in the compaction of a table. If `is_late`, its history has passed.

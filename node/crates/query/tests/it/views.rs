@@ -156,7 +156,7 @@ async fn a_view_is_created_shown_described_and_dropped() {
     let create = "CREATE MATERIALIZED VIEW by_shop WITH (lateness = '1 minute', retention = '2 \
                   days', on_error = park) AS\n SELECT tumble(at, INTERVAL '1 hour') AS hour, shop, \
                   count(*) AS n FROM sales GROUP BY 1, 2 -- all\n EMIT FINAL AFTER '5 minutes';";
-    assert_eq!(world.run(create).await.unwrap().tag, "CREATE MATERIALIZED VIEW");
+    assert_eq!(world.run(create).await.unwrap().tag.to_string(), "CREATE MATERIALIZED VIEW");
     world.csv("CREATE VIEW plain AS SELECT shop, n FROM by_shop WHERE n > 1").await;
     let shown = world.rows("SHOW VIEWS").await;
     assert!(

@@ -156,9 +156,8 @@ impl FlightSql {
             let batch = batch.map_err(|error| run_status(&error))?;
             row_count += i64::try_from(batch.num_rows()).unwrap_or(i64::MAX);
         }
-        let verbs = ["INSERT 0 ", "UPDATE ", "DELETE "];
-        Ok(match verbs.iter().find_map(|verb| running.tag.strip_prefix(verb)) {
-            Some(count) => count.parse().unwrap_or(-1),
+        Ok(match running.tag.changed_rows() {
+            Some(count) => i64::try_from(count).unwrap_or(-1),
             None => row_count,
         })
     }

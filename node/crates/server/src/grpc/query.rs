@@ -200,6 +200,7 @@ async fn encode(
     }
     let as_of = as_of.iter().map(|(stream, frontier)| convert::frontier(stream, frontier));
     let elapsed_us = u64::try_from(watch.elapsed().as_micros()).unwrap_or(u64::MAX);
+    let tag = tag.to_string();
     let summary =
         proto::QuerySummary { as_of: as_of.collect(), row_count, elapsed_us, tag, notices };
     send(parts, Part::Summary(summary)).await

@@ -192,6 +192,7 @@ async fn document(running: RunningStatement, sql: &str) -> Result<Response, Fail
         (stream.clone(), Value::Object(offsets.collect()))
     });
     let as_of = Value::Object(as_of.collect());
+    let tag = tag.to_string();
     let head = json!({ "tag": tag, "columns": columns, "row_count": row_count, "as_of": as_of });
     let head = with_notices(head, &notices);
     let mut text = head.to_string();
@@ -312,7 +313,7 @@ mod tests {
         RunningStatement {
             schema: Arc::new(arrow::datatypes::Schema::empty()),
             as_of: Vec::new(),
-            tag: "SELECT".into(),
+            tag: alluvium_query::CommandTag::Select,
             notices: notices.iter().map(|notice| (*notice).to_owned()).collect(),
             batches: tokio::sync::mpsc::channel(1).1,
         }

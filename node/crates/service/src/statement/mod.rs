@@ -28,7 +28,7 @@ use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::Frontier;
 use alluvium_query::host::Freshness;
 use alluvium_query::rights::Rights;
-use alluvium_query::{Engine, Parameter, SqlError};
+use alluvium_query::{CommandTag, Engine, Parameter, SqlError};
 use alluvium_runtime::ingest::streams::Streams;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
@@ -125,7 +125,7 @@ pub struct RunningStatement {
     /// The frontier of each stream that the result reflects.
     pub as_of: Vec<(String, Frontier)>,
     /// The command tag, such as `SELECT` or `INSERT 0 3`.
-    pub tag: String,
+    pub tag: CommandTag,
     /// Warnings for the user about the result.
     pub notices: Vec<String>,
     /// The rows of the result. An error is always the last item.
@@ -136,7 +136,7 @@ pub struct RunningStatement {
 struct ResultHeader {
     schema: SchemaRef,
     as_of: Vec<(String, Frontier)>,
-    tag: String,
+    tag: CommandTag,
     notices: Vec<String>,
 }
 
@@ -284,10 +284,12 @@ async fn execute(
     let planning = trace::planning();
     let answer = engine.run_with(&asked.sql, &asked.parameters, asked.freshness.clone()).await;
     drop(planning);
-    let tag = answer.as_ref().map(|answer| answer.tag.as_str());
+    let tag = answer.as_ref().map(|answer| answer.tag);
     service.guard.audit().statement(&asked.requester, asked.protocol, &asked.sql, tag);
     let answer = answer?;
-    let (schema, as_of, tag) = (answer.schema.clone(), answer.as_of.clone(), answer.tag.clone());
+    let schema = answer.schema.clone();
+    let as_of = answer.as_of.clone();
+    let tag = answer.tag;
     let notices = answer.notices.clone();
     let mut batches = pin!(retry::rows(answer, |as_of| {
         let known = as_of.iter().filter_map(|(name, frontier)| {
@@ -295,7 +297,7 @@ async fn execute(
         });
         engine.run_with(&asked.sql, &asked.parameters, Freshness::AsOf(known.collect()))
     }));
-    trace::record_statement_kind(&tag);
+    trace::record_statement_kind(&tag.to_string());
     let _executing = trace::executing();
     let is_described = !asked.exact_schema;
     let schema = if is_described { described_schema(&schema, asked)? } else { schema };

@@ -4,7 +4,7 @@
 //! reads as of that frontier. If its schema or frontier differs, the original error is returned.
 
 use alluvium_core::stream::Frontier;
-use alluvium_query::{ErrorKind, QueryResult, SqlError};
+use alluvium_query::{CommandTag, ErrorKind, QueryResult, SqlError};
 use arrow::record_batch::RecordBatch;
 use futures::{Stream, StreamExt, stream};
 
@@ -20,7 +20,7 @@ pub(super) fn rows<Planned: Future<Output = Result<QueryResult, SqlError>>>(
         let first = batches.next().await;
         let is_lost = matches!(&first, Some(Err(error)) if error.kind() == ErrorKind::Unavailable);
         // A statement with side effects must not run twice.
-        if !is_lost || tag != "SELECT" {
+        if !is_lost || tag != CommandTag::Select {
             return stream::iter(first).chain(batches).boxed();
         }
         // Release the first attempt's memory and cancel its remote fragments.
@@ -44,7 +44,7 @@ mod tests {
 
     /// Builds a result as of offset `end`. In `parts`, `r` is a batch, `l` a lost node and `e` any
     /// other error.
-    fn answer(tag: &str, end: u64, parts: &str) -> QueryResult {
+    fn answer(tag: CommandTag, end: u64, parts: &str) -> QueryResult {
         let schema = Arc::new(Schema::empty());
         let part = |letter: char| match letter {
             'r' => Ok(RecordBatch::new_empty(schema.clone())),
@@ -53,19 +53,19 @@ mod tests {
         };
         let batches = stream::iter(parts.chars().map(part).collect::<Vec<_>>()).boxed();
         let as_of = vec![("s".into(), Frontier([(PartitionNumber(0), Offset(end))].into()))];
-        QueryResult { schema, batches, as_of, tag: tag.into(), notices: Vec::new() }
+        QueryResult { schema, batches, as_of, tag, notices: Vec::new() }
     }
 
     #[tokio::test]
     async fn a_query_is_planned_once_more_until_rows_have_left() {
         for (tag, first, (end, second), expected) in [
-            ("SELECT", "l", (7, "rr"), "rr"),
-            ("SELECT", "l", (7, "l"), "l"),
-            ("SELECT", "l", (8, "rr"), "l"),
-            ("SELECT", "rl", (7, "rr"), "rl"),
-            ("SELECT", "e", (7, "rr"), "e"),
-            ("SELECT", "", (7, "rr"), ""),
-            ("INSERT 0 1", "l", (7, "rr"), "l"),
+            (CommandTag::Select, "l", (7, "rr"), "rr"),
+            (CommandTag::Select, "l", (7, "l"), "l"),
+            (CommandTag::Select, "l", (8, "rr"), "l"),
+            (CommandTag::Select, "rl", (7, "rr"), "rl"),
+            (CommandTag::Select, "e", (7, "rr"), "e"),
+            (CommandTag::Select, "", (7, "rr"), ""),
+            (CommandTag::Insert(1), "l", (7, "rr"), "l"),
         ] {
             let parts = rows(answer(tag, 7, first), |_| async { Ok(answer(tag, end, second)) });
             let letters = parts.map(|part| part.map_or_else(|e| e.to_string(), |_| "r".into()));

@@ -87,11 +87,11 @@ impl EngineInner {
         })?;
         let (count, as_of) =
             (done.count(), vec![(change.table.definition.name.clone(), done.frontier)]);
-        let tag = format!("{} {count}", change.verb.tag());
+        let tag = change.verb.tag(count);
         let result = match returned {
-            Some(rows) => QueryResult::of(rows, &tag),
+            Some(rows) => QueryResult::of(rows, tag),
             None if change.verb == Verb::Insert => QueryResult::inserted(count, Vec::new())?,
-            None => QueryResult::done(&tag),
+            None => QueryResult::done(tag),
         };
         Ok(QueryResult { tag, as_of, notices: attempts.notices, ..result })
     }

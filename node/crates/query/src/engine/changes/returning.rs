@@ -37,6 +37,7 @@ use crate::engine::{EngineInner, in_memory, is_target};
 use crate::error::SqlError;
 use crate::host::Freshness;
 use crate::output;
+use crate::parser::tag::CommandTag;
 use crate::rewrite::hidden_columns::{self, last_ident, leave_out};
 use crate::scan::table::HiddenColumns;
 use crate::walk::Walk;
@@ -142,7 +143,7 @@ impl EngineInner {
         let tables = returning.tables(&prepared.rows, &prepared.carried)?;
         let planning = self.state(&pinned, HiddenColumns::Excluded, &references, tables).await?;
         let plan = output::unions_to_text(self.plan(&planning.state, statement).await?)?;
-        let mut result = self.execute(None, &pinned, &planning, &plan, "SELECT").await?;
+        let mut result = self.execute(None, &pinned, &planning, &plan, CommandTag::Select).await?;
         let mut batches = Vec::new();
         while let Some(batch) = result.batches.try_next().await? {
             memory.try_grow(own_bytes(&batch)).map_err(|_| too_large())?;

@@ -31,6 +31,7 @@ use crate::engine::insert::needs_key;
 use crate::engine::insert_columns::is_default;
 use crate::error::SqlError;
 use crate::parser::stream::index;
+use crate::parser::tag::CommandTag;
 
 /// The names of the tables in memory, in the schema [`TARGET`]. No stream can have such a name.
 pub(in crate::engine) const EXISTING: &str = "existing rows";
@@ -72,10 +73,18 @@ pub(in crate::engine) enum Existing {
 }
 
 impl Verb {
-    /// Returns the command tag without its count.
-    pub fn tag(self) -> &'static str {
+    /// Returns the command tag of a statement that has changed `rows` rows.
+    pub fn tag(self, rows: u64) -> CommandTag {
         match self {
-            Verb::Insert => "INSERT 0",
+            Verb::Insert => CommandTag::Insert(rows),
+            Verb::Update => CommandTag::Update(rows),
+            Verb::Delete => CommandTag::Delete(rows),
+        }
+    }
+
+    fn keyword(self) -> &'static str {
+        match self {
+            Verb::Insert => "INSERT",
             Verb::Update => "UPDATE",
             Verb::Delete => "DELETE",
         }
@@ -174,7 +183,7 @@ impl EngineInner {
         }
         let table = self.writable(name, verb.privilege())?;
         if !table.definition.schema.is_table() {
-            return Err(needs_key(&format!("{} needs", verb.tag()), &table));
+            return Err(needs_key(&format!("{} needs", verb.keyword()), &table));
         }
         let aliased = Aliased::new(&table, alias.as_ref().map(|alias| &alias.name));
         let from: Vec<_> = target.into_iter().chain(others.into_iter().flatten()).collect();

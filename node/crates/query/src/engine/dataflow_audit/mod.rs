@@ -30,6 +30,7 @@ use crate::error::SqlError;
 use crate::host::copies::{State, blocking, unavailable};
 use crate::host::{Freshness, quarantined_rows_notice};
 use crate::output;
+use crate::parser::tag::CommandTag;
 use crate::views::dataflow::DataflowPlan;
 
 const DIFFERS: &str = "differs";
@@ -76,7 +77,7 @@ impl EngineInner {
         }
         let schema =
             rows.first().ok_or_else(|| SqlError::internal("no shard was audited"))?.schema();
-        Ok(QueryResult::of(concat_batches(&schema, &rows)?, "AUDIT VIEW"))
+        Ok(QueryResult::of(concat_batches(&schema, &rows)?, CommandTag::AuditView))
     }
 
     /// Compares this node's copy of a shard with one that is built again.
@@ -122,7 +123,7 @@ impl EngineInner {
             .add("first", maybe_text([None].into_iter()))
             .add("last", maybe_text([None].into_iter()))
             .add("detail", maybe_text([detail].into_iter()));
-        let mut result = QueryResult::of(rows.build()?, "AUDIT VIEW");
+        let mut result = QueryResult::of(rows.build()?, CommandTag::AuditView);
         let named = pins
             .values()
             .map(|(it, pins)| (it.definition.name.clone(), super::dataflows::ends(pins)));

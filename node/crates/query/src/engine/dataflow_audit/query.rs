@@ -20,6 +20,7 @@ use crate::dataflow::table::RowsTable;
 use crate::engine::{EngineInner, Pinned, Planning};
 use crate::error::{ErrorKind, SqlError};
 use crate::host::Freshness;
+use crate::parser::tag::CommandTag;
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable};
 use crate::views::dataflow::DataflowPlan;
@@ -143,7 +144,8 @@ impl<'a> QueryAudit<'a> {
             .sort(keys.map(|name| ident(name).sort(true, false)))?
             .build()?;
 
-        let mut rows = engine.execute(None, &pinned, &planning, &both, "AUDIT VIEW").await?;
+        let mut rows =
+            engine.execute(None, &pinned, &planning, &both, CommandTag::AuditView).await?;
         let certainties = compared.iter().map(|column| columns[*column]);
         let mut matcher = Matcher::new(&rows.schema, certainties.collect())?;
         while let Some(batch) = rows.batches.try_next().await? {

@@ -20,6 +20,7 @@ use crate::error::SqlError;
 use crate::foreign::files::first_notices;
 use crate::host::HostError;
 use crate::parser::foreign::{Import, NewObject};
+use crate::parser::tag::CommandTag;
 
 impl EngineInner {
     /// Creates an object, and returns notices.
@@ -190,6 +191,6 @@ impl EngineInner {
         for (name, table) in planned {
             self.change_foreign(name, ForeignChange::Create(Definition::Table(table))).await?;
         }
-        Ok(QueryResult { notices, ..QueryResult::done("IMPORT FOREIGN SCHEMA") })
+        Ok(QueryResult { notices, ..QueryResult::done(CommandTag::ImportForeignSchema) })
     }
 }

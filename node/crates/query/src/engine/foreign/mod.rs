@@ -29,6 +29,7 @@ use crate::foreign::{self, calls};
 use crate::host::Freshness;
 use crate::output;
 use crate::parser::foreign::parse_columns;
+use crate::parser::tag::CommandTag;
 use crate::parser::{self, Read};
 
 impl EngineInner {
@@ -132,7 +133,7 @@ impl EngineInner {
             count += rows.num_rows();
         }
         file.finish(&store.path(None), Existing::Replace).await?;
-        Ok(QueryResult { as_of, notices, ..QueryResult::done(&format!("COPY {count}")) })
+        Ok(QueryResult { as_of, notices, ..QueryResult::done(CommandTag::Copy(count as u64)) })
     }
 
     /// Refuses the tables of a view if one is foreign. A view must be able to replay its input.

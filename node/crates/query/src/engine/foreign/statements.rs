@@ -9,6 +9,7 @@ use crate::engine::{EngineInner, QueryResult};
 use crate::error::SqlError;
 use crate::host::{Freshness, HostError};
 use crate::parser::foreign::{ForeignStatement, change_options};
+use crate::parser::tag::CommandTag;
 
 impl EngineInner {
     pub(in crate::engine) async fn run_foreign(
@@ -16,21 +17,20 @@ impl EngineInner {
         statement: ForeignStatement,
         freshness: &Freshness,
     ) -> Result<QueryResult, SqlError> {
-        let (verb, kind, notices) = match statement {
+        let (tag, notices) = match statement {
             ForeignStatement::Copy { query, url, options } => {
                 return self.copy_to(*query, (url, options), freshness).await;
             }
             ForeignStatement::Import(import) => return self.import(&import).await,
             ForeignStatement::Create { name, if_not_exists, object } => (
-                "CREATE",
-                object.kind(),
+                CommandTag::Create(keywords(object.kind())),
                 Box::pin(self.create_foreign(name, if_not_exists, object)).await?,
             ),
             ForeignStatement::AlterSecret { name, value } => {
                 self.owned_object(ForeignKind::Secret, &name)?;
                 let (secret, notices) = self.sealed(&name, &value)?;
                 self.change_foreign(name, ForeignChange::Replace(secret)).await?;
-                ("ALTER", ForeignKind::Secret, notices)
+                (CommandTag::Alter("SECRET"), notices)
             }
             ForeignStatement::AlterServer { name, changes } => {
                 let Definition::Server(mut server) =
@@ -42,7 +42,7 @@ impl EngineInner {
                 self.check_server(&name, &server)?;
                 self.change_foreign(name, ForeignChange::Replace(Definition::Server(server)))
                     .await?;
-                ("ALTER", ForeignKind::Server, Vec::new())
+                (CommandTag::Alter("SERVER"), Vec::new())
             }
             ForeignStatement::Pause { kind, name, is_paused } => {
                 self.owned_object(kind, &name)?;
@@ -51,23 +51,20 @@ impl EngineInner {
                     ForeignChange::Pause(kind, is_paused.then(|| self.host.now())),
                 )
                 .await?;
-                (if is_paused { "PAUSE" } else { "RESUME" }, kind, Vec::new())
+                let tag = if is_paused { CommandTag::Pause } else { CommandTag::Resume };
+                (tag(keywords(kind)), Vec::new())
             }
             ForeignStatement::Drop { kind, mut names, if_exists, cascade } => {
                 let catalog = self.host.foreign();
                 names.retain(|name| !if_exists || catalog.contains_key(&kind.key(name)));
                 let keys = names.iter().map(|name| Ok(self.owned_object(kind, name)?.key()));
                 (
-                    "DROP",
-                    kind,
+                    CommandTag::Drop(keywords(kind)),
                     self.drop_foreign(keys.collect::<Result<_, SqlError>>()?, cascade).await?,
                 )
             }
         };
-        Ok(QueryResult {
-            notices,
-            ..QueryResult::done(&format!("{verb} {}", kind.name().to_uppercase()))
-        })
+        Ok(QueryResult { notices, ..QueryResult::done(tag) })
     }
 
     pub(super) async fn change_foreign(
@@ -126,4 +123,15 @@ impl EngineInner {
 
 pub(super) fn unknown(key: String) -> SqlError {
     HostError::from(ForeignRefusal::Unknown(key)).into()
+}
+
+/// Returns the words for a kind of object in a command tag.
+fn keywords(kind: ForeignKind) -> &'static str {
+    match kind {
+        ForeignKind::Secret => "SECRET",
+        ForeignKind::Server => "SERVER",
+        ForeignKind::Table => "FOREIGN TABLE",
+        ForeignKind::Source => "SOURCE",
+        ForeignKind::Sink => "SINK",
+    }
 }

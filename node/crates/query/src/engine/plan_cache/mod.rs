@@ -33,6 +33,7 @@ use super::frontier::Physical;
 use super::partitioned::is_function_of_rows;
 use super::result::QueryResult;
 use super::{EngineInner, Pinned, Planning};
+use crate::parser::tag::CommandTag;
 
 use crate::error::SqlError;
 use crate::foreign;
@@ -94,7 +95,7 @@ pub(crate) struct CachedPlan {
     stream: String,
     selection: Selection,
     plan: Arc<dyn ExecutionPlan>,
-    tag: String,
+    tag: CommandTag,
     /// The parameter comparisons, if this is a generic plan.
     lookup: Option<Lookup>,
 }
@@ -264,7 +265,7 @@ impl EngineInner {
         let as_of = vec![(cached.stream.clone(), read.frontier)];
         let notices =
             Vec::from_iter(quarantine_notice(&cached.view.definition.name, read.quarantined));
-        Ok(Some(QueryResult { schema, batches, as_of, tag: cached.tag.clone(), notices }))
+        Ok(Some(QueryResult { schema, batches, as_of, tag: cached.tag, notices }))
     }
 
     fn cached(&self, query: &CacheableQuery) -> Option<CacheHit> {
@@ -288,7 +289,7 @@ impl EngineInner {
         pinned: &Pinned,
         planning: &Planning,
         plan: &LogicalPlan,
-        tag: &str,
+        tag: CommandTag,
     ) -> Result<QueryResult, SqlError> {
         let remote = Box::pin(foreign::text_types::rewrite(plan, &pinned.foreign)).await?;
         let plan = remote.as_ref().map_or(plan, |(plan, _)| plan);
@@ -304,7 +305,7 @@ impl EngineInner {
 
         let stream = execute_stream(physical, planning.context())?;
         let (schema, batches) = output::plain_stream(stream);
-        Ok(QueryResult { schema, batches, as_of, tag: tag.into(), notices })
+        Ok(QueryResult { schema, batches, as_of, tag, notices })
     }
 
     /// Caches a plan if it is cacheable. `plan` is the unoptimized logical plan.
@@ -315,7 +316,7 @@ impl EngineInner {
         planning: &Planning,
         plan: &LogicalPlan,
         physical: &Arc<dyn ExecutionPlan>,
-        tag: &str,
+        tag: CommandTag,
     ) -> Cached {
         let (catalog, views) = (Arc::clone(&pinned.catalog), Arc::clone(&pinned.views));
         let access = pinned.rights.known().as_ref().map(Arc::downgrade);
@@ -345,7 +346,7 @@ impl EngineInner {
             stream: groups.stream().into(),
             selection: selection.clone(),
             plan: physical,
-            tag: tag.into(),
+            tag,
             lookup,
         };
         self.plans.insert(key, version, plan);

@@ -6,8 +6,8 @@ use std::time::Duration;
 use alluvium_base::clock::Stopwatch;
 use alluvium_base::trace;
 use alluvium_formats::sql::subscribe::Subscribe;
-use alluvium_query::ROW_COUNT;
 use alluvium_query::settings::SessionSettings;
+use alluvium_query::{CommandTag, ROW_COUNT};
 use alluvium_service::client::Protocol;
 use alluvium_service::statement::{RunningStatement, StatementError, StatementRequest};
 use arrow::datatypes::SchemaRef;
@@ -18,9 +18,22 @@ use super::{Session, SessionError, fault, subscribe};
 use crate::pgwire::message::Fault;
 use crate::pgwire::values::Columns;
 
-/// The first words of the command tags of statements that change nothing.
-const READING_TAGS: [&str; 7] =
-    [subscribe::TAG, "SELECT", "EXPLAIN", "SHOW", "DESCRIBE", "AUDIT", "KILL"];
+/// Returns true if a transaction counts the statement among its writes.
+fn counts_as_write(tag: CommandTag) -> bool {
+    !matches!(
+        tag,
+        CommandTag::Select
+            | CommandTag::CreateAs(_)
+            | CommandTag::Subscribe
+            | CommandTag::Explain
+            | CommandTag::ExplainView
+            | CommandTag::Show(_)
+            | CommandTag::ShowCreate
+            | CommandTag::Describe
+            | CommandTag::AuditView
+            | CommandTag::KillQuery
+    )
+}
 
 /// A result that is being sent.
 pub(super) struct OpenResult {
@@ -47,9 +60,9 @@ impl OpenResult {
 
     /// Returns the command tag, given the number of rows that were sent.
     pub(super) fn tag(&self, row_count: u64) -> String {
-        match self.running.tag.as_str() {
-            "SELECT" => format!("SELECT {row_count}"),
-            other => other.into(),
+        match self.running.tag {
+            CommandTag::Select => format!("SELECT {row_count}"),
+            other => other.to_string(),
         }
     }
 }
@@ -89,7 +102,7 @@ impl Session {
             gone = self.wire.gone() => return Err(gone.into()),
         };
         let mut running = running.map_err(|error| fault(&sql, &error))?;
-        if !READING_TAGS.iter().any(|tag| running.tag.starts_with(tag)) {
+        if counts_as_write(running.tag) {
             self.transaction.write_count += 1;
         }
         for notice in std::mem::take(&mut running.notices) {
@@ -146,7 +159,7 @@ impl Session {
         &mut self,
         open: &mut OpenResult,
     ) -> Result<Option<RecordBatch>, SessionError> {
-        if open.running.tag == subscribe::TAG && open.running.batches.is_empty() {
+        if open.running.tag == CommandTag::Subscribe && open.running.batches.is_empty() {
             // The next change may be far off.
             self.wire.flush().await?;
         }

@@ -22,7 +22,7 @@ use alluvium_core::ids::NodeId;
 use alluvium_core::meta::access::ADMIN;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_formats::sql::redact::redacted;
-use alluvium_query::{ErrorKind, SqlError};
+use alluvium_query::{CommandTag, ErrorKind, SqlError};
 use serde_json::json;
 
 use self::refusals::{Refusals, Source};
@@ -82,10 +82,10 @@ impl Audit {
         by: &ClientContext,
         door: Protocol,
         sql: &str,
-        ended: Result<&str, &SqlError>,
+        ended: Result<CommandTag, &SqlError>,
     ) {
         let (action, reason) = match ended {
-            Ok(tag) if is_change(tag) => (tag.to_owned(), None),
+            Ok(tag) if is_change(tag) => (tag.to_string(), None),
             Err(error) if error.kind() == ErrorKind::Denied => (kind(sql), Some(error.to_string())),
             Ok(_) | Err(_) => return,
         };
@@ -185,12 +185,20 @@ impl Audit {
     }
 }
 
-fn is_change(tag: &str) -> bool {
-    const CHANGES: [&str; 10] = [
-        "CREATE ", "DROP ", "ALTER ", "GRANT", "REVOKE", "REBUILD ", "RESUME ", "CANCEL ",
-        "AUDIT ", "KILL ",
-    ];
-    CHANGES.iter().any(|change| tag.starts_with(change))
+fn is_change(tag: CommandTag) -> bool {
+    matches!(
+        tag,
+        CommandTag::Create(_)
+            | CommandTag::Alter(_)
+            | CommandTag::Drop(_)
+            | CommandTag::Resume(_)
+            | CommandTag::Grant
+            | CommandTag::Revoke
+            | CommandTag::RebuildView
+            | CommandTag::CancelView
+            | CommandTag::AuditView
+            | CommandTag::KillQuery
+    )
 }
 
 /// Reduces an untrusted name to at most 63 printable ASCII characters.
@@ -217,10 +225,21 @@ mod tests {
 
     #[test]
     fn changes_are_distinguished_from_queries() {
-        for tag in ["CREATE STREAM", "GRANT", "DROP USER", "CREATE MATERIALIZED VIEW"] {
+        for tag in [
+            CommandTag::Create("STREAM"),
+            CommandTag::Grant,
+            CommandTag::Drop("USER"),
+            CommandTag::Create("MATERIALIZED VIEW"),
+        ] {
             assert!(is_change(tag), "{tag}");
         }
-        for tag in ["SELECT", "INSERT 0 3", "SHOW STREAMS", "EXPLAIN", "DESCRIBE"] {
+        for tag in [
+            CommandTag::Select,
+            CommandTag::Insert(3),
+            CommandTag::Show("STREAMS"),
+            CommandTag::Explain,
+            CommandTag::Describe,
+        ] {
             assert!(!is_change(tag), "{tag}");
         }
     }
