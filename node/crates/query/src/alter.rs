@@ -15,7 +15,7 @@ use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
 use crate::computed::constant_default;
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 use crate::parser::alter::{Action, ColumnChange};
 use crate::parser::input_options::{INPUT_OPTIONS, input_policy};
 use crate::parser::{self, stream};
@@ -64,7 +64,8 @@ impl<'a> Draft<'a> {
                 return Err(SqlError::invalid(format!(
                     "column \"{name}\" cannot be NOT NULL: only a constant default applies to the \
                      events that are already stored"
-                )));
+                ))
+                .with_state(SqlState::NotNullViolation));
             }
             self.notices.push(format!(
                 "column \"{name}\" is null in the events that are already stored: only a constant \
@@ -168,8 +169,7 @@ impl<'a> Draft<'a> {
     }
 
     fn alter(&mut self, change: SchemaChange) -> Result<(), SqlError> {
-        let schema = self.definition.schema.altered(change);
-        let schema = schema.map_err(|error| SqlError::invalid(error.to_string()))?;
+        let schema = self.definition.schema.altered(change)?;
         self.definition = self.definition.with_schema(schema);
         Ok(())
     }

@@ -151,7 +151,7 @@ impl Expression {
             }
         };
         compiled.map(Some).map_err(|error| {
-            SqlError::invalid(format!("the {clause} of column \"{}\": {error}", column.name))
+            error.into_invalid(&format!("the {clause} of column \"{}\"", column.name))
         })
     }
 
@@ -310,11 +310,10 @@ fn one_row() -> RecordBatch {
 /// Converts values to the log type of `column`, as an append does.
 fn converted(values: ArrayRef, column: &Column) -> Result<ArrayRef, SqlError> {
     let nullable = Column { nullable: true, ..column.clone() };
-    let schema =
-        StreamSchema::new(vec![nullable]).map_err(|it| SqlError::invalid(it.to_string()))?;
+    let schema = StreamSchema::new(vec![nullable])?;
     let batch = RecordBatch::try_from_iter([(&column.name, values)])
         .map_err(|error| SqlError::internal(error.to_string()))?;
     let batch = rows::conform(&log_schema(&schema), &schema, batch)
-        .map_err(|error| SqlError::invalid(error.reason()))?;
+        .map_err(|error| SqlError::invalid(error.reason()).classified())?;
     Ok(Arc::clone(batch.column(0)))
 }

@@ -87,7 +87,7 @@ impl CopyIn {
 
     fn error_at(&self, line: u64, reason: &str) -> SqlError {
         let what = if self.is_binary() { "row" } else { "line" };
-        SqlError::invalid(format!("COPY, {what} {line}: {reason}"))
+        SqlError::invalid(format!("COPY, {what} {line}: {reason}")).classified()
     }
 }
 

@@ -6,16 +6,24 @@
 //! Types have their SQL names, and text in quotes is the user's and is never changed.
 
 mod library;
+mod phrases;
+mod position;
 mod quotes;
+mod state;
 mod type_names;
 mod wording;
 
 use std::time::Duration;
 
+use alluvium_core::schema::{InvalidChange, InvalidSchema};
+use alluvium_formats::rows::InvalidRows;
 use alluvium_formats::sql::script::TokenizeError;
 use alluvium_formats::suggest;
 use arrow::error::ArrowError;
 use datafusion::error::DataFusionError;
+
+pub use self::position::Location;
+pub use self::state::SqlState;
 
 /// Starts the name of a function that replaces one of DataFusion's. Messages omit it.
 pub(crate) const REPLACEMENT_PREFIX: &str = "postgres_";
@@ -50,6 +58,9 @@ pub enum ErrorKind {
 }
 
 /// An error that ends a statement.
+///
+/// Test its category with [`SqlError::kind`]: a pattern for one variant misses
+/// [`SqlError::Detailed`].
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum SqlError {
     /// See [`ErrorKind::Syntax`].
@@ -123,6 +134,18 @@ pub enum SqlError {
         /// Details for the log and for a bug report.
         reason: String,
     },
+    /// An error with a location, or with a more specific SQLSTATE than that of its kind.
+    #[error("{reason}")]
+    Detailed {
+        /// The category: `Syntax`, `NotFound`, `InvalidArgument`, `AlreadyExists` or `Internal`.
+        kind: ErrorKind,
+        /// The condition.
+        state: SqlState,
+        /// The place that the parser reported.
+        location: Option<Location>,
+        /// The problem and its remedy.
+        reason: String,
+    },
 }
 
 impl SqlError {
@@ -141,7 +164,77 @@ impl SqlError {
             SqlError::Denied { .. } => ErrorKind::Denied,
             SqlError::InDoubt { .. } => ErrorKind::InDoubt,
             SqlError::Internal { .. } => ErrorKind::Internal,
+            SqlError::Detailed { kind, .. } => *kind,
         }
+    }
+
+    /// Returns the SQLSTATE.
+    pub fn state(&self) -> SqlState {
+        match self {
+            SqlError::Detailed { state, .. } => *state,
+            other => SqlState::of_kind(other.kind()),
+        }
+    }
+
+    /// Returns the place that the parser reported, if any.
+    pub fn location(&self) -> Option<Location> {
+        match self {
+            SqlError::Detailed { location, .. } => *location,
+            _ => None,
+        }
+    }
+
+    /// Returns the 1-based character position of the error in `sql`. An error without a location
+    /// points at the first name that its message quotes.
+    pub fn position(&self, sql: &str) -> Option<usize> {
+        let reported = self.location().and_then(|location| location.position(sql));
+        reported.or_else(|| position::quoted_name(sql, &self.to_string()))
+    }
+
+    /// Sets the SQLSTATE, as [`SqlError::with_details`] does.
+    #[must_use]
+    pub fn with_state(self, state: SqlState) -> SqlError {
+        let location = self.location();
+        self.with_details(state, location)
+    }
+
+    /// Sets the SQLSTATE and the location. The kinds that [`SqlError::Detailed`] does not list have
+    /// one code each, and stay as they are.
+    #[must_use]
+    pub fn with_details(self, state: SqlState, location: Option<Location>) -> SqlError {
+        if state == self.state() && location == self.location() {
+            return self;
+        }
+        let kind = self.kind();
+        match self {
+            SqlError::Syntax { reason }
+            | SqlError::NotFound { reason }
+            | SqlError::InvalidArgument { reason }
+            | SqlError::AlreadyExists { reason }
+            | SqlError::Internal { reason }
+            | SqlError::Detailed { reason, .. } => {
+                SqlError::Detailed { kind, state, location, reason }
+            }
+            other => other,
+        }
+    }
+
+    /// Derives the SQLSTATE and the location from the message. Call it where a cause that exists
+    /// only as text is converted. For a message of your own, use [`SqlError::with_state`].
+    #[must_use]
+    pub fn classified(self) -> SqlError {
+        let state = phrases::state(self.kind(), &self.outline());
+        let location = Location::in_message(&self.to_string());
+        self.with_details(state, location)
+    }
+
+    /// Returns an invalid argument whose message is `context`, followed by this error's message.
+    pub(crate) fn into_invalid(self, context: &str) -> SqlError {
+        // A name that the cause does not find is not one that the statement itself looks up.
+        let keeps_state = self.kind() == ErrorKind::InvalidArgument
+            && self.state() != SqlState::UndefinedFunction;
+        let state = if keeps_state { self.state() } else { SqlState::InvalidParameterValue };
+        SqlError::invalid(format!("{context}: {self}")).with_details(state, self.location())
     }
 
     /// Returns the delay after which the statement may be retried, if known.
@@ -158,7 +251,8 @@ impl SqlError {
             | SqlError::Cancelled
             | SqlError::Denied { .. }
             | SqlError::InDoubt { .. }
-            | SqlError::Internal { .. } => None,
+            | SqlError::Internal { .. }
+            | SqlError::Detailed { .. } => None,
         }
     }
 
@@ -187,7 +281,8 @@ impl SqlError {
             | SqlError::OutOfRange { reason }
             | SqlError::Denied { reason }
             | SqlError::InDoubt { reason }
-            | SqlError::Internal { reason } => reason.push_str(suffix),
+            | SqlError::Internal { reason }
+            | SqlError::Detailed { reason, .. } => reason.push_str(suffix),
             SqlError::Cancelled => {}
         }
         self
@@ -225,6 +320,10 @@ impl SqlError {
         SqlError::InvalidArgument { reason: type_names::in_sql(&reason.into()) }
     }
 
+    pub(crate) fn unknown_column(reason: String) -> SqlError {
+        SqlError::NotFound { reason }.with_state(SqlState::UndefinedColumn)
+    }
+
     pub(crate) fn unsupported(reason: impl Into<String>) -> SqlError {
         SqlError::Unsupported { reason: type_names::in_sql(&reason.into()) }
     }
@@ -260,7 +359,43 @@ impl From<ArrowError> for SqlError {
 
 impl From<TokenizeError> for SqlError {
     fn from(error: TokenizeError) -> SqlError {
-        SqlError::syntax(error.to_string())
+        SqlError::syntax(error.to_string()).classified()
+    }
+}
+
+impl From<InvalidSchema> for SqlError {
+    fn from(error: InvalidSchema) -> SqlError {
+        let invalid = SqlError::invalid(error.to_string());
+        match error {
+            InvalidSchema::Key { .. } => invalid.with_state(SqlState::NotNullViolation),
+            _ => invalid,
+        }
+    }
+}
+
+impl From<InvalidChange> for SqlError {
+    fn from(error: InvalidChange) -> SqlError {
+        match error {
+            InvalidChange::Schema(error) => error.into(),
+            InvalidChange::NoMissingValue { .. } => {
+                SqlError::invalid(error.to_string()).with_state(SqlState::NotNullViolation)
+            }
+            InvalidChange::NotWider { .. } => SqlError::invalid(error.to_string()),
+        }
+    }
+}
+
+impl From<InvalidRows> for SqlError {
+    fn from(error: InvalidRows) -> SqlError {
+        let invalid = SqlError::invalid(error.to_string());
+        match error {
+            InvalidRows::Null { .. } | InvalidRows::MissingColumn { .. } => {
+                invalid.with_state(SqlState::NotNullViolation)
+            }
+            InvalidRows::UnknownColumn { .. } => invalid.with_state(SqlState::InvalidText),
+            // The reason for a bad value is a string, which may be Arrow's.
+            _ => invalid.classified(),
+        }
     }
 }
 

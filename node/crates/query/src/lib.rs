@@ -74,6 +74,6 @@ pub use self::parser::starts_query;
 pub use self::parser::tag::CommandTag;
 pub use copy::{CopyBatch, CopyIn, CopyOut, CopyRows};
 pub use engine::{Engine, QueryResult};
-pub use error::{ErrorKind, SqlError};
+pub use error::{ErrorKind, Location, SqlError, SqlState};
 pub use output::BatchStream;
 pub use session::{EngineError, EngineOptions};

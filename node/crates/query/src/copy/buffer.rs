@@ -107,7 +107,7 @@ impl RowBuffer {
                     let reason = format!("column \"{column}\": {}", error.reason());
                     copy.error_at(self.lines[row as usize], &reason)
                 }
-                None => SqlError::invalid(format!("COPY: {error}")),
+                None => SqlError::invalid(format!("COPY: {error}")).classified(),
             }
         })
     }

@@ -143,7 +143,7 @@ impl Tokens {
             let index = columns.iter().position(|column| column.name == name);
             let index = index.ok_or_else(|| {
                 let hint = suggest::hint(&name, columns.iter().map(|column| column.name.as_str()));
-                SqlError::NotFound { reason: format!("column \"{name}\" does not exist{hint}") }
+                SqlError::unknown_column(format!("column \"{name}\" does not exist{hint}"))
             })?;
             if is_generated(&columns[index]) {
                 return Err(SqlError::invalid(format!(

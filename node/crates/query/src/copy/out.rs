@@ -73,7 +73,7 @@ impl CopyOut {
             Quoted::Columns(quoted) => {
                 if let Some(name) = quoted.iter().find(|it| schema.index_of(it).is_err()) {
                     let reason = format!("column \"{name}\" of FORCE_QUOTE is not copied");
-                    return Err(SqlError::NotFound { reason });
+                    return Err(SqlError::unknown_column(reason));
                 }
                 names().map(|name| quoted.contains(name)).collect()
             }

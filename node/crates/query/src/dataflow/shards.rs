@@ -18,7 +18,7 @@ use futures::{StreamExt, TryStreamExt};
 
 use super::request::{Frontiers, ShardId, ShardRequest, decode_rows, decode_update, merge};
 use super::table::Batches;
-use crate::error::SqlError;
+use crate::error::{ErrorKind, SqlError};
 use crate::host::copies::unavailable;
 use crate::host::feed::Update;
 use crate::host::{FragmentOutput, Host};
@@ -104,7 +104,7 @@ impl Shards {
             for node in self.host.shard_holders(&self.view, shard) {
                 match self.ask(node, request.clone()).await {
                     // The other node's catalog may lag.
-                    Err(error @ SqlError::NotFound { .. }) if node.is_some() => {
+                    Err(error) if error.kind() == ErrorKind::NotFound && node.is_some() => {
                         reason = error.to_string()
                     }
                     Err(error @ SqlError::Unavailable { .. }) => reason = error.to_string(),

@@ -71,8 +71,8 @@ impl EngineInner {
         for attempt in 1.. {
             let (stream, binder) = self.present(name)?;
             check_not_audit(name)?;
-            let schema = stream.definition.schema.altered(SchemaChange::RenameStream(name.clone()));
-            let schema = schema.map_err(|error| SqlError::invalid(error.to_string()))?;
+            let schema =
+                stream.definition.schema.altered(SchemaChange::RenameStream(name.clone()))?;
             let definition =
                 StreamDefinition { name: new_name.into(), schema, ..stream.definition.clone() };
             let readers = binder.readers_after_rename(name, new_name)?;
@@ -151,8 +151,8 @@ impl EngineInner {
         let queries =
             binder.readers(name).map(|view| match binder.after_alter(view, stream, schema) {
                 Ok(query) => Ok((view.id, query)),
-                Err(error) => Err(SqlError::invalid(format!(
-                    "the change would break view \"{}\": {error}",
+                Err(error) => Err(error.into_invalid(&format!(
+                    "the change would break view \"{}\"",
                     view.definition.name
                 ))),
             });

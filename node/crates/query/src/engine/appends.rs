@@ -133,6 +133,6 @@ impl EngineInner {
             let intake = Intake::new(schema).computing(&computed);
             if sets_aside { intake.keep_going() } else { intake }.batch_omitting(batch, omitted)
         };
-        sifted.map_err(|error| SqlError::invalid(error.to_string()))
+        sifted.map_err(SqlError::from)
     }
 }

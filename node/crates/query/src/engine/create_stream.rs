@@ -12,7 +12,7 @@ use super::appends::Appends;
 use super::insert_columns::Defaulted;
 use super::{EngineInner, QueryResult};
 use crate::catalog::system::{Rows, text};
-use crate::error::SqlError;
+use crate::error::{ErrorKind, SqlError};
 use crate::host::{Freshness, Host, HostError};
 use crate::parser::stream::CreateAs;
 use crate::parser::tag::CommandTag;
@@ -47,7 +47,7 @@ impl EngineInner {
         let definition = clauses.definition(columns_of(&result.schema, column_names)?)?;
         let name = definition.name.clone();
         match self.create_stream(definition, false).await {
-            Err(SqlError::AlreadyExists { .. }) if if_not_exists => {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists && if_not_exists => {
                 return Ok(QueryResult::done(tag));
             }
             created => created?,

@@ -92,8 +92,7 @@ impl EngineInner {
                 return Ok(done);
             }
             self.check_views_can_start_over(&stream).await?;
-            let schema = stream.definition.schema.altered(SchemaChange::Delete(found));
-            let schema = schema.map_err(|error| SqlError::invalid(error.to_string()))?;
+            let schema = stream.definition.schema.altered(SchemaChange::Delete(found))?;
             let readers = binder
                 .readers(&stream.definition.name)
                 .map(|it| (it.id, it.definition.query.clone()));

@@ -19,7 +19,7 @@ use super::Pinned;
 use super::insert::Target;
 use super::{Engine, EngineInner, is_target, partitioned};
 use crate::catalog::Tables;
-use crate::error::SqlError;
+use crate::error::{ErrorKind, SqlError};
 use crate::parameter_types::ParameterTypes;
 use crate::parser::foreign::ForeignStatement;
 use crate::parser::parameters::{Parameter, Placeholders};
@@ -108,7 +108,7 @@ impl EngineInner {
     ) -> Result<StatementDescription, SqlError> {
         let version = self.catalog_version();
         let described = match self.describe_one(sql, known).await {
-            Err(SqlError::NotFound { .. } | SqlError::Denied { .. }) => {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Denied) => {
                 self.host.catch_up().await?;
                 self.describe_one(sql, known).await?
             }

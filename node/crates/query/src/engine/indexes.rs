@@ -11,7 +11,7 @@ use alluvium_formats::suggest;
 
 use super::{EngineInner, QueryResult};
 use crate::catalog::system::{Rows, text};
-use crate::error::SqlError;
+use crate::error::{ErrorKind, SqlError};
 use crate::parser::alter::{Action, Alter};
 use crate::parser::index::{CreateIndex, DropIndexes};
 use crate::parser::tag::CommandTag;
@@ -79,7 +79,7 @@ impl EngineInner {
             if !known.contains(name) {
                 let hint = suggest::hint(name, known.iter().map(String::as_str));
                 let reason = format!("column \"{name}\" does not exist{hint}");
-                return Err(SqlError::NotFound { reason });
+                return Err(SqlError::unknown_column(reason));
             }
             if columns[..place].iter().any(|earlier| earlier.name == *name) {
                 return Err(SqlError::invalid(format!("the index names \"{name}\" twice")));
@@ -105,8 +105,10 @@ impl EngineInner {
                 let notice = format!("view \"{name}\" is built again as a dataflow, for its index");
                 Ok([vec![notice], created.notices].concat())
             }
-            Err(SqlError::Unsupported { reason } | SqlError::InvalidArgument { reason }) => {
-                Ok(vec![not_built(name, &reason)])
+            Err(error)
+                if matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::Unsupported) =>
+            {
+                Ok(vec![not_built(name, &error.to_string())])
             }
             Err(error) => Err(error),
         }

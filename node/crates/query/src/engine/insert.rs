@@ -24,7 +24,7 @@ use crate::parser::tag::CommandTag;
 use super::insert_columns::Defaulted;
 use super::{EngineInner, QueryResult, insert_texts, insert_times, is_target};
 use crate::catalog::{CATALOG, TARGET, Tables, table_named};
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 use crate::host::Freshness;
 
 use crate::rewrite::hidden_columns;
@@ -111,7 +111,8 @@ impl EngineInner {
         let Some(table) = table_named(name) else {
             return Err(SqlError::invalid(format!(
                 "\"{name}\" is not a stream: INSERT supports only streams"
-            )));
+            ))
+            .with_state(SqlState::InvalidText));
         };
         self.rights().on_table(privilege, &table)?;
         if self.host.views().contains_key(&table) {

@@ -113,6 +113,8 @@ impl ScalarUDFImpl for AsTime {
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let numbers = args.args[0].to_array(args.number_rows)?;
         let times = rows::convert(&numbers, &self.column);
-        Ok(ColumnarValue::Array(times.map_err(|bad| SqlError::invalid(bad.to_string()))?))
+        Ok(ColumnarValue::Array(
+            times.map_err(|bad| SqlError::invalid(bad.to_string()).classified())?,
+        ))
     }
 }

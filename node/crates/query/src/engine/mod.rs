@@ -87,7 +87,7 @@ use crate::copy::CopyIn;
 use crate::dataflow::table::RowsTable;
 use crate::dialect::{self, planned_table};
 use crate::distributed::worker::Tasks;
-use crate::error::SqlError;
+use crate::error::{ErrorKind, SqlError};
 use crate::host::{Freshness, Host, PartitionPin};
 use crate::output;
 use crate::parser::parameters::{Parameter, Placeholders};
@@ -338,7 +338,7 @@ impl EngineInner {
     ) -> Result<QueryResult, SqlError> {
         match self.run_one(sql, parameters, freshness.clone()).await {
             Err(error) if is_violation(&error) => Err(error),
-            Err(SqlError::NotFound { .. } | SqlError::Denied { .. }) => {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Denied) => {
                 self.host.catch_up().await?;
                 self.run_one(sql, parameters, freshness).await
             }

@@ -3,7 +3,7 @@
 use datafusion::sql::sqlparser::tokenizer::Token;
 
 use super::EngineInner;
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 use crate::parser::{self, Statement};
 
 impl EngineInner {
@@ -19,6 +19,7 @@ impl EngineInner {
 /// Returns the error for a command that may not run.
 pub(super) fn refusal(command: &str) -> SqlError {
     SqlError::invalid(format!("cannot execute {command} in a read-only transaction"))
+        .with_state(SqlState::ReadOnlyTransaction)
 }
 
 fn only_reads(statement: &Statement) -> bool {

@@ -64,8 +64,8 @@ impl Binder {
     ) -> Result<BTreeMap<ViewId, String>, SqlError> {
         let query = |view: &Arc<View>| match self.after_rename(view, from, to) {
             Ok(query) => Ok((view.id, query)),
-            Err(error) => Err(SqlError::invalid(format!(
-                "\"{from}\" cannot be renamed while view \"{}\" reads it: {error}",
+            Err(error) => Err(error.into_invalid(&format!(
+                "\"{from}\" cannot be renamed while view \"{}\" reads it",
                 view.definition.name
             ))),
         };

@@ -70,7 +70,7 @@ impl EngineInner {
                 && self.compiler.compiled(view, &catalog, views).is_ok()
                 && let Err(error) = compiler.compiled(view, &catalog, &trial)
             {
-                return Err(SqlError::invalid(format!("view \"{name}\" would fail: {error}")));
+                return Err(error.into_invalid(&format!("view \"{name}\" would fail")));
             }
         }
         Ok(())

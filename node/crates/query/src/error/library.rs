@@ -9,7 +9,7 @@ use parquet::errors::ParquetError;
 use regex::Regex;
 
 use super::wording::reword;
-use super::{SqlError, quotes, type_names};
+use super::{ErrorKind, SqlError, SqlState, quotes, type_names};
 
 /// Unwraps a DataFusion error and classifies its cause.
 pub(super) fn translate(error: &DataFusionError) -> SqlError {
@@ -22,7 +22,9 @@ pub(super) fn translate(error: &DataFusionError) -> SqlError {
             Some(first) => translate(first),
             None => SqlError::internal("DataFusion reported an empty list of errors"),
         },
-        DataFusionError::SQL(parser, _) => SqlError::syntax(plain(&parser.to_string())),
+        DataFusionError::SQL(parser, _) => {
+            SqlError::syntax(plain(&parser.to_string())).classified()
+        }
         DataFusionError::SchemaError(schema, _) => of_schema(schema),
         DataFusionError::Plan(text) | DataFusionError::Configuration(text) => of_plan(text),
         DataFusionError::NotImplemented(text) => worded(text, SqlError::unsupported),
@@ -57,7 +59,8 @@ pub(super) fn translate(error: &DataFusionError) -> SqlError {
 /// Classifies a failed read of a segment. A retry may succeed, unless the host has said otherwise.
 fn of_parquet(parquet: &ParquetError) -> SqlError {
     if let ParquetError::External(inner) = parquet
-        && let Some(final_error @ SqlError::Internal { .. }) = inner.downcast_ref::<SqlError>()
+        && let Some(final_error) = inner.downcast_ref::<SqlError>()
+        && final_error.kind() == ErrorKind::Internal
     {
         return final_error.clone();
     }
@@ -70,12 +73,13 @@ fn of_schema(schema: &SchemaError) -> SqlError {
             let name = field.name();
             let hint = suggest::hint(name, valid_fields.iter().map(|valid| valid.name()));
             let reason = format!("column \"{}\" does not exist{hint}", field.flat_name());
-            SqlError::NotFound { reason }
+            SqlError::unknown_column(reason)
         }
         SchemaError::AmbiguousReference { field } => SqlError::invalid(format!(
             "column \"{}\" is in more than one table; qualify it as table.column",
             field.name()
-        )),
+        ))
+        .with_state(SqlState::AmbiguousColumn),
         SchemaError::DuplicateQualifiedField { name, .. }
         | SchemaError::DuplicateUnqualifiedField { name } => SqlError::invalid(format!(
             "column \"{name}\" appears twice in the result; rename one with AS"
@@ -104,7 +108,7 @@ fn of_plan(text: &str) -> SqlError {
         );
     }
     if reason.starts_with("table function") {
-        return SqlError::NotFound { reason };
+        return SqlError::NotFound { reason }.with_state(SqlState::UndefinedFunction);
     }
     worded(text, SqlError::invalid)
 }
@@ -163,7 +167,7 @@ const WRAPPERS: [&str; 18] = [
 
 /// Returns the error for a library's message: a known one in our words, any other as `other`.
 fn worded(text: &str, other: fn(String) -> SqlError) -> SqlError {
-    reword(unwrapped(text)).unwrap_or_else(|| other(plain(text)))
+    reword(unwrapped(text)).unwrap_or_else(|| other(plain(text)).classified())
 }
 
 /// Strips the libraries' prefixes, the backtrace and the request to file a bug report.

@@ -7,39 +7,35 @@ use std::sync::LazyLock;
 
 use regex::{Regex, RegexBuilder};
 
-use super::{REPLACEMENT_PREFIX, SqlError, type_names};
+use self::Class::{Invalid, UnknownFunction, Unsupported};
+use super::{REPLACEMENT_PREFIX, SqlError, SqlState, type_names};
 
 /// A pattern for the start of a message, and the error that replaces the message.
 ///
 /// In the template, `{name}` stands for a group. The group `value` is the user's and is copied. In
 /// the others, types get their SQL names.
-type Rule = (&'static str, fn(String) -> SqlError, &'static str);
+type Rule = (&'static str, Class, &'static str);
 
-fn invalid(reason: String) -> SqlError {
-    SqlError::InvalidArgument { reason }
-}
-
-fn not_found(reason: String) -> SqlError {
-    SqlError::NotFound { reason }
-}
-
-fn unsupported(reason: String) -> SqlError {
-    SqlError::Unsupported { reason }
+/// The kind and SQLSTATE of the error that a rule produces.
+enum Class {
+    Invalid(SqlState),
+    UnknownFunction,
+    Unsupported,
 }
 
 const FUNCTIONS: &[Rule] = &[
     (
         r"Invalid function '(?<value>.*)'\.\s+Did you mean '(?<other>.*)'",
-        not_found,
+        UnknownFunction,
         "function \"{value}\" does not exist; did you mean \"{other}\"?",
     ),
-    (r"Invalid function '(?<value>.*)'", not_found, "function \"{value}\" does not exist"),
+    (r"Invalid function '(?<value>.*)'", UnknownFunction, "function \"{value}\" does not exist"),
     (
         concat!(
             r"Function '\w+' user-defined coercion failed with: [^:]*: (?<hint>\w+ takes",
             r" [^;]*).* '(?<call>\w+\(.*\))'\. You might"
         ),
-        invalid,
+        Invalid(SqlState::UndefinedFunction),
         "function {call} does not exist: {hint}",
     ),
     (
@@ -47,7 +43,7 @@ const FUNCTIONS: &[Rule] = &[
             r".*No function matches the given name and argument types",
             r" 'make_array\((?<types>.*)\)'\. You"
         ),
-        invalid,
+        Invalid(SqlState::DatatypeMismatch),
         "ARRAY types {types} cannot be matched",
     ),
     (
@@ -55,17 +51,17 @@ const FUNCTIONS: &[Rule] = &[
             r".*No function matches the given name and argument types",
             r" 'array_element\((?<type>.*), \w+\)'"
         ),
-        invalid,
+        Invalid(SqlState::DatatypeMismatch),
         "cannot subscript type {type} with this index",
     ),
     (
         r".*No function matches the given name and argument types '(?<call>.*)'\. You might",
-        invalid,
+        Invalid(SqlState::UndefinedFunction),
         "function {call} does not exist; check the number of arguments, or cast them",
     ),
     (
         r"Function '(?<name>\w+)' (?:failed to match any signature|user-defined coercion failed)",
-        invalid,
+        Invalid(SqlState::UndefinedFunction),
         "function {name} does not exist for arguments of these types; cast them",
     ),
     (
@@ -73,28 +69,36 @@ const FUNCTIONS: &[Rule] = &[
             r"Failed to coerce arguments to satisfy a call to '(?<name>\w+)' function:",
             r" coercion from (?<types>.*) to the sig"
         ),
-        invalid,
+        Invalid(SqlState::UndefinedFunction),
         "function {name}({types}) does not exist; cast the arguments",
     ),
     (
         r"\[return_type\] (?<name>\w+) not supported for (?<type>.*)",
-        invalid,
+        Invalid(SqlState::UndefinedFunction),
         "function {name}({type}) does not exist",
     ),
-    (r"Substring without for/from", invalid, "substring needs a position or a pattern"),
+    (
+        r"Substring without for/from",
+        Invalid(SqlState::InvalidParameterValue),
+        "substring needs a position or a pattern",
+    ),
     (
         r"There is only support Literal types for field at idx",
-        unsupported,
+        Unsupported,
         "the offset, count or default of a window function must be a constant",
     ),
-    (r"regex parse error:.*error: (?<reason>.*)", invalid, "invalid regular expression: {reason}"),
+    (
+        r"regex parse error:.*error: (?<reason>.*)",
+        Invalid(SqlState::InvalidRegex),
+        "invalid regular expression: {reason}",
+    ),
 ];
 
 const OPERATORS: &[Rule] = &[
-    (r"ANY in LIKE expression", unsupported, "LIKE ANY is not supported; join the tests with OR"),
+    (r"ANY in LIKE expression", Unsupported, "LIKE ANY is not supported; join the tests with OR"),
     (
         r"Cannot infer common argument type for logical boolean operation (?<operation>.*)",
-        invalid,
+        Invalid(SqlState::DatatypeMismatch),
         "the arguments of AND and OR must be of type BOOLEAN: {operation}",
     ),
     (
@@ -102,12 +106,12 @@ const OPERATORS: &[Rule] = &[
             r"(?:Cannot infer common \w+ type for|Cannot get result type for) [\w",
             r" ]*?operation (?<operation>.*?)(?:: [A-Z][a-z]+ [a-z].*)?$"
         ),
-        invalid,
+        Invalid(SqlState::UndefinedOperator),
         "operator does not exist: {operation}",
     ),
     (
         r"Cannot coerce arithmetic expression (?<operation>.*) to valid types",
-        invalid,
+        Invalid(SqlState::UndefinedOperator),
         "operator does not exist: {operation}",
     ),
     (
@@ -115,86 +119,86 @@ const OPERATORS: &[Rule] = &[
             r"There isn't a common type to coerce (?<left>.*) and (?<right>.*) in",
             r" (?<op>\w+) expression"
         ),
-        invalid,
+        Invalid(SqlState::UndefinedOperator),
         "operator does not exist: {left} {op} {right}",
     ),
     (
         r"Failed to coerce types (?<left>.*) and (?<right>.*) in BETWEEN",
-        invalid,
+        Invalid(SqlState::UndefinedOperator),
         "operator does not exist: {left} BETWEEN {right}",
     ),
     (
         r"Can not find compatible types to compare (?<left>.*) with \[(?<right>.*)\]",
-        invalid,
+        Invalid(SqlState::UndefinedOperator),
         "operator does not exist: {left} IN ({right})",
     ),
     (
         r"expr type (?<left>.*) can't cast to (?<right>.*) in InSubquery",
-        invalid,
+        Invalid(SqlState::UndefinedOperator),
         "operator does not exist: {left} IN ({right})",
     ),
     (
         r"Failed to coerce \w+ \((?<left>.*)\) and \w+ \((?<right>.*)\) to common types in CASE",
-        invalid,
+        Invalid(SqlState::DatatypeMismatch),
         "CASE types {left} and {right} cannot be matched",
     ),
     (
         r"Unary operator 'NOT' requires a boolean expression, got (?<type>.*)",
-        invalid,
+        Invalid(SqlState::DatatypeMismatch),
         "the argument of NOT must be of type BOOLEAN, not {type}",
     ),
     (
         r#"Unsupported binary operator: Custom\("(?<value>.*)"\)"#,
-        unsupported,
+        Unsupported,
         "operator \"{value}\" is not supported",
     ),
     (
         r"Unsupported binary operator: Overlaps",
-        unsupported,
+        Unsupported,
         "OVERLAPS is not supported; compare the starts and ends",
     ),
     (
         r"Binary operator '\w+' is not supported in the physical expr",
-        unsupported,
+        Unsupported,
         "this operator is not supported for operands of these types",
     ),
     (
         r"Unsupported SQL unary operator",
-        unsupported,
+        Unsupported,
         "this prefix operator is not supported; use a function such as abs, sqrt or cbrt",
     ),
     (
         r"Dot access not supported for non-string expr",
-        unsupported,
+        Unsupported,
         "a field cannot be selected with a dot here; write value['field']",
     ),
     (
         r"Cannot access field at argument \d+: type (?<type>.*) is not Struct",
-        invalid,
+        Invalid(SqlState::InvalidParameterValue),
         "type {type} has no fields",
     ),
 ];
 
 const VALUES: &[Rule] = &[
-    (r"Divide by zero", invalid, "division by zero"),
+    (r"Divide by zero", Invalid(SqlState::DivisionByZero), "division by zero"),
     (
         r"Cannot cast string '(?<value>\s*[+-]?[0-9]+\s*)' to value of (?<type>U?Int\d+) type$",
-        invalid,
+        Invalid(SqlState::NumericOutOfRange),
         "value \"{value}\" is out of range for type {type}",
     ),
     (
         r"Cannot cast string '(?<value>.*)' to value of Decimal\d+\(\d+, \d+\) type$",
-        invalid,
+        Invalid(SqlState::InvalidText),
         "cannot cast string '{value}' to NUMERIC",
     ),
     (
         r"Cannot cast (?:string|value) '(?<value>.*)' to value of (?<type>.*) type$",
-        invalid,
+        Invalid(SqlState::InvalidText),
         "cannot cast string '{value}' to {type}",
     ),
     (
         r"Can't cast value (?<value>\S+) to type (?<type>.*)",
-        invalid,
+        Invalid(SqlState::NumericOutOfRange),
         "{value} is out of range for type {type}",
     ),
     (
@@ -202,17 +206,17 @@ const VALUES: &[Rule] = &[
             r"(?<value>\S+) is too (?:large|small) to store in a Decimal\d+ of precision",
             r" (?<digits>\d+)"
         ),
-        invalid,
+        Invalid(SqlState::NumericOutOfRange),
         "numeric field overflow: {value} has more than {digits} digits",
     ),
     (
         r"Error parsing timestamp from '(?<value>.*)': ",
-        invalid,
+        Invalid(SqlState::InvalidDatetimeFormat),
         "invalid input syntax for type timestamp: \"{value}\"",
     ),
     (
         r"Cannot automatically convert (?<from>.*) to (?<to>.*)",
-        invalid,
+        Invalid(SqlState::DatatypeMismatch),
         "an expression must be of type {to}, not {from}",
     ),
     (
@@ -220,17 +224,17 @@ const VALUES: &[Rule] = &[
             r"Types don't match and no valid cast exists, received data of type (?<from>.*)",
             r" for field of type (?<to>.*)"
         ),
-        invalid,
+        Invalid(SqlState::DatatypeMismatch),
         "a value must be of type {to}, not {from}",
     ),
     (
         r"Unsupported Value '\w*ByteString",
-        unsupported,
+        Unsupported,
         "bit strings are not supported; use an integer or BYTEA",
     ),
     (
         r"Invalid HexStringLiteral '(?<value>.*)'",
-        invalid,
+        Invalid(SqlState::InvalidText),
         "invalid input syntax for type bytea: \"{value}\"",
     ),
 ];
@@ -241,18 +245,18 @@ const CLAUSES: &[Rule] = &[
             r#"Column in (?<clause>[A-Z ]+) must be in GROUP BY.*?, column "(?<value>.*?)""#,
             r#" must appear"#
         ),
-        invalid,
+        Invalid(SqlState::GroupingError),
         "column \"{value}\" in {clause} must appear in the GROUP BY clause or be used \
          in an aggregate function",
     ),
     (
         r"Cannot create filter with non-boolean predicate '.*' returning (?<type>.*)",
-        invalid,
+        Invalid(SqlState::DatatypeMismatch),
         "a condition must be of type BOOLEAN, not {type}",
     ),
     (
         r"Join condition must be boolean type, but got (?<type>.*)",
-        invalid,
+        Invalid(SqlState::DatatypeMismatch),
         "a join condition must be of type BOOLEAN, not {type}",
     ),
     (
@@ -260,38 +264,42 @@ const CLAUSES: &[Rule] = &[
             r"Incompatible inputs for Union: Previous inputs were of type (?<left>.*), but",
             r" got incompatible type (?<right>.*) on column"
         ),
-        invalid,
+        Invalid(SqlState::DatatypeMismatch),
         "UNION types {left} and {right} cannot be matched",
     ),
     (
         r"Inconsistent data type across values list .* Was (?<left>.*) but found (?<right>.*)",
-        invalid,
+        Invalid(SqlState::DatatypeMismatch),
         "VALUES types {left} and {right} cannot be matched",
     ),
-    (r"Too many columns! The subquery", invalid, "a subquery must return only one column"),
+    (
+        r"Too many columns! The subquery",
+        Invalid(SqlState::InvalidParameterValue),
+        "a subquery must return only one column",
+    ),
     (
         r"Projections require unique expression names",
-        invalid,
+        Invalid(SqlState::InvalidParameterValue),
         "two columns of a select list have the same name; rename one with AS",
     ),
     (
         r"Aggregate function calls cannot be nested",
-        invalid,
+        Invalid(SqlState::GroupingError),
         "aggregate function calls cannot be nested; compute the inner one in a subquery",
     ),
     (
         r"Physical plan does not support logical expression WindowFunction",
-        invalid,
+        Invalid(SqlState::WindowingError),
         "window functions are not allowed in this clause; compute them in a subquery",
     ),
     (
         r"Physical plan does not support logical expression AggregateFunction",
-        invalid,
+        Invalid(SqlState::GroupingError),
         "aggregate functions are not allowed in this clause; compute them in a subquery",
     ),
     (
         r"Physical plan does not support logical expression Wildcard",
-        invalid,
+        Invalid(SqlState::InvalidParameterValue),
         "* is not allowed as an argument here",
     ),
     (
@@ -299,12 +307,12 @@ const CLAUSES: &[Rule] = &[
             r"Physical plan does not support logical expression",
             r" (?:Exists|InSubquery|ScalarSubquery|SetComp)"
         ),
-        unsupported,
+        Unsupported,
         "a subquery is not supported in this position; write it as a join",
     ),
     (
         r"Unsupported ast node in sqltorel: (?<name>\w+)",
-        unsupported,
+        Unsupported,
         "expressions of the kind \"{name}\" are not supported",
     ),
 ];
@@ -319,7 +327,7 @@ static RULES: LazyLock<Vec<(Regex, &Rule)>> = LazyLock::new(|| {
 
 /// Returns our error for a library's message without its prefixes, if the message is a known one.
 pub(super) fn reword(message: &str) -> Option<SqlError> {
-    let (groups, (_, error, template)) =
+    let (groups, (_, class, template)) =
         RULES.iter().find_map(|(pattern, rule)| Some((pattern.captures(message)?, rule)))?;
     let mut reason = String::new();
     for part in template.split_inclusive('}') {
@@ -333,5 +341,9 @@ pub(super) fn reword(message: &str) -> Option<SqlError> {
             None => {}
         }
     }
-    Some(error(reason))
+    Some(match class {
+        Invalid(state) => SqlError::InvalidArgument { reason }.with_state(*state),
+        UnknownFunction => SqlError::NotFound { reason }.with_state(SqlState::UndefinedFunction),
+        Unsupported => SqlError::Unsupported { reason },
+    })
 }

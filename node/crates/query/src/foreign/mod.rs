@@ -85,7 +85,7 @@ pub(crate) fn scan_schema(columns: &[Column]) -> Result<SchemaRef, SqlError> {
 }
 
 fn stream_schema(columns: &[Column]) -> Result<StreamSchema, SqlError> {
-    StreamSchema::new(columns.to_vec()).map_err(|error| SqlError::invalid(error.to_string()))
+    StreamSchema::new(columns.to_vec()).map_err(SqlError::from)
 }
 
 /// Carries an error through DataFusion.
@@ -96,7 +96,7 @@ fn external(error: impl Into<SqlError>) -> DataFusionError {
 impl From<ConnectorError> for SqlError {
     fn from(error: ConnectorError) -> SqlError {
         match error {
-            ConnectorError::Invalid(reason) => SqlError::InvalidArgument { reason },
+            ConnectorError::Invalid(reason) => SqlError::InvalidArgument { reason }.classified(),
             ConnectorError::Denied(reason) => SqlError::Denied { reason },
             ConnectorError::NotFound(reason) => SqlError::NotFound { reason },
             ConnectorError::Exists(reason) => SqlError::AlreadyExists { reason },

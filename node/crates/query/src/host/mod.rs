@@ -23,7 +23,7 @@ use alluvium_core::meta::{ForeignRefusal, SchemaRefusal};
 use alluvium_core::stream::Frontier;
 
 use self::roles::RoleHost;
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 pub use self::catalog::CatalogHost;
 pub use self::consumers::{ConsumerHost, ConsumerRow};
@@ -186,15 +186,19 @@ impl From<HostError> for SqlError {
             HostError::UnknownStream { .. }
             | HostError::StreamChanged { .. }
             | HostError::UnknownView { .. }
-            | HostError::Schema(SchemaRefusal::Unknown { .. })
             | HostError::Foreign(ForeignRefusal::Unknown(_))
             | HostError::UnknownQuery { .. } => SqlError::NotFound { reason },
             HostError::StreamExists { .. }
             | HostError::NameTaken { .. }
-            | HostError::Foreign(ForeignRefusal::Exists(_))
-            | HostError::Schema(SchemaRefusal::Exists { .. }) => SqlError::AlreadyExists { reason },
-            HostError::Invalid { .. }
-            | HostError::HasDependants { .. }
+            | HostError::Foreign(ForeignRefusal::Exists(_)) => SqlError::AlreadyExists { reason },
+            HostError::Schema(SchemaRefusal::Unknown { .. }) => {
+                SqlError::NotFound { reason }.with_state(SqlState::UndefinedSchema)
+            }
+            HostError::Schema(SchemaRefusal::Exists { .. }) => {
+                SqlError::AlreadyExists { reason }.with_state(SqlState::DuplicateSchema)
+            }
+            HostError::Invalid { .. } => SqlError::InvalidArgument { reason }.classified(),
+            HostError::HasDependants { .. }
             | HostError::Foreign(ForeignRefusal::InUse(..) | ForeignRefusal::TooMany)
             | HostError::Schema(SchemaRefusal::NotEmpty { .. } | SchemaRefusal::TooMany { .. }) => {
                 SqlError::InvalidArgument { reason }

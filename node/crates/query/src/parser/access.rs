@@ -38,7 +38,7 @@ use super::foreign;
 use super::name::{simple_name, stream_name};
 use super::stream::{pairs, set_once};
 use super::words::{end, expect, identifier, is_word, list, words};
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 use crate::parser::tag::CommandTag;
 
 /// Maximum length of a password, because key derivation reads all of it.
@@ -252,7 +252,8 @@ fn quota_changes(parser: &mut Parser) -> Result<QuotaChanges, SqlError> {
             let known = known.join(", ");
             return Err(SqlError::invalid(format!(
                 "\"{name}\" is not a quota{hint}; quotas are {known}"
-            )));
+            ))
+            .with_state(SqlState::InvalidText));
         };
         let most = if value == "none" { None } else { Some(most(quota, &value)?) };
         if changes.insert(quota, most).is_some() {

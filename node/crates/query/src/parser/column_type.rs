@@ -10,7 +10,7 @@ use datafusion::sql::sqlparser::tokenizer::Token;
 
 use super::stream::nullable;
 use super::words::{identifier, words};
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 /// Maximum nesting depth of types.
 const NESTING_MAX: u32 = 16;
@@ -134,7 +134,8 @@ impl Types {
                     "\"{}\" is not a type{hint}; types are those of PostgreSQL: {}",
                     word.value,
                     NAMES.join(", ")
-                )));
+                ))
+                .with_state(SqlState::InvalidText));
             }
         };
         Ok(column_type)

@@ -28,7 +28,7 @@ use super::columns::column_list;
 use super::name::{simple_name, stream_name};
 use super::words::{end, expect, identifier, is_word, list, names, words};
 use super::{Read, parse_query};
-use crate::error::SqlError;
+use crate::error::{ErrorKind, SqlError};
 
 /// A statement about foreign data.
 #[derive(Debug)]
@@ -180,7 +180,7 @@ pub(super) fn parse(tokens: Vec<TokenWithSpan>) -> Result<ForeignStatement, SqlE
         statement(parser).and_then(|it| end(parser, "the end of the statement").map(|()| it));
     match parsed {
         // The parser's own message would quote the value.
-        Err(SqlError::Syntax { .. }) if names_secret => Err(SqlError::syntax(
+        Err(error) if error.kind() == ErrorKind::Syntax && names_secret => Err(SqlError::syntax(
             "write CREATE SECRET name AS 'value', ALTER SECRET name AS 'value' or DROP SECRET name",
         )),
         parsed => parsed,

@@ -11,7 +11,7 @@ use datafusion::sql::sqlparser::ast::{Expr, Ident, SelectItem, SetExpr, Statemen
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 /// Maximum number of parameters, which is the limit of the PostgreSQL protocol.
 pub const PARAMETERS_MAX: usize = 65_535;
@@ -212,7 +212,8 @@ pub(crate) fn without_exponent(text: &str) -> Result<String, SqlError> {
     }
     let shift = usize::from(exponent.unsigned_abs());
     if 38 < shift {
-        return Err(SqlError::invalid(format!("{text} is out of range: NUMERIC has 38 digits")));
+        return Err(SqlError::invalid(format!("{text} is out of range: NUMERIC has 38 digits"))
+            .with_state(SqlState::NumericOutOfRange));
     }
     let padded = format!("{0}{digits}{0}", "0".repeat(shift));
     let point = if exponent < 0 { whole.len() } else { whole.len() + 2 * shift };

@@ -27,7 +27,7 @@ use super::input_options::{INPUT_OPTIONS, input_policy, whole};
 use super::name::{name_parts, stream_name, written_name};
 use super::words::{end, identifier, is_word, names, words};
 use super::{Read, Statement};
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 use crate::parser::tag::CommandTag;
 
 /// Maximum replication factor. A higher value is almost certainly a mistake.
@@ -78,6 +78,7 @@ impl From<ParserError> for SqlError {
         SqlError::syntax(
             text.strip_prefix("sql parser error: ").unwrap_or(&text).to_lowercase_first(),
         )
+        .classified()
     }
 }
 
@@ -183,7 +184,7 @@ impl StreamClauses {
         let mut definition = StreamDefinition {
             name: self.name,
             partition_by: Vec::new(),
-            schema: schema.map_err(|error| SqlError::invalid(error.to_string()))?,
+            schema: schema?,
             event_time: None,
             partitions: 1,
             retention: None,
@@ -345,7 +346,7 @@ pub(crate) fn index(schema: &StreamSchema, column: &str) -> Result<usize, SqlErr
     schema.own_columns().iter().position(|known| known.name == column).ok_or_else(|| {
         let hint =
             suggest::hint(column, schema.own_columns().iter().map(|known| known.name.as_str()));
-        SqlError::NotFound { reason: format!("column \"{column}\" does not exist{hint}") }
+        SqlError::unknown_column(format!("column \"{column}\" does not exist{hint}"))
     })
 }
 
@@ -399,7 +400,8 @@ pub(crate) fn set_option(
             return Err(SqlError::invalid(format!(
                 "\"{key}\" is not an option of a stream{hint}; options are {}",
                 known.join(", ")
-            )));
+            ))
+            .with_state(SqlState::InvalidText));
         }
     }
     Ok(())
@@ -409,7 +411,7 @@ fn set_history(schema: &mut StreamSchema, value: &str) -> Result<(), SqlError> {
     let endless = || SqlError::invalid("history must have an end, such as '30 days'");
     let history = parse_length("history", value)?.ok_or_else(endless)?;
     let table = schema.table().map(|table| TableOptions { history, ..table.clone() });
-    *schema = schema.clone().with_table(table).map_err(|it| SqlError::invalid(it.to_string()))?;
+    *schema = schema.clone().with_table(table)?;
     Ok(())
 }
 

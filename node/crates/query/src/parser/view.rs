@@ -28,7 +28,7 @@ use super::catalog::without_data;
 use super::name::stream_name;
 use super::stream::{pairs, parse_length, set_once};
 use super::words::{end, is_word, names, words};
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 use crate::host::ViewChange;
 use crate::settings::UTC;
 
@@ -350,7 +350,8 @@ fn options(given: Vec<(String, String)>) -> Result<ViewOptions, SqlError> {
                 return Err(SqlError::invalid(format!(
                     "\"{key}\" is not an option of a view{hint}; options are {}",
                     OPTIONS.join(", ")
-                )));
+                ))
+                .with_state(SqlState::InvalidText));
             }
         }
         seen.push(key);

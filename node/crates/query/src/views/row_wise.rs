@@ -67,7 +67,8 @@ impl RowWise {
 
     /// Computes the view's rows for these groups. Groups that fail the filter produce no row.
     pub(crate) fn run(&self, groups: &RecordBatch) -> Result<RecordBatch, SqlError> {
-        let failed = |error: &dyn std::fmt::Display| SqlError::invalid(error.to_string());
+        let failed =
+            |error: &dyn std::fmt::Display| SqlError::invalid(error.to_string()).classified();
         let mut kept = groups.clone();
         if let Some(filter) = &self.filter {
             let mask = filter.evaluate(groups).map_err(|error| failed(&error))?;

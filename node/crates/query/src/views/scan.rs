@@ -59,7 +59,8 @@ pub(crate) fn shared(
 ) -> Result<Arc<dyn ExecutionPlan>> {
     let schema = Arc::clone(schema);
     if groups.parts() == 1 {
-        let rows = groups.all().map_err(|error| SqlError::invalid(error.to_string()))?;
+        let rows =
+            groups.all().map_err(|error| SqlError::invalid(error.to_string()).classified())?;
         let source = MemorySourceConfig::try_new(&[rows], schema, projection.cloned())?;
         return Ok(DataSourceExec::from_data_source(
             source.with_show_sizes(false).with_limit(limit),
@@ -81,7 +82,8 @@ impl PartitionStream for Parts {
             async move {
                 let merge = move || groups.part(part);
                 let rows = if part == 0 { merge() } else { blocking(merge).await? };
-                let rows = rows.map_err(|error| SqlError::invalid(error.to_string()))?;
+                let rows =
+                    rows.map_err(|error| SqlError::invalid(error.to_string()).classified())?;
                 Ok::<_, DataFusionError>(stream::iter(rows).map(Ok))
             }
         });

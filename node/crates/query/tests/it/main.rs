@@ -15,6 +15,7 @@ mod distributed;
 mod distributed_joins;
 mod dropped_streams;
 mod eager_aggregation;
+mod error_codes;
 mod errors;
 mod files;
 mod fingerprints;

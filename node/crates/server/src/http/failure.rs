@@ -69,7 +69,7 @@ impl Failure {
             StatementError::Cancelled => StatusCode::CONFLICT,
         };
         let message = error.to_string();
-        let place = sqlstate::error_position(sql, &message);
+        let place = sqlstate::error_position(sql, error);
         let retry_after = match error {
             StatementError::Full | StatementError::OverQuota { .. } => Some(RETRY_AFTER),
             StatementError::Sql(SqlError::Unavailable { .. }) => Some(RETRY_AFTER),

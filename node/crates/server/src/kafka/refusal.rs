@@ -2,7 +2,7 @@
 
 use alluvium_core::consumer_group::GroupError;
 use alluvium_formats::rows::InvalidRows;
-use alluvium_query::SqlError;
+use alluvium_query::{ErrorKind, SqlError};
 use alluvium_runtime::error::AppendError;
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::protocol::StrBytes;
@@ -33,8 +33,8 @@ impl Refusal {
     /// Converts an error of the tables in which groups and their offsets are kept.
     pub fn of_coordinator(error: SqlError) -> Refusal {
         tracing::debug!(%error, "cannot reach the state of a consumer group");
-        match error {
-            SqlError::InvalidArgument { .. } => Refusal::new(Code::InvalidGroupId, error),
+        match error.kind() {
+            ErrorKind::InvalidArgument => Refusal::new(Code::InvalidGroupId, error),
             _ => Refusal::new(Code::CoordinatorNotAvailable, error),
         }
     }
@@ -79,12 +79,12 @@ impl From<AppendError> for Refusal {
 
 impl From<SqlError> for Refusal {
     fn from(error: SqlError) -> Refusal {
-        let code = match &error {
-            SqlError::Denied { .. } => Code::TopicAuthorizationFailed,
-            SqlError::NotFound { .. } => Code::UnknownTopicOrPartition,
-            SqlError::AlreadyExists { .. } => Code::TopicAlreadyExists,
-            SqlError::InvalidArgument { .. } | SqlError::Unsupported { .. } => Code::InvalidRequest,
-            SqlError::Syntax { .. } | SqlError::Internal { .. } => Code::UnknownServerError,
+        let code = match error.kind() {
+            ErrorKind::Denied => Code::TopicAuthorizationFailed,
+            ErrorKind::NotFound => Code::UnknownTopicOrPartition,
+            ErrorKind::AlreadyExists => Code::TopicAlreadyExists,
+            ErrorKind::InvalidArgument | ErrorKind::Unsupported => Code::InvalidRequest,
+            ErrorKind::Syntax | ErrorKind::Internal => Code::UnknownServerError,
             // A client that is told OFFSET_OUT_OF_RANGE gives up its position, so only Fetch itself
             // decides that.
             _ => Code::NotLeaderOrFollower,

@@ -224,12 +224,15 @@ pub(crate) fn failed(error: &SqlError) -> proto::ErrandFailure {
         code: i32::from(sql_status(error).code()),
         reason: error.to_string(),
         retry_after_ms: retry_after.map(|wait| u32::try_from(wait.as_millis()).unwrap_or(u32::MAX)),
+        sql_state: error.state().code().into(),
+        line: error.location().map_or(0, |location| location.line),
+        column: error.location().map_or(0, |location| location.column),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use alluvium_query::ErrorKind;
+    use alluvium_query::{ErrorKind, Location, SqlState};
     use alluvium_service::read::fragment::FragmentError;
     use alluvium_service::read::fragment::failure;
     use std::time::Duration;
@@ -261,6 +264,31 @@ mod tests {
             let error = SqlError::from(error);
             assert_eq!(error.kind(), ErrorKind::ResourceExhausted);
             assert_eq!(error.retry_after(), retry_after);
+        }
+    }
+
+    #[test]
+    fn the_code_and_location_reach_another_node_whatever_the_message() {
+        let location = Some(Location { line: 2, column: 7 });
+        for state in [SqlState::UniqueViolation, SqlState::InvalidParameterValue] {
+            let sent = SqlError::InvalidArgument { reason: "division by zero".into() };
+            let sent = sent.with_details(state, location);
+            let received = SqlError::from(failure("n2".into(), failed(&sent)));
+            assert_eq!(received.kind(), ErrorKind::InvalidArgument);
+            assert_eq!(received.state(), state);
+            assert_eq!(received.location(), location);
+        }
+    }
+
+    #[test]
+    fn a_failure_from_a_released_node_keeps_its_code() {
+        let fixtures: [(&[u8], &str); 2] = [
+            (b"\x08\x03\x12\x10division by zero", "22012"),
+            (b"\x08\x0d\x12\x19tiered storage has lost k", "XX001"),
+        ];
+        for (bytes, code) in fixtures {
+            let sent: proto::ErrandFailure = prost::Message::decode(bytes).unwrap();
+            assert_eq!(SqlError::from(failure("n2".into(), sent)).state().code(), code);
         }
     }
 

@@ -11,7 +11,7 @@ use alluvium_core::schema::{Column, InputPolicy, StreamSchema, UnknownFields};
 use alluvium_formats::rows::{self, BadRow, Intake, InvalidRows, Sifted};
 use alluvium_formats::sql::ddl;
 use alluvium_query::host::Freshness;
-use alluvium_query::{Engine, SqlError};
+use alluvium_query::{Engine, ErrorKind};
 use alluvium_runtime::error::AppendError;
 use alluvium_runtime::ingest::ClientRows;
 use alluvium_runtime::ingest::streams::ServedStream;
@@ -218,8 +218,10 @@ impl AppendService {
         let sql = format!("ALTER STREAM {} {actions}", ddl::table_name(&definition.name));
         match self.engine()?.run(&sql, Freshness::Linearizable).await {
             Ok(_) => Ok(self.caught_up(served).await),
-            Err(SqlError::InvalidArgument { reason } | SqlError::Unsupported { reason }) => {
-                Err(refusal(format!("cannot add columns for the unknown fields: {reason}")))
+            Err(error)
+                if matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::Unsupported) =>
+            {
+                Err(refusal(format!("cannot add columns for the unknown fields: {error}")))
             }
             Err(error) => {
                 tracing::debug!(%error, stream = definition.name, "cannot add columns");

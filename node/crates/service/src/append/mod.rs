@@ -435,7 +435,7 @@ pub fn sql_error(error: AppendError) -> SqlError {
     let reason = error.to_string();
     match error {
         AppendError::UnknownStream { .. } => SqlError::NotFound { reason },
-        AppendError::Invalid(_) => SqlError::InvalidArgument { reason },
+        AppendError::Invalid(_) => SqlError::InvalidArgument { reason }.classified(),
         AppendError::Denied { .. } => SqlError::Denied { reason },
         AppendError::Busy { .. } | AppendError::OverQuota { .. } | AppendError::DiskFull => {
             SqlError::ResourceExhausted { reason, retry_after: None }

@@ -6,8 +6,8 @@ use alluvium_base::trace::{self, TRACEPARENT};
 use alluvium_core::ids::{GroupId, NodeId, Offset};
 use alluvium_proto::peer::v1 as proto;
 use alluvium_proto::peer::v1::carry_out_response::Part;
-use alluvium_query::SqlError;
 use alluvium_query::host::FragmentOutput;
+use alluvium_query::{Location, SqlError, SqlState};
 use alluvium_runtime::peer::{PeerError, Peers, Route, convert, with_deadline};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -167,16 +167,26 @@ fn too_large() -> SqlError {
 /// Classifies a failure that another node reported. An invalid query, or one that exceeds its
 /// memory limit, would fail on every node and is not retried.
 pub fn failure(peer: String, failed: proto::ErrandFailure) -> FragmentError {
-    let proto::ErrandFailure { code, reason, retry_after_ms } = failed;
+    let proto::ErrandFailure { code, reason, retry_after_ms, sql_state, line, column } = failed;
     if let Some(wait_ms) = retry_after_ms {
         let retry_after = Duration::from_millis(wait_ms.into());
         return FragmentError::Busy { peer, reason, retry_after };
     }
-    FragmentError::Query(match Code::from_i32(code) {
+    let error = match Code::from_i32(code) {
         Code::InvalidArgument => SqlError::InvalidArgument { reason },
         Code::Unimplemented => SqlError::Unsupported { reason },
         Code::ResourceExhausted => SqlError::ResourceExhausted { reason, retry_after: None },
         Code::Internal => SqlError::Internal { reason },
         _ => return PeerError::Unreachable { peer, reason }.into(),
+    };
+    let location = (line != 0).then_some(Location { line, column });
+    FragmentError::Query(match SqlState::from_code(&sql_state) {
+        // The client's statement has been parsed on this node, so its syntax is not at fault.
+        Some(SqlState::SyntaxError) => {
+            error.with_details(SqlState::InvalidParameterValue, location)
+        }
+        Some(state) => error.with_details(state, location),
+        // The node runs another release, which sends no code or one that is unknown here.
+        None => error.classified(),
     })
 }

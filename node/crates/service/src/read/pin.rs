@@ -8,11 +8,11 @@ use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::layout::{Layout, LayoutError};
 use alluvium_formats::rows;
-use alluvium_query::SqlError;
 use alluvium_query::host::streams::{ReadRange, SegmentSource};
 use alluvium_query::host::{
     ColumnStatistics, Freshness, HostError, PartitionPin, SegmentPin, TailPin,
 };
+use alluvium_query::{SqlError, SqlState};
 use alluvium_runtime::error::ReadError;
 use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_runtime::partition::{LAG_MAX, PartitionHandle};
@@ -348,7 +348,7 @@ impl SegmentSource for VerifiedSegment {
         let failed = |error: StoreError| {
             let reason = error.to_string();
             if matches!(error, StoreError::TierLost { .. }) {
-                return SqlError::Internal { reason };
+                return SqlError::Internal { reason }.with_state(SqlState::DataCorrupted);
             }
             SqlError::Unavailable { reason }
         };

@@ -282,8 +282,11 @@ impl Follower {
     fn matching(&self, rows: RecordBatch) -> Result<RecordBatch, SqlError> {
         let Some(condition) = &self.condition else { return Ok(rows) };
         let kept = mask(condition.as_ref(), &rows).and_then(|mask| keep(&rows, &mask));
-        kept.map_err(|error| SqlError::InvalidArgument {
-            reason: format!("the condition fails for an event after {}: {error}", self.reached),
+        kept.map_err(|error| {
+            SqlError::InvalidArgument {
+                reason: format!("the condition fails for an event after {}: {error}", self.reached),
+            }
+            .classified()
         })
     }
 

@@ -19,7 +19,7 @@ use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Cast, Expr, LogicalPlan, lit};
 
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 /// A function that reads the bytes for which a text stands.
 pub(crate) type Reader = fn(&str) -> Result<Vec<u8>, SqlError>;
@@ -137,10 +137,9 @@ pub(crate) fn parse_hex(text: &str) -> Option<Vec<u8>> {
 fn parse(text: &str) -> Result<Vec<u8>, SqlError> {
     let bytes = if text.starts_with("\\x") { parse_hex(text) } else { parse_escapes(text) };
     bytes.ok_or_else(|| {
-        SqlError::invalid(
-            "invalid input syntax for type bytea: write \\x and pairs of hex digits, or double each \
-             backslash",
-        )
+        let reason = "invalid input syntax for type bytea: write \\x and pairs of hex digits, or \
+                      double each backslash";
+        SqlError::invalid(reason).with_state(SqlState::InvalidText)
     })
 }
 

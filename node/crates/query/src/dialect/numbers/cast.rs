@@ -23,7 +23,7 @@ use datafusion::logical_expr::{
 
 use super::decimal::{self, Range};
 use super::types::{Digits, is_number};
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 static CAST: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| CastAs::function(false));
 static TRY_CAST: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| CastAs::function(true));
@@ -129,13 +129,12 @@ fn to_decimals(
 
 fn malformed(text: &str) -> DataFusionError {
     let start: String = text.chars().take(60).collect();
-    let reason = match text.trim().parse::<f64>() {
-        Ok(number) if !number.is_finite() => {
-            format!("{start} is out of range for type numeric: use DOUBLE PRECISION")
-        }
-        Ok(_) | Err(_) => format!("invalid input syntax for type numeric: \"{start}\""),
-    };
-    SqlError::invalid(reason).into()
+    if text.trim().parse::<f64>().is_ok_and(|number| !number.is_finite()) {
+        let reason = format!("{start} is out of range for type numeric: use DOUBLE PRECISION");
+        return SqlError::invalid(reason).with_state(SqlState::NumericOutOfRange).into();
+    }
+    let reason = format!("invalid input syntax for type numeric: \"{start}\"");
+    SqlError::invalid(reason).with_state(SqlState::InvalidText).into()
 }
 
 fn to_reals(doubles: &ArrayRef, is_try: bool) -> Result<ArrayRef> {
@@ -145,7 +144,9 @@ fn to_reals(doubles: &ArrayRef, is_try: bool) -> Result<ArrayRef> {
             if real.is_finite() == double.is_finite() && (real == 0.0) == (double == 0.0) {
                 return Ok(real);
             }
-            Err(SqlError::invalid(format!("{double:e} is out of range for type real")).into())
+            Err(SqlError::invalid(format!("{double:e} is out of range for type real"))
+                .with_state(SqlState::NumericOutOfRange)
+                .into())
         })?;
     Ok(Arc::new(reals))
 }

@@ -7,7 +7,7 @@ use bigdecimal::{BigDecimal, RoundingMode, ToPrimitive, Zero};
 use datafusion::common::{DataFusionError, ScalarValue};
 
 use super::types::{DIGITS_MAX, Digits};
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 /// Maximum length of a number in text. The time to read one grows with the square of its length.
 const TEXT_BYTES_MAX: usize = 2_000;
@@ -69,7 +69,7 @@ impl Range {
              point; cast to a type with more, or to DOUBLE PRECISION",
             whole + places
         );
-        SqlError::invalid(reason).into()
+        SqlError::invalid(reason).with_state(SqlState::NumericOutOfRange).into()
     }
 }
 

@@ -12,7 +12,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
 };
 
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 /// The functions that have no finite result for some arguments.
 const PARTIAL: [&str; 12] =
@@ -56,7 +56,9 @@ impl Checked {
         }
         let args: Vec<String> = args.iter().map(|arg| format!("{arg:?}")).collect();
         let call = format!("{}({})", self.plain.name(), args.join(", "));
-        Err(SqlError::invalid(format!("input is out of range: {call} has no finite value")).into())
+        Err(SqlError::invalid(format!("input is out of range: {call} has no finite value"))
+            .with_state(SqlState::NumericOutOfRange)
+            .into())
     }
 }
 

@@ -16,7 +16,7 @@ use datafusion::logical_expr::{ColumnarValue, Operator};
 use super::cast::convert;
 use super::decimal::{self, Range, power_of_ten};
 use super::types::Digits;
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 /// The reason why an operation has no result.
 #[derive(Clone, Copy)]
@@ -101,7 +101,7 @@ fn out_of_range(result: &DataType) -> DataFusionError {
         (_, Some(digits)) => return Range::of(digits).exceeded(),
         (_, None) => "value out of range: the floating-point result is too large or too small",
     };
-    SqlError::invalid(reason).into()
+    SqlError::invalid(reason).with_state(SqlState::NumericOutOfRange).into()
 }
 
 /// Applies a function to each pair of values. Failures count only in rows that are not null.

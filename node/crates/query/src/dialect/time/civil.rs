@@ -4,7 +4,7 @@ use alluvium_formats::calendar::{Date, MICROS_PER_DAY, MICROS_PER_SECOND};
 use alluvium_formats::zone::Zone;
 use arrow::datatypes::IntervalMonthDayNano;
 
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 pub(super) use alluvium_formats::calendar::{MONTHS, WEEKDAYS};
 
@@ -24,7 +24,7 @@ const YEAR_MAX: i64 = 262_000;
 
 /// Returns the error for a value that its type cannot hold.
 pub(super) fn out_of_range(what: &str) -> SqlError {
-    SqlError::invalid(format!("{what} out of range"))
+    SqlError::invalid(format!("{what} out of range")).with_state(SqlState::DatetimeOverflow)
 }
 
 /// Splits a timestamp into its day and the microseconds since midnight.

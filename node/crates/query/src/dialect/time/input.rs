@@ -12,7 +12,7 @@ use datafusion::common::ScalarValue;
 
 use super::civil::{self, MICROS_PER_HOUR};
 use super::types::Type;
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 /// Parses a date into days since 1970. A time and a zone are ignored.
 pub(super) fn date(text: &str) -> Result<i32, SqlError> {
@@ -68,6 +68,7 @@ fn invalid(target: Type, text: &str, example: &str) -> SqlError {
         "invalid input syntax for type {}: \"{text}\"; write a valid value such as '{example}'",
         target.name()
     ))
+    .with_state(SqlState::InvalidDatetimeFormat)
 }
 
 /// The checked fields of a text.

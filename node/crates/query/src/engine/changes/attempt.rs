@@ -22,7 +22,7 @@ use crate::catalog::Tables;
 use crate::engine::insert::Target;
 use crate::engine::stored::Found;
 use crate::engine::{EngineInner, in_memory};
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 use crate::host::{Freshness, HostError};
 
 /// The memory of a row during a statement, as a multiple of its size, and beyond that.
@@ -181,10 +181,11 @@ impl<'a> Attempts<'a> {
             (None, _) | (_, Existing::Keep) => Ok(filter_record_batch(rows, &is_first)?),
             (Some(row), Existing::Fail) => Err(duplicate(&self.change.table, &keys, row)),
             (Some(row), Existing::Replace(_)) => Err(SqlError::invalid(format!(
-                "ON CONFLICT DO UPDATE cannot affect a row a second time: more than one row has the \
-                 key {}",
+                "ON CONFLICT DO UPDATE cannot affect a row a second time: more than one row has \
+                 the key {}",
                 key_text(&self.change.table, &keys, row)
-            ))),
+            ))
+            .with_state(SqlState::CardinalityViolation)),
         }
     }
 
@@ -274,6 +275,7 @@ fn duplicate(table: &Stream, keys: &Keys, row: usize) -> SqlError {
         table.definition.name,
         key_text(table, keys, row)
     ))
+    .with_state(SqlState::UniqueViolation)
 }
 
 pub(super) fn too_large() -> SqlError {

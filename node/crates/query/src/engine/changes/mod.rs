@@ -30,7 +30,7 @@ use self::attempt::{Attempts, Prepared};
 use self::returning::Returning;
 use self::statements::{Change, Verb};
 use super::{EngineInner, QueryResult};
-use crate::error::SqlError;
+use crate::error::{ErrorKind, SqlError};
 
 /// The effect of a statement so far.
 #[derive(Default)]
@@ -78,12 +78,12 @@ impl EngineInner {
             let Some(returning) = returning else { return Ok(None) };
             Box::pin(self.returned(&change, returning, &memory, &done)).await.map(Some)
         };
-        let returned = outcome.await.map_err(|error| match error {
+        let returned = outcome.await.map_err(|error| match error.kind() {
             // These errors would make the engine run the whole statement again.
-            SqlError::NotFound { reason } | SqlError::Denied { reason } if done.count() != 0 => {
-                SqlError::Unavailable { reason }.after_rows(done.count())
+            ErrorKind::NotFound | ErrorKind::Denied if done.count() != 0 => {
+                SqlError::Unavailable { reason: error.to_string() }.after_rows(done.count())
             }
-            other => other.after_rows(done.count()),
+            _ => error.after_rows(done.count()),
         })?;
         let (count, as_of) =
             (done.count(), vec![(change.table.definition.name.clone(), done.frontier)]);

@@ -16,7 +16,7 @@ use alluvium_formats::names::column_name;
 use alluvium_formats::rows::DateOrder;
 
 use crate::engine::{EngineInner, QueryResult};
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 use crate::foreign::files::first_notices;
 use crate::host::HostError;
 use crate::parser::foreign::{Import, NewObject};
@@ -110,7 +110,7 @@ impl EngineInner {
         if let Some(option) = options.keys().next() {
             let reason =
                 format!("there is no option {option}; the options are schema_name and table_name");
-            return Err(SqlError::invalid(reason));
+            return Err(SqlError::invalid(reason).with_state(SqlState::InvalidText));
         }
         let columns = match columns {
             Some(columns) => columns,

@@ -25,6 +25,7 @@ use crate::engine::{Engine, EngineInner, Pinned, Planning, in_memory};
 use crate::error::SqlError;
 use crate::foreign;
 use crate::host::Freshness;
+use crate::parser::tag::CommandTag;
 use crate::scan::table::{HiddenColumns, visible};
 use crate::views::ViewCompiler;
 
@@ -180,7 +181,8 @@ impl RowFilter {
 
     async fn query(&self, rows: &RecordBatch) -> Result<BooleanArray, SqlError> {
         let (pinned, planning, plan) = self.plan(rows).await?;
-        let result = self.engine.execute(None, &pinned, &planning, &plan, "SELECT").await?;
+        let result =
+            self.engine.execute(None, &pinned, &planning, &plan, CommandTag::Select).await?;
         Ok(verdicts_of(&result.collect().await?, rows.num_rows()))
     }
 

@@ -25,6 +25,7 @@ use crate::engine::plan_cache::CatalogVersion;
 use crate::engine::{Pinned, Planning};
 use crate::error::SqlError;
 use crate::host::Freshness;
+use crate::parser::tag::CommandTag;
 use crate::scan::table::HiddenColumns;
 
 /// The most that a subscription keeps of one subquery: some hundred thousand memberships.
@@ -157,7 +158,7 @@ impl SubquerySnapshot {
         let plan = subqueries::bind(self.remainder.clone(), &tested, &self.inputs)?;
         let pinned = engine.listed();
         let planning = engine.state(&pinned, HiddenColumns::Excluded, &[], Tables::new()).await?;
-        let result = engine.execute(None, &pinned, &planning, &plan, "SELECT").await?;
+        let result = engine.execute(None, &pinned, &planning, &plan, CommandTag::Select).await?;
         Ok(verdicts_of(&result.collect().await?, rows.num_rows()))
     }
 
@@ -197,7 +198,8 @@ async fn read_input(
     input: &LogicalPlan,
 ) -> Result<RecordBatch, SqlError> {
     let schema = subqueries::input_schema(input);
-    let mut result = filter.engine.execute(None, pinned, planning, input, "SELECT").await?;
+    let mut result =
+        filter.engine.execute(None, pinned, planning, input, CommandTag::Select).await?;
     let mut batches = Vec::new();
     let mut byte_count = 0;
     while let Some(batch) = result.batches.try_next().await? {

@@ -131,11 +131,12 @@ impl Builder<'_> {
 
     fn constant(&mut self, plan: &LogicalPlan, rows: &[Vec<Expr>]) -> Result<Edge, SqlError> {
         let (schema, nothing) = (nullable(plan.schema().fields()), DFSchema::empty());
-        let broken = |error: arrow::error::ArrowError| SqlError::invalid(error.to_string());
+        let broken =
+            |error: arrow::error::ArrowError| SqlError::invalid(error.to_string()).classified();
         let one_row = conform(nothing.inner(), Vec::new(), 1).map_err(broken)?;
         let mut value = |expr: &Expr| -> Result<ArrayRef, SqlError> {
             let value = self.compile(expr, &nothing)?.evaluate(&one_row);
-            value.map_err(|error| SqlError::invalid(error.0))
+            value.map_err(|error| SqlError::invalid(error.0).classified())
         };
         let mut batches: Vec<RecordBatch> = Vec::with_capacity(rows.len());
         for row in rows {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use alluvium_base::trace;
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::stream::Stream;
-use alluvium_query::{CopyBatch, CopyRows, SqlError};
+use alluvium_query::{CopyBatch, CopyRows, ErrorKind, SqlError};
 use alluvium_service::append::{Input, sql_error};
 use alluvium_service::client::Protocol;
 use alluvium_service::statement::StatementError;
@@ -21,7 +21,8 @@ impl Session {
         self.check_current_role().await?;
         let engine = self.node.statements.engine_for(&self.request(sql));
         let mut copy = engine.copy_in(sql);
-        if matches!(copy, Err(SqlError::NotFound { .. } | SqlError::Denied { .. })) {
+        let failure = copy.as_ref().err().map(SqlError::kind);
+        if matches!(failure, Some(ErrorKind::NotFound | ErrorKind::Denied)) {
             let caught_up = engine.host().catch_up().await.map_err(SqlError::from);
             copy = caught_up.and_then(|()| engine.copy_in(sql));
         }

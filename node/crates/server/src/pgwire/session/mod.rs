@@ -310,7 +310,7 @@ impl Session {
 /// Converts the error of the statement `sql` to an error response.
 fn fault(sql: &str, error: &StatementError) -> Fault {
     let message = error.to_string();
-    let place = sqlstate::error_position(sql, &message);
+    let place = sqlstate::error_position(sql, error);
     Fault { place, ..Fault::error(sqlstate::sql_state(error), message) }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use alluvium_formats::sql::subscribe::{self, Start};
 use alluvium_formats::wire;
-use alluvium_query::SqlError;
+use alluvium_query::{CommandTag, SqlError};
 use alluvium_service::client::ClientContext;
 use alluvium_service::node::Node;
 use alluvium_service::statement::{RunningStatement, StatementError};
@@ -17,9 +17,6 @@ use alluvium_service::view::{self, Begin, Subscribe, SubscriptionMessage, ViewAc
 use arrow::array::{RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use tokio::sync::mpsc;
-
-/// The command tag.
-pub(super) const TAG: &str = "SUBSCRIBE";
 
 const FRONTIER: &str = "_frontier";
 
@@ -90,7 +87,7 @@ async fn of_stream(
             () = forward => {}
         }
     });
-    Ok(RunningStatement { schema, as_of: Vec::new(), tag: TAG.into(), notices, batches })
+    Ok(RunningStatement { schema, as_of: Vec::new(), tag: CommandTag::Subscribe, notices, batches })
 }
 
 async fn of_view(
@@ -140,7 +137,7 @@ async fn of_view(
     Ok(RunningStatement {
         schema,
         as_of: Vec::new(),
-        tag: TAG.into(),
+        tag: CommandTag::Subscribe,
         notices: Vec::new(),
         batches,
     })
@@ -155,7 +152,7 @@ async fn next(messages: &mut Messages) -> Result<SubscriptionMessage, SqlError> 
             ViewAccessError::Host(error) => error.into(),
             ViewAccessError::Unknown { .. } => SqlError::NotFound { reason },
             ViewAccessError::NeedsSql { .. } => SqlError::Unsupported { reason },
-            _ => SqlError::InvalidArgument { reason },
+            _ => SqlError::InvalidArgument { reason }.classified(),
         }
     })
 }

@@ -8,7 +8,7 @@ use datafusion::common::{Result, internal_err};
 
 use crate::dialect::numbers::decimal::{self, Range};
 use crate::dialect::numbers::types::Digits;
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 /// The function and the types of one call.
 #[derive(Clone, Debug)]
@@ -46,7 +46,9 @@ impl Finish {
             let narrow = |total: i256| {
                 let narrow = total.to_i128().and_then(|total| i64::try_from(total).ok());
                 let reason = "bigint out of range in sum: cast its argument to NUMERIC";
-                narrow.ok_or_else(|| SqlError::invalid(reason))
+                narrow.ok_or_else(|| {
+                    SqlError::invalid(reason).with_state(SqlState::NumericOutOfRange)
+                })
             };
             let results = totals.map(|total| total.map(narrow).transpose());
             return Ok(Arc::new(results.collect::<Result<Int64Array, _>>()?));

@@ -19,7 +19,7 @@ use super::domain::{self, Bound, Domain};
 use super::matches::{self, Matches};
 use super::plans::{self, Outer, refusal};
 use super::references::has_subquery;
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 /// Joins a subquery to the outer rows and returns its value.
 pub(super) fn value(query: &LogicalPlan, outer: &mut Outer<'_>) -> Result<Expr> {
@@ -158,7 +158,9 @@ impl ScalarUDFImpl for OnlyRow {
         let counts = counts.cast_to(&DataType::Int64, None)?.into_array(args.number_rows)?;
         if arrow::compute::max(counts.as_primitive::<Int64Type>()) > Some(1) {
             let reason = "more than one row returned by a subquery used as an expression";
-            return Err(SqlError::invalid(reason).into());
+            return Err(SqlError::invalid(reason)
+                .with_state(SqlState::CardinalityViolation)
+                .into());
         }
         Ok(value)
     }

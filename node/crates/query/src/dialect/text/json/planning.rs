@@ -10,7 +10,7 @@ use super::value::Json;
 use super::{build, document, extract, order};
 use crate::dialect::text::function::{Definition, element_of};
 use crate::dialect::text::output;
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 /// Returns true if the expression is JSON rather than plain text.
 pub(in crate::dialect::text) fn is_json(expr: &Expr, schema: &DFSchema) -> bool {
@@ -230,7 +230,8 @@ pub(in crate::dialect::text) fn check_aggregate(
     if ["min", "max"].contains(&function) && args.iter().any(is_extracted) {
         return Err(SqlError::invalid(format!(
             "function {function}(JSON) does not exist; cast the value, as in (j->>'n')::numeric"
-        )));
+        ))
+        .with_state(SqlState::UndefinedFunction));
     }
     Ok(())
 }

@@ -4,9 +4,9 @@ use std::cmp::Ordering;
 use std::fmt;
 
 use bigdecimal::BigDecimal;
-use jiter::{Jiter, JiterError, Peek};
+use jiter::{Jiter, JiterError, JiterErrorType, JsonErrorType, Peek};
 
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 /// Maximum nesting depth, which is that of the parser when it skips a value.
 const DEPTH_MAX: usize = 200;
@@ -32,7 +32,12 @@ fn key_order(left: &str, right: &str) -> Ordering {
 /// Returns the error for text that is not JSON.
 pub(super) fn malformed(error: JiterError) -> SqlError {
     let JiterError { error_type, index } = error;
+    let state = match error_type {
+        JiterErrorType::JsonError(JsonErrorType::NumberOutOfRange) => SqlState::NumericOutOfRange,
+        _ => SqlState::InvalidText,
+    };
     SqlError::invalid(format!("invalid input syntax for type json: {error_type} at byte {index}"))
+        .with_state(state)
 }
 
 impl Json {
@@ -101,6 +106,7 @@ fn number(digits: &[u8]) -> Result<BigDecimal, SqlError> {
     };
     number.filter(is_small).ok_or_else(|| {
         SqlError::invalid(format!("a JSON number with over {DIGITS_MAX} digits is out of range"))
+            .with_state(SqlState::NumericOutOfRange)
     })
 }
 

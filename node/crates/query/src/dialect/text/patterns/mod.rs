@@ -14,7 +14,7 @@ use self::matcher::{Match, Matcher};
 use super::batch::{Kernel, Outcome, Row, Texts, bytes_of};
 use super::function::Kind::{Integer, Printable, Text, TextOrInteger};
 use super::function::{Definition, Kind};
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 /// A text and a pattern.
 const SEARCH: &[Kind] = &[Printable, Text];
@@ -125,6 +125,7 @@ fn between_positions(row: Row<'_>) -> Outcome<Cow<'_, str>> {
     let number = |index| match row.optional_text(index) {
         Some(text) => text.trim().parse().map(Some).map_err(|_| {
             SqlError::invalid(format!("invalid input syntax for type integer: \"{text}\""))
+                .with_state(SqlState::InvalidText)
         }),
         None => Ok(row.integer(index)),
     };

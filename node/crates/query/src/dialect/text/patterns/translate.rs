@@ -4,7 +4,7 @@
 //! the `regex` crates have, such as `\p{Greek}`, is copied too, and `\b` and `\B` stay word
 //! boundaries. Back references and lookaround are refused: without them, searches take linear time.
 
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 /// The options of a pattern, from the letters of a `flags` argument or a leading `(?…)`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -62,6 +62,7 @@ const ANY: &str = "(?s:.)";
 /// Returns the error for a malformed pattern.
 pub(super) fn invalid(reason: &str) -> SqlError {
     SqlError::invalid(format!("invalid regular expression: {reason}"))
+        .with_state(SqlState::InvalidRegex)
 }
 
 /// Translates a pattern under the options that the letters of `flags` name.

@@ -14,7 +14,7 @@ use crate::dialect::time::overload::{Function, Overload, Returns};
 use crate::dialect::time::types::Type::{
     self, Date, Double, Instant, Integer, Interval, Local, Time,
 };
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 /// Maximum size of the series of one batch.
 const SERIES_BYTES_MAX: usize = 64 << 20;
@@ -95,6 +95,7 @@ fn days(call: &Call) -> impl Fn(usize) -> Computed<i64> {
         let found = civil::day_of(year + i64::from(year < 0), month, day).filter(|_| year != 0);
         found.ok_or_else(|| {
             SqlError::invalid(format!("date field value out of range: {year}-{month:02}-{day:02}"))
+                .with_state(SqlState::DatetimeOverflow)
         })
     }
 }
@@ -108,6 +109,7 @@ fn times(call: &Call, first: usize) -> impl Fn(usize) -> Computed<i64> {
         let time = civil::time_of(hour, minute, (second * 1e6).round_ties_even() as i64);
         time.filter(|_| second.is_finite()).ok_or_else(|| {
             SqlError::invalid(format!("time field value out of range: {hour}:{minute:02}:{second}"))
+                .with_state(SqlState::DatetimeOverflow)
         })
     }
 }

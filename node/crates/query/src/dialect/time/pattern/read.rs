@@ -9,7 +9,7 @@ use alluvium_formats::zone::Zone;
 use super::template::{Field, Item, Number, Style};
 use crate::dialect::time::call::Computed;
 use crate::dialect::time::civil::{self, MONTHS, WEEKDAYS};
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 /// The fields that have been read.
 #[derive(Default)]
@@ -39,6 +39,7 @@ pub(super) fn read(items: &[Item], text: &str) -> Computed<(i64, Option<Zone>)> 
     fields.time().ok_or_else(|| {
         let text: String = text.chars().take(64).collect();
         SqlError::invalid(format!("date/time field value out of range: \"{text}\""))
+            .with_state(SqlState::DatetimeOverflow)
     })
 }
 

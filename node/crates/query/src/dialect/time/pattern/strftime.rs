@@ -9,7 +9,7 @@ use chrono::{DateTime, FixedOffset, NaiveTime, Utc};
 use super::value::Value;
 use crate::dialect::time::call::{Computed, zone_of};
 use crate::dialect::time::civil::{self, NANOS_PER_DAY};
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 /// Returns true if a pattern has a `%` directive.
 pub(in crate::dialect::time) fn is_pattern(text: &str) -> bool {
@@ -53,6 +53,7 @@ pub(super) fn write(pattern: &str, value: Value, text: &mut String) -> Computed<
             "the pattern \"{pattern}\" has a % directive that is unknown or does not apply to the \
              value: use a pattern such as 'YYYY-MM-DD HH24:MI:SS'"
         ))
+        .with_state(SqlState::InvalidText)
     })
 }
 
@@ -60,6 +61,7 @@ pub(super) fn write(pattern: &str, value: Value, text: &mut String) -> Computed<
 pub(super) fn read(pattern: &str, text: &str) -> Computed<(i64, Option<Zone>)> {
     let failed = |error: chrono::ParseError| {
         SqlError::invalid(format!("\"{text}\" does not match the pattern \"{pattern}\": {error}"))
+            .classified()
     };
     let mut parsed = Parsed::new();
     chrono::format::parse(&mut parsed, text, StrftimeItems::new(pattern)).map_err(failed)?;
