@@ -90,7 +90,7 @@ impl<'a> Attempts<'a> {
         let prepared = match (&change.proposed, &change.existing) {
             (Some((insert, names_hidden)), _) => self.insert(insert, *names_hidden).await?,
             (None, Existing::Replace(insert)) => {
-                let all = self.run((insert, true), Some(Tables::new())).await?;
+                let all = self.run(insert, true, Some(Tables::new())).await?;
                 // As in PostgreSQL, one of the partners that a join gives a row decides.
                 let is_first = firsts(&Keys::of(&change.table, &all.rows)?);
                 let distinct = all.filter(&is_first)?;
@@ -128,16 +128,19 @@ impl<'a> Attempts<'a> {
         names_hidden: bool,
     ) -> Result<Prepared, SqlError> {
         let Change { table, existing, .. } = self.change;
+        // The query runs only in the first attempt. Later ones reuse its rows.
         let all = match self.proposed.take() {
             Some(all) => all,
             None => {
-                let rows = self.run((insert, names_hidden), None).await?.rows;
+                let rows = self.run(insert, names_hidden, None).await?.rows;
                 self.check(RowCommand::Insert, &rows).await?;
                 self.distinct(&rows)?
             }
         };
         let proposed = filter_record_batch(&all, &self.is_left(&all)?)?;
         self.proposed = Some(proposed.clone());
+
+        // Look up the stored rows that have the proposed keys.
         let keys = Keys::of(table, &proposed)?;
         let stored = self.engine.rows_table(table)?;
         let Found { rows: found, frontiers, .. } = self
@@ -153,6 +156,8 @@ impl<'a> Attempts<'a> {
         let known = Keys::of(table, &found)?;
         let taken: HashSet<&[u8]> = known.iter().collect();
         let exists: BooleanArray = keys.iter().map(|key| Some(taken.contains(key))).collect();
+
+        // Rows with new keys are inserted. `ON CONFLICT` decides about the others.
         let mut rows = vec![filter_record_batch(&proposed, &not(&exists)?)?];
         match existing {
             _ if found.num_rows() == 0 => {}
@@ -165,7 +170,7 @@ impl<'a> Attempts<'a> {
                 let excluded = events::own(table, &filter_record_batch(&proposed, &exists)?)?;
                 let given =
                     [(EXISTING.into(), in_memory(found)?), (EXCLUDED.into(), in_memory(excluded)?)];
-                let updated = self.run((update, false), Some(given.into())).await?.rows;
+                let updated = self.run(update, false, Some(given.into())).await?.rows;
                 self.check(RowCommand::Update, &updated).await?;
                 rows.push(updated);
             }
@@ -177,7 +182,7 @@ impl<'a> Attempts<'a> {
     fn distinct(&self, rows: &RecordBatch) -> Result<RecordBatch, SqlError> {
         let keys = Keys::of(&self.change.table, rows)?;
         let is_first = firsts(&keys);
-        match (is_first.iter().position(|it| it == Some(false)), &self.change.existing) {
+        match (is_first.iter().position(|first| first == Some(false)), &self.change.existing) {
             (None, _) | (_, Existing::Keep) => Ok(filter_record_batch(rows, &is_first)?),
             (Some(row), Existing::Fail) => Err(duplicate(&self.change.table, &keys, row)),
             (Some(row), Existing::Replace(_)) => Err(SqlError::invalid(format!(
@@ -193,10 +198,12 @@ impl<'a> Attempts<'a> {
     /// replaces rows comes with the tables in memory that it reads; any other inserts new rows.
     async fn run(
         &mut self,
-        (insert, names_hidden): (&ast::Insert, bool),
+        insert: &ast::Insert,
+        names_hidden: bool,
         given: Option<Tables>,
     ) -> Result<Prepared, SqlError> {
         let Change { table, verb, .. } = self.change;
+        // Plan the query. Its rows end with the replaced version, if any, and the carried columns.
         let mut insert = insert.clone();
         let engine =
             self.engine.restrict_target(&table.definition.name, verb.command(), &mut insert)?;
@@ -209,6 +216,8 @@ impl<'a> Attempts<'a> {
         let mut source = engine
             .run_source(table, (insert, names_hidden), tables, &Freshness::Linearizable)
             .await?;
+
+        // Take those columns off each batch, and turn the rest into events.
         let mut batches = Vec::new();
         let mut carried = Vec::new();
         while let Some(mut rows) = source.batches.try_next().await? {
@@ -217,9 +226,10 @@ impl<'a> Attempts<'a> {
                 .try_grow(COPIES * own_bytes(&rows) + KEY_BYTES * count)
                 .map_err(|_| too_large())?;
             carried.push(self.carried.take_from(&mut rows)?);
-            let replaces = Some(match replaces {
-                true => rows.remove_column(rows.num_columns() - 1),
-                false => Arc::new(Int64Array::from_value(NO_ROW, count)),
+            let replaces = Some(if replaces {
+                rows.remove_column(rows.num_columns() - 1)
+            } else {
+                Arc::new(Int64Array::from_value(NO_ROW, count))
             });
             let rows = engine.sift(table, &defaulted, rows, false)?.batch;
             batches.push(events::marked(
@@ -228,6 +238,7 @@ impl<'a> Attempts<'a> {
                 Marks { replaces, ..Marks::default() },
             )?);
         }
+        // A later attempt would repeat the notices of the first.
         if self.left.is_none() {
             self.notices.append(&mut source.notices);
         }
@@ -243,7 +254,8 @@ impl EngineInner {
     /// rows again would otherwise lose the values of a new column.
     pub(in crate::engine) async fn check_present(&self, table: &Stream) -> Result<(), SqlError> {
         self.host.catch_up().await?;
-        let (name, schema) = (&table.definition.name, &table.definition.schema);
+        let name = &table.definition.name;
+        let schema = &table.definition.schema;
         let is_same = self.host.catalog().get(name).is_some_and(|present| {
             let now = &present.definition.schema;
             (present.id, now.columns(), now.stored_columns())

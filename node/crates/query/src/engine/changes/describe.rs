@@ -44,7 +44,8 @@ impl EngineInner {
         change: Change,
         types: &mut ParameterTypes,
     ) -> Result<Vec<LogicalPlan>, SqlError> {
-        let (table, mut plans) = (&change.table, Vec::new());
+        let table = &change.table;
+        let mut plans = Vec::new();
         if let Existing::Replace(insert) = &change.existing {
             read_assignments(table, insert, types);
             let mut insert = ast::Insert::clone(insert);
@@ -72,7 +73,8 @@ impl EngineInner {
 
 /// Gives a parameter that is assigned to a column the type of that column.
 fn read_assignments(table: &Stream, insert: &ast::Insert, types: &mut ParameterTypes) {
-    let Some(SetExpr::Select(select)) = insert.source.as_ref().map(|it| it.body.as_ref()) else {
+    let Some(SetExpr::Select(select)) = insert.source.as_ref().map(|query| query.body.as_ref())
+    else {
         return;
     };
     let schema = &table.definition.schema;

@@ -32,7 +32,8 @@ pub(in crate::engine) fn marked(
     rows: &[ArrayRef],
     marks: Marks,
 ) -> Result<RecordBatch, ArrowError> {
-    let (mut columns, count) = (rows[..event_columns(table).deleted].to_vec(), rows[0].len());
+    let count = rows[0].len();
+    let mut columns = rows[..event_columns(table).deleted].to_vec();
     columns.extend([
         Arc::new(BooleanArray::from(vec![marks.deletes.then_some(true); count])) as ArrayRef,
         marks.replaces.unwrap_or_else(|| new_null_array(&DataType::Int64, count)),

@@ -22,7 +22,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::events::Keys;
-use super::write::Part;
+use super::write::AppendedRows;
 use crate::engine::stored::Found;
 use crate::engine::{Engine, EngineInner};
 use crate::error::SqlError;
@@ -137,7 +137,7 @@ impl GuardAppends for EngineInner {
                 let left = filter_record_batch(&events, &is_left)?;
                 let again = self.check_table_events(table, &left, &[]).await?;
                 events = again.events;
-                applied = self.write_events(table, &events, (&again.read_at, &mut written)).await?;
+                applied = self.write_events(table, &events, &again.read_at, &mut written).await?;
             }
             Err(SqlError::InDoubt { reason: "other writers keep changing the same rows".into() })
         }
@@ -150,9 +150,10 @@ impl EngineInner {
     async fn outcomes(
         &self,
         table: &Arc<Stream>,
-        CheckedEvents { events, read_at, versions }: &CheckedEvents,
+        checked: &CheckedEvents,
         appended: &[(PartitionNumber, Range<Offset>)],
     ) -> Result<Vec<bool>, SqlError> {
+        let CheckedEvents { events, read_at, versions } = checked;
         let mut applied = vec![true; events.num_rows()];
         let partitions = partitions_of(&table.definition, events, 0);
         for (partition, range) in appended {
@@ -172,7 +173,7 @@ impl EngineInner {
                 }
                 continue;
             }
-            let part = Part { partition: *partition, rows: &rows, offsets: &offsets };
+            let part = AppendedRows { partition: *partition, rows: &rows, offsets: &offsets };
             for row in self.superseded_rows(table, events, part, read_at).await? {
                 applied[row] = false;
             }

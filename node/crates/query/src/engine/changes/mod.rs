@@ -34,7 +34,7 @@ use crate::error::{ErrorKind, SqlError};
 
 /// The effect of a statement so far.
 #[derive(Default)]
-struct Done {
+struct Progress {
     /// The rows that were changed, in the log schema.
     rows: Vec<RecordBatch>,
     /// The results of a row-wise `RETURNING` list for those rows.
@@ -42,7 +42,7 @@ struct Done {
     frontier: Frontier,
 }
 
-impl Done {
+impl Progress {
     fn count(&self) -> u64 {
         self.rows.iter().map(|rows| rows.num_rows() as u64).sum()
     }
@@ -72,21 +72,22 @@ impl EngineInner {
         let memory = MemoryConsumer::new("the changed rows").register(&self.runtime().memory_pool);
         let carried = returning.map(Returning::carried).unwrap_or_default();
         let mut attempts = Attempts::new(self, &change, &memory, carried);
-        let mut done = Done::default();
+        let mut progress = Progress::default();
         let outcome = async {
-            Box::pin(self.write_all(&change, returning, &memory, &mut attempts, &mut done)).await?;
+            Box::pin(self.write_all(&change, returning, &memory, &mut attempts, &mut progress))
+                .await?;
             let Some(returning) = returning else { return Ok(None) };
-            Box::pin(self.returned(&change, returning, &memory, &done)).await.map(Some)
+            Box::pin(self.returned(&change, returning, &memory, &progress)).await.map(Some)
         };
         let returned = outcome.await.map_err(|error| match error.kind() {
             // These errors would make the engine run the whole statement again.
-            ErrorKind::NotFound | ErrorKind::Denied if done.count() != 0 => {
-                SqlError::Unavailable { reason: error.to_string() }.after_rows(done.count())
+            ErrorKind::NotFound | ErrorKind::Denied if progress.count() != 0 => {
+                SqlError::Unavailable { reason: error.to_string() }.after_rows(progress.count())
             }
-            _ => error.after_rows(done.count()),
+            _ => error.after_rows(progress.count()),
         })?;
-        let (count, as_of) =
-            (done.count(), vec![(change.table.definition.name.clone(), done.frontier)]);
+        let count = progress.count();
+        let as_of = vec![(change.table.definition.name.clone(), progress.frontier)];
         let tag = change.verb.tag(count);
         let result = match returned {
             Some(rows) => QueryResult::of(rows, tag),
@@ -103,10 +104,12 @@ impl EngineInner {
         returning: Option<&Returning>,
         memory: &MemoryReservation,
         attempts: &mut Attempts<'_>,
-        done: &mut Done,
+        progress: &mut Progress,
     ) -> Result<(), SqlError> {
-        let (table, mut turn) = (&change.table, None);
+        let table = &change.table;
+        let mut retry_permit = None;
         loop {
+            // Compute the remaining rows from the current state of the table.
             let prepared = attempts.prepare().await?;
             // Every list runs before the write, which an error in it must prevent.
             let mut results = None;
@@ -114,26 +117,31 @@ impl EngineInner {
                 let all = Box::pin(self.evaluate_list(returning, &prepared, memory)).await?;
                 results = returning.is_row_wise.then_some(all);
             }
+
+            // Append one event for each row, conditional on the version that was read.
             let Prepared { rows, read_at, .. } = prepared;
             let events = match change.verb {
                 Verb::Delete => events::deleting(table, &rows)?,
                 Verb::Insert | Verb::Update => rows.clone(),
             };
-            let applied = self.write_events(table, &events, (&read_at, &mut done.frontier)).await?;
+            let applied =
+                self.write_events(table, &events, &read_at, &mut progress.frontier).await?;
             let applied = BooleanArray::from(applied);
-            done.rows.push(filter_record_batch(&rows, &applied)?);
+            progress.rows.push(filter_record_batch(&rows, &applied)?);
             if let Some(results) = results {
-                done.returned.push(returning::of_applied(results, &applied)?);
+                progress.returned.push(returning::of_applied(results, &applied)?);
             }
             if applied.false_count() == 0 {
                 return Ok(());
             }
+
+            // Another writer changed some rows first. Only those are computed again.
             attempts.keep_only(&filter_record_batch(&rows, &not(&applied)?)?)?;
-            if turn.is_none() {
+            if retry_permit.is_none() {
                 // Statements that all try again at once would mostly fail again.
                 let retries =
                     Arc::clone(&self.dataflows()?.copy(ViewId::of_table(table.id), 0).retries);
-                turn = Some(retries.lock_owned().await);
+                retry_permit = Some(retries.lock_owned().await);
             }
         }
     }
@@ -144,13 +152,13 @@ impl EngineInner {
         change: &Change,
         returning: &Returning,
         memory: &MemoryReservation,
-        done: &Done,
+        progress: &Progress,
     ) -> Result<RecordBatch, SqlError> {
-        if let Some(first) = done.returned.first() {
-            return Ok(concat_batches(first.schema_ref(), &done.returned)?);
+        if let Some(first) = progress.returned.first() {
+            return Ok(concat_batches(first.schema_ref(), &progress.returned)?);
         }
         // The list summarizes the rows, and only those that took effect may count.
-        let rows = concat_batches(&events::log_schema(&change.table), &done.rows)?;
+        let rows = concat_batches(&events::log_schema(&change.table), &progress.rows)?;
         self.evaluate_list(returning, &Prepared::plain(rows, Frontier::default())?, memory).await
     }
 }

@@ -121,7 +121,8 @@ impl EngineInner {
         mut insert: ast::Insert,
         names_hidden: bool,
     ) -> Result<Change, SqlError> {
-        let aliased = Aliased::new(&table, insert.table_alias.take().map(|it| it.alias).as_ref());
+        let aliased =
+            Aliased::new(&table, insert.table_alias.take().map(|named| named.alias).as_ref());
         let existing = match insert.on.take() {
             None => Existing::Fail,
             Some(OnInsert::OnConflict(conflict)) => {
@@ -246,10 +247,12 @@ impl<'a> Aliased<'a> {
         from: Vec<TableWithJoins>,
         selection: Option<Expr>,
     ) -> Result<Box<ast::Insert>, SqlError> {
-        let (mut assigned, mut names, mut items) =
-            (self.assigned(assignments)?, Vec::new(), Vec::new());
+        // Select the assigned or the present value of each column, and then the version.
+        let mut assigned = self.assigned(assignments)?;
+        let mut names = Vec::new();
+        let mut items = Vec::new();
         let is_generated =
-            |it: &Column| matches!(it.options.computed, Some(Computed::Generated(_)));
+            |column: &Column| matches!(column.options.computed, Some(Computed::Generated(_)));
         let stored = self.columns().iter().filter(|column| !is_generated(column));
         let stored = stored.map(|column| (column.name.as_str(), column.name.as_str()));
         let alias = quoted(&self.alias);
@@ -259,12 +262,17 @@ impl<'a> Aliased<'a> {
             items.push(SelectItem::ExprWithAlias { expr, alias: Ident::with_quote('"', name) });
             names.push(quoted(name));
         }
+
+        // Parse a template of the statement, and put the clauses into it.
         let table = ddl::table_name(&self.table.definition.name);
         let text = format!("INSERT INTO {table} ({}) SELECT 1", names.join(", "));
         if let ast::Statement::Insert(mut insert) = parser(&text)?.parse_statement()?
-            && let Some(SetExpr::Select(select)) = insert.source.as_mut().map(|it| it.body.as_mut())
+            && let Some(SetExpr::Select(select)) =
+                insert.source.as_mut().map(|query| query.body.as_mut())
         {
-            (select.projection, select.from, select.selection) = (items, from, selection);
+            select.projection = items;
+            select.from = from;
+            select.selection = selection;
             return Ok(Box::new(insert));
         }
         Err(SqlError::internal("an INSERT was parsed as something else"))

@@ -32,7 +32,7 @@ struct Event {
 }
 
 /// The rows of a batch of events that one partition has appended, and their offsets.
-pub(super) struct Part<'a> {
+pub(super) struct AppendedRows<'a> {
     pub partition: PartitionNumber,
     pub rows: &'a [u64],
     pub offsets: &'a [Offset],
@@ -45,13 +45,18 @@ impl EngineInner {
         &self,
         table: &Arc<Stream>,
         events: &RecordBatch,
-        (read_at, written): (&Frontier, &mut Frontier),
+        read_at: &Frontier,
+        written: &mut Frontier,
     ) -> Result<Vec<bool>, SqlError> {
         self.host.pace(&self.user(), own_bytes(events)).await;
+
+        // Group the events by partition.
         let mut rows: BTreeMap<PartitionNumber, Vec<u64>> = BTreeMap::new();
         for (row, partition) in (0..).zip(partitions_of(&table.definition, events, 0)) {
             rows.entry(partition).or_default().push(row);
         }
+
+        // Append to all partitions at once. Wait for each, so that an error can count the rows.
         let parts = rows.iter().map(|(partition, rows)| async {
             let mut offsets = Vec::new();
             let outcome = async {
@@ -67,12 +72,13 @@ impl EngineInner {
             .collect::<Result<(), _>>()
             .map_err(|error| error.after_rows(appended))?;
 
+        // Find the events that lost to another writer's.
         let mut applied = vec![true; events.num_rows()];
         for ((&partition, rows), offsets) in rows.iter().zip(offsets) {
             let start = read_at.0.get(&partition).copied().unwrap_or_default();
             let end = offsets.last().map_or(start, |last| last.advance(1));
             written.merge(&Frontier([(partition, end)].into()));
-            let part = Part { partition, rows, offsets: &offsets };
+            let part = AppendedRows { partition, rows, offsets: &offsets };
             for row in self.superseded_rows(table, events, part, read_at).await? {
                 applied[row] = false;
             }
@@ -85,17 +91,19 @@ impl EngineInner {
         &self,
         table: &Arc<Stream>,
         events: &RecordBatch,
-        Part { partition, rows, offsets }: Part<'_>,
+        part: AppendedRows<'_>,
         read_at: &Frontier,
     ) -> Result<Vec<usize>, SqlError> {
+        let AppendedRows { partition, rows, offsets } = part;
         let start = read_at.0.get(&partition).copied().unwrap_or_default();
         let end = offsets.last().map_or(start, |last| last.advance(1));
         if end.since(start) == offsets.len() as u64 {
             // No other writer came in between.
             return Ok(Vec::new());
         }
+        // Replay what was appended for these keys between the read and the last own event.
         let own = take_record_batch(events, &UInt64Array::from(rows.to_vec()))?;
-        let found = self.events_between(table, (partition, start, end), &own).await;
+        let found = self.events_between(table, partition, start, end, &own).await;
         let found = found.map_err(|error| SqlError::InDoubt {
             reason: format!("the rows were sent, but their outcome is unknown: {error}"),
         })?;
@@ -116,6 +124,7 @@ impl EngineInner {
         while let Some(piece) = left.pop() {
             let count = piece.num_rows();
             if APPEND_ROWS_MAX < count || 1 < count && APPEND_BYTES_MAX < own_bytes(&piece) {
+                // The first half goes on top of the stack, which keeps the events in order.
                 left.extend([piece.slice(count / 2, count - count / 2), piece.slice(0, count / 2)]);
             } else if count != 0 {
                 let end = self.host.append_to(table, partition, piece).await?;
@@ -129,27 +138,37 @@ impl EngineInner {
     async fn events_between(
         &self,
         table: &Arc<Stream>,
-        (partition, start, end): (PartitionNumber, Offset, Offset),
+        partition: PartitionNumber,
+        start: Offset,
+        end: Offset,
         own: &RecordBatch,
     ) -> Result<Vec<Event>, SqlError> {
+        // Pin exactly this range.
         let floor = Freshness::AtLeast(vec![(table.id, Frontier([(partition, end)].into()))]);
         let mut pins = self.host.pin(table, &floor).await?;
         pins.retain(|pin| pin.partition == partition && pin.start <= start);
         let Some(pin) = pins.first_mut() else {
             return Err(SqlError::invalid("the statement took longer than the table's history"));
         };
-        (pin.start, pin.end) = (start, end);
-        let (keys, at) = (Keys::of(table, own)?, event_columns(table));
+        pin.start = start;
+        pin.end = end;
+
+        // Read only the key and the columns that decide whether an event takes effect.
+        let keys = Keys::of(table, own)?;
+        let at = event_columns(table);
         let rows: HashMap<&[u8], usize> = keys.iter().zip(0..).collect();
         let mut columns = table.definition.partition_by.clone();
         columns.sort_unstable();
         columns.extend([at.deleted, at.replaces, at.snapshot, at.offset]);
-        let (mut batches, mut found) =
-            (self.log().read((table, &pins), &columns).await?, Vec::new());
+        let mut batches = self.log().read((table, &pins), &columns).await?;
+
+        // Keep the events for these keys. An event of a snapshot only repeats a row.
+        let mut found = Vec::new();
         while let Some(batch) = batches.try_next().await? {
             let number = |name: &str| batch[name].as_primitive::<Int64Type>();
-            let (offsets, replaces, deleted) =
-                (number(OFFSET), number(REPLACES), batch[DELETED].as_boolean());
+            let offsets = number(OFFSET);
+            let replaces = number(REPLACES);
+            let deleted = batch[DELETED].as_boolean();
             for (at, key) in Keys::of(table, &batch)?.iter().enumerate() {
                 let Some(&row) = rows.get(key).filter(|_| batch[SNAPSHOT].is_null(at)) else {
                     continue;
@@ -163,10 +182,11 @@ impl EngineInner {
     }
 }
 
-/// Replays the events since the rows had `versions`. Returns the rows whose own event, at its place
+/// Replays the events since the rows had `versions`. Returns the rows whose own event, at its index
 /// in `offsets`, had no effect.
 fn superseded(versions: &Int64Array, offsets: &[Offset], mut events: Vec<Event>) -> Vec<usize> {
-    let (mut versions, mut failed) = (versions.values().to_vec(), Vec::new());
+    let mut versions = versions.values().to_vec();
+    let mut failed = Vec::new();
     events.sort_unstable();
     for Event { offset, row, replaces, deletes } in events {
         if takes_effect(replaces, versions[row]) {
