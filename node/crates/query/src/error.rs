@@ -58,130 +58,38 @@ pub enum ErrorKind {
 }
 
 /// An error that ends a statement.
-///
-/// Test its category with [`SqlError::kind`]: a pattern for one variant misses
-/// [`SqlError::Detailed`].
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum SqlError {
-    /// See [`ErrorKind::Syntax`].
-    #[error("{reason}")]
-    Syntax {
-        /// The location and nature of the error.
-        reason: String,
-    },
-    /// See [`ErrorKind::NotFound`].
-    #[error("{reason}")]
-    NotFound {
-        /// The missing name and the closest existing one.
-        reason: String,
-    },
-    /// See [`ErrorKind::InvalidArgument`].
-    #[error("{reason}")]
-    InvalidArgument {
-        /// The problem and its remedy.
-        reason: String,
-    },
-    /// See [`ErrorKind::AlreadyExists`].
-    #[error("{reason}")]
-    AlreadyExists {
-        /// The conflicting name.
-        reason: String,
-    },
-    /// See [`ErrorKind::Unsupported`].
-    #[error("{reason}")]
-    Unsupported {
-        /// The unsupported feature and an alternative.
-        reason: String,
-    },
-    /// See [`ErrorKind::ResourceExhausted`].
-    #[error("{reason}")]
-    ResourceExhausted {
-        /// The exhausted resource.
-        reason: String,
-        /// The delay after which the statement may be retried, if known.
-        retry_after: Option<Duration>,
-    },
-    /// See [`ErrorKind::Unavailable`].
-    #[error("{reason}")]
-    Unavailable {
-        /// The cause of the unavailability.
-        reason: String,
-    },
-    /// See [`ErrorKind::OutOfRange`].
-    #[error("{reason}")]
-    OutOfRange {
-        /// The requested offset and the available range.
-        reason: String,
-    },
-    /// See [`ErrorKind::Cancelled`].
-    #[error("the statement was cancelled")]
-    Cancelled,
-    /// See [`ErrorKind::Denied`].
-    #[error("{reason}")]
-    Denied {
-        /// The missing privilege and the role that lacks it.
-        reason: String,
-    },
-    /// See [`ErrorKind::InDoubt`].
-    #[error("{reason}")]
-    InDoubt {
-        /// The rows that were or may have been appended.
-        reason: String,
-    },
-    /// See [`ErrorKind::Internal`].
-    #[error("{reason}")]
-    Internal {
-        /// Details for the log and for a bug report.
-        reason: String,
-    },
-    /// An error with a location, or with a more specific SQLSTATE than that of its kind.
-    #[error("{reason}")]
-    Detailed {
-        /// The category: `Syntax`, `NotFound`, `InvalidArgument`, `AlreadyExists` or `Internal`.
-        kind: ErrorKind,
-        /// The condition.
-        state: SqlState,
-        /// The place that the parser reported.
-        location: Option<Location>,
-        /// The problem and its remedy.
-        reason: String,
-    },
+#[error("{reason}")]
+pub struct SqlError {
+    kind: ErrorKind,
+    state: SqlState,
+    /// The place that the parser reported.
+    location: Option<Location>,
+    retry_after: Option<Duration>,
+    /// The problem and its remedy.
+    reason: String,
 }
 
 impl SqlError {
+    /// Creates an error with the default SQLSTATE of its kind.
+    pub fn new(kind: ErrorKind, reason: impl Into<String>) -> SqlError {
+        let state = SqlState::of_kind(kind);
+        SqlError { kind, state, location: None, retry_after: None, reason: reason.into() }
+    }
+
     /// Returns the category of the error.
     pub fn kind(&self) -> ErrorKind {
-        match self {
-            SqlError::Syntax { .. } => ErrorKind::Syntax,
-            SqlError::NotFound { .. } => ErrorKind::NotFound,
-            SqlError::InvalidArgument { .. } => ErrorKind::InvalidArgument,
-            SqlError::AlreadyExists { .. } => ErrorKind::AlreadyExists,
-            SqlError::Unsupported { .. } => ErrorKind::Unsupported,
-            SqlError::ResourceExhausted { .. } => ErrorKind::ResourceExhausted,
-            SqlError::Unavailable { .. } => ErrorKind::Unavailable,
-            SqlError::OutOfRange { .. } => ErrorKind::OutOfRange,
-            SqlError::Cancelled => ErrorKind::Cancelled,
-            SqlError::Denied { .. } => ErrorKind::Denied,
-            SqlError::InDoubt { .. } => ErrorKind::InDoubt,
-            SqlError::Internal { .. } => ErrorKind::Internal,
-            SqlError::Detailed { kind, .. } => *kind,
-        }
+        self.kind
     }
 
     /// Returns the SQLSTATE.
     pub fn state(&self) -> SqlState {
-        match self {
-            SqlError::Detailed { state, .. } => *state,
-            other => SqlState::of_kind(other.kind()),
-        }
+        self.state
     }
 
     /// Returns the place that the parser reported, if any.
     pub fn location(&self) -> Option<Location> {
-        match self {
-            SqlError::Detailed { location, .. } => *location,
-            _ => None,
-        }
+        self.location
     }
 
     /// Returns the 1-based character position of the error in `sql`. An error without a location
@@ -191,32 +99,22 @@ impl SqlError {
         reported.or_else(|| position::quoted_name(sql, &self.to_string()))
     }
 
-    /// Sets the SQLSTATE, as [`SqlError::with_details`] does.
+    /// Sets the SQLSTATE.
     #[must_use]
     pub fn with_state(self, state: SqlState) -> SqlError {
-        let location = self.location();
-        self.with_details(state, location)
+        SqlError { state, ..self }
     }
 
-    /// Sets the SQLSTATE and the location. The kinds that [`SqlError::Detailed`] does not list have
-    /// one code each, and stay as they are.
+    /// Sets the SQLSTATE and the location.
     #[must_use]
     pub fn with_details(self, state: SqlState, location: Option<Location>) -> SqlError {
-        if state == self.state() && location == self.location() {
-            return self;
-        }
-        let kind = self.kind();
-        match self {
-            SqlError::Syntax { reason }
-            | SqlError::NotFound { reason }
-            | SqlError::InvalidArgument { reason }
-            | SqlError::AlreadyExists { reason }
-            | SqlError::Internal { reason }
-            | SqlError::Detailed { reason, .. } => {
-                SqlError::Detailed { kind, state, location, reason }
-            }
-            other => other,
-        }
+        SqlError { state, location, ..self }
+    }
+
+    /// Sets the delay after which the statement may be retried.
+    #[must_use]
+    pub fn with_retry_after(self, retry_after: Option<Duration>) -> SqlError {
+        SqlError { retry_after, ..self }
     }
 
     /// Derives the SQLSTATE and the location from the message. Call it where a cause that exists
@@ -239,21 +137,7 @@ impl SqlError {
 
     /// Returns the delay after which the statement may be retried, if known.
     pub fn retry_after(&self) -> Option<Duration> {
-        match self {
-            SqlError::ResourceExhausted { retry_after, .. } => *retry_after,
-            SqlError::Syntax { .. }
-            | SqlError::NotFound { .. }
-            | SqlError::InvalidArgument { .. }
-            | SqlError::AlreadyExists { .. }
-            | SqlError::Unsupported { .. }
-            | SqlError::Unavailable { .. }
-            | SqlError::OutOfRange { .. }
-            | SqlError::Cancelled
-            | SqlError::Denied { .. }
-            | SqlError::InDoubt { .. }
-            | SqlError::Internal { .. }
-            | SqlError::Detailed { .. } => None,
-        }
+        self.retry_after
     }
 
     /// Returns the message with nothing between its quotes, where the user's names and values are.
@@ -270,72 +154,99 @@ impl SqlError {
 
     /// Appends `suffix` to the message.
     pub(crate) fn with_suffix(mut self, suffix: &str) -> SqlError {
-        match &mut self {
-            SqlError::Syntax { reason }
-            | SqlError::NotFound { reason }
-            | SqlError::InvalidArgument { reason }
-            | SqlError::AlreadyExists { reason }
-            | SqlError::Unsupported { reason }
-            | SqlError::ResourceExhausted { reason, .. }
-            | SqlError::Unavailable { reason }
-            | SqlError::OutOfRange { reason }
-            | SqlError::Denied { reason }
-            | SqlError::InDoubt { reason }
-            | SqlError::Internal { reason }
-            | SqlError::Detailed { reason, .. } => reason.push_str(suffix),
-            SqlError::Cancelled => {}
-        }
+        self.reason.push_str(suffix);
         self
     }
 
     /// Adapts the error for a statement that had already appended `row_count` rows.
     ///
-    /// Those rows are not rolled back, so a retryable error becomes [`SqlError::InDoubt`]: a retry
+    /// Those rows are not rolled back, so a retryable error becomes `ErrorKind::InDoubt`: a retry
     /// would duplicate them.
     #[must_use]
     pub fn after_rows(self, row_count: u64) -> SqlError {
-        match self {
-            error if row_count == 0 => error,
-            SqlError::ResourceExhausted { reason, .. }
-            | SqlError::Unavailable { reason }
-            | SqlError::InDoubt { reason } => {
-                let (reason, _) = reason.split_once("; try again").unwrap_or((reason.as_str(), ""));
-                let reason = format!(
+        match self.kind {
+            _ if row_count == 0 => self,
+            ErrorKind::ResourceExhausted | ErrorKind::Unavailable | ErrorKind::InDoubt => {
+                let (reason, _) =
+                    self.reason.split_once("; try again").unwrap_or((&self.reason, ""));
+                SqlError::in_doubt(format!(
                     "{row_count} rows were already appended, and a retry would append them again: \
                      {reason}"
-                );
-                SqlError::InDoubt { reason }
+                ))
             }
-            error => {
-                error.with_suffix(&format!(" ({row_count} earlier rows were already appended)"))
-            }
+            _ => self.with_suffix(&format!(" ({row_count} earlier rows were already appended)")),
         }
     }
 
-    pub(crate) fn syntax(reason: impl Into<String>) -> SqlError {
-        SqlError::Syntax { reason: reason.into() }
+    /// Creates the error for text that is not valid SQL.
+    pub fn syntax(reason: impl Into<String>) -> SqlError {
+        SqlError::new(ErrorKind::Syntax, reason)
     }
 
-    pub(crate) fn invalid(reason: impl Into<String>) -> SqlError {
-        SqlError::InvalidArgument { reason: type_names::in_sql(&reason.into()) }
+    /// Creates the error for a wrong type or value. Arrow's type names become those of SQL.
+    pub fn invalid(reason: impl Into<String>) -> SqlError {
+        SqlError::new(ErrorKind::InvalidArgument, type_names::in_sql(&reason.into()))
     }
 
-    pub(crate) fn unknown_column(reason: String) -> SqlError {
-        SqlError::NotFound { reason }.with_state(SqlState::UndefinedColumn)
+    /// Creates the error for a missing feature. Arrow's type names become those of SQL.
+    pub fn unsupported(reason: impl Into<String>) -> SqlError {
+        SqlError::new(ErrorKind::Unsupported, type_names::in_sql(&reason.into()))
     }
 
-    pub(crate) fn unsupported(reason: impl Into<String>) -> SqlError {
-        SqlError::Unsupported { reason: type_names::in_sql(&reason.into()) }
+    /// Creates the error for a name that does not exist.
+    pub fn not_found(reason: impl Into<String>) -> SqlError {
+        SqlError::new(ErrorKind::NotFound, reason)
     }
 
-    pub(crate) fn internal(reason: impl Into<String>) -> SqlError {
-        SqlError::Internal { reason: reason.into() }
+    /// Creates the error for a name that is in use.
+    pub fn already_exists(reason: impl Into<String>) -> SqlError {
+        SqlError::new(ErrorKind::AlreadyExists, reason)
+    }
+
+    /// Creates the error for a resource that is used up.
+    pub fn exhausted(reason: impl Into<String>) -> SqlError {
+        SqlError::new(ErrorKind::ResourceExhausted, reason)
+    }
+
+    /// Creates the error for a statement that may succeed later.
+    pub fn unavailable(reason: impl ToString) -> SqlError {
+        SqlError::new(ErrorKind::Unavailable, reason.to_string())
+    }
+
+    /// Creates the error for a frontier that cannot be read.
+    pub fn out_of_range(reason: impl Into<String>) -> SqlError {
+        SqlError::new(ErrorKind::OutOfRange, reason)
+    }
+
+    /// Creates the error for a missing privilege.
+    pub fn denied(reason: impl Into<String>) -> SqlError {
+        SqlError::new(ErrorKind::Denied, reason)
+    }
+
+    /// Creates the error for a write whose outcome is unknown.
+    pub fn in_doubt(reason: impl Into<String>) -> SqlError {
+        SqlError::new(ErrorKind::InDoubt, reason)
+    }
+
+    /// Creates the error for a bug or for lost data.
+    pub fn internal(reason: impl Into<String>) -> SqlError {
+        SqlError::new(ErrorKind::Internal, reason)
+    }
+
+    /// Creates the error for a statement whose client no longer waits.
+    pub fn cancelled() -> SqlError {
+        SqlError::new(ErrorKind::Cancelled, "the statement was cancelled")
+    }
+
+    /// Creates the error for a column that does not exist.
+    pub fn unknown_column(reason: String) -> SqlError {
+        SqlError::not_found(reason).with_state(SqlState::UndefinedColumn)
     }
 
     /// Returns the error for a stream that is not in the catalog, suggesting the closest name.
     pub(crate) fn unknown_stream<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> SqlError {
         let hint = suggest::hint(name, known);
-        SqlError::NotFound { reason: format!("stream \"{name}\" does not exist{hint}") }
+        SqlError::not_found(format!("stream \"{name}\" does not exist{hint}"))
     }
 }
 
@@ -405,15 +316,13 @@ mod tests {
 
     #[test]
     fn errors_after_appended_rows_are_not_retryable() {
-        let busy = SqlError::ResourceExhausted {
-            reason: "it is full; try again in 50 ms".into(),
-            retry_after: Some(Duration::from_millis(50)),
-        };
+        let busy = SqlError::exhausted("it is full; try again in 50 ms")
+            .with_retry_after(Some(Duration::from_millis(50)));
         let invalid = SqlError::invalid("row 7 is wrong");
         assert_eq!(busy.clone().after_rows(0).retry_after(), busy.retry_after());
         let cases = [
             (busy, ErrorKind::InDoubt, "append them again: it is full"),
-            (SqlError::Unavailable { reason: "gone".into() }, ErrorKind::InDoubt, "again: gone"),
+            (SqlError::unavailable("gone"), ErrorKind::InDoubt, "again: gone"),
             (invalid, ErrorKind::InvalidArgument, "wrong (3 earlier rows were already appended)"),
         ];
         for (error, kind, end) in cases {

@@ -159,7 +159,7 @@ impl Rights {
             "permission denied: a policy restricts your writes to \"{stream}\", so it cannot take \
              your dead letters"
         );
-        Err(SqlError::Denied { reason })
+        Err(SqlError::denied(reason))
     }
 
     /// Checks that the caller may take a role with `SET ROLE`.
@@ -169,7 +169,7 @@ impl Rights {
         let is_direct = user.is_some_and(|user| user.member_of.contains(name));
         if !is_direct && !self.has_role(name) && self.on_cluster(Privilege::Admin).is_err() {
             let reason = format!("permission denied to set role \"{name}\": you are not a member");
-            return Err(SqlError::Denied { reason });
+            return Err(SqlError::denied(reason));
         }
         if !self.access.roles().contains_key(name) {
             return Err(SqlError::invalid(format!("role \"{name}\" does not exist")));
@@ -194,6 +194,6 @@ impl Rights {
 
 impl From<Refused> for SqlError {
     fn from(refused: Refused) -> SqlError {
-        SqlError::Denied { reason: refused.to_string() }
+        SqlError::denied(refused.to_string())
     }
 }

@@ -69,8 +69,10 @@ impl SearchPath {
         if pg_catalog::is_table(written) {
             return Ok(written.to_owned());
         }
-        self.place(written).map_err(|_| SqlError::NotFound {
-            reason: format!("stream \"{written}\" does not exist in any schema of search_path"),
+        self.place(written).map_err(|_| {
+            SqlError::not_found(format!(
+                "stream \"{written}\" does not exist in any schema of search_path"
+            ))
         })
     }
 
@@ -79,12 +81,10 @@ impl SearchPath {
         let first = || Some((self.schemas.iter().find(|it| !is_reserved(it))?.as_str(), written));
         match written.split_once('.').or_else(first) {
             Some((schema, name)) => Ok(table_name(schema, name)),
-            None => Err(SqlError::NotFound {
-                reason: format!(
-                    "no schema has been selected to create \"{written}\" in: name one, or put one \
+            None => Err(SqlError::not_found(format!(
+                "no schema has been selected to create \"{written}\" in: name one, or put one \
                      that exists in search_path"
-                ),
-            }),
+            ))),
         }
     }
 

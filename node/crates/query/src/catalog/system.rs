@@ -103,11 +103,9 @@ pub(crate) async fn table(
         _ => {
             let hint = suggest::hint(name, TABLES.into_iter());
             let known = TABLES.join(", ");
-            Err(SqlError::NotFound {
-                reason: format!(
-                    "table \"system.{name}\" does not exist{hint}; the system tables are {known}"
-                ),
-            })
+            Err(SqlError::not_found(format!(
+                "table \"system.{name}\" does not exist{hint}; the system tables are {known}"
+            )))
         }
     }
 }
@@ -134,7 +132,7 @@ pub(crate) fn empty_table(name: &str) -> Result<RecordBatch, SqlError> {
             access_tables::grants(&no_rights(), &StreamCatalog::default(), &ViewCatalog::default())
         }
         "policies" => access_tables::policies(&no_rights()),
-        _ => Err(SqlError::NotFound { reason: format!("table \"system.{name}\" does not exist") }),
+        _ => Err(SqlError::not_found(format!("table \"system.{name}\" does not exist"))),
     }
 }
 

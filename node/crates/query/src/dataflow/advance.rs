@@ -15,7 +15,7 @@ use tokio::sync::OwnedRwLockWriteGuard;
 use super::log::Log;
 use super::ranges::{Pins, Ranges, is_overtaken};
 use crate::error::SqlError;
-use crate::host::copies::{Dataflows, State, blocking, unavailable};
+use crate::host::copies::{Dataflows, State, blocking};
 use crate::host::feed::Update;
 use crate::views::dataflow::{DataflowPlan, Scan};
 
@@ -80,7 +80,7 @@ impl Stepper<'_> {
                 Err(error) => {
                     let reason = self.reason(&error);
                     state.status().error = Some(reason.clone());
-                    return Err(unavailable(reason));
+                    return Err(SqlError::unavailable(reason));
                 }
             }
         }
@@ -93,7 +93,8 @@ impl Stepper<'_> {
         mut progress: Progress,
     ) -> Result<(Locked, Result<(), StepError>), SqlError> {
         let permit = Arc::clone(&self.dataflows.steps).acquire_owned().await;
-        let permit = permit.map_err(|_| unavailable("the node is stopping; try again"))?;
+        let permit =
+            permit.map_err(|_| SqlError::unavailable("the node is stopping; try again"))?;
         let (mut events, mut bytes_left) = (Vec::new(), self.dataflows.step_bytes_max);
         let nodes = self.plan.graph.nodes.iter();
         let sources = nodes.filter(|node| matches!(node.operator, Operator::Source(_)));

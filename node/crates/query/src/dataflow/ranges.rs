@@ -17,7 +17,6 @@ use arrow::datatypes::Int64Type;
 
 use crate::error::SqlError;
 use crate::host::PartitionPin;
-use crate::host::copies::unavailable;
 use crate::integers::to_i64;
 
 /// The pinned streams of a dataflow, by id.
@@ -56,7 +55,7 @@ impl Ranges {
         for (stream, pins) in pins.values_mut() {
             for pin in pins {
                 if has_lost(progress, stream, pin) {
-                    return Err(unavailable(format!(
+                    return Err(SqlError::unavailable(format!(
                         "retention has deleted events of \"{}\" that the view has not read; run \
                          REBUILD VIEW",
                         stream.definition.name
@@ -99,8 +98,8 @@ impl Ranges {
         }
         let pin = pins.values_mut().flat_map(|(_, pins)| pins).find(|pin| next < pin.end);
         let Some(pin) = pin else {
-            let reason = "the table has been compacted since that frontier".into();
-            return Err(SqlError::OutOfRange { reason });
+            let reason = "the table has been compacted since that frontier";
+            return Err(SqlError::out_of_range(reason));
         };
         (pin.start, pin.end) = (next, pin.end.min(next.advance(events_max)));
         progress.loading.insert(place, pin.end);

@@ -19,7 +19,6 @@ use datafusion::logical_expr::{
 use super::access::Access;
 use super::chain::Chain;
 use crate::error::SqlError;
-use crate::host::copies::unavailable;
 use crate::views::dataflow::{column_of, function_of, options_of};
 
 /// The most rows that are ranked one by one. Each costs as much as scanning a few hundred.
@@ -58,10 +57,10 @@ pub(super) fn rewrite(above: &Filter) -> Result<Option<LogicalPlan>, SqlError> {
         match chain.table.plan.order(order).collect(store, &ranges, (ROWS_MAX + 1, BYTES_MAX)) {
             Ok(rows) if rows.num_rows() <= ROWS_MAX => rows,
             Ok(_) | Err(StepError::TooLarge) => return Ok(None),
-            Err(error) => return Err(unavailable(error)),
+            Err(error) => return Err(SqlError::unavailable(error)),
         };
     let ranks = ranked.index.ranks(store, &rows, ranked.ranking, &ranked.partitions.ranges);
-    let ranks: ArrayRef = Arc::new(Int64Array::from(ranks.map_err(unavailable)?));
+    let ranks: ArrayRef = Arc::new(Int64Array::from(ranks.map_err(SqlError::unavailable)?));
     let (is_kept, columns) = (is_not_null(&ranks)?, shown.into_iter().map(|it| rows.column(it)));
     let columns = columns.chain([&ranks]).map(|values| filter(values, &is_kept));
     let input = Arc::new(in_place_of(&above.input, columns.collect::<Result<_, _>>()?)?);
@@ -109,7 +108,7 @@ impl<'a> Ranked<'a> {
         if let Some(ranks) = wanted_ranks(above).filter(|_| *fixed == self.ranking.partition) {
             let store = &*chain.table.source()?.store;
             let range = self.index.with_ranks(store, &ranges[0], self.ranking, ranks);
-            return Ok(Some((*order, vec![range.map_err(unavailable)?])));
+            return Ok(Some((*order, vec![range.map_err(SqlError::unavailable)?])));
         }
         let own = chain.terms_of(&above.predicate, &above.input);
         let (plan, all) = (&chain.table.plan, [chain.terms.as_slice(), &own].concat());

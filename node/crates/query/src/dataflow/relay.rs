@@ -22,7 +22,7 @@ use super::request::{Frontiers, includes, merge};
 use super::shards::{ShardUpdates, Shards};
 use super::table::Batches;
 use crate::error::SqlError;
-use crate::host::copies::{Dataflows, blocking, lock, unavailable};
+use crate::host::copies::{Dataflows, blocking, lock};
 use crate::host::feed::{BACKLOG_BYTES_MAX, Feed, Joining, Update, Updates};
 
 /// The time that the shards get to stop at one frontier by themselves.
@@ -211,12 +211,12 @@ impl Gathered {
                 self.shards[shard].stop = Some(frontiers);
             }
             Update::Overflow => return Err(End::Overflow),
-            Update::Interrupted(reason) => return Err(End::Failed(unavailable(reason))),
+            Update::Interrupted(reason) => return Err(End::Failed(SqlError::unavailable(reason))),
         }
         if self.bytes_max < self.bytes { Err(End::Overflow) } else { Ok(()) }
     }
 }
 
 fn moved() -> SqlError {
-    unavailable("a shard has moved to another node")
+    SqlError::unavailable("a shard has moved to another node")
 }

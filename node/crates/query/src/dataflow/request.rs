@@ -36,7 +36,6 @@ use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 
 use crate::error::SqlError;
-use crate::host::copies::unavailable;
 use crate::host::feed::Update;
 
 const VERSION: u8 = 1;
@@ -189,7 +188,7 @@ pub(crate) fn decode_update(bytes: &Bytes, schema: &SchemaRef) -> Result<Update,
 
 /// Reads an IPC stream of one batch in place, so that a wrong length in it allocates nothing.
 pub(crate) fn decode_rows(bytes: Bytes, schema: &SchemaRef) -> Result<RecordBatch, SqlError> {
-    let rows = decode_any_payload(bytes).map_err(unavailable)?;
+    let rows = decode_any_payload(bytes).map_err(SqlError::unavailable)?;
     Ok(conform(schema, rows.columns().into(), rows.num_rows())?)
 }
 

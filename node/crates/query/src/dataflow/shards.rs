@@ -19,7 +19,6 @@ use futures::{StreamExt, TryStreamExt};
 use super::request::{Frontiers, ShardId, ShardRequest, decode_rows, decode_update, merge};
 use super::table::Batches;
 use crate::error::{ErrorKind, SqlError};
-use crate::host::copies::unavailable;
 use crate::host::feed::Update;
 use crate::host::{FragmentOutput, Host};
 use crate::views::dataflow::DataflowPlan;
@@ -107,19 +106,19 @@ impl Shards {
                     Err(error) if error.kind() == ErrorKind::NotFound && node.is_some() => {
                         reason = error.to_string()
                     }
-                    Err(error @ SqlError::Unavailable { .. }) => reason = error.to_string(),
+                    Err(error) if error.kind() == ErrorKind::Unavailable => {
+                        reason = error.to_string()
+                    }
                     outcome => return Ok((node, outcome?)),
                 }
             }
             let name = &self.view.definition.name;
             if !self.is_in_catalog() {
-                return Err(SqlError::NotFound {
-                    reason: format!("\"{name}\" has just changed; try again"),
-                });
+                return Err(SqlError::not_found(format!("\"{name}\" has just changed; try again")));
             }
             tokio::time::sleep(PAUSE).await;
         }
-        Err(unavailable(format!(
+        Err(SqlError::unavailable(format!(
             "shard {shard} of view \"{}\": {reason}",
             self.view.definition.name
         )))
@@ -138,9 +137,10 @@ impl Shards {
             let (node, mut response) =
                 self.ask_any(shard, |id| ShardRequest::Hold(id, floor.clone())).await?;
             let first = first(&mut response).await?;
-            let (lease, rest) = first.split_first_chunk().ok_or_else(|| unavailable("no lease"))?;
+            let (lease, rest) =
+                first.split_first_chunk().ok_or_else(|| SqlError::unavailable("no lease"))?;
             leases.push((node, u64::from_le_bytes(*lease)));
-            progress.push(Progress::decode(rest).map_err(unavailable)?);
+            progress.push(Progress::decode(rest).map_err(SqlError::unavailable)?);
             responses.push(response);
         }
         Ok(Leases {
@@ -179,7 +179,7 @@ impl Leases {
         for (node, lease) in leases.iter().copied() {
             let response = of.ask(node, ShardRequest::Advance(lease, frontiers.clone()));
             each.push(async {
-                Progress::decode(&first(&mut response.await?).await?).map_err(unavailable)
+                Progress::decode(&first(&mut response.await?).await?).map_err(SqlError::unavailable)
             });
         }
         let each = try_join_all(each).await?;
@@ -220,14 +220,16 @@ impl Leased {
     pub(crate) async fn follow(&self) -> Result<Vec<ShardUpdates>, SqlError> {
         let decoded = self.ask_each(ShardRequest::Follow).await?.into_iter().map(|response| {
             let schema = Arc::clone(self.of.plan.graph.output.schema());
-            response.map(move |bytes| decode_update(&bytes?, &schema).map_err(unavailable)).boxed()
+            response
+                .map(move |bytes| decode_update(&bytes?, &schema).map_err(SqlError::unavailable))
+                .boxed()
         });
         Ok(decoded.collect())
     }
 }
 
 async fn first(response: &mut FragmentOutput) -> Result<Bytes, SqlError> {
-    response.try_next().await?.ok_or_else(|| unavailable("a shard's response is empty"))
+    response.try_next().await?.ok_or_else(|| SqlError::unavailable("a shard's response is empty"))
 }
 
 impl std::fmt::Debug for Leased {

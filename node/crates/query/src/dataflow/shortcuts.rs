@@ -18,7 +18,6 @@ use super::ranks;
 use super::table::Chosen;
 use crate::dialect::numbers::without_merged_zeros;
 use crate::error::SqlError;
-use crate::host::copies::unavailable;
 use crate::views::dataflow::options_of;
 
 /// Rewrites every part of a plan that an index can answer.
@@ -73,7 +72,7 @@ fn count(chain: &Chain) -> Result<Option<i64>, SqlError> {
         if access.is_exact {
             let spans = access.ranges.iter().map(|range| index.positions(&*source.store, range));
             let counts = spans.map(|span| span.map(|span| span.end - span.start));
-            return counts.sum::<Result<i64, _>>().map(Some).map_err(unavailable);
+            return counts.sum::<Result<i64, _>>().map(Some).map_err(SqlError::unavailable);
         }
     }
     Ok(None)
@@ -112,9 +111,9 @@ fn in_order(sort: &Sort, skipped: usize) -> Result<Option<LogicalPlan>, SqlError
         };
         let range = match i64::try_from(skipped).unwrap_or(i64::MAX) {
             0 => range.clone(),
-            count => {
-                index.skip(&*chain.table.source()?.store, range, count).map_err(unavailable)?
-            }
+            count => index
+                .skip(&*chain.table.source()?.store, range, count)
+                .map_err(SqlError::unavailable)?,
         };
         let input = Arc::new(reading(&sort.input, chain.table.with(Chosen { order, range }))?);
         let expr = sort.expr.iter().map(|key| key.with_expr(without_merged_zeros(&key.expr)));

@@ -15,7 +15,7 @@ use alluvium_views::dataflow::{
 use arrow::array::RecordBatch;
 
 use crate::error::SqlError;
-use crate::host::copies::{Dataflows, State, unavailable};
+use crate::host::copies::{Dataflows, State};
 use crate::host::feed::Update;
 use crate::views::dataflow::DataflowPlan;
 
@@ -32,12 +32,12 @@ impl State {
         (self.progress, self.is_readable) = (None, false);
         let stored = match self.store.progress() {
             _ if self.store.is_damaged() => None,
-            stored => stored.map_err(unavailable)?,
+            stored => stored.map_err(SqlError::unavailable)?,
         };
         let is_empty = stored.is_none() && !self.store.is_damaged();
         let progress = stored.and_then(|bytes| Progress::decode(&bytes).ok());
         let progress = match progress {
-            Some(progress) if self.adopt(plan, &progress).map_err(unavailable)? => {
+            Some(progress) if self.adopt(plan, &progress).map_err(SqlError::unavailable)? => {
                 Some(Progress { fingerprint: plan.fingerprint, ..progress })
             }
             Some(_) | None => None,
@@ -53,7 +53,7 @@ impl State {
         if progress.usage.is_empty() {
             progress.indexes = plan.graph.indexes.iter().map(|index| (index.id, true)).collect();
         }
-        self.align_indexes(plan, &mut progress).map_err(unavailable)?;
+        self.align_indexes(plan, &mut progress).map_err(SqlError::unavailable)?;
         self.status().progress.clone_from(&progress);
         self.progress = Some(progress);
         Ok(())

@@ -32,7 +32,7 @@ use tokio::sync::mpsc;
 use super::access::Access;
 use super::shards::Leased;
 use crate::error::SqlError;
-use crate::host::copies::{StateStore, blocking, unavailable};
+use crate::host::copies::{StateStore, blocking};
 use crate::scan::table::{HiddenColumns, visible};
 use crate::views::dataflow::DataflowPlan;
 
@@ -163,7 +163,7 @@ pub(crate) async fn begin_ranges(
     match blocking(move || of.order(order).collect(&*from, &ranges, LISTED_MAX)).await? {
         Ok(rows) if rows.num_rows() < LISTED_MAX.0 => Ok((order, stream::iter([Ok(rows)]).boxed())),
         Ok(_) | Err(StepError::TooLarge) => Ok((0, begin_all(plan, store).await)),
-        Err(error) => Err(unavailable(error)),
+        Err(error) => Err(SqlError::unavailable(error)),
     }
 }
 
@@ -181,12 +181,12 @@ async fn begin(plan: Arc<DataflowPlan>, store: Arc<dyn StateStore>, chosen: Chos
             if sent.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         // The reader may have gone away.
-        let _ = sender.blocking_send(read.map(|()| None).map_err(unavailable));
+        let _ = sender.blocking_send(read.map(|()| None).map_err(SqlError::unavailable));
     };
     // The thread waits for a slow reader, so it must not be one of those that run the steps. Its
     // name tells the node that a panic in it fails only this statement.
     if let Err(error) = std::thread::Builder::new().name("query".into()).spawn(read_all) {
-        return stream::iter([Err(unavailable(error))]).boxed();
+        return stream::iter([Err(SqlError::unavailable(error))]).boxed();
     }
     let first = receiver.recv().await;
     let batches = stream::try_unfold((Some(first), receiver), |(first, mut receiver)| async {

@@ -80,8 +80,8 @@ fn begin_message() -> Writer {
 fn open_message(bytes: &[u8]) -> Result<Reader<'_>, SqlError> {
     let mut from = Reader::new(bytes);
     if from.text()? != compatibility_key() {
-        let reason = "this node runs a different version than the node that sent the plan".into();
-        return Err(SqlError::Unavailable { reason });
+        let reason = "this node runs a different version than the node that sent the plan";
+        return Err(SqlError::unavailable(reason));
     }
     Ok(from)
 }

@@ -177,7 +177,7 @@ async fn start_fragment(
     permits: Arc<Semaphore>,
 ) -> Result<FragmentOutput, SqlError> {
     let task = SpawnedTask::spawn(async move {
-        let _permit = permits.acquire().await.map_err(|_| SqlError::Cancelled)?;
+        let _permit = permits.acquire().await.map_err(|_| SqlError::cancelled())?;
         events.execute_fragment(fragment, offsets.first, offsets.end).await
     });
     task.await.map_err(|error| datafusion::error::DataFusionError::ExecutionJoin(error.into()))?

@@ -87,9 +87,9 @@ impl Tasks {
         let found = tasks.wait_for(|tasks| tasks.contains_key(&id));
         match tokio::time::timeout(CREATION_WAIT, found).await {
             Ok(Ok(tasks)) => tasks[&id].clone(),
-            Ok(Err(_)) | Err(_) => Err(SqlError::Unavailable {
-                reason: "a node did not receive its part of the query; try again".into(),
-            }),
+            Ok(Err(_)) | Err(_) => Err(SqlError::unavailable(
+                "a node did not receive its part of the query; try again",
+            )),
         }
     }
 

@@ -118,12 +118,10 @@ impl EngineInner {
         for read in reads {
             rights.on_table(Privilege::Select, read)?;
             if !rights.sees_all(read) {
-                return Err(SqlError::Denied {
-                    reason: format!(
-                        "permission denied: a policy hides rows of \"{read}\", so you cannot \
+                return Err(SqlError::denied(format!(
+                    "permission denied: a policy hides rows of \"{read}\", so you cannot \
                          create a view over it"
-                    ),
-                });
+                )));
             }
         }
         Ok(())

@@ -90,7 +90,7 @@ impl EngineInner {
             None if streams.contains_key(name) => Ok(ObjectKind::Stream),
             None => {
                 let hint = suggest::hint(name, views.keys().map(String::as_str));
-                Err(SqlError::NotFound { reason: format!("view \"{name}\" does not exist{hint}") })
+                Err(SqlError::not_found(format!("view \"{name}\" does not exist{hint}")))
             }
         }
     }
@@ -100,9 +100,7 @@ impl EngineInner {
         let batch = match split_table_name(name) {
             (SYSTEM, table) => describe::describe_schema(&system::empty_table(table)?.schema())?,
             (schema, _) if is_reserved(schema) => {
-                return Err(SqlError::NotFound {
-                    reason: format!("table \"{name}\" does not exist"),
-                });
+                return Err(SqlError::not_found(format!("table \"{name}\" does not exist")));
             }
             _ => match self.readable(name)? {
                 Some(stream) => describe::describe_stream(&stream.definition)?,

@@ -16,8 +16,8 @@ use crate::dataflow::log::Log;
 use crate::dataflow::ranges::Pins;
 use crate::dataflow::request::Frontiers;
 use crate::dataflow::table::RowsTable;
-use crate::error::SqlError;
-use crate::host::copies::{Dataflows, State, unavailable};
+use crate::error::{ErrorKind, SqlError};
+use crate::host::copies::{Dataflows, State};
 use crate::host::{Freshness, PartitionPin};
 use crate::views::dataflow::DataflowPlan;
 use crate::views::dataflow::tables;
@@ -66,7 +66,9 @@ impl Maintain for EngineInner {
 
 impl EngineInner {
     pub(super) fn dataflows(&self) -> Result<Arc<Dataflows>, SqlError> {
-        self.host.dataflows().ok_or_else(|| unavailable("this node does not support dataflows"))
+        self.host
+            .dataflows()
+            .ok_or_else(|| SqlError::unavailable("this node does not support dataflows"))
     }
 
     pub(super) fn stepper<'a>(
@@ -159,11 +161,11 @@ impl EngineInner {
         state: Locked,
         pins: &Pins,
     ) -> Result<Locked, SqlError> {
-        self.stepper(plan)?.advance(state, pins).await.map_err(|error| match error {
-            SqlError::Unavailable { reason } => {
-                unavailable(format!("view \"{}\": {reason}", view.definition.name))
+        self.stepper(plan)?.advance(state, pins).await.map_err(|error| match error.kind() {
+            ErrorKind::Unavailable => {
+                SqlError::unavailable(format!("view \"{}\": {error}", view.definition.name))
             }
-            other => other,
+            _ => error,
         })
     }
 
@@ -205,5 +207,5 @@ pub(super) fn ends(pins: &[PartitionPin]) -> Frontier {
 /// The statement is retried once after this error.
 fn changed(view: &View) -> SqlError {
     let name = &view.definition.name;
-    SqlError::NotFound { reason: format!("\"{name}\" has just changed; try again") }
+    SqlError::not_found(format!("\"{name}\" has just changed; try again"))
 }

@@ -93,8 +93,11 @@ impl EngineInner {
         if find().is_none() {
             self.host.catch_up().await?;
         }
-        let stream = find().ok_or_else(|| SqlError::Unavailable {
-            reason: format!("stream \"{}\" is not known on this node", scan.definition.name),
+        let stream = find().ok_or_else(|| {
+            SqlError::unavailable(format!(
+                "stream \"{}\" is not known on this node",
+                scan.definition.name
+            ))
         })?;
         Ok(as_scanned(&stream, scan))
     }

@@ -317,10 +317,8 @@ fn is_exact(freshness: &Freshness, stream: &Stream) -> bool {
 }
 
 fn passed(view: &str) -> SqlError {
-    SqlError::OutOfRange {
-        reason: format!(
-            "view \"{view}\" has passed that frontier and keeps no older results; run its query on \
+    SqlError::out_of_range(format!(
+        "view \"{view}\" has passed that frontier and keeps no older results; run its query on \
              the streams as of that frontier"
-        ),
-    }
+    ))
 }

@@ -31,7 +31,7 @@ impl EngineInner {
             Some(name) if is_taken(&name) && if_not_exists => return Ok(done),
             Some(name) if is_taken(&name) => {
                 let reason = format!("index \"{name}\" exists already");
-                return Err(SqlError::AlreadyExists { reason });
+                return Err(SqlError::already_exists(reason));
             }
             Some(name) => name,
             None => free_name(short, &columns, is_taken),
@@ -142,7 +142,7 @@ impl EngineInner {
                 None => {
                     self.check_drop(written, false)?;
                     let reason = format!("index \"{written}\" does not exist; see SHOW INDEXES");
-                    return Err(SqlError::NotFound { reason });
+                    return Err(SqlError::not_found(reason));
                 }
             }
         }

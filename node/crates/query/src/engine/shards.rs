@@ -18,7 +18,7 @@ use crate::dataflow::request::{Frontiers, ShardId, ShardRequest, encode_update, 
 use crate::dataflow::shards::Shards;
 use crate::dataflow::table::begin_ranges;
 use crate::error::SqlError;
-use crate::host::copies::{Dataflows, Leased, State, lock, unavailable};
+use crate::host::copies::{Dataflows, Leased, State, lock};
 use crate::host::feed::{BACKLOG_BYTES_MAX, Update};
 use crate::host::{FragmentOutput, Freshness};
 use crate::views::dataflow::DataflowPlan;
@@ -49,7 +49,7 @@ impl Engine {
     /// # Errors
     /// Fails if the request is malformed, or the shard cannot be advanced or read.
     pub async fn serve_shard(&self, request: &[u8]) -> Result<FragmentOutput, SqlError> {
-        self.inner.serve_shard(ShardRequest::decode(request).map_err(unavailable)?).await
+        self.inner.serve_shard(ShardRequest::decode(request).map_err(SqlError::unavailable)?).await
     }
 
     /// Waits until every shard of a view includes the acknowledged events on one of its nodes.
@@ -115,7 +115,8 @@ impl EngineInner {
         let views = self.host.views();
         let mut generations = views.values().flat_map(|it| it.next.iter().chain([&it.current]));
         let view = generations.find(|view| view.id == id);
-        let view = view.ok_or_else(|| unavailable("the view is not known on its node"))?;
+        let view =
+            view.ok_or_else(|| SqlError::unavailable("the view is not known on its node"))?;
         Ok((Arc::clone(view), self.dataflow_of(view)?.of_shard(shard)?))
     }
 
@@ -128,7 +129,7 @@ impl EngineInner {
     ) -> Result<(Arc<View>, Arc<DataflowPlan>), SqlError> {
         let (view, plan) = self.shard_plan(id, shard)?;
         if state.progress_of(&plan).is_none() {
-            return Err(unavailable("the view has just changed; try again"));
+            return Err(SqlError::unavailable("the view has just changed; try again"));
         }
         Ok((view, plan))
     }
@@ -137,7 +138,9 @@ impl EngineInner {
     fn planned(&self, id: ShardId) -> Result<(Arc<View>, Arc<DataflowPlan>), SqlError> {
         let found = self.shard_plan(id.view, id.shard)?;
         if ![found.1.fingerprint, found.1.text_fingerprint].contains(&id.fingerprint) {
-            return Err(unavailable("its node plans the view differently; finish the upgrade"));
+            return Err(SqlError::unavailable(
+                "its node plans the view differently; finish the upgrade",
+            ));
         }
         Ok(found)
     }
@@ -229,5 +232,5 @@ impl EngineInner {
 }
 
 fn expired() -> SqlError {
-    unavailable("the lease on a shard has expired; try again")
+    SqlError::unavailable("the lease on a shard has expired; try again")
 }

@@ -25,7 +25,7 @@ use crate::dataflow::relay;
 use crate::dataflow::table::{RowsTable, begin_all};
 use crate::error::SqlError;
 use crate::host::Freshness;
-use crate::host::copies::{blocking, unavailable};
+use crate::host::copies::blocking;
 use crate::host::feed::Updates;
 use crate::output::{self, BatchStream};
 use crate::scan::table::visible;
@@ -238,7 +238,7 @@ impl EngineInner {
                 plan.order(order).collect(&*held.store, &ranges, limits).map_err(|error| {
                     match error {
                         StepError::TooLarge => too_large(),
-                        other => unavailable(other),
+                        other => SqlError::unavailable(other),
                     }
                 })?;
             let progress = held.progress.clone().unwrap_or_default();
@@ -279,6 +279,6 @@ impl EngineInner {
 }
 
 fn too_large() -> SqlError {
-    let reason = "the result is too large; request fewer rows".into();
-    SqlError::ResourceExhausted { reason, retry_after: None }
+    let reason = "the result is too large; request fewer rows";
+    SqlError::exhausted(reason)
 }

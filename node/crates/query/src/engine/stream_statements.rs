@@ -33,7 +33,7 @@ impl EngineInner {
             StreamStatement::DropConsumer { name, if_exists } => {
                 if !self.host.drop_consumer(self.rights().caller(), &name).await? && !if_exists {
                     let reason = format!("you have no consumer \"{name}\"; see system.consumers");
-                    return Err(SqlError::NotFound { reason });
+                    return Err(SqlError::not_found(reason));
                 }
                 Ok(QueryResult::done(CommandTag::Drop("CONSUMER")))
             }
@@ -44,20 +44,16 @@ impl EngineInner {
         self.check_create_in(split_table_name(new_name).0)?;
         let dropped = self.owned_dropped(name).into_iter();
         let Some(latest) = dropped.max_by_key(|it| (it.dropped_at, it.stream.id)) else {
-            return Err(SqlError::NotFound {
-                reason: format!(
-                    "no dropped stream \"{name}\" can be brought back: it was purged, never \
+            return Err(SqlError::not_found(format!(
+                "no dropped stream \"{name}\" can be brought back: it was purged, never \
                      dropped, or belongs to another role; see system.dropped_streams"
-                ),
-            });
+            )));
         };
         if self.is_present(new_name) {
-            return Err(SqlError::AlreadyExists {
-                reason: format!(
-                    "the name \"{new_name}\" is in use; bring the stream back under another: \
+            return Err(SqlError::already_exists(format!(
+                "the name \"{new_name}\" is in use; bring the stream back under another: \
                      UNDROP STREAM {name} AS new_name"
-                ),
-            });
+            )));
         }
         Ok(self.host.undrop_stream(latest.stream.id, new_name).await?)
     }

@@ -258,7 +258,7 @@ impl EngineInner {
             version(streams) != version(&streams_now)
         };
         if view.definition.reads.iter().any(is_altered) {
-            return Err(SqlError::Unavailable { reason: "its stream has just changed".into() });
+            return Err(SqlError::unavailable("its stream has just changed"));
         }
         if misread.is_empty() {
             let known = self.compiled_view(name)?;

@@ -448,7 +448,7 @@ fn check_replaced(
 
 fn unknown(name: &str, views: &ViewCatalog) -> SqlError {
     let hint = suggest::hint(name, views.keys().map(String::as_str));
-    SqlError::NotFound { reason: format!("view \"{name}\" does not exist{hint}") }
+    SqlError::not_found(format!("view \"{name}\" does not exist{hint}"))
 }
 
 fn explain(rows: &[ExplainRow]) -> Result<RecordBatch, SqlError> {

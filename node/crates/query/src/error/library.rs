@@ -29,24 +29,22 @@ pub(super) fn translate(error: &DataFusionError) -> SqlError {
         DataFusionError::Plan(text) | DataFusionError::Configuration(text) => of_plan(text),
         DataFusionError::NotImplemented(text) => worded(text, SqlError::unsupported),
         DataFusionError::Execution(text) => worded(text, SqlError::invalid),
-        DataFusionError::ResourcesExhausted(text) => {
-            SqlError::ResourceExhausted { reason: plain(text), retry_after: None }
-        }
+        DataFusionError::ResourcesExhausted(text) => SqlError::exhausted(plain(text)),
         // DataFusion reports this limit as an I/O error.
         DataFusionError::ArrowError(..) | DataFusionError::IoError(_)
             if error.to_string().contains("max_temp_directory_size") =>
         {
-            let reason = "spill files have reached the node's spill_bytes limit".into();
-            SqlError::ResourceExhausted { reason, retry_after: None }
+            let reason = "spill files have reached the node's spill_bytes limit";
+            SqlError::exhausted(reason)
         }
         DataFusionError::ArrowError(arrow, _) => of_arrow(arrow),
         DataFusionError::ParquetError(parquet) => of_parquet(parquet),
         DataFusionError::ObjectStore(store) => {
-            SqlError::Unavailable { reason: format!("read a segment: {store}") }
+            SqlError::unavailable(format!("read a segment: {store}"))
         }
-        DataFusionError::IoError(io) => SqlError::Unavailable { reason: format!("read: {io}") },
+        DataFusionError::IoError(io) => SqlError::unavailable(format!("read: {io}")),
         DataFusionError::External(inner) => of_external(inner.as_ref()),
-        DataFusionError::ExecutionJoin(join) if join.is_cancelled() => SqlError::Cancelled,
+        DataFusionError::ExecutionJoin(join) if join.is_cancelled() => SqlError::cancelled(),
         DataFusionError::ExecutionJoin(join) => {
             SqlError::internal(format!("a task of the statement failed: {join}"))
         }
@@ -64,7 +62,7 @@ fn of_parquet(parquet: &ParquetError) -> SqlError {
     {
         return final_error.clone();
     }
-    SqlError::Unavailable { reason: format!("read a segment: {parquet}") }
+    SqlError::unavailable(format!("read a segment: {parquet}"))
 }
 
 fn of_schema(schema: &SchemaError) -> SqlError {
@@ -96,7 +94,7 @@ fn of_plan(text: &str) -> SqlError {
     {
         let name = table.strip_prefix("alluvium.").unwrap_or(table);
         let name = name.strip_prefix("public.").unwrap_or(name);
-        return SqlError::NotFound { reason: format!("table \"{name}\" does not exist") };
+        return SqlError::not_found(format!("table \"{name}\" does not exist"));
     }
     if ["DDL", "DML", "statement"]
         .iter()
@@ -108,7 +106,7 @@ fn of_plan(text: &str) -> SqlError {
         );
     }
     if reason.starts_with("table function") {
-        return SqlError::NotFound { reason }.with_state(SqlState::UndefinedFunction);
+        return SqlError::not_found(reason).with_state(SqlState::UndefinedFunction);
     }
     worded(text, SqlError::invalid)
 }
@@ -120,10 +118,10 @@ fn of_arrow(arrow: &arrow::error::ArrowError) -> SqlError {
     }
     let reason = plain(&arrow.to_string());
     match arrow {
-        ArrowError::MemoryError(_) => SqlError::ResourceExhausted { reason, retry_after: None },
+        ArrowError::MemoryError(_) => SqlError::exhausted(reason),
         ArrowError::NotYetImplemented(_) => SqlError::unsupported(reason),
         ArrowError::IoError(..) | ArrowError::ParquetError(_) => {
-            SqlError::Unavailable { reason: format!("read a segment: {reason}") }
+            SqlError::unavailable(format!("read a segment: {reason}"))
         }
         // The remaining errors are caused by values: a failed cast, an overflow, a division by
         // zero.

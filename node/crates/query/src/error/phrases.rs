@@ -68,7 +68,7 @@ fn of_invalid_argument(outline: &str) -> SqlState {
 
 #[cfg(test)]
 mod tests {
-    use crate::error::SqlError;
+    use crate::error::{ErrorKind, SqlError};
 
     fn of_sql(error: SqlError) -> &'static str {
         error.classified().state().code()
@@ -88,13 +88,9 @@ mod tests {
             ("cannot execute INSERT in a read-only transaction", "25006"),
             ("step cannot be zero", "22023"),
         ] {
-            assert_eq!(
-                of_sql(SqlError::InvalidArgument { reason: reason.into() }),
-                code,
-                "{reason}"
-            );
+            assert_eq!(of_sql(SqlError::new(ErrorKind::InvalidArgument, reason)), code, "{reason}");
         }
-        let reason = "stream \"function\" does not exist".into();
-        assert_eq!(of_sql(SqlError::NotFound { reason }), "42P01");
+        let reason = "stream \"function\" does not exist";
+        assert_eq!(of_sql(SqlError::not_found(reason)), "42P01");
     }
 }

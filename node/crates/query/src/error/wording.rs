@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use regex::{Regex, RegexBuilder};
 
 use self::Class::{Invalid, UnknownFunction, Unsupported};
-use super::{REPLACEMENT_PREFIX, SqlError, SqlState, type_names};
+use super::{ErrorKind, REPLACEMENT_PREFIX, SqlError, SqlState, type_names};
 
 /// A pattern for the start of a message, and the error that replaces the message.
 ///
@@ -342,8 +342,8 @@ pub(super) fn reword(message: &str) -> Option<SqlError> {
         }
     }
     Some(match class {
-        Invalid(state) => SqlError::InvalidArgument { reason }.with_state(*state),
-        UnknownFunction => SqlError::NotFound { reason }.with_state(SqlState::UndefinedFunction),
-        Unsupported => SqlError::Unsupported { reason },
+        Invalid(state) => SqlError::new(ErrorKind::InvalidArgument, reason).with_state(*state),
+        UnknownFunction => SqlError::not_found(reason).with_state(SqlState::UndefinedFunction),
+        Unsupported => SqlError::new(ErrorKind::Unsupported, reason),
     })
 }

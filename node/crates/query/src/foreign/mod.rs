@@ -33,7 +33,7 @@ use datafusion::error::DataFusionError;
 use self::files::{FileSet, FilesTable};
 use self::postgres::PostgresTable;
 use crate::catalog::{FILES, Tables};
-use crate::error::SqlError;
+use crate::error::{ErrorKind, SqlError};
 use crate::host::Host;
 use crate::rights::Rights;
 use crate::scan::table::visible;
@@ -96,11 +96,13 @@ fn external(error: impl Into<SqlError>) -> DataFusionError {
 impl From<ConnectorError> for SqlError {
     fn from(error: ConnectorError) -> SqlError {
         match error {
-            ConnectorError::Invalid(reason) => SqlError::InvalidArgument { reason }.classified(),
-            ConnectorError::Denied(reason) => SqlError::Denied { reason },
-            ConnectorError::NotFound(reason) => SqlError::NotFound { reason },
-            ConnectorError::Exists(reason) => SqlError::AlreadyExists { reason },
-            ConnectorError::Unavailable(reason) => SqlError::Unavailable { reason },
+            ConnectorError::Invalid(reason) => {
+                SqlError::new(ErrorKind::InvalidArgument, reason).classified()
+            }
+            ConnectorError::Denied(reason) => SqlError::denied(reason),
+            ConnectorError::NotFound(reason) => SqlError::not_found(reason),
+            ConnectorError::Exists(reason) => SqlError::already_exists(reason),
+            ConnectorError::Unavailable(reason) => SqlError::unavailable(reason),
         }
     }
 }

@@ -296,7 +296,7 @@ impl State {
         let mut status = self.status();
         *status = CopyStatus { was_overtaken: status.was_overtaken, ..CopyStatus::default() };
         drop(status);
-        self.store.clear().map_err(unavailable)
+        self.store.clear().map_err(SqlError::unavailable)
     }
 }
 
@@ -304,11 +304,7 @@ impl State {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, SqlError> {
-    tokio::task::spawn_blocking(work).await.map_err(unavailable)
-}
-
-pub(crate) fn unavailable(error: impl ToString) -> SqlError {
-    SqlError::Unavailable { reason: error.to_string() }
+    tokio::task::spawn_blocking(work).await.map_err(SqlError::unavailable)
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

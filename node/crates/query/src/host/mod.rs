@@ -23,7 +23,7 @@ use alluvium_core::meta::{ForeignRefusal, SchemaRefusal};
 use alluvium_core::stream::Frontier;
 
 use self::roles::RoleHost;
-use crate::error::{SqlError, SqlState};
+use crate::error::{ErrorKind, SqlError, SqlState};
 
 pub use self::catalog::CatalogHost;
 pub use self::consumers::{ConsumerHost, ConsumerRow};
@@ -187,29 +187,31 @@ impl From<HostError> for SqlError {
             | HostError::StreamChanged { .. }
             | HostError::UnknownView { .. }
             | HostError::Foreign(ForeignRefusal::Unknown(_))
-            | HostError::UnknownQuery { .. } => SqlError::NotFound { reason },
+            | HostError::UnknownQuery { .. } => SqlError::not_found(reason),
             HostError::StreamExists { .. }
             | HostError::NameTaken { .. }
-            | HostError::Foreign(ForeignRefusal::Exists(_)) => SqlError::AlreadyExists { reason },
+            | HostError::Foreign(ForeignRefusal::Exists(_)) => SqlError::already_exists(reason),
             HostError::Schema(SchemaRefusal::Unknown { .. }) => {
-                SqlError::NotFound { reason }.with_state(SqlState::UndefinedSchema)
+                SqlError::not_found(reason).with_state(SqlState::UndefinedSchema)
             }
             HostError::Schema(SchemaRefusal::Exists { .. }) => {
-                SqlError::AlreadyExists { reason }.with_state(SqlState::DuplicateSchema)
+                SqlError::already_exists(reason).with_state(SqlState::DuplicateSchema)
             }
-            HostError::Invalid { .. } => SqlError::InvalidArgument { reason }.classified(),
+            HostError::Invalid { .. } => {
+                SqlError::new(ErrorKind::InvalidArgument, reason).classified()
+            }
             HostError::HasDependants { .. }
             | HostError::Foreign(ForeignRefusal::InUse(..) | ForeignRefusal::TooMany)
             | HostError::Schema(SchemaRefusal::NotEmpty { .. } | SchemaRefusal::TooMany { .. }) => {
-                SqlError::InvalidArgument { reason }
+                SqlError::new(ErrorKind::InvalidArgument, reason)
             }
             HostError::Busy { retry_after, .. } => {
-                SqlError::ResourceExhausted { reason, retry_after: Some(retry_after) }
+                SqlError::exhausted(reason).with_retry_after(Some(retry_after))
             }
-            HostError::Full { .. } => SqlError::ResourceExhausted { reason, retry_after: None },
-            HostError::Unavailable { .. } => SqlError::Unavailable { reason },
-            HostError::InDoubt { .. } => SqlError::InDoubt { reason },
-            HostError::OutOfRange { .. } => SqlError::OutOfRange { reason },
+            HostError::Full { .. } => SqlError::exhausted(reason),
+            HostError::Unavailable { .. } => SqlError::unavailable(reason),
+            HostError::InDoubt { .. } => SqlError::in_doubt(reason),
+            HostError::OutOfRange { .. } => SqlError::out_of_range(reason),
         }
     }
 }

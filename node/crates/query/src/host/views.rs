@@ -43,7 +43,7 @@ pub trait ViewHost: Send + Sync {
 
     /// Has another node run [`crate::Engine::serve_shard`]. Returns once the response has begun.
     async fn ask_shard(&self, node: NodeId, _request: Bytes) -> Result<FragmentOutput, SqlError> {
-        Err(SqlError::Unavailable { reason: format!("{node} cannot be reached") })
+        Err(SqlError::unavailable(format!("{node} cannot be reached")))
     }
 
     /// Returns the cluster version that this node knows of.

@@ -18,9 +18,9 @@ pub(crate) fn written_name(parts: &[String]) -> Result<String, SqlError> {
     match joined.split('.').collect::<Vec<_>>().as_slice() {
         [] | [_] | [_, _] => Ok(joined),
         [CATALOG, schema, name] => Ok(format!("{schema}.{name}")),
-        [database, _, _] => Err(SqlError::NotFound {
-            reason: format!("database \"{database}\" does not exist; there is only \"{CATALOG}\""),
-        }),
+        [database, _, _] => Err(SqlError::not_found(format!(
+            "database \"{database}\" does not exist; there is only \"{CATALOG}\""
+        ))),
         _ => Err(SqlError::syntax(format!(
             "name \"{joined}\" has too many parts; write at most database.schema.name"
         ))),

@@ -172,8 +172,7 @@ impl ParquetFileReaderFactory for SegmentReaders {
             )));
         };
         let segment = pinned.0.clone();
-        let opened =
-            segment.guard.open(&segment.path).map_err(|reason| SqlError::Unavailable { reason })?;
+        let opened = segment.guard.open(&segment.path).map_err(SqlError::unavailable)?;
         let location = file.object_meta.location.as_ref();
         Ok(Box::new(SegmentReader {
             metrics: ParquetFileMetrics::new(partition_index, location, metrics),

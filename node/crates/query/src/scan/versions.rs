@@ -46,7 +46,7 @@ impl VersionAdapter {
     fn constant(&self, column: &Column) -> Result<Option<ScalarValue>> {
         let Ok(index) = self.planned.index_of(column.name()) else { return Ok(None) };
         let found = self.layout.locate(index, &self.file);
-        if found.map_err(|error| SqlError::Unavailable { reason: error.to_string() })?.is_some() {
+        if found.map_err(SqlError::unavailable)?.is_some() {
             return Ok(None);
         }
         let value = self.layout.values(index, None, 1, self.planned.field(index).data_type())?;

@@ -62,7 +62,7 @@ impl Workers for Option<Nodes> {
     }
 
     async fn call(&self, node: NodeId, request: Bytes) -> Result<FragmentOutput, SqlError> {
-        let unknown = || SqlError::Unavailable { reason: format!("{node} is not known") };
+        let unknown = || SqlError::unavailable(format!("{node} is not known"));
         let Nodes { coordinator, other } = self.as_ref().ok_or_else(unknown)?;
         if node == self.me() { coordinator } else { other }.serve_task(&request).await
     }

@@ -20,7 +20,7 @@ use futures::FutureExt;
 
 use super::cache::Cache;
 use crate::catalog::{Catalog, OneCatalog, Tables, table_of};
-use crate::error::SqlError;
+use crate::error::{ErrorKind, SqlError};
 use crate::parser::parameters::Placeholders;
 use crate::parser::tag::CommandTag;
 use crate::parser::{self, Read, Statement};
@@ -277,8 +277,9 @@ impl Base {
                 match maintained_part::build(&state, &part, &task.definition.options) {
                     Ok(built) => Self::finishing(&state, plan, &part, built, reads),
                     // A dataflow may do what a fold cannot, such as a subquery below the aggregate.
-                    Err(error @ SqlError::Unsupported { .. })
-                        if task.definition.folds.is_none() =>
+                    Err(error)
+                        if error.kind() == ErrorKind::Unsupported
+                            && task.definition.folds.is_none() =>
                     {
                         as_dataflow().or(Err(error))
                     }
@@ -488,11 +489,11 @@ pub(crate) fn arrow_schema(schema: &DFSchema) -> SchemaRef {
 
 /// Adds the alternative that every query has to the reason why it cannot be a dataflow.
 fn or_plain_view(error: SqlError) -> SqlError {
-    match error {
-        SqlError::Unsupported { .. } => error.with_suffix(
+    match error.kind() {
+        ErrorKind::Unsupported => error.with_suffix(
             "; or use CREATE VIEW (without MATERIALIZED), which computes the query at each read",
         ),
-        other => other,
+        _ => error,
     }
 }
 

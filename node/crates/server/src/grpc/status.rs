@@ -233,7 +233,7 @@ mod tests {
     fn an_in_doubt_write_is_not_retryable() {
         let reason = "3 rows stand".to_owned();
         for status in
-            [append_status(&AppendError::InDoubt), sql_status(&SqlError::InDoubt { reason })]
+            [append_status(&AppendError::InDoubt), sql_status(&SqlError::in_doubt(reason))]
         {
             assert_eq!(status.code(), Code::Unknown);
             assert!(!status.metadata().contains_key(RETRY_AFTER_HEADER));

@@ -72,7 +72,9 @@ impl Failure {
         let place = sqlstate::error_position(sql, error);
         let retry_after = match error {
             StatementError::Full | StatementError::OverQuota { .. } => Some(RETRY_AFTER),
-            StatementError::Sql(SqlError::Unavailable { .. }) => Some(RETRY_AFTER),
+            StatementError::Sql(error) if error.kind() == ErrorKind::Unavailable => {
+                Some(RETRY_AFTER)
+            }
             // A query that exceeds its memory limit would do so again, so it has no retry delay.
             StatementError::Sql(error) => error.retry_after(),
             StatementError::Deadline { .. } | StatementError::Cancelled => None,
@@ -196,7 +198,7 @@ mod tests {
         let reason = "3 rows stand".to_owned();
         let failures = [
             Failure::of_append(&AppendError::InDoubt),
-            Failure::of_run("", &SqlError::InDoubt { reason }.into()),
+            Failure::of_run("", &SqlError::in_doubt(reason).into()),
         ];
         for failure in failures {
             let found = (failure.status, failure.code, failure.retry_after);
@@ -206,11 +208,11 @@ mod tests {
 
     #[test]
     fn only_transient_errors_are_retryable() {
-        let full = |retry_after| SqlError::ResourceExhausted { reason: "full".into(), retry_after };
+        let full = |retry_after| SqlError::exhausted("full").with_retry_after(retry_after);
         let wait = Duration::from_secs(3);
         let cases = [
             (StatementError::Full, Some(RETRY_AFTER)),
-            (SqlError::Unavailable { reason: "no owner".into() }.into(), Some(RETRY_AFTER)),
+            (SqlError::unavailable("no owner").into(), Some(RETRY_AFTER)),
             (full(Some(wait)).into(), Some(wait)),
             (full(None).into(), None),
             (StatementError::Cancelled, None),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use alluvium_core::schema::ColumnType;
 use alluvium_formats::print::{Format, Printer};
-use alluvium_query::{Parameter, SqlError};
+use alluvium_query::{ErrorKind, Parameter, SqlError};
 use alluvium_service::client::{ClientContext, Protocol};
 use alluvium_service::node::Node;
 use alluvium_service::statement::{RunningStatement, StatementError, StatementRequest};
@@ -141,7 +141,7 @@ async fn execute(
         let (given, taken) = (parameters.len(), described.parameters.len());
         if given != taken {
             let reason = format!("{given} values for {taken} parameters");
-            return Err(SqlError::InvalidArgument { reason }.into());
+            return Err(SqlError::new(ErrorKind::InvalidArgument, reason).into());
         }
         for (column_type, value) in described.parameters.into_iter().zip(parameters) {
             let text = text_of(&column_type, value);

@@ -220,7 +220,7 @@ fn records_of(
     }
     let rows = rows.project(&Vec::from_iter(0..definition.schema.columns().len()))?;
     let text = to_text(Format::NdJson, &rows.schema(), &[rows]);
-    let text = Bytes::from(text.map_err(|error| SqlError::Internal { reason: error.to_string() })?);
+    let text = Bytes::from(text.map_err(|error| SqlError::internal(error.to_string()))?);
     for (record, line) in records.iter_mut().zip(text.split(|byte| *byte == b'\n')) {
         record.value = Some(text.slice_ref(line));
     }

@@ -128,7 +128,7 @@ async fn relay(
         let mut response = response.await?;
         while let Some(piece) = response.next().await {
             for part in parts_of(piece?) {
-                send(part).await.map_err(|_| SqlError::Cancelled)?;
+                send(part).await.map_err(|_| SqlError::cancelled())?;
             }
         }
         Ok(())
@@ -186,7 +186,7 @@ struct FragmentSink<'a> {
 impl<'a> FragmentSink<'a> {
     /// Acquires an execution permit, in FIFO order.
     async fn permit(self) -> Result<SemaphorePermit<'a>, SqlError> {
-        self.permits.acquire().await.map_err(|_| SqlError::Cancelled)
+        self.permits.acquire().await.map_err(|_| SqlError::cancelled())
     }
 
     /// Sends one message. While the channel is full, the permit is released to other fragments.
@@ -199,10 +199,10 @@ impl<'a> FragmentSink<'a> {
             Ok(()) => Ok(permit),
             Err(TrySendError::Full(part)) => {
                 drop(permit);
-                self.pieces.send(part).await.map_err(|_| SqlError::Cancelled)?;
+                self.pieces.send(part).await.map_err(|_| SqlError::cancelled())?;
                 self.permit().await
             }
-            Err(TrySendError::Closed(_)) => Err(SqlError::Cancelled),
+            Err(TrySendError::Closed(_)) => Err(SqlError::cancelled()),
         }
     }
 }
@@ -258,7 +258,7 @@ mod tests {
     fn a_busy_node_leaves_a_fragment_to_other_replicas() {
         let wait = Duration::from_millis(50);
         for (retry_after, is_busy) in [(Some(wait), true), (None, false)] {
-            let error = SqlError::ResourceExhausted { reason: "full".into(), retry_after };
+            let error = SqlError::exhausted("full").with_retry_after(retry_after);
             let error = failure("n2".into(), failed(&error));
             assert_eq!(matches!(error, FragmentError::Busy { .. }), is_busy, "{error}");
             let error = SqlError::from(error);
@@ -271,7 +271,7 @@ mod tests {
     fn the_code_and_location_reach_another_node_whatever_the_message() {
         let location = Some(Location { line: 2, column: 7 });
         for state in [SqlState::UniqueViolation, SqlState::InvalidParameterValue] {
-            let sent = SqlError::InvalidArgument { reason: "division by zero".into() };
+            let sent = SqlError::new(ErrorKind::InvalidArgument, "division by zero");
             let sent = sent.with_details(state, location);
             let received = SqlError::from(failure("n2".into(), failed(&sent)));
             assert_eq!(received.kind(), ErrorKind::InvalidArgument);

@@ -62,7 +62,7 @@ impl AppendService {
         let engine = self.engine_of(by)?;
         let is_table = stream.definition.schema.is_table();
         let mut checked = engine.check_events(stream, events.clone(), &[]).await;
-        if let Err(SqlError::Denied { .. }) = checked {
+        if checked.as_ref().is_err_and(|error| error.kind() == ErrorKind::Denied) {
             // A privilege may be newer than this node's catalog. And a batch that is sent again
             // meets its own rows, which the client may not be allowed to replace.
             engine.host().catch_up().await.map_err(|error| before_append(error.into()))?;
@@ -72,8 +72,10 @@ impl AppendService {
             };
             checked = engine.check_events(stream, events, &appended).await;
         }
-        if let Err(SqlError::Denied { reason }) = &checked {
-            self.source()?.record_denial(by, &stream.definition.name, reason);
+        if let Err(error) = &checked
+            && error.kind() == ErrorKind::Denied
+        {
+            self.source()?.record_denial(by, &stream.definition.name, &error.to_string());
         }
         let checked = checked.map_err(before_append)?;
         let events = checked.events.clone();
@@ -118,9 +120,9 @@ impl Settlement {
         );
         match self.engine.settle_events(&self.table, self.checked, &appended).await {
             Ok(written) => ack.frontier.merge(&written),
-            Err(SqlError::Denied { reason }) => {
+            Err(error) if error.kind() == ErrorKind::Denied => {
                 let reason = format!(
-                    "{reason}; another writer has just stored that row, and the other rows of the \
+                    "{error}; another writer has just stored that row, and the other rows of the \
                      batch were written"
                 );
                 return Err(AppendError::Denied { reason });

@@ -32,7 +32,7 @@ use alluvium_core::partition::ProducerSequence;
 use alluvium_core::stream::Stream;
 use alluvium_formats::rows::{self, BadRow, Sifted};
 use alluvium_query::rights::Rights;
-use alluvium_query::{Engine, SqlError};
+use alluvium_query::{Engine, ErrorKind, SqlError};
 use alluvium_runtime::error::{AppendError, RETRY_AFTER};
 use alluvium_runtime::ingest::streams::{NotLocalOwner, ServedStream, Streams};
 use alluvium_runtime::ingest::{
@@ -434,13 +434,13 @@ fn forwarded(error: LocalAppendError) -> AppendError {
 pub fn sql_error(error: AppendError) -> SqlError {
     let reason = error.to_string();
     match error {
-        AppendError::UnknownStream { .. } => SqlError::NotFound { reason },
-        AppendError::Invalid(_) => SqlError::InvalidArgument { reason }.classified(),
-        AppendError::Denied { .. } => SqlError::Denied { reason },
+        AppendError::UnknownStream { .. } => SqlError::not_found(reason),
+        AppendError::Invalid(_) => SqlError::new(ErrorKind::InvalidArgument, reason).classified(),
+        AppendError::Denied { .. } => SqlError::denied(reason),
         AppendError::Busy { .. } | AppendError::OverQuota { .. } | AppendError::DiskFull => {
-            SqlError::ResourceExhausted { reason, retry_after: None }
+            SqlError::exhausted(reason)
         }
-        AppendError::Lost | AppendError::InDoubt => SqlError::InDoubt { reason },
+        AppendError::Lost | AppendError::InDoubt => SqlError::in_doubt(reason),
         AppendError::Damaged { .. }
         | AppendError::Fenced { .. }
         | AppendError::OutOfSequence { .. }
@@ -448,7 +448,7 @@ pub fn sql_error(error: AppendError) -> SqlError {
         | AppendError::Refused { .. }
         | AppendError::NoMajority { .. }
         | AppendError::Suspended { .. }
-        | AppendError::Stopping => SqlError::Unavailable { reason },
+        | AppendError::Stopping => SqlError::unavailable(reason),
     }
 }
 

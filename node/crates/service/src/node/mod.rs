@@ -215,7 +215,7 @@ impl Node {
         }
         let reason =
             format!("the policies on \"{view}\" have changed; subscribe again FROM SNAPSHOT");
-        Some(SqlError::OutOfRange { reason })
+        Some(SqlError::out_of_range(reason))
     }
 
     /// Completes when the node shuts down, which waits for that, or [`Node::revoked`] completes.

@@ -72,7 +72,7 @@ async fn upgrade(node: &Node, view: &View) -> Result<(), SqlError> {
     let (name, id) = (view.definition.name.clone(), view.id);
     let changed =
         node.meta.change(MetaCommand::UpgradeView { name, id, created_at: clock::now() }).await;
-    changed.map(drop).map_err(|error| SqlError::Unavailable { reason: error.to_string() })
+    changed.map(drop).map_err(SqlError::unavailable)
 }
 
 /// Cancels the rebuilds that have parked on this node. A failure is retried at the next check.

@@ -7,7 +7,7 @@ use alluvium_core::ids::{GroupId, NodeId, Offset};
 use alluvium_proto::peer::v1 as proto;
 use alluvium_proto::peer::v1::carry_out_response::Part;
 use alluvium_query::host::FragmentOutput;
-use alluvium_query::{Location, SqlError, SqlState};
+use alluvium_query::{ErrorKind, Location, SqlError, SqlState};
 use alluvium_runtime::peer::{PeerError, Peers, Route, convert, with_deadline};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -43,9 +43,9 @@ impl From<FragmentError> for SqlError {
     fn from(error: FragmentError) -> SqlError {
         let reason = format!("{error}; try again");
         match error {
-            FragmentError::Node(_) => SqlError::Unavailable { reason },
+            FragmentError::Node(_) => SqlError::unavailable(reason),
             FragmentError::Busy { retry_after, .. } => {
-                SqlError::ResourceExhausted { reason, retry_after: Some(retry_after) }
+                SqlError::exhausted(reason).with_retry_after(Some(retry_after))
             }
             FragmentError::Query(error) => error,
         }
@@ -161,7 +161,7 @@ fn too_large() -> SqlError {
          approx_distinct",
         ROW_BYTES_MAX >> 20
     );
-    SqlError::ResourceExhausted { reason, retry_after: None }
+    SqlError::exhausted(reason)
 }
 
 /// Classifies a failure that another node reported. An invalid query, or one that exceeds its
@@ -173,10 +173,10 @@ pub fn failure(peer: String, failed: proto::ErrandFailure) -> FragmentError {
         return FragmentError::Busy { peer, reason, retry_after };
     }
     let error = match Code::from_i32(code) {
-        Code::InvalidArgument => SqlError::InvalidArgument { reason },
-        Code::Unimplemented => SqlError::Unsupported { reason },
-        Code::ResourceExhausted => SqlError::ResourceExhausted { reason, retry_after: None },
-        Code::Internal => SqlError::Internal { reason },
+        Code::InvalidArgument => SqlError::new(ErrorKind::InvalidArgument, reason),
+        Code::Unimplemented => SqlError::new(ErrorKind::Unsupported, reason),
+        Code::ResourceExhausted => SqlError::exhausted(reason),
+        Code::Internal => SqlError::internal(reason),
         _ => return PeerError::Unreachable { peer, reason }.into(),
     };
     let location = (line != 0).then_some(Location { line, column });

@@ -348,9 +348,9 @@ impl SegmentSource for VerifiedSegment {
         let failed = |error: StoreError| {
             let reason = error.to_string();
             if matches!(error, StoreError::TierLost { .. }) {
-                return SqlError::Internal { reason }.with_state(SqlState::DataCorrupted);
+                return SqlError::internal(reason).with_state(SqlState::DataCorrupted);
             }
-            SqlError::Unavailable { reason }
+            SqlError::unavailable(reason)
         };
         Ok(Box::new(move |range| file.read_range(range).map_err(failed)))
     }

@@ -105,7 +105,7 @@ impl RemotePartition for RemoteReplicas {
         let PartitionHandle { peers, group, number, .. } = self.handle.as_ref();
         let mut changes = peers.cluster().changes();
         let reason = format!("no known node has a replica of partition {number}; try again");
-        let mut failed = SqlError::Unavailable { reason };
+        let mut failed = SqlError::unavailable(reason);
         for round in 1..=ROUNDS {
             changes.mark_unchanged();
             for node in holders(&self.handle) {

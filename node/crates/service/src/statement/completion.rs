@@ -24,8 +24,8 @@ pub(super) fn channel<T>(
 
 /// Returns the error for a statement that ended without an outcome.
 pub(super) fn aborted() -> StatementError {
-    let reason = "the statement ended unexpectedly; see the node's log".into();
-    SqlError::Internal { reason }.into()
+    let reason = "the statement ended unexpectedly; see the node's log";
+    SqlError::internal(reason).into()
 }
 
 impl<T> CompletionGuard<T> {

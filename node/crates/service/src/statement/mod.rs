@@ -28,7 +28,7 @@ use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::Frontier;
 use alluvium_query::host::Freshness;
 use alluvium_query::rights::Rights;
-use alluvium_query::{CommandTag, Engine, Parameter, SqlError};
+use alluvium_query::{CommandTag, Engine, ErrorKind, Parameter, SqlError};
 use alluvium_runtime::ingest::streams::Streams;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
@@ -343,8 +343,8 @@ fn described_schema(schema: &SchemaRef, asked: &StatementRequest) -> Result<Sche
         }
         Some(told) if told.fields().len() == schema.fields().len() => Ok(told.clone()),
         Some(_) => {
-            let reason = "the columns of the statement have changed; prepare it again".into();
-            Err(SqlError::Unsupported { reason })
+            let reason = "the columns of the statement have changed; prepare it again";
+            Err(SqlError::new(ErrorKind::Unsupported, reason))
         }
         None => Ok(nullable(schema)),
     }
@@ -359,8 +359,8 @@ fn scale_varies(asked: &StatementRequest) -> bool {
 
 /// Casts a batch to the schema that was described to the client. The types rarely differ.
 fn cast_to_described(batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, SqlError> {
-    let internal = |error: arrow::error::ArrowError| SqlError::Internal {
-        reason: format!("cannot cast the result to the described types: {error}"),
+    let internal = |error: arrow::error::ArrowError| {
+        SqlError::internal(format!("cannot cast the result to the described types: {error}"))
     };
     let columns = batch.columns().iter().zip(schema.fields()).map(|(column, field)| {
         if column.data_type() == field.data_type() {

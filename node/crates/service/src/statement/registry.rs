@@ -128,7 +128,7 @@ impl StatementPermit {
                     "the result has more than {max} {what}; request less at a time, or raise the \
                      node's result_{what}"
                 );
-                return Err(SqlError::ResourceExhausted { reason, retry_after: None });
+                return Err(SqlError::exhausted(reason));
             }
         }
         Ok(())

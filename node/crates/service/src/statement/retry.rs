@@ -48,8 +48,8 @@ mod tests {
         let schema = Arc::new(Schema::empty());
         let part = |letter: char| match letter {
             'r' => Ok(RecordBatch::new_empty(schema.clone())),
-            'l' => Err(SqlError::Unavailable { reason: "l".into() }),
-            _ => Err(SqlError::InvalidArgument { reason: "e".into() }),
+            'l' => Err(SqlError::unavailable("l")),
+            _ => Err(SqlError::new(ErrorKind::InvalidArgument, "e")),
         };
         let batches = stream::iter(parts.chars().map(part).collect::<Vec<_>>()).boxed();
         let as_of = vec![("s".into(), Frontier([(PartitionNumber(0), Offset(end))].into()))];

@@ -13,7 +13,7 @@ use alluvium_core::schema::ColumnType;
 use alluvium_core::schema::table::DELETED;
 use alluvium_core::time::Time;
 use alluvium_query::host::{ConsumerRow, Freshness};
-use alluvium_query::{Parameter, SqlError};
+use alluvium_query::{ErrorKind, Parameter, SqlError};
 use alluvium_runtime::cluster::Cluster;
 use alluvium_runtime::error::AppendError;
 use alluvium_runtime::ingest::ClientRows;
@@ -90,7 +90,7 @@ impl Consumer {
     pub fn new(caller: &Caller, name: &str) -> Result<Consumer, SqlError> {
         if name.is_empty() || NAME_BYTES_MAX < name.len() || name.contains(char::is_control) {
             let reason = format!("a consumer's name has 1 to {NAME_BYTES_MAX} bytes of plain text");
-            return Err(SqlError::InvalidArgument { reason });
+            return Err(SqlError::new(ErrorKind::InvalidArgument, reason));
         }
         Ok(Consumer {
             caller: caller.clone(),
@@ -134,7 +134,7 @@ impl<'a> Consumers<'a> {
     pub(crate) async fn advance(self, consumer: &Consumer, text: &str) -> Result<(), SqlError> {
         let Some(Begin::Frontier { stream: name, frontier, view }) = Begin::after(text) else {
             let reason = format!("\"{text}\" is not a frontier, such as rides=0:41230,1:41199");
-            return Err(SqlError::InvalidArgument { reason });
+            return Err(SqlError::new(ErrorKind::InvalidArgument, reason));
         };
         let served = self.appends.stream(&name).await.map_err(sql_error)?;
         check_frontier(&served, (&name, view), &frontier).await?;
@@ -271,7 +271,7 @@ impl<'a> Consumers<'a> {
         self.cluster.known().access.owner(table).map_or(Ok(()), |owner| {
             let reason =
                 format!("consumers need the name \"{table}\"; rename the table of {owner}");
-            Err(SqlError::InvalidArgument { reason })
+            Err(SqlError::new(ErrorKind::InvalidArgument, reason))
         })
     }
 }

@@ -21,7 +21,7 @@ use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::stream::Frontier;
-use alluvium_query::SqlError;
+use alluvium_query::{ErrorKind, SqlError};
 use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_views::fold::Evaluate;
 use arrow::array::RecordBatch;
@@ -143,7 +143,7 @@ pub fn not_a_stream(name: &str) -> SqlError {
     let reason = format!(
         "\"{name}\" is not a stream, and only a stream has consumers and can be read from a time"
     );
-    SqlError::InvalidArgument { reason }
+    SqlError::new(ErrorKind::InvalidArgument, reason)
 }
 
 /// Starts a subscription.
@@ -219,9 +219,12 @@ impl Follower {
             self.check()?;
             match self.round().await {
                 Ok(()) => outage = None,
-                Err(
-                    error @ (SqlError::Unavailable { .. } | SqlError::ResourceExhausted { .. }),
-                ) => {
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        ErrorKind::Unavailable | ErrorKind::ResourceExhausted
+                    ) =>
+                {
                     if OUTAGE_MAX < outage.get_or_insert_with(Stopwatch::start).elapsed() {
                         return Err(error);
                     }
@@ -235,7 +238,7 @@ impl Follower {
     /// Checks what ends a subscription at once.
     fn check(&mut self) -> Result<(), SqlError> {
         if self.node.is_stopping() {
-            return Err(SqlError::Unavailable { reason: "the node is stopping".into() });
+            return Err(SqlError::unavailable("the node is stopping"));
         }
         self.reached.stream.clone_from(&self.readers[0].present()?.stream.definition.name);
         self.node.check_role(&self.by)?;
@@ -268,7 +271,7 @@ impl Follower {
         }
         if !has_read {
             // A node that is cut off from its cluster would otherwise seem to have no events.
-            self.node.readiness().map_err(|reason| SqlError::Unavailable { reason })?;
+            self.node.readiness().map_err(SqlError::unavailable)?;
             let changes = self.readers.iter_mut().map(|reader| Box::pin(reader.changed()));
             drop(tokio::time::timeout(CHECK_INTERVAL, select_all(changes)).await);
         } else if has_sent || is_behind {
@@ -283,9 +286,10 @@ impl Follower {
         let Some(condition) = &self.condition else { return Ok(rows) };
         let kept = mask(condition.as_ref(), &rows).and_then(|mask| keep(&rows, &mask));
         kept.map_err(|error| {
-            SqlError::InvalidArgument {
-                reason: format!("the condition fails for an event after {}: {error}", self.reached),
-            }
+            SqlError::new(
+                ErrorKind::InvalidArgument,
+                format!("the condition fails for an event after {}: {error}", self.reached),
+            )
             .classified()
         })
     }
@@ -298,7 +302,7 @@ impl Follower {
         }
         self.advance(partition, start);
         let missed = Ok(Message::Missed(Missed { partition, offsets }));
-        self.messages.send(missed).await.map_err(|_| SqlError::Cancelled)
+        self.messages.send(missed).await.map_err(|_| SqlError::cancelled())
     }
 
     fn advance(&mut self, partition: PartitionNumber, next: Offset) {
@@ -309,6 +313,6 @@ impl Follower {
     async fn send(&mut self, rows: RecordBatch) -> Result<(), SqlError> {
         self.unsent = None;
         let events = Ok(Message::Events(rows, self.reached.clone()));
-        self.messages.send(events).await.map_err(|_| SqlError::Cancelled)
+        self.messages.send(events).await.map_err(|_| SqlError::cancelled())
     }
 }

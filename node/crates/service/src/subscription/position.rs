@@ -5,7 +5,7 @@ use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::Frontier;
 use alluvium_formats::sql::ddl;
 use alluvium_query::host::Freshness;
-use alluvium_query::{Engine, Parameter, SqlError};
+use alluvium_query::{Engine, ErrorKind, Parameter, SqlError};
 use alluvium_runtime::ingest::streams::ServedStream;
 use arrow::array::AsArray;
 use arrow::datatypes::{Int32Type, Int64Type};
@@ -68,7 +68,7 @@ pub(super) async fn check_frontier(
     frontier: &Frontier,
 ) -> Result<(), SqlError> {
     let (definition, name) = (&served.stream.definition, &served.stream.definition.name);
-    let invalid = |reason| Err(SqlError::InvalidArgument { reason });
+    let invalid = |reason| Err(SqlError::new(ErrorKind::InvalidArgument, reason));
     if stream != name && !definition.schema.former_stream_names().iter().any(|it| it == stream) {
         return invalid(format!("the frontier is for stream \"{stream}\", not for \"{name}\""));
     }
@@ -81,11 +81,9 @@ pub(super) async fn check_frontier(
     let held = try_join_all(frontier.0.keys().map(|number| held_offsets(served, *number))).await?;
     match frontier.0.iter().zip(held).find(|((_, offset), held)| held.end < **offset) {
         None => Ok(()),
-        Some(((number, offset), held)) => Err(SqlError::OutOfRange {
-            reason: format!(
-                "partition {number} of \"{name}\" ends at {}, before {offset}",
-                held.end
-            ),
-        }),
+        Some(((number, offset), held)) => Err(SqlError::out_of_range(format!(
+            "partition {number} of \"{name}\" ends at {}, before {offset}",
+            held.end
+        ))),
     }
 }

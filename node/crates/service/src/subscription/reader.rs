@@ -116,11 +116,11 @@ impl PartitionReader {
     pub fn present(&self) -> Result<Arc<ServedStream>, SqlError> {
         let (known, name) = (&self.served.stream, &self.served.stream.definition.name);
         let Some(present) = self.node.streams.of(known) else {
-            return Err(SqlError::NotFound { reason: format!("stream \"{name}\" was dropped") });
+            return Err(SqlError::not_found(format!("stream \"{name}\" was dropped")));
         };
         if !Arc::ptr_eq(&present.stream, known) && present.scan_schema != self.served.scan_schema {
             let reason = format!("the columns of stream \"{name}\" have changed; subscribe again");
-            return Err(SqlError::Unavailable { reason });
+            return Err(SqlError::unavailable(reason));
         }
         Ok(present)
     }
@@ -212,12 +212,12 @@ impl PartitionReader {
         let mut reader = match open {
             Some((_, reader)) => reader,
             None => EventReader::new(Arc::clone(&log), self.served.scan_schema.clone(), first)
-                .map_err(unavailable)?,
+                .map_err(SqlError::unavailable)?,
         };
         let events_max = self.events_max;
         let read = move || (reader.next(events_max), reader);
         let (events, reader) = match first < log.view().sealed_end {
-            true => tokio::task::spawn_blocking(read).await.map_err(unavailable)?,
+            true => tokio::task::spawn_blocking(read).await.map_err(SqlError::unavailable)?,
             false => ({ read })(),
         };
         let (next, start) = (reader.offset(), log.view().start);
@@ -226,7 +226,7 @@ impl PartitionReader {
             Ok(Some(events)) => Ok(Read::Events { rows: self.delivered(&events.rows)?, next }),
             Ok(None) => Ok(Read::Pending),
             Err(_) if first < start => Ok(Read::Deleted { start }),
-            Err(error) => Err(unavailable(error)),
+            Err(error) => Err(SqlError::unavailable(error)),
         }
     }
 
@@ -260,8 +260,4 @@ impl PartitionReader {
         let columns = columns.map(|(column, field)| cast(column, field.data_type()));
         Ok(RecordBatch::try_new(self.schema.clone(), columns.collect::<Result<_, _>>()?)?)
     }
-}
-
-fn unavailable(error: impl ToString) -> SqlError {
-    SqlError::Unavailable { reason: error.to_string() }
 }

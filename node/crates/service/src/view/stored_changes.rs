@@ -102,7 +102,7 @@ impl Subscription<'_> {
                 Some(Update::Interrupted(cause)) => {
                     let cause = cause.trim_end_matches("; try again");
                     let reason = format!("view \"{view}\": {cause}; begin again FROM SNAPSHOT");
-                    return Err(SqlError::Unavailable { reason }.into());
+                    return Err(SqlError::unavailable(reason).into());
                 }
                 None => return Err(End::Failed(ViewAccessError::Ended { view })),
             }

@@ -79,7 +79,7 @@ async fn follow_while_allowed(
              frontier; subscribe again FROM SNAPSHOT",
             request.view
         );
-        return Err(SqlError::OutOfRange { reason }.into());
+        return Err(SqlError::out_of_range(reason).into());
     }
     tokio::select! {
         outcome = begin(reader, request, Some(Arc::clone(&filter)), parts) => outcome,

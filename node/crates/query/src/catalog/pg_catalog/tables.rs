@@ -133,7 +133,7 @@ pub(crate) fn table(
             Some((_, columns)) => empty(columns),
             None => {
                 let reason = format!("table \"pg_catalog.{name}\" does not exist");
-                Err(SqlError::NotFound { reason })
+                Err(SqlError::not_found(reason))
             }
         },
     }

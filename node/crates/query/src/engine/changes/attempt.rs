@@ -293,5 +293,5 @@ fn duplicate(table: &Stream, keys: &Keys, row: usize) -> SqlError {
 pub(super) fn too_large() -> SqlError {
     let reason = "the rows that the statement changes do not fit into its memory: change fewer at \
                   once, or raise query_memory_bytes";
-    SqlError::ResourceExhausted { reason: reason.into(), retry_after: None }
+    SqlError::exhausted(reason)
 }

@@ -76,7 +76,7 @@ impl Engine {
     /// their share already, which is not checked and can have no effect.
     ///
     /// # Errors
-    /// Fails with [`SqlError::Denied`] if the caller may not append one of the events.
+    /// Fails with `ErrorKind::Denied` if the caller may not append one of the events.
     pub fn check_events<'a>(
         &'a self,
         stream: &'a Arc<Stream>,
@@ -139,7 +139,7 @@ impl GuardAppends for EngineInner {
                 events = again.events;
                 applied = self.write_events(table, &events, &again.read_at, &mut written).await?;
             }
-            Err(SqlError::InDoubt { reason: "other writers keep changing the same rows".into() })
+            Err(SqlError::in_doubt("other writers keep changing the same rows"))
         }
         .boxed()
     }

@@ -82,7 +82,7 @@ impl EngineInner {
         let returned = outcome.await.map_err(|error| match error.kind() {
             // These errors would make the engine run the whole statement again.
             ErrorKind::NotFound | ErrorKind::Denied if progress.count() != 0 => {
-                SqlError::Unavailable { reason: error.to_string() }.after_rows(progress.count())
+                SqlError::unavailable(error).after_rows(progress.count())
             }
             _ => error.after_rows(progress.count()),
         })?;

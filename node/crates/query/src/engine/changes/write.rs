@@ -104,8 +104,8 @@ impl EngineInner {
         // Replay what was appended for these keys between the read and the last own event.
         let own = take_record_batch(events, &UInt64Array::from(rows.to_vec()))?;
         let found = self.events_between(table, partition, start, end, &own).await;
-        let found = found.map_err(|error| SqlError::InDoubt {
-            reason: format!("the rows were sent, but their outcome is unknown: {error}"),
+        let found = found.map_err(|error| {
+            SqlError::in_doubt(format!("the rows were sent, but their outcome is unknown: {error}"))
         })?;
         let versions = own.column(event_columns(table).replaces).as_primitive::<Int64Type>();
         Ok(superseded(versions, offsets, found).into_iter().map(|row| rows[row] as usize).collect())

@@ -27,7 +27,7 @@ use crate::catalog::system::{Rows, big, maybe_text, partition, text};
 use crate::dataflow::ranges::Pins;
 use crate::dataflow::table::{self, Batches};
 use crate::error::SqlError;
-use crate::host::copies::{State, blocking, unavailable};
+use crate::host::copies::{State, blocking};
 use crate::host::{Freshness, quarantined_rows_notice};
 use crate::output;
 use crate::parser::tag::CommandTag;
@@ -73,7 +73,7 @@ impl EngineInner {
     ) -> Result<QueryResult, SqlError> {
         let mut rows = Vec::new();
         for bytes in self.shards(view, plan).audit().await? {
-            rows.extend(wire::decode_batches(bytes).map_err(unavailable)?.1);
+            rows.extend(wire::decode_batches(bytes).map_err(SqlError::unavailable)?.1);
         }
         let schema =
             rows.first().ok_or_else(|| SqlError::internal("no shard was audited"))?.schema();

@@ -158,9 +158,9 @@ impl EngineInner {
         if let Some(missing) =
             only.iter().flatten().find(|name| tables.iter().all(|it| it.name != **name))
         {
-            return Err(SqlError::NotFound {
-                reason: format!("server \"{server}\" has no table {schema}.{missing}"),
-            });
+            return Err(SqlError::not_found(format!(
+                "server \"{server}\" has no table {schema}.{missing}"
+            )));
         }
         tables.retain(|it| {
             !except.contains(&it.name) && only.as_ref().is_none_or(|only| only.contains(&it.name))

@@ -98,11 +98,9 @@ fn check_columns(table: &Stream) -> Result<(), SqlError> {
     if has_all {
         return Ok(());
     }
-    Err(SqlError::AlreadyExists {
-        reason: format!(
-            "\"{}\" exists already, and is not a table of loaded files; rename it, or give the \
+    Err(SqlError::already_exists(format!(
+        "\"{}\" exists already, and is not a table of loaded files; rename it, or give the \
              source another name",
-            table.definition.name
-        ),
-    })
+        table.definition.name
+    )))
 }

@@ -37,8 +37,8 @@ impl EngineInner {
             RemoteEnd::Table(table) => {
                 self.check_read(&table)?;
                 let found = foreign::table(&self.host.foreign(), &table).cloned();
-                let table = found.ok_or_else(|| SqlError::NotFound {
-                    reason: format!("there is no foreign table \"{table}\""),
+                let table = found.ok_or_else(|| {
+                    SqlError::not_found(format!("there is no foreign table \"{table}\""))
                 })?;
                 self.usable_server(table.remote.server().unwrap_or_default(), privilege)?;
                 options = table.options.into_iter().chain(options).collect();

@@ -89,7 +89,7 @@ impl EngineInner {
             let needed = if privilege == Privilege::Insert { "INSERT" } else { "USAGE" };
             let reason =
                 format!("permission denied: {location} needs {needed} on a server that covers it");
-            return Err(SqlError::Denied { reason });
+            return Err(SqlError::denied(reason));
         }
         Ok(Remote::Files { server, url })
     }

@@ -135,7 +135,7 @@ impl EngineInner {
                      without a frontier",
                     stream.definition.name
                 );
-                return Err(SqlError::OutOfRange { reason });
+                return Err(SqlError::out_of_range(reason));
             }
         }
         Ok(())

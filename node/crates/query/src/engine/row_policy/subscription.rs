@@ -107,7 +107,7 @@ impl SubscriptionFilter {
     /// Checks that the subqueries have the rows that they had at the start.
     ///
     /// # Errors
-    /// Fails with [`SqlError::OutOfRange`] if they differ, on which clients take a new snapshot.
+    /// Fails with `ErrorKind::OutOfRange` if they differ, on which clients take a new snapshot.
     pub fn check_current(&self) -> BoxFuture<'_, Result<(), SqlError>> {
         async move {
             let Some(snapshot) = &self.snapshot else { return Ok(()) };
@@ -239,5 +239,5 @@ fn outdated(filter: &RowFilter) -> SqlError {
          now; subscribe again FROM SNAPSHOT",
         filter.condition.table
     );
-    SqlError::OutOfRange { reason }
+    SqlError::out_of_range(reason)
 }

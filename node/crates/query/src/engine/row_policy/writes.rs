@@ -11,7 +11,7 @@ use datafusion::sql::sqlparser::ast::{self, Ident, ObjectName, SetExpr, TableFac
 use super::filter::{RowFilter, own_columns};
 use crate::catalog::TARGET;
 use crate::engine::EngineInner;
-use crate::error::SqlError;
+use crate::error::{ErrorKind, SqlError};
 use crate::rewrite::table_names::TableUse;
 use crate::rights::Rights;
 
@@ -23,7 +23,7 @@ const VIOLATION: &str = "violates row-level security policy";
 
 /// Returns true if a policy has refused a write. Earlier rows of its statement may be stored.
 pub(in crate::engine) fn is_violation(error: &SqlError) -> bool {
-    matches!(error, SqlError::Denied { reason } if reason.contains(VIOLATION))
+    error.kind() == ErrorKind::Denied && error.to_string().contains(VIOLATION)
 }
 
 impl EngineInner {
@@ -38,7 +38,7 @@ impl EngineInner {
             return Ok(());
         }
         let name = &table.definition.name;
-        Err(SqlError::Denied { reason: format!("new row {VIOLATION} for table \"{name}\"") })
+        Err(SqlError::denied(format!("new row {VIOLATION} for table \"{name}\"")))
     }
 
     /// Checks stored rows that the caller has named by their keys, to replace or delete them.
@@ -57,7 +57,7 @@ impl EngineInner {
             command.keyword(),
             table.definition.name
         );
-        Err(SqlError::Denied { reason })
+        Err(SqlError::denied(reason))
     }
 
     async fn all_pass(

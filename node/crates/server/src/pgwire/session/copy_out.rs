@@ -1,6 +1,6 @@
 //! `COPY … TO STDOUT`: sends the rows of a query as `CopyData` messages.
 
-use alluvium_query::{CopyOut, SqlError};
+use alluvium_query::{CopyOut, ErrorKind, SqlError};
 use bytes::BytesMut;
 
 use super::{Session, SessionError, fault, protocol_violation};
@@ -28,7 +28,7 @@ impl Session {
         let mut open = self.open(self.request(&copy.query)).await?;
         let refused = |error: SqlError| fault("", &error.into());
         let schema = open.schema().ok_or_else(|| {
-            refused(SqlError::Unsupported { reason: "COPY needs at least one column".into() })
+            refused(SqlError::new(ErrorKind::Unsupported, "COPY needs at least one column"))
         })?;
         let formats = [i16::from(copy.is_binary())];
         let columns = Columns::new(&schema, &formats).map_err(protocol_violation)?;

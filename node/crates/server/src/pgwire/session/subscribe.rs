@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use alluvium_formats::sql::subscribe::{self, Start};
 use alluvium_formats::wire;
-use alluvium_query::{CommandTag, SqlError};
+use alluvium_query::{CommandTag, ErrorKind, SqlError};
 use alluvium_service::client::ClientContext;
 use alluvium_service::node::Node;
 use alluvium_service::statement::{RunningStatement, StatementError};
@@ -29,16 +29,14 @@ pub(super) async fn start(
     statement: Result<subscribe::Subscribe, String>,
 ) -> Result<RunningStatement, StatementError> {
     let subscribe::Subscribe { view, condition, from, consumer } =
-        statement.map_err(|reason| SqlError::Syntax { reason })?;
+        statement.map_err(SqlError::syntax)?;
     let from = match from {
         Start::Now => Position::Begin(Begin::Now),
         Start::Snapshot => Position::Begin(Begin::Snapshot),
         Start::Time(time) => Position::Time(time),
-        Start::After(text) => {
-            Position::Begin(Begin::after(&text).ok_or_else(|| SqlError::Syntax {
-                reason: format!("\"{text}\" is not a frontier, such as rides=0:41230,1:41199"),
-            })?)
-        }
+        Start::After(text) => Position::Begin(Begin::after(&text).ok_or_else(|| {
+            SqlError::syntax(format!("\"{text}\" is not a frontier, such as rides=0:41230,1:41199"))
+        })?),
     };
     match (subscription::stream_named(node, &view).await, from, consumer) {
         (Some(served), from, consumer) => {
@@ -71,9 +69,9 @@ async fn of_stream(
                     Ok(Message::Events(events, at)) => {
                         marked(&columns, &events, Some(&at.to_string()))
                     }
-                    Ok(Message::Missed(missed)) => Err(SqlError::OutOfRange {
-                        reason: format!("{missed}; subscribe again to go on"),
-                    }),
+                    Ok(Message::Missed(missed)) => {
+                        Err(SqlError::out_of_range(format!("{missed}; subscribe again to go on")))
+                    }
                     Err(error) => Err(error),
                 };
                 let is_last = batch.is_err();
@@ -123,12 +121,10 @@ async fn of_view(
             () = rows.closed() => return,
             Err(error) = forward(&mut messages, &columns, &rows) => error,
             () = ends => match running.is_stopping() {
-                true => SqlError::Unavailable { reason: "the node is stopping".into() },
-                false => SqlError::Denied {
-                    reason: format!(
+                true => SqlError::unavailable("the node is stopping"),
+                false => SqlError::denied(format!(
                         "you may no longer read \"{view}\" as before; subscribe again FROM SNAPSHOT"
-                    ),
-                },
+                    )),
             },
         };
         // The client may have gone away.
@@ -150,9 +146,9 @@ async fn next(messages: &mut Messages) -> Result<SubscriptionMessage, SqlError> 
         match error {
             ViewAccessError::Condition(error) => error,
             ViewAccessError::Host(error) => error.into(),
-            ViewAccessError::Unknown { .. } => SqlError::NotFound { reason },
-            ViewAccessError::NeedsSql { .. } => SqlError::Unsupported { reason },
-            _ => SqlError::InvalidArgument { reason }.classified(),
+            ViewAccessError::Unknown { .. } => SqlError::not_found(reason),
+            ViewAccessError::NeedsSql { .. } => SqlError::new(ErrorKind::Unsupported, reason),
+            _ => SqlError::new(ErrorKind::InvalidArgument, reason).classified(),
         }
     })
 }
@@ -177,7 +173,7 @@ async fn forward(
         // A message has one batch.
         for batch in wire::decode_batches(batch).map_err(internal)?.1 {
             let batch = marked(schema, &batch, frontier.as_deref())?;
-            rows.send(Ok(batch)).await.map_err(|_| SqlError::Cancelled)?;
+            rows.send(Ok(batch)).await.map_err(|_| SqlError::cancelled())?;
         }
     }
 }
@@ -199,5 +195,5 @@ fn marked(
 }
 
 fn internal(reason: impl ToString) -> SqlError {
-    SqlError::Internal { reason: reason.to_string() }
+    SqlError::internal(reason.to_string())
 }
