@@ -8,19 +8,19 @@ use alluvium_core::stream::StreamDefinition;
 use alluvium_formats::rows::encode_payload;
 use alluvium_formats::sql::dialect::Sql;
 use alluvium_formats::suggest;
+use alluvium_sql::error::{SqlError, SqlState};
+use alluvium_sql::parser::alter::{Action, ColumnChange};
+use alluvium_sql::parser::input_options::{INPUT_OPTIONS, input_policy};
+use alluvium_sql::parser::{self, stream};
+use alluvium_sql::walk::Edit;
 use arrow::array::{Array as _, RecordBatch};
 use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{self};
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
+use crate::catalog::table_names::ident;
 use crate::computed::constant_default;
-use crate::error::{SqlError, SqlState};
-use crate::parser::alter::{Action, ColumnChange};
-use crate::parser::input_options::{INPUT_OPTIONS, input_policy};
-use crate::parser::{self, stream};
-use crate::rewrite::table_names::ident;
-use crate::walk::Edit;
 
 /// The options of `CREATE STREAM` that can change later, besides those of the input policy.
 const OPTIONS: [&str; 3] = ["retention", "replicas", "local_retention"];

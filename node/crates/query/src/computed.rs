@@ -9,8 +9,12 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use alluvium_core::ids::StreamId;
 use alluvium_core::schema::{Column, ColumnType, Computed, StreamSchema};
 use alluvium_core::stream::Stream;
+use alluvium_dialect::SessionFunctions;
 use alluvium_formats::columns::{field, log_schema, log_type};
 use alluvium_formats::rows::{self, Compute};
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::parameters::Placeholders;
+use alluvium_sql::parser::{self, Statement};
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, new_empty_array};
 use arrow::datatypes::{DataType, Schema};
 use datafusion::common::DFSchemaRef;
@@ -25,10 +29,6 @@ use datafusion::physical_expr::PhysicalExpr;
 use futures::FutureExt;
 
 use crate::catalog::{Catalog, OneCatalog, Tables};
-use crate::dialect::{self, SessionFunctions};
-use crate::error::SqlError;
-use crate::parser::parameters::Placeholders;
-use crate::parser::{self, Statement};
 use crate::views::validation;
 
 /// The name of the table that stands for the row.
@@ -255,8 +255,10 @@ impl Planned {
             return Err(not_row_wise());
         };
         let state = state_over(base, columns)?;
-        let plan = dialect::plan(&state, read.statement).now_or_never().ok_or_else(not_row_wise)?;
-        let LogicalPlan::Projection(projection) = dialect::resolve(&state, plan?)? else {
+        let plan = alluvium_dialect::plan(&state, read.statement)
+            .now_or_never()
+            .ok_or_else(not_row_wise)?;
+        let LogicalPlan::Projection(projection) = alluvium_dialect::resolve(&state, plan?)? else {
             return Err(not_row_wise());
         };
         let (LogicalPlan::TableScan(scan), [expr]) = (&*projection.input, &*projection.expr) else {
@@ -296,7 +298,7 @@ fn state_over(base: &SessionState, columns: &[Column]) -> Result<SessionState, S
     let row: Arc<dyn TableProvider> = Arc::new(EmptyTable::new(schema));
     let tables = Tables::from([(ROW.to_owned(), row)]);
     let catalog = Catalog::new(tables, Tables::new(), Tables::new(), Tables::new());
-    let mut state = dialect::condition_state(base)?;
+    let mut state = alluvium_dialect::condition_state(base)?;
     state.register_catalog_list(Arc::new(OneCatalog(Arc::new(catalog))));
     Ok(state)
 }

@@ -6,6 +6,8 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::DISTINGUISHER;
 use arrow::array::RecordBatch;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
@@ -13,14 +15,8 @@ use datafusion::execution::SendableRecordBatchStream;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use futures::{Stream, StreamExt};
 
-use crate::error::SqlError;
-
 /// A stream of result batches. Dropping it cancels the statement.
 pub type BatchStream = Pin<Box<dyn Stream<Item = Result<RecordBatch, SqlError>> + Send>>;
-
-/// Starts the part of a column's name that only keeps it apart from others of the same name.
-/// Unicode reserves this noncharacter for internal use.
-pub(crate) const DISTINGUISHER: char = '\u{fdd1}';
 
 /// Returns the output type for an internal type.
 fn plain(data_type: &DataType) -> DataType {

@@ -17,8 +17,7 @@ use alluvium_core::meta::access::{
     Access, Object, Privilege, Quota, RowCommand, RowsVisible, policy,
 };
 use alluvium_core::stream::Stream;
-
-use crate::error::SqlError;
+use alluvium_sql::error::SqlError;
 
 /// The privileges of one caller under one version of the catalog.
 #[derive(Clone, Debug)]
@@ -189,11 +188,5 @@ impl Rights {
     /// Returns all roles, grants and policies.
     pub(crate) fn access(&self) -> &Access {
         &self.access
-    }
-}
-
-impl From<Refused> for SqlError {
-    fn from(refused: Refused) -> SqlError {
-        SqlError::denied(refused.to_string())
     }
 }

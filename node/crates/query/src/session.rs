@@ -3,6 +3,15 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use alluvium_core::meta::PUBLIC;
+use alluvium_dialect::original::conditional_arguments::ConditionalArguments;
+use alluvium_dialect::original::literals::Literals;
+use alluvium_dialect::original::{integer_cast, interval_arithmetic};
+use alluvium_dialect::relations::{NullSafeKeys, SeparateInLists};
+use alluvium_functions::{aggregates, date_bin, predict, shortest_path, size_limit, window};
+use alluvium_sql::error::SqlError;
+use alluvium_sql::limits::guard;
+use alluvium_sql::names::CATALOG;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::memory_pool::FairSpillPool;
 use datafusion::execution::object_store::ObjectStoreUrl;
@@ -21,24 +30,16 @@ use datafusion::prelude::SessionConfig;
 use object_store::memory::InMemory;
 
 use crate::barrier::{self, BarrierPlanner, RemoveBarriers};
-use crate::catalog::{CATALOG, PUBLIC, pg_catalog};
-use crate::dialect;
-use crate::dialect::relations::{NullSafeKeys, SeparateInLists};
+use crate::catalog::pg_catalog;
 use crate::distributed::codec::Functions;
 use crate::distributed::stages::Stages;
-use crate::error::SqlError;
 use crate::foreign::aggregates::RemoteAggregates;
-use crate::functions::{aggregates, date_bin, predict, shortest_path, size_limit, window};
-use crate::limits::guard;
 use crate::optimizer::cooperative_join::CooperativeJoins;
 use crate::optimizer::count_distinct::GroupedCountDistinct;
 use crate::optimizer::eager_aggregation::EagerAggregation;
 use crate::optimizer::filter_pushdown::UnambiguousFilterPushdown;
 use crate::optimizer::missing_sorts::MissingSorts;
 use crate::optimizer::topk_pushdown::TopKPushdown;
-use crate::rewrite::conditional_arguments::ConditionalArguments;
-use crate::rewrite::literals::Literals;
-use crate::rewrite::{integer_cast, interval_arithmetic};
 use crate::scan::segments::store_url;
 
 /// The most spill files that a sort merges at once. Without a limit, the merge reserves all free
@@ -102,7 +103,7 @@ pub enum EngineError {
 /// Builds the session state that every statement starts from.
 pub(crate) fn base(options: &EngineOptions) -> Result<SessionState, EngineError> {
     let mut state = build(options)?;
-    dialect::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
+    alluvium_dialect::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
     let functions = Arc::new(Functions((&state).into()));
     state.config_mut().set_extension(functions);
     Ok(state)
@@ -226,4 +227,29 @@ fn config(options: &EngineOptions) -> SessionConfig {
     all.optimizer.skip_failed_rules = false;
     all.explain.show_sizes = false;
     config
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use alluvium_sql::limits::clock;
+
+    #[tokio::test]
+    async fn optimizing_ends_when_its_time_is_used_up() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut state = base(&EngineOptions::new(dir.path())).unwrap();
+        let plan = state.create_logical_plan("SELECT 1 + 1").await.unwrap();
+        clock::start(&mut state);
+        let optimized = state.optimize(&plan).unwrap();
+
+        clock::start_with(&mut state, Duration::from_nanos(1));
+        let logical = state.optimize(&plan).unwrap_err();
+        let physical =
+            state.query_planner().create_physical_plan(&optimized, &state).await.unwrap_err();
+        for error in [logical, physical].map(SqlError::from) {
+            assert!(error.to_string().contains("too complex to plan within"), "{error}");
+        }
+    }
 }

@@ -78,7 +78,6 @@ mod view_partition;
 mod views;
 
 // Linked for the RocksDB archive that it carries.
-use alluvium_rocksdb_unity as _;
 
 pub use corruption::{Corruption, Database};
 pub use error::StoreError;

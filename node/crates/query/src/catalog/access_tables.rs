@@ -8,10 +8,10 @@ use alluvium_core::meta::access::{
 };
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::ViewCatalog;
+use alluvium_sql::error::SqlError;
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 
 use super::system::{Rows, flag, maybe_text, text};
-use crate::error::SqlError;
 use crate::rights::Rights;
 
 /// Returns true if the caller may see a role and its grants. Operators see all roles; other callers

@@ -1,10 +1,10 @@
 //! The table `system.consumers`.
 
 use alluvium_core::meta::access::Privilege;
+use alluvium_sql::error::SqlError;
 use arrow::array::RecordBatch;
 
 use super::system::{Rows, big, maybe_big, maybe_text, small, text, time};
-use crate::error::SqlError;
 use crate::host::ConsumerRow;
 use crate::rights::Rights;
 

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use alluvium_core::schema::Computed;
 use alluvium_core::stream::StreamDefinition;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::uuid_mark;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, SchemaRef};
 
 use super::system::{Rows, flag, maybe_text, text, text_lists};
-use crate::error::SqlError;
-use crate::uuid_mark;
 
 /// Describes the columns of a stream, one per row.
 pub(crate) fn describe_stream(definition: &StreamDefinition) -> Result<RecordBatch, SqlError> {

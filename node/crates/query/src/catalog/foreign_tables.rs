@@ -5,10 +5,10 @@ use alluvium_core::foreign::{
 };
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::time::Time;
+use alluvium_sql::error::SqlError;
 use arrow::array::RecordBatch;
 
 use super::system::{Rows, big, maybe_text, text, time};
-use crate::error::SqlError;
 use crate::rights::Rights;
 
 /// Returns the kind of object that a system table lists, if it is one of these tables.

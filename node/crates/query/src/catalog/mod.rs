@@ -11,35 +11,19 @@ mod foreign_tables;
 pub mod pg_catalog;
 pub(crate) mod search_path;
 pub(crate) mod system;
+pub(crate) mod table_names;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use alluvium_core::meta::{SchemaCatalog, split_table_name, table_name};
+use alluvium_core::meta::PUBLIC;
+use alluvium_core::meta::{SchemaCatalog, split_table_name};
+use alluvium_sql::names::{CATALOG, INFORMATION, PG_CATALOG, SYSTEM, TARGET};
 use async_trait::async_trait;
 use datafusion::catalog::information_schema::InformationSchemaProvider;
 use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, TableProvider};
-use datafusion::common::TableReference;
 use datafusion::error::{DataFusionError, Result};
-use datafusion::sql::planner::object_name_to_table_reference;
-use datafusion::sql::sqlparser::ast::{Ident, ObjectName};
 
-/// The name of the only catalog, as shown in `information_schema`.
-pub(crate) const CATALOG: &str = "alluvium";
-pub(crate) use alluvium_core::meta::PUBLIC;
-
-/// The schema of system tables.
-pub(crate) const SYSTEM: &str = "system";
-/// An unlisted schema that holds the target of an `INSERT`, without its hidden columns.
-pub(crate) const TARGET: &str = "_target";
-/// An unlisted schema that holds a table for each call of a function that reads files.
-pub(crate) const FILES: &str = "_files";
-
-/// The unlisted schema of PostgreSQL's catalog tables.
-pub(crate) const PG_CATALOG: &str = "pg_catalog";
-
-/// The unlisted schema of the SQL standard's catalog tables.
-pub(crate) const INFORMATION: &str = "information_schema";
 /// The only `information_schema` table that this crate overrides. It is registered under this name
 /// among the `pg_catalog` tables.
 pub(crate) const COLUMNS: &str = "columns";
@@ -166,35 +150,4 @@ impl SchemaProvider for FixedTables {
     fn table_exist(&self, name: &str) -> bool {
         self.tables.contains_key(name)
     }
-}
-
-/// Returns an identifier as the planner compares it: lowercased unless it is quoted.
-pub(crate) fn folded(name: &Ident) -> String {
-    match name.quote_style {
-        Some(_) => name.value.clone(),
-        None => name.value.to_lowercase(),
-    }
-}
-
-/// Returns true if the schema cannot hold streams and views.
-pub(crate) fn is_reserved(schema: &str) -> bool {
-    [SYSTEM, TARGET, FILES, PG_CATALOG, INFORMATION].contains(&schema)
-}
-
-/// Returns the catalog name of the stream or view that a reference would denote. A name without a
-/// schema is in `public`, since the search path has been applied before.
-pub(crate) fn table_of(reference: &TableReference) -> Option<String> {
-    let (schema, name) = (reference.schema().unwrap_or(PUBLIC), reference.table());
-    let is_ours = reference.catalog().is_none_or(|catalog| catalog == CATALOG);
-    (is_ours && !is_reserved(schema)).then(|| table_name(schema, name))
-}
-
-/// Like [`table_of`], for a name in a syntax tree.
-pub(crate) fn table_named(name: &ObjectName) -> Option<String> {
-    table_of(&object_name_to_table_reference(name.clone(), true).ok()?)
-}
-
-/// Returns the parts of a name as the planner compares them.
-pub(crate) fn folded_parts(name: &ObjectName) -> Vec<String> {
-    name.0.iter().filter_map(|part| part.as_ident()).map(folded).collect()
 }

@@ -4,14 +4,15 @@
 //! whether it exists.
 
 use alluvium_core::foreign::ForeignCatalog;
+use alluvium_core::meta::PUBLIC;
 use alluvium_core::meta::access::Privilege;
-
 use alluvium_core::meta::{SchemaCatalog, table_name};
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::ViewCatalog;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::{INFORMATION, PG_CATALOG, SYSTEM, is_reserved};
 
-use super::{INFORMATION, PG_CATALOG, PUBLIC, SYSTEM, is_reserved, pg_catalog, system};
-use crate::error::SqlError;
+use super::{pg_catalog, system};
 use crate::rights::Rights;
 
 const INFORMATION_TABLES: [&str; 6] =

@@ -12,6 +12,7 @@ use alluvium_core::time::Time;
 use alluvium_core::view::ViewCatalog;
 use alluvium_formats::sql::ddl::{locality_text, retention_text, unknown_fields_text};
 use alluvium_formats::suggest;
+use alluvium_sql::error::SqlError;
 use arrow::array::{
     ArrayRef, BooleanArray, Int32Array, Int64Array, ListBuilder, RecordBatch, StringArray,
     StringBuilder, TimestampMicrosecondArray,
@@ -19,7 +20,6 @@ use arrow::array::{
 use arrow::datatypes::{Field, Schema};
 
 use super::{access_tables, consumer_table, foreign_tables};
-use crate::error::SqlError;
 use crate::host::{
     Host, MoveRow, NodeRow, PartitionRow, ProducerRow, QuarantineRow, QueryRow, SegmentRow,
     ViewRow, outdated_notice,

@@ -2,13 +2,13 @@
 
 use std::ops::Bound;
 
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{KeyRange, canonical};
 use arrow::array::ArrayRef;
 use arrow::datatypes::Field;
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
 
-use crate::error::SqlError;
 use crate::views::dataflow::DataflowPlan;
 
 /// The part of one stored order that has all rows which pass some conditions.

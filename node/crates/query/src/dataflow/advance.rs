@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use alluvium_formats::rows::own_bytes;
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Operator, Progress, StepError, conform};
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
@@ -14,7 +15,6 @@ use tokio::sync::OwnedRwLockWriteGuard;
 
 use super::log::Log;
 use super::ranges::{Pins, Ranges, is_overtaken};
-use crate::error::SqlError;
 use crate::host::copies::{Dataflows, State, blocking};
 use crate::host::feed::Update;
 use crate::views::dataflow::{DataflowPlan, Scan};

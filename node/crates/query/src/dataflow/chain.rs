@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use alluvium_dialect::numbers::without_merged_zeros;
 use datafusion::common::Column;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::datasource::{provider_as_source, source_as_provider};
@@ -11,7 +12,6 @@ use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
 
 use super::table::RowsTable;
 use crate::barrier;
-use crate::dialect::numbers::without_merged_zeros;
 use crate::views::dataflow::column_of;
 
 /// A scan of a stored result, and the filters and projections above it.

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
+use alluvium_sql::error::SqlError;
 use datafusion::catalog::TableProvider;
 use datafusion::execution::{SendableRecordBatchStream, SessionState, TaskContext};
 use datafusion::physical_plan::execute_stream;
 
-use crate::error::SqlError;
 use crate::host::PartitionPin;
 use crate::scan::segments::Footers;
 use crate::scan::snapshot::ReadSnapshot;

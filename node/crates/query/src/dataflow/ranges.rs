@@ -10,12 +10,12 @@ use std::sync::Arc;
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::schema::table::{DELETED, SNAPSHOT};
 use alluvium_core::stream::Stream;
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::Progress;
 use arrow::array::{AsArray, BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::Int64Type;
 
-use crate::error::SqlError;
 use crate::host::PartitionPin;
 use crate::integers::to_i64;
 

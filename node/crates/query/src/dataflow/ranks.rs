@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Index, KeyRange, Ranking, StepError};
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::compute::{filter, is_not_null};
@@ -18,7 +19,6 @@ use datafusion::logical_expr::{
 
 use super::access::Access;
 use super::chain::Chain;
-use crate::error::SqlError;
 use crate::views::dataflow::{column_of, function_of, options_of};
 
 /// The most rows that are ranked one by one. Each costs as much as scanning a few hundred.

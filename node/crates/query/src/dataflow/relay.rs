@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use alluvium_core::ids::NodeId;
 use alluvium_formats::rows::own_bytes;
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::Changes;
 use futures::future::select_all;
 use futures::{StreamExt, stream};
@@ -21,7 +22,6 @@ use tokio::sync::{mpsc, oneshot};
 use super::request::{Frontiers, includes, merge};
 use super::shards::{ShardUpdates, Shards};
 use super::table::Batches;
-use crate::error::SqlError;
 use crate::host::copies::{Dataflows, blocking, lock};
 use crate::host::feed::{BACKLOG_BYTES_MAX, Feed, Joining, Update, Updates};
 

@@ -30,12 +30,12 @@ use alluvium_core::ids::{Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::stream::Frontier;
 use alluvium_formats::rows::decode_any_payload;
 use alluvium_formats::wire;
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Changes, KeyRange, conform};
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 
-use crate::error::SqlError;
 use crate::host::feed::Update;
 
 const VERSION: u8 = 1;

@@ -10,6 +10,7 @@ use alluvium_core::ids::NodeId;
 use alluvium_core::meta::version::GRAPH_FINGERPRINTS;
 use alluvium_core::stream::Stream;
 use alluvium_core::view::View;
+use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_views::dataflow::{KeyRange, Progress};
 use bytes::Bytes;
 use futures::future::{BoxFuture, try_join_all};
@@ -18,7 +19,6 @@ use futures::{StreamExt, TryStreamExt};
 
 use super::request::{Frontiers, ShardId, ShardRequest, decode_rows, decode_update, merge};
 use super::table::Batches;
-use crate::error::{ErrorKind, SqlError};
 use crate::host::feed::Update;
 use crate::host::{FragmentOutput, Host};
 use crate::views::dataflow::DataflowPlan;

@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use alluvium_dialect::numbers::without_merged_zeros;
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Index, SortKey};
 use datafusion::common::DFSchema;
 use datafusion::common::tree_node::Transformed;
@@ -16,8 +18,6 @@ use super::access::Access;
 use super::chain::{Chain, reading, unsorted};
 use super::ranks;
 use super::table::Chosen;
-use crate::dialect::numbers::without_merged_zeros;
-use crate::error::SqlError;
 use crate::views::dataflow::options_of;
 
 /// Rewrites every part of a plan that an index can answer.

@@ -8,13 +8,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{
     self, Changes, Index, Limits, Progress, StepError, Stepped, StoredFingerprint, Usage, Writes,
     remove_index,
 };
 use arrow::array::RecordBatch;
 
-use crate::error::SqlError;
 use crate::host::copies::{Dataflows, State};
 use crate::host::feed::Update;
 use crate::views::dataflow::DataflowPlan;

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::view::View;
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{KeyRange, StepError};
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
@@ -31,7 +32,6 @@ use tokio::sync::mpsc;
 
 use super::access::Access;
 use super::shards::Leased;
-use crate::error::SqlError;
 use crate::host::copies::{StateStore, blocking};
 use crate::scan::table::{HiddenColumns, visible};
 use crate::views::dataflow::DataflowPlan;

@@ -1,6 +1,7 @@
 //! Rows on the wire: each message is an Arrow IPC stream with one batch, compressed with LZ4.
 
 use alluvium_formats::wire;
+use alluvium_sql::error::SqlError;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
@@ -9,7 +10,6 @@ use datafusion::physical_plan::metrics::{Count, ExecutionPlanMetricsSet, MetricB
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use futures::{StreamExt, TryStreamExt, stream};
 
-use crate::error::SqlError;
 use crate::host::FragmentOutput;
 use crate::output;
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::NodeId;
 use alluvium_formats::wire;
+use alluvium_sql::error::SqlError;
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -29,7 +30,6 @@ use super::request::{Request, TaskId};
 use super::routing::Routing;
 use super::worker::{Task, Tasks};
 use super::{batches, compatibility_key, metrics};
-use crate::error::SqlError;
 use crate::host::{FragmentOutput, Workers};
 
 type Rows = BoxStream<'static, Result<RecordBatch>>;

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use alluvium_core::codec::{Reader, Writer};
+use alluvium_functions::count_distinct;
 use arrow::datatypes::{Schema, SchemaRef};
 use bytes::Bytes;
 use datafusion::common::tree_node::TreeNode;
@@ -27,7 +28,6 @@ use datafusion_proto::physical_plan::{PhysicalExtensionCodec, PhysicalProtoConve
 
 use super::Plan;
 use super::scan::{LocalNode, RangeScanExec};
-use crate::functions::count_distinct;
 
 pub(crate) type Expression = Arc<dyn PhysicalExpr>;
 

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::codec::{Reader, Writer};
+use alluvium_sql::error::SqlError;
 use bytes::Bytes;
 use datafusion::physical_plan::metrics::{Count, Metric, MetricValue, MetricsSet, Time};
 
 use super::Plan;
-use crate::error::SqlError;
 use crate::integers::to_usize;
 
 /// The operator that a task adds to its stage, and that the coordinator's plan therefore lacks.

@@ -34,13 +34,12 @@ pub(crate) mod worker;
 
 use std::sync::{Arc, LazyLock};
 
-use alluvium_core::codec::{Malformed, Reader, Writer};
+use alluvium_core::codec::{Reader, Writer};
+use alluvium_sql::error::SqlError;
 use arrow::array::{ArrayRef, Int64Array, StringViewArray};
 use datafusion::common::hash_utils::create_hashes;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::repartition::REPARTITION_RANDOM_STATE;
-
-use crate::error::SqlError;
 
 pub(crate) use self::batches::encoded;
 pub(crate) use self::metrics::ADDED_OPERATOR;
@@ -84,10 +83,4 @@ fn open_message(bytes: &[u8]) -> Result<Reader<'_>, SqlError> {
         return Err(SqlError::unavailable(reason));
     }
     Ok(from)
-}
-
-impl From<Malformed> for SqlError {
-    fn from(error: Malformed) -> SqlError {
-        SqlError::internal(format!("decode a message from another node: {error}"))
-    }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::stream::Stream;
+use alluvium_sql::error::SqlError;
 use bytes::Bytes;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::runtime::SpawnedTask;
@@ -23,7 +24,6 @@ use tokio::sync::Semaphore;
 use super::codec::{Codec, Expression};
 use super::scan::{LocalNode, OffsetRange, Scan};
 use super::{Plan, batches, begin_message, open_message};
-use crate::error::SqlError;
 use crate::host::{FragmentOutput, RemotePartition};
 
 /// Maximum number of a scan's fragments that wait for their first rows at once. This keeps all

@@ -3,10 +3,10 @@
 use alluvium_core::codec::{Malformed, Reader, Writer};
 use alluvium_core::ids::NodeId;
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_sql::error::SqlError;
 use bytes::Bytes;
 
 use super::{begin_message, open_message};
-use crate::error::SqlError;
 use crate::integers::to_usize;
 
 /// The name of a task in the whole cluster.

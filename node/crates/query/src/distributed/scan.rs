@@ -8,6 +8,7 @@ use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::definition::{decode_definition, encode_definition};
 use alluvium_core::stream::{Stream, StreamDefinition};
 use alluvium_formats::columns;
+use alluvium_sql::error::SqlError;
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::common::config::ConfigOptions;
@@ -38,7 +39,6 @@ use super::codec::{Codec, Expression};
 use super::colocation::Placement;
 use super::routing::Routing;
 use super::{Plan, metrics};
-use crate::error::SqlError;
 use crate::host::Workers;
 use crate::integers::to_usize;
 

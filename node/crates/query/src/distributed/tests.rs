@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_sql::error::{ErrorKind, SqlError};
 use arrow::array::{Array, ArrayRef, ListArray, RecordBatch, StringViewArray};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::concat_batches;
@@ -19,7 +20,6 @@ use super::pull::{Order, RemoteExec, RemoteRange, STARTING_FRAGMENTS_MAX};
 use super::request::{Request, TaskId};
 use super::routing::{Choice, Readers, assign};
 use super::scan::{OffsetRange, Scan};
-use crate::error::{ErrorKind, SqlError};
 use crate::host::{CatalogHost, FragmentOutput, Freshness, RemotePartition};
 use crate::testing::MemHost;
 use crate::{Engine, EngineOptions, session};

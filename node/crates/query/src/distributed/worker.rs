@@ -11,6 +11,7 @@ use std::time::Duration;
 use alluvium_core::ids::NodeId;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_formats::wire;
+use alluvium_sql::error::SqlError;
 use bytes::Bytes;
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
@@ -25,7 +26,6 @@ use super::codec::Codec;
 use super::request::{Request, TaskId};
 use super::scan::LocalNode;
 use super::{Plan, batches, memory, metrics};
-use crate::error::SqlError;
 use crate::host::FragmentOutput;
 
 /// The longest wait for a task. Its consumers start while its coordinator is still creating it.

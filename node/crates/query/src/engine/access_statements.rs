@@ -5,15 +5,15 @@ use std::sync::Arc;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::access::{AccessCommand, Granted, Object, Privilege, schema_key};
 use alluvium_core::stream::Stream;
+use alluvium_dialect::SessionFunctions;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::access::{AccessStatement, ShowTarget};
+use alluvium_sql::parser::tag::CommandTag;
 use datafusion::execution::runtime_env::RuntimeEnv;
 
 use super::{EngineInner, QueryResult};
 use crate::catalog::access_tables::{grants, users};
 use crate::computed::SessionColumns;
-use crate::dialect::SessionFunctions;
-use crate::error::SqlError;
-use crate::parser::access::{AccessStatement, ShowTarget};
-use crate::parser::tag::CommandTag;
 use crate::rights::Rights;
 
 impl EngineInner {

@@ -10,14 +10,14 @@ use alluvium_core::meta::AlterStream;
 use alluvium_core::meta::access::AUDIT;
 use alluvium_core::schema::{SchemaChange, StreamSchema};
 use alluvium_core::stream::{Stream, StreamDefinition};
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::alter::Alter;
+use alluvium_sql::parser::catalog::ObjectKind;
 
 use super::view_binding::Binder;
 use super::{EngineInner, QueryResult};
 use crate::alter::Draft;
-use crate::error::SqlError;
 use crate::host::HostError;
-use crate::parser::alter::Alter;
-use crate::parser::catalog::ObjectKind;
 
 /// The number of times that a change is prepared. Each failed attempt means that another change has
 /// succeeded.

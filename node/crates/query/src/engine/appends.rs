@@ -6,13 +6,13 @@ use alluvium_core::meta::access::RowCommand;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::columns;
 use alluvium_formats::rows::{self, Intake, Sifted, dead_letters};
+use alluvium_sql::error::SqlError;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, Schema};
 use futures::StreamExt;
 
 use super::EngineInner;
 use super::insert_columns::Defaulted;
-use crate::error::SqlError;
 use crate::output::BatchStream;
 
 /// Maximum number of rows in one append.

@@ -5,19 +5,21 @@
 
 use std::sync::Arc;
 
+use alluvium_core::meta::PUBLIC;
 use alluvium_core::meta::access::{Object, Privilege};
 use alluvium_core::meta::{SchemaRefusal, split_table_name};
 use alluvium_core::stream::Stream;
+use alluvium_dialect::relations::is_set_returning;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::table_of;
+use alluvium_sql::parser::parameters::Placeholders;
+use alluvium_sql::parser::{self, Statement};
 use datafusion::common::TableReference;
 
 use super::{EngineInner, Pinned};
-use crate::catalog::{PUBLIC, pg_catalog, table_of};
-use crate::dialect::relations::is_set_returning;
-use crate::error::SqlError;
+use crate::catalog::pg_catalog;
 use crate::foreign::calls;
 use crate::host::HostError;
-use crate::parser::parameters::Placeholders;
-use crate::parser::{self, Statement};
 
 impl EngineInner {
     /// Rejects a statement that references a table that the caller may not read.

@@ -1,17 +1,19 @@
 //! Execution of the statements that manage schemas, or that apply to several kinds of object.
 
+use alluvium_core::meta::PUBLIC;
 use alluvium_core::meta::access::{AccessCommand, Privilege, schema_key};
 use alluvium_core::meta::{check_schema_name, split_table_name};
 use alluvium_formats::suggest;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::{SYSTEM, is_reserved};
+use alluvium_sql::parser::Statement;
+use alluvium_sql::parser::catalog::{CatalogStatement, ObjectKind};
+use alluvium_sql::parser::stream::StreamStatement;
+use alluvium_sql::parser::tag::CommandTag;
 
 use super::{EngineInner, QueryResult};
-use crate::catalog::{PUBLIC, SYSTEM, describe, is_reserved, system};
-use crate::error::SqlError;
+use crate::catalog::{describe, system};
 use crate::foreign;
-use crate::parser::Statement;
-use crate::parser::catalog::{CatalogStatement, ObjectKind};
-use crate::parser::stream::StreamStatement;
-use crate::parser::tag::CommandTag;
 
 /// Returns true if a statement must see every change that any node has acknowledged. One that
 /// changes the catalog could otherwise refuse, skip or choose an object by what is long gone.

@@ -6,16 +6,16 @@ use alluvium_core::schema::{Column, ColumnType};
 use alluvium_core::stream::{Stream, StreamDefinition};
 use alluvium_formats::columns::column_type_of_field;
 use alluvium_formats::sql::ddl;
+use alluvium_sql::error::{ErrorKind, SqlError};
+use alluvium_sql::parser::stream::CreateAs;
+use alluvium_sql::parser::tag::CommandTag;
 use arrow::datatypes::{DataType, Schema};
 
 use super::appends::Appends;
 use super::insert_columns::Defaulted;
 use super::{EngineInner, QueryResult};
 use crate::catalog::system::{Rows, text};
-use crate::error::{ErrorKind, SqlError};
 use crate::host::{Freshness, Host, HostError};
-use crate::parser::stream::CreateAs;
-use crate::parser::tag::CommandTag;
 
 impl EngineInner {
     pub(super) async fn create_stream(

@@ -4,10 +4,10 @@
 use alluvium_core::schema::{Computed, UnknownFields};
 use alluvium_core::stream::StreamDefinition;
 use alluvium_formats::rows::dead_letters;
+use alluvium_sql::error::SqlError;
 
 use super::EngineInner;
 use crate::computed::ComputedColumns;
-use crate::error::SqlError;
 
 impl EngineInner {
     /// Validates a new or changed definition, and creates its dead-letter table if that is missing.

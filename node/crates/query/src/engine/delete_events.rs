@@ -12,6 +12,10 @@ use alluvium_core::schema::{DELETED_RANGES_MAX, DeletedEvents, SchemaChange};
 use alluvium_core::stream::{Stream, StreamDefinition};
 use alluvium_formats::columns::{OFFSET, PARTITION};
 use alluvium_formats::sql::dialect::Sql;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::table_named;
+use alluvium_sql::parser::Read;
+use alluvium_sql::parser::tag::CommandTag;
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::{Int32Type, Int64Type};
 use datafusion::sql::parser::Statement as Parsed;
@@ -21,11 +25,7 @@ use futures::TryStreamExt;
 
 use super::alter_stream::check_not_audit;
 use super::{EngineInner, QueryResult};
-use crate::catalog::table_named;
-use crate::error::SqlError;
 use crate::host::Freshness;
-use crate::parser::Read;
-use crate::parser::tag::CommandTag;
 
 /// The number of found events that are added to the ranges at once.
 const FOUND_EVENTS_MAX: usize = 1 << 20;

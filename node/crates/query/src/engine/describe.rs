@@ -7,6 +7,12 @@
 use std::sync::Arc;
 
 use alluvium_core::schema::ColumnType;
+use alluvium_dialect::original::hidden_columns;
+use alluvium_sql::error::{ErrorKind, SqlError};
+use alluvium_sql::parser::foreign::ForeignStatement;
+use alluvium_sql::parser::parameters::{Parameter, Placeholders};
+use alluvium_sql::parser::stream::StreamStatement;
+use alluvium_sql::parser::{self, Read, Statement};
 use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan};
@@ -19,16 +25,10 @@ use super::Pinned;
 use super::insert::Target;
 use super::{Engine, EngineInner, is_target, partitioned};
 use crate::catalog::Tables;
-use crate::error::{ErrorKind, SqlError};
+use crate::output;
 use crate::parameter_types::ParameterTypes;
-use crate::parser::foreign::ForeignStatement;
-use crate::parser::parameters::{Parameter, Placeholders};
-use crate::parser::stream::StreamStatement;
-use crate::parser::{self, Read, Statement};
-use crate::rewrite::hidden_columns;
 use crate::scan::table::HiddenColumns;
 use crate::views::arrow_schema;
-use crate::{dialect, output};
 
 /// The parameters and result of a statement.
 #[derive(Clone, Debug)]
@@ -331,7 +331,7 @@ impl EngineInner {
 }
 
 fn read_syntax(read: &mut Read, types: &mut ParameterTypes) {
-    if let Some(syntax) = dialect::syntax_of(&mut read.statement) {
+    if let Some(syntax) = alluvium_dialect::syntax_of(&mut read.statement) {
         types.read_syntax(syntax);
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
+use alluvium_sql::error::SqlError;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::datasource::source_as_provider;
 use datafusion::error::Result;
@@ -12,7 +13,6 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 
 use super::{EngineInner, Pinned};
 use crate::distributed::routing::{Choice, Coordinator, Readers};
-use crate::error::SqlError;
 use crate::host::PartitionPin;
 use crate::scan::table::StreamTable;
 

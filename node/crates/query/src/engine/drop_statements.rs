@@ -5,16 +5,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use alluvium_core::meta::PUBLIC;
 use alluvium_core::meta::access::schema_key;
 use alluvium_core::meta::{DroppedStream, SchemaRefusal, split_table_name};
 use alluvium_core::view::ViewCatalog;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::is_reserved;
+use alluvium_sql::parser::catalog::{DropObjects, ObjectKind};
+use alluvium_sql::parser::tag::CommandTag;
 
 use super::{EngineInner, QueryResult};
-use crate::catalog::{PUBLIC, is_reserved};
-use crate::error::SqlError;
 use crate::host::HostError;
-use crate::parser::catalog::{DropObjects, ObjectKind};
-use crate::parser::tag::CommandTag;
 
 /// The objects that a statement drops, apart from the views that read them.
 #[derive(Default)]

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
+use alluvium_sql::error::SqlError;
 use async_trait::async_trait;
 use datafusion::execution::{SessionState, TaskContext};
 use datafusion::physical_plan::{ExecutionPlan, execute_stream};
@@ -16,7 +17,6 @@ use super::{Engine, EngineInner, plan_cache};
 use crate::distributed::pull::{Order, decode_fragment};
 use crate::distributed::scan::{LocalNode, OffsetRange, Scan};
 use crate::distributed::{self, FragmentInput};
-use crate::error::SqlError;
 use crate::host::{FragmentOutput, PartitionPin, Workers};
 use crate::optimizer;
 use crate::scan::snapshot::ReadSnapshot;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::stream::{Frontier, Stream};
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::Progress;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::datasource::{TableProvider, source_as_provider};
@@ -26,7 +27,6 @@ use crate::dataflow::ranges::Pins;
 use crate::dataflow::shards::Leases;
 use crate::dataflow::shortcuts;
 use crate::dataflow::table::{RowsTable, Source};
-use crate::error::SqlError;
 use crate::host::copies::blocking;
 use crate::host::{Freshness, PartitionPin, quarantine_notice, quarantined_rows_notice};
 use crate::scan::snapshot::ReadSnapshot;

@@ -8,14 +8,14 @@ use alluvium_core::meta::split_table_name;
 use alluvium_core::view::{View, ViewDefinition};
 use alluvium_formats::sql::ddl;
 use alluvium_formats::suggest;
+use alluvium_sql::error::{ErrorKind, SqlError};
+use alluvium_sql::parser::alter::{Action, Alter};
+use alluvium_sql::parser::index::{CreateIndex, DropIndexes};
+use alluvium_sql::parser::tag::CommandTag;
+use alluvium_sql::parser::view::HistoryLoss;
 
 use super::{EngineInner, QueryResult};
 use crate::catalog::system::{Rows, text};
-use crate::error::{ErrorKind, SqlError};
-use crate::parser::alter::{Action, Alter};
-use crate::parser::index::{CreateIndex, DropIndexes};
-use crate::parser::tag::CommandTag;
-use crate::parser::view::HistoryLoss;
 
 impl EngineInner {
     pub(super) async fn create_index(&self, create: CreateIndex) -> Result<QueryResult, SqlError> {

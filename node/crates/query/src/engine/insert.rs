@@ -9,25 +9,23 @@ use std::sync::Arc;
 
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::stream::Stream;
+use alluvium_dialect::original::hidden_columns;
 use alluvium_formats::columns;
+use alluvium_sql::error::{SqlError, SqlState};
+use alluvium_sql::names::{CATALOG, TARGET, table_named};
+use alluvium_sql::parser::tag::CommandTag;
 use arrow::datatypes::{Field, Schema};
 use datafusion::datasource::TableProvider;
 use datafusion::datasource::empty::EmptyTable;
 use datafusion::logical_expr::{DmlStatement, LogicalPlan};
-
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast;
 
 use super::appends::Appends;
-use crate::parser::tag::CommandTag;
-
 use super::insert_columns::Defaulted;
 use super::{EngineInner, QueryResult, insert_texts, insert_times, is_target};
-use crate::catalog::{CATALOG, TARGET, Tables, table_named};
-use crate::error::{SqlError, SqlState};
+use crate::catalog::Tables;
 use crate::host::Freshness;
-
-use crate::rewrite::hidden_columns;
 use crate::scan::table::{HiddenColumns, visible};
 
 /// The table that stands for the stream of an `INSERT` in its plan.

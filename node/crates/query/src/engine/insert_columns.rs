@@ -5,15 +5,14 @@
 
 use alluvium_core::schema::{Column, Computed};
 use alluvium_formats::rows::Omitted;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::DISTINGUISHER;
+use alluvium_sql::names::folded_parts;
 use arrow::array::{AsArray as _, BooleanArray, RecordBatch};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{DataType, Field};
 use datafusion::sql::sqlparser::ast::{self, Expr, Ident, ObjectName, SetExpr, Value};
 use datafusion::sql::sqlparser::parser::Parser;
-
-use crate::catalog::folded_parts;
-use crate::error::SqlError;
-use crate::output::DISTINGUISHER;
 
 /// The columns of the stream, by index, that take their default in some rows.
 #[derive(Clone, Debug, Default)]

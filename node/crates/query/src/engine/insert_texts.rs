@@ -8,15 +8,15 @@
 use std::sync::Arc;
 
 use alluvium_core::schema::StreamSchema;
+use alluvium_dialect::bytea;
 use alluvium_formats::columns;
+use alluvium_sql::error::SqlError;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{Cast, Distinct, Expr, ExprSchemable, LogicalPlan, Projection};
 use futures::StreamExt;
 
-use crate::dialect::bytea;
-use crate::error::SqlError;
 use crate::output::BatchStream;
 
 /// Copies the text literals of a query into the casts above it. `input` is the input of an

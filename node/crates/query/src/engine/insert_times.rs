@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use alluvium_core::schema::{Column, StreamSchema};
 use alluvium_formats::{columns, rows};
+use alluvium_sql::error::SqlError;
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, Result};
@@ -16,8 +17,6 @@ use datafusion::logical_expr::{
     Cast, ColumnarValue, Expr, ExprSchemable, LogicalPlan, Projection, ScalarFunctionArgs,
     ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
-
-use crate::error::SqlError;
 
 /// Rewrites the input of an `INSERT` into a stream with this schema.
 pub(super) fn rewrite(input: &LogicalPlan, schema: &StreamSchema) -> Result<LogicalPlan> {

@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use alluvium_core::meta::PUBLIC;
 use alluvium_core::meta::split_table_name;
-
+use alluvium_dialect::original::duplicate_aggregates::DuplicateAggregates;
 use alluvium_formats::postgres::types;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::{INFORMATION, PG_CATALOG, SYSTEM};
 use datafusion::common::TableReference;
 use datafusion::execution::{FunctionRegistry, SessionState};
 
@@ -15,14 +18,9 @@ use crate::catalog::pg_catalog::relations::{
     Column, Kind, PUBLIC_OID, Relation, SYSTEM_OID, SYSTEM_TABLE_OIDS, columns_of, oid,
 };
 use crate::catalog::pg_catalog::{self, path_functions};
-use crate::catalog::{
-    COLUMNS, Catalog, INFORMATION, OneCatalog, PG_CATALOG, PUBLIC, SYSTEM, Tables, system,
-};
-use crate::dialect;
-use crate::error::SqlError;
+use crate::catalog::{COLUMNS, Catalog, OneCatalog, Tables, system};
 use crate::foreign;
 use crate::host::Freshness;
-use crate::rewrite::duplicate_aggregates::DuplicateAggregates;
 use crate::rights::Rights;
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable};
@@ -85,8 +83,8 @@ impl EngineInner {
         let registered = state.register_expr_planner(Arc::new(DuplicateAggregates::default()));
         registered.expect("registering an expression planner cannot fail");
         state.mark_start_execution();
-        crate::limits::start(&mut state);
-        dialect::prepare(&mut state, Arc::clone(&self.settings))?;
+        alluvium_sql::limits::start(&mut state);
+        alluvium_dialect::prepare(&mut state, Arc::clone(&self.settings))?;
         self.session_functions().register(&mut state)?;
         Ok(state)
     }

@@ -48,11 +48,20 @@ use std::sync::Arc;
 
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::access::{Privilege, RowCommand};
-
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog};
 use alluvium_core::view::ViewCatalog;
+use alluvium_dialect::original::{
+    duplicate_columns, hidden_columns, scalar_subquery, set_operations,
+};
+use alluvium_dialect::planned_table;
 use alluvium_formats::rows::Compute;
-
+use alluvium_sql::copy::CopyIn;
+use alluvium_sql::error::{ErrorKind, SqlError};
+use alluvium_sql::names::{INFORMATION, SYSTEM, TARGET, table_of};
+use alluvium_sql::parser::parameters::{Parameter, Placeholders};
+use alluvium_sql::parser::tag::CommandTag;
+use alluvium_sql::parser::{Read, Statement};
+use alluvium_sql::settings::{ColumnNames, SessionSettings};
 use arrow::array::RecordBatch;
 use datafusion::common::TableReference;
 use datafusion::datasource::{MemTable, TableProvider};
@@ -81,25 +90,16 @@ use self::shards::ServeShards;
 use self::stored::ReadStored;
 use self::view_healing::HealViews;
 use self::view_upgrade::CheckUpgrade;
-use crate::catalog::{INFORMATION, SYSTEM, TARGET, Tables, system, table_of};
+use crate::catalog::{Tables, system};
 use crate::computed::ComputedCache;
-use crate::copy::CopyIn;
 use crate::dataflow::table::RowsTable;
-use crate::dialect::{self, planned_table};
 use crate::distributed::worker::Tasks;
-use crate::error::{ErrorKind, SqlError};
 use crate::host::{Freshness, Host, PartitionPin};
 use crate::output;
-use crate::parser::parameters::{Parameter, Placeholders};
-use crate::parser::tag::CommandTag;
-use crate::parser::{Read, Statement};
-use crate::rewrite::{duplicate_columns, hidden_columns, scalar_subquery, set_operations};
 use crate::rights::Rights;
 use crate::scan::segments::Footers;
-
 use crate::scan::table::HiddenColumns;
 use crate::session::{EngineError, EngineOptions};
-use crate::settings::{ColumnNames, SessionSettings};
 use crate::views::expand::ReferencedView;
 use crate::views::groups::GroupsTable;
 use crate::views::{ViewCompiler, window_rewrite};
@@ -542,10 +542,10 @@ impl EngineInner {
         mut statement: Parsed,
     ) -> Result<LogicalPlan, SqlError> {
         if self.settings.column_names == ColumnNames::Postgres {
-            dialect::column_names::assign(&mut statement);
+            alluvium_dialect::column_names::assign(&mut statement);
         }
         duplicate_columns::rename(&mut statement);
-        dialect::plan(state, statement).await
+        alluvium_dialect::plan(state, statement).await
     }
 
     pub(crate) async fn plan(
@@ -563,7 +563,7 @@ impl EngineInner {
         state: &SessionState,
         plan: LogicalPlan,
     ) -> Result<LogicalPlan, SqlError> {
-        let plan = dialect::bytea::read_literals(dialect::resolve(state, plan)?)?;
+        let plan = alluvium_dialect::bytea::read_literals(alluvium_dialect::resolve(state, plan)?)?;
         let plan = planned_table::inline(plan)?;
         let plan = window_rewrite::rewrite(plan)?;
         let plan = scalar_subquery::rewrite(set_operations::rewrite(plan)?)?;

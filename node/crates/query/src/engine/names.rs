@@ -7,27 +7,27 @@ use std::collections::BTreeSet;
 use alluvium_core::foreign::ForeignKind;
 use alluvium_core::meta::access::{Granted, Object};
 use alluvium_core::meta::split_table_name;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::folded_parts;
+use alluvium_sql::parser::access::AccessStatement;
+use alluvium_sql::parser::alter::Alter;
+use alluvium_sql::parser::catalog::{CatalogStatement, ObjectKind, Rename};
+use alluvium_sql::parser::foreign::{ForeignStatement, NewObject, RemoteEnd};
+use alluvium_sql::parser::index::CreateIndex;
+use alluvium_sql::parser::name::written_name;
+use alluvium_sql::parser::parameters::Placeholders;
+use alluvium_sql::parser::stream::StreamStatement;
+use alluvium_sql::parser::view::ViewStatement;
+use alluvium_sql::parser::{self, Statement};
+use alluvium_sql::walk::Edit;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{Insert, ObjectName, TableObject};
 
 use super::EngineInner;
-use crate::catalog::folded_parts;
 use crate::catalog::search_path::SearchPath;
-use crate::error::SqlError;
+use crate::catalog::table_names::{ident, qualify};
 use crate::foreign::calls;
-use crate::parser::access::AccessStatement;
-use crate::parser::alter::Alter;
-use crate::parser::catalog::{CatalogStatement, ObjectKind, Rename};
-use crate::parser::foreign::{ForeignStatement, NewObject, RemoteEnd};
-use crate::parser::index::CreateIndex;
-use crate::parser::name::written_name;
-use crate::parser::parameters::Placeholders;
-use crate::parser::stream::StreamStatement;
-use crate::parser::view::ViewStatement;
-use crate::parser::{self, Statement};
-use crate::rewrite::table_names::{ident, qualify};
 use crate::views::query_text;
-use crate::walk::Edit;
 
 impl EngineInner {
     /// Returns the session's search path over the current catalog.

@@ -5,15 +5,14 @@
 //! `_partition`.
 
 use alluvium_core::ids::PartitionNumber;
+use alluvium_sql::names::table_named;
+use alluvium_sql::parser;
+use alluvium_sql::parser::parameters::{Parameter, Placeholders};
 use datafusion::common::tree_node::TreeNode;
 use datafusion::logical_expr::{Expr, LogicalPlan, Volatility};
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast;
 use datafusion::sql::sqlparser::tokenizer::Token;
-
-use crate::catalog::table_named;
-use crate::parser;
-use crate::parser::parameters::{Parameter, Placeholders};
 
 /// A query that can be run separately for groups of partitions.
 #[derive(Clone, Debug)]

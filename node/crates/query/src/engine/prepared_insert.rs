@@ -10,6 +10,10 @@ use std::sync::Arc;
 use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::Stream;
 use alluvium_formats::columns;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::folded_parts;
+use alluvium_sql::parser::Statement;
+use alluvium_sql::parser::parameters::{Parameter, Placeholders};
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, Utc};
@@ -20,11 +24,7 @@ use super::appends::Appends;
 use super::insert_columns::Defaulted;
 use super::plan_cache::{CacheableQuery, CatalogVersion};
 use super::{EngineInner, QueryResult};
-use crate::catalog::folded_parts;
-use crate::error::SqlError;
 use crate::output;
-use crate::parser::Statement;
-use crate::parser::parameters::{Parameter, Placeholders};
 
 /// An `INSERT` into a stream, for the parameter types that it was built with.
 #[derive(Debug)]
@@ -223,6 +223,7 @@ fn microseconds(text: &str, has_zone: bool) -> Option<i64> {
 }
 
 fn timestamp(column_type: &ColumnType, microseconds: i64) -> ScalarValue {
-    let zone = (*column_type == ColumnType::TimestampTz).then(|| crate::settings::UTC.into());
+    let zone =
+        (*column_type == ColumnType::TimestampTz).then(|| alluvium_sql::settings::UTC.into());
     ScalarValue::TimestampMicrosecond(Some(microseconds), zone)
 }

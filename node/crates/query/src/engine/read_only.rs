@@ -1,10 +1,10 @@
 //! The refusal of statements that change something in a read-only transaction.
 
+use alluvium_sql::error::{SqlError, SqlState};
+use alluvium_sql::parser::{self, Statement};
 use datafusion::sql::sqlparser::tokenizer::Token;
 
 use super::EngineInner;
-use crate::error::{SqlError, SqlState};
-use crate::parser::{self, Statement};
 
 impl EngineInner {
     /// Refuses a statement if the session is read-only and the statement is not known to only read.

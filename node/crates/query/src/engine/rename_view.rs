@@ -4,12 +4,12 @@
 //! rewritten in the same change of the catalog.
 
 use alluvium_core::meta::{RenameView, check_table_name, split_table_name, table_name};
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::catalog::{NewName, ObjectKind, Rename};
 
 use super::EngineInner;
 use super::view_binding::Binder;
-use crate::error::SqlError;
 use crate::host::HostError;
-use crate::parser::catalog::{NewName, ObjectKind, Rename};
 
 impl EngineInner {
     pub(super) async fn rename_table(&self, rename: &Rename) -> Result<(), SqlError> {

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use alluvium_core::stream::Frontier;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::tag::CommandTag;
 use arrow::array::{Int64Array, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use futures::TryStreamExt;
 
-use crate::error::SqlError;
 use crate::output::{self, BatchStream};
-use crate::parser::tag::CommandTag;
 
 /// The key in the metadata of a result's only field if that merely repeats the count in the tag.
 pub const ROW_COUNT: &str = "alluvium.row_count";

@@ -2,11 +2,11 @@
 
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::{DroppedStream, split_table_name};
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::stream::StreamStatement;
+use alluvium_sql::parser::tag::CommandTag;
 
 use crate::engine::{EngineInner, QueryResult};
-use crate::error::SqlError;
-use crate::parser::stream::StreamStatement;
-use crate::parser::tag::CommandTag;
 
 impl EngineInner {
     pub(crate) async fn run_stream_statement(

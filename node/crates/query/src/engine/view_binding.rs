@@ -13,10 +13,10 @@ use alluvium_core::meta::version::VIEW_BINDINGS;
 use alluvium_core::schema::{HIDDEN_COLUMNS, SchemaChange, StreamSchema};
 use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
+use alluvium_sql::error::SqlError;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::Expr;
 
-use crate::error::SqlError;
 use crate::views::binding::{Binding, MASKED_NAME};
 use crate::views::{CompiledView, ViewCompiler, query_text};
 

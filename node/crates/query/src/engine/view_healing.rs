@@ -26,6 +26,8 @@ use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_formats::columns::{APPENDED_AT, scan_schema};
+use alluvium_sql::error::{ErrorKind, SqlError};
+use alluvium_sql::parser::view::HistoryLoss;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, make_comparator};
 use arrow::compute::{SortOptions, filter};
 use arrow::datatypes::{Int64Type, TimestampMicrosecondType};
@@ -35,10 +37,8 @@ use futures::{FutureExt, TryStreamExt};
 use super::view_audit::WRONG_DIGEST;
 use super::view_binding::Binder;
 use super::{Engine, EngineInner};
-use crate::error::{ErrorKind, SqlError};
+use crate::catalog::table_names::ident;
 use crate::host::{Freshness, ViewChange};
-use crate::parser::view::HistoryLoss;
-use crate::rewrite::table_names::ident;
 
 /// A column that may have taken over the name of another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use alluvium_core::view::{View, ViewDefinition};
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::view::HistoryLoss;
 use alluvium_views::fold::WindowKind;
 use alluvium_views::plan::Maintained;
 
 use super::EngineInner;
-use crate::error::SqlError;
 use crate::host::Freshness;
-use crate::parser::view::HistoryLoss;
 use crate::views::CompiledView;
 
 /// The effect of a permitted `CREATE OR REPLACE`.

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_core::view::{View, ViewCatalog};
+use alluvium_sql::error::SqlError;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::{Engine, EngineInner, view_statements};
-use crate::error::SqlError;
 
 /// The part of the engine's interface that checks upgrades.
 pub(crate) trait CheckUpgrade {

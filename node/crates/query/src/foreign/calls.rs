@@ -8,16 +8,16 @@
 use std::ops::ControlFlow;
 
 use alluvium_core::foreign::Options;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::{FILES, folded, folded_parts};
+use alluvium_sql::walk::Edit;
 use datafusion::common::TableReference;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, TableAlias, TableFactor,
     Value, VisitorMut,
 };
 
-use crate::catalog::{FILES, folded, folded_parts};
-use crate::error::SqlError;
-use crate::rewrite::table_names::TableUse;
-use crate::walk::Edit;
+use crate::catalog::table_names::TableUse;
 
 /// The option that declares the columns, so that they are not inferred.
 pub(crate) const COLUMNS: &str = "columns";

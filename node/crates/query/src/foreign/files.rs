@@ -11,6 +11,7 @@ use alluvium_connectors::files::{
 };
 use alluvium_core::schema::{Column, StreamSchema};
 use alluvium_formats::files::{ChunkRows, ReadOptions, SampleCheck, Source};
+use alluvium_sql::error::SqlError;
 use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
 use arrow::compute::cast;
 use arrow::datatypes::SchemaRef;
@@ -29,7 +30,6 @@ use datafusion::physical_plan::union::UnionExec;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::{external, parquet, scan_schema, stream_schema};
-use crate::error::SqlError;
 use crate::host::Host;
 use crate::host::copies::lock;
 

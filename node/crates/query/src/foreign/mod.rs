@@ -21,19 +21,19 @@ pub(crate) mod text_types;
 
 use std::sync::Arc;
 
-use alluvium_connectors::ConnectorError;
 use alluvium_connectors::files::FileOptions;
 use alluvium_core::foreign::{Definition, ForeignCatalog, ForeignTable, Remote};
 use alluvium_core::schema::{Column, StreamSchema};
 use alluvium_formats::columns::query_schema;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::FILES;
 use arrow::datatypes::SchemaRef;
 use datafusion::datasource::TableProvider;
 use datafusion::error::DataFusionError;
 
 use self::files::{FileSet, FilesTable};
 use self::postgres::PostgresTable;
-use crate::catalog::{FILES, Tables};
-use crate::error::{ErrorKind, SqlError};
+use crate::catalog::Tables;
 use crate::host::Host;
 use crate::rights::Rights;
 use crate::scan::table::visible;
@@ -91,18 +91,4 @@ fn stream_schema(columns: &[Column]) -> Result<StreamSchema, SqlError> {
 /// Carries an error through DataFusion.
 fn external(error: impl Into<SqlError>) -> DataFusionError {
     error.into().into()
-}
-
-impl From<ConnectorError> for SqlError {
-    fn from(error: ConnectorError) -> SqlError {
-        match error {
-            ConnectorError::Invalid(reason) => {
-                SqlError::new(ErrorKind::InvalidArgument, reason).classified()
-            }
-            ConnectorError::Denied(reason) => SqlError::denied(reason),
-            ConnectorError::NotFound(reason) => SqlError::not_found(reason),
-            ConnectorError::Exists(reason) => SqlError::already_exists(reason),
-            ConnectorError::Unavailable(reason) => SqlError::unavailable(reason),
-        }
-    }
 }

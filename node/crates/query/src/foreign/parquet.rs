@@ -11,6 +11,7 @@ use alluvium_connectors::files::{FileEntry, FileOptions, Store};
 use alluvium_core::schema::{Column, ColumnType};
 use alluvium_formats::columns::{column_type_of_field, log_type};
 use alluvium_formats::names::column_names;
+use alluvium_sql::error::SqlError;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use bytes::Bytes;
 use datafusion::catalog::Session;
@@ -36,7 +37,6 @@ use parquet::errors::{ParquetError, Result as ParquetResult};
 use parquet::file::metadata::ParquetMetaData;
 
 use super::files::ScannedFile;
-use crate::error::SqlError;
 use crate::scan::segments::{store_url, without_bounds};
 use crate::scan::table::named_like;
 

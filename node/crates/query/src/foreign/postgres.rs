@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use alluvium_connectors::postgres::{RemoteTable, TextColumn};
 use alluvium_connectors::{ConnectorError, Connectors, Settings};
 use alluvium_core::schema::{Column, ColumnType};
+use alluvium_sql::error::SqlError;
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::catalog::Session;
@@ -18,7 +19,6 @@ use datafusion::physical_plan::ExecutionPlan;
 use super::postgres_scan::PostgresScan;
 use super::remote_sql::{self, Sql};
 use super::scan_schema;
-use crate::error::SqlError;
 use crate::host::Host;
 
 #[derive(Clone, Debug)]

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use alluvium_connectors::postgres::{RemoteTable, TextRows};
 use alluvium_connectors::{Connectors, Settings};
 use alluvium_core::schema::Column;
+use alluvium_sql::error::SqlError;
 use arrow::datatypes::SchemaRef;
 use datafusion::common::Statistics;
 use datafusion::common::stats::Precision;
@@ -33,7 +34,6 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use super::external;
 use super::remote_sql::{self, Sql};
-use crate::error::SqlError;
 use crate::output::{BatchStream, plain_batch};
 
 #[derive(Clone, Debug)]

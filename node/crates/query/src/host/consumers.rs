@@ -3,9 +3,8 @@
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::time::Time;
+use alluvium_sql::error::SqlError;
 use async_trait::async_trait;
-
-use crate::error::SqlError;
 
 /// The named consumers of streams. Each role has its own names. The default methods provide none.
 #[async_trait]

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::time::Clock;
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{self, Mutant, Progress, StorageError, Stored, Writes};
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, Semaphore, mpsc};
 
 use super::feed::{Backlog, Feed, Joining};
 use super::rates::{Rates, Timer};
-use crate::error::SqlError;
 
 /// The number of steps that run at a time.
 const STEPS_MAX: usize = 2;

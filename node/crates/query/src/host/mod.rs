@@ -21,9 +21,9 @@ use std::time::Duration;
 use alluvium_core::ids::StreamId;
 use alluvium_core::meta::{ForeignRefusal, SchemaRefusal};
 use alluvium_core::stream::Frontier;
+use alluvium_sql::error::{ErrorKind, SqlError, SqlState};
 
 use self::roles::RoleHost;
-use crate::error::{ErrorKind, SqlError, SqlState};
 
 pub use self::catalog::CatalogHost;
 pub use self::consumers::{ConsumerHost, ConsumerRow};
@@ -35,9 +35,10 @@ pub use self::system::{
     ViewRow,
 };
 pub use self::views::{
-    ViewChange, ViewHistory, ViewHost, ViewPartition, ViewRead, outdated_notice, quarantine_notice,
+    ViewHistory, ViewHost, ViewPartition, ViewRead, outdated_notice, quarantine_notice,
     quarantined_rows_notice,
 };
+pub use alluvium_sql::parser::view::ViewChange;
 
 /// All services that the engine needs from its node. It is implemented for every type that
 /// implements the supertraits.

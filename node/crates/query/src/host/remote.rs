@@ -3,11 +3,10 @@
 use std::pin::Pin;
 
 use alluvium_core::ids::{NodeId, Offset};
+use alluvium_sql::error::SqlError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::Stream;
-
-use crate::error::SqlError;
 
 /// The messages of a response from another node. The stream ends without an error only if the
 /// response is complete. Dropping it cancels the request.

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use alluvium_core::ids::{NodeId, Offset, PartitionNumber};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::rows::BadRow;
+use alluvium_sql::error::SqlError;
 use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
 
 use super::{Freshness, HostError, RemotePartition, Workers};
-use crate::error::SqlError;
 
 /// Access to the events of streams: snapshots for scans, replica locations and appends.
 #[async_trait]

@@ -8,6 +8,8 @@ use alluvium_core::meta::version::NEWEST_VERSION;
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use alluvium_core::view::View;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::view::ViewChange;
 use alluvium_views::fold::Groups;
 use alluvium_views::fold::Selection;
 use arrow::record_batch::RecordBatch;
@@ -17,7 +19,6 @@ use bytes::Bytes;
 use super::FragmentOutput;
 use super::copies::Dataflows;
 use super::{Freshness, HostError};
-use crate::error::SqlError;
 
 /// The attempts to find separately read views at one frontier.
 const AGREEMENT_TRIES_MAX: usize = 50;
@@ -107,17 +108,6 @@ pub trait ViewHost: Send + Sync {
 
 pub(super) fn without_views() -> HostError {
     HostError::Unavailable { reason: "this node does not support views".into() }
-}
-
-/// A maintenance operation on a materialized view.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ViewChange {
-    /// Rebuild from the start of the log, while the current state keeps serving reads.
-    Rebuild,
-    /// Resume a parked view.
-    Resume,
-    /// Cancel the build in progress.
-    Cancel,
 }
 
 /// The groups that a read of a view returned.

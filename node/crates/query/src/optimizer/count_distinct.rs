@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use alluvium_functions::count_distinct::in_groups;
 use alluvium_views::kernels::distinct::is_supported;
 use datafusion::common::ExprSchema;
 use datafusion::common::tree_node::Transformed;
@@ -16,8 +17,6 @@ use datafusion::logical_expr::expr::{AggregateFunction, AggregateFunctionParams}
 use datafusion::logical_expr::{Aggregate, AggregateUDF, Expr, ExprSchemable, LogicalPlan};
 use datafusion::optimizer::optimizer::ApplyOrder;
 use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
-
-use crate::functions::count_distinct::in_groups;
 
 /// Substitutes the specialized function. It must run before `SingleDistinctToGroupBy`.
 #[derive(Debug)]

@@ -23,8 +23,6 @@ use datafusion::physical_plan::joins::utils::JoinFilter;
 use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec};
 use datafusion::physical_plan::projection::ProjectionExec;
 
-use crate::dialect::numbers;
-
 type Plan = Arc<dyn ExecutionPlan>;
 type Expr = Arc<dyn PhysicalExpr>;
 
@@ -120,7 +118,9 @@ fn guard(expr: &Expr) -> Result<Transformed<Expr>> {
 
 fn can_fail(expr: &Expr) -> bool {
     let fails = |part: &Expr| {
-        Ok(part.downcast_ref::<ScalarFunctionExpr>().is_some_and(|it| numbers::can_fail(it.fun())))
+        Ok(part
+            .downcast_ref::<ScalarFunctionExpr>()
+            .is_some_and(|it| alluvium_functions::numbers::can_fail(it.fun())))
     };
     expr.exists(fails).unwrap_or(true)
 }

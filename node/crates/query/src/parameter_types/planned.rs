@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use alluvium_core::schema::ColumnType;
+use alluvium_dialect::uuid;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator};
 
 use super::{ParameterTypes, index_of};
-use crate::dialect::uuid;
 
 /// The functions whose arguments all have one type.
 const UNIFORM: [&str; 5] = ["coalesce", "nullif", "greatest", "least", "make_array"];

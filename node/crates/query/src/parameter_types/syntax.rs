@@ -5,6 +5,8 @@ use std::ops::ControlFlow;
 
 use alluvium_core::schema::ColumnType;
 use alluvium_formats::sql::dialect::Sql;
+use alluvium_sql::parser::column_type::column_type;
+use alluvium_sql::walk::Edit;
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, BinaryOperator, DataType, Expr, Function, FunctionArg, FunctionArgExpr,
     FunctionArguments, LimitClause, ObjectName, Query, Select, Subscript, TableFactor,
@@ -13,8 +15,6 @@ use datafusion::sql::sqlparser::ast::{
 use datafusion::sql::sqlparser::parser::Parser;
 
 use super::{ParameterTypes, index_of};
-use crate::parser::column_type::column_type;
-use crate::walk::Edit;
 
 impl ParameterTypes {
     /// Learns the types that the syntax dictates, and prepares the statement for planning.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use alluvium_formats::layout::{Layout, version_of};
+use alluvium_sql::error::SqlError;
 use arrow::datatypes::SchemaRef;
 use datafusion::common::ScalarValue;
 use datafusion::common::tree_node::{Transformed, TreeNode};
@@ -15,8 +16,6 @@ use datafusion::physical_expr::expressions::{Column, lit};
 use datafusion::physical_expr_adapter::{
     DefaultPhysicalExprAdapterFactory, PhysicalExprAdapter, PhysicalExprAdapterFactory,
 };
-
-use crate::error::SqlError;
 
 /// Creates the adapter for each file of a scan that was planned with this layout.
 #[derive(Debug)]

@@ -6,13 +6,13 @@ use alluvium_core::ids::{NodeId, Offset, PartitionNumber};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::columns;
 use alluvium_formats::layout::Layout;
+use alluvium_sql::error::SqlError;
 use async_trait::async_trait;
 use bytes::Bytes;
 
 use super::{MemHost, Partition, index, of};
 use crate::distributed::FragmentInput;
 use crate::engine::Engine;
-use crate::error::SqlError;
 use crate::host::{
     FragmentOutput, Freshness, HostError, PartitionPin, RemotePartition, TailPin, Workers,
 };

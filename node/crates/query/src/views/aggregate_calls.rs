@@ -1,14 +1,13 @@
 //! Maps the aggregate functions of a plan to incrementally maintained aggregates.
 
+use alluvium_dialect::numbers;
+use alluvium_functions::aggregates;
+use alluvium_sql::error::SqlError;
 use alluvium_views::aggregate::{Aggregate, AggregateCall, AggregateMode, Order};
 use arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr::{AggregateFunction, AggregateFunctionParams, NullTreatment};
-
-use crate::dialect::numbers;
-use crate::error::SqlError;
-use crate::functions::aggregates;
 
 /// An aggregate call and its argument expressions.
 pub(crate) struct Call {

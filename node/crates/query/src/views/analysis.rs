@@ -3,10 +3,10 @@
 //! A fold maintains the single aggregate that reads a stream through only filters and projections,
 //! and the operators above it run at read time. Any other query over events needs a dataflow.
 
+use alluvium_sql::error::SqlError;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::logical_expr::{Distinct, LogicalPlan, TableScan};
 
-use crate::error::SqlError;
 use crate::views::placeholder::stream_of;
 
 /// The way in which a query reads events.

@@ -12,6 +12,7 @@
 use std::sync::Arc;
 
 use alluvium_core::view::ViewCatalog;
+use alluvium_sql::error::SqlError;
 use alluvium_views::fingerprint::{hash, list};
 use datafusion::common::{Column, DFSchemaRef};
 use datafusion::logical_expr::{Distinct, Expr, Join, JoinType, LogicalPlan, TableScan};
@@ -19,7 +20,6 @@ use datafusion::logical_expr::{Distinct, Expr, Join, JoinType, LogicalPlan, Tabl
 use super::compile::CompiledView;
 use super::expression_text::{Reference, expression_text};
 use super::placeholder::{PlaceholderKind, stands_for};
-use crate::error::SqlError;
 
 /// A name that no query can contain. A column that has it counts as another column, so a view's
 /// binding changes with this rename exactly if the view depends on the column.

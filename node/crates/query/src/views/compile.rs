@@ -6,7 +6,15 @@ use std::sync::Arc;
 use alluvium_core::ids::StreamId;
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::{Dialect, View, ViewCatalog, ViewDefinition};
+use alluvium_dialect::original::duplicate_aggregates::DuplicateAggregates;
+use alluvium_dialect::original::hidden_columns;
 use alluvium_formats::columns;
+use alluvium_sql::error::{ErrorKind, SqlError};
+use alluvium_sql::names::table_of;
+use alluvium_sql::parser::parameters::Placeholders;
+use alluvium_sql::parser::tag::CommandTag;
+use alluvium_sql::parser::{self, Read, Statement};
+use alluvium_sql::settings::SessionSettings;
 use alluvium_views::fold::EvaluateError;
 use alluvium_views::plan::{Maintained, ViewPlan, ViewPlanner};
 use arrow::array::RecordBatch;
@@ -19,16 +27,10 @@ use datafusion::logical_expr::LogicalPlan;
 use futures::FutureExt;
 
 use super::cache::Cache;
-use crate::catalog::{Catalog, OneCatalog, Tables, table_of};
-use crate::error::{ErrorKind, SqlError};
-use crate::parser::parameters::Placeholders;
-use crate::parser::tag::CommandTag;
-use crate::parser::{self, Read, Statement};
-use crate::rewrite::duplicate_aggregates::DuplicateAggregates;
-use crate::rewrite::hidden_columns;
+use crate::catalog::{Catalog, OneCatalog, Tables};
+use crate::output;
 use crate::scan::table::visible;
 use crate::session::{self, EngineError, EngineOptions};
-use crate::settings::SessionSettings;
 use crate::views::analysis::{self, Shape};
 use crate::views::dataflow::{self, DataflowPlan};
 use crate::views::explain::{self, ExplainRow};
@@ -37,7 +39,6 @@ use crate::views::maintained_part::{self, MaintainedPart};
 use crate::views::placeholder::{Placeholder, PlaceholderKind, stored_scan};
 use crate::views::row_wise::RowWise;
 use crate::views::validation;
-use crate::{dialect, output};
 
 /// Maximum nesting depth of views.
 const DEPTH_MAX: usize = 16;
@@ -361,7 +362,7 @@ impl Base {
         let catalog = Arc::new(Catalog::new(tables, Tables::new(), Tables::new(), Tables::new()));
         let over_tables = |state: &SessionState| {
             let mut state = state.clone();
-            crate::limits::start(&mut state);
+            alluvium_sql::limits::start(&mut state);
             state.register_catalog_list(Arc::new(OneCatalog(Arc::clone(&catalog))));
             state
         };
@@ -369,7 +370,7 @@ impl Base {
             Dialect::Original => {
                 let state = over_tables(&self.original);
                 let plan = at_once(state.statement_to_plan(statement))??;
-                crate::limits::check_plan(&plan)?;
+                alluvium_sql::limits::check_plan(&plan)?;
                 let (plan, config) = (output::unions_to_text(plan)?, state.config_options());
                 let plan = state.analyzer().execute_and_check(plan, config, |_, _| {})?;
                 (state, plan)
@@ -377,9 +378,12 @@ impl Base {
             Dialect::Postgres { time_zone } => {
                 let mut state = over_tables(&self.state);
                 state.register_expr_planner(Arc::new(DuplicateAggregates::default()))?;
-                dialect::prepare(&mut state, Arc::new(SessionSettings::in_zone(time_zone)))?;
-                let plan = at_once(dialect::plan(&state, statement))??;
-                let plan = output::unions_to_text(dialect::resolve(&state, plan)?)?;
+                alluvium_dialect::prepare(
+                    &mut state,
+                    Arc::new(SessionSettings::in_zone(time_zone)),
+                )?;
+                let plan = at_once(alluvium_dialect::plan(&state, statement))??;
+                let plan = output::unions_to_text(alluvium_dialect::resolve(&state, plan)?)?;
                 (state, plan)
             }
         };
@@ -418,7 +422,7 @@ impl Base {
             return Ok(Some((name.into(), Arc::new(table))));
         }
         if self.state.table_functions().contains_key(name)
-            || dialect::relations::is_set_returning(name)
+            || alluvium_dialect::relations::is_set_returning(name)
         {
             return Ok(None);
         }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::check_expression;
 use alluvium_views::fold::Evaluate;
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::DFSchema;
@@ -11,9 +13,6 @@ use datafusion::logical_expr::{EmptyRelation, Expr, ExprSchemable, Filter, Logic
 use super::compile::ViewCompiler;
 use super::maintained_part::{Physical, unqualified};
 use super::validation;
-use crate::dialect;
-use crate::error::SqlError;
-use crate::parser::check_expression;
 
 /// Maximum length of a condition: generous for hand-written SQL, and far below the stack's limit.
 const CONDITION_BYTES_MAX: usize = 64 << 10;
@@ -33,8 +32,8 @@ impl ViewCompiler {
         }
         check_expression(sql)?;
         let schema = DFSchema::try_from(SchemaRef::clone(columns))?;
-        let state = dialect::condition_state(self.base())?;
-        let condition = dialect::condition(&state, sql, &schema)?;
+        let state = alluvium_dialect::condition_state(self.base())?;
+        let condition = alluvium_dialect::condition(&state, sql, &schema)?;
         validation::no_subqueries([&condition])?;
         validation::deterministic_expression(&condition)?;
         let found = condition.get_type(&schema)?;
@@ -45,7 +44,8 @@ impl ViewCompiler {
         }
         let rows = EmptyRelation { produce_one_row: false, schema: Arc::new(schema.clone()) };
         let filter = Filter::try_new(condition, Arc::new(LogicalPlan::EmptyRelation(rows)))?;
-        let LogicalPlan::Filter(filter) = dialect::resolve(&state, LogicalPlan::Filter(filter))?
+        let LogicalPlan::Filter(filter) =
+            alluvium_dialect::resolve(&state, LogicalPlan::Filter(filter))?
         else {
             return Err(SqlError::unsupported("a condition must depend on one row alone"));
         };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_core::view::View;
+use alluvium_sql::error::SqlError;
 use arrow::datatypes::SchemaRef;
 use datafusion::catalog::TableProvider;
 use datafusion::common::tree_node::Transformed;
@@ -11,9 +12,7 @@ use datafusion::datasource::provider_as_source;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder, TableScan};
 
-use crate::error::SqlError;
 use crate::views::compile::CompiledView;
-
 use crate::views::placeholder::{PlaceholderKind, stands_for};
 
 /// A view that a statement references, directly or through another view.

@@ -4,6 +4,7 @@
 //! The text is part of a dataflow's fingerprint, so it must not change. See
 //! [`alluvium_views::fingerprint`].
 
+use alluvium_sql::error::SqlError;
 use alluvium_views::fingerprint::{list, quoted, type_text, values_text};
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, ScalarValue};
@@ -11,8 +12,6 @@ use datafusion::logical_expr::expr::{Like, NullTreatment, WindowFunction};
 use datafusion::logical_expr::{
     Expr, LogicalPlan, Operator, SortExpr, WindowFrameBound, WindowFrameUnits,
 };
-
-use crate::error::SqlError;
 
 /// Something outside an expression that the expression refers to.
 pub(super) enum Reference<'a> {

@@ -3,11 +3,10 @@
 
 use std::collections::HashMap;
 
+use alluvium_sql::error::SqlError;
 use datafusion::common::Column;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
-
-use crate::error::SqlError;
 
 /// Expressions over the columns of a scan.
 pub(crate) struct Flat<'a> {

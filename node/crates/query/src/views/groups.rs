@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use alluvium_core::view::View;
+use alluvium_sql::error::SqlError;
 use alluvium_views::fold::{Definition, Groups, Selection};
 use alluvium_views::plan::Maintained;
 use arrow::datatypes::SchemaRef;
@@ -20,7 +21,6 @@ use datafusion::logical_expr::{Expr, TableProviderFilterPushDown};
 use datafusion::physical_plan::ExecutionPlan;
 use tokio::sync::OnceCell;
 
-use crate::error::SqlError;
 use crate::host::{Freshness, Host, ViewRead};
 use crate::views::key_conditions;
 use crate::views::scan::{self, GroupsExec};

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::view::View;
+use alluvium_sql::error::SqlError;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 
-use crate::error::SqlError;
 use crate::views::placeholder::{PlaceholderKind, stands_for};
 
 /// The maximum number of references to views, which multiply when views read views twice.
@@ -51,6 +51,6 @@ pub(super) fn inline(
         let named = LogicalPlanBuilder::from(query).alias(scan.table_name.clone())?;
         Ok(Transformed::yes(named.build()?))
     })?;
-    crate::limits::check_plan(&inlined.data)?;
+    alluvium_sql::limits::check_plan(&inlined.data)?;
     Ok((inlined.data, generations))
 }

@@ -1,6 +1,6 @@
 //! Generic plans for key lookups such as `SELECT … FROM view WHERE key = $1`.
 //!
-//! Parameters are planned as literals ([`crate::parser::parameters`]). If a query only compares
+//! Parameters are planned as literals ([`alluvium_sql::parser::parameters`]). If a query only compares
 //! columns with its parameters, the plans for different values differ only in the literals of the
 //! filter ([`super::lookup_filter`]), so one plan can serve them all. Any doubtful case is planned
 //! with its values. That includes other query shapes and values that are not compared verbatim,
@@ -10,8 +10,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use alluvium_core::schema::ColumnType;
+use alluvium_dialect::time;
 use alluvium_formats::columns::log_type;
 use alluvium_formats::uuid::Uuid;
+use alluvium_sql::parser;
+use alluvium_sql::parser::parameters::{Parameter, numeric_of};
 use alluvium_views::fold::{Definition, Selection};
 use arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
@@ -24,9 +27,6 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
-use crate::dialect::time;
-use crate::parser;
-use crate::parser::parameters::{Parameter, numeric_of};
 use crate::views::key_conditions;
 use crate::views::lookup_filter::{LookupFilterExec, LookupPredicate};
 

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use alluvium_sql::error::SqlError;
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::common::Result;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -21,7 +22,6 @@ use datafusion::physical_plan::{
 use futures::StreamExt;
 
 use super::scan::GroupsExec;
-use crate::error::SqlError;
 
 /// The predicate of one execution, applied by its [`LookupFilterExec`].
 #[derive(Debug)]

@@ -5,8 +5,11 @@ use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
 use alluvium_core::view::ViewOptions;
+use alluvium_dialect::{numbers, uuid};
 use alluvium_formats::columns::{APPENDED_AT, OFFSET};
 use alluvium_formats::layout::Layout;
+use alluvium_functions::window;
+use alluvium_sql::error::SqlError;
 use alluvium_views::fingerprint::hash;
 use alluvium_views::fold::{
     AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, Window, WindowKind,
@@ -23,9 +26,6 @@ use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, expressions};
 
-use crate::dialect::{numbers, uuid};
-use crate::error::SqlError;
-use crate::functions::window;
 use crate::views::aggregate_calls::{Call, call_of, grouping_sets_refusal};
 use crate::views::flatten::flatten;
 use crate::views::placeholder::stream_of;
@@ -277,7 +277,9 @@ fn call(
         /// Returns true if an expression has a function of numbers that can fail.
         fn computes(expr: &Expr) -> bool {
             let fails = |part: &Expr| {
-                Ok(matches!(part, Expr::ScalarFunction(call) if numbers::can_fail(&call.func)))
+                Ok(
+                    matches!(part, Expr::ScalarFunction(call) if alluvium_functions::numbers::can_fail(&call.func)),
+                )
             };
             expr.exists(fails).unwrap_or(true)
         }

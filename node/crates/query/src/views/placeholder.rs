@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::SortKey;
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
@@ -16,9 +17,6 @@ use datafusion::datasource::{TableType, provider_as_source, source_as_provider};
 use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, TableScan};
 use datafusion::physical_plan::ExecutionPlan;
-
-use crate::dialect;
-use crate::error::SqlError;
 
 /// The table name of a view's stored rows inside its plan.
 const GROUPS: &str = "_groups";
@@ -108,7 +106,7 @@ pub(super) fn stored_scan(
         } else {
             datafusion::logical_expr::cast(column, field.data_type().clone())
         };
-        let column = dialect::uuid::marked_like(field, group, column);
+        let column = alluvium_dialect::uuid::marked_like(field, group, column);
         columns.push(column.alias_qualified(qualifier.cloned(), field.name()));
     }
     Ok(scan.project(columns)?.build()?)

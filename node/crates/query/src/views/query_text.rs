@@ -8,16 +8,16 @@ use std::ops::Range;
 use alluvium_core::meta::split_table_name;
 use alluvium_core::view::ViewDefinition;
 use alluvium_formats::sql::script::byte_finder;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::table_named;
+use alluvium_sql::parser::parameters::Placeholders;
+use alluvium_sql::parser::{self, Read, Statement};
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{self, ObjectName, Spanned};
 use datafusion::sql::sqlparser::tokenizer::{Span, Token};
 
 use crate::catalog::search_path::SearchPath;
-use crate::catalog::table_named;
-use crate::error::SqlError;
-use crate::parser::parameters::Placeholders;
-use crate::parser::{self, Read, Statement};
-use crate::rewrite::table_names::{for_each_table, ident, namesakes, qualify};
+use crate::catalog::table_names::{for_each_table, ident, namesakes, qualify};
 
 /// Returns the query with the schemas that `path` selects.
 pub(crate) fn bind(query: &str, path: &SearchPath) -> Result<String, SqlError> {

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 
+use alluvium_sql::error::SqlError;
 use alluvium_views::fold::Evaluate;
 use arrow::array::{AsArray, RecordBatch, RecordBatchOptions};
 use arrow::compute::filter_record_batch;
@@ -12,7 +13,6 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
-use crate::error::SqlError;
 use crate::output;
 use crate::views::flatten::flatten;
 use crate::views::maintained_part::{Physical, unqualified};

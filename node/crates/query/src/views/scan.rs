@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
+use alluvium_sql::error::SqlError;
 use alluvium_views::fold::Groups;
 use arrow::datatypes::SchemaRef;
 use datafusion::common::stats::Precision;
@@ -26,7 +27,6 @@ use datafusion::physical_plan::{
 };
 use futures::{StreamExt, TryStreamExt, stream};
 
-use crate::error::SqlError;
 use crate::host::copies::blocking;
 
 /// The input of one execution, by view, in the schema of the plan's [`GroupsExec`].

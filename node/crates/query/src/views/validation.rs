@@ -1,6 +1,8 @@
 //! Validation that a materialized view is a deterministic function of its events.
 
 use alluvium_core::view::{Dialect, ViewDefinition, ViewOptions};
+use alluvium_dialect::original::scalar_subquery::has_subquery;
+use alluvium_sql::error::SqlError;
 use alluvium_views::fold::{Definition, WindowKind};
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::error::Result;
@@ -9,8 +11,6 @@ use datafusion::logical_expr::{
     Distinct, Expr, LogicalPlan, Volatility, WindowFrameUnits, WindowFunctionDefinition,
 };
 
-use crate::error::SqlError;
-use crate::rewrite::scalar_subquery::has_subquery;
 use crate::views::placeholder::{PlaceholderKind, stands_for};
 
 /// Rejects non-immutable functions anywhere in a plan.

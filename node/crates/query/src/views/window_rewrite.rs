@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use alluvium_functions::window;
+use alluvium_sql::error::SqlError;
 use alluvium_views::fold::WindowKind;
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, TimestampMicrosecondBuilder};
 use arrow::buffer::OffsetBuffer;
@@ -22,9 +24,6 @@ use datafusion::logical_expr::{
     ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, WindowFrame,
     WindowFunctionDefinition, cast, lit, when,
 };
-
-use crate::error::SqlError;
-use crate::functions::window;
 
 const START: &str = "_window_start";
 const TIME: &str = "_window_time";

@@ -5,6 +5,7 @@ mod access;
 mod aggregates;
 mod alter_stream;
 mod conditional_arguments;
+mod copy;
 mod create_stream;
 mod dataflow_audit;
 mod dataflow_properties;

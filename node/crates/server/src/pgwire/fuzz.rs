@@ -1,5 +1,6 @@
 //! A fuzz target for all PostgreSQL client input, including startup and login.
 
+use alluvium_query::settings::{SessionHandle, SessionSettings, SettingValues};
 use bytes::{BufMut, Bytes, BytesMut};
 use cluster_fuzz::Target;
 
@@ -7,7 +8,6 @@ use super::command::SessionCommand;
 use super::message::{MESSAGE_BYTES_MAX, take};
 use super::startup::StartupMessage;
 use super::{command, login, startup};
-use alluvium_query::settings::{SessionHandle, SessionSettings, SettingValues};
 
 /// Encodes a message as its type, length and body.
 fn message(kind: u8, body: &[u8]) -> Vec<u8> {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use alluvium_core::schema::Computed;
 use alluvium_formats::postgres::types::shown;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::CATALOG;
 use arrow::array::{ArrayRef, Int16Array, Int32Array, RecordBatch};
 
 use super::relations::{Column, Relation};
 use super::values::{all_flags, ids, no_texts, same, shorts, words};
-use crate::catalog::CATALOG;
 use crate::catalog::system::{Rows, flag, maybe_text, text};
-use crate::error::SqlError;
 
 /// Returns all columns, each with its relation and its 1-based position.
 fn columns_of(relations: &[Relation]) -> Vec<(&Relation, usize, &Column)> {

@@ -5,16 +5,12 @@
 
 use std::sync::Arc;
 
+use alluvium_sql::error::SqlError;
+use alluvium_sql::pg_tables::{PG_CLASS, PG_REWRITE};
 use arrow::array::{ArrayRef, Int32Array, RecordBatch};
 
 use super::relations::{Kind, Relation};
 use crate::catalog::system::{Rows, flag, text};
-use crate::error::SqlError;
-
-/// PostgreSQL's OID of `pg_class`.
-pub(crate) const PG_CLASS: i32 = 1_259;
-/// PostgreSQL's OID of `pg_rewrite`.
-pub(crate) const PG_REWRITE: i32 = 2_618;
 
 pub(super) fn rewrite(relations: &[Relation]) -> Result<RecordBatch, SqlError> {
     let each = |value: &'static str| text(views(relations).map(|_| value.into()));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use alluvium_formats::postgres::types;
 use alluvium_formats::sql::dialect::Sql;
+use alluvium_sql::names::{CATALOG, folded};
 use arrow::array::{
     ArrayRef, AsArray, BooleanArray, Int32Array, Int64Array, ListArray, ListBuilder, StringArray,
     StringBuilder,
@@ -23,7 +24,6 @@ use datafusion::sql::sqlparser::parser::Parser;
 
 use super::relations::{PUBLIC_OID, SYSTEM_TABLE_OIDS};
 use super::tables::USER;
-use crate::catalog::{CATALOG, folded};
 
 /// Registers the functions, replacing DataFusion's `version`.
 pub(crate) fn register(state: &mut SessionState) -> Result<()> {

@@ -19,6 +19,7 @@ mod values;
 
 pub(crate) use self::attributes::columns;
 pub(crate) use self::functions::register;
-pub(crate) use self::tables::{is_table, table};
+pub(crate) use self::tables::table;
+pub(crate) use alluvium_sql::pg_tables::is_table;
 
-use crate::settings::SERVER_VERSION;
+use alluvium_sql::settings::SERVER_VERSION;

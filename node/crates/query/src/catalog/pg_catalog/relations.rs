@@ -68,7 +68,7 @@ pub(crate) struct Column {
 
 /// Returns the OID of a relation or created schema. Streams and schemas get even OIDs,
 /// and views odd ones.
-pub(crate) fn oid(id: u64, odd: u64) -> i32 {
+pub fn oid(id: u64, odd: u64) -> i32 {
     let oid = FIRST_OID.saturating_add(id.saturating_mul(2)).saturating_add(odd);
     i32::try_from(oid).unwrap_or(i32::MAX)
 }

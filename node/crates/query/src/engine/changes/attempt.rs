@@ -7,6 +7,7 @@ use alluvium_core::meta::access::RowCommand;
 use alluvium_core::schema::table::{NO_ROW, REPLACES};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::rows::own_bytes;
+use alluvium_sql::error::{SqlError, SqlState};
 use arrow::array::{BooleanArray, Int64Array, RecordBatch};
 use arrow::compute::{concat_batches, filter_record_batch, not};
 use arrow::datatypes::{DataType, Field};
@@ -22,7 +23,6 @@ use crate::catalog::Tables;
 use crate::engine::insert::Target;
 use crate::engine::stored::Found;
 use crate::engine::{EngineInner, in_memory};
-use crate::error::{SqlError, SqlState};
 use crate::host::{Freshness, HostError};
 
 /// The memory of a row during a statement, as a multiple of its size, and beyond that.

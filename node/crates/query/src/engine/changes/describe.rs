@@ -2,6 +2,8 @@
 
 use alluvium_core::stream::Stream;
 use alluvium_formats::columns::query_schema;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::Statement;
 use arrow::array::RecordBatch;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
@@ -12,9 +14,7 @@ use super::statements::{Change, EXCLUDED, EXISTING, Existing};
 use crate::catalog::Tables;
 use crate::engine::insert::Target;
 use crate::engine::{EngineInner, in_memory};
-use crate::error::SqlError;
 use crate::parameter_types::ParameterTypes;
-use crate::parser::Statement;
 use crate::scan::table::visible;
 
 impl EngineInner {

@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::stream::{Frontier, Stream};
+use alluvium_sql::error::{ErrorKind, SqlError};
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::{concat_batches, filter_record_batch, not};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
@@ -30,7 +31,6 @@ use self::attempt::{Attempts, Prepared};
 use self::returning::Returning;
 use self::statements::{Change, Verb};
 use super::{EngineInner, QueryResult};
-use crate::error::{ErrorKind, SqlError};
 
 /// The effect of a statement so far.
 #[derive(Default)]

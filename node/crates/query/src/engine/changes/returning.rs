@@ -13,7 +13,12 @@ use std::sync::Arc;
 
 use alluvium_core::schema::HIDDEN_COLUMNS;
 use alluvium_core::stream::Stream;
+use alluvium_dialect::original::hidden_columns::{self, last_ident, leave_out};
 use alluvium_formats::rows::own_bytes;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::{TARGET, folded};
+use alluvium_sql::parser::tag::CommandTag;
+use alluvium_sql::walk::Walk;
 use alluvium_views::dataflow::conform;
 use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch, UInt64Array};
 use arrow::compute::{concat_batches, take_record_batch};
@@ -32,15 +37,11 @@ use futures::TryStreamExt;
 use super::attempt::{Prepared, too_large};
 use super::events;
 use super::statements::{Change, ReturningList, parser, quoted};
-use crate::catalog::{TARGET, Tables, folded};
+use crate::catalog::Tables;
 use crate::engine::{EngineInner, in_memory, is_target};
-use crate::error::SqlError;
 use crate::host::Freshness;
 use crate::output;
-use crate::parser::tag::CommandTag;
-use crate::rewrite::hidden_columns::{self, last_ident, leave_out};
 use crate::scan::table::HiddenColumns;
-use crate::walk::Walk;
 
 /// The `RETURNING` list of a statement, with the tables that it reads.
 pub(super) struct Returning {

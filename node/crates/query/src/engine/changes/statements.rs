@@ -19,19 +19,19 @@ use alluvium_core::stream::Stream;
 use alluvium_formats::columns::OFFSET;
 use alluvium_formats::sql::ddl;
 use alluvium_formats::sql::dialect::Sql;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::{TARGET, folded, folded_parts};
+use alluvium_sql::parser::stream::index;
+use alluvium_sql::parser::tag::CommandTag;
 use datafusion::sql::sqlparser::ast::{
     self, Assignment, AssignmentTarget, ConflictTarget, Expr, FromTable, Ident, OnConflictAction,
     OnInsert, SelectItem, SetExpr, TableFactor, TableWithJoins, UpdateTableFromKind,
 };
 use datafusion::sql::sqlparser::parser::Parser;
 
-use crate::catalog::{TARGET, folded, folded_parts};
 use crate::engine::EngineInner;
 use crate::engine::insert::needs_key;
 use crate::engine::insert_columns::is_default;
-use crate::error::SqlError;
-use crate::parser::stream::index;
-use crate::parser::tag::CommandTag;
 
 /// The names of the tables in memory, in the schema [`TARGET`]. No stream can have such a name.
 pub(in crate::engine) const EXISTING: &str = "existing rows";

@@ -8,6 +8,7 @@ use alluvium_core::schema::table::{DELETED, NO_ROW, REPLACES, SNAPSHOT, takes_ef
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::columns::OFFSET;
 use alluvium_formats::rows::{own_bytes, partitions_of};
+use alluvium_sql::error::SqlError;
 use arrow::array::{Array, AsArray, Int64Array, RecordBatch, UInt64Array};
 use arrow::compute::take_record_batch;
 use arrow::datatypes::Int64Type;
@@ -17,7 +18,6 @@ use futures::future::join_all;
 use super::events::Keys;
 use crate::engine::EngineInner;
 use crate::engine::appends::{APPEND_BYTES_MAX, APPEND_ROWS_MAX};
-use crate::error::SqlError;
 use crate::host::Freshness;
 use crate::integers::to_i64;
 use crate::views::dataflow::tables::event_columns;

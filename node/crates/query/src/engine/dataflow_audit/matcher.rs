@@ -6,12 +6,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use alluvium_sql::error::SqlError;
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{DataType, Float32Type, Float64Type, Int64Type, Schema};
 use arrow::row::{RowConverter, SortField};
 
 use crate::engine::view_audit::{DOUBLE_TOLERANCE, key_text};
-use crate::error::SqlError;
 use crate::views::dataflow::reference::{Certainty, has_floats};
 
 /// The most rows of a run that wait for a partner. Each new row is compared with all of them.

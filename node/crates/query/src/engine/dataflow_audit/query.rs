@@ -6,6 +6,8 @@
 use std::sync::Arc;
 
 use alluvium_core::view::View;
+use alluvium_sql::error::{ErrorKind, SqlError};
+use alluvium_sql::parser::tag::CommandTag;
 use arrow::datatypes::SchemaRef;
 use datafusion::catalog::TableProvider;
 use datafusion::datasource::empty::EmptyTable;
@@ -18,9 +20,7 @@ use super::matcher::{Difference, Matcher};
 use crate::catalog::Tables;
 use crate::dataflow::table::RowsTable;
 use crate::engine::{EngineInner, Pinned, Planning};
-use crate::error::{ErrorKind, SqlError};
 use crate::host::Freshness;
-use crate::parser::tag::CommandTag;
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable};
 use crate::views::dataflow::DataflowPlan;

@@ -14,13 +14,13 @@ use alluvium_core::meta::{
 use alluvium_core::schema::Column;
 use alluvium_formats::names::column_name;
 use alluvium_formats::rows::DateOrder;
+use alluvium_sql::error::{SqlError, SqlState};
+use alluvium_sql::parser::foreign::{Import, NewObject};
+use alluvium_sql::parser::tag::CommandTag;
 
 use crate::engine::{EngineInner, QueryResult};
-use crate::error::{SqlError, SqlState};
 use crate::foreign::files::first_notices;
 use crate::host::HostError;
-use crate::parser::foreign::{Import, NewObject};
-use crate::parser::tag::CommandTag;
 
 impl EngineInner {
     /// Creates an object, and returns notices.

@@ -4,12 +4,12 @@
 
 use alluvium_core::stream::Stream;
 use alluvium_formats::sql::ddl::qualified;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::foreign::parse_columns;
 use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;
 
 use crate::engine::EngineInner;
-use crate::error::SqlError;
-use crate::parser::foreign::parse_columns;
 
 /// The columns of the table, without its key.
 const COLUMNS: &str = "path TEXT, version TEXT, state TEXT, rows BIGINT, updated_at TIMESTAMPTZ, \

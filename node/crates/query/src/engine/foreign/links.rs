@@ -8,12 +8,12 @@ use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::{ForeignChange, split_table_name, table_name};
 use alluvium_core::schema::Column;
 use alluvium_formats::sql::ddl::{self, qualified};
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::foreign::{NewLink, RemoteEnd};
 
 use crate::engine::{EngineInner, QueryResult, Run};
-use crate::error::SqlError;
 use crate::foreign;
 use crate::host::Freshness;
-use crate::parser::foreign::{NewLink, RemoteEnd};
 
 impl EngineInner {
     /// Creates a source or a sink, and returns notices.

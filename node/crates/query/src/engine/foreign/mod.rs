@@ -16,21 +16,22 @@ use alluvium_connectors::files::{Existing, FileOptions, Inferred, Store, WriteOp
 use alluvium_core::foreign::{Definition, ForeignKind, Options, Remote, Wrapper};
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::split_table_name;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::{FILES, table_of};
+use alluvium_sql::parser::foreign::parse_columns;
+use alluvium_sql::parser::tag::CommandTag;
+use alluvium_sql::parser::{self, Read};
 use arrow::array::RecordBatch;
 use datafusion::common::TableReference;
 use datafusion::sql::sqlparser::tokenizer::Token;
 use futures::{StreamExt, TryStreamExt};
 
 use super::{EngineInner, QueryResult};
-use crate::catalog::{FILES, Tables, system, table_of};
-use crate::error::SqlError;
+use crate::catalog::{Tables, system};
 use crate::foreign::files::{FileSet, FilesTable};
 use crate::foreign::{self, calls};
 use crate::host::Freshness;
 use crate::output;
-use crate::parser::foreign::parse_columns;
-use crate::parser::tag::CommandTag;
-use crate::parser::{self, Read};
 
 impl EngineInner {
     /// Returns the foreign tables and the files that a statement reads, by their catalog names.

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use alluvium_core::foreign::{Definition, ForeignKind, ForeignObject};
 use alluvium_core::meta::{ForeignChange, ForeignCommand, ForeignRefusal};
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::foreign::{ForeignStatement, change_options};
+use alluvium_sql::parser::tag::CommandTag;
 
 use crate::engine::{EngineInner, QueryResult};
-use crate::error::SqlError;
 use crate::host::{Freshness, HostError};
-use crate::parser::foreign::{ForeignStatement, change_options};
-use crate::parser::tag::CommandTag;
 
 impl EngineInner {
     pub(in crate::engine) async fn run_foreign(

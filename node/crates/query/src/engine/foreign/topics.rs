@@ -4,9 +4,9 @@ use alluvium_connectors::kafka::{ConsumeOptions, Format, Reader, offsets_text, r
 use alluvium_core::foreign::Link;
 use alluvium_core::meta::access::Privilege;
 use alluvium_formats::sql::ddl::qualified;
+use alluvium_sql::error::SqlError;
 
 use crate::engine::EngineInner;
-use crate::error::SqlError;
 
 impl EngineInner {
     /// Checks a source, and returns the statement that creates its stream if needed. A source that

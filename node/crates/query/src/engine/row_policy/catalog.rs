@@ -6,12 +6,12 @@ use alluvium_core::meta::access::{AccessCommand, Policy, PolicyClauses, RowComma
 use alluvium_core::meta::version::ROW_SECURITY;
 use alluvium_core::meta::{DroppedStream, split_table_name};
 use alluvium_core::schema::StreamSchema;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::table_of;
 
 use super::filter::RowFilter;
 use crate::alter::mentions;
-use crate::catalog::table_of;
 use crate::engine::EngineInner;
-use crate::error::SqlError;
 use crate::views::query_text;
 
 /// The name that stands for every role, unless a role has it.

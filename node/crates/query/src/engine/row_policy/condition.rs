@@ -4,19 +4,19 @@ use std::sync::Arc;
 
 use alluvium_core::meta::access::RowsVisible;
 use alluvium_core::meta::split_table_name;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::TARGET;
+use alluvium_sql::parser::parameters::Placeholders;
+use alluvium_sql::parser::{self, Statement};
+use alluvium_sql::settings::SessionSettings;
 use datafusion::common::TableReference;
 use datafusion::datasource::TableProvider;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::parser::Statement as Parsed;
 
-use crate::catalog::{TARGET, Tables};
-use crate::dialect;
+use crate::catalog::Tables;
 use crate::engine::{EngineInner, is_target};
-use crate::error::SqlError;
-use crate::parser::parameters::Placeholders;
-use crate::parser::{self, Statement};
-use crate::settings::SessionSettings;
 
 /// A parsed condition.
 #[derive(Clone, Debug)]
@@ -63,7 +63,8 @@ impl EngineInner {
         let target = Tables::from([(condition.table, rows)]);
         let state = engine.state_over(tables, Tables::new(), target, Tables::new())?;
         let plan = engine.plan_unresolved(&state, condition.query).await?;
-        let plan = dialect::bytea::read_literals(dialect::resolve(&state, plan)?)?;
+        let plan =
+            alluvium_dialect::bytea::read_literals(alluvium_dialect::resolve(&state, plan)?)?;
         Ok((state, plan))
     }
 

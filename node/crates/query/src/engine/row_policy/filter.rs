@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use alluvium_core::meta::access::RowsVisible;
 use alluvium_core::stream::Stream;
+use alluvium_dialect::SessionFunctions;
 use alluvium_formats::columns;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::tag::CommandTag;
 use alluvium_views::dataflow::{conform, nullable};
 use alluvium_views::fold::Evaluate;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, RecordBatch};
@@ -19,13 +22,10 @@ use futures::future::BoxFuture;
 use super::condition::Condition;
 use crate::alter::mentions;
 use crate::catalog::Tables;
-use crate::dialect::SessionFunctions;
 use crate::engine::partitioned::is_function_of_rows;
 use crate::engine::{Engine, EngineInner, Pinned, Planning, in_memory};
-use crate::error::SqlError;
 use crate::foreign;
 use crate::host::Freshness;
-use crate::parser::tag::CommandTag;
 use crate::scan::table::{HiddenColumns, visible};
 use crate::views::ViewCompiler;
 

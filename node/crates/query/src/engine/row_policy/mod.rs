@@ -18,6 +18,10 @@ pub(super) mod writes;
 use std::sync::Arc;
 
 use alluvium_core::meta::access::RowCommand;
+use alluvium_dialect::original::hidden_columns;
+use alluvium_dialect::planned_table::PlannedTable;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::table_of;
 use datafusion::common::TableReference;
 use datafusion::datasource::TableProvider;
 
@@ -26,11 +30,8 @@ use self::writes::CHANGEABLE;
 use super::dataflows::ends;
 use super::{EngineInner, Pinned};
 use crate::barrier;
-use crate::catalog::{Tables, table_of};
-use crate::dialect::planned_table::PlannedTable;
-use crate::error::SqlError;
+use crate::catalog::Tables;
 use crate::host::Freshness;
-use crate::rewrite::hidden_columns;
 use crate::rights::Rights;
 use crate::scan::table::HiddenColumns;
 

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use alluvium_dialect::SessionFunctions;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
@@ -14,7 +15,6 @@ use datafusion::datasource::provider_as_source;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan, LogicalPlanBuilder, TableScan};
 
-use crate::dialect::SessionFunctions;
 use crate::engine::partitioned::is_function_of_rows;
 use crate::engine::{in_memory, is_target};
 

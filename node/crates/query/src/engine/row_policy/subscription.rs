@@ -10,6 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use alluvium_core::stream::Frontier;
 use alluvium_formats::rows::own_bytes;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::tag::CommandTag;
 use alluvium_views::dataflow::conform;
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::concat_batches;
@@ -23,9 +25,7 @@ use super::subqueries::{self, SplitPlan};
 use crate::catalog::Tables;
 use crate::engine::plan_cache::CatalogVersion;
 use crate::engine::{Pinned, Planning};
-use crate::error::SqlError;
 use crate::host::Freshness;
-use crate::parser::tag::CommandTag;
 use crate::scan::table::HiddenColumns;
 
 /// The most that a subscription keeps of one subquery: some hundred thousand memberships.

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use alluvium_core::meta::access::{RowCommand, RowsVisible};
 use alluvium_core::meta::split_table_name;
 use alluvium_core::stream::Stream;
+use alluvium_sql::error::{ErrorKind, SqlError};
+use alluvium_sql::names::TARGET;
 use arrow::array::RecordBatch;
 use datafusion::sql::sqlparser::ast::{self, Ident, ObjectName, SetExpr, TableFactor};
 
 use super::filter::{RowFilter, own_columns};
-use crate::catalog::TARGET;
+use crate::catalog::table_names::TableUse;
 use crate::engine::EngineInner;
-use crate::error::{ErrorKind, SqlError};
-use crate::rewrite::table_names::TableUse;
 use crate::rights::Rights;
 
 /// The table in the schema [`TARGET`] with the rows that a statement may update or delete.

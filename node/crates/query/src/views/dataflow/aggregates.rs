@@ -1,6 +1,7 @@
 //! Translates aggregates: a projection computes the keys and arguments, and an operator groups
 //! them.
 
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Call, Group, Operator, nullable};
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::expr::AggregateFunction;
@@ -9,7 +10,6 @@ use datafusion::logical_expr::{Aggregate, Expr, ExprSchemable, LogicalPlan, when
 
 use super::Note;
 use super::builder::{Builder, Edge, field_of, listed, unstorable};
-use crate::error::SqlError;
 use crate::views::aggregate_calls::{call_of, grouping_sets_refusal};
 
 impl Builder<'_> {

@@ -4,6 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
+use alluvium_dialect::original::scalar_subquery::has_subquery;
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Node, NodeId, Operator, SortKey, nullable};
 use alluvium_views::fold::Evaluate;
 use arrow::datatypes::{Field, FieldRef, SchemaRef};
@@ -14,8 +16,6 @@ use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
 
 use super::canonical::Canonical;
 use super::{Note, Scan};
-use crate::error::SqlError;
-use crate::rewrite::scalar_subquery::has_subquery;
 use crate::views::expression_text::{Reference, expression_text};
 use crate::views::maintained_part::{Physical, text};
 

@@ -1,12 +1,12 @@
 //! Translates joins.
 
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Join, JoinInput, Operator, UnpairedRows, nullable};
 use datafusion::common::{DFSchema, NullEquality};
 use datafusion::logical_expr::{self as logical, Expr, ExprSchemable, JoinType, LogicalPlan};
 
 use super::Note;
 use super::builder::{Builder, Edge, unstorable};
-use crate::error::SqlError;
 
 impl Builder<'_> {
     pub fn join(&mut self, plan: &LogicalPlan, join: &logical::Join) -> Result<Edge, SqlError> {

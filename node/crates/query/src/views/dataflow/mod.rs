@@ -21,6 +21,7 @@ use alluvium_core::ids::ViewId;
 use alluvium_core::index::IndexDefinition;
 use alluvium_core::stream::Stream;
 use alluvium_core::view::{Sharding, ViewOptions};
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Graph, Index, Output, Progress, SortKey, StorageError, Stored};
 use alluvium_views::fingerprint::{hash, list};
 use arrow::compute::SortOptions;
@@ -28,11 +29,11 @@ use arrow::datatypes::SchemaRef;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 
-pub(crate) use self::builder::column_of;
 use self::builder::{Builder, Edge, unstorable};
+
+pub(crate) use self::builder::column_of;
 pub(crate) use self::lower::options_of;
 pub(crate) use self::windows::function_of;
-use crate::error::SqlError;
 
 /// A graph and its connection to SQL.
 #[derive(Debug)]

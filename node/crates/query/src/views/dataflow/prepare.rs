@@ -1,5 +1,8 @@
 //! Rewrites a query into the few operators that a dataflow has, and optimizes it.
 
+use alluvium_dialect::original::{scalar_subquery, set_operations};
+use alluvium_dialect::relations::only_row;
+use alluvium_sql::error::SqlError;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::error::Result;
 use datafusion::execution::SessionState;
@@ -10,9 +13,6 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::{Optimizer, OptimizerContext};
 
-use crate::dialect::relations::only_row;
-use crate::error::SqlError;
-use crate::rewrite::{scalar_subquery, set_operations};
 use crate::views::window_rewrite;
 
 /// The rules that do not help a dataflow. It has its own state for `DISTINCT` aggregates, and needs

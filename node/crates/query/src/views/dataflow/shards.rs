@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::canonical;
 use alluvium_views::fold::group_hash;
 use arrow::array::BooleanArray;
@@ -20,7 +21,6 @@ use datafusion::logical_expr::{
 };
 
 use super::builder::column_of;
-use crate::error::SqlError;
 
 /// A function that is true for the keys of one shard.
 #[derive(Debug, PartialEq, Eq, Hash)]

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Bound, Functions, Operator, Rank, SortKey, Window, nullable};
 use alluvium_views::fold::{Evaluate, EvaluateError};
 use arrow::array::{ArrayRef, RecordBatch};
@@ -19,7 +20,6 @@ use datafusion::physical_planner::create_window_expr;
 use super::Note;
 use super::builder::{Builder, Edge, column_of, listed, unstorable};
 use super::lower::{options_of, sorted_columns};
-use crate::error::SqlError;
 
 const BOUNDED: &str = "its input is stored in order, and a change reads only the leading rows";
 

@@ -9,9 +9,10 @@ mod words;
 
 use alluvium_query::settings::SettingChange;
 
-pub use self::cursor::{Declare, Distance, Fetch};
 use self::words::Words;
 use super::message::Fault;
+
+pub use self::cursor::{Declare, Distance, Fetch};
 
 /// A statement that the session handles itself.
 #[derive(Clone, Debug, PartialEq, Eq)]

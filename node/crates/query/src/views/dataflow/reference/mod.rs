@@ -17,15 +17,16 @@ mod failures;
 
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::{View, ViewCatalog};
+use alluvium_dialect::original::{scalar_subquery, set_operations};
+use alluvium_sql::error::SqlError;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 
-pub(crate) use self::certainty::{Certainty, has_floats};
 use super::prepare::prepare;
-use crate::error::SqlError;
-use crate::rewrite::{scalar_subquery, set_operations};
 use crate::views::inline::{Inlined, inline};
 use crate::views::{ViewCompiler, window_rewrite};
+
+pub(crate) use self::certainty::{Certainty, has_floats};
 
 /// The query of a dataflow, over placeholders of streams.
 pub(crate) struct Reference {

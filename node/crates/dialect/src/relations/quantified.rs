@@ -1,0 +1,62 @@
+//! The nulls of `ANY` over an array.
+//!
+//! DataFusion's `x = ANY (array)` is true in the right cases, but confuses false and null. The
+//! function `any_or_null(found, x IS NULL, array)` tells them apart. A condition treats both alike,
+//! and keeps the plain form, which scans use for pruning.
+
+use alluvium_functions::any_or_null::ANY_OR_NULL;
+use arrow::array::Array;
+use datafusion::common::Result;
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::{Expr, LogicalPlan, Operator, ScalarUDFImpl};
+
+/// Removes the function from `WHERE`, `HAVING`, `ON`, `FILTER` and `WHEN`.
+pub(super) fn unwrap_conditions(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let rewritten = plan.transform_up_with_subqueries(|node| {
+        let is_condition = matches!(node, LogicalPlan::Filter(_) | LogicalPlan::Join(_));
+        let preserver = NamePreserver::new(&node);
+        node.map_expressions(|mut expr| {
+            if !expr.exists(|part| Ok(is_call(part)))? {
+                return Ok(Transformed::no(expr));
+            }
+            let name = preserver.save(&expr);
+            if is_condition {
+                unwrap(&mut expr);
+            }
+            let expr = expr.transform_up(|mut part| {
+                match &mut part {
+                    Expr::Case(case) if case.expr.is_none() => {
+                        case.when_then_expr.iter_mut().for_each(|(when, _)| unwrap(when));
+                    }
+                    Expr::AggregateFunction(call) => {
+                        call.params.filter.iter_mut().for_each(|filter| unwrap(filter));
+                    }
+                    _ => {}
+                }
+                Ok(Transformed::yes(part))
+            })?;
+            Ok(expr.update_data(|expr| name.restore(expr)))
+        })
+    })?;
+    Ok(rewritten.data)
+}
+
+fn is_call(expr: &Expr) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if call.name() == ANY_OR_NULL && call.args.len() == 3)
+}
+
+fn unwrap(condition: &mut Expr) {
+    let mut left = vec![condition];
+    while let Some(term) = left.pop() {
+        if is_call(term) {
+            if let Expr::ScalarFunction(call) = term {
+                *term = call.args.swap_remove(0);
+            }
+        } else if let Expr::BinaryExpr(binary) = term
+            && matches!(binary.op, Operator::And | Operator::Or)
+        {
+            left.extend([&mut *binary.left, &mut *binary.right]);
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! Plans the operators, comparisons and casts of JSON values.
+
+use alluvium_functions::text::function::{Definition, element_of};
+use alluvium_functions::text::json::value::Json;
+use alluvium_functions::text::json::{build, document, extract, order};
+use alluvium_functions::text::output;
+use alluvium_sql::error::{SqlError, SqlState};
+use arrow::datatypes::DataType;
+use datafusion::common::{DFSchema, ExprSchema, Result, ScalarValue};
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable, lit};
+use datafusion::sql::sqlparser::ast::BinaryOperator;
+use datafusion_functions_json::udfs::json_as_text_udf;
+
+/// Returns true if the expression is JSON rather than plain text.
+pub(crate) fn is_json(expr: &Expr, schema: &DFSchema) -> bool {
+    let any = |exprs: &[Expr]| exprs.iter().any(|expr| is_json(expr, schema));
+    match expr {
+        Expr::Alias(alias) => is_json(&alias.expr, schema),
+        Expr::Column(column) => {
+            schema.field_from_column(column).is_ok_and(|it| build::is_marked(it))
+        }
+        Expr::OuterReferenceColumn(field, _) => build::is_marked(field),
+        Expr::ScalarSubquery(query) => {
+            query.subquery.schema().fields().first().is_some_and(|it| build::is_marked(it))
+        }
+        Expr::Case(case) => {
+            let results = case.when_then_expr.iter().map(|(_, then)| then);
+            results.chain(&case.else_expr).any(|result| is_json(result, schema))
+        }
+        Expr::ScalarFunction(call) if ["coalesce", "nullif"].contains(&call.name()) => {
+            any(&call.args)
+        }
+        // The test of the name spares other functions the inference of their arguments' types.
+        Expr::ScalarFunction(call) if call.name().contains("json") => {
+            expr.to_field(schema).is_ok_and(|(_, field)| build::is_marked(&field))
+        }
+        _ => false,
+    }
+}
+
+/// Returns the text of a string literal.
+pub(crate) fn literal_text(expr: &Expr) -> Option<&str> {
+    expr.as_literal()?.try_as_str()?
+}
+
+/// Returns true if the operator, with these operands, is one of JSON.
+pub(crate) fn is_operator(
+    op: &BinaryOperator,
+    left: &Expr,
+    right: &Expr,
+    schema: &DFSchema,
+) -> bool {
+    use BinaryOperator as Op;
+    let is_document = |expr| literal_text(expr).is_some_and(|text| Json::parse(text).is_ok());
+    match op {
+        Op::Arrow | Op::LongArrow | Op::HashArrow | Op::HashLongArrow | Op::HashMinus => true,
+        Op::Question | Op::QuestionAnd | Op::QuestionPipe | Op::AtQuestion => true,
+        Op::AtArrow | Op::ArrowAt => [left, right].into_iter().all(|side| {
+            side.get_type(schema).is_ok_and(|found| found.is_string() || found.is_null())
+        }),
+        Op::Minus | Op::AtAt => is_json(left, schema),
+        Op::StringConcat if is_json(left, schema) => is_json(right, schema) || is_document(right),
+        Op::StringConcat => is_document(left) && is_json(right, schema),
+        _ => false,
+    }
+}
+
+/// Plans an operator for which [`is_operator`] holds.
+pub(crate) fn plan_operator(
+    op: &BinaryOperator,
+    left: Expr,
+    right: Expr,
+    schema: &DFSchema,
+) -> Result<Expr> {
+    use BinaryOperator as Op;
+    let name = format!("{} {op} {}", operand_name(&left), operand_name(&right));
+    let is_list = element_of(&right.get_type(schema)?).is_some();
+    let with_texts = |function: Definition, left, mut right| {
+        if !is_list {
+            output::AS_ARRAY.wrap(&mut right);
+        }
+        function.call(vec![left, right])
+    };
+    let call = match op {
+        Op::Arrow => extract::FIELD.call(chain(left, right)),
+        Op::LongArrow => field_text(chain(left, right)),
+        Op::HashArrow => with_texts(extract::PATH, left, right),
+        Op::HashLongArrow => with_texts(extract::PATH_TEXT, left, right),
+        Op::HashMinus => with_texts(document::DELETE_PATH, left, right),
+        Op::QuestionAnd => with_texts(document::EXISTS_ALL, left, right),
+        Op::QuestionPipe => with_texts(document::EXISTS_ANY, left, right),
+        Op::Question => document::EXISTS.call(vec![left, right]),
+        Op::AtArrow => document::CONTAINS.call(vec![left, right]),
+        Op::ArrowAt => document::CONTAINS.call(vec![right, left]),
+        Op::StringConcat => document::CONCAT.call(vec![left, right]),
+        Op::Minus if is_list => document::DELETE_KEYS.call(vec![left, right]),
+        Op::Minus => document::DELETE.call(vec![left, right]),
+        _ => return Err(no_path_language(&format!("the operator {op}")).into()),
+    };
+    Ok(call.alias(name))
+}
+
+/// Plans `document[step]`.
+pub(crate) fn plan_subscript(document: Expr, step: Expr) -> Expr {
+    let name = format!("{}[{}]", operand_name(&document), operand_name(&step));
+    let step = Expr::Cast(Cast::new(Box::new(step), DataType::Utf8));
+    extract::LISTED_PATH.call(vec![document, step]).alias(name)
+}
+
+/// Returns the error for a function or operator that takes an SQL/JSON path.
+pub(crate) fn no_path_language(what: &str) -> SqlError {
+    SqlError::unsupported(format!(
+        "{what} is not supported, because SQL/JSON paths are not; use ->, #>, @>, ? or \
+         jsonb_array_elements"
+    ))
+}
+
+/// Returns an operand as the name of a result column shows it.
+fn operand_name(expr: &Expr) -> String {
+    match expr {
+        Expr::Column(column) => column.name.clone(),
+        Expr::Alias(alias) => alias.name.clone(),
+        Expr::Cast(cast) => operand_name(&cast.expr),
+        Expr::Literal(value, _) => {
+            literal_text(expr).map_or_else(|| value.to_string(), |text| format!("'{text}'"))
+        }
+        _ => expr.to_string(),
+    }
+}
+
+/// Returns the document and the steps of a chain of `->`, which is followed in one pass.
+fn chain(left: Expr, step: Expr) -> Vec<Expr> {
+    let field = extract::FIELD.name();
+    let is_field = |expr: &Expr| matches!(expr, Expr::ScalarFunction(it) if it.name() == field);
+    let left =
+        if matches!(&left, Expr::Alias(it) if is_field(&it.expr)) { left.unalias() } else { left };
+    let mut args = match left {
+        Expr::ScalarFunction(call) if call.name() == field => call.args,
+        document => vec![document],
+    };
+    args.push(step);
+    args
+}
+
+/// Plans `->>`. The library's function gives the same result for constant keys that do not look
+/// like indexes and for constant indexes from the start, and stored views have it in their plans.
+fn field_text(args: Vec<Expr>) -> Expr {
+    let is_plain = |step: &Expr| match step.as_literal() {
+        Some(ScalarValue::Int64(Some(index))) => 0 <= *index,
+        _ => literal_text(step).is_some_and(|key| key.trim().parse::<i64>().is_err()),
+    };
+    if args[1..].iter().all(is_plain) {
+        return json_as_text_udf().call(args);
+    }
+    extract::FIELD_TEXT.call(args)
+}
+
+/// Replaces the operands of a comparison by their sort keys if one is JSON, and returns true then.
+///
+/// A string literal is read as JSON. A number, a boolean or a text is comparable with the JSON
+/// values of its own type only.
+pub(crate) fn compare(operands: &mut [&mut Expr], schema: &DFSchema) -> bool {
+    if !operands.iter().any(|operand| is_json(operand, schema)) {
+        return false;
+    }
+    let is_value = |expr: &Expr| {
+        !is_json(expr, schema)
+            && expr.as_literal().is_none_or(|it| !it.is_null() && it.try_as_str().is_none())
+    };
+    let value = operands.iter().find(|operand| is_value(operand));
+    let only = match value.map(|value| value.get_type(schema)) {
+        None => None,
+        Some(Ok(DataType::Boolean)) => Some("boolean"),
+        Some(Ok(found)) if found.is_numeric() => Some("number"),
+        // A stored document and a text are compared as texts.
+        Some(Ok(found)) if found.is_string() && !is_stored(operands, schema) => Some("string"),
+        Some(_) => return false,
+    };
+    for operand in operands {
+        if is_value(operand) {
+            order::VALUE_KEY.wrap(operand);
+        } else {
+            let args = [std::mem::take(*operand)].into_iter().chain(only.map(lit));
+            **operand = order::KEY.call(args.collect());
+        }
+    }
+    true
+}
+
+fn is_stored(operands: &[&mut Expr], schema: &DFSchema) -> bool {
+    operands.iter().any(|operand| matches!(operand, Expr::Column(_)) && is_json(operand, schema))
+}
+
+/// Prepares the operand of a cast to `target` if it is JSON, and returns true then.
+pub(crate) fn cast(operand: &mut Expr, target: &DataType, schema: &DFSchema) -> bool {
+    if !is_json(operand, schema) {
+        return false;
+    }
+    match target {
+        // A cast alone would keep the mark of JSON.
+        _ if target.is_string() => output::AS_TEXT.wrap(operand),
+        _ if target.is_integer() => extract::INTEGER.wrap(operand),
+        _ => extract::SCALAR.wrap(operand),
+    }
+    true
+}
+
+/// Marks the JSON arguments of a function that makes JSON. Returns true if there are any.
+pub(crate) fn embed(function: &str, args: &mut [Expr], schema: &DFSchema) -> bool {
+    let json = args.iter_mut().filter(|arg| build::takes_values(function) && is_json(arg, schema));
+    json.map(|arg| build::EMBED.wrap(arg)).count() != 0
+}
+
+/// Refuses the least or greatest of extracted values, whose texts would be compared.
+pub(crate) fn check_aggregate(
+    function: &str,
+    args: &[Expr],
+    schema: &DFSchema,
+) -> Result<(), SqlError> {
+    let is_extracted = |arg: &Expr| !matches!(arg, Expr::Column(_)) && is_json(arg, schema);
+    if ["min", "max"].contains(&function) && args.iter().any(is_extracted) {
+        return Err(SqlError::invalid(format!(
+            "function {function}(JSON) does not exist; cast the value, as in (j->>'n')::numeric"
+        ))
+        .with_state(SqlState::UndefinedFunction));
+    }
+    Ok(())
+}

@@ -1,0 +1,136 @@
+//! Functions that make JSON from SQL values.
+//!
+//! A kernel sees the types of its arguments but not the marks of their fields. An argument that is
+//! JSON already is therefore passed through [`EMBED`], which moves the mark into its type.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use alluvium_formats::columns::{TYPE_JSON, TYPE_KEY};
+use alluvium_sql::error::SqlError;
+use arrow::array::{Array, ArrayRef, AsArray, StructArray};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Field, Fields};
+use datafusion::error::DataFusionError;
+
+use super::value::{Json, quoted};
+use crate::text::batch::{Batch, Kernel, Outcome, Row, json_field};
+use crate::text::function::Definition;
+use crate::text::function::Kind::{Any, Text};
+use crate::text::output;
+
+/// Wraps JSON in a struct that stands for its only field.
+pub const EMBED: Definition = Definition::new(
+    "json_embedded",
+    &[Text],
+    Kernel::Columns(|_| DataType::Struct(embedded()), embed),
+)
+.hidden();
+
+/// The functions of this module. All but the first take SQL values.
+pub(crate) const FUNCTIONS: &[Definition] = &[
+    EMBED,
+    Definition::new("to_json", &[Any], Kernel::Json(single)),
+    Definition::new("to_jsonb", &[Any], Kernel::Json(|row| normalized(single(row)))),
+    Definition::new("array_to_json", &[Any], Kernel::Json(single)),
+    variadic("json_build_array", Kernel::Json(array)),
+    variadic("jsonb_build_array", Kernel::Json(|row| normalized(array(row)))),
+    variadic("json_build_object", Kernel::Json(object)),
+    variadic("jsonb_build_object", Kernel::Json(|row| normalized(object(row)))),
+];
+
+const fn variadic(name: &'static str, kernel: Kernel) -> Definition {
+    Definition::new(name, &[], kernel).repeated(Any).with_nulls()
+}
+
+/// Returns true if the function converts its arguments to JSON.
+pub fn takes_values(name: &str) -> bool {
+    FUNCTIONS[1..].iter().any(|function| function.name() == name)
+}
+
+/// Returns true if a field is marked as JSON by a column's type or by an operator.
+pub fn is_marked(field: &Field) -> bool {
+    let has = |key: &str, value: &str| field.metadata().get(key).is_some_and(|it| it == value);
+    field.data_type().is_string() && (has(TYPE_KEY, TYPE_JSON) || has("is_json", "true"))
+}
+
+/// The name of the field of an embedded value. No column of a struct has an empty name.
+const EMBEDDED: &str = "";
+
+fn embedded() -> Fields {
+    Fields::from(vec![json_field(EMBEDDED)])
+}
+
+fn embed(batch: &Batch<'_>) -> Result<ArrayRef, DataFusionError> {
+    let texts = cast(batch.column(0), &DataType::Utf8)?;
+    let nulls = texts.logical_nulls();
+    Ok(Arc::new(StructArray::try_new(embedded(), vec![texts], nulls)?))
+}
+
+fn normalized(json: Outcome<Cow<'_, str>>) -> Outcome<Cow<'_, str>> {
+    json?.map(|json| Ok(Json::parse(&json)?.to_string().into())).transpose()
+}
+
+/// Returns an argument as JSON.
+pub(super) fn argument(row: Row<'_>, index: usize) -> Result<String, SqlError> {
+    row.value(index).map_or(Ok("null".into()), |(values, at)| value(values, at, false))
+}
+
+fn single(row: Row<'_>) -> Outcome<Cow<'_, str>> {
+    Ok(Some(argument(row, 0)?.into()))
+}
+
+fn array(row: Row<'_>) -> Outcome<Cow<'_, str>> {
+    let elements = (0..row.len()).map(|index| argument(row, index));
+    Ok(Some(format!("[{}]", join(elements, ", ")?).into()))
+}
+
+fn object(row: Row<'_>) -> Outcome<Cow<'_, str>> {
+    if !row.len().is_multiple_of(2) {
+        return Err(SqlError::invalid("the arguments of a JSON object must be keys and values"));
+    }
+    let members = (0..row.len()).step_by(2).map(|index| {
+        let key = argument(row, index)?;
+        if key == "null" || key.starts_with(['[', '{']) {
+            return Err(SqlError::invalid("the key of a JSON object must be a scalar, not null"));
+        }
+        let key = if key.starts_with('"') { key } else { quoted(&key) };
+        Ok(format!("{key} : {}", argument(row, index + 1)?))
+    });
+    Ok(Some(format!("{{{}}}", join(members, ", ")?).into()))
+}
+
+fn join(
+    parts: impl Iterator<Item = Result<String, SqlError>>,
+    separator: &str,
+) -> Result<String, SqlError> {
+    Ok(parts.collect::<Result<Vec<_>, _>>()?.join(separator))
+}
+
+fn value(values: &dyn Array, at: usize, is_json: bool) -> Result<String, SqlError> {
+    if values.is_null(at) {
+        return Ok("null".into());
+    }
+    if let Some(elements) = output::list_at(values, at) {
+        let is_json = matches!(values.data_type(), DataType::List(item) if is_marked(item));
+        let elements = (0..elements.len()).map(|at| value(&elements, at, is_json));
+        return Ok(format!("[{}]", join(elements, ",")?));
+    }
+    if let Some(record) = values.as_struct_opt() {
+        if record.column_names() == [EMBEDDED] {
+            return value(record.column(0), at, true);
+        }
+        let members = record.fields().iter().zip(record.columns()).map(|(field, values)| {
+            Ok(format!("{}:{}", quoted(field.name()), value(values, at, is_marked(field))?))
+        });
+        return Ok(format!("{{{}}}", join(members, ",")?));
+    }
+    let Some(text) = output::text(values, at)? else { return Ok("null".into()) };
+    let is_finite = text.ends_with(|last: char| last.is_ascii_digit());
+    Ok(match values.data_type() {
+        DataType::Boolean => values.as_boolean().value(at).to_string(),
+        DataType::Timestamp(_, Some(_)) => quoted(&text.replace('Z', "+00:00")),
+        other if is_json || (other.is_numeric() && is_finite) => text.into_owned(),
+        _ => quoted(&text),
+    })
+}

@@ -1,0 +1,34 @@
+//! The functions on dates, times and intervals.
+
+mod arithmetic;
+mod construct;
+mod convert;
+mod extract;
+mod format;
+mod truncate;
+mod unit;
+
+use datafusion::common::Result;
+use datafusion::execution::SessionState;
+
+pub use self::arithmetic::{
+    ADD, ADDEND, DATE_MINUS, DATE_PLUS, DIVIDE, FROM_RANK, FROM_TOTAL, JUSTIFY_INTERVAL, MULTIPLY,
+    RANK,
+};
+pub use self::construct::SERIES;
+pub use self::convert::{
+    DIFFERENCE_INTERVAL, INSTANT_TEXT, INTERVAL_LENGTH, ROUND_SECONDS, TIMEZONE, parser_of,
+};
+
+/// Registers all functions.
+pub fn register(state: &mut SessionState) -> Result<()> {
+    let all = [
+        arithmetic::FUNCTIONS,
+        construct::FUNCTIONS,
+        convert::FUNCTIONS,
+        extract::FUNCTIONS,
+        format::FUNCTIONS,
+        truncate::FUNCTIONS,
+    ];
+    all.into_iter().flatten().try_for_each(|function| function.register(state))
+}

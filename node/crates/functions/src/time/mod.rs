@@ -1,0 +1,13 @@
+//! PostgreSQL's functions on dates, times, zones and intervals.
+
+mod call;
+mod civil;
+pub mod clock;
+pub mod functions;
+#[cfg(test)]
+mod fuzz;
+pub mod input;
+pub mod interval_times;
+pub mod overload;
+mod pattern;
+pub mod types;

@@ -1,0 +1,270 @@
+//! Rewrites PostgreSQL-specific syntax into standard SQL.
+//!
+//! | Input | Output |
+//! |---|---|
+//! | `pg_catalog.f(…)` | `f(…)` |
+//! | `OPERATOR(pg_catalog.~)` | `~` |
+//! | `COLLATE …` | removed, since there is only one collation |
+//! | `current_schema` | `current_schema()` |
+//! | `'x'::regclass` | the OID of table `x` |
+//! | `'x'::regtype` | the OID of type `x` |
+//! | `::name`, `::"char"`, `::regclass`, … | `::TEXT` |
+//! | `'pg_catalog.f'::regproc` | `'f'` |
+//! | `pg_get_keywords()` | the table of that name |
+//! | Grafana's `IN (SELECT …)` that splits `search_path` | `IN (current_schema())` |
+//! | `::oid`, `::xid` | `::INTEGER` |
+//! | `typreceive != 0` | `typreceive != '-'`, since functions are named, not numbered |
+//!
+//! The rewrite works on tokens, so that source locations are preserved.
+
+use alluvium_formats::postgres::types;
+use alluvium_formats::sql::dialect::Sql;
+use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan, Tokenizer, Word};
+
+use crate::names::PG_CATALOG;
+use crate::pg_tables;
+use crate::pg_tables::{PG_CLASS, PG_REWRITE};
+
+/// Rewrites a token list, which must not include whitespace.
+pub(super) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let mut plain = Vec::with_capacity(tokens.len());
+    // For each open parenthesis, true if it belongs to a `CAST`.
+    let mut casts = Vec::new();
+    let mut at = 0;
+    while at < tokens.len() {
+        match &tokens[at].token {
+            Token::LParen => {
+                casts.push(at.checked_sub(1).is_some_and(|at| is_word(&tokens[at].token, "cast")));
+            }
+            Token::RParen => {
+                casts.pop();
+            }
+            _ => {}
+        }
+        at += step(&tokens[at..], casts.last() == Some(&true), &mut plain);
+    }
+    plain
+}
+
+/// Rewrites the construct at the start of `rest` and returns the number of tokens consumed.
+fn step(rest: &[TokenWithSpan], in_cast: bool, plain: &mut Vec<TokenWithSpan>) -> usize {
+    let token = |index: usize| rest.get(index).map(|token| &token.token);
+    let is = |index: usize, word: &str| token(index).is_some_and(|token| is_word(token, word));
+    let dot = |index: usize| token(index) == Some(&Token::Period);
+    let after_dot = plain.last().is_some_and(|last| last.token == Token::Period);
+    if is(0, PG_CATALOG) && dot(1) && token(3) == Some(&Token::LParen) && !after_dot {
+        return 2;
+    }
+    if is(0, "operator") && token(1) == Some(&Token::LParen) && is(2, PG_CATALOG) && dot(3) {
+        plain.extend(rest.get(4).cloned());
+        return 6;
+    }
+    if is(0, "collate") && !after_dot {
+        return if dot(2) { 4 } else { 2 };
+    }
+    let is_bare_function = is(0, "current_schema") || is(0, "current_role");
+    if is_bare_function && token(1) != Some(&Token::LParen) && !after_dot && !dot(1) {
+        plain.push(rest[0].clone());
+        for part in [Token::LParen, Token::RParen] {
+            plain.push(TokenWithSpan::new(part, rest[0].span));
+        }
+        return 1;
+    }
+    if is(0, "pg_get_keywords")
+        && token(1) == Some(&Token::LParen)
+        && token(2) == Some(&Token::RParen)
+    {
+        plain.push(rest[0].clone());
+        return 3;
+    }
+    if is(0, "in")
+        && let Some(length) = search_path(&rest[1..])
+    {
+        plain.extend(spelled("IN (current_schema())", rest[0].span));
+        return 1 + length;
+    }
+    if ["typinput", "typoutput", "typreceive", "typsend"].into_iter().any(|name| is(0, name))
+        && matches!(token(1), Some(Token::Eq | Token::Neq))
+        && matches!(token(2), Some(Token::Number(digits, _)) if digits == "0")
+    {
+        plain.extend(rest[..2].iter().cloned().chain(spelled("'-'", rest[2].span)));
+        return 3;
+    }
+    if token(0) == Some(&Token::DoubleColon) {
+        return cast(rest, plain, 1);
+    }
+    // The end of `CAST(… AS type)`.
+    if in_cast && is(0, "as") {
+        let length = if is(1, PG_CATALOG) && dot(2) { 4 } else { 2 };
+        let is_type = token(length) == Some(&Token::RParen)
+            && (length == 4 || token(length - 1).and_then(plain_type).is_some());
+        if is_type {
+            return cast(rest, plain, 1);
+        }
+    }
+    plain.push(rest[0].clone());
+    1
+}
+
+/// Returns the length in tokens of a leading subquery that lists the schemas of the search path.
+/// DataFusion cannot plan it: it uses functions as tables, in a position that allows no subquery.
+fn search_path(tokens: &[TokenWithSpan]) -> Option<usize> {
+    /// Grafana's subquery has 71 tokens.
+    const TOKENS_MAX: usize = 100;
+    let tokens = || tokens.iter().map(|token| &token.token);
+    let mut depth = 0;
+    let end = tokens().take(TOKENS_MAX).position(|token| {
+        depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);
+        depth <= 0
+    })?;
+    let has_word = |word| tokens().take(end).any(|token| is_word(token, word));
+    let has_text = |text| {
+        tokens().take(end).any(|token| matches!(token, Token::SingleQuotedString(it) if it == text))
+    };
+    let is_it = ["select", "generate_series", "current_setting"].into_iter().all(has_word)
+        && ["search_path", "\"$user\""].into_iter().all(has_text);
+    is_it.then_some(end + 1)
+}
+
+/// Tokenizes `text`, giving all tokens the same span.
+fn spelled(text: &str, span: Span) -> impl Iterator<Item = TokenWithSpan> {
+    let tokens = Tokenizer::new(&Sql, text).tokenize().unwrap_or_default();
+    let tokens = tokens.into_iter().filter(|part| !matches!(part, Token::Whitespace(_)));
+    tokens.map(move |part| TokenWithSpan::new(part, span))
+}
+
+/// Rewrites a cast whose type begins at `start`, and returns the number of tokens consumed.
+fn cast(rest: &[TokenWithSpan], plain: &mut Vec<TokenWithSpan>, start: usize) -> usize {
+    let named = |index: usize| rest.get(index).map(|token| &token.token);
+    let has_schema = named(start).is_some_and(|token| is_word(token, PG_CATALOG))
+        && named(start + 1) == Some(&Token::Period);
+    let index = if has_schema { start + 2 } else { start };
+    let Some(name) = rest.get(index) else {
+        plain.push(rest[0].clone());
+        return 1;
+    };
+    if let Some(number) = number_of(&name.token, plain) {
+        plain.pop();
+        plain.extend(spelled(&number, name.span));
+        // A `CAST(` still needs its `AS type`.
+        if rest[0].token != Token::DoubleColon {
+            plain.push(rest[0].clone());
+            plain.push(TokenWithSpan::new(keyword("INTEGER", Keyword::INTEGER), name.span));
+        }
+        return index + 1;
+    }
+    if is_word(&name.token, "regproc")
+        && let Some(Token::SingleQuotedString(function)) = plain.last_mut().map(|it| &mut it.token)
+    {
+        *function = function.trim_start_matches("pg_catalog.").to_owned();
+    }
+    plain.push(rest[0].clone());
+    let token = plain_type(&name.token).unwrap_or_else(|| name.token.clone());
+    plain.push(TokenWithSpan::new(token, name.span));
+    index + 1
+}
+
+/// Returns SQL for the OID of a table or type that the preceding string literal names.
+fn number_of(name: &Token, plain: &[TokenWithSpan]) -> Option<String> {
+    let Token::SingleQuotedString(text) = &plain.last()?.token else {
+        return None;
+    };
+    if is_word(name, "regtype") {
+        let number = types::by_name(text);
+        return Some(number.map_or("CAST(NULL AS INTEGER)".into(), |oid| oid.to_string()));
+    }
+    if !is_word(name, "regclass") {
+        return None;
+    }
+    if let Ok(number) = text.parse::<i32>() {
+        return Some(number.to_string());
+    }
+    let mut parts = text.rsplit('.').map(|part| part.trim().trim_matches('"').replace('\'', "''"));
+    let table = parts.next().unwrap_or_default();
+    // The OIDs of `pg_catalog` tables appear in join conditions, which allow no subquery, and
+    // `pg_class` does not list these tables anyway.
+    if pg_tables::is_table(&table) {
+        return Some(if table == "pg_rewrite" { PG_REWRITE } else { PG_CLASS }.to_string());
+    }
+    let class = "SELECT max(c.oid) FROM pg_catalog.pg_class c";
+    Some(match parts.next() {
+        None => format!("({class} WHERE relname = '{table}' AND pg_table_is_visible(c.oid))"),
+        Some(schema) => format!(
+            "({class} JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace \
+             WHERE relname = '{table}' AND nspname = '{schema}')"
+        ),
+    })
+}
+
+/// Returns the standard equivalent of a PostgreSQL-specific type.
+fn plain_type(token: &Token) -> Option<Token> {
+    const TEXTS: [&str; 11] = [
+        "name",
+        "char",
+        "regclass",
+        "regtype",
+        "regproc",
+        "regprocedure",
+        "regnamespace",
+        "regoper",
+        "cstring",
+        "yes_or_no",
+        "sql_identifier",
+    ];
+    const NUMBERS: [&str; 4] = ["oid", "xid", "cid", "cardinal_number"];
+    let Token::Word(word) = token else {
+        return None;
+    };
+    let name = word.value.to_lowercase();
+    // Unquoted `CHAR` is a standard type.
+    if name == "char" && word.quote_style.is_none() {
+        return None;
+    }
+    if TEXTS.contains(&name.as_str()) {
+        return Some(keyword("TEXT", Keyword::TEXT));
+    }
+    NUMBERS.contains(&name.as_str()).then(|| keyword("INTEGER", Keyword::INTEGER))
+}
+
+fn keyword(value: &str, keyword: Keyword) -> Token {
+    Token::Word(Word { value: value.into(), quote_style: None, keyword })
+}
+
+fn is_word(token: &Token, name: &str) -> bool {
+    matches!(token, Token::Word(word) if word.quote_style.is_none()
+        && word.value.eq_ignore_ascii_case(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plain(sql: &str) -> String {
+        let tokens = Tokenizer::new(&Sql, sql).tokenize_with_location().unwrap();
+        let is_space = |token: &TokenWithSpan| matches!(token.token, Token::Whitespace(_));
+        let tokens = tokens.into_iter().filter(|token| !is_space(token)).collect();
+        let texts = rewrite(tokens).into_iter().map(|token| token.token.to_string());
+        texts.collect::<Vec<_>>().join(" ").trim().to_string()
+    }
+
+    #[test]
+    fn postgres_syntax_is_rewritten() {
+        let cases = [
+            ("pg_catalog.format_type(a, b)", "format_type ( a , b )"),
+            ("SELECT * FROM pg_catalog.pg_class", "SELECT * FROM pg_catalog . pg_class"),
+            ("a OPERATOR(pg_catalog.~) '^x$' COLLATE pg_catalog.default", "a ~ '^x$'"),
+            ("a::pg_catalog.regtype::pg_catalog.text", "a :: TEXT :: text"),
+            ("'integer'::regtype", "23"),
+            ("x = current_schema AND y", "x = current_schema ( ) AND y"),
+            ("CAST(a AS REGCLASS)", "CAST ( a AS TEXT )"),
+            ("CAST('integer' AS REGTYPE)", "CAST ( 23 AS INTEGER )"),
+            ("SELECT name AS name FROM t", "SELECT name AS name FROM t"),
+            ("(SELECT a AS name)", "( SELECT a AS name )"),
+            ("CAST((SELECT a AS name) AS name)", "CAST ( ( SELECT a AS name ) AS TEXT )"),
+        ];
+        for (sql, wanted) in &cases {
+            assert_eq!(plain(sql), *wanted, "{sql}");
+        }
+    }
+}
