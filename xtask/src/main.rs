@@ -16,6 +16,7 @@ mod metadata;
 mod npm;
 mod process;
 mod python;
+mod quick;
 mod release;
 mod repository;
 mod sbom;
@@ -40,6 +41,7 @@ Usage: cargo xtask COMMAND
                                     --full:  also the long chaos, fuzz and deployment runs
   test --e2e [--full] [--cores N] [NAME…]
                                   Run the end-to-end tests whose names contain a NAME, or all
+  quick COMMAND [ARGUMENTS]       Run cargo build, run or test with our own crates unoptimised
   setup [--light | --full | --only STEP | --demo NAME]
                                   Install what the tests or a demo need, and build nothing
   tidy [--fix [DIR]]              Check the repository's own rules; --fix wraps long comments
@@ -64,9 +66,10 @@ Usage: cargo xtask COMMAND
 ";
 
 /// The names of all commands. Tidy rejects a document that mentions any other.
-const COMMANDS: [&str; 13] = [
+const COMMANDS: [&str; 14] = [
     "demo",
     "test",
+    "quick",
     "setup",
     "tidy",
     "lint",
@@ -109,6 +112,7 @@ fn dispatch(args: &[String]) -> Result<()> {
             [flag, name] if flag == "--demo" => demo::install(&root, name),
             _ => test::install(&root, rest),
         },
+        "quick" => quick::run(&root, rest),
         "tidy" => tidy::run(&root, rest),
         "lint" => lint::run(&root, rest),
         "features" => features::run(&root, rest),
