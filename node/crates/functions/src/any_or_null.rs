@@ -10,6 +10,11 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
+use crate::declaration::Declaration;
+
+/// The functions that this module adds.
+pub(crate) const DECLARATIONS: &[Declaration] = &[Declaration::internal(ANY_OR_NULL)];
+
 /// The name of the function.
 pub const ANY_OR_NULL: &str = "any_or_null";
 

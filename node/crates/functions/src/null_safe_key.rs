@@ -11,6 +11,11 @@ use datafusion::logical_expr::{
     ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
+use crate::declaration::Declaration;
+
+/// The functions that this module adds.
+pub(crate) const DECLARATIONS: &[Declaration] = &[Declaration::internal("null_safe_key")];
+
 /// Returns the function `null_safe_key(value)`, which encodes a value or a null as bytes.
 pub fn key() -> Arc<ScalarUDF> {
     Arc::new(ScalarUDF::new_from_impl(Key(Signature::any(1, Volatility::Immutable))))

@@ -13,6 +13,30 @@ use datafusion::logical_expr::{
     ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
+use crate::declaration::{Declaration, Subject};
+
+/// The functions that this module adds.
+pub(crate) const DECLARATIONS: &[Declaration] = &[
+    Declaration::public(
+        Subject::MODELS,
+        "predict",
+        "(model, x, …)",
+        "The value, label or anomaly score that a [model](MODELS.md) gives.",
+    ),
+    Declaration::public(
+        Subject::MODELS,
+        "predict_class",
+        "(model, x, …) → text",
+        "The likeliest label.",
+    ),
+    Declaration::public(
+        Subject::MODELS,
+        "predict_probability",
+        "(model, label, x, …)",
+        "The probability of the label.",
+    ),
+];
+
 /// Registers the functions.
 pub fn register(state: &mut SessionState) -> Result<()> {
     for output in [Output::Value, Output::Class, Output::Probability] {

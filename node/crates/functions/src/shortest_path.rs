@@ -24,6 +24,16 @@ use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility,
 };
 
+use crate::declaration::{Declaration, Subject};
+
+/// The functions that this module adds.
+pub(crate) const DECLARATIONS: &[Declaration] = &[Declaration::public(
+    Subject::AGGREGATES,
+    SHORTEST_PATH,
+    "(edges, start, end)",
+    "In `FROM`, the steps of the [cheapest path](ROUTING.md) through a graph.",
+)];
+
 /// The memory that the search takes for an edge. It is reserved as the edges arrive.
 const SEARCH_BYTES: usize = 64;
 

@@ -17,6 +17,16 @@ use datafusion::logical_expr::{
     Volatility,
 };
 
+use crate::declaration::{Declaration, Subject};
+
+/// The functions that this module adds.
+pub(crate) const DECLARATIONS: &[Declaration] = &[
+    Declaration::public(Subject::BYTES, RANDOM, "() → uuid", "A random UUID."),
+    Declaration::internal("to_uuid"),
+    Declaration::internal("try_to_uuid"),
+    Declaration::internal("uuid_to_text"),
+];
+
 /// The name of the function that returns a random UUID.
 pub const RANDOM: &str = "gen_random_uuid";
 

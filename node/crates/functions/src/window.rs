@@ -18,6 +18,24 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
+use crate::declaration::{Declaration, Subject};
+
+/// The functions that this module adds. [`crate::time::functions`] declares `tumble`.
+pub(crate) const DECLARATIONS: &[Declaration] = &[
+    Declaration::public(
+        Subject::TIME,
+        "hop",
+        "(time, slide, size)",
+        "In `GROUP BY`, the start of each overlapping window that holds the time.",
+    ),
+    Declaration::public(
+        Subject::TIME,
+        "session",
+        "(time, gap)",
+        "In `GROUP BY`, the start of a run of events that are less than `gap` apart.",
+    ),
+];
+
 /// Maximum number of panes in a hopping window. Each read has to merge them.
 const PANES_MAX: i64 = 10_000;
 const DAY_MICROS: i64 = 86_400_000_000;

@@ -15,9 +15,10 @@
 //! | `linear_regression`, `ridge_regression`, `naive_bayes`, `gaussian_model` | added: models |
 //! | `approx_distinct_state`, `…_merge`, `…_value` and so on | added: sketches as values |
 //!
-//! Queries and views both resolve these names with `resolve`.
+//! Queries and views both resolve these names with [`meaning`].
 
 mod accumulate;
+mod declarations;
 mod function;
 mod models;
 pub(crate) mod resolve;
@@ -29,6 +30,7 @@ use datafusion::error::Result;
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::{AggregateUDF, ScalarUDF};
 
+pub(crate) use self::declarations::DECLARATIONS;
 pub use self::resolve::meaning;
 
 /// Registers these functions, replacing built-in ones of the same name.

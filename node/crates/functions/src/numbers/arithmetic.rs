@@ -21,6 +21,11 @@ use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 use super::kernels::{self, Operand};
 use super::types::{self, DIGITS_MAX, Digits};
+use crate::declaration::Declaration;
+
+/// The functions that this module adds.
+pub(crate) const DECLARATIONS: &[Declaration] =
+    &[Declaration::internal("arithmetic"), Declaration::internal("negate")];
 
 /// The depth from which a chain grows by arguments. Nested calls can share subexpressions.
 const NESTING_MAX: usize = 6;

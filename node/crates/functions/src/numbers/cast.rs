@@ -1,4 +1,4 @@
-//! Replaces the casts that DataFusion computes or optimizes wrongly with a function.
+//! The function that replaces the casts that DataFusion computes or optimizes wrongly.
 //!
 //! - Arrow converts between decimals and floats in binary, so it misses the nearest value. It reads
 //!   no exponent in a decimal.
@@ -24,6 +24,11 @@ use datafusion::logical_expr::{
 
 use super::decimal::{self, Range};
 use super::types::{Digits, is_number};
+use crate::declaration::Declaration;
+
+/// The functions that this module adds.
+pub(crate) const DECLARATIONS: &[Declaration] =
+    &[Declaration::internal("cast_as"), Declaration::internal("try_cast_as")];
 
 static CAST: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| CastAs::function(false));
 static TRY_CAST: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| CastAs::function(true));

@@ -13,6 +13,24 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
 };
 
+use crate::declaration::Declaration;
+
+/// The functions that this module adds.
+pub(crate) const DECLARATIONS: &[Declaration] = &[
+    Declaration::internal("checked_acos"),
+    Declaration::internal("checked_acosh"),
+    Declaration::internal("checked_asin"),
+    Declaration::internal("checked_cos"),
+    Declaration::internal("checked_exp"),
+    Declaration::internal("checked_ln"),
+    Declaration::internal("checked_log"),
+    Declaration::internal("checked_log10"),
+    Declaration::internal("checked_log2"),
+    Declaration::internal("checked_power"),
+    Declaration::internal("checked_sin"),
+    Declaration::internal("checked_tan"),
+];
+
 /// The functions that have no finite result for some arguments.
 const PARTIAL: [&str; 12] =
     ["acos", "acosh", "asin", "cos", "exp", "ln", "log", "log10", "log2", "power", "sin", "tan"];

@@ -12,6 +12,11 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
 };
 
+use crate::declaration::Declaration;
+
+/// The functions that this module adds.
+pub(crate) const DECLARATIONS: &[Declaration] = &[Declaration::internal(NEAREST)];
+
 /// The name of the function.
 pub const NEAREST: &str = "nearest_integer";
 

@@ -12,6 +12,16 @@ use datafusion::logical_expr::{
     ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility,
 };
 
+use crate::declaration::{Declaration, Subject};
+
+/// The functions that this module adds.
+pub(crate) const DECLARATIONS: &[Declaration] = &[Declaration::public(
+    Subject::NUMBERS,
+    "sign",
+    "(x)",
+    "-1, 0 or 1, as `x` is negative, zero or positive.",
+)];
+
 /// Registers the functions of this module.
 pub fn register(state: &mut SessionState) -> Result<()> {
     state.register_udf(Arc::new(Sign(Signature::user_defined(Volatility::Immutable)).into()))?;

@@ -15,33 +15,43 @@ use datafusion::common::Result;
 use super::batch::{Batch, Kernel, Outcome, Row};
 use super::function::{Definition, Kind};
 use super::output::list_at;
+use crate::declaration::{Declaration, Subject};
 
 const ARRAYS: &[Kind] = &[Kind::Array, Kind::Array];
 
 /// The operator `@>`. A null element is in no array.
-pub const CONTAINS: Definition =
-    Definition::new("array_includes", ARRAYS, Kernel::Columns(boolean, |it| search(it, Find::All)))
-        .shown_as("array_has_all");
+pub const CONTAINS: Definition = Definition::new(
+    Declaration::internal("array_includes"),
+    ARRAYS,
+    Kernel::Columns(boolean, |it| search(it, Find::All)),
+)
+.shown_as("array_has_all");
 /// The operator `&&`.
-pub const OVERLAPS: Definition =
-    Definition::new("array_overlaps", ARRAYS, Kernel::Columns(boolean, |it| search(it, Find::Any)));
+pub const OVERLAPS: Definition = Definition::new(
+    Declaration::internal("array_overlaps"),
+    ARRAYS,
+    Kernel::Columns(boolean, |it| search(it, Find::Any)),
+);
 /// `array_remove` and `array_replace`, which change every equal element, be it null.
 pub const SUBSTITUTE: Definition = Definition::new(
-    "array_substitute",
+    Declaration::internal("array_substitute"),
     &[Kind::Array, Kind::Element],
     Kernel::Columns(DataType::clone, substitute),
 )
 .optional(&[Kind::Element]);
 /// Returns its argument without the elements that Arrow lets a null array keep. `CASE` leaves such
 /// elements, and `array_append` would show them.
-pub const COMPACTED: Definition =
-    Definition::new("array_compacted", &[Kind::Array], Kernel::Columns(DataType::clone, compact));
+pub const COMPACTED: Definition = Definition::new(
+    Declaration::internal("array_compacted"),
+    &[Kind::Array],
+    Kernel::Columns(DataType::clone, compact),
+);
 /// `array_dims`.
 pub const BOUNDS: Definition =
-    Definition::new("array_bounds", &[Kind::Array], Kernel::Text(bounds));
+    Definition::new(Declaration::internal("array_bounds"), &[Kind::Array], Kernel::Text(bounds));
 /// Returns the number of dimensions, or null for an empty array.
 pub const DIMENSIONS: Definition = Definition::new(
-    "array_dimension_count",
+    Declaration::internal("array_dimension_count"),
     &[Kind::Array],
     Kernel::Integer(|row| Ok(i32::try_from(lengths(row).len()).ok().filter(|count| 0 < *count))),
 );
@@ -54,7 +64,16 @@ pub(crate) const FUNCTIONS: &[Definition] = &[
     COMPACTED,
     BOUNDS,
     DIMENSIONS,
-    Definition::new("array_lower", &[Kind::Array, Kind::Integer], Kernel::Integer(lower)),
+    Definition::new(
+        Declaration::public(
+            Subject::ARRAYS,
+            "array_lower",
+            "(array, dimension) → integer",
+            "The first index: 1, or null if the array is empty.",
+        ),
+        &[Kind::Array, Kind::Integer],
+        Kernel::Integer(lower),
+    ),
 ];
 
 fn boolean(_: &DataType) -> DataType {

@@ -8,14 +8,50 @@ use super::batch::{Kernel, Outcome, Row};
 use super::function::Definition;
 use super::function::Kind::{Any, Printable, Text};
 use super::output;
+use crate::declaration::{Declaration, Subject};
 
 /// The functions of this module.
 pub(crate) const FUNCTIONS: &[Definition] = &[
-    Definition::new("format", &[Text], Kernel::Text(format)).repeated(Any).with_nulls(),
-    Definition::new("quote_literal", &[Printable], Kernel::Text(quote_nullable)),
-    Definition::new("quote_nullable", &[Printable], Kernel::Text(quote_nullable)).with_nulls(),
     Definition::new(
-        "postgres_quote_ident",
+        Declaration::public(
+            Subject::TEXT,
+            "format",
+            "(template, value, …) → text",
+            "Fills in `%s` (text), `%I` (identifier) and `%L` (literal).",
+        ),
+        &[Text],
+        Kernel::Text(format),
+    )
+    .repeated(Any)
+    .with_nulls(),
+    Definition::new(
+        Declaration::public(
+            Subject::TEXT,
+            "quote_literal",
+            "(value) → text",
+            "The value as a SQL string literal.",
+        ),
+        &[Printable],
+        Kernel::Text(quote_nullable),
+    ),
+    Definition::new(
+        Declaration::public(
+            Subject::TEXT,
+            "quote_nullable",
+            "(value) → text",
+            "Like `quote_literal`, but a null gives the text `NULL`.",
+        ),
+        &[Printable],
+        Kernel::Text(quote_nullable),
+    )
+    .with_nulls(),
+    Definition::new(
+        Declaration::public(
+            Subject::TEXT,
+            "postgres_quote_ident",
+            "(text) → text",
+            "The text as a SQL identifier, in quotes if it needs them.",
+        ),
         &[Printable],
         Kernel::Text(|row| Ok(Some(identifier(row.text(0)).into()))),
     ),

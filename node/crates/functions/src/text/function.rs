@@ -1,4 +1,4 @@
-//! Scalar functions that are defined by a name, the kinds of their parameters and a kernel.
+//! Scalar functions that are defined by the kinds of their parameters and one kernel.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use datafusion::logical_expr::{
 };
 
 use super::batch::{Batch, Kernel, Nulls};
+use crate::declaration::{Declaration, Usage};
 
 /// The values that a parameter accepts. Each kind also accepts an untyped `NULL`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +46,7 @@ enum Shown {
 /// name. A [`resolve`]d call has the whole name, so the two are never mistaken for each other.
 #[derive(Clone, Copy, Debug)]
 pub struct Definition {
-    name: &'static str,
+    declaration: Declaration,
     required: &'static [Kind],
     optional: &'static [Kind],
     repeated: Option<Kind>,
@@ -56,9 +57,20 @@ pub struct Definition {
 
 impl Definition {
     /// Defines a function that returns null if any argument is null.
-    pub(super) const fn new(name: &'static str, required: &'static [Kind], kernel: Kernel) -> Self {
-        let (nulls, shown) = (Nulls::Propagated, Shown::Call);
-        Definition { name, required, optional: &[], repeated: None, nulls, shown, kernel }
+    pub(super) const fn new(
+        declaration: Declaration,
+        required: &'static [Kind],
+        kernel: Kernel,
+    ) -> Self {
+        Definition {
+            declaration,
+            required,
+            optional: &[],
+            repeated: None,
+            nulls: Nulls::Propagated,
+            shown: Shown::Call,
+            kernel,
+        }
     }
 
     /// Adds parameters that a call may omit from the end.
@@ -88,7 +100,22 @@ impl Definition {
 
     /// Returns the name under which the function is registered.
     pub fn name(&self) -> &'static str {
-        self.name
+        self.declaration.name
+    }
+
+    /// Returns a declaration for each name under which the function is registered.
+    pub(super) fn declarations(&self) -> Vec<Declaration> {
+        let name = self.name().trim_start_matches(REPLACEMENT_PREFIX);
+        let sql_name = match self.shown {
+            Shown::CallOf(shown) => shown,
+            Shown::Call | Shown::FirstArgument => name,
+        };
+        let usage = self.declaration.usage.map(|usage| Usage { sql_name, ..usage });
+        let mut declarations = vec![Declaration { name, usage }];
+        if name != self.name() {
+            declarations.push(Declaration::internal(self.name()));
+        }
+        declarations
     }
 
     /// Returns the function for statements to call, and the one for resolved plans.
@@ -213,7 +240,7 @@ impl Hash for Function {
 
 impl Function {
     fn sql_name(&self) -> &str {
-        self.definition.name.trim_start_matches(REPLACEMENT_PREFIX)
+        self.definition.name().trim_start_matches(REPLACEMENT_PREFIX)
     }
 }
 
@@ -221,7 +248,7 @@ impl ScalarUDFImpl for Function {
     fn name(&self) -> &str {
         match self.stage {
             Stage::Planned => self.sql_name(),
-            Stage::Resolved => self.definition.name,
+            Stage::Resolved => self.definition.name(),
         }
     }
 

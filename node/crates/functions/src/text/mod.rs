@@ -12,20 +12,29 @@ pub mod strings;
 use datafusion::common::Result;
 use datafusion::execution::{FunctionRegistry, SessionState};
 
+use self::function::Definition;
+use crate::declaration::Declaration;
+
+const TABLES: &[&[Definition]] = &[
+    arrays::FUNCTIONS,
+    format::FUNCTIONS,
+    json::build::FUNCTIONS,
+    json::document::FUNCTIONS,
+    json::extract::FUNCTIONS,
+    json::order::FUNCTIONS,
+    output::FUNCTIONS,
+    patterns::FUNCTIONS,
+    strings::FUNCTIONS,
+];
+
+/// Returns the declarations of all functions of this module.
+pub(crate) fn declarations() -> impl Iterator<Item = Declaration> {
+    TABLES.iter().copied().flatten().flat_map(Definition::declarations)
+}
+
 /// Registers all functions of this module.
 pub fn register(state: &mut SessionState) -> Result<()> {
-    let tables = [
-        arrays::FUNCTIONS,
-        format::FUNCTIONS,
-        json::build::FUNCTIONS,
-        json::document::FUNCTIONS,
-        json::extract::FUNCTIONS,
-        json::order::FUNCTIONS,
-        output::FUNCTIONS,
-        patterns::FUNCTIONS,
-        strings::FUNCTIONS,
-    ];
-    for function in tables.into_iter().flatten().flat_map(|definition| definition.functions()) {
+    for function in TABLES.iter().copied().flatten().flat_map(|definition| definition.functions()) {
         state.register_udf(function)?;
     }
     Ok(())

@@ -17,16 +17,22 @@ use datafusion::error::DataFusionError;
 use super::batch::{Kernel, Outcome, Row, Texts, text_at};
 use super::function::Definition;
 use super::function::Kind::{Any, Text};
+use crate::declaration::Declaration;
 
 /// Converts any value to text.
-pub const AS_TEXT: Definition =
-    Definition::new("value_as_text", &[Any], Kernel::Text(|row| argument(row, 0))).hidden();
+pub const AS_TEXT: Definition = Definition::new(
+    Declaration::internal("value_as_text"),
+    &[Any],
+    Kernel::Text(|row| argument(row, 0)),
+)
+.hidden();
 /// Converts the elements of an array to text.
 pub const AS_TEXTS: Definition =
-    Definition::new("elements_as_text", &[Any], Kernel::Texts(elements)).hidden();
+    Definition::new(Declaration::internal("elements_as_text"), &[Any], Kernel::Texts(elements))
+        .hidden();
 /// Parses the text of an array.
 pub const AS_ARRAY: Definition = Definition::new(
-    "text_as_array",
+    Declaration::internal("text_as_array"),
     &[Text],
     Kernel::Texts(|row| array_items(row.text(0)).map(Some)),
 )

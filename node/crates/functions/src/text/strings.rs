@@ -7,48 +7,56 @@ use alluvium_sql::error::SqlError;
 use super::batch::{Kernel, Outcome, Row, Texts};
 use super::function::Kind::{Any, Bytes, Integer, Text};
 use super::function::{Definition, Kind};
+use crate::declaration::{Declaration, Subject};
 
 /// The length of a line of base64, as in MIME.
 const BASE64_LINE: usize = 76;
 
 /// The cast to `VARCHAR(n)`.
 pub const VARCHAR: Definition = Definition::new(
-    "text_as_varchar",
+    Declaration::internal("text_as_varchar"),
     &[Text, Integer],
     Kernel::Text(|row| Ok(Some(cut(row.text(0), row).into()))),
 )
 .hidden();
 /// The cast to `CHAR(n)`. Spaces at the end have no meaning in that type, so they are removed.
 pub const CHAR: Definition = Definition::new(
-    "text_as_char",
+    Declaration::internal("text_as_char"),
     &[Text, Integer],
     Kernel::Text(|row| Ok(Some(cut(row.text(0), row).trim_end_matches(' ').into()))),
 )
 .hidden();
 /// The cast to an array of `VARCHAR(n)`.
-pub const VARCHARS: Definition =
-    Definition::new("texts_as_varchar", &[Kind::Texts, Integer], Kernel::Texts(cut_all)).hidden();
+pub const VARCHARS: Definition = Definition::new(
+    Declaration::internal("texts_as_varchar"),
+    &[Kind::Texts, Integer],
+    Kernel::Texts(cut_all),
+)
+.hidden();
 /// `split_part`, which finds the delimiters from the left even for a negative position.
-pub const SPLIT_PART: Definition =
-    Definition::new("split_part_from_left", &[Text, Text, Integer], Kernel::Text(split_part));
+pub const SPLIT_PART: Definition = Definition::new(
+    Declaration::internal("split_part_from_left"),
+    &[Text, Text, Integer],
+    Kernel::Text(split_part),
+);
 /// Breaks base64 into lines.
 pub const BASE64_LINES: Definition =
-    Definition::new("base64_lines", &[Text], Kernel::Text(base64_lines));
+    Definition::new(Declaration::internal("base64_lines"), &[Text], Kernel::Text(base64_lines));
 /// Joins the lines of base64.
 pub const BASE64_JOINED: Definition = Definition::new(
-    "base64_joined",
+    Declaration::internal("base64_joined"),
     &[Text],
     Kernel::Text(|row| Ok(Some(row.text(0).split_ascii_whitespace().collect()))),
 );
 /// The length of a `BYTEA`.
 pub const BYTE_COUNT: Definition = Definition::new(
-    "byte_count",
+    Declaration::internal("byte_count"),
     &[Bytes],
     Kernel::Integer(|row| Ok(i32::try_from(row.bytes(0).len()).ok())),
 );
 /// The operator `^@`.
 pub const HAS_PREFIX: Definition = Definition::new(
-    "has_prefix",
+    Declaration::internal("has_prefix"),
     &[Text, Text],
     Kernel::Boolean(|row| Ok(Some(row.text(0).starts_with(row.text(1))))),
 );
@@ -63,18 +71,63 @@ pub(crate) const FUNCTIONS: &[Definition] = &[
     BASE64_JOINED,
     BYTE_COUNT,
     HAS_PREFIX,
-    Definition::new("string_to_table_list", &[Text, Text], Kernel::Texts(string_to_table))
-        .optional(&[Text])
-        .with_nulls()
-        .shown_as("string_to_table"),
-    Definition::new("convert_from", &[Bytes, Text], Kernel::Text(convert_from)),
-    Definition::new("convert_to", &[Text, Text], Kernel::Bytes(convert_to)),
-    Definition::new("num_nulls", &[Any], Kernel::Integer(|row| count(row, true)))
-        .repeated(Any)
-        .with_nulls(),
-    Definition::new("num_nonnulls", &[Any], Kernel::Integer(|row| count(row, false)))
-        .repeated(Any)
-        .with_nulls(),
+    Definition::new(
+        Declaration::public(
+            Subject::TEXT,
+            "string_to_table_list",
+            "(text, delimiter [, null_text]) → setof text",
+            "One row for each piece between the delimiters.",
+        ),
+        &[Text, Text],
+        Kernel::Texts(string_to_table),
+    )
+    .optional(&[Text])
+    .with_nulls()
+    .shown_as("string_to_table"),
+    Definition::new(
+        Declaration::public(
+            Subject::BYTES,
+            "convert_from",
+            "(bytes, 'UTF8') → text",
+            "The text that the bytes encode.",
+        ),
+        &[Bytes, Text],
+        Kernel::Text(convert_from),
+    ),
+    Definition::new(
+        Declaration::public(
+            Subject::BYTES,
+            "convert_to",
+            "(text, 'UTF8') → bytea",
+            "The bytes of the text.",
+        ),
+        &[Text, Text],
+        Kernel::Bytes(convert_to),
+    ),
+    Definition::new(
+        Declaration::public(
+            Subject::CONDITIONS,
+            "num_nulls",
+            "(value, …) → integer",
+            "How many arguments are null.",
+        ),
+        &[Any],
+        Kernel::Integer(|row| count(row, true)),
+    )
+    .repeated(Any)
+    .with_nulls(),
+    Definition::new(
+        Declaration::public(
+            Subject::CONDITIONS,
+            "num_nonnulls",
+            "(value, …) → integer",
+            "How many arguments are not null.",
+        ),
+        &[Any],
+        Kernel::Integer(|row| count(row, false)),
+    )
+    .repeated(Any)
+    .with_nulls(),
 ];
 
 /// Returns as many characters of a text as the second argument specifies.

@@ -15,6 +15,35 @@ use datafusion::logical_expr::{
 };
 
 use super::types::Type;
+use crate::declaration::{Declaration, Subject};
+
+/// The functions that this module adds.
+pub(crate) const DECLARATIONS: &[Declaration] = &[
+    Declaration::public(
+        Subject::TIME,
+        NOW,
+        "() → timestamptz",
+        "The instant at which the statement began.",
+    ),
+    Declaration::public(
+        Subject::TIME,
+        "localtimestamp",
+        " → timestamp",
+        "The date and time in the session's zone.",
+    ),
+    Declaration::public(
+        Subject::TIME,
+        "current_date",
+        " → date",
+        "The date in the session's zone.",
+    ),
+    Declaration::public(
+        Subject::TIME,
+        "current_time",
+        " → time",
+        "The time of day in the session's zone.",
+    ),
+];
 
 /// The name of the function that returns a `TIMESTAMPTZ`.
 pub const NOW: &str = "now";

@@ -7,6 +7,11 @@ use datafusion::error::Result;
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature};
 use datafusion::physical_expr_common::datum::apply;
 
+use crate::declaration::Declaration;
+
+/// The functions that this module adds.
+pub(crate) const DECLARATIONS: &[Declaration] = &[Declaration::internal("interval_times")];
+
 /// The Arrow type of an interval.
 pub const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 

@@ -20,12 +20,14 @@ use datafusion::logical_expr::{
 
 use super::call::{Call, Computed};
 use super::types::Type;
+use crate::declaration::{Declaration, Usage};
 
 /// The description of a function.
 #[derive(Debug)]
 pub struct Function {
     /// The name in SQL.
     pub name: &'static str,
+    pub(super) usage: Option<Usage>,
     pub(super) aliases: &'static [&'static str],
     pub(super) shown: Shown,
     /// Among overloads that fit equally well, the first is chosen.
@@ -81,15 +83,25 @@ enum ZoneParameter {
 
 impl Function {
     /// Describes a function without further properties.
-    pub(super) const fn new(name: &'static str, overloads: &'static [Overload]) -> Function {
+    pub(super) const fn new(declaration: Declaration, overloads: &'static [Overload]) -> Function {
         Function {
-            name,
+            name: declaration.name,
+            usage: declaration.usage,
             aliases: &[],
             shown: Shown::Call,
             overloads,
             ordered_by: None,
             revision: None,
         }
+    }
+
+    /// Returns a declaration for each name under which the function is registered.
+    pub(super) fn declarations(&self) -> Vec<Declaration> {
+        let mut declarations = vec![Declaration { name: self.name, usage: self.usage }];
+        if let Some(revision) = &self.revision {
+            declarations.push(Declaration::internal(revision.name));
+        }
+        declarations
     }
 
     /// Registers the function. Calls that fit no overload go to the function that it replaces.

@@ -14,6 +14,7 @@ use arrow::datatypes::{DataType, Field, Fields};
 use datafusion::error::DataFusionError;
 
 use super::value::{Json, quoted};
+use crate::declaration::{Declaration, Subject};
 use crate::text::batch::{Batch, Kernel, Outcome, Row, json_field};
 use crate::text::function::Definition;
 use crate::text::function::Kind::{Any, Text};
@@ -21,7 +22,7 @@ use crate::text::output;
 
 /// Wraps JSON in a struct that stands for its only field.
 pub const EMBED: Definition = Definition::new(
-    "json_embedded",
+    Declaration::internal("json_embedded"),
     &[Text],
     Kernel::Columns(|_| DataType::Struct(embedded()), embed),
 )
@@ -30,17 +31,66 @@ pub const EMBED: Definition = Definition::new(
 /// The functions of this module. All but the first take SQL values.
 pub(crate) const FUNCTIONS: &[Definition] = &[
     EMBED,
-    Definition::new("to_json", &[Any], Kernel::Json(single)),
-    Definition::new("to_jsonb", &[Any], Kernel::Json(|row| normalized(single(row)))),
-    Definition::new("array_to_json", &[Any], Kernel::Json(single)),
-    variadic("json_build_array", Kernel::Json(array)),
-    variadic("jsonb_build_array", Kernel::Json(|row| normalized(array(row)))),
-    variadic("json_build_object", Kernel::Json(object)),
-    variadic("jsonb_build_object", Kernel::Json(|row| normalized(object(row)))),
+    Definition::new(
+        Declaration::public(Subject::JSON, "to_json", "(value) → json", "The value as JSON."),
+        &[Any],
+        Kernel::Json(single),
+    ),
+    Definition::new(
+        Declaration::public(Subject::JSON, "to_jsonb", "(value) → json", "The value as JSON."),
+        &[Any],
+        Kernel::Json(|row| normalized(single(row))),
+    ),
+    Definition::new(
+        Declaration::public(
+            Subject::JSON,
+            "array_to_json",
+            "(array) → json",
+            "The array as a JSON array.",
+        ),
+        &[Any],
+        Kernel::Json(single),
+    ),
+    variadic(
+        Declaration::public(
+            Subject::JSON,
+            "json_build_array",
+            "(value, …) → json",
+            "A JSON array of the arguments.",
+        ),
+        Kernel::Json(array),
+    ),
+    variadic(
+        Declaration::public(
+            Subject::JSON,
+            "jsonb_build_array",
+            "(value, …) → json",
+            "A JSON array of the arguments.",
+        ),
+        Kernel::Json(|row| normalized(array(row))),
+    ),
+    variadic(
+        Declaration::public(
+            Subject::JSON,
+            "json_build_object",
+            "(key, value, …) → json",
+            "A JSON object of the pairs.",
+        ),
+        Kernel::Json(object),
+    ),
+    variadic(
+        Declaration::public(
+            Subject::JSON,
+            "jsonb_build_object",
+            "(key, value, …) → json",
+            "A JSON object of the pairs.",
+        ),
+        Kernel::Json(|row| normalized(object(row))),
+    ),
 ];
 
-const fn variadic(name: &'static str, kernel: Kernel) -> Definition {
-    Definition::new(name, &[], kernel).repeated(Any).with_nulls()
+const fn variadic(declaration: Declaration, kernel: Kernel) -> Definition {
+    Definition::new(declaration, &[], kernel).repeated(Any).with_nulls()
 }
 
 /// Returns true if the function converts its arguments to JSON.

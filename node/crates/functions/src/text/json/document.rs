@@ -5,39 +5,82 @@ use std::borrow::Cow;
 use alluvium_sql::error::SqlError;
 
 use super::value::Json;
+use crate::declaration::{Declaration, Subject};
 use crate::text::batch::{Kernel, Outcome, Row};
 use crate::text::function::Definition;
 use crate::text::function::Kind::{Text, TextOrInteger, Texts};
 
 /// The cast to `JSON`, which keeps the text.
 pub const AS_JSON: Definition =
-    Definition::new("text_as_json", &[Text], Kernel::Json(validate)).hidden();
+    Definition::new(Declaration::internal("text_as_json"), &[Text], Kernel::Json(validate))
+        .hidden();
 /// The cast to `JSONB`, which normalizes the text.
-pub const AS_JSONB: Definition =
-    Definition::new("text_as_jsonb", &[Text], Kernel::Json(|row| change(row, |_| Ok(())))).hidden();
+pub const AS_JSONB: Definition = Definition::new(
+    Declaration::internal("text_as_jsonb"),
+    &[Text],
+    Kernel::Json(|row| change(row, |_| Ok(()))),
+)
+.hidden();
 /// The operator `@>`.
-pub const CONTAINS: Definition =
-    Definition::new("jsonb_contains", &[Text, Text], Kernel::Boolean(contains));
+pub const CONTAINS: Definition = Definition::new(
+    Declaration::internal("jsonb_contains"),
+    &[Text, Text],
+    Kernel::Boolean(contains),
+);
 /// The operator `?`.
-pub const EXISTS: Definition =
-    Definition::new("jsonb_exists", &[Text, Text], Kernel::Boolean(exists));
+pub const EXISTS: Definition = Definition::new(
+    Declaration::public(
+        Subject::JSON,
+        "jsonb_exists",
+        "(json, key) → boolean",
+        "Whether the key is at the top level, like `?`.",
+    ),
+    &[Text, Text],
+    Kernel::Boolean(exists),
+);
 /// The operator `?|`.
-pub const EXISTS_ANY: Definition =
-    Definition::new("jsonb_exists_any", &[Text, Texts], Kernel::Boolean(exists_any));
+pub const EXISTS_ANY: Definition = Definition::new(
+    Declaration::public(
+        Subject::JSON,
+        "jsonb_exists_any",
+        "(json, keys) → boolean",
+        "Whether one of the keys is at the top level.",
+    ),
+    &[Text, Texts],
+    Kernel::Boolean(exists_any),
+);
 /// The operator `?&`.
-pub const EXISTS_ALL: Definition =
-    Definition::new("jsonb_exists_all", &[Text, Texts], Kernel::Boolean(exists_all));
+pub const EXISTS_ALL: Definition = Definition::new(
+    Declaration::public(
+        Subject::JSON,
+        "jsonb_exists_all",
+        "(json, keys) → boolean",
+        "Whether all of the keys are at the top level.",
+    ),
+    &[Text, Texts],
+    Kernel::Boolean(exists_all),
+);
 /// The operator `||`.
-pub const CONCAT: Definition = Definition::new("jsonb_concat", &[Text, Text], Kernel::Json(concat));
+pub const CONCAT: Definition =
+    Definition::new(Declaration::internal("jsonb_concat"), &[Text, Text], Kernel::Json(concat));
 /// The operator `-` with a key or an index.
-pub const DELETE: Definition =
-    Definition::new("jsonb_delete", &[Text, TextOrInteger], Kernel::Json(delete));
+pub const DELETE: Definition = Definition::new(
+    Declaration::internal("jsonb_delete"),
+    &[Text, TextOrInteger],
+    Kernel::Json(delete),
+);
 /// The operator `-` with an array of keys.
-pub const DELETE_KEYS: Definition =
-    Definition::new("jsonb_delete_keys", &[Text, Texts], Kernel::Json(delete));
+pub const DELETE_KEYS: Definition = Definition::new(
+    Declaration::internal("jsonb_delete_keys"),
+    &[Text, Texts],
+    Kernel::Json(delete),
+);
 /// The operator `#-`.
-pub const DELETE_PATH: Definition =
-    Definition::new("jsonb_delete_path", &[Text, Texts], Kernel::Json(delete_path));
+pub const DELETE_PATH: Definition = Definition::new(
+    Declaration::internal("jsonb_delete_path"),
+    &[Text, Texts],
+    Kernel::Json(delete_path),
+);
 
 /// The functions of this module.
 pub(crate) const FUNCTIONS: &[Definition] = &[
@@ -51,7 +94,16 @@ pub(crate) const FUNCTIONS: &[Definition] = &[
     DELETE,
     DELETE_KEYS,
     DELETE_PATH,
-    Definition::new("jsonb_strip_nulls", &[Text], Kernel::Json(strip_nulls)),
+    Definition::new(
+        Declaration::public(
+            Subject::JSON,
+            "jsonb_strip_nulls",
+            "(json) → json",
+            "The document without its null fields, at any depth.",
+        ),
+        &[Text],
+        Kernel::Json(strip_nulls),
+    ),
 ];
 
 fn validate(row: Row<'_>) -> Outcome<Cow<'_, str>> {

@@ -10,34 +10,60 @@ use bigdecimal::RoundingMode;
 use jiter::{Jiter, JiterError, Peek};
 
 use super::value::{Json, malformed};
+use crate::declaration::{Declaration, Subject};
 use crate::text::batch::{Kernel, Outcome, Row, Texts};
 use crate::text::function::Kind::{Text, TextOrInteger};
 use crate::text::function::{Definition, Kind};
 
 /// The operator `->`, with one argument for each step of a chain.
-pub const FIELD: Definition =
-    Definition::new("json_field", &[Text], Kernel::JsonText(|row| Ok(field(row).map(Cow::from))))
-        .repeated(TextOrInteger);
+pub const FIELD: Definition = Definition::new(
+    Declaration::internal("json_field"),
+    &[Text],
+    Kernel::JsonText(|row| Ok(field(row).map(Cow::from))),
+)
+.repeated(TextOrInteger);
 /// The operator `->>` at the end of such a chain.
-pub const FIELD_TEXT: Definition =
-    Definition::new("json_field_text", &[Text], Kernel::Text(|row| Ok(field(row).and_then(text))))
-        .repeated(TextOrInteger);
+pub const FIELD_TEXT: Definition = Definition::new(
+    Declaration::internal("json_field_text"),
+    &[Text],
+    Kernel::Text(|row| Ok(field(row).and_then(text))),
+)
+.repeated(TextOrInteger);
 /// The operator `#>`.
-pub const PATH: Definition =
-    Definition::new("json_at_path", PATHED, Kernel::JsonText(|row| Ok(path(row).map(Cow::from))));
+pub const PATH: Definition = Definition::new(
+    Declaration::internal("json_at_path"),
+    PATHED,
+    Kernel::JsonText(|row| Ok(path(row).map(Cow::from))),
+);
 /// The operator `#>>`.
-pub const PATH_TEXT: Definition =
-    Definition::new("json_text_at_path", PATHED, Kernel::Text(|row| Ok(path(row).and_then(text))));
+pub const PATH_TEXT: Definition = Definition::new(
+    Declaration::internal("json_text_at_path"),
+    PATHED,
+    Kernel::Text(|row| Ok(path(row).and_then(text))),
+);
 /// `jsonb_extract_path`, which also computes subscripts.
-pub const LISTED_PATH: Definition =
-    Definition::new("jsonb_extract_path", &[Text, Text], EXTRACT).repeated(Text);
+pub const LISTED_PATH: Definition = Definition::new(
+    Declaration::public(
+        Subject::JSON,
+        "jsonb_extract_path",
+        "(json, key, …) → json",
+        "The part at a path.",
+    ),
+    &[Text, Text],
+    EXTRACT,
+)
+.repeated(Text);
 /// Returns the text from which a JSON value is cast to another type.
-pub const SCALAR: Definition =
-    Definition::new("json_scalar_text", &[Text], Kernel::Text(|row| Ok(text(row.text(0)))))
-        .hidden();
+pub const SCALAR: Definition = Definition::new(
+    Declaration::internal("json_scalar_text"),
+    &[Text],
+    Kernel::Text(|row| Ok(text(row.text(0)))),
+)
+.hidden();
 /// Like [`SCALAR`], but rounds a number.
 pub const INTEGER: Definition =
-    Definition::new("json_integer_text", &[Text], Kernel::Text(integer)).hidden();
+    Definition::new(Declaration::internal("json_integer_text"), &[Text], Kernel::Text(integer))
+        .hidden();
 
 const PATHED: &[Kind] = &[Text, Kind::Texts];
 const EXTRACT: Kernel = Kernel::Json(|row| Ok(listed_path(row).map(Cow::from)));
@@ -53,25 +79,146 @@ pub(crate) const FUNCTIONS: &[Definition] = &[
     PATH_TEXT,
     SCALAR,
     INTEGER,
-    Definition::new("json_extract_path", &[Text, Text], EXTRACT).repeated(Text),
+    Definition::new(
+        Declaration::public(
+            Subject::JSON,
+            "json_extract_path",
+            "(json, key, …) → json",
+            "The part at a path.",
+        ),
+        &[Text, Text],
+        EXTRACT,
+    )
+    .repeated(Text),
     LISTED_PATH,
-    Definition::new("json_extract_path_text", &[Text, Text], EXTRACT_TEXT).repeated(Text),
-    Definition::new("jsonb_extract_path_text", &[Text, Text], EXTRACT_TEXT).repeated(Text),
-    Definition::new("json_typeof", &[Text], Kernel::Text(type_of)),
-    Definition::new("jsonb_typeof", &[Text], Kernel::Text(type_of)),
-    Definition::new("json_array_length", &[Text], Kernel::Integer(array_length)),
-    Definition::new("jsonb_array_length", &[Text], Kernel::Integer(array_length)),
-    Definition::new("json_array_elements_list", &[Text], ELEMENTS).shown_as("json_array_elements"),
-    Definition::new("jsonb_array_elements_list", &[Text], ELEMENTS)
-        .shown_as("jsonb_array_elements"),
-    Definition::new("json_array_elements_text_list", &[Text], ELEMENTS_TEXT)
-        .shown_as("json_array_elements_text"),
-    Definition::new("jsonb_array_elements_text_list", &[Text], ELEMENTS_TEXT)
-        .shown_as("jsonb_array_elements_text"),
-    Definition::new("json_object_keys_list", &[Text], Kernel::Texts(|row| keys(row).map(Some)))
-        .shown_as("json_object_keys"),
-    Definition::new("jsonb_object_keys_list", &[Text], Kernel::Texts(sorted_keys))
-        .shown_as("jsonb_object_keys"),
+    Definition::new(
+        Declaration::public(
+            Subject::JSON,
+            "json_extract_path_text",
+            "(json, key, …) → text",
+            "The part at a path, as text.",
+        ),
+        &[Text, Text],
+        EXTRACT_TEXT,
+    )
+    .repeated(Text),
+    Definition::new(
+        Declaration::public(
+            Subject::JSON,
+            "jsonb_extract_path_text",
+            "(json, key, …) → text",
+            "The part at a path, as text.",
+        ),
+        &[Text, Text],
+        EXTRACT_TEXT,
+    )
+    .repeated(Text),
+    Definition::new(
+        Declaration::public(
+            Subject::JSON,
+            "json_typeof",
+            "(json) → text",
+            "The kind of the value, such as `object` or `number`.",
+        ),
+        &[Text],
+        Kernel::Text(type_of),
+    ),
+    Definition::new(
+        Declaration::public(
+            Subject::JSON,
+            "jsonb_typeof",
+            "(json) → text",
+            "The kind of the value, such as `object` or `number`.",
+        ),
+        &[Text],
+        Kernel::Text(type_of),
+    ),
+    Definition::new(
+        Declaration::public(
+            Subject::JSON,
+            "json_array_length",
+            "(json) → integer",
+            "The number of elements.",
+        ),
+        &[Text],
+        Kernel::Integer(array_length),
+    ),
+    Definition::new(
+        Declaration::public(
+            Subject::JSON,
+            "jsonb_array_length",
+            "(json) → integer",
+            "The number of elements.",
+        ),
+        &[Text],
+        Kernel::Integer(array_length),
+    ),
+    Definition::new(
+        Declaration::public(
+            Subject::JSON,
+            "json_array_elements_list",
+            "(json) → setof json",
+            "One row for each element.",
+        ),
+        &[Text],
+        ELEMENTS,
+    )
+    .shown_as("json_array_elements"),
+    Definition::new(
+        Declaration::public(
+            Subject::JSON,
+            "jsonb_array_elements_list",
+            "(json) → setof json",
+            "One row for each element.",
+        ),
+        &[Text],
+        ELEMENTS,
+    )
+    .shown_as("jsonb_array_elements"),
+    Definition::new(
+        Declaration::public(
+            Subject::JSON,
+            "json_array_elements_text_list",
+            "(json) → setof text",
+            "One row for each element, as text.",
+        ),
+        &[Text],
+        ELEMENTS_TEXT,
+    )
+    .shown_as("json_array_elements_text"),
+    Definition::new(
+        Declaration::public(
+            Subject::JSON,
+            "jsonb_array_elements_text_list",
+            "(json) → setof text",
+            "One row for each element, as text.",
+        ),
+        &[Text],
+        ELEMENTS_TEXT,
+    )
+    .shown_as("jsonb_array_elements_text"),
+    Definition::new(
+        Declaration::public(
+            Subject::JSON,
+            "json_object_keys_list",
+            "(json) → setof text",
+            "One row for each key.",
+        ),
+        &[Text],
+        Kernel::Texts(|row| keys(row).map(Some)),
+    )
+    .shown_as("json_object_keys"),
+    Definition::new(
+        Declaration::public(
+            Subject::JSON,
+            "jsonb_object_keys_list",
+            "(json) → setof text",
+            "One row for each key.",
+        ),
+        &[Text],
+        Kernel::Texts(sorted_keys),
+    )
+    .shown_as("jsonb_object_keys"),
 ];
 
 /// One step of a path: the key that it takes in an object, and the index in an array.

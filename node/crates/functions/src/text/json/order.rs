@@ -12,6 +12,7 @@ use bigdecimal::num_bigint::Sign;
 use super::build;
 use super::extract::type_name;
 use super::value::{DIGITS_MAX, Json};
+use crate::declaration::Declaration;
 use crate::text::batch::{Kernel, Outcome, Row};
 use crate::text::function::Definition;
 use crate::text::function::Kind::{Any, Text};
@@ -20,10 +21,16 @@ use crate::text::function::Kind::{Any, Text};
 ///
 /// If the name of a JSON type follows, values of other types have no key.
 pub const KEY: Definition =
-    Definition::new("json_sort_key", &[Text], Kernel::Text(of_json)).optional(&[Text]).hidden();
+    Definition::new(Declaration::internal("json_sort_key"), &[Text], Kernel::Text(of_json))
+        .optional(&[Text])
+        .hidden();
 /// Returns the key that a SQL value has as JSON.
-pub const VALUE_KEY: Definition =
-    Definition::new("json_sort_key_of_value", &[Any], Kernel::Text(of_value)).hidden();
+pub const VALUE_KEY: Definition = Definition::new(
+    Declaration::internal("json_sort_key_of_value"),
+    &[Any],
+    Kernel::Text(of_value),
+)
+.hidden();
 
 /// The functions of this module.
 pub(crate) const FUNCTIONS: &[Definition] = &[KEY, VALUE_KEY];

@@ -16,52 +16,132 @@ use self::matcher::{Match, Matcher};
 use super::batch::{Kernel, Outcome, Row, Texts, bytes_of};
 use super::function::Kind::{Integer, Printable, Text, TextOrInteger};
 use super::function::{Definition, Kind};
+use crate::declaration::{Declaration, Subject};
 
 /// A text and a pattern.
 const SEARCH: &[Kind] = &[Printable, Text];
 
 /// `regexp_like`, which also computes `~` and `SIMILAR TO`.
-pub const IS_MATCH: Definition =
-    Definition::new("postgres_regexp_like", SEARCH, Kernel::Boolean(is_match)).optional(&[Text]);
+pub const IS_MATCH: Definition = Definition::new(
+    Declaration::public(
+        Subject::PATTERNS,
+        "postgres_regexp_like",
+        "(text, pattern [, flags]) → boolean",
+        "Whether the pattern matches anywhere.",
+    ),
+    SEARCH,
+    Kernel::Boolean(is_match),
+)
+.optional(&[Text]);
 /// `substring`, with a regular expression, a `SIMILAR TO` pattern and its escape, or positions.
-pub const SUBSTRING: Definition =
-    Definition::new("substring_of", &[Text, TextOrInteger], Kernel::Text(substring))
-        .optional(&[TextOrInteger])
-        .shown_as("substr");
+pub const SUBSTRING: Definition = Definition::new(
+    Declaration::internal("substring_of"),
+    &[Text, TextOrInteger],
+    Kernel::Text(substring),
+)
+.optional(&[TextOrInteger])
+.shown_as("substr");
 /// Translates a `SIMILAR TO` pattern, given its escape character.
 pub const SIMILAR: Definition =
-    Definition::new("similar_to_escape", &[Text], Kernel::Text(similar)).optional(&[Text]).hidden();
+    Definition::new(Declaration::internal("similar_to_escape"), &[Text], Kernel::Text(similar))
+        .optional(&[Text])
+        .hidden();
 
 /// The functions of this module.
 pub(crate) const FUNCTIONS: &[Definition] = &[
     IS_MATCH,
     SUBSTRING,
     SIMILAR,
-    Definition::new("postgres_regexp_match", SEARCH, Kernel::Texts(first_groups)).optional(&[Text]),
-    Definition::new("regexp_matches_list", SEARCH, Kernel::TextRows(all_groups))
-        .optional(&[Text])
-        .shown_as("regexp_matches"),
     Definition::new(
-        "postgres_regexp_replace",
+        Declaration::public(
+            Subject::PATTERNS,
+            "postgres_regexp_match",
+            "(text, pattern [, flags]) → text[]",
+            "The groups of the first match.",
+        ),
+        SEARCH,
+        Kernel::Texts(first_groups),
+    )
+    .optional(&[Text]),
+    Definition::new(
+        Declaration::public(
+            Subject::PATTERNS,
+            "regexp_matches_list",
+            "(text, pattern [, flags]) → setof text[]",
+            "A row of groups for the first match, or with the flag `g` for each.",
+        ),
+        SEARCH,
+        Kernel::TextRows(all_groups),
+    )
+    .optional(&[Text])
+    .shown_as("regexp_matches"),
+    Definition::new(
+        Declaration::public(
+            Subject::PATTERNS,
+            "postgres_regexp_replace",
+            "(text, pattern, replacement [, start [, n]] [, flags]) → text",
+            "Replaces the first or nth match, or with the flag `g` all.",
+        ),
         &[Printable, Text, Printable],
         Kernel::Text(replace),
     )
     .optional(&[TextOrInteger, Integer, Text]),
-    Definition::new("postgres_regexp_count", SEARCH, Kernel::BigInt(count))
-        .optional(&[Integer, Text]),
-    Definition::new("postgres_regexp_instr", SEARCH, Kernel::BigInt(position)).optional(&[
-        Integer,
-        Integer,
-        TextOrInteger,
-        TextOrInteger,
-        Integer,
-    ]),
-    Definition::new("regexp_substr", SEARCH, Kernel::Text(nth_text))
-        .optional(&[Integer, Integer, Text, Integer]),
-    Definition::new("regexp_split_to_array", SEARCH, Kernel::Texts(split)).optional(&[Text]),
-    Definition::new("regexp_split_to_table_list", SEARCH, Kernel::Texts(split))
-        .optional(&[Text])
-        .shown_as("regexp_split_to_table"),
+    Definition::new(
+        Declaration::public(
+            Subject::PATTERNS,
+            "postgres_regexp_count",
+            "(text, pattern [, start [, flags]]) → bigint",
+            "The number of matches.",
+        ),
+        SEARCH,
+        Kernel::BigInt(count),
+    )
+    .optional(&[Integer, Text]),
+    Definition::new(
+        Declaration::public(
+            Subject::PATTERNS,
+            "postgres_regexp_instr",
+            "(text, pattern [, start [, n [, end [, flags [, group]]]]]) → bigint",
+            "The position of the nth match, or after it if `end` is 1; 0 without one.",
+        ),
+        SEARCH,
+        Kernel::BigInt(position),
+    )
+    .optional(&[Integer, Integer, TextOrInteger, TextOrInteger, Integer]),
+    Definition::new(
+        Declaration::public(
+            Subject::PATTERNS,
+            "regexp_substr",
+            "(text, pattern [, start [, n [, flags [, group]]]]) → text",
+            "The text of the nth match.",
+        ),
+        SEARCH,
+        Kernel::Text(nth_text),
+    )
+    .optional(&[Integer, Integer, Text, Integer]),
+    Definition::new(
+        Declaration::public(
+            Subject::PATTERNS,
+            "regexp_split_to_array",
+            "(text, pattern [, flags]) → text[]",
+            "The pieces between the matches.",
+        ),
+        SEARCH,
+        Kernel::Texts(split),
+    )
+    .optional(&[Text]),
+    Definition::new(
+        Declaration::public(
+            Subject::PATTERNS,
+            "regexp_split_to_table_list",
+            "(text, pattern [, flags]) → setof text",
+            "One row for each piece between the matches.",
+        ),
+        SEARCH,
+        Kernel::Texts(split),
+    )
+    .optional(&[Text])
+    .shown_as("regexp_split_to_table"),
 ];
 
 /// Returns true if DataFusion's `~` gives PostgreSQL's result for a pattern. Its optimizer turns

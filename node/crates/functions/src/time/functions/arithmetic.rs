@@ -8,6 +8,7 @@ use arrow::datatypes::{
 use arrow::error::ArrowError;
 use datafusion::common::DataFusionError;
 
+use crate::declaration::{Declaration, Subject};
 use crate::time::call::{Call, Computed};
 use crate::time::civil::{self, DAYS_PER_MONTH, NANOS_PER_DAY, NANOS_PER_MICRO};
 use crate::time::overload::{Function, Overload, Returns, Shown};
@@ -32,7 +33,12 @@ pub(super) const FUNCTIONS: &[&Function] = &[
 
 /// `timestamptz + interval` in a zone.
 pub static ADD: Function = Function::new(
-    "date_add",
+    Declaration::public(
+        Subject::TIME,
+        "date_add",
+        "(time, interval [, zone]) → timestamptz",
+        "Adds an interval, with the days and months of the zone.",
+    ),
     &[Overload::new(&[Instant, Interval], Instant, add).in_session_zone()],
 );
 
@@ -40,7 +46,7 @@ pub static ADD: Function = Function::new(
 pub static DATE_PLUS: Function = Function {
     shown: Shown::Infix("+"),
     ..Function::new(
-        "date_plus",
+        Declaration::internal("date_plus"),
         &[
             Overload::new(&[Type::Date, Time], Local, |call| on_day(call, 0, 1)),
             Overload::new(&[Time, Type::Date], Local, |call| on_day(call, 1, 0)),
@@ -58,7 +64,7 @@ pub static DATE_PLUS: Function = Function {
 pub static DATE_MINUS: Function = Function {
     shown: Shown::Infix("-"),
     ..Function::new(
-        "date_minus",
+        Declaration::internal("date_minus"),
         &[
             Overload::new(&[Type::Date, Integer], Type::Date, |call| {
                 move_days(call, 0, 1, i64::checked_sub)
@@ -72,7 +78,7 @@ pub static DATE_MINUS: Function = Function {
 pub static MULTIPLY: Function = Function {
     shown: Shown::Infix("*"),
     ..Function::new(
-        "interval_mul",
+        Declaration::internal("interval_mul"),
         &[Overload::new(&[Interval, Double], Interval, |call| scale(call, |part, by| part * by))],
     )
 };
@@ -80,11 +86,19 @@ pub static MULTIPLY: Function = Function {
 /// `interval / number`.
 pub static DIVIDE: Function = Function {
     shown: Shown::Infix("/"),
-    ..Function::new("interval_div", &[Overload::new(&[Interval, Double], Interval, divide)])
+    ..Function::new(
+        Declaration::internal("interval_div"),
+        &[Overload::new(&[Interval, Double], Interval, divide)],
+    )
 };
 
 static AGE: Function = Function::new(
-    "age",
+    Declaration::public(
+        Subject::TIME,
+        "age",
+        "(later, earlier) → interval",
+        "The difference in years, months, days and time.",
+    ),
     &[
         Overload::new(&[Local, Local], Interval, ages),
         Overload::new(&[Instant, Instant], Interval, ages).in_session_zone(),
@@ -92,32 +106,51 @@ static AGE: Function = Function::new(
 );
 
 static JUSTIFY_DAYS: Function = Function::new(
-    "justify_days",
+    Declaration::public(
+        Subject::TIME,
+        "justify_days",
+        "(interval) → interval",
+        "Turns each 30 days into a month.",
+    ),
     &[Overload::new(&[Interval], Interval, |call| each(call, justify_days))],
 );
 
 static JUSTIFY_HOURS: Function = Function::new(
-    "justify_hours",
+    Declaration::public(
+        Subject::TIME,
+        "justify_hours",
+        "(interval) → interval",
+        "Turns each 24 hours into a day.",
+    ),
     &[Overload::new(&[Interval], Interval, |call| each(call, justify_hours))],
 );
 
 /// Gives intervals of equal length the same fields, whose order is that of the lengths.
 pub static JUSTIFY_INTERVAL: Function = Function::new(
-    "justify_interval",
+    Declaration::public(
+        Subject::TIME,
+        "justify_interval",
+        "(interval) → interval",
+        "Carries hours into days and days into months, and gives all one sign.",
+    ),
     &[Overload::new(&[Interval], Interval, |call| each(call, justify))],
 );
 
 /// Encodes an interval as text that sorts by length first.
-pub static RANK: Function =
-    Function::new("interval_rank", &[Overload::new(&[Interval], Text, ranks)]);
+pub static RANK: Function = Function::new(
+    Declaration::internal("interval_rank"),
+    &[Overload::new(&[Interval], Text, ranks)],
+);
 
 /// The inverse of [`RANK`].
-pub static FROM_RANK: Function =
-    Function::new("interval_of_rank", &[Overload::new(&[Text], Interval, from_ranks)]);
+pub static FROM_RANK: Function = Function::new(
+    Declaration::internal("interval_of_rank"),
+    &[Overload::new(&[Text], Interval, from_ranks)],
+);
 
 /// Packs the fields of an interval into one number, with room for each field of a sum.
 pub static ADDEND: Function = Function::new(
-    "interval_addend",
+    Declaration::internal("interval_addend"),
     &[Overload::returning(
         &[Interval],
         Returns::Chosen(|_| Ok(Decimal256Type::DATA_TYPE)),
@@ -126,8 +159,10 @@ pub static ADDEND: Function = Function::new(
 );
 
 /// Unpacks a sum of [`ADDEND`]s.
-pub static FROM_TOTAL: Function =
-    Function::new("interval_of_total", &[Overload::new(&[Type::Exact], Interval, from_totals)]);
+pub static FROM_TOTAL: Function = Function::new(
+    Declaration::internal("interval_of_total"),
+    &[Overload::new(&[Type::Exact], Interval, from_totals)],
+);
 
 /// The bits of the nanoseconds and of the days in an [`ADDEND`]: enough for 2^40 intervals.
 const NANO_BITS: u8 = 104;

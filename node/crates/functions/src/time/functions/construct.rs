@@ -9,6 +9,7 @@ use arrow::datatypes::{
     DataType, Date32Type, Float64Type, Int64Type, IntervalMonthDayNanoType, Time64MicrosecondType,
 };
 
+use crate::declaration::{Declaration, Subject};
 use crate::time::call::{Call, Computed};
 use crate::time::civil::{self, MICROS_PER_HOUR, MICROS_PER_MINUTE};
 use crate::time::overload::{Function, Overload, Returns};
@@ -30,23 +31,54 @@ pub(super) const FUNCTIONS: &[&Function] = &[
 
 const DATE_AND_TIME: &[Type] = &[Integer, Integer, Integer, Integer, Integer, Double];
 
-static MAKE_DATE: Function =
-    Function::new("make_date", &[Overload::new(&[Integer, Integer, Integer], Date, make_dates)]);
+static MAKE_DATE: Function = Function::new(
+    Declaration::public(
+        Subject::TIME,
+        "make_date",
+        "(year, month, day) → date",
+        "The date with these fields.",
+    ),
+    &[Overload::new(&[Integer, Integer, Integer], Date, make_dates)],
+);
 
-static MAKE_TIME: Function =
-    Function::new("make_time", &[Overload::new(&[Integer, Integer, Double], Time, make_times)]);
+static MAKE_TIME: Function = Function::new(
+    Declaration::public(
+        Subject::TIME,
+        "make_time",
+        "(hour, minute, second) → time",
+        "The time of day with these fields.",
+    ),
+    &[Overload::new(&[Integer, Integer, Double], Time, make_times)],
+);
 
-static MAKE_TIMESTAMP: Function =
-    Function::new("make_timestamp", &[Overload::new(DATE_AND_TIME, Local, make_timestamps)]);
+static MAKE_TIMESTAMP: Function = Function::new(
+    Declaration::public(
+        Subject::TIME,
+        "make_timestamp",
+        "(year, month, day, hour, minute, second) → timestamp",
+        "The local time with these fields.",
+    ),
+    &[Overload::new(DATE_AND_TIME, Local, make_timestamps)],
+);
 
 static MAKE_TIMESTAMPTZ: Function = Function::new(
-    "make_timestamptz",
+    Declaration::public(
+        Subject::TIME,
+        "make_timestamptz",
+        "(year, month, day, hour, minute, second [, zone]) → timestamptz",
+        "The instant that has these fields in the zone.",
+    ),
     &[Overload::new(DATE_AND_TIME, Instant, make_timestamps).in_session_zone()],
 );
 
-/// The syntax rewrite puts named and missing arguments in their places.
+/// A rewrite in `alluvium-dialect` puts named and missing arguments in their places.
 static MAKE_INTERVAL: Function = Function::new(
-    "make_interval",
+    Declaration::public(
+        Subject::TIME,
+        "make_interval",
+        "(years, months, weeks, days, hours, mins, secs) → interval",
+        "The sum of the parts, which may be named or left out.",
+    ),
     &[Overload::new(
         &[Integer, Integer, Integer, Integer, Integer, Integer, Double],
         Interval,
@@ -56,7 +88,12 @@ static MAKE_INTERVAL: Function = Function::new(
 
 /// Returns a list of times. Series of numbers remain with DataFusion's function.
 pub static SERIES: Function = Function::new(
-    "generate_series",
+    Declaration::public(
+        Subject::ARRAYS,
+        "generate_series",
+        "(start, stop [, step]) → setof value",
+        "One row for each integer or time from `start` up to and including `stop`.",
+    ),
     &[
         Overload::returning(
             &[Local, Local, Interval],
@@ -74,7 +111,12 @@ pub static SERIES: Function = Function::new(
 
 /// No date, timestamp or interval here is infinite.
 static IS_FINITE: Function = Function::new(
-    "isfinite",
+    Declaration::public(
+        Subject::TIME,
+        "isfinite",
+        "(time) → boolean",
+        "True, since no date, timestamp or interval is infinite.",
+    ),
     &[
         Overload::returning(&[Instant], Returns::Chosen(|_| Ok(DataType::Boolean)), always),
         Overload::returning(&[Interval], Returns::Chosen(|_| Ok(DataType::Boolean)), always),

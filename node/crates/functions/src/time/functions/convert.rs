@@ -11,6 +11,7 @@ use arrow::datatypes::{
 };
 use chrono::SecondsFormat;
 
+use crate::declaration::{Declaration, Subject};
 use crate::time::call::{Call, Computed};
 use crate::time::overload::{Function, Overload, Returns, Shown};
 use crate::time::pattern::strftime;
@@ -26,10 +27,10 @@ const ROUNDING_ORIGIN: i64 = 10_957 * MICROS_PER_DAY;
 macro_rules! parsers {
     ($name:literal, $to:expr, $arrow:ty, $parse:expr $(, $zone:ident)?) => {
         [
-            Function::new($name, &[
+            Function::new(Declaration::internal($name), &[
                 Overload::new(&[Text], $to, |call| parse::<$arrow>(call, $parse))$(.$zone())?
             ]),
-            Function::new(concat!("try_", $name), &[
+            Function::new(Declaration::internal(concat!("try_", $name)), &[
                 Overload::returning(&[Text], Returns::Maybe($to), |call| {
                     try_parse::<$arrow>(call, $parse)
                 })$(.$zone())?
@@ -69,7 +70,12 @@ pub(super) const FUNCTIONS: &[&Function] = &[
 
 /// `timezone(zone, time)`, which is `time AT TIME ZONE zone`.
 pub static TIMEZONE: Function = Function::new(
-    "timezone",
+    Declaration::public(
+        Subject::TIME,
+        "timezone",
+        "(zone, time)",
+        "The local time of an instant, or the reverse, like `AT TIME ZONE`.",
+    ),
     &[
         Overload::new(&[Text, Instant], Local, |call| in_named_zone(call, Zone::to_local)),
         Overload::new(&[Text, Local], Instant, |call| in_named_zone(call, Zone::to_utc)),
@@ -80,23 +86,27 @@ pub static TIMEZONE: Function = Function::new(
 
 /// The cast of a `TIMESTAMPTZ` to text in a zone.
 pub static INSTANT_TEXT: Function = Function::new(
-    "timestamptz_out",
+    Declaration::internal("timestamptz_out"),
     &[Overload::new(&[Instant], Text, instant_texts).in_session_zone()],
 );
 
 /// The cast of a difference of timestamps to an interval of days and a time.
-pub static DIFFERENCE_INTERVAL: Function =
-    Function::new("interval_of_difference", &[Overload::new(&[Difference], Interval, intervals)]);
+pub static DIFFERENCE_INTERVAL: Function = Function::new(
+    Declaration::internal("interval_of_difference"),
+    &[Overload::new(&[Difference], Interval, intervals)],
+);
 
 /// The cast of an interval to a difference of the same length.
-pub static INTERVAL_LENGTH: Function =
-    Function::new("interval_length", &[Overload::new(&[Interval], Difference, lengths)]);
+pub static INTERVAL_LENGTH: Function = Function::new(
+    Declaration::internal("interval_length"),
+    &[Overload::new(&[Interval], Difference, lengths)],
+);
 
 /// Rounds a timestamp to a number of digits after the point, as `TIMESTAMP(p)` does.
 pub static ROUND_SECONDS: Function = Function {
     shown: Shown::Operand,
     ..Function::new(
-        "round_seconds",
+        Declaration::internal("round_seconds"),
         &[
             Overload::new(&[Local, Integer], Local, round_seconds),
             Overload::new(&[Instant, Integer], Instant, round_seconds),

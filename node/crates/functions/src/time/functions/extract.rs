@@ -12,6 +12,7 @@ use datafusion::common::ScalarValue;
 use datafusion::logical_expr::Expr;
 
 use super::unit::Unit;
+use crate::declaration::{Declaration, Subject};
 use crate::time::call::{Call, Computed};
 use crate::time::civil::{self, DAYS_PER_MONTH, MICROS_PER_HOUR, MICROS_PER_MINUTE};
 use crate::time::overload::{Function, Overload, Returns, Revision};
@@ -26,7 +27,12 @@ static DATE_PART: Function = Function {
     aliases: &["datepart"],
     revision: Some(Revision { name: "exact_date_part", applies: is_revised }),
     ..Function::new(
-        "date_part",
+        Declaration::public(
+            Subject::TIME,
+            "date_part",
+            "(field, time)",
+            "A field such as `year` or `epoch`, like `extract(field FROM time)`.",
+        ),
         &[
             Overload::returning(&[Text, Local], FIELD, of_locals),
             Overload::returning(&[Text, Instant], FIELD, of_instants).in_session_zone(),

@@ -7,6 +7,7 @@ use arrow::datatypes::{
 };
 use datafusion::logical_expr::Expr;
 
+use crate::declaration::{Declaration, Subject};
 use crate::time::call::{Call, Computed, zone_of};
 use crate::time::civil;
 use crate::time::overload::{Function, Overload, Revision};
@@ -20,7 +21,12 @@ static TO_CHAR: Function = Function {
     aliases: &["date_format"],
     revision: Some(Revision { name: "to_char_by_pattern", applies: has_postgres_pattern }),
     ..Function::new(
-        "to_char",
+        Declaration::public(
+            Subject::TIME,
+            "to_char",
+            "(value, pattern) → text",
+            "Writes a time, interval or number by a [pattern](EXPRESSIONS.md#formatting).",
+        ),
         &[
             Overload::new(&[Instant, Text], Text, write_instants).in_session_zone(),
             Overload::new(&[Local, Text], Text, write_locals),
@@ -36,7 +42,12 @@ static TO_CHAR: Function = Function {
 static TO_TIMESTAMP: Function = Function {
     revision: Some(Revision { name: "to_timestamptz", applies: |_, _| true }),
     ..Function::new(
-        "to_timestamp",
+        Declaration::public(
+            Subject::TIME,
+            "to_timestamp",
+            "(value [, pattern]) → timestamptz",
+            "Reads an instant from text, or from seconds since 1970.",
+        ),
         &[
             Overload::new(&[Exact], Instant, from_exact),
             // Text without a pattern is cast.
@@ -49,7 +60,10 @@ static TO_TIMESTAMP: Function = Function {
 
 static TO_DATE: Function = Function {
     revision: Some(Revision { name: "to_date_by_pattern", applies: has_postgres_pattern }),
-    ..Function::new("to_date", &[Overload::new(&[Text, Text], Date, read_dates)])
+    ..Function::new(
+        Declaration::public(Subject::TIME, "to_date", "(text [, pattern]) → date", "Reads a date."),
+        &[Overload::new(&[Text, Text], Date, read_dates)],
+    )
 };
 
 fn has_postgres_pattern(args: &[Expr], _: &[DataType]) -> bool {

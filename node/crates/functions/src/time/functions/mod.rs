@@ -19,16 +19,24 @@ pub use self::construct::SERIES;
 pub use self::convert::{
     DIFFERENCE_INTERVAL, INSTANT_TEXT, INTERVAL_LENGTH, ROUND_SECONDS, TIMEZONE, parser_of,
 };
+use super::overload::Function;
+use crate::declaration::Declaration;
+
+const TABLES: &[&[&Function]] = &[
+    arithmetic::FUNCTIONS,
+    construct::FUNCTIONS,
+    convert::FUNCTIONS,
+    extract::FUNCTIONS,
+    format::FUNCTIONS,
+    truncate::FUNCTIONS,
+];
+
+/// Returns the declarations of all functions of this module.
+pub(crate) fn declarations() -> impl Iterator<Item = Declaration> {
+    TABLES.iter().copied().flatten().flat_map(|function| function.declarations())
+}
 
 /// Registers all functions.
 pub fn register(state: &mut SessionState) -> Result<()> {
-    let all = [
-        arithmetic::FUNCTIONS,
-        construct::FUNCTIONS,
-        convert::FUNCTIONS,
-        extract::FUNCTIONS,
-        format::FUNCTIONS,
-        truncate::FUNCTIONS,
-    ];
-    all.into_iter().flatten().try_for_each(|function| function.register(state))
+    TABLES.iter().copied().flatten().try_for_each(|function| function.register(state))
 }

@@ -9,6 +9,7 @@ use alluvium_sql::error::SqlError;
 use arrow::datatypes::{IntervalMonthDayNano, IntervalMonthDayNanoType, Time64MicrosecondType};
 
 use super::unit::Unit;
+use crate::declaration::{Declaration, Subject};
 use crate::time::call::{Call, Computed};
 use crate::time::civil::{self, NANOS_PER_MICRO};
 use crate::time::overload::{Function, Overload};
@@ -21,7 +22,12 @@ static DATE_TRUNC: Function = Function {
     aliases: &["datetrunc"],
     ordered_by: Some(1),
     ..Function::new(
-        "date_trunc",
+        Declaration::public(
+            Subject::TIME,
+            "date_trunc",
+            "(unit, time [, zone])",
+            "The start of the hour, day or other unit that holds the time.",
+        ),
         &[
             Overload::new(&[Text, Local], Local, truncate_timestamps),
             Overload::new(&[Text, Instant], Instant, truncate_timestamps).in_session_zone(),
@@ -34,7 +40,12 @@ static DATE_TRUNC: Function = Function {
 static DATE_BIN: Function = Function {
     ordered_by: Some(1),
     ..Function::new(
-        "date_bin",
+        Declaration::public(
+            Subject::TIME,
+            "date_bin",
+            "(size, time [, origin] [, zone])",
+            "The start of the period that holds the time, counted from the origin.",
+        ),
         &[
             Overload::new(&[Interval, Local], Local, date_bin),
             Overload::new(&[Interval, Instant], Instant, date_bin),
@@ -49,7 +60,12 @@ static DATE_BIN: Function = Function {
 static TUMBLE: Function = Function {
     ordered_by: Some(0),
     ..Function::new(
-        "tumble",
+        Declaration::public(
+            Subject::TIME,
+            "tumble",
+            "(time, size [, zone])",
+            "The start of the fixed window that holds the time.",
+        ),
         &[
             Overload::new(&[Local, Interval], Local, tumble),
             Overload::new(&[Instant, Interval], Instant, tumble).in_named_zone(),
