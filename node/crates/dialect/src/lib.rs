@@ -10,6 +10,7 @@
 
 pub mod bytea;
 pub mod column_names;
+pub mod declarations;
 pub mod numbers;
 pub mod original;
 pub mod planned_table;

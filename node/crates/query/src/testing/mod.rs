@@ -6,6 +6,7 @@
 //! the production scan code. The host has no durability, replication or producers.
 
 mod events;
+pub mod functions;
 mod names;
 mod pins;
 mod roles;

@@ -20,6 +20,7 @@ mod error_codes;
 mod errors;
 mod files;
 mod fingerprints;
+mod function_reference;
 mod hidden_columns;
 mod indexes;
 mod insert;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use alluvium_formats::postgres::types;
 use alluvium_formats::sql::dialect::Sql;
+use alluvium_functions::declaration::{Declaration, Subject};
 use alluvium_sql::names::{CATALOG, folded};
 use arrow::array::{
     ArrayRef, AsArray, BooleanArray, Int32Array, Int64Array, ListArray, ListBuilder, StringArray,
@@ -25,71 +26,219 @@ use datafusion::sql::sqlparser::parser::Parser;
 use super::relations::{PUBLIC_OID, SYSTEM_TABLE_OIDS};
 use super::tables::USER;
 
+const ALWAYS_NULL: &str = "Always null. For tools that read PostgreSQL's catalog.";
+const ALWAYS_TRUE: &str = "Always true. For tools that read PostgreSQL's catalog.";
+const ALWAYS_FALSE: &str = "Always false. For tools that read PostgreSQL's catalog.";
+const ALWAYS_ZERO: &str = "Always zero. For tools that read PostgreSQL's catalog.";
+
+const FUNCTIONS: &[(Declaration, Behavior)] = &[
+    // A session replaces the next four.
+    (
+        Declaration::public(Subject::CATALOG, "current_role", " → text", "The role in effect."),
+        Behavior::Text(Some(USER)),
+    ),
+    (
+        Declaration::public(Subject::CATALOG, "current_user", " → text", "The role in effect."),
+        Behavior::Text(Some(USER)),
+    ),
+    (
+        Declaration::public(
+            Subject::CATALOG,
+            "session_user",
+            " → text",
+            "The user of the session.",
+        ),
+        Behavior::Text(Some(USER)),
+    ),
+    (
+        Declaration::public(Subject::CATALOG, "user", " → text", "The role in effect."),
+        Behavior::Text(Some(USER)),
+    ),
+    (
+        Declaration::public(
+            Subject::CATALOG,
+            "pg_get_userbyid",
+            "(oid) → text",
+            "The same owner's name for every OID.",
+        ),
+        Behavior::Text(Some(USER)),
+    ),
+    (
+        Declaration::public(
+            Subject::CATALOG,
+            "current_catalog",
+            " → text",
+            "The name of the database.",
+        ),
+        Behavior::Text(Some(CATALOG)),
+    ),
+    (
+        Declaration::public(
+            Subject::CATALOG,
+            "current_database",
+            "() → text",
+            "The name of the database.",
+        ),
+        Behavior::Text(Some(CATALOG)),
+    ),
+    (
+        Declaration::public(
+            Subject::CATALOG,
+            "current_schema",
+            "() → text",
+            "The first schema of the search path.",
+        ),
+        Behavior::Text(Some("public")),
+    ),
+    (
+        Declaration::public(
+            Subject::CATALOG,
+            "version",
+            "() → text",
+            "The versions of Alluvium and of the PostgreSQL that it follows.",
+        ),
+        Behavior::Text(Some(VERSION)),
+    ),
+    (
+        Declaration::public(
+            Subject::CATALOG,
+            "pg_encoding_to_char",
+            "(encoding) → text",
+            "Always `UTF8`.",
+        ),
+        Behavior::Text(Some("UTF8")),
+    ),
+    (constant("obj_description", ALWAYS_NULL), Behavior::Text(None)),
+    (constant("col_description", ALWAYS_NULL), Behavior::Text(None)),
+    (constant("shobj_description", ALWAYS_NULL), Behavior::Text(None)),
+    (constant("pg_get_indexdef", ALWAYS_NULL), Behavior::Text(None)),
+    (constant("pg_get_constraintdef", ALWAYS_NULL), Behavior::Text(None)),
+    (
+        Declaration::public(
+            Subject::CATALOG,
+            "pg_get_expr",
+            "(expression, oid) → text",
+            "An expression from the catalog, as SQL.",
+        ),
+        Behavior::Expression,
+    ),
+    (constant("pg_get_ruledef", ALWAYS_NULL), Behavior::Text(None)),
+    (constant("pg_get_triggerdef", ALWAYS_NULL), Behavior::Text(None)),
+    (constant("pg_get_functiondef", ALWAYS_NULL), Behavior::Text(None)),
+    (constant("pg_get_serial_sequence", ALWAYS_NULL), Behavior::Text(None)),
+    (constant("pg_get_partkeydef", ALWAYS_NULL), Behavior::Text(None)),
+    (constant("pg_get_statisticsobjdef_columns", ALWAYS_NULL), Behavior::Text(None)),
+    (constant("pg_get_function_result", ALWAYS_NULL), Behavior::Text(None)),
+    (constant("pg_get_function_arguments", ALWAYS_NULL), Behavior::Text(None)),
+    (constant("pg_tablespace_location", ALWAYS_NULL), Behavior::Text(None)),
+    (constant("pg_is_in_recovery", ALWAYS_FALSE), Behavior::Flag(false)),
+    (constant("pg_is_other_temp_schema", ALWAYS_FALSE), Behavior::Flag(false)),
+    (constant("pg_relation_is_publishable", ALWAYS_FALSE), Behavior::Flag(false)),
+    (constant("pg_type_is_visible", ALWAYS_TRUE), Behavior::Flag(true)),
+    (constant("pg_function_is_visible", ALWAYS_TRUE), Behavior::Flag(true)),
+    (constant("has_database_privilege", ALWAYS_TRUE), Behavior::Flag(true)),
+    (constant("has_schema_privilege", ALWAYS_TRUE), Behavior::Flag(true)),
+    (constant("has_table_privilege", ALWAYS_TRUE), Behavior::Flag(true)),
+    (constant("has_column_privilege", ALWAYS_TRUE), Behavior::Flag(true)),
+    (constant("has_function_privilege", ALWAYS_TRUE), Behavior::Flag(true)),
+    (constant("pg_has_role", ALWAYS_TRUE), Behavior::Flag(true)),
+    (constant("pg_my_temp_schema", ALWAYS_ZERO), Behavior::Number(Some(0))),
+    (constant("pg_backend_pid", ALWAYS_ZERO), Behavior::Number(Some(0))),
+    (constant("pg_relation_size", ALWAYS_NULL), Behavior::Number(None)),
+    (constant("pg_total_relation_size", ALWAYS_NULL), Behavior::Number(None)),
+    (constant("pg_table_size", ALWAYS_NULL), Behavior::Number(None)),
+    (constant("pg_indexes_size", ALWAYS_NULL), Behavior::Number(None)),
+    (constant("pg_database_size", ALWAYS_NULL), Behavior::Number(None)),
+    (
+        Declaration::public(
+            Subject::CATALOG,
+            "pg_size_pretty",
+            "(bytes) → text",
+            "A size with a unit.",
+        ),
+        Behavior::PrettySize,
+    ),
+    (constant("pg_stat_get_numscans", ALWAYS_NULL), Behavior::Number(None)),
+    (
+        Declaration::public(
+            Subject::ARRAYS,
+            "array_upper",
+            "(array, 1) → integer",
+            "The last index, or null if the array is empty.",
+        ),
+        Behavior::LastIndex,
+    ),
+    (
+        Declaration::public(
+            Subject::TEXT,
+            "parse_ident",
+            "(text) → text[]",
+            "The parts of a qualified name.",
+        ),
+        Behavior::NameParts,
+    ),
+    (
+        Declaration::public(
+            Subject::CATALOG,
+            "pg_table_is_visible",
+            "(oid) → boolean",
+            "Whether the relation can be named without its schema.",
+        ),
+        Behavior::IsVisible,
+    ),
+    (
+        Declaration::public(
+            Subject::CATALOG,
+            "format_type",
+            "(oid, modifier) → text",
+            "The name of a type.",
+        ),
+        Behavior::TypeName,
+    ),
+    (
+        Declaration::public(Subject::CATALOG, "to_regtype", "(name)", "The OID of a type."),
+        Behavior::TypeOid,
+    ),
+    (
+        Declaration::public(
+            Subject::CATALOG,
+            "current_schemas",
+            "(with_implicit) → text[]",
+            "The search path.",
+        ),
+        Behavior::Schemas,
+    ),
+    (
+        Declaration::public(
+            Subject::CATALOG,
+            "current_setting",
+            "(name) → text",
+            "The value of a setting, or null if there is no such setting.",
+        ),
+        Behavior::Setting,
+    ),
+    // The dialect replaces this one, except in views of the original dialect.
+    (Declaration::internal("quote_ident"), Behavior::QuotedName),
+];
+
+/// Declares a function that ignores its arguments.
+const fn constant(name: &'static str, description: &'static str) -> Declaration {
+    Declaration::public(Subject::CATALOG, name, "(…)", description)
+}
+
+/// Returns the declarations of the functions.
+pub(crate) fn declarations() -> impl Iterator<Item = Declaration> {
+    FUNCTIONS.iter().map(|(declaration, _)| *declaration)
+}
+
 /// Registers the functions, replacing DataFusion's `version`.
 pub(crate) fn register(state: &mut SessionState) -> Result<()> {
-    let none = Behavior::Text(None);
-    let functions = [
-        // A session replaces the next four.
-        ("current_role", Behavior::Text(Some(USER))),
-        ("current_user", Behavior::Text(Some(USER))),
-        ("session_user", Behavior::Text(Some(USER))),
-        ("user", Behavior::Text(Some(USER))),
-        ("pg_get_userbyid", Behavior::Text(Some(USER))),
-        ("current_catalog", Behavior::Text(Some(CATALOG))),
-        ("current_database", Behavior::Text(Some(CATALOG))),
-        ("current_schema", Behavior::Text(Some("public"))),
-        ("version", Behavior::Text(Some(VERSION))),
-        ("pg_encoding_to_char", Behavior::Text(Some("UTF8"))),
-        ("obj_description", none),
-        ("col_description", none),
-        ("shobj_description", none),
-        ("pg_get_indexdef", none),
-        ("pg_get_constraintdef", none),
-        ("pg_get_expr", Behavior::Expression),
-        ("pg_get_ruledef", none),
-        ("pg_get_triggerdef", none),
-        ("pg_get_functiondef", none),
-        ("pg_get_serial_sequence", none),
-        ("pg_get_partkeydef", none),
-        ("pg_get_statisticsobjdef_columns", none),
-        ("pg_get_function_result", none),
-        ("pg_get_function_arguments", none),
-        ("pg_tablespace_location", none),
-        ("pg_is_in_recovery", Behavior::Flag(false)),
-        ("pg_is_other_temp_schema", Behavior::Flag(false)),
-        ("pg_relation_is_publishable", Behavior::Flag(false)),
-        ("pg_type_is_visible", Behavior::Flag(true)),
-        ("pg_function_is_visible", Behavior::Flag(true)),
-        ("has_database_privilege", Behavior::Flag(true)),
-        ("has_schema_privilege", Behavior::Flag(true)),
-        ("has_table_privilege", Behavior::Flag(true)),
-        ("has_column_privilege", Behavior::Flag(true)),
-        ("has_function_privilege", Behavior::Flag(true)),
-        ("pg_has_role", Behavior::Flag(true)),
-        ("pg_my_temp_schema", Behavior::Number(Some(0))),
-        ("pg_backend_pid", Behavior::Number(Some(0))),
-        ("pg_relation_size", Behavior::Number(None)),
-        ("pg_total_relation_size", Behavior::Number(None)),
-        ("pg_table_size", Behavior::Number(None)),
-        ("pg_indexes_size", Behavior::Number(None)),
-        ("pg_database_size", Behavior::Number(None)),
-        ("pg_size_pretty", Behavior::PrettySize),
-        ("pg_stat_get_numscans", Behavior::Number(None)),
-        ("array_upper", Behavior::LastIndex),
-        ("parse_ident", Behavior::NameParts),
-        ("pg_table_is_visible", Behavior::IsVisible),
-        ("format_type", Behavior::TypeName),
-        ("to_regtype", Behavior::TypeOid),
-        ("current_schemas", Behavior::Schemas),
-        ("current_setting", Behavior::Setting),
-        ("quote_ident", Behavior::QuotedName),
-    ];
-    for (name, behavior) in functions {
+    for &(declaration, behavior) in FUNCTIONS {
         let signature = Signature::one_of(
             vec![TypeSignature::Nullary, TypeSignature::VariadicAny],
             Volatility::Stable,
         );
-        let function = Function { name, behavior, signature };
+        let function = Function { name: declaration.name, behavior, signature };
         state.register_udf(Arc::new(ScalarUDF::new_from_impl(function)))?;
     }
     Ok(())

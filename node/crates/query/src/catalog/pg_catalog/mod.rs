@@ -18,7 +18,7 @@ pub(crate) mod tables;
 mod values;
 
 pub(crate) use self::attributes::columns;
-pub(crate) use self::functions::register;
+pub(crate) use self::functions::{declarations, register};
 pub(crate) use self::tables::table;
 pub(crate) use alluvium_sql::pg_tables::is_table;
 
