@@ -150,7 +150,7 @@ fn build(options: &EngineOptions) -> Result<SessionState, EngineError> {
     Ok(state)
 }
 
-/// Returns DataFusion's logical rules with this crate's rules inserted.
+/// Returns DataFusion's logical rules with ours inserted.
 fn logical_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     let mut rules = Optimizer::new().rules;
     let index = rules.iter().position(|rule| rule.name() == SingleDistinctToGroupBy::new().name());
@@ -233,8 +233,9 @@ fn config(options: &EngineOptions) -> SessionConfig {
 mod tests {
     use std::time::Duration;
 
-    use super::*;
     use alluvium_sql::limits::clock;
+
+    use super::*;
 
     #[tokio::test]
     async fn optimizing_ends_when_its_time_is_used_up() {

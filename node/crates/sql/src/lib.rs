@@ -9,6 +9,7 @@
 //! - [`error`] has the error of every statement, and translates those of the libraries.
 //! - [`settings`] has the settings of a session.
 //! - [`names`] and [`pg_tables`] have the built-in names, and [`walk`] visits syntax trees.
+//! - [`uuid_mark`] recognizes UUID fields, and [`upstream`] has names that DataFusion defines.
 #![forbid(unsafe_code)]
 
 pub mod copy;
@@ -18,5 +19,6 @@ pub mod names;
 pub mod parser;
 pub mod pg_tables;
 pub mod settings;
+pub mod upstream;
 pub mod uuid_mark;
 pub mod walk;

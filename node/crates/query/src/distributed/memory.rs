@@ -7,6 +7,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use alluvium_sql::upstream;
 use datafusion::common::{Result, resources_err};
 use datafusion::execution::memory_pool::{
     MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation,
@@ -24,13 +25,13 @@ pub(super) fn of_task(statement: Arc<RuntimeEnv>) -> Arc<RuntimeEnv> {
 struct TaskPool(Arc<RuntimeEnv>);
 
 fn is_exchange(consumer: &MemoryConsumer) -> bool {
-    consumer.can_spill() && consumer.name().starts_with("RepartitionExec")
+    consumer.can_spill() && consumer.name().starts_with(upstream::EXCHANGE_CONSUMER)
 }
 
 /// Returns the number of shares that a consumer takes, of which it can fill one. A sort needs the
 /// other for the merge that precedes each spill.
 fn shares(consumer: &MemoryConsumer) -> usize {
-    let is_sort = consumer.name().starts_with("ExternalSorter[");
+    let is_sort = consumer.name().starts_with(upstream::SORT_CONSUMER);
     if is_exchange(consumer) { 0 } else { 1 + usize::from(is_sort) }
 }
 

@@ -3,6 +3,7 @@
 use alluvium_dialect::original::{scalar_subquery, set_operations};
 use alluvium_dialect::relations::only_row;
 use alluvium_sql::error::SqlError;
+use alluvium_sql::upstream;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::error::Result;
 use datafusion::execution::SessionState;
@@ -18,7 +19,7 @@ use crate::views::window_rewrite;
 /// The rules that do not help a dataflow. It has its own state for `DISTINCT` aggregates, and needs
 /// each `LIMIT` next to its `ORDER BY`.
 const SKIPPED_RULES: [&str; 3] =
-    ["grouped_count_distinct", "single_distinct_aggregation_to_group_by", "push_down_limit"];
+    ["grouped_count_distinct", upstream::SINGLE_DISTINCT_RULE, upstream::PUSH_DOWN_LIMIT_RULE];
 
 const PLACE: &str = "_place";
 
