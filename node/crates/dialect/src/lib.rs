@@ -1,7 +1,11 @@
 //! Planning by PostgreSQL's rules, for queries and views alike.
 //!
 //! DataFusion's SQL differs from PostgreSQL's in many results. Each submodule corrects one subject,
-//! or refuses what it cannot correct, at the steps that [`Rules`] lists.
+//! or refuses what it cannot correct, at the steps that `Rules` lists. The functions that the
+//! rewrites put into plans are in [`alluvium_functions`]. `alluvium-query` calls [`original`],
+//! [`bytea`] and [`column_names`] separately.
+//!
+//! `query/tests/postgres/corrections.slt` shows for each module what DataFusion gives without it.
 //!
 //! Invariant: a [`resolve`]d plan means the same in every session. Its casts are explicit and its
 //! time zones are arguments. A view's plan is resolved once, under the view's own settings, and

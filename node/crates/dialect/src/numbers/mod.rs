@@ -3,6 +3,7 @@
 //! Before DataFusion coerces types, this module chooses the common type of numbers that meet
 //! ([`coercion`], [`columns`]) and replaces the operators ([`arithmetic`]). Afterwards it replaces
 //! the casts and functions that DataFusion computes or optimizes wrongly ([`cast`], [`floats`]).
+//! The code that runs for each row is in [`alluvium_functions::numbers`].
 
 mod coercion;
 mod columns;

@@ -1,6 +1,7 @@
-//! Rewrites of syntax trees, expressions and logical plans that correct DataFusion's semantics.
+//! The rewrites of the original dialect, on which the PostgreSQL dialect builds.
 //!
-//! Unlike the rules in `optimizer`, these change results, mostly to match PostgreSQL.
+//! Stored views of the original dialect are planned with these rewrites alone, so their results
+//! must not change. `alluvium-query` applies them; they are not among the crate's `Rules`.
 
 pub mod conditional_arguments;
 pub mod duplicate_aggregates;

@@ -7,9 +7,11 @@
 //! | step | modules |
 //! |---|---|
 //! | syntax tree | [`syntax`] |
-//! | planning | [`operators`], [`series`], [`functions`], [`clock`] |
+//! | planning | [`operators`], [`series`], [`coalesce`] |
 //! | before coercion | [`common_type`] |
 //! | after coercion | [`casts`], [`session_zone`], [`by_length`] |
+//!
+//! The functions that these steps put into plans are in [`alluvium_functions::time`].
 
 mod by_length;
 mod casts;

@@ -2,7 +2,7 @@
 //!
 //! A UUID is canonical text whose field carries a mark, so DataFusion compares, sorts, groups and
 //! prunes it as text. These rules keep one invariant: a marked value is canonical. [`casts`] become
-//! calls of [`functions`], and [`coercion`] converts whatever meets a UUID.
+//! calls of [`alluvium_functions::uuid`], and [`coercion`] converts whatever meets a UUID.
 
 mod casts;
 mod coercion;

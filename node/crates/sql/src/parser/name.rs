@@ -1,7 +1,6 @@
 //! The names of streams, views and schemas, as statements write them.
 //!
-//! A *written name* is `name` or `schema.name`. The engine turns it into a catalog name
-//! (in `alluvium-query`).
+//! A *written name* is `name` or `schema.name`. `alluvium-query` turns it into a catalog name.
 
 use alluvium_core::meta::{PUBLIC, check_name, check_table_name};
 use datafusion::sql::sqlparser::parser::Parser;
