@@ -54,13 +54,10 @@ async fn refused(words: &[&str]) -> String {
 fn frontier(backup: &Value) -> v1::Frontier {
     let streams = backup["streams"].as_array().unwrap();
     let stream = streams.iter().find(|stream| stream["name"] == STREAM).unwrap();
-    let (name, offsets) = stream["frontier"].as_str().unwrap().split_once('=').unwrap();
-    let offset = |pair: &str| {
-        let (partition, offset) = pair.split_once(':').unwrap();
-        (partition.parse().unwrap(), offset.parse().unwrap())
-    };
-    let offsets = offsets.split(',').map(offset).collect();
-    v1::Frontier { stream: name.into(), offsets, view: None }
+    let text = stream["frontier"].as_str().unwrap();
+    let parsed: alluvium_client::Frontier = text.parse().unwrap();
+    let offsets = parsed.offsets.into_iter().collect();
+    v1::Frontier { stream: parsed.stream, offsets, view: None }
 }
 
 fn view() -> ViewCase {

@@ -1,10 +1,11 @@
 //! Stream definitions and frontiers.
 
 use std::collections::BTreeMap;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::ids::{GroupId, Offset, PartitionNumber, StreamId};
+use crate::ids::{GroupId, Offset, PartitionNumber, StreamId, ViewId};
 use crate::schema::StreamSchema;
 use crate::time::Time;
 
@@ -128,5 +129,59 @@ impl Frontier {
     }
 }
 
+/// A frontier as clients write it, with the name of its stream: `rides=0:41230,1:7@17`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedFrontier {
+    /// The stream's name.
+    pub stream: String,
+    /// The offsets.
+    pub frontier: Frontier,
+    /// The view generation that reported the frontier, if one follows the offsets.
+    pub view: Option<ViewId>,
+}
+
+/// A text is not a [`NamedFrontier`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a frontier is STREAM=PARTITION:OFFSET,…, such as flights=0:41230,1:41199")]
+pub struct BadFrontier;
+
+impl FromStr for NamedFrontier {
+    type Err = BadFrontier;
+
+    fn from_str(text: &str) -> Result<NamedFrontier, BadFrontier> {
+        let (stream, rest) = text.split_once('=').ok_or(BadFrontier)?;
+        let (pairs, view) = match rest.split_once('@') {
+            None => (rest, None),
+            Some((pairs, view)) => (pairs, Some(ViewId(view.parse().map_err(|_| BadFrontier)?))),
+        };
+        let mut frontier = Frontier::default();
+        for pair in pairs.split(',') {
+            let (partition, offset) = pair.split_once(':').ok_or(BadFrontier)?;
+            let partition = PartitionNumber(partition.parse().map_err(|_| BadFrontier)?);
+            let offset = Offset(offset.parse().map_err(|_| BadFrontier)?);
+            frontier.0.insert(partition, offset);
+        }
+        Ok(NamedFrontier { stream: stream.into(), frontier, view })
+    }
+}
+
 /// A snapshot of the streams in the catalog, by name.
 pub type StreamCatalog = Arc<BTreeMap<String, Arc<Stream>>>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frontier_is_parsed_with_or_without_a_generation() {
+        let offsets = [(PartitionNumber(0), Offset(41)), (PartitionNumber(1), Offset(7))];
+        for (text, view) in [("rides=0:41,1:7", None), ("rides=0:41,1:7@17", Some(ViewId(17)))] {
+            let frontier = Frontier(offsets.into());
+            let expected = NamedFrontier { stream: "rides".into(), frontier, view };
+            assert_eq!(text.parse::<NamedFrontier>(), Ok(expected));
+        }
+        for text in ["0:1", "rides=", "rides=0", "rides=0:-1", "rides=0:1,", "rides=0:1@"] {
+            assert_eq!(text.parse::<NamedFrontier>(), Err(BadFrontier), "{text}");
+        }
+    }
+}

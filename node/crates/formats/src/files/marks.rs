@@ -5,7 +5,9 @@
 //!
 //! If only a sample of the files was searched, the readers check its result against each other.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::rows::DecimalMark;
 
@@ -99,7 +101,7 @@ impl SampleCheck {
         mark: DecimalMark,
         basis: MarkBasis,
     ) -> Result<(), &'static str> {
-        let mut marks = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut marks = self.marks.lock();
         let evidence = MarkEvidence::Proven { delimiter, mark };
         match basis {
             MarkBasis::Guess if !self.has_announced_guess => {

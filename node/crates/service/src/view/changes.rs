@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
-use alluvium_core::stream::Frontier;
+use alluvium_core::ids::ViewId;
+use alluvium_core::stream::{Frontier, NamedFrontier};
 use alluvium_formats::wire;
 use alluvium_views::fold::EvaluateError;
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, StringArray};
@@ -85,18 +85,8 @@ impl Begin {
     /// Parses a frontier with or without the generation that reported it: `rides=0:41230,1:7@17`.
     #[must_use]
     pub fn after(text: &str) -> Option<Begin> {
-        let (stream, places) = text.split_once('=')?;
-        let (places, view) = match places.split_once('@') {
-            None => (places, None),
-            Some((places, view)) => (places, Some(ViewId(view.parse().ok()?))),
-        };
-        let mut frontier = Frontier::default();
-        for place in places.split(',') {
-            let (partition, offset) = place.split_once(':')?;
-            let partition = PartitionNumber(partition.parse().ok()?);
-            frontier.0.insert(partition, Offset(offset.parse().ok()?));
-        }
-        Some(Begin::Frontier { stream: stream.into(), frontier, view })
+        let NamedFrontier { stream, frontier, view } = text.parse().ok()?;
+        Some(Begin::Frontier { stream, frontier, view })
     }
 }
 

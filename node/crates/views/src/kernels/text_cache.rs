@@ -8,12 +8,12 @@
 //! Invariant: the result for a row is the predicate's result for its string.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use arrow::array::{Array, ArrayRef, BooleanArray, ByteView, StringViewArray, UInt32Array};
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer};
 use arrow::compute::take;
 use arrow::error::ArrowError;
+use parking_lot::Mutex;
 
 /// Strings up to this length are stored inline in their views.
 const INLINE_BYTES_MAX: usize = 12;
@@ -121,7 +121,7 @@ impl PredicateCache {
     }
 
     fn take(&self, buffers: &[Buffer]) -> BufferCache {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         match idle.iter().rposition(|cache| are_same(&cache.buffers, buffers)) {
             Some(place) => idle.remove(place),
             None => BufferCache::new(buffers),
@@ -129,7 +129,7 @@ impl PredicateCache {
     }
 
     fn give_back(&self, cache: BufferCache) {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         if idle.len() == IDLE_MAX {
             idle.remove(0);
         }
