@@ -1,11 +1,11 @@
 //! Reads and caches the footers of Parquet files.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use alluvium_formats::files::Source;
 use bytes::Bytes;
-use parking_lot::Mutex;
+use moka::policy::EvictionPolicy;
+use moka::sync::Cache;
 use parquet::file::metadata::{
     FileMetaData, ParquetMetaData, ParquetMetaDataReader, RowGroupMetaData,
 };
@@ -31,11 +31,24 @@ pub struct Footer {
     pub metadata: Arc<ParquetMetaData>,
     /// A file of nothing but the footer, from which the readers of ingest can tell the columns.
     pub(super) alone: Source,
+    /// The memory that both forms take.
+    memory_bytes: u32,
 }
 
-/// Footers by URL and version, with their total size. A full cache is cleared.
-#[derive(Debug, Default)]
-pub(crate) struct Footers(Mutex<(HashMap<String, Footer>, usize)>);
+/// An LRU cache of footers, by URL and version.
+#[derive(Debug)]
+pub(crate) struct Footers(Cache<String, Footer>);
+
+impl Default for Footers {
+    fn default() -> Footers {
+        let cache = Cache::builder()
+            .eviction_policy(EvictionPolicy::lru())
+            .max_capacity(CACHE_BYTES_MAX as u64)
+            .weigher(|_: &String, footer: &Footer| footer.memory_bytes)
+            .build();
+        Footers(cache)
+    }
+}
 
 impl Footer {
     /// Returns a value of the file's metadata.
@@ -53,10 +66,11 @@ impl Store {
         if entry.size < TRAILER_BYTES as u64 {
             return Ok(None);
         }
-        let (url, cache) = (self.url(&entry.path), &self.connectors.footers.0);
+        let url = self.url(&entry.path);
+        let cache = &self.connectors.footers.0;
         let key = format!("{url} {} {}", entry.size, entry.version);
-        if let Some(footer) = cache.lock().0.get(&key) {
-            return Ok(Some(footer.clone()));
+        if let Some(footer) = cache.get(&key) {
+            return Ok(Some(footer));
         }
         let mut tail = match self.tail(entry, GUESSED_BYTES).await {
             // The server does not serve ranges.
@@ -77,15 +91,13 @@ impl Store {
         let metadata = ParquetMetaDataReader::new().parse_and_finish(&bytes);
         let metadata =
             metadata.map_err(|error| ConnectorError::Invalid(format!("{url}: {error}")))?;
-        let size = metadata.memory_size() + length;
+        let memory_bytes = u32::try_from(metadata.memory_size() + length).unwrap_or(u32::MAX);
         let alone = Source::Bytes { name: url, bytes, unpacked_bytes_max: u64::MAX };
-        let footer = Footer { metadata: Arc::new(with_counted_rows(metadata)), alone };
-        let mut cache = cache.lock();
-        if CACHE_BYTES_MAX < cache.1 + size {
-            *cache = Default::default();
-        }
-        cache.0.insert(key, footer.clone());
-        cache.1 += size;
+        let footer =
+            Footer { metadata: Arc::new(with_counted_rows(metadata)), alone, memory_bytes };
+        cache.insert(key, footer.clone());
+        // The cache would otherwise exceed its capacity until a later access.
+        cache.run_pending_tasks();
         Ok(Some(footer))
     }
 

@@ -7,10 +7,9 @@
 //! Footers, including the page index, are parsed once and cached. This is safe because a segment is
 //! immutable and its path is never reused.
 
-use std::collections::HashMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use alluvium_sql::error::SqlError;
 use bytes::Bytes;
@@ -21,6 +20,8 @@ use datafusion::execution::object_store::ObjectStoreUrl;
 use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use moka::policy::EvictionPolicy;
+use moka::sync::Cache;
 use object_store::coalesce_ranges;
 use parquet::arrow::arrow_reader::ArrowReaderOptions;
 use parquet::arrow::async_reader::AsyncFileReader;
@@ -49,80 +50,41 @@ pub(crate) struct PinnedSegment(pub(crate) SegmentPin);
 /// An LRU cache of parsed footers, by path.
 #[derive(Debug)]
 pub(crate) struct Footers {
-    bytes_max: usize,
-    cache: Mutex<FooterCache>,
-}
-
-#[derive(Debug, Default)]
-struct FooterCache {
-    by_path: HashMap<PathBuf, Footer>,
-    bytes: usize,
-    clock: u64,
-}
-
-#[derive(Debug)]
-struct Footer {
-    metadata: Arc<ParquetMetaData>,
-    bytes: usize,
-    used: u64,
+    cache: Cache<PathBuf, Arc<ParquetMetaData>>,
 }
 
 impl Footers {
     pub(crate) fn new(bytes_max: usize) -> Footers {
-        Footers { bytes_max, cache: Mutex::default() }
+        let cache = Cache::builder()
+            .eviction_policy(EvictionPolicy::lru())
+            .max_capacity(bytes_max as u64)
+            .weigher(|_: &PathBuf, footer: &Arc<ParquetMetaData>| {
+                u32::try_from(footer.memory_size()).unwrap_or(u32::MAX)
+            })
+            .build();
+        Footers { cache }
     }
 
     /// Returns the footer of a segment, parsing it on a cache miss.
     async fn get(&self, reader: &mut SegmentReader) -> ParquetResult<Arc<ParquetMetaData>> {
         let segment = reader.segment.clone();
-        let (path, file_bytes) = (&segment.path, segment.file_bytes);
-        if let Some(metadata) = self.lookup(path) {
+        let path: &Path = &segment.path;
+        if let Some(metadata) = self.cache.get(path) {
             return Ok(metadata);
         }
-        // Parse outside the lock. Two readers may parse the same footer, but neither blocks the
-        // other.
+        // Two readers may parse the same footer, but neither blocks the other.
         let metadata = ParquetMetaDataReader::new()
             .with_page_index_policy(PageIndexPolicy::Optional)
-            .load_and_finish(reader, file_bytes)
+            .load_and_finish(reader, segment.file_bytes)
             .await?;
         // The segment's own statistics have no bounds for a column that holds NaN.
         let has_bounds =
             |name: &str| segment.columns.iter().any(|it| it.name == name && it.max.is_some());
         let metadata = Arc::new(without_bounds(metadata, has_bounds)?);
-        self.keep(path, &metadata);
+        self.cache.insert(path.to_path_buf(), Arc::clone(&metadata));
+        // The cache would otherwise exceed its capacity until a later access.
+        self.cache.run_pending_tasks();
         Ok(metadata)
-    }
-
-    fn lookup(&self, path: &Path) -> Option<Arc<ParquetMetaData>> {
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        cache.clock += 1;
-        let now = cache.clock;
-        let footer = cache.by_path.get_mut(path)?;
-        footer.used = now;
-        Some(Arc::clone(&footer.metadata))
-    }
-
-    fn keep(&self, path: &Path, metadata: &Arc<ParquetMetaData>) {
-        let bytes = metadata.memory_size();
-        if self.bytes_max < bytes {
-            return;
-        }
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        cache.clock += 1;
-        let footer = Footer { metadata: Arc::clone(metadata), bytes, used: cache.clock };
-        if let Some(former) = cache.by_path.insert(path.to_path_buf(), footer) {
-            cache.bytes -= former.bytes;
-        }
-        cache.bytes += bytes;
-        while self.bytes_max < cache.bytes {
-            let oldest = cache.by_path.iter().min_by_key(|(_, footer)| footer.used);
-            let Some(path) = oldest.map(|(path, _)| path.clone()) else {
-                break;
-            };
-            if let Some(dropped) = cache.by_path.remove(&path) {
-                cache.bytes -= dropped.bytes;
-            }
-        }
     }
 }
 

@@ -5,11 +5,13 @@
 //! Reading the events goes through the node's [`Tier`], and checks every block against the stub.
 //! A file that is missing or fails that check is recorded as lost, whichever reader finds it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use moka::policy::EvictionPolicy;
+use moka::sync::Cache;
 use parking_lot::Mutex;
 
 use super::Checksums;
@@ -32,7 +34,8 @@ pub trait TierReader: std::fmt::Debug + Send + Sync {
 #[derive(Debug)]
 pub struct Tier {
     reader: Arc<dyn TierReader>,
-    cache: Mutex<Cache>,
+    /// The most recently used blocks, by upload and number.
+    cache: Cache<(u64, usize), Bytes>,
     /// The files that this process has found missing or damaged, by upload.
     losses: Mutex<BTreeMap<u64, Loss>>,
 }
@@ -42,15 +45,6 @@ struct Loss {
     reason: String,
     /// A block that cannot be read.
     block: usize,
-}
-
-/// Blocks by upload and number. When `recent` is full it replaces `older`, so a block stays only if
-/// it is used again.
-#[derive(Debug, Default)]
-struct Cache {
-    recent: HashMap<(u64, usize), Bytes>,
-    older: HashMap<(u64, usize), Bytes>,
-    recent_max: usize,
 }
 
 /// The file in tiered storage that has the events of a segment.
@@ -70,8 +64,11 @@ pub struct RemoteFile {
 impl Tier {
     /// Creates the tier with a cache of at most `cache_bytes`.
     pub fn new(reader: Arc<dyn TierReader>, cache_bytes: usize) -> Tier {
-        let cache = Cache { recent_max: cache_bytes / BLOCK_BYTES / 2, ..Cache::default() };
-        Tier { reader, cache: Mutex::new(cache), losses: Mutex::default() }
+        let cache = Cache::builder()
+            .eviction_policy(EvictionPolicy::lru())
+            .max_capacity((cache_bytes / BLOCK_BYTES) as u64)
+            .build();
+        Tier { reader, cache, losses: Mutex::default() }
     }
 
     /// Returns what is wrong with the file of an upload, if it is known to be lost.
@@ -95,22 +92,6 @@ impl Tier {
     }
 }
 
-impl Cache {
-    fn get(&mut self, key: (u64, usize)) -> Option<Bytes> {
-        self.recent
-            .get(&key)
-            .cloned()
-            .or_else(|| self.older.remove(&key).inspect(|block| self.insert(key, block.clone())))
-    }
-
-    fn insert(&mut self, key: (u64, usize), block: Bytes) {
-        if self.recent_max <= self.recent.len() {
-            self.older = std::mem::take(&mut self.recent);
-        }
-        self.recent.insert(key, block);
-    }
-}
-
 impl RemoteFile {
     /// Returns consecutive verified blocks. Whatever is missing among them takes one request, which
     /// also fetches up to `ahead` further ones for the cache.
@@ -121,25 +102,24 @@ impl RemoteFile {
         checksums: &BlockChecksums,
     ) -> Result<Vec<u8>, StoreError> {
         let tier = self.joined()?;
-        let mut blocks: Vec<Option<Bytes>> = {
-            let mut cache = tier.cache.lock();
-            wanted.clone().map(|number| cache.get((self.upload, number))).collect()
-        };
+        let mut blocks: Vec<Option<Bytes>> =
+            wanted.clone().map(|number| tier.cache.get(&(self.upload, number))).collect();
         if let (Some(first), Some(last)) =
             (blocks.iter().position(Option::is_none), blocks.iter().rposition(Option::is_none))
         {
             let numbers =
                 wanted.start + first..checksums.len().min(wanted.start + last + 1 + ahead);
             let bytes = self.fetch(numbers.clone(), checksums)?;
-            let mut cache = tier.cache.lock();
             for (number, block) in
                 numbers.zip(bytes.chunks(BLOCK_BYTES).map(Bytes::copy_from_slice))
             {
                 if let Some(place) = blocks.get_mut(number - wanted.start) {
                     *place = Some(block.clone());
                 }
-                cache.insert((self.upload, number), block);
+                tier.cache.insert((self.upload, number), block);
             }
+            // The cache would otherwise exceed its capacity until a later access.
+            tier.cache.run_pending_tasks();
         }
         Ok(Vec::from_iter(blocks.into_iter().flatten()).concat())
     }
