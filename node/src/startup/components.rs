@@ -1,7 +1,6 @@
 //! Starts the components of a node and waits until its catalog has caught up.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use actix::{Actor, Addr, Arbiter};
@@ -388,7 +387,7 @@ impl Starting<'_> {
             remote_ends: Default::default(),
             tls: self.state.tls().clone(),
             insecure: config.insecure.clone(),
-            stopping: AtomicBool::new(false),
+            stopping: Default::default(),
         });
         self.state.open(node.clone());
         Ok(Started { node, supervisor, syncs })

@@ -15,7 +15,6 @@ mod storage;
 mod systemd;
 
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::System;
@@ -246,7 +245,7 @@ async fn shut_down(
         systemd::stopping();
     }
     if let Some(started) = &node {
-        started.node.stopping.store(true, Ordering::Relaxed);
+        started.node.stopping.cancel();
         // An expelled node has no leadership that another node would accept from it.
         if ended.is_ok() {
             started.step_down().await;

@@ -93,7 +93,12 @@ pub async fn run(node: Arc<Node>) {
             running.insert(object.id, current);
         }
         drop(before);
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        // Only running tasks need the timer, which reports their status.
+        if running.is_empty() {
+            node.wait_for_cluster(|| is_leader(&node) && !node.cluster.known().foreign.is_empty())
+                .await;
+        }
+        node.pause(CHECK_INTERVAL).await;
     }
 }
 

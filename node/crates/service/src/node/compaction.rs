@@ -96,7 +96,7 @@ pub async fn run(node: Arc<Node>, dataflows: Arc<Dataflows>) {
                 (rounds.last, rounds.has_succeeded) = (Stopwatch::start(), outcome.is_ok());
             }
         }
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        node.pause(CHECK_INTERVAL).await;
     }
 }
 

@@ -46,15 +46,14 @@ struct Erased {
 /// Runs until the node stops.
 pub async fn run(node: Arc<Node>) {
     let mut erasure = Erasure::default();
-    while !node.is_stopping() {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        let node = Arc::clone(&node);
-        let work = tokio::task::spawn_blocking(move || (erasure.round(&node), erasure));
+    while node.pause(CHECK_INTERVAL).await {
+        let shared = Arc::clone(&node);
+        let work = tokio::task::spawn_blocking(move || (erasure.round(&shared), erasure));
         let Ok((outcome, kept)) = work.await else { return };
         erasure = kept;
         if let Err(error) = outcome {
             tracing::warn!(%error, "cannot erase deleted events; will retry");
-            tokio::time::sleep(RETRY_DELAY).await;
+            node.pause(RETRY_DELAY).await;
         }
     }
 }

@@ -21,8 +21,7 @@ pub async fn run(node: Arc<Node>) {
     let metrics = node.store.metrics();
     // The size that the last rewrite left, which includes the entries kept for lagging replicas.
     let (mut written, mut kept) = (0, 0);
-    while !node.is_stopping() {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+    while node.pause(CHECK_INTERVAL).await {
         let before = std::mem::replace(&mut written, metrics.written_bytes.get());
         let size = node.store.log_bytes();
         kept = size.min(kept);

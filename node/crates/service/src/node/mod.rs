@@ -14,7 +14,6 @@ pub mod view_upgrade;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
@@ -38,6 +37,7 @@ use alluvium_runtime::peer::Peers;
 use alluvium_runtime::view::Views;
 use alluvium_store::Store;
 use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
 
 use crate::append::AppendService;
 use crate::auth::Authenticator;
@@ -49,9 +49,6 @@ use crate::view::node_reader::NodeViewReader;
 
 /// The interval at which a subscriber's privileges are rechecked.
 const REVOKED_POLL: Duration = Duration::from_secs(1);
-
-/// The interval at which a subscription checks for shutdown.
-const STOPPING_POLL: Duration = Duration::from_millis(250);
 
 /// The addresses on which a node listens.
 #[derive(Clone, Copy, Debug)]
@@ -130,8 +127,8 @@ pub struct Node {
     pub tls: Arc<Tls>,
     /// The configuration keys of unencrypted listeners that other machines can reach.
     pub insecure: Vec<&'static str>,
-    /// True once shutdown has begun.
-    pub stopping: AtomicBool,
+    /// Cancelled when shutdown begins.
+    pub stopping: CancellationToken,
 }
 
 impl Node {
@@ -220,13 +217,8 @@ impl Node {
 
     /// Completes when the node shuts down, which waits for that, or [`Node::revoked`] completes.
     pub async fn ends_subscription(&self, by: &ClientContext, view: &str, allowed: &RowsVisible) {
-        let stopping = async {
-            while !self.is_stopping() {
-                tokio::time::sleep(STOPPING_POLL).await;
-            }
-        };
         tokio::select! {
-            () = stopping => {}
+            () = self.stopping.cancelled() => {}
             () = self.revoked(by, view, allowed) => {}
         }
     }
@@ -270,7 +262,25 @@ impl Node {
 
     /// True once shutdown has begun. Unbounded requests such as subscriptions must then end.
     pub fn is_stopping(&self) -> bool {
-        self.stopping.load(Ordering::Relaxed)
+        self.stopping.is_cancelled()
+    }
+
+    /// Waits for `duration`, or until shutdown begins. Returns true if the node is still running.
+    pub(crate) async fn pause(&self, duration: Duration) -> bool {
+        tokio::time::timeout(duration, self.stopping.cancelled()).await.is_err()
+    }
+
+    /// Waits until `condition` holds, or shutdown begins. The condition may depend only on
+    /// [`Cluster::known`] and on the owners of groups, because only their changes wake it.
+    pub(crate) async fn wait_for_cluster(&self, condition: impl Fn() -> bool) {
+        // Subscribe before the first check, so that no change falls between the two.
+        let mut changes = self.cluster.changes();
+        while !condition() {
+            tokio::select! {
+                () = self.stopping.cancelled() => return,
+                Ok(()) = changes.changed() => {}
+            }
+        }
     }
 
     /// Returns one line for each condition that needs an operator's attention.

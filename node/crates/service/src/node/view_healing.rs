@@ -27,13 +27,9 @@ pub async fn run(node: Arc<Node>) {
         return;
     }
     let mut delay = CHECK_INTERVAL;
-    let mut is_checked = false;
-    while !node.is_stopping() {
-        tokio::time::sleep(delay).await;
-        let is_final = VIEW_BINDINGS <= node.cluster.known().version;
-        if is_checked && !is_final {
-            continue;
-        }
+    let has_version = || VIEW_BINDINGS <= node.cluster.known().version;
+    while node.pause(delay).await {
+        let is_final = has_version();
         if let Err(error) = check(&node).await {
             tracing::debug!(%error, "the views cannot be checked yet");
             delay = (2 * delay).min(RETRY_DELAY_MAX);
@@ -47,7 +43,7 @@ pub async fn run(node: Arc<Node>) {
             }
             return;
         }
-        is_checked = true;
+        node.wait_for_cluster(has_version).await;
         delay = CHECK_INTERVAL;
     }
 }

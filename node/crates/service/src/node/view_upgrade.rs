@@ -25,8 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Starts the rebuilds, one each second, until the node stops.
 pub async fn run(node: Arc<Node>) {
     let mut tried = BTreeSet::new();
-    while !node.is_stopping() {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+    while node.pause(CHECK_INTERVAL).await {
         cancel_parked(&node).await;
         let Some(view) = outdated(&node).into_iter().find(|view| !tried.contains(&view.id)) else {
             continue;

@@ -138,8 +138,7 @@ pub(super) async fn read_stub(
 pub(super) async fn watch(tiering: Tiering<'_>) {
     let mut last = Stopwatch::start();
     let mut interval = Duration::ZERO;
-    while !tiering.node.is_stopping() {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+    while tiering.node.pause(CHECK_INTERVAL).await {
         if last.elapsed() < interval || !tiering.node.cluster.known().tier.has_files() {
             continue;
         }

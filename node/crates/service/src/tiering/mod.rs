@@ -134,7 +134,7 @@ async fn move_segments(tiering: Tiering<'_>) {
         }
         last_failure = kind;
         if !has_moved {
-            tokio::time::sleep(if failure.is_some() { RETRY_DELAY } else { ROUND_INTERVAL }).await;
+            node.pause(if failure.is_some() { RETRY_DELAY } else { ROUND_INTERVAL }).await;
         }
     }
 }

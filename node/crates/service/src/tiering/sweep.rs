@@ -40,14 +40,17 @@ struct Sweep {
 pub(super) async fn run(tiering: Tiering<'_>) {
     let node = tiering.node;
     let mut sweep = Sweep::default();
-    while !node.is_stopping() {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        let is_leader = node.cluster.owner(GroupId::META) == Some(node.cluster.me());
-        if !is_leader || node.cluster.known().tier.token == 0 {
+    let is_in_charge = || {
+        node.cluster.owner(GroupId::META) == Some(node.cluster.me())
+            && node.cluster.known().tier.token != 0
+    };
+    while node.pause(CHECK_INTERVAL).await {
+        if !is_in_charge() {
             sweep = Sweep::default();
+            node.wait_for_cluster(is_in_charge).await;
         } else if let Err(error) = sweep.step(tiering).await {
             tracing::debug!(%error, "cannot sweep tiered storage; will retry");
-            tokio::time::sleep(RETRY_DELAY).await;
+            node.pause(RETRY_DELAY).await;
         }
     }
 }
