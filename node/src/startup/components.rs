@@ -40,17 +40,16 @@ use alluvium_service::append::AppendService;
 use alluvium_service::auth::Authenticator;
 use alluvium_service::auth::audit::Audit;
 use alluvium_service::auth::jwt::Jwt;
-use alluvium_service::node::compaction;
+use alluvium_service::maintenance::{compaction, erasure, log_reclaim, view_healing, view_upgrade};
 use alluvium_service::node::dataflows;
-use alluvium_service::node::{Addresses, Node, NodeIdentity, view_healing, view_upgrade};
-use alluvium_service::node::{erasure, log_reclaim};
+use alluvium_service::node::{Addresses, Node, NodeIdentity};
 use alluvium_service::query_host::NodeHost;
 use alluvium_service::statement::StatementService;
 use alluvium_service::statement::registry::StatementRegistry;
 use alluvium_service::statement::throttle::Throttle;
 use alluvium_service::view::dataflow_store::DataflowStores;
 use alluvium_service::view::node_reader::NodeViewReader;
-use alluvium_service::{foreign, tiering};
+use alluvium_service::{connector, tiering};
 use alluvium_store::{Store, nice};
 use anyhow::Context;
 use tokio::runtime::Runtime;
@@ -504,7 +503,7 @@ fn spawn_upkeep(node: &Arc<Node>, dataflows: Arc<Dataflows>, io: &tokio::runtime
     node.query_runtime.spawn(dataflows::run(node.clone(), dataflows));
     node.query_runtime.spawn(view_healing::run(node.clone()));
     node.query_runtime.spawn(view_upgrade::run(node.clone()));
-    node.query_runtime.spawn(foreign::run(node.clone()));
+    node.query_runtime.spawn(connector::run(node.clone()));
     if let Some(tier) = &node.tier {
         io.spawn(tiering::run(node.clone(), tier.clone()));
     }

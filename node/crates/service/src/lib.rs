@@ -23,7 +23,8 @@
 pub mod append;
 pub mod auth;
 pub mod client;
-pub mod foreign;
+pub mod connector;
+pub mod maintenance;
 pub mod node;
 pub mod query_host;
 pub mod read;

@@ -3,14 +3,9 @@
 //! [`Node`] holds the services. It also checks privileges for requests that bypass SQL, and reports
 //! the node's readiness and health.
 
-pub mod compaction;
 mod dataflow_health;
 pub mod dataflows;
-pub mod erasure;
 pub mod gauges;
-pub mod log_reclaim;
-pub mod view_healing;
-pub mod view_upgrade;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

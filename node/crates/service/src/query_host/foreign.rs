@@ -11,7 +11,7 @@ use alluvium_query::host::{CatalogHost, ForeignHost, HostError};
 use async_trait::async_trait;
 
 use super::{NodeHost, owned};
-use crate::foreign::{is_producer_of, remove_slots};
+use crate::connector::{is_producer_of, remove_slots};
 
 #[async_trait]
 impl ForeignHost for NodeHost {

@@ -5,25 +5,17 @@
 //!
 //! | module | copies | resumes from | excludes its former self by |
 //! |---|---|---|---|
-//! | `replicate` | PostgreSQL into a table | the position in its producer's batches | the producer's epoch, and a lock |
-//! | `reconcile` | the same, by comparing | nothing | the producer's epoch |
-//! | `load` | files into a stream | its table of files | the producer's epoch |
-//! | `mirror` | a view into PostgreSQL | a comparison | an advisory lock |
-//! | `export` | a stream into Parquet | the appends that its files list | files that are never replaced |
-//! | `consume` | Kafka into a stream | the positions of its producers | their epochs |
-//! | `publish` | a view into Kafka | a comparison | nothing: it stops when its node does not lead |
+//! | `source::postgres` | PostgreSQL into a table | the position in its producer's batches | the producer's epoch, and a lock |
+//! | `source::postgres_comparison` | the same, by comparing | nothing | the producer's epoch |
+//! | `source::files` | files into a stream | its table of files | the producer's epoch |
+//! | `sink::postgres` | a view into PostgreSQL | a comparison | an advisory lock |
+//! | `sink::files` | a stream into Parquet | the appends that its files list | files that are never replaced |
+//! | `source::kafka` | Kafka into a stream | the positions of its producers | their epochs |
+//! | `sink::kafka` | a view into Kafka | a comparison | nothing: it stops when its node does not lead |
 
-mod consume;
-mod coverage;
-mod export;
-mod load;
-mod mirror;
-mod publish;
-mod reconcile;
-mod replicate;
-mod target_watch;
+mod sink;
+mod source;
 mod task;
-mod writer;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,8 +31,8 @@ use tokio::task::JoinHandle;
 use self::task::Task;
 use crate::node::Node;
 
-pub(crate) use self::replicate::remove_slots;
-pub(crate) use self::writer::is_producer_of;
+pub(crate) use self::source::postgres::remove_slots;
+pub(crate) use self::source::writer::is_producer_of;
 
 /// The interval at which the running tasks are compared with the catalog.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -15,9 +15,9 @@ use alluvium_core::foreign::{ForeignCatalog, ForeignKind, ForeignObject};
 use alluvium_core::schema::Column;
 use alluvium_core::time::Time;
 
-use super::reconcile::reconcile;
-use super::task::{Result, Task, remote_name};
+use super::postgres_comparison::reconcile;
 use super::writer::{Writer, with_deletions};
+use crate::connector::task::{Result, Task, remote_name};
 
 /// The wait for more changes before a batch is sent, and the longest time that one stays open.
 const LINGER: Duration = Duration::from_millis(2);
@@ -45,7 +45,7 @@ struct Pending {
     is_inside_transaction: bool,
 }
 
-pub(super) async fn run(task: &Task, publication: Option<&str>) -> Result<()> {
+pub(in crate::connector) async fn run(task: &Task, publication: Option<&str>) -> Result<()> {
     let connection = &task.connect().await?;
     connection.take_over(&task.remote_name()).await?;
     // `DROP SOURCE` may just have removed the slot under this lock.

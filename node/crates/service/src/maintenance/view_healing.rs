@@ -14,7 +14,7 @@ use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::version::VIEW_BINDINGS;
 use alluvium_views::fold::CorruptState;
 
-use super::Node;
+use crate::node::Node;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -20,14 +20,14 @@ use alluvium_query::QueryResult;
 use futures::TryStreamExt;
 
 use super::coverage;
-use super::task::{Result, Task};
+use crate::connector::task::{Result, Task};
 use crate::view::Begin;
 
 /// The most events and bytes in the file of a stream, which is uploaded from memory.
 const FILE_EVENTS_MAX: u64 = 1 << 20;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
-pub(super) async fn run(task: &Task, interval: Duration) -> Result<()> {
+pub(in crate::connector) async fn run(task: &Task, interval: Duration) -> Result<()> {
     let store = task.store()?;
     if task.stream().is_ok_and(|stream| !stream.definition.schema.is_table()) {
         export_events(task, &store, interval).await

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Node;
+use crate::node::Node;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 

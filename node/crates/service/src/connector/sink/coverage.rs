@@ -19,7 +19,7 @@ use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::datatypes::{Int64Type, TimestampMicrosecondType};
 use futures::TryStreamExt;
 
-use super::task::{Result, Task, TaskError};
+use crate::connector::task::{Result, Task, TaskError};
 
 /// The key in a file's metadata for the offset after its last event.
 const END: &str = "alluvium.end";

@@ -9,10 +9,10 @@ use alluvium_formats::columns::log_schema;
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema};
 
-use super::task::{Result, Task};
 use crate::append::Input;
 use crate::append::producers::ProducerEpoch;
 use crate::client::ClientContext;
+use crate::connector::task::{Result, Task};
 
 pub(super) struct Writer<'a> {
     task: &'a Task,

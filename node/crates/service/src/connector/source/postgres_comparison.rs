@@ -15,11 +15,11 @@ use arrow::row::{RowConverter, SortField};
 use futures::TryStreamExt;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::task::{Result, Task};
 use super::writer::{Writer, with_deletions};
+use crate::connector::task::{Result, Task};
 
 /// Runs a source in the mode `poll`.
-pub(super) async fn poll(task: &Task, interval: Duration) -> Result<()> {
+pub(in crate::connector) async fn poll(task: &Task, interval: Duration) -> Result<()> {
     let mut writer = Writer::open_settled(task, &task.link.local).await?;
     loop {
         let row_count = reconcile(task, &task.connect().await?, &mut writer).await?;

@@ -19,7 +19,7 @@ use alluvium_runtime::error::{AppendError, ChangeError};
 use arrow::error::ArrowError;
 use parking_lot::Mutex;
 
-use super::{consume, export, is_leader, load, mirror, publish, reconcile, replicate};
+use super::{is_leader, sink, source};
 use crate::append::producers::ProducerError;
 use crate::node::Node;
 use crate::view::ViewAccessError;
@@ -117,13 +117,15 @@ impl Task {
         self.check_in_charge().await?;
         self.check_privileges()?;
         match Method::parse(self.object.definition.kind(), &self.link.remote, &self.link.options)? {
-            Method::Replicate(publication) => replicate::run(self, publication.as_deref()).await,
-            Method::Poll(interval) => reconcile::poll(self, interval).await,
-            Method::Load(interval, options) => load::run(self, interval, &options).await,
-            Method::Mirror => mirror::run(self).await,
-            Method::Consume(options) => consume::run(self, &options).await,
-            Method::Publish(key) => publish::run(self, key.as_deref()).await,
-            Method::Export(interval) => export::run(self, interval).await,
+            Method::Replicate(publication) => {
+                source::postgres::run(self, publication.as_deref()).await
+            }
+            Method::Poll(interval) => source::postgres_comparison::poll(self, interval).await,
+            Method::Load(interval, options) => source::files::run(self, interval, &options).await,
+            Method::Mirror => sink::postgres::run(self).await,
+            Method::Consume(options) => source::kafka::run(self, &options).await,
+            Method::Publish(key) => sink::kafka::run(self, key.as_deref()).await,
+            Method::Export(interval) => sink::files::run(self, interval).await,
         }
     }
 

@@ -18,7 +18,7 @@ use alluvium_core::view::View;
 use alluvium_query::{ErrorKind, SqlError};
 use alluvium_runtime::view::{Condition, ServedView};
 
-use super::Node;
+use crate::node::Node;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -12,7 +12,7 @@ use alluvium_core::meta::TieredFile;
 use alluvium_core::schema::OffsetSet;
 use alluvium_store::{PartitionLog, Segment, StoreError};
 
-use super::Node;
+use crate::node::Node;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

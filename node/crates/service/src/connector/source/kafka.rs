@@ -16,9 +16,9 @@ use alluvium_formats::rows::BATCH_BYTES_MAX;
 use alluvium_runtime::ingest::ClientRows;
 use futures::future::try_join_all;
 
-use super::task::{Result, Task, TaskError};
 use super::writer::{Writer, partition_producer};
 use crate::append::Input;
+use crate::connector::task::{Result, Task, TaskError};
 
 /// The interval at which new partitions are looked for.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(3);
@@ -39,7 +39,7 @@ struct Feed<'a> {
     is_at_end: bool,
 }
 
-pub(super) async fn run(task: &Task, options: &ConsumeOptions) -> Result<()> {
+pub(in crate::connector) async fn run(task: &Task, options: &ConsumeOptions) -> Result<()> {
     let (connectors, settings) = (&task.node.connectors, task.settings()?);
     let reader = connectors.kafka_reader(&settings, &task.link.remote.to_string()).await?;
     let source = Source { task, options, reader, registry: connectors.registry_of(&settings)? };

@@ -25,9 +25,9 @@ use arrow::datatypes::Int64Type;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 
-use super::task::{Result, Task, TaskError};
 use super::writer::Writer;
 use crate::append::Input;
+use crate::connector::task::{Result, Task, TaskError};
 
 /// The most rows and values in a batch. The second is half of what a reader allows, so that added
 /// columns do not change the batches of a file that is being loaded.
@@ -57,7 +57,11 @@ struct Loader<'a> {
     records: Writer<'a>,
 }
 
-pub(super) async fn run(task: &Task, interval: Duration, options: &FileOptions) -> Result<()> {
+pub(in crate::connector) async fn run(
+    task: &Task,
+    interval: Duration,
+    options: &FileOptions,
+) -> Result<()> {
     let files_table = task.link.files_table.as_deref().unwrap_or_default();
     let (records, rows) = (
         Writer::open_settled(task, files_table).await?,

@@ -12,7 +12,7 @@ use alluvium_query::host::copies::{CopyStatus, Dataflows};
 use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_store::StoreError;
 
-use super::Node;
+use crate::node::Node;
 
 /// The interval at which the tables are checked for a round that is due.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

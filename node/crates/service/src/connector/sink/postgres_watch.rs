@@ -8,7 +8,7 @@ use std::time::Duration;
 use alluvium_base::clock::Stopwatch;
 use alluvium_connectors::postgres::{Connection, Storage, Target};
 
-use super::task::Result;
+use crate::connector::task::Result;
 
 /// The interval between two checks of the storage.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(2);

@@ -13,9 +13,9 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::export::frontier_text;
-use super::mirror::{Messages, decoded, is_upsert};
-use super::task::{Result, Task, TaskError};
+use super::files::frontier_text;
+use super::postgres::{Messages, decoded, is_upsert};
+use crate::connector::task::{Result, Task, TaskError};
 use crate::view::{Begin, Subscribe, SubscriptionMessage, ViewReader, subscribe};
 
 /// The header that holds the view's name.
@@ -46,7 +46,7 @@ struct Entry {
     published: Option<u128>,
 }
 
-pub(super) async fn run(task: &Task, key: Option<&[String]>) -> Result<()> {
+pub(in crate::connector) async fn run(task: &Task, key: Option<&[String]>) -> Result<()> {
     let (connectors, settings) = (&task.node.connectors, task.settings()?);
     let (topic, view) = (task.link.remote.to_string(), task.link.local.clone());
     let (key, counts_rows, has_copies) = key_columns(task, key)?;

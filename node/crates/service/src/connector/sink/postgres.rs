@@ -16,9 +16,9 @@ use arrow::row::{RowConverter, Rows, SortField};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::export::frontier_text;
-use super::target_watch::{CHECK_INTERVAL, TargetWatch};
-use super::task::{Result, Task, TaskError};
+use super::files::frontier_text;
+use super::postgres_watch::{CHECK_INTERVAL, TargetWatch};
+use crate::connector::task::{Result, Task, TaskError};
 use crate::view::changes::UPSERT;
 use crate::view::subscribe;
 use crate::view::{Begin, Subscribe, SubscriptionMessage};
@@ -35,7 +35,7 @@ struct Mirror<'a> {
     groups: Option<HashSet<u64>>,
 }
 
-pub(super) async fn run(task: &Task) -> Result<()> {
+pub(in crate::connector) async fn run(task: &Task) -> Result<()> {
     let connection = &task.connect().await?;
     connection.take_over(&task.remote_name()).await?;
     task.copying();

@@ -1,0 +1,7 @@
+//! The sinks, which copy streams, tables and views to other systems.
+
+mod coverage;
+pub(super) mod files;
+pub(super) mod kafka;
+pub(super) mod postgres;
+mod postgres_watch;
