@@ -338,6 +338,25 @@ fn audit_records_changes_and_denials() {
     assert!(!clients.contains("\"c\":0"), "{clients}");
 }
 
+#[test]
+fn audit_records_streams_that_are_created_from_a_query_or_brought_back() {
+    let (_dir, path) = data_dir();
+    let node = guarded(&path);
+    for statement in
+        ["CREATE STREAM made AS SELECT 1 AS id", "DROP STREAM made", "UNDROP STREAM made"]
+    {
+        let (status, body) = sql(&node, Some("admin"), statement);
+        assert_eq!(status, 200, "{statement}: {body}");
+    }
+    // Queued audit events are flushed at shutdown.
+    assert_eq!(node.terminate(), Some(0));
+    let node = guarded(&path);
+    let (_, audit) = sql(&node, Some("admin"), "SELECT action FROM audit WHERE who = 'admin'");
+    for action in [r#""CREATE STREAM""#, r#""DROP STREAM""#, r#""UNDROP STREAM""#] {
+        assert!(audit.contains(action), "{action} is not in {audit}");
+    }
+}
+
 /// The fixture holds a token that is valid until 2100 and the key that verifies it.
 #[test]
 fn jwt_authenticates_only_an_existing_user() {

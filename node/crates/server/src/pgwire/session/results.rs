@@ -23,7 +23,6 @@ fn counts_as_write(tag: CommandTag) -> bool {
     !matches!(
         tag,
         CommandTag::Select
-            | CommandTag::CreateAs(_)
             | CommandTag::Subscribe
             | CommandTag::Explain
             | CommandTag::ExplainView
@@ -178,5 +177,16 @@ impl Session {
             gone = self.wire.gone() => return Err(gone.into()),
         };
         next.transpose().map_err(|error| fault(&open.sql, &error).into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn create_as_is_a_write_although_its_tag_is_that_of_a_query() {
+        assert!(counts_as_write(CommandTag::CreateAs(3)));
+        assert!(!counts_as_write(CommandTag::Select));
     }
 }

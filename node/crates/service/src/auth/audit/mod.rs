@@ -85,7 +85,7 @@ impl Audit {
         ended: Result<CommandTag, &SqlError>,
     ) {
         let (action, reason) = match ended {
-            Ok(tag) if is_change(tag) => (tag.to_string(), None),
+            Ok(tag) if is_change(tag) => (action_of(tag), None),
             Err(error) if error.kind() == ErrorKind::Denied => (kind(sql), Some(error.to_string())),
             Ok(_) | Err(_) => return,
         };
@@ -185,20 +185,48 @@ impl Audit {
     }
 }
 
+/// Returns true if a statement is recorded when it succeeds. Every tag is listed, so that a new one
+/// needs a decision.
 fn is_change(tag: CommandTag) -> bool {
-    matches!(
-        tag,
+    match tag {
         CommandTag::Create(_)
-            | CommandTag::Alter(_)
-            | CommandTag::Drop(_)
-            | CommandTag::Resume(_)
-            | CommandTag::Grant
-            | CommandTag::Revoke
-            | CommandTag::RebuildView
-            | CommandTag::CancelView
-            | CommandTag::AuditView
-            | CommandTag::KillQuery
-    )
+        | CommandTag::CreateAs(_)
+        | CommandTag::Alter(_)
+        | CommandTag::Drop(_)
+        | CommandTag::UndropStream
+        | CommandTag::ImportForeignSchema
+        | CommandTag::Pause(_)
+        | CommandTag::Resume(_)
+        | CommandTag::Grant
+        | CommandTag::Revoke
+        | CommandTag::RebuildView
+        | CommandTag::CancelView
+        | CommandTag::AuditView
+        | CommandTag::KillQuery => true,
+        // These change rows or a consumer's position, or nothing.
+        CommandTag::Insert(_)
+        | CommandTag::Update(_)
+        | CommandTag::Delete(_)
+        | CommandTag::AdvanceConsumer
+        | CommandTag::Select
+        | CommandTag::Copy(_)
+        | CommandTag::Subscribe
+        | CommandTag::Show(_)
+        | CommandTag::ShowCreate
+        | CommandTag::Describe
+        | CommandTag::Explain
+        | CommandTag::ExplainView
+        | CommandTag::RefreshMaterializedView => false,
+    }
+}
+
+/// Returns the action under which a completed statement is recorded.
+fn action_of(tag: CommandTag) -> String {
+    match tag {
+        // Clients see this tag as `SELECT` with a row count.
+        CommandTag::CreateAs(_) => "CREATE STREAM".into(),
+        _ => tag.to_string(),
+    }
 }
 
 /// Reduces an untrusted name to at most 63 printable ASCII characters.
@@ -229,6 +257,10 @@ mod tests {
             CommandTag::Create("STREAM"),
             CommandTag::Grant,
             CommandTag::Drop("USER"),
+            CommandTag::CreateAs(3),
+            CommandTag::UndropStream,
+            CommandTag::Pause("SOURCE"),
+            CommandTag::ImportForeignSchema,
             CommandTag::Create("MATERIALIZED VIEW"),
         ] {
             assert!(is_change(tag), "{tag}");
