@@ -5,6 +5,9 @@
 //! `fuzz/TARGET.txt`. By default, inputs are mutated blindly and the ordinary test build is reused.
 //! `--guided` rebuilds the workspace's crates with coverage counters in the crate under test, so
 //! that inputs that reach new code are mutated further.
+//!
+//! The targets of `alluvium-query` are among its integration tests, because a unit test that runs
+//! the engine would compile that crate a second time.
 
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
@@ -30,6 +33,9 @@ const DEFAULT_TIME: Duration = Duration::from_secs(60);
 
 /// The variable that is set when cargo runs this binary as its rustc wrapper.
 const WRAPPER_VARIABLE: &str = "ALLUVIUM_FUZZ_COUNTERS";
+
+/// The libraries whose coverage guides the targets of the SQL engine.
+const ENGINE_PACKAGES: &str = "alluvium-dialect,alluvium-functions,alluvium-query,alluvium-sql";
 
 /// The command-line options.
 #[derive(Debug, PartialEq, Eq)]
@@ -58,13 +64,28 @@ pub fn run(root: &Path, args: &[String]) -> Result<()> {
         let xtask = std::env::current_exe().context("locate the xtask binary")?;
         build.env("RUSTC_WORKSPACE_WRAPPER", xtask).env(WRAPPER_VARIABLE, "1");
     }
-    let binaries = cargo::test_binaries(&mut build)?;
+    let mut binaries = cargo::test_binaries(&mut build)?;
+    binaries.extend(build_engine_tests(root, options.guided)?);
     let mut targets = find_targets(root, &binaries)?;
     if let Some(only) = &options.only {
         targets.retain(|target| target.name == *only);
         ensure!(!targets.is_empty(), "unknown fuzz target {only:?}");
     }
     run_targets(&targets, options.time, options.jobs)
+}
+
+/// Builds the integration tests of the SQL engine.
+fn build_engine_tests(root: &Path, guided: bool) -> Result<Vec<TestBinary>> {
+    let mut build = cargo::test_build(root, &["-p", "alluvium-query", "--test", "it"]);
+    if guided {
+        // A library with counters links only into a binary that has the fuzz driver. Cargo keeps
+        // the outputs of each wrapper apart, so this build gets a wrapper of its own.
+        let xtask = std::env::current_exe().context("locate the xtask binary")?;
+        let wrapper = xtask.with_file_name("xtask-fuzz-engine");
+        std::fs::copy(&xtask, &wrapper).context("copy the xtask binary")?;
+        build.env("RUSTC_WORKSPACE_WRAPPER", wrapper).env(WRAPPER_VARIABLE, ENGINE_PACKAGES);
+    }
+    cargo::test_binaries(&mut build)
 }
 
 /// Runs every target in `binaries` for `time`, and returns the number of targets.
@@ -175,14 +196,18 @@ pub fn is_rustc_wrapper() -> bool {
     std::env::var_os(WRAPPER_VARIABLE).is_some()
 }
 
-/// Runs rustc, adding coverage counters to the tests of packages that have a corpus directory.
+/// Runs rustc, adding coverage counters to the tests of packages that have a corpus directory, and
+/// to the packages that [`WRAPPER_VARIABLE`] lists.
 pub fn wrap_rustc(args: &[String]) -> Result<ExitCode> {
     let (rustc, rest) = args.split_first().context("cargo did not pass the path of rustc")?;
     let mut command = Command::new(rustc);
     command.args(rest);
     let package = std::env::var_os("CARGO_MANIFEST_DIR");
     let has_corpus = package.is_some_and(|dir| Path::new(&dir).join(CORPUS_DIR).is_dir());
-    if has_corpus && rest.iter().any(|arg| arg == "--test") {
+    let name = std::env::var("CARGO_PKG_NAME").unwrap_or_default();
+    let listed = std::env::var(WRAPPER_VARIABLE).unwrap_or_default();
+    let is_listed = listed.split(',').any(|package| package == name);
+    if is_listed || (has_corpus && rest.iter().any(|arg| arg == "--test")) {
         command.args(["-Cpasses=sancov-module", "-Cllvm-args=-sanitizer-coverage-level=3"]);
         command.arg("-Cllvm-args=-sanitizer-coverage-inline-8bit-counters");
     }

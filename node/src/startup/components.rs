@@ -14,7 +14,7 @@ use alluvium_core::meta::version::NEWEST_VERSION;
 use alluvium_core::meta::{Meta, MetaCommand};
 use alluvium_core::partition::seal::SealPolicy;
 use alluvium_core::replica::{Members, Replica};
-use alluvium_query::host::copies::Dataflows;
+use alluvium_dataflow::copies::Dataflows;
 use alluvium_query::read_memory::ReadMemory;
 use alluvium_query::views::ViewCompiler;
 use alluvium_query::{Engine, EngineOptions, distributed};

@@ -86,7 +86,7 @@ def number(value):
 
 
 def show(value):
-    """A value as the runner in tests/slt shows it."""
+    """A value as the runner in tests/it/slt shows it."""
     if value is None:
         return "NULL"
     if isinstance(value, bool):

@@ -4,7 +4,7 @@
 //! PostgreSQL's dialect and UTC. Its value therefore does not depend on who appends.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use alluvium_core::ids::StreamId;
 use alluvium_core::schema::{Column, ColumnType, Computed, StreamSchema};
@@ -27,6 +27,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Volatility};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::physical_expr::PhysicalExpr;
 use futures::FutureExt;
+use parking_lot::Mutex;
 
 use crate::catalog::{Catalog, OneCatalog, Tables};
 use crate::views::validation;
@@ -81,7 +82,7 @@ impl ComputedCache {
         base: &SessionState,
         stream: &Arc<Stream>,
     ) -> Result<Arc<ComputedColumns>, SqlError> {
-        let entries = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = || self.0.lock();
         if let Some((known, compiled)) = entries().get(&stream.id)
             && known.as_ptr() == Arc::as_ptr(stream)
         {

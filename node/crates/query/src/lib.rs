@@ -1,9 +1,11 @@
 //! SQL planning and execution over streams and views, built on DataFusion.
 //!
-//! This is the only crate that uses DataFusion. It stores nothing and reaches storage only through
-//! [`host::Host`], which the node implements. The caller provides the runtime, admission control
-//! and deadlines: a statement runs on the runtime that calls [`Engine::run`] and stops when its
-//! [`QueryResult`] is dropped.
+//! The crate reaches storage only through [`host::Host`], which the node implements. The caller
+//! provides the runtime, admission control and deadlines: a statement runs on the runtime that
+//! calls [`Engine::run`] and stops when its [`QueryResult`] is dropped.
+//!
+//! Below it, [`alluvium_sql`] parses, [`alluvium_functions`] computes values, [`alluvium_dialect`]
+//! gives PostgreSQL's results, and [`alluvium_dataflow`] maintains tables and dataflows.
 //!
 //! # Invariants
 //!
@@ -14,29 +16,24 @@
 //! # Reading order
 //!
 //! 1. [`host`]: the interface to the node.
-//! 2. `parser`: the accepted statements. `limits` bounds the cost of planning them.
-//! 3. `engine`: the path of a statement from text to result, including authorization ([`rights`]),
-//!    `INSERT` and the plan cache.
+//! 2. `statements`: the execution of each statement. `engine` is the public entry to it.
+//! 3. `context`: what statements share, such as authorization ([`rights`]), pinning and planning.
 //! 4. `scan`: reading segments and tails. `catalog` holds the system tables and `pg_catalog`.
-//! 5. `session`: the DataFusion setup, which registers `rewrite`, `optimizer` and `functions`.
-//!    `dialect` adds the rules that give PostgreSQL's results, and `barrier` protects the rows that
-//!    a policy hides.
+//! 5. `session`: the DataFusion setup, which registers `optimizer`, the functions and the dialect.
+//!    `barrier` protects the rows that a policy hides.
 //! 6. [`distributed`]: statements that run on several nodes.
-//! 7. [`views`]: compiling view definitions and reading views.
-//! 8. `dataflow`: tables, indexes, and views that join, retract and rank.
-//! 9. `foreign`: scans of files and of PostgreSQL.
+//! 7. [`views`]: compiling and reading views, as folds or as dataflows.
+//! 8. `foreign`: scans of files and of PostgreSQL.
 #![forbid(unsafe_code)]
 
 mod alter;
 mod barrier;
 pub mod catalog;
 mod computed;
-mod dataflow;
+mod context;
 pub mod distributed;
 mod engine;
 mod foreign;
-#[cfg(test)]
-mod fuzz;
 pub mod host;
 mod integers;
 mod lineage;
@@ -47,25 +44,27 @@ pub mod read_memory;
 pub mod rights;
 mod scan;
 mod session;
+mod statements;
 pub mod tasks;
 pub mod testing;
 pub mod views;
 
 pub use alluvium_sql::settings;
 
-pub use self::engine::changes::guard::CheckedEvents;
-pub use self::engine::describe::{ResultShape, StatementDescription};
-pub use self::engine::partitioned::PartitionedQuery;
-pub use self::engine::result::ROW_COUNT;
-pub use self::engine::row_policy::filter::RowFilter;
-pub use self::engine::row_policy::subscription::SubscriptionFilter;
-pub use self::engine::stored::{Followed, Found, StoredRows};
+pub use self::context::QueryResult;
+pub use self::context::partitioned::PartitionedQuery;
+pub use self::context::result::ROW_COUNT;
+pub use self::context::result::{ResultShape, StatementDescription};
+pub use self::context::row_policy::filter::RowFilter;
+pub use self::context::row_policy::subscription::SubscriptionFilter;
+pub use self::context::stored::{Followed, Found, StoredRows};
+pub use self::engine::Engine;
+pub use self::statements::table::guard::CheckedEvents;
 pub use alluvium_sql::copy::{CopyBatch, CopyIn, CopyOut, CopyRows};
 pub use alluvium_sql::error::{ErrorKind, Location, SqlError, SqlState};
 pub use alluvium_sql::parser::foreign::is_copy_to_file;
 pub use alluvium_sql::parser::parameters::{PARAMETERS_MAX, Parameter};
 pub use alluvium_sql::parser::starts_query;
 pub use alluvium_sql::parser::tag::CommandTag;
-pub use engine::{Engine, QueryResult};
 pub use output::BatchStream;
 pub use session::{EngineError, EngineOptions};

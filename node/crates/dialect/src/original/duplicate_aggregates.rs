@@ -5,12 +5,12 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::sync::{Mutex, PoisonError};
 
 use datafusion::error::Result;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr::{AggregateFunction, AggregateFunctionParams};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawAggregateExpr};
+use parking_lot::Mutex;
 
 use super::scalar_subquery::has_subquery;
 
@@ -24,7 +24,7 @@ impl DuplicateAggregates {
     /// Returns true if `aggregate` equals the first aggregate with its name.
     fn keeps_name(&self, aggregate: &AggregateFunction) -> Result<bool> {
         let name = aggregate.func.schema_name(&aggregate.params)?;
-        let mut first = self.first.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut first = self.first.lock();
         Ok(first.entry(name).or_insert_with(|| aggregate.clone()) == aggregate)
     }
 }

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use alluvium_functions::numbers::nearest_integer::{NEAREST, NearestInteger};
-use arrow::array::Array;
 use arrow::datatypes::DataType;
 use datafusion::common::DFSchema;
 use datafusion::common::config::ConfigOptions;
@@ -16,7 +15,7 @@ use datafusion::error::Result;
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::expr::{Cast, TryCast};
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
-use datafusion::logical_expr::{Expr, ExprSchemable, ScalarUDF, ScalarUDFImpl};
+use datafusion::logical_expr::{Expr, ExprSchemable, ScalarUDF};
 
 use super::literals::make_exact;
 

@@ -5,11 +5,10 @@
 //! and keeps the plain form, which scans use for pruning.
 
 use alluvium_functions::any_or_null::ANY_OR_NULL;
-use arrow::array::Array;
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::{Expr, LogicalPlan, Operator, ScalarUDFImpl};
+use datafusion::logical_expr::{Expr, LogicalPlan, Operator};
 
 /// Removes the function from `WHERE`, `HAVING`, `ON`, `FILTER` and `WHEN`.
 pub(super) fn unwrap_conditions(plan: LogicalPlan) -> Result<LogicalPlan> {

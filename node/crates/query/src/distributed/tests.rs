@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_sql::error::{ErrorKind, SqlError};
+use alluvium_sql::parser::parameters::Placeholders;
+use alluvium_sql::parser::{Statement, parse};
 use arrow::array::{Array, ArrayRef, ListArray, RecordBatch, StringViewArray};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::concat_batches;
@@ -20,9 +22,10 @@ use super::pull::{Order, RemoteExec, RemoteRange, STARTING_FRAGMENTS_MAX};
 use super::request::{Request, TaskId};
 use super::routing::{Choice, Readers, assign};
 use super::scan::{OffsetRange, Scan};
-use crate::host::{CatalogHost, FragmentOutput, Freshness, RemotePartition};
+use crate::host::CatalogHost;
+use crate::host::{FragmentOutput, RemotePartition};
 use crate::testing::MemHost;
-use crate::{Engine, EngineOptions, session};
+use crate::{EngineOptions, session};
 
 #[test]
 fn requests_round_trip_between_nodes_of_one_version() {
@@ -115,8 +118,9 @@ async fn a_scan_limits_its_concurrent_fragments() {
     let dir = tempfile::tempdir().unwrap();
     let (host, options) = (Arc::new(MemHost::new(dir.path())), EngineOptions::new(dir.path()));
     let state = session::base(&options).unwrap();
-    let engine = Engine::new(Arc::<MemHost>::clone(&host), options).unwrap();
-    engine.run("CREATE STREAM s (n BIGINT)", Freshness::Linearizable).await.unwrap();
+    let parsed = parse("CREATE STREAM s (n BIGINT)", Placeholders::Values(&[])).unwrap();
+    let Statement::CreateStream { definition, .. } = parsed else { panic!("not CREATE STREAM") };
+    host.create_stream(definition, false, None).await.unwrap();
     let nodes = Arc::new(CountingNode::default());
     let ranges = (0..1_000).map(PartitionNumber).map(|partition| RemoteRange {
         offsets: OffsetRange { partition, first: Offset::ZERO, end: Offset(1) },

@@ -5,7 +5,7 @@
 //! and release their memory.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use alluvium_core::ids::NodeId;
@@ -19,6 +19,7 @@ use datafusion::physical_plan::ExecutionPlanProperties;
 use datafusion::physical_plan::metrics::MetricsSet;
 use datafusion_distributed::{DistributedExt, DistributedTaskContext};
 use futures::{StreamExt, stream};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::channel::Channels;
@@ -154,7 +155,7 @@ impl Tasks {
 
     /// Returns the runtime environment of a statement, so that its tasks share one memory limit.
     fn runtime_of(&self, statement: u128, new: Arc<RuntimeEnv>) -> Arc<RuntimeEnv> {
-        let mut runtimes = self.runtimes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut runtimes = self.runtimes.lock();
         runtimes.retain(|_, runtime| runtime.strong_count() != 0);
         runtimes.get(&statement).and_then(Weak::upgrade).unwrap_or_else(|| {
             runtimes.insert(statement, Arc::downgrade(&new));

@@ -4,7 +4,7 @@
 //! Parquet files with plain types are read in ranges, and the rest by the readers of ingest.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use alluvium_connectors::files::{
     Fetched, FileEntry, FileOptions, Store, path_columns, path_values, read_chunks,
@@ -28,10 +28,10 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
 use datafusion::physical_plan::union::UnionExec;
 use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 
 use super::{external, parquet, scan_schema, stream_schema};
 use crate::host::Host;
-use crate::host::copies::lock;
 
 /// The most notices about the files of one table. A thousand files may all have the same.
 const NOTICES_MAX: usize = 10;
@@ -84,7 +84,7 @@ impl FilesTable {
 
     /// Adds those of some notices that are new.
     pub(crate) fn add_notices(&self, notices: Vec<String>) {
-        let mut known = lock(&self.notices);
+        let mut known = self.notices.lock();
         for notice in notices {
             if !known.contains(&notice) {
                 known.push(notice);
@@ -94,12 +94,12 @@ impl FilesTable {
 
     /// Returns what the readers guess or leave out, as far as planning has found.
     pub(crate) fn notices(&self) -> Vec<String> {
-        first_notices(lock(&self.notices).clone())
+        first_notices(self.notices.lock().clone())
     }
 
     /// Returns what `EXPLAIN` says about the scans that have been planned.
     pub(crate) fn pruning(&self) -> Vec<String> {
-        lock(&self.pruning).clone()
+        self.pruning.lock().clone()
     }
 
     /// Lists all files, and those that can have rows which pass the filters.
@@ -131,7 +131,7 @@ impl FilesTable {
             });
         }
         let (read, pruned) = (files.len(), total - files.len());
-        lock(&self.pruning).push(format!("{store}: {read} of {total} files read, {pruned} pruned"));
+        self.pruning.lock().push(format!("{store}: {read} of {total} files read, {pruned} pruned"));
         Ok((store, entries, files))
     }
 

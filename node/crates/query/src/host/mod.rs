@@ -5,10 +5,7 @@
 
 mod catalog;
 mod consumers;
-pub mod copies;
-pub mod feed;
 mod foreign;
-mod rates;
 mod remote;
 pub mod roles;
 pub mod streams;
@@ -18,9 +15,7 @@ mod views;
 use std::fmt::Debug;
 use std::time::Duration;
 
-use alluvium_core::ids::StreamId;
 use alluvium_core::meta::{ForeignRefusal, SchemaRefusal};
-use alluvium_core::stream::Frontier;
 use alluvium_sql::error::{ErrorKind, SqlError, SqlState};
 
 use self::roles::RoleHost;
@@ -28,8 +23,8 @@ use self::roles::RoleHost;
 pub use self::catalog::CatalogHost;
 pub use self::consumers::{ConsumerHost, ConsumerRow};
 pub use self::foreign::ForeignHost;
-pub use self::remote::{FragmentOutput, RemotePartition, Workers};
-pub use self::streams::{ColumnStatistics, PartitionPin, SegmentPin, StreamHost, TailPin};
+pub use self::remote::Workers;
+pub use self::streams::StreamHost;
 pub use self::system::{
     MoveRow, NodeRow, PartitionRow, ProducerRow, QuarantineRow, QueryRow, SegmentRow, SystemHost,
     ViewRow,
@@ -38,6 +33,9 @@ pub use self::views::{
     ViewHistory, ViewHost, ViewPartition, ViewRead, outdated_notice, quarantine_notice,
     quarantined_rows_notice,
 };
+pub use alluvium_dataflow::pins::Freshness;
+pub use alluvium_dataflow::pins::{ColumnStatistics, PartitionPin, SegmentPin, TailPin};
+pub use alluvium_dataflow::pins::{FragmentOutput, RemotePartition};
 pub use alluvium_sql::parser::view::ViewChange;
 
 /// All services that the engine needs from its node. It is implemented for every type that
@@ -66,21 +64,6 @@ impl<T> Host for T where
         + Debug
         + 'static
 {
-}
-
-/// The consistency level of a read.
-#[derive(Clone, Debug, Default)]
-pub enum Freshness {
-    /// Includes every event that was acknowledged before the query began.
-    #[default]
-    Linearizable,
-    /// Waits until the events before these frontiers are applied.
-    AtLeast(Vec<(StreamId, Frontier)>),
-    /// Reads exactly the events before these frontiers. Other streams are read linearizably.
-    AsOf(Vec<(StreamId, Frontier)>),
-    /// Includes every event that was acknowledged longer ago than this. The node avoids contacting
-    /// other nodes if it knows that its state is recent enough.
-    MaxStaleness(Duration),
 }
 
 /// An error from the host.

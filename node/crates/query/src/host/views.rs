@@ -8,6 +8,7 @@ use alluvium_core::meta::version::NEWEST_VERSION;
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use alluvium_core::view::View;
+use alluvium_dataflow::copies::Dataflows;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::view::ViewChange;
 use alluvium_views::fold::Groups;
@@ -17,7 +18,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use super::FragmentOutput;
-use super::copies::Dataflows;
 use super::{Freshness, HostError};
 
 /// The attempts to find separately read views at one frontier.

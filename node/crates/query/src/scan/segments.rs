@@ -11,6 +11,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use alluvium_dataflow::copies::blocking;
+use alluvium_dataflow::pins::ReadRange;
 use alluvium_sql::error::SqlError;
 use bytes::Bytes;
 use datafusion::datasource::listing::PartitionedFile;
@@ -31,8 +33,6 @@ use parquet::file::metadata::{PageIndexPolicy, ParquetMetaData, ParquetMetaDataR
 use parquet::file::page_index::column_index::ColumnIndexMetaData;
 
 use crate::host::SegmentPin;
-use crate::host::copies::blocking;
-use crate::host::streams::ReadRange;
 
 /// Ranges of a tiered segment that are closer than this are fetched by one request.
 const REMOTE_GAP_BYTES: u64 = 32 << 10;

@@ -9,6 +9,7 @@ mod events;
 pub mod functions;
 mod names;
 mod pins;
+pub mod plan_cache;
 mod roles;
 mod stores;
 mod view_rows;
@@ -18,7 +19,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::index::IndexChange;
@@ -27,6 +28,7 @@ use alluvium_core::meta::{AlterStream, DroppedStream, RenameView, SchemaCatalog}
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
+use alluvium_dataflow::copies::Dataflows;
 use alluvium_formats::layout::Layout;
 use alluvium_formats::{columns, rows};
 use alluvium_views::dataflow::Mutant;
@@ -35,11 +37,11 @@ use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::compute::{SortOptions, cast, concat_batches, sort_to_indices, take};
 use arrow::datatypes::{DataType, Field, Float64Type, Schema};
 use async_trait::async_trait;
+use parking_lot::{Mutex, MutexGuard};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 
-use crate::host::copies::{Dataflows, lock};
 use crate::host::{
     CatalogHost, ColumnStatistics, Freshness, HostError, PartitionRow, ProducerRow, QuarantineRow,
     SegmentPin, SegmentRow, SystemHost, ViewChange, ViewHost, ViewPartition, ViewRead, ViewRow,
@@ -160,7 +162,7 @@ impl MemHost {
     /// not yet applied them.
     pub fn lag_behind(&self) {
         let catalogs = self.catalogs();
-        *lock(&self.outdated) = Some(catalogs);
+        *self.outdated.lock() = Some(catalogs);
     }
 
     /// Returns the stored state of a dataflow.
@@ -176,13 +178,13 @@ impl MemHost {
     pub fn restart_dataflows(&self, memory_bytes: usize, step_events: u64) {
         let dataflows =
             Dataflows::new(self.stores.clone(), memory_bytes).with_step_events(step_events);
-        *self.dataflows.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(dataflows);
+        *self.dataflows.lock() = Arc::new(dataflows);
     }
 
     /// Like [`MemHost::restart_dataflows`], with a faulty operator.
     pub fn restart_with_mutant(&self, mutant: Mutant) {
         let dataflows = Dataflows::new(self.stores.clone(), 1 << 30).with_mutant(mutant);
-        *self.dataflows.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(dataflows);
+        *self.dataflows.lock() = Arc::new(dataflows);
     }
 
     /// Changes the settings for subsequent folds.
@@ -284,7 +286,7 @@ impl MemHost {
     }
 
     fn lock(&self) -> MutexGuard<'_, Streams> {
-        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
+        self.streams.lock()
     }
 }
 
@@ -387,17 +389,17 @@ fn edge(column: &ArrayRef, descending: bool) -> Option<ArrayRef> {
 #[async_trait]
 impl CatalogHost for MemHost {
     fn catalog(&self) -> StreamCatalog {
-        let outdated = lock(&self.outdated).clone();
+        let outdated = self.outdated.lock().clone();
         outdated.map_or_else(|| self.lock().catalog(), |(streams, _)| streams)
     }
 
     fn views(&self) -> ViewCatalog {
-        let outdated = lock(&self.outdated).clone();
+        let outdated = self.outdated.lock().clone();
         outdated.map_or_else(|| self.lock().views(), |(_, views)| views)
     }
 
     async fn catch_up(&self) -> Result<(), HostError> {
-        *lock(&self.outdated) = None;
+        *self.outdated.lock() = None;
         Ok(())
     }
 
@@ -509,7 +511,7 @@ impl CatalogHost for MemHost {
 #[async_trait]
 impl ViewHost for MemHost {
     fn dataflows(&self) -> Option<Arc<Dataflows>> {
-        Some(Arc::clone(&self.dataflows.lock().unwrap_or_else(PoisonError::into_inner)))
+        Some(Arc::clone(&self.dataflows.lock()))
     }
 
     async fn change_view(&self, name: &str, change: ViewChange) -> Result<(), HostError> {

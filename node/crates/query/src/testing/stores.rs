@@ -1,12 +1,12 @@
 //! In-memory storage for dataflows.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
+use alluvium_dataflow::copies::{StateStore, StateStores};
 use alluvium_views::dataflow::{StorageError, Stored, Visit, Writes};
-
-use crate::host::copies::{StateStore, StateStores};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The stores of all copies, which outlive a simulated restart.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ pub struct Contents {
 impl MemStores {
     /// Returns the store of a view's copy, or that of its audits.
     pub fn get(&self, view: ViewId, shard: u32, scratch: bool) -> Arc<MemStore> {
-        let mut stores = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stores = self.0.lock();
         Arc::clone(stores.entry((view, shard, scratch)).or_default())
     }
 }
@@ -46,7 +46,7 @@ impl StateStores for MemStores {
 impl MemStore {
     /// Locks the contents, so that a test can inspect or replace them.
     pub fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,11 +4,12 @@
 //! only for the generations of views and the versions of streams that it was compiled against.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use alluvium_core::ids::{StreamId, ViewId};
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
+use parking_lot::Mutex;
 
 /// Compiled views of type `T`, by generation.
 #[derive(Debug)]
@@ -45,7 +46,7 @@ impl<T> Cache<T> {
         views: &ViewCatalog,
     ) -> Option<Arc<T>> {
         let inputs = inputs(view, streams, views);
-        let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.entries.lock();
         let entry = entries.get(&view.id)?;
         let is_valid = entry.inputs == inputs && entry.definition == view.definition;
         is_valid.then(|| Arc::clone(&entry.compiled))
@@ -67,7 +68,7 @@ impl<T> Cache<T> {
             inputs: inputs(view, streams, views),
             compiled,
         };
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         entries.retain(|id, _| known.contains(id));
         entries.insert(view.id, entry);
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use alluvium_core::ids::StreamId;
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::{Dialect, View, ViewCatalog, ViewDefinition};
+use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_dialect::original::duplicate_aggregates::DuplicateAggregates;
 use alluvium_dialect::original::hidden_columns;
 use alluvium_formats::columns;
@@ -27,17 +28,17 @@ use datafusion::logical_expr::LogicalPlan;
 use futures::FutureExt;
 
 use super::cache::Cache;
+use super::dataflow::inline::{self, Inlined};
+use super::fold::maintained_part::{self, MaintainedPart};
+use super::fold::row_wise::RowWise;
 use crate::catalog::{Catalog, OneCatalog, Tables};
 use crate::output;
 use crate::scan::table::visible;
 use crate::session::{self, EngineError, EngineOptions};
 use crate::views::analysis::{self, Shape};
-use crate::views::dataflow::{self, DataflowPlan};
+use crate::views::dataflow;
 use crate::views::explain::{self, ExplainRow};
-use crate::views::inline::{self, Inlined};
-use crate::views::maintained_part::{self, MaintainedPart};
 use crate::views::placeholder::{Placeholder, PlaceholderKind, stored_scan};
-use crate::views::row_wise::RowWise;
 use crate::views::validation;
 
 /// Maximum nesting depth of views.

@@ -11,7 +11,7 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::{EmptyRelation, Expr, ExprSchemable, Filter, LogicalPlan};
 
 use super::compile::ViewCompiler;
-use super::maintained_part::{Physical, unqualified};
+use super::fold::maintained_part::{Physical, unqualified};
 use super::validation;
 
 /// Maximum length of a condition: generous for hand-written SQL, and far below the stack's limit.

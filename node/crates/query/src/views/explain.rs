@@ -2,12 +2,12 @@
 //! read time, and why.
 
 use alluvium_core::stream::Stream;
+use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_views::dataflow::SortKey;
 use alluvium_views::fold::WindowKind;
 use datafusion::logical_expr::LogicalPlan;
 
-use crate::views::dataflow::DataflowPlan;
-use crate::views::maintained_part::MaintainedPart;
+use super::fold::maintained_part::MaintainedPart;
 use crate::views::placeholder::{PlaceholderKind, stands_for};
 
 /// One operator of a view.

@@ -4,24 +4,19 @@
 //!
 //! - `analysis` finds the aggregate that can be folded, and `validation` rejects
 //!   nondeterministic queries.
-//! - `flatten`, `aggregate_calls` and `maintained_part` turn that aggregate into a fold definition
-//!   over the stream's columns.
-//! - Any other query over events becomes a `dataflow`, after `inline` has replaced
-//!   the views in it.
+//! - `fold` turns that aggregate into a fold definition over the stream's columns.
+//! - Any other query over events becomes a `dataflow`.
 //! - The operators above the aggregate remain a logical plan over `placeholder` tables.
 //! - `binding` tells whether two queries read the same columns, when `ALTER` changes their names.
 //!
 //! At read time:
 //!
 //! - `expand` binds the placeholders to the tables of one statement.
-//! - `groups` and `scan` read the groups, restricted by `key_conditions`.
-//! - `lookup` lets the plan cache share one plan among parameter values.
-//! - `row_wise` evaluates simple views without an execution plan.
+//! - `fold` and `dataflow::read` read the stored state.
 //!
 //! Invariant: the rows of a view equal the result of its query over the events before the view's
 //! frontier.
 
-mod aggregate_calls;
 mod analysis;
 pub(crate) mod binding;
 mod cache;
@@ -31,17 +26,9 @@ pub(crate) mod dataflow;
 pub(crate) mod expand;
 mod explain;
 mod expression_text;
-mod flatten;
-pub(crate) mod groups;
-mod inline;
-mod key_conditions;
-pub(crate) mod lookup;
-pub(crate) mod lookup_filter;
-mod maintained_part;
+pub(super) mod fold;
 mod placeholder;
 pub(crate) mod query_text;
-mod row_wise;
-pub(crate) mod scan;
 pub(crate) mod validation;
 pub(crate) mod window_rewrite;
 

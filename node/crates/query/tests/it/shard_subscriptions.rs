@@ -1,8 +1,8 @@
 //! Subscriptions to a view whose shards advance separately. Nothing advances by itself here.
 
+use alluvium_dataflow::feed::Update;
 use alluvium_query::Followed;
 use alluvium_query::host::CatalogHost;
-use alluvium_query::host::feed::Update;
 use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;
 use futures::{FutureExt, TryStreamExt};

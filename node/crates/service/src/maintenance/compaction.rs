@@ -8,7 +8,7 @@ use std::time::Duration;
 use alluvium_base::clock::{self, Stopwatch};
 use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::access::caller::Caller;
-use alluvium_query::host::copies::{CopyStatus, Dataflows};
+use alluvium_dataflow::copies::{CopyStatus, Dataflows};
 use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_store::StoreError;
 

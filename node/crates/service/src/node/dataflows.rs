@@ -12,7 +12,7 @@ use alluvium_core::ids::ViewId;
 use alluvium_core::meta::MetaCommand;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::view::View;
-use alluvium_query::host::copies::Dataflows;
+use alluvium_dataflow::copies::Dataflows;
 use tokio::task::JoinHandle;
 
 use super::Node;

@@ -25,9 +25,9 @@ use alluvium_core::meta::{
 };
 use alluvium_core::stream::{Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
+use alluvium_dataflow::copies::Dataflows;
 use alluvium_query::SqlError;
 use alluvium_query::host::FragmentOutput;
-use alluvium_query::host::copies::Dataflows;
 use alluvium_query::host::roles::RoleHost;
 use alluvium_query::host::{
     CatalogHost, Freshness, HostError, MoveRow, NodeRow, PartitionRow, ProducerRow, QuarantineRow,
@@ -51,7 +51,6 @@ use self::queries::KillOutcome;
 use crate::append::AppendService;
 use crate::auth;
 use crate::read::fragment;
-
 use crate::statement::registry::StatementRegistry;
 
 /// The SQL engine's interface to the state of this node and its cluster.

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use alluvium_base::clock::Moment;
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::stream::{Frontier, Stream};
+use alluvium_dataflow::pins::{ReadRange, SegmentSource};
 use alluvium_formats::layout::{Layout, LayoutError};
 use alluvium_formats::rows;
-use alluvium_query::host::streams::{ReadRange, SegmentSource};
 use alluvium_query::host::{
     ColumnStatistics, Freshness, HostError, PartitionPin, SegmentPin, TailPin,
 };

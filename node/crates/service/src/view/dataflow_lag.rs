@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use alluvium_base::clock;
 use alluvium_core::ids::{PartitionNumber, StreamId};
-use alluvium_query::host::copies::CopyStatus;
+use alluvium_dataflow::copies::CopyStatus;
 use alluvium_runtime::ingest::streams::Streams;
 
 /// The [`Lag::delay`] beyond which a copy counts as lagging. A healthy one needs milliseconds.

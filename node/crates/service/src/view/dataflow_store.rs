@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use alluvium_core::ids::{PartitionNumber, ViewId};
-use alluvium_query::host::copies::{StateStore, StateStores};
+use alluvium_dataflow::copies::{StateStore, StateStores};
 use alluvium_store::{Store, StoreError, ViewCheckpoint, ViewPartitionId, ViewStates};
 use alluvium_views::dataflow::{Progress, Scan, StorageError, Stored, Visit, Writes};
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::StreamId;
 use alluvium_core::stream::Frontier;
-use alluvium_query::host::feed::Update;
+use alluvium_dataflow::feed::Update;
 use alluvium_query::{Engine, Followed, SqlError, StoredRows, SubscriptionFilter};
 use alluvium_views::dataflow::Changes;
 use alluvium_views::fold::{Evaluate, EvaluateError};

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::table::{self, Setting, SettingError};
 
@@ -172,7 +174,7 @@ impl SessionHandle {
     #[must_use]
     pub fn take_changes(&self) -> Vec<SettingChange> {
         let Some(requested) = &self.requested else { return Vec::new() };
-        std::mem::take(&mut requested.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut requested.lock())
     }
 
     /// Asks the session to change a setting after the statement, and returns the new value.
@@ -186,7 +188,7 @@ impl SessionHandle {
         let default = Setting::find(&change.name).map_or("", |setting| setting.default);
         values.set(&change.name, change.value.as_deref().unwrap_or(default))?;
         let shown = values.known(&change.name).to_owned();
-        let mut requested = requested.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut requested = requested.lock();
         requested.retain(|it| it.name != change.name || it.is_local != change.is_local);
         if CHANGED_MAX <= requested.len() {
             return Err(too_many());

@@ -42,7 +42,7 @@ mod map;
 mod output;
 mod progress;
 mod state;
-mod step;
+pub mod step;
 mod unnest;
 mod upsert;
 mod window;

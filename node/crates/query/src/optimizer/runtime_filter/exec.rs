@@ -1,7 +1,7 @@
 //! The operator that builds a runtime filter or applies it.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use alluvium_views::kernels::key_set::KeySet;
@@ -18,6 +18,7 @@ use datafusion::physical_plan::metrics::{
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::{FutureExt, Stream, StreamExt};
+use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 
 use super::Plan;
@@ -58,7 +59,7 @@ impl Keys {
     }
 
     fn add(&self, of_partition: Vec<ArrayRef>) {
-        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taken = self.taken.lock();
         taken.push(of_partition);
         if taken.len() == self.partition_count {
             let all = std::mem::take(&mut *taken).concat();

@@ -1,6 +1,7 @@
 //! Translates aggregates: a projection computes the keys and arguments, and an operator groups
 //! them.
 
+use alluvium_dataflow::plan::Note;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Call, Group, Operator, nullable};
 use arrow::datatypes::DataType;
@@ -8,9 +9,8 @@ use datafusion::logical_expr::expr::AggregateFunction;
 use datafusion::logical_expr::utils::grouping_set_to_exprlist;
 use datafusion::logical_expr::{Aggregate, Expr, ExprSchemable, LogicalPlan, when};
 
-use super::Note;
 use super::builder::{Builder, Edge, field_of, listed, unstorable};
-use crate::views::aggregate_calls::{call_of, grouping_sets_refusal};
+use crate::views::fold::aggregate_calls::{call_of, grouping_sets_refusal};
 
 impl Builder<'_> {
     pub fn aggregate(&mut self, plan: &LogicalPlan, node: &Aggregate) -> Result<Edge, SqlError> {

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
+use alluvium_dataflow::plan::{Note, Scan};
 use alluvium_dialect::original::scalar_subquery::has_subquery;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Node, NodeId, Operator, SortKey, nullable};
@@ -15,9 +16,8 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
 
 use super::canonical::Canonical;
-use super::{Note, Scan};
 use crate::views::expression_text::{Reference, expression_text};
-use crate::views::maintained_part::{Physical, text};
+use crate::views::fold::maintained_part::{Physical, text};
 
 /// The maximum number of operators in a dataflow.
 const NODES_MAX: usize = 4_096;
@@ -45,16 +45,6 @@ pub(super) struct Builder<'a> {
     /// What the fingerprint needs and the graph cannot tell: the expressions of the operators and
     /// the columns of the sources, in the order in which they were added.
     pub description: String,
-}
-
-impl Note {
-    pub(super) fn new(operator: impl ToString, why: &'static str) -> Note {
-        Note { operator: operator.to_string(), why, is_costly: false }
-    }
-
-    pub(super) fn costly(operator: impl ToString, why: &'static str) -> Note {
-        Note { is_costly: true, ..Note::new(operator, why) }
-    }
 }
 
 impl<'a> Builder<'a> {

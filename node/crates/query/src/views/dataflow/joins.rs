@@ -1,11 +1,11 @@
 //! Translates joins.
 
+use alluvium_dataflow::plan::Note;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Join, JoinInput, Operator, UnpairedRows, nullable};
 use datafusion::common::{DFSchema, NullEquality};
 use datafusion::logical_expr::{self as logical, Expr, ExprSchemable, JoinType, LogicalPlan};
 
-use super::Note;
 use super::builder::{Builder, Edge, unstorable};
 
 impl Builder<'_> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
+use alluvium_dataflow::plan::{Note, Scan};
 use alluvium_formats::columns::scan_schema;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{EmptyLists, Operator, SortKey, Unnest, conform, nullable};
@@ -15,7 +16,6 @@ use datafusion::logical_expr::{
 };
 
 use super::builder::{Builder, EACH_ROW, Edge, column_of};
-use super::{Note, Scan};
 use crate::views::placeholder::stream_of;
 
 impl Builder<'_> {

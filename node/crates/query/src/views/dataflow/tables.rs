@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use alluvium_core::schema::table::CHANGE_COLUMNS;
 use alluvium_core::stream::Stream;
+use alluvium_dataflow::plan::{DataflowPlan, Note};
 use alluvium_formats::columns::{APPENDED_AT, query_schema};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{EventColumns, Operator, Upsert, nullable};
@@ -12,7 +13,7 @@ use arrow::compute::SortOptions;
 use datafusion::execution::SessionState;
 
 use super::builder::{Builder, Edge, unstorable};
-use super::{DataflowPlan, Note, indexes_of, text_fingerprint};
+use super::{indexes_of, text_fingerprint};
 
 /// Plans the dataflow that holds all columns of a table's rows, in the order of their keys.
 pub(crate) fn plan(state: &SessionState, table: &Arc<Stream>) -> Result<DataflowPlan, SqlError> {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use alluvium_dataflow::plan::Note;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Bound, Functions, Operator, Rank, SortKey, Window, nullable};
 use alluvium_views::fold::{Evaluate, EvaluateError};
@@ -17,7 +18,6 @@ use datafusion::logical_expr::{
 use datafusion::physical_plan::WindowExpr;
 use datafusion::physical_planner::create_window_expr;
 
-use super::Note;
 use super::builder::{Builder, Edge, column_of, listed, unstorable};
 use super::lower::{options_of, sorted_columns};
 

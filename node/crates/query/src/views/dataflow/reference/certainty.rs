@@ -9,8 +9,8 @@ use datafusion::common::{Column, DFSchema};
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
 
 use super::choices::{RANKS, counts_rows};
-use crate::views::aggregate_calls::call_of;
 use crate::views::dataflow::function_of;
+use crate::views::fold::aggregate_calls::call_of;
 
 /// How far two correct computations of a column agree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

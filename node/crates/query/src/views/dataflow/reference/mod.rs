@@ -22,8 +22,8 @@ use alluvium_sql::error::SqlError;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 
+use super::inline::{Inlined, inline};
 use super::prepare::prepare;
-use crate::views::inline::{Inlined, inline};
 use crate::views::{ViewCompiler, window_rewrite};
 
 pub(crate) use self::certainty::{Certainty, has_floats};

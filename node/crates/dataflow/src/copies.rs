@@ -1,0 +1,317 @@
+//! This node's copies of the dataflows, and the storage that they need.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
+use alluvium_core::time::Clock;
+use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::{self, Mutant, Progress, StorageError, Stored, Writes};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock, Semaphore, mpsc};
+
+use super::feed::{Backlog, Feed, Joining};
+use super::rates::{Rates, Timer};
+
+/// The number of steps that run at a time.
+const STEPS_MAX: usize = 2;
+
+/// Arrow's 32-bit offsets limit the size of a batch, and so that of a step.
+const STEP_BYTES_MAX: usize = 1 << 30;
+
+/// The time for which upkeep may fail before the copy counts as parked. It outlasts a failover.
+const FAILURE_TOLERATED: Duration = Duration::from_secs(4);
+
+/// The stored state of one copy. Calls may block.
+pub trait StateStore: Stored {
+    /// Returns the progress of the last write, unless there was none or the state is lost.
+    fn progress(&self) -> Result<Option<Vec<u8>>, StorageError>;
+
+    /// Applies writes atomically. A crash may undo the latest ones, each as a whole.
+    fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError>;
+
+    /// Removes everything.
+    fn clear(&self) -> Result<(), StorageError>;
+
+    /// Returns true if a read has found corruption since the last [`StateStore::clear`].
+    fn is_damaged(&self) -> bool;
+}
+
+/// The storage of all copies.
+pub trait StateStores: Send + Sync + Debug {
+    /// Returns the store of the copy of a shard, or with `scratch` that of its audits.
+    fn open(&self, view: ViewId, shard: u32, scratch: bool) -> Arc<dyn StateStore>;
+}
+
+/// The copies of all dataflows on one node.
+#[derive(Debug)]
+pub struct Dataflows {
+    stores: Arc<dyn StateStores>,
+    /// By view and shard.
+    copies: Mutex<BTreeMap<(ViewId, u32), Arc<DataflowCopy>>>,
+    /// The shards that statements hold, by the numbers of their leases.
+    pub(crate) leases: Mutex<BTreeMap<u64, Arc<tokio::sync::Mutex<Option<LeasedCopy>>>>>,
+    /// The tasks that merge the changes of shards for subscribers.
+    pub(crate) relays: Mutex<BTreeMap<RelayId, mpsc::UnboundedSender<Joining>>>,
+    pub(crate) steps: Arc<Semaphore>,
+    pub(crate) step_bytes_max: usize,
+    /// The changes that wait for subscribers.
+    pub backlog: Arc<Backlog>,
+    pub(crate) step_events_max: u64,
+    pub(crate) mutant: Option<Mutant>,
+    clock: Option<Timer>,
+}
+
+/// The lock that a lease holds, with the view and the number of the shard.
+pub type LeasedCopy = (OwnedRwLockWriteGuard<State>, ViewId, u32);
+
+/// A view, and the node from which each of its shards is followed.
+type RelayId = (ViewId, Vec<Option<NodeId>>);
+
+/// The copy of one generation of a view.
+#[derive(Debug)]
+pub struct DataflowCopy {
+    /// Locked for writing during steps, and for reading while a statement opens its scans.
+    pub(crate) state: Arc<RwLock<State>>,
+    /// The state in which an audit computes the view again.
+    pub scratch: Arc<RwLock<State>>,
+    /// The stored state.
+    pub store: Arc<dyn StateStore>,
+    /// Taken in turn by the statements that repeat a write to a table after a conflict.
+    pub retries: Arc<tokio::sync::Mutex<()>>,
+    status: Arc<Mutex<CopyStatus>>,
+    /// The start of the first attempt of upkeep since the last one that succeeded.
+    behind_since: Mutex<Option<Duration>>,
+    stop: Arc<AtomicBool>,
+}
+
+/// The position of a copy and the means to change it.
+#[derive(Debug)]
+pub struct State {
+    /// The stored state.
+    pub store: Arc<dyn StateStore>,
+    /// What the store holds, or `None` if that has not been read yet.
+    pub progress: Option<Progress>,
+    /// True if the streams were pinned at the frontiers of `progress`.
+    pub(crate) is_readable: bool,
+    /// The subscribers.
+    pub feed: Feed,
+    pub(crate) stop: Arc<AtomicBool>,
+    status: Arc<Mutex<CopyStatus>>,
+}
+
+/// What a copy reports about itself.
+#[derive(Clone, Debug, Default)]
+pub struct CopyStatus {
+    /// Its position and size after the last step.
+    pub progress: Progress,
+    /// The offsets that each partition had when the copy last tried to advance.
+    pub pinned: BTreeMap<(StreamId, PartitionNumber), Range<Offset>>,
+    /// True if it has caught up since it was opened or discarded.
+    pub is_built: bool,
+    /// The reason its last attempt to advance failed.
+    pub error: Option<String>,
+    /// True if the compaction of a table has made it discard its state, since the last call of
+    /// [`Dataflows::take_overtaken`].
+    pub was_overtaken: bool,
+    /// The changes that its operators pass on.
+    pub rates: Rates,
+    /// The time for which upkeep has been trying to catch up. [`Dataflows::statuses`] sets it.
+    pub behind_for: Duration,
+}
+
+impl Dataflows {
+    /// Creates the set, whose steps get four fifths of `memory_bytes` and subscribers the rest.
+    #[must_use]
+    pub fn new(stores: Arc<dyn StateStores>, memory_bytes: usize) -> Dataflows {
+        Dataflows {
+            stores,
+            copies: Mutex::default(),
+            steps: Arc::new(Semaphore::new(STEPS_MAX)),
+            step_bytes_max: (memory_bytes / 5 * 4 / STEPS_MAX).min(STEP_BYTES_MAX),
+            backlog: Backlog::new(memory_bytes / 5),
+            step_events_max: 32_768,
+            leases: Mutex::default(),
+            relays: Mutex::default(),
+            mutant: None,
+            clock: None,
+        }
+    }
+
+    /// Limits the number of events in one step.
+    #[must_use]
+    pub fn with_step_events(self, step_events_max: u64) -> Dataflows {
+        Dataflows { step_events_max, ..self }
+    }
+
+    /// Measures the rates of operators with this clock.
+    #[must_use]
+    pub fn with_clock(self, clock: Arc<dyn Clock>) -> Dataflows {
+        Dataflows { clock: Some(Timer(clock)), ..self }
+    }
+
+    /// Returns the time of the clock that measures rates and lag.
+    pub fn now(&self) -> Duration {
+        self.clock.as_ref().map_or(Duration::ZERO, |clock| clock.0.elapsed())
+    }
+
+    /// Makes an operator faulty. Only tests call it.
+    #[must_use]
+    pub fn with_mutant(self, mutant: Mutant) -> Dataflows {
+        Dataflows { mutant: Some(mutant), ..self }
+    }
+
+    /// Returns the copy of a shard, which is created on first use.
+    pub fn copy(&self, view: ViewId, shard: u32) -> Arc<DataflowCopy> {
+        let create = || {
+            let store = self.stores.open(view, shard, false);
+            let status = Arc::default();
+            let stop = Arc::default();
+            let state = State::new(Arc::clone(&store), Arc::clone(&status), Arc::clone(&stop));
+            let scratch =
+                State::new(self.stores.open(view, shard, true), Arc::default(), Arc::clone(&stop));
+            let retries = Arc::default();
+            let behind_since = Mutex::default();
+            Arc::new(DataflowCopy { state, scratch, store, retries, status, behind_since, stop })
+        };
+        Arc::clone(self.copies.lock().entry((view, shard)).or_insert_with(create))
+    }
+
+    fn copies_of(&self, view: ViewId) -> Vec<(u32, Arc<DataflowCopy>)> {
+        let copies = self.copies.lock();
+        let of_view = copies.range((view, 0)..=(view, u32::MAX));
+        of_view.map(|((_, shard), copy)| (*shard, Arc::clone(copy))).collect()
+    }
+
+    /// Returns the number and the status of each shard of a view that has a copy here.
+    #[must_use]
+    pub fn statuses(&self, view: ViewId) -> Vec<(u32, CopyStatus)> {
+        let copies = self.copies_of(view).into_iter();
+        let statuses = copies.map(|(shard, copy)| {
+            let behind_for = self.behind_for(&copy);
+            (shard, CopyStatus { behind_for, ..copy.status.lock().clone() })
+        });
+        statuses.collect()
+    }
+
+    /// Runs one attempt to catch up, and records for how long the copy has been behind and why.
+    pub(crate) async fn keep_up(
+        &self,
+        copy: &DataflowCopy,
+        attempt: impl Future<Output = Result<(), SqlError>>,
+    ) -> Result<(), SqlError> {
+        let waited = self.behind_for(copy);
+        copy.behind_since.lock().get_or_insert(self.now());
+        let outcome = attempt.await;
+        match &outcome {
+            Ok(()) => *copy.behind_since.lock() = None,
+            // A step that fails records that at once. Reading the events or the state does not.
+            Err(error) if FAILURE_TOLERATED <= waited => {
+                copy.status.lock().error.get_or_insert_with(|| error.to_string());
+            }
+            Err(_) => {}
+        }
+        outcome
+    }
+
+    fn behind_for(&self, copy: &DataflowCopy) -> Duration {
+        copy.behind_since.lock().map_or(Duration::ZERO, |since| self.now().saturating_sub(since))
+    }
+
+    /// Returns up to `limit` reasons for which a view omits rows, each with their number. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read.
+    pub fn quarantine(
+        &self,
+        view: ViewId,
+        limit: usize,
+    ) -> Result<Vec<(String, i64)>, StorageError> {
+        let copies = self.copies_of(view).into_iter();
+        let reasons = copies.map(|(_, copy)| dataflow::quarantine(copy.store.as_ref(), limit));
+        Ok(reasons.collect::<Result<Vec<_>, _>>()?.concat())
+    }
+
+    /// Returns the views of which a copy has discarded its state since the last call, because the
+    /// compaction of a table overtook it. That state had rows which are due to be erased.
+    #[must_use]
+    pub fn take_overtaken(&self) -> BTreeSet<ViewId> {
+        let mut views = BTreeSet::new();
+        for ((view, _), copy) in self.copies.lock().iter() {
+            if std::mem::take(&mut copy.status.lock().was_overtaken) {
+                views.insert(*view);
+            }
+        }
+        views
+    }
+
+    /// Returns true if any copy has a subscriber.
+    #[must_use]
+    pub fn has_subscribers(&self) -> bool {
+        self.backlog.has_subscribers()
+    }
+
+    /// Returns the view and the shard of each copy.
+    #[must_use]
+    pub fn copies(&self) -> Vec<(ViewId, u32)> {
+        self.copies.lock().keys().copied().collect()
+    }
+
+    /// Ends the steps of a copy that this node no longer needs, and deletes its state.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be deleted. The call can be retried.
+    pub async fn remove(&self, view: ViewId, shard: u32) -> Result<(), SqlError> {
+        let copy = self.copy(view, shard);
+        copy.stop.store(true, Ordering::Relaxed);
+        for state in [&copy.state, &copy.scratch] {
+            let mut state = Arc::clone(state).write_owned().await;
+            blocking(move || state.clear()).await??;
+        }
+        self.copies.lock().remove(&(view, shard));
+        Ok(())
+    }
+
+    /// Ends the steps of all copies for good, before the node stops.
+    pub fn stop(&self) {
+        self.steps.close();
+        self.copies.lock().values().for_each(|copy| copy.stop.store(true, Ordering::Relaxed));
+    }
+}
+
+impl State {
+    fn new(
+        store: Arc<dyn StateStore>,
+        status: Arc<Mutex<CopyStatus>>,
+        stop: Arc<AtomicBool>,
+    ) -> Arc<RwLock<State>> {
+        let progress = None;
+        let feed = Feed::default();
+        Arc::new(RwLock::new(State { store, progress, is_readable: false, feed, stop, status }))
+    }
+
+    pub(crate) fn status(&self) -> MutexGuard<'_, CopyStatus> {
+        self.status.lock()
+    }
+
+    /// Deletes the state, and ends its subscriptions. Blocks.
+    pub fn clear(&mut self) -> Result<(), SqlError> {
+        (self.progress, self.is_readable) = (None, false);
+        self.feed = Feed::default();
+        let mut status = self.status();
+        *status = CopyStatus { was_overtaken: status.was_overtaken, ..CopyStatus::default() };
+        drop(status);
+        self.store.clear().map_err(SqlError::unavailable)
+    }
+}
+
+/// Runs blocking work. It completes even if the caller is cancelled.
+pub async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, SqlError> {
+    tokio::task::spawn_blocking(work).await.map_err(SqlError::unavailable)
+}

@@ -1,0 +1,31 @@
+//! Fuzz target for the messages between a statement and a shard.
+
+use alluvium_core::ids::ViewId;
+use alluvium_views::dataflow::{KeyRange, Progress};
+use cluster_fuzz::Target;
+
+use crate::feed::Update;
+use crate::request::{ShardId, ShardRequest, decode_update, encode_update};
+
+#[test]
+fn shard_request() {
+    let id = ShardId { view: ViewId(3), shard: 1, fingerprint: 77 };
+    let range = KeyRange { start: vec![1, 2], end: vec![1, 3], skipped: 0 };
+    let requests = [ShardRequest::Hold(id, Default::default()), ShardRequest::Scan(5, vec![range])];
+    let mut seeds = requests.map(|request| request.encode().to_vec()).to_vec();
+    seeds.push(Progress::default().encode());
+    let updates = [Update::Reached(Default::default()), Update::Interrupted("gone".into())];
+    seeds.extend(updates.map(|update| encode_update(&update).to_vec()));
+    let schema = arrow::datatypes::Schema::empty().into();
+    Target::new("shard_request", env!("CARGO_MANIFEST_DIR")).run(seeds, |input| {
+        if let Ok(request) = ShardRequest::decode(input) {
+            assert_eq!(ShardRequest::decode(&request.encode()), Ok(request));
+        }
+        if let Ok(update) = decode_update(&input.to_vec().into(), &schema) {
+            decode_update(&encode_update(&update), &schema).unwrap();
+        }
+        if let Ok(progress) = Progress::decode(input) {
+            assert_eq!(Progress::decode(&progress.encode()), Ok(progress));
+        }
+    });
+}

@@ -1,0 +1,72 @@
+//! What dataflows need from the SQL engine and the cluster.
+
+use std::sync::Arc;
+
+use alluvium_core::ids::NodeId;
+use alluvium_core::stream::{Stream, StreamCatalog};
+use alluvium_core::view::{View, ViewCatalog};
+use alluvium_sql::error::SqlError;
+use arrow::array::RecordBatch;
+use async_trait::async_trait;
+use bytes::Bytes;
+
+use crate::copies::Dataflows;
+use crate::pins::{FragmentOutput, Freshness, PartitionPin};
+use crate::plan::DataflowPlan;
+use crate::ranges::Pins;
+use crate::rows::Batches;
+
+/// The source of plans and events.
+#[async_trait]
+pub trait DataflowHost: Send + Sync {
+    /// Returns this node's copies.
+    fn copies(&self) -> Result<Arc<Dataflows>, SqlError>;
+
+    /// Returns the present streams and views.
+    fn catalogs(&self) -> (StreamCatalog, ViewCatalog);
+
+    /// Returns the plan of a generation according to the present catalog.
+    fn plan_of(&self, view: &View) -> Result<Arc<DataflowPlan>, SqlError>;
+
+    /// Pins each partition of a stream.
+    async fn pin_stream(
+        &self,
+        stream: &Stream,
+        freshness: &Freshness,
+    ) -> Result<Vec<PartitionPin>, SqlError>;
+
+    /// Pins all streams of a plan.
+    async fn pin_inputs(
+        &self,
+        plan: &DataflowPlan,
+        freshness: &Freshness,
+    ) -> Result<Pins, SqlError>;
+
+    /// Returns some columns of the scan schema for the events of `pins`, in any order.
+    async fn read_events(
+        &self,
+        stream: &Arc<Stream>,
+        pins: &[PartitionPin],
+        columns: &[usize],
+    ) -> Result<Batches, SqlError>;
+
+    /// Computes a copy again, and returns its row of `AUDIT VIEW`.
+    async fn audit_shard(
+        &self,
+        view: &View,
+        plan: &Arc<DataflowPlan>,
+    ) -> Result<Vec<RecordBatch>, SqlError>;
+}
+
+/// The connection to the nodes that maintain shards.
+#[async_trait]
+pub trait ShardHost: DataflowHost {
+    /// Returns the nodes that maintain a shard of a view, best first. `None` is this node.
+    fn shard_holders(&self, view: &View, shard: u32) -> Vec<Option<NodeId>>;
+
+    /// Sends an encoded request to another node. Returns once the response has begun.
+    async fn ask_shard(&self, node: NodeId, request: Bytes) -> Result<FragmentOutput, SqlError>;
+
+    /// Returns the cluster version that this node knows of.
+    fn cluster_version(&self) -> u32;
+}

@@ -1,0 +1,44 @@
+//! Maintains tables, and the views that run as dataflows ([`alluvium_views::dataflow`]).
+//!
+//! Every node has its own copy of each dataflow. The copy reads events as a query does, from local
+//! or remote replicas. It advances when it is asked to: the node asks continuously, and a statement
+//! asks for whatever it still lacks. A statement can therefore bring several dataflows to exactly
+//! the frontier at which it reads everything else.
+//!
+//! The crate plans nothing and opens no file. Plans and events come from a [`host::DataflowHost`],
+//! and state goes to a [`copies::StateStore`].
+//!
+//! # Reading order
+//!
+//! 1. [`plan`] and [`pins`]: the inputs. [`copies`] holds this node's copies.
+//! 2. [`maintainer`] locks a copy and chooses its frontier. [`advance`] steps it there, over the
+//!    events that [`ranges`] chooses, and `state` writes the steps.
+//! 3. [`rows`] reads the result, and [`feed`] passes its changes to subscribers.
+//! 4. A view with shards has a copy for each shard on a few nodes. [`shards`] sends them a
+//!    [`request`], `leases` serves it, and [`relay`] merges their changes.
+//!
+//! # Invariants
+//!
+//! - The state of a copy can be recomputed from its streams, which have no retention or, as
+//!   tables, start at a snapshot. A copy that is lost, damaged, overtaken by compaction or of
+//!   another plan is therefore discarded and built again.
+//! - A copy is read only at a frontier at which its streams were pinned, never in between.
+#![forbid(unsafe_code)]
+
+pub mod advance;
+pub mod copies;
+pub mod feed;
+#[cfg(test)]
+mod fuzz;
+pub mod host;
+mod leases;
+pub mod maintainer;
+pub mod pins;
+pub mod plan;
+pub mod ranges;
+mod rates;
+pub mod relay;
+pub mod request;
+pub mod rows;
+pub mod shards;
+mod state;

@@ -1,0 +1,128 @@
+//! The plan of a dataflow: its operators, their inputs and the fingerprints of its state.
+
+use std::sync::Arc;
+
+use alluvium_core::stream::Stream;
+use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::{Graph, Index, Output, Progress, SortKey, StorageError, Stored};
+
+/// A graph and its connection to SQL.
+#[derive(Debug)]
+pub struct DataflowPlan {
+    /// The operators.
+    pub graph: Graph,
+    /// The streams that it reads, each once.
+    pub streams: Vec<Arc<Stream>>,
+    /// The input of each source operator.
+    pub scans: Vec<Scan>,
+    /// The description of each node.
+    pub notes: Vec<Note>,
+    /// The part of the query's `ORDER BY` that consists of result columns.
+    pub order: Vec<SortKey>,
+    /// Equal for two plans only if they can use each other's state.
+    pub fingerprint: u64,
+    /// The fingerprint that releases up to cluster version 10 give the plan.
+    pub text_fingerprint: u64,
+    /// True if the result is a table's own rows.
+    pub is_table: bool,
+    /// The shard that the graph computes. A view without shards has only shard 0.
+    pub shard: u32,
+    /// The plans of the other shards, if this is shard 0 of a view with shards.
+    pub others: Option<Vec<Arc<DataflowPlan>>>,
+}
+
+impl Note {
+    /// Describes an operator whose cost for one change is bounded.
+    pub fn new(operator: impl ToString, why: &'static str) -> Note {
+        Note { operator: operator.to_string(), why, is_costly: false }
+    }
+
+    /// Describes an operator whose cost for one change grows with its state.
+    pub fn costly(operator: impl ToString, why: &'static str) -> Note {
+        Note { is_costly: true, ..Note::new(operator, why) }
+    }
+}
+
+impl DataflowPlan {
+    /// Returns true if the state with this progress is that of the plan, with just its indexes.
+    pub fn has_written(&self, progress: &Progress) -> bool {
+        let indexes = self.graph.indexes.iter().map(|index| (&index.id, &true));
+        progress.fingerprint == self.fingerprint && indexes.eq(&progress.indexes)
+    }
+
+    /// Returns true if an older release has kept the state when a table got a wider key. Blocks.
+    pub fn has_narrower_keys(&self, stored: &dyn Stored) -> Result<bool, StorageError> {
+        for (source, scan) in self.scans.iter().enumerate() {
+            let table = &self.streams[scan.stream];
+            let schema = &table.definition.schema;
+            // The fingerprint of a table's own rows has always included the types of its key.
+            if schema.is_table()
+                && schema.version() != 0
+                && !self.is_table
+                && self.graph.has_narrower_keys(source, stored)?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the number of shards, if this is the plan of a whole view that has shards.
+    pub fn shards(&self) -> Option<u32> {
+        self.others.as_ref().map(|others| 1 + others.len() as u32)
+    }
+
+    /// Returns the plan of one shard of the view.
+    pub fn of_shard(self: &Arc<Self>, shard: u32) -> Result<Arc<DataflowPlan>, SqlError> {
+        let all = [self].into_iter().chain(self.others.iter().flatten());
+        let found = all.into_iter().find(|plan| plan.shard == shard).cloned();
+        found.ok_or_else(|| SqlError::internal("the view has no such shard"))
+    }
+
+    /// Returns true if both plans have the same state.
+    pub fn is_like(&self, other: &DataflowPlan) -> bool {
+        let ids = |plan: &DataflowPlan| Vec::from_iter(plan.graph.indexes.iter().map(|it| it.id));
+        self.fingerprint == other.fingerprint && ids(self) == ids(other)
+    }
+
+    /// Returns each order in which the result is stored: its own, and then those of its indexes.
+    pub fn orders(&self) -> impl Iterator<Item = &Output> {
+        [&self.graph.output].into_iter().chain(self.graph.indexes.iter().map(|it| &it.rows))
+    }
+
+    /// Returns the order with this number in [`DataflowPlan::orders`].
+    pub fn order(&self, number: usize) -> &Output {
+        self.index(number).map_or(&self.graph.output, |index| &index.rows)
+    }
+
+    /// Returns the index whose order has this number, unless that is the result's own.
+    pub fn index(&self, number: usize) -> Option<&Index> {
+        self.graph.indexes.get(number.checked_sub(1)?)
+    }
+
+    /// Returns the warning for a view whose cost per change grows with its state.
+    pub fn cost_notice(&self, view: &str) -> Option<String> {
+        let Note { operator, why, .. } = self.notes.iter().find(|note| note.is_costly)?;
+        Some(format!("view \"{view}\" gets slower to maintain as it grows, at {operator}: {why}"))
+    }
+}
+
+/// Some columns of a stream.
+#[derive(Debug)]
+pub struct Scan {
+    /// The index in [`DataflowPlan::streams`].
+    pub stream: usize,
+    /// Indexes in the stream's scan schema.
+    pub columns: Vec<usize>,
+}
+
+/// What `EXPLAIN VIEW` says about a node.
+#[derive(Clone, Debug)]
+pub struct Note {
+    /// The name of the operator.
+    pub operator: String,
+    /// How the operator is maintained.
+    pub why: &'static str,
+    /// True if the cost of one change grows with the state.
+    pub is_costly: bool,
+}

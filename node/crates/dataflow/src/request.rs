@@ -1,0 +1,272 @@
+//! What a statement asks of the node that maintains a shard, and the updates that a shard sends.
+//!
+//! Layout, in the notation of [`alluvium_core::codec`]:
+//!
+//! ```text
+//! version u8 = 1 | kind u8 | then, for the kinds 1 to 6:
+//! reach, hold: view u64 | shard u32 | fingerprint u64 | frontiers
+//! advance:     lease u64 | frontiers
+//! scan:        lease u64 | list of (start bytes | end bytes)
+//! audit:       view u64 | shard u32 | fingerprint u64
+//! follow:      lease u64
+//! frontiers:   list of (stream u64 | list of (partition u32 | next offset u64))
+//! ```
+//!
+//! An update, in response to a request of that version:
+//!
+//! ```text
+//! kind u8 | then, for the kinds 1 to 4:
+//! rows:        list of (weight i64) | Arrow IPC stream bytes
+//! reached:     frontiers
+//! overflow:    nothing
+//! interrupted: reason text
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use alluvium_core::codec::{Malformed, Reader, Writer};
+use alluvium_core::ids::{Offset, PartitionNumber, StreamId, ViewId};
+use alluvium_core::stream::Frontier;
+use alluvium_formats::rows::decode_any_payload;
+use alluvium_formats::wire;
+use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::{Changes, KeyRange, conform};
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
+use bytes::Bytes;
+
+use crate::feed::Update;
+
+const VERSION: u8 = 1;
+
+/// The frontier of each stream.
+pub type Frontiers = BTreeMap<StreamId, Frontier>;
+
+/// One shard of one generation, as the asking node has planned it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardId {
+    /// The generation.
+    pub view: ViewId,
+    /// The number of the shard.
+    pub shard: u32,
+    /// The fingerprint of its plan.
+    pub fingerprint: u64,
+}
+
+/// A request to the node that maintains a shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ShardRequest {
+    /// Advances the shard to at least these frontiers. The response is empty.
+    Reach(ShardId, Frontiers),
+    /// Stops the shard at or beyond these frontiers, for as long as the response stays open. That
+    /// has the number of a lease, followed by the shard's progress.
+    Hold(ShardId, Frontiers),
+    /// Advances a held shard to exactly these frontiers. The response is its progress.
+    Advance(u64, Frontiers),
+    /// Reads a held shard. The rows in the response do not depend on how long the lease lasts.
+    Scan(u64, Vec<KeyRange>),
+    /// Audits the shard. The response is the row of `AUDIT VIEW`.
+    Audit(ShardId),
+    /// Subscribes to a held shard. The response has its frontiers and then its further updates, and
+    /// outlasts the lease.
+    Follow(u64),
+}
+
+impl ShardRequest {
+    /// Returns the wire form.
+    pub fn encode(&self) -> Bytes {
+        let mut writer = Writer::new();
+        writer.u8(VERSION);
+        match self {
+            ShardRequest::Reach(id, frontiers) | ShardRequest::Hold(id, frontiers) => {
+                writer.u8(if matches!(self, ShardRequest::Reach(..)) { 1 } else { 2 });
+                id.encode(&mut writer);
+                encode_frontiers(&mut writer, frontiers);
+            }
+            ShardRequest::Advance(lease, frontiers) => {
+                writer.u8(3);
+                writer.u64(*lease);
+                encode_frontiers(&mut writer, frontiers);
+            }
+            ShardRequest::Scan(lease, ranges) => {
+                writer.u8(4);
+                writer.u64(*lease);
+                writer.count(ranges.len());
+                ranges.iter().flat_map(|it| [&it.start, &it.end]).for_each(|key| writer.bytes(key));
+            }
+            ShardRequest::Audit(id) => {
+                writer.u8(5);
+                id.encode(&mut writer);
+            }
+            ShardRequest::Follow(lease) => {
+                writer.u8(6);
+                writer.u64(*lease);
+            }
+        }
+        writer.finish()
+    }
+
+    /// Reads the wire form.
+    pub fn decode(bytes: &[u8]) -> Result<ShardRequest, Malformed> {
+        let reader = &mut Reader::new(bytes);
+        reader.version(VERSION)?;
+        let request = match reader.u8()? {
+            1 => ShardRequest::Reach(ShardId::decode(reader)?, decode_frontiers(reader)?),
+            2 => ShardRequest::Hold(ShardId::decode(reader)?, decode_frontiers(reader)?),
+            3 => ShardRequest::Advance(reader.u64()?, decode_frontiers(reader)?),
+            4 => {
+                let lease = reader.u64()?;
+                let ranges = (0..reader.count(8)?).map(|_| {
+                    let start = reader.bytes()?.into();
+                    let end = reader.bytes()?.into();
+                    Ok(KeyRange { start, end, skipped: 0 })
+                });
+                ShardRequest::Scan(lease, ranges.collect::<Result<_, Malformed>>()?)
+            }
+            5 => ShardRequest::Audit(ShardId::decode(reader)?),
+            6 => ShardRequest::Follow(reader.u64()?),
+            found => {
+                return Err(Malformed::Unknown { what: "request", found: found.into(), at: 1 });
+            }
+        };
+        reader.end().map(|()| request)
+    }
+}
+
+impl ShardId {
+    fn encode(self, writer: &mut Writer) {
+        writer.u64(self.view.0);
+        writer.u32(self.shard);
+        writer.u64(self.fingerprint);
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<ShardId, Malformed> {
+        Ok(ShardId {
+            view: ViewId(reader.u64()?),
+            shard: reader.u32()?,
+            fingerprint: reader.u64()?,
+        })
+    }
+}
+
+/// Returns the wire form of an update.
+pub fn encode_update(update: &Update) -> Bytes {
+    let mut writer = Writer::new();
+    match update {
+        Update::Rows(changes) => {
+            writer.u8(1);
+            writer.count(changes.weights.len());
+            changes.weights.iter().for_each(|weight| writer.i64(*weight));
+            writer.bytes(&wire::encode_batch(&changes.rows));
+        }
+        Update::Reached(frontiers) => {
+            writer.u8(2);
+            encode_frontiers(&mut writer, frontiers);
+        }
+        Update::Overflow => writer.u8(3),
+        Update::Interrupted(reason) => {
+            writer.u8(4);
+            writer.text(reason);
+        }
+    }
+    writer.finish()
+}
+
+/// Reads an update of a result with the columns of `schema`.
+pub fn decode_update(bytes: &Bytes, schema: &SchemaRef) -> Result<Update, Malformed> {
+    let reader = &mut Reader::new(bytes);
+    let update = match reader.u8()? {
+        1 => {
+            let weights = (0..reader.count(8)?).map(|_| reader.i64());
+            let weights = weights.collect::<Result<Vec<_>, _>>()?;
+            let rows = decode_rows(bytes.slice_ref(reader.bytes()?), schema)
+                .map_err(|error| Malformed::inconsistent(error.to_string()))?;
+            if rows.num_rows() != weights.len() {
+                return Err(Malformed::inconsistent("the rows and their weights differ in number"));
+            }
+            Update::Rows(Arc::new(Changes { rows, weights }))
+        }
+        2 => Update::Reached(Arc::new(decode_frontiers(reader)?)),
+        3 => Update::Overflow,
+        4 => Update::Interrupted(reader.text()?.into()),
+        found => return Err(Malformed::Unknown { what: "update", found: found.into(), at: 0 }),
+    };
+    reader.end().map(|()| update)
+}
+
+/// Reads an IPC stream of one batch in place, so that a wrong length in it allocates nothing.
+pub(crate) fn decode_rows(bytes: Bytes, schema: &SchemaRef) -> Result<RecordBatch, SqlError> {
+    let rows = decode_any_payload(bytes).map_err(SqlError::unavailable)?;
+    Ok(conform(schema, rows.columns().into(), rows.num_rows())?)
+}
+
+/// Returns true if no partition of `frontiers` lies before `floor`.
+pub fn includes(frontiers: &Frontiers, floor: &Frontiers) -> bool {
+    floor.iter().all(|(stream, ends)| {
+        let next = |partition| frontiers.get(stream).and_then(|it| it.0.get(partition).copied());
+        ends.0.iter().all(|(partition, end)| *end <= next(partition).unwrap_or_default())
+    })
+}
+
+/// Advances each partition of `frontiers` that lies before `other`.
+pub(crate) fn merge(frontiers: &mut Frontiers, other: &Frontiers) {
+    for (stream, reached) in other {
+        frontiers.entry(*stream).or_default().merge(reached);
+    }
+}
+
+fn encode_frontiers(writer: &mut Writer, frontiers: &Frontiers) {
+    writer.count(frontiers.len());
+    for (stream, frontier) in frontiers {
+        writer.u64(stream.0);
+        writer.count(frontier.0.len());
+        for (partition, next) in &frontier.0 {
+            writer.u32(partition.0);
+            writer.u64(next.0);
+        }
+    }
+}
+
+fn decode_frontiers(reader: &mut Reader<'_>) -> Result<Frontiers, Malformed> {
+    let mut frontiers = Frontiers::new();
+    for _ in 0..reader.count(12)? {
+        let frontier = frontiers.entry(StreamId(reader.u64()?)).or_default();
+        for _ in 0..reader.count(12)? {
+            frontier.0.insert(PartitionNumber(reader.u32()?), Offset(reader.u64()?));
+        }
+    }
+    Ok(frontiers)
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::{ArrayRef, Int64Array};
+
+    use super::*;
+
+    #[test]
+    fn the_first_version_is_read() {
+        let word = |value: u64| value.to_le_bytes().to_vec();
+        let half = |value: u32| value.to_le_bytes().to_vec();
+        let bytes = [vec![1, 3], word(7), half(1), word(9), half(1), half(2), word(500)].concat();
+        let frontier = Frontier([(PartitionNumber(2), Offset(500))].into());
+        let request = ShardRequest::Advance(7, [(StreamId(9), frontier)].into());
+        assert_eq!(request.encode(), bytes);
+        assert_eq!(ShardRequest::decode(&bytes), Ok(request));
+        let follow = [vec![1, 6], word(7)].concat();
+        assert_eq!(ShardRequest::decode(&follow), Ok(ShardRequest::Follow(7)));
+
+        let values: ArrayRef = Arc::new(Int64Array::from(vec![5]));
+        let rows = RecordBatch::try_from_iter([("n", values)]).unwrap();
+        let ipc = wire::encode_batch(&rows).to_vec();
+        let removal = [vec![1], half(1), word(u64::MAX), half(ipc.len() as u32), ipc].concat();
+        let reached = [&[2], &bytes[10..]].concat();
+        for update in [removal, reached, vec![3], [vec![4], half(2), b"no".into()].concat()] {
+            let decoded = decode_update(&update.clone().into(), &rows.schema()).unwrap();
+            assert_eq!(encode_update(&decoded), update);
+        }
+        let empty = decode_rows(wire::encode_batch(&rows.slice(0, 0)), &rows.schema());
+        assert_eq!(empty.unwrap().num_rows(), 0);
+    }
+}

@@ -1,0 +1,240 @@
+//! Holds the shards of a view at one frontier for a statement, wherever they are.
+//!
+//! A lease is the remote form of the lock on a copy. Every statement takes its locks and leases in
+//! the order of view and shard, so none waits for another in a cycle.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_core::ids::NodeId;
+use alluvium_core::meta::version::GRAPH_FINGERPRINTS;
+use alluvium_core::stream::Stream;
+use alluvium_core::view::View;
+use alluvium_sql::error::{ErrorKind, SqlError};
+use alluvium_views::dataflow::{KeyRange, Progress};
+use bytes::Bytes;
+use futures::future::try_join_all;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use parking_lot::Mutex;
+
+use super::request::{Frontiers, ShardId, ShardRequest, decode_rows, decode_update, merge};
+use crate::feed::Update;
+use crate::host::ShardHost;
+use crate::maintainer::Maintainer;
+use crate::pins::FragmentOutput;
+use crate::plan::DataflowPlan;
+use crate::rows::Batches;
+
+/// The attempts to find a shard, which with their pauses outlast the detection of a failed node.
+const ATTEMPTS_MAX: u32 = 100;
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The updates of one shard, which end when it is discarded.
+pub type ShardUpdates = BoxStream<'static, Result<Update, SqlError>>;
+
+/// The means to reach the shards of one view.
+#[derive(Clone)]
+pub struct Shards {
+    /// The connection to their nodes.
+    pub host: Arc<dyn ShardHost>,
+    /// The generation of the view.
+    pub view: Arc<View>,
+    /// The plan of the whole view.
+    pub plan: Arc<DataflowPlan>,
+}
+
+/// The shards of a view while they are held.
+#[derive(Clone)]
+pub struct Leased {
+    of: Shards,
+    /// The node of each shard, unless that is this one, and the number of its lease.
+    leases: Vec<(Option<NodeId>, u64)>,
+}
+
+/// Leases that end when this is dropped.
+pub struct Leases {
+    /// The shards that are held.
+    pub leased: Leased,
+    /// The position of each shard.
+    pub progress: Vec<Progress>,
+    _responses: Mutex<Vec<FragmentOutput>>,
+}
+
+impl Shards {
+    fn numbers(&self) -> std::ops::Range<u32> {
+        0..self.plan.shards().unwrap_or(1)
+    }
+
+    async fn ask(
+        &self,
+        node: Option<NodeId>,
+        request: ShardRequest,
+    ) -> Result<FragmentOutput, SqlError> {
+        match node {
+            Some(node) => self.host.ask_shard(node, request.encode()).await,
+            None => Maintainer { host: self.host.as_ref() }.serve(request).await,
+        }
+    }
+
+    /// Returns true if the catalog still has the view and its streams as they were planned.
+    fn is_in_catalog(&self) -> bool {
+        let (streams, views) = self.host.catalogs();
+        let is_unaltered = |planned: &Arc<Stream>| {
+            let present = streams.get(&planned.definition.name);
+            present.is_some_and(|present| present.definition.schema == planned.definition.schema)
+        };
+        let entry = views.get(&self.view.definition.name);
+        let mut generations = entry.iter().flat_map(|it| it.next.iter().chain([&it.current]));
+        generations.any(|view| view.id == self.view.id)
+            && self.plan.streams.iter().all(is_unaltered)
+    }
+
+    /// Returns the first of a shard's nodes that answers, and its response.
+    async fn ask_any(
+        &self,
+        shard: u32,
+        request: impl Fn(ShardId) -> ShardRequest,
+    ) -> Result<(Option<NodeId>, FragmentOutput), SqlError> {
+        let plan = self.plan.of_shard(shard)?;
+        let knows_graphs = GRAPH_FINGERPRINTS <= self.host.cluster_version();
+        let fingerprint = if knows_graphs { plan.fingerprint } else { plan.text_fingerprint };
+        let request = request(ShardId { view: self.view.id, shard, fingerprint });
+        let mut reason = "no node is alive".to_owned();
+        for _ in 0..ATTEMPTS_MAX {
+            for node in self.host.shard_holders(&self.view, shard) {
+                match self.ask(node, request.clone()).await {
+                    // The other node's catalog may lag.
+                    Err(error) if error.kind() == ErrorKind::NotFound && node.is_some() => {
+                        reason = error.to_string()
+                    }
+                    Err(error) if error.kind() == ErrorKind::Unavailable => {
+                        reason = error.to_string()
+                    }
+                    outcome => return Ok((node, outcome?)),
+                }
+            }
+            let name = &self.view.definition.name;
+            if !self.is_in_catalog() {
+                return Err(SqlError::not_found(format!("\"{name}\" has just changed; try again")));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Err(SqlError::unavailable(format!(
+            "shard {shard} of view \"{}\": {reason}",
+            self.view.definition.name
+        )))
+    }
+
+    /// Waits until every shard has passed `floor`. A long backfill runs here, with nothing held.
+    pub async fn reach(&self, floor: &Frontiers) -> Result<(), SqlError> {
+        let request = |id| ShardRequest::Reach(id, floor.clone());
+        try_join_all(self.numbers().map(|shard| self.ask_any(shard, request))).await.map(drop)
+    }
+
+    /// Stops every shard somewhere at or beyond `floor`.
+    pub async fn hold(&self, floor: &Frontiers) -> Result<Leases, SqlError> {
+        let mut leases = Vec::new();
+        let mut progress = Vec::new();
+        let mut responses = Vec::new();
+        for shard in self.numbers() {
+            let (node, mut response) =
+                self.ask_any(shard, |id| ShardRequest::Hold(id, floor.clone())).await?;
+            let first = first(&mut response).await?;
+            let (lease, rest) =
+                first.split_first_chunk().ok_or_else(|| SqlError::unavailable("no lease"))?;
+            leases.push((node, u64::from_le_bytes(*lease)));
+            progress.push(Progress::decode(rest).map_err(SqlError::unavailable)?);
+            responses.push(response);
+        }
+        Ok(Leases {
+            leased: Leased { of: self.clone(), leases },
+            progress,
+            _responses: responses.into(),
+        })
+    }
+
+    /// Stops all shards at one frontier at or beyond `floor`, and returns their totals.
+    pub async fn settle(&self, mut floor: Frontiers) -> Result<(Leases, Progress), SqlError> {
+        self.reach(&floor).await?;
+        let leases = self.hold(&floor).await?;
+        leases.progress.iter().for_each(|shard| merge(&mut floor, &shard.frontiers));
+        let totals = leases.advance(floor).await?;
+        Ok((leases, totals))
+    }
+
+    /// Returns the encoded result of the audit of each shard.
+    pub async fn audit(&self) -> Result<Vec<Bytes>, SqlError> {
+        let audits = self.numbers().map(|shard| async move {
+            first(&mut self.ask_any(shard, ShardRequest::Audit).await?.1).await
+        });
+        try_join_all(audits).await
+    }
+}
+
+impl Leases {
+    /// Advances every shard to exactly `frontiers`, and returns their totals.
+    pub async fn advance(&self, frontiers: Frontiers) -> Result<Progress, SqlError> {
+        let Leased { of, leases } = &self.leased;
+        let mut each = Vec::new();
+        for (node, lease) in leases.iter().copied() {
+            let response = of.ask(node, ShardRequest::Advance(lease, frontiers.clone()));
+            each.push(async {
+                Progress::decode(&first(&mut response.await?).await?).map_err(SqlError::unavailable)
+            });
+        }
+        let each = try_join_all(each).await?;
+        let rows = each.iter().map(|shard| shard.rows).sum();
+        let quarantined = each.iter().map(|shard| shard.quarantined).sum();
+        Ok(Progress { rows, quarantined, frontiers, ..Progress::default() })
+    }
+}
+
+impl Leased {
+    /// Returns the node of each shard, unless that is this one.
+    pub fn nodes(&self) -> Vec<Option<NodeId>> {
+        self.leases.iter().map(|(node, _)| *node).collect()
+    }
+
+    async fn ask_each(
+        &self,
+        request: impl Fn(u64) -> ShardRequest,
+    ) -> Result<Vec<FragmentOutput>, SqlError> {
+        let mut each = Vec::new();
+        for (node, lease) in self.leases.iter().copied() {
+            each.push(self.of.ask(node, request(lease)));
+        }
+        try_join_all(each).await
+    }
+
+    /// Begins to read at least these ranges of each shard, in stored order.
+    pub async fn begin(&self, ranges: &[KeyRange]) -> Result<Vec<Batches>, SqlError> {
+        let responses = self.ask_each(|lease| ShardRequest::Scan(lease, ranges.to_vec())).await?;
+        let decoded = responses.into_iter().map(|response| {
+            let schema = Arc::clone(self.of.plan.graph.output.schema());
+            response.map(move |bytes| decode_rows(bytes?, &schema)).boxed()
+        });
+        Ok(decoded.collect())
+    }
+
+    /// Subscribes to each shard.
+    pub async fn follow(&self) -> Result<Vec<ShardUpdates>, SqlError> {
+        let decoded = self.ask_each(ShardRequest::Follow).await?.into_iter().map(|response| {
+            let schema = Arc::clone(self.of.plan.graph.output.schema());
+            response
+                .map(move |bytes| decode_update(&bytes?, &schema).map_err(SqlError::unavailable))
+                .boxed()
+        });
+        Ok(decoded.collect())
+    }
+}
+
+async fn first(response: &mut FragmentOutput) -> Result<Bytes, SqlError> {
+    response.try_next().await?.ok_or_else(|| SqlError::unavailable("a shard's response is empty"))
+}
+
+impl std::fmt::Debug for Leased {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Leased").field(&self.leases).finish()
+    }
+}

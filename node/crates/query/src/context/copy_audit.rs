@@ -1,0 +1,101 @@
+//! Compares a copy of a dataflow with a second copy that is built from the streams.
+
+use std::sync::Arc;
+
+use alluvium_core::ids::PartitionNumber;
+use alluvium_core::view::View;
+use alluvium_dataflow::copies::{State, blocking};
+use alluvium_dataflow::plan::DataflowPlan;
+use alluvium_dataflow::rows::Batches;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::tag::CommandTag;
+use alluvium_views::fold::group_hash;
+use arrow::row::{RowConverter, SortField};
+use futures::TryStreamExt;
+
+use super::QueryResult;
+use crate::catalog::system::{Rows, big, maybe_text, partition, text};
+use crate::context::Context;
+use crate::host::{Freshness, quarantined_rows_notice};
+
+impl Context {
+    /// Compares this node's copy of a shard with one that is built again.
+    pub(crate) async fn audit_copy(
+        &self,
+        view: &View,
+        plan: &Arc<DataflowPlan>,
+    ) -> Result<QueryResult, SqlError> {
+        let mut scratch =
+            Arc::clone(&self.dataflows()?.copy(view.id, plan.shard).scratch).write_owned().await;
+        let pins = self.pin_sources(plan, &Freshness::Linearizable).await?;
+        let held = self.maintainer().reach(view, plan, &pins).await?;
+        let (progress, stored) =
+            (held.progress.clone().unwrap_or_default(), all(plan, &held).await);
+        drop(held);
+        let stored = summarize(stored).await?;
+
+        let reached = Freshness::AsOf(progress.frontiers.clone().into_iter().collect());
+        let pins = self.pin_sources(plan, &reached).await?;
+        scratch = blocking(move || scratch.clear().map(|()| scratch)).await??;
+        (scratch, _) = self.maintainer().stepper(plan)?.open(scratch).await?;
+        scratch = self.maintainer().advance(view, plan, scratch, &pins).await?;
+        let rebuilt = summarize(all(plan, &scratch).await).await?;
+        blocking(move || scratch.clear()).await??;
+
+        let (verdict, detail) = match progress.quarantined {
+            _ if stored != rebuilt => {
+                let Summary { rows, digest } = rebuilt;
+                (DIFFERS, Some(format!("rebuilt, it has {rows} rows and the digest {digest:032x}")))
+            }
+            0 => ("equal", None),
+            count => (EQUAL_EXCEPT_QUARANTINED, Some(format!("{count} rows were left out"))),
+        };
+        let events = progress.frontiers.values().flat_map(|it| it.0.values()).map(|it| it.0 as i64);
+        let rows = Rows::default()
+            .add("partition", partition([PartitionNumber(plan.shard)].into_iter()))
+            .add("from_offset", big([0].into_iter()))
+            .add("to_offset", big([events.sum()].into_iter()))
+            .add("groups", big([stored.rows].into_iter()))
+            .add("digest", text([format!("{:032x}", stored.digest)].into_iter()))
+            .add("verdict", text([verdict.to_owned()].into_iter()))
+            .add("differing", big([i64::from(stored != rebuilt)].into_iter()))
+            .add("first", maybe_text([None].into_iter()))
+            .add("last", maybe_text([None].into_iter()))
+            .add("detail", maybe_text([detail].into_iter()));
+        let mut result = QueryResult::of(rows.build()?, CommandTag::AuditView);
+        let named = pins.values().map(|(it, pins)| {
+            (it.definition.name.clone(), alluvium_dataflow::maintainer::ends(pins))
+        });
+        result.as_of = named.collect();
+        result.notices.extend(quarantined_rows_notice(&view.definition.name, progress.quarantined));
+        Ok(result)
+    }
+}
+
+pub(crate) const DIFFERS: &str = "differs";
+
+pub(crate) const EQUAL_EXCEPT_QUARANTINED: &str = "equal except quarantined";
+
+/// The rows of a result.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Summary {
+    rows: i64,
+    digest: u128,
+}
+
+async fn all(plan: &Arc<DataflowPlan>, state: &State) -> Batches {
+    alluvium_dataflow::rows::begin_all(Arc::clone(plan), Arc::clone(&state.store)).await
+}
+
+async fn summarize(mut batches: Batches) -> Result<Summary, SqlError> {
+    let mut summary = Summary::default();
+    while let Some(batch) = batches.try_next().await? {
+        let fields = batch.columns().iter().map(|it| SortField::new(it.data_type().clone()));
+        let converter = RowConverter::new(fields.collect())?;
+        for row in &converter.convert_columns(batch.columns())? {
+            summary.digest = summary.digest.wrapping_add(group_hash(row.data(), &[]));
+        }
+        summary.rows += batch.num_rows() as i64;
+    }
+    Ok(summary)
+}

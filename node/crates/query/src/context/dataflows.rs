@@ -1,0 +1,152 @@
+//! Supplies the plans and events with which [`alluvium_dataflow`] maintains its copies.
+
+use std::sync::Arc;
+
+use alluvium_core::ids::{NodeId, ViewId};
+use alluvium_core::stream::{Stream, StreamCatalog};
+use alluvium_core::view::{View, ViewCatalog};
+use alluvium_dataflow::copies::Dataflows;
+use alluvium_dataflow::host::{DataflowHost, ShardHost};
+use alluvium_dataflow::maintainer::{Maintainer, changed};
+use alluvium_dataflow::pins::{FragmentOutput, Freshness, PartitionPin};
+use alluvium_dataflow::plan::DataflowPlan;
+use alluvium_dataflow::ranges::Pins;
+use alluvium_dataflow::rows::Batches;
+use alluvium_dataflow::shards::Shards;
+use alluvium_sql::error::SqlError;
+use arrow::array::RecordBatch;
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt};
+
+use super::Context;
+use crate::views::dataflow::read::log::Log;
+use crate::views::dataflow::read::table::RowsTable;
+use crate::views::dataflow::tables;
+
+/// The part of the engine's interface that maintains dataflows.
+pub(crate) trait Maintain {
+    fn maintain<'a>(&'a self, view: &'a View, shard: u32) -> BoxFuture<'a, Result<(), SqlError>>;
+}
+
+impl Maintain for Context {
+    fn maintain<'a>(&'a self, view: &'a View, shard: u32) -> BoxFuture<'a, Result<(), SqlError>> {
+        async move { self.maintainer().maintain(view, shard).await }.boxed()
+    }
+}
+
+#[async_trait]
+impl DataflowHost for Context {
+    fn copies(&self) -> Result<Arc<Dataflows>, SqlError> {
+        self.dataflows()
+    }
+
+    fn catalogs(&self) -> (StreamCatalog, ViewCatalog) {
+        self.host.catalogs()
+    }
+
+    fn plan_of(&self, view: &View) -> Result<Arc<DataflowPlan>, SqlError> {
+        self.dataflow_of(view)
+    }
+
+    async fn pin_stream(
+        &self,
+        stream: &Stream,
+        freshness: &Freshness,
+    ) -> Result<Vec<PartitionPin>, SqlError> {
+        Ok(self.host.pin(stream, freshness).await?)
+    }
+
+    async fn pin_inputs(
+        &self,
+        plan: &DataflowPlan,
+        freshness: &Freshness,
+    ) -> Result<Pins, SqlError> {
+        self.pin_sources(plan, freshness).await
+    }
+
+    async fn read_events(
+        &self,
+        stream: &Arc<Stream>,
+        pins: &[PartitionPin],
+        columns: &[usize],
+    ) -> Result<Batches, SqlError> {
+        let batches = self.log().read(stream, pins, columns).await?;
+        Ok(batches.map_err(SqlError::from).boxed())
+    }
+
+    async fn audit_shard(
+        &self,
+        view: &View,
+        plan: &Arc<DataflowPlan>,
+    ) -> Result<Vec<RecordBatch>, SqlError> {
+        self.audit_copy(view, plan).await?.collect().await
+    }
+}
+
+#[async_trait]
+impl ShardHost for Context {
+    fn shard_holders(&self, view: &View, shard: u32) -> Vec<Option<NodeId>> {
+        self.host.shard_holders(view, shard)
+    }
+
+    async fn ask_shard(&self, node: NodeId, request: Bytes) -> Result<FragmentOutput, SqlError> {
+        self.host.ask_shard(node, request).await
+    }
+
+    fn cluster_version(&self) -> u32 {
+        self.host.cluster_version()
+    }
+}
+
+impl Context {
+    pub(crate) fn maintainer(&self) -> Maintainer<'_> {
+        Maintainer { host: self }
+    }
+
+    /// Returns the means to reach the shards of a view.
+    pub(crate) fn shards(&self, view: &Arc<View>, plan: &Arc<DataflowPlan>) -> Shards {
+        Shards { host: Arc::new(self.clone()), view: Arc::clone(view), plan: Arc::clone(plan) }
+    }
+
+    pub(crate) async fn pin_sources(
+        &self,
+        plan: &DataflowPlan,
+        freshness: &Freshness,
+    ) -> Result<Pins, SqlError> {
+        let mut pins = Pins::new();
+        for stream in &plan.streams {
+            pins.insert(stream.id, (Arc::clone(stream), self.host.pin(stream, freshness).await?));
+        }
+        Ok(pins)
+    }
+
+    pub(crate) fn dataflows(&self) -> Result<Arc<Dataflows>, SqlError> {
+        self.host
+            .dataflows()
+            .ok_or_else(|| SqlError::unavailable("this node does not support dataflows"))
+    }
+
+    pub(crate) fn log(&self) -> Log<'_> {
+        Log { session: &self.base, footers: &self.footers }
+    }
+
+    /// Returns the current rows of a table, with their hidden columns.
+    pub(crate) fn rows_table(&self, table: &Arc<Stream>) -> Result<RowsTable, SqlError> {
+        let plan = tables::plan(&self.base, table)?;
+        Ok(RowsTable::new(Arc::new(View::of_table(table)), Arc::new(plan)))
+    }
+
+    /// Returns the plan of a generation according to the present catalog.
+    pub(crate) fn dataflow_of(&self, view: &View) -> Result<Arc<DataflowPlan>, SqlError> {
+        let (streams, views) = self.host.catalogs();
+        if let Some(table) = streams.values().find(|it| ViewId::of_table(it.id) == view.id) {
+            return Ok(self.rows_table(table)?.plan);
+        }
+        let mut generations = views.values().flat_map(|it| it.next.iter().chain([&it.current]));
+        let present = generations.find(|it| it.id == view.id).ok_or_else(|| changed(view))?;
+        let plan = self.compiler.compiled(present, &streams, &views)?.dataflow.clone();
+        plan.ok_or_else(|| SqlError::internal("the view is not a dataflow"))
+    }
+}

@@ -1,0 +1,230 @@
+//! Executes `INSERT … VALUES` with parameters without planning it again.
+//!
+//! Once such a statement has succeeded, it is cached as a template: the source of each value.
+//!
+//! Invariant: a template appends the rows that planning would. It reads only the plainest spelling
+//! of each type, and leaves any other value to the planner.
+
+use std::sync::Arc;
+
+use alluvium_core::schema::ColumnType;
+use alluvium_core::stream::Stream;
+use alluvium_formats::columns;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::names::folded_parts;
+use alluvium_sql::parser::Statement;
+use alluvium_sql::parser::parameters::{Parameter, Placeholders};
+use arrow::array::RecordBatch;
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use chrono::Datelike;
+use chrono::{DateTime, NaiveDate, NaiveDateTime, Utc};
+use datafusion::common::ScalarValue;
+use datafusion::sql::sqlparser::ast::{self, Expr, SetExpr, Value};
+
+use super::appends::Appends;
+use super::insert_columns::Defaulted;
+use super::plan_cache::{CacheableQuery, CatalogVersion};
+use super::{Context, QueryResult};
+use crate::output;
+
+/// An `INSERT` into a stream, for the parameter types that it was built with.
+#[derive(Debug)]
+pub(crate) struct InsertTemplate {
+    stream: Arc<Stream>,
+    defaulted: Defaulted,
+    schema: SchemaRef,
+    /// The type of each column of `schema`, and its cell in each row.
+    columns: Vec<(ColumnType, Vec<Cell>)>,
+}
+
+#[derive(Debug)]
+enum Cell {
+    Constant(ScalarValue),
+    /// The index of a parameter that has the type of its column.
+    Parameter(usize),
+    Now,
+}
+
+impl Context {
+    /// Caches the template of an `INSERT` that has just succeeded, or that it has none.
+    pub(crate) fn prepare_insert(&self, query: &CacheableQuery, version: CatalogVersion) {
+        let key = query.key_of_types();
+        if self.inserts.get(key, &version).is_none() {
+            let template = self.template(query.sql(), query.parameters());
+            self.inserts.insert(key.clone(), version, template);
+        }
+    }
+
+    /// Runs an `INSERT` from its template. Returns `None` if the statement must be planned.
+    pub(crate) async fn run_prepared_insert(
+        &self,
+        query: &CacheableQuery,
+    ) -> Result<Option<QueryResult>, SqlError> {
+        let cached = self.inserts.get(query.key_of_types(), &self.catalog_version());
+        let Some(template) = cached.as_deref().and_then(Option::as_ref) else { return Ok(None) };
+        let Some(rows) = template.rows(query.parameters()) else { return Ok(None) };
+        let mut appends = Appends::new(self, &template.stream, template.defaulted.clone());
+        appends.append_all(output::ready(vec![rows])).await?;
+        let (count, as_of, notices) = appends.finish();
+        Ok(Some(QueryResult { notices, ..QueryResult::inserted(count, as_of)? }))
+    }
+
+    fn template(&self, sql: &str, parameters: &[Parameter]) -> Option<InsertTemplate> {
+        let Statement::Insert { mut insert, .. } =
+            self.parse(sql, Placeholders::Typed(&[])).ok()?
+        else {
+            return None;
+        };
+        let stream = self.target(&insert).ok().filter(|it| !it.definition.schema.is_table())?;
+        let own = stream.definition.schema.own_columns();
+        let defaulted = Defaulted::rewrite(&mut insert, own).ok()?;
+        let flags = defaulted.flag_fields().map(|it| (it.name().clone(), ColumnType::Boolean));
+        let all = own.iter().map(|it| (it.name.clone(), it.column_type.clone())).chain(flags);
+        let rows = plain_values(insert.source.as_deref()?)?;
+        let (mut fields, mut columns) = (Vec::new(), Vec::new());
+        for (index, (name, column_type)) in all.enumerate() {
+            let place = match insert.columns.as_slice() {
+                [] => Some(index),
+                named => named.iter().position(|it| folded_parts(it) == [name.as_str()]),
+            };
+            let cells = rows.iter().map(|row| match place {
+                Some(place) => Cell::of(row.get(place)?, &column_type, parameters),
+                None => value(&column_type, None).map(Cell::Constant),
+            });
+            let cells = cells.collect::<Option<_>>()?;
+            fields.push(Field::new(name, columns::log_type(&column_type), true));
+            columns.push((column_type, cells));
+        }
+        Some(InsertTemplate { stream, defaulted, schema: Arc::new(Schema::new(fields)), columns })
+    }
+}
+
+/// Returns the rows of a query that is a `VALUES` list and nothing else.
+fn plain_values(query: &ast::Query) -> Option<Vec<&[Expr]>> {
+    let SetExpr::Values(values) = query.body.as_ref() else { return None };
+    let is_plain = query.to_string() == values.to_string();
+    is_plain.then(|| values.rows.iter().map(|row| row.content.as_slice()).collect())
+}
+
+impl InsertTemplate {
+    fn rows(&self, parameters: &[Parameter]) -> Option<RecordBatch> {
+        let now = Utc::now().timestamp_micros();
+        let columns = self.columns.iter().map(|(column_type, cells)| {
+            let values = cells.iter().map(|cell| match cell {
+                Cell::Constant(constant) => Some(constant.clone()),
+                Cell::Parameter(index) => value(column_type, parameters[*index].text.as_deref()),
+                Cell::Now => Some(timestamp(column_type, now)),
+            });
+            ScalarValue::iter_to_array(values.collect::<Option<Vec<_>>>()?).ok()
+        });
+        RecordBatch::try_new(Arc::clone(&self.schema), columns.collect::<Option<_>>()?).ok()
+    }
+}
+
+impl Cell {
+    fn of(expr: &Expr, column_type: &ColumnType, parameters: &[Parameter]) -> Option<Cell> {
+        let Expr::Value(literal) = expr else {
+            let is_now =
+                ["now()", "current_timestamp"].contains(&&*expr.to_string().to_lowercase());
+            return (is_now && *column_type == ColumnType::TimestampTz).then_some(Cell::Now);
+        };
+        let text = match (&literal.value, column_type) {
+            (Value::Placeholder(name), _) => {
+                let index = name.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)?;
+                let fits = parameters.get(index)?.column_type == *column_type;
+                return fits.then_some(Cell::Parameter(index));
+            }
+            (Value::Null, _) => None,
+            (Value::Boolean(flag), ColumnType::Boolean) => Some(if *flag { "t" } else { "f" }),
+            (Value::SingleQuotedString(text), ColumnType::Text)
+            | (
+                Value::Number(text, _),
+                ColumnType::SmallInt | ColumnType::Integer | ColumnType::BigInt,
+            ) => Some(text.as_str()),
+            _ => return None,
+        };
+        value(column_type, text).map(Cell::Constant)
+    }
+}
+
+/// Reads a value in the form in which the log stores it, unless the text is unusual.
+fn value(column_type: &ColumnType, text: Option<&str>) -> Option<ScalarValue> {
+    let Some(text) = text else {
+        return ScalarValue::try_from(columns::log_type(column_type)).ok();
+    };
+    Some(match column_type {
+        ColumnType::Boolean => match text {
+            "t" | "true" | "TRUE" => true.into(),
+            "f" | "false" | "FALSE" => false.into(),
+            _ => return None,
+        },
+        ColumnType::SmallInt => text.parse::<i16>().ok()?.into(),
+        ColumnType::Integer => text.parse::<i32>().ok()?.into(),
+        ColumnType::BigInt => text.parse::<i64>().ok()?.into(),
+        ColumnType::Real => {
+            text.parse().ok().filter(|it: &f32| it.is_normal() || text == "0")?.into()
+        }
+        ColumnType::Double => {
+            text.parse().ok().filter(|it: &f64| it.is_normal() || text == "0")?.into()
+        }
+        ColumnType::Numeric { .. } => decimal(text, &columns::log_type(column_type))?,
+        ColumnType::Text | ColumnType::Json => text.into(),
+        ColumnType::Uuid => {
+            has_shape(text, "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx").then_some(text)?.into()
+        }
+        ColumnType::Date => {
+            let date: NaiveDate = has_shape(text, "0000-00-00").then_some(text)?.parse().ok()?;
+            ScalarValue::Date32(Some((0 < date.year()).then_some(date)?.to_epoch_days()))
+        }
+        ColumnType::Timestamp | ColumnType::TimestampTz => {
+            timestamp(column_type, microseconds(text, *column_type == ColumnType::TimestampTz)?)
+        }
+        ColumnType::Bytes
+        | ColumnType::Time
+        | ColumnType::Interval
+        | ColumnType::List(_)
+        | ColumnType::Struct(_) => return None,
+    })
+}
+
+/// In `shape`, `0` stands for a decimal digit and `x` for a hexadecimal one in lower case.
+fn has_shape(text: &str, shape: &str) -> bool {
+    let fits = |(found, wanted): (u8, u8)| match wanted {
+        b'0' => found.is_ascii_digit(),
+        b'x' => matches!(found, b'0'..=b'9' | b'a'..=b'f'),
+        _ => found == wanted,
+    };
+    text.len() == shape.len() && text.bytes().zip(shape.bytes()).all(fits)
+}
+
+/// Reads a number that needs no rounding.
+fn decimal(text: &str, data_type: &DataType) -> Option<ScalarValue> {
+    let &DataType::Decimal128(precision, scale) = data_type else { return None };
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let places = usize::try_from(scale).ok().filter(|places| fraction.len() <= *places)?;
+    let has_digit = whole.ends_with(|it: char| it.is_ascii_digit());
+    let units: i128 = format!("{whole}{fraction:0<places$}").parse().ok()?;
+    (has_digit && units.unsigned_abs() < 10_u128.pow(precision.into()))
+        .then_some(ScalarValue::Decimal128(Some(units), precision, scale))
+}
+
+/// Reads a time that needs no rounding. It has an offset exactly if its type has a zone.
+fn microseconds(text: &str, has_zone: bool) -> Option<i64> {
+    let text = text.replacen('T', " ", 1);
+    // Chrono would keep a leap second.
+    if !has_shape(text.get(..19)?, "0000-00-00 00:00:00") || text[17..].starts_with('6') {
+        return None;
+    }
+    let time = match has_zone {
+        true => DateTime::parse_from_str(&text, "%F %T%.f%#z").ok()?.to_utc(),
+        false => NaiveDateTime::parse_from_str(&text, "%F %T%.f").ok()?.and_utc(),
+    };
+    let nanoseconds = time.timestamp_nanos_opt()?;
+    (nanoseconds % 1_000 == 0).then_some(nanoseconds / 1_000)
+}
+
+fn timestamp(column_type: &ColumnType, microseconds: i64) -> ScalarValue {
+    let zone =
+        (*column_type == ColumnType::TimestampTz).then(|| alluvium_sql::settings::UTC.into());
+    ScalarValue::TimestampMicrosecond(Some(microseconds), zone)
+}

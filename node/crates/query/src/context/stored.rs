@@ -1,0 +1,249 @@
+//! Reads tables and dataflows without SQL, for lookups and subscriptions.
+//!
+//! Nothing here checks privileges or applies row policies.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use alluvium_core::ids::{StreamId, ViewId};
+use alluvium_core::stream::{Frontier, Stream};
+use alluvium_dataflow::copies::blocking;
+use alluvium_dataflow::feed::Updates;
+use alluvium_dataflow::maintainer::ReadGuard;
+use alluvium_dataflow::maintainer::frontiers;
+use alluvium_dataflow::relay;
+use alluvium_dataflow::rows::begin_all;
+use alluvium_formats::rows::own_bytes;
+use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::{KeyRange, Progress};
+use alluvium_views::dataflow::{StepError, canonical, conform, nullable};
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::compute::cast;
+use arrow::compute::concat_batches;
+use arrow::datatypes::SchemaRef;
+use futures::FutureExt;
+use futures::TryStreamExt;
+use futures::future::BoxFuture;
+
+use super::Context;
+use crate::host::Freshness;
+use crate::output::{self, BatchStream};
+use crate::scan::table::visible;
+use crate::views::dataflow::read::table::RowsTable;
+
+/// The rows of a table, or of the current generation of a dataflow.
+#[derive(Clone, Debug)]
+pub struct StoredRows {
+    /// The columns, as a query returns them.
+    pub schema: SchemaRef,
+    /// The columns that identify a row: the primary key of a table, and all those of a view.
+    pub key: Vec<usize>,
+    rows: RowsTable,
+}
+
+/// The result of a lookup.
+#[derive(Clone, Debug)]
+pub struct Found {
+    /// The rows, in [`StoredRows::schema`].
+    pub rows: RecordBatch,
+    /// The frontier of each source stream.
+    pub frontiers: BTreeMap<StreamId, Frontier>,
+    /// The number of rows that the view could not compute.
+    pub quarantined: i64,
+}
+
+/// The rows at some frontiers, and their changes from there on. Both need [`StoredRows::shown`].
+pub struct Followed {
+    /// The rows.
+    pub snapshot: BatchStream,
+    /// The frontier of each source stream.
+    pub frontiers: BTreeMap<StreamId, Frontier>,
+    /// The changes.
+    pub updates: Updates,
+}
+
+impl StoredRows {
+    /// Returns the generation.
+    #[must_use]
+    pub fn id(&self) -> ViewId {
+        self.rows.view.id
+    }
+
+    /// Returns the source streams. There is at least one.
+    #[must_use]
+    pub fn streams(&self) -> &[Arc<Stream>] {
+        &self.rows.plan.streams
+    }
+
+    /// Returns the columns of each order in which the rows are stored.
+    #[must_use]
+    pub fn orders(&self) -> Vec<Vec<usize>> {
+        let own = &self.rows.plan.graph.output.order()[..self.key.len()];
+        let indexes = self.rows.plan.graph.indexes.iter().map(|it| &it.rows.order()[..it.width]);
+        [own]
+            .into_iter()
+            .chain(indexes)
+            .map(|keys| keys.iter().map(|key| key.0).collect())
+            .collect()
+    }
+
+    /// Converts stored rows to [`StoredRows::schema`].
+    ///
+    /// # Errors
+    /// Fails if the rows belong to something else.
+    pub fn shown(&self, rows: &RecordBatch) -> Result<RecordBatch, SqlError> {
+        let columns = rows.columns()[..self.schema.fields().len()].to_vec();
+        Ok(conform(&self.schema, columns, rows.num_rows())?)
+    }
+}
+
+/// The part of the engine's interface that reads stored rows.
+pub(crate) trait ReadStored {
+    fn stored(&self, name: &str) -> Result<Option<StoredRows>, SqlError>;
+
+    fn lookup<'a>(
+        &'a self,
+        stored: &'a StoredRows,
+        keys: (usize, Vec<ArrayRef>),
+        limits: (usize, usize),
+        freshness: &'a Freshness,
+    ) -> BoxFuture<'a, Result<Found, SqlError>>;
+
+    fn follow<'a>(&'a self, stored: &'a StoredRows) -> BoxFuture<'a, Result<Followed, SqlError>>;
+}
+
+impl ReadStored for Context {
+    fn stored(&self, name: &str) -> Result<Option<StoredRows>, SqlError> {
+        let (streams, views) = self.host.catalogs();
+        let view = views.get(name).map(|entry| &entry.current);
+        if let Some(view) = view.filter(|view| view.definition.options.dataflow) {
+            let compiled = self.compiler.compiled(view, &streams, &views)?;
+            let (schema, key) =
+                (nullable(compiled.schema.fields()), (0..compiled.schema.fields().len()).collect());
+            let rows = compiled.dataflow.clone().map(|plan| RowsTable::new(Arc::clone(view), plan));
+            return Ok(rows.map(|rows| StoredRows { schema, key, rows }));
+        }
+        let Some(table) = streams.get(name).filter(|it| it.definition.schema.is_table()) else {
+            return Ok(None);
+        };
+        let rows = self.rows_table(table)?;
+        let schema = output::plain_schema(&visible(rows.plan.graph.output.schema()));
+        Ok(Some(StoredRows { schema, key: table.definition.partition_by.clone(), rows }))
+    }
+
+    fn lookup<'a>(
+        &'a self,
+        stored: &'a StoredRows,
+        keys: (usize, Vec<ArrayRef>),
+        limits: (usize, usize),
+        freshness: &'a Freshness,
+    ) -> BoxFuture<'a, Result<Found, SqlError>> {
+        async move {
+            let found = self.find(&stored.rows, keys, limits, freshness).await?;
+            Ok(Found { rows: stored.shown(&found.rows)?, ..found })
+        }
+        .boxed()
+    }
+
+    fn follow<'a>(&'a self, stored: &'a StoredRows) -> BoxFuture<'a, Result<Followed, SqlError>> {
+        async move {
+            let RowsTable { view, plan, .. } = &stored.rows;
+            let acknowledged = self.pin_sources(plan, &Freshness::Linearizable).await?;
+            if plan.shards().is_some() {
+                let (shards, floor) = (self.shards(view, plan), frontiers(plan, &acknowledged));
+                let (frontiers, snapshot, updates) =
+                    relay::subscribe(&shards, self.dataflows()?, floor).await?;
+                return Ok(Followed { snapshot, frontiers, updates });
+            }
+            let (state, progress) = self.maintainer().lock(view, plan).await?;
+            let pins = self.maintainer().pin_beyond(plan, &progress, &acknowledged).await?;
+            let mut state = self.maintainer().advance(view, plan, state, &pins).await?;
+            let snapshot = begin_all(Arc::clone(plan), Arc::clone(&state.store)).await;
+            let frontiers = state.progress.iter().flat_map(|it| it.frontiers.clone()).collect();
+            Ok(Followed {
+                snapshot,
+                frontiers,
+                updates: state.feed.subscribe(&self.dataflows()?.backlog),
+            })
+        }
+        .boxed()
+    }
+}
+
+impl Context {
+    /// Returns the copy of some rows once it is as fresh as required, or fresher.
+    pub(crate) async fn hold(
+        &self,
+        rows: &RowsTable,
+        freshness: &Freshness,
+    ) -> Result<ReadGuard, SqlError> {
+        let pins = self.pin_sources(&rows.plan, freshness).await?;
+        self.maintainer().reach(&rows.view, &rows.plan, &pins).await
+    }
+
+    /// Like [`Engine::lookup`], but returns the rows as they are stored.
+    pub(crate) async fn find(
+        &self,
+        rows: &RowsTable,
+        (order, keys): (usize, Vec<ArrayRef>),
+        limits: (usize, usize),
+        freshness: &Freshness,
+    ) -> Result<Found, SqlError> {
+        let output = rows.plan.order(order);
+        let keys = keys.iter().zip(output.order()).map(|(values, (column, _))| {
+            cast(values, output.schema().field(*column).data_type()).map(|it| canonical(&it))
+        });
+        let ranges = output.ranges_of(&keys.collect::<Result<Vec<_>, _>>()?)?;
+        if rows.plan.shards().is_some() {
+            return Box::pin(self.find_in_shards(rows, &ranges, limits, freshness)).await;
+        }
+        let (held, plan) = (self.hold(rows, freshness).await?, Arc::clone(&rows.plan));
+        blocking(move || {
+            let rows =
+                plan.order(order).collect(&*held.store, &ranges, limits).map_err(|error| {
+                    match error {
+                        StepError::TooLarge => too_large(),
+                        other => SqlError::unavailable(other),
+                    }
+                })?;
+            let progress = held.progress.clone().unwrap_or_default();
+            Ok(Found { rows, frontiers: progress.frontiers, quarantined: progress.quarantined })
+        })
+        .await?
+    }
+
+    async fn find_in_shards(
+        &self,
+        RowsTable { view, plan, .. }: &RowsTable,
+        ranges: &[KeyRange],
+        (limit, bytes_max): (usize, usize),
+        freshness: &Freshness,
+    ) -> Result<Found, SqlError> {
+        let floor = frontiers(plan, &self.pin_sources(plan, freshness).await?);
+        let (leases, Progress { frontiers, quarantined, .. }) =
+            self.shards(view, plan).settle(floor).await?;
+        let each = leases.leased.begin(ranges).await?;
+        drop(leases);
+        let (output, mut found) = (&plan.graph.output, Vec::new());
+        for mut batches in each {
+            let (mut rows, mut bytes) = (0, 0);
+            while rows < limit
+                && let Some(batch) = batches.try_next().await?
+            {
+                let batch = output.within(&batch, ranges, limit - rows)?;
+                (rows, bytes) = (rows + batch.num_rows(), bytes + own_bytes(&batch));
+                if bytes_max < bytes {
+                    return Err(too_large());
+                }
+                found.push(batch);
+            }
+        }
+        let rows = output.within(&concat_batches(output.schema(), &found)?, ranges, limit)?;
+        Ok(Found { rows, frontiers, quarantined })
+    }
+}
+
+fn too_large() -> SqlError {
+    let reason = "the result is too large; request fewer rows";
+    SqlError::exhausted(reason)
+}

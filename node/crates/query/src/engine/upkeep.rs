@@ -1,0 +1,81 @@
+//! The methods with which a node maintains its tables and views.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use alluvium_core::ids::PartitionNumber;
+use alluvium_core::ids::ViewId;
+use alluvium_core::stream::Stream;
+use alluvium_core::time::Time;
+use alluvium_core::view::View;
+use alluvium_dataflow::request::ShardRequest;
+use alluvium_sql::error::SqlError;
+use futures::future::BoxFuture;
+
+use super::Engine;
+use crate::host::FragmentOutput;
+
+impl Engine {
+    /// Takes the next step in the compaction of those partitions of a table that this node owns.
+    ///
+    /// # Errors
+    /// Fails if the table cannot be read or written. A later call starts over.
+    pub fn compact<'a>(
+        &'a self,
+        table: &'a Arc<Stream>,
+        partitions: &'a [PartitionNumber],
+        now: Time,
+    ) -> BoxFuture<'a, Result<(), SqlError>> {
+        self.inner.compact(table, partitions, now)
+    }
+
+    /// Advances the copy of a shard over the events that this node can read now.
+    ///
+    /// # Errors
+    /// Fails if the view cannot be planned, its events cannot be read or a step fails.
+    pub fn maintain<'a>(
+        &'a self,
+        view: &'a View,
+        shard: u32,
+    ) -> BoxFuture<'a, Result<(), SqlError>> {
+        self.inner.maintain(view, shard)
+    }
+
+    /// Serves another node's request for a shard. Dropping the response cancels the request.
+    ///
+    /// # Errors
+    /// Fails if the request is malformed, or the shard cannot be advanced or read.
+    pub async fn serve_shard(&self, request: &[u8]) -> Result<FragmentOutput, SqlError> {
+        self.inner.serve_shard(ShardRequest::decode(request).map_err(SqlError::unavailable)?).await
+    }
+
+    /// Waits until every shard of a view includes the acknowledged events on one of its nodes.
+    ///
+    /// # Errors
+    /// Fails if a shard cannot be reached or advanced.
+    pub async fn build_shards(&self, view: &Arc<View>) -> Result<(), SqlError> {
+        self.inner.build_shards(view).await
+    }
+
+    /// Heals the views that an older release has bound to another column, and logs each. The folds
+    /// in `unreadable` are those whose stored groups have other types than their query. Adds to
+    /// `to_review` the generations whose query an operator should check, even if it fails.
+    ///
+    /// # Errors
+    /// Fails if a view cannot be audited or replaced at present. The call can be repeated.
+    pub fn heal_views<'a>(
+        &'a self,
+        unreadable: &'a BTreeSet<ViewId>,
+        to_review: &'a mut BTreeSet<ViewId>,
+    ) -> BoxFuture<'a, Result<(), SqlError>> {
+        self.inner.heal_views(unreadable, to_review)
+    }
+
+    /// Checks that a maintained view can be rebuilt in PostgreSQL's dialect.
+    ///
+    /// # Errors
+    /// Fails with the reason why the view must keep its meaning, or with a retryable error.
+    pub fn check_upgrade<'a>(&'a self, view: &'a View) -> BoxFuture<'a, Result<(), SqlError>> {
+        self.inner.check_upgrade(view)
+    }
+}

@@ -1,0 +1,138 @@
+//! Execution of statements, in folders by the object that they concern.
+//!
+//! Each statement is a function over a [`Context`]. [`run`] parses a text and calls the right one.
+
+pub(crate) mod access;
+pub(crate) mod catalog;
+pub(crate) mod describe;
+mod drop;
+pub(crate) mod foreign;
+mod indexes;
+pub(crate) mod read_only;
+mod rename;
+pub(crate) mod stream;
+pub(crate) mod table;
+pub(crate) mod view;
+
+use alluvium_core::meta::access::Privilege;
+use alluvium_sql::error::{ErrorKind, SqlError};
+use alluvium_sql::parser::Statement;
+use alluvium_sql::parser::parameters::{Parameter, Placeholders};
+use alluvium_sql::parser::tag::CommandTag;
+use futures::future::BoxFuture;
+
+use self::catalog::needs_current_catalog;
+use crate::catalog::system;
+use crate::context::Context;
+use crate::context::plan_cache::CacheableQuery;
+use crate::context::result::QueryResult;
+use crate::context::row_policy::writes::is_violation;
+use crate::host::Freshness;
+use crate::statements::foreign::statements;
+use crate::statements::stream::create;
+use crate::statements::stream::delete;
+use crate::statements::stream::insert;
+
+/// Runs one statement. The future is boxed because a statement may run others.
+pub(crate) fn run<'a>(
+    context: &'a Context,
+    sql: &'a str,
+    parameters: &'a [Parameter],
+    freshness: Freshness,
+) -> BoxFuture<'a, Result<QueryResult, SqlError>> {
+    Box::pin(run_with_catch_up(context, sql, parameters, freshness))
+}
+
+/// Runs a statement. If a name is unknown, outdated or denied, retries once after the catalog
+/// has caught up. This is safe because a statement has no effect until all of its names are
+/// resolved.
+async fn run_with_catch_up(
+    context: &Context,
+    sql: &str,
+    parameters: &[Parameter],
+    freshness: Freshness,
+) -> Result<QueryResult, SqlError> {
+    match run_one(context, sql, parameters, freshness.clone()).await {
+        Err(error) if is_violation(&error) => Err(error),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Denied) => {
+            context.host.catch_up().await?;
+            run_one(context, sql, parameters, freshness).await
+        }
+        answer => answer,
+    }
+}
+
+async fn run_one(
+    context: &Context,
+    sql: &str,
+    parameters: &[Parameter],
+    freshness: Freshness,
+) -> Result<QueryResult, SqlError> {
+    context.check_length(sql)?;
+    let query = CacheableQuery::new(sql, parameters, &context.caller, &context.settings);
+    if let Some(query) = &query
+        && let Some(answer) = Box::pin(context.run_cached(query, &freshness)).await?
+    {
+        return Ok(answer);
+    }
+    let mut statement = context.parse(sql, Placeholders::Values(parameters))?;
+    read_only::check_may_run(context, &statement, sql)?;
+    if needs_current_catalog(&statement) {
+        // A change of the catalog waits twice as long for an election as a read does.
+        if context.host.catch_up().await.is_err() {
+            context.host.catch_up().await?;
+        }
+        // The names are resolved again, since the search path may lead to other objects.
+        statement = context.parse(sql, Placeholders::Values(parameters))?;
+    }
+    match statement {
+        Statement::Read(read) => Box::pin(context.read(read, &freshness, query)).await,
+        Statement::Insert { insert, names_hidden } => {
+            let version = context.catalog_version();
+            let inserted =
+                Box::pin(insert::insert(context, *insert, names_hidden, &freshness)).await?;
+            if let Some(query) = query.filter(|_| !parameters.is_empty()) {
+                context.prepare_insert(&query, version);
+            }
+            Ok(inserted)
+        }
+        Statement::Change(change) => match delete::deletion(context, &change)? {
+            Some((stream, query)) => Box::pin(delete::delete_events(context, &stream, query)).await,
+            None => Box::pin(table::change_rows(context, *change)).await,
+        },
+        Statement::ShowIndexes => indexes::show_indexes(context),
+        Statement::CreateStream { definition, if_not_exists, tag } => {
+            Box::pin(create::create_stream(context, definition, if_not_exists)).await?;
+            Ok(QueryResult::done(tag))
+        }
+        Statement::CreateStreamAs(statement) => {
+            Box::pin(create::create_stream_as(context, *statement, &freshness)).await
+        }
+        Statement::ShowCreate { name } => create::show_create_stream(context, &name),
+        Statement::Stream(statement) => stream::run_stream_statement(context, statement).await,
+        Statement::Catalog(statement) => {
+            Box::pin(catalog::run_catalog_statement(context, statement)).await
+        }
+        Statement::ShowStreams => {
+            let catalog = context.host.catalog();
+            let host = context.host.as_ref();
+            let rows = system::table(host, &catalog, &context.rights(), "streams").await?;
+            Ok(QueryResult::of(rows, CommandTag::Show("STREAMS")))
+        }
+        Statement::Describe { name } => catalog::describe_table(context, &name),
+        Statement::View(statement) => Box::pin(view::run_view_statement(context, statement)).await,
+        Statement::Access(statement) => {
+            Box::pin(access::run_access_statement(context, statement)).await
+        }
+        Statement::Foreign(statement) => {
+            Box::pin(statements::run_foreign(context, statement, &freshness)).await
+        }
+        Statement::KillQuery { id } => {
+            let rights = context.rights();
+            let is_operator = rights.on_cluster(Privilege::Operate).is_ok();
+            let of = Some(rights.caller()).filter(|_| !is_operator);
+            context.host.kill_query(&id, of).await?;
+            Ok(QueryResult::done(CommandTag::KillQuery))
+        }
+    }
+}

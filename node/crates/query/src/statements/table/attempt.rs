@@ -1,0 +1,301 @@
+//! Computes the rows that a statement writes, each with the version that it replaces.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use alluvium_core::meta::access::RowCommand;
+use alluvium_core::schema::table::{NO_ROW, REPLACES};
+use alluvium_core::stream::{Frontier, Stream};
+use alluvium_formats::rows::own_bytes;
+use alluvium_sql::error::{SqlError, SqlState};
+use arrow::array::{BooleanArray, Int64Array, RecordBatch};
+use arrow::compute::{concat_batches, filter_record_batch, not};
+use arrow::datatypes::{DataType, Field};
+use arrow::util::display::array_value_to_string;
+use datafusion::execution::memory_pool::MemoryReservation;
+use datafusion::sql::sqlparser::ast;
+use futures::TryStreamExt;
+
+use super::events::{self, Keys, Marks};
+use super::returning::Carried;
+use super::statements::{Change, EXCLUDED, EXISTING, Existing, Verb};
+use crate::catalog::Tables;
+use crate::context::stored::Found;
+use crate::context::{Context, in_memory};
+use crate::host::{Freshness, HostError};
+use crate::statements::stream::insert;
+use crate::statements::stream::insert::Target;
+
+/// The memory of a row during a statement, as a multiple of its size, and beyond that.
+const COPIES: usize = 3;
+const KEY_BYTES: usize = 96;
+
+/// Rows in the log schema with distinct keys, and the frontier at which their versions were read.
+pub(super) struct Prepared {
+    pub rows: RecordBatch,
+    pub read_at: Frontier,
+    /// For each row, the values of the [`Carried`] columns.
+    pub carried: RecordBatch,
+}
+
+/// The attempts of one statement.
+pub(super) struct Attempts<'a> {
+    context: &'a Context,
+    change: &'a Change,
+    memory: &'a MemoryReservation,
+    carried: Carried,
+    /// The rows of an `INSERT`, once its query has run.
+    proposed: Option<RecordBatch>,
+    /// The keys that are still to be written, after the first attempt.
+    left: Option<HashSet<Vec<u8>>>,
+    pub notices: Vec<String>,
+}
+
+/// Returns the column with which a statement of [`Existing::Replace`] ends.
+pub(super) fn version_field() -> Field {
+    Field::new(REPLACES, DataType::Int64, true)
+}
+
+impl Prepared {
+    /// Returns rows that carry no columns.
+    pub fn plain(rows: RecordBatch, read_at: Frontier) -> Result<Prepared, SqlError> {
+        Ok(Prepared { carried: rows.project(&[])?, rows, read_at })
+    }
+
+    fn filter(self, is_kept: &BooleanArray) -> Result<Prepared, SqlError> {
+        let rows = filter_record_batch(&self.rows, is_kept)?;
+        let carried = filter_record_batch(&self.carried, is_kept)?;
+        Ok(Prepared { rows, carried, read_at: self.read_at })
+    }
+}
+
+impl<'a> Attempts<'a> {
+    pub fn new(
+        context: &'a Context,
+        change: &'a Change,
+        memory: &'a MemoryReservation,
+        carried: Carried,
+    ) -> Self {
+        let notices = Vec::new();
+        Attempts { context, change, memory, carried, proposed: None, left: None, notices }
+    }
+
+    /// Limits later attempts to the keys of these rows.
+    pub fn keep_only(&mut self, rows: &RecordBatch) -> Result<(), SqlError> {
+        self.left = Some(Keys::of(&self.change.table, rows)?.iter().map(Vec::from).collect());
+        Ok(())
+    }
+
+    pub async fn prepare(&mut self) -> Result<Prepared, SqlError> {
+        let change = self.change;
+        let prepared = match (&change.proposed, &change.existing) {
+            (Some((insert, names_hidden)), _) => self.insert(insert, *names_hidden).await?,
+            (None, Existing::Replace(insert)) => {
+                let all = self.run(insert, true, Some(Tables::new())).await?;
+                // As in PostgreSQL, one of the partners that a join gives a row decides.
+                let is_first = firsts(&Keys::of(&change.table, &all.rows)?);
+                let distinct = all.filter(&is_first)?;
+                if change.verb == Verb::Update {
+                    self.check(RowCommand::Update, &distinct.rows).await?;
+                }
+                let is_left = self.is_left(&distinct.rows)?;
+                distinct.filter(&is_left)?
+            }
+            (None, Existing::Fail | Existing::Keep) => {
+                return Err(SqlError::internal("the statement has no rows"));
+            }
+        };
+        if matches!(change.existing, Existing::Replace(_)) && prepared.rows.num_rows() != 0 {
+            check_present(self.context, &change.table).await?;
+        }
+        Ok(prepared)
+    }
+
+    /// Checks new rows against the table's policies.
+    async fn check(&self, command: RowCommand, rows: &RecordBatch) -> Result<(), SqlError> {
+        Box::pin(self.context.check_new_rows(&self.change.table, command, rows)).await
+    }
+
+    /// Marks the rows that are still to be written.
+    fn is_left(&self, rows: &RecordBatch) -> Result<BooleanArray, SqlError> {
+        let Some(left) = &self.left else { return Ok(vec![true; rows.num_rows()].into()) };
+        let keys = Keys::of(&self.change.table, rows)?;
+        Ok(keys.iter().map(|key| Some(left.contains(key))).collect())
+    }
+
+    async fn insert(
+        &mut self,
+        insert: &ast::Insert,
+        names_hidden: bool,
+    ) -> Result<Prepared, SqlError> {
+        let Change { table, existing, .. } = self.change;
+        // The query runs only in the first attempt. Later ones reuse its rows.
+        let all = match self.proposed.take() {
+            Some(all) => all,
+            None => {
+                let rows = self.run(insert, names_hidden, None).await?.rows;
+                self.check(RowCommand::Insert, &rows).await?;
+                self.distinct(&rows)?
+            }
+        };
+        let proposed = filter_record_batch(&all, &self.is_left(&all)?)?;
+        self.proposed = Some(proposed.clone());
+
+        // Look up the stored rows that have the proposed keys.
+        let keys = Keys::of(table, &proposed)?;
+        let stored = self.context.rows_table(table)?;
+        let Found { rows: found, frontiers, .. } = self
+            .context
+            .find(
+                &stored,
+                (0, keys.columns.clone()),
+                (usize::MAX, usize::MAX),
+                &Freshness::Linearizable,
+            )
+            .await?;
+        let read_at = frontiers.get(&table.id).cloned().unwrap_or_default();
+        let known = Keys::of(table, &found)?;
+        let taken: HashSet<&[u8]> = known.iter().collect();
+        let exists: BooleanArray = keys.iter().map(|key| Some(taken.contains(key))).collect();
+
+        // Rows with new keys are inserted. `ON CONFLICT` decides about the others.
+        let mut rows = vec![filter_record_batch(&proposed, &not(&exists)?)?];
+        match existing {
+            _ if found.num_rows() == 0 => {}
+            Existing::Fail => return Err(duplicate(table, &known, 0)),
+            Existing::Keep => {}
+            Existing::Replace(update) => {
+                // No expression of the statement may see a row that fails this check.
+                Box::pin(self.context.check_existing_rows(table, RowCommand::Update, &found))
+                    .await?;
+                let excluded = events::own(table, &filter_record_batch(&proposed, &exists)?)?;
+                let given =
+                    [(EXISTING.into(), in_memory(found)?), (EXCLUDED.into(), in_memory(excluded)?)];
+                let updated = self.run(update, false, Some(given.into())).await?.rows;
+                self.check(RowCommand::Update, &updated).await?;
+                rows.push(updated);
+            }
+        }
+        Prepared::plain(concat_batches(proposed.schema_ref(), &rows)?, read_at)
+    }
+
+    /// Checks that no key is proposed twice, or keeps only its first row.
+    fn distinct(&self, rows: &RecordBatch) -> Result<RecordBatch, SqlError> {
+        let keys = Keys::of(&self.change.table, rows)?;
+        let is_first = firsts(&keys);
+        match (is_first.iter().position(|first| first == Some(false)), &self.change.existing) {
+            (None, _) | (_, Existing::Keep) => Ok(filter_record_batch(rows, &is_first)?),
+            (Some(row), Existing::Fail) => Err(duplicate(&self.change.table, &keys, row)),
+            (Some(row), Existing::Replace(_)) => Err(SqlError::invalid(format!(
+                "ON CONFLICT DO UPDATE cannot affect a row a second time: more than one row has \
+                 the key {}",
+                key_text(&self.change.table, &keys, row)
+            ))
+            .with_state(SqlState::CardinalityViolation)),
+        }
+    }
+
+    /// Runs the query of a statement and applies the table's rules to its rows. A statement that
+    /// replaces rows comes with the tables in memory that it reads; any other inserts new rows.
+    async fn run(
+        &mut self,
+        insert: &ast::Insert,
+        names_hidden: bool,
+        given: Option<Tables>,
+    ) -> Result<Prepared, SqlError> {
+        let Change { table, verb, .. } = self.change;
+        // Plan the query. Its rows end with the replaced version, if any, and the carried columns.
+        let mut insert = insert.clone();
+        let context =
+            self.context.restrict_target(&table.definition.name, verb.command(), &mut insert)?;
+        let replaces = given.is_some();
+        let mut last = Vec::from_iter(replaces.then(version_field));
+        last.extend(self.carried.fields.iter().cloned());
+        self.carried.add_to(&mut insert);
+        let Target { mut tables, defaulted } = Target::new(table, &mut insert, last)?;
+        tables.extend(given.into_iter().flatten());
+        let mut source = insert::run_source(
+            &context,
+            table,
+            (insert, names_hidden),
+            tables,
+            &Freshness::Linearizable,
+        )
+        .await?;
+
+        // Take those columns off each batch, and turn the rest into events.
+        let mut batches = Vec::new();
+        let mut carried = Vec::new();
+        while let Some(mut rows) = source.batches.try_next().await? {
+            let count = rows.num_rows();
+            self.memory
+                .try_grow(COPIES * own_bytes(&rows) + KEY_BYTES * count)
+                .map_err(|_| too_large())?;
+            carried.push(self.carried.take_from(&mut rows)?);
+            let replaces = Some(if replaces {
+                rows.remove_column(rows.num_columns() - 1)
+            } else {
+                Arc::new(Int64Array::from_value(NO_ROW, count))
+            });
+            let rows = context.sift(table, &defaulted, rows, false)?.batch;
+            batches.push(events::marked(
+                table,
+                rows.columns(),
+                Marks { replaces, ..Marks::default() },
+            )?);
+        }
+        // A later attempt would repeat the notices of the first.
+        if self.left.is_none() {
+            self.notices.append(&mut source.notices);
+        }
+        let read_at = source.as_of.into_iter().find(|(name, _)| *name == table.definition.name);
+        let read_at = read_at.map(|(_, frontier)| frontier).unwrap_or_default();
+        let rows = concat_batches(&events::log_schema(table), &batches)?;
+        Ok(Prepared { rows, read_at, carried: concat_batches(&self.carried.schema(), &carried)? })
+    }
+}
+
+/// Checks, after rows were read, that no node had given their table other columns. Writing the
+/// rows again would otherwise lose the values of a new column.
+pub(crate) async fn check_present(context: &Context, table: &Stream) -> Result<(), SqlError> {
+    context.host.catch_up().await?;
+    let name = &table.definition.name;
+    let schema = &table.definition.schema;
+    let is_same = context.host.catalog().get(name).is_some_and(|present| {
+        let now = &present.definition.schema;
+        (present.id, now.columns(), now.stored_columns())
+            == (table.id, schema.columns(), schema.stored_columns())
+    });
+    if is_same { Ok(()) } else { Err(HostError::StreamChanged { name: name.clone() }.into()) }
+}
+
+/// Marks the first row of each key.
+fn firsts(keys: &Keys) -> BooleanArray {
+    let mut seen = HashSet::new();
+    keys.iter().map(|key| Some(seen.insert(key))).collect()
+}
+
+fn key_text(table: &Stream, keys: &Keys, row: usize) -> String {
+    let columns = table.definition.schema.columns();
+    let names =
+        Vec::from_iter(table.definition.partition_by.iter().map(|key| columns[*key].name.as_str()));
+    let values =
+        keys.columns.iter().map(|values| array_value_to_string(values, row).unwrap_or_default());
+    format!("({})=({})", names.join(", "), Vec::from_iter(values).join(", "))
+}
+
+fn duplicate(table: &Stream, keys: &Keys, row: usize) -> SqlError {
+    SqlError::invalid(format!(
+        "duplicate key value violates the primary key of \"{}\": {} exists already; use ON \
+         CONFLICT to keep or update the row",
+        table.definition.name,
+        key_text(table, keys, row)
+    ))
+    .with_state(SqlState::UniqueViolation)
+}
+
+pub(super) fn too_large() -> SqlError {
+    let reason = "the rows that the statement changes do not fit into its memory: change fewer at \
+                  once, or raise query_memory_bytes";
+    SqlError::exhausted(reason)
+}

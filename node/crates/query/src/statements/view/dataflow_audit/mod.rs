@@ -1,0 +1,99 @@
+//! `AUDIT VIEW` for a dataflow, which makes two comparisons.
+//!
+//! Each copy or shard is first compared with a second copy, built from the streams. A dataflow's
+//! result is a function of its events, so the two must be equal bit for bit. That finds state which
+//! is damaged or stale, but a faulty operator agrees with itself. The whole result is therefore
+//! also compared with the view's [`query`].
+
+mod matcher;
+mod query;
+
+use std::iter::repeat_n;
+use std::sync::Arc;
+
+use alluvium_core::view::View;
+use alluvium_dataflow::plan::DataflowPlan;
+use alluvium_formats::wire;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::tag::CommandTag;
+use arrow::array::{AsArray, RecordBatch};
+use arrow::compute::concat_batches;
+use futures::TryStreamExt;
+
+use self::matcher::Difference;
+use self::query::{Outcome, QueryAudit};
+use crate::catalog::system::{big, maybe_text, text};
+use crate::context::copy_audit::{DIFFERS, EQUAL_EXCEPT_QUARANTINED};
+use crate::context::{Context, QueryResult};
+use crate::output;
+
+pub(crate) async fn audit_dataflow(
+    context: &Context,
+    view: &Arc<View>,
+    plan: &Arc<DataflowPlan>,
+) -> Result<QueryResult, SqlError> {
+    let mut result = match plan.shards() {
+        None => context.audit_copy(view, plan).await?,
+        Some(_) => audit_shards(context, view, plan).await?,
+    };
+    let copies: Vec<RecordBatch> = result.batches.try_collect().await?;
+    let mut copies = concat_batches(&result.schema, &copies)?;
+    let verdicts = copies["verdict"].as_string::<i32>();
+    let has = |verdict: &str| verdicts.iter().any(|found| found == Some(verdict));
+    if !has(DIFFERS) {
+        let audit = QueryAudit::new(context, view, plan);
+        let outcome = Box::pin(audit.run(has(EQUAL_EXCEPT_QUARANTINED))).await?;
+        copies = with_outcome(&copies, outcome)?;
+    }
+    result.batches = output::ready(vec![copies]);
+    Ok(result)
+}
+
+pub(crate) async fn audit_shards(
+    context: &Context,
+    view: &Arc<View>,
+    plan: &Arc<DataflowPlan>,
+) -> Result<QueryResult, SqlError> {
+    let mut rows = Vec::new();
+    for bytes in context.shards(view, plan).audit().await? {
+        rows.extend(wire::decode_batches(bytes).map_err(SqlError::unavailable)?.1);
+    }
+    let schema = rows.first().ok_or_else(|| SqlError::internal("no shard was audited"))?.schema();
+    Ok(QueryResult::of(concat_batches(&schema, &rows)?, CommandTag::AuditView))
+}
+
+/// Adds the outcome of the comparison with the query to the row of each shard.
+fn with_outcome(copies: &RecordBatch, outcome: Outcome) -> Result<RecordBatch, SqlError> {
+    let count = copies.num_rows();
+    let mut replaced = Vec::new();
+    let note = match outcome {
+        Outcome::Equal { open_columns } if open_columns.is_empty() => return Ok(copies.clone()),
+        Outcome::Equal { open_columns } => format!(
+            "these columns depend on the order of the events, and were compared only with a second \
+             copy: {}",
+            open_columns.join(", ")
+        ),
+        Outcome::NotCompared(reason) => {
+            format!("compared only with a second copy and not with the query, because {reason}")
+        }
+        Outcome::Differs(Difference { missing, surplus, first, last }) => {
+            replaced.extend([
+                ("verdict", text(repeat_n(DIFFERS.to_owned(), count))),
+                ("differing", big(repeat_n(missing.max(surplus), count))),
+                ("first", maybe_text(repeat_n(first, count))),
+                ("last", maybe_text(repeat_n(last, count))),
+            ]);
+            format!("rows of its query that the view lacks: {missing}; rows in excess: {surplus}")
+        }
+    };
+    let details = copies["detail"].as_string::<i32>().iter().map(|before| match before {
+        Some(before) => Some(format!("{before}; {note}")),
+        None => Some(note.clone()),
+    });
+    replaced.push(("detail", maybe_text(details)));
+    let mut columns = copies.columns().to_vec();
+    for (name, values) in replaced {
+        columns[copies.schema().index_of(name)?] = values;
+    }
+    Ok(RecordBatch::try_new(copies.schema(), columns)?)
+}

@@ -1,0 +1,386 @@
+//! Execution of view statements, and resolution of the views that a query references.
+
+pub(crate) mod audit;
+pub(crate) mod binding;
+mod dataflow_audit;
+pub(crate) mod healing;
+pub mod history;
+pub(crate) mod upgrade;
+
+use alluvium_core::index::IndexColumn;
+use alluvium_core::view::{Dialect, OnError, View, ViewCatalog, ViewDefinition};
+use alluvium_formats::sql::ddl::retention_text;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::tag::CommandTag;
+use alluvium_sql::parser::view::{HistoryLoss, ViewStatement};
+use alluvium_sql::settings::UTC;
+use alluvium_views::plan::ViewPlan;
+use arrow::array::{ArrayRef, RecordBatch};
+use datafusion::common::tree_node::TreeNode;
+use datafusion::logical_expr::LogicalPlan;
+
+use self::history::Succession;
+use crate::catalog::describe::describe_columns;
+use crate::catalog::system::{Rows, flag, maybe_text, text, time};
+use crate::context::views::unknown;
+use crate::context::{Context, QueryResult};
+use crate::host::{HostError, ViewChange, outdated_notice};
+use crate::rights::Rights;
+use crate::views::compile::CompiledView;
+use crate::views::{ExplainRow, query_text, validation};
+
+pub(crate) async fn run_view_statement(
+    context: &Context,
+    statement: ViewStatement,
+) -> Result<QueryResult, SqlError> {
+    match statement {
+        ViewStatement::Create {
+            mut definition,
+            dialect,
+            columns,
+            if_not_exists,
+            or_replace,
+            loss,
+        } => {
+            definition.dialect = dialect.unwrap_or_else(|| default_dialect(context));
+            create_view(context, *definition, columns, if_not_exists, or_replace, loss).await
+        }
+
+        ViewStatement::Show => {
+            let (views, rights) = (context.host.views(), context.rights());
+            Ok(QueryResult::of(show(&views, &rights)?, CommandTag::Show("VIEWS")))
+        }
+        ViewStatement::Explain { name } => {
+            context.check_read(&name)?;
+            let mut rows = context.compiled_view(&name)?.explanation.clone();
+            add_state_sizes(context, &name, &mut rows);
+            Ok(QueryResult::of(explain(&rows)?, CommandTag::ExplainView))
+        }
+        ViewStatement::Audit { name } => {
+            context.check_owned(&name)?;
+            audit::audit(context, &name).await
+        }
+        ViewStatement::Change { name, change, loss } => {
+            self::change(context, &name, change, loss).await
+        }
+    }
+}
+
+pub(crate) async fn create_view(
+    context: &Context,
+    mut definition: ViewDefinition,
+    columns: Vec<String>,
+    if_not_exists: bool,
+    or_replace: bool,
+    loss: HistoryLoss,
+) -> Result<QueryResult, SqlError> {
+    let (catalog, views) = context.host.catalogs();
+    let tag =
+        CommandTag::Create(if definition.materialized { "MATERIALIZED VIEW" } else { "VIEW" });
+    let name = definition.name.clone();
+    context.check_create(&name, or_replace)?;
+    if catalog.contains_key(&name) {
+        return Err(HostError::NameTaken { name, what: "stream" }.into());
+    }
+    let there = views.get(&name);
+    if there.is_some() && !or_replace {
+        let taken = HostError::NameTaken { name, what: "view" };
+        return if if_not_exists { Ok(QueryResult::done(tag)) } else { Err(taken.into()) };
+    }
+    if let Some(entry) = there.filter(|_| definition.materialized) {
+        inherit_indexes(&mut definition, entry.next.as_ref().unwrap_or(&entry.current));
+    }
+    context.check_view_reads(&definition.query)?;
+    if !columns.is_empty() {
+        name_columns(context, &mut definition, columns)?;
+    }
+    let compiled = context.compiler.compile(&definition, &catalog, &views)?;
+    context.check_view_rows(&compiled.reads)?;
+    if definition.materialized {
+        check_new(&compiled)?;
+    }
+    let has_column = |column: &IndexColumn| compiled.schema.index_of(&column.name).is_ok();
+    definition.options.indexes.retain(|index| index.columns.iter().all(has_column));
+    definition.reads = compiled.reads.clone();
+    definition.folds = compiled.maintained.as_ref().map(|part| part.stream.id);
+    let mut done = QueryResult::done(tag);
+    definition.options.dataflow = compiled.dataflow.is_some();
+    done.notices.extend(cost_notice(&definition, &compiled)?);
+    if compiled.is_outdated {
+        done.notices.push(outdated_notice(&name));
+    }
+    if let Some(entry) = there {
+        let known = context.compiler.compiled(&entry.current, &catalog, &views)?;
+        let is_materialized = entry.current.definition.materialized;
+        check_replaced(&definition, &compiled, &known, is_materialized, &views)?;
+        if views.values().any(|entry| entry.current.definition.options.dataflow) {
+            // A dataflow contains the views that it reads, and cannot maintain every query.
+            let definition = definition.clone();
+            upgrade::check_dependants(
+                context,
+                View { definition, ..View::clone(&entry.current) },
+                &views,
+            )?;
+        }
+        match history::check_replacement(
+            context,
+            &entry.current,
+            &known,
+            &definition,
+            &compiled,
+            loss,
+        )
+        .await?
+        {
+            Succession::Build { notice } => done.notices.extend(notice),
+            Succession::Keep => {
+                // A build in progress would replace the definition that was just asked for.
+                if entry.next.is_some() {
+                    context.host.change_view(&name, ViewChange::Cancel).await?;
+                }
+                return Ok(done);
+            }
+        }
+    }
+    let owner = context.caller.owner();
+    context.host.create_view(definition, if_not_exists, or_replace, owner).await?;
+    Ok(done)
+}
+
+/// Returns the dialect of a view whose statement names none.
+fn default_dialect(context: &Context) -> Dialect {
+    let time_zone = context.settings.time_zone.clone();
+    // During a rolling upgrade, older nodes must be able to maintain the view.
+    if time_zone == UTC && !context.host.has_postgres_dialect() {
+        return Dialect::Original;
+    }
+    Dialect::Postgres { time_zone }
+}
+
+/// Applies the column list of `CREATE VIEW` to the query. Further columns keep their names.
+fn name_columns(
+    context: &Context,
+    definition: &mut ViewDefinition,
+    mut columns: Vec<String>,
+) -> Result<(), SqlError> {
+    // Without the list, the query may be refused for having two columns of one name.
+    let plain = ViewDefinition { materialized: false, ..definition.clone() };
+    if let Ok(compiled) =
+        context.compiler.compile(&plain, &context.host.catalog(), &context.host.views())
+    {
+        let Some(further) = compiled.schema.fields().get(columns.len()..) else {
+            return Err(SqlError::syntax("CREATE VIEW lists more columns than its query has"));
+        };
+        columns.extend(further.iter().map(|field| field.name().clone()));
+    }
+    definition.query = query_text::with_columns(definition, &columns)?;
+    Ok(())
+}
+
+async fn change(
+    context: &Context,
+    name: &str,
+    change: ViewChange,
+    loss: HistoryLoss,
+) -> Result<QueryResult, SqlError> {
+    context.check_owned(name)?;
+    let views = context.host.views();
+    let Some(entry) = views.get(name) else {
+        return Err(unknown(name, &views));
+    };
+    if !entry.current.definition.has_state() {
+        return Err(SqlError::invalid(format!(
+            "\"{name}\" has no state of its own: it is computed at read time"
+        )));
+    }
+    let (tag, notice) = match change {
+        ViewChange::Rebuild => {
+            let known = context.compiled_view(name)?;
+            (
+                CommandTag::RebuildView,
+                history::check_rebuild(context, &entry.current, &known, loss).await?,
+            )
+        }
+        ViewChange::Resume => (CommandTag::Resume("VIEW"), None),
+        ViewChange::Cancel => (CommandTag::CancelView, None),
+    };
+    context.host.change_view(name, change).await?;
+    Ok(QueryResult { notices: Vec::from_iter(notice), ..QueryResult::done(tag) })
+}
+
+/// Appends the size of its state to each operator of a dataflow that has some.
+fn add_state_sizes(context: &Context, name: &str, rows: &mut [ExplainRow]) {
+    let Some((entry, dataflows)) =
+        context.host.views().get(name).cloned().zip(context.host.dataflows())
+    else {
+        return;
+    };
+    let copies = dataflows.statuses(entry.current.id);
+    let steps = copies.iter().map(|(_, copy)| copy.progress.usage.len()).max().unwrap_or(0);
+    for (node, row) in rows.iter_mut().enumerate().take(steps) {
+        let usage = copies.iter().filter_map(|(_, copy)| copy.progress.usage.get(node));
+        let (entries, bytes) = usage.fold((0, 0), |sum, it| (sum.0 + it.entries, sum.1 + it.bytes));
+        let rates =
+            copies.iter().filter_map(|(_, copy)| copy.rates.per_second(dataflows.now()).nth(node));
+        if entries != 0 {
+            row.why += &format!(" (state: {entries} entries, {bytes} bytes)");
+        }
+        let rate: f64 = rates.sum();
+        if 0.05 <= rate {
+            row.why += &format!(" (output: {rate:.1} changes/s)");
+        }
+    }
+}
+
+/// Describes the columns of a view, one per row.
+pub(crate) fn describe_view(context: &Context, name: &str) -> Result<RecordBatch, SqlError> {
+    let (catalog, views) = context.host.catalogs();
+    if !views.contains_key(name) {
+        let known = catalog.keys().chain(views.keys()).map(String::as_str);
+        return Err(SqlError::unknown_stream(name, known));
+    }
+    let compiled = context.compiled_view(name)?;
+    let shows = compiled.key_columns();
+    let window = compiled.maintained.as_ref().and_then(|part| part.definition.window);
+    let role = |index: usize| {
+        let group = shows.get(index).copied().flatten()?;
+        let is_window = window.is_some_and(|window| window.group == group);
+        Some(if is_window { "window start".into() } else { "group key".into() })
+    };
+    let roles: Vec<Option<String>> = (0..compiled.schema.fields().len()).map(role).collect();
+    describe_columns(&compiled.schema, roles)
+}
+
+/// Gives the replacement of a view the indexes of the view.
+fn inherit_indexes(definition: &mut ViewDefinition, replaced: &View) {
+    let options = &mut definition.options;
+    options.indexes.extend_from_slice(&replaced.definition.options.indexes);
+    options.dataflow |= !options.indexes.is_empty();
+}
+
+/// Returns the warning for a materialized view that gets slower as it grows.
+fn cost_notice(view: &ViewDefinition, compiled: &CompiledView) -> Result<Option<String>, SqlError> {
+    if let Some(dataflow) = &compiled.dataflow {
+        return Ok(dataflow.cost_notice(&view.name));
+    }
+    let needs_all_rows = |node: &LogicalPlan| {
+        use LogicalPlan::{Aggregate, Distinct, Join, Limit, Window};
+        Ok(matches!(node, Aggregate(_) | Distinct(_) | Join(_) | Limit(_) | Window(_)))
+    };
+    Ok((view.materialized && compiled.plan.logical().exists(needs_all_rows)?).then(|| {
+        format!(
+            "part of view \"{}\" is computed from all its groups at each read (see EXPLAIN VIEW); \
+             WITH (dataflow = true) maintains that part too",
+            view.name
+        )
+    }))
+}
+
+/// Runs the checks that apply only to new materialized views. The compiler omits them so that
+/// existing views keep working.
+pub(crate) fn check_new(compiled: &CompiledView) -> Result<(), SqlError> {
+    let part = compiled.maintained.as_ref();
+    let one_group = part.is_some_and(|part| part.definition.groups.is_empty());
+    validation::ordered_limits(compiled.plan.logical(), one_group)?;
+    validation::ordered_windows(compiled.plan.logical(), one_group)?;
+    part.map_or(Ok(()), |part| validation::final_windows(&part.definition))
+}
+
+/// Rejects a replacement that changes the kind of view, creates a cycle or changes columns that
+/// other views read.
+fn check_replaced(
+    definition: &ViewDefinition,
+    compiled: &CompiledView,
+    known: &CompiledView,
+    is_materialized: bool,
+    views: &ViewCatalog,
+) -> Result<(), SqlError> {
+    let name = &definition.name;
+    if is_materialized != definition.materialized {
+        return Err(SqlError::invalid(format!(
+            "\"{name}\" is {}: drop it first",
+            if is_materialized { "a materialized view" } else { "a plain view" }
+        )));
+    }
+    let mut below: Vec<&String> = compiled.reads.iter().collect();
+    while let Some(read) = below.pop() {
+        if read == name {
+            return Err(SqlError::invalid(format!("view \"{name}\" would read itself")));
+        }
+        below.extend(views.get(read).into_iter().flat_map(|entry| &entry.current.definition.reads));
+    }
+    let columns = |view: &CompiledView| -> Vec<_> {
+        let fields = view.schema.fields().iter();
+        fields.map(|field| (field.name().clone(), field.data_type().clone())).collect()
+    };
+    if columns(compiled) == columns(known) {
+        return Ok(());
+    }
+    let dependants: Vec<String> = views
+        .values()
+        .filter(|entry| entry.current.definition.reads.contains(name))
+        .map(|entry| entry.current.definition.name.clone())
+        .collect();
+    if dependants.is_empty() {
+        return Ok(());
+    }
+    Err(SqlError::invalid(format!(
+        "the columns of \"{name}\" would change, and {} reads them; drop or replace the views that \
+         read it first",
+        dependants.join(", ")
+    )))
+}
+
+fn explain(rows: &[ExplainRow]) -> Result<RecordBatch, SqlError> {
+    Rows::default()
+        .add("operator", text(rows.iter().map(|row| row.operator.clone())))
+        .add("how", text(rows.iter().map(|row| row.how.text().into())))
+        .add("why", text(rows.iter().map(|row| row.why.clone())))
+        .build()
+}
+
+fn show(views: &ViewCatalog, rights: &Rights) -> Result<RecordBatch, SqlError> {
+    let seen = || views.iter().filter(move |(name, _)| rights.sees(name)).map(|(_, entry)| entry);
+    let definitions = || seen().map(|entry| &entry.current.definition);
+    let column =
+        |value: &dyn Fn(&ViewDefinition) -> String| -> ArrayRef { text(definitions().map(value)) };
+    let maybe = |value: &dyn Fn(&ViewDefinition) -> Option<String>| -> ArrayRef {
+        maybe_text(definitions().map(value))
+    };
+    Rows::default()
+        .add("name", column(&|definition| definition.name.clone()))
+        .add("materialized", flag(definitions().map(|definition| definition.materialized)))
+        .add("reads", column(&|definition| definition.reads.join(", ")))
+        .add(
+            "retention",
+            maybe(&|definition| {
+                definition.folds.map(|_| retention_text(definition.options.retention))
+            }),
+        )
+        .add(
+            "lateness",
+            maybe(&|definition| {
+                let lateness = definition.options.lateness;
+                (!lateness.is_zero()).then(|| retention_text(Some(lateness)))
+            }),
+        )
+        .add(
+            "emit_final_after",
+            maybe(&|definition| {
+                definition.options.emit_final_after.map(|length| retention_text(Some(length)))
+            }),
+        )
+        .add(
+            "on_error",
+            maybe(&|definition| {
+                definition.folds.map(|_| match definition.options.on_error {
+                    OnError::Quarantine => "quarantine".into(),
+                    OnError::Park => "park".into(),
+                })
+            }),
+        )
+        .add("replacing", flag(seen().map(|entry| entry.next.is_some())))
+        .add("created_at", time(seen().map(|entry| Some(entry.current.created_at))))
+        .add("query", column(&|definition| definition.query.clone()))
+        .build()
+}

@@ -1,0 +1,47 @@
+//! Shows tests what an engine has cached.
+
+use std::sync::Arc;
+
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::parameters::Parameter;
+use futures::future::BoxFuture;
+
+use crate::context::plan_cache::CacheableQuery;
+use crate::context::{Context, QueryResult};
+use crate::engine::Engine;
+
+/// Returns the same engine with an empty plan cache.
+#[must_use]
+pub fn without_plans(engine: &Engine) -> Engine {
+    let context = Context { plans: Arc::default(), ..engine.inner.context().clone() };
+    Engine { inner: Arc::new(context) }
+}
+
+/// Returns the number of cached plans.
+#[must_use]
+pub fn plan_count(engine: &Engine) -> usize {
+    engine.inner.context().plans.entry_count()
+}
+
+/// Returns true if a cached plan serves a query with these parameters.
+#[must_use]
+pub fn has_plan(engine: &Engine, sql: &str, parameters: &[Parameter]) -> bool {
+    let context = engine.inner.context();
+    context.cached(&cacheable(context, sql, parameters)).is_some()
+}
+
+/// Runs an `INSERT` from its template. Returns `None` if it has none.
+pub fn run_template<'a>(
+    engine: &'a Engine,
+    sql: &str,
+    parameters: &[Parameter],
+) -> BoxFuture<'a, Result<Option<QueryResult>, SqlError>> {
+    let context = engine.inner.context();
+    let query = cacheable(context, sql, parameters);
+    Box::pin(async move { context.run_prepared_insert(&query).await })
+}
+
+fn cacheable(context: &Context, sql: &str, parameters: &[Parameter]) -> CacheableQuery {
+    let query = CacheableQuery::new(sql, parameters, &context.caller, &context.settings);
+    query.expect("the test passes a cacheable statement")
+}

@@ -1,0 +1,56 @@
+//! Replaces the views in a query by their queries, so that a dataflow reads nothing but streams.
+//!
+//! All operators of the dataflow then advance in the same steps, and two views of one stream can be
+//! joined without ever disagreeing.
+
+use std::sync::Arc;
+
+use alluvium_core::ids::ViewId;
+use alluvium_core::view::View;
+use alluvium_sql::error::SqlError;
+use datafusion::common::tree_node::Transformed;
+use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
+
+use crate::views::placeholder::{PlaceholderKind, stands_for};
+
+/// The maximum number of references to views, which multiply when views read views twice.
+const INLINED_MAX: usize = 256;
+
+/// A view that a query reads.
+pub(crate) struct Inlined {
+    pub(crate) view: Arc<View>,
+    /// Its query, over placeholders.
+    pub(crate) query: LogicalPlan,
+    pub(crate) is_outdated: bool,
+}
+
+/// Returns the query over streams, and the generations that were put into it.
+pub(crate) fn inline(
+    query: &LogicalPlan,
+    find: &dyn Fn(&str) -> Result<Inlined, SqlError>,
+) -> Result<(LogicalPlan, Vec<ViewId>), SqlError> {
+    let mut generations = Vec::new();
+    let inlined = query.clone().transform_down_with_subqueries(|node| {
+        let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
+        let Some((PlaceholderKind::View(name), _)) = stands_for(scan) else {
+            return Ok(Transformed::no(node));
+        };
+        let Inlined { view, query, is_outdated } = find(&name)?;
+        if view.definition.options.retention.is_some() || is_outdated {
+            let why = if is_outdated { "keeps its old meaning" } else { "has a retention" };
+            return Err(SqlError::unsupported(format!(
+                "view \"{name}\" {why}, so a dataflow cannot compute it again: read its stream"
+            ))
+            .into());
+        }
+        generations.push(view.id);
+        if INLINED_MAX < generations.len() {
+            let reason = format!("the query reads views more than {INLINED_MAX} times");
+            return Err(SqlError::unsupported(reason).into());
+        }
+        let named = LogicalPlanBuilder::from(query).alias(scan.table_name.clone())?;
+        Ok(Transformed::yes(named.build()?))
+    })?;
+    alluvium_sql::limits::check_plan(&inlined.data)?;
+    Ok((inlined.data, generations))
+}

@@ -1,0 +1,362 @@
+//! Generic plans for key lookups such as `SELECT … FROM view WHERE key = $1`.
+//!
+//! Parameters are planned as literals ([`alluvium_sql::parser`]). If a query only compares
+//! columns with its parameters, the plans for different values differ only in the literals of the
+//! filter ([`super::lookup_filter`]), so one plan can serve them all. Any doubtful case is planned
+//! with its values. That includes other query shapes and values that are not compared verbatim,
+//! such as NULL, floats, and numbers or times that the column cannot represent.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use alluvium_core::schema::ColumnType;
+use alluvium_dialect::time;
+use alluvium_formats::columns::log_type;
+use alluvium_formats::uuid::Uuid;
+use alluvium_sql::parser;
+use alluvium_sql::parser::parameters::{Parameter, numeric_of};
+use alluvium_views::fold::{Definition, Selection};
+use arrow::datatypes::DataType;
+use datafusion::common::ScalarValue;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::error::Result;
+use datafusion::logical_expr::{Expr, LogicalPlan, Operator, binary_expr, ident};
+use datafusion::physical_expr::expressions::{BinaryExpr, Column, Literal, NotExpr};
+use datafusion::physical_expr::{PhysicalExpr, conjunction, split_conjunction};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::sql::sqlparser::tokenizer::Token;
+
+use super::key_conditions;
+use super::lookup_filter::{LookupFilterExec, LookupPredicate};
+
+/// The comparisons in which a generic plan uses its parameters.
+#[derive(Debug)]
+pub(crate) struct Lookup {
+    definition: Arc<Definition>,
+    compared: Vec<Compared>,
+}
+
+/// A comparison `column = $n`.
+#[derive(Debug)]
+struct Compared {
+    column: Column,
+    data_type: DataType,
+    /// The index of the parameter.
+    parameter: usize,
+}
+
+/// The plans of a query for specific parameter values.
+pub(crate) struct Planned<'a> {
+    /// The unoptimized logical plan.
+    pub(crate) logical: &'a LogicalPlan,
+    pub(crate) physical: &'a Arc<dyn ExecutionPlan>,
+    pub(crate) definition: &'a Arc<Definition>,
+    pub(crate) selection: &'a Selection,
+}
+
+impl Lookup {
+    /// Returns `None` unless the plan is certain to be the same for other values.
+    pub(crate) fn of(sql: &str, parameters: &[Parameter], planned: &Planned<'_>) -> Option<Lookup> {
+        if !compares_parameters(sql) || !filters_once(planned.logical) {
+            return None;
+        }
+        let filter = only_filter(planned.physical).filter(|filter| filter.fetch().is_none())?;
+        let parts = split_conjunction(filter.predicate()).into_iter();
+        let compared: Vec<Compared> =
+            parts.map(|part| Compared::of(part, parameters)).collect::<Option<_>>()?;
+        let used: BTreeSet<usize> = compared.iter().map(|part| part.parameter).collect();
+        if used.len() != compared.len() || used.len() != parameters.len() {
+            return None;
+        }
+        // Verify that binding the original values reproduces the original predicate and selection.
+        let lookup = Lookup { definition: Arc::clone(planned.definition), compared };
+        let values = lookup.values(parameters)?;
+        let is_same = lookup.predicate(&values).eq(filter.predicate())
+            && lookup.selection(&values, planned.selection)? == *planned.selection;
+        is_same.then_some(lookup)
+    }
+
+    /// Binds parameter values and returns the predicate and the groups to read. `selection`
+    /// supplies the columns. Returns `None` if a value might not be compared verbatim.
+    pub(crate) fn look_for(
+        &self,
+        selection: &Selection,
+        parameters: &[Parameter],
+    ) -> Option<(LookupPredicate, Selection)> {
+        let values = self.values(parameters)?;
+        let selection = self.selection(&values, selection)?;
+        Some((LookupPredicate(self.predicate(&values)), selection))
+    }
+
+    /// Returns the value that each column is compared with.
+    fn values(&self, parameters: &[Parameter]) -> Option<Vec<ScalarValue>> {
+        let value = |part: &Compared| value_of(parameters.get(part.parameter)?, &part.data_type);
+        self.compared.iter().map(value).collect()
+    }
+
+    fn predicate(&self, values: &[ScalarValue]) -> Arc<dyn PhysicalExpr> {
+        conjunction(self.compared.iter().zip(values).map(|(part, value)| part.equals(value)))
+    }
+
+    /// Returns the groups to read, with the columns of another selection.
+    fn selection(&self, values: &[ScalarValue], columns_of: &Selection) -> Option<Selection> {
+        let filters = self.compared.iter().zip(values).map(|(part, value)| {
+            let value = Expr::Literal(value.clone(), None);
+            binary_expr(ident(part.column.name()), Operator::Eq, value)
+        });
+        let conditions = key_conditions::conditions(&self.definition, &filters.collect::<Vec<_>>());
+        let selection = Selection::new(&self.definition, &conditions).ok()?;
+        Some(selection.with_columns_of(columns_of))
+    }
+}
+
+/// Makes the plan of a lookup generic by replacing its filter.
+pub(crate) fn without_values(plan: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let plan = Arc::clone(plan).transform_up(|node| {
+        let Some(filter) = node.downcast_ref::<FilterExec>() else {
+            return Ok(Transformed::no(node));
+        };
+        let matching: Arc<dyn ExecutionPlan> = Arc::new(LookupFilterExec::instead_of(filter));
+        Ok(Transformed::yes(matching))
+    });
+    plan.data()
+}
+
+impl Compared {
+    fn of(part: &Arc<dyn PhysicalExpr>, parameters: &[Parameter]) -> Option<Compared> {
+        let (column, literal) = equality(part)?;
+        let data_type = literal.data_type();
+        let mut indexes = Vec::new();
+        for (index, parameter) in parameters.iter().enumerate() {
+            if value_of(parameter, &data_type).as_ref() == Some(&literal) {
+                indexes.push(index);
+            }
+        }
+        // If two parameters have the same value, the literal is ambiguous.
+        let [parameter] = indexes[..] else {
+            return None;
+        };
+        Some(Compared { column: column.clone(), data_type, parameter })
+    }
+
+    /// The inverse of [`equality`].
+    fn equals(&self, value: &ScalarValue) -> Arc<dyn PhysicalExpr> {
+        let column: Arc<dyn PhysicalExpr> = Arc::new(self.column.clone());
+        match value {
+            ScalarValue::Boolean(Some(true)) => column,
+            ScalarValue::Boolean(Some(false)) => Arc::new(NotExpr::new(column)),
+            value => {
+                let value: Arc<dyn PhysicalExpr> = Arc::new(Literal::new(value.clone()));
+                Arc::new(BinaryExpr::new(column, Operator::Eq, value))
+            }
+        }
+    }
+}
+
+/// Returns the column and value of an equality predicate. The planner simplifies `flag = true` to
+/// `flag`, and `flag = false` to `NOT flag`.
+fn equality(part: &Arc<dyn PhysicalExpr>) -> Option<(&Column, ScalarValue)> {
+    if let Some(column) = part.downcast_ref::<Column>() {
+        return Some((column, ScalarValue::Boolean(Some(true))));
+    }
+    if let Some(not) = part.downcast_ref::<NotExpr>() {
+        return Some((not.arg().downcast_ref::<Column>()?, ScalarValue::Boolean(Some(false))));
+    }
+    let equal = part.downcast_ref::<BinaryExpr>().filter(|part| *part.op() == Operator::Eq)?;
+    let literal = equal.right().downcast_ref::<Literal>()?;
+    Some((equal.left().downcast_ref::<Column>()?, literal.value().clone()))
+}
+
+/// Converts a parameter to the value that a column of this type is compared with. Returns `None` if
+/// the planner might convert it differently.
+fn value_of(parameter: &Parameter, data_type: &DataType) -> Option<ScalarValue> {
+    let text = parameter.text.as_deref()?;
+    let own = match parameter.column_type {
+        ColumnType::Text => {
+            // Leave characters that may be escaped in a string literal to the planner.
+            let is_plain = data_type.is_string() && !text.contains(['\'', '\\', '\0']);
+            return if is_plain { ScalarValue::from(text).cast_to(data_type).ok() } else { None };
+        }
+        ColumnType::Uuid => {
+            let canonical = Uuid::parse(text).filter(|_| data_type.is_string())?.to_string();
+            return ScalarValue::from(canonical).cast_to(data_type).ok();
+        }
+        ColumnType::SmallInt => DataType::Int16,
+        ColumnType::Integer => DataType::Int32,
+        ColumnType::BigInt => DataType::Int64,
+        ColumnType::Boolean
+        | ColumnType::Numeric { .. }
+        | ColumnType::Date
+        | ColumnType::Timestamp
+        | ColumnType::TimestampTz => return cast_value(&parameter.column_type, text, data_type),
+        ColumnType::Real
+        | ColumnType::Double
+        | ColumnType::Bytes
+        | ColumnType::Time
+        | ColumnType::Interval
+        | ColumnType::Json
+        | ColumnType::List(_)
+        | ColumnType::Struct(_) => return None,
+    };
+    let number: i64 = text.parse().ok()?;
+    if !data_type.is_signed_integer() || number.to_string() != text {
+        return None;
+    }
+    // A value outside the range of either type fails the cast.
+    ScalarValue::from(number).cast_to(&own).ok()?.cast_to(data_type).ok()
+}
+
+/// Casts a parameter from text as the planner would. Returns `None` unless the column has the same
+/// kind of type and represents the value exactly.
+fn cast_value(column_type: &ColumnType, text: &str, data_type: &DataType) -> Option<ScalarValue> {
+    let text = text.trim();
+    let own = match column_type {
+        ColumnType::Date | ColumnType::Timestamp | ColumnType::TimestampTz => {
+            let value = time::value_in_any_zone(text, &log_type(column_type));
+            return value.filter(|value| value.data_type() == *data_type);
+        }
+        ColumnType::Numeric { .. } if text.contains(['e', 'E']) => return None,
+        ColumnType::Numeric { .. } => log_type(&numeric_of(text)),
+        other => log_type(other),
+    };
+    let is_same_kind = match (&own, data_type) {
+        (DataType::Decimal128(..), DataType::Decimal128(..)) => true,
+        (own, other) => own == other,
+    };
+    if !is_same_kind {
+        return None;
+    }
+    let value = ScalarValue::from(text).cast_to(&own).ok()?;
+    let compared = value.cast_to(data_type).ok()?;
+    (compared.cast_to(&own).ok()? == value).then_some(compared)
+}
+
+/// Returns true if the statement has the form `SELECT names FROM name WHERE name = $1 AND …`.
+fn compares_parameters(sql: &str) -> bool {
+    let Ok(tokens) = parser::tokens(sql) else {
+        return false;
+    };
+    let is_word = |token: &Token, text: &str| match token {
+        Token::Word(word) => word.quote_style.is_none() && word.value.eq_ignore_ascii_case(text),
+        _ => false,
+    };
+    let is_name = |token: &Token| matches!(token, Token::Word(_) | Token::Period);
+    let Some(index) = tokens.iter().position(|token| is_word(token, "WHERE")) else {
+        return false;
+    };
+    let (before, conditions) = (&tokens[..index], &tokens[index + 1..]);
+    let selects = |token: &Token| is_name(token) || matches!(token, Token::Comma | Token::Mul);
+    let compares = |condition: &[Token]| match condition {
+        [name @ .., Token::Eq, Token::Placeholder(_)] => name.iter().all(is_name),
+        _ => false,
+    };
+    before.iter().all(selects) && conditions.split(|token| is_word(token, "AND")).all(compares)
+}
+
+/// Returns true if the plan is a scan with projections and exactly one filter, the statement's own.
+fn filters_once(mut plan: &LogicalPlan) -> bool {
+    let mut filters = 0;
+    loop {
+        plan = match plan {
+            LogicalPlan::Projection(projection) => &projection.input,
+            LogicalPlan::SubqueryAlias(alias) => &alias.input,
+            LogicalPlan::Filter(filter) => {
+                filters += 1;
+                &filter.input
+            }
+            LogicalPlan::TableScan(scan) => return filters == 1 && scan.filters.is_empty(),
+            _ => return false,
+        };
+    }
+}
+
+fn only_filter(mut plan: &Arc<dyn ExecutionPlan>) -> Option<&FilterExec> {
+    let mut only = None;
+    loop {
+        if let Some(filter) = plan.downcast_ref::<FilterExec>()
+            && only.replace(filter).is_some()
+        {
+            return None;
+        }
+        let inputs = plan.children();
+        plan = match inputs[..] {
+            [] => return only,
+            [input] => input,
+            _ => return None,
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow::datatypes::TimeUnit;
+
+    #[test]
+    fn only_names_are_compared_with_parameters() {
+        for sql in [
+            "SELECT * FROM v WHERE id = $1",
+            "select a, t.b AS c from public.v t where t.a = $2 AND \"WHERE\" = $1;",
+        ] {
+            assert!(compares_parameters(sql), "{sql}");
+        }
+        for sql in [
+            "SELECT * FROM v",
+            "SELECT $1 FROM v WHERE id = $2",
+            "SELECT a AS $1 FROM v WHERE id = 'x'",
+            "SELECT * FROM v WHERE id = $1 LIMIT $2",
+            "SELECT * FROM v WHERE id = $1 OR id = $2",
+            "SELECT * FROM v WHERE id = $1 AND n = 5",
+            "SELECT * FROM v WHERE id + 1 = $1",
+            "SELECT * FROM v WHERE id > $1",
+            "SELECT upper(a) FROM v WHERE id = $1",
+        ] {
+            assert!(!compares_parameters(sql), "{sql}");
+        }
+    }
+
+    #[test]
+    fn ambiguous_values_are_not_bound() {
+        let value = |column_type: ColumnType, text: Option<&str>, data_type: DataType| {
+            value_of(&Parameter { column_type, text: text.map(str::to_owned) }, &data_type)
+        };
+        let five = Some(ScalarValue::Int64(Some(5)));
+        assert_eq!(value(ColumnType::Integer, Some("5"), DataType::Int64), five);
+        let text = Some(ScalarValue::Utf8View(Some(" a".into())));
+        assert_eq!(value(ColumnType::Text, Some(" a"), DataType::Utf8View), text);
+        let price = DataType::Decimal128(10, 2);
+        let numeric = ColumnType::Numeric { precision: 38, scale: 10 };
+        let half = Some(ScalarValue::Decimal128(Some(50), 10, 2));
+        assert_eq!(value(numeric.clone(), Some("0.500"), price.clone()), half);
+        let micros = DataType::Timestamp(TimeUnit::Microsecond, None);
+        let second = Some(ScalarValue::TimestampMicrosecond(Some(1_000_001), None));
+        let text = Some("1970-01-01 00:00:01.000001");
+        assert_eq!(value(ColumnType::Timestamp, text, micros.clone()), second);
+        // A parameter is rounded to microseconds, like a literal.
+        let rounded = Some("1970-01-01 00:00:01.0000009");
+        assert_eq!(value(ColumnType::Timestamp, rounded, micros.clone()), second);
+        for (column_type, text, data_type) in [
+            (ColumnType::BigInt, None, DataType::Int64),
+            (ColumnType::BigInt, Some("05"), DataType::Int64),
+            (ColumnType::BigInt, Some(" 5"), DataType::Int64),
+            (ColumnType::BigInt, Some("x"), DataType::Int64),
+            (ColumnType::BigInt, Some("5"), DataType::Float64),
+            (ColumnType::BigInt, Some("3000000000"), DataType::Int32),
+            (ColumnType::Integer, Some("3000000000"), DataType::Int64),
+            (ColumnType::Double, Some("5"), DataType::Int64),
+            (ColumnType::Text, Some("5"), DataType::Int64),
+            (ColumnType::Text, Some("it's"), DataType::Utf8),
+            (numeric.clone(), Some("0.505"), price.clone()),
+            (numeric.clone(), Some("123456789.5"), price.clone()),
+            (numeric, Some("5"), DataType::Int64),
+            (ColumnType::BigInt, Some("5"), price),
+            (ColumnType::TimestampTz, Some("1970-01-01 00:00:01"), micros.clone()),
+            (ColumnType::Date, Some("1970-01-01"), micros),
+            (ColumnType::Date, Some("1970-01-32"), DataType::Date32),
+            (ColumnType::Boolean, Some("maybe"), DataType::Boolean),
+        ] {
+            assert_eq!(value(column_type, text, data_type), None, "{text:?}");
+        }
+    }
+}
