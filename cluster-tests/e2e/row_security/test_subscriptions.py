@@ -131,5 +131,5 @@ class Subscriptions(Case):
 
     def test_a_subquery_that_is_too_large_to_keep_is_refused(self) -> None:
         self.node.sql("INSERT INTO tenants SELECT 'a' FROM generate_series(1, 200)")
-        self.protect("t", "tenant IN (SELECT repeat(name, 100000) FROM tenants)")
+        self.protect("t", "tenant IN (SELECT name || repeat('x', 100000) FROM tenants)")
         self.assertRaisesRegex(psycopg.Error, "16 MiB", next, self.changes("t", user="ann"))
