@@ -1,4 +1,9 @@
-"""One policy serves 10,000 tenants. All have a role, a membership and rows; a sample takes part."""
+"""One policy serves 10,000 tenants. All have a membership and a row; a sample takes part.
+
+Each role is a change of the catalog, so the others get theirs only if `ALL_TENANT_ROLES` is set.
+"""
+
+import os
 
 import psycopg
 
@@ -17,10 +22,11 @@ class Tenants(Case):
         super().setUpClass()
         with cls.node.connect() as session:
             session.execute(f"CREATE ROLE tenants; CREATE USER app PASSWORD '{PASSWORD}'")
-            names = [f"t{number}" for number in range(COUNT)]
+            numbers = range(COUNT) if "ALL_TENANT_ROLES" in os.environ else {*SAMPLE, *USERS}
+            names = [f"t{number}" for number in numbers]
             for name in names:
                 session.execute(f"CREATE ROLE {name}")
-            for first in range(0, COUNT, 500):
+            for first in range(0, len(names), 500):
                 some = ", ".join(names[first : first + 500])
                 session.execute(f"GRANT tenants TO {some}; GRANT {some} TO app")
             for number in USERS:
