@@ -1,6 +1,6 @@
 """One policy serves 10,000 tenants. All have a membership and a row; a sample takes part.
 
-Each role is a change of the catalog, so the others get theirs only if `ALL_TENANT_ROLES` is set.
+Each role is a change of the catalog, so the others get theirs only if `E2E_FULL` is set.
 """
 
 import os
@@ -22,7 +22,7 @@ class Tenants(Case):
         super().setUpClass()
         with cls.node.connect() as session:
             session.execute(f"CREATE ROLE tenants; CREATE USER app PASSWORD '{PASSWORD}'")
-            numbers = range(COUNT) if "ALL_TENANT_ROLES" in os.environ else {*SAMPLE, *USERS}
+            numbers = range(COUNT) if "E2E_FULL" in os.environ else {*SAMPLE, *USERS}
             names = [f"t{number}" for number in numbers]
             for name in names:
                 session.execute(f"CREATE ROLE {name}")
