@@ -316,6 +316,28 @@ class Tiering(Case):
         self.evicted(copy, 160)
         self.assertEqual(copy.sql(f"{TOTALS} ORDER BY 1"), totals(160))
 
+    def test_a_copy_holds_its_sinks_until_it_is_given_the_directory(self) -> None:
+        store = self.directory()
+        target = self.directory()
+        flags = [f"--tier-url=file://{store}", f"--file-root={target}", *SEALING]
+        original = self.enterContext(Node(*flags))
+        original.sql(f"{STREAM}; CREATE SINK lake FROM logs INTO 'out' WITH (interval = '100ms')")
+        insert(original, 0, 100)
+        self.evicted(original, 100)
+
+        def exported() -> int:
+            return sum(len(pyarrow.parquet.read_table(it)) for it in target.rglob("*.parquet"))
+
+        until(lambda: exported() == 100)
+        original.kill()
+        copy = Node(*flags)
+        shutil.copytree(original.folder / "data", copy.folder / "data")
+        insert(self.enterContext(copy), 100, 150)
+        until(lambda: self.assertIn("tier claim", str(copy.status("sink", "lake"))), 15)
+        self.assertEqual(exported(), 100)
+        copy.run(*claim_in(copy.status("sink", "lake")[1], store), online=False)
+        until(lambda: exported() == 150)
+
     def test_a_replica_keeps_the_last_copy_and_uploads_it_again(self):
         store = self.directory()
         nodes = self.three_nodes(f"--tier-url=file://{store}", *SEALING)

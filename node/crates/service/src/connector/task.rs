@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use super::{is_leader, sink, source};
 use crate::append::producers::ProducerError;
 use crate::node::Node;
+use crate::tiering::copy_notice;
 use crate::view::ViewAccessError;
 
 /// The bounds of the wait after a failure, which doubles with each one.
@@ -114,6 +115,10 @@ impl Task {
 
     /// Copies until something fails, or until the task has to start over.
     async fn attempt(&self) -> Result<()> {
+        // A copy of a node has the same remote ends as the original.
+        if let Some(notice) = copy_notice(&self.node).await {
+            return Err(TaskError::Other(format!("held, because tiered storage's {notice}")));
+        }
         self.check_in_charge().await?;
         self.check_privileges()?;
         match Method::parse(self.object.definition.kind(), &self.link.remote, &self.link.options)? {

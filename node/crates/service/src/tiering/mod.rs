@@ -30,6 +30,8 @@ use self::ownership::Ownership;
 use self::upload::Uploader;
 use crate::node::Node;
 
+pub(crate) use self::ownership::copy_notice;
+
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The pause after a round in which something failed and nothing succeeded.

@@ -26,6 +26,12 @@ use crate::node::Node;
 /// The interval at which an idle node renews its lease. An older copy of it is never accepted.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The longest time for which a source or sink waits for the store before it starts.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+const RECOVERED_FROM: &str = "the cluster from which this was recovered";
+const COPIED_FROM: &str = "the data directory from which this was copied";
+
 /// This node's hold on the directory.
 pub(super) struct Ownership<'a> {
     node: &'a Node,
@@ -114,7 +120,7 @@ impl<'a> Ownership<'a> {
             // An earlier release has written the directory, or the record is lost, or the store is
             // not the right one. A process that has held the lease knows that its store is.
             if tenure.is_none() && tier.is_inherited() {
-                return Err(self.refusal(directory, "the cluster from which this was recovered"));
+                return Err(self.refusal(directory, RECOVERED_FROM));
             }
             let is_right_store = tenure.is_some() && (tier.has_files() || tier.is_inherited())
                 || self.has_uploads(directory).await?;
@@ -146,7 +152,7 @@ impl<'a> Ownership<'a> {
         let held_since = tenure.as_ref().map(|tenure| tenure.since);
         // A claim ends all leases, and so admits a copy.
         if own.is_copy && held_since.is_none() && found.is_some() {
-            return Err(self.refusal(directory, "the data directory from which this was copied"));
+            return Err(self.refusal(directory, COPIED_FROM));
         }
         let Some(renewals) = next_renewal(own.renewals, held_since, found) else {
             return Err(self.refusal(directory, "a newer copy of this node's data directory"));
@@ -158,6 +164,24 @@ impl<'a> Ownership<'a> {
         self.client.write_lease(directory, me, TierLease { renewals, since }).await?;
         *tenure = Some(Tenure { since, renewed: Stopwatch::start() });
         Ok(())
+    }
+
+    /// Returns whose the directory is, if the store shows that it is not this node's. Only reads.
+    async fn other_holder(&self, tier: &TierCatalog) -> Result<Option<String>, TierError> {
+        let directory = self.directory(tier);
+        match self.client.owner(directory).await? {
+            Some(owner) if owner != format!("{:032x}", directory.cluster) => {
+                return Ok(Some(format!("cluster {owner}")));
+            }
+            None if tier.is_inherited() => return Ok(Some(RECOVERED_FROM.to_owned())),
+            Some(_) | None => {}
+        }
+        // A renewal writes the disk first, so in this order a node is never behind its own lease.
+        let found = self.client.lease(directory, self.node.cluster.me()).await?;
+        let store = Arc::clone(&self.node.store);
+        let own = spawn_blocking(move || store.local_lease()).await??;
+        let is_copy = found.is_some_and(|found| own.is_copy || own.renewals < found.renewals);
+        Ok(is_copy.then(|| COPIED_FROM.to_owned()))
     }
 
     async fn has_uploads(&self, directory: TierDirectory) -> Result<bool, TierError> {
@@ -185,6 +209,25 @@ impl<'a> Ownership<'a> {
             directory.claim_command(&self.client.url)
         ))
     }
+}
+
+/// Returns the evidence and the remedy if this node is a copy of one that may still run.
+pub(crate) async fn copy_notice(node: &Node) -> Option<String> {
+    let ownership = Ownership::new(node, node.tier.as_deref()?);
+    let tier = ownership.catalog();
+    if tier.token == 0 {
+        return None;
+    }
+    let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, ownership.other_holder(&tier)).await;
+    let holder = if let Ok(Ok(holder)) = lookup {
+        holder?
+    } else {
+        // Without the store, only the disk can show a copy.
+        let store = Arc::clone(&node.store);
+        let own = spawn_blocking(move || store.local_lease()).await.ok()?.ok()?;
+        (own.is_copy && tier.has_files()).then(|| COPIED_FROM.to_owned())?
+    };
+    Some(ownership.refusal(ownership.directory(&tier), &holder).to_string())
 }
 
 /// Returns the count for the next renewal of a lease, or `None` if another copy of the node has it.
