@@ -396,6 +396,21 @@ class Tiering(Case):
         until(lambda: self.assertEqual(node.sql("SELECT * FROM folded ORDER BY 1"), totals(50)))
         node.run("backup", "create", backups)
 
+    def test_a_deletion_keeps_the_notice_of_a_suspect_view(self) -> None:
+        node = self.enterContext(Node())
+        node.sql("""CREATE STREAM s (p INT); ALTER STREAM s RENAME p TO old, ADD p INT;
+            CREATE MATERIALIZED VIEW f AS SELECT sum(p) AS p FROM s; INSERT INTO s VALUES (1, 2)""")
+        marker = node.folder / "data/views-checked"
+        until(marker.exists)
+        node.kill()
+        marker.unlink()
+        node.start()
+        until(marker.exists)
+        suspects = "SELECT DISTINCT id FROM system.views WHERE notice LIKE '%wrong column%'"
+        [(first,)] = node.sql(suspects)
+        node.sql("DELETE FROM s")
+        until(lambda: self.assertEqual(len(node.sql(f"{suspects} AND id > {first}")), 1), 10)
+
     def test_a_mistyped_url_gets_no_events_and_a_store_without_an_owner_goes_on(self):
         store, wrong = self.directory(), self.directory()
         node = self.enterContext(Node(f"--tier-url=file://{store}", *SEALING))

@@ -12,6 +12,8 @@ use std::time::Duration;
 use alluvium_core::ids::ViewId;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::version::VIEW_BINDINGS;
+use alluvium_core::view::ViewCatalog;
+use alluvium_store::StoreError;
 use alluvium_views::fold::CorruptState;
 
 use crate::node::Node;
@@ -21,8 +23,51 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest pause after a failure. Each attempt audits views, which reads their streams.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(600);
 
-/// Checks the views until that is done for good or the node stops.
+/// Checks the views, and keeps the suspect ones marked until the node stops.
 pub async fn run(node: Arc<Node>) {
+    tokio::spawn(keep_marks(Arc::clone(&node)));
+    check_until_done(node).await;
+}
+
+/// Passes the mark of a suspect generation on to its successors that have the same query.
+async fn keep_marks(node: Arc<Node>) {
+    let mut before = node.views.catalog();
+    while node.pause(CHECK_INTERVAL).await {
+        let now = node.views.catalog();
+        if Arc::ptr_eq(&before, &now) {
+            continue;
+        }
+        let rebuilt = rebuilt(&before, &now);
+        let store = Arc::clone(&node.store);
+        let mark = move || -> Result<(), StoreError> {
+            let suspects = store.suspect_views()?;
+            let mut marked = rebuilt.into_iter().filter(|(old, _)| suspects.contains(old));
+            marked.try_for_each(|(_, new)| store.mark_view_suspect(new))
+        };
+        // A failure, usually a full disk, is retried.
+        if matches!(tokio::task::spawn_blocking(mark).await, Ok(Ok(()))) {
+            before = now;
+        }
+    }
+}
+
+/// Returns the pairs of an earlier and a later generation of a view that have the same query.
+fn rebuilt(before: &ViewCatalog, now: &ViewCatalog) -> Vec<(ViewId, ViewId)> {
+    let mut pairs = Vec::new();
+    for (name, entry) in now.iter() {
+        let Some(former) = before.get(name) else { continue };
+        for old in std::iter::once(&former.current).chain(&former.next) {
+            let later = std::iter::once(&entry.current).chain(&entry.next);
+            let same =
+                later.filter(|new| old.id < new.id && old.definition.query == new.definition.query);
+            pairs.extend(same.map(|new| (old.id, new.id)));
+        }
+    }
+    pairs
+}
+
+/// Checks the views until that is done for good or the node stops.
+async fn check_until_done(node: Arc<Node>) {
     if node.store.has_checked_views() {
         return;
     }
