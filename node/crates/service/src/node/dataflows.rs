@@ -128,7 +128,7 @@ async fn advance(node: Arc<Node>, view: Arc<View>, shard: u32, is_switched: bool
         outcome = engine.build_shards(&view).await;
     }
     if let Err(error) = outcome {
-        tracing::warn!(view = name, %error, "the view cannot advance");
+        tracing::warn!(view = name, error = error.outline(), "the view cannot advance");
         return tokio::time::sleep(RETRY_DELAY).await;
     }
     if !is_switched {

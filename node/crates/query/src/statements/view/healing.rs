@@ -298,7 +298,7 @@ fn report(view: &View, error: SqlError) -> Result<(), SqlError> {
     }
     tracing::error!(
         view = view.definition.name,
-        %error,
+        error = error.outline(),
         "cannot check or heal a view that ALTER may have bound to another column"
     );
     Ok(())
