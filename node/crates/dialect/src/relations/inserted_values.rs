@@ -14,8 +14,8 @@ use datafusion::logical_expr::planner::{
     PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning,
 };
 use datafusion::sql::sqlparser::ast::{
-    Query, SelectItem, SetExpr, SetOperator, SetQuantifier, Statement, TableFactor, TableWithJoins,
-    VisitorMut, WildcardAdditionalOptions,
+    Expr, Query, SelectItem, SetExpr, SetOperator, SetQuantifier, Statement, TableFactor,
+    TableWithJoins, VisitorMut, WildcardAdditionalOptions,
 };
 
 use super::syntax;
@@ -55,6 +55,13 @@ fn rewrite_source(query: &mut Query) {
         match body {
             SetExpr::Values(values) => {
                 let ControlFlow::Continue(()) = values.edit(&mut Wrapper);
+                // DataFusion moves the cast of a bare subquery into it, where the rules for
+                // inserted values would not find it.
+                for cell in values.rows.iter_mut().flat_map(|row| row.content.iter_mut()) {
+                    if matches!(syntax::bare(cell), Expr::Subquery(_)) {
+                        *cell = syntax::call("coalesce", vec![syntax::take(cell)]);
+                    }
+                }
             }
             SetExpr::Query(inner) => rewrite_source(inner),
             SetExpr::SetOperation {

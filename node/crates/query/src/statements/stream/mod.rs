@@ -5,6 +5,7 @@ pub mod create;
 mod definition;
 pub mod delete;
 pub(crate) mod insert;
+mod insert_subqueries;
 mod insert_texts;
 mod insert_times;
 
