@@ -206,3 +206,22 @@ class Loading(Case):
         add("2.csv", "n\n2\n")
         until(lambda: node.status("source", "s")[0] == "running")
         self.assertEqual(node.sql(numbers), [(1,), (2,), (3,)])
+
+    def test_headers_and_directories_may_have_former_names(self) -> None:
+        files = self.directory()
+        (files / "k=1").mkdir()
+        (files / "k=1/a.csv").write_text("a,b\n2,3\n")
+        node = self.enterContext(Node(f"--import-dir={files}"))
+        node.sql("CREATE STREAM renamed (k INT, a INT, b INT)")
+        node.sql("ALTER STREAM renamed RENAME a TO aa")
+        node.sql("ALTER STREAM renamed RENAME k TO kk")
+        node.sql("CREATE SOURCE s FROM '**/*.csv' INTO renamed")
+        until(lambda: self.assertEqual(node.sql("SELECT * FROM renamed"), [(1, 2, 3)]))
+
+    def test_a_leading_zero_outside_the_sample_is_kept(self) -> None:
+        files = self.directory()
+        for k in range(100):
+            code = "02134" if k == 50 else "12345"
+            (files / f"{k:03}.csv").write_text(f"k,zip\n{k},{code}\n")
+        node = self.enterContext(Node(f"--import-dir={files}"))
+        self.assertEqual(node.sql("SELECT * FROM read_csv('*.csv') WHERE k = 50"), [(50, "02134")])

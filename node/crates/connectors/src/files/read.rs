@@ -1,5 +1,7 @@
 //! Infers the columns of files, and reads their rows.
 
+use std::collections::BTreeSet;
+
 use alluvium_core::foreign::Options;
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_formats::files::{
@@ -96,8 +98,16 @@ impl Store {
             .buffered(FETCHES_MAX)
             .boxed();
         let mut inference = Inference::default();
+        let mut integers: BTreeSet<String> = BTreeSet::new();
         while let Some((file, source)) = sources.try_next().await? {
             fetched.keep(&file, &source, self.connectors.temp_bytes_max);
+            if given.may_be_parquet(&file) && 1 < files.len() {
+                let footer = source.clone();
+                let read = given.read.clone();
+                integers.extend(
+                    blocking(move || Ok(bigint_names(footer, &read).unwrap_or_default())).await?,
+                );
+            }
             let read = options.read.clone();
             inference = blocking(move || {
                 inference.add(&mut Reader::open(source, &read)?)?;
@@ -106,13 +116,30 @@ impl Store {
             .await?;
         }
         options.read.date_order = options.read.date_order.or(inference.date_order());
-        let notices = inference.notices().to_vec();
+        let mut notices = inference.notices().to_vec();
         let stream = inference.stream("files", &StreamOptions::default());
         let stream = stream.map_err(|error| ConnectorError::Invalid(format!("{self}: {error}")))?;
         let mut columns = stream.definition.schema.columns().to_vec();
+        self.keep_leading_zeros(files, &mut columns, options, &mut fetched).await;
+        for column in &columns {
+            if column.column_type == ColumnType::Double && integers.contains(&column.name) {
+                notices.push(format!(
+                    "column \"{}\" has integers in some files and floats in others, so integers \
+                     beyond 2^53 are rounded; declare it as NUMERIC to keep them",
+                    column.name
+                ));
+            }
+        }
         for column in path_columns(files, options) {
             if columns.iter().all(|it| it.name != column.name) {
                 columns.push(column);
+            } else {
+                let option = if column.name == FILENAME { FILENAME } else { "hive_partitioning" };
+                notices.push(format!(
+                    "column \"{}\" is both in the files and in their paths, and is read from the \
+                     paths; set {option} to false to read it from the files",
+                    column.name
+                ));
             }
         }
         Ok(Inferred { columns, fetched, notices })
@@ -132,6 +159,16 @@ impl Store {
         }
         self.fetch_once(file, fetched).await
     }
+}
+
+/// Returns the columns that one file alone would have as `BIGINT`.
+fn bigint_names(source: Source, options: &ReadOptions) -> Option<Vec<String>> {
+    let mut inference = Inference::default();
+    inference.add(&mut Reader::open(source, options).ok()?).ok()?;
+    let stream = inference.stream("file", &StreamOptions::default()).ok()?;
+    let columns = stream.definition.schema.columns().iter();
+    let integers = columns.filter(|column| column.column_type == ColumnType::BigInt);
+    Some(integers.map(|column| column.name.clone()).collect())
 }
 
 /// Reads a file as ingest would for a stream with this schema.

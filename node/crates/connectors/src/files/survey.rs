@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use alluvium_core::foreign::Wrapper;
-use alluvium_core::schema::StreamSchema;
-use alluvium_formats::files::{FileError, FileFormat, MarkEvidence, Reader, Source};
+use alluvium_core::schema::{Column, ColumnType, StreamSchema};
+use alluvium_formats::files::{ChunkRows, FileError, FileFormat, MarkEvidence, Reader, Source};
+use arrow::array::AsArray;
 use futures::{StreamExt, stream};
 
 use super::{FileEntry, FileOptions, Store};
@@ -63,6 +64,11 @@ pub async fn mark_evidence(source: Source, options: &FileOptions) -> Result<Mark
     blocking(move || Ok(Reader::open(source, &options)?.mark_evidence()?)).await
 }
 
+/// Returns true for digits such as `02134`.
+fn has_leading_zero(text: &str) -> bool {
+    1 < text.len() && text.starts_with('0') && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
 impl Store {
     /// Returns the size of the sample that gives decimal marks and notices.
     #[must_use]
@@ -103,6 +109,52 @@ impl Store {
             Ok(chunks.take_notices())
         };
         self.survey(files, &options, fetched, look).await.concat()
+    }
+
+    /// Makes an inferred integer column text if it has a leading zero at the start of a file that
+    /// inference has not read.
+    pub(super) async fn keep_leading_zeros(
+        &self,
+        files: &[FileEntry],
+        columns: &mut [Column],
+        options: &FileOptions,
+        fetched: &mut Fetched,
+    ) {
+        if files.len().min(self.surveyed_files_max()) <= SAMPLED_FILES_MAX
+            || !columns.iter().any(|column| column.column_type == ColumnType::BigInt)
+        {
+            return;
+        }
+
+        // Read the integers as they are written.
+        let mut written = columns.to_vec();
+        for column in &mut written {
+            if column.column_type == ColumnType::BigInt {
+                column.column_type = ColumnType::Text;
+            }
+        }
+        let Ok(schema) = StreamSchema::new(written) else { return };
+        let options = FileOptions { read: options.ignoring_extra_columns(), ..options.clone() };
+        let look = move |reader: Reader| {
+            let mut names: Vec<String> = Vec::new();
+            let first = reader.chunks(&schema, NOTICED_ROWS)?.next().transpose()?;
+            if let Some(ChunkRows::Batch(rows)) = first.map(|chunk| chunk.rows) {
+                for (field, values) in rows.schema_ref().fields().iter().zip(rows.columns()) {
+                    let texts = values.as_string_opt::<i32>();
+                    if texts.is_some_and(|texts| texts.iter().flatten().any(has_leading_zero)) {
+                        names.push(field.name().clone());
+                    }
+                }
+            }
+            Ok(names)
+        };
+        let padded: Vec<String> = self.survey(files, &options, fetched, look).await.concat();
+
+        for column in columns {
+            if column.column_type == ColumnType::BigInt && padded.contains(&column.name) {
+                column.column_type = ColumnType::Text;
+            }
+        }
     }
 
     /// Applies `look` to a sample of the files that are text.

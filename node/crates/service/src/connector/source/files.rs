@@ -242,23 +242,24 @@ impl Loader<'_> {
         record: &Record,
     ) -> Result<BoxStream<'static, Result<(Input, usize)>>> {
         let in_path = path_columns(std::slice::from_ref(file), &self.options);
-        let (constant, stored): (Vec<&Column>, Vec<&Column>) = self
-            .schema
-            .input_columns()
-            .partition(|own| in_path.iter().any(|it| it.name == own.name));
-        let value = |it: &&Column| {
-            Ok((it.name.clone(), path_values(&self.store, std::slice::from_ref(file), it)?))
-        };
-        let constants: Vec<(String, ArrayRef)> =
-            constant.iter().map(value).collect::<Result<_>>()?;
+        let mut constants: Vec<(String, ArrayRef)> = Vec::new();
+        let mut stored = Vec::new();
+        // Both a directory and the file may call a column by a former name.
+        for own in self.schema.input_columns() {
+            let mut names = std::iter::once(&own.name).chain(&own.options.former_names);
+            if let Some(name) = names.find(|name| in_path.iter().any(|it| it.name == **name)) {
+                let column = Column { name: name.clone(), ..own.clone() };
+                let value = path_values(&self.store, std::slice::from_ref(file), &column)?;
+                constants.push((own.name.clone(), value));
+            } else {
+                let mut column = Column::new(&own.name, own.column_type.clone(), own.nullable);
+                column.options.former_names.clone_from(&own.options.former_names);
+                stored.push(column);
+            }
+        }
         let schema = match constants.is_empty() {
             true => Ok(self.schema.clone()),
-            false => StreamSchema::new(
-                stored
-                    .iter()
-                    .map(|it| Column::new(&it.name, it.column_type.clone(), it.nullable))
-                    .collect(),
-            ),
+            false => StreamSchema::new(stored),
         };
         let schema = schema.map_err(|error| ConnectorError::Invalid(error.to_string()))?;
         let keep_going = self.schema.input().dead_letters.is_some();
