@@ -411,6 +411,29 @@ class Tiering(Case):
         node.sql("DELETE FROM s")
         until(lambda: self.assertEqual(len(node.sql(f"{suspects} AND id > {first}")), 1), 10)
 
+    def test_a_lost_file_can_be_given_up_under_a_view_of_expired_events(self) -> None:
+        store = self.directory()
+        node = self.enterContext(Node(f"--tier-url=file://{store}", *SEALING))
+        node.sql(STREAM.replace("partitions = 2", "partitions = 1"))
+        node.sql(f"CREATE MATERIALIZED VIEW folded AS {TOTALS}")
+        insert(node, 0, 10)
+        node.sql("ALTER STREAM logs SET (retention = '1 second')")
+        until(lambda: node.sql("SELECT count(*) FROM logs") == [(0,)])
+        node.sql("ALTER STREAM logs SET (retention = '30 days')")
+        insert(node, 0, 100)
+        self.evicted(node, 100)
+        node.kill()
+        for file in store.rglob("*.parquet"):
+            file.unlink()
+        node.start()
+        until(lambda: metric(node, "tier_lost_files") == 1)
+        give_up = "DELETE FROM logs WHERE _partition = 0 AND _offset >= 10 AND _offset < 110"
+        self.assertIn("first run REBUILD VIEW", node.error(give_up))
+        node.sql("REBUILD VIEW folded WITH (accept_history_loss = true)")
+        until(lambda: node.sql(give_up), 10)
+        insert(node, 0, 50)
+        until(lambda: self.assertEqual(node.sql("SELECT * FROM folded ORDER BY 1"), totals(50)))
+
     def test_a_mistyped_url_gets_no_events_and_a_store_without_an_owner_goes_on(self):
         store, wrong = self.directory(), self.directory()
         node = self.enterContext(Node(f"--tier-url=file://{store}", *SEALING))

@@ -127,7 +127,13 @@ async fn find_events(
 
 async fn check_views_can_start_over(context: &Context, stream: &Stream) -> Result<(), SqlError> {
     let (streams, views) = context.host.catalogs();
-    let folds = views.values().map(|entry| &entry.current);
+    // A rebuild has given up the history before its start. It may be waiting for the events that
+    // are to be deleted, if tiered storage has lost them.
+    let folds = views.values().map(|entry| {
+        let rebuild =
+            entry.next.as_ref().filter(|next| next.definition == entry.current.definition);
+        rebuild.unwrap_or(&entry.current)
+    });
     for view in folds.filter(|view| view.definition.folds == Some(stream.id)) {
         let compiled = context.compiler.compiled(view, &streams, &views)?;
         if !history::has_all_events(context, view, &compiled).await? {
