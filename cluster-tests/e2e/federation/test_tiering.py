@@ -319,7 +319,7 @@ class Tiering(Case):
     def test_a_copy_holds_its_sinks_until_it_is_given_the_directory(self) -> None:
         store = self.directory()
         target = self.directory()
-        flags = [f"--tier-url=file://{store}", f"--file-root={target}", *SEALING]
+        flags = [f"--tier-url=file://{store}", f"--import-dir={target}", *SEALING]
         original = self.enterContext(Node(*flags))
         original.sql(f"{STREAM}; CREATE SINK lake FROM logs INTO 'out' WITH (interval = '100ms')")
         insert(original, 0, 100)
