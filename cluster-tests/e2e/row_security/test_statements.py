@@ -186,4 +186,61 @@ class Statements(Case):
             self.assertIn('policy "p0"', self.node.error(change))
         self.node.sql("CREATE POLICY loop ON bosses USING (name IN (SELECT tenant FROM t))")
         self.assertIn("infinite recursion", self.node.error("TABLE t", user="ann"))
-        self.node.sql("DROP POLICY loop ON bosses; DROP TABLE t, bosses")
+        self.node.sql("DROP POLICY loop ON bosses; DROP TABLE t, bosses PURGE")
+
+    def refuses(self, policy: str, *changes: str) -> None:
+        for change in changes:
+            with self.subTest(change):
+                self.assertIn(f'policy "{policy}"', self.node.error(change))
+
+    def test_a_replaced_view_keeps_the_columns_of_policies(self) -> None:
+        self.node.sql("""CREATE STREAM notes (id INT, tenant TEXT);
+            CREATE VIEW teams AS SELECT member, tenant FROM members;
+            CREATE VIEW shown AS SELECT id, tenant FROM notes;
+            CREATE POLICY team ON shown
+                USING (tenant IN (SELECT tenant FROM teams WHERE id < 3))""")
+        self.refuses(
+            "team",
+            "CREATE OR REPLACE VIEW teams AS SELECT member, tenant AS org FROM members",
+            "CREATE OR REPLACE VIEW teams AS SELECT member, tenant, 1 AS id FROM members",
+            "CREATE OR REPLACE VIEW teams AS SELECT tenant, member FROM members",
+            "CREATE OR REPLACE VIEW shown AS SELECT id FROM notes",
+        )
+        self.node.sql("""CREATE OR REPLACE VIEW shown AS SELECT tenant, id, 1 AS one FROM notes;
+            CREATE OR REPLACE VIEW teams AS SELECT member, tenant FROM members WHERE member > ''""")
+
+    def test_a_subquery_keeps_the_columns_that_it_does_not_name(self) -> None:
+        self.node.sql("""CREATE STREAM files (id INT);
+            CREATE STREAM shares (file INT, tenant TEXT, note TEXT);
+            CREATE POLICY shared ON files
+                USING (id IN (SELECT file FROM shares NATURAL JOIN members))""")
+        self.refuses(
+            "shared", "ALTER STREAM shares RENAME tenant TO org", "ALTER STREAM shares DROP note"
+        )
+
+    def test_the_policies_of_a_dropped_stream_count_until_it_is_purged(self) -> None:
+        self.node.sql("""CREATE STREAM orders (tenant TEXT); CREATE STREAM staff (tenant TEXT);
+            CREATE POLICY kept ON orders USING (tenant IN (SELECT tenant FROM staff));
+            DROP STREAM orders""")
+        self.refuses("kept", "ALTER STREAM staff RENAME tenant TO org", "DROP STREAM staff CASCADE")
+        self.node.sql("UNDROP STREAM orders")
+        self.refuses("kept", "DROP STREAM orders, staff")
+        self.node.sql("DROP STREAM orders; DROP STREAM orders PURGE; DROP STREAM staff")
+
+    def test_a_stream_that_its_policy_reads_returns_under_its_name(self) -> None:
+        self.node.sql("""CREATE STREAM posts (id INT, parent INT);
+            CREATE POLICY reply ON posts FOR INSERT WITH CHECK (parent IN (SELECT id FROM posts));
+            DROP STREAM posts""")
+        self.refuses("reply", "UNDROP STREAM posts AS older")
+        self.node.sql("UNDROP STREAM posts")
+
+    def test_a_new_policy_warns_of_the_views_of_restricted_roles(self) -> None:
+        self.node.sql("""CREATE STREAM bills (id INT); CREATE VIEW trusted AS SELECT id FROM bills;
+            GRANT SELECT ON bills TO ann; GRANT CREATE ON CLUSTER TO ann""")
+        self.node.sql("CREATE VIEW early AS SELECT id FROM bills", user="ann")
+        notices: list[str] = []
+        with self.node.connect() as session:
+            session.add_notice_handler(lambda notice: notices.append(str(notice.message_primary)))
+            session.execute("CREATE POLICY few ON bills USING (id < 3)")
+        self.assertEqual(len(notices), 1)
+        self.assertIn('view "early" of role "ann"', notices[0])

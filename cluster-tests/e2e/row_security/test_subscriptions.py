@@ -30,7 +30,7 @@ RELATIONS = ["t", "fold", "flow"]
 
 class Subscriptions(Case):
     def setUp(self) -> None:
-        self.node.sql(f"""DROP TABLE IF EXISTS t, events CASCADE;
+        self.node.sql(f"""DROP TABLE IF EXISTS t, events CASCADE PURGE;
             DROP TABLE IF EXISTS members, tenants; DROP ROLE IF EXISTS ann;
             CREATE USER ann PASSWORD '{PASSWORD}';
             CREATE TABLE members (login TEXT, tenant TEXT, until TIMESTAMPTZ,

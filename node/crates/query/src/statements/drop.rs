@@ -48,7 +48,7 @@ pub(crate) async fn drop_objects(
     let rights = context.rights();
     tables.iter().try_for_each(|table| rights.drops(table))?;
     targets.foreign.iter().try_for_each(|table| rights.drops(table))?;
-    policies::check_policies_allow_drop(context, &tables)?;
+    policies::check_policies_allow_drop(context, &tables, drop.purge, &targets.purged)?;
     let all = tables.iter().copied().chain(targets.foreign.iter().map(String::as_str));
     let mut notices =
         statements::drop_foreign(context, all.map(str::to_owned).collect(), drop.cascade).await?;

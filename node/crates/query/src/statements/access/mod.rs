@@ -43,8 +43,9 @@ pub(crate) async fn run_access_statement(
             Ok(QueryResult::done(tag))
         }
         AccessStatement::CreatePolicy { name, table, policy } => {
+            let notices = policies::unfiltered_view_notices(context, &table);
             Box::pin(policies::create_policy(context, name, table, policy)).await?;
-            Ok(QueryResult::done(CommandTag::Create("POLICY")))
+            Ok(QueryResult { notices, ..QueryResult::done(CommandTag::Create("POLICY")) })
         }
         AccessStatement::Show(target) => match target {
             ShowTarget::Users => {

@@ -16,6 +16,7 @@ use alluvium_sql::parser::stream::StreamStatement;
 use alluvium_sql::parser::tag::CommandTag;
 
 use crate::context::{Context, QueryResult};
+use crate::statements::access::policies;
 
 pub(crate) async fn run_stream_statement(
     context: &Context,
@@ -63,6 +64,7 @@ async fn undrop(context: &Context, name: &str, new_name: &str) -> Result<(), Sql
                  UNDROP STREAM {name} AS new_name"
         )));
     }
+    policies::check_policies_allow_undrop(context, &latest, new_name)?;
     Ok(context.host.undrop_stream(latest.stream.id, new_name).await?)
 }
 

@@ -26,6 +26,7 @@ use crate::context::views::unknown;
 use crate::context::{Context, QueryResult};
 use crate::host::{HostError, ViewChange, outdated_notice};
 use crate::rights::Rights;
+use crate::statements::access::policies;
 use crate::views::compile::CompiledView;
 use crate::views::{ExplainRow, query_text, validation};
 
@@ -113,6 +114,12 @@ pub(crate) async fn create_view(
         let known = context.compiler.compiled(&entry.current, &catalog, &views)?;
         let is_materialized = entry.current.definition.materialized;
         check_replaced(&definition, &compiled, &known, is_materialized, &views)?;
+        policies::check_policies_allow_replacement(
+            context,
+            &name,
+            &known.schema,
+            &compiled.schema,
+        )?;
         if views.values().any(|entry| entry.current.definition.options.dataflow) {
             // A dataflow contains the views that it reads, and cannot maintain every query.
             let definition = definition.clone();
