@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+import signal
 import subprocess
 import time
 from contextlib import suppress
@@ -417,7 +418,12 @@ class Tiering(Case):
         node.sql(STREAM.replace("partitions = 2", "partitions = 1"))
         node.sql(f"CREATE MATERIALIZED VIEW folded AS {TOTALS}")
         insert(node, 0, 10)
+        self.evicted(node, 10)
+        self.assertEqual(node.sql("SELECT * FROM folded ORDER BY 1"), totals(10))
         node.sql("ALTER STREAM logs SET (retention = '1 second')")
+        # Retention waits for the view's checkpoint, which an orderly stop writes.
+        node.kill(signal.SIGTERM)
+        node.start()
         until(lambda: node.sql("SELECT count(*) FROM logs") == [(0,)])
         node.sql("ALTER STREAM logs SET (retention = '30 days')")
         insert(node, 0, 100)
