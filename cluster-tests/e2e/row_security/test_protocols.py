@@ -155,6 +155,16 @@ class Protocols(Case):
         denials = f"SELECT count(*) > 0 FROM audit WHERE object = '{stream}' AND NOT allowed"
         self.becomes(self.node, denials, [(True,)])
 
+    def test_a_denied_batch_adds_no_column(self) -> None:
+        stream = self.create(key="")
+        self.node.sql(f"ALTER STREAM {stream} SET (unknown_fields = 'add')")
+        route = f"/v1/streams/{stream}/events"
+        self.assertFalse(self.post("ann", route, [{**row(3, "bob"), "denied": 1}]))
+        self.assertTrue(self.post("ann", route, [{**row(3, "ann"), "allowed": 1}]))
+        columns = [column[0] for column in self.node.sql(f"DESCRIBE {stream}")]
+        self.assertIn("allowed", columns)
+        self.assertNotIn("denied", columns)
+
     def test_a_dry_run_is_denied_like_its_load(self) -> None:
         stream = self.create(key="")
         table = self.create()

@@ -97,8 +97,7 @@ impl AppendService {
         let served = self.caught_up(&served).await.unwrap_or(served);
         let mut schema = served.stream.definition.schema.clone();
         if let UnknownFields::Add { .. } = schema.input().unknown_fields {
-            let policy = InputPolicy { unknown_fields: UnknownFields::Ignore, dead_letters: None };
-            schema = schema.with_input(policy).expect("ignoring fields needs no column");
+            schema = ignoring_unknown_fields(schema);
         }
         let mut sifted = self.sift(by, &served, schema, &input.rows, true).await?;
         Box::pin(self.guard(by, &served, None, sifted.batch.clone())).await?;
@@ -121,7 +120,7 @@ impl AppendService {
             }
             let mut newer = if attempt == 0 { self.caught_up(&served).await } else { None };
             if newer.is_none() {
-                newer = self.add_columns(&served, &input.rows).await?;
+                newer = self.add_columns(by, &served, input).await?;
             }
             let Some(newer) = newer else { break };
             served = newer;
@@ -197,16 +196,23 @@ impl AppendService {
     /// Adds the columns that the rows need, and returns the stream if its definition has changed.
     async fn add_columns(
         &self,
+        by: &ClientContext,
         served: &ServedStream,
-        rows: &ClientRows,
+        input: &Input,
     ) -> Result<Option<Arc<ServedStream>>, AppendError> {
         let definition = &served.stream.definition;
         if !matches!(definition.schema.input().unknown_fields, UnknownFields::Add { .. }) {
             return Ok(None);
         }
-        let columns = new_columns(&definition.schema, rows)?;
+        let columns = new_columns(&definition.schema, &input.rows)?;
         if columns.is_empty() {
             return Ok(None);
+        }
+        // A batch that is denied must add no column. No policy can name the new fields yet.
+        if !input.is_internal && self.is_restricted(by, &served.stream)? {
+            let schema = ignoring_unknown_fields(definition.schema.clone());
+            let known = Box::pin(self.sift(by, served, schema, &input.rows, true)).await?;
+            Box::pin(self.guard(by, served, None, known.batch)).await?;
         }
         // Producers usually meet a new field together, and the first one adds it for all.
         let _adding = self.adding_columns.lock().await;
@@ -242,6 +248,11 @@ impl AppendService {
     pub(super) fn source(&self) -> Result<Arc<dyn EngineSource>, AppendError> {
         self.engines.get().and_then(Weak::upgrade).ok_or(AppendError::Stopping)
     }
+}
+
+fn ignoring_unknown_fields(schema: StreamSchema) -> StreamSchema {
+    let policy = InputPolicy { unknown_fields: UnknownFields::Ignore, dead_letters: None };
+    schema.with_input(policy).expect("ignoring fields needs no column")
 }
 
 fn new_columns(schema: &StreamSchema, rows: &ClientRows) -> Result<Vec<Column>, InvalidRows> {
