@@ -21,7 +21,7 @@ const CASES: &[(&str, &str, Option<usize>)] = &[
     ("SELECT s FROM t WHERE id + id", "42804", None),
     ("SELECT s FROM t WHERE rank() OVER () > 1", "42P20", None),
     ("SELECT id / 0 FROM t", "22012", None),
-    ("SELECT id + 2147483647 FROM t", "22003", None),
+    ("SELECT id + 9223372036854775807 FROM t", "22003", None),
     ("SELECT s::int FROM t", "22P02", None),
     ("SELECT 'nope'::uuid", "22P02", Some(9)),
     ("SELECT s::timestamp FROM t", "22007", None),
