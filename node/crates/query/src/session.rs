@@ -212,8 +212,8 @@ fn config(options: &EngineOptions) -> SessionConfig {
     all.execution.time_zone = Some("UTC".into());
     // Segments have no bloom filters, and probing for them costs one read per column.
     all.execution.parquet.bloom_filter_on_read = false;
-    // For min and max over an expression, this filter applies the bounds to the column inside the
-    // expression, so the scan would skip rows that affect the result.
+    // This filter ignores a min or max over an expression, so the bounds of another aggregate
+    // would make the scan skip rows that affect the result.
     all.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
     // A hash table shared by all cores avoids repartitioning the larger side. Runtime filters make
     // most tables far smaller than the estimate that is compared with these thresholds.
