@@ -200,7 +200,9 @@ def index_table(context: Context) -> Iterator[Step]:
     if 2 <= len(table.indexes):
         oldest = next(iter(table.indexes))
         del table.indexes[oldest]
-        yield context.definition(f"DROP INDEX {oldest}", "")
+        # An index is in the schema of its table.
+        schema, dot, _ = table.name.rpartition(".")
+        yield context.definition(f"DROP INDEX {schema}{dot}{oldest}", "")
     name = context.new_name("i")
     table.indexes[name] = [table.group, table.amount, table.key]
     columns = f"{table.group.name}, {table.amount.name} DESC, {table.key.name}"
