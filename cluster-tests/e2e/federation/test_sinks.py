@@ -209,6 +209,24 @@ class Restores(Case):
         self.add(600, 20)
         self.check()
 
+    def test_a_deleted_event_does_not_make_a_lost_file_count(self):
+        self.add(0, 20)
+        self.check()
+        self.node.run("backup", "create", "backups")
+        self.add(100, 20)
+        self.check()
+        self.restore()
+        self.add(200, 50)
+        self.node.sql("RESUME SINK archive")
+        self.check()
+        # The deleted events have the offsets at which the files of the lost history start.
+        self.node.sql("DELETE FROM events WHERE n BETWEEN 200 AND 207")
+        self.node.run("backup", "create", "backups")
+        self.restore()
+        self.add(300, 20)
+        self.node.sql("RESUME SINK archive")
+        self.check()
+
     def test_a_recovery_from_a_copy_of_the_disk(self):
         self.add(0, 20)
         self.check()

@@ -77,15 +77,23 @@ pub(super) async fn record(
     Ok(file.attach(APPENDS, &RecordBatch::try_from_iter(columns)?)?)
 }
 
-/// Returns the offset up to which the stream's events are in a file that starts at `first`. It is
-/// no more than `first` if the file is wholly of another history.
-pub(super) async fn covered_end(
+/// The part of the stream that needs no other file than a given one.
+pub(super) struct Coverage {
+    /// The offset up to which each event is in the file or has been deleted.
+    pub(super) end: Offset,
+    /// True if the file has an event that the stream still has. Otherwise it may be of another
+    /// history, and `end` may lie within a file of this one.
+    pub(super) shares_events: bool,
+}
+
+/// Returns the coverage of a file that starts at `first`.
+pub(super) async fn of_file(
     task: &Task,
     store: &Store,
     file: &FileEntry,
     partition: PartitionNumber,
     first: Offset,
-) -> Result<Offset> {
+) -> Result<Coverage> {
     let foreign =
         || TaskError::Other(format!("{} was not written by this sink", store.url(&file.path)));
     let footer = store.footer(file).await?.ok_or_else(foreign)?;
@@ -101,7 +109,8 @@ pub(super) async fn covered_end(
         // Earlier releases list no appends. Such a file has nothing that was appended after it.
         None => own.range(..=file.written_by.after(CLOCK_SKEW_MAX)).map(|(_, at)| at.end).max(),
     };
-    Ok(first_event_from(&own, shared_end.unwrap_or(first)).unwrap_or(offsets.end))
+    let end = first_event_from(&own, shared_end.unwrap_or(first)).unwrap_or(offsets.end);
+    Ok(Coverage { end, shares_events: shared_end.is_some() })
 }
 
 /// Returns the offset after the last event that the stream and a file have in common.

@@ -94,18 +94,21 @@ async fn start(task: &Task, store: &Store) -> Result<Frontier> {
     let files = store.list().await?;
     for (partition, position) in &mut frontier.0 {
         let bound = end_of(*partition).min(*position);
-        *position = rewind(task, store, &files, *partition, bound).await?;
+        let oldest = kept.get(partition).map_or(Offset::ZERO, |offsets| offsets.start);
+        *position = rewind(task, store, &files, *partition, oldest, bound).await?;
     }
     Ok(frontier)
 }
 
 /// Walks back from `position` to the last file that has events of this history, and returns the
-/// offset after those. Files that have been removed are taken to have had their events.
+/// offset after those. Files that have been removed are taken to have had their events, and so are
+/// those that end before `oldest`, the first offset that retention has kept.
 async fn rewind(
     task: &Task,
     store: &Store,
     files: &[FileEntry],
     partition: PartitionNumber,
+    oldest: Offset,
     mut position: Offset,
 ) -> Result<Offset> {
     let prefix = prefix(task, store, partition);
@@ -116,9 +119,9 @@ async fn rewind(
     // The listing is sorted by name, and so by offset.
     let earlier: Vec<(Offset, &FileEntry)> = earlier.collect();
     for (first, file) in earlier.into_iter().rev() {
-        let covered = coverage::covered_end(task, store, file, partition, first).await?;
-        if first < covered {
-            return Ok(covered);
+        let covered = coverage::of_file(task, store, file, partition, first).await?;
+        if covered.shares_events || (first < covered.end && covered.end < oldest) {
+            return Ok(covered.end);
         }
         position = first;
     }
@@ -140,16 +143,19 @@ async fn export_file(
 ) -> Result<Offset> {
     let stem = format!("{}{:020}", prefix(task, store, partition), first.0);
     let mut path = format!("{stem}.parquet");
+    // Each history may have a file that starts here. The one that covers most decides.
+    let mut covered_end = first;
     for fork in 1_u64.. {
         let file = match store.entry(&path).await {
             Err(ConnectorError::NotFound(_)) => break,
             file => file?,
         };
-        let covered = coverage::covered_end(task, store, &file, partition, first).await?;
-        if first < covered {
-            return Ok(covered);
-        }
+        let covered = coverage::of_file(task, store, &file, partition, first).await?;
+        covered_end = covered_end.max(covered.end);
         path = format!("{stem}-{fork}.parquet");
+    }
+    if first < covered_end {
+        return Ok(covered_end);
     }
     let from = first.max(kept.start);
     if first.0 != 0 && first < from {
