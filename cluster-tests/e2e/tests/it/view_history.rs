@@ -1,6 +1,7 @@
 //! A view leaves out no event without saying so: not at a limit, and not when it is rebuilt.
 
 use anyhow::Result;
+use cluster_e2e::cluster::status::poll;
 
 use crate::steps::{
     WAIT_MAX, assert_number, assert_refused, number, run, sealing_node, wait_background,
@@ -80,4 +81,21 @@ async fn history_beyond_retention_is_carried_over_or_its_loss_must_be_accepted()
     wait_switched(&client, total, 2_000, 200).await?;
     run(&client, &[&replace("WITH (accept_history_loss = true)", wider)]).await?;
     wait_switched(&client, total, 200, 100).await
+}
+
+#[tokio::test]
+async fn a_view_on_an_idle_node_does_not_hold_retention_back() -> Result<()> {
+    let (_node, client) = sealing_node().await?;
+    run(&client, &["CREATE STREAM s (n BIGINT)", "INSERT INTO s VALUES (1)"]).await?;
+    wait_sealed(&client, "s").await?;
+    run(&client, &["CREATE MATERIALIZED VIEW v AS SELECT count(*) AS c FROM s"]).await?;
+    assert_number(&client, "SELECT c FROM v", 1).await?;
+    run(&client, &["ALTER STREAM s SET (retention = '1 second')"]).await?;
+
+    // View state is flushed once a minute.
+    poll(2 * WAIT_MAX, async || {
+        Ok((number(&client, "SELECT count(*) FROM s").await? == 0).then_some(()))
+    })
+    .await?;
+    assert_number(&client, "SELECT c FROM v", 1).await
 }

@@ -406,7 +406,11 @@ impl ViewStates {
         Ok(after)
     }
 
-    fn flush_if_due(&self) -> Result<(), StoreError> {
+    /// Begins a flush unless there was one within the last minute.
+    ///
+    /// # Errors
+    /// If the database cannot be flushed.
+    pub fn flush_if_due(&self) -> Result<(), StoreError> {
         let last =
             Duration::from_micros(self.shared.views.flushed_at_micros.load(Ordering::Relaxed));
         if self.shared.options.clock.elapsed().saturating_sub(last) < FLUSH_INTERVAL {

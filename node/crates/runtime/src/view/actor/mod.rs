@@ -325,9 +325,14 @@ impl ViewActor {
         if is_checkpoint_due(self.ticks, progress.next.since(next), progress.dirty_groups) {
             self.ticks = 0;
             self.parts.part.shrink_to_share();
-            // The last checkpoint of an idle view becomes durable only later.
+            // The last checkpoint of an idle view becomes durable only later. On an idle node no
+            // write causes that flush, and retention waits for it.
             if self.parts.log.held().is_some_and(|held| held < next) {
                 self.hold();
+                if progress.next == next {
+                    let stored = self.parts.part.stored().clone();
+                    tokio::task::spawn_blocking(move || stored.flush_if_due());
+                }
             }
             self.begin_checkpoint(ctx);
         }

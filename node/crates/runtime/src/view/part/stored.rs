@@ -35,6 +35,13 @@ impl StoredPart {
         Ok(row.map(|row| StoredProgress::of(&row).map_or(Offset::ZERO, |stored| stored.next)))
     }
 
+    /// Begins to make the checkpoint durable, unless the store was flushed recently. May block.
+    pub(crate) fn flush_if_due(&self) {
+        if let Err(error) = self.states.flush_if_due() {
+            tracing::warn!(%error, "failed to flush view state");
+        }
+    }
+
     /// Returns the view's generation.
     pub fn view(&self) -> ViewId {
         self.place.view
