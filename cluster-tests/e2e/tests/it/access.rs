@@ -83,19 +83,27 @@ async fn every_call_requires_its_documented_permission() {
 async fn a_subscription_ends_when_access_is_restricted() {
     let guarded = Guarded::start().await;
     let reader = basic("reader");
-    for (takes, gives, afterwards) in [
+    // Under a new policy the client may subscribe again, so it must learn that its copy is stale.
+    for (takes, gives, end, afterwards) in [
         (
             "REVOKE SELECT ON best FROM reader",
             "GRANT SELECT ON best TO reader",
+            None,
             Code::PermissionDenied,
         ),
-        ("CREATE POLICY p ON best TO reader USING (id = 2)", "DROP POLICY p ON best", Code::Ok),
+        (
+            "CREATE POLICY p ON best TO reader USING (id = 2)",
+            "DROP POLICY p ON best",
+            Some(Code::OutOfRange),
+            Code::Ok,
+        ),
     ] {
         let request = tokio_stream::iter([field(1, "best")]);
         let mut parts = guarded.call(SUBSCRIBE, Some(&reader), request).await.unwrap().into_inner();
         assert!(parts.message().await.unwrap().is_some(), "the columns come first");
         guarded.admin.query(takes).await.unwrap();
-        timeout(WAIT_MAX, end_of(parts)).await.expect(takes).unwrap();
+        let ended = timeout(WAIT_MAX, end_of(parts)).await.expect(takes);
+        assert_eq!(ended.err().map(|status| status.code()), end, "{takes}");
         for (call, request) in [(LOOKUP, lookup()), (SUBSCRIBE, field(1, "best"))] {
             let found = guarded.status(call, Some(&reader), vec![request]).await;
             assert_eq!(found.code(), afterwards, "{call} after {takes}: {found}");
