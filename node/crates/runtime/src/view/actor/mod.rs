@@ -432,9 +432,9 @@ impl ViewActor {
                 tracing::warn!(view = part.name(), "failed to write the final checkpoint");
             }
         }
-        // The stored state may be deleted next, and a late checkpoint would then look complete.
-        self.parts.part.close();
-        self.parts.part.set_condition(Condition::Stopped);
+        // The stored state may be deleted next. A late checkpoint would then look complete, and a
+        // late read would find no groups.
+        self.parts.part.stop();
         self.parts.log.release(self.parts.view);
         ctx.stop();
         // The caller may have gone away.

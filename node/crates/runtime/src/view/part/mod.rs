@@ -222,14 +222,23 @@ impl ViewPart {
         self.close();
     }
 
+    /// Ends all use of the stored state, which may then be deleted. Blocks while it is being read.
+    pub fn stop(&self) {
+        self.set_condition(Condition::Stopped);
+        drop(self.state.write());
+        self.close();
+    }
+
     /// True if the state is readable, which it is except during an import.
     pub fn is_whole(&self) -> bool {
         self.status.borrow().condition != Condition::TakingOver
     }
 
     fn check_whole(&self) -> Result<(), ViewReadError> {
-        let remote = || ViewReadError::Stopped { view: self.name.clone() };
-        if self.is_whole() { Ok(()) } else { Err(remote()) }
+        if matches!(self.status.borrow().condition, Condition::TakingOver | Condition::Stopped) {
+            return Err(ViewReadError::Stopped { view: self.name.clone() });
+        }
+        Ok(())
     }
 
     /// True if `of` identifies the state in memory.

@@ -187,3 +187,16 @@ fn a_view_that_lags_is_read_at_the_offset_of_the_foremost() {
     }
     assert_eq!(behind.progress().next, Offset(2));
 }
+
+#[test]
+fn a_stopped_view_is_not_read_as_empty() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, part) = open(dir.path());
+    fold(&part, 0, &[1, 2, 3]);
+    part.write(&part.checkpoint().unwrap()).unwrap();
+    part.reopen(Offset::ZERO).unwrap();
+    part.stop();
+    store.views().remove_partition(PLACE).unwrap();
+    let read = part.read(&Keys::All, &mut Merge::new(definition()).unwrap());
+    assert!(matches!(read, Err(ViewReadError::Stopped { .. })));
+}
