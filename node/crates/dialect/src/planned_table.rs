@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use alluvium_sql::error::SqlError;
 use alluvium_sql::limits;
+use alluvium_sql::tree::PlanTree;
 use arrow::datatypes::{Schema, SchemaRef};
 use async_trait::async_trait;
 use datafusion::catalog::Session;
@@ -59,7 +60,7 @@ impl TableProvider for PlannedTable {
 
 /// Replaces each scan of a [`PlannedTable`] with the table's plan.
 pub fn inline(plan: LogicalPlan) -> Result<LogicalPlan, SqlError> {
-    let inlined = plan.transform_down_with_subqueries(|node| {
+    let inlined = plan.rewrite_all_down(|node| {
         let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
         let table = source_as_provider(&scan.source).ok();
         let Some(table) = table.as_ref().and_then(|table| table.downcast_ref::<PlannedTable>())

@@ -8,7 +8,8 @@
 //! - [`limits`] bounds the cost of parsing and planning.
 //! - [`error`] has the error of every statement, and translates those of the libraries.
 //! - [`settings`] has the settings of a session.
-//! - [`names`] and [`pg_tables`] have the built-in names, and [`walk`] visits syntax trees.
+//! - [`names`] and [`pg_tables`] have the built-in names.
+//! - [`walk`] visits syntax trees, and [`tree`] visits plans.
 //! - [`uuid_mark`] recognizes UUID fields, and [`upstream`] has names that DataFusion defines.
 #![forbid(unsafe_code)]
 
@@ -19,6 +20,7 @@ pub mod names;
 pub mod parser;
 pub mod pg_tables;
 pub mod settings;
+pub mod tree;
 pub mod upstream;
 pub mod uuid_mark;
 pub mod walk;

@@ -12,10 +12,11 @@ mod fuzz;
 use std::sync::Arc;
 
 use alluvium_sql::error::{SqlError, SqlState};
+use alluvium_sql::tree::{PlanTree, Tree};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, ListArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Cast, Expr, LogicalPlan, lit};
@@ -25,10 +26,10 @@ pub(crate) type Reader = fn(&str) -> Result<Vec<u8>, SqlError>;
 
 /// Replaces the text literals that a plan casts to bytes. Its types must have been coerced.
 pub fn read_literals(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let rewritten = plan.transform_up_with_subqueries(|node| {
+    let rewritten = plan.rewrite_all_up(|node| {
         let has_names = !matches!(node, LogicalPlan::Values(_));
         let names = has_names.then(|| NamePreserver::new(&node));
-        node.map_expressions(|expr| {
+        node.rewrite_expressions(|expr| {
             // Finding a name is costly, and few expressions have such a cast.
             if matches!(expr, Expr::GroupingSet(_))
                 || !expr.exists(|part| Ok(needs_reading(part)))?

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use alluvium_sql::tree::Tree;
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::{Expr, ExprSchemable, ScalarUDF, cast, lit};

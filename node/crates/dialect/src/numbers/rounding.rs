@@ -7,8 +7,9 @@
 use std::collections::HashSet;
 
 use alluvium_functions::numbers::types::Digits;
+use alluvium_sql::tree::{PlanTree, Tree};
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::datasource::TableType;
 use datafusion::execution::{FunctionRegistry, SessionState};
@@ -24,7 +25,7 @@ impl FloatColumns {
     pub(super) fn of(plan: &LogicalPlan) -> Result<FloatColumns> {
         let mut floats = FloatColumns(HashSet::new());
         let mut computed = Vec::new();
-        plan.apply_with_subqueries(|node| {
+        plan.visit_all(|node| {
             if let LogicalPlan::TableScan(scan) = node
                 && scan.source.table_type() != TableType::View
             {

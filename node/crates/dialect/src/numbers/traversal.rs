@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use alluvium_sql::tree::{PlanTree, Tree};
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -77,7 +78,7 @@ impl Traversal<'_> {
                 Some(_) | None => expr,
             })
         };
-        node.map_expressions(|expr| match expr {
+        node.rewrite_expressions(|expr| match expr {
             Expr::GroupingSet(_) => expr.map_children(&mut named),
             expr => named(expr),
         })

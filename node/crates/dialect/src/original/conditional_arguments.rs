@@ -10,9 +10,10 @@
 
 use std::sync::Arc;
 
+use alluvium_sql::tree::{PlanTree, Tree};
 use arrow::datatypes::DataType;
 use datafusion::common::DFSchema;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::error::Result;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
@@ -45,7 +46,7 @@ impl OptimizerRule for ConditionalArguments {
         };
         let schema = Arc::clone(input.schema());
         let names = NamePreserver::new(&plan);
-        plan.map_expressions(|expr| {
+        plan.rewrite_expressions(|expr| {
             if matches!(expr, Expr::GroupingSet(_)) {
                 return Ok(Transformed::no(expr));
             }

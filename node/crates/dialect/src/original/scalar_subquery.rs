@@ -7,20 +7,21 @@
 use std::sync::Arc;
 
 use alluvium_sql::error::SqlError;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use alluvium_sql::tree::{PlanTree, Tree};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, JoinType, LogicalPlan, LogicalPlanBuilder, Subquery, lit};
 
 /// Makes the scalar subqueries of a plan nullable.
 pub fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan, SqlError> {
     let mut is_rewritten = false;
-    let rewritten = plan.transform_up_with_subqueries(|node| {
+    let rewritten = plan.rewrite_all_up(|node| {
         let has_some = has_some(&node)?;
         is_rewritten |= has_some;
         if !is_rewritten {
             return Ok(Transformed::no(node));
         }
-        let node = if has_some { node.map_expressions(with_null)?.data } else { node };
+        let node = if has_some { node.rewrite_expressions(with_null)?.data } else { node };
         // Expressions that depend on the subquery may have become nullable too.
         Ok(Transformed::yes(node.recompute_schema()?))
     })?;
@@ -29,7 +30,7 @@ pub fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan, SqlError> {
 
 fn has_some(node: &LogicalPlan) -> Result<bool> {
     let mut has_some = false;
-    node.apply_expressions(|expr| {
+    node.visit_expressions(|expr| {
         has_some |= expr.exists(|part| Ok(lacks_null(part)))?;
         Ok(TreeNodeRecursion::Continue)
     })?;

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::PlanTree;
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, NullEquality};
@@ -24,7 +25,7 @@ const OTHER_COPY: &str = "_other_copy";
 
 /// Rewrites the `ALL` set operations of a plan.
 pub fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan, SqlError> {
-    let rewritten = plan.transform_up_with_subqueries(|node| match node {
+    let rewritten = plan.rewrite_all_up(|node| match node {
         LogicalPlan::Join(join) if is_set_operation(&join) => Ok(Transformed::yes(counted(join)?)),
         other => Ok(Transformed::no(other)),
     })?;

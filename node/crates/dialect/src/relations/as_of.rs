@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::PlanTree;
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, DataFusionError, Result};
@@ -82,7 +83,7 @@ fn mark_joins(table: &mut TableWithJoins) -> Result<()> {
 
 /// Replaces the marked joins of a plan.
 pub(super) fn rewrite(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
-    let rewritten = plan.transform_up_with_subqueries(|node| {
+    let rewritten = plan.rewrite_all_up(|node| {
         if let LogicalPlan::Join(join @ Join { filter: Some(filter), .. }) = &node
             && join.join_type == JoinType::Left
             && let [Expr::ScalarFunction(marked), keys @ ..] = split_conjunction(filter).as_slice()

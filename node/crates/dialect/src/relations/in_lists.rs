@@ -3,9 +3,10 @@
 //! It intersects and subtracts their items as if all were distinct constants and nothing were
 //! null, so that `x IN (1, 2) AND x NOT IN (2, NULL)` is true for 1.
 
+use alluvium_sql::tree::{PlanTree, Tree};
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, LogicalPlan, Operator, cast};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
@@ -29,7 +30,7 @@ impl OptimizerRule for SeparateInLists {
         _: &dyn OptimizerConfig,
     ) -> Result<Transformed<LogicalPlan>> {
         let preserver = NamePreserver::new(&plan);
-        plan.map_expressions(|expr| {
+        plan.rewrite_expressions(|expr| {
             if matches!(expr, Expr::GroupingSet(_)) || !expr.exists(|part| Ok(is_merged(part)))? {
                 return Ok(Transformed::no(expr));
             }

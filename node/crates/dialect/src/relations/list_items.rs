@@ -5,9 +5,10 @@
 
 use std::sync::Arc;
 
+use alluvium_sql::tree::{PlanTree, Tree};
 use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, LogicalPlan, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
@@ -21,9 +22,9 @@ pub(super) fn each_row() -> Arc<ScalarUDF> {
 
 /// Wraps the conditional items of all lists. Names do not change.
 pub(super) fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let rewritten = plan.transform_up_with_subqueries(|node| {
+    let rewritten = plan.rewrite_all_up(|node| {
         let names = NamePreserver::new(&node);
-        node.map_expressions(|expr| {
+        node.rewrite_expressions(|expr| {
             let is_set = matches!(expr, Expr::GroupingSet(_));
             if !expr.exists(|part| {
                 Ok(matches!(part, Expr::InList(it) if it.list.iter().any(is_conditional)))

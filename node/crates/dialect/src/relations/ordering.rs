@@ -6,7 +6,8 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use alluvium_sql::tree::{PlanTree, Tree};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
@@ -27,7 +28,7 @@ pub(super) fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan> {
         }
         query => keys.sorted(query)?.data,
     };
-    let rewritten = plan.transform_down_with_subqueries(|node| match node {
+    let rewritten = plan.rewrite_all_down(|node| match node {
         LogicalPlan::Limit(_) => node.map_children(|input| keys.sorted(input)),
         LogicalPlan::SubqueryAlias(_) => node.map_children(unsorted),
         node if reads_order(&node)? => keys.pass_to(node),
@@ -113,7 +114,7 @@ impl Keys {
             distinct.sort_expr = Some(groups.chain(order).collect());
             return Ok(Transformed::yes(node));
         }
-        let node = node.map_expressions(|expr| {
+        let node = node.rewrite_expressions(|expr| {
             let name = preserver.save(&expr);
             let ordered = expr.transform_up(|mut part| {
                 let lacks_order = lacks_order(&part);

@@ -5,17 +5,18 @@
 //! and keeps the plain form, which scans use for pruning.
 
 use alluvium_functions::any_or_null::ANY_OR_NULL;
+use alluvium_sql::tree::{PlanTree, Tree};
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, LogicalPlan, Operator};
 
 /// Removes the function from `WHERE`, `HAVING`, `ON`, `FILTER` and `WHEN`.
 pub(super) fn unwrap_conditions(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let rewritten = plan.transform_up_with_subqueries(|node| {
+    let rewritten = plan.rewrite_all_up(|node| {
         let is_condition = matches!(node, LogicalPlan::Filter(_) | LogicalPlan::Join(_));
         let preserver = NamePreserver::new(&node);
-        node.map_expressions(|mut expr| {
+        node.rewrite_expressions(|mut expr| {
             if !expr.exists(|part| Ok(is_call(part)))? {
                 return Ok(Transformed::no(expr));
             }

@@ -3,8 +3,9 @@
 //! DataFusion compares them as structs, in which a null equals a null and precedes all values.
 
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::{PlanTree, Tree};
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, LogicalPlan, Operator, binary_expr, not};
 
@@ -16,9 +17,9 @@ const ORDERED_FIELDS_MAX: usize = 100;
 /// Rewrites the tests of rows in a plan.
 pub(super) fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan> {
     let mut copies = Copies::new();
-    let rewritten = plan.transform_up_with_subqueries(|node| {
+    let rewritten = plan.rewrite_all_up(|node| {
         let preserver = NamePreserver::new(&node);
-        node.map_expressions(|expr| {
+        node.rewrite_expressions(|expr| {
             if !expr.exists(|part| Ok(fields(part).is_some()))? {
                 return Ok(Transformed::no(expr));
             }

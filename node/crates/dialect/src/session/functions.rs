@@ -8,8 +8,9 @@ use std::sync::{Arc, LazyLock};
 
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_sql::settings::SessionSettings;
+use alluvium_sql::tree::{PlanTree, Tree};
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::expr::ScalarFunction;
@@ -52,8 +53,7 @@ impl SessionFunctions {
 
     /// Binds the calls in a plan and in its subqueries.
     pub fn bind_plan(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
-        plan.transform_up_with_subqueries(|node| node.map_expressions(|expr| self.bind(expr)))
-            .data()
+        plan.rewrite_all_up(|node| node.rewrite_expressions(|expr| self.bind(expr))).data()
     }
 
     /// Binds the calls in an expression.

@@ -5,8 +5,9 @@
 
 use alluvium_functions::text::function::{self, Stage, element_of};
 use alluvium_functions::text::{arrays, output, patterns, strings};
+use alluvium_sql::tree::{PlanTree, Tree};
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::expr::{ScalarFunction, Sort};
@@ -25,7 +26,7 @@ type Correction = fn(&mut Expr, &DFSchema, &SessionState) -> Result<bool>;
 /// Makes the corrections that must tell a written cast from an implied one, or that change a type.
 pub(super) fn before_coercion(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
     let mut is_changed = false;
-    let plan = plan.transform_up_with_subqueries(|plan| {
+    let plan = plan.rewrite_all_up(|plan| {
         let mut plan = correct(plan, state, as_written)?;
         if let LogicalPlan::Sort(sort) = &mut plan.data {
             plan.transformed |= sort_json(&mut sort.expr, sort.input.schema());
@@ -38,7 +39,7 @@ pub(super) fn before_coercion(plan: LogicalPlan, state: &SessionState) -> Result
 
 /// Makes the corrections that need the final types.
 pub(super) fn after_coercion(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
-    Ok(plan.transform_up_with_subqueries(|plan| correct(plan, state, as_coerced))?.data)
+    Ok(plan.rewrite_all_up(|plan| correct(plan, state, as_coerced))?.data)
 }
 
 /// Applies a correction to every expression of one node, and keeps the names of its columns.
@@ -61,7 +62,7 @@ fn correct(
             corrected
         })
     };
-    plan.map_expressions(|expr| match expr {
+    plan.rewrite_expressions(|expr| match expr {
         Expr::GroupingSet(_) => expr.map_children(named),
         _ => named(expr),
     })

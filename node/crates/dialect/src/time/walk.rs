@@ -1,6 +1,7 @@
 //! Rewrites the expressions of a plan without changing the names of its columns.
 
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use alluvium_sql::tree::{PlanTree, Tree};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
@@ -17,7 +18,7 @@ pub(super) fn rewrite(
     nodes: &dyn Fn(LogicalPlan) -> Result<Transformed<LogicalPlan>>,
 ) -> Result<LogicalPlan> {
     let mut has_changed = false;
-    plan.transform_up_with_subqueries(|node| {
+    plan.rewrite_all_up(|node| {
         let mut node = rewrite_node(node, exprs)?;
         if has_changed || node.transformed {
             node = node.map_data(LogicalPlan::recompute_schema)?;
@@ -45,7 +46,7 @@ pub(super) fn rewrite_node(
             _ => expr,
         })
     };
-    node.map_expressions(|expr| match expr {
+    node.rewrite_expressions(|expr| match expr {
         Expr::GroupingSet(_) => expr.map_children(named),
         _ => named(expr),
     })

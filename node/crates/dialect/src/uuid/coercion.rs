@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use alluvium_functions::uuid::{self, Conversion};
+use alluvium_sql::tree::{PlanTree, Tree};
 use arrow::datatypes::{DataType, Field};
-use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, JoinConstraint, Result, ScalarValue, plan_err};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -49,7 +50,7 @@ pub(super) fn coerce(plan: LogicalPlan, _: &SessionState) -> Result<LogicalPlan>
     if !mentions_uuid(&plan)? {
         return Ok(plan);
     }
-    let coerced = plan.transform_up_with_subqueries(|mut node| {
+    let coerced = plan.rewrite_all_up(|mut node| {
         if let LogicalPlan::Union(union) = node {
             return coerce_union(union).map(Transformed::yes);
         }
@@ -58,7 +59,7 @@ pub(super) fn coerce(plan: LogicalPlan, _: &SessionState) -> Result<LogicalPlan>
             coerce_join(join)?;
         }
         let names = NamePreserver::new(&node);
-        let node = node.map_expressions(|expr| {
+        let node = node.rewrite_expressions(|expr| {
             let name = names.save(&expr);
             let coerced =
                 expr.transform_up(|expr| coerce_expr(expr, &schema).map(Transformed::yes));
@@ -75,11 +76,11 @@ fn mentions_uuid(plan: &LogicalPlan) -> Result<bool> {
         Ok(matches!(expr, Expr::ScalarFunction(call) if makers.contains(&call.name())))
     };
     let until = |found| if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue };
-    let searched = plan.apply_with_subqueries(|node| {
+    let searched = plan.visit_all(|node| {
         if node.schema().fields().iter().any(|field| contains_uuid(field)) {
             return Ok(TreeNodeRecursion::Stop);
         }
-        node.apply_expressions(|expr| expr.exists(is_maker).map(until))
+        node.visit_expressions(|expr| expr.exists(is_maker).map(until))
     })?;
     Ok(searched == TreeNodeRecursion::Stop)
 }

@@ -6,10 +6,11 @@
 use std::fmt;
 use std::sync::Arc;
 
+use alluvium_sql::tree::{PlanTree, Tree};
 use async_trait::async_trait;
 use datafusion::catalog::Session;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Result, Statistics};
 use datafusion::execution::context::QueryPlanner;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
@@ -54,7 +55,7 @@ impl QueryPlanner for BarrierPlanner {
         session: &dyn Session,
     ) -> Result<Plan> {
         let mut has_barrier = false;
-        plan.apply_with_subqueries(|node| {
+        plan.visit_all(|node| {
             has_barrier |= input_of(node).is_some();
             Ok(TreeNodeRecursion::Continue)
         })?;

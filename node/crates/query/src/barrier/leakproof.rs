@@ -1,8 +1,9 @@
 //! Finds the expressions that are leakproof: no value makes them fail, so they reveal nothing about
 //! a row but their result. Anything that is not listed here is assumed to leak.
 
+use alluvium_sql::tree::{PlanTree, Tree};
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Operator};
@@ -45,9 +46,9 @@ pub(super) fn leaking_columns(plan: &LogicalPlan) -> Vec<bool> {
 
 /// Returns true if any expression of a plan or of its subqueries may leak.
 pub(super) fn any_leaks(plan: &LogicalPlan) -> Result<bool> {
-    let end = plan.apply_with_subqueries(|node| {
+    let end = plan.visit_all(|node| {
         let schema = merge_schema(&node.inputs());
-        node.apply_expressions(|expr| {
+        node.visit_expressions(|expr| {
             let is_found = leaks(expr, &schema, &[]);
             Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         })

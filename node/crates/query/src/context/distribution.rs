@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
 use alluvium_sql::error::SqlError;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use alluvium_sql::tree::{PlanTree, Tree};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::datasource::source_as_provider;
 use datafusion::error::Result;
 use datafusion::execution::SessionState;
@@ -87,7 +88,7 @@ impl Context {
 /// Returns the names of the streams that a plan scans, or none if the plan must not be distributed.
 fn distributable_scans(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
     let mut scanned = BTreeSet::new();
-    plan.apply_with_subqueries(|node| {
+    plan.visit_all(|node| {
         // A recursive query executes its operators repeatedly, and a task runs once.
         if matches!(node, LogicalPlan::RecursiveQuery(_)) || needs_subquery_operator(node)? {
             scanned.clear();
@@ -115,7 +116,7 @@ fn needs_subquery_operator(node: &LogicalPlan) -> Result<bool> {
         _ => false,
     };
     let mut found = false;
-    node.apply_expressions(|expr| {
+    node.visit_expressions(|expr| {
         found |= expr.exists(|part| Ok(is_needed(part)))?;
         Ok(TreeNodeRecursion::Continue)
     })?;

@@ -17,6 +17,7 @@ use alluvium_dataflow::maintainer::{ReadGuard, ends, frontiers};
 use alluvium_dataflow::ranges::Pins;
 use alluvium_dataflow::shards::Leases;
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::PlanTree;
 use alluvium_views::dataflow::Progress;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::datasource::{TableProvider, source_as_provider};
@@ -289,7 +290,7 @@ fn supply<'a>(
 /// Returns the scans of an optimized plan, and records in each group table how often it is scanned.
 fn scans<'a>(plan: &LogicalPlan, planning: &'a Planning) -> Result<Scanned<'a>, SqlError> {
     let (mut found, mut dataflows) = (Scanned::default(), BTreeMap::new());
-    plan.apply_with_subqueries(|node| {
+    plan.visit_all(|node| {
         found.is_recursive |= matches!(node, LogicalPlan::RecursiveQuery(_));
         let LogicalPlan::TableScan(scan) = node else { return Ok(TreeNodeRecursion::Continue) };
         let Ok(provider) = source_as_provider(&scan.source) else {

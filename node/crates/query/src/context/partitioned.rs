@@ -8,7 +8,7 @@ use alluvium_core::ids::PartitionNumber;
 use alluvium_sql::names::table_named;
 use alluvium_sql::parser;
 use alluvium_sql::parser::parameters::{Parameter, Placeholders};
-use datafusion::common::tree_node::TreeNode;
+use alluvium_sql::tree::Tree;
 use datafusion::logical_expr::{Expr, LogicalPlan, Volatility};
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast;

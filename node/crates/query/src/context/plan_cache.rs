@@ -20,9 +20,10 @@ use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::parameters::Parameter;
 use alluvium_sql::parser::tag::CommandTag;
 use alluvium_sql::settings::SessionSettings;
+use alluvium_sql::tree::{PlanTree, Tree};
 use alluvium_views::fold::{Groups, Selection};
 use arrow::array::RecordBatch;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::datasource::source_as_provider;
 use datafusion::error::Result;
 use datafusion::execution::TaskContext;
@@ -462,7 +463,7 @@ fn reads_one_view(plan: &LogicalPlan) -> Result<bool> {
             | LogicalPlan::SubqueryAlias(_) => true,
             other => crate::barrier::input_of(other).is_some(),
         };
-        node.apply_expressions(|expr| {
+        node.visit_expressions(|expr| {
             expr.apply(|part| {
                 is_plain &= is_function_of_rows(part);
                 Ok(TreeNodeRecursion::Continue)

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use alluvium_core::codec::{Reader, Writer};
 use alluvium_functions::count_distinct;
+use alluvium_sql::tree::Tree;
 use arrow::datatypes::{Schema, SchemaRef};
 use bytes::Bytes;
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{Result, internal_datafusion_err, not_impl_err};
 use datafusion::execution::TaskContext;
 use datafusion::logical_expr::{AggregateUDF, HigherOrderUDF, ScalarUDF, Volatility, WindowUDF};

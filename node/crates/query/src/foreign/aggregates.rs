@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use alluvium_core::schema::Column;
 use alluvium_formats::columns::column_type_of_field;
+use alluvium_sql::tree::Tree;
 use arrow::datatypes::{Field, Schema};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::error::Result;
 use datafusion::logical_expr::{

@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use alluvium_connectors::postgres::{Comparison, TextColumn};
+use alluvium_sql::tree::{PlanTree, Tree};
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::logical_expr::expr::{Between, InList, Sort};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::disjunction;
@@ -49,7 +50,7 @@ pub(crate) async fn rewrite(
         return Ok(None);
     }
     let mut notices = BTreeSet::new();
-    let plan = plan.clone().transform_up_with_subqueries(|node| {
+    let plan = plan.clone().rewrite_all_up(|node| {
         let node = rewrite_node(node)?;
         notices.extend(compared_as_text(&node.data)?.iter().map(|column| notice(column)));
         Ok(node)
@@ -67,7 +68,7 @@ fn notice(column: &TextColumn) -> String {
 
 fn rewrite_node(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     match &node {
-        LogicalPlan::Sort(_) => node.clone().map_expressions(|expr| {
+        LogicalPlan::Sort(_) => node.clone().rewrite_expressions(|expr| {
             Ok(match keyed(&node, &expr) {
                 Some(column) => Transformed::yes(order_functions::key(&column, expr)),
                 None => rewrite_expr(&node, expr)?,
@@ -75,7 +76,7 @@ fn rewrite_node(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         }),
         LogicalPlan::Filter(_) | LogicalPlan::Join(_) | LogicalPlan::Projection(_) => {
             let names = NamePreserver::new(&node);
-            node.clone().map_expressions(|expr| {
+            node.clone().rewrite_expressions(|expr| {
                 let name = names.save(&expr);
                 Ok(rewrite_expr(&node, expr)?.update_data(|expr| name.restore(expr)))
             })
@@ -168,7 +169,7 @@ fn compared_as_text(node: &LogicalPlan) -> Result<Vec<Arc<TextColumn>>> {
     for (need, operand) in operands_of_node(node) {
         check(need, origins::of_expr(node, operand));
     }
-    node.apply_expressions(|expr| {
+    node.visit_expressions(|expr| {
         expr.apply(|part| {
             for (need, operand) in operands(node, part) {
                 check(need, origins::of_expr(node, operand));

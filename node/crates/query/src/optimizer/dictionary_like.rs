@@ -7,6 +7,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use alluvium_sql::tree::Tree;
 use alluvium_views::kernels::like_pattern::LikePattern;
 use alluvium_views::kernels::text_cache::PredicateCache;
 use arrow::array::{ArrayRef, AsArray, BooleanArray};
@@ -14,7 +15,7 @@ use arrow::compute::not;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::error::Result;
 use datafusion::logical_expr::ColumnarValue;
 use datafusion::physical_expr::PhysicalExpr;

@@ -10,12 +10,13 @@
 use std::fmt;
 use std::sync::Arc;
 
+use alluvium_sql::tree::{PlanTree, Tree};
 use alluvium_views::kernels::direct_map::SLOTS;
 use alluvium_views::kernels::group_map::GroupMap;
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};

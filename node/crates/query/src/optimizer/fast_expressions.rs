@@ -13,12 +13,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use alluvium_formats::calendar::MICROS_PER_DAY;
+use alluvium_sql::tree::Tree;
 use arrow::array::{AsArray, RecordBatch};
 use arrow::compute::and_kleene;
 use arrow::datatypes::{DataType, Schema};
 use datafusion::common::ScalarValue;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::error::Result;
 use datafusion::logical_expr::{ColumnarValue, Operator};
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, Literal, lit};

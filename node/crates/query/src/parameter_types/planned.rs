@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use alluvium_core::schema::ColumnType;
 use alluvium_dialect::uuid;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use alluvium_sql::tree::{PlanTree, Tree};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator};
@@ -18,9 +19,9 @@ impl ParameterTypes {
     /// Learns types from the plan of a statement that [`Self::read_syntax`] has prepared.
     pub(crate) fn read_plan(&mut self, plan: &LogicalPlan) -> Result<()> {
         let mut uses = Uses::default();
-        plan.apply_with_subqueries(|node| {
+        plan.visit_all(|node| {
             let schema = merge_schema(&node.inputs());
-            node.apply_expressions(|expr| expr.apply(|part| Ok(uses.read(part, &schema))))
+            node.visit_expressions(|expr| expr.apply(|part| Ok(uses.read(part, &schema))))
         })?;
         for (index, found) in uses.0 {
             let is_list = self.lists.contains(&index);

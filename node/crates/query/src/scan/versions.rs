@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use alluvium_formats::layout::{Layout, version_of};
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::Tree;
 use arrow::datatypes::SchemaRef;
 use datafusion::common::ScalarValue;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::error::Result;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{Column, lit};

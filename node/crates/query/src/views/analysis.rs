@@ -4,6 +4,7 @@
 //! and the operators above it run at read time. Any other query over events needs a dataflow.
 
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::PlanTree;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::logical_expr::{Distinct, LogicalPlan, TableScan};
 
@@ -22,7 +23,7 @@ pub(crate) enum Shape {
 /// Classifies an analyzed plan.
 pub(crate) fn shape(plan: &LogicalPlan) -> Result<Shape, SqlError> {
     let (mut parts, mut reads_events) = (Vec::<LogicalPlan>::new(), false);
-    plan.apply_with_subqueries(|node| {
+    plan.visit_all(|node| {
         let input = match node {
             LogicalPlan::Aggregate(aggregate) => Some(&aggregate.input),
             LogicalPlan::Distinct(Distinct::All(input)) => Some(input),
@@ -68,7 +69,7 @@ pub(crate) fn replace(
     part: &LogicalPlan,
     groups: &LogicalPlan,
 ) -> Result<LogicalPlan, SqlError> {
-    let replaced = plan.transform_down_with_subqueries(|node| {
+    let replaced = plan.rewrite_all_down(|node| {
         if node == *part {
             return Ok(Transformed::new(groups.clone(), true, TreeNodeRecursion::Jump));
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use alluvium_core::view::View;
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::PlanTree;
 use arrow::datatypes::SchemaRef;
 use datafusion::catalog::TableProvider;
 use datafusion::common::tree_node::Transformed;
@@ -38,7 +39,7 @@ pub(crate) struct Tables<'a> {
 
 /// Replaces the placeholders in a view's plan with the tables of a statement.
 pub(crate) fn expand(plan: &LogicalPlan, tables: &Tables<'_>) -> Result<LogicalPlan, SqlError> {
-    let expanded = plan.clone().transform_up_with_subqueries(|node| {
+    let expanded = plan.clone().rewrite_all_up(|node| {
         let LogicalPlan::TableScan(scan) = &node else {
             return Ok(Transformed::no(node));
         };

@@ -5,8 +5,9 @@
 //! [`alluvium_views::fingerprint`].
 
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::Tree;
 use alluvium_views::fingerprint::{list, quoted, type_text, values_text};
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Column, ScalarValue};
 use datafusion::logical_expr::expr::{Like, NullTreatment, WindowFunction};
 use datafusion::logical_expr::{

@@ -3,8 +3,9 @@
 use alluvium_core::view::{Dialect, ViewDefinition, ViewOptions};
 use alluvium_dialect::original::scalar_subquery::has_subquery;
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::{PlanTree, Tree};
 use alluvium_views::fold::{Definition, WindowKind};
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::Result;
 use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison, WindowFunction};
 use datafusion::logical_expr::{
@@ -16,8 +17,8 @@ use crate::views::placeholder::{PlaceholderKind, stands_for};
 /// Rejects non-immutable functions anywhere in a plan.
 pub(crate) fn deterministic(plan: &LogicalPlan) -> Result<(), SqlError> {
     let mut volatile = None;
-    plan.apply_with_subqueries(|node| {
-        node.apply_expressions(|expr| {
+    plan.visit_all(|node| {
+        node.visit_expressions(|expr| {
             expr.apply(|expr| {
                 volatile = volatile_name(expr);
                 Ok(if volatile.is_some() {
@@ -96,7 +97,7 @@ fn limits_arbitrary_rows(plan: &LogicalPlan, one_group: bool) -> Result<bool> {
             takes_any |=
                 !limit.input.schema().fields().is_empty() && !is_ordered(&limit.input, one_group);
         }
-        node.apply_expressions(|expr| {
+        node.visit_expressions(|expr| {
             expr.apply(|expr| {
                 let subquery: &LogicalPlan = match expr {
                     Expr::Exists(Exists { subquery, .. }) => counted(&subquery.subquery),
@@ -144,14 +145,14 @@ fn is_ordered(mut plan: &LogicalPlan, one_group: bool) -> bool {
 /// [`ordered_limits`].
 pub(crate) fn ordered_windows(plan: &LogicalPlan, one_group: bool) -> Result<(), SqlError> {
     let mut unordered = None;
-    plan.apply_with_subqueries(|node| {
+    plan.visit_all(|node| {
         let LogicalPlan::Window(window) = node else {
             return Ok(TreeNodeRecursion::Continue);
         };
         if has_one_row(&window.input, one_group) {
             return Ok(TreeNodeRecursion::Continue);
         }
-        node.apply_expressions(|expr| {
+        node.visit_expressions(|expr| {
             expr.apply(|expr| {
                 if let Expr::WindowFunction(function) = expr
                     && depends_on_unspecified_order(function)

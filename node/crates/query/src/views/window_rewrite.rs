@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use alluvium_functions::window;
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::PlanTree;
 use alluvium_views::fold::WindowKind;
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, TimestampMicrosecondBuilder};
 use arrow::buffer::OffsetBuffer;
@@ -30,7 +31,7 @@ const TIME: &str = "_window_time";
 
 /// Rewrites the hopping and session windows of a plan.
 pub(crate) fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan, SqlError> {
-    let rewritten = plan.transform_up_with_subqueries(|node| match node {
+    let rewritten = plan.rewrite_all_up(|node| match node {
         LogicalPlan::Aggregate(aggregate) if aggregate.group_expr.iter().any(is_window) => {
             Ok(Transformed::yes(write_out(aggregate)?))
         }

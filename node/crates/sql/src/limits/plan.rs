@@ -5,7 +5,7 @@
 
 use arrow::datatypes::DataType;
 use datafusion::common::HashMap;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison};
 use datafusion::logical_expr::{Distinct, Expr, Filter, LogicalPlan};
 
@@ -13,6 +13,7 @@ use super::{
     BYTES_MAX, EXPRESSION_DEPTH_MAX, Exceeded, OPERATOR_WORK, RELATIONS_MAX, WORK_MAX, count,
 };
 use crate::error::SqlError;
+use crate::tree::Tree;
 
 /// Maximum depth of a plan. A query takes two to six levels, and a thread's stack overflows at
 /// about 2,000.

@@ -6,8 +6,9 @@
 
 use std::sync::Arc;
 
+use alluvium_sql::tree::Tree;
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, ExprSchema, NullEquality, Result, ScalarValue, Spans};
 use datafusion::functions::expr_fn::coalesce;
 use datafusion::functions_window::expr_fn::row_number;

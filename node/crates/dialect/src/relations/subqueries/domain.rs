@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::{PlanTree, Tree};
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, ExprSchema, Result};
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{
@@ -154,7 +155,7 @@ fn converted(value: &Expr, input: &LogicalPlan, wanted: &DataType) -> Option<Exp
 /// other rows the next time, so it is left out where that can only add rows.
 fn repeatable(rows: &LogicalPlan) -> Result<LogicalPlan> {
     rows.apply(|node| {
-        node.apply_expressions(|expr| {
+        node.visit_expressions(|expr| {
             if expr.is_volatile() {
                 return Err(refusal("this correlated subquery over rows that use random values"));
             }

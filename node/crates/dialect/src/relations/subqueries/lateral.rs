@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use alluvium_sql::tree::Tree;
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{NullEquality, NullHandling, Result, ScalarValue};
 use datafusion::logical_expr::{Expr, Join, JoinType, LogicalPlan, Operator, binary_expr};
 

@@ -19,7 +19,8 @@ mod scalar;
 use std::sync::Arc;
 
 use alluvium_sql::limits::{self, clock};
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use alluvium_sql::tree::{PlanTree, Tree};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, Result};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -33,7 +34,7 @@ pub use self::scalar::only_row;
 /// Replaces the subqueries of a plan with joins.
 pub(super) fn rewrite(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
     let names = Names::default();
-    let rewritten = plan.transform_down_with_subqueries(|node| {
+    let rewritten = plan.rewrite_all_down(|node| {
         if node.contains_outer_reference() {
             return Err(refusal("a reference to an outer query in this position"));
         }
@@ -60,7 +61,7 @@ fn is_lateral(node: &LogicalPlan) -> Result<bool> {
 
 fn has_joined_subquery(node: &LogicalPlan) -> Result<bool> {
     let mut is_found = false;
-    node.apply_expressions(|expr| {
+    node.visit_expressions(|expr| {
         is_found = is_found || needs_join(expr)?;
         Ok(TreeNodeRecursion::Continue)
     })?;
@@ -166,7 +167,7 @@ fn in_expressions(node: LogicalPlan, names: &Names) -> Result<LogicalPlan> {
     let [input] = node.inputs()[..] else { return Err(refusal("a subquery in this position")) };
     let mut outer = Outer::new(input.clone(), names);
     let preserver = NamePreserver::new(&node);
-    let node = node.map_expressions(|expr| {
+    let node = node.rewrite_expressions(|expr| {
         if !needs_join(&expr)? {
             return Ok(Transformed::no(expr));
         }

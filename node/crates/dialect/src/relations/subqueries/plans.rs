@@ -4,7 +4,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use alluvium_sql::error::SqlError;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use alluvium_sql::tree::Tree;
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DataFusionError, JoinConstraint, NullEquality, Result};
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{

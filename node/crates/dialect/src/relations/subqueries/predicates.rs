@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use alluvium_sql::tree::PlanTree;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Column, Result, ScalarValue};
 use datafusion::functions_aggregate::expr_fn::{bool_or, count};
@@ -171,7 +172,7 @@ fn may_be_null(exprs: &[Expr], input: &LogicalPlan) -> Result<bool> {
             return Ok(true);
         }
     }
-    let end = input.apply_with_subqueries(|node| {
+    let end = input.visit_all(|node| {
         let is_subquery = matches!(node, LogicalPlan::Subquery(_));
         Ok(if is_subquery { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;

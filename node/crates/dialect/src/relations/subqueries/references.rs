@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use alluvium_sql::tree::{PlanTree, Tree};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -63,7 +64,7 @@ pub(super) fn free(plan: &LogicalPlan) -> Result<Vec<Column>> {
     while let Some(node) = left.pop() {
         let inputs = node.inputs();
         let schemas: Vec<&DFSchema> = inputs.iter().map(|input| input.schema().as_ref()).collect();
-        node.apply_expressions(|expr| {
+        node.visit_expressions(|expr| {
             add_free(expr, &schemas, &mut found)?;
             Ok(TreeNodeRecursion::Continue)
         })?;
@@ -121,7 +122,7 @@ pub(super) fn replace_in_node(
 ) -> Result<LogicalPlan> {
     let nested = node.inputs().iter().fold(nested.to_vec(), |all, it| unshadowed(&all, it));
     let preserver = NamePreserver::new(&node);
-    let node = node.map_expressions(|expr| {
+    let node = node.rewrite_expressions(|expr| {
         let name = preserver.save(&expr);
         let replaced = replace_in_expr(expr, direct, &nested)?;
         Ok(replaced.update_data(|expr| name.restore(expr)))

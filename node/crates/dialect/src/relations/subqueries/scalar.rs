@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use alluvium_sql::error::{SqlError, SqlState};
+use alluvium_sql::tree::Tree;
 use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::utils::take_function_args;
 use datafusion::functions::expr_fn::coalesce;
 use datafusion::functions_aggregate::expr_fn::{count, first_value};

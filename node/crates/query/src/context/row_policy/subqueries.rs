@@ -7,9 +7,10 @@
 use std::sync::Arc;
 
 use alluvium_dialect::SessionFunctions;
+use alluvium_sql::tree::{PlanTree, Tree};
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, Result, TableReference};
 use datafusion::datasource::provider_as_source;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction};
@@ -28,7 +29,7 @@ pub(crate) struct SplitPlan {
 /// Takes the inputs out of the plan of a condition.
 pub(crate) fn split(plan: LogicalPlan) -> Result<SplitPlan> {
     let mut inputs = Vec::new();
-    let remainder = plan.transform_down_with_subqueries(|node| {
+    let remainder = plan.rewrite_all_down(|node| {
         if is_input(&node)? {
             let table = placeholder(&node, inputs.len())?;
             inputs.push(node);
@@ -50,7 +51,7 @@ pub(crate) fn bind(
     tested: &RecordBatch,
     inputs: &[RecordBatch],
 ) -> Result<LogicalPlan> {
-    let bound = remainder.transform_up_with_subqueries(|node| {
+    let bound = remainder.rewrite_all_up(|node| {
         let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
         let rows = match (0..inputs.len()).find(|index| scan.table_name == input_name(*index)) {
             Some(index) => &inputs[index],
@@ -78,8 +79,8 @@ pub(crate) fn is_volatile(plan: &LogicalPlan) -> Result<bool> {
         Ok(is_call && !is_function_of_rows(part) && !SessionFunctions::is_call(part))
     };
     let mut is_found = false;
-    plan.apply_with_subqueries(|node| {
-        node.apply_expressions(|expr| {
+    plan.visit_all(|node| {
+        node.visit_expressions(|expr| {
             is_found |= expr.exists(varies)?;
             Ok(TreeNodeRecursion::Continue)
         })
@@ -109,7 +110,7 @@ fn is_input(plan: &LogicalPlan) -> Result<bool> {
     }
     let mut has_scan = false;
     let mut scans_tested_rows = false;
-    plan.apply_with_subqueries(|node| {
+    plan.visit_all(|node| {
         if let LogicalPlan::TableScan(scan) = node {
             has_scan = true;
             scans_tested_rows |= is_target(&scan.table_name);
@@ -130,7 +131,7 @@ fn outer_columns(plan: &LogicalPlan) -> Result<Vec<Column>> {
     columns.retain(|column| !plan.inputs().iter().any(|input| input.schema().has_column(column)));
 
     // Add the references of the node itself and of those below it.
-    plan.apply_expressions(|expr| {
+    plan.visit_expressions(|expr| {
         expr.apply(|part| {
             if let Expr::OuterReferenceColumn(_, column) = part {
                 columns.push(column.clone());

@@ -13,9 +13,10 @@ mod exec;
 
 use std::sync::Arc;
 
+use alluvium_sql::tree::Tree;
 use alluvium_views::kernels::key_set::KeySet;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{JoinType, NullEquality};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::error::Result;

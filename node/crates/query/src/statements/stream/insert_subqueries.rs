@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
+use alluvium_sql::tree::{PlanTree, Tree};
 use arrow::datatypes::{DataType, Field, Schema};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{Case, Expr, LogicalPlan, Projection, Values, lit};
 
@@ -15,7 +16,7 @@ const ROW: &str = "row#";
 
 /// Rewrites the lists in the input of an `INSERT`.
 pub(super) fn rewrite(input: LogicalPlan) -> Result<LogicalPlan> {
-    let rewritten = input.transform_up_with_subqueries(|node| match node {
+    let rewritten = input.rewrite_all_up(|node| match node {
         LogicalPlan::Values(list) if list.values.iter().flatten().any(has_subquery) => {
             lift(list).map(Transformed::yes)
         }

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use alluvium_core::schema::{Column, StreamSchema};
 use alluvium_formats::{columns, rows};
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::Tree;
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{
     Cast, ColumnarValue, Expr, ExprSchemable, LogicalPlan, Projection, ScalarFunctionArgs,

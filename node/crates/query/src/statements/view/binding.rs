@@ -14,7 +14,8 @@ use alluvium_core::schema::{HIDDEN_COLUMNS, SchemaChange, StreamSchema};
 use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_sql::error::SqlError;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use alluvium_sql::tree::{PlanTree, Tree};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::Expr;
 
 use crate::views::binding::{Binding, MASKED_NAME};
@@ -307,6 +308,6 @@ fn column_names(view: &CompiledView) -> Result<BTreeSet<String>, SqlError> {
         Ok(TreeNodeRecursion::Continue)
     };
     let query = view.plan.query();
-    query.apply_with_subqueries(|node| node.apply_expressions(|expr| expr.apply(&mut note)))?;
+    query.visit_all(|node| node.visit_expressions(|expr| expr.apply(&mut note)))?;
     Ok(names)
 }

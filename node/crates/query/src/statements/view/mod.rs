@@ -14,9 +14,9 @@ use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::tag::CommandTag;
 use alluvium_sql::parser::view::{HistoryLoss, ViewStatement};
 use alluvium_sql::settings::UTC;
+use alluvium_sql::tree::Tree;
 use alluvium_views::plan::ViewPlan;
 use arrow::array::{ArrayRef, RecordBatch};
-use datafusion::common::tree_node::TreeNode;
 use datafusion::logical_expr::LogicalPlan;
 
 use self::history::Succession;

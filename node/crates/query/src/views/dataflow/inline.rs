@@ -8,6 +8,7 @@ use std::sync::Arc;
 use alluvium_core::ids::ViewId;
 use alluvium_core::view::View;
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::PlanTree;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 
@@ -30,7 +31,7 @@ pub(crate) fn inline(
     find: &dyn Fn(&str) -> Result<Inlined, SqlError>,
 ) -> Result<(LogicalPlan, Vec<ViewId>), SqlError> {
     let mut generations = Vec::new();
-    let inlined = query.clone().transform_down_with_subqueries(|node| {
+    let inlined = query.clone().rewrite_all_down(|node| {
         let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
         let Some((PlaceholderKind::View(name), _)) = stands_for(scan) else {
             return Ok(Transformed::no(node));

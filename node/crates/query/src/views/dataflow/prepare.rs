@@ -3,8 +3,9 @@
 use alluvium_dialect::original::{scalar_subquery, set_operations};
 use alluvium_dialect::relations::only_row;
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::{PlanTree, Tree};
 use alluvium_sql::upstream;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::error::Result;
 use datafusion::execution::SessionState;
 use datafusion::functions_aggregate::expr_fn::{count, first_value};
@@ -25,8 +26,8 @@ const PLACE: &str = "_place";
 
 pub(super) fn prepare(state: &SessionState, query: LogicalPlan) -> Result<LogicalPlan, SqlError> {
     let query = set_operations::rewrite(window_rewrite::rewrite(query)?)?;
-    let query = query.transform_up_with_subqueries(|node| {
-        let node = node.map_expressions(|expr| expr.transform_up(single_row))?;
+    let query = query.rewrite_all_up(|node| {
+        let node = node.rewrite_expressions(|expr| expr.transform_up(single_row))?;
         node.transform_data(|node| match node {
             LogicalPlan::Distinct(Distinct::On(distinct)) => {
                 first_rows(distinct).map(Transformed::yes)

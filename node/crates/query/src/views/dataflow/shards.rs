@@ -8,12 +8,13 @@
 use std::sync::Arc;
 
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::Tree;
 use alluvium_views::dataflow::canonical;
 use alluvium_views::fold::group_hash;
 use arrow::array::BooleanArray;
 use arrow::datatypes::DataType;
 use arrow::row::{RowConverter, SortField};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, Result};
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ExprSchemable, Filter, Join, JoinType, LogicalPlan, ScalarFunctionArgs,

@@ -4,8 +4,9 @@
 use std::collections::HashMap;
 
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::Tree;
 use datafusion::common::Column;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
 
 /// Expressions over the columns of a scan.

@@ -11,13 +11,14 @@ use alluvium_formats::layout::Layout;
 use alluvium_functions::numbers::can_fail;
 use alluvium_functions::window;
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::Tree;
 use alluvium_views::fingerprint::hash;
 use alluvium_views::fold::{
     AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, Window, WindowKind,
 };
 use arrow::array::{ArrayRef, RecordBatch, new_empty_array};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, DFSchemaRef};
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::simplify::SimplifyContext;
@@ -372,7 +373,7 @@ fn input<'a>(
 
 /// Removes table qualifiers, which are redundant with a single table.
 pub(crate) fn unqualified(expr: Expr) -> Result<Expr, SqlError> {
-    let transformed = expr.transform(|expr| match expr {
+    let transformed = expr.transform_up(|expr| match expr {
         Expr::Column(column) => {
             Ok(Transformed::yes(Expr::Column(Column::new_unqualified(column.name))))
         }

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use alluvium_dialect::numbers::without_merged_zeros;
+use alluvium_sql::tree::Tree;
 use datafusion::common::Column;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::error::Result;
 use datafusion::logical_expr::utils::split_conjunction;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use alluvium_dataflow::rows::Chosen;
 use alluvium_dialect::numbers::without_merged_zeros;
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::PlanTree;
 use alluvium_views::dataflow::{Index, SortKey};
 use datafusion::common::DFSchema;
 use datafusion::common::tree_node::Transformed;
@@ -22,7 +23,7 @@ use crate::views::dataflow::options_of;
 
 /// Rewrites every part of a plan that an index can answer.
 pub(crate) fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan, SqlError> {
-    let rewritten = plan.transform_down_with_subqueries(|node| {
+    let rewritten = plan.rewrite_all_down(|node| {
         let shorter = match &node {
             LogicalPlan::Aggregate(aggregate) => total(aggregate)?,
             LogicalPlan::Limit(limit) => page(limit)?,

@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
+use alluvium_sql::tree::Tree;
 use alluvium_views::dataflow::{conform, nullable};
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::datatypes::{DataType, SchemaRef};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{
