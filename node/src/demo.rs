@@ -38,12 +38,13 @@ pub fn run(args: &DemoArgs, plain: bool) -> anyhow::Result<()> {
     let config = configure(dir.path())?;
     let traces = alluvium_base::logging::start(&config.log, None, plain);
     let mut shown = Ok(());
-    let ended = startup::run(config, traces, async |greeting: Greeting| {
+    let show = async |greeting: Greeting| {
         tokio::select! {
             () = interrupted => {}
             done = alluvium_cli::demo::run(args, &greeting) => shown = done,
         }
-    })?;
+    };
+    let ended = startup::run(config, traces, Box::new(|greeting| Box::pin(show(greeting))))?;
     anyhow::ensure!(ended == Ended::Stopped, "the demo's data is damaged; start it again");
     shown?;
     dir.close().context("delete the demo's data")

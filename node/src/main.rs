@@ -49,13 +49,13 @@ fn start(config: Config) -> ExitCode {
     let traces = alluvium_base::logging::start(&config.log, config.tracing.as_ref(), is_plain());
     // Log collectors often merge both output streams, and expect nothing but JSON.
     let is_greeted = config.log.format == LogFormat::Text;
-    let while_serving = async |greeting: Greeting| {
+    let while_serving = |greeting: Greeting| async move {
         if is_greeted {
             greeting.print();
         }
         std::future::pending::<()>().await;
     };
-    match startup::run(config, traces, while_serving) {
+    match startup::run(config, traces, Box::new(|greeting| Box::pin(while_serving(greeting)))) {
         Ok(startup::Ended::Stopped) => ExitCode::from(Exit::Done.code()),
         Ok(startup::Ended::Restart) => {
             print_error(&format!("cannot restart: {}", restart()));

@@ -27,7 +27,7 @@ use alluvium_runtime::peer::Peers;
 use alluvium_runtime::repair::Repairer;
 use alluvium_runtime::replication::effects::{OnPersisted, ReplicaIo, ReplicaShell};
 use alluvium_runtime::replication::inbox::Inbox;
-use alluvium_runtime::replication::link::run_links;
+use alluvium_runtime::replication::link::start_links;
 use alluvium_runtime::supervisor::{
     Held, LoadError, PartitionThreads, RunningViews, StopViews, Supervisor, ViewThread, load_group,
     replica_config,
@@ -40,8 +40,7 @@ use alluvium_service::append::AppendService;
 use alluvium_service::auth::Authenticator;
 use alluvium_service::auth::audit::Audit;
 use alluvium_service::auth::jwt::Jwt;
-use alluvium_service::maintenance::{compaction, erasure, log_reclaim, view_healing, view_upgrade};
-use alluvium_service::node::dataflows;
+use alluvium_service::maintenance;
 use alluvium_service::node::{Addresses, Node, NodeIdentity};
 use alluvium_service::query_host::NodeHost;
 use alluvium_service::statement::StatementService;
@@ -49,7 +48,6 @@ use alluvium_service::statement::registry::StatementRegistry;
 use alluvium_service::statement::throttle::Throttle;
 use alluvium_service::view::dataflow_store::DataflowStores;
 use alluvium_service::view::node_reader::NodeViewReader;
-use alluvium_service::{connector, tiering};
 use alluvium_store::{Store, nice};
 use anyhow::Context;
 use tokio::runtime::Runtime;
@@ -184,7 +182,7 @@ impl Starting<'_> {
         let (store, streams, peers) =
             (self.store.clone(), parts.streams.clone(), parts.peers.clone());
         let scratch = self.config.data_dir.join(SPILL_DIR);
-        self.io.spawn(Repairer { store, streams, peers, scratch }.run());
+        Repairer { store, streams, peers, scratch }.start(self.io.handle());
         self.wait_for_catalog(is_ready).await?;
         raise_version(&parts, announced).await;
         let is_required = self.config.auth_required;
@@ -300,7 +298,7 @@ impl Starting<'_> {
         let (ticks, cut_off) = (Ticker::default().start(), inbox.clone());
         ticks.send(Follow(meta.tick_recipient())).await.context("start the meta group's ticks")?;
         let unreachable = Arc::new(move |report| cut_off.report(report));
-        self.io.spawn(run_links(peers.clone(), outbox, syncs.clone(), unreachable));
+        start_links(self.io.handle(), peers.clone(), outbox, syncs.clone(), unreachable);
         self.state.open_to_peers(PeerContext {
             cluster: cluster.clone(),
             cluster_name: identity.cluster_name.clone(),
@@ -498,16 +496,7 @@ fn ingest_limits(config: &Config) -> IngestLimits {
 
 /// Starts the background tasks that need the whole node.
 fn spawn_upkeep(node: &Arc<Node>, dataflows: Arc<Dataflows>, io: &tokio::runtime::Handle) {
-    node.query_runtime.spawn(erasure::run(node.clone()));
-    node.query_runtime.spawn(compaction::run(node.clone(), dataflows.clone()));
-    node.query_runtime.spawn(dataflows::run(node.clone(), dataflows));
-    node.query_runtime.spawn(view_healing::run(node.clone()));
-    node.query_runtime.spawn(view_upgrade::run(node.clone()));
-    node.query_runtime.spawn(connector::run(node.clone()));
-    if let Some(tier) = &node.tier {
-        io.spawn(tiering::run(node.clone(), tier.clone()));
-    }
-    io.spawn(log_reclaim::run(node.clone()));
+    maintenance::start(node, dataflows, io);
     io.spawn(healing::save_peers(node.clone()));
     io.spawn(healing::retire_former_ids(node.clone()));
 }

@@ -31,6 +31,7 @@ use alluvium_service::node::{Node, insecure};
 use alluvium_store::nice;
 use anyhow::Context;
 use futures::FutureExt;
+use futures::future::LocalBoxFuture;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
@@ -65,12 +66,15 @@ pub enum Ended {
     Restart,
 }
 
+/// Creates the work that the caller of [`run`] does beside the node.
+pub type WhileServing<'a> = Box<dyn FnOnce(Greeting) -> LocalBoxFuture<'a, ()> + 'a>;
+
 /// Runs a node until it is told to stop, or must restart. `while_serving` begins when the node is
 /// ready, and the node stops if it returns.
 pub fn run(
     config: Config,
     traces: Option<SpanQueue>,
-    while_serving: impl AsyncFnOnce(Greeting),
+    while_serving: WhileServing<'_>,
 ) -> anyhow::Result<Ended> {
     alluvium_base::process::raise_open_file_limit();
     let started = Stopwatch::start();
@@ -164,7 +168,7 @@ async fn serve(
     query: &Runtime,
     started: Stopwatch,
     traces: Option<SpanQueue>,
-    while_serving: impl AsyncFnOnce(Greeting),
+    while_serving: WhileServing<'_>,
 ) -> anyhow::Result<Ended> {
     // Bind before recovery, so that an address in use is reported immediately.
     let tls = Tls::load(config.tls.clone()).context("read the certificates")?;
@@ -199,7 +203,7 @@ async fn serve(
     };
     tokio::pin!(running);
     let greeting = Greeting::new(config, addresses.client, addresses.http, addresses.pg);
-    let mut serving = Box::pin(while_serving(greeting));
+    let mut serving = while_serving(greeting);
     let mut signals = Box::pin(systemd::shutdown_signal());
     let mut node: Option<components::Started> = None;
     let mut restart_due = std::future::pending().boxed();

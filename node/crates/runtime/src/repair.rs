@@ -55,9 +55,9 @@ enum RepairError {
 }
 
 impl Repairer {
-    /// Runs for as long as the node does.
-    pub async fn run(self) {
-        tokio::join!(self.publish(), self.repair());
+    /// Starts a task that runs for as long as the node does.
+    pub fn start(self, io: &tokio::runtime::Handle) {
+        io.spawn(async move { tokio::join!(self.publish(), self.repair()) });
     }
 
     async fn publish(&self) {

@@ -40,7 +40,17 @@ const PING: Duration = TICK.saturating_mul(FailureDetector::PING_TICKS);
 pub type Unreachable = Arc<dyn Fn(PeerUnreachable) + Send + Sync>;
 
 /// Keeps one link to each member, as members come and go. Ends when the cluster is dropped.
-pub async fn run_links(
+pub fn start_links(
+    io: &tokio::runtime::Handle,
+    peers: Arc<Peers>,
+    outbox: Arc<Outbox>,
+    syncs: Arc<Syncs>,
+    unreachable: Unreachable,
+) {
+    io.spawn(run_links(peers, outbox, syncs, unreachable));
+}
+
+async fn run_links(
     peers: Arc<Peers>,
     outbox: Arc<Outbox>,
     syncs: Arc<Syncs>,

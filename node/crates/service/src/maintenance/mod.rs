@@ -1,9 +1,31 @@
 //! The background loops that keep a node's stored data and views in order.
 //!
-//! The node spawns each module's `run` at start-up. It returns when shutdown begins, if not before.
+//! [`start`] spawns each module's `run`, which returns when shutdown begins, if not before.
 
 pub mod compaction;
 pub mod erasure;
 pub mod log_reclaim;
 pub mod view_healing;
 pub mod view_upgrade;
+
+use std::sync::Arc;
+
+use alluvium_dataflow::copies::Dataflows;
+use tokio::runtime::Handle;
+
+use crate::node::{Node, dataflows};
+use crate::{connector, tiering};
+
+/// Starts these loops, and those of the dataflows, the connectors and tiering.
+pub fn start(node: &Arc<Node>, dataflows: Arc<Dataflows>, io: &Handle) {
+    node.query_runtime.spawn(erasure::run(node.clone()));
+    node.query_runtime.spawn(compaction::run(node.clone(), dataflows.clone()));
+    node.query_runtime.spawn(dataflows::run(node.clone(), dataflows));
+    node.query_runtime.spawn(view_healing::run(node.clone()));
+    node.query_runtime.spawn(view_upgrade::run(node.clone()));
+    node.query_runtime.spawn(connector::run(node.clone()));
+    if let Some(tier) = &node.tier {
+        io.spawn(tiering::run(node.clone(), tier.clone()));
+    }
+    io.spawn(log_reclaim::run(node.clone()));
+}
