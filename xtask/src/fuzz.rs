@@ -6,8 +6,8 @@
 //! `--guided` rebuilds the workspace's crates with coverage counters in the crate under test, so
 //! that inputs that reach new code are mutated further.
 //!
-//! The targets of `alluvium-query` are among its integration tests, because a unit test that runs
-//! the engine would compile that crate a second time.
+//! The targets of the SQL engine's crates are among the integration tests of `alluvium-query`,
+//! because a unit test would compile its crate a second time.
 
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
@@ -35,7 +35,8 @@ const DEFAULT_TIME: Duration = Duration::from_secs(60);
 const WRAPPER_VARIABLE: &str = "ALLUVIUM_FUZZ_COUNTERS";
 
 /// The libraries whose coverage guides the targets of the SQL engine.
-const ENGINE_PACKAGES: &str = "alluvium-dialect,alluvium-functions,alluvium-query,alluvium-sql";
+const ENGINE_PACKAGES: &str =
+    "alluvium-dataflow,alluvium-dialect,alluvium-functions,alluvium-query,alluvium-sql";
 
 /// The command-line options.
 #[derive(Debug, PartialEq, Eq)]
@@ -60,6 +61,8 @@ pub fn run(root: &Path, args: &[String]) -> Result<()> {
     let options = Options::parse(args)?;
     setup::ensure_build()?;
     let mut build = cargo::test_build(root, &["--workspace", "--lib"]);
+    // `--lib` would also compile the libraries that have `test = false` as tests.
+    build.args(ENGINE_PACKAGES.split(',').flat_map(|name| ["--exclude", name]));
     if options.guided {
         let xtask = std::env::current_exe().context("locate the xtask binary")?;
         build.env("RUSTC_WORKSPACE_WRAPPER", xtask).env(WRAPPER_VARIABLE, "1");

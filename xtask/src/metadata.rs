@@ -25,6 +25,8 @@ pub struct Target {
     pub kind: String,
     /// The crate's root source file, relative to the repository root.
     pub path: String,
+    /// False if cargo does not run its tests, as with `test = false`.
+    pub is_tested: bool,
 }
 
 impl Package {
@@ -60,7 +62,8 @@ pub fn workspace(root: &Path) -> Result<Vec<Package>> {
         let mut targets = Vec::new();
         for target in array(package, "targets")? {
             let kind = target["kind"][0].as_str().context("a target has no kind")?.to_owned();
-            targets.push(Target { kind, path: relative(string(target, "src_path")?)? });
+            let path = relative(string(target, "src_path")?)?;
+            targets.push(Target { kind, path, is_tested: target["test"] == true });
         }
         packages.push(Package {
             name: string(package, "name")?.to_owned(),

@@ -12,6 +12,7 @@
 //! | [`profiles`] | agreement of the `dev` and `release` profiles |
 //! | [`sizes`] | the length of functions and lines; module docs |
 //! | [`patterns`] | unfinished code, sleeps in tests, machine-specific paths, whitespace |
+//! | [`unit_tests`] | tests in a library whose tests are not built |
 //! | [`documents`] | links, paths and commands in Markdown files |
 //! | [`reference`] | documentation of system tables, metrics, keys and variables |
 
@@ -28,6 +29,7 @@ mod sizes;
 mod source;
 #[cfg(test)]
 mod tests;
+mod unit_tests;
 mod wrap;
 
 use std::fmt;
@@ -156,6 +158,7 @@ fn check_files(root: &Path, config: &Config, packages: &[Package]) -> Result<Vec
             findings.extend(names::check(&config.restrictions, &source));
             findings.extend(sizes::check(&source));
             findings.extend(patterns::check_code(&source));
+            findings.extend(unit_tests::check(packages, &source));
             findings.extend(reference::check(&config.documentation, &crates, &source, page));
         }
     }

@@ -4,10 +4,10 @@ use super::config::{Config, Restriction};
 use super::source::Source;
 use super::{
     Finding, check, cycles, directions, documents, names, patterns, profiles, reference, sizes,
-    wrap,
+    unit_tests, wrap,
 };
 use crate::features::HACK;
-use crate::metadata::Package;
+use crate::metadata::{Package, Target};
 
 const CONFIG: &str = r#"
 [dependencies]
@@ -337,4 +337,22 @@ fn a_wide_comment_is_wrapped() {
 fn the_repository_is_tidy() {
     let findings = check(&crate::repository::root()).expect("a readable repository");
     assert_eq!(found(&findings), [""; 0], "run `cargo xtask tidy`");
+}
+
+#[test]
+fn tests_that_would_never_run_are_found() {
+    let text = "// #[test]\n#[test]\nfn a() {}\n#[tokio::test]\nasync fn b() {}\n";
+    let lines = |path: &str, is_tested: bool| {
+        let mut package = Package::for_test("sql", "sql", &[]);
+        package.targets.push(Target {
+            kind: "lib".into(),
+            path: "sql/src/lib.rs".into(),
+            is_tested,
+        });
+        let findings = unit_tests::check(&[package], &Source::parse(path, text));
+        Vec::from_iter(findings.iter().map(|finding| finding.line))
+    };
+    assert_eq!(lines("sql/src/a.rs", false), [2, 4]);
+    assert!(lines("sql/src/a.rs", true).is_empty());
+    assert!(lines("sql/tests/a.rs", false).is_empty());
 }

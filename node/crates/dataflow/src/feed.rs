@@ -79,8 +79,14 @@ pub struct Feed(Vec<(Weak<Queue>, Arc<Backlog>)>);
 pub struct Updates(Arc<Queue>);
 
 impl Backlog {
-    pub(crate) fn new(bytes_max: usize) -> Arc<Backlog> {
+    /// Creates an empty backlog with a budget of `bytes_max`.
+    pub fn new(bytes_max: usize) -> Arc<Backlog> {
         Arc::new(Backlog { bytes_max, bytes: AtomicUsize::new(0), queues: Mutex::default() })
+    }
+
+    /// Returns the size of the changes that wait.
+    pub fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn has_subscribers(&self) -> bool {
@@ -138,7 +144,7 @@ impl Feed {
     }
 
     /// Sends an update. `update` is not called if there is no subscriber.
-    pub(crate) fn send(&mut self, update: impl FnOnce() -> Update) {
+    pub fn send(&mut self, update: impl FnOnce() -> Update) {
         self.0.retain(|(queue, _)| queue.strong_count() != 0);
         let Some((_, backlog)) = self.0.first() else { return };
         let update = update();
@@ -179,34 +185,5 @@ impl Updates {
             }
             self.0.changed.notified().await;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use arrow::array::{ArrayRef, Int64Array, RecordBatch};
-    use futures::FutureExt;
-
-    use super::*;
-
-    #[test]
-    fn the_slowest_subscriber_of_any_copy_is_cut_off_when_the_budget_is_used_up() {
-        let backlog = Backlog::new(100_000);
-        let values: ArrayRef = Arc::new(Int64Array::from(vec![7; 1_000]));
-        let rows = RecordBatch::try_from_iter([("n", values)]).unwrap();
-        let update = Update::Rows(Arc::new(Changes { rows, weights: vec![1; 1_000] }));
-        let mut idle = Feed::default();
-        let mut busy = Feed::default();
-        let mut slow = idle.subscribe(&backlog);
-        let mut quick = busy.subscribe(&backlog);
-        (0..12).for_each(|_| idle.send(|| update.clone()));
-        for _ in 0..100 {
-            busy.send(|| update.clone());
-            assert!(matches!(quick.next().now_or_never(), Some(Some(Update::Rows(_)))));
-        }
-        assert!(matches!(slow.next().now_or_never(), Some(Some(Update::Overflow))));
-        assert_eq!(backlog.bytes.load(Ordering::Relaxed), 0);
-        drop(busy);
-        assert!(matches!(quick.next().now_or_never(), Some(None)));
     }
 }

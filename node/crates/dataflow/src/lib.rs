@@ -28,15 +28,13 @@
 pub mod advance;
 pub mod copies;
 pub mod feed;
-#[cfg(test)]
-mod fuzz;
 pub mod host;
 mod leases;
 pub mod maintainer;
 pub mod pins;
 pub mod plan;
 pub mod ranges;
-mod rates;
+pub mod rates;
 pub mod relay;
 pub mod request;
 pub mod rows;

@@ -23,7 +23,7 @@ impl std::fmt::Debug for Timer {
 
 impl Rates {
     /// Adds the number of changes of each operator in a step.
-    pub(crate) fn add(&mut self, counts: &[usize], now: Duration) {
+    pub fn add(&mut self, counts: &[usize], now: Duration) {
         let before = self.per_second(now).chain(std::iter::repeat(0.0));
         let after =
             counts.iter().zip(before).map(|(count, rate)| rate + *count as f64 / DECAY_SECONDS);
@@ -36,20 +36,5 @@ impl Rates {
             let weight = (-now.saturating_sub(*since).as_secs_f64() / DECAY_SECONDS).exp();
             rates.iter().map(move |rate| rate * weight)
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_steady_rate_is_approached_and_fades() {
-        let mut rates = Rates::default();
-        (0..1_000).for_each(|step| rates.add(&[50, 0], Duration::from_millis(100 * step)));
-        let at = |seconds| {
-            Vec::from_iter(rates.per_second(Duration::from_secs(seconds)).map(f64::round))
-        };
-        assert_eq!([at(100), at(200)], [[497.0, 0.0], [0.0, 0.0]]);
     }
 }

@@ -196,7 +196,7 @@ pub fn decode_update(bytes: &Bytes, schema: &SchemaRef) -> Result<Update, Malfor
 }
 
 /// Reads an IPC stream of one batch in place, so that a wrong length in it allocates nothing.
-pub(crate) fn decode_rows(bytes: Bytes, schema: &SchemaRef) -> Result<RecordBatch, SqlError> {
+pub fn decode_rows(bytes: Bytes, schema: &SchemaRef) -> Result<RecordBatch, SqlError> {
     let rows = decode_any_payload(bytes).map_err(SqlError::unavailable)?;
     Ok(conform(schema, rows.columns().into(), rows.num_rows())?)
 }
@@ -237,36 +237,4 @@ fn decode_frontiers(reader: &mut Reader<'_>) -> Result<Frontiers, Malformed> {
         }
     }
     Ok(frontiers)
-}
-
-#[cfg(test)]
-mod tests {
-    use arrow::array::{ArrayRef, Int64Array};
-
-    use super::*;
-
-    #[test]
-    fn the_first_version_is_read() {
-        let word = |value: u64| value.to_le_bytes().to_vec();
-        let half = |value: u32| value.to_le_bytes().to_vec();
-        let bytes = [vec![1, 3], word(7), half(1), word(9), half(1), half(2), word(500)].concat();
-        let frontier = Frontier([(PartitionNumber(2), Offset(500))].into());
-        let request = ShardRequest::Advance(7, [(StreamId(9), frontier)].into());
-        assert_eq!(request.encode(), bytes);
-        assert_eq!(ShardRequest::decode(&bytes), Ok(request));
-        let follow = [vec![1, 6], word(7)].concat();
-        assert_eq!(ShardRequest::decode(&follow), Ok(ShardRequest::Follow(7)));
-
-        let values: ArrayRef = Arc::new(Int64Array::from(vec![5]));
-        let rows = RecordBatch::try_from_iter([("n", values)]).unwrap();
-        let ipc = wire::encode_batch(&rows).to_vec();
-        let removal = [vec![1], half(1), word(u64::MAX), half(ipc.len() as u32), ipc].concat();
-        let reached = [&[2], &bytes[10..]].concat();
-        for update in [removal, reached, vec![3], [vec![4], half(2), b"no".into()].concat()] {
-            let decoded = decode_update(&update.clone().into(), &rows.schema()).unwrap();
-            assert_eq!(encode_update(&decoded), update);
-        }
-        let empty = decode_rows(wire::encode_batch(&rows.slice(0, 0)), &rows.schema());
-        assert_eq!(empty.unwrap().num_rows(), 0);
-    }
 }

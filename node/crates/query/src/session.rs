@@ -101,7 +101,7 @@ pub enum EngineError {
 }
 
 /// Builds the session state that every statement starts from.
-pub(crate) fn base(options: &EngineOptions) -> Result<SessionState, EngineError> {
+pub fn base(options: &EngineOptions) -> Result<SessionState, EngineError> {
     let mut state = build(options)?;
     alluvium_dialect::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
     let functions = Arc::new(Functions((&state).into()));
@@ -227,30 +227,4 @@ fn config(options: &EngineOptions) -> SessionConfig {
     all.optimizer.skip_failed_rules = false;
     all.explain.show_sizes = false;
     config
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use alluvium_sql::limits::clock;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn optimizing_ends_when_its_time_is_used_up() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut state = base(&EngineOptions::new(dir.path())).unwrap();
-        let plan = state.create_logical_plan("SELECT 1 + 1").await.unwrap();
-        clock::start(&mut state);
-        let optimized = state.optimize(&plan).unwrap();
-
-        clock::start_with(&mut state, Duration::from_nanos(1));
-        let logical = state.optimize(&plan).unwrap_err();
-        let physical =
-            state.query_planner().create_physical_plan(&optimized, &state).await.unwrap_err();
-        for error in [logical, physical].map(SqlError::from) {
-            assert!(error.to_string().contains("too complex to plan within"), "{error}");
-        }
-    }
 }

@@ -6,9 +6,6 @@
 //! The rule is applied to statements and not to views, whose stored state depends on their plans.
 //! [`crate::original::literals`] reads plain hex digits for both.
 
-#[cfg(test)]
-mod fuzz;
-
 use std::sync::Arc;
 
 use alluvium_sql::error::{SqlError, SqlState};
@@ -134,7 +131,7 @@ pub fn parse_hex(text: &str) -> Option<Vec<u8>> {
 }
 
 /// Reads text in the hex format or in the escape format.
-fn parse(text: &str) -> Result<Vec<u8>, SqlError> {
+pub fn parse(text: &str) -> Result<Vec<u8>, SqlError> {
     let bytes = if text.starts_with("\\x") { parse_hex(text) } else { parse_escapes(text) };
     bytes.ok_or_else(|| {
         let reason = "invalid input syntax for type bytea: write \\x and pairs of hex digits, or \

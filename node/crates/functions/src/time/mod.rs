@@ -4,10 +4,8 @@ mod call;
 mod civil;
 pub mod clock;
 pub mod functions;
-#[cfg(test)]
-mod fuzz;
 pub mod input;
 pub mod interval_times;
 pub mod overload;
-mod pattern;
+pub mod pattern;
 pub mod types;

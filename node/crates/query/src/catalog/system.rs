@@ -377,7 +377,8 @@ fn quarantine(rows: &[QuarantineRow]) -> Result<RecordBatch, SqlError> {
         .build()
 }
 
-fn queries(rows: &[QueryRow]) -> Result<RecordBatch, SqlError> {
+/// Returns the rows of `system.queries`.
+pub fn queries(rows: &[QueryRow]) -> Result<RecordBatch, SqlError> {
     let words = |field: fn(&QueryRow) -> &String| text(rows.iter().map(|row| field(row).clone()));
     let elapsed = |row: &QueryRow| i64::try_from(row.elapsed.as_millis()).unwrap_or(i64::MAX);
     Rows::default()
@@ -458,33 +459,4 @@ pub(crate) fn time(values: impl Iterator<Item = Option<Time>>) -> ArrayRef {
 /// Converts a count to BIGINT. Counts never reach 2^63.
 fn signed(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use arrow::array::AsArray;
-
-    use super::*;
-
-    #[test]
-    fn the_last_column_of_queries_is_the_protocol() {
-        let row = QueryRow {
-            id: "1-1".into(),
-            protocol: "postgres".into(),
-            caller: Caller::Unrestricted,
-            client: None,
-            state: "planning".into(),
-            started_at: Time(0),
-            elapsed: Duration::ZERO,
-            rows: 0,
-            statement: "SELECT 1".into(),
-        };
-        let batch = queries(&[row]).unwrap();
-        assert_eq!(batch.schema().fields().last().unwrap().name(), "protocol");
-        for name in ["door", "protocol"] {
-            assert_eq!(batch[name].as_string::<i32>().value(0), "postgres", "{name}");
-        }
-    }
 }

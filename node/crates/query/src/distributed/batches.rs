@@ -43,7 +43,7 @@ pub(super) fn decoded(
 
 /// Text is converted to `Utf8`, because with `Utf8View` each message would carry all of the batch's
 /// text buffers, including filtered rows.
-pub(super) fn pieces(batch: RecordBatch) -> Result<Vec<Bytes>, SqlError> {
+pub fn pieces(batch: RecordBatch) -> Result<Vec<Bytes>, SqlError> {
     if batch.num_rows() == 0 {
         return Ok(Vec::new());
     }
@@ -52,7 +52,8 @@ pub(super) fn pieces(batch: RecordBatch) -> Result<Vec<Bytes>, SqlError> {
     Ok(pieces.map(|piece| lz4_flex::compress_prepend_size(&piece).into()).collect())
 }
 
-pub(super) fn batch(schema: &SchemaRef, message: &[u8]) -> Result<RecordBatch, SqlError> {
+/// Decodes one of the messages that [`pieces`] returns.
+pub fn batch(schema: &SchemaRef, message: &[u8]) -> Result<RecordBatch, SqlError> {
     let bytes = lz4_flex::decompress_size_prepended(message).map_err(undecodable)?;
     let (_, batches) = wire::decode_batches(bytes.into()).map_err(undecodable)?;
     let [sent] = <[RecordBatch; 1]>::try_from(batches)

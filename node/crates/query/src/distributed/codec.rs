@@ -44,7 +44,7 @@ pub(crate) struct Functions(pub(crate) TaskContext);
 
 /// Encodes and decodes plans and filters.
 #[derive(Clone, Debug)]
-pub(crate) struct Codec {
+pub struct Codec {
     functions: Arc<Functions>,
     /// The node on which decoded scans read.
     node: Option<Arc<dyn LocalNode>>,
@@ -52,7 +52,7 @@ pub(crate) struct Codec {
 
 impl Codec {
     /// Returns the codec of a session. It cannot decode scans.
-    pub(crate) fn of(config: &SessionConfig) -> Result<Codec> {
+    pub fn of(config: &SessionConfig) -> Result<Codec> {
         let functions = config.get_extension();
         let functions =
             functions.ok_or_else(|| internal_datafusion_err!("this session cannot send plans"))?;

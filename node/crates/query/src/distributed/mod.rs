@@ -15,7 +15,7 @@
 //! Invariant: an operator goes to another node only if it means the same there (`codec`), and only
 //! to a node of the same version ([`compatibility_key`]).
 
-mod batches;
+pub mod batches;
 mod channel;
 pub(crate) mod codec;
 mod colocation;
@@ -24,12 +24,10 @@ mod local;
 mod memory;
 mod metrics;
 pub(crate) mod pull;
-mod request;
+pub(crate) mod request;
 pub(crate) mod routing;
 pub(crate) mod scan;
 pub(crate) mod stages;
-#[cfg(test)]
-mod tests;
 pub(crate) mod worker;
 
 use std::sync::{Arc, LazyLock};

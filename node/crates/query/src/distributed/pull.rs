@@ -28,11 +28,11 @@ use crate::host::{FragmentOutput, RemotePartition};
 
 /// Maximum number of a scan's fragments that wait for their first rows at once. This keeps all
 /// nodes of a cluster busy without starting the thousand fragments that a stream can have.
-pub(super) const STARTING_FRAGMENTS_MAX: usize = 64;
+pub const STARTING_FRAGMENTS_MAX: usize = 64;
 
 /// The row order that a fragment must produce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Order {
+pub enum Order {
     /// Any order, as SQL allows.
     Any,
     /// The order of a sequential read by one thread.
@@ -41,10 +41,13 @@ pub(crate) enum Order {
 
 /// An offset range that another node reads.
 #[derive(Clone, Debug)]
-pub(crate) struct RemoteRange {
-    pub(crate) offsets: OffsetRange,
-    pub(crate) events: Arc<dyn RemotePartition>,
-    pub(crate) order: Order,
+pub struct RemoteRange {
+    /// The events to read.
+    pub offsets: OffsetRange,
+    /// The partition on the other node.
+    pub events: Arc<dyn RemotePartition>,
+    /// The order of the rows.
+    pub order: Order,
 }
 
 /// The events that a fragment reads.
@@ -81,7 +84,7 @@ pub(crate) fn decode_fragment(
 
 /// Runs the same fragment over several offset ranges, with one plan partition per range.
 #[derive(Clone, Debug)]
-pub(crate) struct RemoteExec {
+pub struct RemoteExec {
     scan: Scan,
     ranges: Arc<[RemoteRange]>,
     codec: Codec,
@@ -91,7 +94,8 @@ pub(crate) struct RemoteExec {
 }
 
 impl RemoteExec {
-    pub(crate) fn new(scan: Scan, ranges: Vec<RemoteRange>, codec: Codec) -> RemoteExec {
+    /// Creates a plan that runs `scan` over each of the ranges.
+    pub fn new(scan: Scan, ranges: Vec<RemoteRange>, codec: Codec) -> RemoteExec {
         RemoteExec {
             properties: scan.properties(ranges.len()),
             scan,

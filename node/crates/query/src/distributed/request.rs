@@ -11,27 +11,51 @@ use crate::integers::to_usize;
 
 /// The name of a task in the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct TaskId {
-    pub(super) statement: u128,
-    pub(super) stage: usize,
-    pub(super) number: usize,
+pub struct TaskId {
+    /// The identifier of the statement.
+    pub statement: u128,
+    /// The stage within the statement.
+    pub stage: usize,
+    /// The task within the stage.
+    pub number: usize,
 }
 
+/// A request to a node that runs tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Request {
+pub enum Request {
     /// Succeeds if the receiver has the sender's version.
     Probe,
     /// Creates one of `count` tasks of a stage on `node`. The response is one empty message, and
     /// stays open: the task exists until the sender drops it.
-    Create { task: TaskId, count: usize, node: NodeId, caller: Caller, plan: Bytes },
+    Create {
+        /// The name of the task.
+        task: TaskId,
+        /// The number of tasks in its stage.
+        count: usize,
+        /// The node that runs the task.
+        node: NodeId,
+        /// The user of the statement.
+        caller: Caller,
+        /// The encoded plan.
+        plan: Bytes,
+    },
     /// Executes one plan partition of a task. The response is its schema and then its rows.
-    Execute { task: TaskId, partition: usize },
+    Execute {
+        /// The name of the task.
+        task: TaskId,
+        /// The partition of the plan.
+        partition: usize,
+    },
     /// Returns the metrics of a task.
-    Report { task: TaskId },
+    Report {
+        /// The name of the task.
+        task: TaskId,
+    },
 }
 
 impl Request {
-    pub(super) fn encode(&self) -> Bytes {
+    /// Encodes the request, with this build's compatibility key.
+    pub fn encode(&self) -> Bytes {
         let mut to = begin_message();
         match self {
             Request::Probe => to.u8(0),
@@ -56,7 +80,8 @@ impl Request {
         to.finish()
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Request, SqlError> {
+    /// Decodes a request, and refuses one with another compatibility key.
+    pub fn decode(bytes: &[u8]) -> Result<Request, SqlError> {
         let mut from = open_message(bytes)?;
         let request = match from.u8()? {
             0 => Request::Probe,

@@ -18,17 +18,20 @@ const PROBE_WAIT: Duration = Duration::from_secs(1);
 
 /// A partition that a statement reads, and the nodes that could read it.
 #[derive(Clone, Debug)]
-pub(crate) struct Readers {
-    pub(crate) stream: StreamId,
-    pub(crate) partition: PartitionNumber,
-    pub(crate) events: u64,
+pub struct Readers {
+    /// The stream of the partition.
+    pub stream: StreamId,
+    /// The number of the partition.
+    pub partition: PartitionNumber,
+    /// The number of events to read.
+    pub events: u64,
     /// In order of preference, so the coordinator is first if it can read the partition.
-    pub(crate) nodes: Vec<NodeId>,
+    pub nodes: Vec<NodeId>,
 }
 
 /// The choice among the nodes that could read a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Choice {
+pub enum Choice {
     /// The preferred node, which keeps traffic low and within the zone.
     Nearest,
     /// The node with the fewest events so far, which gives the statement the most memory and cores.
@@ -96,10 +99,7 @@ async fn responds(workers: &dyn Workers, node: NodeId) -> bool {
 }
 
 /// Returns the reader of each partition that has one.
-pub(super) fn assign(
-    all: &[Readers],
-    choice: Choice,
-) -> BTreeMap<(StreamId, PartitionNumber), NodeId> {
+pub fn assign(all: &[Readers], choice: Choice) -> BTreeMap<(StreamId, PartitionNumber), NodeId> {
     let mut loads: BTreeMap<NodeId, u64> = BTreeMap::new();
     let assigned = all.iter().filter_map(|Readers { stream, partition, events, nodes }| {
         let node = *match choice {

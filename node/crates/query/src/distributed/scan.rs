@@ -67,7 +67,7 @@ pub(crate) trait LocalNode: fmt::Debug + Send + Sync {
 
 /// The rows and columns to read from a stream, wherever its events are.
 #[derive(Clone, Debug)]
-pub(crate) struct Scan {
+pub struct Scan {
     pub(crate) stream: StreamId,
     /// The coordinator's definition. Another node's catalog may have another version of it.
     pub(crate) definition: Arc<StreamDefinition>,
@@ -82,14 +82,18 @@ pub(crate) struct Scan {
 
 /// The events in `[first, end)` of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct OffsetRange {
-    pub(crate) partition: PartitionNumber,
-    pub(crate) first: Offset,
-    pub(crate) end: Offset,
+pub struct OffsetRange {
+    /// The number of the partition.
+    pub partition: PartitionNumber,
+    /// The offset of the first event.
+    pub first: Offset,
+    /// The offset after the last event.
+    pub end: Offset,
 }
 
 impl Scan {
-    pub(crate) fn new(stream: &Stream, columns: &[usize], limit: Option<usize>) -> Result<Scan> {
+    /// Creates a scan of some columns of a stream, without a filter.
+    pub fn new(stream: &Stream, columns: &[usize], limit: Option<usize>) -> Result<Scan> {
         Scan::of(stream.id, stream.definition.clone(), columns.to_vec(), limit)
     }
 

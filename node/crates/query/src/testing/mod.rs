@@ -7,6 +7,7 @@
 
 mod events;
 pub mod functions;
+pub mod internals;
 mod names;
 mod pins;
 pub mod plan_cache;

@@ -44,6 +44,7 @@ mod statements;
 mod tables;
 mod time_numbers;
 mod types;
+mod units;
 mod upstream_names;
 mod uuid;
 mod value_forms;

@@ -124,17 +124,3 @@ impl<D: Dialect> Dialect for Metered<D> {
         supports_left_associative_joins_without_parens,
     }
 }
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn every_method_of_the_dialect_is_forwarded() {
-        let dialect = include_str!("../../../formats/src/sql/dialect.rs");
-        let names = dialect.split(" fn ").skip(1).filter_map(|rest| rest.split_once("(&self"));
-        let names: Vec<&str> = names.map(|(name, _)| name).collect();
-        assert!(names.contains(&"prec_value"));
-        for name in names {
-            assert!(include_str!("parsing.rs").contains(name), "{name} is not forwarded");
-        }
-    }
-}

@@ -21,10 +21,7 @@ pub mod parameters;
 mod path_table;
 pub mod pg_calls;
 pub(crate) mod pg_empty_tables;
-pub(crate) mod pg_syntax;
-#[cfg(test)]
-mod privilege_tests;
-mod round_trip_tests;
+pub mod pg_syntax;
 pub mod stream;
 pub mod tag;
 pub mod view;

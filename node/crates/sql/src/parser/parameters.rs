@@ -39,10 +39,7 @@ impl Placeholders<'_> {
     pub const NONE: Placeholders<'static> = Placeholders::Values(&[]);
 
     /// Substitutes the parameters in a token list.
-    pub(crate) fn put_into(
-        self,
-        tokens: Vec<TokenWithSpan>,
-    ) -> Result<Vec<TokenWithSpan>, SqlError> {
+    pub fn put_into(self, tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>, SqlError> {
         if !tokens.iter().any(|token| index(&token.token).is_some()) {
             return Ok(tokens);
         }
@@ -192,12 +189,13 @@ fn literal(column_type: &ColumnType, text: Option<&str>) -> Result<String, SqlEr
     Ok(format!("CAST({} AS {column_type})", quoted(text)))
 }
 
-fn quoted(text: &str) -> String {
+/// Returns the text as a string literal.
+pub fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
 /// Writes a number such as `1.5E-7` with its digits alone. Other text is returned as it is.
-pub(crate) fn without_exponent(text: &str) -> Result<String, SqlError> {
+pub fn without_exponent(text: &str) -> Result<String, SqlError> {
     let Some((number, Ok(exponent))) =
         text.split_once(['e', 'E']).map(|(number, exponent)| (number, exponent.parse::<i16>()))
     else {
@@ -275,67 +273,4 @@ pub fn array_items(text: &str) -> Result<Vec<Option<String>>, SqlError> {
         BadArray::Malformed => SqlError::invalid(format!("{bad}, or use ARRAY[…]")),
         BadArray::Nested => SqlError::unsupported(bad.to_string()),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn put(sql: &str, values: &[(ColumnType, Option<&str>)]) -> Result<String, SqlError> {
-        let values: Vec<Parameter> = values
-            .iter()
-            .map(|(column_type, text)| Parameter {
-                column_type: column_type.clone(),
-                text: text.map(str::to_owned),
-            })
-            .collect();
-        let tokens = Tokenizer::new(&Sql, sql).tokenize_with_location().unwrap();
-        let tokens = Placeholders::Values(&values).put_into(tokens)?;
-        let texts = tokens.iter().map(|token| match &token.token {
-            // A token's `Display` does not escape quotes.
-            Token::SingleQuotedString(text) => quoted(text),
-            token => token.to_string(),
-        });
-        Ok(texts.collect::<Vec<_>>().join(" "))
-    }
-
-    #[test]
-    fn a_value_always_becomes_one_literal() {
-        let text = put("$1", &[(ColumnType::Text, Some("'; DROP STREAM a; --"))]).unwrap();
-        assert_eq!(text, "'''; DROP STREAM a; --'");
-        let text = put("$1", &[(ColumnType::BigInt, Some("1) OR (1=1"))]).unwrap();
-        assert_eq!(text, "CAST ( '1) OR (1=1' AS BIGINT )");
-        assert!(put("$1", &[(ColumnType::Bytes, Some("\\x0g"))]).is_err());
-        let list = ColumnType::List(Box::new(ColumnType::Text));
-        let text = put("$1", &[(list, Some("{a,NULL,\"b,\\\"'\"}"))]).unwrap();
-        assert_eq!(text, "CAST ( ARRAY [ 'a' , CAST ( NULL AS TEXT ) , 'b,\"''' ] AS TEXT [ ] )");
-    }
-
-    #[test]
-    fn numbers_keep_their_digits() {
-        let numeric = ColumnType::Numeric { precision: 38, scale: 10 };
-        let text = put("$1", &[(numeric, Some("-35.95"))]).unwrap();
-        assert_eq!(text, "CAST ( '-35.95' AS NUMERIC ( 4 , 2 ) )");
-    }
-
-    #[test]
-    fn exponents_are_written_out() {
-        for (text, plain) in [
-            ("1E-7", "0.0000001"),
-            ("-1.25e+3", "-1250"),
-            ("12.345E1", "123.45"),
-            ("1234.50e-2", "12.3450"),
-            ("0E-3", "0.000"),
-            ("one", "one"),
-        ] {
-            assert_eq!(without_exponent(text).unwrap(), plain);
-        }
-        assert!(without_exponent("1e39").is_err());
-    }
-
-    #[test]
-    fn a_parameter_without_a_value_is_an_error() {
-        assert!(put("$2", &[(ColumnType::Text, None)]).is_err());
-        assert!(put("$0", &[]).is_err());
-    }
 }

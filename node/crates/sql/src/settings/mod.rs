@@ -1,14 +1,14 @@
 //! The settings of a client's session that change what a statement means.
 
 mod table;
-mod values;
+pub mod values;
 
 use std::sync::Arc;
 
 use alluvium_core::meta::access::caller::Caller;
 use datafusion::execution::SessionState;
 
-pub use self::table::{SERVER_VERSION, SETTINGS, Setting, SettingError};
+pub use self::table::{SERVER_VERSION, SETTINGS, Setting, SettingError, names};
 pub use self::values::{ROLE, SessionHandle, SettingChange, SettingValues};
 
 /// The zone of a session that has not chosen one, and of stored `TIMESTAMPTZ` values.

@@ -133,7 +133,7 @@ impl Setting {
     }
 
     /// Checks a value and returns it as `SHOW` prints it.
-    pub(super) fn canonical(&self, value: &str) -> Result<String, SettingError> {
+    pub fn canonical(&self, value: &str) -> Result<String, SettingError> {
         let Setting { name, default, domain } = *self;
         let invalid = |wanted: &str| {
             SettingError::Invalid(format!("invalid value \"{value}\" for {name}: use {wanted}"))
@@ -244,7 +244,7 @@ fn date_style(text: &str) -> Option<String> {
 }
 
 /// Parses identifiers that are separated by commas. Unquoted ones are folded to lower case.
-pub(super) fn names(text: &str) -> Option<Vec<String>> {
+pub fn names(text: &str) -> Option<Vec<String>> {
     let mut names = vec![String::new()];
     let (mut is_quoted, mut previous) = (false, ',');
     for letter in text.chars() {
@@ -265,49 +265,4 @@ pub(super) fn names(text: &str) -> Option<Vec<String>> {
     }
     names.retain(|name| !name.is_empty());
     (!is_quoted).then_some(names)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn canonical(name: &str, value: &str) -> Option<String> {
-        Setting::find(name).unwrap().canonical(value).ok()
-    }
-
-    #[test]
-    fn defaults_are_canonical() {
-        for Setting { name, default, .. } in SETTINGS {
-            assert_eq!(canonical(name, default).as_deref(), Some(*default), "{name}");
-        }
-    }
-
-    #[test]
-    fn values_are_shown_as_postgres_shows_them() {
-        for (name, value, shown) in [
-            ("timezone", "europe/berlin", Some("Europe/Berlin")),
-            ("timezone", "-7", Some("<-07>+07")),
-            ("timezone", "Mars/Base", None),
-            ("statement_timeout", "120000", Some("2min")),
-            ("statement_timeout", "1.5 s", Some("1500ms")),
-            ("statement_timeout", "-1", None),
-            ("statement_timeout", "soon", None),
-            ("datestyle", "European, ISO", Some("ISO, DMY")),
-            ("datestyle", "German", None),
-            ("client_encoding", "'utf-8'", Some("UTF8")),
-            ("client_encoding", "LATIN1", None),
-            ("standard_conforming_strings", "TRUE", Some("on")),
-            ("standard_conforming_strings", "off", None),
-            ("extra_float_digits", "4", None),
-            ("search_path", "\"open", None),
-        ] {
-            assert_eq!(canonical(name, value).as_deref(), shown, "{name} = {value}");
-        }
-    }
-
-    #[test]
-    fn names_keep_their_case_only_in_quotes() {
-        let found = names(r#""$user", Sales,"A, ""b""", """#).unwrap();
-        assert_eq!(found, ["$user", "sales", "A, \"b\""]);
-    }
 }

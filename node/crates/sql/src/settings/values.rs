@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use super::table::{self, Setting, SettingError};
 
 /// The maximum number of settings that a session may change, including those that it defines.
-const CHANGED_MAX: usize = 128;
+pub const CHANGED_MAX: usize = 128;
 
 /// The maximum length of a setting's name and value together.
-const SETTING_BYTES_MAX: usize = 4 << 10;
+pub const SETTING_BYTES_MAX: usize = 4 << 10;
 
 /// The setting that `SET ROLE` changes. The session checks that its user may take the role.
 pub const ROLE: &str = "role";
@@ -119,7 +119,8 @@ impl SettingValues {
     }
 }
 
-fn too_many() -> SettingError {
+/// Returns the error for a session that exceeds the limits on its settings.
+pub fn too_many() -> SettingError {
     SettingError::Invalid(format!("a session may change at most {CHANGED_MAX} settings"))
 }
 
@@ -208,21 +209,4 @@ impl Eq for SessionHandle {}
 
 impl Hash for SessionHandle {
     fn hash<H: Hasher>(&self, _: &mut H) {}
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_application_defines_a_bounded_number_of_settings() {
-        let mut values = SettingValues::default();
-        assert!(values.set("datafusion.runtime.memory_limit", "1T").is_err());
-        assert!(values.set("tenant", "1").is_err());
-        assert!(values.set("app.long", &"x".repeat(SETTING_BYTES_MAX)).is_err());
-        (0..CHANGED_MAX).for_each(|number| values.set(&format!("App.n{number}"), "1").unwrap());
-        assert_eq!(values.set("app.more", "1"), Err(too_many()));
-        values.set("app.n0", "2").unwrap();
-        assert_eq!(values.get("APP.N0"), Some("2"));
-    }
 }

@@ -24,7 +24,7 @@ thread_local! {
 }
 
 /// A compiled pattern.
-pub(super) struct Matcher {
+pub struct Matcher {
     pattern: String,
     flags: String,
     choice: Choice,
@@ -35,9 +35,9 @@ pub(super) struct Matcher {
 }
 
 /// One match in a text.
-pub(super) struct Match {
+pub struct Match {
     /// The position of the whole match.
-    pub(super) range: Range<usize>,
+    pub range: Range<usize>,
     captures: Captures,
 }
 
@@ -57,7 +57,7 @@ impl Matcher {
     }
 
     /// Compiles a pattern under the options that the letters of `flags` name.
-    pub(super) fn compile(pattern: &str, flags: &str) -> Result<Matcher, SqlError> {
+    pub fn compile(pattern: &str, flags: &str) -> Result<Matcher, SqlError> {
         if PATTERN_BYTES_MAX < pattern.len() {
             return Err(invalid(&format!("it is longer than {PATTERN_BYTES_MAX} bytes")));
         }
@@ -76,7 +76,7 @@ impl Matcher {
     }
 
     /// Returns true if the pattern matches somewhere in the text.
-    pub(super) fn is_match(&self, text: &str) -> bool {
+    pub fn is_match(&self, text: &str) -> bool {
         self.first.is_match(text)
     }
 
@@ -86,7 +86,7 @@ impl Matcher {
     }
 
     /// Returns the matches from byte `start` on. An empty match may follow another match directly.
-    pub(super) fn matches(&self, text: &str, start: usize) -> impl Iterator<Item = Match> {
+    pub fn matches(&self, text: &str, start: usize) -> impl Iterator<Item = Match> {
         let mut next = Some(start);
         std::iter::from_fn(move || {
             let found = self.find(text, next?)?;

@@ -1,10 +1,8 @@
 //! The functions and operators that take a regular expression or a `SIMILAR TO` pattern.
 
-#[cfg(test)]
-mod fuzz;
-mod matcher;
-mod similar;
-mod translate;
+pub mod matcher;
+pub mod similar;
+pub mod translate;
 
 use std::borrow::Cow;
 use std::ops::Range;

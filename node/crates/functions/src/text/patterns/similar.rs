@@ -6,7 +6,7 @@ use alluvium_sql::error::SqlError;
 ///
 /// Two escaped double quotes mark the part that `substring` returns, which becomes the only
 /// capturing group. The part before it matches as little as it can.
-pub(super) fn to_regex(pattern: &str, escape: &str) -> Result<String, SqlError> {
+pub fn to_regex(pattern: &str, escape: &str) -> Result<String, SqlError> {
     if 1 < escape.chars().count() {
         return Err(SqlError::invalid("an escape string must be empty or one character"));
     }

@@ -51,8 +51,9 @@ pub(super) enum Choice {
 
 /// A translated pattern.
 #[derive(Debug)]
-pub(super) struct Translation {
-    pub(super) regex: String,
+pub struct Translation {
+    /// The pattern in the syntax of the `regex` crate.
+    pub regex: String,
     pub(super) options: Options,
     pub(super) choice: Choice,
 }
@@ -66,7 +67,7 @@ pub(super) fn invalid(reason: &str) -> SqlError {
 }
 
 /// Translates a pattern under the options that the letters of `flags` name.
-pub(super) fn translate(pattern: &str, flags: &str) -> Result<Translation, SqlError> {
+pub fn translate(pattern: &str, flags: &str) -> Result<Translation, SqlError> {
     let mut translator = Translator { rest: pattern, ..Translator::default() };
     translator.options.set(flags)?;
     translator.prefix()?;

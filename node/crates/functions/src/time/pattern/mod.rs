@@ -15,11 +15,11 @@ use alluvium_formats::zone::Zone;
 use self::template::Item;
 use super::call::Computed;
 
-pub(super) use self::number::NumberPattern;
-pub(super) use self::value::Value;
+pub use self::number::NumberPattern;
+pub use self::value::Value;
 
 /// A parsed pattern for times.
-pub(super) struct Pattern(Syntax);
+pub struct Pattern(Syntax);
 
 enum Syntax {
     Postgres(Vec<Item>),
@@ -28,7 +28,7 @@ enum Syntax {
 
 impl Pattern {
     /// Parses a pattern.
-    pub(super) fn parse(text: &str) -> Pattern {
+    pub fn parse(text: &str) -> Pattern {
         Pattern(if strftime::is_pattern(text) {
             Syntax::Strftime(text.into())
         } else {
@@ -37,7 +37,7 @@ impl Pattern {
     }
 
     /// Appends a formatted value to `text`.
-    pub(super) fn write(&self, value: Value, text: &mut String) -> Computed<()> {
+    pub fn write(&self, value: Value, text: &mut String) -> Computed<()> {
         match &self.0 {
             Syntax::Postgres(items) => write::write(items, value, text),
             Syntax::Strftime(pattern) => strftime::write(pattern, value, text),
@@ -45,7 +45,7 @@ impl Pattern {
     }
 
     /// Returns the local time in a text, and its zone if it names one.
-    pub(super) fn read(&self, text: &str) -> Computed<(i64, Option<Zone>)> {
+    pub fn read(&self, text: &str) -> Computed<(i64, Option<Zone>)> {
         match &self.0 {
             Syntax::Postgres(items) => read::read(items, text),
             Syntax::Strftime(pattern) => strftime::read(pattern, text),

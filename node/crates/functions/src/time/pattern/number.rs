@@ -26,7 +26,7 @@ enum Item {
 }
 
 /// A parsed pattern for numbers.
-pub(crate) struct NumberPattern {
+pub struct NumberPattern {
     items: Vec<Item>,
     /// False with `FM`.
     is_padded: bool,
@@ -36,7 +36,7 @@ pub(crate) struct NumberPattern {
 
 impl NumberPattern {
     /// Parses a pattern.
-    pub(crate) fn parse(mut rest: &str) -> Computed<NumberPattern> {
+    pub fn parse(mut rest: &str) -> Computed<NumberPattern> {
         let (mut items, mut is_padded) = (Vec::new(), true);
         while !rest.is_empty() {
             let start: Vec<u8> = rest.bytes().take(4).map(|it| it.to_ascii_uppercase()).collect();
@@ -79,7 +79,7 @@ impl NumberPattern {
     }
 
     /// Appends a number that is given as decimal digits, rounding halves away from zero.
-    pub(crate) fn write_exact(&self, number: &str, text: &mut String) {
+    pub fn write_exact(&self, number: &str, text: &mut String) {
         let unsigned = number.trim_start_matches('-');
         let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
         let mut fraction = fraction.bytes().chain(std::iter::repeat(b'0'));
@@ -97,7 +97,7 @@ impl NumberPattern {
     }
 
     /// Appends a float, without the digits that it cannot have.
-    pub(crate) fn write_double(&self, number: f64, text: &mut String) {
+    pub fn write_double(&self, number: f64, text: &mut String) {
         if !number.is_finite() {
             return self.write(number < 0.0, &vec![b'#'; self.whole_digits + 1], &[], text);
         }

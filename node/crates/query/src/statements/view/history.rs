@@ -17,29 +17,37 @@ use crate::views::CompiledView;
 
 /// The effect of a permitted `CREATE OR REPLACE`.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Succession {
+pub enum Succession {
     /// A new generation is built. The notice states what it loses.
-    Build { notice: Option<String> },
+    Build {
+        /// A notice for the user.
+        notice: Option<String>,
+    },
     /// The current generation already has this definition, and stays.
     Keep,
 }
 
 /// The events that a view includes and its stream no longer has.
 #[derive(Clone, Copy, Debug)]
-struct Deleted<'a> {
-    view: &'a str,
-    stream: &'a str,
-    events: u64,
+pub struct Deleted<'a> {
+    /// The name of the view.
+    pub view: &'a str,
+    /// The name of the stream.
+    pub stream: &'a str,
+    /// The number of deleted events.
+    pub events: u64,
     /// True if a replacement that maintains the same state inherits it.
-    carries_over: bool,
+    pub carries_over: bool,
 }
 
 /// How a new definition relates to the current one.
 #[derive(Clone, Copy, Debug)]
-enum Likeness {
+pub enum Likeness {
+    /// Nothing differs.
     Identical,
     /// Only the part that is computed at read time differs.
     SameState,
+    /// The stored state differs.
     Different,
 }
 
@@ -112,7 +120,8 @@ async fn deleted<'a>(
 }
 
 impl Deleted<'_> {
-    fn replace(self, likeness: Likeness, loss: HistoryLoss) -> Result<Succession, SqlError> {
+    /// Decides the effect of a replacement, or refuses it.
+    pub fn replace(self, likeness: Likeness, loss: HistoryLoss) -> Result<Succession, SqlError> {
         match likeness {
             Likeness::Identical if loss == HistoryLoss::Refused => Ok(Succession::Keep),
             Likeness::SameState if self.carries_over => Ok(Succession::Build { notice: None }),
@@ -154,21 +163,4 @@ fn outlives_events(part: &Maintained) -> bool {
         WindowKind::Session { .. } => return true,
     };
     kept < retention.saturating_add(options.lateness).saturating_add(Duration::from_micros(length))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_same_state_is_carried_over() {
-        let deleted = Deleted { view: "v", stream: "s", events: 9, carries_over: true };
-        for loss in [HistoryLoss::Refused, HistoryLoss::Accepted] {
-            let succession = deleted.replace(Likeness::SameState, loss).unwrap();
-            assert_eq!(succession, Succession::Build { notice: None });
-        }
-        assert!(deleted.replace(Likeness::Different, HistoryLoss::Refused).is_err());
-        let mixed = Deleted { carries_over: false, ..deleted };
-        assert!(mixed.replace(Likeness::SameState, HistoryLoss::Refused).is_err());
-    }
 }

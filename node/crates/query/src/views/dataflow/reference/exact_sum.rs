@@ -22,7 +22,7 @@ pub(super) struct ExactSum {
 
 /// The state of one group.
 #[derive(Debug, Default)]
-struct Expansion {
+pub struct Expansion {
     is_mean: bool,
     count: i64,
     parts: Vec<f64>,
@@ -71,7 +71,8 @@ impl AggregateUDFImpl for ExactSum {
 }
 
 impl Expansion {
-    fn add(&mut self, value: f64) {
+    /// Adds a value to the sum.
+    pub fn add(&mut self, value: f64) {
         // The value passes through the parts from the smallest on, and leaves each error behind.
         let mut carry = value;
         self.parts.retain_mut(|part| {
@@ -89,7 +90,7 @@ impl Expansion {
     }
 
     /// Returns the double that is nearest to the exact total.
-    fn total(&self) -> f64 {
+    pub fn total(&self) -> f64 {
         if self.unbounded != 0.0 {
             return self.unbounded;
         }
@@ -152,30 +153,5 @@ impl Accumulator for Expansion {
 
     fn size(&self) -> usize {
         size_of_val(self) + self.parts.capacity() * size_of::<f64>()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_sum_is_rounded_once_in_any_order() {
-        let half_step = f64::EPSILON / 2.0;
-        let cases: [(&[f64], f64); 6] = [
-            (&[1e300, 1.0, -1e300], 1.0),
-            (&[0.1; 10], 1.0),
-            (&[1.0, half_step], 1.0),
-            (&[1.0, half_step, 1e-200], 1.0 + f64::EPSILON),
-            (&[2.5, f64::NEG_INFINITY], f64::NEG_INFINITY),
-            (&[f64::MAX, f64::MAX], f64::INFINITY),
-        ];
-        for (values, expected) in cases {
-            for first in 0..values.len() {
-                let mut sum = Expansion::default();
-                values[first..].iter().chain(&values[..first]).for_each(|value| sum.add(*value));
-                assert_eq!(sum.total(), expected, "{values:?} from {first}");
-            }
-        }
     }
 }

@@ -12,7 +12,7 @@
 
 mod certainty;
 mod choices;
-mod exact_sum;
+pub(crate) mod exact_sum;
 mod failures;
 
 use alluvium_core::stream::StreamCatalog;

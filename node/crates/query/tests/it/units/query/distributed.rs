@@ -5,6 +5,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_query::EngineOptions;
+use alluvium_query::distributed::batches;
+use alluvium_query::host::CatalogHost;
+use alluvium_query::host::{FragmentOutput, RemotePartition};
+use alluvium_query::testing::MemHost;
+use alluvium_query::testing::internals::{
+    Choice, Codec, OffsetRange, Order, Readers, RemoteExec, RemoteRange, Request,
+    STARTING_FRAGMENTS_MAX, Scan, TaskId, assign, base_session,
+};
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_sql::parser::parameters::Placeholders;
 use alluvium_sql::parser::{Statement, parse};
@@ -15,17 +24,6 @@ use arrow::datatypes::{DataType, Field};
 use async_trait::async_trait;
 use bytes::Bytes;
 use datafusion::physical_plan::collect;
-
-use super::batches;
-use super::codec::Codec;
-use super::pull::{Order, RemoteExec, RemoteRange, STARTING_FRAGMENTS_MAX};
-use super::request::{Request, TaskId};
-use super::routing::{Choice, Readers, assign};
-use super::scan::{OffsetRange, Scan};
-use crate::host::CatalogHost;
-use crate::host::{FragmentOutput, RemotePartition};
-use crate::testing::MemHost;
-use crate::{EngineOptions, session};
 
 #[test]
 fn requests_round_trip_between_nodes_of_one_version() {
@@ -117,7 +115,7 @@ impl RemotePartition for CountingNode {
 async fn a_scan_limits_its_concurrent_fragments() {
     let dir = tempfile::tempdir().unwrap();
     let (host, options) = (Arc::new(MemHost::new(dir.path())), EngineOptions::new(dir.path()));
-    let state = session::base(&options).unwrap();
+    let state = base_session(&options).unwrap();
     let parsed = parse("CREATE STREAM s (n BIGINT)", Placeholders::Values(&[])).unwrap();
     let Statement::CreateStream { definition, .. } = parsed else { panic!("not CREATE STREAM") };
     host.create_stream(definition, false, None).await.unwrap();

@@ -1,10 +1,9 @@
 //! Fuzz target for the translators of regular expressions and `SIMILAR TO` patterns.
 
+use alluvium_functions::text::patterns::matcher::Matcher;
+use alluvium_functions::text::patterns::similar;
+use alluvium_functions::text::patterns::translate::translate;
 use cluster_fuzz::Target;
-
-use super::matcher::Matcher;
-use super::similar;
-use super::translate::translate;
 
 const SEEDS: [&str; 6] = [
     r"^(?:a|ab)+?[^]x-z[:digit:]]{1,2}\.(é)?.*$",

@@ -1,11 +1,10 @@
 //! Fuzz target for patterns, zones and the text of times. No input may cause a panic.
 
 use alluvium_formats::zone::Zone;
+use alluvium_functions::time::input;
+use alluvium_functions::time::pattern::{NumberPattern, Pattern, Value};
 use arrow::datatypes::IntervalMonthDayNano;
 use cluster_fuzz::Target;
-
-use super::input;
-use super::pattern::{NumberPattern, Pattern, Value};
 
 /// Each seed is a pattern or a zone, and a text.
 const SEEDS: [&str; 10] = [

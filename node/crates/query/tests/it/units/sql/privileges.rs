@@ -3,15 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use crate::parser::view::ViewChange;
-
-use super::Statement;
-use super::access::AccessStatement;
-use super::catalog::CatalogStatement;
-use super::parameters::Placeholders;
-use super::view::ViewStatement;
-use crate::parser;
-use crate::parser::stream::StreamStatement;
+use alluvium_sql::parser;
+use alluvium_sql::parser::Statement;
+use alluvium_sql::parser::access::AccessStatement;
+use alluvium_sql::parser::catalog::CatalogStatement;
+use alluvium_sql::parser::parameters::Placeholders;
+use alluvium_sql::parser::stream::StreamStatement;
+use alluvium_sql::parser::view::ViewChange;
+use alluvium_sql::parser::view::ViewStatement;
 
 /// Defines the list of statement kinds and a function that classifies a statement. A new kind does
 /// not compile until it is named here, and the test fails until the table has a row for it.
@@ -70,7 +69,7 @@ kinds! {
 
 #[test]
 fn every_kind_of_statement_has_a_rule() {
-    let document = include_str!("../../../../../docs/SECURITY.md");
+    let document = include_str!("../../../../../../../docs/SECURITY.md");
     let rows = document
         .lines()
         .skip_while(|line| !line.starts_with("| statement | nobody |"))

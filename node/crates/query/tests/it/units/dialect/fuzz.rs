@@ -1,8 +1,7 @@
 //! Fuzz target for the text of bytes. No input may cause a panic, and both formats read back.
 
+use alluvium_dialect::bytea::parse;
 use cluster_fuzz::Target;
-
-use super::parse;
 
 const SEEDS: [&str; 4] = ["\\xCAfe 00", "a\\\\b\\001\\377", "\\400\\x", "é\\"];
 

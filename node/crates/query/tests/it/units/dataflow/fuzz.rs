@@ -1,11 +1,10 @@
 //! Fuzz target for the messages between a statement and a shard.
 
 use alluvium_core::ids::ViewId;
+use alluvium_dataflow::feed::Update;
+use alluvium_dataflow::request::{ShardId, ShardRequest, decode_update, encode_update};
 use alluvium_views::dataflow::{KeyRange, Progress};
 use cluster_fuzz::Target;
-
-use crate::feed::Update;
-use crate::request::{ShardId, ShardRequest, decode_update, encode_update};
 
 #[test]
 fn shard_request() {

@@ -1,0 +1,14 @@
+//! The parts of the engine that `tests/it/units` tests on their own.
+
+pub use crate::catalog::system::queries;
+pub use crate::context::memory_quota::QuotaPool;
+pub use crate::distributed::codec::Codec;
+pub use crate::distributed::pull::{Order, RemoteExec, RemoteRange, STARTING_FRAGMENTS_MAX};
+pub use crate::distributed::request::{Request, TaskId};
+pub use crate::distributed::routing::{Choice, Readers, assign};
+pub use crate::distributed::scan::{OffsetRange, Scan};
+pub use crate::optimizer::dictionary_like::CachedLikeExpr;
+pub use crate::session::base as base_session;
+pub use crate::statements::view::history::{Deleted, Likeness, Succession};
+pub use crate::views::dataflow::reference::exact_sum::Expansion;
+pub use crate::views::fold::lookup::{compares_parameters, value_of};

@@ -1,0 +1,6 @@
+//! Unit tests of `alluvium-dataflow`.
+
+mod feed;
+mod fuzz;
+mod rates;
+mod request;

@@ -1,0 +1,3 @@
+//! Unit tests of `alluvium-dialect`.
+
+mod fuzz;

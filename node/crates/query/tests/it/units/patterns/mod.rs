@@ -1,0 +1,3 @@
+//! Unit tests of `alluvium_functions::text::patterns`.
+
+mod fuzz;

@@ -1,0 +1,10 @@
+//! Unit tests of `alluvium-query`.
+
+mod dictionary_like;
+mod distributed;
+mod exact_sum;
+mod lookup;
+mod memory_quota;
+mod session;
+mod system_tables;
+mod view_history;
