@@ -47,7 +47,7 @@ pub fn bench(root: &Path, args: &[String]) -> Result<()> {
     process::run(e2e_command(root, "bench")?.args(args))
 }
 
-/// Builds the node and a binary of `cluster-e2e`, and returns a command that runs the latter.
+/// Builds the node and `chaos` or `bench`, and returns a command that runs the latter.
 pub fn e2e_command(root: &Path, binary: &str) -> Result<Command> {
     setup::ensure_build()?;
     let dir = cargo::build(root, &["alluvium", binary])?;

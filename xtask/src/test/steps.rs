@@ -18,6 +18,9 @@ use crate::{cluster, features, fuzz, lint, process, tidy, tools};
 /// The packages that `--light` tests. They need neither RocksDB nor DataFusion.
 const LIGHT_PACKAGES: [&str; 3] = ["alluvium-core", "cluster-sim", "xtask"];
 
+/// The package of the benchmarks. Only `--full` builds and tests it; a default run lints it.
+const BENCH_PACKAGE: &str = "cluster-bench";
+
 /// The time limit of a script that checks deployment files. Its first run downloads schemas.
 const DEPLOY_CHECK_LIMIT: Duration = Duration::from_secs(20 * 60);
 
@@ -100,7 +103,11 @@ pub fn all(packages: &[Package]) -> Vec<Step> {
     let is_light = |package: &Package| LIGHT_PACKAGES.contains(&package.name.as_str());
     others.sort_by_key(|package| !is_light(package));
     for package in others {
-        let level = if is_light(package) { Light } else { Default };
+        let level = match package.name.as_str() {
+            BENCH_PACKAGE => Full,
+            _ if is_light(package) => Light,
+            _ => Default,
+        };
         let dir = package.dir.clone();
         steps.push(Step::new(&package.name, level, move |run, report| run.tests(&dir, report)));
     }
@@ -159,6 +166,9 @@ impl<'a> Runner<'a> {
             return Ok(binaries);
         }
         let mut build = cargo::test_build(self.root, &self.selection());
+        if self.level == Level::Default {
+            build.args(["--exclude", BENCH_PACKAGE]);
+        }
         let binaries = cargo::test_binaries(build.arg("--tests"))?;
         Ok(self.binaries.get_or_init(|| binaries))
     }

@@ -17,7 +17,7 @@ use crate::load;
 use crate::peers::{self, Worker};
 use crate::report::Table;
 
-const QUERIES: &str = include_str!("../../../tpch/questions.sql");
+const QUERIES: &str = include_str!("../../e2e/tpch/questions.sql");
 
 /// Timeout for partition ownership to balance.
 const OWNERS_WAIT_MAX: Duration = Duration::from_secs(180);

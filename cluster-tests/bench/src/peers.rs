@@ -27,7 +27,7 @@ pub struct Figures {
 
 /// Returns the path of a file in `peers/`.
 pub fn path_of(file: &str) -> PathBuf {
-    paths::package_dir().join("peers").join(file)
+    paths::repository_dir().join("cluster-tests/e2e/peers").join(file)
 }
 
 /// A Python process that responds to each line of JSON with another.
