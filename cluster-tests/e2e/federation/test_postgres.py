@@ -302,3 +302,15 @@ class Tables(Case):
                 self.assertIn("certificate", node.error("SELECT * FROM t"))
         node.sql("CREATE SOURCE s FROM t INTO kept")
         until(lambda: self.assertEqual(node.status("source", "s"), ("running", "")))
+        postgres.sql("INSERT INTO t VALUES (2)")
+        until(lambda: self.assertEqual(node.sql("SELECT * FROM kept ORDER BY n"), [(1,), (2,)]))
+        senders = "SELECT DISTINCT ssl FROM pg_stat_replication JOIN pg_stat_ssl USING (pid)"
+        self.assertEqual(postgres.sql(senders), [(True,)])
+
+        node.sql("ALTER SERVER s OPTIONS (sslrootcert 'other.pem')")
+        until(lambda: self.assertIn("certificate", node.status("source", "s")[1]))
+        until(lambda: self.assertEqual(postgres.sql(senders), []))
+        postgres.sql("INSERT INTO t VALUES (3)")
+        node.sql("ALTER SERVER s OPTIONS (sslmode 'prefer')")
+        until(lambda: self.assertEqual(node.sql("SELECT count(*) FROM kept"), [(3,)]))
+        self.assertEqual(postgres.sql(senders), [(True,)])

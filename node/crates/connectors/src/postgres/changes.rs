@@ -8,6 +8,7 @@ use pgwire_replication::{Lsn, ReplicationClient, ReplicationEvent};
 
 use super::connection::unavailable;
 use super::rows::{select, unpadded};
+use super::tunnel::Tunnel;
 use super::{Connection, Slot, identifier, literal};
 use crate::{ConnectorError, Result};
 
@@ -44,6 +45,7 @@ pub struct ChangeStream<'a> {
     connection: &'a Connection,
     slot: &'a Slot,
     client: ReplicationClient,
+    tunnel: Option<Tunnel>,
     parser: LogicalReplicationParser,
     /// The index in a tuple of each of the slot's columns.
     positions: Vec<usize>,
@@ -61,14 +63,25 @@ impl Connection {
     /// Starts reading a slot after `position`.
     pub async fn changes<'a>(&'a self, slot: &'a Slot, position: u64) -> Result<ChangeStream<'a>> {
         self.release(slot).await?;
-        let config = self.replication(&slot.name, &slot.publication)?.with_start_lsn(Lsn(position));
-        let config =
-            config.with_status_interval(STATUS_INTERVAL).with_wakeup_interval(STATUS_INTERVAL);
-        let failed = |error| self.replication_failed(&error);
+        let tunnel = self.tunnel().await?;
+        let config = self
+            .replication(&slot.name, &slot.publication, tunnel.as_ref())?
+            .with_start_lsn(Lsn(position))
+            .with_status_interval(STATUS_INTERVAL)
+            .with_wakeup_interval(STATUS_INTERVAL);
+        let failed = |error| self.replication_failed(&error, tunnel.as_ref());
         let client = ReplicationClient::connect(config).await.map_err(failed)?;
         let parser = LogicalReplicationParser::with_protocol_version(1);
         let positions = Vec::new();
-        Ok(ChangeStream { connection: self, slot, client, parser, positions, transaction: None })
+        Ok(ChangeStream {
+            connection: self,
+            slot,
+            client,
+            tunnel,
+            parser,
+            positions,
+            transaction: None,
+        })
     }
 }
 
@@ -79,7 +92,9 @@ impl ChangeStream<'_> {
             let Ok(event) = tokio::time::timeout(wait, self.client.recv()).await else {
                 return Ok(None);
             };
-            let change = match event.map_err(|it| self.connection.replication_failed(&it))? {
+            let failed = |error| self.connection.replication_failed(&error, self.tunnel.as_ref());
+            let event = event.map_err(failed)?;
+            let change = match event {
                 None | Some(ReplicationEvent::StoppedAt { .. }) => {
                     return Err(unavailable(&self.connection.settings, "it ended the replication"));
                 }

@@ -15,6 +15,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::Row;
 use super::rows::row_of;
+use super::tunnel::Tunnel;
 use crate::error::root_cause;
 use crate::guard::CONNECT_TIMEOUT;
 use crate::{ConnectorError, Connectors, Result, Settings};
@@ -80,6 +81,18 @@ fn ssl_mode(settings: &Settings) -> Result<SslMode> {
     }
 }
 
+/// Returns the TLS client that `sslmode` and the file of `sslrootcert` ask for.
+fn tls_client(settings: &Settings, authority: Option<&File>) -> Result<MakeRustlsConnect> {
+    let verify = match ssl_mode(settings)? {
+        SslMode::Disable | SslMode::Prefer | SslMode::Require => Verify::Nothing,
+        SslMode::VerifyCa => Verify::Authority,
+        SslMode::VerifyFull => Verify::Name,
+    };
+    database::client_config(verify, authority.map(path_of).as_deref())
+        .map(MakeRustlsConnect::new)
+        .map_err(|error| ConnectorError::Invalid(format!("sslrootcert: {error}")))
+}
+
 impl Connectors {
     /// Opens a connection of its own for the caller.
     pub async fn connect(&self, settings: &Settings) -> Result<Connection> {
@@ -97,17 +110,14 @@ impl Connectors {
     }
 
     async fn connect_to(&self, settings: &Settings, address: SocketAddr) -> Result<Connection> {
-        let (encryption, verify) = match ssl_mode(settings)? {
-            SslMode::Disable => (Encryption::Disable, Verify::Nothing),
-            SslMode::Prefer => (Encryption::Prefer, Verify::Nothing),
-            SslMode::Require => (Encryption::Require, Verify::Nothing),
-            SslMode::VerifyCa => (Encryption::Require, Verify::Authority),
-            SslMode::VerifyFull => (Encryption::Require, Verify::Name),
+        let encryption = match ssl_mode(settings)? {
+            SslMode::Disable => Encryption::Disable,
+            SslMode::Prefer => Encryption::Prefer,
+            SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => Encryption::Require,
         };
         let open = |path| self.import_dir().and_then(|dir| dir.file(&dir.relative(path)?));
         let authority = settings.get("sslrootcert").map(open).transpose()?;
-        let tls = database::client_config(verify, authority.as_ref().map(path_of).as_deref());
-        let tls = tls.map_err(|error| ConnectorError::Invalid(format!("sslrootcert: {error}")))?;
+        let tls = tls_client(settings, authority.as_ref())?;
         let (user, mut config) = (settings.required("user")?, Config::new());
         config
             .host(settings.required("host")?)
@@ -121,7 +131,7 @@ impl Connectors {
             .keepalives_idle(SILENCE_MAX / 3)
             .keepalives_interval(SILENCE_MAX / 3)
             .tcp_user_timeout(SILENCE_MAX);
-        let connected = config.connect(MakeRustlsConnect::new(tls)).await;
+        let connected = config.connect(tls).await;
         let (client, driver) = connected.map_err(|error| failed(settings, &error))?;
         let (settings, driver) = (settings.clone(), tokio::spawn(driver).abort_handle());
         let connection = Connection { client, settings, address, authority, driver };
@@ -151,22 +161,41 @@ impl Connection {
         .map(drop)
     }
 
-    /// Returns the configuration of a replication connection to the same address.
-    pub(super) fn replication(&self, slot: &str, publication: &str) -> Result<ReplicationConfig> {
-        database::install_provider();
-        let (settings, user) = (&self.settings, self.settings.required("user")?);
-        let tls = TlsConfig {
-            mode: ssl_mode(settings)?,
-            ca_pem_path: self.authority.as_ref().map(path_of),
-            sni_hostname: Some(settings.required("host")?.to_owned()),
-            ..TlsConfig::disabled()
+    /// Opens a tunnel to the same address. Returns `None` if replication is to use plain text.
+    pub(super) async fn tunnel(&self) -> Result<Option<Tunnel>> {
+        let settings = &self.settings;
+        let mode = ssl_mode(settings)?;
+        if mode == SslMode::Disable {
+            return Ok(None);
+        }
+        let tls = tls_client(settings, self.authority.as_ref())?;
+        let opening = Box::pin(Tunnel::open(self.address, settings.required("host")?, tls));
+        let cause = match tokio::time::timeout(CONNECT_TIMEOUT, opening).await {
+            Ok(Ok(None)) if mode != SslMode::Prefer => {
+                "it has no TLS; turn on ssl there, or change sslmode".to_owned()
+            }
+            Ok(Ok(tunnel)) => return Ok(tunnel),
+            Ok(Err(error)) => root_cause(&error),
+            Err(_) => format!("no answer in {CONNECT_TIMEOUT:?}"),
         };
-        let password = settings.get("password").unwrap_or_default();
-        let (host, dbname) =
-            (self.address.ip().to_string(), settings.get("dbname").unwrap_or(user));
+        Err(unavailable(settings, &cause))
+    }
+
+    /// Returns the configuration of a replication connection, given the result of [`Self::tunnel`].
+    pub(super) fn replication(
+        &self,
+        slot: &str,
+        publication: &str,
+        tunnel: Option<&Tunnel>,
+    ) -> Result<ReplicationConfig> {
+        let user = self.settings.required("user")?;
+        let password = self.settings.get("password").unwrap_or_default();
+        let dbname = self.settings.get("dbname").unwrap_or(user);
+        let address = tunnel.map_or(self.address, |tunnel| tunnel.address);
+        let host = address.ip().to_string();
         Ok(ReplicationConfig::new(host, user, password, dbname, slot, publication)
-            .with_port(self.address.port())
-            .with_tls(tls)
+            .with_port(address.port())
+            .with_tls(TlsConfig::disabled())
             .with_application_name("alluvium")
             .with_options(STYLES.map(|(name, value)| format!("-c {name}={value}")).join(" ")))
     }

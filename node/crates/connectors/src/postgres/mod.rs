@@ -13,6 +13,7 @@ mod slot;
 mod table;
 mod target;
 mod text;
+mod tunnel;
 
 pub(crate) use self::connection::check_settings;
 pub(crate) use self::pool::Pool;

@@ -7,6 +7,7 @@ use alluvium_core::schema::Column;
 use pgwire_replication::{Lsn, ReplicationClient};
 
 use super::connection::unavailable;
+use super::tunnel::Tunnel;
 use super::{Connection, RemoteColumn, RemoteTable, identifier, literal};
 use crate::{ConnectorError, Result};
 
@@ -108,8 +109,9 @@ impl Connection {
             .await?;
         }
         self.check_publication(slot).await?;
-        let failed = |error| self.replication_failed(&error);
-        let config = self.replication(&slot.name, &slot.publication)?;
+        let tunnel = self.tunnel().await?;
+        let failed = |error| self.replication_failed(&error, tunnel.as_ref());
+        let config = self.replication(&slot.name, &slot.publication, tunnel.as_ref())?;
         let mut client = ReplicationClient::connect_gated(config).await.map_err(failed)?;
         let create =
             format!("CREATE_REPLICATION_SLOT {} LOGICAL pgoutput EXPORT_SNAPSHOT", slot.name);
@@ -175,9 +177,12 @@ impl Connection {
     pub(super) fn replication_failed(
         &self,
         error: &pgwire_replication::PgWireError,
+        tunnel: Option<&Tunnel>,
     ) -> ConnectorError {
+        let failure = tunnel.and_then(Tunnel::failure);
+        let cause = failure.map(|failure| format!(" ({failure})")).unwrap_or_default();
         ConnectorError::Unavailable(format!(
-            "replication from server \"{}\": {error}",
+            "replication from server \"{}\": {error}{cause}",
             self.settings.name
         ))
     }

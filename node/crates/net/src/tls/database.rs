@@ -8,7 +8,7 @@ use tokio_rustls::rustls::client::danger::{
 };
 use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
 use tokio_rustls::rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
 };
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
@@ -45,12 +45,6 @@ pub fn client_config(verify: Verify, ca: Option<&Path>) -> Result<ClientConfig, 
     };
     config.alpn_protocols.clear();
     Ok(config)
-}
-
-/// Makes `ring` the process's provider, for libraries that build their own configuration.
-pub fn install_provider() {
-    // This fails only if it has been done before.
-    let _ = CryptoProvider::clone(&provider()).install_default();
 }
 
 #[derive(Debug)]
