@@ -38,7 +38,7 @@ PUSHED = [
     "name LIKE '_%'",
     "tag = 'e'",
     "code = 'ab'",
-    "code = 'ab  '",
+    "code = 'ab  '::text",
     "NOT ok",
     "ok IS NOT TRUE",
     "day >= '2024-03-01'",
@@ -171,6 +171,27 @@ class Tables(Case):
         query = "SELECT id FROM shop.logins WHERE grade > 'mid'"
         self.assertEqual(self.node.sql(query), [(3,)])
         self.assertIn(""""grade"::level > 'mid'""", self.remote_sql(query))
+
+    def test_a_char_column_equals_a_padded_literal(self) -> None:
+        for condition in [
+            "code = 'ab  '",
+            "'ab ' <> code",
+            "code >= 'ab  '",
+            "code BETWEEN 'ab ' AND 'abc'",
+            "code IN ('ab  ', ' ')",
+            "code IS DISTINCT FROM 'ab '",
+            "CASE code WHEN 'ab ' THEN true END",
+            "nullif(code, 'ab ') IS NULL",
+            "code::text = 'ab  '",
+        ]:
+            for query in [
+                f"SELECT id FROM {{}} WHERE {condition} ORDER BY code, id",
+                f"SELECT count(*) FILTER (WHERE {condition}) FROM {{}}",
+            ]:
+                with self.subTest(query):
+                    expected = self.postgres.sql(query.format("things"))
+                    self.assertEqual(self.node.noticed(query.format("shop.things")), (expected, ""))
+        self.assertIn("= 'ab'", self.remote_sql("SELECT id FROM shop.things WHERE code = 'ab  '"))
 
     def test_a_comparison_by_text_is_noticed(self):
         for column, query in BY_TEXT:

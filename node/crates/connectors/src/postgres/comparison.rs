@@ -13,6 +13,8 @@ pub enum Comparison {
     Network,
     /// `citext`, which compares values in lower case.
     CaseInsensitive,
+    /// `char(n)`, which is read without its padding, and then compares as text does.
+    Padded,
     /// Text with a collation under which different texts may be equal.
     Collated,
     /// A type whose order is not known here.
@@ -21,7 +23,7 @@ pub enum Comparison {
 
 impl Comparison {
     /// Returns bytes that compare as the value does on the server. Returns `None` if the text is no
-    /// value of the type, or the order is not known.
+    /// value of the type, or the type has no keys.
     #[must_use]
     pub fn key(&self, text: &str) -> Option<Vec<u8>> {
         match self {
@@ -34,14 +36,14 @@ impl Comparison {
             Comparison::CaseInsensitive => {
                 Some(text.chars().flat_map(char::to_lowercase).collect::<String>().into_bytes())
             }
-            Comparison::Collated | Comparison::Unknown => None,
+            Comparison::Padded | Comparison::Collated | Comparison::Unknown => None,
         }
     }
 
     /// Returns true if all values of the type have a [key](Self::key).
     #[must_use]
     pub fn has_keys(&self) -> bool {
-        !matches!(self, Comparison::Collated | Comparison::Unknown)
+        !matches!(self, Comparison::Padded | Comparison::Collated | Comparison::Unknown)
     }
 
     /// Returns true if a column may hold equal values with different texts.

@@ -205,6 +205,7 @@ impl RemoteColumn {
         let text = |index| field::<String>(row, index).unwrap_or_default();
         let comparison = match base {
             _ if !is_deterministic => Some(Comparison::Collated),
+            BPCHAR => Some(Comparison::Padded),
             _ if equivalent == Some(ColumnType::Text) => None,
             INET | CIDR => Some(Comparison::Network),
             MONEY if text(17) == PLAIN_MONEY => Some(Comparison::Money),

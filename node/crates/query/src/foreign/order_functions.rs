@@ -58,7 +58,7 @@ pub(super) fn remote_condition(call: &ScalarFunction) -> Option<String> {
         Comparison::Enum(_) | Comparison::Money | Comparison::Network => {
             Some(format!("{name}::{} {operator} {constant}", column.type_name))
         }
-        Comparison::Collated | Comparison::Unknown => None,
+        Comparison::Padded | Comparison::Collated | Comparison::Unknown => None,
     }
 }
 

@@ -17,7 +17,7 @@ use datafusion::logical_expr::utils::disjunction;
 use datafusion::logical_expr::{BinaryExpr, Distinct, Expr, LogicalPlan, Operator, binary_expr};
 
 use super::postgres::PostgresTable;
-use super::{order_functions, origins};
+use super::{order_functions, origins, padding};
 use crate::catalog::Tables;
 
 /// The longest `IN` list that is rewritten. Each item nests the condition one level deeper.
@@ -51,7 +51,7 @@ pub(crate) async fn rewrite(
     }
     let mut notices = BTreeSet::new();
     let plan = plan.clone().rewrite_all_up(|node| {
-        let node = rewrite_node(node)?;
+        let node = padding::trim_literals(&node)?.transform_data(rewrite_node)?;
         notices.extend(compared_as_text(&node.data)?.iter().map(|column| notice(column)));
         Ok(node)
     })?;
@@ -149,6 +149,7 @@ fn need_of(operator: Operator) -> Option<Need> {
 /// Returns true if the texts of a column may give another result than its values.
 fn differs(column: &TextColumn, need: Need) -> bool {
     match need {
+        _ if column.comparison == Comparison::Padded => false,
         Need::Order => true,
         Need::Equality => !matches!(column.comparison, Comparison::Enum(_)),
         Need::Grouping => column.comparison.equates_texts(),
