@@ -193,6 +193,13 @@ class Tables(Case):
                     self.assertEqual(self.node.noticed(query.format("shop.things")), (expected, ""))
         self.assertIn("= 'ab'", self.remote_sql("SELECT id FROM shop.things WHERE code = 'ab  '"))
 
+    def test_an_array_with_bounds_is_refused_with_a_remedy(self) -> None:
+        self.postgres.sql("CREATE TABLE bounded AS SELECT '[0:1]={7,8}'::int[] AS a")
+        self.node.sql("""CREATE FOREIGN TABLE bounded SERVER shop;
+            CREATE FOREIGN TABLE spelled (a TEXT) SERVER shop OPTIONS (table_name 'bounded')""")
+        self.assertRegex(self.node.error("SELECT a FROM bounded"), '"a" of .*explicit bounds.*TEXT')
+        self.assertEqual(self.node.sql("SELECT a FROM spelled"), [("[0:1]={7,8}",)])
+
     def test_a_comparison_by_text_is_noticed(self):
         for column, query in BY_TEXT:
             with self.subTest(query):

@@ -9,11 +9,27 @@ pub enum BadArray {
     /// The array has more than one dimension.
     #[error("multidimensional array literals are not supported")]
     Nested,
+    /// The array states its bounds. Dropping them would change the meaning of subscripts.
+    #[error(
+        "arrays with explicit bounds, as in [0:1]={{…}}, are not supported; read the column as \
+         TEXT, or number the items from 1, as the slice a[:] does in PostgreSQL"
+    )]
+    Bounds,
+}
+
+/// Returns true if a text begins like `[0:1]={a,b}`, which no JSON does.
+pub(super) fn has_bounds(text: &str) -> bool {
+    let is_numeral = |letter: char| letter == '-' || letter.is_ascii_digit();
+    let bounds = text.trim_start().strip_prefix('[');
+    bounds.is_some_and(|bounds| bounds.trim_start_matches(is_numeral).starts_with(':'))
 }
 
 /// Returns the items of a one-dimensional array, with `None` for NULL. Whitespace around an item is
 /// ignored.
 pub fn array_items(text: &str) -> Result<Vec<Option<String>>, BadArray> {
+    if has_bounds(text) {
+        return Err(BadArray::Bounds);
+    }
     let inner = text.trim().strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
     let inner = inner.ok_or(BadArray::Malformed)?;
     let mut items = Vec::new();
@@ -67,5 +83,7 @@ mod tests {
             assert_eq!(array_items(text), Err(BadArray::Malformed), "{text}");
         }
         assert_eq!(array_items("{{1},{2}}"), Err(BadArray::Nested));
+        assert_eq!(array_items("[-1:0]={1,2}"), Err(BadArray::Bounds));
+        assert!(!has_bounds("[\"0:1\"]"));
     }
 }

@@ -271,6 +271,6 @@ fn common_numeric(values: &[Option<String>]) -> Result<ColumnType, SqlError> {
 pub fn array_items(text: &str) -> Result<Vec<Option<String>>, SqlError> {
     rows::array_items(text).map_err(|bad| match bad {
         BadArray::Malformed => SqlError::invalid(format!("{bad}, or use ARRAY[…]")),
-        BadArray::Nested => SqlError::unsupported(bad.to_string()),
+        BadArray::Nested | BadArray::Bounds => SqlError::unsupported(bad.to_string()),
     })
 }

@@ -10,7 +10,7 @@ use arrow::datatypes::{DataType, FieldRef, Fields};
 use super::object::Object;
 use super::scan::{Scanner, check_value};
 use crate::columns::log_type;
-use crate::rows::array::array_items;
+use crate::rows::array::{array_items, has_bounds};
 use crate::rows::style::ValueStyle;
 use crate::rows::value_error::{ValueError, ValueErrorKind};
 use crate::rows::values::{Values, clip};
@@ -134,7 +134,7 @@ impl ColumnReader {
         let mut scanner = Scanner::new(text);
         scanner.space();
         let found = scanner.peek();
-        if begin == b'[' && found == Some(b'{') {
+        if begin == b'[' && (found == Some(b'{') || has_bounds(text)) {
             return self.read_array(text, style);
         }
         if found != Some(begin) {
