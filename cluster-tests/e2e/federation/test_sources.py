@@ -218,6 +218,21 @@ class Loading(Case):
         node.sql("CREATE SOURCE s FROM '**/*.csv' INTO renamed")
         until(lambda: self.assertEqual(node.sql("SELECT * FROM renamed"), [(1, 2, 3)]))
 
+    def test_a_later_directory_is_converted_only_to_a_declared_type(self) -> None:
+        files = self.directory()
+        for directory in ["zip=2134", ".later"]:
+            (files / directory).mkdir()
+        (files / "zip=2134/a.csv").write_text("n\n1\n")
+        (files / ".later/a.csv").write_text("n\n2\n")
+        node = self.enterContext(Node(f"--import-dir={files}"))
+        for name, columns in [("inferred", ""), ("declared", "(n INT, zip BIGINT)")]:
+            node.sql(f"""CREATE SOURCE {name} {columns} FROM 'zip=*/*.csv' INTO {name}
+                WITH (interval = '100ms')""")
+        (files / ".later").rename(files / "zip=02134")
+        until(lambda: self.assertEqual(node.sql("SELECT zip FROM declared"), [(2134,), (2134,)]))
+        until(lambda: self.assertRegex(node.status("source", "inferred")[1], '"02134".*TEXT'), 15)
+        self.assertEqual(node.sql("SELECT n, zip FROM inferred"), [(1, 2134)])
+
     def test_a_leading_zero_outside_the_sample_is_kept(self) -> None:
         files = self.directory()
         for k in range(100):

@@ -24,7 +24,7 @@ pub(crate) use self::local::ImportDir;
 
 pub use self::footers::Footer;
 pub use self::location::Location;
-pub use self::paths::{path_columns, path_values};
+pub use self::paths::{EXACT_PATHS, path_columns, path_values};
 pub use self::read::{FileOptions, Inferred, read_chunks};
 pub use self::store::{Existing, FileEntry, Store};
 pub use self::survey::{Fetched, mark_evidence};

@@ -12,6 +12,9 @@ use crate::{ConnectorError, Result};
 /// The column with a file's URL, if the option of this name asks for it.
 pub(super) const FILENAME: &str = "filename";
 
+/// The option that refuses a directory whose value would not be given its column's type.
+pub const EXACT_PATHS: &str = "exact_paths";
+
 /// The values that writers put in a directory's name for null.
 const NULLS: [&str; 2] = ["__HIVE_DEFAULT_PARTITION__", "NULL"];
 
@@ -40,11 +43,30 @@ pub fn path_columns(files: &[FileEntry], options: &FileOptions) -> Vec<Column> {
 }
 
 /// Returns the value of one of the [`path_columns`] for each file, in the type of `column`.
-pub fn path_values(store: &Store, files: &[FileEntry], column: &Column) -> Result<ArrayRef> {
+pub fn path_values(
+    store: &Store,
+    files: &[FileEntry],
+    column: &Column,
+    options: &FileOptions,
+) -> Result<ArrayRef> {
     let text = |file: &FileEntry| {
         value(&file.path, &column.name).unwrap_or_else(|| Some(store.url(&file.path)))
     };
     let texts: Vec<Option<String>> = files.iter().map(text).collect();
+    for (file, text) in files.iter().zip(&texts) {
+        if let Some(text) = text
+            && options.exact_paths
+            && !is_exact(text, &column.column_type)
+        {
+            return Err(ConnectorError::Invalid(format!(
+                "{}: {} in the path: \"{text}\" cannot be kept as {}; create the source or foreign \
+                 table with this column as TEXT, or with {EXACT_PATHS} 'false' to convert it",
+                store.url(&file.path),
+                column.name,
+                column.column_type
+            )));
+        }
+    }
     parse_texts(texts.iter().map(Option::as_deref), column, &ValueStyle::STANDARD).map_err(|bad| {
         let url = store.url(&files[bad.row].path);
         ConnectorError::Invalid(format!("{url}: {} in the path: {}", bad.column, bad.reason))
@@ -61,6 +83,15 @@ fn pairs(path: &str) -> impl Iterator<Item = (String, &str)> {
 fn value(path: &str, column: &str) -> Option<Option<String>> {
     let (_, value) = pairs(path).filter(|(name, _)| name == column).last()?;
     Some((!NULLS.contains(&value)).then(|| percent_decode_str(value).decode_utf8_lossy().into()))
+}
+
+/// Returns false if inference would not have chosen this type, had it seen the text.
+fn is_exact(text: &str, column_type: &ColumnType) -> bool {
+    match column_type {
+        ColumnType::BigInt => is_integer(text),
+        ColumnType::Date => is_date(text),
+        _ => true,
+    }
 }
 
 /// Returns true if a number would keep all of a text. It would lose the zero of `02134`.

@@ -11,7 +11,7 @@ use alluvium_formats::files::{
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 
-use super::paths::{FILENAME, path_columns};
+use super::paths::{EXACT_PATHS, FILENAME, path_columns};
 use super::survey::{FETCHES_MAX, SAMPLED_FILES_MAX, spread};
 use super::{Fetched, FileEntry, Store};
 use crate::{ConnectorError, Result, blocking};
@@ -22,6 +22,7 @@ pub struct FileOptions {
     /// The options of ingest.
     pub read: ReadOptions,
     pub(super) hive_partitioning: bool,
+    pub(super) exact_paths: bool,
     pub(super) filename: bool,
 }
 
@@ -40,12 +41,14 @@ impl FileOptions {
     /// Parses the options.
     pub fn parse(options: &Options) -> Result<FileOptions> {
         let read = ReadOptions { spelling: Spelling::Sql, ..ReadOptions::default() };
-        let mut parsed = FileOptions { read, hive_partitioning: true, filename: false };
+        let mut parsed =
+            FileOptions { read, hive_partitioning: true, exact_paths: false, filename: false };
         for (name, value) in options {
             let invalid = |reason: &str| ConnectorError::Invalid(format!("{name} {reason}"));
             let flag = || value.to_lowercase().parse().map_err(|_| invalid("takes true or false"));
             match name.as_str() {
                 "hive_partitioning" => parsed.hive_partitioning = flag()?,
+                EXACT_PATHS => parsed.exact_paths = flag()?,
                 FILENAME => parsed.filename = flag()?,
                 "keep_going" => return Err(invalid("applies only to ingest")),
                 _ => parsed

@@ -71,6 +71,9 @@ pub const GRAPH_FINGERPRINTS: u32 = 11;
 /// the queries of views check that no other command has edited them first.
 pub const VIEW_BINDINGS: u32 = 11;
 
+/// The version from which all nodes know the file option `exact_paths`.
+pub const EXACT_PATH_VALUES: u32 = 11;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(

@@ -171,7 +171,7 @@ impl FilesTable {
             in_paths.iter().filter_map(|it| self.schema.index_of(&it.name).ok()).collect();
         let values = indices.iter().map(|&at| {
             Ok(cast(
-                &path_values(store, files, &self.columns[at])?,
+                &path_values(store, files, &self.columns[at], &self.options)?,
                 self.schema.field(at).data_type(),
             )?)
         });

@@ -1,17 +1,18 @@
 //! Creates secrets, servers and foreign tables.
 
 use alluvium_connectors::check_server;
-use alluvium_connectors::files::FileOptions;
+use alluvium_connectors::files::{EXACT_PATHS, FileOptions, path_columns};
 use alluvium_connectors::postgres::Connection;
 use alluvium_core::foreign::{
     Definition, ForeignKind, ForeignTable, Options, Remote, Server, Wrapper,
 };
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Secret;
+use alluvium_core::meta::version::EXACT_PATH_VALUES;
 use alluvium_core::meta::{
     ForeignChange, ForeignRefusal, check_name, split_table_name, table_name,
 };
-use alluvium_core::schema::Column;
+use alluvium_core::schema::{Column, ColumnType};
 use alluvium_formats::names::column_name;
 use alluvium_formats::rows::DateOrder;
 use alluvium_sql::error::{SqlError, SqlState};
@@ -135,7 +136,14 @@ pub(crate) async fn inferred_columns(
     let mut own = options.clone();
     own.remove("interval");
     let (store, mut parsed) = (context.store(remote)?, FileOptions::parse(&own)?);
-    let inferred = store.infer(&store.list().await?, &mut parsed).await?;
+    let files = store.list().await?;
+    let inferred = store.infer(&files, &mut parsed).await?;
+    // A later directory may disprove a type that is inferred from these.
+    let has_typed_paths =
+        path_columns(&files, &parsed).iter().any(|column| column.column_type != ColumnType::Text);
+    if has_typed_paths && EXACT_PATH_VALUES <= context.host.cluster_version() {
+        options.entry(EXACT_PATHS.into()).or_insert_with(|| "true".into());
+    }
     if let Some(order) = parsed.read.date_order {
         options.insert(
             "date_order".into(),

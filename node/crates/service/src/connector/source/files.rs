@@ -249,7 +249,8 @@ impl Loader<'_> {
             let mut names = std::iter::once(&own.name).chain(&own.options.former_names);
             if let Some(name) = names.find(|name| in_path.iter().any(|it| it.name == **name)) {
                 let column = Column { name: name.clone(), ..own.clone() };
-                let value = path_values(&self.store, std::slice::from_ref(file), &column)?;
+                let value =
+                    path_values(&self.store, std::slice::from_ref(file), &column, &self.options)?;
                 constants.push((own.name.clone(), value));
             } else {
                 let mut column = Column::new(&own.name, own.column_type.clone(), own.nullable);
