@@ -13,7 +13,7 @@ import psycopg
 import pyarrow.parquet
 
 from .case import Case
-from .servers import S3, STORE_KEY, Azurite, Node, until
+from .servers import S3, STORE_KEY, Azurite, Node, Postgres, allow, until
 
 SEALING = ["--segment-age=1s", "--undrop-window=0s"]
 STREAM = """CREATE STREAM logs (n BIGINT, kind INT, line TEXT) PARTITION BY (n)
@@ -338,6 +338,27 @@ class Tiering(Case):
         self.assertEqual(exported(), 100)
         copy.run(*claim_in(copy.status("sink", "lake")[1], store), online=False)
         until(lambda: exported() == 150)
+
+    def test_a_copy_that_drops_a_source_leaves_the_slot_to_the_original(self) -> None:
+        postgres = self.enterContext(Postgres())
+        postgres.sql("CREATE TABLE t (n int PRIMARY KEY)")
+        flags = [f"--tier-url=file://{self.directory()}", allow(postgres), *SEALING]
+        original = self.enterContext(Node(*flags))
+        original.sql(f"""{STREAM}; {postgres.server("shop")}; CREATE FOREIGN TABLE t SERVER shop;
+            CREATE SOURCE s FROM t INTO kept""")
+        insert(original, 0, 100)
+        self.evicted(original, 100)
+        until(lambda: self.assertEqual(original.status("source", "s"), ("running", "")))
+        original.kill()
+        copy = Node(*flags)
+        shutil.copytree(original.folder / "data", copy.folder / "data")
+        notices = self.enterContext(copy).noticed("DROP SOURCE s")[1]
+        counts = "SELECT count(*), (SELECT count(*) FROM pg_publication) FROM pg_replication_slots"
+        self.assertEqual(postgres.sql(counts), [(1, 1)])
+        self.assertIn("this node is a copy", notices)
+        original.start()
+        original.sql("DROP SOURCE s")
+        self.assertEqual(postgres.sql(counts), [(0, 0)])
 
     def test_a_replica_keeps_the_last_copy_and_uploads_it_again(self):
         store = self.directory()

@@ -343,7 +343,7 @@ impl Starting<'_> {
         let reads = Arc::new(ReadMemory::new(&compiler, &engine_options(config)));
         let connectors = Arc::new(Connectors::new(config, config.data_dir.join(SPILL_DIR))?);
         let host = host.with_dataflows(flows).with_read_memory(reads.clone());
-        let host = host.with_connectors(connectors.clone());
+        let host = host.with_connectors(connectors.clone()).with_tier(self.tier.clone());
         let host = Arc::new(host.keeping_dropped_streams(config.undrop_window));
         let engine = Engine::with_compiler(host, compiler.clone(), engine_options(config))?;
         let view_reader =

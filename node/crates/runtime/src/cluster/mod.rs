@@ -145,6 +145,11 @@ impl Cluster {
         format!("{:032x}", self.id)
     }
 
+    /// Returns the cluster's id as a number.
+    pub fn numeric_id(&self) -> u128 {
+        self.id
+    }
+
     /// Returns the current members and placements.
     pub fn known(&self) -> std::sync::Arc<ClusterSnapshot> {
         self.known.load_full()

@@ -116,7 +116,8 @@ impl Task {
     /// Copies until something fails, or until the task has to start over.
     async fn attempt(&self) -> Result<()> {
         // A copy of a node has the same remote ends as the original.
-        if let Some(notice) = copy_notice(&self.node).await {
+        let Node { cluster, meta, store, tier, .. } = &*self.node;
+        if let Some(notice) = copy_notice(cluster, meta, store, tier.as_deref()).await {
             return Err(TaskError::Other(format!("held, because tiered storage's {notice}")));
         }
         self.check_in_charge().await?;

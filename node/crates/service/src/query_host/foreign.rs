@@ -12,6 +12,7 @@ use async_trait::async_trait;
 
 use super::{NodeHost, owned};
 use crate::connector::{is_producer_of, remove_slots};
+use crate::tiering::copy_notice;
 
 #[async_trait]
 impl ForeignHost for NodeHost {
@@ -38,7 +39,10 @@ impl ForeignHost for NodeHost {
 
     async fn clean_up(&self, source: &ForeignObject) -> Result<(), String> {
         let connectors = self.connectors().map_err(|error| error.to_string())?;
-        let removed = remove_slots(&connectors, &self.foreign(), &self.cluster.id(), source).await;
+        let notice = copy_notice(&self.cluster, &self.meta, &self.store, self.tier.as_deref());
+        let is_copy = notice.await.is_some();
+        let removed =
+            remove_slots(&connectors, &self.foreign(), &self.cluster.id(), source, is_copy).await;
         let producers = Vec::from_iter(self.cluster.known().named_producers.iter().copied());
         let names = self.meta.producer_names(producers).await.into_values();
         for name in Vec::from_iter(names.filter(|name| is_producer_of(source.id, name))) {

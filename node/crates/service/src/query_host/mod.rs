@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_base::clock;
-use alluvium_connectors::Connectors;
+use alluvium_connectors::{Connectors, TierClient};
 use alluvium_core::ids::NodeId;
 use alluvium_core::ids::{Offset, StreamId};
 use alluvium_core::index::IndexChange;
@@ -69,6 +69,7 @@ pub struct NodeHost {
     dataflows: Option<Arc<Dataflows>>,
     read_memory: Option<Arc<ReadMemory>>,
     connectors: Option<Arc<Connectors>>,
+    tier: Option<Arc<TierClient>>,
 }
 
 impl NodeHost {
@@ -96,6 +97,7 @@ impl NodeHost {
             dataflows: None,
             read_memory: None,
             connectors: None,
+            tier: None,
         }
     }
 
@@ -115,6 +117,12 @@ impl NodeHost {
     #[must_use]
     pub fn with_connectors(self, connectors: Arc<Connectors>) -> NodeHost {
         NodeHost { connectors: Some(connectors), ..self }
+    }
+
+    /// Asks this store whether the node is a copy of another.
+    #[must_use]
+    pub fn with_tier(self, tier: Option<Arc<TierClient>>) -> NodeHost {
+        NodeHost { tier, ..self }
     }
 
     /// Limits the memory in which the groups of folds are merged.

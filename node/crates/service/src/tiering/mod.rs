@@ -93,7 +93,7 @@ enum Access {
 pub async fn run(node: Arc<Node>, client: Arc<TierClient>) {
     let tier = node.store.tier().expect("a node with a tier_url opens its store with a tier");
     let losses = Losses::new(Arc::clone(tier));
-    let ownership = Ownership::new(&node, &client);
+    let ownership = Ownership::new(&node.cluster, &node.meta, &node.store, &client);
     let tiering = Tiering { node: &node, client: &client, ownership: &ownership, losses: &losses };
     tokio::join!(move_segments(tiering), losses::watch(tiering), sweep::run(tiering));
 }

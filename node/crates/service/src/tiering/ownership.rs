@@ -17,11 +17,13 @@ use alluvium_base::clock::{self, Stopwatch};
 use alluvium_connectors::{TierClient, TierDirectory, TierLease};
 use alluvium_core::meta::TierCatalog;
 use alluvium_core::time::Time;
+use alluvium_runtime::cluster::Cluster;
+use alluvium_runtime::meta::MetaHandle;
+use alluvium_store::Store;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
 use super::{TierError, keys};
-use crate::node::Node;
 
 /// The interval at which an idle node renews its lease. An older copy of it is never accepted.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
@@ -34,7 +36,9 @@ const COPIED_FROM: &str = "the data directory from which this was copied";
 
 /// This node's hold on the directory.
 pub(super) struct Ownership<'a> {
-    node: &'a Node,
+    cluster: &'a Cluster,
+    meta: &'a MetaHandle,
+    store: &'a Arc<Store>,
     client: &'a TierClient,
     tenure: Mutex<Option<Tenure>>,
 }
@@ -55,8 +59,13 @@ pub(super) enum Standing {
 }
 
 impl<'a> Ownership<'a> {
-    pub(super) fn new(node: &'a Node, client: &'a TierClient) -> Ownership<'a> {
-        Ownership { node, client, tenure: Mutex::default() }
+    pub(super) fn new(
+        cluster: &'a Cluster,
+        meta: &'a MetaHandle,
+        store: &'a Arc<Store>,
+        client: &'a TierClient,
+    ) -> Ownership<'a> {
+        Ownership { cluster, meta, store, client, tenure: Mutex::default() }
     }
 
     /// Renews the lease if the cluster has files and a renewal is due.
@@ -92,7 +101,7 @@ impl<'a> Ownership<'a> {
     /// Creates a vacant directory for an upload that has begun. Returns false if another upload
     /// goes first.
     pub(super) async fn start_directory(&self, upload: u64) -> Result<bool, TierError> {
-        self.node.meta.catch_up().await?;
+        self.meta.catch_up().await?;
         let tier = self.catalog();
         if tier.may_start_directory(upload) {
             self.client.claim(self.directory(&tier)).await?;
@@ -102,11 +111,11 @@ impl<'a> Ownership<'a> {
 
     /// Returns the cluster's directory.
     pub(super) fn directory(&self, tier: &TierCatalog) -> TierDirectory {
-        TierDirectory { token: tier.token, cluster: self.node.identity.cluster }
+        TierDirectory { token: tier.token, cluster: self.cluster.numeric_id() }
     }
 
     fn catalog(&self) -> Arc<TierCatalog> {
-        Arc::clone(&self.node.cluster.known().tier)
+        Arc::clone(&self.cluster.known().tier)
     }
 
     async fn confirm(
@@ -145,9 +154,9 @@ impl<'a> Ownership<'a> {
         directory: TierDirectory,
         tenure: &mut Option<Tenure>,
     ) -> Result<(), TierError> {
-        let me = self.node.cluster.me();
+        let me = self.cluster.me();
         let found = self.client.lease(directory, me).await?;
-        let store = Arc::clone(&self.node.store);
+        let store = Arc::clone(self.store);
         let own = spawn_blocking(move || store.local_lease()).await??;
         let held_since = tenure.as_ref().map(|tenure| tenure.since);
         // A claim ends all leases, and so admits a copy.
@@ -158,7 +167,7 @@ impl<'a> Ownership<'a> {
             return Err(self.refusal(directory, "a newer copy of this node's data directory"));
         };
         // The disk goes first, so that a crash never leaves it behind the store.
-        let store = Arc::clone(&self.node.store);
+        let store = Arc::clone(self.store);
         spawn_blocking(move || store.set_lease_renewals(renewals)).await??;
         let since = held_since.unwrap_or_else(clock::now);
         self.client.write_lease(directory, me, TierLease { renewals, since }).await?;
@@ -177,8 +186,8 @@ impl<'a> Ownership<'a> {
             Some(_) | None => {}
         }
         // A renewal writes the disk first, so in this order a node is never behind its own lease.
-        let found = self.client.lease(directory, self.node.cluster.me()).await?;
-        let store = Arc::clone(&self.node.store);
+        let found = self.client.lease(directory, self.cluster.me()).await?;
+        let store = Arc::clone(self.store);
         let own = spawn_blocking(move || store.local_lease()).await??;
         let is_copy = found.is_some_and(|found| own.is_copy || own.renewals < found.renewals);
         Ok(is_copy.then(|| COPIED_FROM.to_owned()))
@@ -212,8 +221,13 @@ impl<'a> Ownership<'a> {
 }
 
 /// Returns the evidence and the remedy if this node is a copy of one that may still run.
-pub(crate) async fn copy_notice(node: &Node) -> Option<String> {
-    let ownership = Ownership::new(node, node.tier.as_deref()?);
+pub(crate) async fn copy_notice(
+    cluster: &Cluster,
+    meta: &MetaHandle,
+    store: &Arc<Store>,
+    client: Option<&TierClient>,
+) -> Option<String> {
+    let ownership = Ownership::new(cluster, meta, store, client?);
     let tier = ownership.catalog();
     if tier.token == 0 {
         return None;
@@ -223,7 +237,7 @@ pub(crate) async fn copy_notice(node: &Node) -> Option<String> {
         holder?
     } else {
         // Without the store, only the disk can show a copy.
-        let store = Arc::clone(&node.store);
+        let store = Arc::clone(store);
         let own = spawn_blocking(move || store.local_lease()).await.ok()?.ok()?;
         (own.is_copy && tier.has_files()).then(|| COPIED_FROM.to_owned())?
     };

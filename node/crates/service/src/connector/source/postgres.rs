@@ -166,11 +166,13 @@ impl Pending {
 }
 
 /// Removes the slots and the publication of a dropped source. The error says how to do it by hand.
+/// A copy of a node leaves them to the original.
 pub(crate) async fn remove_slots(
     connectors: &Connectors,
     catalog: &ForeignCatalog,
     cluster: &str,
     source: &ForeignObject,
+    is_copy: bool,
 ) -> std::result::Result<(), String> {
     let Some(link) = source.definition.link() else { return Ok(()) };
     let (Ok(Method::Replicate(_)), Some(server)) =
@@ -179,6 +181,13 @@ pub(crate) async fn remove_slots(
         return Ok(());
     };
     let name = remote_name(cluster, source.id);
+    if is_copy {
+        return Err(format!(
+            "this node is a copy, so the source's replication slot and publication stay on server \
+             \"{server}\"; if the original will never run again, drop them there, or the server \
+             keeps its log for ever"
+        ));
+    }
     let remove = async {
         let connection = connectors.connect(&connectors.settings(catalog, server)?).await?;
         connection.take_over(&name).await?;
