@@ -193,7 +193,8 @@ fn read_partition(
             head.removed_from = changes.removed_from.0;
         }
         ViewSelection::Audit => {
-            let Audited { progress, digest, digest_read, damage } = part.audit(&mut groups);
+            let Audited { progress, digest, digest_read, damage } =
+                part.audit(&mut groups).map_err(|error| error.to_string())?;
             let quarantined = part.quarantined(&progress)?;
             head.next = progress.next.0;
             head.watermark = progress.watermark;

@@ -475,7 +475,7 @@ fn audit_fetched(
     let mut groups = Merge::disjoint(definition).map_err(|error| invalid(error.to_string()))?;
     let mut found = match fetched {
         Fetched::Local(part) => {
-            let Audited { progress, digest, digest_read, damage } = part.audit(&mut groups);
+            let Audited { progress, digest, digest_read, damage } = part.audit(&mut groups)?;
             let quarantined = part.quarantined(&progress).map_err(unavailable)?;
             ViewPartition {
                 partition: part.partition(),

@@ -448,9 +448,13 @@ impl ViewPart {
     }
 
     /// Returns the current state for comparison with the log, and adds its groups to `into`.
-    pub fn audit(&self, into: &mut Merge) -> Audited {
+    ///
+    /// # Errors
+    /// Fails if the view has stopped or is importing its state.
+    pub fn audit(&self, into: &mut Merge) -> Result<Audited, ViewReadError> {
         let (progress, read) = {
             let state = self.state.read();
+            self.check_whole()?;
             (state.progress(), state.read(&Keys::All, &self.stored, into))
         };
         let mut damage = read.err().map(|error| reason_of(&error));
@@ -461,7 +465,9 @@ impl ViewPart {
                 (0, 0)
             }
         };
-        Audited { progress, digest, digest_read, damage }
+        // The digests are read without the lock for which `stop` waits.
+        self.check_whole()?;
+        Ok(Audited { progress, digest, digest_read, damage })
     }
 
     /// Returns the digest recorded by the last checkpoint and the digest of the stored groups.

@@ -199,4 +199,6 @@ fn a_stopped_view_is_not_read_as_empty() {
     store.views().remove_partition(PLACE).unwrap();
     let read = part.read(&Keys::All, &mut Merge::new(definition()).unwrap());
     assert!(matches!(read, Err(ViewReadError::Stopped { .. })));
+    let audited = part.audit(&mut Merge::new(definition()).unwrap());
+    assert!(matches!(audited, Err(ViewReadError::Stopped { .. })));
 }
