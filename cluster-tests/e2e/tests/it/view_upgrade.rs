@@ -61,6 +61,20 @@ async fn a_rebuild_that_parks_is_cancelled() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_parked_view_keeps_no_deleted_value_in_its_reason_or_in_the_log() -> Result<()> {
+    let (node, client) = crate::node().await;
+    let view = "CREATE MATERIALIZED VIEW v WITH (on_error = 'park') AS SELECT sum(a::int) FROM s";
+    run(&client, &["CREATE STREAM s (a TEXT)", view, "INSERT INTO s VALUES ('erase-me')"]).await?;
+    let quoting = "SELECT count(*) FROM system.views WHERE last_error LIKE '%erase-me%'";
+    wait_background(&client, quoting, 1).await?;
+    poll(WAIT_MAX, async || Ok(node.log().contains("the view is parked").then_some(()))).await?;
+    run(&client, &["DELETE FROM s"]).await?;
+    wait_background(&client, quoting, 0).await?;
+    assert!(!node.log().contains("erase-me"));
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_view_that_may_read_the_wrong_column_has_a_notice_until_it_is_replaced() -> Result<()> {
     let (mut node, client) = sealing_node().await?;
     let statements = [

@@ -235,7 +235,8 @@ impl Task {
             (error.chars().take(ERROR_CHARS_MAX).collect(), self.status.lock());
         if !status.is_failing || status.last_error.as_ref().is_none_or(|(_, last)| *last != error) {
             let (kind, name) = (self.object.definition.kind().name(), &self.object.name);
-            tracing::warn!(kind, name, error, "cannot copy; will retry");
+            // The error may quote a row, which `DELETE` could not erase from the log.
+            tracing::warn!(kind, name, "cannot copy; will retry; see last_error in system.{kind}s");
             status.last_error = Some((clock::now(), error));
         }
         status.is_failing = true;

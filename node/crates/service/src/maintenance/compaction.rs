@@ -133,7 +133,7 @@ async fn round(
         return Ok(());
     }
     let engine = node.statements.engine(&Caller::Unrestricted);
-    engine.compact(&table.stream, &owned, clock::now()).await.map_err(|error| error.to_string())
+    engine.compact(&table.stream, &owned, clock::now()).await.map_err(|error| error.outline())
 }
 
 /// Returns how far the local copies of `views` have read the partitions of a table that have no

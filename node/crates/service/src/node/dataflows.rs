@@ -128,7 +128,9 @@ async fn advance(node: Arc<Node>, view: Arc<View>, shard: u32, is_switched: bool
         outcome = engine.build_shards(&view).await;
     }
     if let Err(error) = outcome {
-        tracing::warn!(view = name, error = error.outline(), "the view cannot advance");
+        // The message may hold a value of a row, even outside its quotes.
+        let kind = error.kind();
+        tracing::warn!(view = name, ?kind, "the view cannot advance; system.views shows the cause");
         return tokio::time::sleep(RETRY_DELAY).await;
     }
     if !is_switched {

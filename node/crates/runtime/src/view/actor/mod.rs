@@ -313,7 +313,8 @@ impl ViewActor {
 
     fn park(&mut self, reason: String) {
         let (view, partition) = (self.parts.part.name(), self.parts.part.partition());
-        tracing::error!(view, %partition, reason, "the view is parked");
+        // The reason may quote an event, which `DELETE` could not erase from the log.
+        tracing::error!(view, %partition, "the view is parked; system.views shows the cause");
         self.parked = true;
         self.parts.part.set_condition(Condition::Parked { reason });
     }
