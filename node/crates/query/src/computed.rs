@@ -10,6 +10,7 @@ use alluvium_core::ids::StreamId;
 use alluvium_core::schema::{Column, ColumnType, Computed, StreamSchema};
 use alluvium_core::stream::Stream;
 use alluvium_dialect::SessionFunctions;
+use alluvium_dialect::bytea;
 use alluvium_formats::columns::{field, log_schema, log_type};
 use alluvium_formats::rows::{self, Compute};
 use alluvium_sql::error::SqlError;
@@ -161,7 +162,7 @@ impl Expression {
         let planned = Planned::for_column(base, text, column, &[]).map_err(|error| {
             error.with_suffix(" (a default reads no columns; a generated column does)")
         })?;
-        let expression = Expression::new(planned)?;
+        let expression = Expression::new(planned.with_bytes_read(base, text, column)?)?;
         converted(expression.evaluate(&one_row(), None)?, column)?;
         Ok(expression)
     }
@@ -269,6 +270,27 @@ impl Planned {
         validation::no_subqueries([expr]).map_err(|_| not_row_wise())?;
         let (expr, input) = (expr.clone().unalias(), Arc::clone(&scan.projected_schema));
         Ok(Planned { state, expr, input })
+    }
+
+    /// Reads the literals of a default that stand for bytes as a statement would.
+    fn with_bytes_read(
+        self,
+        base: &SessionState,
+        text: &str,
+        column: &Column,
+    ) -> Result<Planned, SqlError> {
+        // A client's text has only the hex format, so the escape format needs a cast.
+        if let Expr::Literal(value, _) = &self.expr
+            && value.data_type().is_string()
+            && bytea::holds(&log_type(&column.column_type), DataType::is_binary)
+            && converted(value.to_array()?, column).is_err()
+        {
+            let cast = Planned::new(base, &format!("CAST({text} AS {})", column.column_type), &[])?;
+            return Ok(Planned { expr: bytea::read_casts(cast.expr)?, ..cast });
+        }
+        // Older releases stored casts of malformed text, and their streams must still take rows.
+        let expr = bytea::read_casts(self.expr.clone()).unwrap_or(self.expr);
+        Ok(Planned { expr, ..self })
     }
 
     fn data_type(&self) -> Result<DataType, SqlError> {

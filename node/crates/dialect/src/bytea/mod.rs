@@ -6,6 +6,8 @@
 //! The rule is applied to statements and not to views, whose stored state depends on their plans.
 //! [`crate::original::literals`] reads plain hex digits for both.
 
+pub(crate) mod operands;
+
 use std::sync::Arc;
 
 use alluvium_sql::error::{SqlError, SqlState};
@@ -34,14 +36,7 @@ pub fn read_literals(plan: LogicalPlan) -> Result<LogicalPlan> {
                 return Ok(Transformed::no(expr));
             }
             let name = names.as_ref().map(|names| names.save(&expr));
-            let read = expr.transform_up(|mut part| {
-                if needs_reading(&part)
-                    && let Expr::Cast(cast) = &mut part
-                {
-                    read_operand(&mut cast.expr)?;
-                }
-                Ok(Transformed::yes(part))
-            })?;
+            let read = Transformed::yes(read_casts(expr)?);
             Ok(match name {
                 Some(name) => read.update_data(|expr| name.restore(expr)),
                 None => read,
@@ -49,6 +44,19 @@ pub fn read_literals(plan: LogicalPlan) -> Result<LogicalPlan> {
         })
     });
     Ok(rewritten?.data)
+}
+
+/// Replaces the text literals that an expression casts to bytes.
+pub fn read_casts(expr: Expr) -> Result<Expr> {
+    let read = expr.transform_up(|mut part| {
+        if needs_reading(&part)
+            && let Expr::Cast(cast) = &mut part
+        {
+            read_operand(&mut cast.expr)?;
+        }
+        Ok(Transformed::yes(part))
+    });
+    Ok(read?.data)
 }
 
 /// Returns true for a cast to bytes, or to an array of them, whose operand may have a backslash.

@@ -12,6 +12,7 @@ use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 use super::json;
 use super::json::literal_text;
+use crate::bytea::operands;
 
 /// The planner. It must precede DataFusion's own.
 #[derive(Debug)]
@@ -55,6 +56,15 @@ impl ExprPlanner for Operators {
         };
         let Some(step) = step else { return Ok(PlannerResult::Original(access)) };
         Ok(PlannerResult::Planned(json::plan_subscript(access.expr, step)))
+    }
+
+    fn plan_array_literal(
+        &self,
+        mut items: Vec<Expr>,
+        schema: &DFSchema,
+    ) -> Result<PlannerResult<Vec<Expr>>> {
+        operands::unify(&mut items, schema)?;
+        Ok(PlannerResult::Original(items))
     }
 
     fn plan_substring(&self, args: Vec<Expr>) -> Result<PlannerResult<Vec<Expr>>> {

@@ -1,6 +1,7 @@
 //! Lets `coalesce` take a time and a text, as in `coalesce(ended_at, '9999-12-31')`.
 //!
 //! DataFusion rejects such a call while it plans the statement, before any rewrite of the plan.
+//! The same holds for bytes and a text.
 
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use datafusion::logical_expr::{
 };
 
 use super::common_type::common_type;
+use crate::bytea::operands;
 
 /// Replaces `coalesce`, and `greatest` and `least`, which choose their type in the same way.
 pub(super) fn register(state: &mut SessionState) -> Result<()> {
@@ -40,7 +42,9 @@ impl ScalarUDFImpl for OfCommonType {
     fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
         match common_type(types.iter().cloned()) {
             Some(common) => Ok(vec![common; types.len()]),
-            None => self.plain.coerce_types(types),
+            None => self.plain.coerce_types(types).or_else(|error| {
+                operands::common_type(types).map(|common| vec![common; types.len()]).ok_or(error)
+            }),
         }
     }
 

@@ -32,6 +32,7 @@ use datafusion::logical_expr::LogicalPlan;
 
 use self::by_length::ByLength;
 use super::Rules;
+use crate::bytea::operands;
 
 pub use alluvium_functions::time::input::value_in_any_zone;
 
@@ -56,6 +57,7 @@ fn before_coercion(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPla
     let by_length = ByLength::new(state)?;
     let exprs = |expr, schema: &DFSchema| {
         common_type::in_expr(expr, schema)?
+            .transform_data(|expr| operands::in_coalesce(expr, schema))?
             .transform_data(|expr| by_length.window_order(expr, schema))
     };
     walk::rewrite(plan, &exprs, &common_type::in_node)
