@@ -419,19 +419,22 @@ class Tiering(Case):
         node.run("backup", "create", backups)
 
     def test_a_deletion_keeps_the_notice_of_a_suspect_view(self) -> None:
-        node = self.enterContext(Node())
+        node = self.enterContext(Node("--hold-cluster-version=10"))
         node.sql("""CREATE STREAM s (p INT); ALTER STREAM s RENAME p TO old, ADD p INT;
             CREATE MATERIALIZED VIEW f AS SELECT sum(p) AS p FROM s; INSERT INTO s VALUES (1, 2)""")
         marker = node.folder / "data/views-checked"
-        until(marker.exists)
-        node.kill()
-        marker.unlink()
-        node.start()
-        until(marker.exists)
+        node.flags.remove("--hold-cluster-version=10")
+        # Only the first start checks the views.
+        for _ in range(2):
+            node.kill()
+            node.start()
+            until(marker.exists)
         suspects = "SELECT DISTINCT id FROM system.views WHERE notice LIKE '%wrong column%'"
         [(first,)] = node.sql(suspects)
         node.sql("DELETE FROM s")
         until(lambda: self.assertEqual(len(node.sql(f"{suspects} AND id > {first}")), 1), 10)
+        node.sql("CREATE OR REPLACE MATERIALIZED VIEW f AS SELECT sum(old) AS p FROM s")
+        until(lambda: self.assertEqual(node.sql(suspects), []))
 
     def test_a_lost_file_can_be_given_up_under_a_view_of_expired_events(self) -> None:
         store = self.directory()

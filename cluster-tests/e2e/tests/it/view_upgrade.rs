@@ -75,7 +75,7 @@ async fn a_parked_view_keeps_no_deleted_value_in_its_reason_or_in_the_log() -> R
 }
 
 #[tokio::test]
-async fn a_view_that_may_read_the_wrong_column_has_a_notice_until_it_is_replaced() -> Result<()> {
+async fn a_view_of_this_release_is_not_suspected_of_reading_the_wrong_column() -> Result<()> {
     let (mut node, client) = sealing_node().await?;
     let statements = [
         "CREATE STREAM s (id BIGINT, price BIGINT)",
@@ -87,17 +87,12 @@ async fn a_view_that_may_read_the_wrong_column_has_a_notice_until_it_is_replaced
     let marker = node.data_dir().join("views-checked");
     poll(WAIT_MAX, async || Ok(marker.exists().then_some(()))).await?;
 
-    // The directory of an older release has no marker. Only the first start checks the views.
+    // The directory of a new or restored node has no marker.
     std::fs::remove_file(&marker)?;
-    let suspects = "FROM system.views WHERE notice LIKE '%may read the wrong column%'";
-    for _ in 0..2 {
-        node.kill().await?;
-        node.restart().await?;
-        poll(WAIT_MAX, async || Ok(marker.exists().then_some(()))).await?;
-        let found = node.client().await?.query(&format!("SELECT view {suspects}")).await?;
-        assert_eq!(found.texts(0)?, ["prices"]);
-    }
-    let client = node.client().await?;
-    run(&client, &["CREATE OR REPLACE VIEW prices AS SELECT old_price AS price FROM s"]).await?;
-    wait_background(&client, &format!("SELECT count(*) {suspects}"), 0).await
+    node.kill().await?;
+    node.restart().await?;
+    poll(WAIT_MAX, async || Ok(marker.exists().then_some(()))).await?;
+    let suspects = "SELECT count(*) FROM system.views WHERE notice LIKE '%wrong column%'";
+    assert_eq!(number(&node.client().await?, suspects).await?, 0);
+    Ok(())
 }

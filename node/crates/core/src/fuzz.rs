@@ -89,6 +89,7 @@ fn meta_commands() -> Vec<MetaCommand> {
     [
         MetaCommand::Owned { owner: "admin".into(), create: Box::new(create.clone()) },
         create,
+        MetaCommand::Guarded { seen: Meta::default().revision(), change: Box::new(policy()) },
         MetaCommand::OpenProducer { name: "p1".into() },
         MetaCommand::CreateView {
             definition: view,

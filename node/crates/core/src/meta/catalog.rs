@@ -17,12 +17,13 @@ use super::names::is_anonymous_producer;
 use super::outcome::{MetaOutcome, TableKind};
 use super::placement::{Placement, Placements, Report, unmet_goal};
 use super::rename::RenameView;
+use super::revision::Revision;
 use super::tier::TierCatalog;
-use super::version::KEEPS_HISTORY;
+use super::version::{KEEPS_HISTORY, VIEW_BINDINGS};
 use super::views::{CreateView, Views};
 use crate::codec::Malformed;
 use crate::foreign::ForeignCatalog;
-use crate::ids::{Epoch, GroupId, Index, NodeId, ProducerId, StreamId};
+use crate::ids::{Epoch, GroupId, Index, NodeId, ProducerId, StreamId, ViewId};
 use crate::replica::{CorruptCheckpoint, CorruptCommand, Machine};
 use crate::stream::{Stream, StreamDefinition};
 use crate::time::Time;
@@ -68,6 +69,9 @@ pub struct Meta {
     pub(super) placements: Placements,
     /// The stored value of [`Meta::last_exempt_stream`].
     pub(super) last_exempt_stream: Option<StreamId>,
+    /// The newest generation at the time at which the cluster reached [`VIEW_BINDINGS`].
+    pub(super) last_unbound_view: Option<ViewId>,
+    pub(super) revision: Revision,
     /// In an `Arc`, so that authorization checks can share it.
     pub(super) access: Arc<Access>,
 }
@@ -96,6 +100,8 @@ impl Default for Meta {
             members: Members::default(),
             placements: Placements::default(),
             last_exempt_stream: None,
+            last_unbound_view: None,
+            revision: Revision::default(),
             access: Arc::default(),
         }
     }
@@ -118,6 +124,22 @@ impl Meta {
     #[must_use]
     pub fn views(&self) -> &BTreeMap<String, ViewEntry> {
         self.views.entries()
+    }
+
+    /// Returns the newest generation that `ALTER` of an older release may have bound to the wrong
+    /// column.
+    #[must_use]
+    pub fn last_unbound_view(&self) -> Option<ViewId> {
+        if VIEW_BINDINGS <= self.cluster_version() {
+            return self.last_unbound_view;
+        }
+        self.views().values().map(|entry| entry.next.as_ref().unwrap_or(&entry.current).id).max()
+    }
+
+    /// Returns the counts of the guarded commands so far.
+    #[must_use]
+    pub fn revision(&self) -> Revision {
+        self.revision
     }
 
     /// Looks up a view.
@@ -383,7 +405,20 @@ impl Meta {
             MetaCommand::Foreign(command) => self.change_foreign(command),
             MetaCommand::Access(command) => self.change_access(command),
             MetaCommand::Owned { owner, create } => self.create_owned(index, &owner, *create),
+            MetaCommand::Guarded { seen, change } => self.execute_guarded(index, seen, *change),
         }
+    }
+
+    fn execute_guarded(
+        &mut self,
+        index: Index,
+        seen: Revision,
+        change: MetaCommand,
+    ) -> MetaOutcome {
+        if change.guarded_kind().is_some_and(|kind| !self.revision.advance(kind, seen)) {
+            return MetaOutcome::GuardOutdated;
+        }
+        self.execute(index, change)
     }
 
     fn rename_view(&mut self, rename: &RenameView) -> MetaOutcome {

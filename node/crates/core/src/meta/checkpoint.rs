@@ -3,7 +3,7 @@
 //! Layout, in the notation of [`crate::codec`]:
 //!
 //! ```text
-//! version u8 = 6 to 12 | next stream id u64 | next group id u64 | next producer id u64
+//! version u8 = 6 to 13 | next stream id u64 | next group id u64 | next producer id u64
 //! stream count u32   | each, in name order: id u64 | created_at i64 | groups: list of u64
 //!                                           | definition
 //! producer count u32 | each, in name order: name text | id u64 | epoch u32
@@ -18,13 +18,14 @@
 //! version 8: count u32 | each stream with a locality: id u64 | locality
 //! version 9: count u32 | each dropped stream: id u64 | dropped_at i64 | purge_at i64
 //! version 12: optional last exempt stream u64 | policy clauses, as in `super::access`
+//! version 13: optional last unbound view u64 | revision, as in `super::revision`
 //! ```
 //!
 //! The dropped streams follow the named ones in the list of streams.
 //!
 //! Version 7 is written only if a role has a quota, version 8 only if a stream has a locality,
 //! version 9 only while a dropped stream is kept, version 10 only while a created schema exists,
-//! version 11 only while a foreign object or a tiered file does, and version 12 only for state that
+//! version 11 only while a foreign object or a tiered file does, and later ones only for state that
 //! needs cluster version 11, so nodes without those features can read all other checkpoints. Older
 //! versions remain readable:
 //!
@@ -51,15 +52,17 @@ use super::dropped::DroppedStream;
 use super::foreign_codec::{decode_objects, encode_objects};
 use super::member_codec::{decode_locality, decode_members, encode_locality, encode_members};
 use super::placement::{Placements, WithAsOf};
+use super::revision::Revision;
 use super::schemas::{decode_schemas, encode_schemas};
 use super::tier::TierCatalog;
 use super::views::{Views, WithPartitions};
 use crate::codec::{Malformed, Reader, Writer};
-use crate::ids::{Epoch, GroupId, ProducerId, StreamId};
+use crate::ids::{Epoch, GroupId, ProducerId, StreamId, ViewId};
 use crate::stream::{Stream, Survive};
 use crate::time::Time;
 
-const VERSION: u8 = 12;
+const VERSION: u8 = 13;
+const VERSION_WITHOUT_REVISION: u8 = 12;
 const VERSION_WITHOUT_EXEMPT: u8 = 11;
 const VERSION_WITHOUT_FOREIGN: u8 = 10;
 const VERSION_WITHOUT_SCHEMAS: u8 = 9;
@@ -132,13 +135,24 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
         meta.last_exempt_stream.iter().for_each(|stream| writer.u64(stream.0));
         encode_policy_clauses(&mut writer, &meta.access);
     }
+    if VERSION_WITHOUT_REVISION < version {
+        encode_revision(&mut writer, meta);
+    }
     writer.finish()
+}
+
+fn encode_revision(writer: &mut Writer, meta: &Meta) {
+    writer.flag(meta.last_unbound_view.is_some());
+    meta.last_unbound_view.iter().for_each(|view| writer.u64(view.0));
+    meta.revision.encode(writer);
 }
 
 /// Returns the oldest version that can hold the state.
 fn oldest_version(meta: &Meta) -> u8 {
-    if meta.last_exempt_stream.is_some() || meta.access.uses_row_security() {
+    if meta.last_unbound_view.is_some() || meta.revision != Revision::default() {
         VERSION
+    } else if meta.last_exempt_stream.is_some() || meta.access.uses_row_security() {
+        VERSION_WITHOUT_REVISION
     } else if !meta.foreign.is_empty() || meta.tier.token != 0 {
         VERSION_WITHOUT_EXEMPT
     } else if !meta.schemas.is_empty() {
@@ -220,6 +234,10 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
     if VERSION_WITHOUT_EXEMPT < version {
         meta.last_exempt_stream = reader.flag()?.then(|| reader.u64().map(StreamId)).transpose()?;
         decode_policy_clauses(&mut reader, Arc::make_mut(&mut meta.access))?;
+    }
+    if VERSION_WITHOUT_REVISION < version {
+        meta.last_unbound_view = reader.flag()?.then(|| reader.u64().map(ViewId)).transpose()?;
+        meta.revision = Revision::decode(&mut reader)?;
     }
     reader.end()?;
     for stream in streams.into_values() {

@@ -40,6 +40,7 @@
 //! kind 34, tiered files:            as in `tier`
 //! kind 37, alter stream, with the former queries of views: as in `alter`
 //! kind 38, rename view, with the former queries of views:  as in `rename`
+//! kind 39, guarded: revision, as in `revision` | a command of another kind, as bytes
 //! ```
 //!
 //! `member_codec` defines registration, state and nodes.
@@ -60,6 +61,7 @@ use super::member_codec::{
 use super::members::{Addresses, Locality, MemberState, Registration};
 use super::names::{check_producer_name, check_schema_name, check_table_name};
 use super::rename::RenameView;
+use super::revision::{GuardedKind, Revision};
 use super::tier::TierChange;
 use super::view_codec::{decode_view_definition, encode_view_definition};
 use crate::codec::{Malformed, Reader, Writer};
@@ -312,6 +314,13 @@ pub enum MetaCommand {
         /// The command that creates it.
         create: Box<MetaCommand>,
     },
+    /// Makes a change, unless one that conflicts with it was made after it was checked.
+    Guarded {
+        /// The revision from before the check.
+        seen: Revision,
+        /// A command that has a [`GuardedKind`].
+        change: Box<MetaCommand>,
+    },
 }
 
 const VERSION: u8 = 1;
@@ -351,8 +360,28 @@ const KIND_FOREIGN: u8 = 33;
 const KIND_TIER: u8 = 34;
 const KIND_ALTER_WITH_FORMER: u8 = 37;
 const KIND_RENAME_WITH_FORMER: u8 = 38;
+const KIND_GUARDED: u8 = 39;
 
 impl MetaCommand {
+    /// Returns the kind of a command that needs a [`MetaCommand::Guarded`] around it.
+    #[must_use]
+    pub fn guarded_kind(&self) -> Option<GuardedKind> {
+        #[allow(clippy::wildcard_enum_match_arm, reason = "few commands concern policies")]
+        match self {
+            MetaCommand::Owned { create, .. } => create.guarded_kind(),
+            MetaCommand::Access(AccessCommand::CreatePolicy { .. }) => Some(GuardedKind::Policy),
+            MetaCommand::AlterStream(_)
+            | MetaCommand::DropStream { .. }
+            | MetaCommand::DropStreamKeeping { .. }
+            | MetaCommand::UndropStream { .. }
+            | MetaCommand::CreateView { or_replace: true, .. }
+            | MetaCommand::RenameView(_)
+            | MetaCommand::CancelView { .. }
+            | MetaCommand::DropView { .. } => Some(GuardedKind::Table),
+            _ => None,
+        }
+    }
+
     /// Returns the name that the command gives to a stream or view.
     pub(super) fn new_table_name(&self) -> Option<&str> {
         #[allow(clippy::wildcard_enum_match_arm, reason = "few commands name a table")]
@@ -415,6 +444,7 @@ impl MetaCommand {
             MetaCommand::RaiseVersion { .. } => KIND_RAISE_VERSION,
             MetaCommand::Access(_) => KIND_ACCESS,
             MetaCommand::Owned { .. } => KIND_OWNED,
+            MetaCommand::Guarded { .. } => KIND_GUARDED,
             MetaCommand::CreateSchema { .. } => KIND_CREATE_SCHEMA,
             MetaCommand::DropSchema { .. } => KIND_DROP_SCHEMA,
             MetaCommand::RenameView(rename) if rename.former_queries.is_empty() => KIND_RENAME_VIEW,
@@ -465,6 +495,7 @@ impl MetaCommand {
             MetaCommand::AlterStream(alter) => alter.encode(writer),
             MetaCommand::Foreign(command) => command.encode(writer),
             MetaCommand::Access(command) => encode_access_command(writer, command),
+            MetaCommand::Guarded { seen, change } => encode_guarded(writer, *seen, change),
             MetaCommand::Owned { owner, create } => {
                 writer.text(owner);
                 writer.bytes(&create.encode());
@@ -574,6 +605,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
         KIND_JOIN..=KIND_MOVED => decode_cluster_command(kind, &mut reader)?,
         KIND_ACCESS => MetaCommand::Access(decode_access_command(&mut reader)?),
         KIND_OWNED => decode_owned(&mut reader)?,
+        KIND_GUARDED => decode_guarded(&mut reader)?,
         KIND_CREATE_SCHEMA => {
             let (if_not_exists, name) = (reader.flag()?, reader.text()?.to_owned());
             check_schema_name(&name)
@@ -609,6 +641,21 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
     };
     reader.end()?;
     Ok(command)
+}
+
+fn encode_guarded(writer: &mut Writer, seen: Revision, change: &MetaCommand) {
+    seen.encode(writer);
+    writer.bytes(&change.encode());
+}
+
+/// Decodes a `Guarded` command. It cannot wrap another, which rules out recursion.
+fn decode_guarded(reader: &mut Reader<'_>) -> Result<MetaCommand, Malformed> {
+    let seen = Revision::decode(reader)?;
+    let bytes = reader.bytes()?;
+    if bytes.get(1) == Some(&KIND_GUARDED) {
+        return Err(Malformed::inconsistent("a command has at most one guard"));
+    }
+    Ok(MetaCommand::Guarded { seen, change: Box::new(decode(bytes)?) })
 }
 
 /// Decodes an `Owned` command. It may wrap only a create command, which rules out recursion.

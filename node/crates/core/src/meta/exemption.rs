@@ -8,7 +8,7 @@
 use super::access::AUDIT;
 use super::catalog::Meta;
 use super::outcome::MetaOutcome;
-use super::version::{KEEPS_HISTORY, RETENTION_EXEMPTIONS};
+use super::version::{KEEPS_HISTORY, RETENTION_EXEMPTIONS, VIEW_BINDINGS};
 use crate::ids::StreamId;
 use crate::time::Time;
 use crate::view::Dialect;
@@ -41,9 +41,13 @@ impl Meta {
     /// Raises the cluster version, and stores the evidence as soon as all members can read it.
     pub(super) fn raise_version(&mut self, version: u32) -> MetaOutcome {
         let last = self.last_exempt_stream();
+        let last_view = self.last_unbound_view();
         let outcome = self.members.raise_version(version);
         if RETENTION_EXEMPTIONS <= self.cluster_version() {
             self.last_exempt_stream = last;
+        }
+        if VIEW_BINDINGS <= self.cluster_version() {
+            self.last_unbound_view = last_view;
         }
         outcome
     }

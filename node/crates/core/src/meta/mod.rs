@@ -28,7 +28,7 @@
 //!
 //! | modules | subject |
 //! |---|---|
-//! | [`command`], `alter`, `rename`, `admission`, [`outcome`] | log entries, their validation and their results |
+//! | [`command`], `alter`, `rename`, `revision`, `admission`, [`outcome`] | log entries, their validation and their results |
 //! | [`catalog`], `schemas`, `dropped`, `views`, `foreign`, `tier`, [`members`], [`access`] | the state and its transitions |
 //! | [`placement`], [`locality`], `learners`, [`plan`](mod@plan) | replica placement |
 //! | [`version`] | feature gates for rolling upgrades |
@@ -55,6 +55,7 @@ pub mod outcome;
 pub mod placement;
 pub mod plan;
 mod rename;
+mod revision;
 mod schema_codec;
 mod schemas;
 mod tier;
@@ -79,6 +80,7 @@ pub use outcome::{MetaOutcome, SchemaRefusal, TableKind};
 pub use placement::Placement;
 pub use plan::{NodeReport, plan};
 pub use rename::RenameView;
+pub use revision::{GuardedKind, Revision};
 pub use schemas::SCHEMAS_MAX;
 pub use tier::{TierCatalog, TierChange, TieredFile};
 pub use version::{

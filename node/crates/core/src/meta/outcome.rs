@@ -228,6 +228,8 @@ pub enum MetaOutcome {
     ForeignRefused(ForeignRefusal),
     /// The indexes of a view were changed.
     ViewIndexed,
+    /// A conflicting change was made after a guarded command was checked; nothing changed.
+    GuardOutdated,
     /// The view or its readers changed after the rename was prepared; nothing changed.
     RenameOutdated {
         /// The view.

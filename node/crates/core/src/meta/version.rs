@@ -220,6 +220,10 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         MetaCommand::Access(command) => required_for_access(command),
         // The wrapper is in the first version, but the wrapped command may be newer.
         MetaCommand::Owned { create, .. } => required_version(create),
+        MetaCommand::Guarded { change, .. } => {
+            let (what, needed) = required_version(change);
+            (what, needed.max(ROW_SECURITY))
+        }
     }
 }
 

@@ -164,6 +164,7 @@ fn strain(command: &mut MetaCommand, edge: Edge) {
         }
         MetaCommand::PartCaughtUp { partition, .. } => partition.0 = u32::MAX,
         MetaCommand::RaiseVersion { version } => *version = edge.pick(&[0, u32::MAX]),
+        MetaCommand::Guarded { change, .. } => strain(change, edge),
         MetaCommand::Owned { owner, create } => match edge.field % 3 {
             0 => *owner = edge.name(),
             1 => **create = MetaCommand::Owned { owner: owner.clone(), create: create.clone() },
@@ -213,9 +214,11 @@ fn every_admitted_command_applies_and_its_state_is_restored() {
         check_names_of(&meta);
         check_cluster_of(&meta);
     }
-    // These two kinds need a later version, and a view that reads two tables.
+    // These three kinds need a later version, and a view that reads two tables.
     let mut meta = with_stream(VIEW_BINDINGS);
-    for command in changes_of_one_view(&mut meta) {
+    let change = Box::new(MetaCommand::DropView { name: "absent".into(), if_exists: true });
+    let guarded = MetaCommand::Guarded { seen: meta.revision(), change };
+    for command in changes_of_one_view(&mut meta).into_iter().chain([guarded]) {
         let entry = meta.admit(&command).unwrap();
         kinds.insert(entry[1]);
         meta.apply(Index(1), &entry).unwrap();

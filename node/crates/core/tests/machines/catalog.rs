@@ -286,6 +286,7 @@ fn began_and_ended(outcome: &MetaOutcome) -> (Vec<ViewId>, Vec<ViewId>) {
         | MetaOutcome::TierChanged { .. }
         | MetaOutcome::StreamAltered
         | MetaOutcome::AlterOutdated { .. }
+        | MetaOutcome::GuardOutdated
         | MetaOutcome::RenameOutdated { .. }
         | MetaOutcome::AccessRefused(_)
         | MetaOutcome::GoalUnsatisfiable { .. } => (Vec::new(), Vec::new()),

@@ -15,6 +15,7 @@ mod meta;
 mod partition;
 mod planner;
 mod random;
+mod revision;
 mod routing;
 mod schemas;
 #[path = "../scripts/mod.rs"]

@@ -309,6 +309,7 @@ fn show_outcome(outcome: MetaOutcome) -> String {
         MetaOutcome::SchemaDropped => "schema dropped".into(),
         MetaOutcome::SchemaRefused(refusal) => format!("refused: {refusal}"),
         MetaOutcome::ViewRenamed => "renamed".into(),
+        MetaOutcome::GuardOutdated => "outdated".into(),
         MetaOutcome::ViewIndexed => "indexed".into(),
         MetaOutcome::ForeignChanged { key } => format!("{key} changed"),
         MetaOutcome::TierChanged { upload, .. } => format!("upload {upload}"),

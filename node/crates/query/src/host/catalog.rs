@@ -2,7 +2,7 @@
 
 use alluvium_core::ids::StreamId;
 use alluvium_core::index::IndexChange;
-use alluvium_core::meta::{AlterStream, DroppedStream, RenameView, SchemaCatalog};
+use alluvium_core::meta::{AlterStream, DroppedStream, RenameView, Revision, SchemaCatalog};
 use alluvium_core::stream::{StreamCatalog, StreamDefinition};
 use alluvium_core::view::{ViewCatalog, ViewDefinition};
 use async_trait::async_trait;
@@ -15,6 +15,11 @@ use super::views::without_views;
 pub trait CatalogHost: Send + Sync {
     /// Returns the current stream catalog.
     fn catalog(&self) -> StreamCatalog;
+
+    /// Returns the catalog's revision, or `None` if its changes cannot be guarded.
+    fn revision(&self) -> Option<Revision> {
+        None
+    }
 
     /// Waits until the catalog includes every change that was acknowledged before the call.
     async fn catch_up(&self) -> Result<(), HostError> {

@@ -6,6 +6,7 @@
 mod catalog;
 mod consumers;
 mod foreign;
+pub mod guard;
 mod remote;
 pub mod roles;
 pub mod streams;

@@ -47,6 +47,11 @@ pub trait ViewHost: Send + Sync {
         Err(SqlError::unavailable(format!("{node} cannot be reached")))
     }
 
+    /// Returns false for a generation that no older release can have bound to the wrong column.
+    fn may_be_unbound(&self, _view: &View) -> bool {
+        true
+    }
+
     /// Returns the cluster version that this node knows of.
     fn cluster_version(&self) -> u32 {
         NEWEST_VERSION

@@ -27,7 +27,7 @@ use crate::context::Context;
 use crate::context::plan_cache::CacheableQuery;
 use crate::context::result::QueryResult;
 use crate::context::row_policy::writes::is_violation;
-use crate::host::Freshness;
+use crate::host::{Freshness, guard};
 use crate::statements::foreign::statements;
 use crate::statements::stream::create;
 use crate::statements::stream::delete;
@@ -75,16 +75,44 @@ async fn run_one(
     {
         return Ok(answer);
     }
-    let mut statement = context.parse(sql, Placeholders::Values(parameters))?;
+    let statement = context.parse(sql, Placeholders::Values(parameters))?;
     read_only::check_may_run(context, &statement, sql)?;
-    if needs_current_catalog(&statement) {
+    if !needs_current_catalog(&statement) {
+        return dispatch(context, statement, parameters, freshness, query).await;
+    }
+    let attempt = || run_current(context, sql, parameters, freshness.clone());
+    // This drops only its own stream, after a failure, and no conflict may prevent that.
+    if matches!(statement, Statement::CreateStreamAs(_)) {
+        return attempt().await;
+    }
+    guard::run(context.host.as_ref(), attempt).await
+}
+
+/// Runs a statement once the catalog has caught up.
+fn run_current<'a>(
+    context: &'a Context,
+    sql: &'a str,
+    parameters: &'a [Parameter],
+    freshness: Freshness,
+) -> BoxFuture<'a, Result<QueryResult, SqlError>> {
+    Box::pin(async move {
         // A change of the catalog waits twice as long for an election as a read does.
         if context.host.catch_up().await.is_err() {
             context.host.catch_up().await?;
         }
         // The names are resolved again, since the search path may lead to other objects.
-        statement = context.parse(sql, Placeholders::Values(parameters))?;
-    }
+        let statement = context.parse(sql, Placeholders::Values(parameters))?;
+        dispatch(context, statement, parameters, freshness, None).await
+    })
+}
+
+async fn dispatch(
+    context: &Context,
+    statement: Statement,
+    parameters: &[Parameter],
+    freshness: Freshness,
+    query: Option<CacheableQuery>,
+) -> Result<QueryResult, SqlError> {
     match statement {
         Statement::Read(read) => Box::pin(context.read(read, &freshness, query)).await,
         Statement::Insert { insert, names_hidden } => {

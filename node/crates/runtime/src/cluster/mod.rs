@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use alluvium_base::metrics::ReplicationMetrics;
 use alluvium_core::foreign::ForeignCatalog;
-use alluvium_core::ids::{GroupId, NodeId, ProducerId, StreamId};
-use alluvium_core::meta::TierCatalog;
+use alluvium_core::ids::{GroupId, NodeId, ProducerId, StreamId, ViewId};
 use alluvium_core::meta::access::Access;
 use alluvium_core::meta::{DroppedStream, Member, MemberState, Meta, Placement, SchemaCatalog};
+use alluvium_core::meta::{Revision, TierCatalog};
 use alluvium_core::replica::Sites;
 use alluvium_core::stream::Survive;
 use alluvium_core::view::View;
@@ -43,6 +43,10 @@ pub struct ClusterSnapshot {
     pub version: u32,
     /// The newest stream that may have events under the retention rule of an older release.
     pub last_exempt_stream: Option<StreamId>,
+    /// The newest generation that an older release may have bound to the wrong column.
+    pub last_unbound_view: Option<ViewId>,
+    /// The counts of the guarded commands.
+    pub revision: Revision,
     /// The producers whose state is kept until they are dropped.
     pub named_producers: BTreeSet<ProducerId>,
     /// The dropped streams that can be brought back.
@@ -103,6 +107,8 @@ impl ClusterSnapshot {
             access: meta.access().clone(),
             version: meta.cluster_version(),
             last_exempt_stream: meta.last_exempt_stream(),
+            last_unbound_view: meta.last_unbound_view(),
+            revision: meta.revision(),
             named_producers: meta.named_producers().collect(),
             dropped: meta.dropped_streams().values().cloned().collect(),
             schemas: meta.schemas().clone(),

@@ -127,15 +127,18 @@ impl MetaHandle {
         is_retry: bool,
     ) -> Result<MetaOutcome, ChangeError> {
         match retry::classify(&outcome) {
-            RetryOutcome::MaybeDropped if is_retry => Err(ChangeError::Lost),
+            RetryOutcome::MaybeApplied | RetryOutcome::MaybeDropped if is_retry => {
+                Err(ChangeError::Lost)
+            }
             RetryOutcome::MaybeCreated if is_retry => {
                 let (reply, answer) = oneshot::channel();
                 let meta = self.ask(CopyCatalog(reply), answer).await?;
                 Ok(retry::created_by(&meta, command).unwrap_or(outcome))
             }
-            RetryOutcome::Definite | RetryOutcome::MaybeDropped | RetryOutcome::MaybeCreated => {
-                Ok(outcome)
-            }
+            RetryOutcome::Definite
+            | RetryOutcome::MaybeApplied
+            | RetryOutcome::MaybeDropped
+            | RetryOutcome::MaybeCreated => Ok(outcome),
         }
     }
 

@@ -15,6 +15,8 @@ pub(super) enum RetryOutcome {
     MaybeCreated,
     /// The object does not exist, possibly because an earlier attempt dropped it.
     MaybeDropped,
+    /// The guard has refused this attempt, but may have passed an earlier one.
+    MaybeApplied,
 }
 
 /// Classifies the outcome of the last of several attempts.
@@ -25,12 +27,16 @@ pub(super) fn classify(outcome: &MetaOutcome) -> RetryOutcome {
     if matches!(outcome, MetaOutcome::StreamUnknown { .. } | MetaOutcome::ViewUnknown { .. }) {
         return RetryOutcome::MaybeDropped;
     }
+    if *outcome == MetaOutcome::GuardOutdated {
+        return RetryOutcome::MaybeApplied;
+    }
     RetryOutcome::Definite
 }
 
 /// Returns the successful outcome if the catalog holds the object that this very command creates.
 pub(super) fn created_by(meta: &Meta, command: &MetaCommand) -> Option<MetaOutcome> {
-    if let MetaCommand::Owned { create, .. } = command {
+    if let MetaCommand::Owned { create, .. } | MetaCommand::Guarded { change: create, .. } = command
+    {
         return created_by(meta, create);
     }
     if let MetaCommand::CreateStream { definition, created_at, .. } = command {

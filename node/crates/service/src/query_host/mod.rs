@@ -19,21 +19,22 @@ use alluvium_core::ids::{Offset, StreamId};
 use alluvium_core::index::IndexChange;
 use alluvium_core::meta::access::caller::{Caller, Secret};
 use alluvium_core::meta::access::{Access, AccessCommand, Verifiers};
+use alluvium_core::meta::version::{ROW_SECURITY, VIEW_BINDINGS};
 use alluvium_core::meta::{
     AlterStream, DroppedStream, KEEPS_HISTORY, MetaCommand, MetaOutcome, POSTGRES_DIALECT,
-    RenameView, SchemaCatalog, TableKind,
+    RenameView, Revision, SchemaCatalog, TableKind,
 };
 use alluvium_core::stream::{Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_dataflow::copies::Dataflows;
 use alluvium_query::SqlError;
-use alluvium_query::host::FragmentOutput;
 use alluvium_query::host::roles::RoleHost;
 use alluvium_query::host::{
     CatalogHost, Freshness, HostError, MoveRow, NodeRow, PartitionRow, ProducerRow, QuarantineRow,
     QueryRow, SegmentRow, SystemHost, ViewChange, ViewHistory, ViewHost, ViewPartition, ViewRead,
     ViewRow,
 };
+use alluvium_query::host::{FragmentOutput, guard};
 use alluvium_query::read_memory::ReadMemory;
 use alluvium_runtime::cluster::Cluster;
 use alluvium_runtime::error::{ChangeError, RETRY_AFTER};
@@ -138,6 +139,7 @@ impl NodeHost {
     }
 
     async fn change(&self, command: MetaCommand) -> Result<MetaOutcome, HostError> {
+        let command = guard::wrap(command);
         let mut outcome = self.meta.change(command.clone()).await;
         // A leader of an older release calls a newer command corrupt. The version says more.
         if matches!(outcome, Err(ChangeError::Refused { .. }))
@@ -159,7 +161,7 @@ impl NodeHost {
             | ChangeError::NotStarted { .. }
             | ChangeError::Stopping => HostError::Unavailable { reason: error.to_string() },
         });
-        accepted(outcome?)
+        accepted(outcome.inspect(guard::record)?)
     }
 }
 
@@ -234,6 +236,9 @@ fn accepted(outcome: MetaOutcome) -> Result<MetaOutcome, HostError> {
         MetaOutcome::AccessRefused(refused) => invalid(refused.to_string()),
         MetaOutcome::SchemaRefused(refusal) => Err(refusal.into()),
         MetaOutcome::ForeignRefused(refusal) => Err(refusal.into()),
+        MetaOutcome::GuardOutdated => Err(HostError::Unavailable {
+            reason: "a policy was created while a table was being changed; try again".into(),
+        }),
         MetaOutcome::AlterOutdated { name } => Err(HostError::StreamChanged { name }),
         MetaOutcome::RenameOutdated { name } => {
             invalid(format!("view \"{name}\" or a view that reads it has just changed; try again"))
@@ -269,6 +274,11 @@ impl RoleHost for NodeHost {
 
 #[async_trait]
 impl CatalogHost for NodeHost {
+    fn revision(&self) -> Option<Revision> {
+        let known = self.cluster.known();
+        (ROW_SECURITY <= known.version).then_some(known.revision)
+    }
+
     fn catalog(&self) -> StreamCatalog {
         self.streams.catalog()
     }
@@ -390,6 +400,11 @@ impl ViewHost for NodeHost {
 
     async fn ask_shard(&self, node: NodeId, request: Bytes) -> Result<FragmentOutput, SqlError> {
         Ok(fragment::ask_shard(&self.peers, node, request).await?)
+    }
+
+    fn may_be_unbound(&self, view: &View) -> bool {
+        let known = self.cluster.known();
+        known.version < VIEW_BINDINGS || Some(view.id) <= known.last_unbound_view
     }
 
     fn cluster_version(&self) -> u32 {

@@ -46,8 +46,9 @@ pub(crate) async fn create_policy(
     let using = Some(&mut policy.condition).filter(|condition| !condition.is_empty());
     for text in [using, clauses.check.as_mut()].into_iter().flatten() {
         *text = with_schemas(context, text)?;
-        has_subquery |= Box::pin(check_condition(context, &table, text)).await?;
+        // In this order, a replacement that takes over meanwhile is seen by one of the checks.
         check_pending_replacements(context, &name, &table, text)?;
+        has_subquery |= Box::pin(check_condition(context, &table, text)).await?;
     }
     // During a rolling upgrade, older nodes must be able to store what they accept themselves.
     let command = clauses.command.filter(|command| *command == RowCommand::Select);

@@ -4,7 +4,8 @@
 //! a column to another column. From then on, the query named the wrong one. The catalog shows which
 //! columns have taken over a name, but not whether a view is older than that. Its state does:
 //!
-//! 1. A view is suspect if it reads a column that got its name after another one was renamed.
+//! 1. A view is suspect if it reads a column that got its name after another one was renamed,
+//!    unless it was created at cluster version 11 or later.
 //! 2. Each view with state that depends on a suspect one is audited. State that differs from the
 //!    query was computed from another column, so the view is older than the change.
 //! 3. Ids rise with time, so the views with smaller ids are older too. All are replaced by a query
@@ -88,7 +89,9 @@ async fn heal_all(
     // A view that is being replaced needs no healing.
     let settled = views.values().filter(|entry| entry.next.is_none());
     let mut settled: Vec<&View> = settled.map(|entry| entry.current.as_ref()).collect();
-    let suspects = suspects(&binder, &streams, &settled)?;
+    let mut unbound = settled.clone();
+    unbound.retain(|view| context.host.may_be_unbound(view));
+    let suspects = suspects(&binder, &streams, &unbound)?;
 
     // The newest view comes first, because its evidence covers the older ones.
     settled.sort_by_key(|view| std::cmp::Reverse(view.id));

@@ -209,7 +209,13 @@ async fn change(
             )
         }
         ViewChange::Resume => (CommandTag::Resume("VIEW"), None),
-        ViewChange::Cancel => (CommandTag::CancelView, None),
+        ViewChange::Cancel => {
+            // Cancelling its first build drops a view.
+            if !entry.built && entry.next.is_none() {
+                policies::check_policies_allow_drop(context, &[name], false, &[])?;
+            }
+            (CommandTag::CancelView, None)
+        }
     };
     context.host.change_view(name, change).await?;
     Ok(QueryResult { notices: Vec::from_iter(notice), ..QueryResult::done(tag) })
