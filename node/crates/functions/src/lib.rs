@@ -6,10 +6,9 @@
 //! # Adding a function
 //!
 //! Every function has a [`Declaration`]: public, with a signature and a description, or internal.
-//! The code behind it takes one of three forms:
+//! The code behind it takes one of two forms:
 //!
-//! - [`text::function::Definition`] has one kernel over text, arrays or JSON.
-//! - [`time::overload::Function`] chooses among overloads by the types of the arguments.
+//! - A [`scalar::definition::Definition`] has the parameters and the code of a scalar function.
 //! - A function that needs DataFusion's planning hooks implements its trait, and is listed in the
 //!   `DECLARATIONS` of its module. A wrapper that keeps DataFusion's name needs no declaration.
 //!
@@ -25,6 +24,7 @@ pub mod declaration;
 pub mod null_safe_key;
 pub mod numbers;
 pub mod predict;
+pub mod scalar;
 pub mod shortest_path;
 pub mod size_limit;
 pub mod text;

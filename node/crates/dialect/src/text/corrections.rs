@@ -3,7 +3,8 @@
 //! Where the arguments show that DataFusion's result is right, the expression stays as it is. Its
 //! optimizations then still apply, and a stored view that uses it keeps its plan.
 
-use alluvium_functions::text::function::{self, Stage, element_of};
+use alluvium_functions::scalar::function::{self, Stage};
+use alluvium_functions::scalar::parameters::element_of;
 use alluvium_functions::text::{arrays, output, patterns, strings};
 use alluvium_sql::tree::{PlanTree, Tree};
 use arrow::datatypes::DataType;

@@ -1,6 +1,7 @@
 //! Plans the operators, comparisons and casts of JSON values.
 
-use alluvium_functions::text::function::{Definition, element_of};
+use alluvium_functions::scalar::definition::Definition;
+use alluvium_functions::scalar::parameters::element_of;
 use alluvium_functions::text::json::value::Json;
 use alluvium_functions::text::json::{build, document, extract, order};
 use alluvium_functions::text::output;

@@ -1,6 +1,6 @@
 //! Plans the operators whose meaning depends on the types of their operands.
 
-use alluvium_functions::text::function::element_of;
+use alluvium_functions::scalar::parameters::element_of;
 use alluvium_functions::text::{arrays, patterns, strings};
 use arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, Result, ScalarValue};

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use alluvium_functions::text::function::Definition;
+use alluvium_functions::scalar::definition::Definition;
 use alluvium_functions::text::json::build::EMBED;
 use alluvium_functions::text::json::document::{AS_JSON, AS_JSONB};
 use alluvium_functions::text::{patterns, strings};

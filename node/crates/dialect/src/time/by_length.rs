@@ -8,8 +8,8 @@
 
 use std::sync::Arc;
 
+use alluvium_functions::scalar::types::Type;
 use alluvium_functions::time::functions::{ADDEND, FROM_RANK, FROM_TOTAL, JUSTIFY_INTERVAL, RANK};
-use alluvium_functions::time::types::Type;
 use alluvium_sql::error::SqlError;
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
@@ -48,11 +48,11 @@ impl ByLength<'_> {
     pub(super) fn new(state: &SessionState) -> Result<ByLength<'_>> {
         Ok(ByLength {
             state,
-            justify: state.udf(JUSTIFY_INTERVAL.name)?,
-            rank: state.udf(RANK.name)?,
-            from_rank: state.udf(FROM_RANK.name)?,
-            addend: state.udf(ADDEND.name)?,
-            from_total: state.udf(FROM_TOTAL.name)?,
+            justify: state.udf(JUSTIFY_INTERVAL.name())?,
+            rank: state.udf(RANK.name())?,
+            from_rank: state.udf(FROM_RANK.name())?,
+            addend: state.udf(ADDEND.name())?,
+            from_total: state.udf(FROM_TOTAL.name())?,
         })
     }
 

@@ -1,11 +1,11 @@
 //! Replaces the casts whose result differs from Arrow's: those from text, those that depend on the
 //! session's zone, and those between differences and intervals.
 
+use alluvium_functions::scalar::types::Type::{
+    self, Date, Difference, Instant, Interval, Local, Text, Time,
+};
 use alluvium_functions::time::functions::{
     self, DIFFERENCE_INTERVAL, INSTANT_TEXT, INTERVAL_LENGTH,
-};
-use alluvium_functions::time::types::Type::{
-    self, Date, Difference, Instant, Interval, Local, Text, Time,
 };
 use alluvium_functions::time::{clock, input};
 use alluvium_sql::error::SqlError;
@@ -63,16 +63,16 @@ impl Casting<'_> {
                 None => return Ok(None),
             },
             (Difference, Interval) => {
-                session.call(DIFFERENCE_INTERVAL.name, vec![as_its_type()?])?
+                session.call(DIFFERENCE_INTERVAL.name(), vec![as_its_type()?])?
             }
-            (Interval, Difference) => session.call(INTERVAL_LENGTH.name, vec![as_its_type()?])?,
+            (Interval, Difference) => session.call(INTERVAL_LENGTH.name(), vec![as_its_type()?])?,
             _ if is_utc => return Ok(None),
             (Instant, Date | Time | Local) => session.at_zone(as_its_type()?)?,
             (Date | Local, Instant) => {
                 session.at_zone(operand.clone().cast_to(&Local.arrow(), self.schema)?)?
             }
             (Instant, Text) => {
-                session.call(INSTANT_TEXT.name, vec![as_its_type()?, session.zone_argument()])?
+                session.call(INSTANT_TEXT.name(), vec![as_its_type()?, session.zone_argument()])?
             }
             _ => return Ok(None),
         };
@@ -86,7 +86,7 @@ impl Casting<'_> {
             let zone = (to == Instant && !self.session.zone.is_utc())
                 .then(|| self.session.zone_argument());
             let args = [operand.clone()].into_iter().chain(zone).collect();
-            return self.session.call(parser.name, args).map(Some);
+            return self.session.call(parser.name(), args).map(Some);
         };
         if let Some(relative) = self.relative_to_now(text, to)? {
             return Ok(Some(relative));

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use alluvium_functions::time::types::Type;
+use alluvium_functions::scalar::types::Type;
 use arrow::datatypes::DataType::{self, Timestamp};
 use arrow::datatypes::TimeUnit::{Microsecond, Nanosecond};
 use datafusion::common::tree_node::Transformed;

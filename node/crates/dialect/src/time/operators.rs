@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use alluvium_functions::time::functions::{DATE_MINUS, DATE_PLUS, DIVIDE, MULTIPLY};
-use alluvium_functions::time::input;
-use alluvium_functions::time::types::Type::{
+use alluvium_functions::scalar::types::Type::{
     self, Date, Difference, Instant, Integer, Interval, Local, Text, Time,
 };
+use alluvium_functions::time::functions::{DATE_MINUS, DATE_PLUS, DIVIDE, MULTIPLY};
+use alluvium_functions::time::input;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::execution::{FunctionRegistry, SessionState};
@@ -31,10 +31,10 @@ impl Operators {
     /// Creates the planner. Its functions must be registered.
     pub(super) fn new(state: &SessionState) -> Result<Operators> {
         Ok(Operators {
-            multiply: state.udf(MULTIPLY.name)?,
-            divide: state.udf(DIVIDE.name)?,
-            plus: state.udf(DATE_PLUS.name)?,
-            minus: state.udf(DATE_MINUS.name)?,
+            multiply: state.udf(MULTIPLY.name())?,
+            divide: state.udf(DIVIDE.name())?,
+            plus: state.udf(DATE_PLUS.name())?,
+            minus: state.udf(DATE_MINUS.name())?,
         })
     }
 }
@@ -107,7 +107,7 @@ pub(super) fn in_filter(
             if right.get_type(schema)? == Date.arrow()
                 && left.get_type(schema)? == Date.arrow() =>
         {
-            Ok(Transformed::yes(state.udf(DATE_MINUS.name)?.call(vec![*left, *right])))
+            Ok(Transformed::yes(state.udf(DATE_MINUS.name())?.call(vec![*left, *right])))
         }
         other => Ok(Transformed::no(other)),
     })

@@ -3,8 +3,8 @@
 //! DataFusion's table function computes its arguments before any rule of the dialect sees them,
 //! and counts in nanoseconds. Here the series is an ordinary expression that is unnested.
 
+use alluvium_functions::scalar::types::Type;
 use alluvium_functions::time::functions::SERIES;
-use alluvium_functions::time::types::Type;
 use alluvium_sql::error::SqlError;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::planner::{
@@ -31,13 +31,13 @@ impl RelationPlanner for TimeSeries {
         else {
             return Ok(RelationPlanning::Original(Box::new(relation)));
         };
-        let series = context.context_provider().get_function_meta(SERIES.name);
+        let series = context.context_provider().get_function_meta(SERIES.name());
         let series =
             series.ok_or_else(|| SqlError::internal("generate_series is not registered"))?;
         let plan = LogicalPlanBuilder::empty(true)
             .project([series.call(args).alias(COLUMN)])?
             .unnest_column(COLUMN)?
-            .alias(format!("\"{}()\"", SERIES.name))?
+            .alias(format!("\"{}()\"", SERIES.name()))?
             .build()?;
         Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias.clone()))))
     }
@@ -51,7 +51,7 @@ fn arguments(
     let TableFactor::Table { name, args: Some(args), with_ordinality: false, .. } = relation else {
         return None;
     };
-    if args.args.len() != 3 || !name.to_string().eq_ignore_ascii_case(SERIES.name) {
+    if args.args.len() != 3 || !name.to_string().eq_ignore_ascii_case(SERIES.name()) {
         return None;
     }
     let schema = DFSchema::empty();

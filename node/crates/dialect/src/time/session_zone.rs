@@ -1,10 +1,10 @@
 //! Makes the session's zone an argument of the calls and operators that depend on it.
 
 use alluvium_formats::zone::Zone;
+use alluvium_functions::scalar::function::Function;
+use alluvium_functions::scalar::types::Type;
 use alluvium_functions::time::clock::{self, Clock};
 use alluvium_functions::time::functions::{ADD, DIFFERENCE_INTERVAL, TIMEZONE};
-use alluvium_functions::time::overload::Overloaded;
-use alluvium_functions::time::types::Type;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::settings::SessionSettings;
 use arrow::datatypes::DataType;
@@ -39,7 +39,7 @@ impl Session<'_> {
 
     /// Converts an instant to the local time of the session, or a local time to an instant.
     pub(super) fn at_zone(&self, time: Expr) -> Result<Expr> {
-        self.call(TIMEZONE.name, vec![self.zone_argument(), time])
+        self.call(TIMEZONE.name(), vec![self.zone_argument(), time])
     }
 
     /// Returns the statement's time as a local time.
@@ -67,7 +67,8 @@ impl Session<'_> {
         {
             return Ok(Transformed::yes(cast(self.local_now()?, clock.result.clone())));
         }
-        let Some(function) = call.func.inner().downcast_ref::<Overloaded>() else {
+        let function = call.func.inner().downcast_ref::<Function>();
+        let Some(function) = function.filter(|function| function.is_overloaded()) else {
             return Ok(Transformed::no(Expr::ScalarFunction(call)));
         };
         let types: Vec<DataType> =
@@ -103,11 +104,11 @@ impl Session<'_> {
         }
         let mut step = Expr::clone(step);
         if step_type == Type::Difference {
-            step = self.call(DIFFERENCE_INTERVAL.name, vec![step])?;
+            step = self.call(DIFFERENCE_INTERVAL.name(), vec![step])?;
         }
         let step = if sum.op == Operator::Minus { -step } else { step };
         let result = time.get_type(schema)?;
-        let added = self.call(ADD.name, vec![Expr::clone(time), step, self.zone_argument()])?;
+        let added = self.call(ADD.name(), vec![Expr::clone(time), step, self.zone_argument()])?;
         added.cast_to(&result, schema).map(Transformed::yes)
     }
 }

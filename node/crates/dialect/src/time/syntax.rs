@@ -55,7 +55,7 @@ impl VisitorMut for Rewriter {
 fn rewrite_expr(expr: &mut Expr) -> Result<(), SqlError> {
     match expr {
         Expr::AtTimeZone { timestamp, time_zone } => {
-            *expr = call(TIMEZONE.name, vec![take(time_zone), take(timestamp)]);
+            *expr = call(TIMEZONE.name(), vec![take(time_zone), take(timestamp)]);
         }
         Expr::Extract { field, expr: operand, .. } => {
             *expr = call("date_part", vec![string(field.to_string()), take(operand)]);
@@ -113,7 +113,7 @@ fn in_micros(data_type: &mut DataType) -> Option<u64> {
 
 fn round(expr: &mut Expr, digits: Option<u64>) {
     if let Some(digits @ ..MICROS) = digits {
-        *expr = call(ROUND_SECONDS.name, vec![take(expr), number(digits)]);
+        *expr = call(ROUND_SECONDS.name(), vec![take(expr), number(digits)]);
     }
 }
 
@@ -155,7 +155,10 @@ fn rewrite_call(function: &mut ast::Function) -> Result<Option<Expr>, SqlError> 
             "current_timestamp" | "localtimestamp",
             [FunctionArg::Unnamed(FunctionArgExpr::Expr(digits))],
         ) => {
-            return Ok(Some(call(ROUND_SECONDS.name, vec![call(&name, Vec::new()), take(digits)])));
+            return Ok(Some(call(
+                ROUND_SECONDS.name(),
+                vec![call(&name, Vec::new()), take(digits)],
+            )));
         }
         ("to_timestamp", [FunctionArg::Unnamed(FunctionArgExpr::Expr(seconds))])
             if is_quoted_number(seconds) =>

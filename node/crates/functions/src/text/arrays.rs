@@ -12,10 +12,12 @@ use arrow::compute::{SortOptions, interleave};
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::Result;
 
-use super::batch::{Batch, Kernel, Outcome, Row};
-use super::function::{Definition, Kind};
 use super::output::list_at;
 use crate::declaration::{Declaration, Subject};
+use crate::scalar::call::{Call, Row};
+use crate::scalar::definition::Definition;
+use crate::scalar::kernel::{Kernel, Outcome};
+use crate::scalar::parameters::Kind;
 
 const ARRAYS: &[Kind] = &[Kind::Array, Kind::Array];
 
@@ -95,15 +97,15 @@ fn comparator(left: &dyn Array, right: &dyn Array) -> Result<DynComparator> {
     Ok(make_comparator(left, right, SortOptions::default())?)
 }
 
-fn search(batch: &Batch<'_>, find: Find) -> Result<ArrayRef> {
-    let wanted = all_elements(batch.column(1));
-    let compare = comparator(all_elements(batch.column(0)), wanted)?;
+fn search(call: &Call, find: Find) -> Result<ArrayRef> {
+    let wanted = all_elements(call.column(1));
+    let compare = comparator(all_elements(call.column(0)), wanted)?;
     let nulls = wanted.logical_nulls();
     let is_in = |held: &Range<usize>, wanted: usize| {
         nulls.as_ref().is_none_or(|nulls| nulls.is_valid(wanted))
             && held.clone().any(|held| compare(held, wanted).is_eq())
     };
-    let found = batch.rows().map(|row| {
+    let found = call.rows().map(|row| {
         let ((_, held), (_, mut wanted)) = (row.elements(0)?, row.elements(1)?);
         Some(match find {
             Find::All => wanted.all(|wanted| is_in(&held, wanted)),
@@ -113,15 +115,15 @@ fn search(batch: &Batch<'_>, find: Find) -> Result<ArrayRef> {
     Ok(Arc::new(found.collect::<BooleanArray>()))
 }
 
-fn substitute(batch: &Batch<'_>) -> Result<ArrayRef> {
-    let elements = all_elements(batch.column(0));
-    let compare = comparator(elements, batch.column(1))?;
+fn substitute(call: &Call) -> Result<ArrayRef> {
+    let elements = all_elements(call.column(0));
+    let compare = comparator(elements, call.column(1))?;
     let mut sources = vec![elements.as_ref()];
-    sources.extend(batch.optional_column(2).map(AsRef::as_ref));
+    sources.extend(call.optional_column(2).map(AsRef::as_ref));
     // Each element of the result, as a source and a position in it.
     let mut picks = Vec::new();
     let mut lengths = Vec::new();
-    for row in batch.rows() {
+    for row in call.rows() {
         let before = picks.len();
         for at in row.elements(0).into_iter().flat_map(|(_, range)| range) {
             if compare(at, row.position(1)).is_ne() {
@@ -134,21 +136,21 @@ fn substitute(batch: &Batch<'_>) -> Result<ArrayRef> {
     }
     let field = Arc::new(Field::new_list_field(elements.data_type().clone(), true));
     let offsets = OffsetBuffer::from_lengths(lengths);
-    let nulls = NullBuffer::from_iter(batch.rows().map(|row| !row.is_null(0)));
+    let nulls = NullBuffer::from_iter(call.rows().map(|row| !row.is_null(0)));
     Ok(Arc::new(ListArray::try_new(field, offsets, interleave(&sources, &picks)?, Some(nulls))?))
 }
 
-fn compact(batch: &Batch<'_>) -> Result<ArrayRef> {
-    let lists = batch.column(0);
+fn compact(call: &Call) -> Result<ArrayRef> {
+    let lists = call.column(0);
     let DataType::List(field) = lists.data_type() else { return Ok(Arc::clone(lists)) };
     if lists.null_count() == 0 {
         return Ok(Arc::clone(lists));
     }
-    let ranges = || batch.rows().map(|row| row.elements(0).map_or(0..0, |(_, range)| range));
+    let ranges = || call.rows().map(|row| row.elements(0).map_or(0..0, |(_, range)| range));
     let picks: Vec<_> = ranges().flatten().map(|at| (0, at)).collect();
     let elements = interleave(&[all_elements(lists).as_ref()], &picks)?;
     let offsets = OffsetBuffer::from_lengths(ranges().map(|range| range.len()));
-    let nulls = NullBuffer::from_iter(batch.rows().map(|row| !row.is_null(0)));
+    let nulls = NullBuffer::from_iter(call.rows().map(|row| !row.is_null(0)));
     Ok(Arc::new(ListArray::try_new(Arc::clone(field), offsets, elements, Some(nulls))?))
 }
 

@@ -4,11 +4,12 @@ use std::borrow::Cow;
 
 use alluvium_sql::error::SqlError;
 
-use super::batch::{Kernel, Outcome, Row};
-use super::function::Definition;
-use super::function::Kind::{Any, Printable, Text};
 use super::output;
 use crate::declaration::{Declaration, Subject};
+use crate::scalar::call::Row;
+use crate::scalar::definition::Definition;
+use crate::scalar::kernel::{Kernel, Outcome};
+use crate::scalar::parameters::Kind::{Any, Printable, Text};
 
 /// The functions of this module.
 pub(crate) const FUNCTIONS: &[Definition] = &[

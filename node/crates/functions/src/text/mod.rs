@@ -1,19 +1,17 @@
 //! PostgreSQL's functions on text, arrays and JSON.
 
 pub mod arrays;
-mod batch;
 pub mod format;
-pub mod function;
 pub mod json;
 pub mod output;
 pub mod patterns;
 pub mod strings;
 
 use datafusion::common::Result;
-use datafusion::execution::{FunctionRegistry, SessionState};
+use datafusion::execution::SessionState;
 
-use self::function::Definition;
 use crate::declaration::Declaration;
+use crate::scalar::definition::Definition;
 
 const TABLES: &[&[Definition]] = &[
     arrays::FUNCTIONS,
@@ -34,8 +32,5 @@ pub(crate) fn declarations() -> impl Iterator<Item = Declaration> {
 
 /// Registers all functions of this module.
 pub fn register(state: &mut SessionState) -> Result<()> {
-    for function in TABLES.iter().copied().flatten().flat_map(|definition| definition.functions()) {
-        state.register_udf(function)?;
-    }
-    Ok(())
+    TABLES.iter().copied().flatten().try_for_each(|function| function.register(state))
 }

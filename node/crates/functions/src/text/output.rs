@@ -14,10 +14,11 @@ use arrow::util::display::array_value_to_string;
 use bytes::BytesMut;
 use datafusion::error::DataFusionError;
 
-use super::batch::{Kernel, Outcome, Row, Texts, text_at};
-use super::function::Definition;
-use super::function::Kind::{Any, Text};
 use crate::declaration::Declaration;
+use crate::scalar::call::{Row, text_at};
+use crate::scalar::definition::Definition;
+use crate::scalar::kernel::{Kernel, Outcome, Texts};
+use crate::scalar::parameters::Kind::{Any, Text};
 
 /// Converts any value to text.
 pub const AS_TEXT: Definition = Definition::new(
@@ -98,7 +99,7 @@ pub(super) fn text(values: &dyn Array, at: usize) -> Outcome<Cow<'_, str>> {
 }
 
 fn array_text(elements: &dyn Array) -> Result<String, SqlError> {
-    let is_nested = super::function::element_of(elements.data_type()).is_some();
+    let is_nested = crate::scalar::parameters::element_of(elements.data_type()).is_some();
     let is_special = |letter: char| "{},\"\\ \t\n\r\x0b\x0c".contains(letter);
     let mut out = String::from("{");
     for at in 0..elements.len() {

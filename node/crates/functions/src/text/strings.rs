@@ -4,10 +4,12 @@ use std::borrow::Cow;
 
 use alluvium_sql::error::SqlError;
 
-use super::batch::{Kernel, Outcome, Row, Texts};
-use super::function::Kind::{Any, Bytes, Integer, Text};
-use super::function::{Definition, Kind};
 use crate::declaration::{Declaration, Subject};
+use crate::scalar::call::Row;
+use crate::scalar::definition::Definition;
+use crate::scalar::kernel::{Kernel, Outcome, Texts};
+use crate::scalar::parameters::Kind;
+use crate::scalar::parameters::Kind::{Any, Bytes, Integer, Text};
 
 /// The length of a line of base64, as in MIME.
 const BASE64_LINE: usize = 76;

@@ -14,8 +14,8 @@ use datafusion::logical_expr::{
     Volatility, lit,
 };
 
-use super::types::Type;
 use crate::declaration::{Declaration, Subject};
+use crate::scalar::types::Type;
 
 /// The functions that this module adds.
 pub(crate) const DECLARATIONS: &[Declaration] = &[

@@ -12,7 +12,7 @@ use arrow::datatypes::{DataType, IntervalMonthDayNano};
 use datafusion::common::ScalarValue;
 
 use super::civil::{self, MICROS_PER_HOUR};
-use super::types::Type;
+use crate::scalar::types::Type;
 
 /// Parses a date into days since 1970. A time and a zone are ignored.
 pub fn date(text: &str) -> Result<i32, SqlError> {

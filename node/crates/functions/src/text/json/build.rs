@@ -15,9 +15,10 @@ use datafusion::error::DataFusionError;
 
 use super::value::{Json, quoted};
 use crate::declaration::{Declaration, Subject};
-use crate::text::batch::{Batch, Kernel, Outcome, Row, json_field};
-use crate::text::function::Definition;
-use crate::text::function::Kind::{Any, Text};
+use crate::scalar::call::{Call, Row};
+use crate::scalar::definition::Definition;
+use crate::scalar::kernel::{Kernel, Outcome, json_field};
+use crate::scalar::parameters::Kind::{Any, Text};
 use crate::text::output;
 
 /// Wraps JSON in a struct that stands for its only field.
@@ -111,8 +112,8 @@ fn embedded() -> Fields {
     Fields::from(vec![json_field(EMBEDDED)])
 }
 
-fn embed(batch: &Batch<'_>) -> Result<ArrayRef, DataFusionError> {
-    let texts = cast(batch.column(0), &DataType::Utf8)?;
+fn embed(call: &Call) -> Result<ArrayRef, DataFusionError> {
+    let texts = cast(call.column(0), &DataType::Utf8)?;
     let nulls = texts.logical_nulls();
     Ok(Arc::new(StructArray::try_new(embedded(), vec![texts], nulls)?))
 }

@@ -6,9 +6,10 @@ use alluvium_sql::error::SqlError;
 
 use super::value::Json;
 use crate::declaration::{Declaration, Subject};
-use crate::text::batch::{Kernel, Outcome, Row};
-use crate::text::function::Definition;
-use crate::text::function::Kind::{Text, TextOrInteger, Texts};
+use crate::scalar::call::Row;
+use crate::scalar::definition::Definition;
+use crate::scalar::kernel::{Kernel, Outcome};
+use crate::scalar::parameters::Kind::{Text, TextOrInteger, Texts};
 
 /// The cast to `JSON`, which keeps the text.
 pub const AS_JSON: Definition =

@@ -11,9 +11,11 @@ use jiter::{Jiter, JiterError, Peek};
 
 use super::value::{Json, malformed};
 use crate::declaration::{Declaration, Subject};
-use crate::text::batch::{Kernel, Outcome, Row, Texts};
-use crate::text::function::Kind::{Text, TextOrInteger};
-use crate::text::function::{Definition, Kind};
+use crate::scalar::call::Row;
+use crate::scalar::definition::Definition;
+use crate::scalar::kernel::{Kernel, Outcome, Texts};
+use crate::scalar::parameters::Kind;
+use crate::scalar::parameters::Kind::{Text, TextOrInteger};
 
 /// The operator `->`, with one argument for each step of a chain.
 pub const FIELD: Definition = Definition::new(

@@ -13,9 +13,10 @@ use super::build;
 use super::extract::type_name;
 use super::value::{DIGITS_MAX, Json};
 use crate::declaration::Declaration;
-use crate::text::batch::{Kernel, Outcome, Row};
-use crate::text::function::Definition;
-use crate::text::function::Kind::{Any, Text};
+use crate::scalar::call::Row;
+use crate::scalar::definition::Definition;
+use crate::scalar::kernel::{Kernel, Outcome};
+use crate::scalar::parameters::Kind::{Any, Text};
 
 /// Returns the key of a JSON text. Other text counts as a string.
 ///

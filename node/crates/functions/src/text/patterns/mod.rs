@@ -11,10 +11,12 @@ use std::rc::Rc;
 use alluvium_sql::error::{SqlError, SqlState};
 
 use self::matcher::{Match, Matcher};
-use super::batch::{Kernel, Outcome, Row, Texts, bytes_of};
-use super::function::Kind::{Integer, Printable, Text, TextOrInteger};
-use super::function::{Definition, Kind};
 use crate::declaration::{Declaration, Subject};
+use crate::scalar::call::Row;
+use crate::scalar::definition::Definition;
+use crate::scalar::kernel::{Kernel, Outcome, Texts, bytes_of};
+use crate::scalar::parameters::Kind;
+use crate::scalar::parameters::Kind::{Integer, Printable, Text, TextOrInteger};
 
 /// A text and a pattern.
 const SEARCH: &[Kind] = &[Printable, Text];

@@ -9,13 +9,14 @@ use arrow::error::ArrowError;
 use datafusion::common::DataFusionError;
 
 use crate::declaration::{Declaration, Subject};
-use crate::time::call::{Call, Computed};
+use crate::scalar::call::{Call, Computed};
+use crate::scalar::definition::{Definition, Shown};
+use crate::scalar::overload::{Overload, Returns};
+use crate::scalar::types::Type::{self, Double, Instant, Integer, Interval, Local, Text, Time};
 use crate::time::civil::{self, DAYS_PER_MONTH, NANOS_PER_DAY, NANOS_PER_MICRO};
-use crate::time::overload::{Function, Overload, Returns, Shown};
-use crate::time::types::Type::{self, Double, Instant, Integer, Interval, Local, Text, Time};
 
 /// The functions of this module.
-pub(super) const FUNCTIONS: &[&Function] = &[
+pub(super) const FUNCTIONS: &[&Definition] = &[
     &ADD,
     &DATE_PLUS,
     &DATE_MINUS,
@@ -32,7 +33,7 @@ pub(super) const FUNCTIONS: &[&Function] = &[
 ];
 
 /// `timestamptz + interval` in a zone.
-pub static ADD: Function = Function::new(
+pub static ADD: Definition = Definition::overloaded(
     Declaration::public(
         Subject::TIME,
         "date_add",
@@ -43,9 +44,9 @@ pub static ADD: Function = Function::new(
 );
 
 /// `date + time` and `date + integer`.
-pub static DATE_PLUS: Function = Function {
+pub static DATE_PLUS: Definition = Definition {
     shown: Shown::Infix("+"),
-    ..Function::new(
+    ..Definition::overloaded(
         Declaration::internal("date_plus"),
         &[
             Overload::new(&[Type::Date, Time], Local, |call| on_day(call, 0, 1)),
@@ -61,9 +62,9 @@ pub static DATE_PLUS: Function = Function {
 };
 
 /// `date - integer`, and `date - date` in conditions.
-pub static DATE_MINUS: Function = Function {
+pub static DATE_MINUS: Definition = Definition {
     shown: Shown::Infix("-"),
-    ..Function::new(
+    ..Definition::overloaded(
         Declaration::internal("date_minus"),
         &[
             Overload::new(&[Type::Date, Integer], Type::Date, |call| {
@@ -75,24 +76,24 @@ pub static DATE_MINUS: Function = Function {
 };
 
 /// `interval * number`.
-pub static MULTIPLY: Function = Function {
+pub static MULTIPLY: Definition = Definition {
     shown: Shown::Infix("*"),
-    ..Function::new(
+    ..Definition::overloaded(
         Declaration::internal("interval_mul"),
         &[Overload::new(&[Interval, Double], Interval, |call| scale(call, |part, by| part * by))],
     )
 };
 
 /// `interval / number`.
-pub static DIVIDE: Function = Function {
+pub static DIVIDE: Definition = Definition {
     shown: Shown::Infix("/"),
-    ..Function::new(
+    ..Definition::overloaded(
         Declaration::internal("interval_div"),
         &[Overload::new(&[Interval, Double], Interval, divide)],
     )
 };
 
-static AGE: Function = Function::new(
+static AGE: Definition = Definition::overloaded(
     Declaration::public(
         Subject::TIME,
         "age",
@@ -105,7 +106,7 @@ static AGE: Function = Function::new(
     ],
 );
 
-static JUSTIFY_DAYS: Function = Function::new(
+static JUSTIFY_DAYS: Definition = Definition::overloaded(
     Declaration::public(
         Subject::TIME,
         "justify_days",
@@ -115,7 +116,7 @@ static JUSTIFY_DAYS: Function = Function::new(
     &[Overload::new(&[Interval], Interval, |call| each(call, justify_days))],
 );
 
-static JUSTIFY_HOURS: Function = Function::new(
+static JUSTIFY_HOURS: Definition = Definition::overloaded(
     Declaration::public(
         Subject::TIME,
         "justify_hours",
@@ -126,7 +127,7 @@ static JUSTIFY_HOURS: Function = Function::new(
 );
 
 /// Gives intervals of equal length the same fields, whose order is that of the lengths.
-pub static JUSTIFY_INTERVAL: Function = Function::new(
+pub static JUSTIFY_INTERVAL: Definition = Definition::overloaded(
     Declaration::public(
         Subject::TIME,
         "justify_interval",
@@ -137,19 +138,19 @@ pub static JUSTIFY_INTERVAL: Function = Function::new(
 );
 
 /// Encodes an interval as text that sorts by length first.
-pub static RANK: Function = Function::new(
+pub static RANK: Definition = Definition::overloaded(
     Declaration::internal("interval_rank"),
     &[Overload::new(&[Interval], Text, ranks)],
 );
 
 /// The inverse of [`RANK`].
-pub static FROM_RANK: Function = Function::new(
+pub static FROM_RANK: Definition = Definition::overloaded(
     Declaration::internal("interval_of_rank"),
     &[Overload::new(&[Text], Interval, from_ranks)],
 );
 
 /// Packs the fields of an interval into one number, with room for each field of a sum.
-pub static ADDEND: Function = Function::new(
+pub static ADDEND: Definition = Definition::overloaded(
     Declaration::internal("interval_addend"),
     &[Overload::returning(
         &[Interval],
@@ -159,7 +160,7 @@ pub static ADDEND: Function = Function::new(
 );
 
 /// Unpacks a sum of [`ADDEND`]s.
-pub static FROM_TOTAL: Function = Function::new(
+pub static FROM_TOTAL: Definition = Definition::overloaded(
     Declaration::internal("interval_of_total"),
     &[Overload::new(&[Type::Exact], Interval, from_totals)],
 );
@@ -200,7 +201,7 @@ fn on_day(call: &Call, date: usize, time: usize) -> Computed {
 
 fn divide(call: &Call) -> Computed {
     let divisors = call.values::<Float64Type>(1);
-    if call.rows().flatten().any(|row| divisors(row) == 0.0) {
+    if call.valid_rows().flatten().any(|row| divisors(row) == 0.0) {
         return Err(DataFusionError::from(ArrowError::DivideByZero).into());
     }
     scale(call, |part, by| part / by)

@@ -10,16 +10,17 @@ use arrow::datatypes::{
 };
 
 use crate::declaration::{Declaration, Subject};
-use crate::time::call::{Call, Computed};
+use crate::scalar::call::{Call, Computed};
+use crate::scalar::definition::Definition;
+use crate::scalar::overload::{Overload, Returns};
+use crate::scalar::types::Type::{self, Date, Double, Instant, Integer, Interval, Local, Time};
 use crate::time::civil::{self, MICROS_PER_HOUR, MICROS_PER_MINUTE};
-use crate::time::overload::{Function, Overload, Returns};
-use crate::time::types::Type::{self, Date, Double, Instant, Integer, Interval, Local, Time};
 
 /// Maximum size of the series of one batch.
 const SERIES_BYTES_MAX: usize = 64 << 20;
 
 /// The functions of this module.
-pub(super) const FUNCTIONS: &[&Function] = &[
+pub(super) const FUNCTIONS: &[&Definition] = &[
     &MAKE_DATE,
     &MAKE_TIME,
     &MAKE_TIMESTAMP,
@@ -31,7 +32,7 @@ pub(super) const FUNCTIONS: &[&Function] = &[
 
 const DATE_AND_TIME: &[Type] = &[Integer, Integer, Integer, Integer, Integer, Double];
 
-static MAKE_DATE: Function = Function::new(
+static MAKE_DATE: Definition = Definition::overloaded(
     Declaration::public(
         Subject::TIME,
         "make_date",
@@ -41,7 +42,7 @@ static MAKE_DATE: Function = Function::new(
     &[Overload::new(&[Integer, Integer, Integer], Date, make_dates)],
 );
 
-static MAKE_TIME: Function = Function::new(
+static MAKE_TIME: Definition = Definition::overloaded(
     Declaration::public(
         Subject::TIME,
         "make_time",
@@ -51,7 +52,7 @@ static MAKE_TIME: Function = Function::new(
     &[Overload::new(&[Integer, Integer, Double], Time, make_times)],
 );
 
-static MAKE_TIMESTAMP: Function = Function::new(
+static MAKE_TIMESTAMP: Definition = Definition::overloaded(
     Declaration::public(
         Subject::TIME,
         "make_timestamp",
@@ -61,7 +62,7 @@ static MAKE_TIMESTAMP: Function = Function::new(
     &[Overload::new(DATE_AND_TIME, Local, make_timestamps)],
 );
 
-static MAKE_TIMESTAMPTZ: Function = Function::new(
+static MAKE_TIMESTAMPTZ: Definition = Definition::overloaded(
     Declaration::public(
         Subject::TIME,
         "make_timestamptz",
@@ -72,7 +73,7 @@ static MAKE_TIMESTAMPTZ: Function = Function::new(
 );
 
 /// A rewrite in `alluvium-dialect` puts named and missing arguments in their places.
-static MAKE_INTERVAL: Function = Function::new(
+static MAKE_INTERVAL: Definition = Definition::overloaded(
     Declaration::public(
         Subject::TIME,
         "make_interval",
@@ -87,7 +88,7 @@ static MAKE_INTERVAL: Function = Function::new(
 );
 
 /// Returns a list of times. Series of numbers remain with DataFusion's function.
-pub static SERIES: Function = Function::new(
+pub static SERIES: Definition = Definition::overloaded(
     Declaration::public(
         Subject::ARRAYS,
         "generate_series",
@@ -110,7 +111,7 @@ pub static SERIES: Function = Function::new(
 );
 
 /// No date, timestamp or interval here is infinite.
-static IS_FINITE: Function = Function::new(
+static IS_FINITE: Definition = Definition::overloaded(
     Declaration::public(
         Subject::TIME,
         "isfinite",
@@ -197,7 +198,7 @@ fn series(call: &Call) -> Computed {
     let steps = call.values::<IntervalMonthDayNanoType>(2);
     let items = TimestampMicrosecondBuilder::new().with_data_type(call.data_type(0).clone());
     let mut lists = ListBuilder::new(items);
-    for row in call.rows() {
+    for row in call.valid_rows() {
         if let Some(row) = row {
             let step = civil::length(steps(row)) / 1_000;
             let beyond = step.cmp(&0);

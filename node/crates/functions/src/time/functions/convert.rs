@@ -12,12 +12,13 @@ use arrow::datatypes::{
 use chrono::SecondsFormat;
 
 use crate::declaration::{Declaration, Subject};
-use crate::time::call::{Call, Computed};
-use crate::time::overload::{Function, Overload, Returns, Shown};
-use crate::time::pattern::strftime;
-use crate::time::types::Type::{
+use crate::scalar::call::{Call, Computed};
+use crate::scalar::definition::{Definition, Shown};
+use crate::scalar::overload::{Overload, Returns};
+use crate::scalar::types::Type::{
     self, Date, Difference, Instant, Integer, Interval, Local, Text, Time,
 };
+use crate::time::pattern::strftime;
 use crate::time::{civil, input};
 
 /// 2000-01-01, away from which PostgreSQL rounds half a unit.
@@ -27,10 +28,10 @@ const ROUNDING_ORIGIN: i64 = 10_957 * MICROS_PER_DAY;
 macro_rules! parsers {
     ($name:literal, $to:expr, $arrow:ty, $parse:expr $(, $zone:ident)?) => {
         [
-            Function::new(Declaration::internal($name), &[
+            Definition::overloaded(Declaration::internal($name), &[
                 Overload::new(&[Text], $to, |call| parse::<$arrow>(call, $parse))$(.$zone())?
             ]),
-            Function::new(Declaration::internal(concat!("try_", $name)), &[
+            Definition::overloaded(Declaration::internal(concat!("try_", $name)), &[
                 Overload::returning(&[Text], Returns::Maybe($to), |call| {
                     try_parse::<$arrow>(call, $parse)
                 })$(.$zone())?
@@ -39,18 +40,18 @@ macro_rules! parsers {
     };
 }
 
-static DATES: [Function; 2] = parsers!("date_in", Date, Date32Type, |text, _| input::date(text));
-static TIMES: [Function; 2] =
+static DATES: [Definition; 2] = parsers!("date_in", Date, Date32Type, |text, _| input::date(text));
+static TIMES: [Definition; 2] =
     parsers!("time_in", Time, Time64MicrosecondType, |text, _| input::time(text));
-static LOCALS: [Function; 2] =
+static LOCALS: [Definition; 2] =
     parsers!("timestamp_in", Local, TimestampMicrosecondType, |text, _| input::local(text));
-static INSTANTS: [Function; 2] =
+static INSTANTS: [Definition; 2] =
     parsers!("timestamptz_in", Instant, TimestampMicrosecondType, input::instant, in_session_zone);
-static INTERVALS: [Function; 2] =
+static INTERVALS: [Definition; 2] =
     parsers!("interval_in", Interval, IntervalMonthDayNanoType, |text, _| input::interval(text));
 
 /// The functions of this module.
-pub(super) const FUNCTIONS: &[&Function] = &[
+pub(super) const FUNCTIONS: &[&Definition] = &[
     &TIMEZONE,
     &INSTANT_TEXT,
     &DIFFERENCE_INTERVAL,
@@ -69,7 +70,7 @@ pub(super) const FUNCTIONS: &[&Function] = &[
 ];
 
 /// `timezone(zone, time)`, which is `time AT TIME ZONE zone`.
-pub static TIMEZONE: Function = Function::new(
+pub static TIMEZONE: Definition = Definition::overloaded(
     Declaration::public(
         Subject::TIME,
         "timezone",
@@ -85,27 +86,27 @@ pub static TIMEZONE: Function = Function::new(
 );
 
 /// The cast of a `TIMESTAMPTZ` to text in a zone.
-pub static INSTANT_TEXT: Function = Function::new(
+pub static INSTANT_TEXT: Definition = Definition::overloaded(
     Declaration::internal("timestamptz_out"),
     &[Overload::new(&[Instant], Text, instant_texts).in_session_zone()],
 );
 
 /// The cast of a difference of timestamps to an interval of days and a time.
-pub static DIFFERENCE_INTERVAL: Function = Function::new(
+pub static DIFFERENCE_INTERVAL: Definition = Definition::overloaded(
     Declaration::internal("interval_of_difference"),
     &[Overload::new(&[Difference], Interval, intervals)],
 );
 
 /// The cast of an interval to a difference of the same length.
-pub static INTERVAL_LENGTH: Function = Function::new(
+pub static INTERVAL_LENGTH: Definition = Definition::overloaded(
     Declaration::internal("interval_length"),
     &[Overload::new(&[Interval], Difference, lengths)],
 );
 
 /// Rounds a timestamp to a number of digits after the point, as `TIMESTAMP(p)` does.
-pub static ROUND_SECONDS: Function = Function {
-    shown: Shown::Operand,
-    ..Function::new(
+pub static ROUND_SECONDS: Definition = Definition {
+    shown: Shown::FirstArgument,
+    ..Definition::overloaded(
         Declaration::internal("round_seconds"),
         &[
             Overload::new(&[Local, Integer], Local, round_seconds),
@@ -115,7 +116,7 @@ pub static ROUND_SECONDS: Function = Function {
 };
 
 /// Returns the function that casts text to a type. With `or_null`, it stands for `TRY_CAST`.
-pub fn parser_of(to: Type, or_null: bool) -> Option<&'static Function> {
+pub fn parser_of(to: Type, or_null: bool) -> Option<&'static Definition> {
     let both = match to {
         Date => &DATES,
         Time => &TIMES,
@@ -136,7 +137,7 @@ fn parse<T: ArrowPrimitiveType>(call: &Call, parser: Parser<T>) -> Computed {
 
 fn try_parse<T: ArrowPrimitiveType>(call: &Call, parser: Parser<T>) -> Computed {
     let (texts, zones) = (call.texts(0)?, call.zones(1)?);
-    let values = call.rows().map(|row| parser(texts.at(row?), *zones.at(row?)).ok());
+    let values = call.valid_rows().map(|row| parser(texts.at(row?), *zones.at(row?)).ok());
     Ok(Arc::new(values.collect::<PrimitiveArray<T>>()))
 }
 

@@ -13,20 +13,21 @@ use datafusion::logical_expr::Expr;
 
 use super::unit::Unit;
 use crate::declaration::{Declaration, Subject};
-use crate::time::call::{Call, Computed};
+use crate::scalar::call::{Call, Computed};
+use crate::scalar::definition::{Definition, Revision};
+use crate::scalar::overload::{Overload, Returns};
+use crate::scalar::types::Type::{self, Instant, Interval, Local, Text, Time};
 use crate::time::civil::{self, DAYS_PER_MONTH, MICROS_PER_HOUR, MICROS_PER_MINUTE};
-use crate::time::overload::{Function, Overload, Returns, Revision};
-use crate::time::types::Type::{self, Instant, Interval, Local, Text, Time};
 
 /// The functions of this module.
-pub(super) const FUNCTIONS: &[&Function] = &[&DATE_PART];
+pub(super) const FUNCTIONS: &[&Definition] = &[&DATE_PART];
 
 const FIELD: Returns = Returns::Chosen(field_type);
 
-static DATE_PART: Function = Function {
+static DATE_PART: Definition = Definition {
     aliases: &["datepart"],
     revision: Some(Revision { name: "exact_date_part", applies: is_revised }),
-    ..Function::new(
+    ..Definition::overloaded(
         Declaration::public(
             Subject::TIME,
             "date_part",

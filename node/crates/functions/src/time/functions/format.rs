@@ -8,19 +8,20 @@ use arrow::datatypes::{
 use datafusion::logical_expr::Expr;
 
 use crate::declaration::{Declaration, Subject};
-use crate::time::call::{Call, Computed, zone_of};
+use crate::scalar::call::{Call, Computed, zone_of};
+use crate::scalar::definition::{Definition, Revision};
+use crate::scalar::overload::Overload;
+use crate::scalar::types::Type::{Date, Double, Exact, Instant, Interval, Local, Text, Time};
 use crate::time::civil;
-use crate::time::overload::{Function, Overload, Revision};
 use crate::time::pattern::{NumberPattern, Pattern, Value, strftime};
-use crate::time::types::Type::{Date, Double, Exact, Instant, Interval, Local, Text, Time};
 
 /// The functions of this module.
-pub(super) const FUNCTIONS: &[&Function] = &[&TO_CHAR, &TO_TIMESTAMP, &TO_DATE];
+pub(super) const FUNCTIONS: &[&Definition] = &[&TO_CHAR, &TO_TIMESTAMP, &TO_DATE];
 
-static TO_CHAR: Function = Function {
+static TO_CHAR: Definition = Definition {
     aliases: &["date_format"],
     revision: Some(Revision { name: "to_char_by_pattern", applies: has_postgres_pattern }),
-    ..Function::new(
+    ..Definition::overloaded(
         Declaration::public(
             Subject::TIME,
             "to_char",
@@ -39,9 +40,9 @@ static TO_CHAR: Function = Function {
     )
 };
 
-static TO_TIMESTAMP: Function = Function {
+static TO_TIMESTAMP: Definition = Definition {
     revision: Some(Revision { name: "to_timestamptz", applies: |_, _| true }),
-    ..Function::new(
+    ..Definition::overloaded(
         Declaration::public(
             Subject::TIME,
             "to_timestamp",
@@ -58,9 +59,9 @@ static TO_TIMESTAMP: Function = Function {
     )
 };
 
-static TO_DATE: Function = Function {
+static TO_DATE: Definition = Definition {
     revision: Some(Revision { name: "to_date_by_pattern", applies: has_postgres_pattern }),
-    ..Function::new(
+    ..Definition::overloaded(
         Declaration::public(Subject::TIME, "to_date", "(text [, pattern]) → date", "Reads a date."),
         &[Overload::new(&[Text, Text], Date, read_dates)],
     )

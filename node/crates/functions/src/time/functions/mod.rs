@@ -19,10 +19,10 @@ pub use self::construct::SERIES;
 pub use self::convert::{
     DIFFERENCE_INTERVAL, INSTANT_TEXT, INTERVAL_LENGTH, ROUND_SECONDS, TIMEZONE, parser_of,
 };
-use super::overload::Function;
 use crate::declaration::Declaration;
+use crate::scalar::definition::Definition;
 
-const TABLES: &[&[&Function]] = &[
+const TABLES: &[&[&Definition]] = &[
     arithmetic::FUNCTIONS,
     construct::FUNCTIONS,
     convert::FUNCTIONS,

@@ -10,18 +10,19 @@ use arrow::datatypes::{IntervalMonthDayNano, IntervalMonthDayNanoType, Time64Mic
 
 use super::unit::Unit;
 use crate::declaration::{Declaration, Subject};
-use crate::time::call::{Call, Computed};
+use crate::scalar::call::{Call, Computed};
+use crate::scalar::definition::Definition;
+use crate::scalar::overload::Overload;
+use crate::scalar::types::Type::{Instant, Interval, Local, Text, Time};
 use crate::time::civil::{self, NANOS_PER_MICRO};
-use crate::time::overload::{Function, Overload};
-use crate::time::types::Type::{Instant, Interval, Local, Text, Time};
 
 /// The functions of this module.
-pub(super) const FUNCTIONS: &[&Function] = &[&DATE_TRUNC, &DATE_BIN, &TUMBLE];
+pub(super) const FUNCTIONS: &[&Definition] = &[&DATE_TRUNC, &DATE_BIN, &TUMBLE];
 
-static DATE_TRUNC: Function = Function {
+static DATE_TRUNC: Definition = Definition {
     aliases: &["datetrunc"],
     ordered_by: Some(1),
-    ..Function::new(
+    ..Definition::overloaded(
         Declaration::public(
             Subject::TIME,
             "date_trunc",
@@ -37,9 +38,9 @@ static DATE_TRUNC: Function = Function {
     )
 };
 
-static DATE_BIN: Function = Function {
+static DATE_BIN: Definition = Definition {
     ordered_by: Some(1),
-    ..Function::new(
+    ..Definition::overloaded(
         Declaration::public(
             Subject::TIME,
             "date_bin",
@@ -57,9 +58,9 @@ static DATE_BIN: Function = Function {
     )
 };
 
-static TUMBLE: Function = Function {
+static TUMBLE: Definition = Definition {
     ordered_by: Some(0),
-    ..Function::new(
+    ..Definition::overloaded(
         Declaration::public(
             Subject::TIME,
             "tumble",

@@ -2,8 +2,8 @@
 
 use alluvium_sql::error::SqlError;
 
-use crate::time::call::Computed;
-use crate::time::types::Type;
+use crate::scalar::call::Computed;
+use crate::scalar::types::Type;
 
 /// A unit or a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

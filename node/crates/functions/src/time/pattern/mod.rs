@@ -13,7 +13,7 @@ mod write;
 use alluvium_formats::zone::Zone;
 
 use self::template::Item;
-use super::call::Computed;
+use crate::scalar::call::Computed;
 
 pub use self::number::NumberPattern;
 pub use self::value::Value;

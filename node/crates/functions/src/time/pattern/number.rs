@@ -3,7 +3,7 @@
 use alluvium_sql::error::SqlError;
 
 use super::template::{self, Case};
-use crate::time::call::Computed;
+use crate::scalar::call::Computed;
 
 /// The digits that a `DOUBLE PRECISION` is sure to have.
 const DOUBLE_DIGITS: usize = 15;

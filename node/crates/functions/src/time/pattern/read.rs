@@ -8,7 +8,7 @@ use alluvium_formats::zone::Zone;
 use alluvium_sql::error::{SqlError, SqlState};
 
 use super::template::{Field, Item, Number, Style};
-use crate::time::call::Computed;
+use crate::scalar::call::Computed;
 use crate::time::civil::{self, MONTHS, WEEKDAYS};
 
 /// The fields that have been read.

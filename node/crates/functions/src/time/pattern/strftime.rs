@@ -8,7 +8,7 @@ use chrono::format::{Parsed, StrftimeItems};
 use chrono::{DateTime, FixedOffset, NaiveTime, Utc};
 
 use super::value::Value;
-use crate::time::call::{Computed, zone_of};
+use crate::scalar::call::{Computed, zone_of};
 use crate::time::civil::{self, NANOS_PER_DAY};
 
 /// Returns true if a pattern has a `%` directive.

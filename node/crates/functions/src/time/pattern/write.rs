@@ -8,7 +8,7 @@ use alluvium_sql::error::SqlError;
 
 use super::template::{self, Field, Item, Number, Style};
 use super::value::Value;
-use crate::time::call::Computed;
+use crate::scalar::call::Computed;
 use crate::time::civil::{self, MICROS_PER_HOUR, MICROS_PER_MINUTE, MONTHS, WEEKDAYS};
 
 const ROMAN_MONTHS: [&str; 12] =

@@ -1,4 +1,4 @@
-//! The SQL types that the functions of this module tell apart, and their implicit conversions.
+//! The SQL types that overloads tell apart, and their implicit conversions.
 
 use alluvium_sql::settings::UTC;
 use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
@@ -29,7 +29,7 @@ pub enum Type {
 }
 
 impl Type {
-    /// Returns the SQL type of an Arrow type, or `None` if no function here takes it.
+    /// Returns the SQL type of an Arrow type, or `None` if no overload takes it.
     pub fn of(data_type: &DataType) -> Option<Type> {
         Some(match data_type {
             DataType::Date32 | DataType::Date64 => Type::Date,
@@ -47,7 +47,7 @@ impl Type {
         })
     }
 
-    /// Returns the representation that the functions here compute with.
+    /// Returns the representation that overloads compute with.
     pub fn arrow(self) -> DataType {
         match self {
             Type::Date => DataType::Date32,
@@ -63,7 +63,7 @@ impl Type {
     }
 
     /// Returns the name in SQL.
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Type::Date => "date",
             Type::Time => "time",
@@ -88,7 +88,7 @@ impl Type {
     }
 
     /// Returns how far an argument is from this type, or `None` if it is not converted implicitly.
-    pub(super) fn distance_from(self, argument: &DataType) -> Option<u32> {
+    pub(crate) fn distance_from(self, argument: &DataType) -> Option<u32> {
         if argument.is_null() {
             return Some(0);
         }
@@ -106,7 +106,7 @@ impl Type {
     }
 
     /// Returns the type to which an argument is cast for a parameter of this type.
-    pub(super) fn coerced(self, argument: &DataType) -> DataType {
+    pub(crate) fn coerced(self, argument: &DataType) -> DataType {
         let is_kept = matches!(self, Type::Text | Type::Exact)
             && !matches!(argument, DataType::Null | DataType::Dictionary(..));
         match argument {
