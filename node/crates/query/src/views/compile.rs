@@ -37,6 +37,7 @@ use crate::scan::table::visible;
 use crate::session::{self, EngineError, EngineOptions};
 use crate::views::analysis::{self, Shape};
 use crate::views::dataflow;
+use crate::views::evaluate_error;
 use crate::views::explain::{self, ExplainRow};
 use crate::views::placeholder::{Placeholder, PlaceholderKind, stored_scan};
 use crate::views::validation;
@@ -529,9 +530,9 @@ impl ViewPlan for CompiledView {
         let Some(rows) = self.plan.rows() else {
             let reason = "the rows of this view depend on more than one group (see EXPLAIN VIEW): \
                  read it with SELECT";
-            return Err(EvaluateError(reason.into()));
+            return Err(EvaluateError::new(reason.into()));
         };
-        rows.run(groups).map_err(|error| EvaluateError(error.to_string()))
+        rows.run(groups).map_err(evaluate_error::from_sql)
     }
 }
 

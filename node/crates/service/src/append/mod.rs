@@ -435,7 +435,8 @@ pub fn sql_error(error: AppendError) -> SqlError {
     let reason = error.to_string();
     match error {
         AppendError::UnknownStream { .. } => SqlError::not_found(reason),
-        AppendError::Invalid(_) => SqlError::new(ErrorKind::InvalidArgument, reason).classified(),
+        AppendError::Invalid(rows) => SqlError::new(ErrorKind::InvalidArgument, reason)
+            .with_state(SqlError::from(rows).state()),
         AppendError::Denied { .. } => SqlError::denied(reason),
         AppendError::Busy { .. } | AppendError::OverQuota { .. } | AppendError::DiskFull => {
             SqlError::exhausted(reason)

@@ -290,7 +290,7 @@ impl Follower {
                 ErrorKind::InvalidArgument,
                 format!("the condition fails for an event after {}: {error}", self.reached),
             )
-            .classified()
+            .with_code(error.code)
         })
     }
 

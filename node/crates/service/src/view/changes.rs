@@ -107,7 +107,7 @@ impl Sender {
         columns.insert(0, Arc::new(StringArray::from_iter_values(vec![change; rows])));
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
         RecordBatch::try_new_with_options(SchemaRef::clone(&self.schema), columns, &options)
-            .map_err(|error| EvaluateError(error.to_string()))
+            .map_err(|error| EvaluateError::new(error.to_string()))
     }
 
     pub async fn send_schema(&self) -> Result<(), Disconnected> {

@@ -253,7 +253,7 @@ impl ViewGroups {
             None => Ok(arrow::array::new_null_array(field.data_type(), groups.num_rows())),
         });
         RecordBatch::try_new(nullable(&self.schema), columns.collect::<Result<_, _>>()?)
-            .map_err(|error| EvaluateError(error.to_string()))
+            .map_err(|error| EvaluateError::new(error.to_string()))
     }
 
     /// Decodes keys into groups in which all but the key columns are null.
@@ -262,7 +262,7 @@ impl ViewGroups {
     /// If the keys do not belong to this view.
     pub fn groups_of(&self, keys: &[Vec<u8>]) -> Result<RecordBatch, EvaluateError> {
         let decoded = self.codec.decode(keys.iter().map(Vec::as_slice));
-        let decoded = decoded.map_err(|error| EvaluateError(error.to_string()))?;
+        let decoded = decoded.map_err(|error| EvaluateError::new(error.to_string()))?;
         let schema = nullable(&self.definition.group_schema());
         let mut columns: Vec<ArrayRef> = schema
             .fields()
@@ -274,7 +274,7 @@ impl ViewGroups {
         }
         let options = RecordBatchOptions::new().with_row_count(Some(keys.len()));
         RecordBatch::try_new_with_options(schema, columns, &options)
-            .map_err(|error| EvaluateError(error.to_string()))
+            .map_err(|error| EvaluateError::new(error.to_string()))
     }
 
     /// Validates a client's keys and converts them to the view's key encoding.
@@ -389,7 +389,7 @@ impl ViewGroups {
         for row in 0..rows {
             one.clear();
             one.extend(values.iter().map(|column| column.slice(row, 1)));
-            keys.push(self.codec.key(&one).map_err(|error| EvaluateError(error.to_string()))?);
+            keys.push(self.codec.key(&one).map_err(|error| EvaluateError::new(error.to_string()))?);
         }
         Ok(keys)
     }
@@ -401,20 +401,21 @@ pub fn mask(condition: &dyn Evaluate, rows: &RecordBatch) -> Result<BooleanArray
     match found.as_boolean_opt() {
         Some(mask) if mask.null_count() == 0 => Ok(mask.clone()),
         Some(mask) => Ok(prep_null_mask_filter(mask)),
-        None => {
-            Err(EvaluateError(format!("expected a boolean condition, got {}", found.data_type())))
-        }
+        None => Err(EvaluateError::new(format!(
+            "expected a boolean condition, got {}",
+            found.data_type()
+        ))),
     }
 }
 
 /// Returns the rows that `mask` selects.
 pub fn keep(rows: &RecordBatch, mask: &BooleanArray) -> Result<RecordBatch, EvaluateError> {
-    filter_record_batch(rows, mask).map_err(|error| EvaluateError(error.to_string()))
+    filter_record_batch(rows, mask).map_err(|error| EvaluateError::new(error.to_string()))
 }
 
 /// Casts values to another Arrow type.
 pub fn cast(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, EvaluateError> {
-    arrow::compute::cast(values, to).map_err(|error| EvaluateError(error.to_string()))
+    arrow::compute::cast(values, to).map_err(|error| EvaluateError::new(error.to_string()))
 }
 
 /// Returns `schema` with every column nullable.

@@ -124,6 +124,15 @@ impl SqlError {
         self.with_details(state, location)
     }
 
+    /// Sets the SQLSTATE that a cause carries. Without one, the error is [`Self::classified`].
+    #[must_use]
+    pub fn with_code(self, code: Option<&str>) -> SqlError {
+        match code.and_then(SqlState::from_code) {
+            Some(state) => self.with_state(state),
+            None => self.classified(),
+        }
+    }
+
     /// Returns an invalid argument whose message is `context`, followed by this error's message.
     pub fn into_invalid(self, context: &str) -> SqlError {
         // A name that the cause does not find is not one that the statement itself looks up.

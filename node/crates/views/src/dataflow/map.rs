@@ -37,7 +37,7 @@ pub(super) fn passing(
                 let marked = rows.clone().zip(mask);
                 marked.filter(|(_, value)| *value == Some(true)).map(|(row, _)| row as u32)
             })),
-            Err(error) => context.quarantine(&error.0, input.weights[rows.start]),
+            Err(error) => context.quarantine(&error.reason, input.weights[rows.start]),
         }
     }
     kept
@@ -56,13 +56,13 @@ pub(super) fn project(
         let values = columns.iter().map(|column| column.evaluate(&batch));
         let values = values.collect::<Result<Vec<ArrayRef>, _>>()?;
         Changes::of(schema, values, input.weights[rows].to_vec())
-            .map_err(|error| EvaluateError(error.to_string()))
+            .map_err(|error| EvaluateError::new(error.to_string()))
     });
     let mut parts = Vec::new();
     for (rows, outcome) in outcomes {
         match outcome {
             Ok(part) => parts.push(part),
-            Err(error) => context.quarantine(&error.0, input.weights[rows.start]),
+            Err(error) => context.quarantine(&error.reason, input.weights[rows.start]),
         }
     }
     let output = Changes::concat(schema, parts)?;

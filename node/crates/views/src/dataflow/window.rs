@@ -290,7 +290,7 @@ impl Window {
     ) -> Result<Changes, String> {
         let mut values = Vec::with_capacity(functions.len());
         for function in functions {
-            values.push(function.evaluate(partition).map_err(|error| error.0)?);
+            values.push(function.evaluate(partition).map_err(|error| error.reason)?);
         }
         let weights = vec![weight; partition.num_rows()];
         self.extended(partition, values, weights).map_err(|error| error.to_string())

@@ -33,10 +33,22 @@ pub trait Evaluate: Send + Sync + Debug {
     }
 }
 
-/// The user-facing message of a failed expression.
+/// The failure of an expression.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct EvaluateError(pub String);
+#[error("{reason}")]
+pub struct EvaluateError {
+    /// The message for the user.
+    pub reason: String,
+    /// The SQLSTATE, if the expression rejected a value.
+    pub code: Option<&'static str>,
+}
+
+impl EvaluateError {
+    /// Creates an error without a SQLSTATE.
+    pub fn new(reason: String) -> EvaluateError {
+        EvaluateError { reason, code: None }
+    }
+}
 
 /// A grouping key.
 #[derive(Clone, Debug)]

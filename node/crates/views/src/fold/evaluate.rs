@@ -37,7 +37,7 @@ impl EvaluatedBatch {
         let mask = mask.filter(|mask| mask.true_count() != mask.len());
         let kept = match &mask {
             Some(mask) => &filter_record_batch(rows, mask)
-                .map_err(|error| EvaluateError(error.to_string()))?,
+                .map_err(|error| EvaluateError::new(error.to_string()))?,
             None => rows,
         };
         let mut values = Values { rows: kept, known: Vec::new() };
@@ -140,7 +140,7 @@ impl Values<'_> {
             let types = column.call.arguments.iter();
             return Ok(types.map(|data_type| new_null_array(data_type, keep.len())).collect());
         }
-        let failed = |error: ArrowError| EvaluateError(error.to_string());
+        let failed = |error: ArrowError| EvaluateError::new(error.to_string());
         let kept = filter_record_batch(self.rows, keep).map_err(failed)?;
         let mut next = 0..;
         let sources: UInt32Array =
@@ -165,7 +165,7 @@ fn evaluate(expression: &Arc<dyn Evaluate>, rows: &RecordBatch) -> Result<ArrayR
     let values = expression.evaluate(rows)?;
     if values.len() != rows.num_rows() {
         let (found, expected) = (values.len(), rows.num_rows());
-        return Err(EvaluateError(format!(
+        return Err(EvaluateError::new(format!(
             "an expression returned {found} values for {expected} rows"
         )));
     }
@@ -179,7 +179,7 @@ fn is_true(
 ) -> Result<BooleanArray, EvaluateError> {
     let values = evaluate(condition, rows)?;
     if *values.data_type() != DataType::Boolean {
-        return Err(EvaluateError(format!(
+        return Err(EvaluateError::new(format!(
             "a condition has type {}, expected Boolean",
             values.data_type()
         )));

@@ -280,7 +280,7 @@ impl ViewState {
                 None => return Ok(()),
                 Some(error) => (error.to_string(), true),
             },
-            Err(error) => (error.0, careful),
+            Err(error) => (error.reason, careful),
         };
         if rows.num_rows() == 1 {
             return self.quarantine(rows, reason);

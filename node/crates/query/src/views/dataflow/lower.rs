@@ -16,6 +16,7 @@ use datafusion::logical_expr::{
 };
 
 use super::builder::{Builder, EACH_ROW, Edge, column_of};
+use crate::views::evaluate_error;
 use crate::views::placeholder::stream_of;
 
 impl Builder<'_> {
@@ -136,7 +137,7 @@ impl Builder<'_> {
         let one_row = conform(nothing.inner(), Vec::new(), 1).map_err(broken)?;
         let mut value = |expr: &Expr| -> Result<ArrayRef, SqlError> {
             let value = self.compile(expr, &nothing)?.evaluate(&one_row);
-            value.map_err(|error| SqlError::invalid(error.0).classified())
+            value.map_err(evaluate_error::to_sql)
         };
         let mut batches: Vec<RecordBatch> = Vec::with_capacity(rows.len());
         for row in rows {

@@ -20,6 +20,7 @@ use datafusion::physical_planner::create_window_expr;
 
 use super::builder::{Builder, Edge, column_of, listed, unstorable};
 use super::lower::{options_of, sorted_columns};
+use crate::views::evaluate_error;
 
 const BOUNDED: &str = "its input is stored in order, and a change reads only the leading rows";
 
@@ -29,7 +30,7 @@ struct OverPartition(Arc<dyn WindowExpr>);
 
 impl Evaluate for OverPartition {
     fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
-        self.0.evaluate(rows).map_err(|error| EvaluateError(SqlError::from(error).to_string()))
+        self.0.evaluate(rows).map_err(|error| evaluate_error::from_sql(error.into()))
     }
 }
 

@@ -30,6 +30,7 @@ use datafusion::physical_expr::{PhysicalExpr, expressions};
 
 use super::aggregate_calls::{Call, call_of, grouping_sets_refusal};
 use super::flatten::flatten;
+use crate::views::evaluate_error;
 use crate::views::placeholder::stream_of;
 use crate::views::validation;
 
@@ -87,7 +88,7 @@ impl Evaluate for Physical {
             0 => self.0.data_type(rows.schema_ref()).map(|data_type| new_empty_array(&data_type)),
             count => self.0.evaluate(rows).and_then(|value| value.into_array(count)),
         };
-        value.map_err(|error| EvaluateError(SqlError::from(error).to_string()))
+        value.map_err(|error| evaluate_error::from_sql(error.into()))
     }
 
     fn is_trivial(&self) -> bool {

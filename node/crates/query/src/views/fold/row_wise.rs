@@ -16,6 +16,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use super::flatten::flatten;
 use super::maintained_part::{Physical, unqualified};
 use crate::output;
+use crate::views::evaluate_error;
 use crate::views::placeholder::{PlaceholderKind, stands_for};
 use crate::views::validation;
 
@@ -67,16 +68,14 @@ impl RowWise {
 
     /// Computes the view's rows for these groups. Groups that fail the filter produce no row.
     pub(crate) fn run(&self, groups: &RecordBatch) -> Result<RecordBatch, SqlError> {
-        let failed =
-            |error: &dyn std::fmt::Display| SqlError::invalid(error.to_string()).classified();
         let mut kept = groups.clone();
         if let Some(filter) = &self.filter {
-            let mask = filter.evaluate(groups).map_err(|error| failed(&error))?;
+            let mask = filter.evaluate(groups).map_err(evaluate_error::to_sql)?;
             kept = filter_record_batch(groups, mask.as_boolean())
                 .map_err(|error| SqlError::internal(error.to_string()))?;
         }
         let columns = self.columns.iter().map(|column| column.evaluate(&kept));
-        let columns = columns.collect::<Result<Vec<_>, _>>().map_err(|error| failed(&error))?;
+        let columns = columns.collect::<Result<Vec<_>, _>>().map_err(evaluate_error::to_sql)?;
         let options = RecordBatchOptions::new().with_row_count(Some(kept.num_rows()));
         let rows = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)
             .map_err(|error| SqlError::internal(format!("finish rows of a view: {error}")))?;

@@ -40,7 +40,7 @@ impl Evaluate for Number {
     fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
         let numbers = rows.column(0);
         if numbers.as_primitive::<Int64Type>().values().iter().any(|number| *number < 0) {
-            return Err(EvaluateError("a negative number".into()));
+            return Err(EvaluateError::new("a negative number".into()));
         }
         Ok(ArrayRef::clone(numbers))
     }

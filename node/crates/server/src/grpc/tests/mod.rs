@@ -63,7 +63,7 @@ impl Finish for AtMost {
     fn rows(&self, groups: &RecordBatch) -> Result<RecordBatch, EvaluateError> {
         let most = Int64Array::new_scalar(self.0);
         let sums = groups.column(3);
-        let mask = lt_eq(sums, &most).map_err(|error| EvaluateError(error.to_string()))?;
+        let mask = lt_eq(sums, &most).map_err(|error| EvaluateError::new(error.to_string()))?;
         alluvium_service::view::groups::keep(groups, &mask)
     }
 }

@@ -148,6 +148,12 @@ async fn next(messages: &mut Messages) -> Result<SubscriptionMessage, SqlError> 
             ViewAccessError::Host(error) => error.into(),
             ViewAccessError::Unknown { .. } => SqlError::not_found(reason),
             ViewAccessError::NeedsSql { .. } => SqlError::new(ErrorKind::Unsupported, reason),
+            ViewAccessError::Computed { reason: cause, .. } => {
+                SqlError::new(ErrorKind::InvalidArgument, reason).with_code(cause.code)
+            }
+            ViewAccessError::Forgotten { .. }
+            | ViewAccessError::Replaced { .. }
+            | ViewAccessError::Ended { .. } => SqlError::new(ErrorKind::InvalidArgument, reason),
             _ => SqlError::new(ErrorKind::InvalidArgument, reason).classified(),
         }
     })

@@ -74,9 +74,9 @@ impl Evaluate for Expression {
         };
         Ok(match self {
             Expression::Column(column) => Arc::clone(rows.column(*column)),
-            Expression::Value if any(BAD) => return Err(EvaluateError("bad value".into())),
+            Expression::Value if any(BAD) => return Err(EvaluateError::new("bad value".into())),
             Expression::Value => Arc::clone(rows.column(2)),
-            Expression::NotLarge if any(WORSE) => return Err(EvaluateError("worse".into())),
+            Expression::NotLarge if any(WORSE) => return Err(EvaluateError::new("worse".into())),
             Expression::NotLarge => flags(&|value| value < 500),
             Expression::Positive => flags(&|value| 0 < value),
             Expression::Even => flags(&|value| value % 2 == 0),
