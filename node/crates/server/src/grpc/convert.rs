@@ -6,13 +6,14 @@ use std::time::Duration;
 use alluvium_core::ids::{Epoch, Offset, PartitionNumber, ProducerId, Sequence, StreamId, ViewId};
 use alluvium_core::partition::ProducerSequence;
 use alluvium_core::stream::Frontier;
+use alluvium_formats::wire;
 use alluvium_proto::v1 as proto;
 use alluvium_query::host::Freshness;
 use alluvium_query::rights::Rights;
 use alluvium_runtime::ingest::streams::Streams;
 use alluvium_runtime::ingest::{AppendAck, ClientRows};
 use alluvium_service::view::{
-    Begin, Lookup, LookupResult, RawKeys, Subscribe, SubscriptionMessage, Wait,
+    Begin, CHUNK_BYTES, Lookup, LookupResult, RawKeys, Subscribe, SubscriptionMessage, Wait,
 };
 use tonic::Status;
 
@@ -206,18 +207,26 @@ pub fn begin(from: Option<proto::subscribe_request::From>) -> Begin {
     }
 }
 
-/// Converts one message of a subscription.
-pub fn subscribe_response(part: SubscriptionMessage) -> proto::SubscribeResponse {
+/// Encodes one message of a subscription. Rows whose encoding is too large for one response take
+/// several, of which the last has the frontier.
+pub fn subscribe_responses(message: SubscriptionMessage) -> Vec<proto::SubscribeResponse> {
     use proto::subscribe_response::Part;
-    let part = match part {
-        SubscriptionMessage::Schema(schema) => Part::Schema(schema),
+    let response = |part| proto::SubscribeResponse { part: Some(part) };
+    let changes =
+        |batch, frontier| response(Part::Changes(proto::Changes { batch, frontier, missed: None }));
+    match message {
+        SubscriptionMessage::Schema(schema) => {
+            vec![response(Part::Schema(wire::encode_schema(&schema)))]
+        }
         SubscriptionMessage::Changes { batch, frontier: at, view } => {
             let of_view = |at: proto::Frontier| proto::Frontier { view: Some(view.0), ..at };
             let frontier = at.map(|(stream, at)| of_view(frontier(&stream, &at)));
-            Part::Changes(proto::Changes { batch, frontier, missed: None })
+            let pieces = batch.map(|batch| wire::encode_batch_in_pieces(&batch, CHUNK_BYTES));
+            let mut pieces = pieces.unwrap_or_default();
+            let last = changes(pieces.pop().unwrap_or_default(), frontier);
+            pieces.into_iter().map(|piece| changes(piece, None)).chain([last]).collect()
         }
-    };
-    proto::SubscribeResponse { part: Some(part) }
+    }
 }
 
 #[cfg(test)]

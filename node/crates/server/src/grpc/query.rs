@@ -141,8 +141,13 @@ impl Query for QueryService {
         self.node.query_runtime.spawn(async move {
             view::subscribe_filtered(reader.as_ref(), &requested, filter, parts).await;
         });
-        let responses = ReceiverStream::new(responses)
-            .map(|part| part.map(convert::subscribe_response).map_err(status::view_status));
+        let responses = ReceiverStream::new(responses).flat_map(|message| {
+            let responses: Vec<_> = match message {
+                Ok(message) => convert::subscribe_responses(message).into_iter().map(Ok).collect(),
+                Err(error) => vec![Err(status::view_status(error))],
+            };
+            futures::stream::iter(responses)
+        });
         let responses = subscription_end::until(responses, async move {
             node.revoked(&requester, &view, &allowed).await;
             let error = node.policy_change(&requester, &view, &allowed)?;

@@ -13,7 +13,6 @@ use alluvium_core::ids::ViewId;
 
 use alluvium_core::stream::Frontier;
 use alluvium_formats::print::{Format, to_text};
-use alluvium_formats::wire;
 use alluvium_query::SqlError;
 use alluvium_service::client::ClientContext;
 
@@ -21,12 +20,13 @@ use alluvium_service::view::{
     Begin, Subscribe, SubscriptionMessage, ViewAccessError, ViewReader, VisibleRows,
     subscribe_filtered,
 };
+use arrow::array::RecordBatch;
+use arrow::datatypes::Schema;
 use axum::Extension;
 use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use futures::StreamExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -132,9 +132,7 @@ fn event(
     condition: &str,
 ) -> Event {
     let named = match part {
-        Ok(SubscriptionMessage::Schema(schema)) => {
-            columns(schema, keys).map(|text| ("columns", text))
-        }
+        Ok(SubscriptionMessage::Schema(schema)) => Ok(("columns", columns(&schema, keys))),
         Ok(SubscriptionMessage::Changes { batch, frontier, view }) => {
             rows(batch, frontier, view).map(|text| ("changes", text))
         }
@@ -145,8 +143,7 @@ fn event(
     Event::default().event(name).data(text)
 }
 
-fn columns(schema: Bytes, keys: &[bool]) -> Result<String, Failure> {
-    let (schema, _) = wire::decode_batches(schema).map_err(Failure::internal)?;
+fn columns(schema: &Schema, keys: &[bool]) -> String {
     let columns = schema.fields().iter().zip(keys.iter().chain(std::iter::repeat(&false)));
     let columns = columns.map(|(field, is_key)| {
         let mut column = column(field);
@@ -154,18 +151,17 @@ fn columns(schema: Bytes, keys: &[bool]) -> Result<String, Failure> {
         column
     });
     let columns: Vec<Value> = columns.collect();
-    Ok(json!({ "columns": columns }).to_string())
+    json!({ "columns": columns }).to_string()
 }
 
 fn rows(
-    batch: Bytes,
+    batch: Option<RecordBatch>,
     frontier: Option<(String, Frontier)>,
     view: ViewId,
 ) -> Result<String, Failure> {
     let mut rows = String::new();
-    if !batch.is_empty() {
-        let (schema, batches) = wire::decode_batches(batch).map_err(Failure::internal)?;
-        let text = to_text(Format::NdJson, &schema, &batches).map_err(Failure::internal)?;
+    if let Some(batch) = batch {
+        let text = to_text(Format::NdJson, &batch.schema(), &[batch]).map_err(Failure::internal)?;
         // Splice the rows in as text, because parsing and reserializing would round some numbers.
         rows = text.lines().collect::<Vec<_>>().join(",");
     }

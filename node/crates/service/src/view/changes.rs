@@ -4,18 +4,17 @@ use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::stream::{Frontier, NamedFrontier};
-use alluvium_formats::wire;
 use alluvium_views::fold::EvaluateError;
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, StringArray};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use bytes::Bytes;
 use tokio::sync::mpsc;
 
+use super::chunks;
 use super::groups::nullable;
 use super::reader::ViewAccessError;
 
 /// The maximum size of a chunk, below the default 4 MiB message limit of gRPC libraries.
-const CHUNK_BYTES: usize = 2 << 20;
+pub const CHUNK_BYTES: usize = 2 << 20;
 
 /// The name of the column that marks a row as an upsert or a removal.
 pub const CHANGE: &str = "_change";
@@ -54,12 +53,12 @@ pub enum Begin {
 /// A message to a subscriber.
 #[derive(Clone, Debug)]
 pub enum SubscriptionMessage {
-    /// The schema, as an Arrow IPC stream without rows. It is always the first message.
-    Schema(Bytes),
+    /// The schema. It is always the first message.
+    Schema(SchemaRef),
     /// A chunk of changed rows.
     Changes {
-        /// An Arrow IPC stream with one batch, or empty if there are no rows.
-        batch: Bytes,
+        /// The rows, or `None` if there are none.
+        batch: Option<RecordBatch>,
         /// The source stream and the frontier reached. Set only on the last chunk of a poll.
         frontier: Option<(String, Frontier)>,
         /// The view generation to which the rows belong.
@@ -73,7 +72,7 @@ pub type Parts = mpsc::Sender<Result<SubscriptionMessage, ViewAccessError>>;
 /// The subscriber has disconnected.
 pub(super) struct Disconnected;
 
-/// Encodes and sends the messages of one subscription.
+/// Sends the messages of one subscription.
 pub(super) struct Sender {
     /// The `_change` column, followed by the view's columns.
     schema: SchemaRef,
@@ -111,7 +110,7 @@ impl Sender {
     }
 
     pub async fn send_schema(&self) -> Result<(), Disconnected> {
-        self.send_one(SubscriptionMessage::Schema(wire::encode_schema(&self.schema))).await
+        self.send_one(SubscriptionMessage::Schema(SchemaRef::clone(&self.schema))).await
     }
 
     /// Sends rows in chunks. The last chunk carries the frontier.
@@ -121,11 +120,17 @@ impl Sender {
         frontier: Option<(String, Frontier)>,
     ) -> Result<(), Disconnected> {
         let rows = rows.iter().filter(|batch| batch.num_rows() != 0);
-        let mut pieces: Vec<Bytes> =
-            rows.flat_map(|batch| wire::encode_batch_in_pieces(batch, CHUNK_BYTES)).collect();
-        let (last, view) = (pieces.pop().unwrap_or_default(), self.view);
+        let mut pieces: Vec<RecordBatch> =
+            rows.flat_map(|batch| chunks::split(batch, CHUNK_BYTES)).collect();
+        let last = pieces.pop();
+        let view = self.view;
         for batch in pieces {
-            self.send_one(SubscriptionMessage::Changes { batch, frontier: None, view }).await?;
+            self.send_one(SubscriptionMessage::Changes {
+                batch: Some(batch),
+                frontier: None,
+                view,
+            })
+            .await?;
         }
         self.send_one(SubscriptionMessage::Changes { batch: last, frontier, view }).await
     }

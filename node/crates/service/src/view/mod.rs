@@ -6,6 +6,7 @@
 //! through a [`ViewReader`].
 
 pub(crate) mod changes;
+mod chunks;
 pub(crate) mod dataflow_lag;
 pub mod dataflow_store;
 mod finality;
@@ -21,7 +22,7 @@ pub mod stream_ends;
 mod subscribe;
 pub mod together;
 
-pub use self::changes::{Begin, CHANGE, Parts, Subscribe, SubscriptionMessage};
+pub use self::changes::{Begin, CHANGE, CHUNK_BYTES, Parts, Subscribe, SubscriptionMessage};
 pub use self::groups::{Finish, KeyError, RawKeys, ReadKeys, ViewGroups};
 pub use self::lookup::{Lookup, LookupResult, lookup};
 pub use self::policy::VisibleRows;

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
 use alluvium_core::stream::Frontier;
 use alluvium_formats::print::{Format, to_text};
-use alluvium_formats::wire::decode_batches;
 use alluvium_service::view::{
     Begin, CHANGE, Subscribe, SubscriptionMessage, ViewAccessError, subscribe,
 };
@@ -43,13 +42,12 @@ impl Subscriber {
         let ends = Frontier((0..).map(PartitionNumber).zip(ends.map(Offset)).collect());
         while self.frontier != ends {
             match self.parts.recv().await.unwrap().unwrap() {
-                SubscriptionMessage::Schema(bytes) => {
-                    let (schema, _) = decode_batches(bytes).unwrap();
+                SubscriptionMessage::Schema(schema) => {
                     assert_eq!(schema.field(0).name(), CHANGE);
                 }
                 SubscriptionMessage::Changes { batch, frontier, .. } => {
-                    if !batch.is_empty() {
-                        self.take(&decode_batches(batch).unwrap().1);
+                    if let Some(batch) = batch {
+                        self.take(&[batch]);
                     }
                     if let Some((stream, frontier)) = frontier {
                         assert_eq!(stream, "events");
@@ -220,9 +218,8 @@ async fn next_changes(
         match parts.recv().await.unwrap().unwrap() {
             SubscriptionMessage::Schema(_) => {}
             SubscriptionMessage::Changes { batch, frontier, .. } => {
-                if !batch.is_empty() {
-                    let (schema, batches) = decode_batches(batch).unwrap();
-                    let text = to_text(Format::Csv, &schema, &batches).unwrap();
+                if let Some(batch) = batch {
+                    let text = to_text(Format::Csv, &batch.schema(), &[batch]).unwrap();
                     lines.extend(text.lines().skip(1).map(str::to_owned));
                 }
                 if let Some((_, frontier)) = frontier {

@@ -7,7 +7,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use alluvium_formats::sql::subscribe::{self, Start};
-use alluvium_formats::wire;
 use alluvium_query::{CommandTag, ErrorKind, SqlError};
 use alluvium_service::client::ClientContext;
 use alluvium_service::node::Node;
@@ -112,7 +111,7 @@ async fn of_view(
     let SubscriptionMessage::Schema(columns) = next(&mut messages).await? else {
         return Err(internal("the subscription began without its columns").into());
     };
-    let schema = with_frontier(&wire::decode_batches(columns).map_err(internal)?.0);
+    let schema = with_frontier(&columns);
     let (rows, batches) = mpsc::channel(1);
     let (columns, running) = (schema.clone(), node.clone());
     node.query_runtime.spawn(async move {
@@ -168,19 +167,14 @@ async fn forward(
         let SubscriptionMessage::Changes { batch, frontier, view } = next(messages).await? else {
             continue;
         };
-        if batch.is_empty() {
-            continue;
-        }
+        let Some(batch) = batch else { continue };
         let frontier = frontier.map(|(stream, frontier)| {
             let offsets =
                 frontier.0.iter().map(|(partition, end)| format!("{}:{}", partition.0, end.0));
             format!("{stream}={}@{}", Vec::from_iter(offsets).join(","), view.0)
         });
-        // A message has one batch.
-        for batch in wire::decode_batches(batch).map_err(internal)?.1 {
-            let batch = marked(schema, &batch, frontier.as_deref())?;
-            rows.send(Ok(batch)).await.map_err(|_| SqlError::cancelled())?;
-        }
+        let batch = marked(schema, &batch, frontier.as_deref())?;
+        rows.send(Ok(batch)).await.map_err(|_| SqlError::cancelled())?;
     }
 }
 

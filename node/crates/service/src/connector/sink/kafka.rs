@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::files::frontier_text;
-use super::postgres::{Messages, decoded, is_upsert};
+use super::postgres::{Messages, is_upsert};
 use crate::connector::task::{Result, Task, TaskError};
 use crate::view::{Begin, Subscribe, SubscriptionMessage, ViewReader, subscribe};
 
@@ -129,7 +129,7 @@ impl Publisher<'_> {
         let mut is_snapshot = true;
         while let Some(message) = messages.recv().await {
             let SubscriptionMessage::Changes { batch, frontier, .. } = message? else { continue };
-            decoded(batch)?.iter().try_for_each(|changes| self.add(changes))?;
+            batch.iter().try_for_each(|changes| self.add(changes))?;
             if is_snapshot && frontier.is_some() {
                 let gone = self.keys.iter().filter(|(_, entry)| entry.count == 0);
                 self.changed.extend(gone.map(|(key, _)| (key.clone(), Vec::new())));

@@ -8,12 +8,10 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::BuildHasher;
 
 use alluvium_connectors::postgres::{Connection, Target};
-use alluvium_formats::wire::decode_batches;
 use arrow::array::{ArrayRef, AsArray, RecordBatch, UInt64Array};
 use arrow::compute::{concat_batches, take_record_batch};
 use arrow::datatypes::Schema;
 use arrow::row::{RowConverter, Rows, SortField};
-use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::files::frontier_text;
@@ -79,7 +77,7 @@ impl<'a> Mirror<'a> {
             };
             let Some(message) = message else { return Ok(()) };
             let SubscriptionMessage::Changes { batch, frontier, .. } = message? else { continue };
-            changes.extend(decoded(batch)?);
+            changes.extend(batch);
             let Some((_, frontier)) = frontier else { continue };
             if let Some(first) = changes.first() {
                 watch.add_rows(self.apply(&concat_batches(&first.schema(), &changes)?).await?);
@@ -101,7 +99,7 @@ impl<'a> Mirror<'a> {
         self.target.begin_replacement(self.connection).await?;
         while let Some(message) = messages.recv().await {
             let SubscriptionMessage::Changes { batch, frontier, .. } = message? else { continue };
-            for changes in decoded(batch)? {
+            if let Some(changes) = batch {
                 let upserts = (0..changes.num_rows()).filter(|at| is_upsert(&changes, *at));
                 let rows = rows_of(&changes, upserts)?;
                 if let Some(groups) = &mut self.groups {
@@ -206,13 +204,6 @@ fn check_key(target: &Target, schema: &Schema, groups: &[&str]) -> Result<()> {
         )));
     }
     Ok(())
-}
-
-pub(super) fn decoded(batch: Bytes) -> Result<Vec<RecordBatch>> {
-    if batch.is_empty() {
-        return Ok(Vec::new());
-    }
-    decode_batches(batch).map(|(_, rows)| rows).map_err(|error| TaskError::Other(error.to_string()))
 }
 
 pub(super) fn is_upsert(changes: &RecordBatch, row: usize) -> bool {
