@@ -2,9 +2,9 @@
 //!
 //! The column is read without its own padding, so the two then compare as they do on the server.
 
-use alluvium_sql::tree::{PlanTree, Tree};
 use alluvium_connectors::postgres::Comparison;
-use datafusion::common::tree_node::{Transformed};
+use alluvium_sql::tree::{PlanTree, Tree};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};

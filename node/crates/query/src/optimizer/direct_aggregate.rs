@@ -10,7 +10,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use alluvium_sql::tree::{PlanTree, Tree};
+use alluvium_sql::tree::Tree;
 use alluvium_views::kernels::direct_map::SLOTS;
 use alluvium_views::kernels::group_map::GroupMap;
 use arrow::array::{ArrayRef, AsArray, RecordBatch};

@@ -23,7 +23,7 @@ mod cache;
 pub(crate) mod compile;
 mod condition;
 pub(crate) mod dataflow;
-mod evaluate_error;
+pub(crate) mod evaluate_error;
 pub(crate) mod expand;
 mod explain;
 mod expression_text;

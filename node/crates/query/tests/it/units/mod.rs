@@ -2,6 +2,7 @@
 
 mod dataflow;
 mod dialect;
+mod evaluate_error;
 mod patterns;
 mod query;
 mod sql;
