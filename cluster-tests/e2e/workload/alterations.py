@@ -5,13 +5,13 @@ PostgreSQL binds views to columns and not to their names, so the model's views k
 
 from collections.abc import Callable, Iterator
 
-from .catalog import Column, Relation
+from .catalog import Column, Relation, View
 from .context import Action, Context
-from .definitions import aggregate_of, new_column, short_sample
-from .steps import Refusal, Step
+from .definitions import TOTAL, aggregate_of, create_view, make_room, new_column, short_sample
+from .steps import Refusal, Statement, Step
 from .writes import loading
 
-PAYLOAD_MAX = 7
+PAYLOAD_MAX = 8
 
 
 def _alter(context: Context, relation: Relation, *actions: str) -> Step:
@@ -80,8 +80,8 @@ def rename_column(context: Context) -> Iterator[Step]:
 def reuse_name(context: Context) -> Iterator[Step]:
     """Gives the name and type of a column that views add up to a new column."""
     relation = context.relation()
-    if not context.catalog.readers(relation):
-        yield from aggregate_of(context, relation)
+    yield from make_room(context)
+    yield from aggregate_of(context, relation)
     amount = relation.amount
     successor = Column(amount.name, amount.type_name)
     amount.name = context.new_name("c")
@@ -89,6 +89,29 @@ def reuse_name(context: Context) -> Iterator[Step]:
     rename = f"RENAME COLUMN {successor.name} TO {amount.name}"
     yield _alter(context, relation, rename, f"ADD COLUMN {successor.name} {successor.type_name}")
     yield loading(context, relation, "http-json", "admin", 20)
+    yield Statement(f"SELECT * FROM {context.catalog.views[-1].name}", node=context.node())
+
+
+def rotate_columns(context: Context) -> Iterator[Step]:
+    """Replaces a column below a view, while the table keeps its names, types and their order."""
+    yield from make_room(context)
+    table = context.table()
+    previous = context.new_name("c")
+    current = context.new_name("c")
+    yield _alter(context, table, f"ADD {previous} INTEGER", f"ADD {current} INTEGER DEFAULT 7")
+
+    summed = Column(current, "INTEGER", has_default=True)
+    view = View(context.new_name("v"), True, [table], [table.group, summed])
+    outputs = f"tenant, {table.group.name} AS k, sum({current})::{TOTAL} AS n"
+    yield from create_view(context, view, f"SELECT {outputs} FROM {table.name} GROUP BY 1, 2")
+
+    summed.name = previous
+    table.payload += [summed, Column(current, "INTEGER")]
+    rename = f"RENAME COLUMN {current} TO {previous}"
+    yield _alter(context, table, f"DROP COLUMN {previous}", rename, f"ADD {current} INTEGER")
+    yield loading(context, table, "http-json", "admin", 20)
+    # The view is read at once, because a later action may drop it before the round ends.
+    yield Statement(f"SELECT * FROM {view.name}", node=context.node())
 
 
 def swap_names(context: Context) -> Iterator[Step]:
@@ -211,6 +234,7 @@ ACTIONS: dict[str, Action] = {
         drop_read_column,
         rename_column,
         reuse_name,
+        rotate_columns,
         swap_names,
         widen_column,
         widen_key,

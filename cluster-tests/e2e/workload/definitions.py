@@ -38,6 +38,8 @@ def create_relation(
     group = Column("grp", "SMALLINT")
     amount = Column("amount", context.random.choice(["INTEGER", "BIGINT", "NUMERIC(12, 2)"]))
     payload = [new_column(context) for _ in range(3)]
+    # With any seed, each form of write meets bytes, whose literals are not read as they stand.
+    payload.append((Column("bytes", "BYTEA"), "bytes BYTEA"))
     doubled = Column("doubled", "INTEGER", generated_from=group)
     payload.append((doubled, "doubled INTEGER GENERATED ALWAYS AS (grp * 2) STORED"))
     relation = Relation(name, is_table, key, group, amount, [column for column, _ in payload])
@@ -93,7 +95,7 @@ def _drop_view(context: Context, view: View) -> Iterator[Step]:
     yield context.definition(f"DROP {kind} {view.name} CASCADE", f"DROP VIEW {view.name} CASCADE")
 
 
-def _make_room(context: Context) -> Iterator[Step]:
+def make_room(context: Context) -> Iterator[Step]:
     if VIEWS_MAX <= len(context.catalog.views):
         yield from _drop_view(context, context.random.choice(context.catalog.views))
 
@@ -115,7 +117,7 @@ def aggregate_of(context: Context, relation: Relation, name: str | None = None) 
 
 
 def create_aggregate(context: Context) -> Iterator[Step]:
-    yield from _make_room(context)
+    yield from make_room(context)
     yield from aggregate_of(context, context.relation())
 
 
@@ -128,7 +130,7 @@ def create_again(context: Context) -> Iterator[Step]:
 
 
 def create_star(context: Context) -> Iterator[Step]:
-    yield from _make_room(context)
+    yield from make_room(context)
     relation = context.relation(lambda relation: relation.era is None)
     is_materialized = context.random.random() < 0.7
     view = View(context.new_name("v"), is_materialized, [relation], relation.columns, is_star=True)
@@ -137,7 +139,7 @@ def create_star(context: Context) -> Iterator[Step]:
 
 
 def create_join(context: Context) -> Iterator[Step]:
-    yield from _make_room(context)
+    yield from make_room(context)
     left = context.table()
     right = context.relation(lambda relation: relation.era is None)
     kind = context.random.choice(["JOIN", "LEFT JOIN"])
@@ -153,7 +155,7 @@ def create_join(context: Context) -> Iterator[Step]:
 
 
 def create_ranking(context: Context) -> Iterator[Step]:
-    yield from _make_room(context)
+    yield from make_room(context)
     relation = context.relation(lambda relation: relation.era is None)
     amount = relation.amount.name
     query = (
@@ -166,7 +168,7 @@ def create_ranking(context: Context) -> Iterator[Step]:
 
 
 def create_view_of_views(context: Context) -> Iterator[Step]:
-    yield from _make_room(context)
+    yield from make_room(context)
     sources = [view for view in context.catalog.views if not view.is_star]
     if not sources:
         return
