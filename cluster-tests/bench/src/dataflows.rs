@@ -27,6 +27,7 @@ pub async fn run(options: &DataflowsOptions) -> Result<()> {
         python = peers::ensure_module(module, package).await?;
     }
     let mut command = Command::new(python);
+    command.env("PYTHONPATH", cluster_e2e::paths::package_dir());
     command.arg(peers::path_of("dataflows.py")).arg(cluster_e2e::node::binary()?);
     let status = command.args(&options.parts).kill_on_drop(true).status().await?;
     ensure!(status.success(), "the benchmark failed: {status}");

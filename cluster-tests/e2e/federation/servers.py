@@ -278,21 +278,24 @@ class Azurite(Process):
 class Node(Database):
     """A node that keeps its addresses when it is started again."""
 
-    def __init__(self, *flags: str, seed: "Node | None" = None, **login: Any) -> None:
+    def __init__(
+        self, *flags: str, seed: "Node | None" = None, binary: str | Path = "", **login: Any
+    ) -> None:
         super().__init__()
+        self.binary = os.path.abspath(binary or os.environ["ALLUVIUM_BIN"])
         self.client, self.peer, self.http = (f"127.0.0.1:{free_port()}" for _ in range(3))
         self.flags = [*flags, *([f"--seeds={seed.peer}"] if seed else [])]
         self.login, self.options["env"] = login, {}
 
     def command(self) -> list[str]:
-        words = [os.environ["ALLUVIUM_BIN"], "start", "--data-dir=data", f"--listen={self.client}"]
+        words = [self.binary, "start", "--data-dir=data", f"--listen={self.client}"]
         words += [f"--peer-listen={self.peer}", f"--http-listen={self.http}"]
         return [*words, f"--pg-listen=127.0.0.1:{self.port}", *self.flags]
 
     def run(self, *words: str, online: bool = True) -> None:
         """Runs a command of the CLI."""
         environment = {"ALLUVIUM_ADDR": self.client} if online else {}
-        command = [os.environ["ALLUVIUM_BIN"], *words]
+        command = [self.binary, *words]
         done = subprocess.run(command, cwd=self.folder, env=environment, capture_output=True)
         assert done.returncode == 0, done.stderr.decode()
 

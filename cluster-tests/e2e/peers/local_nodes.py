@@ -1,38 +1,34 @@
 """Nodes on loopback for the benchmarks of dataflows, with their clients."""
 
 import contextlib
-import json
 import os
 import pathlib
 import re
 import statistics
-import subprocess
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
-import psycopg
 import pyarrow
 from adbc_driver_flightsql import dbapi
+from federation import servers
 
 REPETITIONS = 5
 BATCH_ROWS = 10_000
 
-# A node refuses to start with a variable of its prefix that is not a setting.
-ENVIRONMENT = {name: value for name, value in os.environ.items() if name != "ALLUVIUM_BIN"}
-
 
 class Node:
-    """A running node."""
+    """A running node with an open session, so that no measurement includes connecting."""
 
-    def __init__(self, pid: int, addresses: dict[str, str]) -> None:
-        self.pid, self.addresses = pid, addresses
+    def __init__(self, server: servers.Node) -> None:
+        assert server.process is not None
+        self.server = server
+        self.pid = server.process.pid
         self.session = self.connect()
 
     def connect(self) -> Any:
         """Opens a connection over the PostgreSQL protocol."""
-        return psycopg.connect(f"postgresql://{self.addresses['pg']}/alluvium", autocommit=True)
+        return self.server.connect(dbname="alluvium")
 
     def sql(self, text: str) -> list[Any]:
         """Runs a statement and returns its rows."""
@@ -41,7 +37,7 @@ class Node:
 
     def load(self, tables: dict[str, pyarrow.Table]) -> None:
         """Appends rows to streams or tables, and returns once they are durable."""
-        address = f"grpc://{self.addresses['client']}"
+        address = f"grpc://{self.server.client}"
         with dbapi.connect(address, autocommit=True) as flight, flight.cursor() as cursor:
             for name, rows in tables.items():
                 cursor.adbc_ingest(name, rows.to_reader(BATCH_ROWS), mode="append")
@@ -60,22 +56,12 @@ class Node:
 @contextlib.contextmanager
 def cluster(binary: str, size: int, *flags: str) -> Iterator[list[Node]]:
     """Runs a cluster with empty data directories."""
-    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as running:
+    with contextlib.ExitStack() as running:
         nodes: list[Node] = []
-        for number in range(size):
-            ready = pathlib.Path(folder, f"ready-{number}")
-            words = [binary, "start", f"--data-dir={folder}/{number}", f"--ready-file={ready}"]
-            words += [f"--{it}listen=127.0.0.1:0" for it in ["", "peer-", "http-", "pg-"]]
-            words += [f"--seeds={it.addresses['peer']}" for it in nodes[:1]]
-            words += ["--query-timeout=20m", *flags]
-            quiet = subprocess.DEVNULL
-            process = subprocess.Popen(words, stdout=quiet, stderr=quiet, env=ENVIRONMENT)
-            running.enter_context(process)
-            running.callback(process.kill)
-            while not ready.exists():
-                assert process.poll() is None, f"{words} has failed"
-                time.sleep(0.02)
-            nodes.append(Node(process.pid, json.loads(ready.read_text())))
+        for _ in range(size):
+            seed = nodes[0].server if nodes else None
+            server = servers.Node("--query-timeout=20m", *flags, seed=seed, binary=binary)
+            nodes.append(Node(running.enter_context(server)))
         yield nodes
 
 
