@@ -5,21 +5,16 @@
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+pub use cluster_launch::Addresses;
+use cluster_launch::{NodeProcess, POLL_INTERVAL, WAIT_MAX};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tokio::process::{Child, Command};
 
 use crate::client::Client;
-
-/// Startup timeout. The target is one second, but the machine may be busy.
-pub const READY_WAIT_MAX: Duration = Duration::from_secs(60);
-
-/// Polling interval for the ready file.
-const READY_POLL: Duration = Duration::from_millis(2);
 
 /// Options for starting a node.
 #[derive(Clone, Debug, Default)]
@@ -79,22 +74,11 @@ impl NodeOptions {
     }
 }
 
-/// The listen addresses of a node, as in its ready file.
-#[derive(Clone, Debug)]
-pub struct Addresses {
-    /// gRPC, for clients.
-    pub client: String,
-    /// gRPC, for other nodes.
-    pub peer: String,
-    /// The HTTP API, health checks and metrics.
-    pub http: String,
-    /// The PostgreSQL wire protocol.
-    pub pg: String,
-}
-
 /// A node's files and, while it runs, its process.
 #[derive(Debug)]
 pub struct Node {
+    // Declared first, so that the process ends before its directory is removed.
+    running: Option<Running>,
     // Keeps the temporary directory alive. The paths below are in it unless the options override
     // them.
     _scratch: tempfile::TempDir,
@@ -102,15 +86,13 @@ pub struct Node {
     data_dir: PathBuf,
     ready_file: PathBuf,
     log_file: PathBuf,
-    running: Option<Running>,
     /// Time from spawn to ready in the last start.
     pub started_in: Duration,
 }
 
 #[derive(Debug)]
 struct Running {
-    child: Child,
-    launched_at: Instant,
+    process: NodeProcess,
     // Known at launch if the options fix them, otherwise once the node is ready.
     addresses: Option<Addresses>,
 }
@@ -163,19 +145,20 @@ impl Node {
         if self.running.is_some() {
             bail!("the node is already running");
         }
-        let launched_at = Instant::now();
-        let child = self.spawn()?;
+        let process = self.spawn()?;
         let addresses = self.options.location.as_ref().map(|location| location.addresses.clone());
-        self.running = Some(Running { child, launched_at, addresses });
+        self.running = Some(Running { process, addresses });
         Ok(())
     }
 
     /// Waits until a launched node is ready. Kills the node if that fails.
     pub async fn wait_ready(&mut self) -> Result<()> {
         let mut running = self.running.take().context("the node is not running")?;
-        match self.read_ready_file(&mut running.child).await {
+        let ready = poll(WAIT_MAX, || running.process.try_ready()).await;
+        let timed_out = || format!("the node was not ready within {WAIT_MAX:?}");
+        match ready.and_then(|addresses| addresses.with_context(timed_out)) {
             Ok(addresses) => {
-                self.started_in = running.launched_at.elapsed();
+                self.started_in = running.process.age();
                 running.addresses = Some(addresses);
                 self.running = Some(running);
                 Ok(())
@@ -186,30 +169,23 @@ impl Node {
 
     /// Starts a node that is expected to refuse to run. Returns its exit status and its whole log.
     pub async fn start_refused(&mut self, wait_max: Duration) -> Result<(ExitStatus, String)> {
-        let mut child = self.spawn()?;
-        let status = tokio::time::timeout(wait_max, child.wait())
-            .await
-            .with_context(|| format!("the node is still running:\n{}", self.log_end()))??;
+        let mut process = self.spawn()?;
+        let status = poll(wait_max, || process.try_wait())
+            .await?
+            .with_context(|| format!("the node is still running:\n{}", self.log_end()))?;
         Ok((status, self.log()))
     }
 
     /// Starts the node and kills it after `after`, whether or not it is ready.
     pub async fn restart_and_kill(&mut self, after: Duration) -> Result<()> {
-        let mut child = self.spawn()?;
-        if let Ok(status) = tokio::time::timeout(after, child.wait()).await {
-            bail!("the node exited on its own: {}; end of its log:\n{}", status?, self.log_end());
+        let mut process = self.spawn()?;
+        if let Some(status) = poll(after, || process.try_wait()).await? {
+            bail!("the node exited on its own: {status}; end of its log:\n{}", self.log_end());
         }
-        child.start_kill()?;
-        child.wait().await?;
-        Ok(())
+        kill_and_wait(process).await
     }
 
-    fn spawn(&self) -> Result<Child> {
-        match std::fs::remove_file(&self.ready_file) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
-            Ok(()) | Err(_) => {}
-        }
-        let log = std::fs::OpenOptions::new().create(true).append(true).open(&self.log_file)?;
+    fn spawn(&self) -> Result<NodeProcess> {
         let binary = self.options.binary.clone().map_or_else(binary, Ok)?;
         // Each wrapper replaces itself with the next program, so the process id is the node's.
         let mut words: Vec<OsString> = Vec::new();
@@ -220,57 +196,18 @@ impl Node {
             let script = format!("ulimit -Sn {limit} && exec \"$0\" \"$@\"");
             words.extend(["sh", "-c", &script].map(OsString::from));
         }
-        words.push(binary.clone().into());
-        let mut command = Command::new(&words[0]);
-        command.args(&words[1..]);
-        command.arg("start").arg("--data-dir").arg(&self.data_dir);
-        let free = || "127.0.0.1:0".to_owned();
+        words.push(binary.into());
+        let mut command = cluster_launch::command(&words[0]);
+        command.args(&words[1..]).envs(self.options.settings.iter().cloned());
         let listen = self.options.location.as_ref().map(|location| location.addresses.clone());
-        let listen = listen.unwrap_or_else(|| Addresses {
-            client: free(),
-            peer: free(),
-            http: free(),
-            pg: free(),
-        });
-        command
-            .args(["--listen", &listen.client, "--peer-listen", &listen.peer])
-            .args(["--http-listen", &listen.http, "--pg-listen", &listen.pg])
-            .arg("--ready-file")
-            .arg(&self.ready_file)
-            .args(&self.options.flags)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            // This variable is for the harness. The node rejects unknown variables.
-            .env_remove("ALLUVIUM_BIN")
-            .kill_on_drop(true);
-        for (name, value) in &self.options.settings {
-            command.env(name, value);
-        }
-        command.spawn().with_context(|| format!("start {}", binary.display()))
+        let listen = listen.unwrap_or_else(Addresses::any_ports);
+        let mut start = cluster_launch::start_command(command, &self.data_dir, &listen);
+        start.args(&self.options.flags);
+        NodeProcess::spawn(start, &self.ready_file, &self.log_file)
     }
 
     fn namespace(&self) -> Option<&str> {
         self.options.location.as_ref()?.namespace.as_deref()
-    }
-
-    async fn read_ready_file(&self, child: &mut Child) -> Result<Addresses> {
-        let deadline = Instant::now() + READY_WAIT_MAX;
-        let mut poll = tokio::time::interval(READY_POLL);
-        while Instant::now() < deadline {
-            poll.tick().await;
-            // Read the file first, so that a node that became ready and then exited counts as
-            // ready.
-            if let Ok(text) = std::fs::read_to_string(&self.ready_file)
-                && let Some(addresses) = read_addresses(&text)
-            {
-                return Ok(addresses);
-            }
-            if let Some(status) = child.try_wait()? {
-                bail!("the node exited before it was ready: {status}");
-            }
-        }
-        bail!("the node was not ready within {READY_WAIT_MAX:?}")
     }
 
     /// Opens a new connection to the running node.
@@ -286,7 +223,7 @@ impl Node {
 
     /// Returns the addresses in the ready file, which change if the process restarts in place.
     pub fn current_addresses(&self) -> Result<Addresses> {
-        read_addresses(&std::fs::read_to_string(&self.ready_file)?).context("the node is not ready")
+        Addresses::read(&self.ready_file).context("the node is not ready")
     }
 
     /// Returns the address of the Kafka listener, which is off unless the options set it.
@@ -303,7 +240,7 @@ impl Node {
     /// Returns the exit status if the process has exited on its own.
     pub fn has_ended(&mut self) -> Result<Option<ExitStatus>> {
         match &mut self.running {
-            Some(running) => Ok(running.child.try_wait()?),
+            Some(running) => running.process.try_wait(),
             None => Ok(None),
         }
     }
@@ -316,15 +253,13 @@ impl Node {
 
     /// Returns the process id of the running node.
     pub fn pid(&self) -> Result<u32> {
-        self.running.as_ref().and_then(|running| running.child.id()).context("the node has exited")
+        self.running.as_ref().context("the node has exited")?.process.pid()
     }
 
     /// Sends SIGKILL and waits for the process to exit.
     pub async fn kill(&mut self) -> Result<()> {
-        let mut running = self.running.take().context("the node is not running")?;
-        running.child.start_kill()?;
-        running.child.wait().await?;
-        Ok(())
+        let running = self.running.take().context("the node is not running")?;
+        kill_and_wait(running.process).await
     }
 
     /// Sends SIGTERM and waits for the process to exit.
@@ -336,17 +271,11 @@ impl Node {
     /// Waits for the process to exit. Kills it and fails after `wait_max`.
     pub async fn wait_end(&mut self, wait_max: Duration) -> Result<ExitStatus> {
         let mut running = self.running.take().context("the node is not running")?;
-        match tokio::time::timeout(wait_max, running.child.wait()).await {
-            Ok(status) => Ok(status?),
-            Err(_) => {
-                running.child.start_kill()?;
-                running.child.wait().await?;
-                bail!(
-                    "the node did not exit within {wait_max:?}; end of its log:\n{}",
-                    self.log_end()
-                )
-            }
+        if let Some(status) = poll(wait_max, || running.process.try_wait()).await? {
+            return Ok(status);
         }
+        kill_and_wait(running.process).await?;
+        bail!("the node did not exit within {wait_max:?}; end of its log:\n{}", self.log_end())
     }
 
     /// Returns the data directory.
@@ -356,29 +285,12 @@ impl Node {
 
     /// Returns the node's output from all of its starts.
     pub fn log(&self) -> String {
-        std::fs::read(&self.log_file)
-            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-            .unwrap_or_default()
+        cluster_launch::read_log(&self.log_file)
     }
 
     /// Returns the last lines of [`Node::log`].
     pub fn log_end(&self) -> String {
-        let log = self.log();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(30)..].join("\n")
-    }
-}
-
-impl Drop for Node {
-    /// Waits for the process to exit, so that it does not write to its directory during removal.
-    fn drop(&mut self) {
-        let Some(running) = &mut self.running else { return };
-        let deadline = Instant::now() + Duration::from_secs(2);
-        // The kill fails only if the process has already exited.
-        let _ = running.child.start_kill();
-        while matches!(running.child.try_wait(), Ok(None)) && Instant::now() < deadline {
-            std::thread::yield_now();
-        }
+        cluster_launch::log_end(&self.log_file)
     }
 }
 
@@ -400,13 +312,23 @@ pub fn binary() -> Result<PathBuf> {
     Ok(path)
 }
 
-fn read_addresses(text: &str) -> Option<Addresses> {
-    let value: serde_json::Value = serde_json::from_str(text).ok()?;
-    let address = |key: &str| value.get(key)?.as_str().map(str::to_owned);
-    Some(Addresses {
-        client: address("client")?,
-        peer: address("peer")?,
-        http: address("http")?,
-        pg: address("pg")?,
-    })
+async fn kill_and_wait(mut process: NodeProcess) -> Result<()> {
+    process.start_kill()?;
+    poll(WAIT_MAX, || process.try_wait()).await?.context("the killed node did not exit")?;
+    Ok(())
+}
+
+/// Calls `probe` until it returns a value, while other tasks run. Returns `None` after `wait_max`.
+async fn poll<T>(
+    wait_max: Duration,
+    mut probe: impl FnMut() -> Result<Option<T>>,
+) -> Result<Option<T>> {
+    let started = Instant::now();
+    loop {
+        let value = probe()?;
+        if value.is_some() || wait_max <= started.elapsed() {
+            return Ok(value);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
-use super::node::{Node, alluvium, data_dir, text};
+use super::node::{Node, data_dir, start_command, text};
 
 /// The password of the first admin.
 pub const ADMIN_PASSWORD: &str = "a long sentence of the admin";
@@ -425,13 +425,8 @@ fn quotas_are_enforced() {
 #[test]
 fn without_a_user_and_a_file_a_guarded_node_does_not_start() {
     let (_dir, path) = data_dir();
-    let output = alluvium()
-        .args(["start", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"])
-        .args(["--http-listen", "127.0.0.1:0", "--pg-listen", "127.0.0.1:0"])
-        .args(["--auth", "required", "--data-dir"])
-        .arg(&path)
-        .output()
-        .expect("run the binary");
+    let output =
+        start_command(&path).args(["--auth", "required"]).output().expect("run the binary");
     assert!(!output.status.success());
     let said = text(&output.stderr) + &text(&output.stdout);
     assert!(said.contains("ALLUVIUM_ADMIN_PASSWORD_FILE"), "{said}");

@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::node::{alluvium, data_dir, text};
+use crate::node::{alluvium, data_dir, start_command, text};
 
 /// A process whose standard output is read line by line.
 struct Running {
@@ -82,15 +82,6 @@ fn entries(dir: &Path) -> usize {
     std::fs::read_dir(dir).unwrap().count()
 }
 
-fn start(data: &Path) -> Command {
-    let mut command = alluvium();
-    command.args(["start", "--data-dir"]).arg(data);
-    for flag in ["--listen", "--peer-listen", "--http-listen", "--pg-listen"] {
-        command.args([flag, "127.0.0.1:0"]);
-    }
-    command
-}
-
 #[test]
 fn the_demo_suggests_commands_that_show_flowing_events() {
     let tmp = tempfile::tempdir().unwrap();
@@ -130,7 +121,7 @@ fn start_prints_a_command_that_connects_with_tls_and_a_password() {
         assert!(made.status.success(), "{}", text(&made.stderr));
     }
     std::fs::write(&password, "correct horse").unwrap();
-    let mut command = start(&data);
+    let mut command = start_command(&data);
     command.args(["--auth", "required", "--admin-password-file"]).arg(&password);
     let mut running = Running::spawn(command.arg("--certs-dir").arg(&certs));
     let said = running.until("--create NAME FILE");
@@ -144,7 +135,7 @@ fn start_prints_a_command_that_connects_with_tls_and_a_password() {
 fn a_node_that_logs_json_prints_nothing_else() {
     let (_dir, data) = data_dir();
     let mut running =
-        Running::spawn(start(&data).args(["--log-format", "json"]).stderr(Stdio::piped()));
+        Running::spawn(start_command(&data).args(["--log-format", "json"]).stderr(Stdio::piped()));
     let mut log = BufReader::new(running.child.stderr.take().unwrap()).lines();
     let ready = log.by_ref().find_map(|line| {
         let line: serde_json::Value = serde_json::from_str(&line.unwrap()).unwrap();

@@ -1,25 +1,35 @@
-//! The test harness, which runs the binary and captures its output.
+//! A node, and the commands of the CLI that tests run against it.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
+use cluster_launch::{Addresses, NodeProcess};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 /// Returns a command for the binary under test.
 pub fn alluvium() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_alluvium"));
-    // The developer's own `ALLUVIUM_*` variables must not affect the test.
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("ALLUVIUM_")) {
-        command.env_remove(name);
-    }
-    command
+    cluster_launch::command(env!("CARGO_BIN_EXE_alluvium"))
+}
+
+/// Returns a command that starts a node on free ports.
+pub fn start_command(data_dir: &Path) -> Command {
+    cluster_launch::start_command(alluvium(), data_dir, &Addresses::any_ports())
+}
+
+/// Spawns a node and waits until it has logged `words`. Returns the process and its log.
+pub fn spawn_until(start: Command, data_dir: &Path, words: &str) -> (NodeProcess, String) {
+    let ready_file = data_dir.with_extension("ready");
+    let log_file = tempfile::NamedTempFile::new().expect("a temporary file");
+    let mut process = NodeProcess::spawn(start, &ready_file, log_file.path()).expect("it starts");
+    let log = process.wait_logged(words).expect("wait for the log");
+    (process, log)
 }
 
 /// A node process. Its data directory outlives it.
 pub struct Node {
-    child: Child,
+    process: NodeProcess,
     ready: serde_json::Value,
     /// The node's log up to the point when it was ready.
     pub log: String,
@@ -44,30 +54,12 @@ impl Node {
         variables: &[(&str, &str)],
     ) -> Node {
         let ready_file = data_dir.with_extension("ready");
-        let mut child = alluvium()
-            .envs(variables.iter().copied())
-            .args(["start", "--listen", "127.0.0.1:0", "--peer-listen", peer_listen])
-            .args(["--http-listen", "127.0.0.1:0", "--pg-listen", "127.0.0.1:0"])
-            .arg("--data-dir")
-            .arg(data_dir)
-            .arg("--ready-file")
-            .arg(&ready_file)
-            .args(flags)
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("start the node");
-        let mut lines = BufReader::new(child.stderr.take().expect("piped")).lines();
-        let mut log = String::new();
-        let is_ready = lines.by_ref().map_while(Result::ok).any(|line| {
-            log.push_str(&line);
-            log.push('\n');
-            line.contains("ready") && line.contains("took_ms")
-        });
-        assert!(is_ready, "the node ended before it was ready:\n{log}");
-        // Drain the rest of the log, so that the node never blocks on a full pipe.
-        std::thread::spawn(move || lines.map_while(Result::ok).for_each(drop));
+        let listen = Addresses { peer: peer_listen.to_owned(), ..Addresses::any_ports() };
+        let mut start = cluster_launch::start_command(alluvium(), data_dir, &listen);
+        start.envs(variables.iter().copied()).args(flags);
+        let (process, log) = spawn_until(start, data_dir, "took_ms");
         let ready = std::fs::read_to_string(&ready_file).expect("the ready file is written first");
-        Node { child, ready: serde_json::from_str(&ready).expect("the ready file is JSON"), log }
+        Node { process, ready: serde_json::from_str(&ready).expect("the ready file is JSON"), log }
     }
 
     /// Returns an address from the ready file.
@@ -112,34 +104,28 @@ impl Node {
 
     /// Returns the content of the process's `/proc/PID/status`.
     pub fn process_status(&self) -> String {
-        std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("it runs")
+        std::fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("it runs")
     }
 
     /// Sends SIGHUP, which makes the node reload its certificates.
     pub fn hang_up(&self) {
-        let pid = Pid::from_raw(i32::try_from(self.child.id()).expect("process ids fit"));
-        kill(pid, Signal::SIGHUP).expect("signal the node");
+        kill(self.pid(), Signal::SIGHUP).expect("signal the node");
     }
 
     /// Kills the process with SIGKILL.
     pub fn kill(mut self) {
-        self.child.kill().expect("kill the node");
-        self.child.wait().expect("the node ends");
+        self.process.start_kill().expect("kill the node");
+        self.process.wait().expect("the node ends");
     }
 
     /// Stops the node with SIGTERM and returns its exit code.
     pub fn terminate(mut self) -> Option<i32> {
-        let pid = Pid::from_raw(i32::try_from(self.child.id()).expect("process ids fit"));
-        kill(pid, Signal::SIGTERM).expect("signal the node");
-        self.child.wait().expect("the node ends").code()
+        kill(self.pid(), Signal::SIGTERM).expect("signal the node");
+        self.process.wait().expect("the node ends").code()
     }
-}
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        // The test may already have stopped the process.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+    fn pid(&self) -> Pid {
+        Pid::from_raw(i32::try_from(self.process.pid().expect("it runs")).expect("process ids fit"))
     }
 }
 

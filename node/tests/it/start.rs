@@ -3,7 +3,9 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
-use crate::node::{Node, alluvium, data_dir, text};
+use cluster_launch::Addresses;
+
+use crate::node::{Node, alluvium, data_dir, start_command, text};
 
 #[test]
 fn the_ready_file_names_addresses_that_answer() {
@@ -73,11 +75,9 @@ fn stale_ready_file_is_removed() {
     std::fs::write(&ready, "{\"client\":\"127.0.0.1:1\"}").unwrap();
     // The address is in use, so this start fails before the node is ready.
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let listen = taken.local_addr().unwrap().to_string();
-    let output = alluvium()
-        .args(["start", "--peer-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"])
-        .args(["--pg-listen", "127.0.0.1:0", "--listen", &listen, "--data-dir"])
-        .arg(&data)
+    let client = taken.local_addr().unwrap().to_string();
+    let listen = Addresses { client, ..Addresses::any_ports() };
+    let output = cluster_launch::start_command(alluvium(), &data, &listen)
         .arg("--ready-file")
         .arg(&ready)
         .output()
@@ -111,10 +111,7 @@ fn get(node: &Node, path: &str) -> String {
 fn a_second_process_on_the_same_directory_is_refused() {
     let (_dir, data) = data_dir();
     let node = Node::start(&data);
-    let second = alluvium()
-        .args(["start", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"])
-        .args(["--http-listen", "127.0.0.1:0", "--pg-listen", "127.0.0.1:0", "--data-dir"])
-        .arg(&data)
+    let second = start_command(&data)
         .arg("--ready-file")
         .arg(data.with_extension("ready"))
         .output()

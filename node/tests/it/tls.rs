@@ -17,7 +17,7 @@ use tokio_rustls::rustls::{
 };
 
 use crate::access::guarded_with;
-use crate::node::{Node, alluvium, data_dir, text};
+use crate::node::{Node, alluvium, data_dir, spawn_until, start_command, text};
 
 /// The time allowed for a condition to hold, such as a certificate reload.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -306,24 +306,10 @@ fn a_revoked_certificate_ends_what_is_open_and_opens_nothing() {
 
 /// Starts a node that must not become ready, and waits until its log contains `words`.
 fn expect_log(data: &Path, certs: &Path, name: &str, seed: &str, words: &str) {
-    let mut child = alluvium()
-        .args(["start", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"])
-        .args(["--http-listen", "127.0.0.1:0", "--pg-listen", "127.0.0.1:0"])
-        .args(["--name", name, "--seeds", seed, "--data-dir", data.to_str().unwrap()])
-        .args(["--certs-dir", certs.to_str().unwrap()])
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let lines = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
-    let mut log = String::new();
-    let is_said = lines.into_iter().any(|line| {
-        log.push_str(&line);
-        log.push('\n');
-        line.contains(words) || line.contains("took_ms")
-    });
-    let _ = child.kill();
-    let _ = child.wait();
-    assert!(is_said && log.contains(words) && !log.contains("took_ms"), "{log}");
+    let mut command = start_command(data);
+    command.args(["--name", name, "--seeds", seed, "--certs-dir"]).arg(certs);
+    let (_process, log) = spawn_until(command, data, words);
+    assert!(!log.contains("took_ms"), "{log}");
 }
 
 #[test]
