@@ -15,6 +15,8 @@ from . import brute_force
 from .deployment import Deployment, play, rounds
 
 ROUNDS = 13
+#: The applications whose sources follow PostgreSQL or the object store with a delay.
+WITH_SOURCES = {"retail", "cost"}
 
 
 class Applications(unittest.TestCase):
@@ -57,8 +59,10 @@ class Applications(unittest.TestCase):
         with mock.patch.object(db, "query", wraps=db.query) as query:
             for choice in choices:
                 wanted = expected(*choice)
-                # Sources follow PostgreSQL and the object store with a delay.
-                until(lambda c=choice, w=wanted: self.assertEqual(self.application.page(*c), w))
+                if self.name in WITH_SOURCES:
+                    until(lambda c=choice, w=wanted: self.assertEqual(self.application.page(*c), w))
+                else:
+                    self.assertEqual(self.application.page(*choice), wanted)
         empty = {title for title in wanted if not any(expected(*it)[title] for it in choices)}
         self.assertEqual(empty, set())
 

@@ -109,6 +109,7 @@ class Case(case.Case):
         self.becomes(node, query, [(3, 0)])
 
     def becomes(self, node, query, rows):
+        """Waits for the effect of background work, such as a source or the audit log."""
         until(lambda: self.assertEqual(node.sql(query), rows))
 
     def spawn(self, words, **options):

@@ -8,7 +8,7 @@ from datetime import date, datetime
 from decimal import Decimal
 
 from confluent_kafka import Producer
-from federation.servers import Node, until
+from federation.servers import Node, once_available, until
 
 from .case import QUIET, RAW, Broker, Case, Registry, consume, produce
 
@@ -128,7 +128,7 @@ class Connectors:
         stop, count = self.background(send), "SELECT count(*) FROM numbers"
         for _ in range(4):
             leader = self.leader(nodes)
-            before = until(lambda node=leader: node.sql(count))
+            before = once_available(lambda node=leader: node.sql(count))
             until(lambda node=leader, before=before: before < node.sql(count))
             leader.kill()
             leader.start()

@@ -4,8 +4,9 @@ import subprocess
 import tempfile
 import unittest
 from pathlib import Path
+from typing import Any
 
-from .servers import Database, Node, until, until_redundant
+from .servers import Database, Node, once_available, until, until_redundant
 
 
 class Case(unittest.TestCase):
@@ -43,15 +44,19 @@ class Case(unittest.TestCase):
         return until(find)
 
     def converges(self, ours: Database, theirs: Database, query, their_query=None):
-        """Waits until a query has the same result on both sides."""
+        """Waits until a source has given a query the result that it has on the other side."""
+        expected = theirs.sql(their_query or query)
+        until(lambda: self.assert_rows(ours.sql(query), expected))
 
-        def compare():
-            found, expected = ours.sql(query), theirs.sql(their_query or query)
-            # A diff of long lists would take minutes.
-            wrong = [pair for pair in zip(found, expected, strict=False) if pair[0] != pair[1]]
-            self.assertEqual((len(found), wrong[:3]), (len(expected), []))
+    def delivers(self, ours: Database, theirs: Database, query: str, their_query: str = "") -> None:
+        """Waits until a sink's target has the result that the node returns first."""
+        expected = once_available(lambda: ours.sql(query))
+        until(lambda: self.assert_rows(theirs.sql(their_query or query), expected))
 
-        until(compare)
+    def assert_rows(self, found: list[Any], expected: list[Any]) -> None:
+        # A diff of long lists would take minutes.
+        wrong = [pair for pair in zip(found, expected, strict=False) if pair[0] != pair[1]]
+        self.assertEqual((len(found), wrong[:3]), (len(expected), []))
 
     def fails_with(self, node, kind, name, text):
         def probe():

@@ -28,8 +28,21 @@ PASSWORD = "it's-a-\\-password"
 STORE_KEY = base64.b64encode(b"a key that the test has made up").decode()
 
 
+def once_available(request: Callable[[], Any], seconds: float = 60) -> Any:
+    """Repeats a request while it fails, as it may after a kill. Returns its first result."""
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
+        with suppress(OSError, psycopg.Error):
+            return request()
+        time.sleep(0.05)
+    return request()
+
+
 def until(probe: Callable[[], Any], seconds: float = 60) -> Any:
-    """Calls `probe` until it neither fails nor returns false."""
+    """Waits for background work: calls `probe` until it neither fails nor returns false.
+
+    This accepts wrong results meanwhile, so it is not for reading what was acknowledged.
+    """
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
         with suppress(AssertionError, OSError, psycopg.Error):

@@ -136,11 +136,9 @@ class Tables(Case):
     def test_values_arrive_unchanged(self):
         names = '''id, big, price, x::text, r, name, tag, ok, day, at, local, key, raw,
             extract(epoch FROM span)::float8, doc, list, mood, "Odd ""name"'''
-        self.converges(
-            self.node,
-            self.postgres,
-            f"SELECT {names} FROM shop.things ORDER BY id",
-            f"SELECT {names} FROM things ORDER BY id",
+        self.assert_rows(
+            self.node.sql(f"SELECT {names} FROM shop.things ORDER BY id"),
+            self.postgres.sql(f"SELECT {names} FROM things ORDER BY id"),
         )
 
     def test_a_pushed_condition_selects_the_rows_that_it_would_here(self):

@@ -7,7 +7,7 @@ import time
 import pyarrow.parquet
 
 from .case import Case
-from .servers import S3, Azurite, Node, Postgres, allow, until
+from .servers import S3, Azurite, Node, Postgres, allow, once_available, until
 from .test_sources import ROUNDS
 
 
@@ -39,14 +39,14 @@ class Sinks(Case):
 
         for number in range(ROUNDS):
             for _ in range(15):
-                until(write)
+                once_available(write)
             victim = postgres if number % 2 else self.leader(nodes)
             victim.kill()
             victim.start()
         for _ in range(10):
-            until(write)
-            self.converges(nodes[1], postgres, "SELECT team, points FROM totals ORDER BY 1")
-            self.converges(nodes[2], postgres, "SELECT place, id, points FROM best ORDER BY 1")
+            once_available(write)
+            self.delivers(nodes[1], postgres, "SELECT team, points FROM totals ORDER BY 1")
+            self.delivers(nodes[2], postgres, "SELECT place, id, points FROM best ORDER BY 1")
         self.assertEqual(postgres.sql("SELECT note FROM totals WHERE team = 0"), [("kept",)])
 
     def test_values_and_keys_in_postgres(self):
@@ -61,10 +61,10 @@ class Sinks(Case):
                 '{{"a": "\""}}', ARRAY['a"\', NULL, 'NULL', ''], gen_random_uuid());
             CREATE MATERIALIZED VIEW prices AS SELECT price FROM t;
             CREATE SINK prices FROM prices INTO app.prices""")
-        self.converges(node, postgres, "SELECT * FROM t")
-        self.converges(node, postgres, "SELECT * FROM prices")
+        self.delivers(node, postgres, "SELECT * FROM t")
+        self.delivers(node, postgres, "SELECT * FROM prices")
         node.sql("INSERT INTO t (id, x, price) VALUES ('', '-Infinity', 1.5)")
-        self.converges(node, postgres, "SELECT * FROM t ORDER BY id")
+        self.delivers(node, postgres, "SELECT * FROM t ORDER BY id")
         self.fails_with(node, "sink", "prices", 'server "app"')
         node.sql("DELETE FROM t WHERE id <> ''")
         until(lambda: node.status("sink", "prices")[0] == "running")
@@ -90,11 +90,11 @@ class Sinks(Case):
         rows = "SELECT * FROM {} ORDER BY 1"
         for change in ["SELECT 1", "INSERT INTO t VALUES (3, 30)"]:
             for name, step in steps.items():
-                self.converges(node, postgres, rows.format("t"), rows.format(name))
+                self.delivers(node, postgres, rows.format("t"), rows.format(name))
                 postgres.sql(step.format(name))
             node.sql(change)
         for name in steps:
-            self.converges(node, postgres, rows.format("t"), rows.format(name))
+            self.delivers(node, postgres, rows.format("t"), rows.format(name))
 
     def test_keys_that_are_equal_only_in_postgres_stop_the_sink(self):
         postgres = self.enterContext(Postgres())
@@ -108,12 +108,12 @@ class Sinks(Case):
             CREATE SINK t FROM t INTO app.t; CREATE SINK v FROM v INTO app.v""")
         for local, sink in [("t", "t"), ("s", "v")]:
             node.sql(f"INSERT INTO {local} VALUES ('Ann', 1)")
-            self.converges(node, postgres, f"SELECT * FROM {sink}")
+            self.delivers(node, postgres, f"SELECT * FROM {sink}")
             node.sql(f"INSERT INTO {local} VALUES ('ann', 2)")
             self.fails_with(node, "sink", sink, "which are equal in the primary key")
             self.assertEqual(postgres.sql(f"SELECT * FROM {sink}"), [("Ann", 1)])
         node.sql("DELETE FROM t WHERE name = 'Ann'")
-        self.converges(node, postgres, "SELECT * FROM t")
+        self.delivers(node, postgres, "SELECT * FROM t")
 
     def test_a_stream_reaches_files_once_through_kills(self):
         s3, azure, files = self.enterContext(S3()), self.enterContext(Azurite()), self.directory()
@@ -132,7 +132,7 @@ class Sinks(Case):
             )
         for number in range(ROUNDS):
             victim = self.leader(nodes)
-            until(lambda: nodes[0].sql("SELECT count(*) FROM events"))
+            once_available(lambda: nodes[0].sql("SELECT count(*) FROM events"))
             nodes[0].sql(
                 f"INSERT INTO events SELECT * FROM generate_series({number}0000, {number}9999)"
             )

@@ -13,7 +13,7 @@ import psycopg
 import pyarrow.parquet
 
 from .case import Case
-from .servers import S3, STORE_KEY, Azurite, Node, Postgres, allow, until
+from .servers import S3, STORE_KEY, Azurite, Node, Postgres, allow, once_available, until
 
 SEALING = ["--segment-age=1s", "--undrop-window=0s"]
 STREAM = """CREATE STREAM logs (n BIGINT, kind INT, line TEXT) PARTITION BY (n)
@@ -128,13 +128,15 @@ class Tiering(Case):
             time.sleep(0.9 + number / 20)
             nodes[number % 3].kill()
             nodes[number % 3].start()
-            until(lambda: nodes[0].sql("SELECT count(*) FROM logs"))
+            once_available(lambda: nodes[0].sql("SELECT count(*) FROM logs"))
         for node in nodes:
             self.evicted(node, 120_000)
         nodes[0].sql(f"""CREATE MATERIALIZED VIEW folded AS {TOTALS};
             CREATE MATERIALIZED VIEW flowing WITH (dataflow = true) AS {TOTALS}""")
         for view in ["folded", "flowing"]:
-            found = until(lambda view=view: nodes[1].sql(f"SELECT * FROM {view} ORDER BY 1"))
+            found = once_available(
+                lambda view=view: nodes[1].sql(f"SELECT * FROM {view} ORDER BY 1")
+            )
             self.assertEqual(found, totals(120_000))
         self.assertIn("equal", nodes[2].sql("AUDIT VIEW folded")[0])
         files = [
@@ -197,7 +199,8 @@ class Tiering(Case):
             self.assertEqual(node.sql(recent), [(2000, 132)])
             self.assertEqual(metric(node, "partitions_damaged"), 0)
         self.evicted(node, 3000)
-        until(lambda: self.assertEqual(node.sql("SELECT * FROM folded ORDER BY 1"), totals(3000)))
+        found = once_available(lambda: node.sql("SELECT * FROM folded ORDER BY 1"))
+        self.assertEqual(found, totals(3000))
 
     def test_damage_is_never_read_and_a_stub_is_fetched_again(self):
         store = self.directory()
@@ -212,7 +215,15 @@ class Tiering(Case):
         intact = file.read_bytes()
         file.write_bytes(intact[:100] + bytes([intact[100] ^ 1]) + intact[101:])
         node.start()
-        until(lambda: self.assertIn("do not match their checksums", node.error(TOTALS)))
+
+        def read_damaged() -> None:
+            """Other errors may come first, until the stubs are fetched. Rows may not."""
+            with self.assertRaises(psycopg.Error) as refusal:
+                node.sql(TOTALS)
+            if "do not match their checksums" not in str(refusal.exception):
+                raise refusal.exception
+
+        once_available(read_damaged)
         file.write_bytes(intact)
         self.assertEqual(node.sql(f"{TOTALS} ORDER BY 1"), totals(1000))
 
@@ -370,7 +381,7 @@ class Tiering(Case):
         sealed = "SELECT sum(events) FROM system.segments WHERE stream = 'logs'"
         until(lambda: all(node.sql(sealed) == [(1000,)] for node in nodes))
         nodes[2].kill()
-        until(lambda: nodes[0].sql("ALTER STREAM logs SET (local_retention = '1 second')"))
+        once_available(lambda: nodes[0].sql("ALTER STREAM logs SET (local_retention = '1 second')"))
         for node in nodes[:2]:
             self.evicted(node, 1000)
         missing, flipped, short = (min(store.rglob(f"{number}-*.parquet")) for number in range(3))
@@ -383,7 +394,8 @@ class Tiering(Case):
         self.evicted(nodes[2], 1000)
         query = "SELECT count(DISTINCT line), sum(n) FROM logs"
         for node in nodes:
-            until(lambda node=node: self.assertEqual(node.sql(query), [(1000, 499_500)]), 20)
+            found = once_available(lambda node=node: node.sql(query), 20)
+            self.assertEqual(found, [(1000, 499_500)])
             until(lambda node=node: metric(node, "tier_lost_files") == 0)
         self.assertIn("replaced a file that tiered storage had lost", nodes[2].output())
 
@@ -415,7 +427,7 @@ class Tiering(Case):
         self.assertEqual(node.sql(f"{TOTALS} ORDER BY 1"), totals(50))
         until(lambda: metric(node, "tier_lost_files") == 0)
         node.sql(f"CREATE MATERIALIZED VIEW folded AS {TOTALS}")
-        until(lambda: self.assertEqual(node.sql("SELECT * FROM folded ORDER BY 1"), totals(50)))
+        self.assertEqual(node.sql("SELECT * FROM folded ORDER BY 1"), totals(50))
         node.run("backup", "create", backups)
 
     def test_a_deletion_keeps_the_notice_of_a_suspect_view(self) -> None:
@@ -460,9 +472,11 @@ class Tiering(Case):
         give_up = "DELETE FROM logs WHERE _partition = 0 AND _offset >= 10 AND _offset < 110"
         self.assertIn("first run REBUILD VIEW", node.error(give_up))
         node.sql("REBUILD VIEW folded WITH (accept_history_loss = true)")
-        until(lambda: node.sql(give_up), 10)
+        once_available(lambda: node.sql(give_up), 10)
         insert(node, 0, 50)
-        until(lambda: self.assertEqual(node.sql("SELECT * FROM folded ORDER BY 1"), totals(50)))
+        # The old generation serves until the rebuild has caught up.
+        until(lambda: node.sql("SELECT count(DISTINCT id) FROM system.views") == [(1,)])
+        self.assertEqual(node.sql("SELECT * FROM folded ORDER BY 1"), totals(50))
 
     def test_a_mistyped_url_gets_no_events_and_a_store_without_an_owner_goes_on(self):
         store, wrong = self.directory(), self.directory()

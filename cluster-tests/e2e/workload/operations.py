@@ -4,7 +4,7 @@ import signal
 from collections import Counter
 
 import pyarrow.parquet
-from federation.servers import until
+from federation.servers import once_available, until
 
 from .comparison import Difference, require_equal
 from .deployment import Deployment
@@ -70,7 +70,7 @@ class Operator:
         survivor = self.deployment.node(node)
         # The survivor must have all other events, which a read of each stream waits for.
         for [name] in survivor.sql("SELECT name FROM system.streams"):
-            until(lambda name=name: survivor.sql(f"SELECT count(*) FROM {name}"))
+            once_available(lambda name=name: survivor.sql(f"SELECT count(*) FROM {name}"))
         remote = f"""SELECT partition FROM system.partitions
             WHERE stream = '{table}' AND state = 'on other nodes'"""
         lost = survivor.sql(f"SELECT id FROM {table} WHERE _partition IN ({remote})")
@@ -144,7 +144,8 @@ class Operator:
         require_equal("the sink's files", found, events)
 
     def _resume_sinks(self) -> None:
-        until(lambda: self.deployment.node(0).sql("RESUME SINK mirror; RESUME SINK archive"))
+        node = self.deployment.node(0)
+        once_available(lambda: node.sql("RESUME SINK mirror; RESUME SINK archive"))
 
 
 def _listed(rows: list[tuple[int]]) -> str:
