@@ -24,7 +24,7 @@ pub fn run(root: &Path, args: &[String]) -> Result<()> {
             continue;
         }
         // With many small codegen units, an edit recompiles little more than its own module.
-        for setting in ["opt-level=0", "codegen-units=256"] {
+        for setting in ["opt-level=0", "codegen-units=256", "incremental=true"] {
             command.arg("--config").arg(format!("profile.dev.package.{}.{setting}", package.name));
         }
     }
