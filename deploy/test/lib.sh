@@ -75,17 +75,17 @@ declare -A conda_packages=(
     [tofu]=opentofu=1.11.5
 )
 
-# Makes a tool available on PATH. A tool that is missing is installed into the cache with micromamba.
+# Makes a tool available on PATH. A tool that is missing is installed into the cache.
 install_tool() {
     has "$1" && return
     local package=${conda_packages[$1]:-}
     [ -n "$package" ] || return 1
     local prefix=$cache/conda/${package/=/-}
     if [ ! -e "$prefix/installed" ]; then
-        has micromamba || return 1
-        rm -rf "$prefix"
-        micromamba create --yes --quiet --root-prefix "$cache/conda/root" --prefix "$prefix" \
-            --override-channels --channel conda-forge "$package" 1>&2 || return 1
+        local environment
+        environment=$(venv conda) || return 1
+        "$environment/bin/python" "$root/deploy/test/conda_install.py" "$prefix" "$package" 1>&2 \
+            || return 1
         touch "$prefix/installed"
     fi
     export PATH=$PATH:$prefix/bin
@@ -93,7 +93,7 @@ install_tool() {
 
 # Installs a tool, or else skips the suite: require_tool SUITE TOOL.
 require_tool() {
-    install_tool "$2" || skip_all "$1: $2 is not installed, and micromamba could not fetch it"
+    install_tool "$2" || skip_all "$1: $2 is not installed, and could not be fetched from conda-forge"
 }
 
 # Defines `terraform` as OpenTofu, or as the command in ALLUVIUM_TERRAFORM: require_terraform SUITE.

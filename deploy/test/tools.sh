@@ -12,7 +12,7 @@ for file in "$root"/deploy/test/requirements-*.txt; do
 done
 for tool in "${!conda_packages[@]}"; do
     if ! install_tool "$tool"; then
-        printf '%s is missing: install it, or micromamba, which fetches it\n' "$tool" >&2
+        printf '%s could not be fetched from conda-forge: put it on PATH\n' "$tool" >&2
         status=1
     fi
 done

@@ -1,15 +1,15 @@
 //! Third-party tools that check or build the Rust code, each pinned to one version.
 //!
 //! A tool is installed into the user's cache and never taken from `PATH`, because another version
-//! would report other problems. Compiling a tool takes minutes, so a prebuilt binary from PyPI or,
-//! if micromamba is installed, from conda-forge is tried first.
+//! would report other problems. Compiling a tool takes minutes, so a prebuilt binary from PyPI or
+//! conda-forge is tried first.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
 
-use crate::{cargo, process, python, repository};
+use crate::{cargo, process, python, repository, setup};
 
 /// A pinned tool.
 pub struct Tool {
@@ -51,11 +51,11 @@ impl Tool {
         let path = dir.join("bin").join(binary);
         if path.is_file()
             || self.install_from_pypi(&dir)
-            || install_from_conda(&dir, &format!("{binary}={version}")).is_ok()
+            || install_from_conda(root, &dir, &format!("{binary}={version}")).is_ok()
         {
             return Ok(path);
         }
-        println!("Compiling {crate_name} {version}. With micromamba, it would be downloaded.");
+        println!("Compiling {crate_name} {version}, because it could not be downloaded.");
         let (package, dir) = (format!("{crate_name}@{version}"), dir.to_string_lossy());
         cargo::run(root, &["install", "--locked", "--debug", "--root", &dir, &package])?;
         Ok(path)
@@ -68,19 +68,20 @@ impl Tool {
 }
 
 /// Installs the S3 server against which the end-to-end tests run, unless it is cached.
-pub fn ensure_seaweedfs() -> Result<()> {
+pub fn ensure_seaweedfs(root: &Path) -> Result<()> {
     const VERSION: &str = "4.18";
     let dir = repository::cache_dir()?.join(format!("tools/seaweedfs-{VERSION}"));
     if dir.join("bin/weed").is_file() {
         return Ok(());
     }
-    install_from_conda(&dir, &format!("seaweedfs={VERSION}"))
+    install_from_conda(root, &dir, &format!("seaweedfs={VERSION}"))
 }
 
-fn install_from_conda(dir: &Path, package: &str) -> Result<()> {
-    // micromamba refuses a directory that an earlier attempt has left behind.
-    std::fs::remove_dir_all(dir).ok();
-    let mut command = Command::new("micromamba");
-    command.args(["create", "--yes", "--override-channels", "--channel", "conda-forge"]);
-    process::stdout(command.arg("--prefix").arg(dir).arg(package)).map(drop)
+fn install_from_conda(root: &Path, dir: &Path, package: &str) -> Result<()> {
+    setup::ensure_python()?;
+    // The scripts in `deploy/test/` use the same environment.
+    let bin = python::environment(root, "deploy/venv-conda", "deploy/test/requirements-conda.txt")?;
+    println!("Installing {package} into {}", dir.display());
+    let mut command = Command::new(bin.join("python"));
+    process::run(command.arg(root.join("deploy/test/conda_install.py")).arg(dir).arg(package))
 }

@@ -100,7 +100,7 @@ fn install_clients(root: &Path) {
     for (name, source) in [("clients-node", "clients/node"), ("azurite", "federation/azurite")] {
         optional(name, npm::environment(root, name, &format!("{E2E_DIR}/{source}")));
     }
-    optional("SeaweedFS, which comes through micromamba", tools::ensure_seaweedfs());
+    optional("SeaweedFS", tools::ensure_seaweedfs(root));
 }
 
 fn install_deploy_tools(root: &Path) -> Result<()> {
