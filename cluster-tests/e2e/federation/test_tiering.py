@@ -89,7 +89,7 @@ class Tiering(Case):
         self.addCleanup(subprocess.run, ["umount", "--lazy", disk], check=True)
         return node
 
-    def test_ten_times_the_disk_is_served_by_three_empty_nodes(self):
+    def test_several_times_the_disk_is_served_by_three_empty_nodes(self):
         s3, disk, step = self.enterContext(S3()), 96 << 20, 25_000
         flags = [*SEALING, "--memory-bytes=128MB", "--segment-bytes=4MB", "--query-timeout=5m"]
         old = [self.limit_disk(self.in_s3(s3, *flags), disk)]
@@ -97,7 +97,8 @@ class Tiering(Case):
         until(lambda: old[0].sql("SELECT count(*) FROM system.nodes") == [(3,)])
         old[0].sql(STREAM)
         stored, count = "SELECT coalesce(sum(tiered_bytes), 0) FROM system.segments", 0
-        while old[0].sql(stored)[0][0] < 10 * disk:
+        disks = 10 if "E2E_FULL" in os.environ else 3
+        while old[0].sql(stored)[0][0] < disks * disk:
             insert(old[0], count, count + step)
             count += step
             until(lambda: all(metric(node, "tier_waiting_bytes") < disk / 10 for node in old))

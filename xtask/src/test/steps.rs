@@ -25,10 +25,14 @@ const BENCH_PACKAGE: &str = "cluster-bench";
 const DEPLOY_CHECK_LIMIT: Duration = Duration::from_secs(20 * 60);
 
 /// The running time of each fuzz target in a default run.
-const SHORT_FUZZ: Duration = Duration::from_secs(3);
+const SHORT_FUZZ: Duration = Duration::from_secs(1);
 
 /// The running time of each fuzz target with `--full`.
 const LONG_FUZZ: Duration = Duration::from_secs(600);
+
+/// The package that tests random dataflows, and the variable that sets their number with `--full`.
+const QUERY_DIR: &str = "node/crates/query";
+const LONG_CASES: (&str, &str) = ("ALLUVIUM_CASES", "1000");
 
 /// The extent of a run. Each level includes the steps of the levels before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -204,10 +208,11 @@ impl<'a> Runner<'a> {
     /// Runs the test binaries of the package in `dir`. The output of passing tests is shown too,
     /// because it contains seeds, coverage and skips.
     fn tests(&self, dir: &str, report: &mut Report) -> Result<()> {
+        let cases = (self.level == Level::Full && dir == QUERY_DIR).then_some(LONG_CASES);
         let dir = self.root.join(dir);
         for binary in self.binaries()?.iter().filter(|binary| binary.dir == dir) {
             println!("\n     Running {}", binary.target);
-            report.run(binary.command().arg("--show-output"))?;
+            report.run(binary.command().arg("--show-output").envs(cases))?;
         }
         Ok(())
     }

@@ -13,7 +13,6 @@ use rand_chacha::ChaCha8Rng;
 use tokio::task::JoinSet;
 
 const STREAM: &str = "events";
-const FRONTIERS: usize = 200;
 const SEED: u64 = 200;
 
 /// Rows released with each query of the first round.
@@ -115,8 +114,9 @@ async fn results_as_of_a_frontier_do_not_change() {
     let mut producers = ingest(&node, 0, &shared).await;
     let mut acked_rows = shared.watch_acked_rows();
     acked_rows.wait_for(|rows| 2_000 <= *rows).await.unwrap();
+    let frontiers = crate::extent(50, 200);
     let mut remembered = Vec::new();
-    while remembered.len() < FRONTIERS {
+    while remembered.len() < frontiers {
         shared.allow(ROWS_PER_FRONTIER, ROWS_PER_FRONTIER);
         let frontier = random_frontier(&mut rng, &shared);
         let lines = query_as_of_checked(&client, &frontier).await;
@@ -124,7 +124,7 @@ async fn results_as_of_a_frontier_do_not_change() {
     }
     producers.shutdown().await;
     let total: usize = remembered.iter().map(|result| result.lines.len()).sum();
-    assert!(FRONTIERS < total, "the results are almost empty");
+    assert!(frontiers < total, "the results are almost empty");
     check_unchanged(&client, &remembered, "tail only").await;
     assert_eq!(sealed(&client).await.sealed_end, 0, "nothing is sealed yet");
 

@@ -47,8 +47,10 @@ async fn the_views_of_nexmark_equal_duckdb() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_views_of_tpc_h_equal_duckdb() -> Result<()> {
-    compare("tpch", 1).await?;
-    compare("tpch", 3).await
+    for nodes in crate::extent(vec![3], vec![1, 3]) {
+        compare("tpch", nodes).await?;
+    }
+    Ok(())
 }
 
 #[derive(Default)]

@@ -14,7 +14,9 @@ use futures::FutureExt;
 use crate::view_properties::Rng;
 use crate::world::World;
 
-const CASES: u64 = 1_000;
+const CASES: u64 = 240;
+/// The number of cases within which a mutant must be caught.
+const MUTANT_CASES: u64 = 1_000;
 /// The number of tests that divide the cases among them.
 const SHARDS: u64 = 4;
 const MEMORY: usize = 1 << 30;
@@ -295,7 +297,7 @@ async fn a_mutant_in_each_operator_is_caught() {
         ("window", |it, output| never_retract(matches!(it, Operator::Window(_)), output)),
     ];
     'mutants: for (operator, mutant) in mutants {
-        for seed in 0..CASES {
+        for seed in 0..MUTANT_CASES {
             let (world, rng) = (World::new(), Rng::new(seed));
             let mut case =
                 Case { world: &world, rng, log: Vec::new(), views: 0, mutant: Some(mutant) };
