@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::pool::{Job, Pool};
+use super::pool::{IDLE, Job, Pool};
 use super::report::Report;
 use super::times::Times;
 use crate::cargo::{self, TestBinary};
@@ -17,12 +17,12 @@ pub const PACKAGE: &str = "cluster-e2e";
 
 const USAGE: &str = "usage: cargo xtask test --e2e [--full] [--cores N] [NAME…]";
 
-/// The file that lists the tests that are heavy, long, or must run alone.
+/// The file that lists the tests that are heavy, idle, long, or must run alone.
 const SCHEDULE: &str = "cluster-tests/e2e/schedule.toml";
 
-/// Loads in percent of a core. Two cores take three tests, or two if both are heavy.
-const ORDINARY: usize = 55;
-const HEAVY: usize = 90;
+/// Loads in percent of a core. Two cores take three tests, of which two may be heavy.
+const ORDINARY: usize = 52;
+const HEAVY: usize = 74;
 const ALONE: usize = usize::MAX;
 
 /// The time limit of a test. It exceeds the tests' own timeouts, whose messages say more.
@@ -42,6 +42,7 @@ pub struct Options {
 struct Schedule {
     alone: Vec<String>,
     heavy: Vec<String>,
+    idle: Vec<String>,
     long: Vec<String>,
 }
 
@@ -111,13 +112,18 @@ impl Schedule {
         let mut list = |key: &str| -> Result<Vec<String>> {
             Ok(table.remove(key).with_context(|| format!("`{key}` is missing"))?.try_into()?)
         };
-        Ok(Schedule { alone: list("alone")?, heavy: list("heavy")?, long: list("long")? })
+        Ok(Schedule {
+            alone: list("alone")?,
+            heavy: list("heavy")?,
+            idle: list("idle")?,
+            long: list("long")?,
+        })
     }
 
     /// Sets the load of each job, and sorts the jobs into the order in which they start.
     fn apply(&self, jobs: &mut [Job], times: &Times) -> Result<()> {
         // A renamed test must not silently lose its entry.
-        for entry in self.alone.iter().chain(&self.heavy).chain(&self.long) {
+        for entry in self.alone.iter().chain(&self.heavy).chain(&self.idle).chain(&self.long) {
             let is_used = jobs.iter().any(|job| job.name.starts_with(entry));
             ensure!(is_used, "{SCHEDULE}: {entry:?} matches no test; correct or remove it");
         }
@@ -126,6 +132,8 @@ impl Schedule {
         for job in jobs.iter_mut() {
             if is_in(&self.alone, job) {
                 job.load = ALONE;
+            } else if is_in(&self.idle, job) {
+                job.load = IDLE;
             } else if is_in(&self.heavy, job) {
                 job.load = HEAVY;
             }
@@ -162,7 +170,8 @@ mod tests {
 
     #[test]
     fn long_tests_start_first_and_those_that_run_alone_last() -> Result<()> {
-        let schedule = Schedule::parse("alone = ['a::x']\nheavy = ['a::']\nlong = ['c']")?;
+        let schedule =
+            Schedule::parse("alone = ['a::x']\nheavy = ['a::']\nidle = []\nlong = ['c']")?;
         let mut times = Times::default();
         times.insert("d", Usage { wall: Duration::from_secs(200), cpu: Duration::ZERO });
         let mut all = jobs(&["a::x", "a::y", "b", "c", "d"]);

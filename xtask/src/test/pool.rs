@@ -15,6 +15,9 @@ use crate::scratch::Scratch;
 /// The load of a job that keeps one core busy.
 pub const CORE: usize = 100;
 
+/// The load of a job that mostly waits. A pool runs one for every two cores, beside its other jobs.
+pub const IDLE: usize = 0;
+
 /// The most cores that a pool fills. Beyond them, memory and the disk are the limit.
 const CORES_MAX: usize = 8;
 
@@ -68,13 +71,16 @@ impl Pool {
         report: &mut Report,
         mut echo: impl Write,
     ) -> Result<()> {
-        let mut waiting = jobs.into_iter().peekable();
+        let (idle, busy): (Vec<_>, Vec<_>) = jobs.into_iter().partition(|job| job.load == IDLE);
+        let mut queues = [idle, busy].map(|jobs| jobs.into_iter().peekable());
         let mut running: Vec<RunningJob> = Vec::new();
         let mut failed = Vec::new();
-        while waiting.peek().is_some() || !running.is_empty() {
+        while queues.iter_mut().any(|queue| queue.peek().is_some()) || !running.is_empty() {
             // Jobs start in order. If light ones could overtake, a heavy one would start last.
-            while let Some(job) = waiting.next_if(|job| self.admits(job, &running)) {
-                running.push(RunningJob::start(job, logs)?);
+            for queue in &mut queues {
+                while let Some(job) = queue.next_if(|job| self.admits(job, &running)) {
+                    running.push(RunningJob::start(job, logs)?);
+                }
             }
             std::thread::sleep(POLL);
             let processes = usage::processes();
@@ -99,8 +105,12 @@ impl Pool {
     }
 
     fn admits(&self, job: &Job, running: &[RunningJob]) -> bool {
-        let loads = running.iter().map(|other| other.job.load);
-        running.is_empty() || loads.fold(job.load, usize::saturating_add) <= self.capacity
+        if running.is_empty() {
+            return true;
+        }
+        let loads = running.iter().map(|other| other.job.load).chain([job.load]);
+        let idle = loads.clone().filter(|&load| load == IDLE).count();
+        idle <= self.capacity / (2 * CORE) && loads.fold(0, usize::saturating_add) <= self.capacity
     }
 }
 
@@ -164,6 +174,20 @@ mod tests {
             (1, "test -e alone"),
         ];
         let report = run(&Scratch::new("overlap")?, MINUTE, &scripts);
+        assert_eq!((report.failures, report.times.len()), (vec![], 4));
+        Ok(())
+    }
+
+    #[test]
+    fn idle_jobs_take_turns_beside_a_full_pool_but_not_beside_a_job_that_runs_alone() -> Result<()>
+    {
+        let scripts = [
+            (2 * CORE, "touch busy; until [ -e first ]; do sleep 0.1; done"),
+            (usize::MAX, "test -e second"),
+            (IDLE, "until [ -e busy ]; do sleep 0.1; done; sleep 0.3; touch first"),
+            (IDLE, "test -e first; sleep 0.6; touch second"),
+        ];
+        let report = run(&Scratch::new("idle")?, MINUTE, &scripts);
         assert_eq!((report.failures, report.times.len()), (vec![], 4));
         Ok(())
     }
