@@ -96,7 +96,7 @@ pub fn all(packages: &[Package]) -> Vec<Step> {
         Step::new("spelling", Light, |run, _| tools::TYPOS.run(run.root, &[])),
         Step::new("lint", Light, |run, _| lint::run(run.root, &[])),
         Step::new("deny", Light, |run, _| run.deny()),
-        Step::new("features", Light, |run, _| features::check(run.root)),
+        Step::new("features", Light, |run, _| features::check_if_changed(run.root)),
         Step::new("duckdb", Light, |run, report| run.duckdb(report)),
         Step::new("deploy", Light, |run, report| run.deploy(report)),
         Step::new("clippy", Light, |run, _| run.clippy()),
