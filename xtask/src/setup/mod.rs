@@ -33,6 +33,7 @@ pub enum Prerequisite {
     DeployChecks,
     Containers,
     Hosts,
+    Debootstrap,
 }
 
 impl Prerequisite {
@@ -68,6 +69,7 @@ impl Prerequisite {
             }
             Prerequisite::Containers => system::try_containers(),
             Prerequisite::Hosts => system::try_hosts(),
+            Prerequisite::Debootstrap => system::try_debootstrap(),
         }
         Ok(())
     }

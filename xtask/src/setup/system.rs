@@ -105,6 +105,11 @@ pub fn try_hosts() {
     try_install("tests that boot hosts", &packages);
 }
 
+/// Installs the program that creates a minimal Debian.
+pub fn try_debootstrap() {
+    try_install("the test of the set-up", &[(has_program("debootstrap"), "debootstrap")]);
+}
+
 /// Installs the test clients that are not Python packages, and the programs that inject clock and
 /// fsync faults.
 pub fn try_clients() {

@@ -78,7 +78,7 @@ impl Step {
             e2e::PACKAGE | "chaos" => &[Compilers, Network, Clients],
             "containers" => &[Compilers, Network, DeployChecks, Containers],
             "deploy-full" => &[Compilers, Network, DeployChecks, Prerequisite::Hosts],
-            "fresh-machine" => &[Git, Prerequisite::Hosts],
+            "fresh-machine" => &[Git, Prerequisite::Debootstrap],
             "alluvium" => &[Compilers, Prerequisite::Emulator],
             // The other steps compile the packages that the level selects.
             _ if level == Level::Light => &[Git, Components],
