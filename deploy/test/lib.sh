@@ -118,13 +118,17 @@ program() {
         done
     fi
     [ -n "$found" ] || return 1
-    local kept=$cache/program/alluvium
+    local kept=$cache/program/alluvium lock
+    # Scripts run side by side, and only one of them may write the copy.
+    exec {lock}> "$cache/program.lock"
+    flock "$lock"
     if [ "$(stat --format '%n %Y %s' "$found")" != "$(cat "$kept.from" 2> /dev/null)" ]; then
         mkdir -p "$cache/program"
         strip -o "$kept.new" "$found"
         mv "$kept.new" "$kept"
         stat --format '%n %Y %s' "$found" > "$kept.from"
     fi
+    exec {lock}>&-
     printf '%s\n' "$kept"
 }
 

@@ -20,9 +20,9 @@ const USAGE: &str = "usage: cargo xtask test --e2e [--full] [--cores N] [NAME…
 /// The file that lists the tests that are heavy, idle, long, or must run alone.
 const SCHEDULE: &str = "cluster-tests/e2e/schedule.toml";
 
-/// Loads in percent of a core. Two cores take three tests, of which two may be heavy.
-const ORDINARY: usize = 52;
-const HEAVY: usize = 74;
+/// Loads in percent of a core. Two cores take four tests, or three if one or two are heavy.
+const ORDINARY: usize = 50;
+const HEAVY: usize = 75;
 const ALONE: usize = usize::MAX;
 
 /// The time limit of a test. It exceeds the tests' own timeouts, whose messages say more.

@@ -105,8 +105,9 @@ impl Pool {
     }
 
     fn admits(&self, job: &Job, running: &[RunningJob]) -> bool {
-        if running.is_empty() {
-            return true;
+        // One core runs its jobs singly.
+        if running.is_empty() || self.capacity <= CORE {
+            return running.is_empty();
         }
         let loads = running.iter().map(|other| other.job.load).chain([job.load]);
         let idle = loads.clone().filter(|&load| load == IDLE).count();

@@ -244,16 +244,18 @@ impl<'a> Runner<'a> {
 
     /// Runs the Compose file and the pods of the chart with the binary that is under test.
     fn containers(&self, report: &mut Report) -> Result<()> {
-        self.deploy_with_binary(&["compose.sh", "pods.sh"], report)
+        let binary = cargo::build(self.root, &["alluvium"])?.join("alluvium");
+        let jobs = ["compose.sh", "pods.sh"].map(|script| {
+            let mut command = self.deploy_script(script);
+            command.env("ALLUVIUM_PROGRAM", &binary);
+            Job { name: script.to_owned(), command, load: CORE }
+        });
+        Pool::new(None, DEPLOY_CHECK_LIMIT).run("containers", jobs.into(), report)
     }
 
     /// Runs the deployment tests that boot hosts, start an API server and apply modules.
     fn deploy_full(&self, report: &mut Report) -> Result<()> {
         let scripts = ["package.sh", "ansible.sh", "terraform.sh", "apiserver.sh", "vm.sh"];
-        self.deploy_with_binary(&scripts, report)
-    }
-
-    fn deploy_with_binary(&self, scripts: &[&str], report: &mut Report) -> Result<()> {
         let binary = cargo::build(self.root, &["alluvium"])?.join("alluvium");
         for script in scripts {
             report.run(self.deploy_script(script).env("ALLUVIUM_PROGRAM", &binary))?;
