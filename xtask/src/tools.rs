@@ -9,7 +9,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::{cargo, process, python, repository, setup};
+use crate::{cargo, process, python, repository};
 
 /// A pinned tool.
 pub struct Tool {
@@ -78,7 +78,6 @@ pub fn ensure_seaweedfs(root: &Path) -> Result<()> {
 }
 
 fn install_from_conda(root: &Path, dir: &Path, package: &str) -> Result<()> {
-    setup::ensure_python()?;
     // The scripts in `deploy/test/` use the same environment.
     let bin = python::environment(root, "deploy/venv-conda", "deploy/test/requirements-conda.txt")?;
     println!("Installing {package} into {}", dir.display());

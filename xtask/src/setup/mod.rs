@@ -53,6 +53,7 @@ impl Prerequisite {
                 tools::TYPOS.install(root)?;
             }
             Prerequisite::Deny => {
+                ensure_python()?;
                 tools::DENY.install(root)?;
             }
             Prerequisite::DuckDb => optional("DuckDB", duckdb_environment(root)),
