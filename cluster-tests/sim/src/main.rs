@@ -12,6 +12,7 @@ sim [--cluster] --seed N [--mutant NAME] [--trace]   run one seed; --trace print
 sim [--cluster] --seeds A..B [--mutant NAME]         run a range; prints failures and a summary
 
 Simulates one Raft group that moves between nodes or, with --cluster, a whole cluster.
+In place of that option, --transactions simulates a cluster with transactions and clocks that jump.
 
 Group mutants:
     ack-before-sync vote-not-synced duplicate-not-recognised truncate-too-early
@@ -20,7 +21,13 @@ Group mutants:
 Cluster mutants:
     catalogue-alone-removes no-learners former-owner-believed owner-not-asked
     token-drawn-again nobody-plans moved-overlooked ack-before-sync
-    duplicate-not-recognised identity-reused zones-untold silence-overlooked";
+    duplicate-not-recognised identity-reused zones-untold silence-overlooked
+Transaction mutants:
+    own-clock-trusted closed-time-not-sent ceiling-forgotten close-unconfirmed
+    close-ignores-proposals close-ignores-bids appends-ignore-bids bids-ignored
+    commit-at-first-prepare ack-before-release rows-not-checked stale-check-accepted
+    keys-not-locked refusal-not-logged settled-alone expired-means-aborted
+    recovery-disabled";
 
 /// A range of at least this many seeds fails unless it hits every coverage counter.
 const COVERAGE_SEEDS_MIN: u64 = 100;
@@ -47,7 +54,7 @@ fn main() -> ExitCode {
 fn parse(args: &[String]) -> Result<Options, String> {
     let mut seeds = None;
     let mut mutant = None;
-    let mut cluster = false;
+    let mut scenario = "";
     let mut trace = false;
     let mut args = args.iter();
     while let Some(arg) = args.next() {
@@ -62,23 +69,26 @@ fn parse(args: &[String]) -> Result<Options, String> {
                 seeds = Some(parse_number(start)?..parse_number(end)?);
             }
             "--mutant" => mutant = Some(value()?.clone()),
-            "--cluster" => cluster = true,
+            "--cluster" | "--transactions" => scenario = arg,
             "--trace" => trace = true,
             _ => return Err(format!("unknown argument: {arg}")),
         }
     }
     let seeds = seeds.filter(|seeds| !seeds.is_empty()).ok_or("at least one seed is required")?;
-    Ok(Options { seeds, simulation: parse_simulation(cluster, mutant.as_deref())?, trace })
+    Ok(Options { seeds, simulation: parse_simulation(scenario, mutant.as_deref())?, trace })
 }
 
-fn parse_simulation(cluster: bool, name: Option<&str>) -> Result<Simulation, String> {
-    let mutants: &[Mutant] = if cluster { &Mutant::CLUSTER } else { &Mutant::GROUP };
-    let find = |name| {
+fn parse_simulation(scenario: &str, name: Option<&str>) -> Result<Simulation, String> {
+    let find = |mutants: &[Mutant]| {
+        let Some(name) = name else { return Ok(None) };
         let mutant = mutants.iter().copied().find(|mutant| mutant.name() == name);
-        mutant.ok_or_else(|| format!("this scenario has no mutant {name}"))
+        mutant.map(Some).ok_or_else(|| format!("this scenario has no mutant {name}"))
     };
-    let mutant = name.map(find).transpose()?;
-    Ok(if cluster { Simulation::Cluster(mutant) } else { Simulation::Group(mutant) })
+    match scenario {
+        "--cluster" => find(&Mutant::CLUSTER).map(Simulation::Cluster),
+        "--transactions" => find(&Mutant::TRANSACTIONS).map(Simulation::Transactions),
+        _ => find(&Mutant::GROUP).map(Simulation::Group),
+    }
 }
 
 fn parse_number(text: &str) -> Result<u64, String> {

@@ -1,7 +1,7 @@
 //! Coverage counters. A run that never elects a leader, crashes a node or retries a batch proves
 //! little, so the tests require every counter of a scenario to be hit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// A situation that the simulation should reach.
@@ -153,9 +153,43 @@ pub enum Counter {
     LogCorrupted,
     /// A node that joined again asked for its former id to leave.
     FormerIdDecommissioned,
+    /// A wall clock jumped.
+    ClockJumped,
+    /// A message waited for the sync of a ceiling.
+    CeilingAwaited,
+    /// A coordinator reported a commit.
+    TransactionCommitted,
+    /// A coordinator reported an abort.
+    TransactionAborted,
+    /// A coordinator found that the outcome had expired.
+    TransactionForgotten,
+    /// A participant started a coordinator.
+    TransactionRecovered,
+    /// An owner refused a write whose row had changed.
+    WriteConflict,
+    /// Committed rows waited for a transaction with a lower bid.
+    ReleaseDelayed,
+    /// A plain append went before an undecided transaction.
+    AppendPassedTransaction,
+    /// A read of all partitions at one time was checked.
+    CutRead,
 }
 
 impl Counter {
+    /// The counters that runs with transactions must hit as well.
+    pub const TRANSACTIONS: [Counter; 10] = [
+        Counter::ClockJumped,
+        Counter::CeilingAwaited,
+        Counter::TransactionCommitted,
+        Counter::TransactionAborted,
+        Counter::TransactionForgotten,
+        Counter::TransactionRecovered,
+        Counter::WriteConflict,
+        Counter::ReleaseDelayed,
+        Counter::AppendPassedTransaction,
+        Counter::CutRead,
+    ];
+
     /// The counters that every scenario must hit.
     pub const COMMON: [Counter; 50] = [
         Counter::LeaderElected,
@@ -215,13 +249,18 @@ impl Counter {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
     /// The counters that the scenario must hit in addition to [`Counter::COMMON`].
-    extra: &'static [Counter],
+    extra: BTreeSet<Counter>,
     counts: BTreeMap<Counter, u64>,
 }
 
 impl Coverage {
     pub(crate) fn new(extra: &'static [Counter]) -> Coverage {
-        Coverage { extra, counts: BTreeMap::new() }
+        Coverage { extra: extra.iter().copied().collect(), counts: BTreeMap::new() }
+    }
+
+    /// Adds counters that must be hit.
+    pub(crate) fn require(&mut self, counters: &[Counter]) {
+        self.extra.extend(counters);
     }
 
     pub(crate) fn count(&mut self, counter: Counter) {
@@ -233,6 +272,7 @@ impl Coverage {
     }
 
     pub(crate) fn merge(&mut self, other: &Coverage) {
+        self.extra.extend(&other.extra);
         for (&counter, &count) in &other.counts {
             self.add(counter, count);
         }
@@ -251,7 +291,7 @@ impl Coverage {
     }
 
     fn expected(&self) -> impl Iterator<Item = Counter> {
-        Counter::COMMON.iter().chain(self.extra).copied()
+        Counter::COMMON.iter().chain(&self.extra).copied()
     }
 }
 

@@ -137,7 +137,10 @@ impl<S: Scenario> World<S> {
                 self.check_durable_on_quorum(id, group, at)?;
                 match &command.outcome {
                     Outcome::Partition(partition::Outcome::Appended(appended)) => {
-                        self.group_mut(group).oracle.on_append(appended)?;
+                        self.check_events(id, group, appended)?;
+                    }
+                    Outcome::Partition(partition::Outcome::Released(writes)) => {
+                        writes.iter().try_for_each(|write| self.check_events(id, group, write))?;
                     }
                     Outcome::Partition(_) => {}
                     Outcome::Catalog(outcome) => S::on_catalog_commit(self, id, outcome)?,
@@ -149,6 +152,11 @@ impl<S: Scenario> World<S> {
             }
         }
         Ok(())
+    }
+
+    fn check_events(&mut self, id: NodeId, group: GroupId, events: &partition::Appended) -> Result {
+        self.group_mut(group).oracle.on_append(events)?;
+        S::on_events(self, id, group, events)
     }
 
     fn write(&mut self, id: NodeId, group: GroupId, writes: Writes, held: Held) -> Result {

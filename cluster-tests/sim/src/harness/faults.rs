@@ -37,7 +37,7 @@ impl<S: Scenario> World<S> {
     /// votes and acknowledgements, and no software can detect one. Such a node therefore either
     /// loses power and is replaced like a lost node, or loses only its process and keeps all
     /// writes.
-    pub(super) fn crash(&mut self, id: NodeId) -> Result {
+    pub fn crash(&mut self, id: NodeId) -> Result {
         if !self.is_up(id) {
             return Ok(());
         }

@@ -4,13 +4,16 @@
 //! the same commands in the same order. Checkpoints include the chain, so a replica restored from a
 //! checkpoint must reach the same value as one that applied the whole log.
 
-use alluvium_core::ids::{GroupId, Index};
+use alluvium_core::ids::{GroupId, Index, Offset};
 use alluvium_core::meta::{Meta, MetaCommand, MetaOutcome};
 use alluvium_core::partition::{self, Command, Partition};
 use alluvium_core::replica::{CorruptCheckpoint, CorruptCommand, Machine};
 use bytes::Bytes;
 
 use super::hash::Hash;
+
+/// As the `checked_at` of an entry, injects [`super::Mutant::StaleCheckAccepted`].
+pub const ALWAYS_CHECKED: Offset = Offset(u64::MAX);
 
 const TAG_CATALOG: u8 = 0;
 const TAG_PARTITION: u8 = 1;
@@ -108,7 +111,10 @@ impl Machine for StateMachine {
             Inner::Partition(partition) if self.ignores_producers => {
                 Outcome::Partition(partition.apply(index, &without_producers(command))?)
             }
-            Inner::Partition(partition) => Outcome::Partition(partition.apply(index, command)?),
+            Inner::Partition(partition) => {
+                let command = with_checked_at(command, partition.end());
+                Outcome::Partition(partition.apply(index, &command)?)
+            }
         };
         self.chain.add_number(index.0);
         self.chain.add(command);
@@ -135,6 +141,17 @@ impl Machine for StateMachine {
         };
         let chain = Hash::resume(u64::from_le_bytes(*chain));
         Ok(StateMachine::from_parts(inner, chain, ignores_producers == 1))
+    }
+}
+
+/// Replaces [`ALWAYS_CHECKED`] by the partition's end. Other commands are returned unchanged.
+fn with_checked_at(command: &Bytes, end: Offset) -> Bytes {
+    match Command::decode(command) {
+        Ok(Command::Transact(mut entry)) if entry.checked_at == ALWAYS_CHECKED => {
+            entry.checked_at = end;
+            Command::Transact(entry).encode()
+        }
+        Ok(_) | Err(_) => command.clone(),
     }
 }
 

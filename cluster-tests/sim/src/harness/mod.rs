@@ -45,8 +45,9 @@ use std::fmt::Debug;
 
 use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::meta::MetaOutcome;
-use alluvium_core::partition::Command;
+use alluvium_core::partition::{Appended, Command};
 use alluvium_core::replica::{Envelope, RoleChange};
+use alluvium_core::time::Time;
 
 pub use config::{Config, MILLI, SECOND, Tuning};
 pub use coverage::Counter;
@@ -124,6 +125,21 @@ pub trait Scenario: Sized {
     /// Rewrites Raft messages before they enter the network.
     fn on_send(_world: &mut World<Self>, envelopes: Vec<Envelope>) -> Vec<Envelope> {
         envelopes
+    }
+
+    /// Returns the time that an owner gives to an entry.
+    fn entry_time(world: &mut World<Self>, id: NodeId) -> Time {
+        world.clock(id)
+    }
+
+    /// Called when events are applied for the first time on any node.
+    fn on_events(
+        _world: &mut World<Self>,
+        _id: NodeId,
+        _group: GroupId,
+        _events: &Appended,
+    ) -> Result {
+        Ok(())
     }
 
     /// Discards the in-memory part of a node's extra state when its process stops.

@@ -52,6 +52,40 @@ pub enum Mutant {
     SilenceIgnored,
     /// A replica with damaged segments goes on leading.
     DamageIgnored,
+    /// A node takes its own wall clock for the cluster's time.
+    OwnClockTrusted,
+    /// Raft messages do not carry the closed time, so a new owner does not know it.
+    ClosedTimeNotSent,
+    /// A node restarts without the ceiling of its clock.
+    CeilingForgotten,
+    /// An owner closes a time without confirming its leadership.
+    CloseUnconfirmed,
+    /// A read does not wait for the entries that were proposed before its time was closed.
+    CloseIgnoresProposals,
+    /// A read does not wait for undecided transactions.
+    CloseIgnoresBids,
+    /// Plain appends get the partition's time while a transaction is undecided.
+    AppendsIgnoreBids,
+    /// A transaction commits at the time of its start.
+    BidsIgnored,
+    /// A coordinator commits as soon as one participant has prepared.
+    CommitAtFirstPrepare,
+    /// A commit is acknowledged while some of its rows have no offsets.
+    AckBeforeRelease,
+    /// An owner does not check that the written rows are still as they were read.
+    RowsNotChecked,
+    /// A write is staged although events came between the owner's check and its entry.
+    StaleCheckAccepted,
+    /// Staged writes do not lock their keys.
+    KeysNotLocked,
+    /// An owner reports a refusal without logging it, so the transaction can still prepare.
+    RefusalNotLogged,
+    /// A partition lets a commit expire without waiting for the other participants.
+    SettledAlone,
+    /// A client is told that its transaction aborted when the outcome has expired.
+    ExpiredMeansAborted,
+    /// Participants do not take over from a lost coordinator.
+    RecoveryDisabled,
 }
 
 impl Mutant {
@@ -87,6 +121,27 @@ impl Mutant {
         Mutant::DamageIgnored,
     ];
 
+    /// The mutants of transactions and the clock.
+    pub const TRANSACTIONS: [Mutant; 17] = [
+        Mutant::OwnClockTrusted,
+        Mutant::ClosedTimeNotSent,
+        Mutant::CeilingForgotten,
+        Mutant::CloseUnconfirmed,
+        Mutant::CloseIgnoresProposals,
+        Mutant::CloseIgnoresBids,
+        Mutant::AppendsIgnoreBids,
+        Mutant::BidsIgnored,
+        Mutant::CommitAtFirstPrepare,
+        Mutant::AckBeforeRelease,
+        Mutant::RowsNotChecked,
+        Mutant::StaleCheckAccepted,
+        Mutant::KeysNotLocked,
+        Mutant::RefusalNotLogged,
+        Mutant::SettledAlone,
+        Mutant::ExpiredMeansAborted,
+        Mutant::RecoveryDisabled,
+    ];
+
     /// Returns the name used on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -113,6 +168,23 @@ impl Mutant {
             Mutant::ZonesWithheld => "zones-untold",
             Mutant::SilenceIgnored => "silence-overlooked",
             Mutant::DamageIgnored => "damage-ignored",
+            Mutant::OwnClockTrusted => "own-clock-trusted",
+            Mutant::ClosedTimeNotSent => "closed-time-not-sent",
+            Mutant::CeilingForgotten => "ceiling-forgotten",
+            Mutant::CloseUnconfirmed => "close-unconfirmed",
+            Mutant::CloseIgnoresProposals => "close-ignores-proposals",
+            Mutant::CloseIgnoresBids => "close-ignores-bids",
+            Mutant::AppendsIgnoreBids => "appends-ignore-bids",
+            Mutant::BidsIgnored => "bids-ignored",
+            Mutant::CommitAtFirstPrepare => "commit-at-first-prepare",
+            Mutant::AckBeforeRelease => "ack-before-release",
+            Mutant::RowsNotChecked => "rows-not-checked",
+            Mutant::StaleCheckAccepted => "stale-check-accepted",
+            Mutant::KeysNotLocked => "keys-not-locked",
+            Mutant::RefusalNotLogged => "refusal-not-logged",
+            Mutant::SettledAlone => "settled-alone",
+            Mutant::ExpiredMeansAborted => "expired-means-aborted",
+            Mutant::RecoveryDisabled => "recovery-disabled",
         }
     }
 }

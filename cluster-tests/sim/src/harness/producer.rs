@@ -17,7 +17,8 @@ impl Value {
     /// The encoded size of a value.
     pub const BYTES: usize = 8;
 
-    fn new(producer: u64, sequence: u64, row: u64) -> Value {
+    /// Creates the value of a row of a batch.
+    pub fn new(producer: u64, sequence: u64, row: u64) -> Value {
         Value(producer << 48 | sequence << 8 | row)
     }
 

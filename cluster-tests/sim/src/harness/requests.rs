@@ -103,7 +103,7 @@ impl<S: Scenario> World<S> {
             }
             Request::Fence(attempt) => {
                 let (producer, epoch) = (ProducerId(attempt.producer), Epoch(attempt.epoch));
-                let command = Command::Fence { producer, epoch, now: self.clock(id) };
+                let command = Command::Fence { producer, epoch, now: S::entry_time(self, id) };
                 self.propose(id, group, command.encode(), Pending::Fence(caller))
             }
         }
@@ -125,7 +125,8 @@ impl<S: Scenario> World<S> {
             payload.extend(values.iter().flat_map(|value| value.0.to_le_bytes()));
             callers.push(caller);
         }
-        let append = Append { appended_at: self.clock(id), parts, payload: payload.into() };
+        let append =
+            Append { appended_at: S::entry_time(self, id), parts, payload: payload.into() };
         self.propose(id, group, Command::Append(append).encode(), Pending::Append(callers))?;
         if self.node(id).leads(group) && self.rng.once_in(50) {
             let command = S::maintenance_command(self, id, group);

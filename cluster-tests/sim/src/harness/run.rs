@@ -35,9 +35,15 @@ pub struct Report {
     pub lines: Vec<String>,
 }
 
-/// Runs one seed of a scenario.
-pub fn run<S: Scenario>(seed: u64, mutant: Option<Mutant>, keep: Keep) -> Report {
+/// Runs one seed of a scenario. `extend` adds optional load to the new world.
+pub fn run<S: Scenario>(
+    seed: u64,
+    mutant: Option<Mutant>,
+    extend: fn(&mut World<S>),
+    keep: Keep,
+) -> Report {
     let mut world = World::<S>::new(seed, mutant, keep);
+    extend(&mut world);
     let violation = catch_panic(|| run_to_convergence(&mut world)).err();
     Report {
         seed,

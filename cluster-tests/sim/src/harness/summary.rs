@@ -11,7 +11,7 @@ use std::time::Instant;
 use super::coverage::Coverage;
 use super::run::{Report, run};
 use super::trace::Keep;
-use super::{Mutant, Scenario};
+use super::{Mutant, Scenario, World};
 
 /// The combined result of a range of seeds.
 #[derive(Debug)]
@@ -34,6 +34,7 @@ pub struct Summary {
 pub fn run_many<S: Scenario>(
     seeds: Range<u64>,
     mutant: Option<Mutant>,
+    extend: fn(&mut World<S>),
     mut on_failure: impl FnMut(&Report),
 ) -> Summary {
     let started = Instant::now();
@@ -54,7 +55,8 @@ pub fn run_many<S: Scenario>(
             scope.spawn(move || {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seeds.end <= seed || sender.send(run::<S>(seed, mutant, Keep::Last)).is_err()
+                    if seeds.end <= seed
+                        || sender.send(run::<S>(seed, mutant, extend, Keep::Last)).is_err()
                     {
                         return;
                     }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use crate::harness::run::Report;
 use crate::harness::summary::Summary;
 use crate::harness::trace::Keep;
-use crate::harness::{self, Mutant};
+use crate::harness::{self, Mutant, World};
 use cluster::ClusterScenario;
 use group::GroupScenario;
 
@@ -19,6 +19,8 @@ pub enum Simulation {
     Group(Option<Mutant>),
     /// A whole cluster. It takes the mutants in [`Mutant::CLUSTER`].
     Cluster(Option<Mutant>),
+    /// A whole cluster with transactions. It takes the mutants in [`Mutant::TRANSACTIONS`].
+    Transactions(Option<Mutant>),
 }
 
 impl Simulation {
@@ -28,6 +30,7 @@ impl Simulation {
         let (flag, mutant) = match self {
             Simulation::Group(mutant) => ("", mutant),
             Simulation::Cluster(mutant) => (" --cluster", mutant),
+            Simulation::Transactions(mutant) => (" --transactions", mutant),
         };
         match mutant {
             Some(mutant) => format!("{flag} --mutant {}", mutant.name()),
@@ -40,8 +43,13 @@ impl Simulation {
 #[must_use]
 pub fn run(seed: u64, simulation: Simulation, keep: Keep) -> Report {
     match simulation {
-        Simulation::Group(mutant) => harness::run::run::<GroupScenario>(seed, mutant, keep),
-        Simulation::Cluster(mutant) => harness::run::run::<ClusterScenario>(seed, mutant, keep),
+        Simulation::Group(mutant) => harness::run::run::<GroupScenario>(seed, mutant, |_| {}, keep),
+        Simulation::Cluster(mutant) => {
+            harness::run::run::<ClusterScenario>(seed, mutant, |_| {}, keep)
+        }
+        Simulation::Transactions(mutant) => {
+            harness::run::run(seed, mutant, World::add_transactions, keep)
+        }
     }
 }
 
@@ -56,10 +64,13 @@ pub fn run_many(
 ) -> Summary {
     match simulation {
         Simulation::Group(mutant) => {
-            harness::summary::run_many::<GroupScenario>(seeds, mutant, on_failure)
+            harness::summary::run_many::<GroupScenario>(seeds, mutant, |_| {}, on_failure)
         }
         Simulation::Cluster(mutant) => {
-            harness::summary::run_many::<ClusterScenario>(seeds, mutant, on_failure)
+            harness::summary::run_many::<ClusterScenario>(seeds, mutant, |_| {}, on_failure)
+        }
+        Simulation::Transactions(mutant) => {
+            harness::summary::run_many(seeds, mutant, World::add_transactions, on_failure)
         }
     }
 }

@@ -28,6 +28,7 @@ use crate::schema::{
 };
 use crate::stream::{StreamDefinition, Survive};
 use crate::time::Time;
+use crate::transaction::{Entry, Step, TransactionId, Write};
 use crate::view::{Dialect, ViewDefinition, ViewOptions};
 
 fn stream() -> StreamDefinition {
@@ -220,6 +221,7 @@ fn commands() -> Vec<Command> {
         Command::Retain { start: Offset(1) },
         Command::Clock { now: Time(9) },
         Command::Exempt(Exempt { end: Offset(2), newest_event: Time(7) }),
+        Command::Transact(transaction_entry()),
         Command::Fence { producer: ProducerId(1), epoch: Epoch(2), now: Time(9) },
     ]
 }
@@ -234,6 +236,25 @@ fn meta() -> Meta {
         meta.apply(index, &command.encode()).expect("well formed");
     }
     meta
+}
+
+/// Returns an entry that leaves one transaction each released, aborted and staged.
+fn transaction_entry() -> Entry {
+    let prepare = |keys: Vec<u64>| {
+        let participants = vec![GroupId(1), GroupId(2)];
+        Step::Prepare(Write { participants, keys, event_count: 1, payload: "row".into() })
+    };
+    let steps = [
+        (1, prepare(vec![])),
+        (1, Step::Commit(Time(99))),
+        (2, Step::Refuse),
+        (2, Step::Abort),
+        (3, prepare(vec![])),
+        (3, Step::Settle),
+        (4, prepare(vec![7])),
+    ];
+    let steps = steps.map(|(nonce, step)| (TransactionId { started: Time(5), nonce }, step)).into();
+    Entry { now: Time(9), checked_at: Offset(0), horizon: Time(1), steps }
 }
 
 fn partition() -> Partition {

@@ -62,6 +62,16 @@ pub enum Invariant {
     PayloadMatchesParts,
     /// An id is never assigned twice.
     IdsNeverReused,
+    /// The append times of a partition never decrease.
+    TimeNeverGoesBack,
+    /// One wrong clock does not advance the cluster's time.
+    TimeFollowsMajority,
+    /// A partition gets no event at or before a time that it has closed.
+    ClosedTimeIsFinal,
+    /// A transaction takes effect everywhere at one time or nowhere, as its client is told.
+    TransactionsAtomic,
+    /// A transaction replaces only the versions of rows that it has read.
+    NoLostUpdate,
 }
 
 impl fmt::Display for Invariant {

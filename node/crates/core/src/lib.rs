@@ -15,6 +15,7 @@
 //! | [`foreign`] | definitions of servers, foreign tables, sources and sinks |
 //! | [`routing`] | hash partitioning of events |
 //! | [`partition`] | the state machine of a partition: offsets and idempotent producers |
+//! | [`transaction`], [`cluster_clock`] | atomic commits to several partitions, and their time |
 //! | [`meta`] | the state machine of the catalog: DDL, membership and replica placement |
 //! | [`consumer_group`] | the coordinator of Kafka's consumer groups |
 //! | [`replica`] | Raft replication of either state machine |
@@ -23,6 +24,7 @@
 //! | [`codec`] | the binary encoding of commands and checkpoints |
 #![forbid(unsafe_code)]
 
+pub mod cluster_clock;
 pub mod codec;
 pub mod consumer_group;
 pub mod foreign;
@@ -39,4 +41,5 @@ pub mod schema;
 pub mod stream;
 pub mod syncs;
 pub mod time;
+pub mod transaction;
 pub mod view;

@@ -26,6 +26,12 @@ impl Time {
         Time(self.0.saturating_add(micros))
     }
 
+    /// Returns the next microsecond, saturating on overflow.
+    #[must_use]
+    pub fn next(self) -> Time {
+        Time(self.0.saturating_add(1))
+    }
+
     /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Time) -> Duration {

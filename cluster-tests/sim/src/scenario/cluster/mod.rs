@@ -10,6 +10,7 @@
 //! | the meta leader | [`meta_leader`] |
 //! | moving replicas | [`placement`], [`removal`] |
 //! | the outside world | [`config`], [`admin`], [`reads`], [`faults`], [`damage`] |
+//! | an optional load | [`transactions`] |
 //! | checking | [`checks`], [`convergence`] |
 
 mod admin;
@@ -26,13 +27,15 @@ mod placement;
 mod reads;
 mod removal;
 mod rpc;
+mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use alluvium_core::ids::{GroupId, NodeId, Offset};
 use alluvium_core::meta::MetaOutcome;
-use alluvium_core::partition::Command;
+use alluvium_core::partition::{Appended, Command};
 use alluvium_core::replica::{Envelope, Role, RoleChange};
+use alluvium_core::time::Time;
 
 use crate::harness::machine::Outcome;
 use crate::harness::producer::Request;
@@ -44,6 +47,7 @@ use config::ClusterConfig;
 use node::{NodeState, ReplicaState};
 use reads::Read;
 use rpc::Rpc;
+use transactions::{TransactionEvent, TransactionRequest, Transactions};
 
 /// The state of the cluster scenario.
 #[derive(Default)]
@@ -63,6 +67,7 @@ pub struct ClusterScenario {
     recorded_configurations: BTreeMap<GroupId, usize>,
     /// The damaged replica of each partition that has one.
     damage: BTreeMap<GroupId, damage::Damage>,
+    transactions: Transactions,
 }
 
 /// The events of the cluster scenario.
@@ -95,6 +100,8 @@ pub enum ClusterEvent {
     SegmentsRepaired(GroupId),
     /// A random node finds its log corrupt.
     CorruptLog,
+    /// An event of the transactions.
+    Transaction(TransactionEvent),
 }
 
 /// The pending requests of the cluster scenario.
@@ -106,6 +113,8 @@ pub enum ClusterRequest {
     CatalogIndex(NodeId),
     /// A catalog command.
     CatalogChange(Requester),
+    /// A request of the transactions.
+    Transaction(TransactionRequest),
 }
 
 impl Scenario for ClusterScenario {
@@ -195,12 +204,13 @@ impl Scenario for ClusterScenario {
             ClusterEvent::DamageSegments => world.damage_segments(),
             ClusterEvent::SegmentsRepaired(group) => world.repair_segments(group),
             ClusterEvent::CorruptLog => world.corrupt_log(),
+            ClusterEvent::Transaction(event) => world.on_transaction_event(&event)?,
         }
         Ok(())
     }
 
     fn unconverged(world: &World<Self>) -> Option<String> {
-        world.unconverged()
+        world.unconverged().or_else(|| world.unconverged_transaction())
     }
 
     fn start_node(world: &mut World<Self>, id: NodeId) -> Result {
@@ -216,7 +226,8 @@ impl Scenario for ClusterScenario {
     }
 
     fn on_tick(world: &mut World<Self>, id: NodeId) -> Result {
-        world.tick(id)
+        world.tick(id)?;
+        world.tick_transactions(id)
     }
 
     fn on_request(world: &mut World<Self>, id: NodeId, request: Request) -> Result {
@@ -233,6 +244,9 @@ impl Scenario for ClusterScenario {
         use ClusterRequest::{CatalogChange, CatalogIndex, Frontier};
         use Completion::{Applied, Failed, NotOwner, ReadReady};
         match (pending, completion) {
+            (ClusterRequest::Transaction(request), completion) => {
+                world.on_transaction_completion(id, group, request, &completion)?;
+            }
             (Frontier { read, reader }, ReadReady(_)) => {
                 world.send_frontier(id, group, read, reader)?
             }
@@ -281,7 +295,33 @@ impl Scenario for ClusterScenario {
             return None;
         }
         node.state.silence.heard(envelope.from);
-        Some(envelope)
+        if world.scenario.transactions.is_enabled {
+            world.take_closed_time(envelope)
+        } else {
+            Some(envelope)
+        }
+    }
+
+    fn on_send(world: &mut World<Self>, envelopes: Vec<Envelope>) -> Vec<Envelope> {
+        if !world.scenario.transactions.is_enabled {
+            return envelopes;
+        }
+        envelopes.into_iter().map(|envelope| world.add_closed_time(envelope)).collect()
+    }
+
+    fn entry_time(world: &mut World<Self>, id: NodeId) -> Time {
+        if world.scenario.transactions.is_enabled {
+            world.cluster_time(id)
+        } else {
+            world.clock(id)
+        }
+    }
+
+    fn on_events(world: &mut World<Self>, id: NodeId, group: GroupId, events: &Appended) -> Result {
+        if world.scenario.transactions.is_enabled {
+            world.record_events(id, group, events)?;
+        }
+        Ok(())
     }
 
     fn on_stop(state: &mut NodeState) {
@@ -308,6 +348,7 @@ impl Scenario for ClusterScenario {
     }
 
     fn after_step(world: &mut World<Self>, id: NodeId, group: GroupId, advanced: bool) -> Result {
+        world.serve_cuts(id, group)?;
         match (group == GroupId::META, advanced) {
             (true, true) => world.on_catalog_advanced(id),
             // The awaited index may be a new leader's empty entry, which applies no command.

@@ -11,6 +11,7 @@ use alluvium_core::stream::Survive;
 use super::catalog::Readiness;
 use super::meta_leader::MetaLeaderState;
 use super::rpc::Rpc;
+use super::transactions::TransactionState;
 use super::{ClusterEvent, ClusterScenario};
 use crate::harness::node::Node;
 use crate::harness::producer::{Request, Response};
@@ -38,6 +39,8 @@ pub struct NodeState {
     pub owner_hints: BTreeMap<GroupId, NodeId>,
     /// The state kept while the node leads the meta group.
     pub meta_leader: MetaLeaderState,
+    /// The clock, and the transactions in progress.
+    pub transactions: TransactionState,
 }
 
 /// The extra state of a replica on a cluster node.
@@ -99,6 +102,7 @@ impl World<ClusterScenario> {
     /// catalog is up to date.
     pub(super) fn start_node(&mut self, id: NodeId) -> Result {
         self.draw_clock(id);
+        self.restart_clock(id);
         let first_tick = self.start_process(id);
         self.schedule(first_tick, ClusterEvent::Heartbeat(id, self.node(id).boot).into());
         self.start_group(id, GroupId::META, vec![NodeId(1)])

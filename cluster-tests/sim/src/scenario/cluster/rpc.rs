@@ -4,6 +4,7 @@ use alluvium_core::ids::{GroupId, Index, NodeId, Term};
 use alluvium_core::meta::{MetaOutcome, NodeReport};
 
 use super::catalog::Change;
+use super::transactions::Message;
 use super::{ClusterEvent, ClusterRequest, ClusterScenario};
 use crate::harness::producer::Request;
 use crate::harness::{Result, World};
@@ -33,6 +34,8 @@ pub enum Rpc {
     RequestRelease { group: GroupId, term: Term },
     /// The receiver may remove its replica of this group.
     Released(GroupId),
+    /// A message of the transactions, to or from the owner of this partition.
+    Transaction(GroupId, Message),
 }
 
 impl World<ClusterScenario> {
@@ -69,6 +72,9 @@ impl World<ClusterScenario> {
             Rpc::GetFrontier { group, read } => self.resolve_frontier(to, group, read, from)?,
             Rpc::Frontier { read, end, owner } => self.on_frontier(to, read, end, owner)?,
             Rpc::RequestRelease { group, term } => self.on_release_request(to, from, group, term),
+            Rpc::Transaction(group, message) => {
+                self.on_transaction_message(from, to, group, message)?
+            }
             Rpc::Released(group) => self.remove_unwanted(to, group)?,
         }
         Ok(())

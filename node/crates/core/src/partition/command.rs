@@ -13,6 +13,7 @@
 //! kind 4, fence:  producer u64 | epoch u32 | now i64
 //! kind 5, expire: list of producer u64
 //! kind 6, exempt: end u64 | newest event i64
+//! kind 7, transact: an entry, as in `transaction/codec.rs`
 //! ```
 //!
 //! The payload starts at a multiple of 64 bytes, so an Arrow reader can use the columns in place if
@@ -25,6 +26,7 @@ use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::replica::CorruptCommand;
 use crate::time::Time;
+use crate::transaction::Entry;
 
 /// A command in a partition's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +53,8 @@ pub enum Command {
     /// Records the events that keep the retention rule of an older release. Only the first such
     /// command counts. It requires cluster version [`crate::meta::version::RETENTION_EXEMPTIONS`].
     Exempt(Exempt),
+    /// Applies steps of transactions. No cluster version allows it yet.
+    Transact(Entry),
     /// Starts a new producer epoch and fences all earlier ones. Returns the producer's state, so
     /// that it can resume where it stopped.
     Fence {
@@ -112,6 +116,7 @@ const KIND_CLOCK: u8 = 3;
 const KIND_FENCE: u8 = 4;
 const KIND_EXPIRE: u8 = 5;
 const KIND_EXEMPT: u8 = 6;
+const KIND_TRANSACT: u8 = 7;
 
 const HEADER_BYTES: usize = 16;
 const PART_BYTES_MIN: usize = 5;
@@ -137,6 +142,11 @@ impl Command {
                 let mut writer = begin(KIND_EXPIRE, HEADER_BYTES + 8 * producers.len());
                 writer.count(producers.len());
                 producers.iter().for_each(|producer| writer.u64(producer.0));
+                writer.finish()
+            }
+            Command::Transact(entry) => {
+                let mut writer = begin(KIND_TRANSACT, 2 * HEADER_BYTES);
+                entry.encode(&mut writer);
                 writer.finish()
             }
             Command::Exempt(exempt) => {
@@ -213,6 +223,7 @@ fn decode(bytes: &Bytes) -> Result<Command, Malformed> {
             Command::Expire { producers: producers.collect::<Result<_, _>>()? }
         }
         KIND_EXEMPT => Command::Exempt(decode_exempt(&mut reader)?),
+        KIND_TRANSACT => Command::Transact(Entry::decode(&mut reader)?),
         KIND_FENCE => Command::Fence {
             producer: ProducerId(reader.u64()?),
             epoch: Epoch(reader.u32()?),

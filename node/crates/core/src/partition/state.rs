@@ -3,14 +3,16 @@
 //! Checkpoint layout, in the notation of [`crate::codec`]:
 //!
 //! ```text
-//! version u8 = 1 to 3 | start u64 | end u64 | time i64 | producer count u32
+//! version u8 = 1 to 4 | start u64 | end u64 | time i64 | producer count u32
 //! each producer: id u64 | epoch u32 | next u64 | last_appended_at i64 | batch count u32
 //! each batch:    sequence u64 | first u64 | end u64 | position u64
 //! version 3:     has applied an expire command flag | exempt end u64 | newest event i64
+//! version 4:     the same flag | has exempt events flag | if so, the same two fields
+//!                | a participant, as in `transaction/codec.rs`
 //! ```
 //!
 //! Version 2 has the layout of version 1, and marks a partition that has applied an expire command.
-//! Version 3 is written only after an exempt command.
+//! Version 3 is written only after an exempt command, and version 4 only after a transaction.
 
 use std::ops::Range;
 
@@ -23,8 +25,10 @@ use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{Epoch, Index, Offset, ProducerId, Sequence};
 use crate::replica::{CorruptCheckpoint, CorruptCommand, Machine};
 use crate::time::Time;
+use crate::transaction::{Entry, Participant, Step};
 
-const CHECKPOINT_VERSION: u8 = 3;
+const CHECKPOINT_VERSION: u8 = 4;
+const VERSION_WITHOUT_TRANSACTIONS: u8 = 3;
 const VERSION_WITHOUT_EXEMPT: u8 = 2;
 const VERSION_EXPIRING_ALL: u8 = 1;
 
@@ -33,11 +37,12 @@ const VERSION_EXPIRING_ALL: u8 = 1;
 pub struct Partition {
     start: Offset,
     end: Offset,
-    /// The highest time in any command. Append times never fall below it, even if a new leader's
+    /// The highest time in any command. It keeps append times from decreasing if a new leader's
     /// clock is behind.
     time: Time,
     producers: Producers,
     exempt: Option<Exempt>,
+    transactions: Participant,
 }
 
 /// The result of applying a command.
@@ -45,6 +50,8 @@ pub struct Partition {
 pub enum Outcome {
     /// Each sub-batch was appended, deduplicated or rejected.
     Appended(Appended),
+    /// Steps of transactions were applied, which released these writes. They have no sub-batches.
+    Released(Vec<Appended>),
     /// The events before `start` were discarded.
     Retained {
         /// The new log start offset.
@@ -68,6 +75,7 @@ pub struct Appended {
     /// The offset after the last appended event.
     pub end: Offset,
     /// The events' append time: the command's time, or the partition's if that is later.
+    /// While transactions are undecided, it is their lowest bid.
     pub appended_at: Time,
     /// The outcome of each sub-batch, in command order.
     pub parts: Vec<PartOutcome>,
@@ -147,6 +155,59 @@ impl Partition {
         self.producers.get(producer)
     }
 
+    /// Returns the staged rows and the recent outcomes of transactions.
+    #[must_use]
+    pub fn transactions(&self) -> &Participant {
+        &self.transactions
+    }
+
+    fn transact(&mut self, entry: Entry) -> Vec<Appended> {
+        self.time = self.time.max(entry.now);
+        // Expire first, so that the owner can still report the outcomes of this entry.
+        self.transactions.expire(entry.horizon);
+        let is_check_stale = entry.checked_at != self.end;
+        for (id, step) in entry.steps {
+            if is_check_stale && matches!(&step, Step::Prepare(write) if !write.keys.is_empty()) {
+                continue;
+            }
+            if let Some(committed_at) = self.transactions.apply(id, step, self.time) {
+                self.time = self.time.max(committed_at);
+            }
+        }
+
+        // Release last. The owner's check has not seen these rows, so their keys had to stay locked
+        // for all steps of the entry.
+        let mut released = Vec::new();
+        for (appended_at, write) in self.transactions.release() {
+            let first = self.end;
+            self.end = first.advance(u64::from(write.event_count));
+            let mut kept = Vec::new();
+            keep(&mut kept, 0..write.event_count);
+            let payload = write.payload;
+            released.push(Appended {
+                first,
+                end: self.end,
+                appended_at,
+                parts: Vec::new(),
+                kept,
+                payload,
+            });
+        }
+        released
+    }
+
+    fn checkpoint_version(&self) -> u8 {
+        if self.transactions != Participant::default() {
+            CHECKPOINT_VERSION
+        } else if self.exempt.is_some() {
+            VERSION_WITHOUT_TRANSACTIONS
+        } else if self.producers.keeps_named {
+            VERSION_WITHOUT_EXEMPT
+        } else {
+            VERSION_EXPIRING_ALL
+        }
+    }
+
     fn append(&mut self, append: Append) -> Appended {
         self.time = self.time.max(append.appended_at);
         let first = self.end;
@@ -163,7 +224,9 @@ impl Partition {
             parts.push(outcome);
         }
         let payload = append.payload;
-        Appended { first, end: self.end, appended_at: self.time, parts, kept, payload }
+        // The events do not wait for undecided transactions, but go before them in time.
+        let appended_at = self.transactions.lowest_bid().unwrap_or(self.time);
+        Appended { first, end: self.end, appended_at, parts, kept, payload }
     }
 
     fn append_part(&mut self, part: &Part) -> PartOutcome {
@@ -213,6 +276,7 @@ impl Machine for Partition {
     fn apply(&mut self, _index: Index, command: &Bytes) -> Result<Outcome, CorruptCommand> {
         match Command::decode(command)? {
             Command::Append(append) => Ok(Outcome::Appended(self.append(append))),
+            Command::Transact(entry) => Ok(Outcome::Released(self.transact(entry))),
             Command::Retain { start } => Ok(Outcome::Retained { start: self.retain(start) }),
             Command::Clock { now } => {
                 self.clock(now);
@@ -236,20 +300,23 @@ impl Machine for Partition {
 
     fn checkpoint(&self) -> Bytes {
         let mut writer = Writer::new();
-        writer.u8(if self.exempt.is_some() {
-            CHECKPOINT_VERSION
-        } else if self.producers.keeps_named {
-            VERSION_WITHOUT_EXEMPT
-        } else {
-            VERSION_EXPIRING_ALL
-        });
+        let version = self.checkpoint_version();
+        writer.u8(version);
         writer.u64(self.start.0);
         writer.u64(self.end.0);
         writer.i64(self.time.0);
         self.producers.encode(&mut writer);
-        if let Some(exempt) = self.exempt {
+        if VERSION_WITHOUT_EXEMPT < version {
             writer.flag(self.producers.keeps_named);
+        }
+        if version == CHECKPOINT_VERSION {
+            writer.flag(self.exempt.is_some());
+        }
+        if let Some(exempt) = self.exempt {
             encode_exempt(&mut writer, exempt);
+        }
+        if version == CHECKPOINT_VERSION {
+            self.transactions.encode(&mut writer);
         }
         writer.finish()
     }
@@ -271,11 +338,17 @@ fn restore(bytes: &[u8]) -> Result<Partition, Malformed> {
     let mut exempt = None;
     if VERSION_WITHOUT_EXEMPT < version {
         producers.keeps_named = reader.flag()?;
-        exempt = Some(decode_exempt(&mut reader)?);
+        if version == VERSION_WITHOUT_TRANSACTIONS || reader.flag()? {
+            exempt = Some(decode_exempt(&mut reader)?);
+        }
+    }
+    let mut transactions = Participant::default();
+    if version == CHECKPOINT_VERSION {
+        transactions = Participant::decode(&mut reader)?;
     }
     reader.end()?;
     if end < start {
         return Err(Malformed::inconsistent(format!("start {start} is after end {end}")));
     }
-    Ok(Partition { start, end, time, producers, exempt })
+    Ok(Partition { start, end, time, producers, exempt, transactions })
 }

@@ -5,6 +5,7 @@ mod access;
 mod admission;
 mod alter;
 mod catalog;
+mod cluster_clock;
 mod dialects;
 mod dropped;
 mod exemption;
@@ -20,6 +21,7 @@ mod routing;
 mod schemas;
 #[path = "../scripts/mod.rs"]
 mod scripts;
+mod transactions;
 
 use std::error::Error;
 

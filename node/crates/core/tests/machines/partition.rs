@@ -86,9 +86,10 @@ impl PartitionRunner {
         let command = Command::Append(Append { appended_at, parts: parts.clone(), payload });
         match self.driven.apply(&command.encode())? {
             Outcome::Appended(appended) => Ok(show_appended(&parts, &appended)),
-            other @ (Outcome::Retained { .. } | Outcome::Clock | Outcome::Fenced { .. }) => {
-                Err(format!("an append gave {other:?}").into())
-            }
+            other @ (Outcome::Released(_)
+            | Outcome::Retained { .. }
+            | Outcome::Clock
+            | Outcome::Fenced { .. }) => Err(format!("an append gave {other:?}").into()),
         }
     }
 

@@ -140,7 +140,10 @@ fn append_to(partition: &mut Partition, append: &Append) -> Appended {
     let bytes = Command::Append(append.clone()).encode();
     match partition.apply(Index(1), &bytes).expect("a well-formed command") {
         Outcome::Appended(appended) => appended,
-        other @ (Outcome::Retained { .. } | Outcome::Clock | Outcome::Fenced { .. }) => {
+        other @ (Outcome::Released(_)
+        | Outcome::Retained { .. }
+        | Outcome::Clock
+        | Outcome::Fenced { .. }) => {
             panic!("an append gave {other:?}")
         }
     }

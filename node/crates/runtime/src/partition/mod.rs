@@ -249,6 +249,7 @@ impl PartitionActor {
         match applied.outcome {
             Outcome::Appended(appended) => self.appended(applied.request, &appended),
             Outcome::Retained { start } => self.sealing.retain(&self.log, start),
+            Outcome::Released(writes) => writes.iter().for_each(|write| self.appended(None, write)),
             Outcome::Clock => {}
             Outcome::Fenced { known } => {
                 if let Some(caller) = applied.request.and_then(|id| self.fences.remove(&id)) {

@@ -1,0 +1,164 @@
+//! Reads of all partitions at one closed time. A read that loses a message is never completed.
+
+use std::collections::BTreeMap;
+
+use alluvium_core::ids::{GroupId, Index, NodeId};
+use alluvium_core::invariant::Invariant;
+use alluvium_core::time::Time;
+use alluvium_core::transaction::{Closing, Participant};
+
+use super::{ClusterEvent, ClusterScenario, Message, Rpc, TransactionEvent, TransactionRequest};
+use crate::harness::{Counter, Mutant, Result, World, ensure};
+use crate::scenario::cluster::ClusterRequest;
+
+/// A read in progress.
+#[derive(Default)]
+pub struct Cut {
+    /// The events that each partition had when the read began, all of which it must see.
+    floors: BTreeMap<GroupId, u64>,
+    /// The replies of the first round.
+    newest: BTreeMap<GroupId, Time>,
+    /// The replies of the second round.
+    ends: BTreeMap<GroupId, u64>,
+}
+
+/// A read that waits until a replica has all events up to its time.
+pub struct Waiter {
+    group: GroupId,
+    reader: NodeId,
+    read: u64,
+    closing: Closing,
+}
+
+impl World<ClusterScenario> {
+    pub(super) fn start_cut(&mut self) {
+        self.schedule_fault(self.config.read_every, TransactionEvent::Read.into());
+        let Some(id) = self.pick_contact() else { return };
+        let read = self.next_id();
+        // Some reads name a time, as a timer of a view would. They skip the first round.
+        let named_time = self.rng.once_in(3).then(|| self.cluster_time(id));
+        let mut cut = Cut::default();
+        for group in self.partitions() {
+            let (floor, message) = match named_time {
+                Some(time) => (0, Message::Close { read, time }),
+                None => (self.groups[&group].oracle.event_count(), Message::GetNewest { read }),
+            };
+            cut.floors.insert(group, floor);
+            self.call_owner(id, group, message);
+        }
+        self.transaction_state(id).cuts.insert(read, cut);
+    }
+
+    /// Has a replica confirm its leadership.
+    pub(super) fn confirm(
+        &mut self,
+        id: NodeId,
+        group: GroupId,
+        request: TransactionRequest,
+    ) -> Result {
+        self.read_index(id, group, ClusterRequest::Transaction(request))
+    }
+
+    pub(super) fn send_newest(&mut self, id: NodeId, group: GroupId, reader: NodeId, read: u64) {
+        let end = self.node(id).end_offset(group).expect("the replica has just stepped");
+        let time = self.scenario.transactions.ledger.newest(group, end);
+        self.call(id, reader, Rpc::Transaction(group, Message::Newest { read, time }));
+    }
+
+    /// Closes the newest time in all partitions, once all have reported theirs.
+    pub(super) fn on_newest(&mut self, id: NodeId, group: GroupId, read: u64, time: Time) {
+        let Some(cut) = self.transaction_state(id).cuts.get_mut(&read) else { return };
+        cut.newest.insert(group, time);
+        if cut.newest.len() == cut.floors.len() {
+            let time = cut.newest.values().copied().fold(time, Time::max);
+            for group in self.partitions() {
+                self.call_owner(id, group, Message::Close { read, time });
+            }
+        }
+    }
+
+    pub(super) fn on_close(
+        &mut self,
+        id: NodeId,
+        group: GroupId,
+        reader: NodeId,
+        read: u64,
+        time: Time,
+    ) -> Result {
+        if !self.close_on_clock(id, time) {
+            let again = Box::new(Rpc::Transaction(group, Message::Close { read, time }));
+            self.schedule(self.config.sync, ClusterEvent::Rpc(reader, id, again).into());
+            return Ok(());
+        }
+        if self.has_mutant(Mutant::CloseUnconfirmed) && self.node(id).leads(group) {
+            return self.wait_until_final(id, group, reader, read, time);
+        }
+        self.confirm(id, group, TransactionRequest::Close { reader, read, time })
+    }
+
+    pub(super) fn wait_until_final(
+        &mut self,
+        id: NodeId,
+        group: GroupId,
+        reader: NodeId,
+        read: u64,
+        time: Time,
+    ) -> Result {
+        let replica = self.replica(id, group).expect("the replica has just stepped");
+        let mut closing = Closing { time, last_index: replica.status().last_index };
+        if self.has_mutant(Mutant::CloseIgnoresProposals) {
+            closing.last_index = Index(0);
+        }
+        self.transaction_state(id).waiters.push(Waiter { group, reader, read, closing });
+        self.serve_cuts(id, group)
+    }
+
+    /// Replies to the reads whose events a replica has.
+    pub fn serve_cuts(&mut self, id: NodeId, group: GroupId) -> Result {
+        for waiter in std::mem::take(&mut self.transaction_state(id).waiters) {
+            let end = if waiter.group == group { self.end_if_complete(id, &waiter) } else { None };
+            let Some(end) = end else {
+                self.transaction_state(id).waiters.push(waiter);
+                continue;
+            };
+            let time = waiter.closing.time;
+            self.log(format_args!("{id} {group} has closed {time}"));
+            let end = self.scenario.transactions.ledger.on_closed(group, time, end)?;
+            let closed = Message::Closed { read: waiter.read, end };
+            self.call(id, waiter.reader, Rpc::Transaction(group, closed));
+        }
+        Ok(())
+    }
+
+    fn end_if_complete(&self, id: NodeId, waiter: &Waiter) -> Option<u64> {
+        let replica = self.replica(id, waiter.group)?;
+        let partition = replica.machine().partition()?;
+        let none = Participant::default();
+        let transactions = if self.has_mutant(Mutant::CloseIgnoresBids) {
+            &none
+        } else {
+            partition.transactions()
+        };
+        waiter
+            .closing
+            .is_complete(replica.status().applied, transactions)
+            .then(|| partition.end().0)
+    }
+
+    /// Checks a read, once all partitions have closed its time.
+    pub(super) fn on_closed(&mut self, id: NodeId, group: GroupId, read: u64, end: u64) -> Result {
+        let cuts = &mut self.transaction_state(id).cuts;
+        let Some(mut cut) = cuts.remove(&read) else { return Ok(()) };
+        let floor = cut.floors[&group];
+        ensure(Invariant::ReadsSeeAcked, floor <= end, || {
+            format!("{id} reads {group} up to {end}, but it had {floor} events before")
+        })?;
+        cut.ends.insert(group, end);
+        if cut.ends.len() < cut.floors.len() {
+            cuts.insert(read, cut);
+            return Ok(());
+        }
+        self.coverage.count(Counter::CutRead);
+        self.scenario.transactions.ledger.check_sum(&cut.ends)
+    }
+}

@@ -1,0 +1,192 @@
+//! The history of all accounts and append times, and the checks on it.
+//!
+//! It also stands in for the rows and events that a node stores: those of a replica are the history
+//! up to the replica's end offset.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use alluvium_core::ids::GroupId;
+use alluvium_core::invariant::Invariant;
+use alluvium_core::partition::Appended;
+use alluvium_core::time::Time;
+use alluvium_core::transaction::Verdict;
+use bytes::Bytes;
+
+use crate::harness::producer::Value;
+use crate::harness::{Result, ensure, to_index};
+
+/// To a group's oracle, each transfer is a producer with one batch. This is the id of the first.
+const FIRST_PRODUCER: u64 = 1_000;
+
+/// A row of the simulated table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Account {
+    /// Its partition.
+    pub group: GroupId,
+    /// Its key.
+    pub key: u64,
+}
+
+/// A version of an account.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Version {
+    /// The offset after the event that wrote it.
+    end: u64,
+    balance: i64,
+}
+
+/// The change of one account by a transfer.
+#[derive(Debug)]
+struct Change {
+    account: Account,
+    read: Version,
+    amount: i64,
+    is_released: bool,
+}
+
+#[derive(Debug)]
+struct Transfer {
+    changes: Vec<Change>,
+    /// The append time of the first release.
+    time: Option<Time>,
+    is_reported_aborted: bool,
+}
+
+impl Transfer {
+    fn is_released(&self) -> bool {
+        self.changes.iter().all(|change| change.is_released)
+    }
+}
+
+/// The history of a run.
+#[derive(Default)]
+pub struct Ledger {
+    transfers: Vec<Transfer>,
+    versions: BTreeMap<Account, Vec<Version>>,
+    /// The append time of each event of each partition.
+    times: BTreeMap<GroupId, Vec<Time>>,
+    closed: BTreeMap<GroupId, Time>,
+}
+
+/// Returns the event that stands for a transfer's rows in a partition.
+pub fn payload_of(transfer: u64) -> Bytes {
+    Bytes::copy_from_slice(&Value::new(FIRST_PRODUCER + transfer, 0, 0).0.to_le_bytes())
+}
+
+impl Ledger {
+    /// Records a transfer in which the first account pays each other one. Returns its number.
+    pub fn begin(&mut self, accounts: &BTreeSet<Account>, amount: i64) -> u64 {
+        let mut changes = Vec::new();
+        for &account in accounts {
+            let read = self.version(account, u64::MAX);
+            changes.push(Change { account, read, amount, is_released: false });
+            changes[0].amount -= amount;
+        }
+        self.transfers.push(Transfer { changes, time: None, is_reported_aborted: false });
+        self.transfers.len() as u64 - 1
+    }
+
+    /// Returns an account as it is in a replica with this end offset.
+    fn version(&self, account: Account, end: u64) -> Version {
+        let mut versions = self.versions.get(&account).into_iter().flatten();
+        versions.rfind(|version| version.end <= end).copied().unwrap_or_default()
+    }
+
+    /// Returns true if a replica with this end offset has another version than a transfer has read.
+    pub fn conflicts(&self, transfer: u64, group: GroupId, end: u64) -> bool {
+        let changes = &self.transfers[to_index(transfer)].changes;
+        let mut own = changes.iter().filter(|change| change.account.group == group);
+        own.any(|change| self.version(change.account, end) != change.read)
+    }
+
+    /// Returns the last append time in a replica with this end offset.
+    pub fn newest(&self, group: GroupId, end: u64) -> Time {
+        let last = self.times.get(&group).and_then(|times| times[..to_index(end)].last());
+        last.copied().unwrap_or_default()
+    }
+
+    /// Checks the time of new events, which must not be after `latest`, and records them.
+    pub fn on_events(&mut self, group: GroupId, appended: &Appended, latest: Time) -> Result {
+        let time = appended.appended_at;
+        let previous = self.newest(group, appended.first.0);
+        ensure(Invariant::TimeNeverGoesBack, previous <= time, || {
+            format!("{group} has an event at {time} after one at {previous}")
+        })?;
+        let closed = self.closed.get(&group).copied();
+        ensure(Invariant::ClosedTimeIsFinal, closed < Some(time), || {
+            format!("{group} has a new event at {time}, but has closed {closed:?}")
+        })?;
+        ensure(Invariant::TimeFollowsMajority, time <= latest, || {
+            format!("{group} has an event at {time}, long after {latest}")
+        })?;
+        self.times.entry(group).or_default().resize(to_index(appended.end.0), time);
+
+        let event = appended.payload.first_chunk().map(|word| Value(u64::from_le_bytes(*word)));
+        match event.and_then(|event| event.batch().0.checked_sub(FIRST_PRODUCER)) {
+            Some(number) => self.on_release(number, group, appended),
+            None => Ok(()),
+        }
+    }
+
+    fn on_release(&mut self, number: u64, group: GroupId, appended: &Appended) -> Result {
+        ensure(Invariant::NoLostUpdate, !self.conflicts(number, group, u64::MAX), || {
+            format!("transfer {number} overwrites a version in {group} that it has not read")
+        })?;
+        let transfer = &mut self.transfers[to_index(number)];
+        let time = appended.appended_at;
+        let has_one_time = *transfer.time.get_or_insert(time) == time;
+        ensure(
+            Invariant::TransactionsAtomic,
+            has_one_time && !transfer.is_reported_aborted,
+            || format!("{group} releases transfer {number} at {time}: {transfer:?}"),
+        )?;
+        for change in transfer.changes.iter_mut().filter(|change| change.account.group == group) {
+            change.is_released = true;
+            let version =
+                Version { end: appended.end.0, balance: change.read.balance + change.amount };
+            self.versions.entry(change.account).or_default().push(version);
+        }
+        Ok(())
+    }
+
+    /// Checks what a coordinator would tell its client.
+    pub fn on_verdict(&mut self, number: u64, verdict: Verdict) -> Result {
+        let transfer = &mut self.transfers[to_index(number)];
+        transfer.is_reported_aborted |= verdict == Verdict::Aborted;
+        let is_true = match verdict {
+            Verdict::Committed(time) => transfer.time == Some(time) && transfer.is_released(),
+            Verdict::Aborted => transfer.time.is_none(),
+            Verdict::Forgotten => transfer.time.is_none() || transfer.is_released(),
+        };
+        ensure(Invariant::TransactionsAtomic, is_true, || {
+            format!("transfer {number} is reported as {verdict:?}: {transfer:?}")
+        })
+    }
+
+    /// Records that a replica with this end offset has closed a time. Returns the number of events
+    /// up to that time.
+    pub fn on_closed(&mut self, group: GroupId, time: Time, end: u64) -> Result<u64> {
+        let closed = self.closed.entry(group).or_default();
+        *closed = time.max(*closed);
+        let count = self.times.entry(group).or_default().partition_point(|at| *at <= time) as u64;
+        ensure(Invariant::ClosedTimeIsFinal, count <= end, || {
+            format!("{group} has {count} events up to {time}, but was closed with {end}")
+        })?;
+        Ok(count)
+    }
+
+    /// Checks that the balances at a frontier add up to zero.
+    pub fn check_sum(&self, ends: &BTreeMap<GroupId, u64>) -> Result {
+        let balance = |account: &Account| self.version(*account, ends[&account.group]).balance;
+        let sum: i64 = self.versions.keys().map(balance).sum();
+        ensure(Invariant::TransactionsAtomic, sum == 0, || format!("the sum at {ends:?} is {sum}"))
+    }
+
+    /// Describes a transfer that only some of its partitions have released.
+    pub fn partial_transfer(&self) -> Option<String> {
+        let mut committed = self.transfers.iter().filter(|transfer| transfer.time.is_some());
+        committed
+            .find(|transfer| !transfer.is_released())
+            .map(|partial| format!("{partial:?} is partial"))
+    }
+}

@@ -1,0 +1,235 @@
+//! Transactions and the cluster's clock, as an optional load on the cluster scenario.
+//!
+//! Each partition holds a few accounts beside the events of its producers. Clients move amounts
+//! between accounts, and readers add up all of them at one closed time.
+//!
+//! | subject | module |
+//! |---|---|
+//! | clocks that jump, and the closed time on Raft messages | [`clocks`] |
+//! | clients and their coordinators | [`transfers`] |
+//! | the owner of a partition | [`writer`] |
+//! | reads of all partitions | [`cuts`] |
+//! | checking | [`ledger`] |
+
+mod clocks;
+mod cuts;
+mod ledger;
+mod transfers;
+mod writer;
+
+use std::collections::BTreeMap;
+
+use alluvium_core::cluster_clock::ClusterClock;
+use alluvium_core::ids::{GroupId, NodeId};
+use alluvium_core::time::Time;
+use alluvium_core::transaction::{Coordinator, Participant, Status, Step, TransactionId};
+
+use super::rpc::Rpc;
+use super::{ClusterEvent, ClusterScenario};
+use crate::harness::requests::Completion;
+use crate::harness::{Counter, Event, MILLI, Result, SECOND, World};
+
+/// The global state of the load.
+#[derive(Default)]
+pub struct Transactions {
+    /// True if the run has this load.
+    pub is_enabled: bool,
+    transfer_every: u64,
+    jump_every: u64,
+    /// How far each node's wall clock is ahead of the true time.
+    clock_errors: BTreeMap<NodeId, i64>,
+    /// The ceiling on each node's disk.
+    ceilings: BTreeMap<NodeId, Time>,
+    ledger: ledger::Ledger,
+}
+
+/// What a node keeps in memory.
+#[derive(Default)]
+pub struct TransactionState {
+    clock: ClusterClock,
+    is_syncing_ceiling: bool,
+    coordinators: BTreeMap<TransactionId, Coordinator>,
+    /// The steps that wait for the next entry of each partition.
+    queues: BTreeMap<GroupId, Vec<writer::QueuedStep>>,
+    /// The reads that this node serves, by id.
+    cuts: BTreeMap<u64, cuts::Cut>,
+    /// The reads that wait for this node's replicas.
+    waiters: Vec<cuts::Waiter>,
+}
+
+/// The events of the load.
+pub enum TransactionEvent {
+    /// A client starts a transfer.
+    Transfer,
+    /// A client starts a read of all partitions.
+    Read,
+    /// The wall clock of a random node jumps.
+    Jump,
+    /// All wall clocks jump back while owners change.
+    Rewind,
+    /// A node has synced a ceiling. The number is the boot in which it wrote it.
+    CeilingSynced(NodeId, u64, Time),
+}
+
+impl From<TransactionEvent> for Event<ClusterEvent> {
+    fn from(event: TransactionEvent) -> Event<ClusterEvent> {
+        ClusterEvent::Transaction(event).into()
+    }
+}
+
+/// A request to the owner of a partition, or its response.
+pub enum Message {
+    /// Requests a step of a transaction.
+    Step(TransactionId, Step),
+    /// The status after a step.
+    Status(TransactionId, Status),
+    /// Requests the newest append time for a read.
+    GetNewest { read: u64 },
+    /// The newest append time.
+    Newest { read: u64, time: Time },
+    /// Requests that a time be closed for a read.
+    Close { read: u64, time: Time },
+    /// The offset after the last event up to the closed time.
+    Closed { read: u64, end: u64 },
+}
+
+/// A request that a replica has yet to complete.
+#[derive(Debug)]
+pub enum TransactionRequest {
+    /// An entry, with the coordinator and the transaction of each step.
+    Entry(Vec<(NodeId, TransactionId)>),
+    /// The read index for [`Message::GetNewest`].
+    Newest { reader: NodeId, read: u64 },
+    /// The read index for [`Message::Close`].
+    Close { reader: NodeId, read: u64, time: Time },
+}
+
+impl World<ClusterScenario> {
+    /// Adds the load to a run that has not started.
+    pub fn add_transactions(&mut self) {
+        let transfer_every = self.rng.between(30 * MILLI, 300 * MILLI);
+        let jump_every = self.rng.between(SECOND / 5, 3 * SECOND);
+        self.scenario.transactions =
+            Transactions { is_enabled: true, transfer_every, jump_every, ..Default::default() };
+        self.coverage.require(&Counter::TRANSACTIONS);
+        for event in [TransactionEvent::Transfer, TransactionEvent::Read, TransactionEvent::Jump] {
+            self.schedule(SECOND, event.into());
+        }
+    }
+
+    pub(super) fn on_transaction_event(&mut self, event: &TransactionEvent) -> Result {
+        match *event {
+            TransactionEvent::Transfer => self.start_transfer(),
+            TransactionEvent::Read => self.start_cut(),
+            TransactionEvent::Jump => self.jump_clock(),
+            TransactionEvent::Rewind => self.rewind_clocks()?,
+            TransactionEvent::CeilingSynced(id, boot, time) => {
+                self.on_ceiling_synced(id, boot, time)
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the periodic tasks of a node.
+    pub(super) fn tick_transactions(&mut self, id: NodeId) -> Result {
+        if !self.scenario.transactions.is_enabled || !self.is_up(id) {
+            return Ok(());
+        }
+        self.sample_clocks(id);
+        self.retry_transactions(id);
+        self.node(id).groups().into_iter().try_for_each(|group| self.tick_writer(id, group))
+    }
+
+    pub(super) fn on_transaction_message(
+        &mut self,
+        from: NodeId,
+        id: NodeId,
+        group: GroupId,
+        message: Message,
+    ) -> Result {
+        match message {
+            Message::Step(transaction, step) => {
+                self.on_step(id, group, writer::QueuedStep { from, transaction, step })?;
+            }
+            Message::Status(transaction, status) => {
+                self.on_status(id, group, transaction, status)?
+            }
+            Message::GetNewest { read } => {
+                self.confirm(id, group, TransactionRequest::Newest { reader: from, read })?;
+            }
+            Message::Newest { read, time } => self.on_newest(id, group, read, time),
+            Message::Close { read, time } => self.on_close(id, group, from, read, time)?,
+            Message::Closed { read, end } => self.on_closed(id, group, read, end)?,
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_transaction_completion(
+        &mut self,
+        id: NodeId,
+        group: GroupId,
+        request: TransactionRequest,
+        completion: &Completion,
+    ) -> Result {
+        // A coordinator retries, and a reader gives up.
+        if matches!(completion, Completion::NotOwner(_) | Completion::Failed) {
+            return Ok(());
+        }
+        match request {
+            TransactionRequest::Entry(callers) => {
+                for (coordinator, transaction) in callers {
+                    self.send_status(id, group, coordinator, transaction);
+                }
+            }
+            TransactionRequest::Newest { reader, read } => {
+                self.send_newest(id, group, reader, read)
+            }
+            TransactionRequest::Close { reader, read, time } => {
+                self.wait_until_final(id, group, reader, read, time)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Requires that every transfer is whole, and that nothing of any transaction is left.
+    pub(super) fn unconverged_transaction(&self) -> Option<String> {
+        for node in self.nodes.values() {
+            if let Some(coordinator) = node.state.transactions.coordinators.values().next() {
+                return Some(format!("{} still has {coordinator:?}", node.id));
+            }
+            for group in node.groups() {
+                if let Some(left) = self.participant(node.id, group).filter(|left| !left.is_empty())
+                {
+                    return Some(format!("{} {group} still has {left:?}", node.id));
+                }
+            }
+        }
+        self.scenario.transactions.ledger.partial_transfer()
+    }
+
+    /// Picks the node of a new client, if that node runs and all partitions exist.
+    fn pick_contact(&mut self) -> Option<NodeId> {
+        let id = self.random_node();
+        let expected: u32 = self.scenario.config.streams.iter().sum();
+        let has_partitions = self.partitions().len() == expected as usize;
+        (has_partitions && self.is_up(id) && self.paused_until(id).is_none()).then_some(id)
+    }
+
+    /// Sends a message to one of the nodes that consider themselves the owner, rightly or not.
+    fn call_owner(&mut self, from: NodeId, group: GroupId, message: Message) {
+        let owners = self.nodes.values().filter(|node| node.leads(group));
+        let owners: Vec<NodeId> = owners.map(|node| node.id).collect();
+        if !owners.is_empty() {
+            let owner = *self.rng.pick(&owners);
+            self.call(from, owner, Rpc::Transaction(group, message));
+        }
+    }
+
+    fn participant(&self, id: NodeId, group: GroupId) -> Option<&Participant> {
+        Some(self.replica(id, group)?.machine().partition()?.transactions())
+    }
+
+    fn transaction_state(&mut self, id: NodeId) -> &mut TransactionState {
+        &mut self.node_mut(id).state.transactions
+    }
+}

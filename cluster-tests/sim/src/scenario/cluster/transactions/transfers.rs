@@ -1,0 +1,114 @@
+//! The clients that transfer amounts, and the coordinators on their nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use alluvium_core::ids::{GroupId, NodeId};
+use alluvium_core::transaction::{Coordinator, Status, Step, TransactionId, Verdict, Write};
+
+use super::ledger::{Account, payload_of};
+use super::{ClusterScenario, Message, TransactionEvent};
+use crate::harness::{Counter, Mutant, Result, World};
+
+/// The accounts of a partition: few, so that transfers often conflict.
+const ACCOUNTS: u64 = 6;
+
+impl World<ClusterScenario> {
+    /// Reads up to three accounts, and begins to commit new balances with the same sum.
+    pub(super) fn start_transfer(&mut self) {
+        let every = self.scenario.transactions.transfer_every;
+        self.schedule_fault(every, TransactionEvent::Transfer.into());
+        let Some(id) = self.pick_contact() else { return };
+        let partitions = self.partitions();
+        let mut accounts = BTreeSet::new();
+        for _ in 0..self.rng.between(2, 4) {
+            let group = *self.rng.pick(&partitions);
+            accounts.insert(Account { group, key: self.rng.between(0, ACCOUNTS) });
+        }
+        let amount = self.rng.between(1, 1_000).cast_signed();
+        let nonce = self.scenario.transactions.ledger.begin(&accounts, amount);
+        let transaction = TransactionId { started: self.cluster_time(id), nonce };
+        self.log(format_args!("{id} commits {transaction:?} to {accounts:?}"));
+
+        // Each partition gets one event, which names the transfer.
+        let mut participants = Vec::from_iter(accounts.iter().map(|account| account.group));
+        participants.dedup();
+        let mut writes = BTreeMap::new();
+        for &group in &participants {
+            let own = accounts.iter().filter(|account| account.group == group);
+            let mut keys = Vec::from_iter(own.map(|account| account.key));
+            if self.has_mutant(Mutant::KeysNotLocked) {
+                keys = vec![nonce];
+            }
+            let participants = participants.clone();
+            let write = Write { participants, keys, event_count: 1, payload: payload_of(nonce) };
+            writes.insert(group, write);
+        }
+        let coordinator = Coordinator::commit(writes);
+        self.send_steps(id, transaction, coordinator.steps());
+        self.transaction_state(id).coordinators.insert(transaction, coordinator);
+    }
+
+    /// Resends the steps of some of a node's coordinators. A few of their clients time out first.
+    pub(super) fn retry_transactions(&mut self, id: NodeId) {
+        let mut coordinators = std::mem::take(&mut self.transaction_state(id).coordinators);
+        for (transaction, coordinator) in &mut coordinators {
+            if self.rng.once_in(20) {
+                coordinator.cancel();
+            }
+            if self.rng.once_in(3) {
+                self.send_steps(id, *transaction, coordinator.steps());
+            }
+        }
+        self.transaction_state(id).coordinators = coordinators;
+    }
+
+    fn send_steps(&mut self, id: NodeId, transaction: TransactionId, steps: Vec<(GroupId, Step)>) {
+        for (group, step) in steps {
+            self.call_owner(id, group, Message::Step(transaction, step));
+        }
+    }
+
+    /// Passes a participant's reply to its coordinator, and sends the steps that follow from it.
+    pub(super) fn on_status(
+        &mut self,
+        id: NodeId,
+        group: GroupId,
+        transaction: TransactionId,
+        status: Status,
+    ) -> Result {
+        self.log(format_args!("{id} hears from {group} that {transaction:?} is {status:?}"));
+        self.coverage
+            .add(Counter::ReleaseDelayed, u64::from(matches!(status, Status::Committed(_))));
+        let status = match (self.mutant, status) {
+            (Some(Mutant::CommitAtFirstPrepare), Status::Prepared(bid)) => {
+                Status::Committed(bid.next())
+            }
+            (Some(Mutant::BidsIgnored), Status::Prepared(_)) => {
+                Status::Prepared(transaction.started)
+            }
+            (Some(Mutant::AckBeforeRelease), Status::Committed(time)) => Status::Released(time),
+            (Some(Mutant::ExpiredMeansAborted), Status::Expired) => Status::Aborted,
+            (_, status) => status,
+        };
+        let coordinators = &mut self.transaction_state(id).coordinators;
+        let Some(coordinator) = coordinators.get_mut(&transaction) else { return Ok(()) };
+        let sent = coordinator.steps();
+        let had_verdict = coordinator.verdict().is_some();
+        coordinator.observe(group, status);
+        let verdict = coordinator.verdict().filter(|_| !had_verdict);
+        let mut steps = coordinator.steps();
+        if steps.is_empty() {
+            coordinators.remove(&transaction);
+        }
+        steps.retain(|step| !sent.contains(step));
+        self.send_steps(id, transaction, steps);
+
+        let Some(verdict) = verdict else { return Ok(()) };
+        self.coverage.count(match verdict {
+            Verdict::Committed(_) => Counter::TransactionCommitted,
+            Verdict::Aborted => Counter::TransactionAborted,
+            Verdict::Forgotten => Counter::TransactionForgotten,
+        });
+        self.scenario.transactions.ledger.on_verdict(transaction.nonce, verdict)
+    }
+}

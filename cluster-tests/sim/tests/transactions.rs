@@ -1,0 +1,67 @@
+//! Transactions on the cluster scenario: the seeds that CI runs, determinism, and the mutants.
+#![forbid(unsafe_code)]
+#![allow(clippy::print_stdout)] // Seeds are shown when a test fails.
+
+use alluvium_core::invariant::Invariant::{
+    self, ClosedTimeIsFinal, Converges, NoLostUpdate, TimeFollowsMajority, TimeNeverGoesBack,
+    TransactionsAtomic,
+};
+use cluster_sim::{Keep, Mutant, Simulation, run, run_many};
+
+const SEEDS: u64 = 150;
+
+/// The invariants that each mutant may break first.
+const MUTANTS: [(Mutant, &[Invariant]); Mutant::TRANSACTIONS.len()] = [
+    (Mutant::OwnClockTrusted, &[TimeFollowsMajority]),
+    (Mutant::ClosedTimeNotSent, &[ClosedTimeIsFinal]),
+    (Mutant::CeilingForgotten, &[ClosedTimeIsFinal]),
+    (Mutant::CloseUnconfirmed, &[ClosedTimeIsFinal]),
+    (Mutant::CloseIgnoresProposals, &[ClosedTimeIsFinal]),
+    (Mutant::CloseIgnoresBids, &[ClosedTimeIsFinal]),
+    (Mutant::AppendsIgnoreBids, &[TimeNeverGoesBack]),
+    (Mutant::BidsIgnored, &[TimeNeverGoesBack, ClosedTimeIsFinal]),
+    (Mutant::CommitAtFirstPrepare, &[TransactionsAtomic, TimeNeverGoesBack, ClosedTimeIsFinal]),
+    (Mutant::AckBeforeRelease, &[TransactionsAtomic]),
+    (Mutant::RowsNotChecked, &[NoLostUpdate]),
+    (Mutant::StaleCheckAccepted, &[NoLostUpdate]),
+    (Mutant::KeysNotLocked, &[NoLostUpdate]),
+    (Mutant::RefusalNotLogged, &[TransactionsAtomic]),
+    (Mutant::SettledAlone, &[TransactionsAtomic]),
+    (Mutant::ExpiredMeansAborted, &[TransactionsAtomic]),
+    (Mutant::RecoveryDisabled, &[Converges]),
+];
+
+#[test]
+fn invariants_hold_and_every_counter_is_hit() {
+    let summary = run_many(0..SEEDS, Simulation::Transactions(None), |report| {
+        println!("{:?}", report.violation);
+        println!("  replay: cargo xtask sim --transactions --seed {}", report.seed);
+    });
+    println!("{summary}");
+    assert_eq!(summary.failed, [], "seeds that violated an invariant");
+    assert_eq!(summary.coverage.missing(), [], "counters that were never hit");
+}
+
+#[test]
+fn the_same_seed_gives_the_same_trace() {
+    let digest = |seed| run(seed, Simulation::Transactions(None), Keep::Last).digest;
+    assert_eq!(digest(1), digest(1));
+    assert_ne!(digest(1), digest(2));
+}
+
+/// The first test shows that the same seeds pass without a mutant.
+#[test]
+fn each_mutant_is_caught() {
+    let mut missed = Vec::new();
+    for (mutant, expected) in MUTANTS {
+        let simulation = Simulation::Transactions(Some(mutant));
+        let caught =
+            (0..SEEDS).find_map(|seed| Some((seed, run(seed, simulation, Keep::Last).violation?)));
+        println!("{}: {caught:?}", mutant.name());
+        let broken = caught.and_then(|(_, violation)| violation.invariant);
+        if !broken.is_some_and(|invariant| expected.contains(&invariant)) {
+            missed.push(mutant);
+        }
+    }
+    assert_eq!(missed, []);
+}

@@ -1,0 +1,172 @@
+//! The encoding of transactions within partition commands and checkpoints.
+//!
+//! Layout, in the notation of [`crate::codec`]:
+//!
+//! ```text
+//! entry:       now i64 | checked_at u64 | horizon i64 | list of (id | kind u8 | fields)
+//!              kind 1, prepare: write; 2, refuse; 3, commit: time i64; 4, abort; 5, settle
+//! participant: horizon i64 | list of staged (id | bid i64 | commit | write)
+//!              | list of unsettled (id | time i64 | list of group u64)
+//!              | list of outcomes (id | commit)
+//! id:          started i64 | nonce u64
+//! commit:      has committed flag | if so, time i64
+//! write:       list of group u64 | list of key u64 | event count u32 | payload bytes
+//! ```
+
+use bytes::Bytes;
+
+use super::participant::{Staged, Unsettled};
+use super::{Entry, Participant, Step, TransactionId, Write};
+use crate::codec::{Malformed, Reader, Writer};
+use crate::ids::{GroupId, Offset};
+use crate::time::Time;
+
+const KIND_PREPARE: u8 = 1;
+const KIND_REFUSE: u8 = 2;
+const KIND_COMMIT: u8 = 3;
+const KIND_ABORT: u8 = 4;
+const KIND_SETTLE: u8 = 5;
+
+const ID_BYTES: usize = 16;
+
+impl Entry {
+    pub(crate) fn encode(&self, writer: &mut Writer) {
+        writer.i64(self.now.0);
+        writer.u64(self.checked_at.0);
+        writer.i64(self.horizon.0);
+        writer.count(self.steps.len());
+        for (id, step) in &self.steps {
+            encode_id(writer, *id);
+            match step {
+                Step::Prepare(write) => {
+                    writer.u8(KIND_PREPARE);
+                    encode_write(writer, write);
+                }
+                Step::Refuse => writer.u8(KIND_REFUSE),
+                Step::Commit(time) => {
+                    writer.u8(KIND_COMMIT);
+                    writer.i64(time.0);
+                }
+                Step::Abort => writer.u8(KIND_ABORT),
+                Step::Settle => writer.u8(KIND_SETTLE),
+            }
+        }
+    }
+
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Entry, Malformed> {
+        let now = Time(reader.i64()?);
+        let checked_at = Offset(reader.u64()?);
+        let horizon = Time(reader.i64()?);
+        let mut steps = Vec::new();
+        for _ in 0..reader.count(ID_BYTES)? {
+            let id = decode_id(reader)?;
+            let at = reader.position();
+            let step = match reader.u8()? {
+                KIND_PREPARE => Step::Prepare(decode_write(reader)?),
+                KIND_REFUSE => Step::Refuse,
+                KIND_COMMIT => Step::Commit(Time(reader.i64()?)),
+                KIND_ABORT => Step::Abort,
+                KIND_SETTLE => Step::Settle,
+                found => {
+                    let what = "step of a transaction";
+                    return Err(Malformed::Unknown { what, found: u64::from(found), at });
+                }
+            };
+            steps.push((id, step));
+        }
+        Ok(Entry { now, checked_at, horizon, steps })
+    }
+}
+
+impl Participant {
+    pub(crate) fn encode(&self, writer: &mut Writer) {
+        writer.i64(self.horizon.0);
+        writer.count(self.staged.len());
+        for (id, staged) in &self.staged {
+            encode_id(writer, *id);
+            writer.i64(staged.bid.0);
+            encode_commit(writer, staged.committed_at);
+            encode_write(writer, &staged.write);
+        }
+        writer.count(self.unsettled.len());
+        for (id, unsettled) in &self.unsettled {
+            encode_id(writer, *id);
+            writer.i64(unsettled.committed_at.0);
+            encode_groups(writer, &unsettled.participants);
+        }
+        writer.count(self.outcomes.len());
+        for (id, outcome) in &self.outcomes {
+            encode_id(writer, *id);
+            encode_commit(writer, *outcome);
+        }
+    }
+
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Participant, Malformed> {
+        let mut state = Participant { horizon: Time(reader.i64()?), ..Participant::default() };
+        for _ in 0..reader.count(ID_BYTES)? {
+            let id = decode_id(reader)?;
+            let bid = Time(reader.i64()?);
+            let committed_at = decode_commit(reader)?;
+            state.stage(id, Staged { bid, committed_at, write: decode_write(reader)? });
+        }
+        for _ in 0..reader.count(ID_BYTES)? {
+            let id = decode_id(reader)?;
+            let committed_at = Time(reader.i64()?);
+            let participants = decode_groups(reader)?;
+            state.unsettled.insert(id, Unsettled { committed_at, participants });
+        }
+        for _ in 0..reader.count(ID_BYTES)? {
+            state.outcomes.insert(decode_id(reader)?, decode_commit(reader)?);
+        }
+        Ok(state)
+    }
+}
+
+fn encode_id(writer: &mut Writer, id: TransactionId) {
+    writer.i64(id.started.0);
+    writer.u64(id.nonce);
+}
+
+fn decode_id(reader: &mut Reader<'_>) -> Result<TransactionId, Malformed> {
+    Ok(TransactionId { started: Time(reader.i64()?), nonce: reader.u64()? })
+}
+
+fn encode_commit(writer: &mut Writer, committed_at: Option<Time>) {
+    writer.flag(committed_at.is_some());
+    if let Some(time) = committed_at {
+        writer.i64(time.0);
+    }
+}
+
+fn decode_commit(reader: &mut Reader<'_>) -> Result<Option<Time>, Malformed> {
+    reader.flag()?.then(|| reader.i64().map(Time)).transpose()
+}
+
+fn encode_groups(writer: &mut Writer, groups: &[GroupId]) {
+    writer.count(groups.len());
+    groups.iter().for_each(|group| writer.u64(group.0));
+}
+
+fn decode_groups(reader: &mut Reader<'_>) -> Result<Vec<GroupId>, Malformed> {
+    (0..reader.count(8)?).map(|_| reader.u64().map(GroupId)).collect()
+}
+
+fn encode_write(writer: &mut Writer, write: &Write) {
+    encode_groups(writer, &write.participants);
+    writer.count(write.keys.len());
+    write.keys.iter().for_each(|key| writer.u64(*key));
+    writer.u32(write.event_count);
+    writer.bytes(&write.payload);
+}
+
+fn decode_write(reader: &mut Reader<'_>) -> Result<Write, Malformed> {
+    let participants = decode_groups(reader)?;
+    if participants.is_empty() {
+        return Err(Malformed::inconsistent("a transaction has no participant"));
+    }
+    let keys = (0..reader.count(8)?).map(|_| reader.u64()).collect::<Result<_, _>>()?;
+    let event_count = reader.u32()?;
+    // A slice would keep the whole entry in memory for as long as this write is staged.
+    let payload = Bytes::copy_from_slice(reader.bytes()?);
+    Ok(Write { participants, keys, event_count, payload })
+}

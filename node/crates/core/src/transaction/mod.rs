@@ -1,0 +1,104 @@
+//! The protocol that commits rows to several partitions at one time (ADR 0016).
+//!
+//! The simulator runs it. A node applies its entries, but does not propose any yet.
+//!
+//! A commit takes two rounds, and the coordinator stores nothing:
+//!
+//! 1. Each partition logs [`Step::Prepare`], which stages its rows without offsets. The time of
+//!    that entry is the partition's *bid*.
+//! 2. The transaction has committed once all have prepared, at the first time after all bids.
+//!    [`Step::Commit`] tells each partition, which *releases* the rows into its log of events.
+//!
+//! A transaction aborts only if one partition logs that it will never prepare. Anyone can therefore
+//! work out the decision from the partitions, and a participant does so if the coordinator is lost.
+//!
+//! | type | role |
+//! |---|---|
+//! | [`Entry`] | a batch of steps in a partition's log |
+//! | [`Participant`] | the replicated state of a partition: staged rows and outcomes |
+//! | [`Coordinator`] | decides one transaction, and chooses the next step for each partition |
+//! | [`Closing`] | decides when the events of a partition up to a time are final |
+
+mod closing;
+mod codec;
+mod coordinator;
+mod participant;
+
+use bytes::Bytes;
+pub use closing::Closing;
+pub use coordinator::{Coordinator, Verdict};
+pub use participant::Participant;
+
+use crate::ids::{GroupId, Offset};
+use crate::time::Time;
+
+/// Identifies one attempt to commit. An older transaction has a lower id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TransactionId {
+    /// The cluster's time when the attempt began.
+    pub started: Time,
+    /// A random number.
+    pub nonce: u64,
+}
+
+/// The share of a transaction that goes to one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Write {
+    /// All partitions of the transaction, with this one.
+    pub participants: Vec<GroupId>,
+    /// The hashes of the keys that are written or locked. A stream has none.
+    pub keys: Vec<u64>,
+    /// The number of events.
+    pub event_count: u32,
+    /// The events, encoded by the shell.
+    pub payload: Bytes,
+}
+
+/// A step of a transaction in one partition. A step that is repeated or late has no effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Stages rows. If this is the only participant, it also commits them.
+    Prepare(Write),
+    /// Aborts the transaction unless it has prepared here.
+    Refuse,
+    /// Reports that all participants have prepared, and the commit time.
+    Commit(Time),
+    /// Reports that a participant has refused.
+    Abort,
+    /// Reports that all participants have released their rows, so the outcome may expire.
+    Settle,
+}
+
+/// Steps of several transactions, logged as one entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// The owner's reading of the cluster's time.
+    pub now: Time,
+    /// The partition's end offset when the owner checked that no written key had changed since it
+    /// was read. If events came in between, the writes that have keys are ignored.
+    pub checked_at: Offset,
+    /// Transactions that started before this time can no longer prepare, and their outcomes expire.
+    pub horizon: Time,
+    /// The steps in order.
+    pub steps: Vec<(TransactionId, Step)>,
+}
+
+/// What a partition knows of a transaction. A status only moves on to a greater one, so it is safe
+/// to act on that of a replica that is behind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Status {
+    /// The transaction has not prepared here, and still may.
+    Unknown,
+    /// Its rows are staged, with this bid.
+    Prepared(Time),
+    /// It has committed at this time, and its rows wait for a transaction with a lower bid.
+    Committed(Time),
+    /// Its rows have offsets, and this append time.
+    Released(Time),
+    /// All participants have released their rows, with this append time.
+    Settled(Time),
+    /// It has no effect.
+    Aborted,
+    /// It is too old to prepare. If it has committed, it has also settled.
+    Expired,
+}

@@ -1,0 +1,137 @@
+//! The rules of transactions within one partition, and their stored bytes.
+
+use alluvium_core::ids::{GroupId, Index, Offset};
+use alluvium_core::partition::retention::Exempt;
+use alluvium_core::partition::{Append, Command, Outcome, Part, Partition};
+use alluvium_core::replica::Machine;
+use alluvium_core::time::Time;
+use alluvium_core::transaction::{Entry, Status, Step, TransactionId, Write};
+
+use super::hex;
+
+fn id(number: u8) -> TransactionId {
+    TransactionId { started: Time(number.into()), nonce: 0 }
+}
+
+/// Returns a write whose one event is the transaction's number.
+fn prepare(number: u8, participants: u64, keys: &[u64]) -> (TransactionId, Step) {
+    let participants = (1..=participants).map(GroupId).collect();
+    let write =
+        Write { participants, keys: keys.into(), event_count: 1, payload: vec![number].into() };
+    (id(number), Step::Prepare(write))
+}
+
+fn commit(number: u8, time: i64) -> (TransactionId, Step) {
+    (id(number), Step::Commit(Time(time)))
+}
+
+/// Applies a command and checks the checkpoint. Returns the new events with their times.
+fn apply(partition: &mut Partition, command: &Command) -> Vec<(u8, i64)> {
+    let outcome = partition.apply(Index(1), &command.encode()).unwrap();
+    assert_eq!(Partition::restore(&partition.checkpoint()).unwrap(), *partition);
+    let events = match outcome {
+        Outcome::Appended(appended) => vec![appended],
+        Outcome::Released(writes) => writes,
+        _ => Vec::new(),
+    };
+    events.iter().map(|events| (events.payload[0], events.appended_at.0)).collect()
+}
+
+/// Applies steps. Transactions expire 100 microseconds after their start.
+fn log(partition: &mut Partition, now: i64, steps: &[(TransactionId, Step)]) -> Vec<(u8, i64)> {
+    let entry = Entry {
+        now: Time(now),
+        checked_at: partition.end(),
+        horizon: Time(now - 100),
+        steps: steps.into(),
+    };
+    apply(partition, &Command::Transact(entry))
+}
+
+fn append(partition: &mut Partition, now: i64) -> Vec<(u8, i64)> {
+    let parts = vec![Part { producer: None, event_count: 1 }];
+    apply(
+        partition,
+        &Command::Append(Append { appended_at: Time(now), parts, payload: vec![0].into() }),
+    )
+}
+
+fn statuses<const N: usize>(partition: &Partition, numbers: [u8; N]) -> [Status; N] {
+    numbers.map(|number| partition.transactions().status(id(number)))
+}
+
+#[test]
+fn commits_wait_for_lower_bids_and_plain_appends_do_not() {
+    let partition = &mut Partition::default();
+    assert_eq!(log(partition, 10, &[prepare(1, 2, &[])]), []);
+    assert_eq!(log(partition, 20, &[prepare(2, 2, &[]), prepare(3, 2, &[])]), []);
+    assert_eq!(log(partition, 21, &[commit(2, 50), commit(3, 30)]), []);
+    assert_eq!(append(partition, 22), [(0, 10)]);
+    assert_eq!(log(partition, 23, &[commit(1, 30)]), [(1, 30), (3, 30), (2, 50)]);
+    assert_eq!(append(partition, 24), [(0, 50)]);
+    assert_eq!(partition.end(), Offset(5));
+}
+
+#[test]
+fn aborted_rows_get_no_offsets_and_free_their_keys() {
+    let partition = &mut Partition::default();
+    log(partition, 10, &[prepare(1, 2, &[7]), (id(1), Step::Refuse)]);
+    assert_eq!(statuses(partition, [1]), [Status::Prepared(Time(10))]);
+    assert_eq!(log(partition, 11, &[(id(1), Step::Abort), prepare(1, 2, &[7]), commit(1, 12)]), []);
+    assert_eq!(log(partition, 12, &[prepare(2, 1, &[7])]), [(2, 12)]);
+    assert_eq!(log(partition, 13, &[prepare(2, 1, &[7])]), [], "a retry");
+    assert_eq!(statuses(partition, [1, 2]), [Status::Aborted, Status::Settled(Time(12))]);
+    assert_eq!(partition.end(), Offset(1));
+}
+
+#[test]
+fn only_older_transactions_and_those_of_one_partition_wait_for_a_key() {
+    let partition = &mut Partition::default();
+    log(partition, 10, &[prepare(2, 2, &[7])]);
+    let steps = [commit(2, 11), prepare(1, 2, &[7]), prepare(3, 2, &[7]), prepare(4, 1, &[7])];
+    assert_eq!(log(partition, 11, &steps), [(2, 11)]);
+    assert_eq!(statuses(partition, [1, 3, 4]), [Status::Unknown, Status::Aborted, Status::Unknown]);
+}
+
+#[test]
+fn a_late_prepare_is_ignored_and_a_commit_is_kept_until_it_has_settled() {
+    let partition = &mut Partition::default();
+    log(partition, 10, &[(id(1), Step::Refuse), prepare(2, 2, &[]), commit(2, 11)]);
+    log(partition, 500, &[prepare(1, 2, &[])]);
+    assert_eq!(statuses(partition, [1, 2]), [Status::Expired, Status::Released(Time(11))]);
+    log(partition, 500, &[(id(2), Step::Settle)]);
+    log(partition, 500, &[prepare(2, 2, &[])]);
+    assert!(partition.transactions().is_empty());
+}
+
+#[test]
+fn entries_and_checkpoint_version_4_have_fixed_bytes() {
+    // A pair of digits is one byte. The suffixes `w` and `l` widen it to four and to eight bytes.
+    let bytes = |text: &str| text.replace('l', "00000000w").replace('w', "000000").replace(' ', "");
+    let steps = vec![
+        prepare(1, 2, &[]),
+        commit(1, 9),
+        prepare(2, 2, &[7]),
+        (id(3), Step::Refuse),
+        (id(3), Step::Abort),
+        (id(3), Step::Settle),
+    ];
+    let command =
+        Command::Transact(Entry { now: Time(8), checked_at: Offset(0), horizon: Time(1), steps });
+    let write = "02w 01l 02l 01w 07l 01w 01w 02";
+    let first = "01l 00l 01 02w 01l 02l 00w 01w 01w 01  01l 00l 03 09l";
+    let third = "03l 00l 02  03l 00l 04  03l 00l 05";
+    let entry = format!("01 07 08l 00l 01l 06w {first} 02l 00l 01 {write} {third}");
+    assert_eq!(hex(&command.encode()), bytes(&entry));
+
+    let partition = &mut Partition::default();
+    assert_eq!(apply(partition, &command), [(1, 9)]);
+    let state =
+        format!("01l 01w 02l 00l 09l 00 {write} 01w 01l 00l 09l 02w 01l 02l 01w 03l 00l 00");
+    assert_eq!(hex(&partition.checkpoint()), bytes(&format!("04 00l 01l 09l 00w 00 00 {state}")));
+    apply(partition, &Command::Exempt(Exempt { end: Offset(2), newest_event: Time(7) }));
+    assert_eq!(
+        hex(&partition.checkpoint()),
+        bytes(&format!("04 00l 01l 09l 00w 00 01 02l 07l {state}"))
+    );
+}
