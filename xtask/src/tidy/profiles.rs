@@ -18,6 +18,9 @@ pub fn check(manifest: &Table) -> Vec<Finding> {
             messages.push(format!("set `overflow-checks = true` in [profile.{profile}]"));
         }
     }
+    if setting("dev", "codegen-units") != setting("release", "codegen-units") {
+        messages.push("`codegen-units` differs between [profile.dev] and [profile.release]".into());
+    }
     let overrides = |profile| setting(profile, "package").and_then(Value::as_table).cloned();
     let [dev, release] = ["dev", "release"].map(|profile| overrides(profile).unwrap_or_default());
     for package in BTreeSet::from_iter(dev.keys().chain(release.keys())) {

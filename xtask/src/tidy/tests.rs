@@ -186,6 +186,7 @@ fn diverging_profiles_are_found() {
     assert_eq!(check("overflow-checks = true\npackage.b.opt-level = 1"), 2);
     assert_eq!(check("overflow-checks = false\npackage.a.opt-level = 1"), 1);
     assert_eq!(check("package.a.opt-level = 1"), 1);
+    assert_eq!(check("overflow-checks = true\ncodegen-units = 1\npackage.a.opt-level = 1"), 1);
     assert_eq!(profiles::check(&toml::Table::new()).len(), 2);
 }
 
