@@ -40,6 +40,11 @@ async fn statements_under_policies_agree_with_postgres() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_new_policy_does_not_race_with_changes_of_its_tables() -> Result<()> {
+    run("test_races").await
+}
+
+#[tokio::test]
 async fn policies_hold_without_sql() -> Result<()> {
     run("test_protocols").await
 }

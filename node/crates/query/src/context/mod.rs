@@ -57,6 +57,7 @@ use self::row_policy::Policies;
 use crate::catalog::{Tables, system};
 use crate::computed::ComputedCache;
 use crate::distributed::worker::Tasks;
+use crate::foreign::padding;
 use crate::host::{Freshness, Host, PartitionPin};
 use crate::output;
 use crate::rights::Rights;
@@ -263,7 +264,8 @@ impl Context {
             alluvium_dialect::column_names::assign(&mut statement);
         }
         duplicate_columns::rename(&mut statement);
-        alluvium_dialect::plan(state, statement).await
+        let plan = alluvium_dialect::plan(state, statement).await?;
+        Ok(Box::pin(padding::rewrite(plan)).await?)
     }
 
     pub(crate) async fn plan(

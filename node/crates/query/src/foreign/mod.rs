@@ -13,7 +13,7 @@ pub(crate) mod calls;
 pub(crate) mod files;
 mod order_functions;
 mod origins;
-mod padding;
+pub(crate) mod padding;
 mod parquet;
 mod postgres;
 mod postgres_scan;

@@ -4,15 +4,39 @@
 
 use alluvium_connectors::postgres::Comparison;
 use alluvium_sql::tree::{PlanTree, Tree};
-use datafusion::common::tree_node::Transformed;
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
+use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 
 use super::origins;
+use super::postgres::PostgresTable;
+
+/// Trims such literals in a plan whose types are not yet coerced. Coercion adds casts to literals,
+/// which could not be told from those that the user wrote.
+pub(crate) async fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let mut tables = Vec::new();
+    plan.visit_all(|node| {
+        if let LogicalPlan::TableScan(scan) = node {
+            tables.extend(source_as_provider(&scan.source).ok());
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    let mut has_text_types = false;
+    for table in &tables {
+        if let Some(table) = table.downcast_ref::<PostgresTable>() {
+            has_text_types |= table.find_text_columns().await;
+        }
+    }
+    if !has_text_types {
+        return Ok(plan);
+    }
+    Ok(plan.rewrite_all_up(|node| trim_literals(&node))?.data)
+}
 
 /// Trims such literals in the expressions of one node.
-pub(super) fn trim_literals(node: &LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+fn trim_literals(node: &LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let names = NamePreserver::new(node);
     node.clone().rewrite_expressions(|expr| {
         // A grouping set cannot take the alias that would keep its name.

@@ -17,7 +17,7 @@ use datafusion::logical_expr::utils::disjunction;
 use datafusion::logical_expr::{BinaryExpr, Distinct, Expr, LogicalPlan, Operator, binary_expr};
 
 use super::postgres::PostgresTable;
-use super::{order_functions, origins, padding};
+use super::{order_functions, origins};
 use crate::catalog::Tables;
 
 /// The longest `IN` list that is rewritten. Each item nests the condition one level deeper.
@@ -51,7 +51,7 @@ pub(crate) async fn rewrite(
     }
     let mut notices = BTreeSet::new();
     let plan = plan.clone().rewrite_all_up(|node| {
-        let node = padding::trim_literals(&node)?.transform_data(rewrite_node)?;
+        let node = rewrite_node(node)?;
         notices.extend(compared_as_text(&node.data)?.iter().map(|column| notice(column)));
         Ok(node)
     })?;
