@@ -15,7 +15,7 @@ use alluvium_sql::tree::{PlanTree, Tree};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, ListArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field};
-use datafusion::common::tree_node::Transformed;
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Cast, Expr, LogicalPlan, lit};
@@ -44,6 +44,27 @@ pub fn read_literals(plan: LogicalPlan) -> Result<LogicalPlan> {
         })
     });
     Ok(rewritten?.data)
+}
+
+/// Refuses the plan of a new view if a statement would read one of its literals differently.
+pub fn check_view(plan: &LogicalPlan) -> Result<(), SqlError> {
+    let has_backslash =
+        |part: &Expr| Ok(part.as_literal().is_some_and(|value| value.to_string().contains('\\')));
+    let mut is_misread = false;
+    plan.visit_all(|node| {
+        node.visit_expressions(|expr| {
+            is_misread |=
+                expr.exists(|part| Ok(needs_reading(part) && part.exists(has_backslash)?))?;
+            Ok(TreeNodeRecursion::Continue)
+        })
+    })?;
+    if is_misread {
+        return Err(SqlError::unsupported(
+            "a view takes this BYTEA literal only as hex digits with a cast, as in \
+             '\\x6101'::BYTEA; in an array, write each item so",
+        ));
+    }
+    Ok(())
 }
 
 /// Replaces the text literals that an expression casts to bytes.

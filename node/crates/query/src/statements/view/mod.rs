@@ -97,6 +97,7 @@ pub(crate) async fn create_view(
     }
     let compiled = context.compiler.compile(&definition, &catalog, &views)?;
     context.check_view_rows(&compiled.reads)?;
+    alluvium_dialect::bytea::check_view(compiled.plan.query())?;
     if definition.materialized {
         check_new(&compiled)?;
     }
