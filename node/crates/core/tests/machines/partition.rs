@@ -95,6 +95,7 @@ impl PartitionRunner {
 
     fn apply(&mut self, bytes: &Bytes) -> Result<String, Box<dyn Error>> {
         match self.driven.apply(bytes)? {
+            Outcome::Released(writes) => Ok(format!("released {} writes\n", writes.len())),
             Outcome::Appended(appended) => Ok(format!("{appended:?}\n")),
             Outcome::Retained { start } => Ok(format!("starts at {start}\n")),
             Outcome::Clock => Ok(format!("time is {}\n", self.driven.machine.time())),
