@@ -3,6 +3,7 @@
 mod commands;
 mod demo;
 mod recovery;
+mod salvage;
 mod startup;
 
 use std::os::unix::process::CommandExt;

@@ -112,6 +112,29 @@ class OnThreeNodes(unittest.TestCase):
     def numbers(self, stream):
         return self.db.query(f"SELECT n FROM {stream} ORDER BY n").table["n"].to_pylist()
 
+    def test_a_transaction_commits_at_the_end_of_its_block(self):
+        self.db.query("CREATE TABLE committed (n BIGINT PRIMARY KEY)")
+        with self.db.transaction() as tx:
+            tx.query("INSERT INTO committed VALUES ($1)", 1)
+            with self.assertRaises(Error) as raised, tx.savepoint():
+                tx.query("INSERT INTO committed VALUES (2)")
+                tx.query("INSERT INTO committed VALUES (1)")
+            self.assertEqual(raised.exception.sqlstate, "23505")
+            self.assertEqual(tx.query("SELECT n FROM committed").rows(), [{"n": 1}])
+            self.assertEqual(self.numbers("committed"), [])
+        self.assertEqual(self.numbers("committed"), [1])
+        self.assertEqual(len(tx.frontiers), 1)
+
+    def test_a_transaction_rolls_back_after_any_error(self):
+        self.db.query("CREATE STREAM undone (n BIGINT)")
+        with self.assertRaises(KeyError), self.db.transaction() as tx:
+            tx.query("INSERT INTO undone VALUES (1)")
+            raise KeyError
+        with self.assertRaisesRegex(Error, "has ended"), self.db.transaction() as tx:
+            tx.query("INSERT INTO undone VALUES (2)")
+            self.assertRaisesRegex(Error, "NOT_FOUND", tx.query, "SELECT * FROM nowhere")
+        self.assertEqual(self.numbers("undone"), [])
+
     def test_values_are_the_same_as_events_and_as_parameters(self):
         columns = ", ".join(f"c{number} {kind}" for number, kind in enumerate(VALUES))
         self.db.query(f"CREATE STREAM kinds ({columns})")

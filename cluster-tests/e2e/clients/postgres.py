@@ -104,7 +104,7 @@ def errors(conn):
 
 
 def transactions():
-    section("transactions are accepted, and say that they are none")
+    section("an error fails a transaction until its rollback")
     notices = []
     with psycopg.connect(DSN) as conn:
         conn.add_notice_handler(lambda notice: notices.append(notice.message_primary))
@@ -114,7 +114,7 @@ def transactions():
         fails("25P02", lambda: conn.execute("SELECT 1"))
         conn.rollback()
         assert conn.execute("SELECT 2").fetchone() == (2,)
-    assert any("commits on its own" in notice for notice in notices), notices
+    assert not notices, notices
 
 
 def copying(conn):

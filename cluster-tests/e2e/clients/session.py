@@ -158,9 +158,36 @@ def savepoints(db):
         fails("42P01", nested, "SET jit = on", "SELECT * FROM nowhere")
         assert (one(db, "SHOW jit"), notices) == ("off", [])
         fails("42P01", nested, "CREATE VIEW kept AS SELECT 1 AS n", "SELECT * FROM nowhere")
-        assert notices == ["nothing is rolled back: statements since the savepoint have committed"]
+        assert notices == ["changes of the catalog took effect at once and are not rolled back"]
         assert one(db, "SELECT n FROM kept") == 1
         fails("3B001", nested, "ROLLBACK TO missing")
+
+
+def isolation_levels(db):
+    insert = "INSERT INTO isolated VALUES (%s)"
+    db.execute("CREATE STREAM isolated (n BIGINT)")
+    db.execute(insert, [1])
+    db.execute("SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL SERIALIZABLE")
+    assert one(db, "SHOW TRANSACTION ISOLATION LEVEL") == "serializable"
+    fails("0A000", db.execute, insert, [2])
+    fails("0A000", copy_in, db, "COPY isolated FROM STDIN", "2\n")
+    db.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
+    db.execute(insert, [3])
+    fails("25001", db.execute, "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+    db.execute("ROLLBACK")
+    assert one(db, "SELECT count(*) FROM isolated") == 1
+
+
+def implicit_transactions(db):
+    insert = "INSERT INTO implicit VALUES (%s)"
+    db.execute("CREATE TABLE implicit (n BIGINT PRIMARY KEY)")
+    fails("42P01", db.execute, "INSERT INTO implicit VALUES (1); SELECT * FROM nowhere")
+    fails("23505", db.cursor().executemany, insert, [[2], [3], [2]])
+    db.cursor().executemany(insert, [[4], [5]])
+    with db.transaction(force_rollback=True), db.cursor("own") as cursor:
+        copy_in(db, "COPY implicit FROM STDIN", "6\n")
+        assert cursor.execute("SELECT max(n) FROM implicit").fetchall() == [(6,)]
+    assert db.execute("SELECT n FROM implicit ORDER BY n").fetchall() == [(4,), (5,)]
 
 
 def pipelines(db):
@@ -249,7 +276,7 @@ with connect() as first:
     series = "generate_series(1, 20000) AS t(i)"
     first.execute(f"INSERT INTO items SELECT i, i * 0.5, %s FROM {series}", [NOON])
 CHECKS = (start_up, settings, time_zones, read_only, savepoints, pipelines, cursors, copy_to)
-for check in (*CHECKS, parameters, pool):
+for check in (*CHECKS, isolation_levels, implicit_transactions, parameters, pool):
     print(f"-- {check.__name__}", flush=True)
     with connect() as session:
         check(session)

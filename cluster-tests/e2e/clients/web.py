@@ -55,6 +55,23 @@ def answers():
     assert answer["rows"] == [{"name": "c, d"}], answer
 
 
+def transactions():
+    def run(*statements):
+        body = json.dumps({"statements": statements})
+        status, answer = post("/v1/transaction", body, content_type="application/json")
+        return status, json.loads(answer)
+
+    section("transactions")
+    insert = {"sql": "INSERT INTO clients_http (id) VALUES ($1)", "parameters": [77]}
+    select = {"sql": "SELECT id FROM clients_http WHERE id = 77"}
+    status, answer = run(insert, {"sql": "SELECT * FROM nowhere"})
+    assert status == 404 and answer["error"]["statement"] == 1, answer
+    status, answer = run(insert, select)
+    assert status == 200 and answer["results"][1]["rows"] == [{"id": 77}], answer
+    assert list(answer["written"]) == ["clients_http"], answer
+    assert ask(select["sql"])[1]["rows"] == [{"id": 77}]
+
+
 def errors():
     section("errors")
     status, answer = ask("SELECT nmae FROM clients_http")
@@ -97,6 +114,7 @@ def main():
     events()
     answers()
     errors()
+    transactions()
     described = json.loads(urllib.request.urlopen(BASE + "/v1/openapi.json").read())
     assert "/v1/sql" in described["paths"]
     assert ask("DROP STREAM clients_http")[0] == 200

@@ -91,6 +91,7 @@ class Connectors:
         produce(self.servers, "ranking", [{"key": b"another's", "value": b'{"k": -1}'}])
         self.node.sql("""CREATE TABLE scores (k INT PRIMARY KEY, n INT);
             INSERT INTO scores VALUES (1, 10), (2, 20), (3, 30);
+            COMMIT;
             CREATE MATERIALIZED VIEW best AS SELECT k, n FROM scores WHERE n > 5;
             CREATE SINK ranking FROM best INTO SERVER bus TOPIC 'ranking' (key 'k')""")
 
@@ -103,7 +104,7 @@ class Connectors:
         self.node.sql("PAUSE SINK ranking")
         # The state is `paused` at once, but the task ends only at the node's next check.
         time.sleep(0.5)
-        self.node.sql("UPDATE scores SET n = 0 WHERE k = 2; RESUME SINK ranking")
+        self.node.sql("UPDATE scores SET n = 0 WHERE k = 2; COMMIT; RESUME SINK ranking")
         has((1, 11), (3, 30))
         self.assertEqual(len(consume(self.servers, "ranking")), 6, "unchanged rows are not resent")
 

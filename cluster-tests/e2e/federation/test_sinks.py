@@ -23,6 +23,7 @@ class Sinks(Case):
             CREATE STREAM goals (team INT, points INT) WITH (partitions = 2);
             CREATE TABLE players (id INT PRIMARY KEY, points INT);
             INSERT INTO goals VALUES (0, 1);
+            COMMIT;
             CREATE MATERIALIZED VIEW totals AS
                 SELECT team, sum(points) AS points FROM goals GROUP BY 1;
             CREATE MATERIALIZED VIEW best AS SELECT * FROM (SELECT id, points,

@@ -291,7 +291,7 @@ class Protocols(Case):
             self.assertEqual(client.lookup(name, keys, limit=9).rows(), [row(1, "ann", n=0)])
         # The limit counts visible rows.
         self.node.sql(f"""INSERT INTO {table} VALUES (9, 'ann', 0);
-            INSERT INTO {stream} VALUES (1, 'abe', 0); CREATE INDEX ON {table} (n, id)""")
+            INSERT INTO {stream} VALUES (1, 'abe', 0); COMMIT; CREATE INDEX ON {table} (n, id)""")
         self.assertEqual(
             [it["id"] for it in client.lookup(table, {"n": 0}, limit=2).rows()], [1, 9]
         )
@@ -315,6 +315,7 @@ class Protocols(Case):
     def test_a_group_that_moves_out_of_sight_is_removed(self):
         stream = self.create(key="")
         self.node.sql(f"""INSERT INTO {stream} VALUES (2, 'bob', 50);
+            COMMIT;
             CREATE MATERIALIZED VIEW small AS
                 SELECT id, sum(n)::bigint AS n FROM {stream} GROUP BY id;
             GRANT SELECT ON small TO ann; CREATE POLICY p ON small USING (coalesce(n, 0) < 10)""")

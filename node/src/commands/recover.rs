@@ -20,6 +20,7 @@ use alluvium_store::{Identity, Replacement, Store, StoreOptions};
 use anyhow::Context;
 
 use crate::recovery::{replay, state_ahead};
+use crate::salvage;
 
 /// Recovers a data directory and returns the report for the operator.
 pub fn recover(args: &RecoverArgs) -> Result<String, CliError> {
@@ -45,6 +46,8 @@ fn run(args: &RecoverArgs) -> anyhow::Result<String> {
     for state in &ahead {
         writeln!(report, "{state}")?;
     }
+    let transactions = salvage::plan(&store, &catalog);
+    report += &salvage::describe(&transactions, &catalog);
     if args.dry_run {
         return Ok(report + "nothing was changed\n");
     }
@@ -66,6 +69,8 @@ fn run(args: &RecoverArgs) -> anyhow::Result<String> {
     }
     recovered.inherit_tier();
     store.force_catalog(&meta.restored, recovered.checkpoint(), &members)?;
+    // This comes last, because the rows that it releases take the offsets of missing events.
+    salvage::apply(&store, transactions, &members)?;
     let identity = Identity { cluster_id: clock::random_wide(), node_id: FIRST_NODE, ..identity };
     store.finish_recovery(&groups, &identity)?;
     store.close()?;

@@ -37,10 +37,14 @@ pub async fn restore(args: &RestoreArgs) -> Result<Manifest, CliError> {
     let folder = Folder::open(&args.folder).await?;
     let manifest = folder.choose(args.backup.as_deref()).await?;
     let damaged = |error: ManifestError| CliError::Failed(format!("{}: {error}", manifest.id));
-    let catalog = manifest.catalog()?.for_restored_cluster().without_tier();
+    let mut catalog = manifest.catalog()?.for_restored_cluster().without_tier();
     let partitions = manifest.streams.iter().flat_map(|stream| &stream.partitions);
     let partitions: BTreeMap<GroupId, &PartitionEntry> =
         partitions.map(|partition| (partition.group(), partition)).collect();
+    // The catalog is newer than the events, and may have deleted some that the backup lacks.
+    for (group, partition) in &partitions {
+        catalog.cut_deleted(*group, Offset(partition.end));
+    }
     let options = StoreOptions::new(Arc::new(Stopwatch::start()));
     let restoring = Restoring::begin(&args.data_dir, options).map_err(failed)?;
     let members = Members::of_voters([FIRST_NODE]);

@@ -18,6 +18,7 @@ use alluvium_dataflow::copies::Dataflows;
 use alluvium_query::read_memory::ReadMemory;
 use alluvium_query::views::ViewCompiler;
 use alluvium_query::{Engine, EngineOptions, distributed};
+use alluvium_runtime::cluster::ceiling::start_clock;
 use alluvium_runtime::cluster::{Cluster, Outbox, Syncs};
 use alluvium_runtime::ingest::streams::Streams;
 use alluvium_runtime::ingest::{Ingest, IngestLimits};
@@ -33,6 +34,7 @@ use alluvium_runtime::supervisor::{
     replica_config,
 };
 use alluvium_runtime::ticker::{Follow, Ticker};
+use alluvium_runtime::transaction::{STALLS_MAX, Transactions};
 use alluvium_runtime::view::{GroupMemory, Views};
 use alluvium_server::peer::{FragmentWorker, PeerContext, Snapshots};
 use alluvium_server::state::ServerState;
@@ -51,7 +53,7 @@ use alluvium_service::view::node_reader::NodeViewReader;
 use alluvium_store::{Store, nice};
 use anyhow::Context;
 use tokio::runtime::Runtime;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use super::{
     Expelled, SPILL_DIR, cluster_version, first_admin, healing, join, presence, rediscovery,
@@ -124,6 +126,7 @@ struct Components {
     compiler: ViewCompiler,
     supervisor: Addr<Supervisor>,
     meta: Arc<MetaHandle>,
+    transactions: Arc<Transactions>,
 }
 
 impl Components {
@@ -149,7 +152,7 @@ impl Components {
             peers.clone(),
             statements,
         );
-        (appends, host)
+        (appends, host.with_transactions(self.transactions.clone()))
     }
 }
 
@@ -254,6 +257,7 @@ impl Starting<'_> {
         let catalog = load_meta(me, store)?;
         let cluster =
             Arc::new(Cluster::new(me, identity.cluster, self.state.advertised().peer.clone()));
+        start_clock(self.io.handle(), cluster.clone(), store.clone())?;
         let (io, tls) = (self.io.handle().clone(), self.state.tls().clone());
         let peers =
             Arc::new(Peers::new(cluster.clone(), io, tls, distributed::compatibility_key()));
@@ -266,6 +270,7 @@ impl Starting<'_> {
         let ways = || ReplicaIo::new(store.log_writer(), outbox.clone(), cluster.clone());
         let threads = PartitionThreads::start(cores(), ways);
         threads.first().spawn(inbox.clone().listen());
+        let (stalls, reports) = mpsc::channel(STALLS_MAX);
         let supervisor = Supervisor {
             store: store.clone(),
             cluster: cluster.clone(),
@@ -274,6 +279,7 @@ impl Starting<'_> {
             meta: link.clone(),
             segments: store.segment_writer(),
             limits: seal_limits(config),
+            stalls,
             threads,
             streams: streams.clone(),
             metrics: metrics.clone(),
@@ -295,6 +301,14 @@ impl Starting<'_> {
         };
         let meta = Arc::new(start_meta(catalog, ways(), parts));
         link.meet(&meta);
+        let transactions = Arc::new(Transactions::new(
+            streams.clone(),
+            peers.clone(),
+            meta.clone(),
+            metrics.clone(),
+            config.limits.transaction_timeout,
+        ));
+        self.io.spawn(transactions.clone().run(reports));
         let (ticks, cut_off) = (Ticker::default().start(), inbox.clone());
         ticks.send(Follow(meta.tick_recipient())).await.context("start the meta group's ticks")?;
         let unreachable = Arc::new(move |report| cut_off.report(report));
@@ -307,9 +321,20 @@ impl Starting<'_> {
             meta: meta.clone(),
             streams: streams.clone(),
             views: views.clone(),
+            transactions: transactions.clone(),
             snapshots: Arc::new(Snapshots::new(store.clone())),
         });
-        Ok(Components { cluster, peers, streams, views, metrics, compiler, supervisor, meta })
+        Ok(Components {
+            cluster,
+            peers,
+            streams,
+            views,
+            metrics,
+            compiler,
+            supervisor,
+            meta,
+            transactions,
+        })
     }
 
     fn presence(&self, parts: &Components) -> anyhow::Result<presence::Presence> {
@@ -338,8 +363,17 @@ impl Starting<'_> {
         let (config, store) = (self.config, self.store);
         let statements = self.state.membership().statements.clone();
         let (appends, host) = parts.appends_and_host(config, &store, statements.clone());
-        let Components { cluster, peers, streams, views, metrics, compiler, supervisor, meta } =
-            parts;
+        let Components {
+            cluster,
+            peers,
+            streams,
+            views,
+            metrics,
+            compiler,
+            supervisor,
+            meta,
+            transactions,
+        } = parts;
         let reads = Arc::new(ReadMemory::new(&compiler, &engine_options(config)));
         let connectors = Arc::new(Connectors::new(config, config.data_dir.join(SPILL_DIR))?);
         let host = host.with_dataflows(flows).with_read_memory(reads.clone());
@@ -369,6 +403,7 @@ impl Starting<'_> {
             streams,
             views,
             appends,
+            transactions,
             meta,
             guard,
             view_reader,

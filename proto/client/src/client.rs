@@ -6,6 +6,7 @@ use std::time::Duration;
 use alluvium_proto::v1::admin_client::AdminClient;
 use alluvium_proto::v1::ingest_client::IngestClient;
 use alluvium_proto::v1::query_client::QueryClient;
+use alluvium_proto::v1::transactions_client::TransactionsClient;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
@@ -98,6 +99,10 @@ impl Client {
 
     pub(crate) fn ingest(&self) -> IngestClient<Calls> {
         IngestClient::new(self.channel.clone())
+    }
+
+    pub(crate) fn transactions(&self) -> TransactionsClient<Calls> {
+        TransactionsClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     pub(crate) fn query_client(&self) -> QueryClient<Calls> {

@@ -29,6 +29,7 @@ mod rows;
 #[cfg(test)]
 mod tests;
 mod tls;
+pub mod transaction;
 pub mod view;
 
 pub use authorization::Authorization;
@@ -40,4 +41,5 @@ pub use producer::Producer;
 pub use query::{Answer, Part, Summary};
 pub use rows::Rows;
 pub use tls::Tls;
+pub use transaction::{Transaction, TransactionError};
 pub use view::{Begin, Change, Changes, Found, Lookup};

@@ -14,9 +14,16 @@ use crate::{Client, ClientError, Freshness, Frontier};
 #[derive(Debug)]
 pub struct Answer {
     node: Node,
-    parts: tonic::Streaming<v1::QueryResponse>,
+    parts: Parts,
     is_complete: bool,
     notices: Vec<String>,
+}
+
+/// The source of a result's messages.
+#[derive(Debug)]
+enum Parts {
+    Streamed(Box<tonic::Streaming<v1::QueryResponse>>),
+    Received(std::vec::IntoIter<v1::QueryResponse>),
 }
 
 /// One message of a query result.
@@ -53,12 +60,18 @@ impl Client {
         let request = v1::QueryRequest { sql: sql.to_owned(), timeout_ms: 0, freshness };
         let response = self.query_client().query(request).await;
         let response = response.map_err(|status| self.node.unanswered(&status))?;
-        let parts = response.into_inner();
+        let parts = Parts::Streamed(Box::new(response.into_inner()));
         Ok(Answer { node: self.node.clone(), parts, is_complete: false, notices: Vec::new() })
     }
 }
 
 impl Answer {
+    /// Creates a result whose messages have all arrived.
+    pub(crate) fn received(node: Node, parts: Vec<v1::QueryResponse>) -> Answer {
+        let parts = Parts::Received(parts.into_iter());
+        Answer { node, parts, is_complete: false, notices: Vec::new() }
+    }
+
     /// Returns the next message, or `None` after the summary. A result that ends without a summary
     /// is an error, so a truncated result is never mistaken for a complete one.
     ///
@@ -66,7 +79,10 @@ impl Answer {
     /// Fails if the query fails or the connection breaks.
     pub async fn next(&mut self) -> Result<Option<Part>, ClientError> {
         use v1::query_response::Part as Wire;
-        let message = self.parts.message().await;
+        let message = match &mut self.parts {
+            Parts::Streamed(parts) => parts.message().await,
+            Parts::Received(parts) => Ok(parts.next()),
+        };
         let Some(response) = message.map_err(|status| self.node.failed(&status))? else {
             if self.is_complete {
                 return Ok(None);

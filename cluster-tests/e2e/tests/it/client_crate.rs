@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use alluvium_client::{Begin, Change, Changes, Client, Freshness, Lookup, Rows};
+use alluvium_client::{Begin, Change, Changes, Client, Freshness, Lookup, Retry, Rows};
 use anyhow::{Context, Result, ensure};
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::compute::cast;
@@ -113,5 +113,38 @@ async fn events_are_stored_once_across_client_and_node_crashes() -> Result<()> {
     let counts = run(&client, sql, &written).await?;
     let counts = (0..3).flat_map(|column| integers(&counts[0], column));
     assert_eq!(counts.collect::<Vec<_>>(), [i64::try_from(end)?; 3]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_takes_effect_only_if_it_commits() -> Result<()> {
+    let (node, _client) = node().await;
+    let client = Client::connect(&node.addresses()?.client).await?;
+    run(&client, "CREATE TABLE seats (n BIGINT PRIMARY KEY)", &Freshness::Latest).await?;
+    let insert = "INSERT INTO seats VALUES ($1)";
+    let mut dropped = client.transaction().await?;
+    dropped.execute(insert, &[Some("1")]).await?;
+    drop(dropped);
+
+    // Each of two transactions needs the other's row, so one loses and may run again.
+    let mut first = client.transaction().await?;
+    let mut second = client.transaction().await?;
+    tokio::time::timeout(WAIT_MAX, first.execute(insert, &[Some("1")])).await??;
+    second.execute(insert, &[Some("2")]).await?;
+    let outcomes =
+        tokio::join!(first.execute(insert, &[Some("2")]), second.execute(insert, &[Some("1")]));
+    let (winner, loser, error) = match outcomes {
+        (Ok(_), Err(error)) => (first, second, error),
+        (Err(error), Ok(_)) => (second, first, error),
+        outcomes => anyhow::bail!("expected one winner: {outcomes:?}"),
+    };
+    assert_eq!(error.sql_state.as_deref(), Some("40P01"));
+    assert_ne!(error.cause.retry(), Retry::Never);
+    assert_eq!(loser.commit().await.unwrap_err().sql_state.as_deref(), Some("25P02"));
+
+    let count = "SELECT count(*) FROM seats";
+    assert_eq!(integers(&run(&client, count, &Freshness::Latest).await?[0], 0), [0]);
+    let written = Freshness::AtLeast(winner.commit().await?);
+    assert_eq!(integers(&run(&client, count, &written).await?[0], 0), [2]);
     Ok(())
 }

@@ -140,7 +140,8 @@ impl<S: Scenario> World<S> {
                         self.check_events(id, group, appended)?;
                     }
                     Outcome::Partition(partition::Outcome::Released(writes)) => {
-                        writes.iter().try_for_each(|write| self.check_events(id, group, write))?;
+                        let mut pieces = writes.iter().flat_map(|write| &write.pieces);
+                        pieces.try_for_each(|piece| self.check_events(id, group, piece))?;
                     }
                     Outcome::Partition(_) => {}
                     Outcome::Catalog(outcome) => S::on_catalog_commit(self, id, outcome)?,

@@ -24,7 +24,7 @@ const HEADER_BYTES: usize = 10;
 #[derive(Clone, Debug)]
 enum Inner {
     Catalog(Box<Meta>),
-    Partition(Partition),
+    Partition(Box<Partition>),
 }
 
 /// The result of applying a command.
@@ -54,7 +54,7 @@ impl StateMachine {
         let inner = if group == GroupId::META {
             Inner::Catalog(Box::default())
         } else {
-            Inner::Partition(Partition::default())
+            Inner::Partition(Box::default())
         };
         StateMachine::from_parts(inner, Hash::default(), ignores_producers)
     }
@@ -136,7 +136,7 @@ impl Machine for StateMachine {
             .ok_or_else(|| CorruptCheckpoint::new("too short"))?;
         let inner = match tag {
             TAG_CATALOG => Inner::Catalog(Box::new(Meta::restore(state)?)),
-            TAG_PARTITION => Inner::Partition(Partition::restore(state)?),
+            TAG_PARTITION => Inner::Partition(Box::new(Partition::restore(state)?)),
             _ => return Err(CorruptCheckpoint::new("unknown state machine")),
         };
         let chain = Hash::resume(u64::from_le_bytes(*chain));

@@ -28,7 +28,7 @@ use crate::schema::{
 };
 use crate::stream::{StreamDefinition, Survive};
 use crate::time::Time;
-use crate::transaction::{Entry, Step, TransactionId, Write};
+use crate::transaction::{Entry, Piece, Step, TransactionId, Write};
 use crate::view::{Dialect, ViewDefinition, ViewOptions};
 
 fn stream() -> StreamDefinition {
@@ -251,7 +251,10 @@ fn transaction_entry() -> Entry {
         (2, Step::Abort),
         (3, prepare(vec![])),
         (3, Step::Settle),
+        (4, Step::Stage(0, Piece { event_count: 1, payload: "row".into() })),
         (4, prepare(vec![7])),
+        (4, Step::Freeze(2)),
+        (4, Step::Resolve(1, None)),
     ];
     let steps = steps.map(|(nonce, step)| (TransactionId { started: Time(5), nonce }, step)).into();
     Entry { now: Time(9), checked_at: Offset(0), horizon: Time(1), steps }

@@ -41,5 +41,6 @@ pub mod schema;
 pub mod stream;
 pub mod syncs;
 pub mod time;
+pub mod timeline;
 pub mod transaction;
 pub mod view;

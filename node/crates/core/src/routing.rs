@@ -145,8 +145,14 @@ impl KeyBytes {
 /// Returns the partition of a canonically encoded key.
 #[must_use]
 pub fn partition_of(key: &[u8], partition_count: u32) -> PartitionNumber {
+    partition_of_hash(hash(key), partition_count)
+}
+
+/// Returns the partition of the key with this [`hash`].
+#[must_use]
+pub fn partition_of_hash(hash: u64, partition_count: u32) -> PartitionNumber {
     assert!(partition_count != 0, "every stream has a partition");
-    let remainder = hash(key) % u64::from(partition_count);
+    let remainder = hash % u64::from(partition_count);
     PartitionNumber(u32::try_from(remainder).expect("a remainder is smaller than its divisor"))
 }
 

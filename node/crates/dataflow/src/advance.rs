@@ -17,7 +17,11 @@ use super::ranges::{Pins, Ranges, is_overtaken};
 use crate::copies::{Dataflows, State, blocking};
 use crate::feed::Update;
 use crate::host::DataflowHost;
+use crate::permits::StepKind;
 use crate::plan::{DataflowPlan, Scan};
+
+/// The most events in a step of a table that counts as small.
+const SMALL_STEP_EVENTS_MAX: u64 = 1_024;
 
 /// The exclusive lock on the state of a copy.
 pub type WriteGuard = OwnedRwLockWriteGuard<State>;
@@ -62,6 +66,7 @@ impl Stepper<'_> {
             let offsets = pins.iter().map(|pin| ((*id, pin.partition), pin.start..pin.end));
             state.status().pinned.extend(offsets);
         }
+        let mut is_oversized = false;
         loop {
             let mut progress = state.progress.clone().unwrap_or_default();
             let ranges = Ranges::next(&mut progress, pins.clone(), events_max)?;
@@ -76,11 +81,15 @@ impl Stepper<'_> {
                 drop(status);
                 return Ok(state);
             }
+            let kind =
+                if is_oversized { StepKind::Oversized } else { self.kind(count, events_max) };
+            is_oversized = false;
             let outcome;
-            (state, outcome) = self.step(state, &ranges, progress).await?;
+            (state, outcome) = self.step(state, &ranges, progress, kind).await?;
             match outcome {
                 Ok(()) => events_max = (2 * events_max).min(self.dataflows.step_events_max),
                 Err(StepError::TooLarge) if 1 < count => events_max = count.div_ceil(4),
+                Err(StepError::TooLarge) if kind != StepKind::Oversized => is_oversized = true,
                 Err(error) => {
                     let reason = self.reason(&error);
                     state.status().error = Some(reason.clone());
@@ -90,17 +99,27 @@ impl Stepper<'_> {
         }
     }
 
+    /// Classifies a step of `count` events. One that reaches `events_max` is part of a backlog.
+    fn kind(&self, count: u64, events_max: u64) -> StepKind {
+        if !self.plan.is_table {
+            StepKind::View
+        } else if count < events_max && count <= SMALL_STEP_EVENTS_MAX {
+            StepKind::SmallTable
+        } else {
+            StepKind::BulkTable
+        }
+    }
+
     async fn step(
         &self,
         mut state: WriteGuard,
         ranges: &Ranges,
         mut progress: Progress,
+        kind: StepKind,
     ) -> Result<(WriteGuard, Result<(), StepError>), SqlError> {
-        let permit = Arc::clone(&self.dataflows.steps).acquire_owned().await;
-        let permit =
-            permit.map_err(|_| SqlError::unavailable("the node is stopping; try again"))?;
+        let permit = self.dataflows.steps.acquire(kind).await?;
         let mut events = Vec::new();
-        let mut bytes_left = self.dataflows.step_bytes_max;
+        let mut bytes_left = permit.bytes;
         let nodes = self.plan.graph.nodes.iter();
         let sources = nodes.filter(|node| matches!(node.operator, Operator::Source(_)));
         for (scan, node) in self.plan.scans.iter().zip(sources) {

@@ -8,17 +8,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
+use alluvium_core::stream::Frontier;
 use alluvium_core::time::Clock;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{self, Mutant, Progress, StorageError, Stored, Writes};
+use alluvium_views::dataflow::{self, Mutant, Operator, Progress, StorageError, Stored, Writes};
+use arrow::array::{ArrayRef, RecordBatch};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{OwnedRwLockWriteGuard, RwLock, Semaphore, mpsc};
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock, mpsc};
 
 use super::feed::{Backlog, Feed, Joining};
+use super::permits::{SHARED_PERMITS, StepPermits};
+use super::plan::DataflowPlan;
 use super::rates::{Rates, Timer};
-
-/// The number of steps that run at a time.
-const STEPS_MAX: usize = 2;
 
 /// Arrow's 32-bit offsets limit the size of a batch, and so that of a step.
 const STEP_BYTES_MAX: usize = 1 << 30;
@@ -57,7 +58,7 @@ pub struct Dataflows {
     pub(crate) leases: Mutex<BTreeMap<u64, Arc<tokio::sync::Mutex<Option<LeasedCopy>>>>>,
     /// The tasks that merge the changes of shards for subscribers.
     pub(crate) relays: Mutex<BTreeMap<RelayId, mpsc::UnboundedSender<Joining>>>,
-    pub(crate) steps: Arc<Semaphore>,
+    pub(crate) steps: StepPermits,
     pub(crate) step_bytes_max: usize,
     /// The changes that wait for subscribers.
     pub backlog: Arc<Backlog>,
@@ -118,6 +119,8 @@ pub struct CopyStatus {
     /// True if the compaction of a table has made it discard its state, since the last call of
     /// [`Dataflows::take_overtaken`].
     pub was_overtaken: bool,
+    /// The number of times that its state was discarded.
+    pub clear_count: u64,
     /// The changes that its operators pass on.
     pub rates: Rates,
     /// The time for which upkeep has been trying to catch up. [`Dataflows::statuses`] sets it.
@@ -128,11 +131,12 @@ impl Dataflows {
     /// Creates the set, whose steps get four fifths of `memory_bytes` and subscribers the rest.
     #[must_use]
     pub fn new(stores: Arc<dyn StateStores>, memory_bytes: usize) -> Dataflows {
+        let step_bytes_max = (memory_bytes / 5 * 4 / SHARED_PERMITS).min(STEP_BYTES_MAX);
         Dataflows {
             stores,
             copies: Mutex::default(),
-            steps: Arc::new(Semaphore::new(STEPS_MAX)),
-            step_bytes_max: (memory_bytes / 5 * 4 / STEPS_MAX).min(STEP_BYTES_MAX),
+            steps: StepPermits::new(step_bytes_max),
+            step_bytes_max,
             backlog: Backlog::new(memory_bytes / 5),
             step_events_max: 32_768,
             leases: Mutex::default(),
@@ -179,6 +183,12 @@ impl Dataflows {
             Arc::new(DataflowCopy { state, scratch, store, retries, status, behind_since, stop })
         };
         Arc::clone(self.copies.lock().entry((view, shard)).or_insert_with(create))
+    }
+
+    /// Returns the copy of a table or of a view without shards, if it has been used.
+    #[must_use]
+    pub fn existing_copy(&self, view: ViewId) -> Option<Arc<DataflowCopy>> {
+        self.copies.lock().get(&(view, 0)).cloned()
     }
 
     fn copies_of(&self, view: ViewId) -> Vec<(u32, Arc<DataflowCopy>)> {
@@ -283,6 +293,31 @@ impl Dataflows {
     }
 }
 
+impl DataflowCopy {
+    /// Reads the row of one key from the copy of a table, without locking it. The row includes the
+    /// events before the returned frontier, and perhaps those of concurrent steps.
+    ///
+    /// Returns `None` unless the copy is built for `plan` and can be read.
+    #[must_use]
+    pub fn row(&self, plan: &DataflowPlan, key: &[ArrayRef]) -> Option<(RecordBatch, Frontier)> {
+        let status = self.status.lock();
+        let progress = &status.progress;
+        if !status.is_built || !plan.has_written(progress) || !progress.loading.is_empty() {
+            return None;
+        }
+        let frontier = progress.frontiers.get(&plan.streams[0].id)?.clone();
+        let clear_count = status.clear_count;
+        drop(status);
+
+        let row = (0..).zip(&plan.graph.nodes).find_map(|(id, node)| {
+            let Operator::Upsert(upsert) = &node.operator else { return None };
+            upsert.row(&*self.store, id, key).ok()
+        })?;
+        let is_intact = !self.store.is_damaged() && self.status.lock().clear_count == clear_count;
+        is_intact.then_some((row, frontier))
+    }
+}
+
 impl State {
     fn new(
         store: Arc<dyn StateStore>,
@@ -303,7 +338,11 @@ impl State {
         (self.progress, self.is_readable) = (None, false);
         self.feed = Feed::default();
         let mut status = self.status();
-        *status = CopyStatus { was_overtaken: status.was_overtaken, ..CopyStatus::default() };
+        *status = CopyStatus {
+            was_overtaken: status.was_overtaken,
+            clear_count: status.clear_count + 1,
+            ..CopyStatus::default()
+        };
         drop(status);
         self.store.clear().map_err(SqlError::unavailable)
     }

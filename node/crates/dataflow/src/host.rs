@@ -28,14 +28,7 @@ pub trait DataflowHost: Send + Sync {
     /// Returns the plan of a generation according to the present catalog.
     fn plan_of(&self, view: &View) -> Result<Arc<DataflowPlan>, SqlError>;
 
-    /// Pins each partition of a stream.
-    async fn pin_stream(
-        &self,
-        stream: &Stream,
-        freshness: &Freshness,
-    ) -> Result<Vec<PartitionPin>, SqlError>;
-
-    /// Pins all streams of a plan.
+    /// Pins all streams of a plan at one cut.
     async fn pin_inputs(
         &self,
         plan: &DataflowPlan,

@@ -105,7 +105,10 @@ impl Maintainer<'_> {
     async fn hold_shard(&self, id: ShardId, floor: Frontiers) -> Result<FragmentOutput, SqlError> {
         let (view, plan) = self.planned(id)?;
         let (mut state, progress) = self.lock(&view, &plan).await?;
-        if !includes(&progress.frontiers, &floor) {
+        // An interrupted advance may have stopped inside a transaction. A statement that sets no
+        // floor advances the shard to an exact frontier.
+        let is_interrupted = !state.is_readable && !floor.is_empty();
+        if is_interrupted || !includes(&progress.frontiers, &floor) {
             let known = self
                 .host
                 .pin_inputs(&plan, &Freshness::AtLeast(floor.into_iter().collect()))

@@ -12,7 +12,7 @@
 //!
 //! 1. [`plan`] and [`pins`]: the inputs. [`copies`] holds this node's copies.
 //! 2. [`maintainer`] locks a copy and chooses its frontier. [`advance`] steps it there, over the
-//!    events that [`ranges`] chooses, and `state` writes the steps.
+//!    events that [`ranges`] chooses, and `state` writes the steps. [`permits`] admits them.
 //! 3. [`rows`] reads the result, and [`feed`] passes its changes to subscribers.
 //! 4. A view with shards has a copy for each shard on a few nodes. [`shards`] sends them a
 //!    [`request`], `leases` serves it, and [`relay`] merges their changes.
@@ -22,7 +22,8 @@
 //! - The state of a copy can be recomputed from its streams, which have no retention or, as
 //!   tables, start at a snapshot. A copy that is lost, damaged, overtaken by compaction or of
 //!   another plan is therefore discarded and built again.
-//! - A copy is read only at a frontier at which its streams were pinned, never in between.
+//! - A copy is read only at a frontier at which its streams were pinned, never in between. The
+//!   exception is a single row of a table, whose reader also searches the later events.
 #![forbid(unsafe_code)]
 
 pub mod advance;
@@ -31,6 +32,7 @@ pub mod feed;
 pub mod host;
 mod leases;
 pub mod maintainer;
+pub mod permits;
 pub mod pins;
 pub mod plan;
 pub mod ranges;

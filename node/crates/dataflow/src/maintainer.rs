@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use alluvium_core::stream::{Frontier, Stream};
+use alluvium_core::stream::Frontier;
 use alluvium_core::view::View;
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_views::dataflow::Progress;
-use futures::future::try_join_all;
 use tokio::sync::OwnedRwLockReadGuard;
 
 use crate::advance::{Stepper, WriteGuard};
@@ -15,7 +14,7 @@ use crate::host::DataflowHost;
 use crate::pins::{Freshness, PartitionPin};
 use crate::plan::DataflowPlan;
 use crate::ranges::Pins;
-use crate::request::Frontiers;
+use crate::request::{Frontiers, includes};
 
 /// A copy that is readable and does not advance.
 pub type ReadGuard = OwnedRwLockReadGuard<State>;
@@ -31,12 +30,17 @@ impl Maintainer<'_> {
     pub async fn maintain(&self, view: &View, shard: u32) -> Result<(), SqlError> {
         let plan = self.host.plan_of(view)?.of_shard(shard)?;
         let attempt = async {
+            // A cut may wait for an undecided transaction, so it is taken before the lock.
+            let newest = self.host.pin_inputs(&plan, &Freshness::AtLeast(Vec::new())).await;
             let (state, progress) = self.lock(view, &plan).await?;
             // The lag is measured in the streams that the status names, even before a step.
             for stream in &plan.streams {
                 state.status().progress.frontiers.entry(stream.id).or_default();
             }
-            let pins = self.pin_beyond(&plan, &progress, &Pins::new()).await?;
+            let mut pins = newest?;
+            if !includes(&frontiers(&plan, &pins), &progress.frontiers) {
+                pins = self.pin_beyond(&plan, &progress, &pins).await?;
+            }
             self.stepper(&plan)?.advance(state, &pins).await.map(drop)
         };
         let dataflows = self.host.copies()?;
@@ -117,29 +121,20 @@ impl Maintainer<'_> {
         })
     }
 
-    /// Pins the streams of a plan no earlier than `progress` and `known`.
+    /// Pins the streams of a plan at a cut no earlier than `progress` and `known`.
     pub async fn pin_beyond(
         &self,
         plan: &DataflowPlan,
         progress: &Progress,
         known: &Pins,
     ) -> Result<Pins, SqlError> {
-        let pins = plan.streams.iter().map(|stream| async {
+        let mut floors = Vec::with_capacity(plan.streams.len());
+        for stream in &plan.streams {
             let mut floor = progress.frontiers.get(&stream.id).cloned().unwrap_or_default();
             known.get(&stream.id).iter().for_each(|(_, pins)| floor.merge(&ends(pins)));
-            let pins = self.pin_at_least(stream, floor).await?;
-            Ok::<_, SqlError>((stream.id, (Arc::clone(stream), pins)))
-        });
-        Ok(try_join_all(pins).await?.into_iter().collect())
-    }
-
-    /// Pins a stream no earlier than `floor`.
-    pub async fn pin_at_least(
-        &self,
-        stream: &Stream,
-        floor: Frontier,
-    ) -> Result<Vec<PartitionPin>, SqlError> {
-        self.host.pin_stream(stream, &Freshness::AtLeast(vec![(stream.id, floor)])).await
+            floors.push((stream.id, floor));
+        }
+        self.host.pin_inputs(plan, &Freshness::AtLeast(floors)).await
     }
 }
 

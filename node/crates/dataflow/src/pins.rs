@@ -132,3 +132,11 @@ pub enum Freshness {
     /// other nodes if it knows that its state is recent enough.
     MaxStaleness(Duration),
 }
+
+impl Freshness {
+    /// Returns true if the client has chosen the frontier of a stream.
+    #[must_use]
+    pub fn is_exact(&self, stream: StreamId) -> bool {
+        matches!(self, Freshness::AsOf(named) if named.iter().any(|(id, _)| *id == stream))
+    }
+}

@@ -18,6 +18,7 @@
 //! 1. [`host`]: the interface to the node.
 //! 2. `statements`: the execution of each statement. `engine` is the public entry to it.
 //! 3. `context`: what statements share, such as authorization ([`rights`]), pinning and planning.
+//!    `transaction` holds their uncommitted writes.
 //! 4. `scan`: reading segments and tails. `catalog` holds the system tables and `pg_catalog`.
 //! 5. `session`: the DataFusion setup, which registers `optimizer`, the functions and the dialect.
 //!    `barrier` protects the rows that a policy hides.
@@ -33,6 +34,7 @@ mod computed;
 mod context;
 pub mod distributed;
 mod engine;
+mod events;
 mod foreign;
 pub mod host;
 mod integers;
@@ -47,6 +49,7 @@ mod session;
 mod statements;
 pub mod tasks;
 pub mod testing;
+mod transaction;
 pub mod views;
 
 pub use alluvium_sql::settings;
@@ -59,7 +62,9 @@ pub use self::context::row_policy::filter::RowFilter;
 pub use self::context::row_policy::subscription::SubscriptionFilter;
 pub use self::context::stored::{Followed, Found, StoredRows};
 pub use self::engine::Engine;
+pub use self::statements::load::Load;
 pub use self::statements::table::guard::CheckedEvents;
+pub use self::transaction::{Kept, Savepoint, Transaction, WriteProgress, WriteState};
 pub use alluvium_sql::copy::{CopyBatch, CopyIn, CopyOut, CopyRows};
 pub use alluvium_sql::error::{ErrorKind, Location, SqlError, SqlState};
 pub use alluvium_sql::parser::foreign::is_copy_to_file;

@@ -45,7 +45,8 @@
 //! 5. [`view`] folds the applied events.
 //!
 //! Then read [`meta`] and [`supervisor`] for the control plane, and [`cluster`] and [`peer`] for
-//! the way nodes find and call each other.
+//! the way nodes find and call each other. [`transaction`] locks rows and commits across
+//! partitions.
 #![forbid(unsafe_code)]
 
 pub mod cluster;
@@ -58,4 +59,5 @@ pub mod repair;
 pub mod replication;
 pub mod supervisor;
 pub mod ticker;
+pub mod transaction;
 pub mod view;

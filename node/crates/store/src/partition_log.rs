@@ -17,6 +17,7 @@ use alluvium_core::ids::{GroupId, Offset, PartitionNumber, ViewId};
 use alluvium_core::replica::LogPosition;
 use alluvium_core::stream::Stream;
 use alluvium_core::time::Time;
+use alluvium_core::timeline::Timeline;
 use alluvium_formats::layout::{Layout, version_of};
 use arc_swap::ArcSwap;
 use arrow::array::{AsArray, RecordBatch};
@@ -58,6 +59,7 @@ pub struct PartitionLog {
     number: PartitionNumber,
     view: ArcSwap<PartitionView>,
     state: Mutex<State>,
+    timeline: Mutex<Timeline>,
     /// Raised by a segment that is found damaged, so that intact partitions need no search.
     suspect: Arc<AtomicBool>,
 }
@@ -123,6 +125,7 @@ impl PartitionLog {
             number,
             view: ArcSwap::from_pointee(state.view()),
             state: Mutex::new(state),
+            timeline: Mutex::default(),
             suspect,
             shared: Arc::clone(shared),
         })
@@ -163,6 +166,11 @@ impl PartitionLog {
     #[must_use]
     pub fn view(&self) -> Arc<PartitionView> {
         self.view.load_full()
+    }
+
+    /// Locks the timeline, which tells where transactions begin and end. The appender keeps it.
+    pub fn timeline(&self) -> MutexGuard<'_, Timeline> {
+        self.timeline.lock()
     }
 
     /// Describes the damage of the first damaged segment, if any.

@@ -8,6 +8,7 @@ from .frontier import Frontier
 from .producer import Producer
 from .result import Result, Row
 from .subscription import Changes, Subscription
+from .transaction import Transaction
 
 __all__ = [
     "Changes",
@@ -21,4 +22,5 @@ __all__ = [
     "Row",
     "Subscription",
     "Tls",
+    "Transaction",
 ]

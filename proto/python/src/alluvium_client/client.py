@@ -10,9 +10,10 @@ from .connection import Connection, Tls, authorization
 from .consumer import Consumer, Start
 from .frontier import Frontier, Frontiers
 from .producer import Producer
-from .result import Result, read_ipc
+from .result import Result, collect, read_ipc
 from .statements import Value
 from .subscription import Subscription
+from .transaction import Transaction
 
 
 class Client:
@@ -55,7 +56,7 @@ class Client:
         request |= _freshness(at_least, as_of, max_staleness, timeout)
 
         def attempt(node: int) -> Result:
-            return _collect(self._connection.start(node, "Query.Query", request, None))
+            return collect(self._connection.start(node, "Query.Query", request, None))
 
         if statements.is_read(sql):
             return self._connection.retried(attempt)
@@ -64,6 +65,10 @@ class Client:
     def script(self, text: str) -> list[Result]:
         """Runs statements that are separated by semicolons, up to the first that fails."""
         return [self.query(statement) for statement in statements.split(text)]
+
+    def transaction(self) -> Transaction:
+        """Begins a transaction. Its `with` block commits it, or rolls it back on an exception."""
+        return self._connection.once(lambda node: Transaction(self._connection, node))
 
     def batches(
         self, sql: str, *parameters: Value, as_of: Frontiers = ()
@@ -142,17 +147,3 @@ def _freshness(
     if 1 < len(fields):
         raise ValueError("give only one of at_least, as_of and max_staleness")
     return fields if timeout is None else {**fields, "timeout_ms": max(1, round(1000 * timeout))}
-
-
-def _collect(responses: Iterable[Any]) -> Result:
-    empty, parts = pyarrow.table({}), []
-    for response in responses:
-        if response.HasField("schema"):
-            empty = read_ipc(response.schema)
-        elif response.HasField("batch"):
-            parts.append(read_ipc(response.batch))
-        else:
-            summary = response.summary
-    frontiers = tuple(map(frontier.from_message, summary.as_of))
-    table = pyarrow.concat_tables(parts or [empty])
-    return Result(table, frontiers, tuple(summary.notices), summary.tag)

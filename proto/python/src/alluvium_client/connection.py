@@ -95,7 +95,7 @@ class Connection:
         for channel in self._channels:
             channel.close()
 
-    def start(self, node: int, method: str, fields: dict[str, Any], timeout: float | None) -> Any:
+    def start(self, node: int, method: str, fields: protocol.Fields, timeout: float | None) -> Any:
         """Makes one call to one node. Raises `grpc.RpcError`, also while a stream is read."""
         channel = self._channels[node]
         return protocol.start(channel, method, fields, metadata=self.headers, timeout=timeout)

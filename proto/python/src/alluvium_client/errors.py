@@ -6,12 +6,16 @@ from typing import Any
 class Error(Exception):
     """A call has failed. `code` is the name of its gRPC status, such as `NOT_FOUND`."""
 
-    def __init__(self, code: str, message: str, retry_after: float | None = None) -> None:
+    def __init__(
+        self, code: str, message: str, retry_after: float | None = None, sqlstate: str | None = None
+    ) -> None:
         super().__init__(code, message, retry_after)
         self.code = code
         self.message = message
         #: The seconds after which the node expects a retry to succeed, if it has said so.
         self.retry_after = retry_after
+        #: The SQLSTATE of a failed statement or commit, such as `40001`.
+        self.sqlstate = sqlstate
 
     def __str__(self) -> str:
         return f"{self.code}: {self.message}"
@@ -24,5 +28,8 @@ class Error(Exception):
 
 def from_grpc(error: Any) -> Error:
     """Converts a `grpc.RpcError`."""
-    delay = dict(error.trailing_metadata() or ()).get("retry-after-ms")
-    return Error(error.code().name, error.details() or "", int(delay) / 1000 if delay else None)
+    metadata = dict(error.trailing_metadata() or ())
+    delay = metadata.get("retry-after-ms")
+    retry_after = int(delay) / 1000 if delay else None
+    sqlstate = metadata.get("alluvium-sqlstate")
+    return Error(error.code().name, error.details() or "", retry_after, sqlstate)

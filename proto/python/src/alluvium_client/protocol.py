@@ -8,6 +8,7 @@ After a change to those, run this in the directory `proto`:
         -o python/src/alluvium_client/protocol.binpb
 """
 
+from collections.abc import Iterator
 from importlib import resources
 from typing import Any
 
@@ -22,12 +23,20 @@ _POOL = descriptor_pool.DescriptorPool()
 for _file in DESCRIPTORS.file:
     _POOL.Add(_file)
 
+#: The fields of a request, or of each request if the method takes a stream of them.
+Fields = dict[str, Any] | Iterator[dict[str, Any]]
 
-def start(channel: Any, method: str, fields: dict[str, Any], **options: Any) -> Any:
+
+def start(channel: Any, method: str, fields: Fields, **options: Any) -> Any:
     """Calls a method such as `Query.Lookup`, and returns its response or stream of responses."""
     found = _POOL.FindMethodByName(f"{PACKAGE}.{method}")
     request = message_factory.GetMessageClass(found.input_type)
     response = message_factory.GetMessageClass(found.output_type)
-    kind = channel.unary_stream if found.server_streaming else channel.unary_unary
+    if isinstance(fields, dict):
+        kind = channel.unary_stream if found.server_streaming else channel.unary_unary
+        argument = request(**fields)
+    else:
+        kind = channel.stream_stream
+        argument = (request(**each) for each in fields)
     path = f"/{found.containing_service.full_name}/{found.name}"
-    return kind(path, request.SerializeToString, response.FromString)(request(**fields), **options)
+    return kind(path, request.SerializeToString, response.FromString)(argument, **options)

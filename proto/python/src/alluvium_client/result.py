@@ -1,11 +1,12 @@
 """The rows that a query or a lookup returns."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import pyarrow
 
-from .frontier import Frontier
+from .frontier import Frontier, from_message
 
 if TYPE_CHECKING:
     import pandas
@@ -35,3 +36,18 @@ class Result:
 
 def read_ipc(content: bytes) -> pyarrow.Table:
     return pyarrow.ipc.open_stream(content).read_all()
+
+
+def collect(responses: Iterable[Any]) -> Result:
+    """Assembles a result from its messages."""
+    empty, parts = pyarrow.table({}), []
+    for response in responses:
+        if response.HasField("schema"):
+            empty = read_ipc(response.schema)
+        elif response.HasField("batch"):
+            parts.append(read_ipc(response.batch))
+        else:
+            summary = response.summary
+    frontiers = tuple(map(from_message, summary.as_of))
+    table = pyarrow.concat_tables(parts or [empty])
+    return Result(table, frontiers, tuple(summary.notices), summary.tag)

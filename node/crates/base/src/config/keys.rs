@@ -392,6 +392,13 @@ pub const KEYS: &[Key] = &[
         help: "Time limit of a statement; a client can request a shorter one",
     },
     Key {
+        name: "transaction_timeout",
+        flag: "transaction-timeout",
+        value_name: Some("DURATION"),
+        default: "1h",
+        help: "Time limit of a transaction, from its first lock or write",
+    },
+    Key {
         name: "query_memory_bytes",
         flag: "query-memory-bytes",
         value_name: Some("SIZE"),

@@ -10,6 +10,8 @@ use super::{ConfigError, Settings};
 pub struct Limits {
     /// The time limit of a statement, until the client has read its last row.
     pub query_timeout: Duration,
+    /// The time limit of a transaction, from its first lock or write.
+    pub transaction_timeout: Duration,
     /// The memory limit of one statement. `None` means a share of the memory for all statements.
     pub query_memory_bytes: Option<u64>,
     /// The disk space for all statements that spill.
@@ -34,6 +36,7 @@ impl Limits {
         let duration = |text: &str| parse_duration(text).and_then(above_zero);
         Ok(Limits {
             query_timeout: settings.or_default("query_timeout", duration)?,
+            transaction_timeout: settings.or_default("transaction_timeout", duration)?,
             query_memory_bytes: settings.parse("query_memory_bytes", bytes)?,
             spill_bytes: settings.or_default("spill_bytes", bytes)?,
             result_rows: settings.or_default("result_rows", parse_count)?,

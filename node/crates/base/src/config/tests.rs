@@ -89,7 +89,7 @@ const EVERY_KEY: &str = "data_dir = 'd'\nname = 'n'\ncluster_name = 'k'\n\
     import_dir = 'i'\ntier_url = 'u'\nconnect_allow = ['h:1']\nsecret_key_file = 'k'\n\
     segment_bytes = '1MB'\nsegment_age = '2s'\ninject_view_panic = 'v'\n\
     query_timeout = '5s'\nquery_memory_bytes = '9MB'\nspill_bytes = '1GB'\n\
-    result_rows = 7\nresult_bytes = '8MB'\nconnection_calls = 3\n\
+    transaction_timeout = '6s'\nresult_rows = 7\nresult_bytes = '8MB'\nconnection_calls = 3\n\
     connection_age = '2h'\nmessage_bytes = '9MB'\ncall_timeout = '9s'\n\
     [tls]\ncert = 'tc'\nkey = 'tk'\nclient_ca = 'ta'\npeer_cert = 'pc'\n\
     peer_key = 'pk'\npeer_ca = 'pa'\ncrl = 'r.pem'\n\
@@ -97,7 +97,7 @@ const EVERY_KEY: &str = "data_dir = 'd'\nname = 'n'\ncluster_name = 'k'\n\
     service_name = 's'\n";
 
 /// The values of [`EVERY_KEY`], as they are typed on a command line.
-const EVERY_FLAG: [(&str, &str); 59] = [
+const EVERY_FLAG: [(&str, &str); 60] = [
     ("data_dir", "d"),
     ("name", "n"),
     ("cluster_name", "k"),
@@ -148,6 +148,7 @@ const EVERY_FLAG: [(&str, &str); 59] = [
     ("segment_bytes", "1MB"),
     ("segment_age", "2000ms"),
     ("query_timeout", "5s"),
+    ("transaction_timeout", "6s"),
     ("query_memory_bytes", "9MB"),
     ("spill_bytes", "1GB"),
     ("result_rows", "7"),

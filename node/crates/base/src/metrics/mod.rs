@@ -2,6 +2,7 @@
 
 mod actors;
 mod replication;
+mod transactions;
 
 use std::fmt;
 use std::sync::atomic::AtomicU64;
@@ -16,6 +17,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 pub use self::actors::{Activity, ActorKind, ActorRegistry};
 pub use self::replication::ReplicationMetrics;
+pub use self::transactions::TransactionMetrics;
 
 /// The Prometheus alerting rules for these metrics.
 pub const ALERTS: &str = include_str!("../../../../../deploy/monitoring/alerts.yaml");

@@ -15,6 +15,7 @@ use hyper::{Request, StatusCode};
 use crate::connect::Contact;
 use crate::error::CliError;
 use crate::sql::print::print_result;
+use crate::sql::session::Reply;
 use crate::status::as_json;
 
 /// Timeout of one probe. A healthy node responds within a second.
@@ -168,9 +169,9 @@ async fn status_of(client: &Result<Client, ClientError>) -> Result<NodeStatus, C
 
 /// Runs a statement and returns its rows as NDJSON.
 async fn table(client: &Result<Client, ClientError>, sql: &str) -> Result<Vec<u8>, CliError> {
-    let mut result = connected(client)?.query(sql, &Freshness::Latest).await?;
+    let result = connected(client)?.query(sql, &Freshness::Latest).await?;
     let mut rows = Vec::new();
-    print_result(&mut result, Format::NdJson, &mut rows).await?;
+    print_result(Reply::Answer(result), Format::NdJson, &mut rows).await?;
     Ok(rows)
 }
 

@@ -8,6 +8,7 @@ mod complete;
 mod pager;
 pub(crate) mod print;
 pub(crate) mod script;
+pub(crate) mod session;
 mod shell;
 mod subscribe;
 

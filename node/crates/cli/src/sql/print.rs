@@ -6,10 +6,11 @@
 use std::io::Write;
 use std::time::Duration;
 
-use alluvium_client::{Answer, Part, Summary};
+use alluvium_client::{Part, Summary};
 use alluvium_formats::print::{Format, Printer};
 
 use super::chart;
+use super::session::Reply;
 use crate::error::{CliError, say_notice};
 use crate::status::format_count;
 
@@ -29,23 +30,23 @@ pub struct Printed {
 
 /// Prints a result. A statement without a result set prints its command tag in table format, an
 /// empty array in JSON, and nothing otherwise.
-pub async fn print_result(
-    result: &mut Answer,
+pub(crate) async fn print_result(
+    reply: Reply,
     format: Format,
     out: &mut dyn Write,
 ) -> Result<Printed, CliError> {
-    let (printed, printer) = take(result, format, out).await?;
+    let (printed, printer) = take(reply, format, out).await?;
     finish(&printed, printer, format, out)?;
     Ok(printed)
 }
 
 /// Prints a result as a bar chart, or as a table if its columns do not suit a chart.
-pub async fn print_chart(
-    result: &mut Answer,
+pub(super) async fn print_chart(
+    reply: Reply,
     screen_columns: usize,
     out: &mut dyn Write,
 ) -> Result<Printed, CliError> {
-    let (printed, printer) = take(result, Format::Table, out).await?;
+    let (printed, printer) = take(reply, Format::Table, out).await?;
     let rows = printer.as_ref().map(Printer::kept).unwrap_or_default();
     match chart::draw(rows, screen_columns) {
         Some(bars) => out.write_all(bars.as_bytes())?,
@@ -57,10 +58,17 @@ pub async fn print_chart(
 /// Consumes a result, and writes rows as they arrive if the format allows it. Notices go to
 /// standard error.
 async fn take(
-    result: &mut Answer,
+    reply: Reply,
     format: Format,
     out: &mut dyn Write,
 ) -> Result<(Printed, Option<Printer>), CliError> {
+    let mut result = match reply {
+        Reply::Answer(answer) => answer,
+        Reply::Tag(tag) => {
+            let summary = Summary { tag: tag.into(), ..Summary::default() };
+            return Ok((Printed { summary, shown: 0, has_rows: false }, None));
+        }
+    };
     let mut printer = None;
     let mut summary = None;
     while let Some(part) = result.next().await? {

@@ -10,6 +10,7 @@ use alluvium_formats::sql::subscribe::Subscribe;
 
 use super::SqlArgs;
 use super::print::{Printed, note, print_result};
+use super::session::Session;
 use super::subscribe;
 use crate::error::{CliError, Exit, say};
 
@@ -30,12 +31,13 @@ pub async fn run(
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
     let freshness = args.freshness.freshness();
+    let mut session = Session::new(client);
     let mut failed = 0;
     let mut exit = Exit::Failed;
     for script in scripts {
         for (line, sql) in script.statements()? {
             let watch = Stopwatch::start();
-            match execute(client, &sql, &freshness, args.format, out).await {
+            match execute(&mut session, &sql, &freshness, args.format, out).await {
                 Ok(printed) => {
                     if args.format == Format::Table {
                         // The footer goes to standard error, so that redirected output holds only
@@ -62,6 +64,10 @@ pub async fn run(
         }
     }
     out.flush()?;
+    if session.is_in_transaction() {
+        let text = "the input ended without COMMIT, so its transaction is rolled back".into();
+        return Err(CliError::Script { text, exit });
+    }
     match failed {
         0 => Ok(()),
         1 => Err(CliError::Script { text: "1 statement failed".into(), exit }),
@@ -71,20 +77,20 @@ pub async fn run(
 
 /// Runs one statement. A subscription prints until the process is interrupted.
 pub(super) async fn execute(
-    client: &Client,
+    session: &mut Session<'_>,
     sql: &str,
     freshness: &Freshness,
     format: Format,
     out: &mut dyn Write,
 ) -> Result<Printed, CliError> {
     match Subscribe::parse(sql) {
-        Some(Ok(asked)) => match subscribe::run(client, &asked, format, out).await? {},
+        Some(Ok(asked)) => match subscribe::run(session.client, &asked, format, out).await? {},
         Some(Err(reason)) => {
             Err(CliError::Client(ClientError::Refused { message: reason, retry: Retry::Never }))
         }
         None => {
-            let mut result = client.query(sql, freshness).await?;
-            print_result(&mut result, format, out).await
+            let reply = session.run(sql, freshness).await?;
+            print_result(reply, format, out).await
         }
     }
 }

@@ -18,6 +18,7 @@ use tokio::runtime::Runtime;
 
 use super::complete::{Names, SqlHelper, bare_command};
 use super::print::{Printed, note, print_chart, print_result};
+use super::session::Session;
 
 use super::{SqlArgs, pager, script};
 use crate::error::{CliError, say};
@@ -70,7 +71,7 @@ pub fn run(runtime: &Runtime, client: &Client, args: &SqlArgs) -> Result<(), Cli
     }
     let mut shell = Shell {
         runtime,
-        client,
+        session: Session::new(client),
         freshness: args.freshness.freshness(),
         format: args.format,
         timing: true,
@@ -128,7 +129,7 @@ fn save_history(
 
 struct Shell<'a> {
     runtime: &'a Runtime,
-    client: &'a Client,
+    session: Session<'a>,
     freshness: Freshness,
     format: Format,
     timing: bool,
@@ -272,6 +273,7 @@ impl Shell<'_> {
         let mut table = Vec::new();
         let screen = self.editor.dimensions();
         let screen_columns = screen.map_or(0, |(columns, _)| usize::from(columns));
+        let runtime = self.runtime;
         let running = async {
             tokio::select! {
                 biased;
@@ -279,7 +281,8 @@ impl Shell<'_> {
                 done = self.execute(sql, screen_columns, &mut table) => done.map(Some),
             }
         };
-        match self.runtime.block_on(running) {
+        let outcome = runtime.block_on(running);
+        match outcome {
             Ok(Some(printed)) => {
                 let elapsed = watch.elapsed();
                 self.show(&table)?;
@@ -306,21 +309,22 @@ impl Shell<'_> {
     /// Executes a statement. A table is buffered in `table`; other formats and subscriptions are
     /// streamed to standard output.
     async fn execute(
-        &self,
+        &mut self,
         sql: &str,
         screen_columns: usize,
         table: &mut Vec<u8>,
     ) -> Result<Printed, CliError> {
-        let (client, freshness, format) = (self.client, &self.freshness, self.format);
+        let freshness = &self.freshness;
+        let format = self.format;
         if format == Format::Table && Subscribe::parse(sql).is_none() {
-            let mut result = client.query(sql, freshness).await?;
+            let reply = self.session.run(sql, freshness).await?;
             return match self.is_charted {
-                true => print_chart(&mut result, screen_columns, table).await,
-                false => print_result(&mut result, format, table).await,
+                true => print_chart(reply, screen_columns, table).await,
+                false => print_result(reply, format, table).await,
             };
         }
         let mut out = output::stdout();
-        let printed = script::execute(client, sql, freshness, format, &mut out).await?;
+        let printed = script::execute(&mut self.session, sql, freshness, format, &mut out).await?;
         out.flush()?;
         Ok(printed)
     }
@@ -339,7 +343,7 @@ impl Shell<'_> {
 
     /// Refreshes the completion candidates, ignoring errors.
     fn fetch_names(&mut self) {
-        let Ok(names) = self.runtime.block_on(names(self.client)) else {
+        let Ok(names) = self.runtime.block_on(names(self.session.client)) else {
             return;
         };
         if let Some(helper) = self.editor.helper_mut() {

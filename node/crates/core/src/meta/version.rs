@@ -74,6 +74,10 @@ pub const VIEW_BINDINGS: u32 = 11;
 /// The version from which all nodes know the file option `exact_paths`.
 pub const EXACT_PATH_VALUES: u32 = 11;
 
+/// From this version on, partitions commit transactions, and append times come from the cluster's
+/// clock.
+pub const TRANSACTIONS: u32 = 11;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(

@@ -53,7 +53,8 @@ pub enum Command {
     /// Records the events that keep the retention rule of an older release. Only the first such
     /// command counts. It requires cluster version [`crate::meta::version::RETENTION_EXEMPTIONS`].
     Exempt(Exempt),
-    /// Applies steps of transactions. No cluster version allows it yet.
+    /// Applies steps of transactions. It requires cluster version
+    /// [`crate::meta::version::TRANSACTIONS`].
     Transact(Entry),
     /// Starts a new producer epoch and fences all earlier ones. Returns the producer's state, so
     /// that it can resume where it stopped.

@@ -24,9 +24,10 @@
 //!
 //! [`command`] defines the log entries, [`state`] applies them, and [`producers`] deduplicates
 //! retries. [`seal`] and [`retention`] are policies for the shell: when to seal the tail into a
-//! segment, and which segments to delete.
+//! segment, and which segments to delete. [`journal`] rewinds the state for a backup.
 
 pub mod command;
+pub mod journal;
 mod kafka_sequence;
 pub mod producers;
 pub mod retention;
@@ -34,9 +35,10 @@ pub mod seal;
 pub mod state;
 
 pub use command::{Append, Command, Part, ProducerSequence};
+pub use journal::Journal;
 pub use producers::{
     BatchMetadata, NO_EPOCH, PRODUCER_IDLE_MAX, ProducerState, RECENT_BATCHES_MAX,
     is_partially_expired, resume_range,
 };
 pub use seal::SealPolicy;
-pub use state::{Appended, Outcome, PartOutcome, Partition};
+pub use state::{Appended, Outcome, PartOutcome, Partition, Release};

@@ -15,6 +15,7 @@
 //! Version 3 is written only after an exempt command, and version 4 only after a transaction.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -25,24 +26,27 @@ use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{Epoch, Index, Offset, ProducerId, Sequence};
 use crate::replica::{CorruptCheckpoint, CorruptCommand, Machine};
 use crate::time::Time;
-use crate::transaction::{Entry, Participant, Step};
+use crate::transaction::{Entry, Participant, Piece};
 
 const CHECKPOINT_VERSION: u8 = 4;
 const VERSION_WITHOUT_TRANSACTIONS: u8 = 3;
 const VERSION_WITHOUT_EXEMPT: u8 = 2;
 const VERSION_EXPIRING_ALL: u8 = 1;
 
+/// A partition's time that is further ahead of the cluster's comes from a wrong clock.
+const AHEAD_MAX: Duration = Duration::from_secs(10);
+
 /// A partition's offset range and producer states. The default is an empty partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Partition {
-    start: Offset,
-    end: Offset,
+    pub(super) start: Offset,
+    pub(super) end: Offset,
     /// The highest time in any command. It keeps append times from decreasing if a new leader's
     /// clock is behind.
-    time: Time,
-    producers: Producers,
-    exempt: Option<Exempt>,
-    transactions: Participant,
+    pub(super) time: Time,
+    pub(super) producers: Producers,
+    pub(super) exempt: Option<Exempt>,
+    pub(super) transactions: Participant,
 }
 
 /// The result of applying a command.
@@ -50,8 +54,8 @@ pub struct Partition {
 pub enum Outcome {
     /// Each sub-batch was appended, deduplicated or rejected.
     Appended(Appended),
-    /// Steps of transactions were applied, which released these writes. They have no sub-batches.
-    Released(Vec<Appended>),
+    /// Steps of transactions were applied, which released these writes.
+    Released(Vec<Release>),
     /// The events before `start` were discarded.
     Retained {
         /// The new log start offset.
@@ -65,6 +69,17 @@ pub enum Outcome {
         /// taken over.
         known: ProducerState,
     },
+}
+
+/// The rows of one transaction, which have got consecutive offsets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Release {
+    /// The commit time.
+    pub committed_at: Time,
+    /// True if the transaction has other participants.
+    pub is_shared: bool,
+    /// The events, in at least one piece. The pieces have no sub-batches.
+    pub pieces: Vec<Appended>,
 }
 
 /// The result of an append.
@@ -161,13 +176,29 @@ impl Partition {
         &self.transactions
     }
 
-    fn transact(&mut self, entry: Entry) -> Vec<Appended> {
+    /// Returns the time that the partition had reached before its first transaction, if that was in
+    /// the future. No later event has an earlier append time, but bids and commit times ignore it.
+    #[must_use]
+    pub fn time_floor(&self) -> Option<Time> {
+        self.transactions.time_floor
+    }
+
+    fn append_time(&self, time: Time) -> Time {
+        self.time_floor().map_or(time, |floor| floor.max(time))
+    }
+
+    fn transact(&mut self, entry: Entry) -> Vec<Release> {
+        // An older release trusted each owner's clock. Bids must not spread its errors.
+        if entry.now.after(AHEAD_MAX) < self.time && self.transactions == Participant::default() {
+            self.transactions.time_floor = Some(self.time);
+            self.time = entry.now;
+        }
         self.time = self.time.max(entry.now);
         // Expire first, so that the owner can still report the outcomes of this entry.
         self.transactions.expire(entry.horizon);
         let is_check_stale = entry.checked_at != self.end;
         for (id, step) in entry.steps {
-            if is_check_stale && matches!(&step, Step::Prepare(write) if !write.keys.is_empty()) {
+            if is_check_stale && !step.keys().is_empty() {
                 continue;
             }
             if let Some(committed_at) = self.transactions.apply(id, step, self.time) {
@@ -178,22 +209,24 @@ impl Partition {
         // Release last. The owner's check has not seen these rows, so their keys had to stay locked
         // for all steps of the entry.
         let mut released = Vec::new();
-        for (appended_at, write) in self.transactions.release() {
-            let first = self.end;
-            self.end = first.advance(u64::from(write.event_count));
-            let mut kept = Vec::new();
-            keep(&mut kept, 0..write.event_count);
-            let payload = write.payload;
-            released.push(Appended {
-                first,
-                end: self.end,
-                appended_at,
-                parts: Vec::new(),
-                kept,
-                payload,
-            });
+        for (committed_at, earlier, write) in self.transactions.release() {
+            let last = Piece { event_count: write.event_count, payload: write.payload };
+            let pieces = earlier.into_iter().chain([last]);
+            let pieces = pieces.map(|piece| self.append_piece(piece, committed_at)).collect();
+            let is_shared = 1 < write.participants.len();
+            released.push(Release { committed_at, is_shared, pieces });
         }
         released
+    }
+
+    fn append_piece(&mut self, piece: Piece, committed_at: Time) -> Appended {
+        let Piece { event_count, payload } = piece;
+        let first = self.end;
+        self.end = first.advance(u64::from(event_count));
+        let mut kept = Vec::new();
+        keep(&mut kept, 0..event_count);
+        let appended_at = self.append_time(committed_at);
+        Appended { first, end: self.end, appended_at, parts: Vec::new(), kept, payload }
     }
 
     fn checkpoint_version(&self) -> u8 {
@@ -225,7 +258,7 @@ impl Partition {
         }
         let payload = append.payload;
         // The events do not wait for undecided transactions, but go before them in time.
-        let appended_at = self.transactions.lowest_bid().unwrap_or(self.time);
+        let appended_at = self.append_time(self.transactions.lowest_bid().unwrap_or(self.time));
         Appended { first, end: self.end, appended_at, parts, kept, payload }
     }
 

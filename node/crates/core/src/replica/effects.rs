@@ -4,6 +4,8 @@
 //! inaccessible until the same step's [`Writes`] have been converted into [`Durable`], which the
 //! store does after fsync.
 
+use bytes::Bytes;
+
 use super::entry::{Checkpoint, Envelope, HardState, LogEntry, LogPosition};
 use super::input::Persisted;
 use super::machine::CorruptCommand;
@@ -153,6 +155,8 @@ pub struct Applied<O> {
     pub term: Term,
     /// The waiting request, if the command was proposed on this replica.
     pub request: Option<RequestId>,
+    /// The encoded command.
+    pub command: Bytes,
     /// The state machine's result.
     pub outcome: O,
 }

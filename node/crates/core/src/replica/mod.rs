@@ -471,7 +471,10 @@ impl<M: Machine> Replica<M> {
                 effects.replies.extend(request.map(|request| Reply::Busy { request }));
             }
             EntryKind::Normal => match self.machine.apply(index, &entry.data) {
-                Ok(outcome) => effects.applied.push(Applied { index, term, request, outcome }),
+                Ok(outcome) => {
+                    let command = entry.data.clone();
+                    effects.applied.push(Applied { index, term, request, command, outcome });
+                }
                 Err(source) => {
                     effects.replies.extend(request.map(|request| Reply::Lost { request }));
                     return Err(Stopped::CorruptEntry { index, source });

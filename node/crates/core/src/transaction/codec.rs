@@ -4,19 +4,23 @@
 //!
 //! ```text
 //! entry:       now i64 | checked_at u64 | horizon i64 | list of (id | kind u8 | fields)
-//!              kind 1, prepare: write; 2, refuse; 3, commit: time i64; 4, abort; 5, settle
-//! participant: horizon i64 | list of staged (id | bid i64 | commit | write)
+//!              kind 1, prepare: write; 2, refuse; 3, commit: time i64; 4, abort; 5, settle;
+//!              6, stage: number u32 | piece; 7, freeze: u32; 8, resolve: u32 | commit
+//! participant: horizon i64 | last shared commit
+//!              | list of staged (id | bid i64 | commit | frozen u32 | write)
 //!              | list of unsettled (id | time i64 | list of group u64)
-//!              | list of outcomes (id | commit)
+//!              | list of outcomes (id | commit) | list of (id | list of piece)
+//!              | time floor, like a commit
 //! id:          started i64 | nonce u64
 //! commit:      has committed flag | if so, time i64
-//! write:       list of group u64 | list of key u64 | event count u32 | payload bytes
+//! write:       list of group u64 | list of key u64 | piece
+//! piece:       event count u32 | payload bytes
 //! ```
 
 use bytes::Bytes;
 
 use super::participant::{Staged, Unsettled};
-use super::{Entry, Participant, Step, TransactionId, Write};
+use super::{Entry, Participant, Piece, Step, TransactionId, Write};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{GroupId, Offset};
 use crate::time::Time;
@@ -26,6 +30,9 @@ const KIND_REFUSE: u8 = 2;
 const KIND_COMMIT: u8 = 3;
 const KIND_ABORT: u8 = 4;
 const KIND_SETTLE: u8 = 5;
+const KIND_STAGE: u8 = 6;
+const KIND_FREEZE: u8 = 7;
+const KIND_RESOLVE: u8 = 8;
 
 const ID_BYTES: usize = 16;
 
@@ -49,6 +56,20 @@ impl Entry {
                 }
                 Step::Abort => writer.u8(KIND_ABORT),
                 Step::Settle => writer.u8(KIND_SETTLE),
+                Step::Stage(number, piece) => {
+                    writer.u8(KIND_STAGE);
+                    writer.u32(*number);
+                    encode_piece(writer, piece);
+                }
+                Step::Freeze(purged) => {
+                    writer.u8(KIND_FREEZE);
+                    writer.u32(*purged);
+                }
+                Step::Resolve(purged, committed_at) => {
+                    writer.u8(KIND_RESOLVE);
+                    writer.u32(*purged);
+                    encode_commit(writer, *committed_at);
+                }
             }
         }
     }
@@ -67,6 +88,9 @@ impl Entry {
                 KIND_COMMIT => Step::Commit(Time(reader.i64()?)),
                 KIND_ABORT => Step::Abort,
                 KIND_SETTLE => Step::Settle,
+                KIND_STAGE => Step::Stage(reader.u32()?, decode_piece(reader)?),
+                KIND_FREEZE => Step::Freeze(reader.u32()?),
+                KIND_RESOLVE => Step::Resolve(reader.u32()?, decode_commit(reader)?),
                 found => {
                     let what = "step of a transaction";
                     return Err(Malformed::Unknown { what, found: u64::from(found), at });
@@ -81,11 +105,13 @@ impl Entry {
 impl Participant {
     pub(crate) fn encode(&self, writer: &mut Writer) {
         writer.i64(self.horizon.0);
+        encode_commit(writer, self.last_shared);
         writer.count(self.staged.len());
         for (id, staged) in &self.staged {
             encode_id(writer, *id);
             writer.i64(staged.bid.0);
             encode_commit(writer, staged.committed_at);
+            writer.u32(staged.frozen);
             encode_write(writer, &staged.write);
         }
         writer.count(self.unsettled.len());
@@ -99,15 +125,24 @@ impl Participant {
             encode_id(writer, *id);
             encode_commit(writer, *outcome);
         }
+        writer.count(self.pieces.len());
+        for (id, pieces) in &self.pieces {
+            encode_id(writer, *id);
+            writer.count(pieces.len());
+            pieces.iter().for_each(|piece| encode_piece(writer, piece));
+        }
+        encode_commit(writer, self.time_floor);
     }
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Participant, Malformed> {
         let mut state = Participant { horizon: Time(reader.i64()?), ..Participant::default() };
+        state.last_shared = decode_commit(reader)?;
         for _ in 0..reader.count(ID_BYTES)? {
             let id = decode_id(reader)?;
             let bid = Time(reader.i64()?);
             let committed_at = decode_commit(reader)?;
-            state.stage(id, Staged { bid, committed_at, write: decode_write(reader)? });
+            let frozen = reader.u32()?;
+            state.stage(id, Staged { bid, committed_at, frozen, write: decode_write(reader)? });
         }
         for _ in 0..reader.count(ID_BYTES)? {
             let id = decode_id(reader)?;
@@ -118,6 +153,12 @@ impl Participant {
         for _ in 0..reader.count(ID_BYTES)? {
             state.outcomes.insert(decode_id(reader)?, decode_commit(reader)?);
         }
+        for _ in 0..reader.count(ID_BYTES)? {
+            let id = decode_id(reader)?;
+            let pieces = (0..reader.count(8)?).map(|_| decode_piece(reader));
+            state.pieces.insert(id, pieces.collect::<Result<_, _>>()?);
+        }
+        state.time_floor = decode_commit(reader)?;
         Ok(state)
     }
 }
@@ -165,8 +206,18 @@ fn decode_write(reader: &mut Reader<'_>) -> Result<Write, Malformed> {
         return Err(Malformed::inconsistent("a transaction has no participant"));
     }
     let keys = (0..reader.count(8)?).map(|_| reader.u64()).collect::<Result<_, _>>()?;
+    let Piece { event_count, payload } = decode_piece(reader)?;
+    Ok(Write { participants, keys, event_count, payload })
+}
+
+fn encode_piece(writer: &mut Writer, piece: &Piece) {
+    writer.u32(piece.event_count);
+    writer.bytes(&piece.payload);
+}
+
+fn decode_piece(reader: &mut Reader<'_>) -> Result<Piece, Malformed> {
     let event_count = reader.u32()?;
     // A slice would keep the whole entry in memory for as long as this write is staged.
     let payload = Bytes::copy_from_slice(reader.bytes()?);
-    Ok(Write { participants, keys, event_count, payload })
+    Ok(Piece { event_count, payload })
 }

@@ -1,7 +1,5 @@
 //! The protocol that commits rows to several partitions at one time (ADR 0016).
 //!
-//! The simulator runs it. A node applies its entries, but does not propose any yet.
-//!
 //! A commit takes two rounds, and the coordinator stores nothing:
 //!
 //! 1. Each partition logs [`Step::Prepare`], which stages its rows without offsets. The time of
@@ -12,22 +10,35 @@
 //! A transaction aborts only if one partition logs that it will never prepare. Anyone can therefore
 //! work out the decision from the partitions, and a participant does so if the coordinator is lost.
 //!
+//! A purged partition takes its vote with it. The others then get [`Step::Freeze`], which shuts out
+//! the coordinators that may have seen that vote. The transaction commits if one of them knows that
+//! it has, and otherwise aborts.
+//!
 //! | type | role |
 //! |---|---|
 //! | [`Entry`] | a batch of steps in a partition's log |
 //! | [`Participant`] | the replicated state of a partition: staged rows and outcomes |
 //! | [`Coordinator`] | decides one transaction, and chooses the next step for each partition |
 //! | [`Closing`] | decides when the events of a partition up to a time are final |
+//! | [`Locks`] | the row locks of a partition, in its owner's memory |
 
+mod activity;
 mod closing;
 mod codec;
 mod coordinator;
+mod keys;
+mod locks;
 mod participant;
+mod salvage;
 
+pub use activity::{Activity, is_deadlock_victim};
 use bytes::Bytes;
 pub use closing::Closing;
 pub use coordinator::{Coordinator, Verdict};
-pub use participant::Participant;
+pub use keys::{ALL_KEYS, KEYS_MAX, overlap};
+pub use locks::{Holder, LockRequest, Locks, Token};
+pub use participant::{OUTCOME_AGE_MAX, Participant};
+pub use salvage::Salvage;
 
 use crate::ids::{GroupId, Offset};
 use crate::time::Time;
@@ -46,8 +57,17 @@ pub struct TransactionId {
 pub struct Write {
     /// All partitions of the transaction, with this one.
     pub participants: Vec<GroupId>,
-    /// The hashes of the keys that are written or locked. A stream has none.
+    /// The hashes of the keys that are written or locked, ascending. A stream has none.
     pub keys: Vec<u64>,
+    /// The number of events.
+    pub event_count: u32,
+    /// The events, encoded by the shell.
+    pub payload: Bytes,
+}
+
+/// Events that precede those of a [`Write`], when one entry cannot hold them all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Piece {
     /// The number of events.
     pub event_count: u32,
     /// The events, encoded by the shell.
@@ -67,6 +87,32 @@ pub enum Step {
     Abort,
     /// Reports that all participants have released their rows, so the outcome may expire.
     Settle,
+    /// Stages the piece with this number, from 0. The sender waits until it is applied before it
+    /// sends the next one or prepares.
+    Stage(u32, Piece),
+    /// Like `Refuse`, after this many participants were purged. From now on, only a `Resolve` with
+    /// the same number decides the transaction here.
+    Freeze(u32),
+    /// Commits a frozen transaction at this time, or aborts it.
+    Resolve(u32, Option<Time>),
+}
+
+impl Step {
+    /// Returns the keys that the step stages.
+    #[must_use]
+    pub fn keys(&self) -> &[u64] {
+        if let Step::Prepare(write) = self { &write.keys } else { &[] }
+    }
+
+    /// Returns the number and the payload of the events that the step stages.
+    #[must_use]
+    pub fn events(&self) -> Option<(u32, &Bytes)> {
+        match self {
+            Step::Prepare(write) => Some((write.event_count, &write.payload)),
+            Step::Stage(_, piece) => Some((piece.event_count, &piece.payload)),
+            _ => None,
+        }
+    }
 }
 
 /// Steps of several transactions, logged as one entry.
@@ -101,4 +147,15 @@ pub enum Status {
     Aborted,
     /// It is too old to prepare. If it has committed, it has also settled.
     Expired,
+}
+
+impl Status {
+    /// Returns the commit time, if the status shows a commit.
+    #[must_use]
+    pub fn committed_at(self) -> Option<Time> {
+        match self {
+            Status::Committed(time) | Status::Released(time) | Status::Settled(time) => Some(time),
+            Status::Unknown | Status::Prepared(_) | Status::Aborted | Status::Expired => None,
+        }
+    }
 }

@@ -1,16 +1,26 @@
 //! The transactions of one partition, as a part of its replicated state.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use super::{Status, Step, TransactionId, Write};
+use super::keys::holders;
+use super::{Piece, Status, Step, TransactionId, Write};
 use crate::ids::GroupId;
 use crate::time::Time;
+
+/// The time for which every outcome is kept.
+const OUTCOME_AGE_MIN: Duration = Duration::from_secs(60);
+/// The time for which the newest outcomes of a partition are kept.
+pub const OUTCOME_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// The number of outcomes that are kept for that long.
+const OUTCOMES_KEPT: usize = 16_384;
 
 /// The staged rows and the recent outcomes of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Participant {
     /// The highest [`super::Entry::horizon`].
     pub(super) horizon: Time,
+    pub(super) last_shared: Option<Time>,
     pub(super) staged: BTreeMap<TransactionId, Staged>,
     /// The transaction that holds each key of the staged writes.
     pub(super) locks: BTreeMap<u64, TransactionId>,
@@ -18,6 +28,10 @@ pub struct Participant {
     pub(super) unsettled: BTreeMap<TransactionId, Unsettled>,
     /// The commit time of each settled transaction, and `None` for each aborted one.
     pub(super) outcomes: BTreeMap<TransactionId, Option<Time>>,
+    /// The pieces of the writes that are staged or have yet to prepare.
+    pub(super) pieces: BTreeMap<TransactionId, Vec<Piece>>,
+    /// See [`crate::partition::Partition::time_floor`].
+    pub(crate) time_floor: Option<Time>,
 }
 
 /// A write that has no offsets yet.
@@ -25,6 +39,8 @@ pub struct Participant {
 pub(super) struct Staged {
     pub bid: Time,
     pub committed_at: Option<Time>,
+    /// The highest number of a [`Step::Freeze`], or 0.
+    pub frozen: u32,
     pub write: Write,
 }
 
@@ -55,12 +71,50 @@ impl Participant {
     /// Returns true if a step can have an effect. The owner replies to others without an entry.
     #[must_use]
     pub fn needs(&self, id: TransactionId, step: &Step) -> bool {
-        matches!(
-            (self.status(id), step),
-            (Status::Unknown, Step::Prepare(_) | Step::Refuse | Step::Abort)
-                | (Status::Prepared(_), Step::Commit(_) | Step::Abort)
-                | (Status::Released(_), Step::Settle)
-        )
+        let frozen = || self.staged[&id].frozen;
+        match (self.status(id), step) {
+            (Status::Unknown, Step::Prepare(_) | Step::Refuse | Step::Abort | Step::Freeze(_))
+            | (Status::Released(_), Step::Settle) => true,
+            (Status::Unknown, Step::Stage(number, _)) => self.piece_count(id) <= *number as usize,
+            (Status::Prepared(_), Step::Commit(_) | Step::Abort) => frozen() == 0,
+            (Status::Prepared(_), Step::Freeze(purged)) => frozen() < *purged,
+            (Status::Prepared(_), Step::Resolve(purged, _)) => frozen() == *purged,
+            _ => false,
+        }
+    }
+
+    fn piece_count(&self, id: TransactionId) -> usize {
+        self.pieces.get(&id).map_or(0, Vec::len)
+    }
+
+    /// Returns true if a staged write has one of these keys.
+    #[must_use]
+    pub fn has_staged(&self, keys: &[u64]) -> bool {
+        holders(&self.locks, keys).next().is_some()
+    }
+
+    /// Returns the size of the staged events.
+    #[must_use]
+    pub fn staged_bytes(&self) -> u64 {
+        let pieces = self.pieces.values().flatten().map(|piece| &piece.payload);
+        let writes = self.staged.values().map(|staged| &staged.write.payload);
+        pieces.chain(writes).map(|payload| payload.len() as u64).sum()
+    }
+
+    /// Returns the transactions that have staged pieces and have not prepared, oldest first.
+    pub fn unprepared(&self) -> impl Iterator<Item = TransactionId> {
+        self.pieces.keys().copied().filter(move |id| !self.staged.contains_key(id))
+    }
+
+    /// Returns the horizon for an entry that is proposed at `now`.
+    #[must_use]
+    pub fn next_horizon(&self, now: Time) -> Time {
+        let excess = self.outcomes.len().saturating_sub(OUTCOMES_KEPT);
+        let oldest = self.outcomes.keys().take(excess).map(|id| id.started.next());
+        let due = oldest.take_while(|time| *time <= now.before(OUTCOME_AGE_MIN));
+        let horizon = due.fold(now.before(OUTCOME_AGE_MAX), Time::max);
+        // A large write may take longer than outcomes are kept.
+        self.unprepared().next().map_or(horizon, |id| horizon.min(id.started))
     }
 
     /// Returns the lowest bid of an undecided transaction. No event may have a later time yet,
@@ -69,6 +123,12 @@ impl Participant {
     pub fn lowest_bid(&self) -> Option<Time> {
         let undecided = self.staged.values().filter(|staged| staged.committed_at.is_none());
         undecided.map(|staged| staged.bid).min()
+    }
+
+    /// Returns the commit time of the last released transaction that had other participants.
+    #[must_use]
+    pub fn last_shared(&self) -> Option<Time> {
+        self.last_shared
     }
 
     /// Returns the transactions that still need a coordinator, with their participants.
@@ -80,7 +140,10 @@ impl Participant {
     /// Returns true if the partition keeps nothing of any transaction.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.staged.is_empty() && self.unsettled.is_empty() && self.outcomes.is_empty()
+        self.staged.is_empty()
+            && self.unsettled.is_empty()
+            && self.outcomes.is_empty()
+            && self.pieces.is_empty()
     }
 
     /// Applies a step at the partition's time. Returns the commit time if the step commits.
@@ -90,11 +153,19 @@ impl Participant {
         }
         match step {
             Step::Prepare(write) => self.prepare(id, write, now),
-            Step::Commit(time) => self.staged.get_mut(&id)?.committed_at = Some(time),
-            Step::Refuse | Step::Abort => {
-                self.unstage(id);
-                self.outcomes.insert(id, None);
+            Step::Stage(number, piece) => {
+                if self.piece_count(id) == number as usize {
+                    self.pieces.entry(id).or_default().push(piece);
+                }
             }
+            Step::Commit(time) | Step::Resolve(_, Some(time)) => {
+                self.staged.get_mut(&id)?.committed_at = Some(time);
+            }
+            Step::Freeze(purged) => match self.staged.get_mut(&id) {
+                Some(staged) => staged.frozen = purged,
+                None => self.abort(id),
+            },
+            Step::Refuse | Step::Abort | Step::Resolve(_, None) => self.abort(id),
             Step::Settle => {
                 let released = self.unsettled.remove(&id)?;
                 self.outcomes.insert(id, Some(released.committed_at));
@@ -105,19 +176,24 @@ impl Participant {
 
     fn prepare(&mut self, id: TransactionId, write: Write, bid: Time) {
         let is_alone = write.participants.len() == 1;
-        match write.keys.iter().filter_map(|key| self.locks.get(key)).min() {
+        let oldest = holders(&self.locks, &write.keys).min();
+        match oldest {
             None => {
                 let committed_at = is_alone.then_some(bid);
-                self.stage(id, Staged { bid, committed_at, write });
+                self.stage(id, Staged { bid, committed_at, frozen: 0, write });
             }
             // Wait-die: a transaction that may hold keys elsewhere never waits for an older one, so
             // no two wait for each other.
-            Some(holder) if *holder < id && !is_alone => {
-                self.outcomes.insert(id, None);
-            }
+            Some(holder) if holder < id && !is_alone => self.abort(id),
             // The status stays unknown, so the coordinator sends the write again.
             Some(_) => {}
         }
+    }
+
+    fn abort(&mut self, id: TransactionId) {
+        self.unstage(id);
+        self.pieces.remove(&id);
+        self.outcomes.insert(id, None);
     }
 
     pub(super) fn stage(&mut self, id: TransactionId, staged: Staged) {
@@ -135,7 +211,7 @@ impl Participant {
 
     /// Takes the committed writes that no undecided one can precede, in the order of time and id.
     /// That order is the same in all partitions.
-    pub(crate) fn release(&mut self) -> Vec<(Time, Write)> {
+    pub(crate) fn release(&mut self) -> Vec<(Time, Vec<Piece>, Write)> {
         let lowest_bid = self.lowest_bid();
         let committed =
             self.staged.iter().filter_map(|(id, staged)| Some((staged.committed_at?, *id)));
@@ -149,10 +225,11 @@ impl Participant {
             if write.participants.len() == 1 {
                 self.outcomes.insert(id, Some(committed_at));
             } else {
+                self.last_shared = Some(committed_at);
                 let participants = write.participants.clone();
                 self.unsettled.insert(id, Unsettled { committed_at, participants });
             }
-            released.push((committed_at, write));
+            released.push((committed_at, self.pieces.remove(&id).unwrap_or_default(), write));
         }
         released
     }
@@ -160,7 +237,9 @@ impl Participant {
     /// Advances the horizon, and forgets the outcomes before it.
     pub(crate) fn expire(&mut self, horizon: Time) {
         self.horizon = self.horizon.max(horizon);
-        let first_kept = TransactionId { started: self.horizon, nonce: 0 };
-        self.outcomes = self.outcomes.split_off(&first_kept);
+        while self.outcomes.first_key_value().is_some_and(|(id, _)| id.started < self.horizon) {
+            self.outcomes.pop_first();
+        }
+        self.pieces.retain(|id, _| self.horizon <= id.started || self.staged.contains_key(id));
     }
 }

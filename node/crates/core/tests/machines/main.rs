@@ -4,6 +4,7 @@
 mod access;
 mod admission;
 mod alter;
+mod backup;
 mod catalog;
 mod cluster_clock;
 mod dialects;
@@ -11,6 +12,7 @@ mod dropped;
 mod exemption;
 mod expiry;
 mod foreign;
+mod locks;
 mod members;
 mod meta;
 mod partition;
@@ -21,6 +23,7 @@ mod routing;
 mod schemas;
 #[path = "../scripts/mod.rs"]
 mod scripts;
+mod timeline;
 mod transactions;
 
 use std::error::Error;

@@ -5,23 +5,27 @@ use alluvium_core::partition::retention::Exempt;
 use alluvium_core::partition::{Append, Command, Outcome, Part, Partition};
 use alluvium_core::replica::Machine;
 use alluvium_core::time::Time;
-use alluvium_core::transaction::{Entry, Status, Step, TransactionId, Write};
+use alluvium_core::transaction::{ALL_KEYS, Entry, Piece, Status, Step, TransactionId, Write};
 
 use super::hex;
 
-fn id(number: u8) -> TransactionId {
+pub fn id(number: u8) -> TransactionId {
     TransactionId { started: Time(number.into()), nonce: 0 }
 }
 
 /// Returns a write whose one event is the transaction's number.
-fn prepare(number: u8, participants: u64, keys: &[u64]) -> (TransactionId, Step) {
+pub fn prepare(number: u8, participants: u64, keys: &[u64]) -> (TransactionId, Step) {
     let participants = (1..=participants).map(GroupId).collect();
     let write =
         Write { participants, keys: keys.into(), event_count: 1, payload: vec![number].into() };
     (id(number), Step::Prepare(write))
 }
 
-fn commit(number: u8, time: i64) -> (TransactionId, Step) {
+fn stage(number: u8, place: u32, event: u8) -> (TransactionId, Step) {
+    (id(number), Step::Stage(place, Piece { event_count: 1, payload: vec![event].into() }))
+}
+
+pub fn commit(number: u8, time: i64) -> (TransactionId, Step) {
     (id(number), Step::Commit(Time(time)))
 }
 
@@ -31,14 +35,14 @@ fn apply(partition: &mut Partition, command: &Command) -> Vec<(u8, i64)> {
     assert_eq!(Partition::restore(&partition.checkpoint()).unwrap(), *partition);
     let events = match outcome {
         Outcome::Appended(appended) => vec![appended],
-        Outcome::Released(writes) => writes,
+        Outcome::Released(writes) => writes.into_iter().flat_map(|write| write.pieces).collect(),
         _ => Vec::new(),
     };
     events.iter().map(|events| (events.payload[0], events.appended_at.0)).collect()
 }
 
 /// Applies steps. Transactions expire 100 microseconds after their start.
-fn log(partition: &mut Partition, now: i64, steps: &[(TransactionId, Step)]) -> Vec<(u8, i64)> {
+pub fn log(partition: &mut Partition, now: i64, steps: &[(TransactionId, Step)]) -> Vec<(u8, i64)> {
     let entry = Entry {
         now: Time(now),
         checked_at: partition.end(),
@@ -105,6 +109,59 @@ fn a_late_prepare_is_ignored_and_a_commit_is_kept_until_it_has_settled() {
 }
 
 #[test]
+fn pieces_are_released_once_with_their_write_or_not_at_all() {
+    let partition = &mut Partition::default();
+    let steps = [stage(1, 0, 8), stage(1, 0, 8), stage(1, 1, 9), stage(2, 0, 7), stage(3, 0, 7)];
+    assert_eq!(log(partition, 10, &steps), []);
+    let steps = [prepare(1, 1, &[]), (id(2), Step::Refuse), stage(2, 0, 7)];
+    assert_eq!(log(partition, 11, &steps), [(8, 11), (9, 11), (1, 11)]);
+    assert_eq!(Vec::from_iter(partition.transactions().unprepared()), [id(3)]);
+    assert_eq!(log(partition, 500, &[prepare(3, 1, &[])]), []);
+    assert!(partition.transactions().is_empty());
+}
+
+#[test]
+fn all_keys_conflict_with_any_key() {
+    for [first, second] in [[ALL_KEYS, 7], [7, ALL_KEYS]] {
+        let partition = &mut Partition::default();
+        log(partition, 10, &[prepare(1, 2, &[first]), prepare(2, 2, &[second])]);
+        assert_eq!(statuses(partition, [1, 2]), [Status::Prepared(Time(10)), Status::Aborted]);
+    }
+}
+
+#[test]
+fn a_frozen_transaction_ignores_earlier_coordinators() {
+    let partition = &mut Partition::default();
+    log(partition, 10, &[prepare(1, 4, &[]), (id(1), Step::Freeze(2)), (id(2), Step::Freeze(2))]);
+    let late = [Step::Commit(Time(11)), Step::Abort, Step::Freeze(1), Step::Resolve(1, None)];
+    log(partition, 11, &late.map(|step| (id(1), step)));
+    assert_eq!(statuses(partition, [1, 2]), [Status::Prepared(Time(10)), Status::Aborted]);
+    assert_eq!(log(partition, 12, &[(id(1), Step::Resolve(2, Some(Time(11))))]), [(1, 11)]);
+}
+
+#[test]
+fn append_times_in_the_future_do_not_reach_bids() {
+    let future = 60_000_000;
+    let partition = &mut Partition::default();
+    append(partition, future);
+    log(partition, 10, &[prepare(1, 2, &[])]);
+    assert_eq!(statuses(partition, [1]), [Status::Prepared(Time(10))]);
+    assert_eq!(append(partition, 11), [(0, future)]);
+    assert_eq!(log(partition, 12, &[commit(1, 11)]), [(1, future)]);
+    assert_eq!(append(partition, future + 1), [(0, future + 1)]);
+}
+
+#[test]
+fn outcomes_are_kept_for_a_minute_and_the_newest_for_a_day() {
+    let partition = &mut Partition::default();
+    let ids = (0..16_384 + 5).map(|started| TransactionId { started: Time(started), nonce: 0 });
+    log(partition, 10, &Vec::from_iter(ids.map(|id| (id, Step::Refuse))));
+    let horizon = |seconds: i64| partition.transactions().next_horizon(Time(seconds * 1_000_000));
+    assert!(horizon(59) < Time(0));
+    assert_eq!([horizon(61), horizon(86_401)], [Time(5), Time(1_000_000)]);
+}
+
+#[test]
 fn entries_and_checkpoint_version_4_have_fixed_bytes() {
     // A pair of digits is one byte. The suffixes `w` and `l` widen it to four and to eight bytes.
     let bytes = |text: &str| text.replace('l', "00000000w").replace('w', "000000").replace(' ', "");
@@ -115,19 +172,24 @@ fn entries_and_checkpoint_version_4_have_fixed_bytes() {
         (id(3), Step::Refuse),
         (id(3), Step::Abort),
         (id(3), Step::Settle),
+        stage(4, 0, 6),
+        (id(2), Step::Freeze(2)),
+        (id(2), Step::Resolve(1, None)),
     ];
     let command =
         Command::Transact(Entry { now: Time(8), checked_at: Offset(0), horizon: Time(1), steps });
     let write = "02w 01l 02l 01w 07l 01w 01w 02";
     let first = "01l 00l 01 02w 01l 02l 00w 01w 01w 01  01l 00l 03 09l";
     let third = "03l 00l 02  03l 00l 04  03l 00l 05";
-    let entry = format!("01 07 08l 00l 01l 06w {first} 02l 00l 01 {write} {third}");
+    let rest = "04l 00l 06 00w 01w 01w 06  02l 00l 07 02w  02l 00l 08 01w 00";
+    let entry = format!("01 07 08l 00l 01l 09w {first} 02l 00l 01 {write} {third} {rest}");
     assert_eq!(hex(&command.encode()), bytes(&entry));
 
     let partition = &mut Partition::default();
     assert_eq!(apply(partition, &command), [(1, 9)]);
-    let state =
-        format!("01l 01w 02l 00l 09l 00 {write} 01w 01l 00l 09l 02w 01l 02l 01w 03l 00l 00");
+    let finished = "01w 01l 00l 09l 02w 01l 02l  01w 03l 00l 00";
+    let pieces = "01w 04l 00l 01w 01w 01w 06";
+    let state = format!("01l 01 09l 01w 02l 00l 09l 00 02w {write} {finished} {pieces} 00");
     assert_eq!(hex(&partition.checkpoint()), bytes(&format!("04 00l 01l 09l 00w 00 00 {state}")));
     apply(partition, &Command::Exempt(Exempt { end: Offset(2), newest_event: Time(7) }));
     assert_eq!(

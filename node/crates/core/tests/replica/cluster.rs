@@ -348,7 +348,7 @@ impl Cluster {
         if let Some(position) = effects.installed {
             self.line(&format!("{id} installed checkpoint {position}"));
         }
-        for Applied { index, term, request, outcome } in applied {
+        for Applied { index, term, request, outcome, .. } in applied {
             let at = LogPosition { index, term };
             let request = request.map_or(String::new(), |request| format!(", completes {request}"));
             self.line(&format!("{id} applied {at}, word {outcome}{request}"));

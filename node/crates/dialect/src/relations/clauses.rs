@@ -52,7 +52,11 @@ fn check_insert(insert: &Insert) -> Result<()> {
 
 fn check_query(query: &Query) -> Result<()> {
     refuse(&[
-        (!query.locks.is_empty(), "FOR UPDATE or FOR SHARE", "events never change; remove it"),
+        (
+            !query.locks.is_empty(),
+            "FOR UPDATE or FOR SHARE in this place",
+            "lock the rows with a SELECT of their own",
+        ),
         (query.for_clause.is_some(), "FOR XML, FOR JSON or FOR BROWSE", REMOVE),
         (query.settings.is_some(), "SETTINGS", REMOVE),
         (query.format_clause.is_some(), "FORMAT", REMOVE),

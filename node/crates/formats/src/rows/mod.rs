@@ -63,7 +63,7 @@ pub use self::payload::{
     encode_payload, own_bytes,
 };
 pub use self::probe::{TextKind, date_order_of, decimal_mark_of, probe};
-pub use self::split::{partitions_of, split, split_by_partition};
+pub use self::split::{key_hashes, partitions_of, split, split_by_partition};
 pub use self::style::{DateOrder, DecimalMark, ValueStyle};
 pub use self::to_json::to_json;
 

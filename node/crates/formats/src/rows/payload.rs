@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 
-use arrow::array::RecordBatch;
+use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::buffer::Buffer;
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
@@ -153,5 +153,20 @@ fn write(batch: &RecordBatch, bytes: &mut Vec<u8>) -> Result<(), ArrowError> {
 /// from.
 #[must_use]
 pub fn own_bytes(batch: &RecordBatch) -> usize {
-    batch.columns().iter().map(|column| column.to_data().get_slice_memory_size().unwrap_or(0)).sum()
+    batch.columns().iter().map(own_column_bytes).sum()
+}
+
+fn own_column_bytes(column: &ArrayRef) -> usize {
+    // Arrow would count all items of a sliced list, so that no slice is smaller than the whole.
+    let null_bytes = column.nulls().map_or(0, |nulls| nulls.len().div_ceil(8));
+    if let Some(lists) = column.as_list_opt::<i32>() {
+        let offsets = lists.value_offsets();
+        let first = offsets[0] as usize;
+        let items = lists.values().slice(first, offsets[column.len()] as usize - first);
+        null_bytes + size_of::<i32>() * column.len() + own_column_bytes(&items)
+    } else if let Some(fields) = column.as_struct_opt() {
+        null_bytes + fields.columns().iter().map(own_column_bytes).sum::<usize>()
+    } else {
+        column.to_data().get_slice_memory_size().unwrap_or(0)
+    }
 }

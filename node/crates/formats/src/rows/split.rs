@@ -1,9 +1,9 @@
 //! Routes the rows of a batch to the partitions of its stream.
 
 use alluvium_core::ids::PartitionNumber;
-use alluvium_core::routing::KeyBytes;
+use alluvium_core::routing::{self, KeyBytes};
 use alluvium_core::stream::StreamDefinition;
-use arrow::array::{RecordBatch, UInt32Array};
+use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow::compute::take_record_batch;
 
 use super::key::KeyColumn;
@@ -72,6 +72,21 @@ pub fn split_by_partition(
         start += count;
     }
     split
+}
+
+/// Returns the routing hash of each row of these key columns, which have types of the log.
+#[must_use]
+pub fn key_hashes(keys: &[ArrayRef]) -> Vec<u64> {
+    let columns = Vec::from_iter(keys.iter().map(|column| KeyColumn::new(column)));
+    let mut key = KeyBytes::new();
+    let hash = |row| {
+        key.clear();
+        for column in &columns {
+            column.push(row, &mut key);
+        }
+        routing::hash(key.as_slice())
+    };
+    (0..keys.first().map_or(0, |column| column.len())).map(hash).collect()
 }
 
 fn partitions_by_key(definition: &StreamDefinition, batch: &RecordBatch) -> Vec<PartitionNumber> {

@@ -12,6 +12,7 @@ pub mod pg_catalog;
 pub(crate) mod search_path;
 pub(crate) mod system;
 pub(crate) mod table_names;
+pub(crate) mod transaction_table;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -19,7 +19,7 @@ use arrow::array::{
 };
 use arrow::datatypes::{Field, Schema};
 
-use super::{access_tables, consumer_table, foreign_tables};
+use super::{access_tables, consumer_table, foreign_tables, transaction_table};
 use crate::host::{
     Host, MoveRow, NodeRow, PartitionRow, ProducerRow, QuarantineRow, QueryRow, SegmentRow,
     ViewRow, outdated_notice,
@@ -28,7 +28,7 @@ use crate::integers::{to_i32, to_i64};
 use crate::rights::Rights;
 
 /// The tables of schema `system`. A table's position determines its oid, so new ones go last.
-pub(crate) const TABLES: [&str; 19] = [
+pub(crate) const TABLES: [&str; 20] = [
     "grants",
     "moves",
     "nodes",
@@ -48,6 +48,7 @@ pub(crate) const TABLES: [&str; 19] = [
     "sources",
     "sinks",
     "consumers",
+    "transactions",
 ];
 
 /// Reads a table of schema `system`. Tables about streams and views are filtered to those that the
@@ -97,6 +98,7 @@ pub(crate) async fn table(
             queries(&filtered(rows, |row| shows_all || row.caller == *rights.caller()))
         }
         "consumers" => consumer_table::table(host.consumers().await?, rights),
+        "transactions" => transaction_table::table(&transaction_table::visible(host, rights).await),
         "users" => access_tables::users(rights, false),
         "grants" => access_tables::grants(rights, catalog, &host.views()),
         "policies" => access_tables::policies(rights),
@@ -126,6 +128,7 @@ pub(crate) fn empty_table(name: &str) -> Result<RecordBatch, SqlError> {
         "views" => views(&[]),
         "quarantine" => quarantine(&[]),
         "queries" => queries(&[]),
+        "transactions" => transaction_table::table(&[]),
         "consumers" => consumer_table::table(Vec::new(), &no_rights()),
         "users" => access_tables::users(&no_rights(), false),
         "grants" => {

@@ -13,17 +13,33 @@ use alluvium_sql::names::table_named;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, Schema};
 use datafusion::sql::sqlparser::ast;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
 
 use super::Context;
 use super::insert_columns::Defaulted;
+use super::staging::{self, HeldEvents};
 use crate::output::BatchStream;
 
 /// Maximum number of rows in one append.
-pub(crate) const APPEND_ROWS_MAX: usize = 100_000;
+const APPEND_ROWS_MAX: usize = 100_000;
 
 /// Maximum size of one append, below the size limit of one RPC.
-pub(crate) const APPEND_BYTES_MAX: usize = 4 << 20;
+const APPEND_BYTES_MAX: usize = 4 << 20;
+
+/// Cuts a batch into slices that each fit into an append, or have one row.
+pub(crate) fn pieces(batch: RecordBatch) -> Vec<RecordBatch> {
+    let count = batch.num_rows();
+    if count <= 1 || count <= APPEND_ROWS_MAX && rows::own_bytes(&batch) <= APPEND_BYTES_MAX {
+        return vec![batch];
+    }
+    let half = count / 2;
+    [pieces(batch.slice(0, half)), pieces(batch.slice(half, count - half))].concat()
+}
+
+/// Applies [`pieces`] to the batches of a query, which limits only their rows and not their bytes.
+pub(crate) fn in_pieces(batches: BatchStream) -> BatchStream {
+    batches.map_ok(|batch| stream::iter(pieces(batch)).map(Ok)).try_flatten().boxed()
+}
 
 /// The appends of one statement.
 pub(crate) struct Appends<'a> {
@@ -31,6 +47,10 @@ pub(crate) struct Appends<'a> {
     stream: &'a Arc<Stream>,
     defaulted: Defaulted,
     waiting: Vec<RecordBatch>,
+    /// The rows for the statement's transaction. Without it, they are appended at once.
+    held: Option<HeldEvents>,
+    /// The number of good rows.
+    accepted: u64,
     /// The number of rows appended.
     pub(crate) done: u64,
     /// The number of rows sent to the dead-letter table.
@@ -38,6 +58,8 @@ pub(crate) struct Appends<'a> {
     frontier: Frontier,
     /// The first warning about the appended rows.
     notice: Option<String>,
+    /// The warning that the rows have exceeded the size of a transaction.
+    size_notice: Option<String>,
 }
 
 impl<'a> Appends<'a> {
@@ -52,15 +74,20 @@ impl<'a> Appends<'a> {
             stream,
             defaulted,
             waiting,
+            held: None,
+            accepted: 0,
             done: 0,
             set_aside: 0,
             frontier,
             notice: None,
+            size_notice: None,
         }
     }
 
     /// Appends batches that have the stream's columns in order.
-    pub(crate) async fn append_all(&mut self, mut batches: BatchStream) -> Result<(), SqlError> {
+    pub(crate) async fn append_all(&mut self, batches: BatchStream) -> Result<(), SqlError> {
+        let mut batches = in_pieces(batches);
+        self.held = staging::open(self.engine)?.map(|_| HeldEvents::default());
         while let Some(batch) = batches.next().await.transpose()? {
             let rows: usize = self.waiting.iter().map(RecordBatch::num_rows).sum();
             let bytes: usize = self.waiting.iter().map(RecordBatch::get_array_memory_size).sum();
@@ -71,7 +98,12 @@ impl<'a> Appends<'a> {
             }
             self.waiting.push(batch);
         }
-        self.flush().await
+        self.flush().await?;
+        let Some(held) = self.held.take() else { return Ok(()) };
+        let batches = held.into_batches(self.stream)?;
+        staging::stage(self.engine, self.stream, &|buffer| {
+            batches.iter().try_for_each(|events| buffer.add_events(events))
+        })
     }
 
     /// Returns the number of rows appended, the stream's frontier by name, and the warnings.
@@ -80,8 +112,8 @@ impl<'a> Appends<'a> {
         let table = definition.schema.input().dead_letters.as_ref().filter(|_| 0 < self.set_aside);
         let set_aside =
             table.map(|it| format!("{} ({})", dead_letters::notice(it), self.set_aside));
-        let notices = self.notice.into_iter().chain(set_aside).collect();
-        (self.done, vec![(definition.name.clone(), self.frontier)], notices)
+        let notices = self.notice.into_iter().chain(self.size_notice).chain(set_aside).collect();
+        (self.accepted, vec![(definition.name.clone(), self.frontier)], notices)
     }
 
     async fn flush(&mut self) -> Result<(), SqlError> {
@@ -102,11 +134,27 @@ impl<'a> Appends<'a> {
         let bad_bytes: usize = bad.iter().map(|bad| bad.row.len()).sum();
         host.pace(&self.engine.user(), rows::own_bytes(&batch) + bad_bytes).await;
         if !bad.is_empty() {
-            bad.iter_mut().for_each(|row| row.position += self.done + self.set_aside);
+            bad.iter_mut().for_each(|row| row.position += self.accepted + self.set_aside);
             host.append_dead_letters(self.stream, &bad).await?;
             self.set_aside += bad.len() as u64;
         }
-        self.frontier.merge(&host.append(self.stream, batch).await?);
+        self.accepted += count;
+        let Some(mut held) = self.held.take() else { return self.append(batch).await };
+        if held.push(self.engine, self.stream, batch)? {
+            self.held = Some(held);
+            return Ok(());
+        }
+        self.size_notice = Some(staging::leave_transaction(self.engine, self.stream)?);
+        for batch in held.into_batches(self.stream)? {
+            self.append(batch).await?;
+        }
+        Ok(())
+    }
+
+    async fn append(&mut self, batch: RecordBatch) -> Result<(), SqlError> {
+        let count = batch.num_rows() as u64;
+        staging::record_direct_write(self.engine);
+        self.frontier.merge(&self.engine.host.append(self.stream, batch).await?);
         self.done += count;
         Ok(())
     }

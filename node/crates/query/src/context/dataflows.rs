@@ -23,7 +23,6 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use super::Context;
 use crate::views::dataflow::read::log::Log;
 use crate::views::dataflow::read::table::RowsTable;
-use crate::views::dataflow::tables;
 
 /// The part of the engine's interface that maintains dataflows.
 pub(crate) trait Maintain {
@@ -48,14 +47,6 @@ impl DataflowHost for Context {
 
     fn plan_of(&self, view: &View) -> Result<Arc<DataflowPlan>, SqlError> {
         self.dataflow_of(view)
-    }
-
-    async fn pin_stream(
-        &self,
-        stream: &Stream,
-        freshness: &Freshness,
-    ) -> Result<Vec<PartitionPin>, SqlError> {
-        Ok(self.host.pin(stream, freshness).await?)
     }
 
     async fn pin_inputs(
@@ -115,11 +106,9 @@ impl Context {
         plan: &DataflowPlan,
         freshness: &Freshness,
     ) -> Result<Pins, SqlError> {
-        let mut pins = Pins::new();
-        for stream in &plan.streams {
-            pins.insert(stream.id, (Arc::clone(stream), self.host.pin(stream, freshness).await?));
-        }
-        Ok(pins)
+        let pins = self.host.pin_together(&plan.streams, freshness).await?;
+        let pinned = plan.streams.iter().zip(pins);
+        Ok(pinned.map(|(stream, pins)| (stream.id, (Arc::clone(stream), pins))).collect())
     }
 
     pub(crate) fn dataflows(&self) -> Result<Arc<Dataflows>, SqlError> {
@@ -134,8 +123,11 @@ impl Context {
 
     /// Returns the current rows of a table, with their hidden columns.
     pub(crate) fn rows_table(&self, table: &Arc<Stream>) -> Result<RowsTable, SqlError> {
-        let plan = tables::plan(&self.base, table)?;
-        Ok(RowsTable::new(Arc::new(View::of_table(table)), Arc::new(plan)))
+        Ok(RowsTable::new(Arc::new(View::of_table(table)), self.table_plan(table)?))
+    }
+
+    pub(crate) fn table_plan(&self, table: &Arc<Stream>) -> Result<Arc<DataflowPlan>, SqlError> {
+        self.table_plans.get(&self.base, &self.host.catalog(), table)
     }
 
     /// Returns the plan of a generation according to the present catalog.

@@ -37,7 +37,11 @@ impl Context {
             choice == Choice::LeastLoaded || self.pulled_events_max < events
         };
         let mut streams = Vec::from_iter(&pinned.pins);
-        if !is_worthwhile(&streams) {
+        // Only this node has the uncommitted rows.
+        let has_overlay = self.transaction.as_ref().is_some_and(|transaction| {
+            streams.iter().any(|(stream, _)| transaction.touches(stream.id))
+        });
+        if has_overlay || !is_worthwhile(&streams) {
             return Ok(None);
         }
         let scanned = distributable_scans(plan)?;

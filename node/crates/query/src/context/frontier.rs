@@ -1,9 +1,9 @@
-//! Physical planning, which reads a stream and all its views at one frontier.
+//! Physical planning, which reads all streams and views of a statement at one cut.
 //!
 //! A stream can be read as of any retained offset, a dataflow can be advanced to any later one, and
 //! a fold can be read only where it is. The dataflows are therefore locked first. The folds are
-//! then read together, no earlier than the dataflows stand. Finally the stream is pinned again at
-//! their frontier, and the dataflows advance to it. A single view without its stream needs none of
+//! then read together, no earlier than the dataflows stand. Finally the streams are pinned again at
+//! the cut of the folds, and the dataflows advance to it. A view that is read alone needs none of
 //! this.
 
 use std::collections::BTreeMap;
@@ -11,14 +11,17 @@ use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::stream::{Frontier, Stream};
+use alluvium_core::view::View;
 use alluvium_dataflow::advance::WriteGuard;
 use alluvium_dataflow::copies::blocking;
 use alluvium_dataflow::maintainer::{ReadGuard, ends, frontiers};
 use alluvium_dataflow::ranges::Pins;
+use alluvium_dataflow::request::Frontiers;
 use alluvium_dataflow::shards::Leases;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::tree::PlanTree;
 use alluvium_views::dataflow::Progress;
+use alluvium_views::fold::Selection;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::datasource::{TableProvider, source_as_provider};
 use datafusion::logical_expr::expr_rewriter::unnormalize_cols;
@@ -27,7 +30,10 @@ use datafusion::physical_plan::ExecutionPlan;
 use futures::future::try_join_all;
 
 use super::{Context, Pinned, Planning};
-use crate::host::{Freshness, PartitionPin, quarantine_notice, quarantined_rows_notice};
+use crate::host::{
+    CutRead, CutSource, Freshness, PartitionPin, ViewRead, quarantine_notice,
+    quarantined_rows_notice,
+};
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::StreamTable;
 use crate::views::dataflow::read::shortcuts;
@@ -54,7 +60,8 @@ enum Stopped<C> {
 struct Scanned<'a> {
     /// The scans of each stream and its folds, by the stream's name.
     streams: BTreeMap<String, Scans<'a>>,
-    /// The dataflows in the order of their ids, in which every statement locks them.
+    /// The dataflows in the order in which every statement locks them. Tables come last, so that
+    /// their writers do not wait while the statement waits for the lock of a view.
     dataflows: Vec<&'a RowsTable>,
     is_recursive: bool,
 }
@@ -84,13 +91,10 @@ impl Context {
             return Ok(Physical { plan: state.create_physical_plan(plan).await?, as_of, notices });
         }
         let optimized = state.optimize(plan)?;
-        let mut scanned = scans(&optimized, planning)?;
-        let held = Box::pin(self.hold_dataflows(pinned, &mut scanned)).await?;
-        let Scanned { streams: mut shared, dataflows, is_recursive } = scanned;
-        shared.retain(|_, scans| {
-            !scans.views.is_empty() && 1 < scans.views.len() + scans.events.len()
-        });
-        try_join_all(shared.iter().map(|(name, scans)| self.align(pinned, name, scans))).await?;
+        let scanned = scans(&optimized, planning)?;
+        let mut pins: Pins = pinned.pins.iter().map(|it| (it.0.id, it.clone())).collect();
+        let held = Box::pin(self.align(&pinned.freshness, &scanned, &mut pins)).await?;
+        let Scanned { dataflows, is_recursive, .. } = scanned;
         let mut report = |stream: &str, reached: &Frontier| match as_of
             .iter_mut()
             .find(|(name, _)| name == stream)
@@ -98,6 +102,9 @@ impl Context {
             Some((_, frontier)) => frontier.clone_from(reached),
             None => as_of.push((stream.into(), reached.clone())),
         };
+        for (stream, pins) in pins.values() {
+            report(&stream.definition.name, &ends(pins));
+        }
         for (table, copy) in dataflows.iter().zip(&held) {
             let Some(progress) = supply(table, copy, is_recursive) else { continue };
             for stream in &table.plan.streams {
@@ -120,63 +127,67 @@ impl Context {
         Ok(Physical { plan, as_of, notices })
     }
 
-    /// Holds the scanned dataflows at one frontier, and moves the other scans of their streams
-    /// there and out of `scanned`.
-    async fn hold_dataflows(
+    /// Moves all scans and `pins` to one cut, and holds the scanned dataflows there.
+    async fn align(
         &self,
-        pinned: &Pinned,
-        scanned: &mut Scanned<'_>,
+        freshness: &Freshness,
+        scanned: &Scanned<'_>,
+        pins: &mut Pins,
     ) -> Result<Vec<Stopped<ReadGuard>>, SqlError> {
         let tables = &scanned.dataflows;
-        let is_source = |id| tables.iter().any(|it| it.plan.streams.iter().any(|it| it.id == id));
-        let sources = pinned.pins.iter().filter(|(stream, _)| is_source(stream.id));
-        let mut pins: Pins = sources.map(|pinned| (pinned.0.id, pinned.clone())).collect();
-        let mut streams = pins.values().map(|(stream, _)| stream);
-        if !streams.clone().any(|stream| is_exact(&pinned.freshness, stream)) {
-            let is_shared = streams.any(|it| scanned.streams.contains_key(&it.definition.name));
+        let others: usize =
+            scanned.streams.values().map(|it| it.views.len() + it.events.len()).sum();
+        let is_alone = tables.len() + others <= 1;
+        if is_alone && tables.is_empty() {
+            return Ok(Vec::new());
+        }
+        let is_exact = tables
+            .iter()
+            .any(|table| table.plan.streams.iter().any(|it| freshness.is_exact(it.id)));
+        if !is_exact {
             for table in tables {
                 // A long backfill runs here, while no other dataflow is locked.
                 if table.plan.shards().is_some() {
                     self.shards(&table.view, &table.plan)
-                        .reach(&frontiers(&table.plan, &pins))
+                        .reach(&frontiers(&table.plan, pins))
                         .await?;
                     continue;
                 }
-                let held = self.maintainer().reach(&table.view, &table.plan, &pins).await?;
-                if tables.len() == 1 && !is_shared {
+                let held = self.maintainer().reach(&table.view, &table.plan, pins).await?;
+                if is_alone {
                     return Ok(vec![Stopped::Copy(held)]);
                 }
             }
         }
         let mut locked = Vec::with_capacity(tables.len());
         for table in tables {
-            locked.push(self.stop(table, &pins, &pinned.freshness).await?);
+            locked.push(self.stop(table, pins, freshness).await?);
         }
-        for (stream, pins) in pins.values_mut() {
-            let mut floor = ends(pins);
-            for (table, (_, progress)) in tables.iter().zip(&locked) {
-                progress
-                    .iter()
-                    .filter_map(|it| it.frontiers.get(&stream.id))
-                    .for_each(|reached| floor.merge(reached));
-                if is_exact(&pinned.freshness, stream) && floor != ends(pins) {
+
+        // The dataflows stand at cuts of different streams, whose union need not be a cut.
+        let mut floors: Frontiers = pins.iter().map(|(id, (_, pins))| (*id, ends(pins))).collect();
+        for (table, (_, progress)) in tables.iter().zip(&locked) {
+            for (id, reached) in progress.iter().flat_map(|it| &it.frontiers) {
+                let Some(floor) = floors.get_mut(id) else { continue };
+                floor.merge(reached);
+                if freshness.is_exact(*id) && *floor != ends(&pins[id].1) {
                     return Err(passed(&table.view.definition.name));
                 }
             }
-            let scans = scanned.streams.remove(&stream.definition.name).unwrap_or_default();
-            *pins = self.align_beyond(pinned, (stream, pins), &scans, floor).await?;
         }
+        self.move_to_cut(freshness, scanned, floors, pins).await?;
+
         let mut held = Vec::with_capacity(tables.len());
         for (table, (state, _)) in tables.iter().zip(locked) {
             held.push(match state {
                 Stopped::Copy(state) => Stopped::Copy(
                     self.maintainer()
-                        .advance(&table.view, &table.plan, state, &pins)
+                        .advance(&table.view, &table.plan, state, pins)
                         .await?
                         .downgrade(),
                 ),
                 Stopped::Shards(leases, _) => {
-                    let totals = leases.advance(frontiers(&table.plan, &pins)).await?;
+                    let totals = leases.advance(frontiers(&table.plan, pins)).await?;
                     Stopped::Shards(leases, Some(totals))
                 }
             });
@@ -204,63 +215,100 @@ impl Context {
         Ok((Stopped::Shards(Box::new(leases), None), progress))
     }
 
-    /// Moves the scans of a stream to one frontier at or beyond `floor`, and returns its pins
-    /// there.
-    async fn align_beyond(
+    /// Reads the folds at a cut that includes `floors`, and moves the pins and their scans there.
+    async fn move_to_cut(
         &self,
-        pinned: &Pinned,
-        (stream, pins): (&Arc<Stream>, &[PartitionPin]),
-        scans: &Scans<'_>,
-        floor: Frontier,
-    ) -> Result<Vec<PartitionPin>, SqlError> {
-        let pins = if !scans.views.is_empty() {
-            let freshness = match is_exact(&pinned.freshness, stream) {
-                true => pinned.freshness.clone(),
-                false => Freshness::AtLeast(vec![(stream.id, floor)]),
-            };
-            let frontier = self.read_folds(scans, &freshness).await?;
-            self.host.pin(stream, &Freshness::AsOf(vec![(stream.id, frontier)])).await?
-        } else if floor != ends(pins) {
-            self.maintainer().pin_at_least(stream, floor).await?
-        } else {
-            return Ok(pins.to_vec());
-        };
-        repin(scans, &pins);
-        Ok(pins)
-    }
-
-    /// Reads the folds of the stream `name` at one frontier, and moves its tables there.
-    async fn align(&self, pinned: &Pinned, name: &str, scans: &Scans<'_>) -> Result<(), SqlError> {
-        let source = pinned.pins.iter().find(|(stream, _)| stream.definition.name == name);
-        let freshness = match source {
-            Some((stream, pins)) if !is_exact(&pinned.freshness, stream) => {
-                // The pins already satisfy the statement's freshness.
-                Freshness::AtLeast(vec![(stream.id, ends(pins))])
+        freshness: &Freshness,
+        scanned: &Scanned<'_>,
+        mut floors: Frontiers,
+        pins: &mut Pins,
+    ) -> Result<(), SqlError> {
+        let mut sources = Vec::new();
+        for stream in scanned.sources(pins) {
+            let mut folds = scanned.folds(&stream)?;
+            if freshness.is_exact(stream.id) {
+                let reads = self.host.read_views(&folds, freshness).await?;
+                scanned.supply(&stream, std::mem::take(&mut folds), reads)?;
+                // Any frontier will do, unless a dataflow would stay there for other readers.
+                if !scanned.has_dataflow_of(&stream) {
+                    continue;
+                }
             }
-            Some(_) | None => pinned.freshness.clone(),
-        };
-        let frontier = self.read_folds(scans, &freshness).await?;
-        let stale = source.filter(|(_, pins)| !scans.events.is_empty() && ends(pins) != frontier);
-        let Some((stream, _)) = stale else { return Ok(()) };
-        let pins = self.host.pin(stream, &Freshness::AsOf(vec![(stream.id, frontier)])).await?;
-        repin(scans, &pins);
+            // A floor already satisfies the statement's freshness.
+            let freshness = match floors.remove(&stream.id) {
+                Some(floor) => Freshness::AtLeast(vec![(stream.id, floor)]),
+                None => freshness.clone(),
+            };
+            sources.push(CutSource { stream, freshness, folds });
+        }
+        let reads = self.host.read_cut(&sources).await?;
+
+        let mut moved = Vec::new();
+        for (CutSource { stream, folds, .. }, read) in sources.into_iter().zip(reads) {
+            let CutRead { frontier, folds: groups } = read;
+            scanned.supply(&stream, folds, groups)?;
+            if pins.get(&stream.id).is_none_or(|(_, pins)| ends(pins) == frontier) {
+                continue;
+            }
+            if freshness.is_exact(stream.id) {
+                return Err(not_a_cut(&stream.definition.name));
+            }
+            moved.push(async move {
+                let exact = Freshness::AsOf(vec![(stream.id, frontier)]);
+                let pins = self.host.pin(&stream, &exact).await?;
+                Ok::<_, SqlError>((stream, pins))
+            });
+        }
+        for (stream, moved) in try_join_all(moved).await? {
+            if let Some(scans) = scanned.streams.get(&stream.definition.name) {
+                repin(scans, &moved);
+            }
+            pins.insert(stream.id, (stream, moved));
+        }
         Ok(())
     }
+}
 
-    /// Supplies the folds of one stream with their groups, and returns the frontier of those.
-    async fn read_folds(&self, scans: &Scans<'_>, fresh: &Freshness) -> Result<Frontier, SqlError> {
-        let mut wanted = Vec::with_capacity(scans.views.len());
+impl Scanned<'_> {
+    /// Returns the streams that are pinned or have a scanned fold.
+    fn sources(&self, pins: &Pins) -> Vec<Arc<Stream>> {
+        let mut sources = Vec::from_iter(pins.values().map(|(stream, _)| Arc::clone(stream)));
+        for (fold, _) in self.streams.values().filter_map(|scans| scans.views.values().next()) {
+            if !pins.contains_key(&fold.source().id) {
+                sources.push(Arc::clone(fold.source()));
+            }
+        }
+        sources
+    }
+
+    fn has_dataflow_of(&self, stream: &Stream) -> bool {
+        self.dataflows.iter().any(|table| table.plan.streams.iter().any(|it| it.id == stream.id))
+    }
+
+    /// Returns the scanned folds of a stream, with the groups that the plan needs.
+    fn folds(&self, stream: &Stream) -> Result<Vec<(Arc<View>, Selection)>, SqlError> {
+        let mut folds = Vec::new();
+        let Some(scans) = self.streams.get(&stream.definition.name) else { return Ok(folds) };
         for (table, scan) in scans.views.values() {
             let filters = unnormalize_cols(scan.filters.iter().cloned());
             let selection = table.selection(scan.projection.as_ref(), &filters)?;
-            wanted.push((Arc::clone(table.view()), selection));
+            folds.push((Arc::clone(table.view()), selection));
         }
-        let reads = self.host.read_views(&wanted, fresh).await?;
-        let frontier = reads.first().map(|read| read.frontier.clone()).unwrap_or_default();
-        for (((table, _), (_, selection)), read) in scans.views.values().zip(wanted).zip(reads) {
+        Ok(folds)
+    }
+
+    /// Supplies the folds of a stream with their groups.
+    fn supply(
+        &self,
+        stream: &Stream,
+        folds: Vec<(Arc<View>, Selection)>,
+        reads: Vec<ViewRead>,
+    ) -> Result<(), SqlError> {
+        for ((view, selection), read) in folds.into_iter().zip(reads) {
+            let (table, _) = &self.streams[&stream.definition.name].views[&view.id];
             table.supply(selection, read)?;
         }
-        Ok(frontier)
+        Ok(())
     }
 }
 
@@ -305,7 +353,9 @@ fn scans<'a>(plan: &LogicalPlan, planning: &'a Planning) -> Result<Scanned<'a>, 
         } else if let Some(table) =
             planning.dataflows.iter().find(|it| Some(it.view.id) == dataflow)
         {
-            dataflows.insert(table.view.id, table.as_ref());
+            let id = table.view.id;
+            let is_table = table.plan.streams.iter().any(|it| ViewId::of_table(it.id) == id);
+            dataflows.insert((is_table, id), table.as_ref());
         } else if let Some(table) = provider.downcast_ref::<StreamTable>() {
             found
                 .streams
@@ -319,9 +369,11 @@ fn scans<'a>(plan: &LogicalPlan, planning: &'a Planning) -> Result<Scanned<'a>, 
     Ok(Scanned { dataflows: dataflows.into_values().collect(), ..found })
 }
 
-/// Returns true if the client has chosen the frontier of the stream.
-fn is_exact(freshness: &Freshness, stream: &Stream) -> bool {
-    matches!(freshness, Freshness::AsOf(named) if named.iter().any(|(id, _)| *id == stream.id))
+fn not_a_cut(stream: &str) -> SqlError {
+    SqlError::out_of_range(format!(
+        "that frontier of \"{stream}\" is outdated or divides a transaction; read tables and views \
+         without a frontier"
+    ))
 }
 
 fn passed(view: &str) -> SqlError {

@@ -70,6 +70,12 @@ impl Defaulted {
         Ok(Defaulted { always, flagged })
     }
 
+    /// Returns the columns that an `UPDATE` computes again.
+    pub(crate) fn generated(columns: &[Column]) -> Defaulted {
+        let always = (0..columns.len()).filter(|index| is_generated(&columns[*index])).collect();
+        Defaulted { always, flagged: Vec::new() }
+    }
+
     /// Returns the fields that follow the stream's columns in the statement's target.
     pub(crate) fn flag_fields(&self) -> impl Iterator<Item = Field> {
         self.flagged.iter().map(|&index| Field::new(flag_name(index), DataType::Boolean, true))
@@ -100,10 +106,7 @@ fn spell_default_values(insert: &mut ast::Insert, columns: &[Column]) -> Result<
 /// Returns the columns of a statement that names none, whose rows of `VALUES` have `width` values.
 /// Generated columns are skipped unless there is a value for every column.
 fn implied_columns(columns: &[Column], width: Option<usize>) -> Vec<ObjectName> {
-    let is_implied = |column: &&Column| {
-        width == Some(columns.len())
-            || !matches!(column.options.computed, Some(Computed::Generated(_)))
-    };
+    let is_implied = |column: &&Column| width == Some(columns.len()) || !is_generated(column);
     let implied = columns.iter().filter(is_implied).take(width.unwrap_or(usize::MAX));
     implied.map(|column| quoted(&column.name)).collect()
 }
@@ -113,6 +116,10 @@ fn rows_of(source: &mut Option<Box<ast::Query>>) -> Vec<&mut Vec<Expr>> {
         Some(SetExpr::Values(values)) => values.rows.iter_mut().map(|it| &mut it.content).collect(),
         _ => Vec::new(),
     }
+}
+
+pub(crate) fn is_generated(column: &Column) -> bool {
+    matches!(column.options.computed, Some(Computed::Generated(_)))
 }
 
 pub(crate) fn is_default(cell: &Expr) -> bool {

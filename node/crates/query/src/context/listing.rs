@@ -61,9 +61,10 @@ impl Context {
         &self,
         public: Tables,
         system: Tables,
-        target: Tables,
+        mut target: Tables,
         pg_catalog: Tables,
     ) -> Result<SessionState, SqlError> {
+        target.extend(self.subquery_results.clone());
         let mut state = SessionState::clone(&self.base);
         let (created, path) = (self.host.schemas(), self.search_path());
         if !created.is_empty() || path.schemas() != [PUBLIC] {

@@ -21,7 +21,7 @@ use crate::rights::Rights;
 /// Creates the runtime environments that statements run in.
 #[derive(Debug)]
 pub(crate) struct Runtimes {
-    statement_bytes_max: usize,
+    pub(super) statement_bytes_max: usize,
     by_user: Mutex<ByUser>,
 }
 

@@ -10,15 +10,19 @@ pub(super) mod foreign_tables;
 pub(crate) mod fragment;
 mod frontier;
 pub(crate) mod insert_columns;
+pub(crate) mod keyed_rows;
 pub(crate) mod listing;
+pub(crate) mod literals;
 pub(crate) mod memory_quota;
 mod names;
 pub(crate) mod partitioned;
 pub(crate) mod plan_cache;
-mod prepared_insert;
+pub(crate) mod point_template;
+pub(crate) mod prepared_insert;
 pub(crate) mod result;
 pub(crate) mod row_policy;
 pub(crate) mod shards;
+pub(crate) mod staging;
 pub(crate) mod stored;
 pub(crate) mod views;
 
@@ -47,10 +51,10 @@ use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast;
-use futures::future::try_join_all;
 
 use self::memory_quota::Runtimes;
 use self::plan_cache::{CacheableQuery, CachedPlan, PlanCache};
+use self::point_template::PointTemplate;
 use self::prepared_insert::InsertTemplate;
 use self::result::StatementDescription;
 use self::row_policy::Policies;
@@ -63,7 +67,9 @@ use crate::output;
 use crate::rights::Rights;
 use crate::scan::segments::Footers;
 use crate::scan::table::HiddenColumns;
+use crate::transaction::{Transaction, WriteProgress};
 use crate::views::dataflow::read::table::RowsTable;
+use crate::views::dataflow::tables::TablePlans;
 use crate::views::expand::ReferencedView;
 use crate::views::fold::groups::GroupsTable;
 use crate::views::{ViewCompiler, window_rewrite};
@@ -79,13 +85,20 @@ pub(crate) struct Context {
     /// The table whose rows the statement updates or deletes, if its policies for that command hide
     /// more rows than those for reading.
     pub(crate) changed: Option<(String, RowCommand)>,
+    /// The results of the statement's locking subqueries, as tables of the schema [`TARGET`].
+    pub(crate) subquery_results: Tables,
+    /// `None` if the statement commits on its own.
+    pub(crate) transaction: Option<Arc<Transaction>>,
+    pub(crate) progress: Arc<WriteProgress>,
     pub(crate) base: Arc<SessionState>,
     pub(crate) compiler: ViewCompiler,
     pub(crate) computed: Arc<ComputedCache>,
+    pub(crate) table_plans: Arc<TablePlans>,
     pub(crate) footers: Arc<Footers>,
     pub(crate) plans: Arc<PlanCache<CachedPlan>>,
     /// `None` for a statement that has no template.
     pub(crate) inserts: Arc<PlanCache<Option<InsertTemplate>>>,
+    pub(crate) points: Arc<PlanCache<Option<PointTemplate>>>,
     pub(crate) descriptions: Arc<PlanCache<StatementDescription>>,
     pub(crate) runtimes: Arc<Runtimes>,
     pub(crate) tasks: Arc<Tasks>,
@@ -162,7 +175,7 @@ impl Context {
         }
     }
 
-    /// Concurrently pins every stream that the statement references, directly or through a view.
+    /// Pins at one cut every stream that the statement references, directly or through a view.
     pub(crate) async fn pin(
         &self,
         references: &[TableReference],
@@ -197,11 +210,9 @@ impl Context {
                 return Err(SqlError::unknown_stream(name, known));
             }
         }
-        let pins = names.iter().filter_map(|name| catalog.get(name)).map(|stream| async {
-            let pins = self.host.pin(stream, freshness).await?;
-            Ok::<_, SqlError>((Arc::clone(stream), pins))
-        });
-        let pins = try_join_all(pins).await?;
+        let streams = Vec::from_iter(names.iter().filter_map(|name| catalog.get(name)).cloned());
+        let pins = self.host.pin_together(&streams, freshness).await?;
+        let pins = streams.into_iter().zip(pins).collect();
         let freshness = freshness.clone();
         Ok(Pinned { catalog, views, freshness, rights, direct, pins, named, foreign, policies })
     }

@@ -91,6 +91,8 @@ fn resolve(statement: &mut Statement, path: &SearchPath) -> Result<(), SqlError>
         | Statement::View(ViewStatement::Show)
         | Statement::ShowStreams
         | Statement::ShowIndexes
+        | Statement::ShowTransaction { .. }
+        | Statement::KillTransaction { .. }
         | Statement::KillQuery { .. } => Ok(()),
     }
 }

@@ -35,6 +35,7 @@ use datafusion::prelude::SessionConfig;
 use parking_lot::Mutex;
 
 use super::frontier::Physical;
+use super::literals::starts_write;
 use super::partitioned::is_function_of_rows;
 use super::result::QueryResult;
 use super::result::{ResultShape, StatementDescription};
@@ -248,7 +249,7 @@ impl Context {
         freshness: &Freshness,
     ) -> Result<Option<QueryResult>, SqlError> {
         let Some(CacheHit { cached, selection, wanted }) = self.cached(query) else {
-            return self.run_prepared_insert(query).await;
+            return Ok(None);
         };
         let read = self.host.read_view(&cached.view, freshness, &selection).await?;
         let (schema, batches) = match few_rows(&cached.plan, &read.groups, wanted.as_ref()) {
@@ -369,8 +370,8 @@ impl Context {
         Some(StatementDescription::clone(&described))
     }
 
-    /// Caches the description of a query that was planned against `version`. Other statements are
-    /// not cached: describing them needs no planning, and their text may contain secrets.
+    /// Caches the description of a query, or of a write with parameters, that was planned against
+    /// `version`. Other statements need no planning, and their text may contain secrets.
     pub(crate) fn cache_description(
         &self,
         sql: &str,
@@ -378,9 +379,9 @@ impl Context {
         version: CatalogVersion,
         described: &StatementDescription,
     ) {
-        if !matches!(described.rows, ResultShape::Of(_))
-            || !version.is_same(&self.catalog_version())
-        {
+        let was_planned = matches!(described.rows, ResultShape::Of(_))
+            || (starts_write(sql) && !described.parameters.is_empty());
+        if !was_planned || !version.is_same(&self.catalog_version()) {
             return;
         }
         if let Some(key) = Key::new(sql, known.to_vec(), &self.caller, &self.settings) {

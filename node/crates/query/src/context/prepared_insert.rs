@@ -14,6 +14,7 @@ use alluvium_sql::error::SqlError;
 use alluvium_sql::names::folded_parts;
 use alluvium_sql::parser::Statement;
 use alluvium_sql::parser::parameters::{Parameter, Placeholders};
+use alluvium_sql::settings::UTC;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use chrono::Datelike;
@@ -27,20 +28,21 @@ use super::plan_cache::{CacheableQuery, CatalogVersion};
 use super::{Context, QueryResult};
 use crate::output;
 
-/// An `INSERT` into a stream, for the parameter types that it was built with.
+/// An `INSERT` into a stream or table, for the parameter types that it was built with.
 #[derive(Debug)]
 pub(crate) struct InsertTemplate {
     stream: Arc<Stream>,
-    defaulted: Defaulted,
+    pub(crate) defaulted: Defaulted,
     schema: SchemaRef,
     /// The type of each column of `schema`, and its cell in each row.
     columns: Vec<(ColumnType, Vec<Cell>)>,
 }
 
+/// The source of a value.
 #[derive(Debug)]
-enum Cell {
+pub(crate) enum Cell {
     Constant(ScalarValue),
-    /// The index of a parameter that has the type of its column.
+    /// The index of a parameter that has the type of its column, or another integer type.
     Parameter(usize),
     Now,
 }
@@ -76,8 +78,19 @@ impl Context {
             return None;
         };
         let stream = self.target(&insert).ok().filter(|it| !it.definition.schema.is_table())?;
+        self.insert_template(stream, &mut insert, parameters)
+    }
+
+    /// Returns the template for the rows that an `INSERT` proposes.
+    pub(crate) fn insert_template(
+        &self,
+        stream: Arc<Stream>,
+        insert: &mut ast::Insert,
+        parameters: &[Parameter],
+    ) -> Option<InsertTemplate> {
+        let zone = &self.settings.time_zone;
         let own = stream.definition.schema.own_columns();
-        let defaulted = Defaulted::rewrite(&mut insert, own).ok()?;
+        let defaulted = Defaulted::rewrite(insert, own).ok()?;
         let flags = defaulted.flag_fields().map(|it| (it.name().clone(), ColumnType::Boolean));
         let all = own.iter().map(|it| (it.name.clone(), it.column_type.clone())).chain(flags);
         let rows = plain_values(insert.source.as_deref()?)?;
@@ -88,7 +101,7 @@ impl Context {
                 named => named.iter().position(|it| folded_parts(it) == [name.as_str()]),
             };
             let cells = rows.iter().map(|row| match place {
-                Some(place) => Cell::of(row.get(place)?, &column_type, parameters),
+                Some(place) => Cell::of(row.get(place)?, &column_type, parameters, zone),
                 None => value(&column_type, None).map(Cell::Constant),
             });
             let cells = cells.collect::<Option<_>>()?;
@@ -107,14 +120,10 @@ fn plain_values(query: &ast::Query) -> Option<Vec<&[Expr]>> {
 }
 
 impl InsertTemplate {
-    fn rows(&self, parameters: &[Parameter]) -> Option<RecordBatch> {
+    pub(crate) fn rows(&self, parameters: &[Parameter]) -> Option<RecordBatch> {
         let now = Utc::now().timestamp_micros();
         let columns = self.columns.iter().map(|(column_type, cells)| {
-            let values = cells.iter().map(|cell| match cell {
-                Cell::Constant(constant) => Some(constant.clone()),
-                Cell::Parameter(index) => value(column_type, parameters[*index].text.as_deref()),
-                Cell::Now => Some(timestamp(column_type, now)),
-            });
+            let values = cells.iter().map(|cell| cell.bind(column_type, parameters, now));
             ScalarValue::iter_to_array(values.collect::<Option<Vec<_>>>()?).ok()
         });
         RecordBatch::try_new(Arc::clone(&self.schema), columns.collect::<Option<_>>()?).ok()
@@ -122,16 +131,43 @@ impl InsertTemplate {
 }
 
 impl Cell {
-    fn of(expr: &Expr, column_type: &ColumnType, parameters: &[Parameter]) -> Option<Cell> {
+    /// Returns the value, unless it is unusual. `now` is in microseconds.
+    pub(crate) fn bind(
+        &self,
+        column_type: &ColumnType,
+        parameters: &[Parameter],
+        now: i64,
+    ) -> Option<ScalarValue> {
+        match self {
+            Cell::Constant(constant) => Some(constant.clone()),
+            Cell::Parameter(index) => {
+                let Parameter { column_type: given, text } = &parameters[*index];
+                let is_valid = given == column_type || value(given, text.as_deref()).is_some();
+                value(column_type, text.as_deref()).filter(|_| is_valid)
+            }
+            Cell::Now => Some(timestamp(column_type, now)),
+        }
+    }
+
+    /// Reads an expression in a session with this time zone.
+    pub(crate) fn of(
+        expr: &Expr,
+        column_type: &ColumnType,
+        parameters: &[Parameter],
+        zone: &str,
+    ) -> Option<Cell> {
         let Expr::Value(literal) = expr else {
             let is_now =
                 ["now()", "current_timestamp"].contains(&&*expr.to_string().to_lowercase());
-            return (is_now && *column_type == ColumnType::TimestampTz).then_some(Cell::Now);
+            let is_utc = *column_type == ColumnType::TimestampTz
+                || (*column_type == ColumnType::Timestamp && zone == UTC);
+            return (is_now && is_utc).then_some(Cell::Now);
         };
         let text = match (&literal.value, column_type) {
             (Value::Placeholder(name), _) => {
                 let index = name.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)?;
-                let fits = parameters.get(index)?.column_type == *column_type;
+                let given = &parameters.get(index)?.column_type;
+                let fits = given == column_type || (is_integer(given) && is_integer(column_type));
                 return fits.then_some(Cell::Parameter(index));
             }
             (Value::Null, _) => None,
@@ -145,6 +181,10 @@ impl Cell {
         };
         value(column_type, text).map(Cell::Constant)
     }
+}
+
+pub(crate) fn is_integer(column_type: &ColumnType) -> bool {
+    matches!(column_type, ColumnType::SmallInt | ColumnType::Integer | ColumnType::BigInt)
 }
 
 /// Reads a value in the form in which the log stores it, unless the text is unusual.
@@ -224,7 +264,6 @@ fn microseconds(text: &str, has_zone: bool) -> Option<i64> {
 }
 
 fn timestamp(column_type: &ColumnType, microseconds: i64) -> ScalarValue {
-    let zone =
-        (*column_type == ColumnType::TimestampTz).then(|| alluvium_sql::settings::UTC.into());
+    let zone = (*column_type == ColumnType::TimestampTz).then(|| UTC.into());
     ScalarValue::TimestampMicrosecond(Some(microseconds), zone)
 }

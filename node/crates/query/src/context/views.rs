@@ -16,6 +16,7 @@ use crate::catalog::Tables;
 use crate::context::Context;
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable};
+use crate::transaction::overlay;
 use crate::views::compile::CompiledView;
 use crate::views::dataflow::read::table::RowsTable;
 use crate::views::expand::{self, ReferencedView};
@@ -71,11 +72,17 @@ impl Context {
                 return Err(SqlError::internal(format!("stream \"{name}\" was not pinned")));
             };
             let hidden = hidden(stream);
-            if let Some(rows) = tables.iter().find(|rows| rows.view.definition.name == name) {
-                return Ok(Arc::new(rows.showing(hidden)) as Arc<dyn TableProvider>);
-            }
-            let table = StreamTable::new(stream, hidden, ReadSnapshot::of(pins), self.footers());
-            Ok(Arc::new(table))
+            let committed = |hidden| -> Arc<dyn TableProvider> {
+                if let Some(rows) = tables.iter().find(|rows| rows.view.definition.name == name) {
+                    return Arc::new(rows.showing(hidden));
+                }
+                Arc::new(StreamTable::new(stream, hidden, ReadSnapshot::of(pins), self.footers()))
+            };
+            let Some(transaction) = &self.transaction else { return Ok(committed(hidden)) };
+            let overlaid = transaction.read(stream, |buffer| {
+                overlay::table(buffer, committed(HiddenColumns::Included), hidden)
+            })?;
+            Ok(overlaid.unwrap_or_else(|| committed(hidden)))
         };
         // A stream that is only read through a view must not be accessible by name.
         for name in pinned.direct.iter().filter(|name| pinned.catalog.contains_key(*name)) {

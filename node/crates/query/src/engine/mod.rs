@@ -1,6 +1,7 @@
 //! The public interface of the engine, which forwards to `statements` and `context`.
 
 mod requests;
+mod transactions;
 mod upkeep;
 
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use alluvium_sql::parser::parameters::Parameter;
 use alluvium_sql::settings::SessionSettings;
 use futures::future::BoxFuture;
 
+use crate::catalog::Tables;
 use crate::context::Context;
 use crate::context::dataflows::Maintain;
 use crate::context::fragment::ServeFragments;
@@ -63,12 +65,17 @@ impl Engine {
             caller: Caller::Unrestricted,
             settings: Arc::default(),
             changed: None,
+            subquery_results: Tables::new(),
+            transaction: None,
+            progress: Arc::default(),
             base: Arc::new(compiler.base().clone()),
             compiler,
             computed: Arc::default(),
+            table_plans: Arc::default(),
             footers: Arc::new(Footers::new(options.footer_bytes_max)),
             plans: Arc::default(),
             inserts: Arc::default(),
+            points: Arc::default(),
             descriptions: Arc::default(),
             runtimes: Arc::new(Runtimes::new(options.statement_bytes_max)),
             tasks: Arc::default(),
@@ -170,6 +177,7 @@ impl Run for Context {
         if self.settings.read_only {
             return Err(read_only::refusal("COPY FROM"));
         }
+        read_only::check_isolation(self)?;
         let (catalog, rights) = (self.host.catalog(), self.rights());
         CopyIn::parse(sql, &catalog, &|written| {
             let name = self.search_path().find(written)?;

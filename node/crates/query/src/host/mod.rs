@@ -11,6 +11,7 @@ mod remote;
 pub mod roles;
 pub mod streams;
 mod system;
+pub mod transactions;
 mod views;
 
 use std::fmt::Debug;
@@ -20,6 +21,7 @@ use alluvium_core::meta::{ForeignRefusal, SchemaRefusal};
 use alluvium_sql::error::{ErrorKind, SqlError, SqlState};
 
 use self::roles::RoleHost;
+use self::transactions::TransactionHost;
 
 pub use self::catalog::CatalogHost;
 pub use self::consumers::{ConsumerHost, ConsumerRow};
@@ -31,8 +33,8 @@ pub use self::system::{
     ViewRow,
 };
 pub use self::views::{
-    ViewHistory, ViewHost, ViewPartition, ViewRead, outdated_notice, quarantine_notice,
-    quarantined_rows_notice,
+    CutRead, CutSource, ViewHistory, ViewHost, ViewPartition, ViewRead, outdated_notice,
+    quarantine_notice, quarantined_rows_notice,
 };
 pub use alluvium_dataflow::pins::Freshness;
 pub use alluvium_dataflow::pins::{ColumnStatistics, PartitionPin, SegmentPin, TailPin};
@@ -49,6 +51,7 @@ pub trait Host:
     + RoleHost
     + ForeignHost
     + ConsumerHost
+    + TransactionHost
     + Debug
     + 'static
 {
@@ -62,6 +65,7 @@ impl<T> Host for T where
         + RoleHost
         + ForeignHost
         + ConsumerHost
+        + TransactionHost
         + Debug
         + 'static
 {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::{NodeId, Offset, PartitionNumber};
 use alluvium_core::stream::{Frontier, Stream};
-use alluvium_dataflow::pins::PartitionPin;
+use alluvium_dataflow::pins::{PartitionPin, TailPin};
 use alluvium_formats::rows::BadRow;
 use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
@@ -22,6 +22,21 @@ pub trait StreamHost: Send + Sync {
         freshness: &Freshness,
     ) -> Result<Vec<PartitionPin>, HostError>;
 
+    /// Pins several streams at one cut, which has each transaction whole or not at all.
+    ///
+    /// By default, they are pinned one by one.
+    async fn pin_together(
+        &self,
+        streams: &[Arc<Stream>],
+        freshness: &Freshness,
+    ) -> Result<Vec<Vec<PartitionPin>>, HostError> {
+        let mut pins = Vec::with_capacity(streams.len());
+        for stream in streams {
+            pins.push(self.pin(stream, freshness).await?);
+        }
+        Ok(pins)
+    }
+
     /// Pins the events in `[start, end)` of a local partition, waiting until the replica has them.
     /// This serves fragments, whose coordinator has already chosen the range.
     async fn pin_range(
@@ -31,6 +46,16 @@ pub trait StreamHost: Send + Sync {
         start: Offset,
         end: Offset,
     ) -> Result<PartitionPin, HostError>;
+
+    /// Returns the batches with all events of a local partition from `start` on, once the replica
+    /// has reached `end_min`. Returns `None` if some are sealed or cannot be read here.
+    async fn pin_tail(
+        &self,
+        stream: &Stream,
+        partition: PartitionNumber,
+        start: Offset,
+        end_min: Offset,
+    ) -> Option<Vec<TailPin>>;
 
     /// Returns true if this node has a replica of the partition.
     fn holds(&self, stream: &Stream, partition: PartitionNumber) -> bool;

@@ -5,6 +5,8 @@ use std::time::Duration;
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::time::Time;
+use alluvium_core::transaction::{Activity, Holder};
+use alluvium_sql::error::SqlError;
 use async_trait::async_trait;
 
 use super::HostError;
@@ -47,6 +49,21 @@ pub trait SystemHost: Send + Sync {
     async fn kill_query(&self, id: &str, of: Option<&Caller>) -> Result<(), HostError> {
         let _ = of;
         Err(HostError::UnknownQuery { id: id.into() })
+    }
+
+    /// Returns the transactions that are open in the cluster.
+    async fn transactions(&self) -> Vec<Activity> {
+        Vec::new()
+    }
+
+    /// Rolls back a transaction on any node. Returns false if it is over or is committing.
+    async fn kill_transaction(&self, _holder: Holder) -> Result<bool, SqlError> {
+        Ok(false)
+    }
+
+    /// Returns `committed`, `aborted`, `in progress` or `unknown`.
+    async fn transaction_status(&self, _id: &str) -> Result<&'static str, SqlError> {
+        Ok("unknown")
     }
 
     /// Returns the rows of `system.quarantine`.

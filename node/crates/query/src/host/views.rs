@@ -5,7 +5,7 @@ use std::sync::Arc;
 use alluvium_core::ids::NodeId;
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::meta::version::NEWEST_VERSION;
-use alluvium_core::stream::Frontier;
+use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_core::view::View;
 use alluvium_dataflow::copies::Dataflows;
@@ -95,6 +95,19 @@ pub trait ViewHost: Send + Sync {
         Err(HostError::Unavailable { reason })
     }
 
+    /// Finds one cut of several streams, and reads their folds at it.
+    ///
+    /// By default, each stream is taken on its own.
+    async fn read_cut(&self, sources: &[CutSource]) -> Result<Vec<CutRead>, HostError> {
+        let mut reads = Vec::with_capacity(sources.len());
+        for source in sources {
+            let folds = self.read_views(&source.folds, &source.freshness).await?;
+            let frontier = folds.first().map_or_else(|| source.floor(), |it| it.frontier.clone());
+            reads.push(CutRead { frontier, folds });
+        }
+        Ok(reads)
+    }
+
     /// Returns how far back the state of a view reaches.
     ///
     /// By default, an audit supplies the offsets, and no state is carried over.
@@ -113,6 +126,34 @@ pub trait ViewHost: Send + Sync {
 
 pub(super) fn without_views() -> HostError {
     HostError::Unavailable { reason: "this node does not support views".into() }
+}
+
+/// One stream of a cut.
+#[derive(Debug)]
+pub struct CutSource {
+    /// The stream.
+    pub stream: Arc<Stream>,
+    /// What the cut must include. It is [`Freshness::AtLeast`] if no fold is read.
+    pub freshness: Freshness,
+    /// The folds to read.
+    pub folds: Vec<(Arc<View>, Selection)>,
+}
+
+impl CutSource {
+    fn floor(&self) -> Frontier {
+        let Freshness::AtLeast(floors) = &self.freshness else { return Frontier::default() };
+        let floor = floors.iter().find(|(id, _)| *id == self.stream.id);
+        floor.map(|(_, floor)| floor.clone()).unwrap_or_default()
+    }
+}
+
+/// The result for a [`CutSource`].
+#[derive(Debug)]
+pub struct CutRead {
+    /// The stream's offsets in the cut.
+    pub frontier: Frontier,
+    /// The groups of each fold at that frontier.
+    pub folds: Vec<ViewRead>,
 }
 
 /// The groups that a read of a view returned.

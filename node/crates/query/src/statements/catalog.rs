@@ -42,6 +42,8 @@ pub(crate) fn needs_current_catalog(statement: &Statement) -> bool {
         | Statement::ShowStreams
         | Statement::ShowIndexes
         | Statement::Describe { .. }
+        | Statement::ShowTransaction { .. }
+        | Statement::KillTransaction { .. }
         | Statement::KillQuery { .. } => false,
     }
 }

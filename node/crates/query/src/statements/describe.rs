@@ -21,6 +21,7 @@ use datafusion::sql::sqlparser::ast;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use super::locking::parse_unlocked;
 use super::stream::insert::Target;
 use crate::catalog::Tables;
 use crate::context::Pinned;
@@ -92,19 +93,19 @@ async fn describe_one(
         .iter()
         .map(|column_type| Parameter { column_type: column_type.clone(), text: None })
         .collect();
-    let statement =
-        match describe::as_change(context, context.parse(sql, Placeholders::Values(&nulls))?)? {
-            Ok(change) => {
-                let returning = describe::plan_returning(context, &change).await?;
-                let plan = returning
-                    .map(|(state, plan)| output::unions_to_text(context.resolve(&state, plan)?));
-                let shape =
-                    |plan| ResultShape::Of(output::plain_schema(&columns_of(context, plan)));
-                let rows = plan.transpose()?.map_or(ResultShape::None, shape);
-                return Ok(StatementDescription { parameters, rows, rows_of: None });
-            }
-            Err(statement) => statement,
-        };
+    let placeholders = Placeholders::Values(&nulls);
+    let statement = match describe::as_change(context, parse_unlocked(context, sql, placeholders)?)?
+    {
+        Ok(change) => {
+            let returning = describe::plan_returning(context, &change).await?;
+            let plan = returning
+                .map(|(state, plan)| output::unions_to_text(context.resolve(&state, plan)?));
+            let shape = |plan| ResultShape::Of(output::plain_schema(&columns_of(context, plan)));
+            let rows = plan.transpose()?.map_or(ResultShape::None, shape);
+            return Ok(StatementDescription { parameters, rows, rows_of: None });
+        }
+        Err(statement) => statement,
+    };
     let mut rows_of = None;
     let rows = match statement {
         Statement::Read(read) => {
@@ -125,11 +126,13 @@ async fn describe_one(
         | Statement::Stream(_)
         | Statement::Catalog(_)
         | Statement::Foreign(_)
+        | Statement::KillTransaction { .. }
         | Statement::KillQuery { .. } => ResultShape::None,
         Statement::Access(statement) if statement.has_rows() => ResultShape::Some,
         Statement::Access(_) => ResultShape::None,
         Statement::ShowStreams
         | Statement::ShowIndexes
+        | Statement::ShowTransaction { .. }
         | Statement::ShowCreate { .. }
         | Statement::Describe { .. } => ResultShape::Some,
         Statement::View(statement) if statement.has_rows() => ResultShape::Some,
@@ -194,7 +197,7 @@ fn parse_for_inference(
     sql: &str,
     types: &mut ParameterTypes,
 ) -> Result<Statement, SqlError> {
-    let mut statement = context.parse(sql, Placeholders::Typed(types.known()))?;
+    let mut statement = parse_unlocked(context, sql, Placeholders::Typed(types.known()))?;
     match &mut statement {
         Statement::Read(read) => read_syntax(read, types),
         Statement::CreateStreamAs(statement) => read_syntax(&mut statement.query, types),

@@ -3,15 +3,21 @@
 //! Each statement is a function over a [`Context`]. [`run`] parses a text and calls the right one.
 
 pub(crate) mod access;
+pub(crate) mod block;
 pub(crate) mod catalog;
 pub(crate) mod describe;
 mod drop;
 pub(crate) mod foreign;
 mod indexes;
+pub(crate) mod load;
+mod locking;
+mod open_transactions;
+pub(crate) mod point;
 pub(crate) mod read_only;
 mod rename;
 pub(crate) mod stream;
 pub(crate) mod table;
+pub(crate) mod transaction;
 pub(crate) mod view;
 
 use alluvium_core::meta::access::Privilege;
@@ -21,6 +27,7 @@ use alluvium_sql::parser::parameters::{Parameter, Placeholders};
 use alluvium_sql::parser::tag::CommandTag;
 use futures::future::BoxFuture;
 
+use self::block::Scope;
 use self::catalog::needs_current_catalog;
 use crate::catalog::system;
 use crate::context::Context;
@@ -40,7 +47,12 @@ pub(crate) fn run<'a>(
     parameters: &'a [Parameter],
     freshness: Freshness,
 ) -> BoxFuture<'a, Result<QueryResult, SqlError>> {
-    Box::pin(run_with_catch_up(context, sql, parameters, freshness))
+    Box::pin(async move {
+        let result = run_with_catch_up(context, sql, parameters, freshness).await?;
+        // A transaction that was ended meanwhile may have read without its own writes.
+        context.transaction.iter().try_for_each(|transaction| transaction.check())?;
+        Ok(result)
+    })
 }
 
 /// Runs a statement. If a name is unknown, outdated or denied, retries once after the catalog
@@ -69,16 +81,57 @@ async fn run_one(
     freshness: Freshness,
 ) -> Result<QueryResult, SqlError> {
     context.check_length(sql)?;
+    context.transaction.iter().try_for_each(|transaction| transaction.check())?;
     let query = CacheableQuery::new(sql, parameters, &context.caller, &context.settings);
     if let Some(query) = &query
         && let Some(answer) = Box::pin(context.run_cached(query, &freshness)).await?
     {
         return Ok(answer);
     }
+    let candidate = query.as_ref().and_then(|query| point::Candidate::of(context, query));
+    if let Some(candidate) = &candidate
+        && let Some(answer) = Box::pin(candidate.run(context, &freshness)).await?
+    {
+        return Ok(answer);
+    }
     let statement = context.parse(sql, Placeholders::Values(parameters))?;
     read_only::check_may_run(context, &statement, sql)?;
+    let scope = Scope::of(&statement);
+    let run = Box::pin(run_parsed(context, statement, sql, parameters, freshness, query));
+    let Some(transaction) = context.transaction.as_ref().filter(|_| scope != Scope::Transaction)
+    else {
+        let result = run.await?;
+        if let Some(candidate) = candidate {
+            candidate.prepare(context, &result);
+        }
+        return Ok(result);
+    };
+
+    // The statement takes effect at once, whatever becomes of the transaction.
+    let mut notice = None;
+    if scope == Scope::DropsColumn && transaction.needs_commit() {
+        notice = Some(Box::pin(block::commit_before_drop(context, transaction)).await?);
+    }
+    let before = context.host.catalog();
+    let mut result = run.await?;
+    transaction.record_catalog_change(&before, &context.host.catalog());
+    result.notices.extend(notice);
+    Ok(result)
+}
+
+async fn run_parsed(
+    context: &Context,
+    mut statement: Statement,
+    sql: &str,
+    parameters: &[Parameter],
+    freshness: Freshness,
+    query: Option<CacheableQuery>,
+) -> Result<QueryResult, SqlError> {
+    if locking::has_clause(&mut statement) {
+        return Box::pin(locking::run(context, sql, parameters)).await;
+    }
     if !needs_current_catalog(&statement) {
-        return dispatch(context, statement, parameters, freshness, query).await;
+        return dispatch(context, statement, freshness, query).await;
     }
     let attempt = || run_current(context, sql, parameters, freshness.clone());
     // This drops only its own stream, after a failure, and no conflict may prevent that.
@@ -102,27 +155,20 @@ fn run_current<'a>(
         }
         // The names are resolved again, since the search path may lead to other objects.
         let statement = context.parse(sql, Placeholders::Values(parameters))?;
-        dispatch(context, statement, parameters, freshness, None).await
+        dispatch(context, statement, freshness, None).await
     })
 }
 
 async fn dispatch(
     context: &Context,
     statement: Statement,
-    parameters: &[Parameter],
     freshness: Freshness,
     query: Option<CacheableQuery>,
 ) -> Result<QueryResult, SqlError> {
     match statement {
         Statement::Read(read) => Box::pin(context.read(read, &freshness, query)).await,
         Statement::Insert { insert, names_hidden } => {
-            let version = context.catalog_version();
-            let inserted =
-                Box::pin(insert::insert(context, *insert, names_hidden, &freshness)).await?;
-            if let Some(query) = query.filter(|_| !parameters.is_empty()) {
-                context.prepare_insert(&query, version);
-            }
-            Ok(inserted)
+            Box::pin(insert::insert(context, *insert, names_hidden, &freshness)).await
         }
         Statement::Change(change) => match delete::deletion(context, &change)? {
             Some((stream, query)) => Box::pin(delete::delete_events(context, &stream, query)).await,
@@ -148,13 +194,19 @@ async fn dispatch(
             Ok(QueryResult::of(rows, CommandTag::Show("STREAMS")))
         }
         Statement::Describe { name } => catalog::describe_table(context, &name),
-        Statement::View(statement) => Box::pin(view::run_view_statement(context, statement)).await,
+        Statement::View(statement) => {
+            // An audit compares a view with its query, which must not see uncommitted rows.
+            let context = Context { transaction: None, ..context.clone() };
+            Box::pin(view::run_view_statement(&context, statement)).await
+        }
         Statement::Access(statement) => {
             Box::pin(access::run_access_statement(context, statement)).await
         }
         Statement::Foreign(statement) => {
             Box::pin(statements::run_foreign(context, statement, &freshness)).await
         }
+        Statement::KillTransaction { id } => Box::pin(open_transactions::kill(context, &id)).await,
+        Statement::ShowTransaction { id } => Box::pin(open_transactions::show(context, &id)).await,
         Statement::KillQuery { id } => {
             let rights = context.rights();
             let is_operator = rights.on_cluster(Privilege::Operate).is_ok();

@@ -1,4 +1,6 @@
-//! The refusal of statements that change something in a read-only transaction.
+//! The refusal of statements that the transaction's access mode or isolation level rules out.
+//!
+//! Both are part of the key of cached plans, so a prepared `INSERT` cannot bypass these checks.
 
 use alluvium_sql::error::{SqlError, SqlState};
 use alluvium_sql::parser::{self, Statement};
@@ -7,6 +9,7 @@ use datafusion::sql::sqlparser::tokenizer::Token;
 use crate::context::Context;
 
 /// Refuses a statement if the session is read-only and the statement is not known to only read.
+/// Refuses a write of rows at an isolation level that is not provided.
 pub(crate) fn check_may_run(
     context: &Context,
     statement: &Statement,
@@ -15,7 +18,22 @@ pub(crate) fn check_may_run(
     if context.settings.read_only && !only_reads(statement) {
         return Err(refusal(&command_name(sql)?));
     }
+    if matches!(statement, Statement::Insert { .. } | Statement::Change(_)) {
+        check_isolation(context)?;
+    }
     Ok(())
+}
+
+/// Refuses a write whose client relies on more isolation than it would get.
+pub(crate) fn check_isolation(context: &Context) -> Result<(), SqlError> {
+    if !context.settings.is_above_read_committed {
+        return Ok(());
+    }
+    let level = context.settings.session.values().isolation().to_uppercase();
+    Err(SqlError::unsupported(format!(
+        "writes are not supported at the isolation level {level}; use READ COMMITTED, and lock the \
+         rows that you read with SELECT … FOR UPDATE"
+    )))
 }
 
 /// Returns the error for a command that may not run.
@@ -31,6 +49,8 @@ fn only_reads(statement: &Statement) -> bool {
         | Statement::ShowIndexes
         | Statement::ShowCreate { .. }
         | Statement::Describe { .. }
+        | Statement::ShowTransaction { .. }
+        | Statement::KillTransaction { .. }
         | Statement::KillQuery { .. } => true,
         Statement::View(statement) => statement.has_rows(),
         Statement::Access(statement) => statement.has_rows(),

@@ -11,7 +11,9 @@ use async_trait::async_trait;
 
 use super::pins::holder;
 use super::{MemHost, index, of};
-use crate::host::{Freshness, HostError, PartitionPin, RemotePartition, StreamHost, Workers};
+use crate::host::{
+    Freshness, HostError, PartitionPin, RemotePartition, StreamHost, TailPin, Workers,
+};
 
 #[async_trait]
 impl StreamHost for MemHost {
@@ -31,6 +33,20 @@ impl StreamHost for MemHost {
         end: Offset,
     ) -> Result<PartitionPin, HostError> {
         self.pin_one(stream, partition, start, end)
+    }
+
+    async fn pin_tail(
+        &self,
+        stream: &Stream,
+        partition: PartitionNumber,
+        start: Offset,
+        end_min: Offset,
+    ) -> Option<Vec<TailPin>> {
+        let pins = self.pin_all(stream, &Freshness::Linearizable).ok()?;
+        let pin = pins.into_iter().nth(index(partition))?;
+        let sealed_end = pin.tail.first().map_or(pin.end, |batch| batch.first);
+        let has_all = pin.start.max(sealed_end) <= start && end_min <= pin.end;
+        (has_all && pin.remote.is_none()).then_some(pin.tail)
     }
 
     fn holds(&self, stream: &Stream, partition: PartitionNumber) -> bool {

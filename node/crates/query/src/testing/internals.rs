@@ -1,6 +1,7 @@
 //! The parts of the engine that `tests/it/units` tests on their own.
 
 pub use crate::catalog::system::queries;
+pub use crate::context::literals::parameterize;
 pub use crate::context::memory_quota::QuotaPool;
 pub use crate::distributed::codec::Codec;
 pub use crate::distributed::pull::{Order, RemoteExec, RemoteRange, STARTING_FRAGMENTS_MAX};

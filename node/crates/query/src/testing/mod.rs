@@ -13,6 +13,7 @@ mod pins;
 pub mod plan_cache;
 mod roles;
 mod stores;
+mod transactions;
 mod view_rows;
 mod views;
 
@@ -63,11 +64,11 @@ const UNDROP_WINDOW_MICROS: i64 = 24 * 3_600 * 1_000_000;
 #[derive(Debug)]
 pub struct MemHost {
     dir: PathBuf,
-    streams: Mutex<Streams>,
+    streams: Arc<Mutex<Streams>>,
     compiler: OnceLock<ViewCompiler>,
     /// The engines that simulate other nodes.
     nodes: OnceLock<pins::Nodes>,
-    access: OnceLock<Arc<Access>>,
+    access: Mutex<Arc<Access>>,
     stores: Arc<MemStores>,
     dataflows: Mutex<Arc<Dataflows>>,
     /// The catalogs that the host shows while it lags.
@@ -84,6 +85,7 @@ struct Streams {
     segment_id: u64,
     views: BTreeMap<String, views::MemView>,
     view_id: u64,
+    locks: transactions::Locks,
     settings: FoldSettings,
     /// A fake clock that advances by one second per append.
     now: i64,
@@ -151,10 +153,10 @@ impl MemHost {
             dataflows: Mutex::new(Arc::new(Dataflows::new(stores.clone(), 1 << 30))),
             stores,
             dir: dir.into(),
-            streams: Mutex::default(),
+            streams: Arc::default(),
             compiler: OnceLock::new(),
             nodes: OnceLock::new(),
-            access: OnceLock::new(),
+            access: Mutex::default(),
             outdated: Mutex::default(),
         }
     }

@@ -9,11 +9,18 @@ use futures::future::BoxFuture;
 use crate::context::plan_cache::CacheableQuery;
 use crate::context::{Context, QueryResult};
 use crate::engine::Engine;
+use crate::host::Freshness;
+use crate::statements::point::Candidate;
 
-/// Returns the same engine with an empty plan cache.
+/// Returns the same engine without its cached plans and templates.
 #[must_use]
 pub fn without_plans(engine: &Engine) -> Engine {
-    let context = Context { plans: Arc::default(), ..engine.inner.context().clone() };
+    let context = Context {
+        plans: Arc::default(),
+        inserts: Arc::default(),
+        points: Arc::default(),
+        ..engine.inner.context().clone()
+    };
     Engine { inner: Arc::new(context) }
 }
 
@@ -30,7 +37,7 @@ pub fn has_plan(engine: &Engine, sql: &str, parameters: &[Parameter]) -> bool {
     context.cached(&cacheable(context, sql, parameters)).is_some()
 }
 
-/// Runs an `INSERT` from its template. Returns `None` if it has none.
+/// Runs a statement from its template. Returns `None` if it has none.
 pub fn run_template<'a>(
     engine: &'a Engine,
     sql: &str,
@@ -38,7 +45,10 @@ pub fn run_template<'a>(
 ) -> BoxFuture<'a, Result<Option<QueryResult>, SqlError>> {
     let context = engine.inner.context();
     let query = cacheable(context, sql, parameters);
-    Box::pin(async move { context.run_prepared_insert(&query).await })
+    Box::pin(async move {
+        let Some(candidate) = Candidate::of(context, &query) else { return Ok(None) };
+        Box::pin(candidate.run(context, &Freshness::Linearizable)).await
+    })
 }
 
 fn cacheable(context: &Context, sql: &str, parameters: &[Parameter]) -> CacheableQuery {

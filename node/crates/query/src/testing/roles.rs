@@ -9,15 +9,15 @@ use crate::host::roles::RoleHost;
 use crate::host::{ConsumerHost, ForeignHost};
 
 impl MemHost {
-    /// Sets the host's roles, grants and quotas. Only the first call has an effect.
+    /// Sets the host's roles, grants and quotas.
     pub fn set_roles(&self, access: Arc<Access>) {
-        self.access.get_or_init(|| access);
+        *self.access.lock() = access;
     }
 }
 
 impl RoleHost for MemHost {
     fn access(&self) -> Arc<Access> {
-        self.access.get().cloned().unwrap_or_default()
+        self.access.lock().clone()
     }
 }
 

@@ -146,3 +146,21 @@ async fn a_prepared_insert_appends_the_same_rows_as_a_planned_one() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_slice_of_lists_has_only_the_size_of_its_items() {
+    let lists = "SELECT ARRAY[value, value] FROM generate_series(1, 1000)";
+    let batches = World::new().run(lists).await.unwrap().collect().await.unwrap();
+    assert_eq!(alluvium_formats::rows::own_bytes(&batches[0].slice(5, 10)), 10 * (4 + 2 * 8));
+}
+
+#[tokio::test]
+async fn a_batch_of_wide_rows_is_written_in_pieces() {
+    let world = World::new();
+    for (name, key) in [("keyed", "PRIMARY KEY"), ("defaulted", "DEFAULT 0")] {
+        world.csv(&format!("CREATE TABLE {name} (id BIGINT {key}, body TEXT)")).await;
+        let rows = "SELECT value, lpad(value::text, 4200, 'x') FROM generate_series(1, 8192)";
+        world.csv(&format!("INSERT INTO {name} {rows}")).await;
+        assert_eq!(world.rows(&format!("SELECT count(body) FROM {name}")).await, "8192\n");
+    }
+}

@@ -4,6 +4,8 @@
 //! latest reports from local or remote replicas and may be stale. Readers never wait on a long-held
 //! lock.
 
+pub mod ceiling;
+mod clock;
 mod damage;
 mod outbox;
 pub mod risk;
@@ -25,6 +27,7 @@ use arc_swap::ArcSwap;
 use parking_lot::{RwLock, RwLockWriteGuard};
 use tokio::sync::watch;
 
+pub use self::clock::NodeClock;
 pub use self::outbox::{Outbox, Outgoing, Queue};
 pub use self::syncs::Syncs;
 
@@ -77,6 +80,7 @@ pub struct Cluster {
     unlinked: RwLock<BTreeSet<NodeId>>,
     changed: watch::Sender<u64>,
     metrics: ReplicationMetrics,
+    clock: NodeClock,
 }
 
 /// A node's peer address, as reported to this process.
@@ -133,12 +137,18 @@ impl Cluster {
             owners: RwLock::default(),
             changed: watch::Sender::new(0),
             metrics: ReplicationMetrics::default(),
+            clock: NodeClock::new(me),
         }
     }
 
     /// Returns the replication metrics of this node.
     pub fn metrics(&self) -> &ReplicationMetrics {
         &self.metrics
+    }
+
+    /// Returns this node's reading of the cluster's time.
+    pub fn clock(&self) -> &NodeClock {
+        &self.clock
     }
 
     /// Returns this node's id.
@@ -163,6 +173,8 @@ impl Cluster {
 
     /// Replaces members and placements. Only the meta group's actor calls this.
     pub fn publish(&self, known: ClusterSnapshot) {
+        let members = known.members.values().filter(|member| member.is_member());
+        self.clock.configure(members.map(|member| member.node).collect(), known.version);
         self.known.store(std::sync::Arc::new(known));
         self.changed.send_modify(|count| *count += 1);
     }

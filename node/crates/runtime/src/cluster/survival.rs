@@ -10,6 +10,11 @@ use alluvium_core::stream::Survive;
 use super::Cluster;
 
 impl Cluster {
+    /// True unless the link to a node is known to be broken.
+    pub(crate) fn is_linked(&self, node: NodeId) -> bool {
+        !self.unlinked.read().contains(&node)
+    }
+
     /// Records whether the link to a node is delivering messages.
     pub fn set_linked(&self, node: NodeId, is_linked: bool) {
         let mut unlinked = self.unlinked.write();

@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use alluvium_base::metrics::Metrics;
-use alluvium_base::{clock, trace};
+use alluvium_base::trace;
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::partition::PartOutcome;
 use alluvium_core::stream::Frontier;
@@ -151,7 +151,7 @@ impl Driver {
                 Err(error) => Err(error),
             });
         }
-        let (stream, now) = (&self.stream.stream, clock::now());
+        let (stream, now) = (&self.stream.stream, self.stream.cluster_time());
         // Only a batch with expired events is examined sender by sender.
         let has_expired = expired_notice(stream, &rows, now).is_some();
         let notice = |first, count| {

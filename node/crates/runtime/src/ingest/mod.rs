@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_base::metrics::Metrics;
-use alluvium_base::{clock, trace};
+use alluvium_base::trace;
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::partition::{PartOutcome, ProducerSequence};
@@ -280,7 +280,7 @@ impl Ingest {
     ) -> Split {
         let event_count = batch.num_rows() as u64;
         self.metrics.append_received(event_count, rows::own_bytes(&batch) as u64);
-        let notice = expired_notice(&stream.stream, &batch, clock::now());
+        let notice = expired_notice(&stream.stream, &batch, stream.cluster_time());
         let batch = stream.layout.to_stored(batch);
         let split = rows::split(&stream.stream.definition, &batch, turn);
         let parts = with_empty_parts(split, &stream, stamp.as_ref());

@@ -8,9 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use alluvium_base::clock;
 use alluvium_core::ids::{GroupId, NodeId, Offset, PartitionNumber};
 use alluvium_core::meta::DroppedStream;
 use alluvium_core::stream::{Stream, StreamCatalog};
+use alluvium_core::time::Time;
 use alluvium_formats::layout::Layout;
 use arc_swap::ArcSwap;
 use arrow::datatypes::SchemaRef;
@@ -44,6 +46,12 @@ impl ServedStream {
         let scan_schema = layout.scan().clone();
         let (batcher, turn) = (AppendBatcher::default(), AtomicU32::new(0));
         ServedStream { stream, log_schema, scan_schema, layout, partitions, batcher, turn }
+    }
+
+    /// Returns the time by which the age of its events is measured.
+    pub(super) fn cluster_time(&self) -> Time {
+        let partition = self.partitions.first();
+        partition.map_or_else(clock::now, |partition| partition.peers.cluster().clock().physical())
     }
 
     /// Returns the reason the stream rejects appends if, according to the catalog, it lacks a site.

@@ -49,7 +49,7 @@ impl LeaderState {
         self.ticks = PLAN_TICKS;
     }
 
-    /// Returns the time used to decide that a node has been down for long. It advances
+    /// Returns the time by which a leader plans if it has only its own clock. It advances
     /// monotonically, so that setting the system clock cannot trigger re-replication.
     fn now(&self) -> Time {
         let now = Moment::now();
@@ -83,7 +83,7 @@ impl MetaActor {
 
     /// Returns the catalog changes that are due.
     fn due_changes(&mut self) -> Vec<MetaCommand> {
-        let at = self.leading.now();
+        let at = self.cluster.clock().shared().unwrap_or_else(|| self.leading.now());
         let mut commands = Vec::new();
         for member in self.shell.machine().members().values().filter(|member| member.is_member()) {
             let heard = self.leading.heard.entry(member.node).or_insert_with(Stopwatch::start);

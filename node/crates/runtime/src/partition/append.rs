@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use actix::{Context, Handler, Message};
-use alluvium_base::clock::{self, Stopwatch};
+use alluvium_base::clock::Stopwatch;
 use alluvium_base::trace;
 use alluvium_core::ids::RequestId;
 use alluvium_core::partition::{self, Appended, Command, Part, PartOutcome};
@@ -51,6 +51,8 @@ pub struct Append {
     pub since: Stopwatch,
     /// The trace span, which ends with the reply.
     pub span: Span,
+    /// The keys of the events, once the writer has compared them with those of transactions.
+    pub held_keys: Vec<u64>,
 }
 
 /// The source of a part, which determines its handling if this node is not the owner.
@@ -70,7 +72,18 @@ impl Append {
         let (origin, since) = (Origin::Client, Stopwatch::start());
         let bytes = rows.as_ref().map_or(0, rows::own_bytes);
         let (payload, span) = (None, Span::none());
-        Append { part, rows, payload, bytes, permit, reply, origin, since, span }
+        Append {
+            part,
+            rows,
+            payload,
+            bytes,
+            permit,
+            reply,
+            origin,
+            since,
+            span,
+            held_keys: Vec::new(),
+        }
     }
 
     /// Creates the message for a part that another node sent in the log encoding. A small part is
@@ -155,6 +168,16 @@ impl Appends {
     /// Removes and returns the parts that have not been proposed.
     pub(super) fn take_pending(&mut self) -> VecDeque<Append> {
         std::mem::take(&mut self.pending)
+    }
+
+    /// Returns the part that is proposed next.
+    pub(super) fn first_pending(&self) -> Option<&Append> {
+        self.pending.front()
+    }
+
+    /// True if an entry is in flight.
+    pub(super) fn has_in_flight(&self) -> bool {
+        !self.in_flight.is_empty()
     }
 
     /// True if a caller waits for the log to show the outcome of an append.
@@ -262,7 +285,14 @@ impl PartitionActor {
         }
         let is_due = self.appends.is_due();
         while is_due && self.appends.may_propose() {
-            let taken = self.appends.take_entry();
+            let mut taken = self.appends.take_entry();
+            let admitted = self.admit_upserts(&mut taken);
+            for held in taken.drain(admitted..).rev() {
+                self.appends.pending.push_front(held);
+            }
+            if taken.is_empty() {
+                break;
+            }
             self.propose_entry(taken, ctx);
         }
     }
@@ -279,7 +309,8 @@ impl PartitionActor {
             (batches.into_iter().next(), lone.map(Append::payload).unwrap_or_default())
         };
         let bytes = payload.len();
-        let append = partition::Append { appended_at: clock::now(), parts, payload };
+        let appended_at = self.peers.cluster().clock().now();
+        let append = partition::Append { appended_at, parts, payload };
         let request = self.next_request();
         self.shell.follow(trace::log_sync(taken.iter().map(|append| &append.span)));
         let parts = taken.into_iter().map(Some).collect();
@@ -305,6 +336,7 @@ impl PartitionActor {
                 [whole] if whole.len() == rows.num_rows() => rows,
                 ranges => rows::keep(&rows, ranges),
             };
+            self.observe_events(&kept, appended);
             let rows = columns::with_hidden(&kept, appended.first, appended.appended_at);
             self.metrics.append_applied(rows.num_rows() as u64);
             self.log

@@ -424,7 +424,7 @@ impl PartitionHandle {
         self.ask(Fence { producer, epoch, reply }, answer).await
     }
 
-    async fn ask<M, T>(
+    pub(super) async fn ask<M, T>(
         &self,
         message: M,
         answer: oneshot::Receiver<Result<T, ReadError>>,

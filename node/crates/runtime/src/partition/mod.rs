@@ -4,6 +4,9 @@
 //! The rest of the node uses a [`PartitionHandle`], which also covers remote partitions.
 
 pub(crate) mod append;
+mod backup;
+mod boundaries;
+mod closing;
 pub mod forward;
 mod handle;
 mod local;
@@ -16,20 +19,22 @@ mod retention;
 mod seal;
 mod suspension;
 mod ticks;
+mod writer;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actix::{Actor, ActorContext, Context, Handler, Message, Recipient};
-use alluvium_base::clock::{self, Stopwatch};
+use alluvium_base::clock::Stopwatch;
 use alluvium_base::metrics::{Activity, ActorKind, Metrics};
 use alluvium_core::ids::{Epoch, GroupId, Index, Offset, PartitionNumber, ProducerId, RequestId};
 use alluvium_core::partition::{Command, Outcome, Partition, ProducerState};
 use alluvium_core::replica::{Applied, Input, Members, Progress, Reply};
 use alluvium_core::stream::Stream;
 use alluvium_core::time::Time;
+use alluvium_core::transaction::Closing;
 use alluvium_store::{PartitionLog, PartitionView, SegmentWriter, Store, StoreMetrics};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use self::forward::Forwarder;
 use self::removal::Released;
@@ -40,11 +45,13 @@ use crate::replication::effects::{PersistedNotice, ReplicaShell, StepResult};
 use crate::replication::inbox::{Deliver, PeerUnreachable, StepDown};
 
 pub use self::append::{Append, Origin, Permit};
+pub use self::backup::sealed_for_backup;
 pub use self::handle::{LAG_MAX, PartitionHandle, Serving};
 pub use self::local::LocalReplica;
 pub use self::recency::Recency;
 pub use self::removal::LetGo;
 pub use self::seal::{Seal, SealLimits, Sealed, Trim};
+pub use self::writer::Stall;
 
 /// The mailbox capacity: 256 callers with a few appends each, plus the node's own notices. The
 /// append budget bounds their bytes.
@@ -133,6 +140,8 @@ pub struct PartitionActorArgs {
     pub metrics: Arc<Metrics>,
     /// Notified when the group no longer needs this replica.
     pub released: Recipient<Released>,
+    /// Receives the transactions that may have lost their node.
+    pub stalls: mpsc::Sender<Stall>,
 }
 
 /// The actor that drives one replica of one partition.
@@ -149,13 +158,17 @@ pub struct PartitionActor {
     released: Recipient<Released>,
     shell: ReplicaShell<Partition>,
     log: Arc<PartitionLog>,
+    backups: backup::Backups,
     sealing: seal::Sealing,
     appends: append::Appends,
+    writer: writer::Writer,
     suspension: suspension::Suspension,
     fences: BTreeMap<RequestId, oneshot::Sender<Result<ProducerState, ReadError>>>,
     reads: BTreeMap<RequestId, Reader>,
     /// Reads whose index is known but not yet applied.
     ready: Vec<(Index, Reader)>,
+    /// Reads that wait for the releases up to a closed time.
+    closings: Vec<(Closing, closing::Closer)>,
     requests: u64,
     clocked_at: Time,
     /// The time since this replica last proposed an exempt command.
@@ -181,6 +194,7 @@ impl PartitionActor {
     pub fn new(parts: PartitionActorArgs) -> PartitionActor {
         let serves = Some((parts.stream.definition.name.as_str(), parts.number));
         let activity = parts.metrics.actors().join(ActorKind::Partition, serves);
+        let clocked_at = parts.peers.cluster().clock().physical();
         PartitionActor {
             advanced: parts.advanced,
             stream: parts.stream,
@@ -193,14 +207,17 @@ impl PartitionActor {
             released: parts.released,
             shell: parts.shell,
             log: parts.log,
+            backups: backup::Backups::default(),
             sealing: seal::Sealing::new(parts.segments, parts.store, parts.limits),
             appends: append::Appends::default(),
+            writer: writer::Writer::new(parts.stalls),
             suspension: suspension::Suspension::default(),
             fences: BTreeMap::new(),
             reads: BTreeMap::new(),
             ready: Vec::new(),
+            closings: Vec::new(),
             requests: 0,
-            clocked_at: clock::now(),
+            clocked_at,
             exempt_proposed: None,
             activity,
             metrics: parts.metrics,
@@ -219,13 +236,19 @@ impl PartitionActor {
         let StepResult { applied, replies, fetch, checkpoint_wanted, installed } =
             self.shell.step(input);
         for applied in applied {
+            self.record_in_timeline(&applied.outcome);
+            self.writer.observe(&applied);
+            self.backups.record(&applied);
             self.applied(applied);
         }
+        self.follow_timeline();
         for reply in replies {
+            self.writer_replied(&reply);
             self.replied(reply);
         }
         self.follow_appends();
         self.shell.tell();
+        self.answer_backups();
         self.place.wanted |= checkpoint_wanted;
         if let Some(fetch) = fetch {
             self.fetch(fetch, ctx);
@@ -239,6 +262,7 @@ impl PartitionActor {
             }
         }
         self.answer_reads();
+        self.drive_writer(ctx);
         self.propose_pending(ctx);
         self.seal_if_due(ctx);
         let others = self.fences.len() + self.reads.len() + self.ready.len();
@@ -249,7 +273,11 @@ impl PartitionActor {
         match applied.outcome {
             Outcome::Appended(appended) => self.appended(applied.request, &appended),
             Outcome::Retained { start } => self.sealing.retain(&self.log, start),
-            Outcome::Released(writes) => writes.iter().for_each(|write| self.appended(None, write)),
+            Outcome::Released(releases) => {
+                for piece in releases.iter().flat_map(|release| &release.pieces) {
+                    self.appended(None, piece);
+                }
+            }
             Outcome::Clock => {}
             Outcome::Fenced { known } => {
                 if let Some(caller) = applied.request.and_then(|id| self.fences.remove(&id)) {
@@ -376,7 +404,7 @@ impl Handler<Fence> for PartitionActor {
         self.keep_named_producers(ctx);
         let request = self.next_request();
         self.fences.insert(request, reply);
-        let command = Command::Fence { producer, epoch, now: clock::now() };
+        let command = Command::Fence { producer, epoch, now: self.peers.cluster().clock().now() };
         self.step(Input::Propose { request, command: command.encode() }, ctx);
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use alluvium_base::clock::{Moment, Stopwatch};
 use alluvium_core::ids::{Epoch, NodeId, ProducerId};
 use alluvium_core::partition::ProducerState;
+use alluvium_core::time::Time;
 use alluvium_store::PartitionView;
 
 use super::handle::{OWNER_TIMEOUT, PartitionHandle};
@@ -22,6 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy, Debug)]
 pub(super) enum OwnerRequest {
     Frontier,
+    Close(Time),
     Rows,
     Fence { producer: ProducerId, epoch: Epoch },
     Seal,
@@ -124,6 +126,9 @@ impl PartitionHandle {
             OwnerRequest::Frontier | OwnerRequest::Rows => {
                 self.read_here().await.map(OwnerResponse::View)
             }
+            OwnerRequest::Close(time) => {
+                Box::pin(self.close_here(time)).await.map(OwnerResponse::View)
+            }
             OwnerRequest::Fence { producer, epoch } => {
                 self.fence_here(producer, epoch).await.map(OwnerResponse::Fenced)
             }
@@ -138,7 +143,11 @@ impl PartitionHandle {
     ) -> Result<PeerResponse<OwnerResponse>, PeerError> {
         Ok(match request {
             OwnerRequest::Frontier => {
-                self.peers.frontier(node, self.group).await?.map(OwnerResponse::Frontier)
+                self.peers.frontier(node, self.group, None).await?.map(OwnerResponse::Frontier)
+            }
+            OwnerRequest::Close(time) => {
+                let ends = self.peers.frontier(node, self.group, Some(time)).await?;
+                ends.map(OwnerResponse::Frontier)
             }
             OwnerRequest::Rows => self.peers.scan(node, self.group).await?.map(OwnerResponse::Rows),
             OwnerRequest::Fence { producer, epoch } => self

@@ -76,7 +76,12 @@ impl PlacementState {
     pub(super) fn is_too_full_for(&self, envelope: &Envelope) -> bool {
         let brings_events = || {
             let commands = envelope.commands();
-            commands.iter().any(|it| matches!(Command::decode(it), Ok(Command::Append(_))))
+            commands.iter().any(|it| match Command::decode(it) {
+                Ok(Command::Transact(entry)) => {
+                    entry.steps.iter().any(|(_, step)| step.events().is_some())
+                }
+                command => matches!(command, Ok(Command::Append(_))),
+            })
         };
         !self.files.has_space_to_follow() && brings_events()
     }
@@ -203,6 +208,10 @@ impl PartitionActor {
             tracing::error!(group = %self.group, "installed a checkpoint that was not fetched");
             return;
         };
+        if self.stream.definition.schema.is_table() {
+            // An earlier cut could lack rows that compaction has moved.
+            self.log.timeline().forget();
+        }
         if let Err(error) = self.log.install(&staged) {
             tracing::error!(group = %self.group, %error, "failed to open the installed segments");
             return;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use actix::Context;
-use alluvium_base::clock;
 use alluvium_core::meta::KEEPS_HISTORY;
 use alluvium_core::partition::Command;
 
@@ -26,7 +25,7 @@ impl PartitionActor {
     /// Advances the partition's time, and expires the idle producers that the catalog does not
     /// keep.
     pub(super) fn expire_producers(&mut self, ctx: &mut Context<Self>) {
-        let now = clock::now();
+        let Some(now) = self.peers.cluster().clock().for_expiry() else { return };
         if now.since(self.clocked_at) < CLOCK_INTERVAL {
             return;
         }
@@ -39,7 +38,8 @@ impl PartitionActor {
         let producers: Vec<_> =
             expiring().filter(|(_, state)| state.is_idle(now)).map(|(id, _)| id).collect();
         let is_listed = machine.keeps_named_producers() && !producers.is_empty();
-        self.propose_own(&Command::Clock { now }, ctx);
+        let command = Command::Clock { now: self.peers.cluster().clock().now() };
+        self.propose_own(&command, ctx);
         if is_listed {
             self.propose_own(&Command::Expire { producers }, ctx);
         }

@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use alluvium_base::clock::Moment;
 use alluvium_core::ids::Offset;
+use alluvium_core::time::Time;
 use parking_lot::Mutex;
 
 use crate::peer::convert::RemoteEnds;
@@ -35,6 +36,8 @@ pub struct Recency {
     end: Latest<Offset>,
     /// The latest response from a remote owner.
     remote: Latest<RemoteEnds>,
+    /// The highest time that this node had closed, and the offset after the releases up to it.
+    closed: Mutex<(Time, Offset)>,
 }
 
 /// The response to the most recently started request, and that request's start time.
@@ -76,6 +79,18 @@ impl Recency {
         self.remote.heard(asked, ends);
     }
 
+    /// Records that the releases up to a time end at an offset.
+    pub fn record_closed(&self, time: Time, end: Offset) {
+        let mut closed = self.closed.lock();
+        *closed = (time, end).max(*closed);
+    }
+
+    /// Returns the first offset from `floor` on that follows all releases up to a time, if known.
+    pub fn end_at(&self, time: Time, floor: Offset) -> Option<Offset> {
+        let (closed, end) = *self.closed.lock();
+        (time == closed || (time < closed && end <= floor)).then_some(end.max(floor))
+    }
+
     /// Returns the offset that a snapshot must reach to be within `staleness` at `now`, if known.
     pub fn end_within(&self, now: Moment, staleness: Duration) -> Option<Offset> {
         self.end.within(now, staleness)
@@ -89,8 +104,6 @@ impl Recency {
 
 #[cfg(test)]
 mod tests {
-    use alluvium_core::time::Time;
-
     use super::*;
 
     fn at(steady: u64, wall: i64) -> Moment {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use actix::Context;
-use alluvium_base::clock::{self, Stopwatch};
+use alluvium_base::clock::Stopwatch;
 use alluvium_core::meta::version::RETENTION_EXEMPTIONS;
 use alluvium_core::partition::Command;
 use alluvium_core::partition::retention::{self, Exempt};
@@ -22,6 +22,7 @@ impl PartitionActor {
         if keep.is_none() {
             return;
         }
+        let Some(now) = self.peers.cluster().clock().for_expiry() else { return };
         let view = self.log.view();
         // Retain events that a view has not durably folded, regardless of age.
         let held = self.log.held().unwrap_or(view.end);
@@ -31,8 +32,7 @@ impl PartitionActor {
             .take_while(|segment| segment.end <= held)
             .map(|segment| segment.for_retention(stream.definition.stored_event_time()));
         let deleted = stream.definition.schema.deleted().of(self.number);
-        let start =
-            retention::start_after(self.start(), aged, keep, self.exempt(), &deleted, clock::now());
+        let start = retention::start_after(self.start(), aged, keep, self.exempt(), &deleted, now);
         if self.start() < start {
             self.propose_own(&Command::Retain { start }, ctx);
         }
@@ -55,7 +55,8 @@ impl PartitionActor {
             stream.definition.stored_event_time().and_then(|name| view.newest_event_time(name));
         let exempt =
             newest.map_or(Exempt::NONE, |newest_event| Exempt { end: view.end, newest_event });
-        if clock::now().after(retention::AHEAD_MAX) < exempt.newest_event {
+        let now = self.peers.cluster().clock().physical();
+        if now.after(retention::AHEAD_MAX) < exempt.newest_event {
             tracing::warn!(
                 stream = %stream.definition.name,
                 partition = %self.number,

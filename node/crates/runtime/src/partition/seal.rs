@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler, Message};
-use alluvium_base::clock::{self, Stopwatch};
+use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::{Index, Offset};
 use alluvium_core::partition::Command;
 use alluvium_core::partition::seal::SealPolicy;
@@ -34,6 +34,13 @@ const PRESSURE_TAIL_BYTES_MIN: u64 = 1 << 20;
 /// The size at which a log without events (only empty parts and elections) is checkpointed and
 /// truncated.
 const EVENTLESS_LOG_BYTES_MAX: u64 = 4 << 20;
+
+/// A checkpoint includes the staged rows of transactions. Beyond this size, a smaller tail waits
+/// for their release, unless memory is short.
+const STAGED_BYTES_CHEAP: u64 = 1 << 20;
+
+/// No checkpoint is taken with more staged rows, because it is stored as one value.
+const STAGED_BYTES_MAX: u64 = 2 << 30;
 
 /// The delay after a failed seal, usually a full disk. It gives retention or an operator time to
 /// free space.
@@ -108,7 +115,7 @@ impl PartitionActor {
     /// Seals the tail on request, or if its size, its age, memory pressure or the log size requires
     /// it.
     pub(super) fn seal_if_due(&mut self, ctx: &mut Context<Self>) {
-        let now = clock::now();
+        let now = self.peers.cluster().clock().physical();
         match self.sealing.state {
             State::Idle => {}
             State::BackingOff { since, wait } if wait <= since.elapsed() => {}
@@ -116,6 +123,9 @@ impl PartitionActor {
         }
         let is_asked = self.place.wanted || !self.sealing.asked.is_empty();
         if !is_asked && !self.seal_is_due(now) {
+            return;
+        }
+        if self.seal_waits_for_release(is_asked) {
             return;
         }
         let Some(checkpoint) = self.shell.checkpoint() else {
@@ -129,6 +139,7 @@ impl PartitionActor {
         let task = SealTask { log: self.log.clone(), checkpoint, end, done };
         self.sealing.state = match self.sealing.segments.seal(task) {
             Ok(()) => {
+                self.writer.unsealed_since = None;
                 let callers = std::mem::take(&mut self.sealing.asked);
                 State::InProgress { checkpoint: written, callers }
             }
@@ -142,11 +153,27 @@ impl PartitionActor {
         !self.place.wanted && self.sealing.asked.is_empty() && self.log.view().tail_bytes == 0
     }
 
+    fn seal_waits_for_release(&self, is_asked: bool) -> bool {
+        let staged = self.shell.machine().transactions().staged_bytes();
+        let tail = self.log.view().tail_bytes;
+        let is_pressed = self.sealing.limits.pressure_bytes < self.sealing.store.tail_bytes.get();
+        let is_urgent = is_asked || is_pressed && tail != 0;
+        let limit = if is_urgent {
+            STAGED_BYTES_MAX
+        } else {
+            tail.clamp(STAGED_BYTES_CHEAP, STAGED_BYTES_MAX)
+        };
+        limit < staged
+    }
+
     fn seal_is_due(&self, now: Time) -> bool {
         let view = self.log.view();
         let limits = &self.sealing.limits;
         if view.tail_bytes == 0 {
-            return EVENTLESS_LOG_BYTES_MAX < self.shell.status().log_bytes;
+            // The rows of aborted transactions leave the log as soon as events would.
+            let age = self.writer.unsealed_since.map(|since| since.elapsed());
+            return Some(limits.policy.age_max) <= age
+                || EVENTLESS_LOG_BYTES_MAX < self.shell.status().log_bytes;
         }
         let pressed = limits.pressure_bytes < self.sealing.store.tail_bytes.get();
         let share = limits.pressure_bytes / self.sealing.store.tails.get().max(1);

@@ -23,6 +23,7 @@ impl PartitionActor {
         self.leave_when_due(ctx);
         if !self.leaving.is_silent() {
             self.update_sites(ctx);
+            self.tick_writer();
             self.step(Input::Tick, ctx);
             self.reconcile_placement(ctx);
             self.record_exempt_if_due(ctx);
@@ -36,7 +37,11 @@ impl PartitionActor {
 
     /// True if the actor can hibernate until a message arrives or the cluster changes.
     fn has_nothing_to_do(&self) -> bool {
-        self.shell.hibernates() && self.is_sealed() && self.leaving.is_idle() && self.is_in_place()
+        self.shell.hibernates()
+            && self.is_sealed()
+            && self.leaving.is_idle()
+            && self.is_in_place()
+            && self.is_writer_idle()
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::replica::Checkpoint;
+use alluvium_core::time::Time;
 use alluvium_proto::peer::v1 as proto;
 use alluvium_store::SnapshotOffer;
 
@@ -42,7 +43,7 @@ impl Peers {
         group: GroupId,
     ) -> Result<PeerResponse<RemoteSnapshot>, PeerError> {
         use proto::open_snapshot_response::Answer;
-        let mut client = self.client(owner, Route::Calls)?;
+        let mut client = self.client(owner, Route::Calls)?.max_decoding_message_size(usize::MAX);
         let to = Some(self.addressed(owner));
         let request = proto::OpenSnapshotRequest { to, group: group.0, whole: true };
         let answer = with_deadline_of(SEAL_MAX, owner, client.open_snapshot(request)).await?;
@@ -58,6 +59,36 @@ impl Peers {
         }
         let (id, checkpoint, offer) = convert::opened_snapshot(owner, answer)?;
         Ok(PeerResponse::Here(RemoteSnapshot { node: owner, id, checkpoint, offer }))
+    }
+
+    /// Has a partition's owner begin a journal. Returns the earliest time to which it can rewind.
+    pub async fn begin_backup_cut(
+        &self,
+        owner: NodeId,
+        group: GroupId,
+        attempt: u64,
+    ) -> Result<Time, PeerError> {
+        let mut client = self.client(owner, Route::Calls)?;
+        let to = Some(self.addressed(owner));
+        let request = proto::BeginBackupCutRequest { to, group: group.0, attempt };
+        let answer = with_deadline(owner, client.begin_backup_cut(request)).await?;
+        Ok(Time(answer.earliest))
+    }
+
+    /// Has that owner open a snapshot with exactly the shared transactions up to `time`.
+    pub async fn finish_backup_cut(
+        &self,
+        owner: NodeId,
+        group: GroupId,
+        attempt: u64,
+        time: Time,
+    ) -> Result<RemoteSnapshot, PeerError> {
+        let mut client = self.client(owner, Route::Calls)?;
+        let to = Some(self.addressed(owner));
+        let request = proto::FinishBackupCutRequest { to, group: group.0, attempt, time: time.0 };
+        let answer = with_deadline_of(SEAL_MAX, owner, client.finish_backup_cut(request)).await?;
+        let (id, checkpoint, offer) = convert::opened_snapshot(owner, answer)?;
+        Ok(RemoteSnapshot { node: owner, id, checkpoint, offer })
     }
 
     /// Extends or releases snapshots that a node holds open.

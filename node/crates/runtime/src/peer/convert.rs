@@ -9,6 +9,7 @@ use alluvium_core::meta::{Addresses, NodeReport};
 use alluvium_core::partition::{BatchMetadata, Part, PartOutcome, ProducerSequence, ProducerState};
 use alluvium_core::replica::{Checkpoint, LogPosition, Members};
 use alluvium_core::time::Time;
+use alluvium_core::timeline::Boundary;
 use alluvium_proto::peer::v1 as proto;
 use alluvium_store::{GroupSnapshot, PartitionView, SegmentOffer, SnapshotOffer};
 use bytes::Bytes;
@@ -221,11 +222,30 @@ pub fn frontier_answer(
             start: Offset(group.start),
             end: Offset(end),
             takes_fragments: group.errands == fragment_format,
+            boundary: boundary(group.boundary),
+            closed_end: group.closed_end.map(Offset),
         }),
         Some(Answer::NotOwner(ask)) => PeerResponse::Remote(node_id(ask.node_id)),
         Some(Answer::NotServed(reason)) => PeerResponse::NotServed(reason),
         None => PeerResponse::Remote(None),
     }
+}
+
+/// Decodes a boundary. A node that sends none has no transactions.
+pub fn boundary(sent: Option<proto::Boundary>) -> Boundary {
+    let proto::Boundary { offset, latest, shared, complete } = sent.unwrap_or_default();
+    Boundary {
+        offset: Offset(offset),
+        latest: Time(latest),
+        shared: Time(shared),
+        complete: Time(complete),
+    }
+}
+
+/// Encodes a boundary.
+pub fn boundary_to_wire(boundary: Boundary) -> proto::Boundary {
+    let Boundary { offset, latest, shared, complete } = boundary;
+    proto::Boundary { offset: offset.0, latest: latest.0, shared: shared.0, complete: complete.0 }
 }
 
 /// Decodes a node's heartbeat.
@@ -344,7 +364,12 @@ pub fn group_frontier(
             Answer::NotServed(error.to_string())
         }
     };
-    proto::GroupFrontier { answer: Some(answer), start, errands: fragment_format }
+    proto::GroupFrontier {
+        answer: Some(answer),
+        start,
+        errands: fragment_format,
+        ..Default::default()
+    }
 }
 
 /// Decodes the response to fencing a producer.
@@ -500,4 +525,8 @@ pub struct RemoteEnds {
     pub end: Offset,
     /// True if the owner executes plan fragments in the encoding that this node writes.
     pub takes_fragments: bool,
+    /// The boundary at or after `end`.
+    pub boundary: Boundary,
+    /// The offset after the releases up to the time that the request closed, if the owner knows it.
+    pub closed_end: Option<Offset>,
 }

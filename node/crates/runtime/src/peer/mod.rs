@@ -5,8 +5,10 @@
 
 pub mod backup;
 pub mod convert;
+mod holds;
 pub mod scan;
 pub mod syncs;
+pub mod transact;
 pub mod view_export;
 pub mod view_read;
 
@@ -19,6 +21,7 @@ use alluvium_core::ids::{Epoch, GroupId, Index, NodeId, ProducerId, SegmentId, T
 use alluvium_core::meta::{MetaCommand, NodeReport};
 use alluvium_core::partition::{Part, PartOutcome, ProducerState};
 use alluvium_core::replica::Checkpoint;
+use alluvium_core::time::Time;
 use alluvium_formats::rows;
 use alluvium_net::channel::Dialer;
 use alluvium_net::discovery::DISCOVERY_TIMEOUT;
@@ -52,6 +55,10 @@ const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_
 
 /// The deadline of one call.
 pub const CALL_MAX: Duration = Duration::from_secs(5);
+
+/// The deadline for opening a snapshot. Its checkpoint includes the staged rows of transactions, so
+/// the size limit of messages does not apply either.
+const OPEN_SNAPSHOT_MAX: Duration = Duration::from_secs(60);
 
 /// The number of parts buffered on one stream before the sender waits for the network.
 const PARTS_IN_FLIGHT: usize = 16;
@@ -231,15 +238,19 @@ impl Peers {
     }
 
     /// Requests a partition's offset range from its owner. The range ends after the last
-    /// acknowledged event.
+    /// acknowledged event, and after the releases up to the time to `close`.
     pub async fn frontier(
         &self,
         owner: NodeId,
         group: GroupId,
+        close: Option<Time>,
     ) -> Result<PeerResponse<RemoteEnds>, PeerError> {
         let mut client = self.client(owner, Route::Calls)?;
-        let request =
-            proto::FrontierRequest { to: Some(self.addressed(owner)), groups: vec![group.0] };
+        let request = proto::FrontierRequest {
+            to: Some(self.addressed(owner)),
+            groups: vec![group.0],
+            close: close.unwrap_or_default().0,
+        };
         let answer = with_deadline(owner, client.frontier(request)).await?;
         Ok(convert::frontier_answer(answer, &self.fragment_format))
     }
@@ -297,10 +308,11 @@ impl Peers {
         node: NodeId,
         group: GroupId,
     ) -> Result<(u64, Checkpoint, SnapshotOffer), PeerError> {
-        let mut client = self.client(node, Route::Calls)?;
+        let mut client = self.client(node, Route::Calls)?.max_decoding_message_size(usize::MAX);
         let to = Some(self.addressed(node));
         let request = proto::OpenSnapshotRequest { to, group: group.0, whole: false };
-        let answer = with_deadline(node, client.open_snapshot(request)).await?;
+        let answer =
+            with_deadline_of(OPEN_SNAPSHOT_MAX, node, client.open_snapshot(request)).await?;
         convert::opened_snapshot(node, answer)
     }
 

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use alluvium_core::ids::{GroupId, NodeId, Offset, ViewId};
+use alluvium_core::timeline::Boundary;
 use alluvium_proto::peer::v1 as proto;
 use alluvium_proto::peer::v1::read_view_request::Ask;
 use alluvium_proto::peer::v1::read_view_response::Part;
@@ -67,6 +68,8 @@ pub struct RemoteView {
     /// The groups reflect every event before this offset. For changed groups, see
     /// [`alluvium_views::fold::Changes::next`].
     pub next: Offset,
+    /// The boundary at or after `next`.
+    pub boundary: Boundary,
     /// No earlier event time is expected, in microseconds.
     pub watermark: Option<i64>,
     /// The offset at which the fold started, or zero if the node does not report it.
@@ -183,6 +186,7 @@ fn remote_view(head: proto::ViewHead) -> RemoteView {
     let digest = |bytes: &[u8]| bytes.try_into().map_or(0, u128::from_be_bytes);
     RemoteView {
         next: Offset(head.next),
+        boundary: convert::boundary(head.boundary),
         watermark: head.watermark,
         start: Offset(head.start.unwrap_or(0)),
         quarantined: head.quarantined,

@@ -2,12 +2,13 @@
 //!
 //! A broken link reconnects after a pause and drops the messages queued meanwhile: Raft retransmits
 //! as needed, and stale messages would only delay new ones. An idle link sends empty batches,
-//! *pings*, which hibernating groups rely on.
+//! *pings*, which hibernating groups and the cluster's clock rely on.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
+use alluvium_base::clock;
 use alluvium_core::ids::NodeId;
 use alluvium_core::replica::{Envelope, FailureDetector};
 use alluvium_proto::peer::v1 as proto;
@@ -167,7 +168,20 @@ impl Link {
         // messages depend on.
         let (said, heard) = syncs::told(&self.syncs, self.node);
         let damaged = cluster.damaged_on(cluster.me()).into_iter().map(|group| group.0).collect();
-        proto::EnvelopeBatch { to, envelopes, from_addr, stopping, said, heard, damaged }
+        // The closed time, too, must be no older than any of the messages.
+        let closed_time = cluster.clock().closed().0;
+        let wall_time = Some(clock::now().0);
+        proto::EnvelopeBatch {
+            to,
+            envelopes,
+            from_addr,
+            stopping,
+            said,
+            heard,
+            damaged,
+            wall_time,
+            closed_time,
+        }
     }
 
     fn broken<T>(&self, ended: Result<T, tonic::Status>) -> Ended {

@@ -22,7 +22,7 @@ use alluvium_core::view::ViewEntry;
 use alluvium_formats::layout::Layout;
 use alluvium_store::{PartitionLog, SegmentWriter, Store, StoreError, StoreMetrics};
 use arc_swap::ArcSwap;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use self::removal::Removal;
 use crate::cluster::Cluster;
@@ -32,7 +32,7 @@ use crate::partition::forward::Forwarder;
 use crate::partition::removal::Released;
 use crate::partition::{
     LocalReplica, MAILBOX_MESSAGES_MAX, PartitionActor, PartitionActorArgs, PartitionHandle,
-    Recency, SealLimits, Serving,
+    Recency, SealLimits, Serving, Stall,
 };
 use crate::peer::Peers;
 use crate::replication::effects::{PersistedNotice, ReplicaIo, ReplicaShell};
@@ -61,6 +61,8 @@ pub struct Supervisor {
     pub segments: SegmentWriter,
     /// The thresholds for sealing.
     pub limits: SealLimits,
+    /// Receives the transactions that may have lost their node.
+    pub stalls: mpsc::Sender<Stall>,
     /// The threads on which partition actors run.
     pub threads: PartitionThreads,
     /// The registry in which served streams are published.
@@ -349,6 +351,11 @@ impl Supervisor {
         let replica = Replica::new(config, machine, stored.restored)?;
         let log = PartitionLog::open(&self.store, group, stream.clone(), number, stored.segments)?;
         log.retain(start);
+        log.timeline().follow(replica.machine());
+        if stream.definition.schema.is_table() {
+            // An earlier cut could lack rows that compaction has moved.
+            log.timeline().forget();
+        }
         let advanced = Arc::new(watch::Sender::new(log.view().end));
         let alone = Arc::new(AtomicBool::new(false));
         let thread = self.threads.next();
@@ -369,6 +376,7 @@ impl Supervisor {
             store: self.store.metrics(),
             limits: self.limits,
             metrics: self.metrics.clone(),
+            stalls: self.stalls.clone(),
             released: self.own.clone().expect("the supervisor has started"),
         };
         let ticker = thread.ticker.clone();
@@ -442,6 +450,7 @@ struct ActorSeed {
     store: Arc<StoreMetrics>,
     limits: SealLimits,
     metrics: Arc<Metrics>,
+    stalls: mpsc::Sender<Stall>,
     released: Addr<Supervisor>,
 }
 
@@ -467,6 +476,7 @@ impl ActorSeed {
             store: self.store,
             limits: self.limits,
             metrics: self.metrics,
+            stalls: self.stalls,
             released: self.released.recipient(),
         })
     }

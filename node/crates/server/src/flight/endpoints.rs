@@ -3,15 +3,20 @@
 //!
 //! Each endpoint's ticket is a self-contained statement that any node can execute. A client may
 //! fetch all endpoints concurrently over its existing connection, or fetch each from its owner to
-//! save a network hop.
+//! save a network hop. Such statements share no cut, so a stream that has had a transaction with
+//! several partitions is not split.
 
 use std::collections::BTreeMap;
 
 use alluvium_core::ids::{NodeId, PartitionNumber};
+use alluvium_core::time::Time;
 use alluvium_net::connection::ListenerKind;
 use alluvium_query::{PartitionedQuery, StatementDescription};
+use alluvium_runtime::error::ReadError;
+use alluvium_runtime::partition::PartitionHandle;
 use arrow_flight::sql::{ProstMessageExt, TicketStatementQuery};
 use arrow_flight::{FlightEndpoint, Ticket};
+use futures::future::try_join_all;
 use prost::Message;
 
 use super::{FlightSql, Statement};
@@ -21,19 +26,21 @@ const SAME_CONNECTION: &str = "arrow-flight-reuse-connection://?";
 
 impl FlightSql {
     /// Returns the endpoints of a statement's result.
-    pub(super) fn endpoints(
+    pub(super) async fn endpoints(
         &self,
         statement: &Statement,
         described: &StatementDescription,
     ) -> Vec<FlightEndpoint> {
-        let stream = described.rows_of.as_deref();
-        let by_owner = stream.and_then(|stream| self.by_owner(statement, stream));
+        let by_owner = match &described.rows_of {
+            Some(stream) => self.by_owner(statement, stream).await,
+            None => None,
+        };
         by_owner.unwrap_or_else(|| vec![endpoint(statement)])
     }
 
     /// Splits a scan by partition owner. Returns `None` if there is only one owner, an owner is
     /// unknown, or the query cannot be split.
-    fn by_owner(&self, statement: &Statement, stream: &str) -> Option<Vec<FlightEndpoint>> {
+    async fn by_owner(&self, statement: &Statement, stream: &str) -> Option<Vec<FlightEndpoint>> {
         let served = self.node.streams.get(stream)?;
         let mut owned: BTreeMap<NodeId, Vec<PartitionNumber>> = BTreeMap::new();
         for partition in &served.partitions {
@@ -43,6 +50,10 @@ impl FlightSql {
             return None;
         }
         let apart = PartitionedQuery::of(&statement.sql, &statement.parameters)?;
+        let requests = Vec::from_iter(served.partitions.iter().map(|it| has_shared_commit(it)));
+        if try_join_all(requests).await.ok()?.contains(&true) {
+            return None;
+        }
         let (mut owners, mut groups) = (Vec::new(), Vec::new());
         for (owner, partitions) in &owned {
             for group in partitions.chunks(PartitionedQuery::PARTITIONS_MAX) {
@@ -65,6 +76,11 @@ impl FlightSql {
             None => endpoint,
         }
     }
+}
+
+async fn has_shared_commit(partition: &PartitionHandle) -> Result<bool, ReadError> {
+    let end = partition.end().await?;
+    Ok(partition.boundary(end).await?.shared != Time::default())
 }
 
 fn endpoint(statement: &Statement) -> FlightEndpoint {

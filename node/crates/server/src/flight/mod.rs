@@ -96,7 +96,7 @@ impl FlightSql {
         descriptor: FlightDescriptor,
     ) -> Result<Response<FlightInfo>, Status> {
         let described = self.describe(requester, &statement).await?;
-        let endpoints = self.endpoints(&statement, &described);
+        let endpoints = self.endpoints(&statement, &described).await;
         Ok(Response::new(info_of(told(&described), endpoints, descriptor)?))
     }
 

@@ -2,12 +2,13 @@
 //!
 //! The owners of all partitions concurrently seal their acknowledged events. The resulting segments
 //! and checkpoints stay pinned for the duration of the call, and the client requests the files it
-//! needs.
+//! needs. If transactions span partitions, [`cut`] first moves all snapshots to one commit time.
 //!
-//! Invariant: the catalog is read after the partitions are sealed, so it contains every producer
-//! that a partition knows. View state is taken before they are sealed, so it reflects no event that
-//! the backup lacks.
+//! Invariant: the catalog is read after the snapshots are taken, so it contains every producer
+//! that a partition knows. View state is taken before them, so it reflects no event that the backup
+//! lacks.
 
+mod cut;
 mod view_state;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use alluvium_core::meta::Meta;
 use alluvium_core::replica::{Checkpoint, Machine};
 use alluvium_proto::v1 as proto;
 use alluvium_runtime::error::ReadError;
+use alluvium_runtime::partition::sealed_for_backup;
 use alluvium_runtime::peer::PeerError;
 use alluvium_runtime::peer::backup::{Keep, RemoteSnapshot};
 use alluvium_service::node::Node;
@@ -35,7 +37,7 @@ use self::view_state::ViewSpool;
 use super::status;
 
 /// The maximum attempts to seal all partitions. An attempt is repeated if a stream is created or
-/// dropped during it, or if the view state does not fit the sealed events.
+/// dropped during it, if its cut fails, or if the view state does not fit the sealed events.
 const TRIES_MAX: usize = 5;
 
 /// The delay between attempts, in which owners and checkpoints can settle.
@@ -53,7 +55,7 @@ const KEEP_INTERVAL: Duration = Duration::from_secs(15);
 
 type Parts = mpsc::Sender<Result<proto::BackUpResponse, Status>>;
 
-/// A snapshot of a partition, taken when it was sealed.
+/// A snapshot of a partition, taken at its seal or at the cut.
 enum PartitionSnapshot {
     /// Held by this node.
     Local(Arc<GroupSnapshot>),
@@ -67,6 +69,23 @@ struct Backup {
     partitions: BTreeMap<GroupId, PartitionSnapshot>,
     /// The state of the views, if the client asked for it.
     views: Option<ViewSpool>,
+}
+
+impl Backup {
+    /// Returns the backup, or why its view state does not fit its events.
+    fn checked(
+        catalog: Box<Meta>,
+        partitions: BTreeMap<GroupId, PartitionSnapshot>,
+        views: Option<ViewSpool>,
+    ) -> Result<Backup, String> {
+        if let Some(views) = &views {
+            views.check(&catalog, |group| {
+                let (_, offer) = partitions[&group].parts();
+                offer.start..=offer.sealed_end
+            })?;
+        }
+        Ok(Backup { catalog, partitions, views })
+    }
 }
 
 impl PartitionSnapshot {
@@ -147,16 +166,16 @@ async fn snapshot_cluster(
         let views = if with_views { Some(ViewSpool::take(node, &known).await?) } else { None };
         let before = groups(&known);
         let sealed = join_all(before.iter().map(|group| seal(node, *group, remote))).await;
+        let aligned = match sealed.into_iter().collect::<Result<_, Status>>() {
+            Ok(sealed) => Ok(Box::pin(cut::align(node, remote, sealed)).await),
+            Err(status) => Err(status),
+        };
         let catalog = catalog(node).await?;
+        // A failed seal ends the backup, unless the cause may be that its stream was dropped.
         if groups(&catalog) == before {
-            let partitions: BTreeMap<_, _> = sealed.into_iter().collect::<Result<_, _>>()?;
-            let offsets = |group| {
-                let (_, offer) = partitions[&group].parts();
-                offer.start..=offer.sealed_end
-            };
-            match views.as_ref().map_or(Ok(()), |views| views.check(&catalog, offsets)) {
-                Ok(()) => return Ok(Backup { catalog, partitions, views }),
-                Err(misfit) => obstacle = misfit,
+            match aligned?.and_then(|partitions| Backup::checked(catalog, partitions, views)) {
+                Ok(backup) => return Ok(backup),
+                Err(reason) => obstacle = reason,
             }
         } else {
             obstacle = "streams were created or dropped during the backup; try again".into();
@@ -203,10 +222,9 @@ async fn seal(
         return Ok((group, PartitionSnapshot::Remote(snapshot)));
     }
     let store = node.store.clone();
-    let snapshot =
-        tokio::task::spawn_blocking(move || store.snapshot(group).map(GroupSnapshot::whole)).await;
+    let snapshot = tokio::task::spawn_blocking(move || sealed_for_backup(&store, group)).await;
     let snapshot = snapshot.map_err(|error| failed(error.to_string()))?;
-    let snapshot = snapshot.map_err(|error| failed(error.to_string()))?;
+    let snapshot = snapshot.map_err(failed)?;
     Ok((group, PartitionSnapshot::Local(Arc::new(snapshot))))
 }
 

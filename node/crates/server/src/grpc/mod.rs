@@ -1,4 +1,4 @@
-//! The native gRPC API: the `Ingest`, `Query` and `Admin` services.
+//! The native gRPC API: the `Ingest`, `Query`, `Transactions` and `Admin` services.
 //!
 //! [`convert`] translates protobuf messages into domain types, and [`status`] maps errors to gRPC
 //! status codes.
@@ -12,6 +12,7 @@ pub mod status;
 mod stream_events;
 #[cfg(test)]
 mod tests;
+pub mod transaction;
 pub mod transport;
 
 use std::sync::Arc;

@@ -1,5 +1,6 @@
 //! The gRPC `Query` service: SQL statements, view lookups and subscriptions.
 
+use std::convert::identity;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use alluvium_service::node::Node;
 use alluvium_service::statement::{RunningStatement, StatementError, StatementRequest};
 use alluvium_service::subscription;
 use alluvium_service::view::{self, ViewReader, VisibleRows};
-use futures::StreamExt;
+use futures::{StreamExt, TryFutureExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -28,7 +29,7 @@ use crate::subscription_end;
 const LOOKUP_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
 /// The batches buffered between the engine and the network, enough to keep both busy.
-const BATCHES_BUFFERED: usize = 4;
+pub(super) const BATCHES_BUFFERED: usize = 4;
 
 /// The target size of a response message, below the default limit of 4 MiB in gRPC libraries.
 const PIECE_BYTES: usize = 2 << 20;
@@ -80,7 +81,7 @@ impl Query for QueryService {
             let ended = tokio::select! {
                 biased;
                 () = parts.closed() => return,
-                ended = async { encode(begun.await?, watch, &parts).await } => ended,
+                ended = async { encode(begun.await?, watch, &parts, identity).await } => ended,
             };
             if let Err(error) = ended {
                 // The client may have disconnected.
@@ -184,23 +185,28 @@ async fn visible_rows(node: &Node, by: &ClientContext, view: &str) -> Result<Vis
 }
 
 /// Returns the requested timeout, capped at `max`. Zero selects `max`.
-fn timeout(requested_ms: u32, max: Duration) -> Duration {
+pub(super) fn timeout(requested_ms: u32, max: Duration) -> Duration {
     let requested = Duration::from_millis(u64::from(requested_ms));
     if requested.is_zero() { max } else { requested.min(max) }
 }
 
-/// Sends the schema, the rows and the summary of a result.
-async fn encode(
+/// Sends the schema, the rows and the summary of a result, each in the message that `wrap` builds.
+pub(super) async fn encode<M>(
     RunningStatement { schema, as_of, tag, notices, mut batches }: RunningStatement,
     watch: Stopwatch,
-    parts: &mpsc::Sender<Result<proto::QueryResponse, Status>>,
+    parts: &mpsc::Sender<Result<M, Status>>,
+    wrap: fn(proto::QueryResponse) -> M,
 ) -> Result<(), StatementError> {
-    send(parts, Part::Schema(wire::encode_schema(&schema))).await?;
+    let send = |part| {
+        let message = wrap(proto::QueryResponse { part: Some(part) });
+        parts.send(Ok(message)).map_err(|_| StatementError::Cancelled)
+    };
+    send(Part::Schema(wire::encode_schema(&schema))).await?;
     let mut row_count = 0;
     while let Some(batch) = batches.recv().await.transpose()? {
         row_count += batch.num_rows() as u64;
         for piece in wire::encode_batch_in_pieces(&batch, PIECE_BYTES) {
-            send(parts, Part::Batch(piece)).await?;
+            send(Part::Batch(piece)).await?;
         }
     }
     let as_of = as_of.iter().map(|(stream, frontier)| convert::frontier(stream, frontier));
@@ -208,13 +214,5 @@ async fn encode(
     let tag = tag.to_string();
     let summary =
         proto::QuerySummary { as_of: as_of.collect(), row_count, elapsed_us, tag, notices };
-    send(parts, Part::Summary(summary)).await
-}
-
-async fn send(
-    parts: &mpsc::Sender<Result<proto::QueryResponse, Status>>,
-    part: Part,
-) -> Result<(), StatementError> {
-    let response = proto::QueryResponse { part: Some(part) };
-    parts.send(Ok(response)).await.map_err(|_| StatementError::Cancelled)
+    send(Part::Summary(summary)).await
 }

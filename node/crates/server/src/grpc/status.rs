@@ -9,12 +9,16 @@ use alluvium_runtime::ingest::LocalAppendError;
 use alluvium_runtime::ingest::streams::NotLocalOwner;
 use alluvium_service::append::producers::ProducerError;
 use alluvium_service::auth::AuthError;
-use alluvium_service::statement::StatementError;
+use alluvium_service::statement::{StatementError, sqlstate};
 use alluvium_service::view::ViewAccessError;
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 /// The metadata key for the milliseconds after which a call may be retried.
 pub const RETRY_AFTER_HEADER: &str = "retry-after-ms";
+
+/// The metadata key for the SQLSTATE of a failed statement.
+const SQLSTATE_HEADER: &str = "alluvium-sqlstate";
 
 /// The metadata key for the node to retry on, given by its id in `system.nodes`.
 pub const OWNER_HEADER: &str = "alluvium-owner";
@@ -120,6 +124,7 @@ pub fn change_status(error: &ChangeError) -> Status {
 /// Converts a SQL error.
 pub fn sql_status(error: &SqlError) -> Status {
     let code = match error.kind() {
+        _ if sqlstate::is_conflict(error.state()) => Code::Aborted,
         ErrorKind::Syntax | ErrorKind::InvalidArgument => Code::InvalidArgument,
         ErrorKind::NotFound => Code::NotFound,
         ErrorKind::AlreadyExists => Code::AlreadyExists,
@@ -142,12 +147,15 @@ fn full_status(error: &StatementError) -> Status {
 
 /// Converts a statement error.
 pub fn run_status(error: &StatementError) -> Status {
-    match error {
+    let mut status = match error {
         StatementError::Sql(error) => sql_status(error),
         StatementError::Deadline { .. } => Status::deadline_exceeded(error.to_string()),
         StatementError::Full | StatementError::OverQuota { .. } => full_status(error),
         StatementError::Cancelled => Status::cancelled(error.to_string()),
-    }
+    };
+    let state = MetadataValue::from_static(sqlstate::sql_state(error));
+    status.metadata_mut().insert(SQLSTATE_HEADER, state);
+    status
 }
 
 /// Converts an authentication error.

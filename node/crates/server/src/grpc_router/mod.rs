@@ -15,6 +15,7 @@ use alluvium_proto::opentelemetry::collector;
 use alluvium_proto::v1::admin_server::AdminServer;
 use alluvium_proto::v1::ingest_server::IngestServer;
 use alluvium_proto::v1::query_server::QueryServer;
+use alluvium_proto::v1::transactions_server::TransactionsServer;
 use alluvium_service::node::Node;
 use arrow_flight::flight_service_server::FlightServiceServer;
 use futures::TryStreamExt as _;
@@ -28,6 +29,7 @@ use crate::flight::FlightSql;
 use crate::grpc::admin::AdminService;
 use crate::grpc::ingest::IngestService;
 use crate::grpc::query::QueryService;
+use crate::grpc::transaction::TransactionService;
 use crate::grpc::transport::{FRAME_BYTES_MAX, HEADER_BYTES_MAX, ServeError, WINDOW_BYTES};
 use crate::otlp::{EXPORT_MESSAGE_BYTES_MAX, OtlpService};
 
@@ -61,11 +63,14 @@ pub async fn serve_clients(
         .max_decoding_message_size(message_bytes);
     let query = QueryServer::new(QueryService::new(node.clone(), node.view_reader.clone()))
         .max_decoding_message_size(message_bytes);
+    let transactions = TransactionsServer::new(TransactionService::new(node.clone()))
+        .max_decoding_message_size(message_bytes);
     let flight = FlightServiceServer::new(FlightSql::new(node.clone()))
         .max_decoding_message_size(message_bytes);
     let others = telemetry(&node, Routes::new(health_service))
         .add_service(reflection)
         .add_service(flight)
+        .add_service(transactions)
         .add_service(AdminServer::new(AdminService::new(node)));
     Server::builder()
         .max_concurrent_streams(limits.connection_calls)

@@ -91,6 +91,9 @@ pub async fn admit(
 /// Passes a request to its handler, in a trace span if it is a statement or an append.
 async fn run_traced(request: Request, next: Next, rule: Option<Rule>) -> Response {
     let name = match rule {
+        Some(Rule::Statement) if request.uri().path() == "/v1/transaction" => {
+            "POST /v1/transaction"
+        }
         Some(Rule::Statement) => "POST /v1/sql",
         // OTLP is not traced, so that a cluster can collect its own traces.
         Some(Rule::Insert) if request.uri().path().starts_with("/v1/streams/") => {

@@ -20,13 +20,22 @@ pub struct Failure {
     code: &'static str,
     message: String,
     place: Option<usize>,
+    /// The index of the failed statement in a transaction.
+    statement: Option<usize>,
     /// The delay after which the request may be retried.
     retry_after: Option<Duration>,
 }
 
 impl Failure {
     pub fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Failure {
-        Failure { status, code, message: message.into(), place: None, retry_after: None }
+        Failure {
+            status,
+            code,
+            message: message.into(),
+            place: None,
+            statement: None,
+            retry_after: None,
+        }
     }
 
     pub fn internal(error: impl std::fmt::Display) -> Failure {
@@ -36,6 +45,15 @@ impl Failure {
     /// Tells the client to retry after `wait`.
     pub fn retry_after(self, wait: Duration) -> Failure {
         Failure { retry_after: Some(wait), ..self }
+    }
+
+    /// Names the statement of a transaction that has failed.
+    pub fn in_statement(self, index: usize) -> Failure {
+        Failure { statement: Some(index), ..self }
+    }
+
+    pub fn message(&self) -> &str {
+        &self.message
     }
 
     /// Marks a request that failed after it had stored events, so that clients do not retry it.
@@ -160,6 +178,9 @@ impl Failure {
         if let Some(place) = self.place {
             error["position"] = json!(place);
         }
+        if let Some(index) = self.statement {
+            error["statement"] = json!(index);
+        }
         if let Some(wait) = self.retry_after {
             error["retry_after_ms"] = json!(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX));
         }
@@ -169,6 +190,7 @@ impl Failure {
 
 fn status_of(error: &SqlError) -> StatusCode {
     match error.kind() {
+        _ if sqlstate::is_conflict(error.state()) => StatusCode::CONFLICT,
         ErrorKind::Syntax | ErrorKind::InvalidArgument | ErrorKind::OutOfRange => {
             StatusCode::BAD_REQUEST
         }

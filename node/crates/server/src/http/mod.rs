@@ -18,6 +18,7 @@ mod otlp;
 mod reading;
 mod sql;
 mod stream_events;
+mod transaction;
 mod upload;
 
 use std::sync::Arc;
@@ -47,12 +48,14 @@ const OPENAPI: &str = include_str!("openapi.json");
 /// Returns the router for all HTTP routes.
 pub fn router(state: Arc<ServerState>) -> Router {
     let sql = post(sql::sql).layer(DefaultBodyLimit::max(STATEMENT_BYTES_MAX));
+    let transaction = post(transaction::run).layer(DefaultBodyLimit::max(STATEMENT_BYTES_MAX));
     let events = post(events::events).layer(DefaultBodyLimit::max(EVENTS_BYTES_MAX));
     let file = DefaultBodyLimit::max(upload::FILE_BYTES_MAX);
     let telemetry = DefaultBodyLimit::max(EXPORT_MESSAGE_BYTES_MAX);
     let for_own_pages = Router::new()
         .route("/debug/actors", get(actors))
         .route("/v1/sql", sql)
+        .route("/v1/transaction", transaction)
         .route("/v1/streams/{name}/events", events)
         .route("/v1/streams/{name}/load", post(upload::load).layer(file))
         .route("/v1/infer", post(upload::infer).layer(file))

@@ -6,11 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::schema::ColumnType;
+use alluvium_core::stream::Frontier;
 use alluvium_formats::print::{Format, Printer};
-use alluvium_query::{ErrorKind, Parameter, SqlError};
+use alluvium_query::{Parameter, Transaction};
 use alluvium_service::client::{ClientContext, Protocol};
 use alluvium_service::node::Node;
-use alluvium_service::statement::{RunningStatement, StatementError, StatementRequest};
+use alluvium_service::statement::{
+    RunningStatement, StatementError, StatementRequest, interruption,
+};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use axum::body::{Body, Bytes};
@@ -29,13 +32,13 @@ use super::ipc::StreamEncoder;
 use crate::state::ServerState;
 
 /// The maximum size of a JSON result. NDJSON, CSV and Arrow have no such limit.
-const DOCUMENT_BYTES_MAX: usize = 32 << 20;
+pub(super) const DOCUMENT_BYTES_MAX: usize = 32 << 20;
 
 /// The JSON request body.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct SqlRequest {
-    sql: String,
+pub(super) struct SqlRequest {
+    pub(super) sql: String,
     #[serde(default)]
     parameters: Vec<Value>,
     #[serde(default)]
@@ -105,7 +108,7 @@ pub async fn sql(
     let encoding = Encoding::of(&headers)?;
     let sql_request = sql_request(&headers, &body)?;
     let sql = sql_request.sql.clone();
-    let running = execute(node, requester, sql_request).await;
+    let running = execute(node, requester, sql_request, None).await;
     let running = running.map_err(|error| Failure::of_run(&sql, &error))?;
     match encoding {
         Encoding::Json => document(running, &sql).await,
@@ -126,27 +129,25 @@ fn sql_request(headers: &HeaderMap, body: &[u8]) -> Result<SqlRequest, Failure> 
     Ok(SqlRequest { sql: sql.to_owned(), parameters: Vec::new(), timeout_ms: 0 })
 }
 
-async fn execute(
+/// Binds the parameters of a statement and starts it.
+pub(super) async fn execute(
     node: &Arc<Node>,
     requester: ClientContext,
     sql_request: SqlRequest,
+    transaction: Option<Arc<Transaction>>,
 ) -> Result<RunningStatement, StatementError> {
     let SqlRequest { sql, parameters, timeout_ms } = sql_request;
     let timeout = (timeout_ms != 0).then(|| Duration::from_millis(timeout_ms));
-    let asked =
-        StatementRequest { timeout, ..StatementRequest::new(sql, Protocol::Http, requester) };
+    let asked = StatementRequest {
+        timeout,
+        transaction,
+        ..StatementRequest::new(sql, Protocol::Http, requester)
+    };
     let mut values = Vec::with_capacity(parameters.len());
-    if !parameters.is_empty() {
-        let described = node.statements.describe(asked.clone(), Vec::new()).await?;
-        let (given, taken) = (parameters.len(), described.parameters.len());
-        if given != taken {
-            let reason = format!("{given} values for {taken} parameters");
-            return Err(SqlError::new(ErrorKind::InvalidArgument, reason).into());
-        }
-        for (column_type, value) in described.parameters.into_iter().zip(parameters) {
-            let text = text_of(&column_type, value);
-            values.push(Parameter { column_type, text });
-        }
+    let types = node.statements.parameter_types(&asked, parameters.len()).await?;
+    for (column_type, value) in types.into_iter().zip(parameters) {
+        let text = text_of(&column_type, value);
+        values.push(Parameter { column_type, text });
     }
     node.statements.run(StatementRequest { parameters: values, ..asked }).await
 }
@@ -168,8 +169,28 @@ fn text_of(column_type: &ColumnType, value: Value) -> Option<String> {
     }
 }
 
-/// Collects the whole result into one JSON document.
+/// Responds with the whole result of a statement that commits on its own.
 async fn document(running: RunningStatement, sql: &str) -> Result<Response, Failure> {
+    let has_committed = running.tag.changed_rows().is_some();
+    let Some(text) = json_result(running, sql, DOCUMENT_BYTES_MAX).await? else {
+        let message = format!(
+            "the result exceeds {DOCUMENT_BYTES_MAX} bytes of JSON; request application/x-ndjson, \
+             text/csv or {ARROW}, or select fewer rows"
+        );
+        if has_committed {
+            return Err(Failure::of_run(sql, &interruption::undelivered(&message)));
+        }
+        return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "54000", message));
+    };
+    Ok(([(header::CONTENT_TYPE, Encoding::Json.content_type())], text).into_response())
+}
+
+/// Collects a result into a JSON object. Returns `None` if its rows exceed `bytes_max`.
+pub(super) async fn json_result(
+    running: RunningStatement,
+    sql: &str,
+    bytes_max: usize,
+) -> Result<Option<String>, Failure> {
     let RunningStatement { schema, as_of, tag, notices, mut batches } = running;
     let columns: Vec<Value> = schema.fields().iter().map(|field| column(field)).collect();
     let mut rows = Vec::new();
@@ -177,21 +198,12 @@ async fn document(running: RunningStatement, sql: &str) -> Result<Response, Fail
     while let Some(batch) = batches.recv().await {
         let batch = batch.map_err(|error| Failure::of_run(sql, &error))?;
         printer.batch(&batch, &mut rows).map_err(Failure::internal)?;
-        if DOCUMENT_BYTES_MAX < rows.len() {
-            let message = format!(
-                "the result exceeds {DOCUMENT_BYTES_MAX} bytes of JSON; request \
-                 application/x-ndjson, text/csv or {ARROW}, or select fewer rows"
-            );
-            return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "54000", message));
+        if bytes_max < rows.len() {
+            return Ok(None);
         }
     }
     let row_count = printer.row_count();
-    let as_of = as_of.iter().map(|(stream, frontier)| {
-        let offsets = frontier.0.iter();
-        let offsets = offsets.map(|(number, offset)| (number.0.to_string(), json!(offset.0)));
-        (stream.clone(), Value::Object(offsets.collect()))
-    });
-    let as_of = Value::Object(as_of.collect());
+    let as_of = json_frontiers(&as_of);
     let tag = tag.to_string();
     let head = json!({ "tag": tag, "columns": columns, "row_count": row_count, "as_of": as_of });
     let head = with_notices(head, &notices);
@@ -207,7 +219,17 @@ async fn document(running: RunningStatement, sql: &str) -> Result<Response, Fail
         text.push_str(line);
     }
     text.push_str("]}\n");
-    Ok(([(header::CONTENT_TYPE, Encoding::Json.content_type())], text).into_response())
+    Ok(Some(text))
+}
+
+/// Returns the offsets of frontiers by stream and partition.
+pub(super) fn json_frontiers(frontiers: &[(String, Frontier)]) -> Value {
+    let streams = frontiers.iter().map(|(stream, frontier)| {
+        let offsets = frontier.0.iter();
+        let offsets = offsets.map(|(number, offset)| (number.0.to_string(), json!(offset.0)));
+        (stream.clone(), Value::Object(offsets.collect()))
+    });
+    Value::Object(streams.collect())
 }
 
 /// Adds the field `notices` to a JSON object, unless there are none.

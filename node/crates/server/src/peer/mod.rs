@@ -4,6 +4,8 @@
 //! node's membership state. The other modules serve plan fragments, scans, view reads, query
 //! listings and snapshots.
 
+mod backup;
+mod cuts;
 mod fragment;
 mod queries;
 mod scan;
@@ -45,9 +47,9 @@ pub async fn serve_peers(
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), ServeError> {
     let (_health, health_service) = tonic_health::server::health_reporter();
+    // Responses have no limit, because a snapshot includes the staged rows of transactions.
     let peer = PeerServer::new(PeerService::new(membership))
-        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
+        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
     Server::builder()
         .max_concurrent_streams(CALLS_PER_PEER_MAX)
         .http2_max_header_list_size(HEADER_BYTES_MAX)

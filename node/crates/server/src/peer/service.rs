@@ -10,20 +10,21 @@ use alluvium_base::{clock, trace};
 use alluvium_core::ids::{Epoch, GroupId, NodeId, ProducerId, SegmentId, Term};
 use alluvium_core::meta::{MetaCommand, MetaOutcome};
 use alluvium_core::replica::Envelope;
+use alluvium_core::time::Time;
 use alluvium_net::channel::caller;
 use alluvium_net::connection::identity::ConnectionInfo;
 use alluvium_proto::peer::v1 as proto;
 use alluvium_proto::peer::v1::peer_server::Peer;
 use alluvium_runtime::error::{AppendError, ChangeError, ReadError};
 use alluvium_runtime::partition::{Append, Origin};
-use alluvium_runtime::peer::convert;
+use alluvium_runtime::peer::{convert, transact};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::snapshots::Purpose;
 use super::state::{MembershipState, PeerContext};
-use super::{fragment, queries, sender};
+use super::{cuts, fragment, queries, sender};
 use crate::grpc::traceparent;
 
 /// The maximum unacknowledged sub-batches per forwarding stream.
@@ -184,6 +185,15 @@ impl Peer for PeerService {
             context.cluster.set_stopping(from, batch.stopping);
             context.cluster.set_damaged(from, batch.damaged.iter().copied().map(GroupId).collect());
             context.inbox.heard(from);
+            let clock = context.cluster.clock();
+            if let Some(wall_time) = batch.wall_time {
+                clock.sample(from, Time(wall_time));
+            }
+            // A response confirms the closed time, so a restart must not forget it.
+            clock.close(Time(batch.closed_time));
+            if !batch.envelopes.is_empty() {
+                clock.durable(Time(batch.closed_time)).await;
+            }
             for envelope in batch.envelopes {
                 context.inbox.deliver(Envelope {
                     group: GroupId(envelope.group),
@@ -244,6 +254,16 @@ impl Peer for PeerService {
         Ok(Response::new(Box::pin(responses)))
     }
 
+    async fn hold_folds(
+        &self,
+        request: Request<proto::HoldFoldsRequest>,
+    ) -> Result<Response<proto::HoldFoldsResponse>, Status> {
+        let caller = caller(&request);
+        let request = request.into_inner();
+        let context = self.authorize_request(request.to.as_ref(), caller.as_ref())?;
+        Ok(Response::new(cuts::hold(&context.streams, &request)))
+    }
+
     async fn frontier(
         &self,
         request: Request<proto::FrontierRequest>,
@@ -251,16 +271,10 @@ impl Peer for PeerService {
         let caller = caller(&request);
         let request = request.into_inner();
         let context = self.authorize_request(request.to.as_ref(), caller.as_ref())?;
-        let frontiers = request.groups.into_iter().map(|group| async move {
-            match context.streams.partition(GroupId(group)) {
-                Some(partition) => partition.read_here().await,
-                None => Err(ReadError::NoOwner { partition: Default::default(), owner: None }),
-            }
-        });
-        let frontiers = futures::future::join_all(frontiers).await;
-        let to_wire =
-            |ends| convert::group_frontier(ends, alluvium_query::distributed::compatibility_key());
-        let groups = frontiers.into_iter().map(to_wire).collect();
+        let time = Time(request.close);
+        let groups = request.groups.into_iter();
+        let frontiers = groups.map(|group| cuts::frontier(&context.streams, GroupId(group), time));
+        let groups = futures::future::join_all(frontiers).await;
         Ok(Response::new(proto::FrontierResponse { groups }))
     }
 
@@ -344,6 +358,42 @@ impl Peer for PeerService {
         let context =
             self.authorize_request(request.get_ref().to.as_ref(), caller(&request).as_ref())?;
         queries::list(&context.cluster, &self.membership.statements, request.get_ref())
+    }
+
+    async fn transact(
+        &self,
+        request: Request<proto::TransactRequest>,
+    ) -> Result<Response<proto::TransactResponse>, Status> {
+        let to = request.get_ref().to.as_ref();
+        let context = self.authorize_request(to, caller(&request).as_ref())?;
+        sender::check_other(&context.cluster, sender_of(to))?;
+        let proto::TransactRequest { group, action, .. } = request.into_inner();
+        let request = action.and_then(transact::Request::decode);
+        let request = request.ok_or_else(|| Status::invalid_argument("the action is malformed"))?;
+        Ok(Response::new(context.transactions.serve(GroupId(group), request).await.encode()))
+    }
+
+    async fn list_transactions(
+        &self,
+        request: Request<proto::ListTransactionsRequest>,
+    ) -> Result<Response<proto::ListTransactionsResponse>, Status> {
+        let to = request.get_ref().to.as_ref();
+        let context = self.authorize_request(to, caller(&request).as_ref())?;
+        sender::check_other(&context.cluster, sender_of(to))?;
+        let open = context.transactions.list_here();
+        let transactions = open.into_iter().map(transact::encode_activity).collect();
+        Ok(Response::new(proto::ListTransactionsResponse { transactions }))
+    }
+
+    async fn kill_transaction(
+        &self,
+        request: Request<proto::KillTransactionRequest>,
+    ) -> Result<Response<proto::KillTransactionResponse>, Status> {
+        let to = request.get_ref().to.as_ref();
+        let context = self.authorize_request(to, caller(&request).as_ref())?;
+        sender::check_other(&context.cluster, sender_of(to))?;
+        let is_killed = context.transactions.kill_here(request.get_ref().number);
+        Ok(Response::new(proto::KillTransactionResponse { is_killed }))
     }
 
     type ReadViewStream = ResponseStream<proto::ReadViewResponse>;
@@ -445,6 +495,26 @@ impl Peer for PeerService {
             Err(error) => Answer::Refused(error.to_string()),
         };
         Ok(Response::new(proto::OpenSnapshotResponse { answer: Some(answer) }))
+    }
+
+    async fn begin_backup_cut(
+        &self,
+        request: Request<proto::BeginBackupCutRequest>,
+    ) -> Result<Response<proto::BeginBackupCutResponse>, Status> {
+        let caller = caller(&request);
+        let request = request.into_inner();
+        let context = self.authorize_request(request.to.as_ref(), caller.as_ref())?;
+        super::backup::begin_cut(context, &request).await.map(Response::new)
+    }
+
+    async fn finish_backup_cut(
+        &self,
+        request: Request<proto::FinishBackupCutRequest>,
+    ) -> Result<Response<proto::OpenSnapshotResponse>, Status> {
+        let caller = caller(&request);
+        let request = request.into_inner();
+        let context = self.authorize_request(request.to.as_ref(), caller.as_ref())?;
+        super::backup::finish_cut(context, &request).await.map(Response::new)
     }
 
     async fn keep_snapshots(

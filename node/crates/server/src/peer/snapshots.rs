@@ -11,6 +11,7 @@ use std::time::Duration;
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::{GroupId, SegmentId};
 use alluvium_proto::peer::v1 as proto;
+use alluvium_runtime::partition::sealed_for_backup;
 use alluvium_runtime::peer::convert;
 use alluvium_store::{GroupSnapshot, Store, StoreError};
 use parking_lot::Mutex;
@@ -131,11 +132,21 @@ impl Snapshots {
         purpose: Purpose,
     ) -> Result<proto::Snapshot, String> {
         let store = self.store.clone();
-        let opened = tokio::task::spawn_blocking(move || store.snapshot(group)).await;
-        let snapshot = opened.map_err(|error| error.to_string())?;
-        let snapshot = snapshot.map_err(|error| error.to_string())?;
-        let snapshot =
-            Arc::new(if purpose == Purpose::Backup { snapshot.whole() } else { snapshot });
+        let opened = tokio::task::spawn_blocking(move || match purpose {
+            Purpose::Replica => store.snapshot(group).map_err(|error| error.to_string()),
+            Purpose::Backup => sealed_for_backup(&store, group),
+        });
+        let snapshot = opened.await.map_err(|error| error.to_string())??;
+        self.hold(snapshot, purpose)
+    }
+
+    /// Holds a snapshot open for a peer, and describes it.
+    pub(super) fn hold(
+        self: &Arc<Snapshots>,
+        snapshot: GroupSnapshot,
+        purpose: Purpose,
+    ) -> Result<proto::Snapshot, String> {
+        let snapshot = Arc::new(snapshot);
         if snapshot.offer.segments.is_empty() {
             // There are no files to pin. This is the case for the catalog, which a node needs in
             // order to start, so the limit must not apply.

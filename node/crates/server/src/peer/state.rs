@@ -9,6 +9,7 @@ use alluvium_runtime::ingest::streams::Streams;
 use alluvium_runtime::meta::MetaHandle;
 use alluvium_runtime::peer::BEGIN_MAX;
 use alluvium_runtime::replication::inbox::Inbox;
+use alluvium_runtime::transaction::Transactions;
 use alluvium_runtime::view::Views;
 use alluvium_service::statement::registry::StatementRegistry;
 use alluvium_store::Identity;
@@ -35,6 +36,8 @@ pub struct PeerContext {
     pub streams: Arc<Streams>,
     /// The views that this node maintains.
     pub views: Arc<Views>,
+    /// The open transactions.
+    pub transactions: Arc<Transactions>,
     /// The snapshots open for lagging replicas and backups.
     pub snapshots: Arc<Snapshots>,
 }

@@ -8,6 +8,7 @@ use alluvium_proto::peer::v1 as proto;
 use alluvium_proto::peer::v1::read_view_request::Ask;
 use alluvium_proto::peer::v1::read_view_response::Part;
 use alluvium_runtime::ingest::streams::Streams;
+use alluvium_runtime::peer::convert;
 use alluvium_runtime::peer::view_read::{
     FOLDED_MAX, LONG_POLL_MAX, ViewReadRequest, ViewSelection,
 };
@@ -39,7 +40,8 @@ pub(super) async fn send(
     let read = read_request(request)?;
     if further.is_empty() {
         let (part, sender) = (part_of(streams, views, read.group, read.view), parts.clone());
-        respond(parts, async move { serve(part?, read, &sender).await });
+        let log = log_of(streams, read.group);
+        respond(parts, async move { serve(part?, log?, read, &sender).await });
     } else {
         let (group, at_least, sender) = (read.group, read.at_least, parts.clone());
         let joint = JointRead::new(streams, views, group, joint_views(read, further)?);
@@ -90,8 +92,7 @@ impl JointRead {
     ) -> Result<JointRead, String> {
         let parts = wanted.iter().map(|(view, _)| part_of(streams, views, group, *view));
         let parts = parts.collect::<Result<_, _>>()?;
-        let log = streams.partition(group).and_then(|partition| partition.log().cloned());
-        let log = log.ok_or("its partition has no readable replica here")?;
+        let log = log_of(streams, group)?;
         Ok(JointRead { parts, keys: wanted.into_iter().map(|(_, keys)| keys).collect(), log })
     }
 
@@ -113,10 +114,22 @@ impl JointRead {
             reads.map(|((part, keys), into)| PartRead { part, keys, into }).collect();
         let found = read_together(&mut reads, &self.log).map_err(|error| error.to_string())?;
         for (progress, groups) in found.iter().zip(merges) {
-            send_all(head_of(progress), groups.collected(), sender);
+            send_all(with_boundary(head_of(progress), &self.log)?, groups.collected(), sender);
         }
         Ok(())
     }
+}
+
+fn log_of(streams: &Streams, group: GroupId) -> Result<Arc<PartitionLog>, String> {
+    let log = streams.partition(group).and_then(|partition| partition.log().cloned());
+    log.ok_or_else(|| "its partition has no readable replica here".into())
+}
+
+/// Adds the boundary by which the reader checks that it has a cut.
+fn with_boundary(head: proto::ViewHead, log: &PartitionLog) -> Result<proto::ViewHead, String> {
+    let boundary = log.timeline().boundary(Offset(head.next));
+    let boundary = boundary.ok_or("its partition is replaying its log")?;
+    Ok(proto::ViewHead { boundary: Some(convert::boundary_to_wire(boundary)), ..head })
 }
 
 fn head_of(progress: &Progress) -> proto::ViewHead {
@@ -149,6 +162,7 @@ pub(super) fn part_of(
 
 pub(crate) async fn serve(
     part: Arc<ViewPart>,
+    log: Arc<PartitionLog>,
     read_request: ViewReadRequest,
     parts: &Sender,
 ) -> Result<(), String> {
@@ -164,7 +178,7 @@ pub(crate) async fn serve(
     let sent = tokio::task::spawn_blocking(move || {
         let (head, collected) = read_partition(&part, &ask)?;
 
-        send_all(head, collected, &parts);
+        send_all(with_boundary(head, &log)?, collected, &parts);
         Ok(())
     });
     sent.await.map_err(|error| error.to_string())?

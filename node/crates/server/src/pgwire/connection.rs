@@ -24,6 +24,9 @@ const AHEAD_BYTES_MAX: usize = 256 << 10;
 /// The time limit for receiving a message once it has begun.
 const MESSAGE_MAX: Duration = Duration::from_secs(120);
 
+/// The longest wait for a `Sync` that has not arrived together with its `Execute`.
+const SYNC_WAIT_MAX: Duration = Duration::from_millis(10);
+
 /// A buffered connection that reads and writes protocol messages.
 #[derive(Debug)]
 pub struct Wire {
@@ -74,6 +77,17 @@ impl Wire {
             return Ok(None);
         }
         tokio::time::timeout(MESSAGE_MAX, self.begun(bytes_max)).await?
+    }
+
+    /// Returns true if no further statement precedes the next `Sync`, and false if one may.
+    pub async fn is_sync_next(&mut self) -> io::Result<bool> {
+        if let Some(is_next) = message::reaches_sync(&self.input) {
+            return Ok(is_next);
+        }
+        if let Ok(read) = tokio::time::timeout(SYNC_WAIT_MAX, self.read()).await {
+            read?;
+        }
+        Ok(message::reaches_sync(&self.input) == Some(true))
     }
 
     /// Reads the rest of a message whose first bytes are buffered.

@@ -39,6 +39,7 @@ fn pg_message() {
     target.run(seeds, |input| {
         let _ = StartupMessage { options: startup::options(input), is_newer: false }.settings();
         let _ = login::client_first(Bytes::copy_from_slice(input));
+        let _ = super::message::reaches_sync(input);
         let mut rest = BytesMut::from(input);
         while let Ok(Some(_message)) = take(&mut rest, MESSAGE_BYTES_MAX) {
             assert!(rest.len() < input.len(), "a message takes bytes");

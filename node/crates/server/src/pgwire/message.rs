@@ -82,6 +82,23 @@ pub fn take(input: &mut BytesMut, bytes_max: usize) -> Result<Option<Frontend>, 
     read(kind, Fields(body)).map(Some)
 }
 
+/// Returns whether `input` reaches a `Sync` before any message that leads to another statement, or
+/// `None` if the client has yet to send what decides that.
+pub fn reaches_sync(mut input: &[u8]) -> Option<bool> {
+    let mut is_flushed = false;
+    while let Some((&[kind, a, b, c, d], _)) = input.split_first_chunk::<5>() {
+        match kind {
+            b'H' => is_flushed = true,
+            b'D' | b'C' => {}
+            _ => return Some(kind == b'S'),
+        }
+        let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).ok()?;
+        input = input[1..].get(length..)?;
+    }
+    // After a `Flush`, the client waits for results before it sends more.
+    is_flushed.then_some(false)
+}
+
 fn read(kind: u8, mut fields: Fields) -> Result<Frontend, ProtocolError> {
     Ok(match kind {
         b'Q' => Frontend::Query(fields.text()?),
@@ -344,6 +361,15 @@ mod tests {
 
     fn parse(bytes: &[u8]) -> Result<Option<Frontend>, ProtocolError> {
         take(&mut BytesMut::from(bytes), MESSAGE_BYTES_MAX)
+    }
+
+    #[test]
+    fn a_sync_is_found_behind_messages_that_run_nothing() {
+        assert_eq!(reaches_sync(b"C\0\0\0\x06P\0H\0\0\0\x04S\0\0\0\x04"), Some(true));
+        assert_eq!(reaches_sync(b"E\0\0\0\x09\0\0\0\0\0S\0\0\0\x04"), Some(false));
+        assert_eq!(reaches_sync(b"H\0\0\0\x04"), Some(false));
+        assert_eq!(reaches_sync(b"C\xff\xff\xff\xffP"), None);
+        assert_eq!(reaches_sync(b""), None);
     }
 
     #[test]

@@ -5,9 +5,8 @@
 //! state, `command` parses statements about the session itself, and `values` encodes rows.
 //! All other statements go to the engine through [`alluvium_service::statement`].
 //!
-//! A transaction governs only the session's own state, as a notice tells the client: each statement
-//! commits on its own. If authentication is required, `login` performs it. If the node has a
-//! certificate, unencrypted connections are rejected.
+//! If authentication is required, `login` performs it. If the node has a certificate, unencrypted
+//! connections are rejected.
 //!
 //! The protocol is implemented here because the available libraries enable otherwise unneeded
 //! features in the engine's dependencies, and bring a catalog that allows writes and file access

@@ -49,10 +49,15 @@ pub(super) struct Receipt {
 }
 
 impl Receipt {
+    /// Returns the warning that tells the client where its bad rows are.
+    pub(super) fn notice(&self) -> String {
+        dead_letters::notice(&self.table)
+    }
+
     /// Adds the bad rows to the ack of their batch.
     pub(super) fn add_to(self, ack: &mut AppendAck) {
         ack.dead_letter_count = self.count;
-        ack.notices.push(dead_letters::notice(&self.table));
+        ack.notices.push(self.notice());
     }
 }
 

@@ -17,6 +17,7 @@
 mod dead_letters;
 mod guard;
 mod intake;
+mod load;
 mod patience;
 pub mod producers;
 mod records;
@@ -357,7 +358,11 @@ impl AppendService {
         self.admit_patiently(&Caller::Unrestricted, rows::own_bytes(rows)).await
     }
 
-    async fn admit_patiently(&self, by: &Caller, byte_count: usize) -> Result<Permit, AppendError> {
+    pub(crate) async fn admit_patiently(
+        &self,
+        by: &Caller,
+        byte_count: usize,
+    ) -> Result<Permit, AppendError> {
         let (watch, mut patience) = (Stopwatch::start(), Patience::new(self.wait_max));
         loop {
             match self.ingest.admit_waiting(by, byte_count).await {

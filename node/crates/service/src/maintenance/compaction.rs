@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use alluvium_base::clock::{self, Stopwatch};
+use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_dataflow::copies::{CopyStatus, Dataflows};
@@ -132,8 +132,9 @@ async fn round(
     if owned.is_empty() {
         return Ok(());
     }
+    let Some(now) = node.cluster.clock().for_expiry() else { return Ok(()) };
     let engine = node.statements.engine(&Caller::Unrestricted);
-    engine.compact(&table.stream, &owned, clock::now()).await.map_err(|error| error.outline())
+    engine.compact(&table.stream, &owned, now).await.map_err(|error| error.outline())
 }
 
 /// Returns how far the local copies of `views` have read the partitions of a table that have no

@@ -41,7 +41,7 @@ impl Node {
                 if !self.cluster.shard_holders(&view, shard).contains(&self.cluster.me()) {
                     continue;
                 }
-                let lag = Lag::of(&self.streams, &status);
+                let lag = Lag::of(&self.streams, &status, self.cluster.clock().physical());
                 health.is_parked |= status.error.is_some();
                 health.lag_events = health.lag_events.max(lag.events);
                 if is_built {

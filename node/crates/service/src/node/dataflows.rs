@@ -112,7 +112,7 @@ fn is_due(
     }
     let status = dataflows.statuses(view.id).into_iter().find(|(number, _)| *number == shard);
     let (_, status) = status.unwrap_or_default();
-    let lag = Lag::of(&node.streams, &status);
+    let lag = Lag::of(&node.streams, &status, node.cluster.clock().physical());
     let is_settled = status.is_built && status.error.is_none() && is_switched;
     // A change of the definition may have added an index.
     if is_settled && (lag.events != 0 || last.view != *view) {

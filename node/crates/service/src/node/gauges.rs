@@ -60,6 +60,7 @@ impl Node {
             gauges.nodes.get_or_create(labels).set(*count);
         }
         self.sample_links();
+        self.cluster.metrics().clock_offset_seconds.set(self.cluster.clock().offset_seconds());
         if let Some(tier) = &self.tier {
             gauges.tier_read_bytes.set(signed(tier.read_bytes.load(Ordering::Relaxed)));
             gauges.tier_written_bytes.set(signed(tier.written_bytes.load(Ordering::Relaxed)));

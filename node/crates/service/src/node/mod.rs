@@ -29,6 +29,7 @@ use alluvium_runtime::cluster::{Cluster, ClusterSnapshot};
 use alluvium_runtime::ingest::streams::Streams;
 use alluvium_runtime::meta::MetaHandle;
 use alluvium_runtime::peer::Peers;
+use alluvium_runtime::transaction::Transactions;
 use alluvium_runtime::view::Views;
 use alluvium_store::Store;
 use tokio::runtime::Handle;
@@ -92,6 +93,8 @@ pub struct Node {
     pub views: Arc<Views>,
     /// The append service.
     pub appends: Arc<AppendService>,
+    /// The open transactions.
+    pub transactions: Arc<Transactions>,
     /// The handle through which catalog changes are proposed.
     pub meta: Arc<MetaHandle>,
     /// Authenticates clients.

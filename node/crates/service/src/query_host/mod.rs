@@ -4,15 +4,16 @@
 
 pub mod cluster;
 mod consumers;
+mod cut;
 mod foreign;
 pub mod queries;
 mod streams;
+mod transactions;
 mod views;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use alluvium_base::clock;
 use alluvium_connectors::{Connectors, TierClient};
 use alluvium_core::ids::NodeId;
 use alluvium_core::ids::{Offset, StreamId};
@@ -25,14 +26,15 @@ use alluvium_core::meta::{
     RenameView, Revision, SchemaCatalog, TableKind,
 };
 use alluvium_core::stream::{Stream, StreamCatalog, StreamDefinition};
+use alluvium_core::transaction::{Activity, Holder};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_dataflow::copies::Dataflows;
 use alluvium_query::SqlError;
 use alluvium_query::host::roles::RoleHost;
 use alluvium_query::host::{
-    CatalogHost, Freshness, HostError, MoveRow, NodeRow, PartitionRow, ProducerRow, QuarantineRow,
-    QueryRow, SegmentRow, SystemHost, ViewChange, ViewHistory, ViewHost, ViewPartition, ViewRead,
-    ViewRow,
+    CatalogHost, CutRead, CutSource, Freshness, HostError, MoveRow, NodeRow, PartitionRow,
+    ProducerRow, QuarantineRow, QueryRow, SegmentRow, SystemHost, ViewChange, ViewHistory,
+    ViewHost, ViewPartition, ViewRead, ViewRow,
 };
 use alluvium_query::host::{FragmentOutput, guard};
 use alluvium_query::read_memory::ReadMemory;
@@ -42,6 +44,7 @@ use alluvium_runtime::ingest::streams::{ServedStream, Streams};
 use alluvium_runtime::meta::MetaHandle;
 use alluvium_runtime::partition::{PartitionHandle, PartitionStatus, Serving};
 use alluvium_runtime::peer::Peers;
+use alluvium_runtime::transaction::Transactions;
 use alluvium_runtime::view::Views;
 use alluvium_store::{Segment, Store};
 use alluvium_views::fold::Selection;
@@ -70,6 +73,7 @@ pub struct NodeHost {
     dataflows: Option<Arc<Dataflows>>,
     read_memory: Option<Arc<ReadMemory>>,
     connectors: Option<Arc<Connectors>>,
+    transactions: Option<Arc<Transactions>>,
     tier: Option<Arc<TierClient>>,
 }
 
@@ -98,6 +102,7 @@ impl NodeHost {
             dataflows: None,
             read_memory: None,
             connectors: None,
+            transactions: None,
             tier: None,
         }
     }
@@ -118,6 +123,12 @@ impl NodeHost {
     #[must_use]
     pub fn with_connectors(self, connectors: Arc<Connectors>) -> NodeHost {
         NodeHost { connectors: Some(connectors), ..self }
+    }
+
+    /// Opens transactions in this registry.
+    #[must_use]
+    pub fn with_transactions(self, transactions: Arc<Transactions>) -> NodeHost {
+        NodeHost { transactions: Some(transactions), ..self }
     }
 
     /// Asks this store whether the node is a copy of another.
@@ -295,14 +306,14 @@ impl CatalogHost for NodeHost {
         if_not_exists: bool,
         owner: Option<String>,
     ) -> Result<(), HostError> {
-        let created_at = clock::now();
+        let created_at = self.cluster.clock().physical();
         let create = MetaCommand::CreateStream { definition, if_not_exists, created_at };
         self.change(owned(owner, create)).await?;
         Ok(())
     }
 
     async fn drop_stream(&self, name: &str, if_exists: bool, purge: bool) -> Result<(), HostError> {
-        let (name, dropped_at) = (name.to_owned(), clock::now());
+        let (name, dropped_at) = (name.to_owned(), self.cluster.clock().physical());
         let can_keep =
             KEEPS_HISTORY <= self.cluster.known().version && !self.undrop_window.is_zero();
         let command = match can_keep && !purge {
@@ -436,6 +447,10 @@ impl ViewHost for NodeHost {
         self.read_together(views, freshness).await
     }
 
+    async fn read_cut(&self, sources: &[CutSource]) -> Result<Vec<CutRead>, HostError> {
+        self.read_at_cut(sources).await
+    }
+
     async fn view_history(&self, view: &View) -> Result<ViewHistory, HostError> {
         self.history(view).await
     }
@@ -525,6 +540,21 @@ impl SystemHost for NodeHost {
                 queries::remote_kill_result(id, node, stopped)
             }
         }
+    }
+
+    async fn transactions(&self) -> Vec<Activity> {
+        let Some(registry) = &self.transactions else { return Vec::new() };
+        registry.list().await
+    }
+
+    async fn kill_transaction(&self, holder: Holder) -> Result<bool, SqlError> {
+        let registry = self.registry()?;
+        registry.kill(holder).await.map_err(SqlError::unavailable)
+    }
+
+    async fn transaction_status(&self, id: &str) -> Result<&'static str, SqlError> {
+        let registry = self.registry()?;
+        Ok(registry.status(id).await.map_err(transactions::sql_error)?.name())
     }
 
     async fn quarantine_rows(&self) -> Result<Vec<QuarantineRow>, HostError> {

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use alluvium_base::clock;
 use alluvium_core::ids::{NodeId, Offset, PartitionNumber};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::rows::BadRow;
 use alluvium_query::host::{
-    Freshness, HostError, PartitionPin, RemotePartition, StreamHost, Workers,
+    Freshness, HostError, PartitionPin, RemotePartition, StreamHost, TailPin, Workers,
 };
 use alluvium_runtime::error::{AppendError, RETRY_AFTER, ReadError};
 use alluvium_runtime::partition::PartitionHandle;
@@ -15,8 +14,9 @@ use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
 
 use super::NodeHost;
-use crate::read::pin::{self, PinError};
+use crate::read::pin;
 use crate::read::remote::{PeerWorkers, RemoteReplicas, holders};
+use crate::read::together::{self, Source};
 use crate::read::{MOVED_TRIES_MAX, MOVED_WAIT, read_error};
 
 #[async_trait]
@@ -26,19 +26,16 @@ impl StreamHost for NodeHost {
         stream: &Stream,
         freshness: &Freshness,
     ) -> Result<Vec<PartitionPin>, HostError> {
-        let mut tries = 0;
-        loop {
-            let served = self.served(stream)?;
-            let layout = pin::layout_of(&served, stream);
-            let pins = served.partitions.iter();
-            let pins = pins.map(|handle| pin::pin(&served, &layout, handle, freshness));
-            match futures::future::try_join_all(pins).await {
-                // A partition moved during the attempt. Look up its new location and retry.
-                Err(PinError::Moved) if tries < MOVED_TRIES_MAX => tries += 1,
-                pinned => return pinned.map_err(|error| error.into_host(&served)),
-            }
-            tokio::time::sleep(MOVED_WAIT).await;
-        }
+        Ok(self.pin_at_cut(&[stream], freshness).await?.swap_remove(0))
+    }
+
+    async fn pin_together(
+        &self,
+        streams: &[Arc<Stream>],
+        freshness: &Freshness,
+    ) -> Result<Vec<Vec<PartitionPin>>, HostError> {
+        let streams: Vec<&Stream> = streams.iter().map(Arc::as_ref).collect();
+        self.pin_at_cut(&streams, freshness).await
     }
 
     async fn pin_range(
@@ -50,6 +47,29 @@ impl StreamHost for NodeHost {
     ) -> Result<PartitionPin, HostError> {
         let served = self.served(stream)?;
         pin::pin_range(&served, &pin::layout_of(&served, stream), partition, (start, end)).await
+    }
+
+    async fn pin_tail(
+        &self,
+        stream: &Stream,
+        partition: PartitionNumber,
+        start: Offset,
+        end_min: Offset,
+    ) -> Option<Vec<TailPin>> {
+        let served = self.served(stream).ok()?;
+        let handle = served.partitions.get(partition.0 as usize).filter(|it| it.is_here())?;
+        let view = handle.read_soon(Some(end_min)).await.ok()??;
+        if start < view.start.max(view.sealed_end) || view.end < end_min {
+            return None;
+        }
+        let layout = pin::layout_of(&served, stream);
+        let mut tail = Vec::new();
+        for batch in view.tail.iter().rev().take_while(|batch| start < batch.end()) {
+            let rows = batch.to_scan(&layout, partition).ok()?;
+            tail.push(TailPin { first: batch.first, rows });
+        }
+        tail.reverse();
+        Some(tail)
     }
 
     fn holds(&self, stream: &Stream, partition: PartitionNumber) -> bool {
@@ -76,7 +96,7 @@ impl StreamHost for NodeHost {
     }
 
     fn append_notice(&self, stream: &Stream, rows: &RecordBatch) -> Option<String> {
-        alluvium_runtime::ingest::expired_notice(stream, rows, clock::now())
+        alluvium_runtime::ingest::expired_notice(stream, rows, self.cluster.clock().physical())
     }
 
     async fn append(&self, stream: &Stream, rows: RecordBatch) -> Result<Frontier, HostError> {
@@ -112,6 +132,27 @@ impl StreamHost for NodeHost {
 }
 
 impl NodeHost {
+    async fn pin_at_cut(
+        &self,
+        streams: &[&Stream],
+        freshness: &Freshness,
+    ) -> Result<Vec<Vec<PartitionPin>>, HostError> {
+        let mut tries = 0;
+        loop {
+            let mut sources = Vec::with_capacity(streams.len());
+            for stream in streams {
+                let served = self.served(stream)?;
+                sources.push(Source { layout: pin::layout_of(&served, stream), served });
+            }
+            match together::pin_together(&sources, freshness).await {
+                // A partition moved during the attempt. Look up its new location and retry.
+                Err(failed) if failed.is_transient && tries < MOVED_TRIES_MAX => tries += 1,
+                pinned => return pinned.map_err(|failed| failed.error),
+            }
+            tokio::time::sleep(MOVED_WAIT).await;
+        }
+    }
+
     /// Returns the handle of a local or remote partition.
     fn partition(
         &self,
@@ -124,7 +165,7 @@ impl NodeHost {
     }
 }
 
-fn append_error(error: AppendError) -> HostError {
+pub(super) fn append_error(error: AppendError) -> HostError {
     let reason = error.to_string();
     match error {
         AppendError::UnknownStream { name } => HostError::UnknownStream { name },

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use alluvium_base::clock;
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::{KEEPS_HISTORY, MetaCommand};
 use alluvium_core::stream::Frontier;
@@ -22,6 +21,7 @@ use alluvium_views::plan::Maintained;
 
 use super::NodeHost;
 use crate::view::dataflow_lag::{DELAY_TOLERATED, Lag};
+use crate::view::holds::{Holds, check_cut};
 use crate::view::partitions::{self, Gathered, Location, Retries, ViewPartitionError};
 use crate::view::together::{self, Wanted};
 
@@ -42,7 +42,7 @@ impl NodeHost {
         or_replace: bool,
         owner: Option<String>,
     ) -> Result<(), HostError> {
-        let created_at = clock::now();
+        let created_at = self.cluster.clock().physical();
         let command = MetaCommand::CreateView { definition, if_not_exists, or_replace, created_at };
         self.change_views(super::owned(owner, command)).await
     }
@@ -50,7 +50,9 @@ impl NodeHost {
     pub(super) async fn alter(&self, name: &str, change: ViewChange) -> Result<(), HostError> {
         let name = name.to_string();
         let command = match change {
-            ViewChange::Rebuild => MetaCommand::RebuildView { name, created_at: clock::now() },
+            ViewChange::Rebuild => {
+                MetaCommand::RebuildView { name, created_at: self.cluster.clock().physical() }
+            }
             ViewChange::Resume => MetaCommand::ResumeView { name },
             ViewChange::Cancel => MetaCommand::CancelView { name },
         };
@@ -78,7 +80,7 @@ impl NodeHost {
     ) -> Result<ViewRead, HostError> {
         let mut tries = Retries::default();
         loop {
-            match self.try_read(view, freshness, selection).await {
+            match self.try_read(view, freshness, selection, &tries).await {
                 Ok(read) => return Ok(read),
                 Err(error) => tries.after(error).await?,
             }
@@ -90,12 +92,14 @@ impl NodeHost {
         view: &View,
         freshness: &Freshness,
         selection: &Selection,
+        tries: &Retries,
     ) -> Result<ViewRead, ViewPartitionError> {
         let served = self.served_view(view)?;
         let maintained = maintained(&served)?;
         let stream = self.served(&maintained.stream)?;
         let locations = partitions::locations(&served, &stream)?;
-        let ends = partitions::ends(&stream, freshness).await?;
+        let mut ends = partitions::ends(&stream, freshness).await?;
+        let holds = Holds::if_torn(tries, &stream, &mut ends).await?;
         let (merge, keys) = (merge_of(maintained, selection)?, selection.keys());
         let is_short = is_short(&served, keys);
         let merge = if is_short && locations.iter().all(Location::is_local) {
@@ -105,6 +109,10 @@ impl NodeHost {
         };
         let gathered = partitions::gather(&locations, &ends, merge, keys, is_short).await?;
         check_frontier(view, &gathered.frontier, &ends, freshness)?;
+        if !freshness.is_exact(stream.stream.id) {
+            check_cut(&stream, &gathered).await?;
+        }
+        drop(holds);
         if is_short {
             return Ok(finish(gathered)?);
         }
@@ -129,7 +137,7 @@ impl NodeHost {
         }
         let mut tries = Retries::default();
         loop {
-            match self.try_read_together(views, freshness).await {
+            match self.try_read_together(views, freshness, &tries).await {
                 Ok(reads) => return Ok(reads),
                 Err(error) => tries.after(error).await?,
             }
@@ -140,16 +148,37 @@ impl NodeHost {
         &self,
         views: &[(Arc<View>, Selection)],
         freshness: &Freshness,
+        tries: &Retries,
     ) -> Result<Vec<ViewRead>, ViewPartitionError> {
         let Some((first, _)) = views.first() else { return Ok(Vec::new()) };
         let stream = self.served(&maintained(&*self.served_view(first)?)?.stream)?;
-        let ends = partitions::ends(&stream, freshness).await?;
+        let mut ends = partitions::ends(&stream, freshness).await?;
+        let holds = Holds::if_torn(tries, &stream, &mut ends).await?;
+        let all = self.gather(&stream, views, freshness, ends).await?;
+        if !freshness.is_exact(stream.stream.id) {
+            check_cut(&stream, &all[0]).await?;
+        }
+        drop(holds);
+        Ok(finish_all(all).await?)
+    }
+
+    /// Merges the groups of views of one stream, at a single frontier that includes `ends`.
+    pub(super) async fn gather(
+        &self,
+        stream: &ServedStream,
+        views: &[(Arc<View>, Selection)],
+        freshness: &Freshness,
+        ends: Vec<Offset>,
+    ) -> Result<Vec<Gathered>, ViewPartitionError> {
+        if views.is_empty() {
+            return Ok(Vec::new());
+        }
         let mut wanted = Vec::with_capacity(views.len());
         for (view, selection) in views {
             let served = self.served_view(view)?;
             wanted.push(Wanted {
                 view: view.id,
-                locations: partitions::locations(&served, &stream)?,
+                locations: partitions::locations(&served, stream)?,
                 keys: selection.keys().clone(),
                 groups: self.limited(merge_of(maintained(&served)?, selection)?),
             });
@@ -158,8 +187,7 @@ impl NodeHost {
         for ((view, _), gathered) in views.iter().zip(&all) {
             check_frontier(view, &gathered.frontier, &ends, freshness)?;
         }
-        let finished = move || all.into_iter().map(finish).collect::<Result<Vec<_>, _>>();
-        Ok(tokio::task::spawn_blocking(finished).await.map_err(unavailable)??)
+        Ok(all)
     }
 
     /// Returns how far back the state of a view reaches. It omits the partitions that cannot be
@@ -223,7 +251,8 @@ impl NodeHost {
         for table in streams.values().filter(|stream| stream.definition.schema.is_table()) {
             let view = View::of_table(table);
             for (shard, copy) in dataflows.statuses(view.id) {
-                let delay = Lag::of(&self.streams, &copy).delay(&copy);
+                let delay =
+                    Lag::of(&self.streams, &copy, self.cluster.clock().physical()).delay(&copy);
                 if copy.error.is_some() || DELAY_TOLERATED < delay {
                     rows.push(self.dataflow_row(blank_row(&view), shard, copy));
                 }
@@ -245,7 +274,7 @@ impl NodeHost {
 
     /// Completes a row with the status of a copy.
     fn dataflow_row(&self, row: ViewRow, shard: u32, copy: CopyStatus) -> ViewRow {
-        let lag = Lag::of(&self.streams, &copy);
+        let lag = Lag::of(&self.streams, &copy, self.cluster.clock().physical());
         let CopyStatus { progress, is_built, error, .. } = copy;
         let last_error = row.last_error.clone().or(error);
         let state = match &last_error {
@@ -284,9 +313,10 @@ impl NodeHost {
         };
         let name = &maintained.stream.definition.name;
         let stream = self.streams.get(name);
+        let now = self.cluster.clock().physical();
         let parts = served.parts.iter().zip(0..);
         let rows = parts.map(|(part, number)| match part {
-            Ok(part) => part_row(served, part, name, stream.as_deref()),
+            Ok(part) => part_row(served, part, name, stream.as_deref(), now),
             Err(reason) => ViewRow {
                 stream: Some(name.clone()),
                 partition: PartitionNumber(number),
@@ -383,6 +413,15 @@ fn check_frontier(
     Ok(())
 }
 
+/// Finishes the groups of views on the blocking pool.
+pub(super) async fn finish_all(all: Vec<Gathered>) -> Result<Vec<ViewRead>, HostError> {
+    if all.is_empty() {
+        return Ok(Vec::new());
+    }
+    let finished = move || all.into_iter().map(finish).collect::<Result<Vec<_>, _>>();
+    tokio::task::spawn_blocking(finished).await.map_err(unavailable)?
+}
+
 fn finish(gathered: Gathered) -> Result<ViewRead, HostError> {
     let Gathered { groups, frontier, quarantined, .. } = gathered;
     Ok(ViewRead { groups: groups.finish_in_parts().map_err(finish_error)?, frontier, quarantined })
@@ -471,6 +510,7 @@ fn part_row(
     part: &ViewPart,
     stream: &str,
     source: Option<&ServedStream>,
+    now: Time,
 ) -> ViewRow {
     let (status, progress) = (part.status(), part.progress());
     let log = source.and_then(|source| source.partitions[part.partition().0 as usize].log());
@@ -478,7 +518,7 @@ fn part_row(
     let end = view.as_ref().map_or(progress.next, |view| view.end);
     let lag_events = end.0.saturating_sub(progress.next.0);
     let waiting = view.as_ref().and_then(|view| view.appended_at(progress.next));
-    let lag = waiting.map_or(Duration::ZERO, |since| clock::now().since(since));
+    let lag = waiting.map_or(Duration::ZERO, |since| now.since(since));
     let (state, last_error) = match &status.condition {
         Condition::Building | Condition::TakingOver => ("building".to_string(), None),
         Condition::Serving => ("serving".to_string(), None),

@@ -3,10 +3,12 @@
 //! `pin` fixes the offset range that a query reads in each partition. If the local replica is
 //! missing or lags, `remote` chooses another replica and [`fragment`] sends it a plan fragment.
 
+pub(crate) mod cut;
 pub mod ends;
 pub mod fragment;
 pub mod pin;
 pub mod remote;
+pub(crate) mod together;
 
 use std::time::Duration;
 
@@ -22,7 +24,11 @@ pub const MOVED_TRIES_MAX: u32 = 50;
 pub const MOVED_WAIT: Duration = Duration::from_millis(50);
 
 pub(crate) fn read_error(served: &ServedStream, error: &ReadError) -> HostError {
-    let reason = format!("stream \"{}\": {error}", served.stream.definition.name);
+    named_read_error(&served.stream.definition.name, error)
+}
+
+fn named_read_error(stream: &str, error: &ReadError) -> HostError {
+    let reason = format!("stream \"{stream}\": {error}");
     match error {
         ReadError::NoOwner { .. } | ReadError::NotServed { .. } | ReadError::Moved { .. } => {
             HostError::Unavailable { reason }

@@ -15,6 +15,23 @@ use super::registry::StatementPermit;
 use super::{StatementError, StatementRequest, StatementService};
 
 impl StatementService {
+    /// Returns the types of a statement's parameters, for a client that sends `count` values.
+    pub async fn parameter_types(
+        self: &Arc<Self>,
+        asked: &StatementRequest,
+        count: usize,
+    ) -> Result<Vec<ColumnType>, StatementError> {
+        if count == 0 {
+            return Ok(Vec::new());
+        }
+        let types = self.describe(asked.clone(), Vec::new()).await?.parameters;
+        if types.len() != count {
+            let reason = format!("{count} values for {} parameters", types.len());
+            return Err(SqlError::invalid(reason).into());
+        }
+        Ok(types)
+    }
+
     /// Plans a statement. `known` holds the parameter types that the client declared.
     pub async fn describe(
         self: &Arc<Self>,

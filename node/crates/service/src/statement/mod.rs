@@ -9,10 +9,12 @@
 
 pub mod completion;
 pub mod describe;
+pub mod interruption;
 pub mod registry;
 pub mod retry;
 pub mod sqlstate;
 pub mod throttle;
+pub mod transaction;
 
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
@@ -28,13 +30,16 @@ use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::Frontier;
 use alluvium_query::host::Freshness;
 use alluvium_query::rights::Rights;
-use alluvium_query::{CommandTag, Engine, ErrorKind, Parameter, SqlError};
+use alluvium_query::{
+    CommandTag, Engine, ErrorKind, Parameter, QueryResult, SqlError, Transaction, WriteProgress,
+    WriteState,
+};
 use alluvium_runtime::ingest::streams::Streams;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use futures::{FutureExt, StreamExt};
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tracing::Instrument;
 
 use self::registry::{RUNNING_MAX, StatementPermit, StatementRegistry};
@@ -95,6 +100,10 @@ pub struct StatementRequest {
     pub protocol: Protocol,
     /// The client that sent the request.
     pub requester: ClientContext,
+    /// The transaction of the statement. Without one, the statement commits on its own.
+    pub transaction: Option<Arc<Transaction>>,
+    /// Cancels the statement on `notify_one`, for a client that still wants to know the outcome.
+    pub cancel: Arc<Notify>,
 }
 
 impl StatementRequest {
@@ -113,6 +122,8 @@ impl StatementRequest {
             exact_schema: false,
             protocol,
             requester,
+            transaction: None,
+            cancel: Arc::default(),
         }
     }
 }
@@ -233,17 +244,7 @@ impl StatementService {
         let run = async move {
             let watch = Stopwatch::start();
             let mut head = Some(head);
-            let timeout = place.timeout(asked.timeout);
-            let work = service.throttle.run(execute(&service, &asked, &place, &mut head, &parts));
-            let ended = tokio::select! {
-                biased;
-                // The client dropped the result, so drop the execution too.
-                () = parts.closed() => Err(StatementError::Cancelled),
-                () = place.stopped() => Err(StatementError::Cancelled),
-                ended = tokio::time::timeout(timeout, work) => {
-                    ended.unwrap_or(Err(StatementError::Deadline { after: timeout }))
-                }
-            };
+            let ended = execute_supervised(&service, &asked, &place, &mut head, &parts).await;
             drop(place);
             service.metrics.query_completed(ended.is_ok(), watch.elapsed());
             if let Err(error) = &ended {
@@ -273,25 +274,70 @@ impl StatementService {
     }
 }
 
-async fn execute(
+/// Runs a statement until it ends or is interrupted. Its execution is dropped on return, so a
+/// client that learns of a failure may roll back at once.
+async fn execute_supervised(
     service: &StatementService,
     asked: &StatementRequest,
     place: &StatementPermit,
     head: &mut Option<oneshot::Sender<Result<ResultHeader, StatementError>>>,
     parts: &Parts,
 ) -> Result<(), StatementError> {
-    let engine = service.engine_for(asked);
+    let progress = Arc::new(WriteProgress::default());
+    let cancelled = async {
+        tokio::select! {
+            biased;
+            // The client has dropped the result.
+            () = parts.closed() => {}
+            () = place.stopped() => {}
+            () = asked.cancel.notified() => {}
+        }
+    };
+    let work = pin!(service.throttle.run(execute(service, &progress, asked, place, head, parts)));
+    let timeout = place.timeout(asked.timeout);
+    interruption::supervise(work, timeout, cancelled, || progress.state()).await
+}
+
+async fn execute(
+    service: &StatementService,
+    progress: &Arc<WriteProgress>,
+    asked: &StatementRequest,
+    place: &StatementPermit,
+    head: &mut Option<oneshot::Sender<Result<ResultHeader, StatementError>>>,
+    parts: &Parts,
+) -> Result<(), StatementError> {
+    let engine = service.engine_for(asked).within(asked.transaction.clone(), Arc::clone(progress));
     let planning = trace::planning();
     let answer = engine.run_with(&asked.sql, &asked.parameters, asked.freshness.clone()).await;
     drop(planning);
     let tag = answer.as_ref().map(|answer| answer.tag);
     service.guard.audit().statement(&asked.requester, asked.protocol, &asked.sql, tag);
-    let answer = answer?;
+    let delivered = deliver(service, &engine, asked, answer?, place, head, parts).await;
+    delivered.map_err(|error| match progress.state() {
+        WriteState::Unchanged | WriteState::Committing => error,
+        WriteState::Committed | WriteState::Appended => interruption::undelivered(&error),
+    })
+}
+
+/// Sends the header and the rows of a result.
+async fn deliver(
+    service: &StatementService,
+    engine: &Engine,
+    asked: &StatementRequest,
+    answer: QueryResult,
+    place: &StatementPermit,
+    head: &mut Option<oneshot::Sender<Result<ResultHeader, StatementError>>>,
+    parts: &Parts,
+) -> Result<(), StatementError> {
     let schema = answer.schema.clone();
     let as_of = answer.as_of.clone();
     let tag = answer.tag;
     let notices = answer.notices.clone();
     let mut batches = pin!(retry::rows(answer, |as_of| {
+        // A frontier does not cover the transaction's own writes, so the first error stands.
+        if asked.transaction.as_ref().is_some_and(|transaction| transaction.needs_commit()) {
+            return std::future::ready(Err(SqlError::cancelled())).boxed();
+        }
         let known = as_of.iter().filter_map(|(name, frontier)| {
             Some((service.streams.get(name)?.stream.id, frontier.clone()))
         });

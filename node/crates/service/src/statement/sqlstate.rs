@@ -14,6 +14,14 @@ pub fn sql_state(error: &StatementError) -> &'static str {
     state.code()
 }
 
+/// Returns true for the states of a statement that has failed because of another transaction.
+pub fn is_conflict(state: SqlState) -> bool {
+    matches!(
+        state,
+        SqlState::SerializationFailure | SqlState::DeadlockDetected | SqlState::LockNotAvailable
+    )
+}
+
 /// Returns the 1-based character position of an error in `sql`.
 pub fn error_position(sql: &str, error: &StatementError) -> Option<usize> {
     let StatementError::Sql(error) = error else { return None };

@@ -4,6 +4,9 @@
 //! subscriber's pace, so a slow one costs no memory and an idle one only waits. A named consumer
 //! keeps its frontier in the cluster ([`consumers`]).
 //!
+//! Once a stream has transactions, a subscription goes from one cut to the next, and sends the
+//! events in between as one message if they fit.
+//!
 //! Invariant: every event after the starting point is delivered once and in partition order, is
 //! filtered out, or is reported as [`Missed`].
 
@@ -21,10 +24,12 @@ use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::stream::Frontier;
+use alluvium_formats::rows::own_bytes;
 use alluvium_query::{ErrorKind, SqlError};
 use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_views::fold::Evaluate;
 use arrow::array::RecordBatch;
+use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use futures::future::select_all;
 use tokio::sync::mpsc;
@@ -33,6 +38,7 @@ use self::consumers::{Commit, Consumer, Consumers};
 use self::reader::{PartitionReader, Read, event_schema};
 use crate::client::ClientContext;
 use crate::node::Node;
+use crate::read::cut;
 use crate::view::ViewReader;
 use crate::view::groups::{keep, mask};
 
@@ -48,6 +54,9 @@ const FILTERED_PAUSE: Duration = Duration::from_millis(20);
 /// pause between its attempts.
 const OUTAGE_MAX: Duration = Duration::from_secs(15);
 const OUTAGE_PAUSE: Duration = Duration::from_millis(200);
+
+/// The size at which events are sent although they do not reach a cut.
+const GATHERED_BYTES_MAX: usize = 1 << 20;
 
 /// A request to subscribe to a stream.
 #[derive(Clone, Debug)]
@@ -73,7 +82,7 @@ pub struct Subscription {
 /// A message to a subscriber.
 #[derive(Debug)]
 pub enum Message {
-    /// Events of one partition, possibly none, and the point from which to resume after them.
+    /// Events, possibly none, and the point from which to resume after them.
     Events(RecordBatch, Reached),
     /// Events that retention deleted before they were delivered.
     Missed(Missed),
@@ -107,6 +116,10 @@ struct Follower {
     /// By partition number.
     readers: Vec<PartitionReader>,
     reached: Reached,
+    /// The cut to read up to, by partition number. Empty between two cuts.
+    cut: Vec<Offset>,
+    /// The events before `reached` that wait for the rest of the cut.
+    gathered: Vec<RecordBatch>,
     /// Measures the time since the frontier was sent, if it has advanced since.
     unsent: Option<Stopwatch>,
     messages: mpsc::Sender<Result<Message, SqlError>>,
@@ -171,6 +184,8 @@ pub async fn subscribe(
         condition,
         readers: served.stream.partitions().map(reader).collect(),
         reached: Reached { stream, id, frontier },
+        cut: Vec::new(),
+        gathered: Vec::new(),
         unsent: None,
         messages: sender.clone(),
     };
@@ -249,27 +264,38 @@ impl Follower {
     /// Reads each partition once, and then waits if there was nothing.
     async fn round(&mut self) -> Result<(), SqlError> {
         let (mut has_read, mut has_sent, mut is_behind) = (false, false, false);
-        for number in (0..).map(PartitionNumber).take(self.readers.len()) {
+        let mut has_news = false;
+        let limits = Box::pin(self.limits()).await?;
+        for (number, &limit) in (0..).map(PartitionNumber).zip(&limits) {
             let reader = &mut self.readers[number.0 as usize];
-            match reader.read(self.reached.frontier.0[&number]).await? {
-                Read::Pending => continue,
+            match reader.read_until(self.reached.frontier.0[&number], limit).await? {
+                Read::Pending => {
+                    // These events arrived after the limit was set, and wake nobody again.
+                    has_news |= self.reached.frontier.0[&number] < reader.peek().end;
+                    continue;
+                }
                 Read::Deleted { start } => self.skip_to(number, start).await?,
                 Read::Events { rows, next } => {
                     is_behind |= next < reader.peek().end;
                     let rows = self.matching(rows)?;
                     self.advance(number, next);
                     if rows.num_rows() != 0 {
-                        self.send(rows).await?;
+                        self.gather(rows).await?;
                         has_sent = true;
                     }
                 }
             }
             has_read = true;
         }
-        if self.unsent.as_ref().is_some_and(|unsent| CHECK_INTERVAL <= unsent.elapsed()) {
-            self.send(RecordBatch::new_empty(self.schema.clone())).await?;
+        if self.reached.frontier.0.values().zip(&self.cut).all(|(next, end)| end <= next) {
+            self.cut.clear();
+            let is_due = self.unsent.as_ref().is_some_and(|it| CHECK_INTERVAL <= it.elapsed());
+            if is_due || !self.gathered.is_empty() {
+                self.flush().await?;
+            }
+            is_behind |= has_news;
         }
-        if !has_read {
+        if !has_read && !is_behind {
             // A node that is cut off from its cluster would otherwise seem to have no events.
             self.node.readiness().map_err(SqlError::unavailable)?;
             let changes = self.readers.iter_mut().map(|reader| Box::pin(reader.changed()));
@@ -280,6 +306,41 @@ impl Follower {
             tokio::time::sleep(FILTERED_PAUSE).await;
         }
         Ok(())
+    }
+
+    /// Returns the offsets up to which a round reads, and begins the next cut if one is due.
+    async fn limits(&mut self) -> Result<Vec<Offset>, SqlError> {
+        if !self.cut.is_empty() {
+            return Ok(self.cut.clone());
+        }
+        let mut known = Vec::with_capacity(self.readers.len());
+        for reader in &mut self.readers {
+            known.push(reader.known()?.end);
+        }
+        let served = self.readers[0].present()?;
+        let points = cut::above(&served, &known).await?;
+        if points.iter().any(|point| point.boundary.offset != Offset::ZERO) {
+            self.cut = cut::ends(&points);
+        }
+        Ok(cut::ends(&points))
+    }
+
+    /// Keeps events for the message that completes the cut, if there is one and they fit.
+    async fn gather(&mut self, rows: RecordBatch) -> Result<(), SqlError> {
+        if self.cut.is_empty() {
+            return self.send(rows).await;
+        }
+        self.gathered.push(rows);
+        if GATHERED_BYTES_MAX < self.gathered.iter().map(own_bytes).sum::<usize>() {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), SqlError> {
+        let rows = concat_batches(&self.schema, &self.gathered)?;
+        self.gathered.clear();
+        self.send(rows).await
     }
 
     fn matching(&self, rows: RecordBatch) -> Result<RecordBatch, SqlError> {

@@ -12,6 +12,7 @@ use arrow::datatypes::{Int32Type, Int64Type};
 use futures::future::try_join_all;
 
 use super::reader::held_offsets;
+use crate::read::cut;
 use crate::view::Begin;
 
 /// The point at which a subscription starts.
@@ -34,7 +35,11 @@ pub(super) async fn resolve(
     let starts = Frontier(partitions().zip(held.iter().map(|held| held.start)).collect());
     let mut ends = Frontier(partitions().zip(held.iter().map(|held| held.end)).collect());
     match from {
-        Position::Begin(Begin::Now) => Ok(ends),
+        Position::Begin(Begin::Now) => {
+            let floors = Vec::from_iter(ends.0.into_values());
+            let points = cut::above(served, &floors).await?;
+            Ok(Frontier(partitions().zip(cut::ends(&points)).collect()))
+        }
         Position::Begin(Begin::Snapshot) => Ok(starts),
         Position::Begin(Begin::Frontier { stream, frontier, view }) => {
             check_frontier(served, (stream, *view), frontier).await?;

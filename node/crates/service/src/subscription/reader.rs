@@ -178,11 +178,17 @@ impl PartitionReader {
 
     /// Reads about a megabyte of events, starting at `first`.
     pub async fn read(&mut self, first: Offset) -> Result<Read, SqlError> {
+        self.read_until(first, Offset(u64::MAX)).await
+    }
+
+    /// Like [`PartitionReader::read`], but stops before `limit`.
+    pub async fn read_until(&mut self, first: Offset, limit: Offset) -> Result<Read, SqlError> {
         let held = self.known()?;
+        let end = held.end.min(limit).min(Offset(first.0.saturating_add(self.events_max as u64)));
         if first < held.start {
             return Ok(Read::Deleted { start: held.start });
         }
-        if held.end <= first {
+        if end <= first {
             return Ok(Read::Pending);
         }
         let (present, rights) = (self.present()?, self.node.guard.rights(&self.by.caller));
@@ -190,11 +196,10 @@ impl PartitionReader {
         rights.on_table(Privilege::Select, &definition.name)?;
         let is_whole = rights.sees_all(&definition.name) && definition.schema.deleted().is_empty();
         let read = match &self.watched {
-            Some((_, Ends::Local(log, _))) if is_whole => self.scan(Arc::clone(log), first).await?,
-            _ => {
-                let end = held.end.min(first.advance(self.events_max as u64));
-                Box::pin(self.query(&present, first..end)).await?
+            Some((_, Ends::Local(log, _))) if is_whole => {
+                self.scan(Arc::clone(log), first, end).await?
             }
+            _ => Box::pin(self.query(&present, first..end)).await?,
         };
         if let Read::Events { rows, .. } = &read {
             let fitting = READ_BYTES * (rows.num_rows() + 1) / (own_bytes(rows) + 1);
@@ -203,7 +208,12 @@ impl PartitionReader {
         Ok(read)
     }
 
-    async fn scan(&mut self, log: Arc<PartitionLog>, first: Offset) -> Result<Read, SqlError> {
+    async fn scan(
+        &mut self,
+        log: Arc<PartitionLog>,
+        first: Offset,
+        end: Offset,
+    ) -> Result<Read, SqlError> {
         let open = self
             .local
             .get_mut()
@@ -214,7 +224,7 @@ impl PartitionReader {
             None => EventReader::new(Arc::clone(&log), self.served.scan_schema.clone(), first)
                 .map_err(SqlError::unavailable)?,
         };
-        let events_max = self.events_max;
+        let events_max = end.since(first) as usize;
         let read = move || (reader.next(events_max), reader);
         let (events, reader) = match first < log.view().sealed_end {
             true => tokio::task::spawn_blocking(read).await.map_err(SqlError::unavailable)?,

@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use alluvium_base::clock;
 use alluvium_core::meta::TieredFile;
 use alluvium_store::{PartitionLog, Segment};
 use tokio::task::spawn_blocking;
@@ -37,7 +36,8 @@ pub(super) async fn step(
     }
     let stream = log.stream();
     let deleted = stream.definition.schema.deleted().of(log.number());
-    let oldest_kept = stream.definition.local_retention.map(|kept| clock::now().before(kept));
+    let now = tiering.node.cluster.clock().physical();
+    let oldest_kept = stream.definition.local_retention.map(|kept| now.before(kept));
     let is_old = |segment: &Arc<Segment>| {
         segment.tiered().is_none() && Some(segment.newest_appended_at) <= oldest_kept
     };

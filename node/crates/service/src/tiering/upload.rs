@@ -12,6 +12,7 @@ use alluvium_base::clock::{self, Stopwatch};
 use alluvium_core::ids::{GroupId, Offset};
 use alluvium_core::meta::{MetaCommand, MetaOutcome, TierChange, TieredFile};
 use alluvium_core::schema::OffsetSet;
+use alluvium_core::time::Time;
 use alluvium_store::{PartitionLog, PartitionView, Segment};
 
 use super::losses::LostObject;
@@ -76,7 +77,8 @@ impl<'a> Uploader<'a> {
         let deleted = stream.definition.schema.deleted().of(log.number());
         let mut content = self.replacement(replica, &view, files, &deleted);
         if replica.is_owner && content.is_none() {
-            content = due(&view, files, stream.definition.local_retention).map(Content::Read);
+            let now = self.tiering.node.cluster.clock().physical();
+            content = due(&view, files, stream.definition.local_retention, now).map(Content::Read);
         }
         // Beginning an upload gives up the pending one, which only the owner may cut short.
         let may_begin = replica.is_owner || pending.is_none() || is_interrupted;
@@ -220,6 +222,7 @@ fn due(
     view: &PartitionView,
     files: &[TieredFile],
     local_retention: Option<Duration>,
+    now: Time,
 ) -> Option<Range<Offset>> {
     let waiting = waiting(view, files);
     let oldest = waiting.first()?;
@@ -234,5 +237,5 @@ fn due(
         }
     }
     let wait = local_retention.unwrap_or(WAIT_MAX).min(WAIT_MAX);
-    (wait <= clock::now().since(oldest.oldest_appended_at)).then_some(first..end)
+    (wait <= now.since(oldest.oldest_appended_at)).then_some(first..end)
 }

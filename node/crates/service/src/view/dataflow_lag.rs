@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use alluvium_base::clock;
 use alluvium_core::ids::{PartitionNumber, StreamId};
+use alluvium_core::time::Time;
 use alluvium_dataflow::copies::CopyStatus;
 use alluvium_runtime::ingest::streams::Streams;
 
@@ -22,7 +22,7 @@ pub(crate) struct Lag {
 }
 
 impl Lag {
-    pub fn of(streams: &Streams, status: &CopyStatus) -> Lag {
+    pub fn of(streams: &Streams, status: &CopyStatus, now: Time) -> Lag {
         let progress = &status.progress;
         let mut lag = Lag::default();
         let all = streams.all();
@@ -36,7 +36,7 @@ impl Lag {
                 // A new copy of a compacted table begins at the start of the log.
                 let next = progress.next(served.stream.id, partition.number).max(events.start);
                 lag.events += events.end.0.saturating_sub(next.0);
-                let waiting = events.appended_at(next).map(|since| clock::now().since(since));
+                let waiting = events.appended_at(next).map(|since| now.since(since));
                 lag.age = lag.age.max(waiting.unwrap_or_default());
             }
         }

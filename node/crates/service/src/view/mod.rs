@@ -11,6 +11,7 @@ pub(crate) mod dataflow_lag;
 pub mod dataflow_store;
 mod finality;
 pub mod groups;
+pub(crate) mod holds;
 mod lookup;
 pub mod node_reader;
 pub mod partitions;

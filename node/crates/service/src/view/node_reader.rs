@@ -20,6 +20,7 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
 
+use super::holds::{Holds, check_cut};
 use super::partitions::{self, Changed, Gathered, Location, Retries, ViewPartitionError};
 use super::stream_ends::StreamEnds;
 use super::{Finish, GroupsChanged, GroupsRead, ViewAccessError, ViewGroups, ViewReader, Wait};
@@ -38,6 +39,20 @@ pub struct NodeViewReader {
     memory: Arc<ReadMemory>,
     prepared: ArcSwap<BTreeMap<ViewId, Arc<ViewGroups>>>,
     stream_ends: StreamEnds,
+}
+
+/// A generation of a view, as this node serves it.
+struct Running {
+    served: Arc<ServedView>,
+    stream: Arc<ServedStream>,
+    locations: Vec<Location>,
+}
+
+impl Running {
+    /// Returns the offsets of a frontier in partition order.
+    fn offsets(&self, frontier: &Frontier) -> Vec<Offset> {
+        self.locations.iter().map(|location| offset(frontier, location.partition())).collect()
+    }
 }
 
 /// The compiled finishing step of a view.
@@ -111,17 +126,14 @@ impl NodeViewReader {
     }
 
     /// Returns a generation of a view and the locations of its partitions.
-    fn running(
-        &self,
-        view: &ViewGroups,
-    ) -> Result<(Arc<ServedView>, Vec<Location>), ViewPartitionError> {
+    fn running(&self, view: &ViewGroups) -> Result<Running, ViewPartitionError> {
         let ended = || HostError::Unavailable {
             reason: format!("view \"{}\" no longer exists", view.name),
         };
         let served = self.views.generation(view.id).ok_or_else(ended)?;
         let stream = self.streams.of(&view.stream).ok_or_else(ended)?;
         let locations = partitions::locations(&served, &stream)?;
-        Ok((served, locations))
+        Ok(Running { served, stream, locations })
     }
 
     /// Fails if the requested generation of the view is no longer served.
@@ -180,47 +192,96 @@ impl NodeViewReader {
         view: &ViewGroups,
         ends: &Frontier,
         keys: &Keys,
+        tries: &Retries,
     ) -> Result<GroupsRead, ViewPartitionError> {
-        let (served, locations) = self.running(view)?;
-        let disjoint = matches!(maintained(&served), Ok((_, maintained)) if maintained.disjoint);
+        let running = self.running(view)?;
+        let mut ends = running.offsets(ends);
+        let holds = Holds::if_torn(tries, &running.stream, &mut ends).await?;
+        let gathered = self.gather(view, &running, &ends, keys).await?;
+        check_cut(&running.stream, &gathered).await?;
+        drop(holds);
+        Ok(finish(gathered)?)
+    }
+
+    /// Merges the groups of all partitions once they have reached `ends`.
+    async fn gather(
+        &self,
+        view: &ViewGroups,
+        running: &Running,
+        ends: &[Offset],
+        keys: &Keys,
+    ) -> Result<Gathered, ViewPartitionError> {
+        let Running { served, locations, .. } = running;
+        let disjoint = matches!(maintained(served), Ok((_, maintained)) if maintained.disjoint);
         let definition = Arc::clone(&view.definition);
         let merge = if disjoint { Merge::disjoint(definition) } else { Merge::new(definition) };
         let merge = merge.map_err(|error| HostError::Invalid { reason: error.to_string() })?;
         let merge = if *keys == Keys::All { merge.overflowing(self.memory.begin()) } else { merge };
         let is_short = matches!(&keys, Keys::These(keys) if keys.len() <= INLINE_KEYS_MAX);
-        let ends: Vec<Offset> =
-            locations.iter().map(|location| offset(ends, location.partition())).collect();
-        let Gathered { groups, frontier, watermark, quarantined } =
-            partitions::gather(&locations, &ends, merge, keys, is_short).await?;
+        let gathered = partitions::gather(locations, ends, merge, keys, is_short).await?;
         // A view partition that was reopened during the read lags until it has replayed.
-        let mut reached = frontier.0.values().zip(&ends);
+        let mut reached = gathered.frontier.0.values().zip(ends);
         if !reached.all(|(next, end)| end <= next) {
             let reason = format!("view \"{}\" is behind; try again", view.name);
             return Err(ViewPartitionError::Moved { reason });
         }
-        let groups = groups.finish_in_parts();
-        let groups = groups.map_err(|error| HostError::Invalid { reason: error.to_string() })?;
-        Ok(GroupsRead { groups, frontier, watermark, quarantined })
+        Ok(gathered)
     }
-}
 
-impl NodeViewReader {
-    /// Waits until some partition has advanced past `since`, then returns the changes of all.
+    /// Waits until some partition has advanced past `since`. Returns the changes of all, and the
+    /// changed groups at a cut, if there are any.
     async fn poll_changes(
         &self,
         view: &ViewGroups,
         since: &Frontier,
         groups_max: usize,
-    ) -> Result<Vec<Changed>, ViewPartitionError> {
-        let (_, locations) = self.running(view)?;
-        partitions::ahead(&locations, |partition| offset(since, partition)).await?;
-        let changed = locations.into_iter().map(|location| {
-            // After a restart, a view partition replays events that the subscriber has already
-            // seen. Until it reaches `since`, its state is older than the rows already sent.
+        tries: &Retries,
+    ) -> Result<(Vec<Changed>, Option<GroupsRead>), ViewPartitionError> {
+        let running = self.running(view)?;
+        partitions::ahead(&running.locations, |partition| offset(since, partition)).await?;
+
+        // After a restart, a view partition replays events that the subscriber has already seen.
+        // Until it reaches `since`, its state is older than the rows already sent.
+        let mut ends = running.offsets(since);
+        let holds = Holds::if_torn(tries, &running.stream, &mut ends).await?;
+        // A limit on the groups could leave out a part of a transaction.
+        let groups_max = if holds.is_some() { usize::MAX } else { groups_max };
+        let mut requests = Vec::with_capacity(ends.len());
+        for (location, end) in running.locations.iter().zip(&ends) {
             let since = offset(since, location.partition());
-            partitions::changed(location, since, groups_max, Arc::clone(&view.definition))
-        });
-        futures::future::try_join_all(changed).await
+            let definition = Arc::clone(&view.definition);
+            requests.push(partitions::changed(
+                location.clone(),
+                since,
+                *end,
+                groups_max,
+                definition,
+            ));
+        }
+        let found = futures::future::try_join_all(requests).await?;
+
+        // A partition holds only its share of a group, so read the merged groups.
+        let mut keys = Vec::new();
+        for (changed, end) in found.iter().zip(&mut ends) {
+            *end = changed.changes.next.max(offset(since, changed.partition));
+            keys.extend(changed.changes.removed.iter().cloned());
+            for groups in &changed.groups {
+                let changed = keys_of(view, groups);
+                keys.extend(changed.map_err(|it| HostError::Invalid { reason: it.to_string() })?);
+            }
+        }
+        if keys.is_empty() {
+            return Ok((found, None));
+        }
+        let gathered = self.gather(view, &running, &ends, &Keys::These(keys)).await?;
+
+        // A transaction between the two reads may have changed further groups.
+        let points = check_cut(&running.stream, &gathered).await?;
+        if points.iter().zip(&ends).any(|(point, end)| *end < point.boundary.offset) {
+            return Err(ViewPartitionError::Torn);
+        }
+        drop(holds);
+        Ok((found, Some(finish(gathered)?)))
     }
 }
 
@@ -256,7 +317,7 @@ impl ViewReader for NodeViewReader {
         let ends = self.ends(view, wait).await?;
         let mut tries = Retries::default();
         loop {
-            let read = self.try_read(view, &ends, &keys).await;
+            let read = self.try_read(view, &ends, &keys, &tries).await;
             self.check_generation(view)?;
             match read {
                 Ok(read) => return Ok(read),
@@ -272,8 +333,8 @@ impl ViewReader for NodeViewReader {
         groups_max: usize,
     ) -> Result<GroupsChanged, ViewAccessError> {
         let mut tries = Retries::default();
-        let found = loop {
-            let found = self.poll_changes(view, since, groups_max).await;
+        let (found, read) = loop {
+            let found = self.poll_changes(view, since, groups_max, &tries).await;
             self.check_generation(view)?;
             match found {
                 Ok(found) => break found,
@@ -281,8 +342,9 @@ impl ViewReader for NodeViewReader {
             }
         };
         let mut frontier = Frontier::default();
-        let (mut keys, mut removed, mut watermark) = (Vec::new(), Vec::new(), None);
-        for Changed { partition, changes, groups, watermark: time } in found {
+        let mut removed = Vec::new();
+        let mut watermark = None;
+        for Changed { partition, changes, watermark: time, .. } in found {
             let start = offset(since, partition);
             if start < changes.removed_from {
                 return Err(ViewAccessError::Forgotten { view: view.name.clone() });
@@ -291,18 +353,10 @@ impl ViewReader for NodeViewReader {
             frontier.0.insert(partition, changes.next.max(start));
             removed.extend(changes.removed);
             watermark = [watermark, time].into_iter().flatten().min();
-            for groups in &groups {
-                keys.extend(keys_of(view, groups)?);
-            }
         }
-        keys.extend(removed.iter().cloned());
-        // A partition holds only its share of a group, so read the merged groups.
-        let groups = match keys.is_empty() {
-            true => Vec::new(),
-            false => {
-                let wait = Wait::For(Freshness::AtLeast(vec![(view.stream.id, frontier.clone())]));
-                self.read(view, &wait, Keys::These(keys)).await?.part(0).await?
-            }
+        let groups = match read {
+            Some(read) => read.part(0).await?,
+            None => Vec::new(),
         };
         for groups in &groups {
             let found = keys_of(view, groups)?;
@@ -314,6 +368,13 @@ impl ViewReader for NodeViewReader {
     fn condition(&self, columns: &SchemaRef, sql: &str) -> Result<Arc<dyn Evaluate>, SqlError> {
         self.compiler.condition(columns, sql)
     }
+}
+
+fn finish(gathered: Gathered) -> Result<GroupsRead, HostError> {
+    let Gathered { groups, frontier, watermark, quarantined, .. } = gathered;
+    let groups = groups.finish_in_parts();
+    let groups = groups.map_err(|error| HostError::Invalid { reason: error.to_string() })?;
+    Ok(GroupsRead { groups, frontier, watermark, quarantined })
 }
 
 fn offset(frontier: &Frontier, partition: PartitionNumber) -> Offset {

@@ -1,10 +1,12 @@
 //! Reads the local and remote partitions of a view and merges their groups.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_core::ids::{NodeId, Offset, PartitionNumber, ViewId};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
+use alluvium_core::timeline::Boundary;
 use alluvium_query::host::{Freshness, HostError, ViewPartition};
 use alluvium_runtime::error::ReadError;
 use alluvium_runtime::ingest::streams::ServedStream;
@@ -15,6 +17,7 @@ use alluvium_runtime::view::{Audited, REMOTE_PARTITION, ServedView, ViewPart, Vi
 use alluvium_views::fold::{Changes, Definition, Keys, Merge};
 use arrow::record_batch::RecordBatch;
 
+use crate::read::cut::CutError;
 use crate::read::pin::{required_offset, snapshot_end};
 use crate::read::remote::holders;
 use crate::read::{MOVED_TRIES_MAX, MOVED_WAIT, read_error};
@@ -31,6 +34,8 @@ pub(crate) enum Location {
 pub(crate) enum ViewPartitionError {
     /// The partition moved or was reopened. The caller should locate it again and retry.
     Moved { reason: String },
+    /// The groups may include a part of a transaction. The caller should retry with holds.
+    Torn,
     /// A retry would not help.
     Host(HostError),
 }
@@ -40,6 +45,10 @@ impl ViewPartitionError {
     pub fn into_host(self) -> HostError {
         match self {
             ViewPartitionError::Moved { reason } => HostError::Unavailable { reason },
+            ViewPartitionError::Torn => {
+                let reason = "the view could not be stopped between two transactions; try again";
+                HostError::Unavailable { reason: reason.into() }
+            }
             ViewPartitionError::Host(error) => error,
         }
     }
@@ -48,6 +57,16 @@ impl ViewPartitionError {
 impl From<HostError> for ViewPartitionError {
     fn from(error: HostError) -> ViewPartitionError {
         ViewPartitionError::Host(error)
+    }
+}
+
+impl From<CutError> for ViewPartitionError {
+    fn from(CutError { is_transient, error }: CutError) -> ViewPartitionError {
+        if is_transient {
+            ViewPartitionError::Moved { reason: error.to_string() }
+        } else {
+            ViewPartitionError::Host(error)
+        }
     }
 }
 
@@ -76,9 +95,13 @@ fn of_read(served: &ServedStream, error: &ReadError) -> ViewPartitionError {
     }
 }
 
-/// Counts the retries of a read whose partitions are moving.
+/// Counts the retries of a read that is torn, or whose partitions are moving.
 #[derive(Debug, Default)]
-pub(crate) struct Retries(u32);
+pub(crate) struct Retries {
+    count: u32,
+    /// The number of torn attempts.
+    pub torn: u32,
+}
 
 impl Retries {
     /// Waits briefly before the next attempt.
@@ -86,9 +109,16 @@ impl Retries {
     /// # Errors
     /// If `error` is not retryable or the retries are exhausted.
     pub async fn after(&mut self, error: ViewPartitionError) -> Result<(), HostError> {
-        self.0 += 1;
-        if matches!(error, ViewPartitionError::Host(_)) || MOVED_TRIES_MAX < self.0 {
+        self.count += 1;
+        if matches!(error, ViewPartitionError::Host(_)) || MOVED_TRIES_MAX < self.count {
             return Err(error.into_host());
+        }
+        if matches!(error, ViewPartitionError::Torn) {
+            self.torn += 1;
+            // The next two attempts each hold more replicas, and need not wait for anything.
+            if self.torn <= 2 {
+                return Ok(());
+            }
         }
         tokio::time::sleep(MOVED_WAIT).await;
         Ok(())
@@ -281,6 +311,8 @@ enum Fetched {
 pub(crate) struct Gathered {
     pub groups: Merge,
     pub frontier: Frontier,
+    /// The boundaries at the frontier, for the partitions that other nodes have read.
+    pub remote_boundaries: BTreeMap<PartitionNumber, Boundary>,
     /// The lowest watermark among the partitions that have one, so that an empty partition does not
     /// hold it back.
     pub watermark: Option<i64>,
@@ -291,7 +323,13 @@ pub(crate) struct Gathered {
 impl Gathered {
     /// Starts a read that merges into `groups`.
     pub(super) fn new(groups: Merge) -> Gathered {
-        Gathered { groups, frontier: Frontier::default(), watermark: None, quarantined: 0 }
+        Gathered {
+            groups,
+            frontier: Frontier::default(),
+            remote_boundaries: BTreeMap::new(),
+            watermark: None,
+            quarantined: 0,
+        }
     }
 
     /// Records a partition whose groups were merged.
@@ -317,6 +355,7 @@ impl Gathered {
         let taken = self.groups.add_collected(keys, &view.collected);
         taken.map_err(|error| HostError::Invalid { reason: error.to_string() })?;
         self.include(partition, view.next, view.watermark, view.quarantined);
+        self.remote_boundaries.insert(partition, view.boundary);
         Ok(())
     }
 }
@@ -417,14 +456,15 @@ pub(crate) struct Changed {
     pub watermark: Option<i64>,
 }
 
-/// Waits until the partition reaches `since`, and returns the groups changed from there on.
+/// Waits until the partition reaches `end`, and returns the groups changed from `since` on.
 pub(crate) async fn changed(
     location: Location,
     since: Offset,
+    end: Offset,
     groups_max: usize,
     definition: Arc<Definition>,
 ) -> Result<Changed, ViewPartitionError> {
-    let fetched = location.fetch(since, ViewSelection::Changed { since, groups_max }).await?;
+    let fetched = location.fetch(end, ViewSelection::Changed { since, groups_max }).await?;
     let changed = move || changed_of(fetched, since, groups_max, definition);
     let changed = tokio::task::spawn_blocking(changed).await;
     changed.map_err(|error| HostError::Unavailable { reason: error.to_string() })?

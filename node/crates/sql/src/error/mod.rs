@@ -235,6 +235,11 @@ impl SqlError {
         SqlError::new(ErrorKind::InDoubt, reason)
     }
 
+    /// Creates the error for a transaction that has met another, and may be run again.
+    pub fn conflict(reason: impl Into<String>) -> SqlError {
+        SqlError::new(ErrorKind::Unavailable, reason).with_state(SqlState::SerializationFailure)
+    }
+
     /// Creates the error for a bug or for lost data.
     pub fn internal(reason: impl Into<String>) -> SqlError {
         SqlError::new(ErrorKind::Internal, reason)

@@ -48,10 +48,24 @@ states! {
     UniqueViolation = "23505",
     /// A read-only transaction attempts a write.
     ReadOnlyTransaction = "25006",
+    /// A statement follows an error in its transaction.
+    InFailedTransaction = "25P02",
+    /// A transaction has waited too long for its client.
+    IdleInTransactionTimeout = "25P03",
+    /// A transaction has been open for too long.
+    TransactionTimeout = "25P04",
+    /// A savepoint does not exist.
+    InvalidSavepoint = "3B001",
     /// A schema does not exist.
     UndefinedSchema = "3F000",
+    /// A transaction was rolled back, and no other code applies.
+    TransactionRollback = "40000",
+    /// A transaction was rolled back after a conflict, and may be run again.
+    SerializationFailure = "40001",
     /// The statement may have taken effect.
     CompletionUnknown = "40003",
+    /// Transactions wait for each other's locks.
+    DeadlockDetected = "40P01",
     /// The caller lacks a privilege.
     InsufficientPrivilege = "42501",
     /// The text is not valid SQL.
@@ -80,6 +94,8 @@ states! {
     OutOfMemory = "53200",
     /// A configured limit is reached.
     LimitExceeded = "53400",
+    /// Another transaction has locked a row.
+    LockNotAvailable = "55P03",
     /// The statement was cancelled or timed out.
     QueryCancelled = "57014",
     /// The node cannot serve the statement at the moment.

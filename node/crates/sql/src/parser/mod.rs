@@ -15,6 +15,7 @@ pub mod foreign;
 pub mod index;
 pub mod input_options;
 pub(crate) mod like_escape;
+mod locking;
 pub mod name;
 mod operators;
 pub mod parameters;
@@ -85,6 +86,10 @@ pub enum Statement {
     Foreign(ForeignStatement),
     /// `KILL QUERY 'id'`
     KillQuery { id: String },
+    /// `KILL TRANSACTION 'id'`
+    KillTransaction { id: String },
+    /// `SHOW TRANSACTION 'id'`
+    ShowTransaction { id: String },
 }
 
 /// A read-only statement.
@@ -180,6 +185,12 @@ fn parse_words(words: &[&str], tokens: Vec<TokenWithSpan>) -> Result<Statement, 
         ["EXPLAIN", ..] => parse_read(tokens, CommandTag::Explain),
         ["INSERT" | "UPDATE" | "DELETE", ..] => parse_write(tokens),
         ["KILL", "QUERY", ..] => parse_kill(&tokens),
+        ["KILL", "TRANSACTION", ..] => {
+            transaction_id("KILL", &tokens).map(|id| Statement::KillTransaction { id })
+        }
+        ["SHOW", "TRANSACTION", ..] if words.get(2) != Some(&"ISOLATION") => {
+            transaction_id("SHOW", &tokens).map(|id| Statement::ShowTransaction { id })
+        }
         ["COPY", ..] => match foreign::copy_target(tokens.iter().map(|it| &it.token)) {
             Some(to) => foreign::parse_copy(tokens, to).map(Statement::Foreign),
             None => Err(refusal(words)),
@@ -249,6 +260,7 @@ fn names_hidden(tokens: &[TokenWithSpan]) -> bool {
 }
 
 fn parse_tokens(tokens: Vec<TokenWithSpan>) -> Result<Parsed, SqlError> {
+    let tokens = locking::normalize(tokens);
     let tokens = window_tables::without_keyword(between::mark_symmetric(tokens));
     let mut statements = parsing::metered(Sql, tokens.len(), |dialect| {
         let parser = DFParserBuilder::new(tokens).with_dialect(dialect);
@@ -333,6 +345,16 @@ fn parse_write(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
     Ok(Statement::Insert { insert: Box::new(insert), names_hidden })
 }
 
+/// Returns the id in `KILL TRANSACTION 'id'` or `SHOW TRANSACTION 'id'`.
+fn transaction_id(verb: &str, tokens: &[TokenWithSpan]) -> Result<String, SqlError> {
+    match tokens {
+        [_, _, TokenWithSpan { token: Token::SingleQuotedString(id), .. }] => Ok(id.clone()),
+        _ => Err(SqlError::syntax(format!(
+            "{verb} TRANSACTION takes the id of a transaction in quotes"
+        ))),
+    }
+}
+
 /// Parses `KILL QUERY 'id'`. The tokens must not include whitespace.
 fn parse_kill(tokens: &[TokenWithSpan]) -> Result<Statement, SqlError> {
     match tokens {
@@ -352,6 +374,7 @@ const STATEMENTS: &str = "statements are SELECT, WITH, VALUES, EXPLAIN, INSERT, 
     RESUME VIEW, CANCEL VIEW, KILL QUERY, CREATE, ALTER and DROP USER, ROLE and POLICY, GRANT, \
     REVOKE, SHOW USERS, SHOW ROLES, SHOW GRANTS, CREATE and DROP TABLE and SCHEMA, ALTER STREAM, \
     ALTER VIEW, SHOW CREATE STREAM, UPDATE, DELETE, CREATE INDEX, DROP INDEX, SHOW INDEXES, COPY, \
+    KILL TRANSACTION, SHOW TRANSACTION, \
     CREATE and DROP SECRET, SERVER, FOREIGN TABLE, SOURCE and SINK, and IMPORT FOREIGN SCHEMA";
 
 /// Returns the error for an unsupported statement, based on its leading words.
@@ -388,12 +411,15 @@ fn refusal(words: &[&str]) -> SqlError {
         }
         ["BEGIN" | "START" | "COMMIT" | "ROLLBACK" | "END" | "SAVEPOINT", ..] => {
             format!(
-                "{first} is not supported: there are no transactions; each statement commits on \
-                 its own"
+                "{first} is not supported here: for a transaction, use the PostgreSQL protocol, \
+                 a plain BEGIN in alluvium sql, transaction() of the Rust or Python client, or \
+                 POST /v1/transaction"
             )
         }
         ["KILL", ..] => {
-            "KILL takes QUERY and the id that system.queries shows: KILL QUERY '1-42'".into()
+            "KILL takes QUERY and the id that system.queries shows, or TRANSACTION and one from \
+             system.transactions: KILL QUERY '1-42'"
+                .into()
         }
         ["EXPLAIN", ..] => {
             "EXPLAIN takes a query: SELECT, WITH or VALUES; or VIEW and a name".into()

@@ -59,6 +59,8 @@ pub enum CommandTag {
     ImportForeignSchema,
     /// `KILL QUERY`
     KillQuery,
+    /// `KILL TRANSACTION`
+    KillTransaction,
 }
 
 impl CommandTag {
@@ -103,6 +105,7 @@ impl fmt::Display for CommandTag {
             CommandTag::AdvanceConsumer => write!(f, "ADVANCE CONSUMER"),
             CommandTag::ImportForeignSchema => write!(f, "IMPORT FOREIGN SCHEMA"),
             CommandTag::KillQuery => write!(f, "KILL QUERY"),
+            CommandTag::KillTransaction => write!(f, "KILL TRANSACTION"),
         }
     }
 }

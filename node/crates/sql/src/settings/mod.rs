@@ -4,11 +4,12 @@ mod table;
 pub mod values;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use alluvium_core::meta::access::caller::Caller;
 use datafusion::execution::SessionState;
 
-pub use self::table::{SERVER_VERSION, SETTINGS, Setting, SettingError, names};
+pub use self::table::{ISOLATION_LEVELS, SERVER_VERSION, SETTINGS, Setting, SettingError, names};
 pub use self::values::{ROLE, SessionHandle, SettingChange, SettingValues};
 
 /// The zone of a session that has not chosen one, and of stored `TIMESTAMPTZ` values.
@@ -25,6 +26,10 @@ pub struct SessionSettings {
     pub column_names: ColumnNames,
     /// True to refuse every statement that changes something.
     pub read_only: bool,
+    /// True under `REPEATABLE READ` and `SERIALIZABLE`, at which writes of rows are refused.
+    pub is_above_read_committed: bool,
+    /// The longest wait for a row lock.
+    pub lock_timeout: Option<Duration>,
     /// True to run each query on all nodes that have a replica of its streams.
     pub spread: bool,
     /// The session that `current_setting` reads and `set_config` changes.
@@ -48,6 +53,8 @@ impl Default for SessionSettings {
             search_path: vec!["public".into()],
             column_names: ColumnNames::default(),
             read_only: false,
+            is_above_read_committed: false,
+            lock_timeout: None,
             spread: false,
             session: SessionHandle::default(),
         }
@@ -75,7 +82,19 @@ impl SessionSettings {
         let time_zone = values.known("TimeZone").to_owned();
         let read_only = values.is_read_only();
         let spread = values.known("alluvium.spread_queries") == "on";
-        SessionSettings { time_zone, search_path, column_names, read_only, spread, session }
+        let is_above_read_committed =
+            matches!(values.isolation(), "repeatable read" | "serializable");
+        let lock_timeout = values.timeout("lock_timeout");
+        SessionSettings {
+            time_zone,
+            search_path,
+            column_names,
+            read_only,
+            is_above_read_committed,
+            lock_timeout,
+            spread,
+            session,
+        }
     }
 
     /// Returns the default settings, except that `current_setting` reads these values.

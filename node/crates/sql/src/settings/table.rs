@@ -36,8 +36,6 @@ enum Domain {
     Zone,
     DateStyle,
     Encoding,
-    /// Any level. The value stays, because each statement reads a snapshot of its own.
-    Isolation,
 }
 
 /// The reason why a setting cannot take a value.
@@ -63,6 +61,10 @@ const MESSAGE_LEVELS: &[&str] = &[
     "error",
 ];
 
+/// The isolation levels, as `SHOW` prints them.
+pub const ISOLATION_LEVELS: &[&str] =
+    &["read committed", "read uncommitted", "repeatable read", "serializable"];
+
 /// All settings.
 pub const SETTINGS: &[Setting] = &[
     setting("alluvium.column_names", "expression", Domain::Word(&["expression", "postgres"])),
@@ -70,21 +72,23 @@ pub const SETTINGS: &[Setting] = &[
     setting("application_name", "", Domain::Text),
     setting("client_min_messages", "notice", Domain::Word(MESSAGE_LEVELS)),
     setting("DateStyle", "ISO, MDY", Domain::DateStyle),
+    setting("default_transaction_isolation", "read committed", Domain::Word(ISOLATION_LEVELS)),
     setting("default_transaction_read_only", "off", Domain::Flag),
     setting("extra_float_digits", "1", Domain::Integer(-15, 3)),
     setting("idle_in_transaction_session_timeout", "0", Domain::Duration),
     setting("idle_session_timeout", "0", Domain::Duration),
     setting("IntervalStyle", "postgres", Domain::Word(&["postgres", "iso_8601"])),
+    setting("lock_timeout", "0", Domain::Duration),
     setting("role", "none", Domain::Text),
     setting("search_path", "\"$user\", public", Domain::Names),
     setting("statement_timeout", "0", Domain::Duration),
     setting("TimeZone", "UTC", Domain::Zone),
+    setting("transaction_isolation", "read committed", Domain::Word(ISOLATION_LEVELS)),
     setting("transaction_read_only", "off", Domain::Flag),
     // These describe the server.
     setting("array_nulls", "on", Domain::Fixed),
     setting("bytea_output", "hex", Domain::Fixed),
     setting("client_encoding", "UTF8", Domain::Encoding),
-    setting("default_transaction_isolation", "read committed", Domain::Isolation),
     setting("in_hot_standby", "off", Domain::Fixed),
     setting("integer_datetimes", "on", Domain::Fixed),
     setting("is_superuser", "on", Domain::Fixed),
@@ -96,7 +100,6 @@ pub const SETTINGS: &[Setting] = &[
     setting("server_version_num", "150000", Domain::Fixed),
     setting("session_authorization", "alluvium", Domain::Fixed),
     setting("standard_conforming_strings", "on", Domain::Fixed),
-    setting("transaction_isolation", "read committed", Domain::Isolation),
     // These tune parts of PostgreSQL that have no counterpart here, and change no result.
     setting("check_function_bodies", "on", Domain::Flag),
     setting("default_transaction_deferrable", "off", Domain::Flag),
@@ -110,7 +113,6 @@ pub const SETTINGS: &[Setting] = &[
     setting("jit", "off", Domain::Flag),
     setting("lc_messages", "C", Domain::Text),
     setting("lc_monetary", "C", Domain::Text),
-    setting("lock_timeout", "0", Domain::Text),
     setting("maintenance_work_mem", "64MB", Domain::Text),
     setting("max_parallel_workers_per_gather", "2", Domain::Text),
     setting("plan_cache_mode", "auto", Domain::Text),
@@ -183,7 +185,6 @@ impl Setting {
                 let plain = lower.replace(|letter: char| !letter.is_alphanumeric(), "");
                 unchanged(["utf8", "unicode", "sqlascii"].contains(&plain.as_str()))
             }
-            Domain::Isolation => unchanged(true),
         }
     }
 }

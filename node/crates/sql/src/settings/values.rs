@@ -60,6 +60,9 @@ impl SettingValues {
             None if setting.name == "transaction_read_only" => {
                 self.get("default_transaction_read_only")
             }
+            None if setting.name == "transaction_isolation" => {
+                self.get("default_transaction_isolation")
+            }
             None => Some(setting.default),
         }
     }
@@ -80,6 +83,14 @@ impl SettingValues {
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.known("transaction_read_only") == "on"
+    }
+
+    /// Returns the isolation level that the client has asked for.
+    #[must_use]
+    pub fn isolation(&self) -> &'static str {
+        let name = self.known("transaction_isolation");
+        let level = table::ISOLATION_LEVELS.iter().find(|level| **level == name);
+        level.expect("the setting accepts only these levels")
     }
 
     /// Defines a setting of an application. Fails for a setting of the server.

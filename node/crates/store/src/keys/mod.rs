@@ -9,6 +9,7 @@
 //! | `s` | [`segment`]: the manifest | `raft`, `meta` |
 //! | `n` | [`counter`] | `raft`, `meta` |
 //! | `y` | [`syncs`]: sync counts of this node and its peers | `raft`, `meta` |
+//! | `t` | [`ceiling`]: bound on the closed times | `raft`, `meta` |
 //! | `c` | [`checkpoint`] | `state` |
 //! | `v` | [`view_row`]: progress of a view partition, sorted after its other rows | `state` |
 //! | `g` | [`view_group`]: groups of a view partition | `state` |
@@ -18,6 +19,7 @@
 //! Integers in keys are big-endian, so keys sort numerically. Tags are never reused. Rows start
 //! with a version and end with a CRC32 of the preceding bytes.
 
+pub(crate) mod ceiling;
 pub(crate) mod checkpoint;
 pub(crate) mod counter;
 pub(crate) mod hard_state;

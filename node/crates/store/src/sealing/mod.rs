@@ -10,6 +10,7 @@ mod blanks;
 mod erase;
 pub(crate) mod merge;
 mod pacing;
+mod prefix;
 mod repair;
 pub(crate) mod seal;
 mod threads;

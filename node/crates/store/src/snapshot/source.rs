@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
-use alluvium_core::ids::{GroupId, SegmentId};
+use alluvium_core::ids::{GroupId, Offset, SegmentId};
 use alluvium_core::replica::Checkpoint;
 
 use super::{SegmentOffer, SnapshotOffer};
@@ -46,24 +47,34 @@ pub(crate) fn take_snapshot(
         Some(view) => (Arc::clone(&view.segments), view.start.min(row.sealed_end)),
         None => (Arc::default(), row.sealed_end),
     };
-    let first = segments.first().map_or(row.sealed_end, |segment| segment.first);
     let end = segments.last().map_or(row.sealed_end, |segment| segment.end);
     if end != row.sealed_end {
         let reason = format!("the segments end at {end}, not at {}", row.sealed_end);
         return Err(StoreError::Rows { group, action: "take a snapshot", reason });
     }
-    let offer = SnapshotOffer {
-        position: row.truncated,
-        start: start.max(first),
-        sealed_end: row.sealed_end,
-        segments: segments.iter().map(|segment| SegmentOffer::new(segment)).collect(),
-    };
     let checkpoint = Checkpoint { position: row.truncated, members: row.members, state };
-    let pinned = segments.iter().map(|segment| (segment.id, Arc::clone(segment))).collect();
-    Ok(GroupSnapshot { checkpoint, offer, group, pinned, is_whole: false })
+    Ok(GroupSnapshot::new(group, checkpoint, start..end, &segments))
 }
 
 impl GroupSnapshot {
+    /// Pins the segments that hold the retained `offsets`.
+    pub(crate) fn new(
+        group: GroupId,
+        checkpoint: Checkpoint,
+        offsets: Range<Offset>,
+        segments: &[Arc<Segment>],
+    ) -> GroupSnapshot {
+        let first = segments.first().map_or(offsets.end, |segment| segment.first);
+        let offer = SnapshotOffer {
+            position: checkpoint.position,
+            start: offsets.start.max(first),
+            sealed_end: offsets.end,
+            segments: segments.iter().map(|segment| SegmentOffer::new(segment)).collect(),
+        };
+        let pinned = segments.iter().map(|segment| (segment.id, Arc::clone(segment))).collect();
+        GroupSnapshot { checkpoint, offer, group, pinned, is_whole: false }
+    }
+
     /// Returns the snapshot with the events of tiered segments, which a backup needs.
     #[must_use]
     pub fn whole(mut self) -> GroupSnapshot {

@@ -1,5 +1,6 @@
 //! The [`Store`] handle, which opens a data directory and creates, loads and removes its groups.
 
+mod ceiling;
 mod corruption;
 mod leftovers;
 mod partitions;

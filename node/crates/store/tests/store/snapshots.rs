@@ -391,3 +391,23 @@ fn a_recreated_group_refetches_its_staged_files() {
     let staging = store.stage(GROUP, snapshot.offer.clone()).unwrap();
     assert_eq!(staging.missing().len(), 2);
 }
+
+#[test]
+fn a_snapshot_can_end_inside_a_segment_or_the_tail() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut leader = leader(&dir.path().join("leader"), &[10]);
+    let mut checkpoints = vec![leader.replica.checkpoint()];
+    for is_sealed in [false, true, false, false] {
+        leader.append(5);
+        checkpoints.push(leader.replica.checkpoint());
+        if is_sealed {
+            leader.seal().unwrap();
+        }
+    }
+    for checkpoint in checkpoints {
+        let end = end_of(&checkpoint);
+        let snapshot = leader.log.snapshot_before(&leader.log.view(), end, checkpoint).unwrap();
+        Follower::open(&dir.path().join(end.0.to_string()), options()).install(&snapshot);
+    }
+    assert_eq!(leader.files().len(), 2, "the copies are deleted with their snapshots");
+}

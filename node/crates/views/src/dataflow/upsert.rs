@@ -22,7 +22,7 @@ use super::changes::{Changes, conform};
 use super::codec::{KeyCodec, RowCodec, ascending};
 use super::context::{Context, StepError};
 use super::fingerprint::{column_text, keys_text};
-use super::state::{Space, StorageError};
+use super::state::{Space, StorageError, Stored};
 use crate::fingerprint::list;
 
 /// The positions of the columns that say what an event of a table does.
@@ -80,6 +80,23 @@ impl Upsert {
     /// Returns the input columns that make up the key.
     pub(super) fn key_columns(&self) -> impl Iterator<Item = usize> {
         self.key.keys.iter().map(|(column, _)| *column)
+    }
+
+    /// Returns a batch with the stored row of one key, if that has a row. `node` is the operator's
+    /// index in its graph.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read, or a value does not have the type of its column.
+    pub fn row(
+        &self,
+        stored: &dyn Stored,
+        node: u16,
+        key: &[ArrayRef],
+    ) -> Result<RecordBatch, StepError> {
+        let key = self.key.encode_columns(key)?;
+        let entry = Space::new(stored, node, 0).get(&[key.get(0)])?.pop().flatten();
+        let found = entry.as_deref().map(decode).transpose()?;
+        Ok(self.output.decode(found.map(|(_, row)| row))?)
     }
 
     /// Applies events, of which none may end a snapshot.

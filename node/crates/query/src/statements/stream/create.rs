@@ -58,7 +58,9 @@ pub(crate) async fn create_stream_as(
     let stream = context.host.catalog().get(&name).cloned();
     let stream = stream.ok_or_else(|| SqlError::unknown_stream(&name, std::iter::empty()))?;
     let mut unfilled = Unfilled { host: Arc::clone(&context.host), stream: Some(stream.clone()) };
-    let mut appends = Appends::new(context, &stream, Defaulted::default());
+    // The rows stay or go with their stream, which is not part of a transaction.
+    let alone = Context { transaction: None, progress: Arc::default(), ..context.clone() };
+    let mut appends = Appends::new(&alone, &stream, Defaulted::default());
     if let Err(error) = appends.append_all(result.batches).await {
         return Err(match unfilled.remove().await {
             Ok(()) => error,

@@ -2,9 +2,11 @@
 //!
 //! A query finds the offsets of the events, and a change of the stream's definition records them
 //! ([`alluvium_core::schema::DeletedEvents`]). The same change replaces the views that include the
-//! stream with empty generations, so no statement sees a deleted event in a view either.
+//! stream with empty generations, so no statement sees a deleted event in a view either. In a
+//! transaction, the offsets are buffered until the commit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::meta::access::Privilege;
@@ -16,18 +18,19 @@ use alluvium_sql::error::SqlError;
 use alluvium_sql::names::table_named;
 use alluvium_sql::parser::Read;
 use alluvium_sql::parser::tag::CommandTag;
-use arrow::array::{AsArray, RecordBatch};
-use arrow::datatypes::{Int32Type, Int64Type};
+use arrow::array::{ArrayRef, Int32Array, Int64Array, RecordBatch};
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{self, FromTable, SetExpr, TableFactor};
 use datafusion::sql::sqlparser::parser::Parser;
 use futures::TryStreamExt;
 
 use super::alter::check_not_audit;
-use crate::context::{Context, QueryResult};
-use crate::host::Freshness;
+use crate::context::{Context, QueryResult, staging};
+use crate::host::{Freshness, HostError};
 use crate::statements::stream::alter;
+use crate::statements::transaction::commit::present;
 use crate::statements::view::history;
+use crate::transaction::buffer::{KEY_BYTES, UNCOMMITTED, positions};
 
 /// The number of found events that are added to the ranges at once.
 const FOUND_EVENTS_MAX: usize = 1 << 20;
@@ -79,50 +82,123 @@ pub(crate) async fn delete_events(
 ) -> Result<QueryResult, SqlError> {
     check_not_audit(name)?;
     context.host.catch_up().await?;
+    let stream = Arc::new(alter::present(context, name)?.0);
+    let in_transaction = staging::open(context)?.is_some();
+    let rows_max = if in_transaction { staging::bytes_max(context) / KEY_BYTES } else { 0 };
+    let Found { committed, positions } = find_events(context, &stream, query, rows_max).await?;
+    let mut notices = Vec::new();
+    if in_transaction {
+        if let Some(positions) = positions {
+            if !committed.is_empty() {
+                check_views_can_start_over(context, &stream).await?;
+            }
+            let count = positions.len() as u64;
+            let positions = to_batch(positions)?;
+            staging::stage(context, &stream, &|buffer| buffer.add_deleted(&positions))?;
+            return Ok(QueryResult::done(CommandTag::Delete(count)));
+        }
+        notices.push(staging::leave_transaction(context, &stream)?);
+    }
+    let count =
+        record(context, &stream, &committed, &|| staging::record_direct_write(context)).await?;
+    Ok(QueryResult { notices, ..QueryResult::done(CommandTag::Delete(count)) })
+}
+
+/// Deletes the events whose `_partition` and `_offset` a transaction has buffered.
+pub(crate) async fn commit(
+    context: &Context,
+    stream: &Stream,
+    positions: &[RecordBatch],
+) -> Result<(), SqlError> {
+    let mut found = DeletedEvents::default();
+    add(positions, &mut found);
+    record(context, stream, &found, &|| ()).await.map(drop)
+}
+
+/// Adds deleted events to a stream's definition, and returns the number of new ones. Calls
+/// `on_proposal` before anything can change.
+async fn record(
+    context: &Context,
+    found_in: &Stream,
+    found: &DeletedEvents,
+    on_proposal: &(dyn Fn() + Sync),
+) -> Result<u64, SqlError> {
+    let dropped = || HostError::UnknownStream { name: found_in.definition.name.clone() };
     let mut attempt = 0;
     loop {
         attempt += 1;
-        let (stream, binder) = alter::present(context, name)?;
-        let query = Read { statement: query.statement.clone(), ..query };
-        let (known, found) =
-            (stream.definition.schema.deleted(), find_events(context, &stream, query).await?);
-        let done = QueryResult::done(CommandTag::Delete(found.events() - known.events()));
-        if found == *known {
-            return Ok(done);
+        let renamed = present(context, found_in.id).ok_or_else(dropped)?;
+        let (stream, binder) = alter::present(context, &renamed.definition.name)?;
+        if stream.id != found_in.id {
+            return Err(dropped().into());
+        }
+        let all = with_earlier(&stream, found)?;
+        let count = all.events() - stream.definition.schema.deleted().events();
+        if count == 0 {
+            return Ok(0);
         }
         check_views_can_start_over(context, &stream).await?;
-        let schema = stream.definition.schema.altered(SchemaChange::Delete(found))?;
+        let schema = stream.definition.schema.altered(SchemaChange::Delete(all))?;
         let readers =
             binder.readers(&stream.definition.name).map(|it| (it.id, it.definition.query.clone()));
         let definition = StreamDefinition { schema, ..stream.definition.clone() };
+        on_proposal();
         if alter::propose(context, &stream, &binder, definition, readers.collect(), attempt).await?
         {
-            return Ok(done);
+            return Ok(count);
         }
     }
 }
 
-/// Returns the deleted events of a stream, with those that the query finds.
+/// The events that a statement deletes.
+struct Found {
+    committed: DeletedEvents,
+    /// The partition and offset of each event, also of uncommitted ones, unless there are too many.
+    positions: Option<BTreeSet<(i32, i64)>>,
+}
+
 async fn find_events(
     context: &Context,
     stream: &Stream,
     query: Read,
-) -> Result<DeletedEvents, SqlError> {
-    let mut deleted = stream.definition.schema.deleted().clone();
+    positions_max: usize,
+) -> Result<Found, SqlError> {
+    let mut found = Found { committed: DeletedEvents::default(), positions: Some(BTreeSet::new()) };
     let batches = context.read(query, &Freshness::Linearizable, None).await?.batches;
     let mut chunks = batches.try_chunks(FOUND_EVENTS_MAX / context.base.config().batch_size());
-    while let Some(found) = chunks.try_next().await.map_err(|error| error.1)? {
-        add(&found, &mut deleted);
-        if DELETED_RANGES_MAX < deleted.ranges() {
-            return Err(SqlError::invalid(format!(
-                "a stream can have {DELETED_RANGES_MAX} runs of deleted events, and \"{}\" would \
-                 have more; copy the events to keep into a new stream, or use a table with a \
-                 PRIMARY KEY",
-                stream.definition.name
-            )));
+    while let Some(chunk) = chunks.try_next().await.map_err(|error| error.1)? {
+        add(&chunk, &mut found.committed);
+        with_earlier(stream, &found.committed)?;
+        for batch in &chunk {
+            found.positions.iter_mut().for_each(|all| all.extend(positions(batch)));
+            found.positions.take_if(|all| positions_max < all.len());
         }
     }
-    Ok(deleted)
+    Ok(found)
+}
+
+/// Returns the deleted events of a stream together with further ones, if it can have that many.
+fn with_earlier(stream: &Stream, found: &DeletedEvents) -> Result<DeletedEvents, SqlError> {
+    let mut all = stream.definition.schema.deleted().clone();
+    for (partition, _) in stream.partitions() {
+        let offsets = found.of(partition);
+        all.add(partition, offsets.within(Offset::ZERO..offsets.end()).collect());
+    }
+    if DELETED_RANGES_MAX < all.ranges() {
+        return Err(SqlError::invalid(format!(
+            "a stream can have {DELETED_RANGES_MAX} runs of deleted events, and \"{}\" would have \
+             more; copy the events to keep into a new stream, or use a table with a PRIMARY KEY",
+            stream.definition.name
+        )));
+    }
+    Ok(all)
+}
+
+fn to_batch(positions: BTreeSet<(i32, i64)>) -> Result<RecordBatch, SqlError> {
+    let (partitions, offsets): (Vec<i32>, Vec<i64>) = positions.into_iter().unzip();
+    let partitions: ArrayRef = Arc::new(Int32Array::from(partitions));
+    let offsets: ArrayRef = Arc::new(Int64Array::from(offsets));
+    Ok(RecordBatch::try_from_iter([(PARTITION, partitions), (OFFSET, offsets)])?)
 }
 
 async fn check_views_can_start_over(context: &Context, stream: &Stream) -> Result<(), SqlError> {
@@ -148,19 +224,14 @@ async fn check_views_can_start_over(context: &Context, stream: &Stream) -> Resul
     Ok(())
 }
 
-/// Adds rows of a partition and an offset.
+/// Adds the committed events among rows of a partition and an offset.
 fn add(found: &[RecordBatch], deleted: &mut DeletedEvents) {
     let mut ranges: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for rows in found {
-        let partitions = rows.column(0).as_primitive::<Int32Type>().values().iter();
-        for (partition, offset) in
-            partitions.zip(rows.column(1).as_primitive::<Int64Type>().values())
-        {
+    for (partition, offset) in found.iter().flat_map(positions) {
+        if partition != UNCOMMITTED {
             let offset = Offset(offset.unsigned_abs());
-            ranges
-                .entry(PartitionNumber(partition.unsigned_abs()))
-                .or_default()
-                .push(offset..offset.advance(1));
+            let partition = PartitionNumber(partition.unsigned_abs());
+            ranges.entry(partition).or_default().push(offset..offset.advance(1));
         }
     }
     ranges.into_iter().for_each(|(partition, ranges)| deleted.add(partition, ranges));

@@ -16,19 +16,21 @@ use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::sql::sqlparser::ast;
 use futures::TryStreamExt;
 
-use super::events::{self, Keys, Marks};
 use super::returning::Carried;
 use super::statements::{Change, EXCLUDED, EXISTING, Existing, Verb};
 use crate::catalog::Tables;
-use crate::context::stored::Found;
-use crate::context::{Context, in_memory};
-use crate::host::{Freshness, HostError};
+use crate::context::appends::in_pieces;
+use crate::context::{Context, in_memory, staging};
+use crate::events::{self, Keys, Marks};
+use crate::host::Freshness;
+use crate::host::transactions::OpenTransaction;
 use crate::statements::stream::insert;
 use crate::statements::stream::insert::Target;
+use crate::statements::transaction::locks;
+use crate::transaction::buffer::KEY_BYTES;
 
-/// The memory of a row during a statement, as a multiple of its size, and beyond that.
+/// The memory of a row during a statement, as a multiple of its size.
 const COPIES: usize = 3;
-const KEY_BYTES: usize = 96;
 
 /// Rows in the log schema with distinct keys, and the frontier at which their versions were read.
 pub(super) struct Prepared {
@@ -48,6 +50,8 @@ pub(super) struct Attempts<'a> {
     proposed: Option<RecordBatch>,
     /// The keys that are still to be written, after the first attempt.
     left: Option<HashSet<Vec<u8>>>,
+    /// The frontier at which an `INSERT` has locked its keys, if it did so before it read them.
+    locked_at: Option<Frontier>,
     pub notices: Vec<String>,
 }
 
@@ -77,7 +81,16 @@ impl<'a> Attempts<'a> {
         carried: Carried,
     ) -> Self {
         let notices = Vec::new();
-        Attempts { context, change, memory, carried, proposed: None, left: None, notices }
+        Attempts {
+            context,
+            change,
+            memory,
+            carried,
+            proposed: None,
+            left: None,
+            locked_at: None,
+            notices,
+        }
     }
 
     /// Limits later attempts to the keys of these rows.
@@ -86,6 +99,35 @@ impl<'a> Attempts<'a> {
         Ok(())
     }
 
+    /// Computes and locks all rows. As in PostgreSQL, a row that another transaction has changed in
+    /// between is computed again from its new version, and no further rows are looked for.
+    pub async fn prepare_locked(
+        &mut self,
+        open: &dyn OpenTransaction,
+    ) -> Result<Prepared, SqlError> {
+        let first = self.prepare().await?;
+        let context = self.context;
+        let table = &self.change.table;
+        let locked_at = match self.locked_at.take() {
+            Some(locked_at) => locked_at,
+            None => locks::lock(context, open, table, &first.rows, locks::options(context)).await?,
+        };
+        let changed =
+            locks::changed_rows(context, table, &first.rows, &first.read_at, locked_at).await?;
+        if changed.true_count() == 0 {
+            return Ok(first);
+        }
+        self.keep_only(&filter_record_batch(&first.rows, &changed)?)?;
+        let first = first.filter(&not(&changed)?)?;
+        let second = self.prepare().await?;
+        Ok(Prepared {
+            rows: concat_batches(first.rows.schema_ref(), [&first.rows, &second.rows])?,
+            carried: concat_batches(first.carried.schema_ref(), [&first.carried, &second.carried])?,
+            read_at: second.read_at,
+        })
+    }
+
+    /// Computes the rows that are still to be written.
     pub async fn prepare(&mut self) -> Result<Prepared, SqlError> {
         let change = self.change;
         let prepared = match (&change.proposed, &change.existing) {
@@ -93,21 +135,17 @@ impl<'a> Attempts<'a> {
             (None, Existing::Replace(insert)) => {
                 let all = self.run(insert, true, Some(Tables::new())).await?;
                 // As in PostgreSQL, one of the partners that a join gives a row decides.
-                let is_first = firsts(&Keys::of(&change.table, &all.rows)?);
+                let is_first = Keys::of(&change.table, &all.rows)?.firsts();
                 let distinct = all.filter(&is_first)?;
                 if change.verb == Verb::Update {
                     self.check(RowCommand::Update, &distinct.rows).await?;
                 }
-                let is_left = self.is_left(&distinct.rows)?;
-                distinct.filter(&is_left)?
+                distinct
             }
             (None, Existing::Fail | Existing::Keep) => {
                 return Err(SqlError::internal("the statement has no rows"));
             }
         };
-        if matches!(change.existing, Existing::Replace(_)) && prepared.rows.num_rows() != 0 {
-            check_present(self.context, &change.table).await?;
-        }
         Ok(prepared)
     }
 
@@ -141,19 +179,20 @@ impl<'a> Attempts<'a> {
         let proposed = filter_record_batch(&all, &self.is_left(&all)?)?;
         self.proposed = Some(proposed.clone());
 
-        // Look up the stored rows that have the proposed keys.
+        // Wait for other writers of the keys. `DO NOTHING` locks only those that it inserts, later.
+        let context = self.context;
+        let mut freshness = Freshness::Linearizable;
+        if let Some(open) = staging::open(context)?.filter(|_| !matches!(existing, Existing::Keep))
+        {
+            let options = locks::options(context);
+            let locked_at = locks::lock(context, open.as_ref(), table, &proposed, options).await?;
+            freshness = Freshness::AtLeast(vec![(table.id, locked_at.clone())]);
+            self.locked_at = Some(locked_at);
+        }
+
+        // Look up the rows that have the proposed keys.
         let keys = Keys::of(table, &proposed)?;
-        let stored = self.context.rows_table(table)?;
-        let Found { rows: found, frontiers, .. } = self
-            .context
-            .find(
-                &stored,
-                (0, keys.columns.clone()),
-                (usize::MAX, usize::MAX),
-                &Freshness::Linearizable,
-            )
-            .await?;
-        let read_at = frontiers.get(&table.id).cloned().unwrap_or_default();
+        let (found, read_at) = locks::current_rows(context, table, &keys, &freshness).await?;
         let known = Keys::of(table, &found)?;
         let taken: HashSet<&[u8]> = known.iter().collect();
         let exists: BooleanArray = keys.iter().map(|key| Some(taken.contains(key))).collect();
@@ -182,7 +221,7 @@ impl<'a> Attempts<'a> {
     /// Checks that no key is proposed twice, or keeps only its first row.
     fn distinct(&self, rows: &RecordBatch) -> Result<RecordBatch, SqlError> {
         let keys = Keys::of(&self.change.table, rows)?;
-        let is_first = firsts(&keys);
+        let is_first = keys.firsts();
         match (is_first.iter().position(|first| first == Some(false)), &self.change.existing) {
             (None, _) | (_, Existing::Keep) => Ok(filter_record_batch(rows, &is_first)?),
             (Some(row), Existing::Fail) => Err(duplicate(&self.change.table, &keys, row)),
@@ -226,7 +265,12 @@ impl<'a> Attempts<'a> {
         // Take those columns off each batch, and turn the rest into events.
         let mut batches = Vec::new();
         let mut carried = Vec::new();
-        while let Some(mut rows) = source.batches.try_next().await? {
+        let mut pieces = in_pieces(source.batches);
+        while let Some(mut rows) = pieces.try_next().await? {
+            // A later attempt keeps few of the rows, and needs no memory for the others.
+            if self.left.is_some() {
+                rows = filter_record_batch(&rows, &self.is_left(&rows)?)?;
+            }
             let count = rows.num_rows();
             self.memory
                 .try_grow(COPIES * own_bytes(&rows) + KEY_BYTES * count)
@@ -253,26 +297,6 @@ impl<'a> Attempts<'a> {
         let rows = concat_batches(&events::log_schema(table), &batches)?;
         Ok(Prepared { rows, read_at, carried: concat_batches(&self.carried.schema(), &carried)? })
     }
-}
-
-/// Checks, after rows were read, that no node had given their table other columns. Writing the
-/// rows again would otherwise lose the values of a new column.
-pub(crate) async fn check_present(context: &Context, table: &Stream) -> Result<(), SqlError> {
-    context.host.catch_up().await?;
-    let name = &table.definition.name;
-    let schema = &table.definition.schema;
-    let is_same = context.host.catalog().get(name).is_some_and(|present| {
-        let now = &present.definition.schema;
-        (present.id, now.columns(), now.stored_columns())
-            == (table.id, schema.columns(), schema.stored_columns())
-    });
-    if is_same { Ok(()) } else { Err(HostError::StreamChanged { name: name.clone() }.into()) }
-}
-
-/// Marks the first row of each key.
-fn firsts(keys: &Keys) -> BooleanArray {
-    let mut seen = HashSet::new();
-    keys.iter().map(|key| Some(seen.insert(key))).collect()
 }
 
 fn key_text(table: &Stream, keys: &Keys, row: usize) -> String {

@@ -23,12 +23,12 @@ use arrow::datatypes::{Int32Type, Int64Type, TimestampMicrosecondType};
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
 
-use super::events::{Marks, log_schema, marked};
 use crate::context::Context;
+use crate::events::{Marks, log_schema, marked};
 use crate::host::{Freshness, PartitionPin};
 use crate::integers::{to_i32, to_i64};
-use crate::statements::table::attempt;
 use crate::statements::table::write;
+use crate::statements::transaction::locks;
 use crate::views::dataflow::tables::event_columns;
 
 /// The part of the engine's interface that compacts tables.
@@ -90,7 +90,7 @@ async fn compact_owned(
     }
     let due = with_obsolete_events(events, counted).await?;
     if !due.is_empty() {
-        attempt::check_present(context, table).await?;
+        locks::check_present(context, table).await?;
         write_snapshots(context, table, (&due, &frontier), copied).await?;
     }
     Ok(())

@@ -2,8 +2,7 @@
 //!
 //! An event of a table replaces or deletes the row with its key, whatever that row is. For a
 //! restricted caller the rows are therefore read first, and each event is made conditional on the
-//! version that was checked. An event that meets another writer's is checked and written again,
-//! like a row of a statement.
+//! version that was checked. An event that meets another writer's is checked and written again.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -22,13 +21,13 @@ use arrow::datatypes::Int64Type;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use super::events::Keys;
 use super::write::AppendedRows;
 use crate::context::Context;
-use crate::context::stored::Found;
+use crate::events::Keys;
 use crate::host::Freshness;
 use crate::integers::to_i64;
 use crate::statements::table::write;
+use crate::statements::transaction::locks;
 use crate::views::dataflow::tables::event_columns;
 
 /// A version that no row has. An event that replaces it has no effect.
@@ -151,6 +150,18 @@ async fn outcomes(
     Ok(applied)
 }
 
+/// Checks events whose keys the caller's transaction has locked. Returns the last one of each key,
+/// with the version that it was checked against.
+pub(crate) async fn check_locked_events(
+    context: &Context,
+    table: &Arc<Stream>,
+    events: &RecordBatch,
+) -> Result<RecordBatch, SqlError> {
+    let checked = check_table_events(context, table, events, &[]).await?;
+    let is_last = checked.versions.iter().map(|version| Some(*version != NO_VERSION));
+    Ok(filter_record_batch(&checked.events, &is_last.collect())?)
+}
+
 async fn check_table_events(
     context: &Context,
     table: &Arc<Stream>,
@@ -159,10 +170,8 @@ async fn check_table_events(
 ) -> Result<CheckedEvents, SqlError> {
     // Read the rows that have the events' keys.
     let keys = Keys::of(table, events)?;
-    let rows = context.rows_table(table)?;
-    let wanted = (0, keys.columns.clone());
-    let found = context.find(&rows, wanted, (usize::MAX, usize::MAX), &Freshness::Linearizable);
-    let Found { rows: stored, mut frontiers, .. } = found.await?;
+    let (stored, read_at) =
+        locks::current_rows(context, table, &keys, &Freshness::Linearizable).await?;
     let stored_keys = Keys::of(table, &stored)?;
     let stored_rows: HashMap<&[u8], u64> = stored_keys.iter().zip(0..).collect();
 
@@ -199,11 +208,7 @@ async fn check_table_events(
     });
     let mut columns = events.columns().to_vec();
     columns[event_columns(table).replaces] = Arc::new(Int64Array::from_iter_values(replaces));
-    Ok(CheckedEvents {
-        events: RecordBatch::try_new(events.schema(), columns)?,
-        read_at: frontiers.remove(&table.id).unwrap_or_default(),
-        versions,
-    })
+    Ok(CheckedEvents { events: RecordBatch::try_new(events.schema(), columns)?, read_at, versions })
 }
 
 async fn check_writes(

@@ -1,52 +1,46 @@
 //! Execution of `INSERT`, `UPDATE` and `DELETE` on a table.
 //!
-//! A statement reads the rows that it changes and computes all their new values before it writes
-//! any. Each event names the version that was read, and has no effect if another writer came first.
-//! The statement finds those events in the log, and does the work for their keys again. Every row
-//! therefore changes atomically, and no lock spans nodes. There is no atomicity across rows.
+//! A statement computes the new values of all its rows, locks them, and adds them to its
+//! [transaction](crate::transaction).
 //!
-//! `statements` reduces each statement to queries, `attempt` runs them, and `write` appends
-//! what `events` builds. `returning` evaluates `RETURNING`, and `describe` plans the queries
-//! without running them. `guard` writes the events of a restricted client in the same way.
+//! `statements` reduces each statement to queries, and `attempt` runs them. `returning` evaluates
+//! `RETURNING`, and `describe` plans the queries without running them. Two writers have no
+//! transaction, and append conditional events through `write`: `guard`, for the loads of a
+//! restricted client, and `row_by_row`, during an upgrade.
 
 mod attempt;
 pub(crate) mod compaction;
 pub mod describe;
-pub(crate) mod events;
 pub(crate) mod guard;
-mod returning;
+pub(crate) mod returning;
+mod row_by_row;
 pub(crate) mod statements;
 mod write;
 
 use std::sync::Arc;
 
-use alluvium_core::ids::ViewId;
 use alluvium_core::stream::{Frontier, Stream};
-use alluvium_sql::error::{ErrorKind, SqlError};
-use arrow::array::{BooleanArray, RecordBatch};
-use arrow::compute::{concat_batches, filter_record_batch, not};
+use alluvium_formats::rows::own_bytes;
+use alluvium_sql::error::SqlError;
+use arrow::array::RecordBatch;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::sql::sqlparser::ast;
+use futures::FutureExt;
 
 use self::attempt::{Attempts, Prepared};
 use self::returning::Returning;
 use self::statements::{Change, Verb};
-use crate::context::{Context, QueryResult};
+use crate::context::{Context, QueryResult, staging};
+use crate::events;
+use crate::statements::transaction::atomically;
 
-/// The effect of a statement so far.
-#[derive(Default)]
-struct Progress {
-    /// The rows that were changed, in the log schema.
-    rows: Vec<RecordBatch>,
-    /// The results of a row-wise `RETURNING` list for those rows.
-    returned: Vec<RecordBatch>,
+/// The effect of a statement.
+struct Written {
+    count: u64,
+    /// The result of the `RETURNING` list.
+    returned: Option<RecordBatch>,
+    /// The frontier after the rows. It is empty while they are uncommitted.
     frontier: Frontier,
-}
-
-impl Progress {
-    fn count(&self) -> u64 {
-        self.rows.iter().map(|rows| rows.num_rows() as u64).sum()
-    }
 }
 
 pub(crate) async fn insert_rows(
@@ -67,27 +61,23 @@ pub(crate) async fn change_rows(
 }
 
 async fn run_change(context: &Context, change: Change) -> Result<QueryResult, SqlError> {
-    let returning = Box::pin(returning::returning(context, &change)).await?;
+    atomically(context, &|context| attempt_change(context, &change).boxed()).await
+}
+
+async fn attempt_change(context: Context, change: &Change) -> Result<QueryResult, SqlError> {
+    let context = &context;
+    let returning = Box::pin(returning::returning(context, change)).await?;
     let returning = returning.as_ref();
     let memory = MemoryConsumer::new("the changed rows").register(&context.runtime().memory_pool);
     let carried = returning.map(Returning::carried).unwrap_or_default();
-    let mut attempts = Attempts::new(context, &change, &memory, carried);
-    let mut progress = Progress::default();
-    let outcome = async {
-        Box::pin(write_all(context, &change, returning, &memory, &mut attempts, &mut progress))
-            .await?;
-        let Some(returning) = returning else { return Ok(None) };
-        Box::pin(self::returned(context, &change, returning, &memory, &progress)).await.map(Some)
+    let mut attempts = Attempts::new(context, change, &memory, carried);
+    let Written { count, returned, frontier } = if let Some(open) = staging::open(context)? {
+        let prepared = Box::pin(attempts.prepare_locked(open.as_ref())).await?;
+        stage_rows(context, change, returning, &memory, prepared).await?
+    } else {
+        Box::pin(row_by_row::write_rows(context, change, returning, &memory, &mut attempts)).await?
     };
-    let returned = outcome.await.map_err(|error| match error.kind() {
-        // These errors would make the engine run the whole statement again.
-        ErrorKind::NotFound | ErrorKind::Denied if progress.count() != 0 => {
-            SqlError::unavailable(error).after_rows(progress.count())
-        }
-        _ => error.after_rows(progress.count()),
-    })?;
-    let count = progress.count();
-    let as_of = vec![(change.table.definition.name.clone(), progress.frontier)];
+    let as_of = vec![(change.table.definition.name.clone(), frontier)];
     let tag = change.verb.tag(count);
     let result = match returned {
         Some(rows) => QueryResult::of(rows, tag),
@@ -97,74 +87,35 @@ async fn run_change(context: &Context, change: Change) -> Result<QueryResult, Sq
     Ok(QueryResult { tag, as_of, notices: attempts.notices, ..result })
 }
 
-/// Writes the rows of a statement, and again those that meet another writer's.
-async fn write_all(
+/// Adds locked rows to the statement's transaction.
+async fn stage_rows(
     context: &Context,
     change: &Change,
     returning: Option<&Returning>,
     memory: &MemoryReservation,
-    attempts: &mut Attempts<'_>,
-    progress: &mut Progress,
-) -> Result<(), SqlError> {
-    let table = &change.table;
-    let mut retry_permit = None;
-    loop {
-        // Compute the remaining rows from the current state of the table.
-        let prepared = attempts.prepare().await?;
-        // Every list runs before the write, which an error in it must prevent.
-        let mut results = None;
-        if let Some(returning) = returning {
-            let all =
-                Box::pin(returning::evaluate_list(context, returning, &prepared, memory)).await?;
-            results = returning.is_row_wise.then_some(all);
+    prepared: Prepared,
+) -> Result<Written, SqlError> {
+    // The list runs first, so that its subqueries see the table as it was.
+    let count = prepared.rows.num_rows();
+    let mut returned = None;
+    if let Some(returning) = returning {
+        let mut results =
+            Box::pin(returning::evaluate_list(context, returning, &prepared, memory)).await?;
+        if returning.is_row_wise {
+            results = returning::of_applied(results, &vec![true; count].into())?;
         }
-
-        // Append one event for each row, conditional on the version that was read.
-        let Prepared { rows, read_at, .. } = prepared;
-        let events = match change.verb {
-            Verb::Delete => events::deleting(table, &rows)?,
-            Verb::Insert | Verb::Update => rows.clone(),
-        };
-        let applied =
-            write::write_events(context, table, &events, &read_at, &mut progress.frontier).await?;
-        let applied = BooleanArray::from(applied);
-        progress.rows.push(filter_record_batch(&rows, &applied)?);
-        if let Some(results) = results {
-            progress.returned.push(returning::of_applied(results, &applied)?);
-        }
-        if applied.false_count() == 0 {
-            return Ok(());
-        }
-
-        // Another writer changed some rows first. Only those are computed again.
-        attempts.keep_only(&filter_record_batch(&rows, &not(&applied)?)?)?;
-        if retry_permit.is_none() {
-            // Statements that all try again at once would mostly fail again.
-            let retries =
-                Arc::clone(&context.dataflows()?.copy(ViewId::of_table(table.id), 0).retries);
-            retry_permit = Some(retries.lock_owned().await);
-        }
+        returned = Some(results);
     }
-}
 
-/// Returns the result of the `RETURNING` list, once all rows are written.
-async fn returned(
-    context: &Context,
-    change: &Change,
-    returning: &Returning,
-    memory: &MemoryReservation,
-    progress: &Progress,
-) -> Result<RecordBatch, SqlError> {
-    if let Some(first) = progress.returned.first() {
-        return Ok(concat_batches(first.schema_ref(), &progress.returned)?);
+    let events = match change.verb {
+        Verb::Delete => events::deleting(&change.table, &prepared.rows)?,
+        Verb::Insert | Verb::Update => prepared.rows,
+    };
+    if count != 0 {
+        context.host.pace(&context.user(), own_bytes(&events)).await;
+        // The transaction accounts for the rows from here on.
+        memory.free();
+        staging::stage(context, &change.table, &|buffer| buffer.add_events(&events))?;
     }
-    // The list summarizes the rows, and only those that took effect may count.
-    let rows = concat_batches(&events::log_schema(&change.table), &progress.rows)?;
-    returning::evaluate_list(
-        context,
-        returning,
-        &Prepared::plain(rows, Frontier::default())?,
-        memory,
-    )
-    .await
+    Ok(Written { count: count as u64, returned, frontier: Frontier::default() })
 }

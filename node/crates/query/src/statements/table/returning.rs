@@ -35,10 +35,10 @@ use datafusion::sql::sqlparser::ast::{
 use futures::TryStreamExt;
 
 use super::attempt::{Prepared, too_large};
-use super::events;
 use super::statements::{Change, ReturningList, parser, quoted};
 use crate::catalog::Tables;
 use crate::context::{Context, in_memory, is_target};
+use crate::events;
 use crate::host::Freshness;
 use crate::output;
 use crate::scan::table::HiddenColumns;
@@ -310,7 +310,7 @@ impl Mentions {
 }
 
 /// Returns false if a list calls an aggregate or a window function, and has no subquery.
-fn is_row_wise(items: &[SelectItem], session: &SessionState) -> bool {
+pub(crate) fn is_row_wise(items: &[SelectItem], session: &SessionState) -> bool {
     let mut is_row_wise = true;
     for item in items {
         let subquery = item.walk_exprs(|expr| {

@@ -330,6 +330,6 @@ pub(super) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-pub(super) fn parser(text: &str) -> Result<Parser<'static>, SqlError> {
+pub(crate) fn parser(text: &str) -> Result<Parser<'static>, SqlError> {
     Ok(Parser::new(&Sql).try_with_sql(text)?)
 }

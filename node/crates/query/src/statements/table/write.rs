@@ -1,4 +1,4 @@
-//! Appends the events of a statement to a table, and finds out which of them took effect.
+//! Appends conditional events to a table outside a transaction, and finds out which took effect.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use arrow::datatypes::Int64Type;
 use futures::TryStreamExt;
 use futures::future::join_all;
 
-use super::events::Keys;
 use crate::context::Context;
-use crate::context::appends::{APPEND_BYTES_MAX, APPEND_ROWS_MAX};
+use crate::context::appends::pieces;
+use crate::events::Keys;
 use crate::host::Freshness;
 use crate::integers::to_i64;
 use crate::views::dataflow::tables::event_columns;
@@ -116,13 +116,9 @@ pub(crate) async fn append_pieces(
     events: RecordBatch,
     offsets: &mut Vec<Offset>,
 ) -> Result<(), SqlError> {
-    let mut left = vec![events];
-    while let Some(piece) = left.pop() {
+    for piece in pieces(events) {
         let count = piece.num_rows();
-        if APPEND_ROWS_MAX < count || 1 < count && APPEND_BYTES_MAX < own_bytes(&piece) {
-            // The first half goes on top of the stack, which keeps the events in order.
-            left.extend([piece.slice(count / 2, count - count / 2), piece.slice(0, count / 2)]);
-        } else if count != 0 {
+        if count != 0 {
             let end = context.host.append_to(table, partition, piece).await?;
             offsets.extend((end.0 - count as u64..end.0).map(Offset));
         }

@@ -1,19 +1,45 @@
 //! Plans the operator that turns the events of a table into its rows, in a view or by itself.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use alluvium_core::schema::table::CHANGE_COLUMNS;
-use alluvium_core::stream::Stream;
+use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_dataflow::plan::{DataflowPlan, Note};
 use alluvium_formats::columns::{APPENDED_AT, query_schema};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{EventColumns, Operator, Upsert, nullable};
 use arrow::compute::SortOptions;
 use datafusion::execution::SessionState;
+use parking_lot::Mutex;
 
 use super::builder::{Builder, Edge, unstorable};
 use super::{indexes_of, text_fingerprint};
+
+/// The latest [`plan`] of each table, by its name.
+#[derive(Debug, Default)]
+pub(crate) struct TablePlans(Mutex<BTreeMap<String, Arc<DataflowPlan>>>);
+
+impl TablePlans {
+    /// Returns the plan for this definition. A miss evicts the tables that `catalog` lacks.
+    pub fn get(
+        &self,
+        state: &SessionState,
+        catalog: &StreamCatalog,
+        table: &Arc<Stream>,
+    ) -> Result<Arc<DataflowPlan>, SqlError> {
+        let name = &table.definition.name;
+        let known = self.0.lock().get(name).cloned();
+        if let Some(known) = known.filter(|known| known.streams[0] == *table) {
+            return Ok(known);
+        }
+        let planned = Arc::new(plan(state, table)?);
+        let mut plans = self.0.lock();
+        plans.retain(|name, _| catalog.contains_key(name));
+        plans.insert(name.clone(), Arc::clone(&planned));
+        Ok(planned)
+    }
+}
 
 /// Plans the dataflow that holds all columns of a table's rows, in the order of their keys.
 pub(crate) fn plan(state: &SessionState, table: &Arc<Stream>) -> Result<DataflowPlan, SqlError> {

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use alluvium_core::stream::Stream;
 use alluvium_core::view::View;
 use alluvium_sql::error::SqlError;
 use alluvium_views::fold::{Definition, Groups, Selection};
@@ -86,6 +87,10 @@ impl GroupsTable {
     /// Supplies the groups, which were read together with those of other views.
     pub(crate) fn supply(&self, selection: Selection, read: ViewRead) -> Result<(), SqlError> {
         self.read.set((selection, read)).map_err(|_| SqlError::internal("a view was read twice"))
+    }
+
+    pub(crate) fn source(&self) -> &Arc<Stream> {
+        &self.maintained.stream
     }
 
     /// Returns the name of the source stream.

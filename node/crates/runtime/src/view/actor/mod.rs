@@ -22,7 +22,7 @@ use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, Message, StreamHandler,
     WrapFuture,
 };
-use alluvium_base::clock::Stopwatch;
+use alluvium_base::clock::{Moment, Stopwatch};
 use alluvium_base::metrics::{Activity, ActorKind, Metrics};
 use alluvium_base::panic::contain;
 use alluvium_core::ids::{Offset, ViewId};
@@ -93,6 +93,8 @@ pub struct ViewActor {
     scheduled: bool,
     /// True if folding waits for the running checkpoint to free memory.
     full: bool,
+    /// True if folding waits for a reader's hold to move or end.
+    is_held: bool,
     parked: bool,
     /// True if parked for a transient reason, with an automatic retry.
     auto_resume: bool,
@@ -130,6 +132,7 @@ impl ViewActor {
             pace: Pacer::default(),
             scheduled: false,
             full: false,
+            is_held: false,
             parked: false,
             auto_resume: false,
             awaits_repair: false,
@@ -171,6 +174,13 @@ impl ViewActor {
         let _turn = self.activity.turn();
         let rows_max = if self.careful_until.is_some() { 1 } else { self.pace.rows() };
         let Some(mut reader) = self.reader.take() else { return };
+        let next = reader.offset();
+        let allowed = self.parts.log.timeline().fold_limit().max(next).since(next);
+        self.is_held = allowed == 0 && self.lag() != 0;
+        if allowed == 0 {
+            return self.sliced((reader, Ok(None)), ctx);
+        }
+        let rows_max = rows_max.min(usize::try_from(allowed).unwrap_or(usize::MAX));
         let (panics, watch) = (self.parts.panics, Stopwatch::start());
         let fold = move |part: &ViewPart| {
             let slice = Slice::fold(&mut reader, rows_max, part, panics, watch);
@@ -490,6 +500,10 @@ impl Handler<Tick> for ViewActor {
         self.applied = (applied, applied != self.applied.0);
         if let Some(reason) = self.parts.part.take_damage().filter(|_| !self.parked) {
             self.park(reason);
+        }
+        if self.is_held {
+            self.parts.log.timeline().expire_holds(Moment::now().steady);
+            self.schedule(ctx);
         }
         if self.awaits_repair && self.parts.log.damage().is_none() {
             self.resume(ctx);

@@ -13,12 +13,17 @@ use self::words::Words;
 use super::message::Fault;
 
 pub use self::cursor::{Declare, Distance, Fetch};
+pub use self::setting::Modes;
 
 /// A statement that the session handles itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionCommand {
     /// `BEGIN`, `START TRANSACTION`
-    Begin { is_read_only: Option<bool> },
+    Begin(Modes),
+    /// `SET TRANSACTION`
+    SetTransaction(Modes),
+    /// `SET SESSION CHARACTERISTICS AS TRANSACTION`
+    SetDefaultModes(Modes),
     /// `COMMIT`, `END`, `ROLLBACK`, `ABORT`. A chain begins the next transaction at once.
     End { commits: bool, chains: bool },
     /// `SAVEPOINT name`
@@ -27,7 +32,7 @@ pub enum SessionCommand {
     Release(String),
     /// `ROLLBACK TO name`
     RollbackTo(String),
-    /// `SET`, in any of its forms.
+    /// `SET`, in any of its other forms.
     Set(SettingChange),
     /// `RESET name`, or `RESET ALL` without a name.
     Reset(Option<String>),
@@ -62,7 +67,7 @@ pub fn read(sql: &str) -> Result<Option<SessionCommand>, Fault> {
     let command = match words.keyword().as_str() {
         "BEGIN" | "START" => {
             words.take_any(&["WORK", "TRANSACTION"]);
-            SessionCommand::Begin { is_read_only: setting::transaction_modes(&mut words)? }
+            SessionCommand::Begin(setting::transaction_modes(&mut words)?)
         }
         "COMMIT" | "END" => end(&mut words, true)?,
         "ROLLBACK" | "ABORT" => end(&mut words, false)?,
@@ -71,12 +76,17 @@ pub fn read(sql: &str) -> Result<Option<SessionCommand>, Fault> {
         "SET" if words.take("CONSTRAINTS") => {
             return Ok(Some(SessionCommand::NoOp("SET CONSTRAINTS")));
         }
-        "SET" => match setting::change(&mut words)? {
-            Some(change) => SessionCommand::Set(change),
-            None => SessionCommand::NoOp("SET"),
-        },
+        "SET" if words.take("SESSION CHARACTERISTICS AS TRANSACTION") => {
+            SessionCommand::SetDefaultModes(setting::transaction_modes(&mut words)?)
+        }
+        "SET" if words.take_any(&["TRANSACTION", "LOCAL TRANSACTION", "SESSION TRANSACTION"]) => {
+            SessionCommand::SetTransaction(setting::transaction_modes(&mut words)?)
+        }
+        "SET" => SessionCommand::Set(setting::change(&mut words)?),
         "RESET" => SessionCommand::Reset(words.all_or(setting::name)?),
         "SHOW" if words.take_any(&CATALOG_LISTS) => return Ok(None),
+        // `SHOW TRANSACTION 'id'`, as opposed to `SHOW TRANSACTION ISOLATION LEVEL`.
+        "SHOW" if words.remaining() == 2 && words.take("TRANSACTION") => return Ok(None),
         "SHOW" => SessionCommand::Show(words.all_or(setting::name)?),
         "DISCARD" => match words.keyword().as_str() {
             "ALL" => SessionCommand::DiscardAll,

@@ -1,6 +1,6 @@
 //! The syntax of `SET`, of the names of settings, and of transaction modes.
 
-use alluvium_query::settings::SettingChange;
+use alluvium_query::settings::{ISOLATION_LEVELS, SettingChange};
 use sqlparser::tokenizer::Token;
 
 use super::words::{Words, folded};
@@ -15,30 +15,19 @@ const KEYWORD_NAMES: [(&str, &str); 5] = [
     ("SCHEMA", "search_path"),
 ];
 
-/// The transaction modes that change nothing, because each statement reads its own snapshot.
-const INERT_MODES: [&str; 6] = [
-    "ISOLATION LEVEL SERIALIZABLE",
-    "ISOLATION LEVEL REPEATABLE READ",
-    "ISOLATION LEVEL READ COMMITTED",
-    "ISOLATION LEVEL READ UNCOMMITTED",
-    "DEFERRABLE",
-    "NOT DEFERRABLE",
-];
+/// The modes of a transaction, as far as a statement names them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Modes {
+    pub is_read_only: Option<bool>,
+    /// One of [`ISOLATION_LEVELS`].
+    pub isolation: Option<&'static str>,
+}
 
-/// Parses what follows `SET`. Returns `None` if it names only modes that change nothing.
-pub(super) fn change(words: &mut Words) -> Result<Option<SettingChange>, Fault> {
-    let access = |name: &str, is_local, is_read_only: Option<bool>| {
-        let value = Some(is_read_only?.to_string());
-        Some(SettingChange { name: name.into(), value, is_local })
-    };
-    if words.take("SESSION CHARACTERISTICS AS TRANSACTION") {
-        return Ok(access("default_transaction_read_only", false, transaction_modes(words)?));
-    }
+/// Parses what follows `SET`.
+pub(super) fn change(words: &mut Words) -> Result<SettingChange, Fault> {
     let is_local = words.take("LOCAL");
     let name = if words.take("SESSION AUTHORIZATION") {
         "session_authorization".into()
-    } else if words.take_any(&["TRANSACTION", "SESSION TRANSACTION"]) {
-        return Ok(access("transaction_read_only", true, transaction_modes(words)?));
     } else {
         words.take("SESSION");
         name(words)?
@@ -53,7 +42,7 @@ pub(super) fn change(words: &mut Words) -> Result<Option<SettingChange>, Fault> 
         "search_path" => Some(list(words, schema_name)?),
         _ => Some(list(words, value)?),
     };
-    Ok(Some(SettingChange { name, value, is_local }))
+    Ok(SettingChange { name, value, is_local })
 }
 
 /// Parses the name of a setting into lower case.
@@ -68,20 +57,23 @@ pub(super) fn name(words: &mut Words) -> Result<String, Fault> {
     Ok(parts.join(".").to_lowercase())
 }
 
-/// Parses transaction modes. Returns whether the transaction is read-only, if they say so.
-pub(super) fn transaction_modes(words: &mut Words) -> Result<Option<bool>, Fault> {
-    let mut is_read_only = None;
+/// Parses transaction modes.
+pub(super) fn transaction_modes(words: &mut Words) -> Result<Modes, Fault> {
+    let mut modes = Modes::default();
     while words.peek().is_some() {
         if words.take("READ ONLY") {
-            is_read_only = Some(true);
+            modes.is_read_only = Some(true);
         } else if words.take("READ WRITE") {
-            is_read_only = Some(false);
-        } else if !words.take_any(&INERT_MODES) {
+            modes.is_read_only = Some(false);
+        } else if words.take("ISOLATION LEVEL") {
+            let level = ISOLATION_LEVELS.iter().copied().find(|level| words.take(level));
+            modes.isolation = Some(level.ok_or_else(|| words.expected("an isolation level"))?);
+        } else if !words.take_any(&["DEFERRABLE", "NOT DEFERRABLE"]) {
             return Err(words.expected("READ ONLY, READ WRITE or an ISOLATION LEVEL"));
         }
         words.take_token(&Token::Comma);
     }
-    Ok(is_read_only)
+    Ok(modes)
 }
 
 fn list(words: &mut Words, item: fn(&mut Words) -> Result<String, Fault>) -> Result<String, Fault> {

@@ -20,7 +20,6 @@ fn every_form_of_set_names_a_setting() {
         ("SET search_path = A, 'B', \"$user\"", "search_path", Some("a, \"B\", \"$user\""), false),
         ("SET SCHEMA 'x'", "search_path", Some("x"), false),
         ("SET SESSION AUTHORIZATION DEFAULT", "session_authorization", None, false),
-        ("SET TRANSACTION DEFERRABLE, READ ONLY", "transaction_read_only", Some("true"), true),
     ] {
         let change = SettingChange { name: name.into(), value: value.map(Into::into), is_local };
         assert_eq!(parsed(sql), SessionCommand::Set(change), "{sql}");
@@ -30,7 +29,11 @@ fn every_form_of_set_names_a_setting() {
 #[test]
 fn transactions_have_modes_and_savepoints() {
     let sql = "/* x */ START TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY";
-    assert_eq!(parsed(sql), SessionCommand::Begin { is_read_only: Some(true) });
+    let modes = Modes { is_read_only: Some(true), isolation: Some("repeatable read") };
+    assert_eq!(parsed(sql), SessionCommand::Begin(modes));
+    let sql = "SET TRANSACTION DEFERRABLE, READ ONLY, ISOLATION LEVEL REPEATABLE READ";
+    assert_eq!(parsed(sql), SessionCommand::SetTransaction(modes));
+    assert_eq!(read("SHOW TRANSACTION 'id'"), Ok(None));
     assert_eq!(parsed("end work and chain"), SessionCommand::End { commits: true, chains: true });
     let sql = "ROLLBACK TRANSACTION TO SAVEPOINT \"A\"";
     assert_eq!(parsed(sql), SessionCommand::RollbackTo("A".into()));

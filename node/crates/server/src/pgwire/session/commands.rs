@@ -47,18 +47,23 @@ impl Session {
         bound: Bound<'_>,
     ) -> Result<(), SessionError> {
         let tag = match command {
-            SessionCommand::Begin { is_read_only } => {
-                self.begin(*is_read_only).map(|()| "BEGIN")?
+            SessionCommand::Begin(modes) => self.begin(*modes).map(|()| "BEGIN")?,
+            SessionCommand::SetTransaction(modes) => {
+                self.warn_outside_block("SET TRANSACTION");
+                self.set_modes(*modes).map(|()| "SET")?
             }
-            SessionCommand::End { commits, chains } => self.end(*commits, *chains)?,
+            SessionCommand::SetDefaultModes(modes) => {
+                self.settings.set_default_modes(*modes).map(|()| "SET")?
+            }
+            SessionCommand::End { commits, chains } => self.end(*commits, *chains).await?,
             SessionCommand::Savepoint(name) => self.savepoint(name).map(|()| "SAVEPOINT")?,
             SessionCommand::Release(name) => self.release(name).map(|()| "RELEASE")?,
             SessionCommand::RollbackTo(name) => self.roll_back_to(name).map(|()| "ROLLBACK")?,
             SessionCommand::Set(change) => {
-                if !self.transaction.is_block() && (change.is_local || change.name == READ_ONLY) {
-                    let command =
-                        if change.name == READ_ONLY { "SET TRANSACTION" } else { "SET LOCAL" };
-                    self.notify(&Fault { severity: "WARNING", ..needs_block(command) });
+                if change.name == READ_ONLY {
+                    self.warn_outside_block("SET TRANSACTION");
+                } else if change.is_local {
+                    self.warn_outside_block("SET LOCAL");
                 }
                 self.set(change).await.map(|()| "SET")?
             }
@@ -97,8 +102,13 @@ impl Session {
             SessionCommand::Copy => return Box::pin(self.copy(bound.sql)).await,
             SessionCommand::NoOp(tag) => tag,
         };
-        self.wire.out.complete(tag);
-        Ok(())
+        Ok(self.complete(tag).await?)
+    }
+
+    fn warn_outside_block(&mut self, command: &str) {
+        if !self.transaction.is_block() {
+            self.notify(&Fault { severity: "WARNING", ..needs_block(command) });
+        }
     }
 
     /// Writes a few rows that the session has computed.

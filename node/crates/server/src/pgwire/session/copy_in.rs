@@ -1,25 +1,65 @@
-//! `COPY … FROM STDIN`: bulk ingestion into a stream.
+//! `COPY … FROM STDIN`: bulk ingestion.
+//!
+//! The rows of a table, and all rows within a transaction, go to a [`Load`] and commit together.
+//! A lone `COPY` into a stream appends each batch as it arrives.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
+use std::sync::Arc;
 
 use alluvium_base::trace;
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::stream::Stream;
-use alluvium_query::{CopyBatch, CopyRows, ErrorKind, SqlError};
+use alluvium_query::{CopyBatch, CopyRows, ErrorKind, Load, SqlError, WriteProgress, WriteState};
 use alluvium_service::append::{Input, sql_error};
 use alluvium_service::client::Protocol;
-use alluvium_service::statement::StatementError;
+use alluvium_service::statement::registry::StatementPermit;
+use alluvium_service::statement::{StatementError, interruption};
+use futures::future::BoxFuture;
 use tracing::Instrument;
 
 use super::{Session, SessionError, fault};
 use crate::pgwire::message::{Fault, Frontend};
 
+/// The state of a running `COPY`.
+struct RunningCopy {
+    stream: Arc<Stream>,
+    permit: StatementPermit,
+    load: Option<Load>,
+    progress: Arc<WriteProgress>,
+    row_count: u64,
+    /// The warnings that have been sent, each of which is sent once.
+    warnings: BTreeSet<String>,
+}
+
+impl RunningCopy {
+    /// Returns the number of rows that remain if the statement fails now.
+    fn appended_count(&self) -> u64 {
+        let is_buffered =
+            self.load.is_some() && matches!(self.progress.state(), WriteState::Unchanged);
+        if is_buffered { 0 } else { self.row_count }
+    }
+
+    /// Adds to an error which rows remain.
+    fn failure(&self, error: StatementError) -> StatementError {
+        match (error, self.appended_count()) {
+            (error, 0) => error,
+            (StatementError::Sql(error), count) => error.after_rows(count).into(),
+            (error, count) => {
+                SqlError::in_doubt(format!("{error}{}", appended_suffix(count))).into()
+            }
+        }
+    }
+}
+
 impl Session {
-    /// Appends rows until `CopyDone` and returns their number. Rows appended before a failure
-    /// remain, and the error reports their count.
+    /// Takes rows until `CopyDone` and returns their number. If rows remain after a failure, the
+    /// error reports their count.
     pub(super) async fn copy_in(&mut self, sql: &str) -> Result<u64, SessionError> {
         self.check_current_role().await?;
+        let progress = Arc::new(WriteProgress::default());
         let engine = self.node.statements.engine_for(&self.request(sql));
+        let engine = engine.within(self.enter_statement(), Arc::clone(&progress));
         let mut copy = engine.copy_in(sql);
         let failure = copy.as_ref().err().map(SqlError::kind);
         if matches!(failure, Some(ErrorKind::NotFound | ErrorKind::Denied)) {
@@ -35,25 +75,40 @@ impl Session {
             );
             fault(sql, &StatementError::from(error))
         })?;
-        let place = self.node.statements.admit(sql, Protocol::Postgres, &self.requester());
-        let place = place.map_err(|error| fault(sql, &error))?;
-        self.transaction.has_queried = true;
+        let permit = self.node.statements.admit(sql, Protocol::Postgres, &self.requester());
+        let permit = permit.map_err(|error| fault(sql, &error))?;
         self.wire.out.copy_response(b'G', copy.column_count(), copy.is_binary());
         self.wire.flush().await?;
         let stream = copy.stream().clone();
-        let mut rows = CopyRows::new(copy).in_style(self.settings.current.style.of_input());
-        let (mut count, mut warned) = (0, BTreeSet::new());
+        let rows = CopyRows::new(copy).in_style(self.settings.current.style.of_input());
+        let load = engine.begin_load(&stream);
+        let mut copy =
+            RunningCopy { stream, permit, load, progress, row_count: 0, warnings: BTreeSet::new() };
+        self.receive_copy(sql, rows, &mut copy).await?;
+        if let Some(load) = copy.load.take() {
+            let finished =
+                self.load_step(Box::pin(load.finish()), &copy.permit, &copy.progress).await;
+            self.warn_once(&mut copy, finished.map_err(|error| fault(sql, &error))?);
+        }
+        Ok(copy.row_count)
+    }
+
+    /// Reads and stores the client's rows up to `CopyDone`.
+    async fn receive_copy(
+        &mut self,
+        sql: &str,
+        mut rows: CopyRows,
+        copy: &mut RunningCopy,
+    ) -> Result<(), SessionError> {
         loop {
             let message = tokio::select! {
                 biased;
-                () = place.stopped() => None,
+                () = copy.permit.stopped() => None,
                 _ = self.cancelled.changed() => None,
                 message = self.wire.next() => Some(message?),
             };
             let Some(message) = message else {
-                let mut fault = fault(sql, &StatementError::Cancelled);
-                fault.message.push_str(&appended_suffix(count));
-                return Err(fault.into());
+                return Err(fault(sql, &copy.failure(StatementError::Cancelled)).into());
             };
             let Some(message) = message else {
                 return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into());
@@ -62,8 +117,8 @@ impl Session {
                 Frontend::CopyData(bytes) => (rows.push(&bytes), false),
                 Frontend::CopyDone => (rows.finish(), true),
                 Frontend::CopyFail(reason) => {
-                    let message =
-                        format!("COPY from stdin failed: {reason}{}", appended_suffix(count));
+                    let suffix = appended_suffix(copy.appended_count());
+                    let message = format!("COPY from stdin failed: {reason}{suffix}");
                     return Err(Fault::error("57014", message).into());
                 }
                 // A client may pipeline these.
@@ -73,47 +128,68 @@ impl Session {
                     return Err(Fault::error("08P01", message).into());
                 }
             };
-            let appended = match batches {
-                Ok(batches) => self.append(&stream, batches, &mut count, &mut warned).await,
-                Err(error) => Err(error),
-            };
-            if let Err(error) = appended {
-                let error = StatementError::from(error.after_rows(count));
-                return Err(fault(sql, &error).into());
+            for batch in batches.map_err(|error| fault(sql, &copy.failure(error.into())))? {
+                let span = trace::call("PostgreSQL COPY", || None);
+                let stored = Box::pin(self.store(copy, batch)).instrument(span).await;
+                stored.map_err(|error| fault(sql, &copy.failure(error)))?;
             }
             if is_over {
-                return Ok(count);
+                return Ok(());
             }
         }
     }
 
-    /// Appends batches, waiting for capacity. The socket is not read meanwhile, which applies
-    /// backpressure to the client. Each notice is sent once; `warned` holds those already sent.
-    async fn append(
+    /// Stores a batch, waiting for capacity, which applies backpressure to the client.
+    async fn store(
         &mut self,
-        stream: &Stream,
-        batches: Vec<CopyBatch>,
-        count: &mut u64,
-        warned: &mut BTreeSet<String>,
-    ) -> Result<(), SqlError> {
-        let name = &stream.definition.name;
-        for CopyBatch { rows, bad } in batches {
-            // Checked for each batch, so that a revocation takes effect during the `COPY`.
-            let requester = self.requester();
-            self.node.allowed(&requester, Privilege::Insert, name).await?;
-            let input = Input { bad, source: "COPY".into(), ..Input::from(rows) };
-            let appended = self.node.appends.append_waiting(&requester, name, None, input);
-            let span = trace::call("PostgreSQL COPY", || None);
-            let ack = appended.instrument(span).await.map_err(sql_error)?;
-            for notice in ack.notices {
-                if warned.insert(notice.clone()) {
-                    self.notify(&Fault::warning(notice));
-                }
-            }
-            *count += ack.event_count;
-            self.transaction.write_count += 1;
-        }
+        copy: &mut RunningCopy,
+        batch: CopyBatch,
+    ) -> Result<(), StatementError> {
+        let node = Arc::clone(&self.node);
+        let name = &copy.stream.definition.name;
+        // Checked for each batch, so that a revocation takes effect during the `COPY`.
+        let requester = self.requester();
+        node.allowed(&requester, Privilege::Insert, name).await.map_err(SqlError::from)?;
+        let input = Input { bad: batch.bad, source: "COPY".into(), ..Input::from(batch.rows) };
+        let (row_count, warnings) = if let Some(load) = &mut copy.load {
+            let added = Box::pin(node.appends.add_to_load(&requester, name, input, load));
+            self.load_step(added, &copy.permit, &copy.progress).await?
+        } else {
+            let appended = node.appends.append_waiting(&requester, name, None, input).await;
+            let ack = appended.map_err(sql_error)?;
+            (ack.event_count, ack.notices)
+        };
+        copy.row_count += row_count;
+        self.warn_once(copy, warnings);
         Ok(())
+    }
+
+    /// Runs a step of a load. It may wait for locks, so it can be interrupted like a statement.
+    async fn load_step<T>(
+        &mut self,
+        step: BoxFuture<'_, Result<T, SqlError>>,
+        permit: &StatementPermit,
+        progress: &WriteProgress,
+    ) -> Result<T, StatementError> {
+        let timeout = permit.timeout(self.settings.current.statement_timeout);
+        let cancelled = async {
+            tokio::select! {
+                biased;
+                () = permit.stopped() => {}
+                _ = self.cancelled.changed() => {}
+                _ = self.wire.gone() => {}
+            }
+        };
+        let step = pin!(async move { step.await.map_err(StatementError::from) });
+        interruption::supervise(step, timeout, cancelled, || progress.state()).await
+    }
+
+    fn warn_once(&mut self, copy: &mut RunningCopy, warnings: Vec<String>) {
+        for warning in warnings {
+            if copy.warnings.insert(warning.clone()) {
+                self.notify(&Fault::warning(warning));
+            }
+        }
     }
 }
 

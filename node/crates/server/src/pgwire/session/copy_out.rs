@@ -19,8 +19,7 @@ impl Session {
             }
             None => self.copy_in(sql).await?,
         };
-        self.wire.out.complete(&format!("COPY {count}"));
-        Ok(())
+        Ok(self.complete(&format!("COPY {count}")).await?)
     }
 
     /// Sends one message for each row, as PostgreSQL does, and returns the number of rows.

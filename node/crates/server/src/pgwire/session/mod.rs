@@ -195,8 +195,11 @@ impl Session {
 
     async fn ready(&mut self) -> io::Result<()> {
         self.transaction.is_script = false;
-        if self.transaction.status == Status::Idle {
-            self.finish_transaction(true);
+        self.transaction.has_successor = false;
+        if self.transaction.status == Status::Idle
+            && let Err(fault) = self.commit().await
+        {
+            self.wire.out.error(&fault);
         }
         self.settings.report(&mut self.wire.out);
         self.wire.out.ready(self.transaction.status as u8);
@@ -252,8 +255,7 @@ impl Session {
             Ok(()) => {}
             Err(SessionError::Io(error)) => return Err(error),
             Err(SessionError::Fault(fault)) => {
-                self.wire.out.error(&fault);
-                self.fail_transaction();
+                self.fail_transaction(*fault);
                 if !is_simple {
                     // The client may wait for this before its `Sync`, and its `Flush` is skipped.
                     self.is_skipping = true;
@@ -272,7 +274,9 @@ impl Session {
             self.wire.out.bare(b'I');
         }
         let mut end = 0;
-        for statement in statements {
+        let count = statements.len();
+        for (index, statement) in statements.into_iter().enumerate() {
+            self.transaction.has_successor = index + 1 < count;
             // Statements appear verbatim and in order in `sql`.
             let start = sql[end..].find(&statement).map_or(end, |at| end + at);
             end = start + statement.len();
@@ -302,8 +306,8 @@ impl Session {
             columns.describe(&mut self.wire.out);
         }
         let count = self.rows(&mut open, columns.as_ref(), u64::MAX).await?;
-        self.wire.out.complete(&open.tag(count));
-        Ok(())
+        let tag = open.tag(count);
+        Ok(self.complete(&tag).await?)
     }
 }
 

@@ -221,6 +221,9 @@ impl Session {
         let command =
             if let StatementKind::Command(command) = &prepared.kind { Some(command) } else { None };
         self.transaction.check(command)?;
+        if !self.transaction.is_block() {
+            self.transaction.has_successor = !self.wire.is_sync_next().await?;
+        }
         match &prepared.kind {
             StatementKind::Empty => self.wire.out.bare(b'I'),
             StatementKind::Command(SessionCommand::Fetch(fetch)) => {

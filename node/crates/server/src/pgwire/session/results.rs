@@ -1,5 +1,6 @@
 //! Runs statements in the engine and sends their rows.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use super::{Session, SessionError, fault, subscribe};
 use crate::pgwire::message::Fault;
 use crate::pgwire::values::Columns;
 
-/// Returns true if a transaction counts the statement among its writes.
+/// Returns true if a statement has changed something by the time that its result begins.
 fn counts_as_write(tag: CommandTag) -> bool {
     !matches!(
         tag,
@@ -30,6 +31,7 @@ fn counts_as_write(tag: CommandTag) -> bool {
             | CommandTag::ShowCreate
             | CommandTag::Describe
             | CommandTag::AuditView
+            | CommandTag::KillTransaction
             | CommandTag::KillQuery
     )
 }
@@ -44,6 +46,7 @@ pub(super) struct OpenResult {
     /// The number of rows that have been taken.
     pub(super) row_count: u64,
     pub(super) has_failed: bool,
+    has_committed: bool,
     /// The time for which the client has waited for rows, and the limit on it.
     pub(super) deadline: Option<(Stopwatch, Duration)>,
 }
@@ -78,37 +81,70 @@ impl Session {
     /// Starts a statement and returns once the columns of its result are known.
     pub(super) async fn open(
         &mut self,
-        request: StatementRequest,
+        mut request: StatementRequest,
     ) -> Result<OpenResult, SessionError> {
         self.check_current_role().await?;
         let sql = request.sql.clone();
         let settings = Arc::clone(&request.requester.settings);
-        self.transaction.has_queried = true;
-        // The protocol cannot carry a client's trace context.
-        let span = trace::call("PostgreSQL", || None);
-        let started = async {
-            match Subscribe::parse(&sql) {
-                Some(statement) => {
-                    Box::pin(subscribe::start(&self.node, request.requester, statement)).await
-                }
-                None => self.node.statements.run(request).await,
-            }
-        };
-        let running = tokio::select! {
-            biased;
-            running = started.instrument(span) => running,
-            _ = self.cancelled.changed() => Err(StatementError::Cancelled),
-            gone = self.wire.gone() => return Err(gone.into()),
-        };
+        request.transaction = self.enter_statement();
+        let is_alone = request.transaction.is_none();
+        let running = self.start(request).await?;
         let mut running = running.map_err(|error| fault(&sql, &error))?;
-        if counts_as_write(running.tag) {
-            self.transaction.write_count += 1;
-        }
         for notice in std::mem::take(&mut running.notices) {
             self.notify(&Fault::warning(notice));
         }
-        let (left, deadline) = (None, None);
-        Ok(OpenResult { sql, settings, running, left, row_count: 0, has_failed: false, deadline })
+        let has_committed = is_alone && counts_as_write(running.tag);
+        Ok(OpenResult {
+            sql,
+            settings,
+            running,
+            left: None,
+            row_count: 0,
+            has_failed: false,
+            has_committed,
+            deadline: None,
+        })
+    }
+
+    /// Waits for a statement to begin its result. The outer error is that of the connection.
+    async fn start(
+        &mut self,
+        request: StatementRequest,
+    ) -> std::io::Result<Result<RunningStatement, StatementError>> {
+        let subscription = Subscribe::parse(&request.sql);
+        let is_subscription = subscription.is_some();
+        let cancel = Arc::clone(&request.cancel);
+        // The protocol cannot carry a client's trace context.
+        let span = trace::call("PostgreSQL", || None);
+        let node = &self.node;
+        let mut started = pin!(
+            async move {
+                match subscription {
+                    Some(statement) => {
+                        Box::pin(subscribe::start(node, request.requester, statement)).await
+                    }
+                    None => node.statements.run(request).await,
+                }
+            }
+            .instrument(span)
+        );
+        tokio::select! {
+            biased;
+            running = &mut started => return Ok(running),
+            _ = self.cancelled.changed() => {}
+            gone = self.wire.gone() => return Err(gone),
+        }
+        if is_subscription {
+            return Ok(Err(StatementError::Cancelled));
+        }
+        // Only the statement knows whether it can still be undone.
+        cancel.notify_one();
+        let running = started.await;
+        if running.is_ok() {
+            // The request came too late for this statement, and applies to what follows it.
+            self.cancelled.mark_changed();
+        }
+        Ok(running)
     }
 
     /// Takes up to `max` rows and returns their number. Writes them if `columns` are given.
@@ -168,14 +204,21 @@ impl Session {
             tokio::time::sleep(after.saturating_sub(since.elapsed())).await;
             StatementError::Deadline { after }
         };
+        // A write that has committed on its own can no longer be cancelled.
+        let may_cancel = !open.has_committed;
         let next = tokio::select! {
             // With a slow client a batch is always ready, so check the reasons to stop first.
             biased;
-            _ = self.cancelled.changed() => Some(Err(StatementError::Cancelled)),
+            _ = self.cancelled.changed(), if may_cancel => Some(Err(StatementError::Cancelled)),
             late = late => Some(Err(late)),
             next = open.running.batches.recv() => next,
             gone = self.wire.gone() => return Err(gone.into()),
         };
+        if matches!(next, Some(Err(_))) && self.transaction.has_savepoints() {
+            // The statement must stop before a rollback. It holds a slot of the channel until then.
+            open.running.batches.close();
+            while open.running.batches.recv().await.is_some() {}
+        }
         next.transpose().map_err(|error| fault(&open.sql, &error).into())
     }
 }

@@ -7,11 +7,15 @@ use alluvium_query::settings::{
     ROLE, SessionHandle, SessionSettings, Setting, SettingChange, SettingError, SettingValues,
 };
 
+use crate::pgwire::command::Modes;
 use crate::pgwire::message::{Backend, Fault};
 use crate::pgwire::style::Style;
 
 /// The setting that holds the access mode of the current transaction.
 pub(super) const READ_ONLY: &str = "transaction_read_only";
+
+/// The setting that holds the isolation level of the current transaction.
+const ISOLATION: &str = "transaction_isolation";
 
 /// The settings whose values the client learns from `ParameterStatus` messages.
 const REPORTED: [&str; 13] = [
@@ -114,18 +118,43 @@ impl Settings {
         let value = change.value.as_deref().or(self.initial.get(name)).unwrap_or_default();
         let mut values = self.values().clone();
         values.set(name, value)?;
-        let is_access_mode = Setting::find(name).is_some_and(|it| it.name == READ_ONLY);
-        if !change.is_local && !is_access_mode {
+        let is_mode = Setting::find(name)
+            .is_some_and(|setting| [READ_ONLY, ISOLATION].contains(&setting.name));
+        if !change.is_local && !is_mode {
             self.lasting.set(name, value)?;
         }
         self.adopt(values);
         Ok(())
     }
 
-    /// Fixes the access mode until the transaction ends.
-    pub(super) fn set_read_only(&mut self, is_read_only: bool) -> Result<(), Fault> {
-        let value = Some(is_read_only.to_string());
-        self.change(&SettingChange { name: READ_ONLY.into(), value, is_local: true })
+    /// Returns the modes of the current transaction.
+    pub(super) fn modes(&self) -> Modes {
+        let values = self.values();
+        Modes { is_read_only: Some(values.is_read_only()), isolation: Some(values.isolation()) }
+    }
+
+    /// Fixes both modes until the transaction ends. One that is not named keeps its value.
+    pub(super) fn set_modes(&mut self, modes: Modes) -> Result<(), Fault> {
+        let mut values = self.values().clone();
+        let is_read_only = modes.is_read_only.unwrap_or(values.is_read_only());
+        let isolation = modes.isolation.unwrap_or(values.isolation());
+        values.set(READ_ONLY, &is_read_only.to_string())?;
+        values.set(ISOLATION, isolation)?;
+        self.adopt(values);
+        Ok(())
+    }
+
+    /// Changes the modes with which transactions begin.
+    pub(super) fn set_default_modes(&mut self, modes: Modes) -> Result<(), Fault> {
+        for (name, value) in [
+            ("default_transaction_read_only", modes.is_read_only.map(|flag| flag.to_string())),
+            ("default_transaction_isolation", modes.isolation.map(str::to_owned)),
+        ] {
+            if value.is_some() {
+                self.change(&SettingChange { name: name.into(), value, is_local: false })?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns all settings to their values at the start of the session.

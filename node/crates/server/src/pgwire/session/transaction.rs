@@ -1,20 +1,23 @@
 //! Transaction blocks and savepoints.
 //!
-//! They govern the session's own state: its settings, its cursors, its access mode, and whether it
-//! accepts statements after an error. They do not govern data, since each statement commits on its
-//! own. A rollback warns if it would have had to undo a write.
+//! They govern the rows that the session writes, which the engine buffers, and the session's own
+//! state: its settings, its cursors, and whether it accepts statements after an error.
 //!
-//! Outside a block, the messages up to the next `ReadyForQuery` form an implicit transaction.
+//! Outside a block, the messages up to the next `ReadyForQuery` form an implicit transaction. If it
+//! has only one statement, that statement commits on its own, which is cheaper.
 
+use std::sync::Arc;
+
+use alluvium_query::Kept;
 use alluvium_query::settings::SettingChange;
+use alluvium_service::statement::transaction::{
+    ROWS_KEPT, SAVEPOINTS_MAX, TransactionGuard, rollback_outcome,
+};
 
-use super::Session;
 use super::settings::{SavedSettings, Settings};
-use crate::pgwire::command::SessionCommand;
+use super::{Session, fault};
+use crate::pgwire::command::{Modes, SessionCommand};
 use crate::pgwire::message::Fault;
-
-/// The maximum number of savepoints in a transaction.
-const SAVEPOINTS_MAX: usize = 1_000;
 
 /// The state of the current transaction.
 #[derive(Debug, Default)]
@@ -22,10 +25,12 @@ pub(super) struct Transaction {
     pub(super) status: Status,
     /// True while a simple query with several statements runs.
     pub(super) is_script: bool,
-    /// True once a statement has reached the engine. The access mode then cannot be relaxed.
+    /// True once a statement has reached the engine. The modes are then fixed.
     pub(super) has_queried: bool,
-    /// The number of statements that have changed something.
-    pub(super) write_count: u64,
+    /// True if another statement may follow the current one before the next `ReadyForQuery`.
+    pub(super) has_successor: bool,
+    /// The writes and locks, from the first statement that does not commit on its own.
+    data: Option<TransactionGuard>,
     /// The number of cursors that the session had declared before.
     earlier_cursors: u64,
     savepoints: Vec<Savepoint>,
@@ -41,11 +46,11 @@ pub(super) enum Status {
     Failed = b'E',
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Savepoint {
     name: String,
     settings: SavedSettings,
-    write_count: u64,
+    data: alluvium_query::Savepoint,
     earlier_cursors: u64,
 }
 
@@ -53,6 +58,16 @@ impl Transaction {
     /// Returns true if the transaction can outlast the current statement.
     pub(super) fn is_block(&self) -> bool {
         self.status != Status::Idle || self.is_script
+    }
+
+    /// Returns true if the transaction can go on after an error.
+    pub(super) fn has_savepoints(&self) -> bool {
+        !self.savepoints.is_empty()
+    }
+
+    /// Discards the writes and frees the locks.
+    fn roll_back_data(&self) -> Kept {
+        self.data.as_ref().map(|data| data.shared().roll_back()).unwrap_or_default()
     }
 
     /// Rejects all statements in a failed transaction except those that end or recover it.
@@ -86,38 +101,89 @@ pub(super) fn needs_block(command: &str) -> Fault {
 }
 
 impl Session {
-    pub(super) fn begin(&mut self, is_read_only: Option<bool>) -> Result<(), Fault> {
+    /// Records that a statement reaches the engine. Returns its transaction, or `None` if it is to
+    /// commit on its own.
+    pub(super) fn enter_statement(&mut self) -> Option<Arc<alluvium_query::Transaction>> {
+        let is_first = !std::mem::replace(&mut self.transaction.has_queried, true);
+        let Transaction { status, has_successor, data, .. } = &self.transaction;
+        if *status == Status::Idle && !has_successor && data.is_none() {
+            return None;
+        }
+        if is_first && self.settings.current.engine.is_above_read_committed {
+            let level = self.settings.values().isolation().to_uppercase();
+            self.notify(&Fault::notice(format!(
+                "{level} is not supported: each statement reads its own snapshot, as under READ \
+                 COMMITTED, and writes are refused"
+            )));
+        }
+        Some(Arc::clone(self.data()))
+    }
+
+    /// Returns the engine's transaction, which begins on first use.
+    fn data(&mut self) -> &Arc<alluvium_query::Transaction> {
+        let data = self.transaction.data.take();
+        let data = data.unwrap_or_else(|| self.node.statements.begin(&self.requester()));
+        self.transaction.data.insert(data).shared()
+    }
+
+    pub(super) fn begin(&mut self, modes: Modes) -> Result<(), Fault> {
         if self.transaction.status == Status::Idle {
-            let message = "transactions are not supported; each statement commits on its own";
-            self.notify(&Fault::notice(message));
             self.transaction.status = Status::Open;
         } else {
             let message = "there is already a transaction in progress";
             self.notify(&Fault { state: "25001", ..Fault::warning(message) });
         }
-        let is_read_only = is_read_only.unwrap_or(self.settings.values().is_read_only());
-        self.change_settings(|settings| settings.set_read_only(is_read_only))
+        self.set_modes(modes)
+    }
+
+    pub(super) fn set_modes(&mut self, modes: Modes) -> Result<(), Fault> {
+        self.change_settings(|settings| settings.set_modes(modes))
     }
 
     /// Runs `COMMIT` or `ROLLBACK` and returns its command tag.
-    pub(super) fn end(&mut self, commits: bool, chains: bool) -> Result<&'static str, Fault> {
+    pub(super) async fn end(&mut self, commits: bool, chains: bool) -> Result<&'static str, Fault> {
         if chains {
             self.transaction.require_begun("AND CHAIN")?;
         }
         let commits = commits && self.transaction.status != Status::Failed;
-        let was_read_only = self.settings.values().is_read_only();
-        if !commits && self.transaction.write_count != 0 {
-            self.warn_of_writes("BEGIN");
+        let modes = self.settings.modes();
+        if commits {
+            self.commit().await?;
+        } else {
+            let kept = self.transaction.roll_back_data();
+            self.finish_transaction(false);
+            self.report_rollback(kept)?;
         }
-        self.finish_transaction(commits);
         if chains {
-            self.begin(Some(was_read_only))?;
+            self.begin(modes)?;
         }
         Ok(if commits { "COMMIT" } else { "ROLLBACK" })
     }
 
+    /// Commits the transaction, which is over even if that fails. A cancel request has no effect.
+    pub(super) async fn commit(&mut self) -> Result<(), Fault> {
+        let mut outcome = Ok(());
+        if let Some(data) = self.transaction.data.take() {
+            let requester = self.requester();
+            outcome = self.node.statements.commit(&requester, data).await.map(drop);
+        }
+        self.finish_transaction(outcome.is_ok());
+        outcome.map_err(|error| fault("", &error.into()))
+    }
+
+    /// Writes a command tag. The last statement of a script commits first, so that the client gets
+    /// either its tag or the error of the commit.
+    pub(super) async fn complete(&mut self, tag: &str) -> Result<(), Fault> {
+        let Transaction { status, is_script, has_successor, .. } = self.transaction;
+        if status == Status::Idle && is_script && !has_successor {
+            self.commit().await?;
+        }
+        self.wire.out.complete(tag);
+        Ok(())
+    }
+
     /// Keeps or reverts what the transaction did to the session, and closes its portals.
-    pub(super) fn finish_transaction(&mut self, commits: bool) {
+    fn finish_transaction(&mut self, commits: bool) {
         if commits {
             self.settings.commit();
         } else {
@@ -127,18 +193,28 @@ impl Session {
         self.portals.retain(|_, portal| portal.cursor.is_some_and(|cursor| cursor.is_held));
         self.transaction = Transaction {
             is_script: self.transaction.is_script,
+            has_successor: self.transaction.has_successor,
             earlier_cursors: self.cursor_count,
             ..Transaction::default()
         };
     }
 
-    /// Records that a statement has failed.
-    pub(super) fn fail_transaction(&mut self) {
+    /// Writes the error of a statement, and fails its transaction.
+    pub(super) fn fail_transaction(&mut self, mut error: Fault) {
         drop(self.settings.current.engine.session.take_changes());
-        match self.transaction.status {
-            Status::Idle => self.finish_transaction(false),
-            Status::Open | Status::Failed => self.transaction.status = Status::Failed,
+        if self.transaction.status == Status::Idle {
+            if self.transaction.roll_back_data().rows {
+                error.message = format!("{}; {ROWS_KEPT}", error.message);
+            }
+            self.finish_transaction(false);
+        } else {
+            self.transaction.status = Status::Failed;
+            // Others need not wait for the client's `ROLLBACK`, which reports what was kept.
+            if !self.transaction.has_savepoints() {
+                let _ = self.transaction.roll_back_data();
+            }
         }
+        self.wire.out.error(&error);
     }
 
     pub(super) fn savepoint(&mut self, name: &str) -> Result<(), Fault> {
@@ -147,10 +223,11 @@ impl Session {
             let message = format!("a transaction may have at most {SAVEPOINTS_MAX} savepoints");
             return Err(Fault::error("53400", message));
         }
+        let data = self.data().savepoint();
         self.transaction.savepoints.push(Savepoint {
             name: name.into(),
             settings: self.settings.save(),
-            write_count: self.transaction.write_count,
+            data,
             earlier_cursors: self.cursor_count,
         });
         Ok(())
@@ -168,14 +245,12 @@ impl Session {
         let index = self.transaction.find(name)?;
         self.transaction.savepoints.truncate(index + 1);
         self.transaction.status = Status::Open;
-        let Savepoint { ref settings, write_count, earlier_cursors, .. } =
-            self.transaction.savepoints[index];
-        self.settings.restore(settings.clone());
+        let Savepoint { settings, data, earlier_cursors, .. } =
+            self.transaction.savepoints[index].clone();
+        self.settings.restore(settings);
         self.close_cursors_after(earlier_cursors);
-        if write_count != self.transaction.write_count {
-            self.warn_of_writes("the savepoint");
-        }
-        Ok(())
+        let kept = self.data().roll_back_to(&data);
+        self.report_rollback(kept)
     }
 
     /// Applies a change that `SET`, `RESET` or `set_config` requests.
@@ -184,39 +259,48 @@ impl Session {
         self.change_settings(|settings| settings.change(change))
     }
 
-    /// Changes settings, unless that makes a read-only transaction writable after its first query.
+    /// Changes settings. After its first query, a transaction can neither become writable nor
+    /// change its isolation level.
     fn change_settings(
         &mut self,
         change: impl FnOnce(&mut Settings) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        let (saved, was_read_only) = (self.settings.save(), self.settings.values().is_read_only());
+        let saved = self.settings.save();
+        let before = self.settings.modes();
         change(&mut self.settings)?;
-        let is_fixed = self.transaction.status != Status::Idle && self.transaction.has_queried;
-        if is_fixed && was_read_only && !self.settings.values().is_read_only() {
-            self.settings.restore(saved);
-            let message = "transaction read-write mode must be set before any query";
-            return Err(Fault::error("25001", message));
+        if self.transaction.status == Status::Idle || !self.transaction.has_queried {
+            return Ok(());
         }
-        Ok(())
+        let after = self.settings.modes();
+        let message = if before.isolation != after.isolation {
+            "SET TRANSACTION ISOLATION LEVEL must be called before any query"
+        } else if before.is_read_only == Some(true) && after.is_read_only == Some(false) {
+            "transaction read-write mode must be set before any query"
+        } else {
+            return Ok(());
+        };
+        self.settings.restore(saved);
+        Err(Fault::error("25001", message))
     }
 
-    /// Runs `RESET ALL`, which leaves the role and the access mode of a transaction block as they
-    /// are.
+    /// Runs `RESET ALL`, which leaves the role and the modes of a transaction block as they are.
     pub(super) fn reset_all(&mut self) -> Result<(), Fault> {
-        let is_read_only = self.settings.values().is_read_only();
+        let modes = self.settings.modes();
         self.settings.reset_all_but_role()?;
         if self.transaction.status == Status::Idle {
             return Ok(());
         }
-        self.settings.set_read_only(is_read_only)
+        self.settings.set_modes(modes)
     }
 
     fn close_cursors_after(&mut self, count: u64) {
         self.portals.retain(|_, portal| portal.cursor.is_none_or(|cursor| cursor.number < count));
     }
 
-    fn warn_of_writes(&mut self, since: &str) {
-        let message = format!("nothing is rolled back: statements since {since} have committed");
-        self.notify(&Fault { severity: "WARNING", ..Fault::notice(message) });
+    fn report_rollback(&mut self, kept: Kept) -> Result<(), Fault> {
+        if let Some(warning) = rollback_outcome(kept).map_err(|error| fault("", &error.into()))? {
+            self.notify(&Fault::warning(warning));
+        }
+        Ok(())
     }
 }

@@ -202,6 +202,7 @@ fn is_change(tag: CommandTag) -> bool {
         | CommandTag::RebuildView
         | CommandTag::CancelView
         | CommandTag::AuditView
+        | CommandTag::KillTransaction
         | CommandTag::KillQuery => true,
         // These change rows or a consumer's position, or nothing.
         CommandTag::Insert(_)

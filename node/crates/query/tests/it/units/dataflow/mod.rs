@@ -2,5 +2,6 @@
 
 mod feed;
 mod fuzz;
+mod permits;
 mod rates;
 mod request;

@@ -3,6 +3,7 @@
 mod dictionary_like;
 mod distributed;
 mod exact_sum;
+mod fuzz;
 mod lookup;
 mod memory_quota;
 mod session;

@@ -49,6 +49,8 @@ kinds! {
     Statement::ShowStreams => "SHOW STREAMS",
     Statement::Describe { .. } => "DESCRIBE",
     Statement::KillQuery { .. } => "KILL QUERY",
+    Statement::KillTransaction { .. } => "KILL TRANSACTION",
+    Statement::ShowTransaction { .. } => "SHOW TRANSACTION",
     Statement::View(ViewStatement::Create { .. }) => "CREATE VIEW",
     Statement::View(ViewStatement::Show) => "SHOW VIEWS",
     Statement::View(ViewStatement::Explain { .. }) => "EXPLAIN VIEW",

@@ -1,5 +1,6 @@
 //! Converts between the rows of a table and its events ([`alluvium_core::schema::table`]).
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
@@ -43,7 +44,7 @@ pub(crate) fn marked(
 }
 
 /// Returns the events that delete the rows which `events` would write. They keep only the key.
-pub(super) fn deleting(table: &Stream, events: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+pub(crate) fn deleting(table: &Stream, events: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     let columns = events.columns().iter().enumerate().map(|(index, values)| {
         let is_key = table.definition.partition_by.contains(&index);
         if is_key { Arc::clone(values) } else { new_null_array(values.data_type(), values.len()) }
@@ -53,13 +54,13 @@ pub(super) fn deleting(table: &Stream, events: &RecordBatch) -> Result<RecordBat
 }
 
 /// Returns the table's own columns of some events, in the types that queries see.
-pub(super) fn own(table: &Stream, events: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+pub(crate) fn own(table: &Stream, events: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     let schema = visible(&columns::query_schema(&table.definition.schema));
     conform(&schema, events.columns()[..schema.fields().len()].to_vec(), events.num_rows())
 }
 
 /// The primary keys of some rows, in the types that queries see.
-pub(super) struct Keys {
+pub(crate) struct Keys {
     pub columns: Vec<ArrayRef>,
     encoded: Rows,
 }
@@ -82,5 +83,11 @@ impl Keys {
     /// Returns bytes for each row that are equal only if the keys are.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         self.encoded.iter().map(|key| key.data())
+    }
+
+    /// Marks the first row of each key.
+    pub fn firsts(&self) -> BooleanArray {
+        let mut seen = HashSet::new();
+        self.iter().map(|key| Some(seen.insert(key))).collect()
     }
 }

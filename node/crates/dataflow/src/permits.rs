@@ -1,0 +1,95 @@
+//! Divides the memory for steps, so that writes to tables do not wait for views.
+//!
+//! The budget is twice the largest step. It consists of two shared permits of three quarters of
+//! that step, and two permits of one quarter for tables: one for small steps and one for backlogs.
+
+use std::sync::Arc;
+
+use alluvium_sql::error::SqlError;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// The number of permits that any step may take.
+pub(crate) const SHARED_PERMITS: usize = 2;
+
+/// Decides which permits a step may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StepKind {
+    /// A step of a view.
+    View,
+    /// The few events that a table lacks.
+    SmallTable,
+    /// A part of a table's backlog.
+    BulkTable,
+    /// One event that did not fit. It takes a shared permit and the one for backlogs.
+    Oversized,
+}
+
+/// The permits of one node.
+#[derive(Debug)]
+pub struct StepPermits {
+    shared: Arc<Semaphore>,
+    small: Arc<Semaphore>,
+    bulk: Arc<Semaphore>,
+    step_bytes_max: usize,
+}
+
+/// The right to run one step.
+#[derive(Debug)]
+pub struct StepPermit {
+    /// The memory that the step may use.
+    pub bytes: usize,
+    held: Vec<OwnedSemaphorePermit>,
+}
+
+impl StepPermits {
+    /// Creates the permits for steps of up to `step_bytes_max`.
+    #[must_use]
+    pub fn new(step_bytes_max: usize) -> StepPermits {
+        StepPermits {
+            shared: Arc::new(Semaphore::new(SHARED_PERMITS)),
+            small: Arc::new(Semaphore::new(1)),
+            bulk: Arc::new(Semaphore::new(1)),
+            step_bytes_max,
+        }
+    }
+
+    /// Waits for a permit.
+    ///
+    /// # Errors
+    /// Fails once the node is stopping.
+    pub async fn acquire(&self, kind: StepKind) -> Result<StepPermit, SqlError> {
+        let quarter = self.step_bytes_max / 4;
+        let shared = take(&self.shared, self.step_bytes_max - quarter);
+        let reserved = match kind {
+            StepKind::View => return shared.await,
+            StepKind::SmallTable => &self.small,
+            StepKind::BulkTable => &self.bulk,
+            StepKind::Oversized => {
+                let mut permit = shared.await?;
+                let rest = take(&self.bulk, quarter).await?;
+                permit.bytes += rest.bytes;
+                permit.held.extend(rest.held);
+                return Ok(permit);
+            }
+        };
+        // A table takes the first permit that is free, and prefers the larger.
+        tokio::select! {
+            biased;
+            permit = shared => permit,
+            permit = take(reserved, quarter) => permit,
+        }
+    }
+
+    /// Fails all waiting and later steps.
+    pub(crate) fn close(&self) {
+        self.shared.close();
+        self.small.close();
+        self.bulk.close();
+    }
+}
+
+async fn take(semaphore: &Arc<Semaphore>, bytes: usize) -> Result<StepPermit, SqlError> {
+    let permit = Arc::clone(semaphore).acquire_owned().await;
+    let permit = permit.map_err(|_| SqlError::unavailable("the node is stopping; try again"))?;
+    Ok(StepPermit { bytes, held: vec![permit] })
+}

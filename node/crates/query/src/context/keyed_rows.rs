@@ -1,0 +1,163 @@
+//! Reads a few rows of a table by their keys, without locking or stepping its copy.
+//!
+//! The row of a key at a frontier is that of its last event before the frontier. That event is
+//! either in the tail of its partition, or the copy has applied it.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
+use alluvium_core::stream::{Frontier, Stream};
+use alluvium_dataflow::maintainer::ends;
+use alluvium_dataflow::plan::DataflowPlan;
+use alluvium_formats::columns::log_type;
+use alluvium_formats::rows::partitions_of;
+use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::conform;
+use arrow::array::{Array, ArrayRef, AsArray, NullArray, RecordBatch, make_comparator};
+use arrow::compute::{SortOptions, cast, concat_batches};
+use arrow::datatypes::SchemaRef;
+
+use super::Context;
+use crate::events::Keys;
+use crate::host::{Freshness, TailPin};
+use crate::integers::to_usize;
+use crate::views::dataflow::tables::event_columns;
+
+/// The most keys that are read one by one.
+const KEYS_MAX: usize = 16;
+
+/// The most events that are searched for a key. A copy that lags by more had better step.
+const SEARCHED_EVENTS_MAX: u64 = 16_384;
+
+/// Returns the committed rows with some keys, in their order and with their hidden columns, and the
+/// frontier at which they were read. Returns `None` if the copy has to step.
+pub(crate) async fn read(
+    context: &Context,
+    plan: &DataflowPlan,
+    keys: &Keys,
+    freshness: &Freshness,
+) -> Result<Option<(RecordBatch, Frontier)>, SqlError> {
+    if KEYS_MAX < keys.columns[0].len() {
+        return Ok(None);
+    }
+    let table = &plan.streams[0];
+    let frontier = match freshness {
+        Freshness::Linearizable => ends(&context.pin_sources(plan, freshness).await?[&table.id].1),
+        Freshness::AtLeast(floors) => match floors.as_slice() {
+            [(id, floor)] if *id == table.id => floor.clone(),
+            _ => return Ok(None),
+        },
+        Freshness::AsOf(_) | Freshness::MaxStaleness(_) => return Ok(None),
+    };
+
+    let distinct: BTreeMap<&[u8], usize> = keys.iter().zip(0..).collect();
+    let places = Vec::from_iter(distinct.into_values());
+    let mut rows = Vec::new();
+    for place in places {
+        let key = Vec::from_iter(keys.columns.iter().map(|values| values.slice(place, 1)));
+        let Some(row) = read_one(context, plan, &key, &frontier).await else { return Ok(None) };
+        rows.push(row);
+    }
+    let rows = match rows.as_slice() {
+        [only] => only.clone(),
+        all => concat_batches(plan.graph.output.schema(), all)?,
+    };
+    Ok(Some((rows, frontier)))
+}
+
+/// Returns true if the copy, which may lag, has a row with this key.
+pub(crate) fn is_stored(context: &Context, plan: &DataflowPlan, key: &[ArrayRef]) -> bool {
+    stored_row(context, plan, key).is_some_and(|(row, _)| row.num_rows() != 0)
+}
+
+fn stored_row(
+    context: &Context,
+    plan: &DataflowPlan,
+    key: &[ArrayRef],
+) -> Option<(RecordBatch, Frontier)> {
+    context.host.dataflows()?.existing_copy(ViewId::of_table(plan.streams[0].id))?.row(plan, key)
+}
+
+/// Returns a batch with the row of one key, if that has a row.
+async fn read_one(
+    context: &Context,
+    plan: &DataflowPlan,
+    key: &[ArrayRef],
+    frontier: &Frontier,
+) -> Option<RecordBatch> {
+    let table = &plan.streams[0];
+    let partition = partition_of(table, key)?;
+    let end = *frontier.0.get(&partition)?;
+
+    // The copy is read first, so that the tail has all events that a concurrent step has applied.
+    let (stored, applied) = stored_row(context, plan, key)?;
+    let applied = *applied.0.get(&partition)?;
+    if SEARCHED_EVENTS_MAX < applied.0.abs_diff(end.0) {
+        return None;
+    }
+    let start = applied.min(end);
+    let tail = context.host.pin_tail(table, partition, start, applied.max(end)).await?;
+    latest_row(table, key, stored, &tail, start..end)
+}
+
+fn partition_of(table: &Stream, key: &[ArrayRef]) -> Option<PartitionNumber> {
+    let definition = &table.definition;
+    let unused: ArrayRef = Arc::new(NullArray::new(1));
+    let mut columns = vec![("", unused, true); definition.partition_by.iter().max()? + 1];
+    for (column, value) in definition.partition_by.iter().zip(key) {
+        let data_type = log_type(&definition.schema.columns()[*column].column_type);
+        columns[*column].1 = cast(value, &data_type).ok()?;
+    }
+    partitions_of(definition, &RecordBatch::try_from_iter_with_nullable(columns).ok()?, 0).pop()
+}
+
+/// Returns the row of a key at the end of `range`. `stored` includes the events before its start,
+/// and perhaps later ones of `tail`.
+fn latest_row(
+    table: &Stream,
+    key: &[ArrayRef],
+    stored: RecordBatch,
+    tail: &[TailPin],
+    range: Range<Offset>,
+) -> Option<RecordBatch> {
+    let snapshot = event_columns(table).snapshot;
+    let mut has_later_event = false;
+    for TailPin { first, rows: events } in tail.iter().rev() {
+        let comparators = table.definition.partition_by.iter().zip(key).map(|(column, value)| {
+            make_comparator(events.column(*column), value, SortOptions::default()).ok()
+        });
+        let comparators = comparators.collect::<Option<Vec<_>>>()?;
+        let skipped = to_usize(range.start.0.saturating_sub(first.0));
+        for row in (skipped..events.num_rows()).rev() {
+            // An event of a snapshot only repeats a row.
+            let has_key = comparators.iter().all(|compare| compare(row, 0).is_eq());
+            if !has_key || events.column(snapshot).is_valid(row) {
+                continue;
+            }
+            if first.advance(row as u64) < range.end {
+                return row_after(table, &events.slice(row, 1), stored.schema_ref());
+            }
+            has_later_event = true;
+        }
+    }
+    (!has_later_event).then_some(stored)
+}
+
+/// Returns the row that an event in the scan schema leaves. Returns `None` for a conditional event:
+/// the copy may have applied it or not, and a deleted row has no version that would tell.
+fn row_after(table: &Stream, event: &RecordBatch, schema: &SchemaRef) -> Option<RecordBatch> {
+    let at = event_columns(table);
+    if event.column(at.replaces).is_valid(0) {
+        return None;
+    }
+    if event.column(at.deleted).as_boolean().true_count() != 0 {
+        return Some(RecordBatch::new_empty(Arc::clone(schema)));
+    }
+    // The hidden columns are the partition, the offset, and a time that a table does not keep.
+    let mut columns = event.columns()[..at.deleted].to_vec();
+    columns.extend_from_slice(&event.columns()[at.offset - 1..=at.offset]);
+    columns.push(Arc::new(NullArray::new(1)));
+    conform(schema, columns, 1).ok()
+}

@@ -1,0 +1,98 @@
+//! `COMMIT`, and changes of the catalog inside a transaction.
+//!
+//! The catalog is not transactional. A statement that changes it takes effect at once, except that
+//! `DELETE` on a stream is put off until the rows have committed.
+
+use alluvium_core::stream::Frontier;
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::Statement;
+use alluvium_sql::parser::alter::Action;
+use alluvium_sql::parser::catalog::CatalogStatement;
+use alluvium_sql::parser::foreign::ForeignStatement;
+
+use super::catalog::needs_current_catalog;
+use super::stream::delete;
+use super::transaction::commit::commit_events;
+use crate::context::Context;
+use crate::transaction::{Transaction, WriteState};
+
+/// What a statement inside a transaction changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// At most the rows of the transaction.
+    Transaction,
+    Catalog,
+    /// The catalog, in a way that loses values.
+    DropsColumn,
+}
+
+impl Scope {
+    pub fn of(statement: &Statement) -> Scope {
+        match statement {
+            Statement::Catalog(CatalogStatement::Alter(alter))
+                if alter.actions.iter().any(|action| matches!(action, Action::Drop { .. })) =>
+            {
+                Scope::DropsColumn
+            }
+            Statement::Foreign(ForeignStatement::Copy { .. }) => Scope::Transaction,
+            Statement::Stream(_) => Scope::Catalog,
+            _ if needs_current_catalog(statement) => Scope::Catalog,
+            _ => Scope::Transaction,
+        }
+    }
+}
+
+/// Commits and ends the context's transaction. Returns a frontier for each stream that it wrote.
+pub(crate) async fn commit(context: &Context) -> Result<Vec<(String, Frontier)>, SqlError> {
+    let Some(transaction) = &context.transaction else { return Ok(Vec::new()) };
+    let outcome = commit_so_far(context, transaction).await;
+    transaction.roll_back();
+    outcome
+}
+
+/// Commits the writes of a transaction before one of its statements drops a column. They may have
+/// the only other copy of its values. Returns the warning for the client.
+pub(super) async fn commit_before_drop(
+    context: &Context,
+    transaction: &Transaction,
+) -> Result<String, SqlError> {
+    // The statement is still to come, so it can fail after this commit.
+    context.progress.set(WriteState::Appended);
+    // The writes are gone even if this fails, so no savepoint can save the transaction then.
+    if let Err(error) = commit_so_far(context, transaction).await {
+        transaction.roll_back();
+        return Err(error);
+    }
+    transaction.record_kept_rows();
+    Ok("DROP COLUMN cannot be undone, so the rows that the transaction had written were committed"
+        .into())
+}
+
+async fn commit_so_far(
+    context: &Context,
+    transaction: &Transaction,
+) -> Result<Vec<(String, Frontier)>, SqlError> {
+    let mut writes = transaction.take()?;
+    let written = commit_events(context, &mut writes).await?;
+    let mut has_changed = !written.is_empty();
+    for buffer in writes.buffers.values() {
+        let positions = buffer.deleted();
+        if positions.is_empty() {
+            continue;
+        }
+        context.progress.set(WriteState::Committing);
+        match Box::pin(delete::commit(context, buffer.stream(), &positions)).await {
+            Err(error) if has_changed => {
+                return Err(SqlError::in_doubt(format!(
+                    "the transaction has committed, but its DELETE on stream \"{}\" may not have \
+                     taken effect: {error}",
+                    buffer.stream().definition.name
+                )));
+            }
+            outcome => outcome?,
+        }
+        context.progress.set(WriteState::Committed);
+        has_changed = true;
+    }
+    Ok(written)
+}

@@ -1,0 +1,153 @@
+//! Transactions of [`MemHost`].
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_core::ids::{PartitionNumber, StreamId};
+use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::stream::{Frontier, Stream};
+use alluvium_core::time::Time;
+use alluvium_formats::layout::Layout;
+use alluvium_formats::rows;
+use alluvium_sql::error::{SqlError, SqlState};
+use arrow::array::ArrayRef;
+use arrow::util::display::array_value_to_string;
+use async_trait::async_trait;
+use parking_lot::Mutex;
+
+use super::{MemHost, MemStream, Streams, index};
+use crate::host::HostError;
+use crate::host::transactions::{
+    Commit, LockOptions, Locked, OpenTransaction, PendingWrite, TransactionHost,
+};
+
+/// A table, and the values of a primary key as text.
+type Key = (StreamId, Vec<String>);
+
+/// The row locks of all tables. There is no detection of deadlocks.
+#[derive(Debug, Default)]
+pub(super) struct Locks {
+    holders: BTreeMap<Key, u64>,
+    /// The transactions that have lost a lock since their last attempt to commit.
+    losers: Vec<u64>,
+    transaction_count: u64,
+    is_disabled: bool,
+}
+
+#[derive(Debug)]
+struct MemTransaction {
+    streams: Arc<Mutex<Streams>>,
+    number: u64,
+}
+
+impl MemHost {
+    /// Behaves like a cluster whose version has no transactions.
+    pub fn disable_transactions(&self) {
+        self.lock().locks.is_disabled = true;
+    }
+
+    /// Forgets all row locks, as a failover does.
+    pub fn lose_locks(&self) {
+        let locks = &mut self.lock().locks;
+        locks.losers.extend(std::mem::take(&mut locks.holders).into_values());
+    }
+}
+
+impl TransactionHost for MemHost {
+    fn open_transaction(&self, _: &Caller) -> Option<Arc<dyn OpenTransaction>> {
+        let locks = &mut self.lock().locks;
+        if locks.is_disabled {
+            return None;
+        }
+        locks.transaction_count += 1;
+        let streams = Arc::clone(&self.streams);
+        Some(Arc::new(MemTransaction { streams, number: locks.transaction_count }))
+    }
+}
+
+impl MemTransaction {
+    fn try_lock(&self, table: &Stream, keys: &[Key]) -> Result<Option<Locked>, HostError> {
+        let mut streams = self.streams.lock();
+        let holders = &mut streams.locks.holders;
+        if keys.iter().any(|key| holders.get(key).is_some_and(|holder| *holder != self.number)) {
+            return Ok(None);
+        }
+        holders.extend(keys.iter().map(|key| (key.clone(), self.number)));
+        let kept = by_id(&mut streams, table)?;
+        let ends = kept.partitions.iter().map(|partition| partition.end);
+        let frontier = Frontier((0..).map(PartitionNumber).zip(ends).collect());
+        Ok(Some(Locked { frontier, schema_version: kept.stream.definition.schema.version() }))
+    }
+}
+
+#[async_trait]
+impl OpenTransaction for MemTransaction {
+    fn check(&self) -> Result<(), SqlError> {
+        Ok(())
+    }
+
+    fn on_end(&self, _: Box<dyn FnOnce() + Send>) {}
+
+    fn set_size(&self, _: u64, _: u64) {}
+
+    async fn lock(
+        &self,
+        table: &Arc<Stream>,
+        keys: &[ArrayRef],
+        options: LockOptions,
+    ) -> Result<Locked, SqlError> {
+        let mut texts = Vec::new();
+        for row in 0..keys[0].len() {
+            let values = keys.iter().map(|values| array_value_to_string(values, row));
+            texts.push((table.id, values.collect::<Result<_, _>>()?));
+        }
+        loop {
+            // A real request takes time, in which concurrent statements read and write.
+            tokio::task::yield_now().await;
+            if let Some(locked) = self.try_lock(table, &texts)? {
+                return Ok(locked);
+            }
+            if options.timeout == Some(Duration::ZERO) {
+                let error = SqlError::unavailable("could not obtain a lock on a row");
+                return Err(error.with_state(SqlState::LockNotAvailable));
+            }
+        }
+    }
+
+    async fn commit(&self, writes: Vec<PendingWrite>) -> Result<Commit, SqlError> {
+        tokio::task::yield_now().await;
+        let mut streams = self.streams.lock();
+        if streams.locks.losers.contains(&self.number) {
+            streams.locks.losers.retain(|loser| *loser != self.number);
+            return Ok(Commit::Retry);
+        }
+        writes.iter().try_for_each(|write| by_id(&mut streams, &write.stream).map(drop))?;
+        streams.now += 1_000_000;
+        let now = Time(streams.now);
+        let mut frontiers = Vec::new();
+        for PendingWrite { stream, events } in writes {
+            let kept = by_id(&mut streams, &stream)?;
+            let layout = Layout::new(&stream.definition.schema);
+            let mut frontier = Frontier::default();
+            for batch in events {
+                for (number, part) in rows::split(&stream.definition, &layout.to_stored(batch), 0) {
+                    frontier.0.insert(number, kept.partitions[index(number)].append(now, part));
+                }
+            }
+            frontiers.push(frontier);
+        }
+        Ok(Commit::Done(frontiers))
+    }
+}
+
+impl Drop for MemTransaction {
+    fn drop(&mut self) {
+        self.streams.lock().locks.holders.retain(|_, holder| *holder != self.number);
+    }
+}
+
+fn by_id<'a>(streams: &'a mut Streams, stream: &Stream) -> Result<&'a mut MemStream, HostError> {
+    let found = streams.by_name.values_mut().find(|kept| kept.stream.id == stream.id);
+    found.ok_or_else(|| HostError::UnknownStream { name: stream.definition.name.clone() })
+}

@@ -1,0 +1,308 @@
+//! Drives a commit to its end, in a task that outlives the client's request.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_base::clock::Stopwatch;
+use alluvium_core::ids::{GroupId, Offset};
+use alluvium_core::transaction::{
+    Coordinator, Holder, Piece, Status, Step, Token, TransactionId, Verdict, Write,
+};
+use tokio::sync::oneshot;
+
+use super::owners::{Called, RETRY_INTERVAL, join_all};
+use super::{CommitId, CommitStatus, Pieces, Transaction, TransactionError, Transactions};
+use crate::peer::transact::{Request, Response};
+
+/// The time without progress after which the client is told that the outcome is unknown.
+const DOUBT_AFTER: Duration = Duration::from_secs(20);
+
+/// The time without progress after which a commit is left to its participants.
+const ABANDON_AFTER: Duration = Duration::from_secs(10 * 60);
+
+/// The pause between the rounds of a commit that is in doubt.
+const DOUBT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The number of pieces in flight.
+const PIECES_AT_ONCE: usize = 4;
+
+/// An offset after the transaction's events, for each participant.
+type Ends = BTreeMap<GroupId, Offset>;
+
+/// One attempt to commit.
+pub(super) struct Attempt {
+    node: Arc<Transactions>,
+    id: TransactionId,
+    participants: Vec<GroupId>,
+    coordinator: Coordinator,
+    locks: BTreeMap<GroupId, (Holder, Token)>,
+    statuses: BTreeMap<GroupId, Status>,
+    ends: Ends,
+    /// The participants that have certainly not logged their write.
+    unprepared: BTreeSet<GroupId>,
+    /// The time since a participant last advanced.
+    stalled: Stopwatch,
+    /// The reason for which the attempt was cancelled.
+    cause: Option<TransactionError>,
+    client: Option<Client>,
+}
+
+/// The session that waits for the outcome.
+struct Client {
+    transaction: Arc<Transaction>,
+    reply: oneshot::Sender<Result<Ends, TransactionError>>,
+}
+
+impl Transaction {
+    /// Commits events, and returns an offset after them for each partition. The commit goes on if
+    /// the future is dropped. After [`TransactionError::Refused`], all rows must be locked again.
+    pub async fn commit(self: &Arc<Self>, mut pieces: Pieces) -> Result<Ends, TransactionError> {
+        self.check()?;
+        let Some(&group) = pieces.by_group.keys().next() else { return Ok(Ends::new()) };
+        let mut attempt = self.begin_attempt(&mut pieces)?;
+        let id = CommitId { attempt: attempt.id, group };
+        let (reply, outcome) = oneshot::channel();
+        attempt.client = Some(Client { transaction: Arc::clone(self), reply });
+        self.node.peers.io().spawn(async move {
+            // Nothing prepares before all pieces are staged, because a bid holds up readers.
+            if let Err(cause) = attempt.stage(pieces).await {
+                return attempt.abort_unprepared(cause);
+            }
+            attempt.drive().await;
+        });
+        outcome.await.unwrap_or(Err(TransactionError::InDoubt(id)))
+    }
+
+    /// Builds the write of each participant from its locks and its last piece.
+    fn begin_attempt(&self, pieces: &mut Pieces) -> Result<Attempt, TransactionError> {
+        let mut state = self.state.lock();
+        if let Some(cause) = &state.ended {
+            return Err(cause.clone());
+        }
+        let mut held = std::mem::take(&mut state.held);
+        if pieces.keyed.iter().any(|group| !held.contains_key(group)) {
+            return Err(TransactionError::Refused);
+        }
+        state.is_committing = true;
+        let started = self.node.peers.cluster().clock().now().max(state.attempted_at.next());
+        state.attempted_at = started;
+        drop(state);
+
+        // A partition in which rows were only locked takes part with an empty write.
+        for &group in held.keys().filter(|group| self.node.streams.partition(**group).is_some()) {
+            pieces.by_group.entry(group).or_default();
+        }
+        let id = TransactionId { started, nonce: self.holder.number };
+        let participants = pieces.by_group.keys().copied().collect();
+        let mut attempt = Attempt::new(Arc::clone(&self.node), id, participants);
+        let mut writes = BTreeMap::new();
+        for (&group, pieces) in &mut pieces.by_group {
+            let mut keys = Vec::new();
+            if let Some(held) = held.remove(&group) {
+                attempt.locks.insert(group, (self.holder, held.grant.token));
+                keys.extend(held.keys);
+            }
+            let Piece { event_count, payload } = pieces.pop().unwrap_or_default();
+            let participants = attempt.participants.clone();
+            writes.insert(group, Write { participants, keys, event_count, payload });
+            attempt.unprepared.insert(group);
+        }
+        attempt.coordinator = Coordinator::commit(writes);
+        Ok(attempt)
+    }
+}
+
+impl Attempt {
+    /// Creates an attempt without writes, which finishes what another coordinator has begun.
+    pub(super) fn new(
+        node: Arc<Transactions>,
+        id: TransactionId,
+        participants: Vec<GroupId>,
+    ) -> Attempt {
+        Attempt {
+            node,
+            id,
+            coordinator: Coordinator::recover(&participants),
+            participants,
+            locks: BTreeMap::new(),
+            statuses: BTreeMap::new(),
+            ends: Ends::new(),
+            unprepared: BTreeSet::new(),
+            stalled: Stopwatch::start(),
+            cause: None,
+            client: None,
+        }
+    }
+
+    async fn stage(&self, pieces: Pieces) -> Result<(), TransactionError> {
+        let mut left = pieces.by_group;
+        left.retain(|_, pieces| !pieces.is_empty());
+        while !left.is_empty() {
+            let mut calls = Vec::new();
+            while calls.len() < PIECES_AT_ONCE
+                && let Some((group, pieces)) = left.pop_first()
+            {
+                calls.push(self.stage_in(group, pieces));
+            }
+            for staged in join_all(calls).await {
+                staged?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn stage_in(&self, group: GroupId, pieces: Vec<Piece>) -> Result<(), TransactionError> {
+        for (number, piece) in (0..).zip(pieces) {
+            let status = self.node.log_step(group, self.id, Step::Stage(number, piece)).await?;
+            if status != Status::Unknown {
+                return Err(TransactionError::Refused);
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends an attempt that has sent no write.
+    fn abort_unprepared(&mut self, cause: TransactionError) {
+        for &group in &self.participants {
+            self.node.tell(group, Request::Step(self.id, Step::Refuse, None));
+        }
+        self.answer(Err(cause));
+    }
+
+    /// Sends rounds of steps until the transaction is over.
+    pub(super) async fn drive(&mut self) {
+        self.stalled = Stopwatch::start();
+        while self.stalled.elapsed() < ABANDON_AFTER {
+            if let Some(verdict) = self.coordinator.verdict() {
+                self.conclude(verdict);
+            }
+
+            // A participant that misses its settle step recovers the transaction.
+            let steps = self.coordinator.steps();
+            if steps.iter().all(|(_, step)| *step == Step::Settle) {
+                for (group, step) in steps {
+                    self.node.tell(group, Request::Step(self.id, step, None));
+                }
+                return;
+            }
+            if self.send(steps).await {
+                self.stalled = Stopwatch::start();
+                continue;
+            }
+
+            // No participant has advanced. One may be gone for good.
+            let resolve = self.node.resolve_purged(self.id, &self.participants, &mut self.ends);
+            let resolved = Box::pin(resolve).await;
+            if let Some(verdict) = resolved {
+                self.cause = Some(TransactionError::Dropped);
+                return self.conclude(verdict);
+            }
+            let is_in_doubt = DOUBT_AFTER < self.stalled.elapsed();
+            if is_in_doubt {
+                self.doubt();
+            }
+            tokio::time::sleep(if is_in_doubt { DOUBT_INTERVAL } else { RETRY_INTERVAL }).await;
+        }
+        self.node.doubted.lock().remove(&self.id);
+    }
+
+    /// Sends one round. Returns true if a participant has advanced.
+    async fn send(&mut self, steps: Vec<(GroupId, Step)>) -> bool {
+        let mut calls = Vec::with_capacity(steps.len());
+        for (group, step) in steps {
+            let locks = self.locks.get(&group).copied();
+            calls.push(self.node.call(group, Request::Step(self.id, step, locks)));
+        }
+        let responses = join_all(calls).await;
+        let mut has_advanced = false;
+        for called in responses {
+            has_advanced |= self.observe(called);
+        }
+        has_advanced
+    }
+
+    fn observe(&mut self, called: Called) -> bool {
+        let group = called.group;
+        if called.was_lost {
+            self.unprepared.remove(&group);
+        }
+        let status = match called.response {
+            Response::Status(Status::Expired, _) if self.unprepared.contains(&group) => {
+                Status::Aborted
+            }
+            Response::Status(status, end) => {
+                self.unprepared.remove(&group);
+                self.ends.insert(group, end);
+                status
+            }
+            _ => {
+                let Err(cause) = self.node.check_patience(called, self.stalled) else {
+                    return false;
+                };
+                self.coordinator.cancel();
+                self.cause = Some(cause);
+                // Only this task has the write, so a partition that lacks it will never prepare.
+                if self.unprepared.contains(&group) { Status::Aborted } else { Status::Unknown }
+            }
+        };
+        self.coordinator.observe(group, status);
+        let known = self.statuses.entry(group).or_insert(Status::Unknown);
+        let has_advanced = *known < status;
+        *known = status.max(*known);
+        has_advanced
+    }
+
+    fn conclude(&mut self, verdict: Verdict) {
+        // After a purge, the participants may have overruled a commit that none of them had seen.
+        let is_aborted = self.statuses.values().any(|status| *status == Status::Aborted);
+        let status = if is_aborted || verdict == Verdict::Aborted {
+            self.answer(Err(self.cause.clone().unwrap_or(TransactionError::Refused)));
+            CommitStatus::Aborted
+        } else if verdict == Verdict::Forgotten {
+            self.doubt();
+            CommitStatus::Unknown
+        } else {
+            let ends = std::mem::take(&mut self.ends);
+            self.answer(Ok(ends));
+            CommitStatus::Committed
+        };
+        self.node.doubted.lock().entry(self.id).and_modify(|known| *known = status);
+    }
+
+    fn doubt(&mut self) {
+        if self.client.is_none() {
+            return;
+        }
+        self.coordinator.cancel();
+        self.node.remember_doubt(self.id);
+        // A participant that has responded is the likeliest to answer a lookup.
+        let group = self.ends.keys().next().copied().unwrap_or(self.participants[0]);
+        self.answer(Err(TransactionError::InDoubt(CommitId { attempt: self.id, group })));
+    }
+
+    /// Reports the first outcome to the client.
+    fn answer(&mut self, outcome: Result<Ends, TransactionError>) {
+        let Some(Client { transaction, reply }) = self.client.take() else { return };
+        let metrics = &self.node.peers.cluster().metrics().transactions;
+        let mut state = transaction.state.lock();
+        match &outcome {
+            Ok(_) => {
+                metrics.committed.inc();
+                // The release of a write has freed its locks.
+                state.asked.retain(|group| !self.locks.contains_key(group));
+            }
+            Err(TransactionError::InDoubt(_)) => {
+                metrics.in_doubt.inc();
+            }
+            Err(_) => {
+                metrics.aborted.inc();
+                state.is_committing = false;
+            }
+        }
+        drop(state);
+        drop(transaction);
+        // The client may have gone away.
+        let _ = reply.send(outcome);
+    }
+}

@@ -1,0 +1,143 @@
+//! Takes row locks for a transaction, and ends its wait if it is the victim of a deadlock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use alluvium_base::clock::Stopwatch;
+use alluvium_core::ids::{GroupId, PartitionNumber};
+use alluvium_core::routing::partition_of_hash;
+use alluvium_core::stream::{Frontier, Stream};
+use alluvium_core::transaction::{ALL_KEYS, KEYS_MAX, LockRequest, is_deadlock_victim};
+use alluvium_formats::rows;
+use arrow::array::ArrayRef;
+
+use super::open::Held;
+use super::{Transaction, TransactionError};
+use crate::peer::transact::{Grant, Request, Response};
+
+/// The wait of one request, and thus the time between two searches for a deadlock.
+const POLL: Duration = Duration::from_millis(250);
+
+/// A statement's wait for locks. Dropping it takes the wait out of the transaction's state.
+struct Wait<'a> {
+    transaction: &'a Transaction,
+    table: &'a str,
+    since: Stopwatch,
+    timeout: Duration,
+    delays_upserts: Duration,
+}
+
+impl Transaction {
+    /// Locks rows by the columns of their primary key, in the order of `partition_by`. Returns a
+    /// frontier after all changes to them, and the newest schema version that their owners know of.
+    pub async fn lock(
+        &self,
+        table: &Stream,
+        keys: &[ArrayRef],
+        timeout: Option<Duration>,
+        delays_upserts: Duration,
+    ) -> Result<(Frontier, u32), TransactionError> {
+        self.check()?;
+        let wait = Wait {
+            transaction: self,
+            table: &table.definition.name,
+            since: Stopwatch::start(),
+            timeout: timeout.unwrap_or(Duration::MAX),
+            delays_upserts,
+        };
+        let mut keys = rows::key_hashes(keys);
+        keys.sort_unstable();
+        keys.dedup();
+        self.state.lock().wanted = keys.len() as u64;
+        let mut routed: BTreeMap<PartitionNumber, Vec<u64>> = BTreeMap::new();
+        for key in keys {
+            routed
+                .entry(partition_of_hash(key, table.definition.partitions))
+                .or_default()
+                .push(key);
+        }
+
+        // All take the partitions in the same order, so two single requests cannot deadlock.
+        let mut frontier = Frontier::default();
+        let mut schema_version = 0;
+        for (number, keys) in routed {
+            let count = keys.len() as u64;
+            let grant = wait.lock(table.groups[number.0 as usize], keys).await?;
+            frontier.0.insert(number, grant.end);
+            schema_version = grant.schema_version.max(schema_version);
+            let mut state = self.state.lock();
+            state.wanted = state.wanted.saturating_sub(count);
+        }
+        Ok((frontier, schema_version))
+    }
+}
+
+impl Wait<'_> {
+    /// Locks keys in one partition.
+    async fn lock(&self, group: GroupId, mut keys: Vec<u64>) -> Result<Grant, TransactionError> {
+        // Ask only for new keys.
+        let mut held_count = 0;
+        if let Some(held) = self.transaction.state.lock().held.get(&group) {
+            keys.retain(|key| !held.keys.contains(key) && !held.keys.contains(&ALL_KEYS));
+            if keys.is_empty() && self.delays_upserts.is_zero() {
+                return Ok(held.grant);
+            }
+            held_count = held.keys.len();
+        }
+        let rows = keys.len() as u64;
+        if KEYS_MAX < held_count + keys.len() {
+            keys = vec![ALL_KEYS];
+        }
+
+        let holder = self.transaction.holder;
+        let request = LockRequest { holder, keys, delays_upserts: self.delays_upserts };
+        let grant = self.poll(group, &request).await?;
+
+        let mut state = self.transaction.state.lock();
+        state.waits_for.clear();
+        let held =
+            state.held.entry(group).or_insert(Held { grant, keys: BTreeSet::new(), rows: 0 });
+        held.grant = Grant { token: held.grant.token, ..grant };
+        held.keys.extend(request.keys);
+        held.rows += rows;
+        Ok(grant)
+    }
+
+    /// Repeats a request until it is granted.
+    async fn poll(&self, group: GroupId, request: &LockRequest) -> Result<Grant, TransactionError> {
+        let Transaction { node, state, .. } = self.transaction;
+        let mut silence = Stopwatch::start();
+        loop {
+            state.lock().asked.insert(group);
+            let wait = self.timeout.saturating_sub(self.since.elapsed()).min(POLL);
+            let called = node.call(group, Request::Lock(request.clone(), wait)).await;
+            self.transaction.check()?;
+            match called.response {
+                Response::Granted(grant) => return Ok(grant),
+                Response::Blocked(_) if wait.is_zero() => {
+                    return Err(TransactionError::LockTimeout(self.table.into()));
+                }
+                Response::Blocked(blockers) => {
+                    state.lock().waits_for = blockers;
+                    if is_deadlock_victim(request.holder, &Box::pin(node.list()).await) {
+                        node.peers.cluster().metrics().transactions.deadlocks.inc();
+                        return Err(TransactionError::Deadlock(self.table.into()));
+                    }
+                    silence = Stopwatch::start();
+                }
+                _ => {
+                    state.lock().waits_for.clear();
+                    node.pause_after(called, silence).await?;
+                }
+            }
+        }
+    }
+}
+
+impl Drop for Wait<'_> {
+    fn drop(&mut self) {
+        let mut state = self.transaction.state.lock();
+        state.wanted = 0;
+        state.waits_for.clear();
+    }
+}

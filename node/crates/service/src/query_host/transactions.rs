@@ -1,0 +1,109 @@
+//! Locks rows and commits transactions for the SQL engine.
+
+use std::sync::Arc;
+
+use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::stream::{Frontier, Stream};
+use alluvium_formats::rows;
+use alluvium_query::host::transactions::{
+    Commit, LockOptions, Locked, OpenTransaction, PendingWrite, TransactionHost,
+};
+use alluvium_query::{ErrorKind, SqlError, SqlState};
+use alluvium_runtime::transaction::{
+    PIECE_BYTES, Pieces, Transaction, TransactionError, Transactions,
+};
+use arrow::array::ArrayRef;
+use async_trait::async_trait;
+
+use super::NodeHost;
+use super::streams::append_error;
+use crate::append::AppendService;
+
+#[derive(Debug)]
+struct NodeTransaction {
+    transaction: Arc<Transaction>,
+    appends: Arc<AppendService>,
+}
+
+impl TransactionHost for NodeHost {
+    fn open_transaction(&self, user: &Caller) -> Option<Arc<dyn OpenTransaction>> {
+        let transaction = self.transactions.as_ref()?.open(user)?;
+        Some(Arc::new(NodeTransaction { transaction, appends: Arc::clone(&self.appends) }))
+    }
+}
+
+#[async_trait]
+impl OpenTransaction for NodeTransaction {
+    fn check(&self) -> Result<(), SqlError> {
+        self.transaction.check().map_err(sql_error)
+    }
+
+    fn on_end(&self, free: Box<dyn FnOnce() + Send>) {
+        self.transaction.on_end(free);
+    }
+
+    fn set_size(&self, rows: u64, bytes: u64) {
+        self.transaction.set_size(rows, bytes);
+    }
+
+    async fn lock(
+        &self,
+        table: &Arc<Stream>,
+        keys: &[ArrayRef],
+        options: LockOptions,
+    ) -> Result<Locked, SqlError> {
+        let locked = self.transaction.lock(table, keys, options.timeout, options.delays_upserts);
+        let (frontier, schema_version) = locked.await.map_err(sql_error)?;
+        Ok(Locked { frontier, schema_version })
+    }
+
+    async fn commit(&self, writes: Vec<PendingWrite>) -> Result<Commit, SqlError> {
+        // The engine has charged the quota. A large commit must leave budget for plain appends.
+        let bytes: usize = writes.iter().flat_map(|write| &write.events).map(rows::own_bytes).sum();
+        let admitted =
+            self.appends.admit_patiently(&Caller::Unrestricted, bytes.min(PIECE_BYTES)).await;
+        let _permit = admitted.map_err(append_error)?;
+
+        let mut pieces = Pieces::default();
+        let mut streams = Vec::with_capacity(writes.len());
+        for PendingWrite { stream, events } in writes {
+            self.transaction.encode(&mut pieces, &stream, events).map_err(sql_error)?;
+            streams.push(stream);
+        }
+
+        let ends = match self.transaction.commit(pieces).await {
+            Err(TransactionError::Refused) => return Ok(Commit::Retry),
+            outcome => outcome.map_err(sql_error)?,
+        };
+        let frontier = |stream: &Arc<Stream>| {
+            let partitions = stream.partitions();
+            Frontier(partitions.filter_map(|(at, group)| Some((at, *ends.get(&group)?))).collect())
+        };
+        Ok(Commit::Done(streams.iter().map(frontier).collect()))
+    }
+}
+
+impl NodeHost {
+    pub(super) fn registry(&self) -> Result<&Transactions, SqlError> {
+        self.transactions
+            .as_deref()
+            .ok_or_else(|| SqlError::internal("this host has no transactions"))
+    }
+}
+
+pub(super) fn sql_error(error: TransactionError) -> SqlError {
+    let reason = error.to_string();
+    let (kind, state) = match error {
+        TransactionError::Killed => (ErrorKind::Cancelled, SqlState::TransactionRollback),
+        TransactionError::TimedOut(_) => (ErrorKind::Cancelled, SqlState::TransactionTimeout),
+        TransactionError::Deadlock(_) => (ErrorKind::Unavailable, SqlState::DeadlockDetected),
+        TransactionError::LockTimeout(_) => (ErrorKind::Unavailable, SqlState::LockNotAvailable),
+        TransactionError::RowTooLarge(_) => (ErrorKind::InvalidArgument, SqlState::LimitExceeded),
+        TransactionError::Refused => return SqlError::conflict(reason),
+        TransactionError::Dropped => return SqlError::not_found(reason),
+        TransactionError::DiskFull => return SqlError::exhausted(reason),
+        TransactionError::Unavailable(_) => return SqlError::unavailable(reason),
+        TransactionError::InDoubt(_) => return SqlError::in_doubt(reason),
+    };
+    SqlError::new(kind, reason).with_state(state)
+}
