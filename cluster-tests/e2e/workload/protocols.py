@@ -23,7 +23,7 @@ from .deployment import PASSWORD, CommandFailed, Deployment
 from .steps import Load
 
 #: The SQLSTATEs, gRPC statuses and ADBC statuses of failures that say nothing about the request.
-TRANSIENT = {"57P03", "40003", "08006", "UNAVAILABLE", "UNKNOWN", "IO"}
+TRANSIENT = {"57P03", "40001", "40003", "08006", "UNAVAILABLE", "UNKNOWN", "IO"}
 
 
 class Failure(Exception):
@@ -67,6 +67,8 @@ class Clients:
         if key not in self.sessions or self.sessions[key].closed:
             self._close_stale_sessions()
             self.sessions[key] = node.connect(user=user)
+        # A message that failed after its BEGIN has left the transaction open.
+        self.sessions[key].rollback()
         return self.sessions[key]
 
     def _close_stale_sessions(self) -> None:

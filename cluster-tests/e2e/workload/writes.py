@@ -6,7 +6,7 @@ from functools import partial
 from .catalog import Column, Relation
 from .column_types import literal
 from .context import Action, Context
-from .steps import ADMIN, FEEDER, TENANTS, Load, Step
+from .steps import ADMIN, FEEDER, TENANTS, Load, Statement, Step
 
 #: Tables have few keys, so that writes meet existing rows.
 KEYS = range(60)
@@ -170,6 +170,24 @@ def delete_events(context: Context) -> Iterator[Step]:
     yield step
 
 
+def transaction(ending: str, context: Context) -> Iterator[Step]:
+    """Writes to a table and a stream in one message, and partly returns to a savepoint."""
+    table = context.table()
+    stream = context.relation(lambda relation: not relation.is_table)
+    inserts = []
+    for relation in (stream, table):
+        payload = _some_payload(context, relation)
+        inserts.append(_insert(relation, payload, _rows(context, relation, ADMIN, payload, 4)))
+    amount = table.amount.name
+    writes = (
+        f"{'; '.join(inserts)}{_replacing(table)}; "
+        f"SAVEPOINT kept; DELETE FROM {table.name}; ROLLBACK TO kept; "
+        f"UPDATE {table.name} SET {amount} = {amount} + 1 WHERE {_condition(context, table)}"
+    )
+    model = writes if ending == "COMMIT" else ""
+    yield Statement(f"BEGIN; {writes}; {ending}", model, node=context.node(), witness=stream.query)
+
+
 def loading(context: Context, relation: Relation, protocol: str, user: str, count: int) -> Load:
     payload = _some_payload(context, relation)
     rows = _rows(context, relation, user, payload, count)
@@ -220,6 +238,8 @@ LOAD_PROTOCOLS = "copy prepared http-json http-csv grpc-json grpc-arrow flight k
 
 ACTIONS: dict[str, Action] = {
     **{f"load_{protocol}": partial(load, protocol) for protocol in LOAD_PROTOCOLS},
+    "commit": partial(transaction, "COMMIT"),
+    "roll_back": partial(transaction, "ROLLBACK"),
     **{
         action.__name__: action
         for action in [
