@@ -35,7 +35,7 @@ Usage: cargo xtask COMMAND
 
   demo [EXAMPLE] [--keep]         Load real data into three nodes, query it, kill nodes and compare
   demo APPLICATION [--rounds N]   Feed retail, fitness, logs, bus or cost, and open its live page
-  test [--light | --full] [--from STEP | --only STEP]
+  test [--light | --full] [--from STEP | --only STEP] [--keep-going]
                                   Run all checks and tests, as CI does
                                     --light: only the steps that need no RocksDB or DataFusion
                                     --full:  also the long chaos, fuzz and deployment runs

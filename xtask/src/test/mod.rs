@@ -1,8 +1,8 @@
 //! `cargo xtask test`: runs every check and test, the cheap ones first.
 //!
-//! The run stops at the first step that fails. If `CI` is set, it also fails at the end if a test
-//! was skipped that `.ci/allowed-skips` does not list. [`steps`] defines the steps, and [`report`]
-//! counts their results.
+//! The run stops at the first step that fails, unless `--keep-going` is given. If `CI` is set, it
+//! also fails at the end if a test was skipped that `.ci/allowed-skips` does not list. [`steps`]
+//! defines the steps, and [`report`] counts their results.
 
 mod e2e;
 mod pool;
@@ -23,12 +23,14 @@ use self::times::Times;
 use self::usage::Usage;
 use crate::{metadata, repository, setup};
 
-const USAGE: &str = "usage: cargo xtask test [--light | --full] [--from STEP | --only STEP]";
+const USAGE: &str =
+    "usage: cargo xtask test [--light | --full] [--from STEP | --only STEP] [--keep-going]";
 
 /// The steps that the command line selects.
 struct Plan {
     level: Level,
     steps: Vec<Step>,
+    keeps_going: bool,
 }
 
 /// The results of a step.
@@ -49,7 +51,7 @@ pub fn install(root: &Path, args: &[String]) -> Result<()> {
 }
 
 impl Plan {
-    /// Installs all prerequisites, and runs the steps until one fails.
+    /// Installs all prerequisites, and runs the steps.
     fn run(&self, root: &Path) -> Result<()> {
         let allowed_skips = report::allowed_prefixes(&repository::read(root, ALLOWED_SKIPS)?)?;
         let started = Instant::now();
@@ -58,12 +60,19 @@ impl Plan {
         let mut rows = vec![Row { step: "setup".to_owned(), usage, report: Report::default() }];
 
         let runner = Runner::new(root, self.level);
-        let result = self.steps.iter().try_for_each(|step| {
+        let mut result = Ok(());
+        for step in &self.steps {
             println!("\n==== {} [{} elapsed]", step.name, clock(started.elapsed()));
-            let (row, result) = run_step(step, &runner);
+            let (row, outcome) = run_step(step, &runner);
             rows.push(row);
-            result
-        });
+            match outcome {
+                Err(error) if result.is_err() => eprintln!("error: {error:#}"),
+                outcome => result = result.and(outcome),
+            }
+            if result.is_err() && !self.keeps_going {
+                break;
+            }
+        }
         print_summary(&rows, started.elapsed());
         result.and(record_times(root, &rows))?;
         if setup::is_ci() {
@@ -83,15 +92,17 @@ impl Plan {
     fn parse(mut steps: Vec<Step>, args: &[String]) -> Result<Plan> {
         if args.first().is_some_and(|arg| arg == "--e2e") {
             let steps = vec![steps::selected_e2e(e2e::Options::parse(&args[1..])?)];
-            return Ok(Plan { level: Level::Default, steps });
+            return Ok(Plan { level: Level::Default, steps, keeps_going: false });
         }
         let (mut level, mut named_level) = (Level::Default, Level::Light);
         let mut range = 0..steps.len();
+        let mut keeps_going = false;
         let mut args = args.iter();
         while let Some(arg) = args.next() {
             match arg.as_str() {
                 "--light" => level = Level::Light,
                 "--full" => level = Level::Full,
+                "--keep-going" => keeps_going = true,
                 "--from" | "--only" => {
                     let index = position(&steps, args.next())?;
                     named_level = steps[index].level;
@@ -101,7 +112,8 @@ impl Plan {
             }
         }
         let level = level.max(named_level);
-        Ok(Plan { level, steps: steps.drain(range).filter(|step| step.level <= level).collect() })
+        let steps = steps.drain(range).filter(|step| step.level <= level).collect();
+        Ok(Plan { level, steps, keeps_going })
     }
 }
 
