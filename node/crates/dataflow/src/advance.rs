@@ -37,6 +37,7 @@ impl Stepper<'_> {
     /// Makes the state that of the plan, and returns its progress.
     pub async fn open(&self, mut state: WriteGuard) -> Result<(WriteGuard, Progress), SqlError> {
         if state.progress_of(self.plan).is_none() {
+            state.forks.ended().await;
             let plan = Arc::clone(self.plan);
             state = blocking(move || state.open(&plan).map(|()| state)).await??;
         }
@@ -54,6 +55,7 @@ impl Stepper<'_> {
         let own = self.plan.streams.iter().map(|stream| (stream.id, pins[&stream.id].clone()));
         let pins: Pins = own.collect();
         if state.progress.as_ref().is_some_and(|progress| is_overtaken(progress, &pins)) {
+            state.forks.ended().await;
             let discard = move || {
                 state.clear()?;
                 state.status().was_overtaken = true;
@@ -117,6 +119,10 @@ impl Stepper<'_> {
         mut progress: Progress,
         kind: StepKind,
     ) -> Result<(WriteGuard, Result<(), StepError>), SqlError> {
+        // The old values that the forks keep may take as much memory as one step.
+        if self.dataflows.step_bytes_max < state.forks.bytes() {
+            state.forks.ended().await;
+        }
         let permit = self.dataflows.steps.acquire(kind).await?;
         let mut events = Vec::new();
         let mut bytes_left = permit.bytes;

@@ -11,36 +11,23 @@ use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Clock;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{self, Mutant, Operator, Progress, StorageError, Stored, Writes};
+use alluvium_views::dataflow::{self, Mutant, Operator, Progress, StorageError};
 use arrow::array::{ArrayRef, RecordBatch};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, mpsc};
 
 use super::feed::{Backlog, Feed, Joining};
+use super::fork::{Fork, Forks};
 use super::permits::{SHARED_PERMITS, StepPermits};
 use super::plan::DataflowPlan;
 use super::rates::{Rates, Timer};
+pub use super::store::StateStore;
 
 /// Arrow's 32-bit offsets limit the size of a batch, and so that of a step.
 const STEP_BYTES_MAX: usize = 1 << 30;
 
 /// The time for which upkeep may fail before the copy counts as parked. It outlasts a failover.
 const FAILURE_TOLERATED: Duration = Duration::from_secs(4);
-
-/// The stored state of one copy. Calls may block.
-pub trait StateStore: Stored {
-    /// Returns the progress of the last write, unless there was none or the state is lost.
-    fn progress(&self) -> Result<Option<Vec<u8>>, StorageError>;
-
-    /// Applies writes atomically. A crash may undo the latest ones, each as a whole.
-    fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError>;
-
-    /// Removes everything.
-    fn clear(&self) -> Result<(), StorageError>;
-
-    /// Returns true if a read has found corruption since the last [`StateStore::clear`].
-    fn is_damaged(&self) -> bool;
-}
 
 /// The storage of all copies.
 pub trait StateStores: Send + Sync + Debug {
@@ -101,6 +88,10 @@ pub struct State {
     pub(crate) is_readable: bool,
     /// The subscribers.
     pub feed: Feed,
+    /// They must have ended before the state is opened again or cleared.
+    pub(crate) forks: Forks,
+    /// The fork whose state this is, which ends with it.
+    _fork: Option<Arc<Fork>>,
     pub(crate) stop: Arc<AtomicBool>,
     status: Arc<Mutex<CopyStatus>>,
 }
@@ -280,6 +271,7 @@ impl Dataflows {
         copy.stop.store(true, Ordering::Relaxed);
         for state in [&copy.state, &copy.scratch] {
             let mut state = Arc::clone(state).write_owned().await;
+            state.forks.ended().await;
             blocking(move || state.clear()).await??;
         }
         self.copies.lock().remove(&(view, shard));
@@ -326,7 +318,26 @@ impl State {
     ) -> Arc<RwLock<State>> {
         let progress = None;
         let feed = Feed::default();
-        Arc::new(RwLock::new(State { store, progress, is_readable: false, feed, stop, status }))
+        Arc::new(RwLock::new(State {
+            store,
+            progress,
+            is_readable: false,
+            feed,
+            forks: Forks::default(),
+            _fork: None,
+            stop,
+            status,
+        }))
+    }
+
+    /// Returns a [fork](crate::fork) of an open state. The two advance independently.
+    pub async fn fork(&mut self) -> OwnedRwLockWriteGuard<State> {
+        let fork = self.forks.add(Arc::clone(&self.store));
+        let state = State::new(fork.store(), Arc::default(), Arc::clone(&self.stop));
+        let mut state = state.write_owned().await;
+        state.progress.clone_from(&self.progress);
+        state._fork = Some(fork);
+        state
     }
 
     pub(crate) fn status(&self) -> MutexGuard<'_, CopyStatus> {

@@ -13,7 +13,8 @@
 //! 1. [`plan`] and [`pins`]: the inputs. [`copies`] holds this node's copies.
 //! 2. [`maintainer`] locks a copy and chooses its frontier. [`advance`] steps it there, over the
 //!    events that [`ranges`] chooses, and `state` writes the steps. [`permits`] admits them.
-//! 3. [`rows`] reads the result, and [`feed`] passes its changes to subscribers.
+//! 3. [`rows`] reads the result, and [`feed`] passes its changes to subscribers. A statement that
+//!    reads a table together with views takes a [`fork`] of it.
 //! 4. A view with shards has a copy for each shard on a few nodes. [`shards`] sends them a
 //!    [`request`], `leases` serves it, and [`relay`] merges their changes.
 //!
@@ -29,6 +30,7 @@
 pub mod advance;
 pub mod copies;
 pub mod feed;
+pub mod fork;
 pub mod host;
 mod leases;
 pub mod maintainer;
@@ -42,3 +44,4 @@ pub mod request;
 pub mod rows;
 pub mod shards;
 mod state;
+mod store;

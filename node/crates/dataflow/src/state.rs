@@ -134,6 +134,7 @@ impl State {
             return Err(StepError::Stopped);
         }
         let stored = Progress { fingerprint: plan.text_fingerprint, ..progress.clone() };
+        self.forks.preserve(writes)?;
         Ok(self.store.write(writes, &stored.encode())?)
     }
 

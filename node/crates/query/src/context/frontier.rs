@@ -5,6 +5,9 @@
 //! then read together, no earlier than the dataflows stand. Finally the streams are pinned again at
 //! the cut of the folds, and the dataflows advance to it. A view that is read alone needs none of
 //! this.
+//!
+//! Writes need the copy of their table, and must not wait for views. A statement that reads a view
+//! therefore exchanges the lock of each table for a [fork](alluvium_dataflow::fork) at once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -61,7 +64,7 @@ struct Scanned<'a> {
     /// The scans of each stream and its folds, by the stream's name.
     streams: BTreeMap<String, Scans<'a>>,
     /// The dataflows in the order in which every statement locks them. Tables come last, so that
-    /// their writers do not wait while the statement waits for the lock of a view.
+    /// their forks do not grow while the statement waits for the lock of a view.
     dataflows: Vec<&'a RowsTable>,
     is_recursive: bool,
 }
@@ -161,7 +164,14 @@ impl Context {
         }
         let mut locked = Vec::with_capacity(tables.len());
         for table in tables {
-            locked.push(self.stop(table, pins, freshness).await?);
+            let (mut stopped, progress) = self.stop(table, pins, freshness).await?;
+            if table.plan.is_table
+                && scanned.has_views()
+                && let Stopped::Copy(state) = &mut stopped
+            {
+                *state = state.fork().await;
+            }
+            locked.push((stopped, progress));
         }
 
         // The dataflows stand at cuts of different streams, whose union need not be a cut.
@@ -279,6 +289,11 @@ impl Scanned<'_> {
             }
         }
         sources
+    }
+
+    fn has_views(&self) -> bool {
+        self.dataflows.iter().any(|table| !table.plan.is_table)
+            || self.streams.values().any(|scans| !scans.views.is_empty())
     }
 
     fn has_dataflow_of(&self, stream: &Stream) -> bool {

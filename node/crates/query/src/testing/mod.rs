@@ -43,6 +43,7 @@ use parking_lot::{Mutex, MutexGuard};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
+use tokio::sync::Barrier;
 
 use crate::host::{
     CatalogHost, ColumnStatistics, Freshness, HostError, PartitionRow, ProducerRow, QuarantineRow,
@@ -73,6 +74,7 @@ pub struct MemHost {
     dataflows: Mutex<Arc<Dataflows>>,
     /// The catalogs that the host shows while it lags.
     outdated: Mutex<Option<(StreamCatalog, ViewCatalog)>>,
+    fold_pause: Mutex<Option<Arc<Barrier>>>,
 }
 
 #[derive(Debug, Default)]
@@ -158,6 +160,7 @@ impl MemHost {
             nodes: OnceLock::new(),
             access: Mutex::default(),
             outdated: Mutex::default(),
+            fold_pause: Mutex::default(),
         }
     }
 
@@ -166,6 +169,11 @@ impl MemHost {
     pub fn lag_behind(&self) {
         let catalogs = self.catalogs();
         *self.outdated.lock() = Some(catalogs);
+    }
+
+    /// Makes the next read of a fold wait twice at a barrier for two: to pause, and to go on.
+    pub fn pause_next_fold_read(&self) -> Arc<Barrier> {
+        Arc::clone(self.fold_pause.lock().insert(Arc::new(Barrier::new(2))))
     }
 
     /// Returns the stored state of a dataflow.
@@ -527,6 +535,11 @@ impl ViewHost for MemHost {
         freshness: &Freshness,
         selection: &Selection,
     ) -> Result<ViewRead, HostError> {
+        let pause = self.fold_pause.lock().take();
+        if let Some(barrier) = pause {
+            barrier.wait().await;
+            barrier.wait().await;
+        }
         let folds = view.definition.folds;
         let ends = match freshness {
             Freshness::Linearizable | Freshness::AtLeast(_) | Freshness::MaxStaleness(_) => None,

@@ -21,6 +21,7 @@ mod error_codes;
 mod errors;
 mod files;
 mod fingerprints;
+mod forks;
 mod function_reference;
 mod fuzz;
 mod hidden_columns;
