@@ -18,7 +18,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use crate::ids::Offset;
-use crate::partition::{Partition, Release};
+use crate::partition::{Outcome, Partition, Release};
+use crate::replica::{EntryKind, LogEntry, Machine};
 use crate::time::Time;
 use crate::transaction::Participant;
 
@@ -55,7 +56,7 @@ pub enum HoldStep {
 }
 
 /// The recent releases of a replica, and the holds on its folds.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Timeline {
     /// Stands for all forgotten releases.
     base: Mark,
@@ -65,6 +66,8 @@ pub struct Timeline {
     /// Every future release that has other participants is later than this time.
     complete: Time,
     holds: BTreeMap<u64, Hold>,
+    /// The result of [`Timeline::preview`], until the replica has reached its end.
+    preview: Option<Box<Timeline>>,
 }
 
 /// A release that has events.
@@ -77,7 +80,7 @@ struct Mark {
     shared: Time,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Hold {
     time: Time,
     /// The end of its lease, on the node's monotonic clock.
@@ -91,6 +94,7 @@ impl Timeline {
         let transactions = partition.transactions();
         let is_restored = self.end < partition.end();
         self.end = partition.end();
+        self.preview.take_if(|preview| preview.end <= partition.end());
         if *transactions == Participant::default() {
             return;
         }
@@ -101,6 +105,38 @@ impl Timeline {
         }
         // A transaction commits after all its bids, and no new bid precedes the partition's time.
         self.close(transactions.lowest_bid().unwrap_or(partition.time()));
+    }
+
+    /// Returns the timeline that a restarted replica will have if all its stored entries commit.
+    ///
+    /// The stored commit index lags, so a fold may have events that the replica applies again only
+    /// once it has a leader. Their entries are among these.
+    #[must_use]
+    pub fn preview(mut partition: Partition, entries: &[LogEntry]) -> Timeline {
+        let mut timeline = Timeline::default();
+        timeline.follow(&partition);
+        for entry in entries.iter().filter(|it| it.kind == EntryKind::Normal && !it.data.is_empty())
+        {
+            // The replica reports a corrupt command when it gets there.
+            let Ok(outcome) = partition.apply(entry.index, &entry.data) else { break };
+            timeline.record(&outcome, &partition);
+        }
+        timeline
+    }
+
+    /// Sets or discards the preview. It is valid only for folds that have read this replica's log.
+    pub fn set_preview(&mut self, preview: Option<Timeline>) {
+        self.preview = preview.map(Box::new);
+    }
+
+    /// Records the outcome of the last command that a partition has applied.
+    pub fn record(&mut self, outcome: &Outcome, partition: &Partition) {
+        match outcome {
+            Outcome::Appended(appended) => self.append(appended.end),
+            Outcome::Released(releases) => self.release(releases),
+            Outcome::Retained { .. } | Outcome::Clock | Outcome::Fenced { .. } => {}
+        }
+        self.follow(partition);
     }
 
     /// Records a plain append.
@@ -148,6 +184,17 @@ impl Timeline {
         let boundary =
             Boundary { offset: last.end, latest: last.committed_at, shared: last.shared, complete };
         (offset <= self.end).then_some(boundary)
+    }
+
+    /// Like [`Timeline::boundary`], for the offset of a local fold, which may be in the preview.
+    #[must_use]
+    pub fn fold_boundary(&self, offset: Offset) -> Option<Boundary> {
+        self.boundary(offset).or_else(|| {
+            let boundary = self.preview.as_ref()?.boundary(offset)?;
+            // The entries after the offset may never commit, so they close no time.
+            let complete = boundary.complete.min(self.complete.max(boundary.latest));
+            Some(Boundary { complete, ..boundary })
+        })
     }
 
     /// Returns true if all releases up to a time have been recorded.

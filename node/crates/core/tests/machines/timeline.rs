@@ -3,10 +3,12 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use alluvium_core::ids::Offset;
-use alluvium_core::partition::{Appended, Release};
+use alluvium_core::ids::{GroupId, Index, Offset, Term};
+use alluvium_core::partition::{Append, Appended, Command, Part, Partition, Release};
+use alluvium_core::replica::{EntryKind, LogEntry};
 use alluvium_core::time::Time;
-use alluvium_core::timeline::{HoldStep, RELEASES_MAX, Timeline, cut_time};
+use alluvium_core::timeline::{Boundary, HoldStep, RELEASES_MAX, Timeline, cut_time};
+use alluvium_core::transaction::{Entry, Step, TransactionId, Write};
 use bytes::Bytes;
 use proptest::prelude::{ProptestConfig, Strategy};
 use proptest::test_runner::RngSeed;
@@ -139,4 +141,43 @@ fn a_later_time_has_no_end_until_it_is_closed() {
     assert_eq!(timeline.end_at(Time(6)), None);
     timeline.close(Time(6));
     assert_eq!(timeline.end_at(Time(6)), Some(Offset(2)));
+}
+
+#[test]
+fn a_fold_that_is_ahead_of_a_restarted_replica_has_a_boundary() {
+    let parts = vec![Part { producer: None, event_count: 2 }];
+    let payload = Bytes::from_static(b"rows");
+    let append = Append { appended_at: Time(1), parts, payload: payload.clone() };
+    let participants = vec![GroupId(1), GroupId(2)];
+    let write = Write { participants, keys: Vec::new(), event_count: 2, payload };
+    let transact = |now, step| {
+        let steps = vec![(TransactionId { started: Time(2), nonce: 1 }, step)];
+        Command::Transact(Entry { now: Time(now), checked_at: Offset(2), horizon: Time(0), steps })
+    };
+    let commands = [
+        Command::Append(append),
+        transact(10, Step::Prepare(write)),
+        transact(20, Step::Commit(Time(15))),
+        Command::Clock { now: Time(99) },
+    ];
+    let entries = Vec::from_iter((1..).zip(commands).map(|(index, command)| LogEntry {
+        index: Index(index),
+        term: Term(1),
+        kind: EntryKind::Normal,
+        context: Bytes::new(),
+        data: command.encode(),
+    }));
+    let mut timeline = Timeline::default();
+    timeline.set_preview(Some(Timeline::preview(Partition::default(), &entries)));
+    timeline.follow(&Partition::default());
+
+    assert_eq!(timeline.fold_boundary(Offset(2)), Some(Boundary::default()));
+    let time = Time(15);
+    let released = Boundary { offset: Offset(4), latest: time, shared: time, complete: time };
+    assert_eq!(timeline.fold_boundary(Offset(3)), Some(released));
+    assert_eq!(timeline.fold_boundary(Offset(4)), Some(released));
+    assert_eq!(timeline.fold_boundary(Offset(5)), None);
+    // Nothing but a fold shows that the entries have committed.
+    assert_eq!(timeline.boundary(Offset(2)), None);
+    assert_eq!(timeline.fold_limit(), Offset::ZERO);
 }

@@ -18,6 +18,7 @@ use alluvium_core::meta::locality::sites;
 use alluvium_core::partition::Partition;
 use alluvium_core::replica::{Machine, Members, Replica, ReplicaConfig};
 use alluvium_core::stream::Stream;
+use alluvium_core::timeline::Timeline;
 use alluvium_core::view::ViewEntry;
 use alluvium_formats::layout::Layout;
 use alluvium_store::{PartitionLog, SegmentWriter, Store, StoreError, StoreMetrics};
@@ -348,9 +349,11 @@ impl Supervisor {
         let mut config = replica_config(group, self.cluster.me());
         config.idle_ticks_max = Some(ReplicaConfig::IDLE_TICKS_MAX);
         config.sites = sites(stream.definition.survive, &self.cluster.known().members);
+        let preview = Timeline::preview(machine.clone(), &stored.restored.entries);
         let replica = Replica::new(config, machine, stored.restored)?;
         let log = PartitionLog::open(&self.store, group, stream.clone(), number, stored.segments)?;
         log.retain(start);
+        log.timeline().set_preview(Some(preview));
         log.timeline().follow(replica.machine());
         if stream.definition.schema.is_table() {
             // An earlier cut could lack rows that compaction has moved.

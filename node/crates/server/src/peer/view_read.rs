@@ -127,7 +127,7 @@ fn log_of(streams: &Streams, group: GroupId) -> Result<Arc<PartitionLog>, String
 
 /// Adds the boundary by which the reader checks that it has a cut.
 fn with_boundary(head: proto::ViewHead, log: &PartitionLog) -> Result<proto::ViewHead, String> {
-    let boundary = log.timeline().boundary(Offset(head.next));
+    let boundary = log.timeline().fold_boundary(Offset(head.next));
     let boundary = boundary.ok_or("its partition is replaying its log")?;
     Ok(proto::ViewHead { boundary: Some(convert::boundary_to_wire(boundary)), ..head })
 }

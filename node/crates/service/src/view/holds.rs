@@ -114,7 +114,7 @@ pub(crate) fn points_of<'a>(
     let mut points = Vec::with_capacity(stream.partitions.len());
     for (handle, &end) in stream.partitions.iter().zip(read.frontier.0.values()) {
         let remote = read.remote_boundaries.get(&handle.number).copied();
-        let Some(boundary) = remote.or_else(|| handle.boundary_here(end)) else {
+        let Some(boundary) = remote.or_else(|| handle.log()?.timeline().fold_boundary(end)) else {
             let name = handle.stream_name();
             let reason = format!("stream \"{name}\" is replaying its log; try again");
             return Err(ViewPartitionError::Moved { reason });

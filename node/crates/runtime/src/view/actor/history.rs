@@ -101,6 +101,8 @@ impl ViewActor {
     pub(super) fn import_history(&mut self, ctx: &mut Context<Self>) {
         self.parked = true;
         self.parts.part.begin_import();
+        // The state of another node says nothing about the entries that are stored here.
+        self.parts.log.timeline().set_preview(None);
         self.history.tries += 1;
         let (stop, stopped) = oneshot::channel();
         self.history.taking = Some(stop);
