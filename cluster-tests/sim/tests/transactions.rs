@@ -13,7 +13,7 @@ const SEEDS: u64 = 150;
 /// The invariants that each mutant may break first.
 const MUTANTS: [(Mutant, &[Invariant]); Mutant::TRANSACTIONS.len()] = [
     (Mutant::OwnClockTrusted, &[TimeFollowsMajority]),
-    (Mutant::ClosedTimeNotSent, &[ClosedTimeIsFinal]),
+    (Mutant::ClosedTimeNotSent, &[ClosedTimeIsFinal, TransactionsAtomic]),
     (Mutant::CeilingForgotten, &[ClosedTimeIsFinal]),
     (Mutant::CloseUnconfirmed, &[ClosedTimeIsFinal]),
     (Mutant::CloseIgnoresProposals, &[ClosedTimeIsFinal]),
@@ -29,6 +29,12 @@ const MUTANTS: [(Mutant, &[Invariant]); Mutant::TRANSACTIONS.len()] = [
     (Mutant::SettledAlone, &[TransactionsAtomic]),
     (Mutant::ExpiredMeansAborted, &[TransactionsAtomic]),
     (Mutant::RecoveryDisabled, &[Converges]),
+    (Mutant::TokenNotChecked, &[NoLostUpdate]),
+    (Mutant::StagedKeysGranted, &[NoLostUpdate]),
+    (Mutant::ProposedKeysGranted, &[NoLostUpdate]),
+    (Mutant::PieceNotAwaited, &[TransactionsAtomic]),
+    (Mutant::CutNotExtended, &[TransactionsAtomic]),
+    (Mutant::CutInsideRelease, &[TransactionsAtomic]),
 ];
 
 #[test]

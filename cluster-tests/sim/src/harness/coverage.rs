@@ -167,6 +167,10 @@ pub enum Counter {
     TransactionRecovered,
     /// An owner refused a write whose row had changed.
     WriteConflict,
+    /// An owner refused a write whose token was no longer valid.
+    LockLost,
+    /// A client learned that a piece was staged.
+    PieceStaged,
     /// Committed rows waited for a transaction with a lower bid.
     ReleaseDelayed,
     /// A plain append went before an undecided transaction.
@@ -177,7 +181,7 @@ pub enum Counter {
 
 impl Counter {
     /// The counters that runs with transactions must hit as well.
-    pub const TRANSACTIONS: [Counter; 10] = [
+    pub const TRANSACTIONS: [Counter; 12] = [
         Counter::ClockJumped,
         Counter::CeilingAwaited,
         Counter::TransactionCommitted,
@@ -185,6 +189,8 @@ impl Counter {
         Counter::TransactionForgotten,
         Counter::TransactionRecovered,
         Counter::WriteConflict,
+        Counter::LockLost,
+        Counter::PieceStaged,
         Counter::ReleaseDelayed,
         Counter::AppendPassedTransaction,
         Counter::CutRead,

@@ -8,6 +8,7 @@ use alluvium_core::ids::{GroupId, Index, Offset};
 use alluvium_core::meta::{Meta, MetaCommand, MetaOutcome};
 use alluvium_core::partition::{self, Command, Partition};
 use alluvium_core::replica::{CorruptCheckpoint, CorruptCommand, Machine};
+use alluvium_core::timeline::Timeline;
 use bytes::Bytes;
 
 use super::hash::Hash;
@@ -42,6 +43,8 @@ pub struct StateMachine {
     inner: Inner,
     chain: Hash,
     history: Vec<(Index, u64)>,
+    /// The releases of a partition since the last restore.
+    pub timeline: Timeline,
     /// Injects [`super::Mutant::DuplicateNotRecognised`]. Stored in checkpoints.
     ignores_producers: bool,
     /// Injects [`super::Mutant::MovesIgnored`]. Not stored in checkpoints.
@@ -60,7 +63,18 @@ impl StateMachine {
     }
 
     fn from_parts(inner: Inner, chain: Hash, ignores_producers: bool) -> StateMachine {
-        StateMachine { inner, chain, history: Vec::new(), ignores_producers, ignores_moves: false }
+        let mut timeline = Timeline::default();
+        if let Inner::Partition(partition) = &inner {
+            timeline.follow(partition);
+        }
+        StateMachine {
+            inner,
+            chain,
+            timeline,
+            history: Vec::new(),
+            ignores_producers,
+            ignores_moves: false,
+        }
     }
 
     /// Returns the catalog, if this is the meta group's state machine.
@@ -113,7 +127,9 @@ impl Machine for StateMachine {
             }
             Inner::Partition(partition) => {
                 let command = with_checked_at(command, partition.end());
-                Outcome::Partition(partition.apply(index, &command)?)
+                let outcome = partition.apply(index, &command)?;
+                self.timeline.record(&outcome, partition);
+                Outcome::Partition(outcome)
             }
         };
         self.chain.add_number(index.0);

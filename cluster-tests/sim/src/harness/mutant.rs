@@ -86,6 +86,18 @@ pub enum Mutant {
     ExpiredMeansAborted,
     /// Participants do not take over from a lost coordinator.
     RecoveryDisabled,
+    /// An owner accepts a write that has lost its locks.
+    TokenNotChecked,
+    /// An owner grants the lock of a row that a staged write changes.
+    StagedKeysGranted,
+    /// An owner grants the lock of a row that a proposed write changes.
+    ProposedKeysGranted,
+    /// A client prepares without waiting for its last piece.
+    PieceNotAwaited,
+    /// A reader does not extend its offsets to the time of their latest shared commit.
+    CutNotExtended,
+    /// A reader keeps an offset between two pieces of a write.
+    CutInsideRelease,
 }
 
 impl Mutant {
@@ -122,7 +134,7 @@ impl Mutant {
     ];
 
     /// The mutants of transactions and the clock.
-    pub const TRANSACTIONS: [Mutant; 17] = [
+    pub const TRANSACTIONS: [Mutant; 23] = [
         Mutant::OwnClockTrusted,
         Mutant::ClosedTimeNotSent,
         Mutant::CeilingForgotten,
@@ -140,6 +152,12 @@ impl Mutant {
         Mutant::SettledAlone,
         Mutant::ExpiredMeansAborted,
         Mutant::RecoveryDisabled,
+        Mutant::TokenNotChecked,
+        Mutant::StagedKeysGranted,
+        Mutant::ProposedKeysGranted,
+        Mutant::PieceNotAwaited,
+        Mutant::CutNotExtended,
+        Mutant::CutInsideRelease,
     ];
 
     /// Returns the name used on the command line.
@@ -185,6 +203,12 @@ impl Mutant {
             Mutant::SettledAlone => "settled-alone",
             Mutant::ExpiredMeansAborted => "expired-means-aborted",
             Mutant::RecoveryDisabled => "recovery-disabled",
+            Mutant::TokenNotChecked => "token-not-checked",
+            Mutant::StagedKeysGranted => "staged-keys-granted",
+            Mutant::ProposedKeysGranted => "proposed-keys-granted",
+            Mutant::PieceNotAwaited => "piece-not-awaited",
+            Mutant::CutNotExtended => "cut-not-extended",
+            Mutant::CutInsideRelease => "cut-inside-release",
         }
     }
 }

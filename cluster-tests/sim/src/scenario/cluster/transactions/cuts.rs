@@ -1,10 +1,11 @@
-//! Reads of all partitions at one closed time. A read that loses a message is never completed.
+//! Reads of all partitions at a cut of their timelines. A read that loses a message never ends.
 
 use std::collections::BTreeMap;
 
-use alluvium_core::ids::{GroupId, Index, NodeId};
+use alluvium_core::ids::{GroupId, Index, NodeId, Offset};
 use alluvium_core::invariant::Invariant;
 use alluvium_core::time::Time;
+use alluvium_core::timeline::{Boundary, cut_time};
 use alluvium_core::transaction::{Closing, Participant};
 
 use super::{ClusterEvent, ClusterScenario, Message, Rpc, TransactionEvent, TransactionRequest};
@@ -17,7 +18,7 @@ pub struct Cut {
     /// The events that each partition had when the read began, all of which it must see.
     floors: BTreeMap<GroupId, u64>,
     /// The replies of the first round.
-    newest: BTreeMap<GroupId, Time>,
+    newest: BTreeMap<GroupId, (u64, Boundary)>,
     /// The replies of the second round.
     ends: BTreeMap<GroupId, u64>,
 }
@@ -31,12 +32,12 @@ pub struct Waiter {
 }
 
 impl World<ClusterScenario> {
-    pub(super) fn start_cut(&mut self) {
+    pub(super) fn start_cut(&mut self) -> Result {
         self.schedule_fault(self.config.read_every, TransactionEvent::Read.into());
-        let Some(id) = self.pick_contact() else { return };
+        let Some(id) = self.pick_contact() else { return Ok(()) };
         let read = self.next_id();
         // Some reads name a time, as a timer of a view would. They skip the first round.
-        let named_time = self.rng.once_in(3).then(|| self.cluster_time(id));
+        let named_time = self.rng.coin().then(|| self.cluster_time(id));
         let mut cut = Cut::default();
         for group in self.partitions() {
             let (floor, message) = match named_time {
@@ -47,6 +48,30 @@ impl World<ClusterScenario> {
             self.call_owner(id, group, message);
         }
         self.transaction_state(id).cuts.insert(read, cut);
+        self.start_stale_cut(id)
+    }
+
+    /// Starts a read from recent offsets of any replicas, where folds might stand.
+    fn start_stale_cut(&mut self, id: NodeId) -> Result {
+        let read = self.next_id();
+        let floors = self.partitions().into_iter().map(|group| (group, 0)).collect();
+        self.transaction_state(id).cuts.insert(read, Cut { floors, ..Cut::default() });
+        for group in self.partitions() {
+            let lag = self.rng.between(0, 4);
+            let nodes = self.live_nodes().into_iter();
+            let points = Vec::from_iter(nodes.filter_map(|node| self.point(node, group, lag)));
+            if !points.is_empty() {
+                let (end, boundary) = *self.rng.pick(&points);
+                self.on_newest(id, group, read, end, boundary)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the offset that is `lag` before the end of a replica, and its boundary.
+    fn point(&self, id: NodeId, group: GroupId, lag: u64) -> Option<(u64, Boundary)> {
+        let end = self.node(id).end_offset(group)?.saturating_sub(lag);
+        Some((end, self.replica(id, group)?.machine().timeline.boundary(Offset(end))?))
     }
 
     /// Has a replica confirm its leadership.
@@ -60,21 +85,38 @@ impl World<ClusterScenario> {
     }
 
     pub(super) fn send_newest(&mut self, id: NodeId, group: GroupId, reader: NodeId, read: u64) {
-        let end = self.node(id).end_offset(group).expect("the replica has just stepped");
-        let time = self.scenario.transactions.ledger.newest(group, end);
-        self.call(id, reader, Rpc::Transaction(group, Message::Newest { read, time }));
+        let (end, boundary) = self.point(id, group, 0).expect("the replica has just stepped");
+        self.call(id, reader, Rpc::Transaction(group, Message::Newest { read, end, boundary }));
     }
 
-    /// Closes the newest time in all partitions, once all have reported theirs.
-    pub(super) fn on_newest(&mut self, id: NodeId, group: GroupId, read: u64, time: Time) {
-        let Some(cut) = self.transaction_state(id).cuts.get_mut(&read) else { return };
-        cut.newest.insert(group, time);
-        if cut.newest.len() == cut.floors.len() {
-            let time = cut.newest.values().copied().fold(time, Time::max);
-            for group in self.partitions() {
+    /// Once all partitions have reported, extends those that may lack a release of the cut.
+    pub(super) fn on_newest(
+        &mut self,
+        id: NodeId,
+        group: GroupId,
+        read: u64,
+        end: u64,
+        boundary: Boundary,
+    ) -> Result {
+        let end = if self.has_mutant(Mutant::CutInsideRelease) {
+            end
+        } else {
+            end.max(boundary.offset.0)
+        };
+        let Some(cut) = self.transaction_state(id).cuts.get_mut(&read) else { return Ok(()) };
+        cut.newest.entry(group).or_insert((end, boundary));
+        if cut.newest.len() < cut.floors.len() {
+            return Ok(());
+        }
+        let time = cut_time(cut.newest.values().map(|(_, boundary)| *boundary));
+        for (group, (end, boundary)) in cut.newest.clone() {
+            if boundary.complete < time && !self.has_mutant(Mutant::CutNotExtended) {
                 self.call_owner(id, group, Message::Close { read, time });
+            } else {
+                self.on_closed(id, group, read, end)?;
             }
         }
+        Ok(())
     }
 
     pub(super) fn on_close(
@@ -123,7 +165,12 @@ impl World<ClusterScenario> {
             };
             let time = waiter.closing.time;
             self.log(format_args!("{id} {group} has closed {time}"));
-            let end = self.scenario.transactions.ledger.on_closed(group, time, end)?;
+            self.scenario.transactions.ledger.on_closed(group, time, end)?;
+            let replica = self.replica(id, group).expect("the replica has just stepped");
+            let mut timeline = replica.machine().timeline.clone();
+            timeline.close(time);
+            // A replica that was restored from a checkpoint may have forgotten the time.
+            let Some(Offset(end)) = timeline.end_at(time) else { continue };
             let closed = Message::Closed { read: waiter.read, end };
             self.call(id, waiter.reader, Rpc::Transaction(group, closed));
         }
@@ -149,6 +196,7 @@ impl World<ClusterScenario> {
     pub(super) fn on_closed(&mut self, id: NodeId, group: GroupId, read: u64, end: u64) -> Result {
         let cuts = &mut self.transaction_state(id).cuts;
         let Some(mut cut) = cuts.remove(&read) else { return Ok(()) };
+        let end = cut.newest.get(&group).map_or(end, |(first, _)| end.max(*first));
         let floor = cut.floors[&group];
         ensure(Invariant::ReadsSeeAcked, floor <= end, || {
             format!("{id} reads {group} up to {end}, but it had {floor} events before")

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use crate::harness::producer::Value;
 use crate::harness::{Result, ensure, to_index};
 
-/// To a group's oracle, each transfer is a producer with one batch. This is the id of the first.
+/// To a group's oracle, each transfer is a producer with a batch per piece. This is the first id.
 const FIRST_PRODUCER: u64 = 1_000;
 
 /// A row of the simulated table.
@@ -41,12 +41,16 @@ struct Change {
     account: Account,
     read: Version,
     amount: i64,
+    /// The number of the transfer's events that have got offsets in the partition.
+    released_pieces: u32,
     is_released: bool,
 }
 
 #[derive(Debug)]
 struct Transfer {
     changes: Vec<Change>,
+    /// The number of pieces that precede the write in each partition.
+    piece_count: u32,
     /// The append time of the first release.
     time: Option<Time>,
     is_reported_aborted: bool,
@@ -66,24 +70,51 @@ pub struct Ledger {
     /// The append time of each event of each partition.
     times: BTreeMap<GroupId, Vec<Time>>,
     closed: BTreeMap<GroupId, Time>,
+    /// The offsets between two events of one write.
+    inner_offsets: BTreeSet<(GroupId, u64)>,
 }
 
-/// Returns the event that stands for a transfer's rows in a partition.
-pub fn payload_of(transfer: u64) -> Bytes {
-    Bytes::copy_from_slice(&Value::new(FIRST_PRODUCER + transfer, 0, 0).0.to_le_bytes())
+/// Returns the event that stands for a piece of a transfer's rows in a partition.
+pub fn payload_of(transfer: u64, piece: u32) -> Bytes {
+    Bytes::copy_from_slice(&Value::new(FIRST_PRODUCER + transfer, piece.into(), 0).0.to_le_bytes())
 }
 
 impl Ledger {
     /// Records a transfer in which the first account pays each other one. Returns its number.
-    pub fn begin(&mut self, accounts: &BTreeSet<Account>, amount: i64) -> u64 {
+    pub fn begin(&mut self, accounts: &BTreeSet<Account>, amount: i64, piece_count: u32) -> u64 {
         let mut changes = Vec::new();
         for &account in accounts {
             let read = self.version(account, u64::MAX);
-            changes.push(Change { account, read, amount, is_released: false });
+            changes.push(Change { account, read, amount, released_pieces: 0, is_released: false });
             changes[0].amount -= amount;
         }
-        self.transfers.push(Transfer { changes, time: None, is_reported_aborted: false });
+        self.transfers.push(Transfer {
+            changes,
+            piece_count,
+            time: None,
+            is_reported_aborted: false,
+        });
         self.transfers.len() as u64 - 1
+    }
+
+    /// Returns the number of pieces that a transfer stages in each partition.
+    pub fn piece_count(&self, transfer: u64) -> u32 {
+        self.transfers[to_index(transfer)].piece_count
+    }
+
+    /// Returns the keys of a transfer in a partition.
+    pub fn keys(&self, transfer: u64, group: GroupId) -> Vec<u64> {
+        let accounts = self.transfers[to_index(transfer)].changes.iter().map(|it| it.account);
+        accounts.filter(|account| account.group == group).map(|account| account.key).collect()
+    }
+
+    /// Bases a transfer on the accounts of a replica with this end offset.
+    pub fn read_again(&mut self, transfer: u64, group: GroupId, end: u64) {
+        let mut changes = std::mem::take(&mut self.transfers[to_index(transfer)].changes);
+        for change in changes.iter_mut().filter(|change| change.account.group == group) {
+            change.read = self.version(change.account, end);
+        }
+        self.transfers[to_index(transfer)].changes = changes;
     }
 
     /// Returns an account as it is in a replica with this end offset.
@@ -100,7 +131,7 @@ impl Ledger {
     }
 
     /// Returns the last append time in a replica with this end offset.
-    pub fn newest(&self, group: GroupId, end: u64) -> Time {
+    fn newest(&self, group: GroupId, end: u64) -> Time {
         let last = self.times.get(&group).and_then(|times| times[..to_index(end)].last());
         last.copied().unwrap_or_default()
     }
@@ -122,10 +153,24 @@ impl Ledger {
         self.times.entry(group).or_default().resize(to_index(appended.end.0), time);
 
         let event = appended.payload.first_chunk().map(|word| Value(u64::from_le_bytes(*word)));
-        match event.and_then(|event| event.batch().0.checked_sub(FIRST_PRODUCER)) {
-            Some(number) => self.on_release(number, group, appended),
-            None => Ok(()),
+        let Some((producer, piece)) = event.map(Value::batch) else { return Ok(()) };
+        let Some(number) = producer.checked_sub(FIRST_PRODUCER) else { return Ok(()) };
+
+        // The pieces of a write come in order, and none is missing.
+        let transfer = &mut self.transfers[to_index(number)];
+        for change in transfer.changes.iter_mut().filter(|change| change.account.group == group) {
+            ensure(
+                Invariant::TransactionsAtomic,
+                piece == u64::from(change.released_pieces),
+                || format!("{group} releases piece {piece} of transfer {number}: {change:?}"),
+            )?;
+            change.released_pieces += 1;
         }
+        if piece < u64::from(transfer.piece_count) {
+            self.inner_offsets.insert((group, appended.end.0));
+            return Ok(());
+        }
+        self.on_release(number, group, appended)
     }
 
     fn on_release(&mut self, number: u64, group: GroupId, appended: &Appended) -> Result {
@@ -163,20 +208,21 @@ impl Ledger {
         })
     }
 
-    /// Records that a replica with this end offset has closed a time. Returns the number of events
-    /// up to that time.
-    pub fn on_closed(&mut self, group: GroupId, time: Time, end: u64) -> Result<u64> {
+    /// Records that a replica with this end offset has closed a time.
+    pub fn on_closed(&mut self, group: GroupId, time: Time, end: u64) -> Result {
         let closed = self.closed.entry(group).or_default();
         *closed = time.max(*closed);
         let count = self.times.entry(group).or_default().partition_point(|at| *at <= time) as u64;
         ensure(Invariant::ClosedTimeIsFinal, count <= end, || {
             format!("{group} has {count} events up to {time}, but was closed with {end}")
-        })?;
-        Ok(count)
+        })
     }
 
-    /// Checks that the balances at a frontier add up to zero.
+    /// Checks that a frontier divides no write, and that its balances add up to zero.
     pub fn check_sum(&self, ends: &BTreeMap<GroupId, u64>) -> Result {
+        let is_whole =
+            ends.iter().all(|(group, end)| !self.inner_offsets.contains(&(*group, *end)));
+        ensure(Invariant::TransactionsAtomic, is_whole, || format!("{ends:?} divides a write"))?;
         let balance = |account: &Account| self.version(*account, ends[&account.group]).balance;
         let sum: i64 = self.versions.keys().map(balance).sum();
         ensure(Invariant::TransactionsAtomic, sum == 0, || format!("the sum at {ends:?} is {sum}"))

@@ -6,23 +6,26 @@
 //! | subject | module |
 //! |---|---|
 //! | clocks that jump, and the closed time on Raft messages | [`clocks`] |
-//! | clients and their coordinators | [`transfers`] |
-//! | the owner of a partition | [`writer`] |
+//! | clients and their coordinators | [`transfers`], [`sessions`] |
+//! | the owner of a partition | [`writer`], [`locking`] |
 //! | reads of all partitions | [`cuts`] |
 //! | checking | [`ledger`] |
 
 mod clocks;
 mod cuts;
 mod ledger;
+mod locking;
+mod sessions;
 mod transfers;
 mod writer;
 
 use std::collections::BTreeMap;
 
 use alluvium_core::cluster_clock::ClusterClock;
-use alluvium_core::ids::{GroupId, NodeId};
+use alluvium_core::ids::{GroupId, NodeId, Term};
 use alluvium_core::time::Time;
-use alluvium_core::transaction::{Coordinator, Participant, Status, Step, TransactionId};
+use alluvium_core::timeline::Boundary;
+use alluvium_core::transaction::{Coordinator, Participant, Status, Step, Token, TransactionId};
 
 use super::rpc::Rpc;
 use super::{ClusterEvent, ClusterScenario};
@@ -34,6 +37,11 @@ use crate::harness::{Counter, Event, MILLI, Result, SECOND, World};
 pub struct Transactions {
     /// True if the run has this load.
     pub is_enabled: bool,
+    /// True if owners check writes by their locks. Otherwise they compare versions, so that only
+    /// the state machine's guards keep concurrent writes apart.
+    has_locks: bool,
+    /// The token that each transfer sends with its write to a partition.
+    tokens: BTreeMap<(u64, GroupId), Token>,
     transfer_every: u64,
     jump_every: u64,
     /// How far each node's wall clock is ahead of the true time.
@@ -48,6 +56,8 @@ pub struct Transactions {
 pub struct TransactionState {
     clock: ClusterClock,
     is_syncing_ceiling: bool,
+    sessions: BTreeMap<TransactionId, sessions::Session>,
+    locks: BTreeMap<(GroupId, Term), locking::OwnerLocks>,
     coordinators: BTreeMap<TransactionId, Coordinator>,
     /// The steps that wait for the next entry of each partition.
     queues: BTreeMap<GroupId, Vec<writer::QueuedStep>>,
@@ -79,23 +89,31 @@ impl From<TransactionEvent> for Event<ClusterEvent> {
 
 /// A request to the owner of a partition, or its response.
 pub enum Message {
+    /// Requests the locks of a transaction's rows.
+    Lock(TransactionId),
+    /// The token of the locks, and the end offset at which the rows are to be read.
+    Granted { transaction: TransactionId, token: Token, end: u64 },
+    /// The number of pieces of a transaction that has not prepared.
+    Staged(TransactionId, u32),
     /// Requests a step of a transaction.
     Step(TransactionId, Step),
     /// The status after a step.
     Status(TransactionId, Status),
-    /// Requests the newest append time for a read.
+    /// Requests the end offset for a read.
     GetNewest { read: u64 },
-    /// The newest append time.
-    Newest { read: u64, time: Time },
+    /// The end offset, and its boundary.
+    Newest { read: u64, end: u64, boundary: Boundary },
     /// Requests that a time be closed for a read.
     Close { read: u64, time: Time },
-    /// The offset after the last event up to the closed time.
+    /// The offset after the last release up to the closed time.
     Closed { read: u64, end: u64 },
 }
 
 /// A request that a replica has yet to complete.
 #[derive(Debug)]
 pub enum TransactionRequest {
+    /// The read index for [`Message::Lock`].
+    Lock { client: NodeId, transaction: TransactionId },
     /// An entry, with the coordinator and the transaction of each step.
     Entry(Vec<(NodeId, TransactionId)>),
     /// The read index for [`Message::GetNewest`].
@@ -111,6 +129,7 @@ impl World<ClusterScenario> {
         let jump_every = self.rng.between(SECOND / 5, 3 * SECOND);
         self.scenario.transactions =
             Transactions { is_enabled: true, transfer_every, jump_every, ..Default::default() };
+        self.scenario.transactions.has_locks = self.rng.coin();
         self.coverage.require(&Counter::TRANSACTIONS);
         for event in [TransactionEvent::Transfer, TransactionEvent::Read, TransactionEvent::Jump] {
             self.schedule(SECOND, event.into());
@@ -120,7 +139,7 @@ impl World<ClusterScenario> {
     pub(super) fn on_transaction_event(&mut self, event: &TransactionEvent) -> Result {
         match *event {
             TransactionEvent::Transfer => self.start_transfer(),
-            TransactionEvent::Read => self.start_cut(),
+            TransactionEvent::Read => self.start_cut()?,
             TransactionEvent::Jump => self.jump_clock(),
             TransactionEvent::Rewind => self.rewind_clocks()?,
             TransactionEvent::CeilingSynced(id, boot, time) => {
@@ -136,6 +155,7 @@ impl World<ClusterScenario> {
             return Ok(());
         }
         self.sample_clocks(id);
+        self.retry_sessions(id);
         self.retry_transactions(id);
         self.node(id).groups().into_iter().try_for_each(|group| self.tick_writer(id, group))
     }
@@ -148,6 +168,13 @@ impl World<ClusterScenario> {
         message: Message,
     ) -> Result {
         match message {
+            Message::Lock(transaction) => {
+                self.confirm(id, group, TransactionRequest::Lock { client: from, transaction })?;
+            }
+            Message::Granted { transaction, token, end } => {
+                self.on_granted(id, group, transaction, token, end);
+            }
+            Message::Staged(transaction, count) => self.on_staged(id, group, transaction, count),
             Message::Step(transaction, step) => {
                 self.on_step(id, group, writer::QueuedStep { from, transaction, step })?;
             }
@@ -157,7 +184,9 @@ impl World<ClusterScenario> {
             Message::GetNewest { read } => {
                 self.confirm(id, group, TransactionRequest::Newest { reader: from, read })?;
             }
-            Message::Newest { read, time } => self.on_newest(id, group, read, time),
+            Message::Newest { read, end, boundary } => {
+                self.on_newest(id, group, read, end, boundary)?;
+            }
             Message::Close { read, time } => self.on_close(id, group, from, read, time)?,
             Message::Closed { read, end } => self.on_closed(id, group, read, end)?,
         }
@@ -176,6 +205,9 @@ impl World<ClusterScenario> {
             return Ok(());
         }
         match request {
+            TransactionRequest::Lock { client, transaction } => {
+                self.try_grant(id, group, client, transaction);
+            }
             TransactionRequest::Entry(callers) => {
                 for (coordinator, transaction) in callers {
                     self.send_status(id, group, coordinator, transaction);

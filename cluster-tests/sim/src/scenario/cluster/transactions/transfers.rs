@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use alluvium_core::ids::{GroupId, NodeId};
-use alluvium_core::transaction::{Coordinator, Status, Step, TransactionId, Verdict, Write};
+use alluvium_core::transaction::{Status, Step, TransactionId, Verdict, Write};
 
 use super::ledger::{Account, payload_of};
+use super::sessions::Session;
 use super::{ClusterScenario, Message, TransactionEvent};
 use crate::harness::{Counter, Mutant, Result, World};
 
@@ -25,27 +26,32 @@ impl World<ClusterScenario> {
             accounts.insert(Account { group, key: self.rng.between(0, ACCOUNTS) });
         }
         let amount = self.rng.between(1, 1_000).cast_signed();
-        let nonce = self.scenario.transactions.ledger.begin(&accounts, amount);
+        let piece_count = *self.rng.pick(&[0, 0, 0, 0, 1, 2]);
+        let nonce = self.scenario.transactions.ledger.begin(&accounts, amount, piece_count);
         let transaction = TransactionId { started: self.cluster_time(id), nonce };
         self.log(format_args!("{id} commits {transaction:?} to {accounts:?}"));
 
-        // Each partition gets one event, which names the transfer.
+        // Each write has one event, which names the transfer.
         let mut participants = Vec::from_iter(accounts.iter().map(|account| account.group));
         participants.dedup();
         let mut writes = BTreeMap::new();
         for &group in &participants {
-            let own = accounts.iter().filter(|account| account.group == group);
-            let mut keys = Vec::from_iter(own.map(|account| account.key));
+            let mut keys = self.scenario.transactions.ledger.keys(nonce, group);
             if self.has_mutant(Mutant::KeysNotLocked) {
                 keys = vec![nonce];
             }
             let participants = participants.clone();
-            let write = Write { participants, keys, event_count: 1, payload: payload_of(nonce) };
+            let write = Write {
+                participants,
+                keys,
+                event_count: 1,
+                payload: payload_of(nonce, piece_count),
+            };
             writes.insert(group, write);
         }
-        let coordinator = Coordinator::commit(writes);
-        self.send_steps(id, transaction, coordinator.steps());
-        self.transaction_state(id).coordinators.insert(transaction, coordinator);
+        let session = Session { writes, staged: BTreeMap::new() };
+        self.transaction_state(id).sessions.insert(transaction, session);
+        self.advance_session(id, transaction, None);
     }
 
     /// Resends the steps of some of a node's coordinators. A few of their clients time out first.
@@ -62,7 +68,12 @@ impl World<ClusterScenario> {
         self.transaction_state(id).coordinators = coordinators;
     }
 
-    fn send_steps(&mut self, id: NodeId, transaction: TransactionId, steps: Vec<(GroupId, Step)>) {
+    pub(super) fn send_steps(
+        &mut self,
+        id: NodeId,
+        transaction: TransactionId,
+        steps: Vec<(GroupId, Step)>,
+    ) {
         for (group, step) in steps {
             self.call_owner(id, group, Message::Step(transaction, step));
         }

@@ -1,12 +1,12 @@
-//! The owner of a partition: it checks writes against the rows, logs steps in batches, and takes
-//! over transactions that are unfinished.
+//! The owner of a partition: it checks writes by their locks or rows, logs steps in batches, and
+//! takes over transactions that are unfinished.
 
 use std::collections::btree_map;
 use std::time::Duration;
 
 use alluvium_core::ids::{GroupId, NodeId, Offset};
 use alluvium_core::partition::{Appended, Command};
-use alluvium_core::transaction::{Coordinator, Entry, Status, Step, TransactionId};
+use alluvium_core::transaction::{Coordinator, Entry, Holder, Piece, Status, Step, TransactionId};
 
 use super::{ClusterScenario, Message, Rpc, TransactionRequest};
 use crate::harness::machine::ALWAYS_CHECKED;
@@ -51,10 +51,16 @@ impl World<ClusterScenario> {
         to: NodeId,
         transaction: TransactionId,
     ) {
-        if let Some(participant) = self.participant(id, group) {
-            let status = Message::Status(transaction, participant.status(transaction));
-            self.call(id, to, Rpc::Transaction(group, status));
-        }
+        let Some(participant) = self.participant(id, group) else { return };
+        let is_needed =
+            |number: &u32| participant.needs(transaction, &Step::Stage(*number, Piece::default()));
+        let message = match participant.status(transaction) {
+            Status::Unknown => {
+                Message::Staged(transaction, (0..u32::MAX).find(is_needed).unwrap_or(0))
+            }
+            status => Message::Status(transaction, status),
+        };
+        self.call(id, to, Rpc::Transaction(group, message));
     }
 
     /// Proposes the queued steps. About once a second it also recovers and expires transactions.
@@ -88,10 +94,15 @@ impl World<ClusterScenario> {
         let mut steps = Vec::new();
         let mut callers = Vec::new();
         for QueuedStep { from, transaction, mut step } in queue {
-            // Refuse a write if one of its rows has changed since the client read it.
+            // Refuse a write if one of its rows may have changed since the client read it.
             let is_checked =
                 matches!(step, Step::Prepare(_)) && !self.has_mutant(Mutant::RowsNotChecked);
-            if is_checked
+            if is_checked && self.scenario.transactions.has_locks {
+                let holder = Holder { node: from, number: transaction.nonce };
+                if !self.admit_by_token(id, group, holder) {
+                    step = Step::Refuse;
+                }
+            } else if is_checked
                 && self.scenario.transactions.ledger.conflicts(transaction.nonce, group, end)
             {
                 self.coverage.count(Counter::WriteConflict);
