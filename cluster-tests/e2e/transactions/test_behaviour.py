@@ -49,10 +49,19 @@ class Behaviour(Case):
         self.assert_rows(self.b, "SELECT id, n, note FROM renamed", (1, 1, "x"), (2, 1, None))
         self.assert_rows(self.b, "SELECT m FROM s", (1,))
 
-    def test_ddl_of_the_same_session_drops_its_writes(self):
+    def test_a_drop_commits_all_earlier_writes(self):
         self.begin_writes()
-        self.a.execute("DROP STREAM s; CREATE STREAM s (id BIGINT, n BIGINT); COMMIT")
-        self.assert_rows(self.b, "SELECT sum(n), (SELECT count(*) FROM s) FROM t", (2, 0))
+        self.a.execute("DROP STREAM s; UNDROP STREAM s")
+        self.assertIn("before the DROP", self.assert_fails(self.a, "ROLLBACK", "0A000"))
+        self.assert_writes(self.b, True)
+
+    def test_a_failed_rebuild_keeps_its_rows_and_says_so(self):
+        script = """CREATE TABLE t2 (id BIGINT PRIMARY KEY, n BIGINT);
+            INSERT INTO t2 SELECT * FROM t; DROP TABLE t PURGE;
+            ALTER TABLE t2 RENAME TO t; SELECT * FROM nowhere"""
+        message = self.assert_fails(self.a, script, "42P01")
+        self.assertRegex(message, "rows were kept.*changes of the catalog")
+        self.assert_rows(self.b, "SELECT id FROM t", (1,), (2,))
 
     def test_ddl_of_another_session_moves_no_value_to_another_column(self):
         self.begin_writes()

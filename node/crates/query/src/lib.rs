@@ -64,7 +64,7 @@ pub use self::context::stored::{Followed, Found, StoredRows};
 pub use self::engine::Engine;
 pub use self::statements::load::Load;
 pub use self::statements::table::guard::CheckedEvents;
-pub use self::transaction::{Kept, Savepoint, Transaction, WriteProgress, WriteState};
+pub use self::transaction::{Kept, KeptCause, Savepoint, Transaction, WriteProgress, WriteState};
 pub use alluvium_sql::copy::{CopyBatch, CopyIn, CopyOut, CopyRows};
 pub use alluvium_sql::error::{ErrorKind, Location, SqlError, SqlState};
 pub use alluvium_sql::parser::foreign::is_copy_to_file;

@@ -11,7 +11,7 @@ use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use super::Context;
 use crate::host::transactions::OpenTransaction;
 use crate::transaction::buffer::{Buffer, KEY_BYTES, convert};
-use crate::transaction::{WriteState, no_memory, too_large};
+use crate::transaction::{KeptCause, WriteState, no_memory, too_large};
 
 /// The size limit of a transaction on a node with ample memory.
 const TRANSACTION_BYTES_MAX: usize = 256 << 20;
@@ -48,7 +48,9 @@ fn reserve(context: &Context) -> MemoryReservation {
 pub(crate) fn record_direct_write(context: &Context) {
     context.progress.set(WriteState::Appended);
     if let Some(transaction) = &context.transaction {
-        transaction.record_kept_rows();
+        let has_transactions = context.host.open_transaction(&context.user()).is_some();
+        let cause = if has_transactions { KeptCause::Size } else { KeptCause::ClusterVersion };
+        transaction.record_kept_rows(cause);
     }
 }
 

@@ -6,15 +6,13 @@
 use alluvium_core::stream::Frontier;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::Statement;
-use alluvium_sql::parser::alter::Action;
-use alluvium_sql::parser::catalog::CatalogStatement;
 use alluvium_sql::parser::foreign::ForeignStatement;
 
 use super::catalog::needs_current_catalog;
 use super::stream::delete;
 use super::transaction::commit::commit_events;
 use crate::context::Context;
-use crate::transaction::{Transaction, WriteState};
+use crate::transaction::{KeptCause, Transaction, WriteState};
 
 /// What a statement inside a transaction changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,18 +20,11 @@ pub(super) enum Scope {
     /// At most the rows of the transaction.
     Transaction,
     Catalog,
-    /// The catalog, in a way that loses values.
-    DropsColumn,
 }
 
 impl Scope {
     pub fn of(statement: &Statement) -> Scope {
         match statement {
-            Statement::Catalog(CatalogStatement::Alter(alter))
-                if alter.actions.iter().any(|action| matches!(action, Action::Drop { .. })) =>
-            {
-                Scope::DropsColumn
-            }
             Statement::Foreign(ForeignStatement::Copy { .. }) => Scope::Transaction,
             Statement::Stream(_) => Scope::Catalog,
             _ if needs_current_catalog(statement) => Scope::Catalog,
@@ -50,12 +41,12 @@ pub(crate) async fn commit(context: &Context) -> Result<Vec<(String, Frontier)>,
     outcome
 }
 
-/// Commits the writes of a transaction before one of its statements drops a column. They may have
-/// the only other copy of its values. Returns the warning for the client.
-pub(super) async fn commit_before_drop(
-    context: &Context,
-    transaction: &Transaction,
-) -> Result<String, SqlError> {
+/// Commits the earlier writes of a statement's transaction, and returns true if there were any.
+/// They may have the only other copy of what it drops. The statement must have passed its checks.
+pub(super) async fn commit_before_drop(context: &Context) -> Result<bool, SqlError> {
+    let Some(transaction) = context.transaction.as_ref().filter(|it| it.needs_commit()) else {
+        return Ok(false);
+    };
     // The statement is still to come, so it can fail after this commit.
     context.progress.set(WriteState::Appended);
     // The writes are gone even if this fails, so no savepoint can save the transaction then.
@@ -63,9 +54,8 @@ pub(super) async fn commit_before_drop(
         transaction.roll_back();
         return Err(error);
     }
-    transaction.record_kept_rows();
-    Ok("DROP COLUMN cannot be undone, so the rows that the transaction had written were committed"
-        .into())
+    transaction.record_kept_rows(KeptCause::Drop);
+    Ok(true)
 }
 
 async fn commit_so_far(

@@ -17,6 +17,7 @@ use alluvium_sql::parser::tag::CommandTag;
 use crate::context::{Context, QueryResult};
 use crate::host::HostError;
 use crate::statements::access::policies;
+use crate::statements::block;
 use crate::statements::catalog;
 use crate::statements::foreign::statements;
 use crate::statements::stream;
@@ -50,8 +51,17 @@ pub(crate) async fn drop_objects(
     targets.foreign.iter().try_for_each(|table| rights.drops(table))?;
     policies::check_policies_allow_drop(context, &tables, drop.purge, &targets.purged)?;
     let all = tables.iter().copied().chain(targets.foreign.iter().map(String::as_str));
-    let mut notices =
-        statements::drop_foreign(context, all.map(str::to_owned).collect(), drop.cascade).await?;
+    let all: BTreeSet<String> = all.map(str::to_owned).collect();
+    let foreign = statements::check_drop_foreign(context, &all, drop.cascade)?;
+
+    // All checks have passed. Only a plain view has no rows to lose.
+    let drops_rows = tables
+        .iter()
+        .any(|table| views.get(*table).is_none_or(|view| view.current.definition.materialized));
+    if drops_rows || !targets.purged.is_empty() {
+        Box::pin(block::commit_before_drop(context)).await?;
+    }
+    let mut notices = statements::drop_checked(context, &all, &foreign).await?;
     for table in &tables {
         match views.contains_key(*table) {
             true => context.host.drop_view(table, drop.if_exists).await?,

@@ -108,14 +108,12 @@ async fn run_one(
     };
 
     // The statement takes effect at once, whatever becomes of the transaction.
-    let mut notice = None;
-    if scope == Scope::DropsColumn && transaction.needs_commit() {
-        notice = Some(Box::pin(block::commit_before_drop(context, transaction)).await?);
-    }
-    let before = context.host.catalog();
+    let before = transaction.savepoint();
     let mut result = run.await?;
-    transaction.record_catalog_change(&before, &context.host.catalog());
-    result.notices.extend(notice);
+    transaction.record_catalog_change();
+    result
+        .notices
+        .extend(transaction.kept_since(&before).rows.map(|cause| cause.reason().to_owned()));
     Ok(result)
 }
 

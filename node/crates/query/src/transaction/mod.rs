@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use alluvium_core::ids::StreamId;
 use alluvium_core::meta::access::caller::Caller;
-use alluvium_core::stream::{Stream, StreamCatalog};
+use alluvium_core::stream::Stream;
 use alluvium_sql::error::{SqlError, SqlState};
 use datafusion::execution::memory_pool::MemoryReservation;
 use parking_lot::Mutex;
@@ -57,6 +57,7 @@ pub(crate) struct Writes {
 #[derive(Clone, Copy, Debug, Default)]
 struct Irrevocable {
     rows: u64,
+    last_cause: Option<KeptCause>,
     catalog: u64,
 }
 
@@ -71,10 +72,40 @@ pub struct Savepoint {
 /// The changes that a rollback could not undo.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Kept {
-    /// A statement has written rows outside the transaction.
-    pub rows: bool,
+    /// Why rows were kept, if any were. Of several causes, this is the last.
+    pub rows: Option<KeptCause>,
     /// A statement has changed the catalog.
     pub catalog: bool,
+}
+
+/// Why rows have taken effect before the end of their transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeptCause {
+    /// A statement that drops stored values has committed the writes before it.
+    Drop,
+    /// A statement alone has exceeded the size limit.
+    Size,
+    /// The cluster version has no transactions.
+    ClusterVersion,
+}
+
+impl KeptCause {
+    /// Returns the explanation for the client.
+    #[must_use]
+    pub fn reason(self) -> &'static str {
+        match self {
+            KeptCause::Drop => {
+                "the transaction's earlier writes were committed before the DROP of a table, \
+                 stream, materialized view or column"
+            }
+            KeptCause::Size => {
+                "a statement above the size limit of a transaction took effect at once"
+            }
+            KeptCause::ClusterVersion => {
+                "every write takes effect at once below cluster version 11"
+            }
+        }
+    }
 }
 
 impl Transaction {
@@ -216,18 +247,20 @@ impl Transaction {
     }
 
     /// Records that a statement writes rows which a rollback does not undo.
-    pub(crate) fn record_kept_rows(&self) {
-        self.state.lock().irrevocable.rows += 1;
+    pub(crate) fn record_kept_rows(&self, cause: KeptCause) {
+        let irrevocable = &mut self.state.lock().irrevocable;
+        irrevocable.rows += 1;
+        irrevocable.last_cause = Some(cause);
     }
 
-    /// Records a statement that has changed the catalog, and discards the writes to the streams
-    /// that it has dropped.
-    pub(crate) fn record_catalog_change(&self, before: &StreamCatalog, after: &StreamCatalog) {
-        let has = |catalog: &StreamCatalog, id| catalog.values().any(|stream| stream.id == id);
-        let mut state = self.state.lock();
-        state.irrevocable.catalog += 1;
-        state.writes.buffers.retain(|id, _| has(after, *id) || !has(before, *id));
-        state.writes.release_unused_memory();
+    /// Records a statement that has changed the catalog.
+    pub(crate) fn record_catalog_change(&self) {
+        self.state.lock().irrevocable.catalog += 1;
+    }
+
+    /// Returns what a rollback to a savepoint would not undo.
+    pub(crate) fn kept_since(&self, savepoint: &Savepoint) -> Kept {
+        self.state.lock().irrevocable.since(savepoint.irrevocable)
     }
 }
 
@@ -263,7 +296,8 @@ impl Writes {
 
 impl Irrevocable {
     fn since(self, earlier: Irrevocable) -> Kept {
-        Kept { rows: earlier.rows < self.rows, catalog: earlier.catalog < self.catalog }
+        let rows = self.last_cause.filter(|_| earlier.rows < self.rows);
+        Kept { rows, catalog: earlier.catalog < self.catalog }
     }
 }
 

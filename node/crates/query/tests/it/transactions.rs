@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use alluvium_formats::print::{Format, to_text};
 use alluvium_query::host::Freshness;
-use alluvium_query::{Engine, Kept, SqlError, SqlState, Transaction};
+use alluvium_query::{Engine, Kept, KeptCause, SqlError, SqlState, Transaction};
 use futures::future::join_all;
 
 use crate::world::World;
@@ -79,7 +79,7 @@ async fn a_savepoint_survives_merged_batches_and_a_wider_key() {
     session.rows("ALTER TABLE accounts ALTER COLUMN id TYPE BIGINT").await;
     session.rows("ALTER TABLE accounts ADD COLUMN tier INT DEFAULT 7").await;
     let kept = session.transaction.roll_back_to(&savepoints[1]);
-    assert_eq!(kept, Kept { rows: false, catalog: true });
+    assert_eq!(kept, Kept { rows: None, catalog: true });
     let duplicate = session.try_rows("INSERT INTO accounts VALUES (101, 2, 2)").await;
     assert_eq!(duplicate.unwrap_err().state(), SqlState::UniqueViolation);
     session.rows("INSERT INTO accounts VALUES (102, 2, 2)").await;
@@ -117,7 +117,10 @@ async fn dropping_a_column_commits_the_copy_of_its_values() {
     session.rows("UPDATE accounts SET mills = 10 * cents").await;
     session.rows("ALTER TABLE accounts DROP COLUMN cents").await;
     session.rows("DELETE FROM accounts").await;
-    assert_eq!(session.transaction.roll_back(), Kept { rows: true, catalog: true });
+    assert_eq!(
+        session.transaction.roll_back(),
+        Kept { rows: Some(KeptCause::Drop), catalog: true }
+    );
     assert_eq!(world.rows(ACCOUNTS).await, "1,100\n2,200\n3,300\n");
 }
 
@@ -138,7 +141,7 @@ async fn only_a_bulk_statement_may_exceed_the_size_limit() {
 
     let session = Session::begin(&world);
     session.rows(&insert(20_000)).await;
-    assert!(session.transaction.roll_back().rows);
+    assert_eq!(session.transaction.roll_back().rows, Some(KeptCause::Size));
     assert_eq!(world.rows("SELECT count(*) FROM notes").await, "20001\n");
 }
 
@@ -150,6 +153,34 @@ async fn an_older_cluster_version_loses_no_increment_and_cannot_roll_back() {
     join_all((0..8).map(|_| world.csv(increment))).await;
     let session = Session::begin(&world);
     session.rows(increment).await;
-    assert!(session.transaction.roll_back().rows);
+    assert_eq!(session.transaction.roll_back().rows, Some(KeptCause::ClusterVersion));
     assert_eq!(world.rows(ACCOUNTS).await, "1,19\n2,29\n3,39\n");
+}
+
+#[tokio::test]
+async fn only_a_drop_of_stored_values_commits_the_earlier_writes() {
+    for (sql, succeeds, commits) in [
+        ("DROP STREAM notes CASCADE PURGE", true, true),
+        ("DROP MATERIALIZED VIEW kept", true, true),
+        ("DROP VIEW plain", true, false),
+        ("DROP STREAM notes", false, false),
+        ("DROP TABLE IF EXISTS missing", true, false),
+        ("ALTER TABLE accounts DROP COLUMN id", false, false),
+        ("ALTER TABLE accounts DROP COLUMN missing", false, false),
+        ("ALTER TABLE accounts DROP COLUMN IF EXISTS missing", true, false),
+    ] {
+        let world = with_accounts(World::new()).await;
+        world.csv("CREATE VIEW plain AS SELECT note FROM notes").await;
+        world.csv("CREATE MATERIALIZED VIEW kept AS SELECT count(*) AS n FROM notes").await;
+        let session = Session::begin(&world);
+        session.rows("DELETE FROM accounts").await;
+        assert_eq!(session.try_rows(sql).await.is_ok(), succeeds, "{sql}");
+        assert_eq!(
+            session.transaction.roll_back().rows,
+            commits.then_some(KeptCause::Drop),
+            "{sql}"
+        );
+        let count = world.rows("SELECT count(*) FROM accounts").await;
+        assert_eq!(count, if commits { "0\n" } else { "3\n" }, "{sql}");
+    }
 }

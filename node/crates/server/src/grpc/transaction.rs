@@ -94,7 +94,7 @@ impl Call {
     async fn serve(mut self, requests: Requests) -> Result<proto::QuerySummary, StatementError> {
         let commits = match self.run_steps(requests).await {
             Ok(commits) => commits,
-            Err(error) => return Err(self.transaction.abort(&error).map_or(error, Into::into)),
+            Err(error) => return Err(self.transaction.abort(error)),
         };
         if !commits {
             return Ok(rollback_summary(self.transaction.shared().roll_back())?);

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use alluvium_query::{ErrorKind, SqlError};
+use alluvium_query::{ErrorKind, Kept, SqlError};
 use alluvium_runtime::error::{AppendError, RETRY_AFTER};
 use alluvium_service::append::producers::ProducerError;
 use alluvium_service::auth::AuthError;
+use alluvium_service::statement::transaction::kept_suffix;
 use alluvium_service::statement::{StatementError, sqlstate};
 use alluvium_service::view::ViewAccessError;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -52,8 +53,15 @@ impl Failure {
         Failure { statement: Some(index), ..self }
     }
 
-    pub fn message(&self) -> &str {
-        &self.message
+    /// Adds what a rollback has kept. If that includes rows, the result does not invite a retry.
+    pub fn after_rollback(self, kept: Kept) -> Failure {
+        let message = format!("{}{}", self.message, kept_suffix(kept));
+        let invites_retry = self.retry_after.is_some()
+            || [StatusCode::TOO_MANY_REQUESTS, StatusCode::GATEWAY_TIMEOUT].contains(&self.status);
+        if invites_retry && kept.rows.is_some() {
+            return Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "40003", message);
+        }
+        Failure { message, ..self }
     }
 
     /// Marks a request that failed after it had stored events, so that clients do not retry it.
@@ -225,6 +233,18 @@ mod tests {
         for failure in failures {
             let found = (failure.status, failure.code, failure.retry_after);
             assert_eq!(found, (StatusCode::INTERNAL_SERVER_ERROR, "40003", None));
+        }
+    }
+
+    #[test]
+    fn kept_rows_change_only_a_code_that_invites_a_retry() {
+        let kept = Kept { rows: Some(alluvium_query::KeptCause::Drop), catalog: true };
+        for (error, code) in
+            [(SqlError::denied("no"), "42501"), (SqlError::conflict("no"), "40003")]
+        {
+            let failure = Failure::of_run("", &error.into()).after_rollback(kept);
+            assert_eq!((failure.code, failure.retry_after), (code, None));
+            assert!(failure.message.contains("before the DROP"));
         }
     }
 

@@ -40,8 +40,7 @@ pub async fn run(
     for (index, statement) in request.statements.into_iter().enumerate() {
         let result = execute(node, &requester, transaction.shared(), statement, bytes_left).await;
         let result = result.map_err(|failure| {
-            let rows_kept = transaction.abort(&failure.message());
-            rows_kept.map_or(failure, failure_of).in_statement(index)
+            failure.after_rollback(transaction.shared().roll_back()).in_statement(index)
         })?;
         bytes_left -= result.len();
         results.push(result);

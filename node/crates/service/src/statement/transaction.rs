@@ -4,18 +4,15 @@ use std::sync::Arc;
 
 use alluvium_core::meta::version::TRANSACTIONS;
 use alluvium_core::stream::Frontier;
-use alluvium_query::{Kept, SqlError, Transaction};
+use alluvium_query::{ErrorKind, Kept, KeptCause, SqlError, Transaction};
 
-use super::StatementService;
+use super::{StatementError, StatementService};
 use crate::client::ClientContext;
 
 /// The maximum number of savepoints in a transaction.
 pub const SAVEPOINTS_MAX: usize = 1_000;
 
-/// What a client is told if a rollback has left rows behind.
-pub const ROWS_KEPT: &str = "rows were kept that cannot be rolled back: a load above the size \
-                             limit of a transaction takes effect at once, as does every write \
-                             below cluster version 11";
+const CATALOG_KEPT: &str = "changes of the catalog took effect at once and are not rolled back";
 
 /// A client's hold on its transaction. Dropping it rolls back, even if a statement that is still
 /// stopping refers to the transaction.
@@ -28,10 +25,32 @@ impl TransactionGuard {
         &self.0
     }
 
-    /// Rolls back because of `cause`. If rows remain, returns the error to report in its place,
-    /// which does not invite a retry.
-    pub fn abort(&self, cause: &dyn std::fmt::Display) -> Option<SqlError> {
-        self.0.roll_back().rows.then(|| SqlError::in_doubt(format!("{cause}; {ROWS_KEPT}")))
+    /// Rolls back because of an error, and adds to it what was kept. If that includes rows, the
+    /// result does not invite a retry.
+    pub fn abort(&self, error: StatementError) -> StatementError {
+        if let StatementError::Sql(error) = error {
+            return self.abort_sql(error).into();
+        }
+        let kept = self.0.roll_back();
+        if kept.rows.is_none() {
+            return error;
+        }
+        if matches!(error, StatementError::Cancelled) {
+            return self.abort_sql(SqlError::cancelled()).into();
+        }
+        SqlError::in_doubt(format!("{error}{}", kept_suffix(kept))).into()
+    }
+
+    fn abort_sql(&self, error: SqlError) -> SqlError {
+        let kept = self.0.roll_back();
+        let error = error.with_suffix(&kept_suffix(kept));
+        let invites_retry =
+            matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::ResourceExhausted);
+        if invites_retry && kept.rows.is_some() {
+            SqlError::in_doubt(error.to_string())
+        } else {
+            error
+        }
     }
 }
 
@@ -44,10 +63,21 @@ impl Drop for TransactionGuard {
 /// Returns the outcome of a rollback that a client has requested: an error if rows were kept, or a
 /// warning if changes of the catalog were.
 pub fn rollback_outcome(kept: Kept) -> Result<Option<&'static str>, SqlError> {
-    if kept.rows {
-        return Err(SqlError::unsupported(ROWS_KEPT));
+    if let Some(cause) = kept.rows {
+        return Err(SqlError::unsupported(rows_kept(cause)));
     }
-    Ok(kept.catalog.then_some("changes of the catalog took effect at once and are not rolled back"))
+    Ok(kept.catalog.then_some(CATALOG_KEPT))
+}
+
+/// Returns what to add to the message of an error that has rolled a transaction back.
+#[must_use]
+pub fn kept_suffix(kept: Kept) -> String {
+    let rows = kept.rows.map(|cause| format!("; {}", rows_kept(cause))).unwrap_or_default();
+    if kept.catalog { format!("{rows}; {CATALOG_KEPT}") } else { rows }
+}
+
+fn rows_kept(cause: KeptCause) -> String {
+    format!("rows were kept that cannot be rolled back: {}", cause.reason())
 }
 
 impl StatementService {
@@ -78,13 +108,13 @@ impl StatementService {
         transaction: TransactionGuard,
     ) -> Result<Vec<(String, Frontier)>, SqlError> {
         if !transaction.0.needs_commit() {
-            transaction.0.check().map_err(|error| transaction.abort(&error).unwrap_or(error))?;
+            transaction.0.check().map_err(|error| transaction.abort_sql(error))?;
             return Ok(Vec::new());
         }
         let engine = self.engine_of(by).within(Some(Arc::clone(&transaction.0)), Arc::default());
         let task = self.runtime.spawn(async move {
             let committed = engine.commit().await;
-            committed.map_err(|error| transaction.abort(&error).unwrap_or(error))
+            committed.map_err(|error| transaction.abort_sql(error))
         });
         let reason = "the commit ended unexpectedly and may have taken effect; see the node's log";
         task.await.unwrap_or_else(|_| Err(SqlError::in_doubt(reason)))

@@ -90,12 +90,23 @@ pub(crate) fn owned_object(
 
 /// Drops the foreign objects among `keys`, which may also name streams and views. With
 /// `cascade`, first drops those that use any of them. Returns notices.
-pub(crate) async fn drop_foreign(
+async fn drop_foreign(
     context: &Context,
     named: BTreeSet<String>,
     cascade: bool,
 ) -> Result<Vec<String>, SqlError> {
-    let (catalog, mut keys, mut notices) = (context.host.foreign(), named.clone(), Vec::new());
+    let objects = check_drop_foreign(context, &named, cascade)?;
+    drop_checked(context, &named, &objects).await
+}
+
+/// Returns the objects that [`drop_foreign`] would drop, each before those that it uses.
+pub(crate) fn check_drop_foreign(
+    context: &Context,
+    named: &BTreeSet<String>,
+    cascade: bool,
+) -> Result<Vec<ForeignObject>, SqlError> {
+    let catalog = context.host.foreign();
+    let mut keys = named.clone();
     // Secrets come first, and each kind is used only by those after it.
     let of_kind = |kind| catalog.values().filter(move |it| it.definition.kind() == kind);
     let objects: Vec<_> = ForeignKind::ALL.into_iter().flat_map(of_kind).collect();
@@ -108,7 +119,18 @@ pub(crate) async fn drop_foreign(
         }
         context.check_owned(&object.key())?;
     }
-    for object in objects.into_iter().rev().filter(|it| keys.contains(&it.key())) {
+    let dropped = objects.into_iter().rev().filter(|it| keys.contains(&it.key()));
+    Ok(dropped.map(|it| ForeignObject::clone(it)).collect())
+}
+
+/// Drops the objects that [`check_drop_foreign`] has returned. Returns notices.
+pub(crate) async fn drop_checked(
+    context: &Context,
+    named: &BTreeSet<String>,
+    objects: &[ForeignObject],
+) -> Result<Vec<String>, SqlError> {
+    let mut notices = Vec::new();
+    for object in objects {
         let kind = object.definition.kind();
         change_foreign(context, object.name.clone(), ForeignChange::Drop(kind)).await?;
         if !named.contains(&object.key()) {

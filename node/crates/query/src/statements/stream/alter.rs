@@ -18,6 +18,7 @@ use crate::alter::Draft;
 use crate::context::{Context, QueryResult};
 use crate::host::HostError;
 use crate::statements::access::policies;
+use crate::statements::block;
 use crate::statements::catalog;
 use crate::statements::stream::definition;
 use crate::statements::view::binding::Binder;
@@ -60,11 +61,22 @@ pub(crate) async fn alter_stream(
         }
         let readers = check_columns(context, &stream, &definition.schema, &binder)?;
         definition::prepare_definition(context, &definition, Some(&stream.definition)).await?;
+        if drops_column(&stream.definition.schema, &definition.schema)
+            && Box::pin(block::commit_before_drop(context)).await?
+        {
+            // A committed `DELETE` changes the definition of its stream.
+            continue;
+        }
         if propose(context, &stream, &binder, definition, readers, attempt).await? {
             break;
         }
     }
     Ok(done)
+}
+
+fn drops_column(old: &StreamSchema, new: &StreamSchema) -> bool {
+    let kept = new.stored_columns();
+    old.stored_columns().iter().any(|column| kept.iter().all(|it| it.name != column.name))
 }
 
 /// Gives a stream a name that is free. The caller has checked the privileges.

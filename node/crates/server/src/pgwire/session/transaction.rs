@@ -11,7 +11,7 @@ use std::sync::Arc;
 use alluvium_query::Kept;
 use alluvium_query::settings::SettingChange;
 use alluvium_service::statement::transaction::{
-    ROWS_KEPT, SAVEPOINTS_MAX, TransactionGuard, rollback_outcome,
+    SAVEPOINTS_MAX, TransactionGuard, kept_suffix, rollback_outcome,
 };
 
 use super::settings::{SavedSettings, Settings};
@@ -203,15 +203,16 @@ impl Session {
     pub(super) fn fail_transaction(&mut self, mut error: Fault) {
         drop(self.settings.current.engine.session.take_changes());
         if self.transaction.status == Status::Idle {
-            if self.transaction.roll_back_data().rows {
-                error.message = format!("{}; {ROWS_KEPT}", error.message);
-            }
+            error.message.push_str(&kept_suffix(self.transaction.roll_back_data()));
             self.finish_transaction(false);
         } else {
             self.transaction.status = Status::Failed;
             // Others need not wait for the client's `ROLLBACK`, which reports what was kept.
             if !self.transaction.has_savepoints() {
-                let _ = self.transaction.roll_back_data();
+                let kept = self.transaction.roll_back_data();
+                if self.transaction.is_script {
+                    error.message.push_str(&kept_suffix(kept));
+                }
             }
         }
         self.wire.out.error(&error);
