@@ -40,6 +40,8 @@ pub struct Token {
 pub struct LockRequest {
     /// The transaction.
     pub holder: Holder,
+    /// The number of the request within its transaction. A repetition has the same.
+    pub sequence: u64,
     /// The keys in ascending order.
     pub keys: Vec<u64>,
     /// The time from the grant for which upserts of the holder's rows wait.
@@ -59,7 +61,8 @@ pub struct Locks {
 #[derive(Debug)]
 struct Held {
     serial: u64,
-    keys: Vec<u64>,
+    /// Each key with the sequence number of its request. Several requests can have the same key.
+    keys: Vec<(u64, u64)>,
     since: Duration,
     /// An upsert that arrives in this period waits for its end.
     delay: Range<Duration>,
@@ -115,9 +118,8 @@ impl Locks {
         }
         held.delay.end = held.delay.end.max(now.saturating_add(request.delays_upserts));
         for key in request.keys {
-            if self.keys.insert(key, request.holder).is_none() {
-                held.keys.push(key);
-            }
+            self.keys.insert(key, request.holder);
+            held.keys.push((key, request.sequence));
         }
     }
 
@@ -155,9 +157,33 @@ impl Locks {
     /// Frees a transaction's locks and withdraws its request.
     pub fn unlock(&mut self, holder: Holder) {
         self.withdraw(holder);
-        for key in self.held.remove(&holder).into_iter().flat_map(|held| held.keys) {
+        for (key, _) in self.held.remove(&holder).into_iter().flat_map(|held| held.keys) {
             self.keys.remove(&key);
         }
+    }
+
+    /// Undoes the requests of a transaction that have these sequence numbers. A key stays locked if
+    /// another of its requests has it, so the call may come late or twice.
+    pub fn unlock_requests(&mut self, holder: Holder, sequences: &Range<u64>) {
+        self.queue.retain(|it| it.holder != holder || !sequences.contains(&it.sequence));
+        let Some(held) = self.held.get_mut(&holder) else { return };
+        let undone = held.keys.extract_if(.., |(_, sequence)| sequences.contains(&*sequence));
+        let mut freed: BTreeSet<u64> = undone.map(|(key, _)| key).collect();
+        for (key, _) in &held.keys {
+            freed.remove(key);
+        }
+        for key in freed {
+            self.keys.remove(&key);
+        }
+        if held.keys.is_empty() {
+            self.held.remove(&holder);
+        }
+    }
+
+    /// Returns true if a transaction has a request in the queue.
+    #[must_use]
+    pub fn is_waiting(&self, holder: Holder) -> bool {
+        self.queue.iter().any(|request| request.holder == holder)
     }
 
     /// Returns the valid token of a transaction that has locks.

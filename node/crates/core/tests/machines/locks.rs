@@ -15,8 +15,17 @@ fn holder(number: u64) -> Holder {
 
 /// Requests locks at second 10 that delay upserts for 5 seconds. Returns true if they are granted.
 fn lock(locks: &mut Locks, number: u64, keys: &[u64]) -> bool {
+    lock_as(locks, number, 0, keys)
+}
+
+fn lock_as(locks: &mut Locks, number: u64, sequence: u64, keys: &[u64]) -> bool {
     let delays_upserts = Duration::from_secs(5);
-    locks.request(LockRequest { holder: holder(number), keys: keys.into(), delays_upserts });
+    locks.request(LockRequest {
+        holder: holder(number),
+        sequence,
+        keys: keys.into(),
+        delays_upserts,
+    });
     locks.grant(Duration::from_secs(10), &|_| false) == [holder(number)]
 }
 
@@ -97,4 +106,32 @@ fn a_deadlock_has_one_victim_with_few_locks() {
     let victims = [1, 2, 3, 4].map(|number| is_deadlock_victim(holder(number), &open));
     assert_eq!(victims, [false, true, false, false]);
     assert!(!is_deadlock_victim(holder(2), &open[1..]));
+}
+
+#[test]
+fn a_late_partial_unlock_frees_no_key_of_another_request() {
+    for undone in [&[1, 2, 3][..], &[ALL_KEYS]] {
+        let locks = &mut Locks::new(Term(1));
+        assert!(lock_as(locks, 1, 0, &[1]));
+        let token = locks.token(holder(1));
+        assert!(lock_as(locks, 1, 1, undone));
+        assert!(lock_as(locks, 1, 2, &[2]));
+        assert!(lock_as(locks, 1, 1, undone), "a repetition can be late too");
+        locks.unlock_requests(holder(1), &(1..2));
+        assert_eq!(locks.token(holder(1)), token);
+        assert_eq!([1, 2, 3].map(|key| lock(locks, 2, &[key])), [false, false, true]);
+        locks.unlock_requests(holder(1), &(0..3));
+        assert_eq!(locks.token(holder(1)), None);
+    }
+}
+
+#[test]
+fn a_partial_unlock_withdraws_only_its_own_requests() {
+    let locks = &mut Locks::new(Term(1));
+    assert!(lock(locks, 1, &[1]));
+    assert!(!lock_as(locks, 2, 0, &[1]));
+    assert!(!lock_as(locks, 3, 1, &[1]));
+    locks.unlock_requests(holder(2), &(0..1));
+    locks.unlock_requests(holder(3), &(0..1));
+    assert_eq!(unlock(locks, 1), [holder(3)]);
 }

@@ -41,6 +41,12 @@ pub trait OpenTransaction: Debug + Send + Sync {
         options: LockOptions,
     ) -> Result<Locked, SqlError>;
 
+    /// Returns a mark between the locks so far and later ones. All locks are after the mark 0.
+    fn lock_mark(&self) -> u64;
+
+    /// Frees the rows that were first locked after a mark.
+    fn unlock_since(&self, mark: u64);
+
     /// Commits events, which have the log schema of the definition that they come with. All keys
     /// in the events of a table must be locked. The commit goes on if the future is dropped.
     ///

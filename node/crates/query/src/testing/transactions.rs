@@ -28,7 +28,9 @@ type Key = (StreamId, Vec<String>);
 /// The row locks of all tables. There is no detection of deadlocks.
 #[derive(Debug, Default)]
 pub(super) struct Locks {
-    holders: BTreeMap<Key, u64>,
+    /// The transaction that holds each key, and the number of its first grant.
+    holders: BTreeMap<Key, (u64, u64)>,
+    grant_count: u64,
     /// The transactions that have lost a lock since their last attempt to commit.
     losers: Vec<u64>,
     transaction_count: u64,
@@ -50,7 +52,9 @@ impl MemHost {
     /// Forgets all row locks, as a failover does.
     pub fn lose_locks(&self) {
         let locks = &mut self.lock().locks;
-        locks.losers.extend(std::mem::take(&mut locks.holders).into_values());
+        locks
+            .losers
+            .extend(std::mem::take(&mut locks.holders).into_values().map(|(holder, _)| holder));
     }
 }
 
@@ -69,11 +73,15 @@ impl TransactionHost for MemHost {
 impl MemTransaction {
     fn try_lock(&self, table: &Stream, keys: &[Key]) -> Result<Option<Locked>, HostError> {
         let mut streams = self.streams.lock();
-        let holders = &mut streams.locks.holders;
-        if keys.iter().any(|key| holders.get(key).is_some_and(|holder| *holder != self.number)) {
+        let Locks { holders, grant_count, .. } = &mut streams.locks;
+        if keys.iter().any(|key| holders.get(key).is_some_and(|(holder, _)| *holder != self.number))
+        {
             return Ok(None);
         }
-        holders.extend(keys.iter().map(|key| (key.clone(), self.number)));
+        for key in keys {
+            holders.entry(key.clone()).or_insert((self.number, *grant_count));
+        }
+        *grant_count += 1;
         let kept = by_id(&mut streams, table)?;
         let ends = kept.partitions.iter().map(|partition| partition.end);
         let frontier = Frontier((0..).map(PartitionNumber).zip(ends).collect());
@@ -115,6 +123,15 @@ impl OpenTransaction for MemTransaction {
         }
     }
 
+    fn lock_mark(&self) -> u64 {
+        self.streams.lock().locks.grant_count
+    }
+
+    fn unlock_since(&self, mark: u64) {
+        let holders = &mut self.streams.lock().locks.holders;
+        holders.retain(|_, (holder, grant)| *holder != self.number || *grant < mark);
+    }
+
     async fn commit(&self, writes: Vec<PendingWrite>) -> Result<Commit, SqlError> {
         tokio::task::yield_now().await;
         let mut streams = self.streams.lock();
@@ -143,7 +160,7 @@ impl OpenTransaction for MemTransaction {
 
 impl Drop for MemTransaction {
     fn drop(&mut self) {
-        self.streams.lock().locks.holders.retain(|_, holder| *holder != self.number);
+        self.streams.lock().locks.holders.retain(|_, (holder, _)| *holder != self.number);
     }
 }
 

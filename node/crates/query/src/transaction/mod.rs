@@ -65,6 +65,7 @@ struct Irrevocable {
 #[derive(Clone, Debug)]
 pub struct Savepoint {
     marks: BTreeMap<StreamId, Mark>,
+    lock_mark: u64,
     commit_count: u64,
     irrevocable: Irrevocable,
 }
@@ -135,10 +136,16 @@ impl Transaction {
     pub fn savepoint(&self) -> Savepoint {
         let state = self.state.lock();
         let marks = state.writes.buffers.iter().map(|(id, buffer)| (*id, buffer.mark())).collect();
-        Savepoint { marks, commit_count: state.commit_count, irrevocable: state.irrevocable }
+        let lock_mark = state.writes.open.as_ref().map_or(0, |open| open.lock_mark());
+        Savepoint {
+            marks,
+            lock_mark,
+            commit_count: state.commit_count,
+            irrevocable: state.irrevocable,
+        }
     }
 
-    /// Undoes the writes since a savepoint. Their rows stay locked.
+    /// Undoes the writes since a savepoint, and frees the locks that were taken since.
     pub fn roll_back_to(&self, savepoint: &Savepoint) -> Kept {
         let mut state = self.state.lock();
         let has_committed = state.commit_count != savepoint.commit_count;
@@ -146,6 +153,9 @@ impl Transaction {
             let mark = savepoint.marks.get(id).filter(|_| !has_committed);
             mark.map(|mark| buffer.truncate(*mark)).is_some()
         });
+        if let Some(open) = &state.writes.open {
+            open.unlock_since(if has_committed { 0 } else { savepoint.lock_mark });
+        }
         state.writes.release_unused_memory();
         state.irrevocable.since(savepoint.irrevocable)
     }

@@ -184,3 +184,18 @@ async fn only_a_drop_of_stored_values_commits_the_earlier_writes() {
         assert_eq!(count, if commits { "0\n" } else { "3\n" }, "{sql}");
     }
 }
+
+#[tokio::test]
+async fn a_rollback_to_a_savepoint_frees_only_the_later_locks() {
+    let world = with_accounts(World::new()).await;
+    let session = Session::begin(&world);
+    session.rows("UPDATE accounts SET cents = 0 WHERE id = 1").await;
+    let savepoint = session.transaction.savepoint();
+    session.rows("UPDATE accounts SET cents = 5 WHERE id < 3").await;
+    session.try_rows("INSERT INTO accounts VALUES (3, 0)").await.unwrap_err();
+    let free = "SELECT id FROM accounts ORDER BY id FOR UPDATE SKIP LOCKED";
+    assert_eq!(session.transaction.roll_back_to(&savepoint), Kept::default());
+    assert_eq!(Session::begin(&world).rows(free).await, "2\n3\n");
+    session.engine.commit().await.unwrap();
+    assert_eq!(world.rows(ACCOUNTS).await, "1,0\n2,20\n3,30\n");
+}

@@ -1,5 +1,6 @@
 //! The requests of transactions to a partition's owner, and their form between nodes.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use alluvium_core::ids::{GroupId, NodeId, Offset, Term};
@@ -27,6 +28,8 @@ pub enum Request {
     Lock(LockRequest, Duration),
     /// Frees all locks of a transaction.
     Unlock(Holder),
+    /// Undoes the requests for locks that have these sequence numbers.
+    UnlockRequests(Holder, Range<u64>),
     /// Logs a step. A write with keys needs the token of its locks.
     Step(TransactionId, Step, Option<(Holder, Token)>),
 }
@@ -100,11 +103,16 @@ impl Request {
         match self {
             Request::Lock(request, wait) => Action::Lock(proto::LockRows {
                 holder: Some(encode_holder(request.holder)),
+                sequence: request.sequence,
                 keys: request.keys,
                 delays_upserts_ms: millis(request.delays_upserts),
                 wait_ms: millis(wait),
             }),
             Request::Unlock(holder) => Action::Unlock(encode_holder(holder)),
+            Request::UnlockRequests(holder, Range { start, end }) => {
+                let holder = Some(encode_holder(holder));
+                Action::UnlockRequests(proto::UnlockRequests { holder, start, end })
+            }
             Request::Step(id, step, locks) => {
                 let steps = vec![(id, step)];
                 let entry = Entry { now: Time(0), checked_at: Offset(0), horizon: Time(0), steps };
@@ -124,9 +132,13 @@ impl Request {
                 let holder = decode_holder(lock.holder?);
                 let delays_upserts = Duration::from_millis(lock.delays_upserts_ms.into());
                 let wait = Duration::from_millis(lock.wait_ms.into());
-                Some(Request::Lock(LockRequest { holder, keys: lock.keys, delays_upserts }, wait))
+                let proto::LockRows { sequence, keys, .. } = lock;
+                Some(Request::Lock(LockRequest { holder, sequence, keys, delays_upserts }, wait))
             }
             Action::Unlock(holder) => Some(Request::Unlock(decode_holder(holder))),
+            Action::UnlockRequests(sent) => {
+                Some(Request::UnlockRequests(decode_holder(sent.holder?), sent.start..sent.end))
+            }
             Action::Step(sent) => {
                 let Ok(Command::Transact(mut entry)) = Command::decode(&sent.command) else {
                     return None;

@@ -101,7 +101,7 @@ impl Transaction {
             let mut keys = Vec::new();
             if let Some(held) = held.remove(&group) {
                 attempt.locks.insert(group, (self.holder, held.grant.token));
-                keys.extend(held.keys);
+                keys.extend(held.keys.into_keys());
             }
             let Piece { event_count, payload } = pieces.pop().unwrap_or_default();
             let participants = attempt.participants.clone();
@@ -290,7 +290,7 @@ impl Attempt {
             Ok(_) => {
                 metrics.committed.inc();
                 // The release of a write has freed its locks.
-                state.asked.retain(|group| !self.locks.contains_key(group));
+                state.asked.retain(|group, _| !self.locks.contains_key(group));
             }
             Err(TransactionError::InDoubt(_)) => {
                 metrics.in_doubt.inc();

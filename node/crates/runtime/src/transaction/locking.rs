@@ -1,6 +1,6 @@
 //! Takes row locks for a transaction, and ends its wait if it is the victim of a deadlock.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
@@ -70,6 +70,37 @@ impl Transaction {
         }
         Ok((frontier, schema_version))
     }
+
+    /// Returns a mark between the locks so far and later ones.
+    pub fn lock_mark(&self) -> u64 {
+        self.state.lock().next_sequence
+    }
+
+    /// Frees the locks that were requested since a mark, whether their grants have arrived or not.
+    /// An owner that misses this keeps them until the transaction ends.
+    pub fn unlock_since(&self, mark: u64) {
+        let mut state = self.state.lock();
+        let end = state.next_sequence;
+        state.rolled_back_at = end;
+        state.held.retain(|_, held| {
+            if !held.rows.split_off(&mark).is_empty() {
+                held.keys.retain(|_, sequence| *sequence < mark);
+            }
+            !held.keys.is_empty()
+        });
+        let asked = state.asked.iter().filter(|(_, last)| mark <= **last);
+        let groups = Vec::from_iter(asked.map(|(group, _)| *group));
+        drop(state);
+        for group in groups {
+            self.node.tell(group, Request::UnlockRequests(self.holder, mark..end));
+        }
+    }
+
+    fn take_sequence(&self) -> u64 {
+        let mut state = self.state.lock();
+        state.next_sequence += 1;
+        state.next_sequence - 1
+    }
 }
 
 impl Wait<'_> {
@@ -78,7 +109,7 @@ impl Wait<'_> {
         // Ask only for new keys.
         let mut held_count = 0;
         if let Some(held) = self.transaction.state.lock().held.get(&group) {
-            keys.retain(|key| !held.keys.contains(key) && !held.keys.contains(&ALL_KEYS));
+            keys.retain(|key| !held.keys.contains_key(key) && !held.keys.contains_key(&ALL_KEYS));
             if keys.is_empty() && self.delays_upserts.is_zero() {
                 return Ok(held.grant);
             }
@@ -90,16 +121,26 @@ impl Wait<'_> {
         }
 
         let holder = self.transaction.holder;
-        let request = LockRequest { holder, keys, delays_upserts: self.delays_upserts };
+        let sequence = self.transaction.take_sequence();
+        let request = LockRequest { holder, sequence, keys, delays_upserts: self.delays_upserts };
         let grant = self.poll(group, &request).await?;
 
         let mut state = self.transaction.state.lock();
         state.waits_for.clear();
-        let held =
-            state.held.entry(group).or_insert(Held { grant, keys: BTreeSet::new(), rows: 0 });
+        // A rollback has overtaken this cancelled statement, so the owner may free the keys.
+        if sequence < state.rolled_back_at {
+            drop(state);
+            let next = sequence + 1;
+            self.transaction.node.tell(group, Request::UnlockRequests(holder, sequence..next));
+            return Err(TransactionError::Refused);
+        }
+        let new = Held { grant, keys: BTreeMap::new(), rows: BTreeMap::new() };
+        let held = state.held.entry(group).or_insert(new);
         held.grant = Grant { token: held.grant.token, ..grant };
-        held.keys.extend(request.keys);
-        held.rows += rows;
+        for key in request.keys {
+            held.keys.entry(key).or_insert(sequence);
+        }
+        held.rows.insert(sequence, rows);
         Ok(grant)
     }
 
@@ -108,7 +149,7 @@ impl Wait<'_> {
         let Transaction { node, state, .. } = self.transaction;
         let mut silence = Stopwatch::start();
         loop {
-            state.lock().asked.insert(group);
+            state.lock().asked.insert(group, request.sequence);
             let wait = self.timeout.saturating_sub(self.since.elapsed()).min(POLL);
             let called = node.call(group, Request::Lock(request.clone(), wait)).await;
             self.transaction.check()?;

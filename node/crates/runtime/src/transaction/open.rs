@@ -1,6 +1,6 @@
 //! The state of an open transaction, and its end.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -26,8 +26,12 @@ pub struct Transaction {
 
 #[derive(Default)]
 pub(super) struct State {
-    /// The partitions in which the transaction may hold locks.
-    pub asked: BTreeSet<GroupId>,
+    /// The partitions in which the transaction may hold locks, each with its last request.
+    pub asked: BTreeMap<GroupId, u64>,
+    /// The sequence number of the next request for locks.
+    pub next_sequence: u64,
+    /// The value of `next_sequence` at the last rollback to a savepoint.
+    pub rolled_back_at: u64,
     /// The locks that were granted since the last attempt to commit.
     pub held: BTreeMap<GroupId, Held>,
     /// The number of rows in the current request for locks.
@@ -46,9 +50,10 @@ pub(super) struct State {
 pub(super) struct Held {
     /// The last grant, with the token of the first.
     pub grant: Grant,
-    pub keys: BTreeSet<u64>,
-    /// The number of rows for which the keys stand.
-    pub rows: u64,
+    /// Each key with the sequence number of its first request.
+    pub keys: BTreeMap<u64, u64>,
+    /// For each request, the number of rows for which its keys stand.
+    pub rows: BTreeMap<u64, u64>,
 }
 
 impl Transaction {
@@ -100,7 +105,8 @@ impl Transaction {
             is_committing: state.is_committing,
             rows: state.rows,
             bytes: state.bytes,
-            locks: state.wanted + state.held.values().map(|held| held.rows).sum::<u64>(),
+            locks: state.wanted
+                + state.held.values().flat_map(|held| held.rows.values()).sum::<u64>(),
             waits_for: state.waits_for.clone(),
         }
     }
@@ -130,7 +136,7 @@ impl Transaction {
             self.node.peers.cluster().metrics().transactions.open.dec();
         }
         let asked = std::mem::take(&mut self.state.lock().asked);
-        for group in asked {
+        for group in asked.into_keys() {
             self.node.tell(group, Request::Unlock(self.holder));
         }
     }

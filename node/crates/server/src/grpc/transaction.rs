@@ -116,9 +116,9 @@ impl Call {
                 Step::Release(name) => self.release(&name).await,
             };
             let Err(error) = outcome else { continue };
-            if self.savepoints.is_empty() {
-                return Err(error);
-            }
+            let Some((_, savepoint)) = self.savepoints.last() else { return Err(error) };
+            // Others need not wait for the client's rollback, which reports what was kept.
+            let _ = self.transaction.shared().roll_back_to(savepoint);
             self.has_failed = true;
             let failure = Failure {
                 code: run_status(&error).code().into(),

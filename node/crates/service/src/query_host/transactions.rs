@@ -57,6 +57,14 @@ impl OpenTransaction for NodeTransaction {
         Ok(Locked { frontier, schema_version })
     }
 
+    fn lock_mark(&self) -> u64 {
+        self.transaction.lock_mark()
+    }
+
+    fn unlock_since(&self, mark: u64) {
+        self.transaction.unlock_since(mark);
+    }
+
     async fn commit(&self, writes: Vec<PendingWrite>) -> Result<Commit, SqlError> {
         // The engine has charged the quota. A large commit must leave budget for plain appends.
         let bytes: usize = writes.iter().flat_map(|write| &write.events).map(rows::own_bytes).sum();

@@ -52,7 +52,7 @@ impl World<ClusterScenario> {
             locks.unlock(old);
         }
         let holder = Holder { node: client, number: transaction.nonce };
-        locks.request(LockRequest { holder, keys, delays_upserts: Duration::ZERO });
+        locks.request(LockRequest { holder, sequence: 0, keys, delays_upserts: Duration::ZERO });
         locks.grant(now, &|_| is_staged || is_proposed);
         locks.withdraw(holder);
         if let Some(token) = locks.token(holder) {

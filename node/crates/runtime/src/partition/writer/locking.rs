@@ -1,6 +1,7 @@
 //! Serves requests for row locks: queues them, grants them and confirms the grants by ReadIndex.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use actix::Context;
@@ -76,6 +77,14 @@ impl Writer {
         self.waiters.queued.remove(&holder);
         self.waiters.may_advance = true;
         self.locks.unlock(holder);
+    }
+
+    pub(super) fn unlock_requests(&mut self, holder: Holder, sequences: &Range<u64>) {
+        self.locks.unlock_requests(holder, sequences);
+        if !self.locks.is_waiting(holder) {
+            self.waiters.queued.remove(&holder);
+        }
+        self.waiters.may_advance = true;
     }
 
     /// Responds to the waiters whose time is up, and drops those that have gone.

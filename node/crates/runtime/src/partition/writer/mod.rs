@@ -132,6 +132,10 @@ impl Handler<Transact> for PartitionActor {
                 self.writer.unlock(holder);
                 reply.send(Response::Accepted);
             }
+            Request::UnlockRequests(holder, sequences) => {
+                self.writer.unlock_requests(holder, &sequences);
+                reply.send(Response::Accepted);
+            }
             Request::Step(id, step, locks) => {
                 self.queue_step(id, step, locks, reply);
                 self.record_exempt_if_due(ctx);

@@ -208,7 +208,10 @@ impl Session {
         } else {
             self.transaction.status = Status::Failed;
             // Others need not wait for the client's `ROLLBACK`, which reports what was kept.
-            if !self.transaction.has_savepoints() {
+            let Transaction { data, savepoints, .. } = &self.transaction;
+            if let (Some(data), Some(savepoint)) = (data, savepoints.last()) {
+                let _ = data.shared().roll_back_to(&savepoint.data);
+            } else {
                 let kept = self.transaction.roll_back_data();
                 if self.transaction.is_script {
                     error.message.push_str(&kept_suffix(kept));
