@@ -130,7 +130,7 @@ class OnThreeNodes(unittest.TestCase):
         with self.assertRaises(KeyError), self.db.transaction() as tx:
             tx.query("INSERT INTO undone VALUES (1)")
             raise KeyError
-        with self.assertRaisesRegex(Error, "has ended"), self.db.transaction() as tx:
+        with self.assertRaisesRegex(Error, "rolled back.*nowhere"), self.db.transaction() as tx:
             tx.query("INSERT INTO undone VALUES (2)")
             self.assertRaisesRegex(Error, "NOT_FOUND", tx.query, "SELECT * FROM nowhere")
         self.assertEqual(self.numbers("undone"), [])

@@ -32,6 +32,7 @@ class Transaction:
         self._call = connection.start(node, "Transactions.Run", requests, None)
         self._is_open = True
         self._is_ended_by_caller = False
+        self._rollback_cause: str | None = None
         #: After the commit, a frontier for each stream that was written.
         self.frontiers: tuple[Frontier, ...] = ()
 
@@ -94,11 +95,16 @@ class Transaction:
     def _step(self, **request: Any) -> Result:
         if not self._is_open:
             message = "the transaction has ended; begin another"
+            if self._rollback_cause is not None:
+                message = f"the transaction was rolled back after an error: {self._rollback_cause}"
             raise Error("INVALID_ARGUMENT", message, sqlstate="25P02")
         try:
             self._requests.put(request)
             responses = self._receive()
-        except BaseException:
+        except BaseException as error:
+            # A commit that fails may have taken effect.
+            if "commit" not in request:
+                self._rollback_cause = str(error) or type(error).__name__
             # The responses to an interrupted step must not be taken for those of the next.
             self._close()
             raise

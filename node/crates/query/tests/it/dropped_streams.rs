@@ -33,7 +33,7 @@ async fn undrop_brings_back_the_most_recently_dropped_stream() {
     world.csv("UNDROP STREAM s").await;
     assert_eq!(world.rows("SELECT k FROM s").await, "2\n");
     world.assert_fails("UNDROP STREAM s", AlreadyExists, "UNDROP STREAM s AS").await;
-    world.csv("UNDROP STREAM s AS older").await;
+    world.csv("UNDROP TABLE s AS older").await;
     assert_eq!(world.rows("SELECT k FROM older").await, "1\n");
     world.assert_fails("UNDROP STREAM s AS other", NotFound, "system.dropped_streams").await;
 }

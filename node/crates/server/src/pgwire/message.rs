@@ -70,6 +70,11 @@ pub fn take(input: &mut BytesMut, bytes_max: usize) -> Result<Option<Frontend>, 
     };
     let length = u32::from_be_bytes([head[1], head[2], head[3], head[4]]);
     let length = usize::try_from(length).unwrap_or(usize::MAX);
+    if bytes_max == MESSAGE_BYTES_MAX && bytes_max < length {
+        return Err(ProtocolError(
+            "a message exceeds the limit of 16 MiB; send less at once, or use COPY",
+        ));
+    }
     if !(4..=bytes_max).contains(&length) {
         return Err(ProtocolError("invalid message length"));
     }
@@ -390,7 +395,8 @@ mod tests {
 
     #[test]
     fn invalid_lengths_are_rejected() {
-        assert!(parse(b"Q\xff\xff\xff\xff").is_err());
+        let error = parse(b"Q\xff\xff\xff\xff").unwrap_err();
+        assert!(error.0.contains(&format!("{} MiB", MESSAGE_BYTES_MAX >> 20)));
         assert!(parse(b"Q\0\0\0\x03").is_err());
         assert!(parse(b"Q\0\0\0\x06ab").is_err());
         assert!(parse(b"B\0\0\0\x10p\0s\0\0\0\x7f\xff\0\0\0\x01").is_err());

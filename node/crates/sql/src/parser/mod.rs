@@ -171,7 +171,7 @@ fn parse_words(words: &[&str], tokens: Vec<TokenWithSpan>) -> Result<Statement, 
         ["CREATE", "STREAM", ..] => stream::parse_create(tokens, CommandTag::Create("STREAM")),
         ["CREATE", "TABLE", ..] => stream::parse_create_table(tokens),
         _ if catalog::is_catalog_statement(words) => catalog::parse(tokens).map(Statement::Catalog),
-        ["UNDROP", "STREAM", ..] => stream::parse_undrop(tokens),
+        ["UNDROP", "STREAM" | "TABLE", ..] => stream::parse_undrop(tokens),
         ["ADVANCE" | "DROP", "CONSUMER", ..] => consumer::parse(tokens).map(Statement::Stream),
         ["DROP", "PRODUCER", ..] => stream::parse_drop_producer(tokens),
         ["SHOW", "STREAMS" | "TABLES"] => Ok(Statement::ShowStreams),
@@ -391,7 +391,9 @@ fn refusal(words: &[&str]) -> SqlError {
         ["DROP", what, ..] => {
             format!("DROP {what} is not supported; use DROP STREAM, TABLE, VIEW or SCHEMA")
         }
-        ["UNDROP", ..] => "only streams can be brought back: UNDROP STREAM name [AS name]".into(),
+        ["UNDROP", ..] => {
+            "only streams and tables can be brought back: UNDROP STREAM name [AS name]".into()
+        }
         ["ALTER", ..] => "ALTER applies only to views, roles and the owners of objects".into(),
         ["TRUNCATE" | "MERGE", ..] => {
             format!(
@@ -411,9 +413,9 @@ fn refusal(words: &[&str]) -> SqlError {
         }
         ["BEGIN" | "START" | "COMMIT" | "ROLLBACK" | "END" | "SAVEPOINT", ..] => {
             format!(
-                "{first} is not supported here: for a transaction, use the PostgreSQL protocol, \
-                 a plain BEGIN in alluvium sql, transaction() of the Rust or Python client, or \
-                 POST /v1/transaction"
+                "{first} is not supported here: it needs the PostgreSQL protocol, or a plain BEGIN \
+                 in alluvium sql; a transaction over HTTP, or transaction() of the Rust or Python \
+                 client, begins and ends without such statements"
             )
         }
         ["KILL", ..] => {
