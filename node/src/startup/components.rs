@@ -306,6 +306,7 @@ impl Starting<'_> {
             peers.clone(),
             meta.clone(),
             metrics.clone(),
+            store.log_writer(),
             config.limits.transaction_timeout,
         ));
         self.io.spawn(transactions.clone().run(reports));

@@ -26,6 +26,7 @@ use crate::error::StoreError;
 use crate::keys;
 use crate::nice;
 use crate::open_logs::OpenLogs;
+use crate::plug::{Plug, Plugs};
 use crate::shared::Shared;
 use crate::snapshot::install;
 
@@ -39,6 +40,9 @@ const QUEUE_BYTES_MAX: u64 = 256 << 20;
 /// A batch is written once it reaches this size, even if more tasks are queued. That is about 4 ms
 /// of disk time, so the first task waits no longer than the sync itself takes.
 const BATCH_BYTES_MAX: u64 = 4 << 20;
+
+/// The longest that a batch waits for [plugs](Plug): about the time of the sync that it may save.
+const PLUGGED_MAX: Duration = Duration::from_micros(500);
 
 /// Writes at least this slow are logged, since metrics show how many were slow but not when.
 const SLOW_WRITE: Duration = Duration::from_millis(20);
@@ -87,6 +91,7 @@ enum Work {
 
 struct Queue {
     bytes: AtomicU64,
+    plugs: Arc<Plugs>,
     shared: std::sync::Weak<Shared>,
 }
 
@@ -97,6 +102,12 @@ impl LogWriter {
     /// [`SubmitError::Full`] if the queue is full.
     pub fn submit(&self, task: WriteTask) -> Result<(), SubmitError> {
         self.enqueue(task).inspect(|()| self.wake())
+    }
+
+    /// Announces a task. The caller drops the plug once the task is queued.
+    #[must_use]
+    pub fn plug(&self) -> Plug {
+        self.queue.plugs.plug()
     }
 
     /// Wakes the writer to process the queued tasks.
@@ -165,7 +176,11 @@ impl LogWriterThread {
         logs: Arc<OpenLogs>,
     ) -> Result<(LogWriterThread, LogWriter), StoreError> {
         let (sender, receiver) = sync_channel(QUEUE_TASKS_MAX);
-        let queue = Arc::new(Queue { bytes: AtomicU64::new(0), shared: Arc::downgrade(&shared) });
+        let queue = Arc::new(Queue {
+            bytes: AtomicU64::new(0),
+            plugs: Arc::default(),
+            shared: Arc::downgrade(&shared),
+        });
         let dir = shared.dir.clone();
         let (last_indexes, barriers) = (LastIndexes::default(), Vec::new());
         let worker =
@@ -211,6 +226,7 @@ impl Worker {
     fn run(mut self) {
         let mut tasks = Vec::new();
         while let Some(work) = self.next() {
+            self.queue.plugs.wait(PLUGGED_MAX);
             let stop = self.gather(work, &mut tasks);
             if let Err(error) = self.write(&tasks) {
                 (self.shared.options.on_fatal)(&error.to_string());

@@ -209,10 +209,13 @@ impl Attempt {
 
     /// Sends one round. Returns true if a participant has advanced.
     async fn send(&mut self, steps: Vec<(GroupId, Step)>) -> bool {
+        // The steps reach their arbiters at different moments, but should share a sync.
+        let shares_sync = 1 < steps.len();
         let mut calls = Vec::with_capacity(steps.len());
         for (group, step) in steps {
             let locks = self.locks.get(&group).copied();
-            calls.push(self.node.call(group, Request::Step(self.id, step, locks)));
+            let plug = shares_sync.then(|| self.node.log_writer.plug());
+            calls.push(self.node.call_plugged(group, Request::Step(self.id, step, locks), plug));
         }
         let responses = join_all(calls).await;
         let mut has_advanced = false;

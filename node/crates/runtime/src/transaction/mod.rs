@@ -27,6 +27,7 @@ use alluvium_base::metrics::Metrics;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::version::TRANSACTIONS;
 use alluvium_core::transaction::{Activity, Holder, TransactionId};
+use alluvium_store::LogWriter;
 use parking_lot::Mutex;
 
 use self::owners::join_all;
@@ -49,6 +50,7 @@ pub struct Transactions {
     peers: Arc<Peers>,
     meta: Arc<MetaHandle>,
     metrics: Arc<Metrics>,
+    log_writer: LogWriter,
     /// The time limit of a transaction.
     timeout: Duration,
     open: Mutex<BTreeMap<u64, Weak<Transaction>>>,
@@ -65,6 +67,7 @@ impl Transactions {
         peers: Arc<Peers>,
         meta: Arc<MetaHandle>,
         metrics: Arc<Metrics>,
+        log_writer: LogWriter,
         timeout: Duration,
     ) -> Transactions {
         Transactions {
@@ -72,6 +75,7 @@ impl Transactions {
             peers,
             meta,
             metrics,
+            log_writer,
             timeout,
             open: Mutex::default(),
             recovering: Mutex::default(),

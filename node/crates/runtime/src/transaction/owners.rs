@@ -8,6 +8,7 @@ use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::partition::Part;
 use alluvium_core::transaction::{Status, Step, TransactionId};
+use alluvium_store::Plug;
 
 use super::{TransactionError, Transactions};
 use crate::peer::CALL_MAX;
@@ -41,7 +42,7 @@ impl Transactions {
                 return Response::NotServed(reason);
             }
         }
-        self.call_here(group, request).await
+        self.call_here(group, request, None).await
     }
 
     /// Sends a request without waiting for the response.
@@ -49,7 +50,7 @@ impl Transactions {
         let cluster = self.peers.cluster();
         let Some(partition) = self.streams.partition(group) else { return };
         if partition.owner() == Some(cluster.me()) {
-            drop(partition.submit(request));
+            drop(partition.submit(request, None));
         } else {
             let node = Arc::clone(self);
             self.peers.io().spawn(async move { node.call(group, request).await });
@@ -58,6 +59,16 @@ impl Transactions {
 
     /// Sends a request to the last known owner, and if that fails, once to each other replica.
     pub(super) async fn call(&self, group: GroupId, request: Request) -> Called {
+        self.call_plugged(group, request, None).await
+    }
+
+    /// Like [`Transactions::call`]. A local owner holds the plug until it has handled the request.
+    pub(super) async fn call_plugged(
+        &self,
+        group: GroupId,
+        request: Request,
+        mut plug: Option<Plug>,
+    ) -> Called {
         let cluster = self.peers.cluster();
         let first = cluster.owner(group).unwrap_or(cluster.me());
         let mut node = first;
@@ -65,8 +76,9 @@ impl Transactions {
         let mut was_lost = false;
         loop {
             let response = if node == cluster.me() {
-                self.call_here(group, request.clone()).await
+                self.call_here(group, request.clone(), plug.take()).await
             } else {
+                drop(plug.take());
                 Box::pin(self.call_remote(node, group, request.clone())).await
             };
             if !matches!(response, Response::NotOwner | Response::Lost) {
@@ -124,8 +136,8 @@ impl Transactions {
         }
     }
 
-    async fn call_here(&self, group: GroupId, request: Request) -> Response {
-        let submitted = self.streams.partition(group).and_then(|it| it.submit(request));
+    async fn call_here(&self, group: GroupId, request: Request, plug: Option<Plug>) -> Response {
+        let submitted = self.streams.partition(group).and_then(|it| it.submit(request, plug));
         let Some(response) = submitted else { return Response::NotOwner };
         match tokio::time::timeout(CALL_MAX, response).await {
             Ok(Ok(response)) => response,

@@ -21,6 +21,7 @@ use alluvium_core::ids::{GroupId, Index, Term};
 use alluvium_core::partition::Outcome;
 use alluvium_core::replica::{Applied, Reply, Role};
 use alluvium_core::transaction::{Holder, Locks, TransactionId};
+use alluvium_store::Plug;
 use tokio::sync::{mpsc, oneshot};
 
 use self::locking::Waiters;
@@ -47,7 +48,7 @@ pub enum Stall {
 
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-struct Transact(Request, Responder);
+struct Transact(Request, Responder, Option<Plug>);
 
 /// The reply channel of a request. Dropping it means [`Response::Lost`].
 #[derive(Debug)]
@@ -110,10 +111,14 @@ impl Writer {
 
 impl PartitionHandle {
     /// Sends a request to the local replica's writer. Returns `None` if that takes none.
-    pub fn submit(&self, request: Request) -> Option<oneshot::Receiver<Response>> {
+    pub fn submit(
+        &self,
+        request: Request,
+        plug: Option<Plug>,
+    ) -> Option<oneshot::Receiver<Response>> {
         let Serving::Running { addr, .. } = &self.serving else { return None };
         let (reply, response) = oneshot::channel();
-        addr.try_send(Transact(request, Responder(reply))).ok()?;
+        addr.try_send(Transact(request, Responder(reply), plug)).ok()?;
         Some(response)
     }
 }
@@ -121,7 +126,7 @@ impl PartitionHandle {
 impl Handler<Transact> for PartitionActor {
     type Result = ();
 
-    fn handle(&mut self, Transact(request, reply): Transact, ctx: &mut Self::Context) {
+    fn handle(&mut self, Transact(request, reply, plug): Transact, ctx: &mut Self::Context) {
         if self.writer.term.is_none() {
             return reply.send(Response::NotOwner);
         }
@@ -143,6 +148,7 @@ impl Handler<Transact> for PartitionActor {
         }
         self.drive_writer(ctx);
         self.propose_pending(ctx);
+        drop(plug);
     }
 }
 
