@@ -12,6 +12,35 @@ pub struct TokenizeError(String);
 /// Splits a script at semicolons outside quotes and comments. Empty statements are dropped, and
 /// comments stay with their statement.
 pub fn split_statements(sql: &str) -> Result<Vec<String>, TokenizeError> {
+    match plain_statement(sql) {
+        Some(statement) => Ok(vec![statement.to_owned()]),
+        None => split_by_tokens(sql),
+    }
+}
+
+/// Returns the only statement of a script, if its quotes are closed and need no tokenizer.
+fn plain_statement(sql: &str) -> Option<&str> {
+    let sql = sql.trim_ascii();
+    let statement = sql.strip_suffix(';').unwrap_or(sql).trim_ascii_end();
+    let mut is_quoted = false;
+    let mut previous = b' ';
+    for byte in statement.bytes() {
+        match byte {
+            b'\\' => return None,
+            b'\'' => is_quoted = !is_quoted,
+            _ if is_quoted || byte.is_ascii_alphanumeric() || byte.is_ascii_whitespace() => {}
+            b',' | b'.' | b'(' | b')' | b'=' | b'<' | b'>' | b'+' | b'*' => {}
+            b'-' if previous != b'-' => {}
+            // The tokenizer rejects some underscores in numbers.
+            b'_' if previous.is_ascii_alphabetic() => {}
+            _ => return None,
+        }
+        previous = byte;
+    }
+    (!is_quoted && !statement.is_empty()).then_some(statement)
+}
+
+fn split_by_tokens(sql: &str) -> Result<Vec<String>, TokenizeError> {
     let tokens = tokenize(sql)?;
     let byte_of = byte_finder(sql);
     let mut statements = Vec::new();
@@ -68,4 +97,22 @@ pub fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, TokenizeError> {
         let message = error.message.replace("Unterminated", "unterminated");
         TokenizeError(format!("{message}{}", error.location))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plain_statements_agree_with_the_tokenizer() {
+        assert_eq!(plain_statement(" SELECT a_b + -1, ';' ;\n"), Some("SELECT a_b + -1, ';'"));
+        let alphabet = Vec::from_iter("ex1_.'\"\\;-/*<>=+$ \né".chars());
+        let base = alphabet.len();
+        for number in 0..base.pow(4) {
+            let sql = String::from_iter((0..4).map(|at| alphabet[number / base.pow(at) % base]));
+            if let Some(statement) = plain_statement(&sql) {
+                assert_eq!(split_by_tokens(&sql).expect(&sql), [statement]);
+            }
+        }
+    }
 }
