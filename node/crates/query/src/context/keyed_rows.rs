@@ -31,6 +31,9 @@ const KEYS_MAX: usize = 16;
 /// The most events that are searched for a key. A copy that lags by more had better step.
 const SEARCHED_EVENTS_MAX: u64 = 16_384;
 
+/// The most events by which a stored row may lag before it is worth reading again.
+const NEAR_EVENTS_MAX: u64 = 32;
+
 /// Returns the committed rows with some keys, in their order and with their hidden columns, and the
 /// frontier at which they were read. Returns `None` if the copy has to step.
 pub(crate) async fn read(
@@ -57,7 +60,9 @@ pub(crate) async fn read(
     let mut rows = Vec::new();
     for place in places {
         let key = Vec::from_iter(keys.columns.iter().map(|values| values.slice(place, 1)));
-        let Some(row) = read_one(context, plan, &key, &frontier).await else { return Ok(None) };
+        let Some((stored, applied)) = stored_row(context, plan, &key) else { return Ok(None) };
+        let row = row_at(context, plan, &key, stored, &applied, &frontier).await;
+        let Some(row) = row else { return Ok(None) };
         rows.push(row);
     }
     let rows = match rows.as_slice() {
@@ -67,12 +72,8 @@ pub(crate) async fn read(
     Ok(Some((rows, frontier)))
 }
 
-/// Returns true if the copy, which may lag, has a row with this key.
-pub(crate) fn is_stored(context: &Context, plan: &DataflowPlan, key: &[ArrayRef]) -> bool {
-    stored_row(context, plan, key).is_some_and(|(row, _)| row.num_rows() != 0)
-}
-
-fn stored_row(
+/// Returns the row of a key in the copy, which may lag, and the frontier that the copy had applied.
+pub(crate) fn stored_row(
     context: &Context,
     plan: &DataflowPlan,
     key: &[ArrayRef],
@@ -80,19 +81,27 @@ fn stored_row(
     context.host.dataflows()?.existing_copy(ViewId::of_table(plan.streams[0].id))?.row(plan, key)
 }
 
-/// Returns a batch with the row of one key, if that has a row.
-async fn read_one(
+/// Returns true if `applied` lacks only a few events of `frontier`.
+pub(crate) fn is_near(applied: &Frontier, frontier: &Frontier) -> bool {
+    frontier.0.iter().all(|(partition, end)| {
+        applied.0.get(partition).is_some_and(|start| *end <= start.advance(NEAR_EVENTS_MAX))
+    })
+}
+
+/// Brings a result of [`stored_row`] to `frontier`. Returns `None` if the tail does not suffice.
+pub(crate) async fn row_at(
     context: &Context,
     plan: &DataflowPlan,
     key: &[ArrayRef],
+    stored: RecordBatch,
+    applied: &Frontier,
     frontier: &Frontier,
 ) -> Option<RecordBatch> {
     let table = &plan.streams[0];
     let partition = partition_of(table, key)?;
     let end = *frontier.0.get(&partition)?;
 
-    // The copy is read first, so that the tail has all events that a concurrent step has applied.
-    let (stored, applied) = stored_row(context, plan, key)?;
+    // The copy was read first, so the tail has all events that a concurrent step has applied.
     let applied = *applied.0.get(&partition)?;
     if SEARCHED_EVENTS_MAX < applied.0.abs_diff(end.0) {
         return None;

@@ -207,7 +207,8 @@ impl Bound<'_> {
 
         // A statement that finds no row neither waits for an insertion nor delays one.
         let plan = context.table_plan(table)?;
-        if !keyed_rows::is_stored(context, &plan, &keys.columns) {
+        let stored = keyed_rows::stored_row(context, &plan, &keys.columns);
+        if stored.as_ref().is_none_or(|(row, _)| row.num_rows() == 0) {
             let (row, _) =
                 locks::committed_rows(context, table, &keys, &Freshness::Linearizable).await?;
             if row.num_rows() == 0 {
@@ -217,6 +218,16 @@ impl Bound<'_> {
 
         let options = locks::options(context);
         let locked_at = locks::lock_keys(context, open, table, key.columns(), options).await?;
+
+        // After a long wait, another read of the copy leaves less of the tail to search.
+        if let Some((row, applied)) = stored
+            && keyed_rows::is_near(&applied, &locked_at)
+        {
+            let read = keyed_rows::row_at(context, &plan, &keys.columns, row, &applied, &locked_at);
+            if let Some(row) = read.await {
+                return Ok(row);
+            }
+        }
         let freshness = Freshness::AtLeast(vec![(table.id, locked_at)]);
         Ok(locks::committed_rows(context, table, &keys, &freshness).await?.0)
     }
