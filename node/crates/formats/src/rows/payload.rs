@@ -157,9 +157,13 @@ pub fn own_bytes(batch: &RecordBatch) -> usize {
 }
 
 fn own_column_bytes(column: &ArrayRef) -> usize {
-    // Arrow would count all items of a sliced list, so that no slice is smaller than the whole.
-    let null_bytes = column.nulls().map_or(0, |nulls| nulls.len().div_ceil(8));
-    if let Some(lists) = column.as_list_opt::<i32>() {
+    let null_bytes = if column.null_count() == 0 { 0 } else { column.len().div_ceil(8) };
+    if let Some(width) = column.data_type().primitive_width() {
+        null_bytes + width * column.len()
+    } else if column.as_boolean_opt().is_some() {
+        null_bytes + column.len().div_ceil(8)
+    } else if let Some(lists) = column.as_list_opt::<i32>() {
+        // Arrow would count all items of a sliced list, so that no slice is smaller than the whole.
         let offsets = lists.value_offsets();
         let first = offsets[0] as usize;
         let items = lists.values().slice(first, offsets[column.len()] as usize - first);
