@@ -94,6 +94,13 @@ groups:
         annotations:
           summary: "The {{ $labels.kind }} {{ $labels.name }} is more than five minutes behind"
           description: "Changes arrive faster than they are copied."
+      - alert: AlluviumSourceRetainsWal
+        expr: alluvium_source_retained_wal_bytes > 5e9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "PostgreSQL keeps over 5 GB of log for the source {{ $labels.name }}"
+          description: "Resume, repair or drop the source. max_retained_wal limits that log."
       - alert: AlluviumTieredFilesLost
         expr: alluvium_tier_lost_files > 0
         for: 2m

@@ -151,6 +151,18 @@ tests:
               summary: "The source a is failing"
               description: "system.sources and system.sinks show the error. PostgreSQL keeps its
                 log for a source that fails."
+  - name: a source that retains much log raises an alert
+    interval: 1m
+    input_series:
+      - { series: 'alluvium_source_retained_wal_bytes{name="a"}', values: "6000000000+0x6" }
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: AlluviumSourceRetainsWal
+        exp_alerts:
+          - exp_labels: { severity: warning, name: a }
+            exp_annotations:
+              summary: "PostgreSQL keeps over 5 GB of log for the source a"
+              description: "Resume, repair or drop the source. max_retained_wal limits that log."
   - name: a view that stays parked raises an alert
     interval: 1m
     input_series:

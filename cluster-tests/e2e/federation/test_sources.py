@@ -103,7 +103,9 @@ class Replication(Case):
         self.node.sql("ALTER TABLE moving ADD COLUMN more TEXT")
         self.change("moving", "ALTER TABLE moving ALTER n TYPE bigint USING n * 100")
         self.postgres.sql("UPDATE moving SET day = 'infinity'")
-        self.fails_with(self.node, "source", "moving", 'column "day"')
+        self.converges(
+            self.node, self.postgres, "SELECT day FROM moving", "SELECT date '9999-12-31'"
+        )
         self.change("moving", "UPDATE moving SET day = NULL")
         self.postgres.sql("ALTER TABLE moving ALTER n TYPE text")
         self.fails_with(self.node, "source", "moving", 'column "n"')

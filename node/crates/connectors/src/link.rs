@@ -7,6 +7,7 @@ use alluvium_core::foreign::{ForeignKind, Options, Remote};
 
 use crate::files::FileOptions;
 use crate::kafka::ConsumeOptions;
+use crate::postgres::replication::ReplicateOptions;
 use crate::{ConnectorError, Result};
 
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -14,8 +15,8 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The way in which a source or sink copies.
 #[derive(Clone, Debug)]
 pub enum Method {
-    /// From PostgreSQL by logical replication, through an existing publication if one is named.
-    Replicate(Option<String>),
+    /// From PostgreSQL by logical replication.
+    Replicate(ReplicateOptions),
     /// From PostgreSQL by reading the whole table at an interval.
     Poll(Duration),
     /// From files, which are listed at an interval.
@@ -50,8 +51,13 @@ impl Method {
             (_, Remote::Files { .. }) => {
                 return Ok(Method::Load(interval(&mut left, "10s")?, FileOptions::parse(&left)?));
             }
+            (_, Remote::Schema { .. }) => {
+                Method::Replicate(ReplicateOptions::take(&mut left, true)?)
+            }
             (_, Remote::Table { .. }) => match left.remove("mode").as_deref() {
-                None | Some("replicate") => Method::Replicate(left.remove("publication")),
+                None | Some("replicate") => {
+                    Method::Replicate(ReplicateOptions::take(&mut left, false)?)
+                }
                 Some("poll") => Method::Poll(interval(&mut left, "10s")?),
                 Some(_) => {
                     return Err(ConnectorError::Invalid("mode takes replicate or poll".into()));
@@ -59,7 +65,10 @@ impl Method {
             },
         };
         let known = match method {
-            Method::Replicate(_) => "mode and publication",
+            Method::Replicate(_) if matches!(remote, Remote::Schema { .. }) => {
+                "publication, max_retained_wal, text_columns and exclude_columns"
+            }
+            Method::Replicate(_) => "mode, publication and max_retained_wal",
             Method::Poll(_) | Method::Load(..) => "mode and interval",
             Method::Mirror => "no options",
             Method::Consume(_) => "format and start",

@@ -5,10 +5,14 @@
 //! streams and views. Any other key has the form `server shop`. Owners and grants use the same
 //! keys: `SELECT` on a server allows reading through it, and `INSERT` writing.
 
+pub mod progress;
+pub mod replication;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::replication::{Replication, SourceTable};
 use crate::schema::Column;
 use crate::time::Time;
 
@@ -87,6 +91,15 @@ pub enum Remote {
         /// The name of the topic.
         topic: String,
     },
+    /// Tables of PostgreSQL that one source copies.
+    Schema {
+        /// The name of the server.
+        server: String,
+        /// The schema on the server in which tables are looked up by default.
+        schema: String,
+        /// The tables.
+        tables: Vec<SourceTable>,
+    },
 }
 
 /// A foreign table.
@@ -103,7 +116,7 @@ pub struct ForeignTable {
 /// The two ends of a source or sink.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// The stream, table or view of this cluster.
+    /// The stream, table or view of this cluster, or the schema for a [`Remote::Schema`].
     pub local: String,
     /// The other end.
     pub remote: Remote,
@@ -158,6 +171,8 @@ pub struct ForeignObject {
     pub is_paused: bool,
     /// The progress of a source or sink.
     pub status: Status,
+    /// The state of the tables of a source that replicates.
+    pub replication: Replication,
 }
 
 impl ForeignKind {
@@ -225,7 +240,9 @@ impl Remote {
     #[must_use]
     pub fn server(&self) -> Option<&str> {
         match self {
-            Remote::Table { server, .. } | Remote::Topic { server, .. } => Some(server),
+            Remote::Table { server, .. }
+            | Remote::Topic { server, .. }
+            | Remote::Schema { server, .. } => Some(server),
             Remote::Files { server, .. } => server.as_deref(),
         }
     }
@@ -237,7 +254,21 @@ impl std::fmt::Display for Remote {
             Remote::Table { schema, table, .. } => write!(f, "{schema}.{table}"),
             Remote::Files { url, .. } => f.write_str(url),
             Remote::Topic { topic, .. } => f.write_str(topic),
+            Remote::Schema { schema, .. } => f.write_str(schema),
         }
+    }
+}
+
+impl Link {
+    /// Returns the names of the streams, tables and views at the local end.
+    pub fn locals(&self) -> impl Iterator<Item = &String> {
+        let (only, tables) = match &self.remote {
+            Remote::Schema { tables, .. } => (None, tables.as_slice()),
+            Remote::Table { .. } | Remote::Files { .. } | Remote::Topic { .. } => {
+                (Some(&self.local), &[][..])
+            }
+        };
+        only.into_iter().chain(tables.iter().map(|table| &table.local))
     }
 }
 
@@ -275,6 +306,19 @@ impl Definition {
         matches!(remote, Remote::Topic { .. })
     }
 
+    /// Returns true if only a node that replicates whole schemas can decode or run the definition.
+    #[must_use]
+    pub fn uses_schema_sources(&self) -> bool {
+        let is_schema = |remote: &Remote| matches!(remote, Remote::Schema { .. });
+        match self {
+            Definition::Secret(_) | Definition::Server(_) => false,
+            Definition::Table(table) => is_schema(&table.remote),
+            Definition::Source(link) | Definition::Sink(link) => {
+                is_schema(&link.remote) || link.options.contains_key("max_retained_wal")
+            }
+        }
+    }
+
     /// Returns the keys of the objects, and the names of the streams and views, that it needs.
     #[must_use]
     pub fn uses(&self) -> Vec<String> {
@@ -286,9 +330,8 @@ impl Definition {
             }
             Definition::Table(table) => Vec::from_iter(server(&table.remote)),
             Definition::Source(link) | Definition::Sink(link) => {
-                let uses =
-                    [server(&link.remote), Some(link.local.clone()), link.files_table.clone()];
-                uses.into_iter().flatten().collect()
+                let locals = link.locals().chain(&link.files_table).cloned();
+                server(&link.remote).into_iter().chain(locals).collect()
             }
         }
     }

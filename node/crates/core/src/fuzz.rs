@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use cluster_fuzz::Target;
 
+use crate::foreign::progress::{Progress, TableRecord};
+use crate::foreign::replication::{SourceTable, TableStatus};
 use crate::foreign::{
     Definition, ForeignKind, ForeignTable, Link, Options, Remote, Server, Status, Wrapper,
 };
@@ -149,11 +151,19 @@ fn foreign() -> Vec<MetaCommand> {
     };
     let server = Server { wrapper: Wrapper::S3, options: options.clone(), secrets: Options::new() };
     let columns = stream().schema.columns().to_vec();
+    let tables =
+        vec![SourceTable { schema: "a".into(), table: "b".into(), local: "orders".into() }];
+    let schema = Remote::Schema { server: "s".into(), schema: "a".into(), tables };
+    let source = Definition::Source(Link { remote: schema, ..link.clone() });
+    let tables = [("orders".into(), TableStatus::default())].into();
     let changes = [
         ForeignChange::Create(Definition::Server(server)),
         ForeignChange::Create(Definition::Table(ForeignTable { remote, columns, options })),
         ForeignChange::Create(Definition::Sink(link)),
         ForeignChange::Report(ForeignKind::Sink, 4, Status::default()),
+        ForeignChange::Create(source),
+        ForeignChange::ReportTables { id: 5, attempt: 1, tables },
+        ForeignChange::Repair("orders".into()),
     ];
     let file = TieredFile { id: 1, first: Offset(0), end: Offset(2), deleted: 0 };
     let tier = [TierChange::Begin(1), TierChange::Commit(file)]
@@ -322,5 +332,18 @@ fn checkpoint() {
     target.run(seeds, |input| {
         check::<Meta>(input);
         check::<Partition>(input);
+    });
+}
+
+#[test]
+fn source_progress() {
+    let encode =
+        |progress: &Progress| [progress.encode_position(), progress.encode_tables()].concat();
+    let tables = [("t".into(), TableRecord::default())].into();
+    let seeds = vec![encode(&Progress { tables, ..Progress::default() })];
+    let target = Target::new("source_progress", env!("CARGO_MANIFEST_DIR")).heap(64, 256 << 10);
+    target.run(seeds, |input| {
+        let Ok(progress) = Progress::decode(input) else { return };
+        assert_eq!(Progress::decode(&encode(&progress)), Ok(progress));
     });
 }

@@ -29,6 +29,13 @@ pub struct OutcomeLabels {
     pub outcome: &'static str,
 }
 
+/// The labels of a source.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct SourceLabels {
+    /// The name.
+    pub name: String,
+}
+
 /// The labels of a source or sink.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct LinkLabels {
@@ -124,6 +131,8 @@ pub struct Gauges {
     pub nodes: Family<MemberLabels, Gauge>,
     /// The lag of each source and sink, on the node that runs them.
     pub link_lag_seconds: Family<LinkLabels, Gauge>,
+    /// The log that PostgreSQL keeps for each source, likewise.
+    pub source_retained_wal_bytes: Family<SourceLabels, Gauge>,
     /// Bytes read from tiered storage since the start.
     pub tier_read_bytes: Gauge,
     /// Bytes written to tiered storage since the start.
@@ -439,6 +448,13 @@ fn outcome(ok: bool) -> OutcomeLabels {
 fn register_foreign(registry: &mut Registry, gauges: &Gauges) {
     let help = "Time for which a source or sink has been behind";
     registry.register_with_unit("link_lag", help, Unit::Seconds, gauges.link_lag_seconds.clone());
+    let help = "Log that PostgreSQL keeps for a source";
+    registry.register_with_unit(
+        "source_retained_wal",
+        help,
+        Unit::Bytes,
+        gauges.source_retained_wal_bytes.clone(),
+    );
     for (name, help, gauge) in [
         ("tier_read", "Data read from tiered storage", &gauges.tier_read_bytes),
         ("tier_written", "Data written to tiered storage", &gauges.tier_written_bytes),

@@ -130,6 +130,12 @@ pub fn run(runtime: &Runtime, args: &BackupArgs, restore: Restore) -> Result<(),
             if let Some(name) = &request.stream {
                 return print(&stream::report(&manifest, name, request, args.output.format));
             }
+            if manifest.catalog()?.foreign().values().any(|own| own.replication_link().is_some()) {
+                crate::error::say(
+                    "warning: PostgreSQL keeps its log for the original cluster's replication \
+                     slots; if that cluster is gone, drop them there",
+                );
+            }
             history::warn(&manifest)?;
             let dir = request.data_dir.display();
             match args.output.format {

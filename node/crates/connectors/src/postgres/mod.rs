@@ -4,12 +4,11 @@
 //! parsed like those of `COPY`. Names and values enter SQL only through [`identifier`] and
 //! [`literal`], or as parameters.
 
-mod changes;
 mod comparison;
 mod connection;
 mod pool;
+pub mod replication;
 mod rows;
-mod slot;
 mod table;
 mod target;
 mod text;
@@ -18,12 +17,10 @@ mod tunnel;
 pub(crate) use self::connection::check_settings;
 pub(crate) use self::pool::Pool;
 
-pub use self::changes::{Change, ChangeStream, Row};
 pub use self::comparison::Comparison;
 pub use self::connection::Connection;
 pub use self::pool::Pooled;
-pub use self::rows::TextRows;
-pub use self::slot::Slot;
+pub use self::rows::{Row, TextRows};
 pub use self::table::{RemoteColumn, RemoteTable, TextColumn};
 pub use self::target::{Storage, Target};
 pub use self::text::{identifier, literal, texts, type_name};

@@ -11,12 +11,15 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tokio_postgres::SimpleQueryMessage;
 
-use super::{Connection, RemoteColumn, RemoteTable, Row, identifier};
+use super::{Connection, RemoteColumn, RemoteTable, identifier};
 use crate::{ConnectorError, Result};
 
 /// The number of rows, and the size of their text, from which a batch takes no more.
 const BATCH_ROWS: usize = 8_192;
 const BATCH_BYTES: usize = 2 << 20;
+
+/// The values of a row as text.
+pub type Row = Vec<Option<String>>;
 
 /// The rows of a batch that is being filled.
 #[derive(Debug)]
@@ -49,10 +52,10 @@ impl TextRows {
         self.rows.is_empty()
     }
 
-    /// Returns true if the batch has `factor` times the usual size.
+    /// Returns true if the batch takes no more rows.
     #[must_use]
-    pub fn is_full(&self, factor: usize) -> bool {
-        factor * BATCH_ROWS <= self.rows.len() || factor * BATCH_BYTES <= self.bytes
+    pub fn is_full(&self) -> bool {
+        BATCH_ROWS <= self.rows.len() || BATCH_BYTES <= self.bytes
     }
 
     /// Parses and removes the rows. All fields are nullable.
@@ -83,7 +86,7 @@ impl Connection {
         Ok(batches(self.rows(sql).await?, batch))
     }
 
-    /// Reads some columns of a whole table, with the values that its changes would have.
+    /// Reads some columns of a whole table.
     pub async fn copy(
         &self,
         table: &RemoteTable,
@@ -108,12 +111,12 @@ pub(super) fn row_of(message: SimpleQueryMessage) -> Option<Row> {
     Some((0..row.len()).map(|at| row.get(at).map(str::to_owned)).collect())
 }
 
-pub(super) fn select(table: &RemoteTable, columns: &[RemoteColumn]) -> String {
+fn select(table: &RemoteTable, columns: &[RemoteColumn]) -> String {
     let names: Vec<String> = columns.iter().map(|column| identifier(&column.name)).collect();
     format!("SELECT {} FROM {}", names.join(", "), table.sql)
 }
 
-pub(super) fn unpadded(columns: &[RemoteColumn], row: Row) -> Row {
+fn unpadded(columns: &[RemoteColumn], row: Row) -> Row {
     columns.iter().zip(row).map(|(column, text)| text.map(|text| column.unpadded(text))).collect()
 }
 
@@ -122,7 +125,7 @@ fn batches(
     batch: TextRows,
 ) -> BoxStream<'static, Result<RecordBatch>> {
     let batches = stream::try_unfold((rows.fuse(), batch), |(mut rows, mut batch)| async move {
-        while !batch.is_full(1)
+        while !batch.is_full()
             && let Some(row) = rows.try_next().await?
         {
             batch.push(row);

@@ -20,7 +20,7 @@ const INEXACT: [u32; 5] = [18, 19, 26, BPCHAR, 1014];
 
 /// One row for each column of the tables and views that match a condition. `t` is the type
 /// below all domains.
-const COLUMNS: &str = "SELECT c.relname, c.oid, c.reltuples::bigint, c.relreplident IN ('d', 'f'), \
+const COLUMNS: &str = "SELECT c.relname, c.oid, c.reltuples::bigint, c.relkind IN ('r', 'p'), \
     a.attname, t.oid, base.typmod, \
     format_type(a.atttypid, a.atttypmod), format_type(a.atttypid, -1), a.atttypid, a.atttypmod, \
     a.attnum = ANY ((i.indkey::int2[])[:i.indnkeyatts - 1]), coalesce(o.collisdeterministic, true), \
@@ -49,8 +49,8 @@ pub struct RemoteTable {
     /// The planner's estimate, if there is one.
     pub row_count: Option<usize>,
     pub(super) oid: u32,
-    /// True if the log of an update or delete has the primary key.
-    pub(super) logs_key: bool,
+    /// False for a view or a foreign table.
+    pub is_table: bool,
 }
 
 /// A column of a [`RemoteTable`].
@@ -115,10 +115,10 @@ impl Connection {
         self.tables(schema, "NOT c.relispartition").await
     }
 
-    async fn tables(&self, schema: &str, condition: &str) -> Result<Vec<RemoteTable>> {
+    pub(super) async fn tables(&self, schema: &str, condition: &str) -> Result<Vec<RemoteTable>> {
         let of_schema = format!("n.nspname = {}", literal(schema));
         let sql = format!("{COLUMNS} AND {of_schema} AND {condition} ORDER BY 1, a.attnum");
-        let rows = self.query(&sql).await?;
+        let rows = self.query(&format!("SET LOCAL jit = off; {sql}")).await?;
         let table = |rows: &[Row]| {
             let name: String = field(&rows[0], 0)?;
             Some(RemoteTable {
@@ -126,7 +126,7 @@ impl Connection {
                 name,
                 oid: field(&rows[0], 1)?,
                 row_count: field(&rows[0], 2),
-                logs_key: field(&rows[0], 3) == Some('t'),
+                is_table: field(&rows[0], 3) == Some('t'),
                 columns: rows.iter().map(RemoteColumn::parse).collect::<Option<_>>()?,
             })
         };
@@ -137,8 +137,14 @@ impl Connection {
     }
 }
 
-fn field<T: std::str::FromStr>(row: &Row, index: usize) -> Option<T> {
+pub(super) fn field<T: std::str::FromStr>(row: &Row, index: usize) -> Option<T> {
     row.get(index)?.as_ref()?.parse().ok()
+}
+
+/// Like [`field`], for a value that the query always has.
+pub(super) fn required<T: std::str::FromStr>(row: &Row, index: usize) -> Result<T> {
+    field(row, index)
+        .ok_or_else(|| ConnectorError::Invalid("the server's catalog lacks an entry".into()))
 }
 
 impl RemoteTable {
@@ -249,10 +255,13 @@ impl RemoteColumn {
     }
 
     /// Returns a value's text without the padding of `char(n)`, which means nothing.
+    pub(super) fn trimmed<'a>(&self, text: &'a str) -> &'a str {
+        if self.base == BPCHAR { text.trim_end_matches(' ') } else { text }
+    }
+
+    /// Like [`RemoteColumn::trimmed`], for an owned text.
     pub(super) fn unpadded(&self, mut text: String) -> String {
-        if self.base == BPCHAR {
-            text.truncate(text.trim_end_matches(' ').len());
-        }
+        text.truncate(self.trimmed(&text).len());
         text
     }
 }

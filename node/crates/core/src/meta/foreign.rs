@@ -3,12 +3,14 @@
 //! Invariants: an object that another one uses cannot be dropped or renamed, and no foreign table
 //! has the name of a stream or view.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::catalog::{Meta, allocate_id};
 use super::command::MetaCommand;
 use super::outcome::MetaOutcome;
 use super::version::{FEDERATION, KAFKA};
+use crate::foreign::replication::{Replication, Statuses};
 use crate::foreign::{Definition, ForeignCatalog, ForeignKind, ForeignObject, Status, Wrapper};
 use crate::time::Time;
 
@@ -37,6 +39,17 @@ pub enum ForeignChange {
     Pause(ForeignKind, Option<Time>),
     /// Records the progress of the source or sink with this id.
     Report(ForeignKind, u64, Status),
+    /// Records the status of some tables of a source, unless a later attempt has done so.
+    ReportTables {
+        /// The id of the source.
+        id: u64,
+        /// The number of the attempt that reports.
+        attempt: u64,
+        /// The tables whose status has changed.
+        tables: Statuses,
+    },
+    /// Makes a source compare the local table with this name.
+    Repair(String),
 }
 
 /// The reason why a command does not fit the existing foreign objects.
@@ -70,6 +83,7 @@ impl ForeignChange {
             ForeignChange::Drop(kind)
             | ForeignChange::Pause(kind, _)
             | ForeignChange::Report(kind, ..) => *kind,
+            ForeignChange::ReportTables { .. } | ForeignChange::Repair(_) => ForeignKind::Source,
         }
     }
 }
@@ -148,11 +162,12 @@ impl Meta {
                 let behind_since = definition.link().map(|link| link.created_at);
                 let status = Status { behind_since, ..Status::default() };
                 let id = allocate_id(&mut self.next_stream);
-                ForeignObject { id, name, definition, is_paused: false, status }
+                let replication = Replication::default();
+                ForeignObject { id, name, definition, is_paused: false, status, replication }
             }
             ForeignChange::Replace(definition) => {
                 self.check_uses(&definition)?;
-                ForeignObject { definition, ..existing? }
+                without_former_tables(ForeignObject { definition, ..existing? })
             }
             ForeignChange::Drop(_) => return existing.and(self.check_unused(key)).map(|()| None),
             ForeignChange::Pause(_, at) => {
@@ -165,6 +180,23 @@ impl Meta {
                 object if object.is_paused => object,
                 object => ForeignObject { status, ..object },
             },
+            ForeignChange::ReportTables { id, attempt, tables } => {
+                let mut object = existing?;
+                // A source is paused before it gives up a table, so that no gate closes meanwhile.
+                let closes = tables.values().any(|status| status.gate.closed_for.is_some());
+                let is_outdated = object.id != id || attempt < object.replication.attempt;
+                if is_outdated || (closes && object.is_paused) {
+                    return Err(unknown());
+                }
+                object.replication.attempt = attempt;
+                object.replication.tables.extend(tables);
+                without_former_tables(object)
+            }
+            ForeignChange::Repair(table) => {
+                let mut object = existing?;
+                object.replication.request_repair(table);
+                without_former_tables(object)
+            }
         }))
     }
 
@@ -188,8 +220,17 @@ impl Meta {
             let mut object = ForeignObject::clone(object);
             object.is_paused = object.definition.link().is_some();
             object.status.is_following &= object.definition.kind() != ForeignKind::Sink;
+            object.replication.restore();
             (key.clone(), Arc::new(object))
         });
         Arc::new(paused.collect())
     }
+}
+
+/// Removes the state of the tables that a source does not have.
+fn without_former_tables(mut object: ForeignObject) -> ForeignObject {
+    let own = BTreeSet::from_iter(object.source_tables().into_iter().map(|table| table.local));
+    object.replication.tables.retain(|name, _| own.contains(name));
+    object.replication.repairs.retain(|name, _| own.contains(name));
+    object
 }

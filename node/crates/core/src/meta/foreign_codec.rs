@@ -6,7 +6,10 @@
 //!             2, drop: nothing
 //!             3, pause: time, absent to resume
 //!             4, report: id u64 | status
-//! objects:    count u32 | each: id u64 | name text | kind u8 | definition | paused flag | status
+//!             5, report tables: id u64 | attempt u64 | statuses
+//!             6, repair: table text
+//! objects:    count u32 | each: id u64 | name text | kind u8 | definition | flags u8 | status |
+//!             replication, if the flags have 2; 1 means paused
 //! definition: secret: bytes
 //!             server: wrapper u8 | options | secrets as options
 //!             table:  remote | columns, as a stream's schema | options
@@ -16,10 +19,14 @@
 //!             0, table: schema text | table text
 //!             1, files: url text
 //!             2, topic: topic text, from cluster version 10 on
+//!             3, schema: schema text | count u32 | each: schema text | table text | local text
 //! options:    count u32 | each: name text | value text
 //! status:     following flag | position text | behind: time | failing flag | error: time | text
 //! time:       present flag | i64 if present
 //! ```
+//!
+//! Changes 5 and 6, flag 2 and remote 3 need cluster version 11. [`crate::foreign::replication`]
+//! encodes `statuses` and `replication`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,6 +35,7 @@ use super::foreign::{ForeignChange, ForeignCommand};
 use super::names::{check_name, check_table_name};
 use super::schema_codec::{decode_schema, encode_columns, tag};
 use crate::codec::{Malformed, Reader, Writer};
+use crate::foreign::replication::{Replication, SourceTable, decode_statuses, encode_statuses};
 use crate::foreign::{
     Definition, ForeignCatalog, ForeignKind, ForeignObject, ForeignTable, Link, Options, Remote,
     Server, Status, Wrapper,
@@ -39,10 +47,16 @@ const REPLACE: u8 = 1;
 const DROP: u8 = 2;
 const PAUSE: u8 = 3;
 const REPORT: u8 = 4;
+const REPORT_TABLES: u8 = 5;
+const REPAIR: u8 = 6;
+
+const PAUSED: u8 = 1;
+const HAS_REPLICATION: u8 = 2;
 
 const TABLE: u8 = 0;
 const FILES: u8 = 1;
 const TOPIC: u8 = 2;
+const SCHEMA: u8 = 3;
 
 /// Maximum length of a secret, a URL or the value of an option.
 const VALUE_BYTES_MAX: usize = 16 << 10;
@@ -56,6 +70,8 @@ impl ForeignCommand {
             ForeignChange::Drop(_) => DROP,
             ForeignChange::Pause(..) => PAUSE,
             ForeignChange::Report(..) => REPORT,
+            ForeignChange::ReportTables { .. } => REPORT_TABLES,
+            ForeignChange::Repair(_) => REPAIR,
         });
         writer.u8(self.change.kind() as u8);
         match &self.change {
@@ -66,19 +82,34 @@ impl ForeignCommand {
                 writer.u64(*id);
                 encode_status(writer, status);
             }
+            ForeignChange::ReportTables { id, attempt, tables } => {
+                writer.u64(*id);
+                writer.u64(*attempt);
+                encode_statuses(writer, tables);
+            }
+            ForeignChange::Repair(table) => writer.text(table),
         }
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<ForeignCommand, Malformed> {
         let name = reader.text()?.to_owned();
-        let change = tag(reader, REPORT, "change to a foreign object")?;
+        let change = tag(reader, REPAIR, "change to a foreign object")?;
         let kind = decode_kind(reader, &name)?;
         let change = match change {
             CREATE => ForeignChange::Create(decode_definition(reader, kind, &name)?),
             REPLACE => ForeignChange::Replace(decode_definition(reader, kind, &name)?),
             DROP => ForeignChange::Drop(kind),
             PAUSE => ForeignChange::Pause(kind, decode_time(reader)?),
-            _ => ForeignChange::Report(kind, reader.u64()?, decode_status(reader)?),
+            REPORT => ForeignChange::Report(kind, reader.u64()?, decode_status(reader)?),
+            _ if kind != ForeignKind::Source => {
+                return Err(Malformed::inconsistent("only a source has tables"));
+            }
+            REPORT_TABLES => ForeignChange::ReportTables {
+                id: reader.u64()?,
+                attempt: reader.u64()?,
+                tables: decode_statuses(reader)?,
+            },
+            _ => ForeignChange::Repair(value(reader)?),
         };
         Ok(ForeignCommand { name, change })
     }
@@ -91,8 +122,12 @@ pub(super) fn encode_objects(writer: &mut Writer, objects: &ForeignCatalog) {
         writer.text(&object.name);
         writer.u8(object.definition.kind() as u8);
         encode_definition(writer, &object.definition);
-        writer.flag(object.is_paused);
+        let has_replication = object.replication != Replication::default();
+        writer.u8(u8::from(object.is_paused) | if has_replication { HAS_REPLICATION } else { 0 });
         encode_status(writer, &object.status);
+        if has_replication {
+            object.replication.encode(writer);
+        }
     }
 }
 
@@ -102,8 +137,15 @@ pub(super) fn decode_objects(reader: &mut Reader<'_>) -> Result<ForeignCatalog, 
         let (id, name) = (reader.u64()?, reader.text()?.to_owned());
         let kind = decode_kind(reader, &name)?;
         let definition = decode_definition(reader, kind, &name)?;
-        let (is_paused, status) = (reader.flag()?, decode_status(reader)?);
-        let object = ForeignObject { id, name, definition, is_paused, status };
+        let flags = tag(reader, PAUSED | HAS_REPLICATION, "flags of a foreign object")?;
+        let is_paused = flags & PAUSED != 0;
+        let status = decode_status(reader)?;
+        let replication = if flags & HAS_REPLICATION == 0 {
+            Replication::default()
+        } else {
+            Replication::decode(reader)?
+        };
+        let object = ForeignObject { id, name, definition, is_paused, status, replication };
         objects.insert(object.key(), Arc::new(object));
     }
     Ok(Arc::new(objects))
@@ -178,6 +220,7 @@ fn encode_remote(writer: &mut Writer, remote: &Remote) {
         Remote::Table { .. } => TABLE,
         Remote::Files { .. } => FILES,
         Remote::Topic { .. } => TOPIC,
+        Remote::Schema { .. } => SCHEMA,
     });
     writer.text(remote.server().unwrap_or_default());
     match remote {
@@ -186,17 +229,38 @@ fn encode_remote(writer: &mut Writer, remote: &Remote) {
             writer.text(schema);
             writer.text(table);
         }
+        Remote::Schema { schema, tables, .. } => {
+            writer.text(schema);
+            writer.count(tables.len());
+            for SourceTable { schema, table, local } in tables {
+                writer.text(schema);
+                writer.text(table);
+                writer.text(local);
+            }
+        }
     }
 }
 
 fn decode_remote(reader: &mut Reader<'_>) -> Result<Remote, Malformed> {
-    let (kind, server) = (tag(reader, TOPIC, "kind of foreign data")?, value(reader)?);
+    let (kind, server) = (tag(reader, SCHEMA, "kind of foreign data")?, value(reader)?);
     Ok(match kind {
         TABLE => Remote::Table { server, schema: value(reader)?, table: value(reader)? },
         FILES => {
             Remote::Files { server: Some(server).filter(|it| !it.is_empty()), url: value(reader)? }
         }
-        _ => Remote::Topic { server, topic: value(reader)? },
+        TOPIC => Remote::Topic { server, topic: value(reader)? },
+        _ => {
+            let schema = value(reader)?;
+            let mut tables = Vec::new();
+            for _ in 0..reader.count(12)? {
+                tables.push(SourceTable {
+                    schema: value(reader)?,
+                    table: value(reader)?,
+                    local: value(reader)?,
+                });
+            }
+            Remote::Schema { server, schema, tables }
+        }
     })
 }
 

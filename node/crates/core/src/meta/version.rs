@@ -78,6 +78,9 @@ pub const EXACT_PATH_VALUES: u32 = 11;
 /// clock.
 pub const TRANSACTIONS: u32 = 11;
 
+/// From this version on, a source can copy many tables of PostgreSQL, and readers obey its gates.
+pub const SCHEMA_SOURCES: u32 = 11;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -171,6 +174,14 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         command.new_table_name().is_some_and(|name| split_table_name(name).0 != PUBLIC);
     match command {
         MetaCommand::Tier { .. } => ("use tiered storage", FEDERATION),
+        MetaCommand::Foreign(ForeignCommand {
+            change: ForeignChange::Create(definition) | ForeignChange::Replace(definition),
+            ..
+        }) if definition.uses_schema_sources() => ("use this kind of source", SCHEMA_SOURCES),
+        MetaCommand::Foreign(ForeignCommand {
+            change: ForeignChange::ReportTables { .. } | ForeignChange::Repair(_),
+            ..
+        }) => ("track the tables of a source", SCHEMA_SOURCES),
         MetaCommand::Foreign(ForeignCommand {
             change: ForeignChange::Create(it) | ForeignChange::Replace(it),
             ..

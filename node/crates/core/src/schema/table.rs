@@ -97,7 +97,7 @@ impl StreamSchema {
 
 impl ColumnType {
     /// Returns true if equal values of this type have equal bytes.
-    fn can_be_key(&self) -> bool {
+    pub fn can_be_key(&self) -> bool {
         use ColumnType::{Double, Interval, Json, List, Real, Struct};
         !matches!(self, Real | Double | Interval | Json | List(_) | Struct(_))
     }

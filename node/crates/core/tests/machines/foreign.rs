@@ -1,16 +1,19 @@
 //! Foreign objects, and the files in tiered storage.
 
+use alluvium_core::foreign::replication::{Gate, SourceTable, TableState, TableStatus, notices};
 use alluvium_core::foreign::{
     Definition, ForeignKind, ForeignTable, Link, Options, Remote, Server, Status, Wrapper,
 };
-use alluvium_core::ids::{GroupId, Index, Offset};
+use alluvium_core::ids::{GroupId, Index, Offset, PartitionNumber};
 use alluvium_core::meta::access::{Object, Privilege};
+use alluvium_core::meta::version::SCHEMA_SOURCES;
 use alluvium_core::meta::{
     FEDERATION, ForeignChange, ForeignCommand, KAFKA, Meta, MetaCommand, MetaOutcome, NotAdmitted,
     TABLES, TierChange, TieredFile,
 };
 use alluvium_core::replica::Machine as _;
 use alluvium_core::schema::{Column, ColumnType};
+use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use proptest::prelude::*;
 
@@ -252,4 +255,91 @@ fn the_stored_form_is_kept() {
     let fixture = include_str!("foreign_checkpoint.hex").replace('\n', "");
     let restored = Meta::restore(&super::unhex(&fixture).unwrap());
     assert_eq!(restored.as_ref(), Ok(&meta), "{}", super::hex(&meta.checkpoint()));
+}
+
+/// Creates the source `a`, which copies a schema with the table `b`.
+fn schema_source() -> MetaCommand {
+    let tables = vec![SourceTable { schema: "s".into(), table: "t".into(), local: "b".into() }];
+    let link = Link {
+        local: "l".into(),
+        remote: Remote::Schema { server: "a".into(), schema: "s".into(), tables },
+        files_table: None,
+        options: Options::new(),
+        created_at: Time(0),
+    };
+    change("a", ForeignChange::Create(Definition::Source(link)))
+}
+
+/// Returns a catalog with that source, and the source's id.
+fn with_schema_source() -> (Meta, u64) {
+    let mut meta = at_version(SCHEMA_SOURCES);
+    run(&mut meta, &create("b"));
+    for kind in [ForeignKind::Secret, ForeignKind::Server] {
+        run(&mut meta, &change("a", ForeignChange::Create(definition(kind))));
+    }
+    run(&mut meta, &schema_source());
+    let id = meta.foreign()["source a"].id;
+    (meta, id)
+}
+
+fn report_table(id: u64, attempt: u64, closed_for: Option<u64>) -> MetaCommand {
+    let gate = Gate { frontier: Frontier([(PartitionNumber(0), Offset(6))].into()), closed_for };
+    let status = TableStatus { state: TableState::Running, reason: "r".into(), copies: 3, gate };
+    change("a", ForeignChange::ReportTables { id, attempt, tables: [("b".into(), status)].into() })
+}
+
+/// The bytes are those of cluster version 11. Later releases must decode them alike.
+#[test]
+fn a_source_of_a_schema_needs_its_cluster_version_and_keeps_its_stored_form() {
+    let report: &[u8] = b"\x02\0\0\0\0\0\0\0\x01\0\0\0\x01\0\0\0b\x01\x01\0\0\0r\x03\0\0\0\0\0\0\0\
+        \x01\x05\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0";
+    let source: &[u8] = b"\x03\x01\0\0\0l\x03\x01\0\0\0a\x01\0\0\0s\x01\0\0\0\
+        \x01\0\0\0s\x01\0\0\0t\x01\0\0\0b\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
+    let repair: &[u8] = b"\x06\x03\x01\0\0\0b";
+    let (mut meta, id) = with_schema_source();
+    for (command, stored) in [
+        (schema_source(), source),
+        (report_table(id, 2, Some(5)), report),
+        (change("a", ForeignChange::Repair("b".into())), repair),
+    ] {
+        assert!(command.encode().ends_with(stored), "{:?}", command.encode());
+        let refused = at_version(KAFKA).admit(&command);
+        assert!(matches!(refused, Err(NotAdmitted::ClusterVersionTooLow(_))));
+        run(&mut meta, &command);
+    }
+    let stored = [report, b"\x01\0\0\0\x01\0\0\0b\x01\0\0\0\0\0\0\0"].concat();
+    assert!(meta.checkpoint().windows(stored.len()).any(|bytes| bytes == stored));
+    assert_eq!(Meta::restore(&meta.checkpoint()).as_ref(), Ok(&meta));
+}
+
+#[test]
+fn only_the_newest_attempt_of_a_running_source_closes_a_gate() {
+    let (mut meta, id) = with_schema_source();
+    let closed = |meta: &Meta| meta.foreign()["source a"].replication.closed_gates().count();
+    for (command, expected) in [
+        (report_table(id, 2, Some(5)), 1),
+        (report_table(id, 1, None), 1),
+        (change("a", ForeignChange::Pause(ForeignKind::Source, Some(Time(1)))), 1),
+        (report_table(id, 3, None), 0),
+        (report_table(id, 3, Some(6)), 0),
+    ] {
+        run(&mut meta, &command);
+        assert_eq!(closed(&meta), expected, "{command:?}");
+        let restored = meta.for_restored_cluster();
+        assert_eq!(closed(&restored), 0);
+        assert_eq!(restored.foreign()["source a"].replication.repairs["b"], 1);
+    }
+}
+
+#[test]
+fn reads_of_a_copy_that_may_differ_get_a_notice() {
+    let (mut meta, id) = with_schema_source();
+    let notice = |meta: &Meta, now| notices(meta.foreign(), &["b"], Time(now)).concat();
+    assert!(notice(&meta, 0).starts_with("source \"a\" is copying \"b\""));
+    assert!(notices(meta.foreign(), &["other"], Time(0)).is_empty());
+    run(&mut meta, &report_table(id, 1, None));
+    assert_eq!(notice(&meta, 0), "");
+    assert!(notice(&meta, 90_000_000).contains("90 s behind"));
+    run(&mut meta, &change("a", ForeignChange::Report(ForeignKind::Source, id, status())));
+    assert!(notice(&meta, 0).contains("is failing"));
 }

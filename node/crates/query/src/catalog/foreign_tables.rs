@@ -61,6 +61,33 @@ pub(super) fn table(
     .build()
 }
 
+/// Lists the tables of the sources that replicate.
+pub(super) fn source_tables(
+    catalog: &ForeignCatalog,
+    rights: &Rights,
+) -> Result<RecordBatch, SqlError> {
+    let operates = rights.on_cluster(Privilege::Operate).is_ok();
+    let mut sources = Vec::new();
+    let mut tables = Vec::new();
+    let mut statuses = Vec::new();
+    for source in catalog.values().filter(|source| operates || rights.sees(&source.key())) {
+        for table in source.source_tables() {
+            sources.push(source.name.clone());
+            statuses.push(source.table_status(&table.local));
+            tables.push(table);
+        }
+    }
+    let reasons = statuses.iter().map(|status| status.reason.clone());
+    Rows::default()
+        .add("source", text(sources.into_iter()))
+        .add("table", text(tables.iter().map(|table| table.local.clone())))
+        .add("remote", text(tables.iter().map(|own| format!("{}.{}", own.schema, own.table))))
+        .add("state", text(statuses.iter().map(|status| status.state.name().into())))
+        .add("reason", maybe_text(reasons.map(|reason| (!reason.is_empty()).then_some(reason))))
+        .add("copies", big(statuses.iter().map(|status| status.copies.cast_signed())))
+        .build()
+}
+
 fn wrapper(definition: &Definition) -> Option<String> {
     let Definition::Server(server) = definition else { return None };
     Some(server.wrapper.name().into())

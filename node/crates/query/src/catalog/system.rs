@@ -28,7 +28,7 @@ use crate::integers::{to_i32, to_i64};
 use crate::rights::Rights;
 
 /// The tables of schema `system`. A table's position determines its oid, so new ones go last.
-pub(crate) const TABLES: [&str; 20] = [
+pub(crate) const TABLES: [&str; 21] = [
     "grants",
     "moves",
     "nodes",
@@ -49,6 +49,7 @@ pub(crate) const TABLES: [&str; 20] = [
     "sinks",
     "consumers",
     "transactions",
+    "source_tables",
 ];
 
 /// Reads a table of schema `system`. Tables about streams and views are filtered to those that the
@@ -65,6 +66,7 @@ pub(crate) async fn table(
     let operates = || rights.on_cluster(Privilege::Operate);
     let sees = |name: &str| rights.sees(name);
     match name {
+        "source_tables" => foreign_tables::source_tables(&host.foreign(), rights),
         "streams" => {
             let seen = catalog.iter().filter(|(name, _)| sees(name));
             let seen = seen.map(|(name, stream)| (name.clone(), Arc::clone(stream))).collect();
@@ -118,6 +120,7 @@ pub(crate) fn empty_table(name: &str) -> Result<RecordBatch, SqlError> {
         return foreign_tables::table(kind, &Arc::default(), &no_rights(), Time(0));
     }
     match name {
+        "source_tables" => foreign_tables::source_tables(&Arc::default(), &no_rights()),
         "streams" => streams(&StreamCatalog::default(), &[]),
         "dropped_streams" => dropped_streams(&[]),
         "partitions" => partitions(&[]),

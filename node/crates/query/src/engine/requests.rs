@@ -19,7 +19,9 @@ use crate::context::row_policy::filter::RowFilter;
 use crate::context::stored::{Followed, Found, StoredRows};
 use crate::distributed::FragmentInput;
 use crate::host::Freshness;
+use crate::output::BatchStream;
 use crate::statements::table::guard::CheckedEvents;
+use crate::statements::table::log;
 
 impl Engine {
     /// Checks events in the log schema. `skipped` are partitions of a table that have appended
@@ -113,6 +115,18 @@ impl Engine {
         freshness: &'a Freshness,
     ) -> BoxFuture<'a, Result<Found, SqlError>> {
         self.inner.lookup(stored, keys, limits, freshness)
+    }
+
+    /// Returns the changes of a table between two frontiers, in any order and whatever its gate
+    /// hides. They have the named columns, `_deleted` and `_offset`. No privilege is checked.
+    pub fn table_events<'a>(
+        &'a self,
+        table: &'a Arc<Stream>,
+        columns: Vec<String>,
+        from: &'a Frontier,
+        to: Frontier,
+    ) -> BoxFuture<'a, Result<BatchStream, SqlError>> {
+        Box::pin(log::between(self.inner.context(), table, columns, from, to))
     }
 
     /// Subscribes to the rows at a frontier that includes all acknowledged events.

@@ -62,6 +62,7 @@ pub(crate) fn provider(
         Remote::Table { server, schema, table } => {
             Arc::new(PostgresTable::new(host, [server, schema, table], columns)?)
         }
+        Remote::Schema { .. } => return Err(SqlError::unsupported("a schema cannot be queried")),
         Remote::Topic { .. } => return Err(SqlError::unsupported("a topic cannot be queried")),
         Remote::Files { server, url } => {
             let (files, options) =

@@ -3,12 +3,29 @@
 use std::sync::Arc;
 
 use alluvium_connectors::Connectors;
+use alluvium_core::foreign::replication::{SourceTable, notices};
 use alluvium_core::foreign::{ForeignCatalog, ForeignObject};
 use alluvium_core::meta::ForeignCommand;
 use alluvium_core::time::Time;
+use alluvium_sql::error::SqlError;
 use async_trait::async_trait;
 
 use super::HostError;
+
+/// The comparison of a source's table with the remote one.
+#[derive(Clone, Copy, Debug)]
+pub struct SourceAudit {
+    /// The position that the copy had reached.
+    pub position: u64,
+    /// The remote rows that can be stored.
+    pub rows: usize,
+    /// Those that cannot.
+    pub omitted: usize,
+    /// The number of ranges of keys.
+    pub ranges: usize,
+    /// The number of those that differed.
+    pub differing: usize,
+}
 
 /// The catalog's foreign objects and the node's connectors. The default methods provide none.
 #[async_trait]
@@ -36,6 +53,38 @@ pub trait ForeignHost: Send + Sync {
     ) -> Result<(), HostError> {
         let _ = (command, owner);
         Err(without_connectors())
+    }
+
+    /// Returns the warnings for a read of tables whose sources may be behind.
+    fn source_notices(&self, read: &[&str]) -> Vec<String> {
+        notices(&self.foreign(), read, self.now())
+    }
+
+    /// Fences a paused source that replicates, and undoes its unfinished changes.
+    async fn settle_source(&self, source: &ForeignObject) -> Result<(), SqlError> {
+        let _ = source;
+        Err(without_connectors().into())
+    }
+
+    /// Waits until a source's tables include a position, by default the server's present one.
+    async fn wait_for_source(
+        &self,
+        source: &ForeignObject,
+        lsn: Option<u64>,
+    ) -> Result<(), SqlError> {
+        let _ = (source, lsn);
+        Err(without_connectors().into())
+    }
+
+    /// Compares a table of a source with the server's, and mends it if asked to.
+    async fn audit_source(
+        &self,
+        source: &ForeignObject,
+        table: &SourceTable,
+        repairs: bool,
+    ) -> Result<SourceAudit, SqlError> {
+        let _ = (source, table, repairs);
+        Err(without_connectors().into())
     }
 
     /// Removes what a dropped source has left behind. The error tells the user what to remove.

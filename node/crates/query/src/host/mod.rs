@@ -25,7 +25,7 @@ use self::transactions::TransactionHost;
 
 pub use self::catalog::CatalogHost;
 pub use self::consumers::{ConsumerHost, ConsumerRow};
-pub use self::foreign::ForeignHost;
+pub use self::foreign::{ForeignHost, SourceAudit};
 pub use self::remote::Workers;
 pub use self::streams::StreamHost;
 pub use self::system::{

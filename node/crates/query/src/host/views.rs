@@ -129,7 +129,7 @@ pub(super) fn without_views() -> HostError {
 }
 
 /// One stream of a cut.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct CutSource {
     /// The stream.
     pub stream: Arc<Stream>,

@@ -25,7 +25,11 @@ pub(super) enum Scope {
 impl Scope {
     pub fn of(statement: &Statement) -> Scope {
         match statement {
-            Statement::Foreign(ForeignStatement::Copy { .. }) => Scope::Transaction,
+            Statement::Foreign(
+                ForeignStatement::Copy { .. }
+                | ForeignStatement::Wait { .. }
+                | ForeignStatement::Audit { .. },
+            ) => Scope::Transaction,
             Statement::Stream(_) => Scope::Catalog,
             _ if needs_current_catalog(statement) => Scope::Catalog,
             _ => Scope::Transaction,

@@ -119,6 +119,7 @@ async fn describe_one(
             rows_of = named.filter(|name| is_stream(name) && partitioned::is_row_wise(&plan));
             ResultShape::Of(output::plain_schema(&columns_of(context, plan)))
         }
+        Statement::Foreign(ForeignStatement::Audit { .. }) => ResultShape::Some,
         Statement::Insert { .. }
         | Statement::Change(_)
         | Statement::CreateStream { .. }

@@ -48,7 +48,9 @@ pub(crate) fn run<'a>(
     freshness: Freshness,
 ) -> BoxFuture<'a, Result<QueryResult, SqlError>> {
     Box::pin(async move {
-        let result = run_with_catch_up(context, sql, parameters, freshness).await?;
+        let mut result = run_with_catch_up(context, sql, parameters, freshness).await?;
+        let read = Vec::from_iter(result.as_of.iter().map(|(name, _)| name.as_str()));
+        result.notices.extend(context.host.source_notices(&read));
         // A transaction that was ended meanwhile may have read without its own writes.
         context.transaction.iter().try_for_each(|transaction| transaction.check())?;
         Ok(result)

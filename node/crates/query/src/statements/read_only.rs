@@ -3,6 +3,7 @@
 //! Both are part of the key of cached plans, so a prepared `INSERT` cannot bypass these checks.
 
 use alluvium_sql::error::{SqlError, SqlState};
+use alluvium_sql::parser::foreign::ForeignStatement;
 use alluvium_sql::parser::{self, Statement};
 use datafusion::sql::sqlparser::tokenizer::Token;
 
@@ -45,6 +46,9 @@ pub(crate) fn refusal(command: &str) -> SqlError {
 fn only_reads(statement: &Statement) -> bool {
     match statement {
         Statement::Read(_)
+        | Statement::Foreign(
+            ForeignStatement::Wait { .. } | ForeignStatement::Audit { repairs: false, .. },
+        )
         | Statement::ShowStreams
         | Statement::ShowIndexes
         | Statement::ShowCreate { .. }

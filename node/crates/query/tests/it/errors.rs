@@ -54,7 +54,7 @@ async fn errors_say_what_to_do() {
         ("DROP SEQUENCE rides", Unsupported, "use DROP STREAM"),
         ("UPDATE rides SET rider = 'x'", Unsupported, "events are immutable"),
         ("DELETE FROM rides RETURNING *", Unsupported, "takes only USING and WHERE"),
-        ("BEGIN", Unsupported, "for a transaction, use the PostgreSQL protocol"),
+        ("BEGIN", Unsupported, "it needs the PostgreSQL protocol"),
         ("PREPARE p AS SELECT 1", Unsupported, "PREPARE is not supported"),
         ("EXPLAIN INSERT INTO rides VALUES (1)", Unsupported, "EXPLAIN takes a query"),
         ("EXPLAIN EXPLAIN SELECT 1", Unsupported, "EXPLAIN takes a query"),

@@ -19,11 +19,15 @@ const WORLD: [&str; 4] = [
 ];
 
 /// Seed statements that cover each statement kind and the main expression forms.
-const STATEMENTS: [&str; 32] = [
+const STATEMENTS: [&str; 36] = [
     "CREATE SECRET s AS 'x'; CREATE SERVER p FOREIGN DATA WRAPPER s3 OPTIONS (url 'a', b SECRET s)",
     "CREATE FOREIGN TABLE f (a INT) SERVER p OPTIONS (path 'a'); DROP SERVER IF EXISTS p CASCADE",
     "IMPORT FOREIGN SCHEMA s EXCEPT (a, b) FROM SERVER p INTO public; PAUSE SINK k",
     "CREATE SOURCE s FROM 'a/*' INTO rides WITH (interval = '1s'); ALTER SERVER p OPTIONS (DROP a)",
+    "CREATE SOURCE s FROM SERVER p SCHEMA a LIMIT TO (b) INTO SCHEMA c",
+    "ALTER SOURCE s ADD TABLE a.b, c",
+    "WAIT FOR SOURCE s LSN '0/1'",
+    "AUDIT SOURCE s TABLE b WITH (repair = true)",
     "COPY (SELECT * FROM read_csv('a', header => true)) TO 'b' (FORMAT csv, HEADER)",
     "CREATE TABLE t (a INT, b TEXT, PRIMARY KEY (a, b)); CREATE INDEX i ON t (b DESC); DROP INDEX i",
     "INSERT INTO bikes VALUES (1, $1) ON CONFLICT (id) DO UPDATE SET km = excluded.km RETURNING *",

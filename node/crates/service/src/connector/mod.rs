@@ -5,7 +5,7 @@
 //!
 //! | module | copies | resumes from | excludes its former self by |
 //! |---|---|---|---|
-//! | `source::postgres` | PostgreSQL into a table | the position in its producer's batches | the producer's epoch, and a lock |
+//! | `source::postgres` | PostgreSQL into tables | the position in its ledger | the attempt in that ledger, and a lock |
 //! | `source::postgres_comparison` | the same, by comparing | nothing | the producer's epoch |
 //! | `source::files` | files into a stream | its table of files | the producer's epoch |
 //! | `sink::postgres` | a view into PostgreSQL | a comparison | an advisory lock |
@@ -24,14 +24,15 @@ use std::time::Duration;
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::foreign::{Definition, ForeignCatalog, ForeignObject, Status};
 use alluvium_core::ids::{GroupId, ViewId};
+use alluvium_core::meta::version::SCHEMA_SOURCES;
 use alluvium_core::meta::{ForeignChange, ForeignCommand, MetaCommand};
 use alluvium_core::stream::StreamDefinition;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 use self::task::Task;
 use crate::node::Node;
 
-pub(crate) use self::source::postgres::remove_slots;
+pub(crate) use self::source::postgres::PostgresSource;
 pub(crate) use self::source::writer::is_producer_of;
 
 /// The interval at which the running tasks are compared with the catalog.
@@ -45,7 +46,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 struct Premises {
     /// Those of the source or sink, its server and its secrets.
     definitions: Vec<Definition>,
-    stream: Option<StreamDefinition>,
+    streams: Vec<StreamDefinition>,
+    /// True for a source that replicates, once it has gates and transactions.
+    has_gates: bool,
     view: Option<ViewId>,
     is_permitted: bool,
 }
@@ -65,6 +68,9 @@ impl Drop for Running {
 
 /// Keeps the tasks equal to the catalog's sources and sinks until the node stops.
 pub async fn run(node: Arc<Node>) {
+    // Dropping the set ends the watch.
+    let mut watch = JoinSet::new();
+    watch.spawn(source::postgres::slot::watch(Arc::clone(&node)));
     let mut running: BTreeMap<u64, Running> = BTreeMap::new();
     while !node.is_stopping() {
         let (catalog, mut before) =
@@ -106,9 +112,12 @@ impl Premises {
             left.extend(used.definition.uses());
             definitions.push(used.definition.clone());
         }
+        let served = task.link.locals().filter_map(|name| task.node.streams.get(name));
         Premises {
             definitions,
-            stream: task.stream().ok().map(|stream| stream.definition.clone()),
+            streams: served.map(|served| served.stream.definition.clone()).collect(),
+            has_gates: object.replication_link().is_some()
+                && SCHEMA_SOURCES <= task.node.cluster.known().version,
             view: task.node.views.catalog().get(&task.link.local).map(|entry| entry.current.id),
             is_permitted: task.check_privileges().is_ok(),
         }

@@ -13,7 +13,7 @@ use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::access::decide::Refused;
 use alluvium_core::stream::Stream;
 use alluvium_core::time::Time;
-use alluvium_query::host::Freshness;
+use alluvium_query::host::{Freshness, HostError};
 use alluvium_query::{QueryResult, SqlError};
 use alluvium_runtime::error::{AppendError, ChangeError};
 use arrow::error::ArrowError;
@@ -67,6 +67,22 @@ pub(super) struct Task {
 
     catalog: ForeignCatalog,
     status: Mutex<Status>,
+}
+
+impl From<HostError> for TaskError {
+    fn from(error: HostError) -> TaskError {
+        TaskError::Sql(error.into())
+    }
+}
+
+impl From<TaskError> for SqlError {
+    fn from(error: TaskError) -> SqlError {
+        match error {
+            TaskError::Sql(error) => error,
+            TaskError::Connector(error) => error.into(),
+            other => SqlError::unavailable(other),
+        }
+    }
 }
 
 impl TaskError {
@@ -123,9 +139,7 @@ impl Task {
         self.check_in_charge().await?;
         self.check_privileges()?;
         match Method::parse(self.object.definition.kind(), &self.link.remote, &self.link.options)? {
-            Method::Replicate(publication) => {
-                source::postgres::run(self, publication.as_deref()).await
-            }
+            Method::Replicate(_) => Box::pin(source::postgres::run(self)).await,
             Method::Poll(interval) => source::postgres_comparison::poll(self, interval).await,
             Method::Load(interval, options) => source::files::run(self, interval, &options).await,
             Method::Mirror => sink::postgres::run(self).await,
@@ -162,7 +176,7 @@ impl Task {
             Some(server) => rights.on_table(there, &ForeignKind::Server.key(server))?,
             None => rights.on_cluster(Privilege::Admin)?,
         }
-        rights.on_table(here, local)?;
+        self.link.locals().try_for_each(|table| rights.on_table(here, table))?;
         if is_sink && !rights.sees_all(local) {
             return Err(TaskError::Other(format!(
                 "a policy hides rows of \"{local}\" from the owner"
@@ -224,10 +238,19 @@ impl Task {
 
     /// Records progress, which ends a failure.
     pub(super) fn reached(&self, position: String, behind_since: Option<Time>) {
+        self.advanced(position, behind_since, true);
+    }
+
+    /// Like [`Task::reached`], for a task that may still be copying.
+    pub(super) fn advanced(
+        &self,
+        position: String,
+        behind_since: Option<Time>,
+        is_following: bool,
+    ) {
         let mut status = self.status.lock();
         let last_error = status.last_error.take();
-        *status =
-            Status { is_following: true, position, behind_since, is_failing: false, last_error };
+        *status = Status { is_following, position, behind_since, is_failing: false, last_error };
     }
 
     pub(super) fn fail(&self, error: &str) {

@@ -6,11 +6,13 @@ pub mod cluster;
 mod consumers;
 mod cut;
 mod foreign;
+mod gates;
 pub mod queries;
 mod streams;
 mod transactions;
 mod views;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +27,7 @@ use alluvium_core::meta::{
     AlterStream, DroppedStream, KEEPS_HISTORY, MetaCommand, MetaOutcome, POSTGRES_DIALECT,
     RenameView, Revision, SchemaCatalog, TableKind,
 };
-use alluvium_core::stream::{Stream, StreamCatalog, StreamDefinition};
+use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::transaction::{Activity, Holder};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_dataflow::copies::Dataflows;
@@ -50,6 +52,7 @@ use alluvium_store::{Segment, Store};
 use alluvium_views::fold::Selection;
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use self::queries::KillOutcome;
 use crate::append::AppendService;
@@ -75,6 +78,8 @@ pub struct NodeHost {
     connectors: Option<Arc<Connectors>>,
     transactions: Option<Arc<Transactions>>,
     tier: Option<Arc<TierClient>>,
+    /// For each table of a source, the offsets after which the catalog last caught up.
+    checked_ends: Mutex<BTreeMap<StreamId, Frontier>>,
 }
 
 impl NodeHost {
@@ -104,6 +109,7 @@ impl NodeHost {
             connectors: None,
             transactions: None,
             tier: None,
+            checked_ends: Mutex::default(),
         }
     }
 
@@ -448,7 +454,7 @@ impl ViewHost for NodeHost {
     }
 
     async fn read_cut(&self, sources: &[CutSource]) -> Result<Vec<CutRead>, HostError> {
-        self.read_at_cut(sources).await
+        self.read_within_gates(sources).await
     }
 
     async fn view_history(&self, view: &View) -> Result<ViewHistory, HostError> {

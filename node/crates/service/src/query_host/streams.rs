@@ -26,7 +26,7 @@ impl StreamHost for NodeHost {
         stream: &Stream,
         freshness: &Freshness,
     ) -> Result<Vec<PartitionPin>, HostError> {
-        Ok(self.pin_at_cut(&[stream], freshness).await?.swap_remove(0))
+        Ok(self.pin_within_gates(&[stream], freshness).await?.swap_remove(0))
     }
 
     async fn pin_together(
@@ -35,7 +35,7 @@ impl StreamHost for NodeHost {
         freshness: &Freshness,
     ) -> Result<Vec<Vec<PartitionPin>>, HostError> {
         let streams: Vec<&Stream> = streams.iter().map(Arc::as_ref).collect();
-        self.pin_at_cut(&streams, freshness).await
+        self.pin_within_gates(&streams, freshness).await
     }
 
     async fn pin_range(
@@ -132,7 +132,7 @@ impl StreamHost for NodeHost {
 }
 
 impl NodeHost {
-    async fn pin_at_cut(
+    pub(super) async fn pin_at_cut(
         &self,
         streams: &[&Stream],
         freshness: &Freshness,

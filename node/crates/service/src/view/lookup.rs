@@ -58,9 +58,12 @@ pub async fn lookup(
     reader: &dyn ViewReader,
     request: &Lookup,
 ) -> Result<LookupResult, ViewAccessError> {
+    let mut notices = Vec::new();
     let (rows, frontier, notice) = match reader.stored(&request.view)? {
         Some((engine, stored)) => {
             let Found { rows, mut frontiers, quarantined } = find(engine, &stored, request).await?;
+            let read = stored.streams().iter().map(|stream| stream.definition.name.as_str());
+            notices = engine.host().source_notices(&Vec::from_iter(read));
             let stream = &stored.streams()[0];
             let frontier =
                 (stream.definition.name.clone(), frontiers.remove(&stream.id).unwrap_or_default());
@@ -98,7 +101,8 @@ pub async fn lookup(
     if RESULT_BYTES_MAX < rows.len() {
         return Err(ViewAccessError::TooLarge { bytes: rows.len() });
     }
-    Ok(LookupResult { rows, frontier, notices: Vec::from_iter(notice) })
+    notices.extend(notice);
+    Ok(LookupResult { rows, frontier, notices })
 }
 
 /// Returns the first visible rows of a table or dataflow that have the requested keys.

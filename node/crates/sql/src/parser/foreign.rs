@@ -7,6 +7,11 @@
 //! CREATE FOREIGN TABLE name [(column type, …)] SERVER server [options]
 //! IMPORT FOREIGN SCHEMA schema [{LIMIT TO | EXCEPT} (table, …)] FROM SERVER server INTO schema
 //! CREATE SOURCE name [(column type, …)] FROM remote INTO name [options]
+//! CREATE SOURCE name FROM SERVER server SCHEMA schema [{LIMIT TO | EXCEPT} (table, …)]
+//!     INTO SCHEMA schema [options]
+//! ALTER SOURCE name {{ADD | DROP} TABLE table, … | SET options | MERGE SOURCE name, …}
+//! WAIT FOR SOURCE name [LSN 'position']
+//! AUDIT SOURCE name [TABLE table] [options]
 //! CREATE SINK name FROM name INTO remote [options]
 //! {PAUSE | RESUME} {SOURCE | SINK} name
 //! DROP kind [IF EXISTS] name, … [CASCADE | RESTRICT]
@@ -37,6 +42,9 @@ pub enum ForeignStatement {
     Create { name: String, if_not_exists: bool, object: NewObject },
     AlterSecret { name: String, value: Secret },
     AlterServer { name: String, changes: Vec<(String, Option<Value>)> },
+    AlterSource { name: String, change: SourceChange },
+    Wait { name: String, lsn: Option<String> },
+    Audit { name: String, table: Option<(Option<String>, String)>, repairs: bool },
     Import(Import),
     Pause { kind: ForeignKind, name: String, is_paused: bool },
     Drop { kind: ForeignKind, names: Vec<String>, if_exists: bool, cascade: bool },
@@ -56,6 +64,20 @@ pub enum NewObject {
         options: Options,
     },
     Link(NewLink),
+    SchemaSource {
+        from: Import,
+        options: Options,
+    },
+}
+
+/// The action of `ALTER SOURCE`. A table has an optional schema.
+#[derive(Debug)]
+#[expect(missing_docs, reason = "the parts are named after their clauses")]
+pub enum SourceChange {
+    AddTables(Vec<(Option<String>, String)>),
+    DropTables(Vec<(Option<String>, String)>),
+    Set(Options),
+    Merge(Vec<String>),
 }
 
 /// A source or a sink.
@@ -88,7 +110,7 @@ pub enum Value {
     Secret(String),
 }
 
-/// An `IMPORT FOREIGN SCHEMA` statement.
+/// The tables of `IMPORT FOREIGN SCHEMA`, or of a source of a schema.
 #[derive(Debug)]
 #[expect(missing_docs, reason = "the parts are named after their clauses")]
 pub struct Import {
@@ -107,6 +129,7 @@ impl NewObject {
             NewObject::Server(_) => ForeignKind::Server,
             NewObject::Table { .. } => ForeignKind::Table,
             NewObject::Link(link) => link.kind,
+            NewObject::SchemaSource { .. } => ForeignKind::Source,
         }
     }
 }
@@ -132,6 +155,8 @@ pub(super) fn is_foreign_statement(words: &[&str]) -> bool {
             | ["CREATE", "USER", "MAPPING", "FOR" | "IF"]
             | ["PAUSE" | "RESUME", "SOURCE" | "SINK", ..]
             | ["IMPORT", "FOREIGN", ..]
+            | ["WAIT", "FOR", "SOURCE", ..]
+            | ["AUDIT", "SOURCE", ..]
     )
 }
 
@@ -204,6 +229,11 @@ fn statement(parser: &mut Parser) -> Result<ForeignStatement, SqlError> {
     if words(parser, &["IMPORT", "FOREIGN", "SCHEMA"]) {
         return import(parser).map(ForeignStatement::Import);
     }
+    if words(parser, &["WAIT", "FOR", "SOURCE"]) {
+        let name = simple_name(parser)?;
+        let lsn = words(parser, &["LSN"]).then(|| text(parser)).transpose()?;
+        return Ok(ForeignStatement::Wait { name, lsn });
+    }
     let verb = identifier(parser)?;
     let is_next = |kind: &ForeignKind| words(parser, &Vec::from_iter(kind.name().split(' ')));
     let Some(kind) = ForeignKind::ALL.into_iter().find(is_next) else {
@@ -229,6 +259,10 @@ fn statement(parser: &mut Parser) -> Result<ForeignStatement, SqlError> {
             name: name_of(parser)?,
             changes: server_options(parser)?,
         },
+        ("alter", ForeignKind::Source) => {
+            ForeignStatement::AlterSource { name: name_of(parser)?, change: source_change(parser)? }
+        }
+        ("audit", _) => audit(parser)?,
         ("pause" | "resume", _) => {
             ForeignStatement::Pause { kind, name: name_of(parser)?, is_paused: verb == "pause" }
         }
@@ -256,6 +290,7 @@ fn new_object(parser: &mut Parser, kind: ForeignKind) -> Result<NewObject, SqlEr
             expect(parser, "SERVER")?;
             NewObject::Table { columns, server: simple_name(parser)?, options: options(parser)? }
         }
+        ForeignKind::Source if is_schema_source(parser) => schema_source(parser)?,
         ForeignKind::Source => {
             let columns = optional_columns(parser)?;
             let remote = expect(parser, "FROM").and_then(|()| remote_end(parser))?;
@@ -274,6 +309,54 @@ fn new_object(parser: &mut Parser, kind: ForeignKind) -> Result<NewObject, SqlEr
             })
         }
     })
+}
+
+fn is_schema_source(parser: &Parser) -> bool {
+    let has = |at, word| is_word(&parser.peek_nth_token_ref(at).token, word);
+    has(1, "SERVER") && !has(2, "INTO") && has(3, "SCHEMA")
+}
+
+fn schema_source(parser: &mut Parser) -> Result<NewObject, SqlError> {
+    ["FROM", "SERVER"].into_iter().try_for_each(|word| expect(parser, word))?;
+    let server = simple_name(parser)?;
+    let schema = expect(parser, "SCHEMA").and_then(|()| identifier(parser))?;
+    let only = words(parser, &["LIMIT", "TO"]).then(|| names(parser)).transpose()?;
+    let except = words(parser, &["EXCEPT"]).then(|| names(parser)).transpose()?.unwrap_or_default();
+    ["INTO", "SCHEMA"].into_iter().try_for_each(|word| expect(parser, word))?;
+    let from = Import { schema, only, except, server, into: simple_name(parser)? };
+    Ok(NewObject::SchemaSource { from, options: options(parser)? })
+}
+
+fn source_change(parser: &mut Parser) -> Result<SourceChange, SqlError> {
+    if words(parser, &["ADD", "TABLE"]) {
+        list(parser, source_table).map(SourceChange::AddTables)
+    } else if words(parser, &["DROP", "TABLE"]) {
+        list(parser, source_table).map(SourceChange::DropTables)
+    } else if words(parser, &["MERGE", "SOURCE"]) {
+        list(parser, simple_name).map(SourceChange::Merge)
+    } else if words(parser, &["SET"]) {
+        options(parser).map(SourceChange::Set)
+    } else {
+        Err(SqlError::syntax("ALTER SOURCE takes ADD TABLE, DROP TABLE, SET or MERGE SOURCE"))
+    }
+}
+
+fn source_table(parser: &mut Parser) -> Result<(Option<String>, String), SqlError> {
+    let first = identifier(parser)?;
+    if parser.consume_token(&Token::Period) {
+        return Ok((Some(first), identifier(parser)?));
+    }
+    Ok((None, first))
+}
+
+fn audit(parser: &mut Parser) -> Result<ForeignStatement, SqlError> {
+    let name = simple_name(parser)?;
+    let table = words(parser, &["TABLE"]).then(|| source_table(parser)).transpose()?;
+    let mut options = options(parser)?;
+    match options.remove("repair").map_or(Ok(false), |value| value.parse::<bool>()) {
+        Ok(repairs) if options.is_empty() => Ok(ForeignStatement::Audit { name, table, repairs }),
+        _ => Err(SqlError::invalid("AUDIT SOURCE takes only repair = true or false")),
+    }
 }
 
 pub(super) fn wrapper(parser: &mut Parser) -> Result<Wrapper, SqlError> {

@@ -45,6 +45,10 @@ pub enum CommandTag {
     Revoke,
     /// `AUDIT VIEW`
     AuditView,
+    /// `AUDIT SOURCE`
+    AuditSource,
+    /// `WAIT FOR SOURCE`
+    WaitForSource,
     /// `REBUILD VIEW`
     RebuildView,
     /// `CANCEL VIEW`
@@ -98,6 +102,8 @@ impl fmt::Display for CommandTag {
             CommandTag::Grant => write!(f, "GRANT"),
             CommandTag::Revoke => write!(f, "REVOKE"),
             CommandTag::AuditView => write!(f, "AUDIT VIEW"),
+            CommandTag::AuditSource => write!(f, "AUDIT SOURCE"),
+            CommandTag::WaitForSource => write!(f, "WAIT FOR SOURCE"),
             CommandTag::RebuildView => write!(f, "REBUILD VIEW"),
             CommandTag::CancelView => write!(f, "CANCEL VIEW"),
             CommandTag::RefreshMaterializedView => write!(f, "REFRESH MATERIALIZED VIEW"),

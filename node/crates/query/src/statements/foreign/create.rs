@@ -39,6 +39,9 @@ pub(crate) async fn create_foreign(
     }
     let (definition, notices) = match object {
         NewObject::Link(link) => return links::create_link(context, name, link).await,
+        NewObject::SchemaSource { from, options } => {
+            return Box::pin(super::sources::create(context, name, from, options)).await;
+        }
         NewObject::Secret(value) => {
             if !Wrapper::ALL.iter().any(|wrapper| context.rights().sees(&wrapper.key())) {
                 context.rights().on_cluster(Privilege::Admin)?;

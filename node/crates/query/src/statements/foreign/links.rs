@@ -2,7 +2,9 @@
 
 use alluvium_connectors::Method;
 use alluvium_connectors::kafka::check_topic;
-use alluvium_connectors::postgres::{Slot, Target};
+use alluvium_connectors::postgres::Target;
+use alluvium_connectors::postgres::replication::ReplicateOptions;
+use alluvium_core::foreign::replication::SourceTable;
 use alluvium_core::foreign::{Definition, ForeignKind, Link, Remote, Wrapper};
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::{ForeignChange, split_table_name, table_name};
@@ -16,6 +18,7 @@ use crate::foreign;
 use crate::host::Freshness;
 use crate::statements::foreign::create;
 use crate::statements::foreign::files_table;
+use crate::statements::foreign::source_tables::{self, Plan, Request};
 use crate::statements::foreign::statements;
 use crate::statements::foreign::topics;
 
@@ -66,9 +69,12 @@ pub(crate) async fn create_link(
         Method::Consume(options) => {
             Vec::from_iter(topics::stream_for_topic(context, &mut link, &options).await?)
         }
-        method => Vec::from_iter(
-            table_for_rows(context, &link, &method, columns.unwrap_or_default()).await?,
-        ),
+        Method::Replicate(options) => {
+            let plan = Box::pin(replicated_table(context, &link, &options, columns)).await?;
+            notices.extend(plan.notices);
+            plan.statements
+        }
+        _ => Vec::from_iter(table_for_rows(context, &link, columns.unwrap_or_default()).await?),
     };
     for sql in &statements {
         run_sql(context, sql).await?;
@@ -143,11 +149,40 @@ async fn check_sink(context: &Context, link: &Link, method: &Method) -> Result<(
     Ok(())
 }
 
-/// Checks a source from PostgreSQL, and returns the statement that creates its table if needed.
+/// Checks a source that replicates one table.
+async fn replicated_table(
+    context: &Context,
+    link: &Link,
+    options: &ReplicateOptions,
+    columns: Option<Vec<Column>>,
+) -> Result<Plan, SqlError> {
+    let Remote::Table { server, schema, table } = link.remote.clone() else {
+        return Ok(Plan::default());
+    };
+    let connection = create::connect(context, &server).await?;
+    let warning = connection.check_replication(options.publication.is_none()).await?;
+    // A further source on the same server has no need of the last slot.
+    let has_other = context
+        .host
+        .foreign()
+        .values()
+        .filter_map(|other| other.replication_link())
+        .any(|other| other.remote.server() == link.remote.server());
+    if let Some(warning) = warning.as_ref().filter(|_| has_other) {
+        return Err(SqlError::invalid(warning));
+    }
+    let tables = [SourceTable { schema, table, local: link.local.clone() }];
+    let request = Request { tables: &tables, kept: 0, options, columns, merged: &[] };
+    let planned = source_tables::plan(context, &connection, request).await;
+    let mut plan = planned.map_err(|error| error.with_suffix("; or use mode 'poll'"))?;
+    plan.notices.extend(warning);
+    Ok(plan)
+}
+
+/// Checks a source that polls, and returns the statement that creates its table if needed.
 async fn table_for_rows(
     context: &Context,
     link: &Link,
-    method: &Method,
     mut columns: Vec<Column>,
 ) -> Result<Option<String>, SqlError> {
     let (Remote::Table { server, schema, table }, local) = (&link.remote, &link.local) else {
@@ -158,8 +193,7 @@ async fn table_for_rows(
         (connection.describe(schema, table).await?, context.host.catalog().get(local).cloned());
     if let Some(existing) = &existing {
         context.check_owned(local)?;
-        let is_filled =
-            |it: &Definition| matches!(it, Definition::Source(it) if it.local == *local);
+        let is_filled = |it: &Definition| matches!(it, Definition::Source(it) if it.locals().any(|name| name == local));
         if let Some(other) = context.host.foreign().values().find(|it| is_filled(&it.definition)) {
             return Err(SqlError::invalid(format!(
                 "\"{local}\" is filled by source \"{}\" already",
@@ -180,13 +214,6 @@ async fn table_for_rows(
         return Err(SqlError::invalid(format!(
             "the source needs a key: create \"{local}\" as a table with a PRIMARY KEY first"
         )));
-    }
-    if let Method::Replicate(publication) = method {
-        let slot = Slot::new("", publication.as_deref(), &remote, &columns)?;
-        connection.check_replication().await?;
-        if publication.is_some() {
-            connection.check_publication(&slot).await?;
-        }
     }
     let (name, columns, key) = (qualified(local), column_list(&columns), key.join(", "));
     Ok(existing.is_none().then(|| format!("CREATE TABLE {name} ({columns}, PRIMARY KEY ({key}))")))
@@ -231,7 +258,7 @@ async fn tables_for_files(
     Ok(statements)
 }
 
-fn column_list(columns: &[Column]) -> String {
+pub(super) fn column_list(columns: &[Column]) -> String {
     let column =
         |it: &Column| format!("{} {}", ddl::name(&it.name), ddl::column_type(&it.column_type));
     columns.iter().map(column).collect::<Vec<_>>().join(", ")

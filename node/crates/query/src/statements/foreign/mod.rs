@@ -6,6 +6,8 @@
 mod create;
 mod files_table;
 mod links;
+mod source_tables;
+mod sources;
 pub(crate) mod statements;
 mod topics;
 

@@ -11,7 +11,7 @@ use alluvium_sql::parser::tag::CommandTag;
 use crate::context::foreign_tables::unknown;
 use crate::context::{Context, QueryResult};
 use crate::host::{Freshness, HostError};
-use crate::statements::foreign::create;
+use crate::statements::foreign::{create, sources};
 
 pub(crate) async fn run_foreign(
     context: &Context,
@@ -44,6 +44,16 @@ pub(crate) async fn run_foreign(
             change_foreign(context, name, ForeignChange::Replace(Definition::Server(server)))
                 .await?;
             (CommandTag::Alter("SERVER"), Vec::new())
+        }
+        ForeignStatement::AlterSource { name, change } => {
+            (CommandTag::Alter("SOURCE"), Box::pin(sources::alter(context, name, change)).await?)
+        }
+        ForeignStatement::Wait { name, lsn } => {
+            sources::wait(context, &name, lsn).await?;
+            (CommandTag::WaitForSource, Vec::new())
+        }
+        ForeignStatement::Audit { name, table, repairs } => {
+            return sources::audit(context, &name, table, repairs).await;
         }
         ForeignStatement::Pause { kind, name, is_paused } => {
             owned_object(context, kind, &name)?;
@@ -90,7 +100,7 @@ pub(crate) fn owned_object(
 
 /// Drops the foreign objects among `keys`, which may also name streams and views. With
 /// `cascade`, first drops those that use any of them. Returns notices.
-async fn drop_foreign(
+pub(super) async fn drop_foreign(
     context: &Context,
     named: BTreeSet<String>,
     cascade: bool,
@@ -132,6 +142,7 @@ pub(crate) async fn drop_checked(
     let mut notices = Vec::new();
     for object in objects {
         let kind = object.definition.kind();
+        sources::settle(context, object).await?;
         change_foreign(context, object.name.clone(), ForeignChange::Drop(kind)).await?;
         if !named.contains(&object.key()) {
             notices.push(format!("also dropped {} {}", kind.name(), object.name));

@@ -68,6 +68,12 @@ async fn compact_owned(
     now: Time,
 ) -> Result<(), SqlError> {
     let Some(options) = table.definition.schema.table() else { return Ok(()) };
+    // A snapshot behind a source's gate would stay unseen, and be written again in each round.
+    for source in context.host.foreign().values() {
+        if source.replication.closed_gates().any(|(name, _)| *name == table.definition.name) {
+            return Ok(());
+        }
+    }
     let rows = context.rows_table(table)?;
     let held = context.hold(&rows, &Freshness::Linearizable).await?;
     let begin = || begin_all(Arc::clone(&rows.plan), Arc::clone(&held.store));

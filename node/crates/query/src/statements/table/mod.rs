@@ -12,6 +12,7 @@ mod attempt;
 pub(crate) mod compaction;
 pub mod describe;
 pub(crate) mod guard;
+pub(crate) mod log;
 pub(crate) mod returning;
 mod row_by_row;
 pub(crate) mod statements;

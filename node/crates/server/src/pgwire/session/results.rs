@@ -31,6 +31,8 @@ fn counts_as_write(tag: CommandTag) -> bool {
             | CommandTag::ShowCreate
             | CommandTag::Describe
             | CommandTag::AuditView
+            | CommandTag::AuditSource
+            | CommandTag::WaitForSource
             | CommandTag::KillTransaction
             | CommandTag::KillQuery
     )

@@ -202,6 +202,7 @@ fn is_change(tag: CommandTag) -> bool {
         | CommandTag::RebuildView
         | CommandTag::CancelView
         | CommandTag::AuditView
+        | CommandTag::AuditSource
         | CommandTag::KillTransaction
         | CommandTag::KillQuery => true,
         // These change rows or a consumer's position, or nothing.
@@ -217,6 +218,7 @@ fn is_change(tag: CommandTag) -> bool {
         | CommandTag::Describe
         | CommandTag::Explain
         | CommandTag::ExplainView
+        | CommandTag::WaitForSource
         | CommandTag::RefreshMaterializedView => false,
     }
 }

@@ -44,7 +44,7 @@ struct Record {
     batch_rows: i64,
 }
 
-struct Loader<'a> {
+struct Loader {
     store: Store,
     /// The options, with the decimal marks of the files that have been seen.
     options: FileOptions,
@@ -53,8 +53,8 @@ struct Loader<'a> {
     /// The paths of the files that have been searched, so that none is fetched for that twice.
     searched: BTreeSet<String>,
     schema: StreamSchema,
-    rows: Writer<'a>,
-    records: Writer<'a>,
+    rows: Writer,
+    records: Writer,
 }
 
 pub(in crate::connector) async fn run(
@@ -138,7 +138,7 @@ async fn read_records(task: &Task, table: &str) -> Result<(BTreeSet<String>, Opt
     Ok((paths, interrupted))
 }
 
-impl Loader<'_> {
+impl Loader {
     /// Loads a file. If it is bad, loads nothing and returns the reason.
     async fn load(&mut self, file: &FileEntry) -> Result<Option<String>> {
         let record = Record {

@@ -31,9 +31,9 @@ struct Source<'a> {
 }
 
 /// One partition of the topic.
-struct Feed<'a> {
+struct Feed {
     number: i32,
-    writer: Writer<'a>,
+    writer: Writer,
     /// The records that were read and not appended yet.
     records: Vec<Record>,
     is_at_end: bool,
@@ -73,9 +73,9 @@ pub(in crate::connector) async fn run(task: &Task, options: &ConsumeOptions) -> 
     }
 }
 
-impl<'a> Source<'a> {
+impl Source<'_> {
     /// Fences earlier attempts at a partition, and starts to read where they stopped.
-    async fn open(&self, number: i32) -> Result<Feed<'a>> {
+    async fn open(&self, number: i32) -> Result<Feed> {
         let name = partition_producer(self.task.object.id, number);
         let writer = Writer::open_as(self.task, &self.task.link.local, &name).await?;
         let stored = Some(writer.position().cast_signed()).filter(|offset| *offset != 0);
@@ -102,7 +102,7 @@ impl<'a> Source<'a> {
         Ok(Feed { number, writer, records: Vec::new(), is_at_end: false })
     }
 
-    async fn append(&self, feed: &mut Feed<'_>) -> Result<()> {
+    async fn append(&self, feed: &mut Feed) -> Result<()> {
         while let Some(last) = feed.records.last() {
             let unfinished = feed.writer.unfinished().map(u64::cast_signed);
             let mut count = match unfinished {

@@ -29,11 +29,7 @@ pub(in crate::connector) async fn poll(task: &Task, interval: Duration) -> Resul
 }
 
 /// Copies the rows that the connection sees, and returns their number. The batches have position 0.
-pub(super) async fn reconcile(
-    task: &Task,
-    connection: &Connection,
-    writer: &mut Writer<'_>,
-) -> Result<usize> {
+async fn reconcile(task: &Task, connection: &Connection, writer: &mut Writer) -> Result<usize> {
     let columns: Vec<Column> = task.stream()?.definition.schema.input_columns().cloned().collect();
     let key: Vec<usize> = (0..columns.len()).filter(|at| columns[*at].options.is_key).collect();
     let key_columns: Vec<Column> = key.iter().map(|at| columns[*at].clone()).collect();

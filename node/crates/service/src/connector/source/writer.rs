@@ -2,21 +2,24 @@
 
 use std::sync::Arc;
 
-use alluvium_core::ids::Sequence;
+use alluvium_core::foreign::{Link, Remote};
+use alluvium_core::ids::{Sequence, StreamId};
+use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::partition::ProducerSequence;
 use alluvium_core::schema::table::DELETED;
 use alluvium_formats::columns::log_schema;
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema};
 
-use crate::append::Input;
 use crate::append::producers::ProducerEpoch;
+use crate::append::{AppendService, Input};
 use crate::client::ClientContext;
 use crate::connector::task::{Result, Task};
 
-pub(super) struct Writer<'a> {
-    task: &'a Task,
-    stream: &'a str,
+pub(super) struct Writer {
+    appends: Arc<AppendService>,
+    owner: Caller,
+    stream: String,
     /// Its `next` and `position` follow the acknowledged batches.
     producer: ProducerEpoch,
 }
@@ -31,25 +34,47 @@ pub(super) fn partition_producer(source: u64, partition: i32) -> String {
     format!("source:{source}:{partition}")
 }
 
+/// Returns the name of a source's producer for a table that it replicates.
+pub(super) fn table_producer(source: u64, link: &Link, table: StreamId) -> String {
+    let [only, _] = producer_names(source);
+    if matches!(link.remote, Remote::Schema { .. }) { format!("{only}:{}", table.0) } else { only }
+}
+
 /// Returns true for the name of any producer of a source.
 pub(crate) fn is_producer_of(source: u64, name: &str) -> bool {
     format!("{name}:").starts_with(&format!("source:{source}:"))
 }
 
-impl<'a> Writer<'a> {
+impl Writer {
     /// Fences the source's earlier attempts.
-    pub(super) async fn open(task: &'a Task, stream: &'a str) -> Result<Writer<'a>> {
+    pub(super) async fn open(task: &Task, stream: &str) -> Result<Writer> {
         let name = &producer_names(task.object.id)[usize::from(stream != task.link.local)];
         Writer::open_as(task, stream, name).await
     }
 
     /// Like [`Writer::open`], with the producer that has this name.
-    pub(super) async fn open_as(task: &'a Task, stream: &'a str, name: &str) -> Result<Writer<'a>> {
-        Ok(Writer { task, stream, producer: task.node.appends.open_producer(name, stream).await? })
+    pub(super) async fn open_as(task: &Task, stream: &str, name: &str) -> Result<Writer> {
+        Writer::new(&task.node.appends, &task.caller, stream, name).await
+    }
+
+    /// Like [`Writer::open_as`], outside a task.
+    pub(super) async fn new(
+        appends: &Arc<AppendService>,
+        owner: &Caller,
+        stream: &str,
+        name: &str,
+    ) -> Result<Writer> {
+        let producer = appends.open_producer(name, stream).await?;
+        Ok(Writer {
+            appends: Arc::clone(appends),
+            owner: owner.clone(),
+            stream: stream.to_owned(),
+            producer,
+        })
     }
 
     /// Like [`Writer::open`], for a source that does not send the same batch again.
-    pub(super) async fn open_settled(task: &'a Task, stream: &'a str) -> Result<Writer<'a>> {
+    pub(super) async fn open_settled(task: &Task, stream: &str) -> Result<Writer> {
         let mut writer = Writer::open(task, stream).await?;
         writer.settle().await?;
         Ok(writer)
@@ -82,7 +107,7 @@ impl<'a> Writer<'a> {
 
     /// Stores a position without rows.
     pub(super) async fn mark(&mut self, position: u64) -> Result<()> {
-        let served = self.task.node.appends.stream(self.stream).await?;
+        let served = self.appends.stream(&self.stream).await?;
         let schema = &served.stream.definition.schema;
         let columns = schema.input_columns().filter_map(|it| schema.position(&it.name));
         let none = RecordBatch::new_empty(log_schema(schema)).project(&Vec::from_iter(columns))?;
@@ -93,9 +118,9 @@ impl<'a> Writer<'a> {
     pub(super) async fn append(&mut self, rows: impl Into<Input>, position: u64) -> Result<()> {
         let ProducerEpoch { id, epoch, next, .. } = self.producer;
         let stamp = ProducerSequence { producer: id, epoch, sequence: next, position };
-        let appends = &self.task.node.appends;
-        let owner = ClientContext::new(self.task.caller.clone(), None);
-        Box::pin(appends.append_waiting(&owner, self.stream, Some(stamp), rows)).await?;
+        let appends = &self.appends;
+        let owner = ClientContext::new(self.owner.clone(), None);
+        Box::pin(appends.append_waiting(&owner, &self.stream, Some(stamp), rows)).await?;
         (self.producer.next, self.producer.position) = (next.next(), position);
         Ok(())
     }

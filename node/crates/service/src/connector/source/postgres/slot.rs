@@ -1,0 +1,158 @@
+//! The life of a source's slot: finding or creating it, limiting its log, and removing it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_base::metrics::SourceLabels;
+use alluvium_connectors::postgres::Connection;
+use alluvium_core::foreign::progress::{Overlap, Progress, TableRecord};
+use alluvium_core::foreign::{ForeignObject, Remote};
+use futures::future::join_all;
+
+use super::PostgresSource;
+use super::destination::Destination;
+use crate::connector::is_leader;
+use crate::connector::task::{Result, TaskError};
+use crate::node::Node;
+use crate::tiering::copy_notice;
+
+/// The interval at which the retained log is measured.
+const WATCH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Decides whether the slot can be read on. The inner error says why not.
+pub(super) async fn resume(
+    destination: &Destination,
+    connection: &Connection,
+    progress: &mut Progress,
+) -> Result<std::result::Result<Overlap, &'static str>> {
+    let source = &destination.source;
+    connection.release_slots(&source.remote_name).await?;
+    let Some(slot) = connection.slot(&source.remote_name).await? else {
+        return Ok(Err("the replication slot is gone, or has exceeded max_retained_wal"));
+    };
+    let server = connection.server_state(source.publication()).await?;
+
+    // Adopt the position that a source of one table has kept in its producer.
+    let is_single = matches!(source.link.remote, Remote::Table { .. });
+    if is_single && *progress == Progress::default() {
+        let name = &source.link.local;
+        let position = destination.producer_position(name).await?;
+        let binding = source.bind_one(connection, &source.object.source_tables()[0]).await?;
+        if position != 0 && slot.name == binding.single_slot(&source.remote_name) {
+            // Earlier releases copied the rows of children too.
+            let is_valid = !binding.has_children();
+            let shape = source.shape(&binding, &source.local(name)?)?;
+            let record = TableRecord { is_valid, shape, copies: 1, ..TableRecord::default() };
+            progress.tables.insert(name.clone(), record);
+            progress.start_at(slot.name.clone(), position.max(slot.confirmed));
+            progress.publication = server.publication.unwrap_or_default();
+            Box::pin(destination.commit(Vec::new(), progress, true)).await?;
+            if destination.attempt.is_some() {
+                destination.append_at(&[], 0).await?;
+            }
+        }
+    }
+    if slot.name != progress.slot || server.publication != Some(progress.publication) {
+        return Ok(Err("the publication or the server's history has changed"));
+    }
+    Ok(progress.resume(slot.confirmed, server.log_end))
+}
+
+/// Replaces the slot and the source's own publication. The progress must be stored as invalid.
+pub(super) async fn create(
+    destination: &Destination,
+    connection: &Connection,
+    progress: &mut Progress,
+) -> Result<()> {
+    let source = &destination.source;
+    let prefix = &source.remote_name;
+    connection.drop_slots(prefix).await?;
+    if let Some(warning) = connection.abandoned_slots(prefix, source.object.id).await? {
+        tracing::warn!(source = source.object.name, "{warning}");
+    }
+    let mut name = format!("{prefix}_all");
+    if destination.attempt.is_none() {
+        name = source
+            .bind_one(connection, &source.object.source_tables()[0])
+            .await?
+            .single_slot(prefix);
+    }
+    if source.options.publication.is_none() {
+        connection.create_publication(prefix).await?;
+    }
+    let publication = source.publication();
+    let missing = || TaskError::Other(format!("publication \"{publication}\" is gone; create it"));
+    progress.publication =
+        connection.server_state(publication).await?.publication.ok_or_else(missing)?;
+    let position = connection.create_slot(&name).await?;
+    progress.start_at(name, position);
+    Ok(())
+}
+
+/// Measures and limits the log that the servers keep, also for paused and failing sources.
+pub(in crate::connector) async fn watch(node: Arc<Node>) {
+    let sources = || {
+        let mut sources = Vec::from_iter(node.cluster.known().foreign.values().cloned());
+        sources.retain(|source| is_leader(&node) && source.replication_link().is_some());
+        sources
+    };
+    while node.pause(WATCH_INTERVAL).await {
+        let mut checks = Vec::new();
+        for source in sources() {
+            checks.push(tokio::time::timeout(4 * WATCH_INTERVAL, Box::pin(limit(&node, source))));
+        }
+        // A source reports by itself that its server is unavailable.
+        let sizes = join_all(checks).await;
+        let gauge = &node.metrics.gauges().source_retained_wal_bytes;
+        gauge.clear();
+        for (name, bytes) in sizes.into_iter().flatten().flatten() {
+            gauge.get_or_create(&SourceLabels { name }).set(bytes.cast_signed());
+        }
+        node.wait_for_cluster(|| !sources().is_empty()).await;
+    }
+}
+
+async fn limit(node: &Node, object: Arc<ForeignObject>) -> Result<(String, u64)> {
+    let source = PostgresSource::new(&object, &node.appends, &node.meta, &node.cluster)?;
+    let pooled = node.connectors.pooled(&source.settings()?).await?;
+    let bytes =
+        pooled.connection.slot(&source.remote_name).await?.map_or(0, |slot| slot.retained_bytes);
+    if source.options.max_retained_wal.is_some_and(|limit| limit < bytes)
+        && copy_notice(&node.cluster, &node.meta, &node.store, node.tier.as_deref()).await.is_none()
+    {
+        tracing::warn!(source = object.name, bytes, "dropping a slot above max_retained_wal");
+        pooled.connection.drop_slots(&source.remote_name).await?;
+    }
+    pooled.release();
+    Ok((object.name.clone(), bytes))
+}
+
+impl PostgresSource {
+    /// Removes the ledger, the slot and the publication of a dropped source. The error says what
+    /// to remove by hand. A copy of a node leaves the server to the original.
+    pub(crate) async fn remove(&self, is_copy: bool) -> std::result::Result<(), String> {
+        let dropped = self.drop_ledger().await.map_err(|error| error.to_string());
+        if is_copy {
+            return Err(format!(
+                "this node is a copy, so the source's replication slot and publication stay on \
+                 server \"{}\"; if the original will never run again, drop them there, or the \
+                 server keeps its log for ever",
+                self.link.remote.server().unwrap_or_default()
+            ));
+        }
+        let name = &self.remote_name;
+        let remove = async {
+            let connection = self.connect().await?;
+            connection.take_over(name).await?;
+            connection.drop_slots(name).await?;
+            Ok::<_, TaskError>(connection.abandoned_slots(name, self.object.id).await?)
+        };
+        let abandoned = remove.await.map_err(|error| {
+            format!(
+                "{error}; drop the replication slot {name}_… and the publication {name} there, or \
+                 the server keeps its log for ever"
+            )
+        })?;
+        abandoned.map_or(dropped, Err)
+    }
+}
