@@ -49,7 +49,9 @@ class ReferenceServer:
 
 
 def programs() -> Path:
-    """Returns the directory of the newest installed server."""
+    """Returns the directory that `POSTGRES_BIN_DIR` names, or that of Debian's newest server."""
+    if chosen := os.environ.get("POSTGRES_BIN_DIR"):
+        return Path(chosen).absolute()
     found = [path.parent for path in VERSIONS.glob("*/bin/initdb")]
     if not found:
         raise RuntimeError("no PostgreSQL server is installed (Debian: postgresql)")

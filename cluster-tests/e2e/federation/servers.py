@@ -168,7 +168,8 @@ class Postgres(Database):
     login = {"user": "postgres", "password": PASSWORD, "options": "-c DateStyle=ISO"}
 
     def __init__(self, **settings: str) -> None:
-        installed("PostgreSQL", Path("/usr/lib/postgresql"), "*/bin/initdb")
+        if not os.environ.get("POSTGRES_BIN_DIR"):
+            installed("PostgreSQL", Path("/usr/lib/postgresql"), "*/bin/initdb")
         super().__init__()
         self.settings = {
             "listen_addresses": "127.0.0.1",
@@ -199,6 +200,11 @@ class Postgres(Database):
         """Ends all its processes at once, so that the next start recovers from a crash."""
         super().kill(number)
 
+    def base_backup(self, directory: str) -> None:
+        command = [f"{programs()}/pg_basebackup", "--host=127.0.0.1", f"--port={self.port}"]
+        command += ["--username=postgres", "--checkpoint=fast", "--no-sync", "-D", directory]
+        subprocess.run(command, env={"PGPASSWORD": PASSWORD}, check=True, **self.options)
+
     def pgbench(self, *words: str) -> subprocess.Popen[bytes]:
         address = ["--host=127.0.0.1", f"--port={self.port}", "--username=postgres"]
         return subprocess.Popen(
@@ -208,12 +214,12 @@ class Postgres(Database):
             stderr=subprocess.DEVNULL,
         )
 
-    def server(self, name: str, more: str = "") -> str:
+    def server(self, name: str, more: str = "", database: str = "postgres") -> str:
         """Returns the statements that make it known to a node."""
         password = PASSWORD.replace("'", "''")
         return f"""CREATE SECRET {name} AS '{password}';
             CREATE SERVER {name} FOREIGN DATA WRAPPER postgres OPTIONS (host '127.0.0.1',
-                port '{self.port}', dbname 'postgres', user 'postgres',
+                port '{self.port}', dbname '{database}', user 'postgres',
                 password SECRET {name} {more})"""
 
 

@@ -57,6 +57,36 @@ async fn sources_copy_exactly_once() -> Result<()> {
 }
 
 #[tokio::test]
+async fn replication_copies_a_schema() -> Result<()> {
+    run("replication.test_schema").await
+}
+
+#[tokio::test]
+async fn replication_follows_ddl_and_restores() -> Result<()> {
+    run("replication.test_events").await
+}
+
+#[tokio::test]
+async fn replication_keeps_transactions_whole() -> Result<()> {
+    run("replication.test_transactions").await
+}
+
+#[tokio::test]
+async fn replication_does_not_harm_the_server() -> Result<()> {
+    run("replication.test_safety").await
+}
+
+#[tokio::test]
+async fn replication_takes_ordinary_values() -> Result<()> {
+    run("replication.test_values").await
+}
+
+#[tokio::test]
+async fn replication_holds_under_load() -> Result<()> {
+    run("replication.test_load").await
+}
+
+#[tokio::test]
 async fn sinks_lose_and_repeat_nothing() -> Result<()> {
     run("test_sinks").await
 }

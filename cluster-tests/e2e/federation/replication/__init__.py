@@ -1,0 +1,1 @@
+"""Sources that copy a schema of PostgreSQL: tests, and commands for long runs."""

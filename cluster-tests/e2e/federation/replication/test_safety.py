@@ -1,0 +1,146 @@
+"""A source does not break the application, fill the server's disk or hide a slot."""
+
+import re
+import subprocess
+from typing import Any
+
+from ..servers import Node, allow, until
+from .case import Case, table
+from .sources import creation, slots, wait_after_fault
+
+DROP_SLOTS = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots"
+
+
+class Safety(Case):
+    def tearDown(self) -> None:
+        super().tearDown()
+        until(lambda: self.remote(DROP_SLOTS))
+
+    def catalogs(self) -> list[Any]:
+        return [
+            slots(self.postgres),
+            self.remote("SELECT pubname FROM pg_publication ORDER BY 1"),
+            self.remote("SELECT oid FROM pg_publication_rel ORDER BY 1"),
+            self.remote("SELECT relname FROM pg_class WHERE relreplident = 'f' ORDER BY 1"),
+            self.node.sql("SELECT nspname FROM pg_namespace ORDER BY 1"),
+            self.node.sql("SELECT name FROM system.streams ORDER BY 1"),
+            self.node.sql("SELECT name FROM system.sources ORDER BY 1"),
+        ]
+
+    def assert_refused(self, statement: str, *phrases: str) -> None:
+        before = self.catalogs()
+        message = self.node.error(statement)
+        for phrase in phrases:
+            self.assertIn(phrase, message)
+        self.assertEqual(self.catalogs(), before)
+
+    def test_tables_without_an_identity_are_refused(self) -> None:
+        self.remote(f"""{table("t")} CREATE TABLE keyless AS SELECT 1 AS n;
+            {table("muted")} ALTER TABLE muted REPLICA IDENTITY NOTHING;
+            CREATE TABLE postponed (n int PRIMARY KEY DEFERRABLE);
+            CREATE TABLE parted (n int) PARTITION BY LIST (n);
+            CREATE TABLE parted_rest PARTITION OF parted DEFAULT; INSERT INTO parted VALUES (1);
+            ALTER TABLE parted REPLICA IDENTITY FULL""")
+        names = ["keyless", "muted", "postponed", "parted_rest"]
+        self.assert_refused(creation(self.name), *names, "REPLICA IDENTITY")
+        self.assert_refused(creation(self.name, "LIMIT TO (t, mistyped)"), "mistyped")
+        self.node.sql(creation(self.name, "LIMIT TO (t)"))
+        self.wait()
+        self.assert_refused(f"ALTER SOURCE {self.name} ADD TABLE keyless", "REPLICA IDENTITY")
+        for name in names:
+            self.remote(f"UPDATE {name} SET n = 2")
+
+    def test_a_child_without_a_key_can_still_be_updated(self) -> None:
+        child = "CREATE TABLE child () INHERITS (t); INSERT INTO child VALUES (99, 1)"
+        self.copy(table("t") + child, "LIMIT TO (t)")
+        self.assertEqual(len(self.remote("UPDATE t SET n = 0 RETURNING id")), 11)
+
+    def test_missing_privileges_are_refused(self) -> None:
+        self.remote(f"""{table("ledger")} CREATE ROLE clerk LOGIN PASSWORD 'clerk';
+            GRANT USAGE ON SCHEMA {self.name} TO clerk; GRANT CREATE ON DATABASE postgres TO clerk;
+            ALTER TABLE ledger OWNER TO clerk""")
+        self.node.sql(self.postgres.server("weak"))
+        self.node.sql("ALTER SECRET weak AS 'clerk'; ALTER SERVER weak OPTIONS (SET user 'clerk')")
+        create = creation(self.name, server="weak")
+        self.assert_refused(create, "REPLICATION")
+        self.remote("ALTER ROLE clerk REPLICATION; ALTER TABLE ledger OWNER TO postgres")
+        self.remote("GRANT SELECT ON ledger TO clerk")
+        self.assert_refused(create, "ledger", "own")
+
+        # A role that owns nothing needs a publication and the right to read.
+        self.remote("CREATE PUBLICATION given FOR TABLE ledger; REVOKE ALL ON ledger FROM clerk")
+        create = creation(self.name, options="publication = 'given'", server="weak")
+        self.assert_refused(create, "ledger", "SELECT")
+        self.remote("GRANT SELECT ON ledger TO clerk")
+        self.node.sql(create)
+        self.wait()
+        self.change("UPDATE ledger SET n = 0", "ledger")
+        self.node.sql(f"DROP SOURCE {self.name}")
+        self.assertIn(("given",), self.remote("SELECT pubname FROM pg_publication"))
+
+    def test_a_server_without_a_free_slot_is_refused(self) -> None:
+        self.remote(table("t"))
+        self.remote("""SELECT pg_create_physical_replication_slot('taken' || i)
+            FROM generate_series(1, current_setting('max_replication_slots')::int) i""")
+        self.assert_refused(creation(self.name), "max_replication_slots")
+
+    def test_retained_wal_is_measured_and_limited(self) -> None:
+        self.copy(table("t"), options="max_retained_wal = '1GB'")
+        self.node.sql(f"PAUSE SOURCE {self.name}")
+        until(lambda: self.remote("SELECT active FROM pg_replication_slots") == [(False,)])
+        # Each switch skips to the next segment of 16 MiB.
+        for key in range(1, 5):
+            self.remote(f"DELETE FROM t WHERE id = {key}; SELECT pg_switch_wal()")
+        metric = re.compile(rf"^alluvium_source_retained_wal_bytes\S*{self.name}\S* (\S+)", re.M)
+        until(lambda: any(float(size) > 48e6 for size in metric.findall(self.node.metrics())))
+        self.assertEqual(len(slots(self.postgres)), 1)
+
+        self.node.sql(f"ALTER SOURCE {self.name} SET (max_retained_wal = '32MB')")
+        until(lambda: self.assertEqual(slots(self.postgres), []))
+        self.node.sql(f"RESUME SOURCE {self.name}")
+        wait_after_fault(self.node, self.name)
+        self.assert_copied()
+
+    def test_a_drop_leaves_nothing_on_the_server(self) -> None:
+        before = self.catalogs()[:3]
+        self.copy(table("t"))
+        self.node.sql(f"DROP SOURCE {self.name}")
+        self.assertEqual(self.catalogs()[:3], before)
+
+    def test_a_slot_that_cannot_be_dropped_is_named(self) -> None:
+        self.copy(table("t"))
+        [slot] = slots(self.postgres)
+        self.postgres.kill()
+        try:
+            _, notices = self.node.noticed(f"DROP SOURCE {self.name}")
+        finally:
+            self.postgres.start()
+        self.assert_named(slot, notices)
+
+    def test_the_slot_from_before_a_restore_is_dropped_or_named(self) -> None:
+        self.copy(table("t"))
+        backups = str(self.node.folder / "backups")
+        self.node.run("backup", "create", backups)
+        self.change("DELETE FROM t WHERE id = 1")
+        restored = Node(allow(self.postgres))
+        command = [restored.binary, "backup", "restore", backups, "--data-dir=data"]
+        report = subprocess.check_output(
+            command, stderr=subprocess.STDOUT, text=True, **restored.options
+        )
+        self.node.kill()
+        try:
+            with restored:
+                report += restored.noticed(f"RESUME SOURCE {self.name}")[1]
+                wait_after_fault(restored, self.name)
+                query = f"SELECT * FROM {self.name}.t"
+                self.assertCountEqual(restored.sql(query), self.remote(query))
+                report += restored.noticed(f"DROP SOURCE {self.name}")[1]
+            for slot in slots(self.postgres):
+                self.assert_named(slot, report)
+        finally:
+            self.node.start()
+
+    def assert_named(self, slot: str, report: str) -> None:
+        """A report may give the start of the name, which all slots of a source share."""
+        names = tuple(re.findall(r"alluvium_\w+", report))
+        self.assertTrue(slot.startswith(names), f"{slot} is not in {report!r}")
