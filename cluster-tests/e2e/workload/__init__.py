@@ -3,8 +3,8 @@
 `generator` turns a seed into `steps`, which are plain data, and never looks at a server. `runner`
 carries out each step on the `deployment` and on the `model`, and `comparison` compares the two.
 
-To add a feature, add a function to the list at the end of `writes`, `definitions`, `alterations`
-or `faults`. The generator uses every function of a list before it repeats one.
+To add a feature, add a function to the list at the end of `writes`, `definitions`, `alterations`,
+`upstream` or `faults`. The generator uses every function of a list before it repeats one.
 """
 
 import os

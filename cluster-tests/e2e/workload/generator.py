@@ -1,9 +1,10 @@
 """Turns a seed into rounds of steps."""
 
+import random
 from collections.abc import Collection, Iterator, Mapping
 from typing import TypeVar
 
-from . import alterations, definitions, faults, writes
+from . import alterations, definitions, faults, upstream, writes
 from .catalog import Relation
 from .context import Context, Deck
 from .deployment import PASSWORD
@@ -18,6 +19,7 @@ from .steps import (
     Step,
     Subscribe,
     Subscription,
+    Upstream,
 )
 
 #: A round has this many changes of definitions, and `WRITES_EACH` writes after each.
@@ -27,6 +29,7 @@ WRITES_EACH = 3
 _DEFINITIONS = {**definitions.ACTIONS, **alterations.ACTIONS}
 #: The names that `--without` accepts.
 FEATURES = ["policies", "subscriptions", *writes.ACTIONS, *_DEFINITIONS, *faults.ACTIONS]
+FEATURES += ["source", *upstream.ACTIONS]
 #: After this many rounds, every action has had its turn.
 ROUNDS_FOR_ALL = max(len(faults.ACTIONS), -(-len(_DEFINITIONS) // DEFINITIONS_EACH_ROUND))
 
@@ -40,6 +43,11 @@ class Generator:
         self.writes = self._deck(writes.ACTIONS, without)
         self.definitions = self._deck(_DEFINITIONS, without)
         self.faults = self._deck(faults.ACTIONS, without)
+        self.has_source = "source" not in without
+        # The source has its own random numbers, so that leaving it out changes no other step.
+        self.upstream_random = random.Random(seed)
+        migrations = [action for name, action in upstream.ACTIONS.items() if name not in without]
+        self.migrations = Deck(self.upstream_random, migrations)
 
     def _deck(self, actions: Mapping[str, AnyAction], without: Collection[str]) -> Deck[AnyAction]:
         kept = [action for name, action in actions.items() if name not in without]
@@ -70,6 +78,8 @@ class Generator:
             yield from definitions.protect(context, context.catalog.named(name), condition)
         yield from definitions.create_join(context)
         yield from definitions.create_view_of_views(context)
+        if self.has_source:
+            yield Fault("create_source")
 
     def round(self) -> Iterator[Step]:
         yield from self.faults.deal()(self.context, self._work)
@@ -77,12 +87,25 @@ class Generator:
         if self.has_subscriptions:
             yield from self._subscribed_work()
         yield Fault("check_sinks")
+        if self.has_source:
+            yield Fault("check_source")
+            # A migration can cause a new copy, which would hide a write that was applied wrongly.
+            yield from self._upstream_writes()
+            yield Fault("check_source")
 
     def _work(self) -> Iterator[Step]:
-        for _ in range(DEFINITIONS_EACH_ROUND):
+        for number in range(DEFINITIONS_EACH_ROUND):
+            if self.has_source:
+                if number % 2 == 0:
+                    yield from map(Upstream, self.migrations.deal()(self.upstream_random))
+                yield from self._upstream_writes()
             yield from self.definitions.deal()(self.context)
             for _ in range(WRITES_EACH):
                 yield from self.writes.deal()(self.context)
+
+    def _upstream_writes(self) -> Iterator[Step]:
+        for _ in range(WRITES_EACH):
+            yield Upstream(upstream.transaction(self.upstream_random))
 
     def _subscribed_work(self) -> Iterator[Step]:
         """Writes while the admin and a tenant subscribe, and then moves the tenant's membership."""

@@ -1,4 +1,4 @@
-"""Carries out the faults: kills, changes of membership, backups, recoveries and sinks."""
+"""Carries out the faults: kills, changes of membership, backups, recoveries, sources and sinks."""
 
 import signal
 from collections import Counter
@@ -9,6 +9,7 @@ from federation.servers import once_available, until
 from .comparison import Difference, require_equal
 from .deployment import Deployment
 from .model import Model
+from .source import Source
 
 NODES = 3
 #: The query of the view that a sink mirrors to PostgreSQL.
@@ -23,6 +24,7 @@ class Operator:
         self.model = model
         self.backups = str(deployment.folder / "backups")
         self.archived_stream: str | None = None
+        self.source = Source(deployment, model.server)
 
     def grow(self) -> None:
         """Adds nodes until the cluster has its size."""
@@ -63,6 +65,7 @@ class Operator:
         self.deployment.command("backup", "restore", self.backups, f"--data-dir={node.folder}/data")
         node.start()
         self._resume_sinks()
+        self.source.resume()
         self.grow()
 
     def recover(self, node: int, table: str) -> None:
@@ -87,6 +90,7 @@ class Operator:
         survivor.flags = [flag for flag in survivor.flags if not flag.startswith("--seeds=")]
         survivor.start()
         self._resume_sinks()
+        self.source.resume()
 
     def expire(self, stream: str) -> None:
         """Shortens a stream's retention, and waits until no node has any of its events."""
@@ -100,6 +104,12 @@ class Operator:
         node.sql(f"ALTER STREAM {stream} SET (local_retention = '1 second')")
         query = f"SELECT count(tiered_file) FROM system.segments WHERE stream = '{stream}'"
         until(lambda: node.sql(query) != [(0,)])
+
+    def create_source(self) -> None:
+        self.source.create()
+
+    def check_source(self) -> None:
+        self.source.check()
 
     def create_sinks(self, stream: str) -> None:
         """Writes a stream to files, and mirrors a view of it to PostgreSQL."""

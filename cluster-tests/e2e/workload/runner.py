@@ -18,7 +18,7 @@ from .deployment import Deployment
 from .model import Model
 from .operations import Operator
 from .protocols import Clients, Failure
-from .steps import ADMIN, Comparison, Fault, Load, Refusal, Statement, Step, Subscribe
+from .steps import ADMIN, Comparison, Fault, Load, Refusal, Statement, Step, Subscribe, Upstream
 from .subscribers import Subscriber
 
 RETRY_SECONDS = 90
@@ -51,6 +51,9 @@ class Runner:
                 self._compare(step)
             case Subscribe():
                 self._subscribe(step)
+            case Upstream():
+                self.operator.source.upstream(step.sql)
+                self.counts["upstream transactions"] += 1
         self._compare_copies()
         self._require_no_crash()
 

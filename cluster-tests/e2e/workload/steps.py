@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import asdict, dataclass, field
+from typing import get_args
 
 ADMIN = "admin"
 TENANTS = ("ann", "bob")
@@ -107,8 +108,15 @@ class Subscribe:
     subscriptions: list[Subscription]
 
 
-Step = Statement | Refusal | Load | Fault | Comparison | Subscribe
-_KINDS = {kind.__name__: kind for kind in (Statement, Refusal, Load, Fault, Comparison, Subscribe)}
+@dataclass
+class Upstream:
+    """Runs a transaction in the PostgreSQL database that the source copies."""
+
+    sql: str
+
+
+Step = Statement | Refusal | Load | Fault | Comparison | Subscribe | Upstream
+_KINDS: dict[str, type[Step]] = {kind.__name__: kind for kind in get_args(Step)}
 
 
 def to_line(step: Step) -> str:
