@@ -32,7 +32,7 @@ use datafusion::logical_expr::{LogicalPlan, TableScan};
 use datafusion::physical_plan::ExecutionPlan;
 use futures::future::try_join_all;
 
-use super::{Context, Pinned, Planning};
+use super::{Context, Pinned, Planning, staging};
 use crate::host::{
     CutRead, CutSource, Freshness, PartitionPin, ViewRead, quarantine_notice,
     quarantined_rows_notice,
@@ -115,6 +115,9 @@ impl Context {
             }
             let name = &table.view.definition.name;
             notices.extend(quarantined_rows_notice(name, progress.quarantined));
+            if !table.plan.is_table {
+                notices.extend(staging::view_notice(self, &table.view, &table.plan.streams));
+            }
         }
         let optimized = match held.is_empty() {
             true => optimized,
@@ -126,6 +129,7 @@ impl Context {
             let Some(read) = table.result() else { continue };
             report(table.stream(), &read.frontier);
             notices.extend(quarantine_notice(&table.view().definition.name, read.quarantined));
+            notices.extend(staging::view_notice(self, table.view(), &[]));
         }
         Ok(Physical { plan, as_of, notices })
     }

@@ -39,7 +39,7 @@ use super::literals::starts_write;
 use super::partitioned::is_function_of_rows;
 use super::result::QueryResult;
 use super::result::{ResultShape, StatementDescription};
-use super::{Context, Pinned, Planning};
+use super::{Context, Pinned, Planning, staging};
 use crate::foreign;
 use crate::host::{Freshness, quarantine_notice};
 use crate::output;
@@ -269,8 +269,9 @@ impl Context {
             }
         };
         let as_of = vec![(cached.stream.clone(), read.frontier)];
-        let notices =
+        let mut notices =
             Vec::from_iter(quarantine_notice(&cached.view.definition.name, read.quarantined));
+        notices.extend(staging::view_notice(self, &cached.view, &[]));
         Ok(Some(QueryResult { schema, batches, as_of, tag: cached.tag, notices }))
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
+use alluvium_core::view::View;
 use alluvium_formats::rows::own_bytes;
 use alluvium_sql::error::SqlError;
 use arrow::array::RecordBatch;
@@ -65,6 +66,21 @@ pub(crate) fn leave_transaction(context: &Context, stream: &Stream) -> Result<St
          cannot be rolled back",
         bytes_max(context).div_ceil(1 << 20)
     ))
+}
+
+/// Returns the warning for a materialized view that lacks writes of the statement's transaction.
+/// `inputs` are the streams of a dataflow.
+pub(crate) fn view_notice(
+    context: &Context,
+    view: &View,
+    inputs: &[Arc<Stream>],
+) -> Option<String> {
+    let transaction = context.transaction.as_ref()?;
+    let mut inputs = inputs.iter().map(|stream| stream.id).chain(view.definition.folds);
+    let name = &view.definition.name;
+    inputs.any(|stream| transaction.has_written(stream)).then(|| {
+        format!("materialized view \"{name}\" shows this transaction's writes only after COMMIT")
+    })
 }
 
 /// The events of an `INSERT` or `COPY`, held back until it is known whether they fit a transaction.

@@ -46,8 +46,8 @@ pub(crate) async fn commit(context: &Context) -> Result<Vec<(String, Frontier)>,
 }
 
 /// Commits the earlier writes of a statement's transaction, and returns true if there were any.
-/// They may have the only other copy of what it drops. The statement must have passed its checks.
-pub(super) async fn commit_before_drop(context: &Context) -> Result<bool, SqlError> {
+/// Call it before a change that would lose data if they were rolled back afterwards.
+pub(super) async fn commit_early(context: &Context, cause: KeptCause) -> Result<bool, SqlError> {
     let Some(transaction) = context.transaction.as_ref().filter(|it| it.needs_commit()) else {
         return Ok(false);
     };
@@ -58,7 +58,7 @@ pub(super) async fn commit_before_drop(context: &Context) -> Result<bool, SqlErr
         transaction.roll_back();
         return Err(error);
     }
-    transaction.record_kept_rows(KeptCause::Drop);
+    transaction.record_kept_rows(cause);
     Ok(true)
 }
 

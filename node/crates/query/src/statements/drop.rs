@@ -21,6 +21,7 @@ use crate::statements::block;
 use crate::statements::catalog;
 use crate::statements::foreign::statements;
 use crate::statements::stream;
+use crate::transaction::KeptCause;
 
 /// The objects that a statement drops, apart from the views that read them.
 #[derive(Default)]
@@ -59,7 +60,7 @@ pub(crate) async fn drop_objects(
         .iter()
         .any(|table| views.get(*table).is_none_or(|view| view.current.definition.materialized));
     if drops_rows || !targets.purged.is_empty() {
-        Box::pin(block::commit_before_drop(context)).await?;
+        Box::pin(block::commit_early(context, KeptCause::Drop)).await?;
     }
     let mut notices = statements::drop_checked(context, &all, &foreign).await?;
     for table in &tables {

@@ -84,6 +84,8 @@ pub struct Kept {
 pub enum KeptCause {
     /// A statement that drops stored values has committed the writes before it.
     Drop,
+    /// `ADVANCE CONSUMER` has committed the writes before it.
+    Consumer,
     /// A statement alone has exceeded the size limit.
     Size,
     /// The cluster version has no transactions.
@@ -98,6 +100,9 @@ impl KeptCause {
             KeptCause::Drop => {
                 "the transaction's earlier writes were committed before the DROP of a table, \
                  stream, materialized view or column"
+            }
+            KeptCause::Consumer => {
+                "the transaction's earlier writes were committed before ADVANCE CONSUMER"
             }
             KeptCause::Size => {
                 "a statement above the size limit of a transaction took effect at once"
@@ -246,6 +251,11 @@ impl Transaction {
     /// Returns true if the transaction has written or locked rows of a stream.
     pub(crate) fn touches(&self, stream: StreamId) -> bool {
         self.state.lock().writes.buffers.contains_key(&stream)
+    }
+
+    /// Returns true if the transaction has uncommitted writes to a stream.
+    pub(crate) fn has_written(&self, stream: StreamId) -> bool {
+        self.state.lock().writes.buffers.get(&stream).is_some_and(Buffer::has_writes)
     }
 
     /// Takes the writes for a commit. The transaction goes on without any.

@@ -58,6 +58,10 @@ async fn only_the_transaction_and_its_plain_views_see_its_writes() {
     assert_eq!(session.rows(ACCOUNTS).await, "1,11\n3,5\n");
     assert_eq!(session.rows("SELECT * FROM notes").await, "newer\n");
     assert_eq!(session.rows("SELECT * FROM plain, kept").await, "16,60\n");
+    for (view, count) in [("plain", 0), ("kept", 1)] {
+        let result = session.engine.run(&format!("TABLE {view}"), Freshness::Linearizable).await;
+        assert_eq!(result.unwrap().notices.len(), count, "{view}");
+    }
     assert_eq!(world.rows(ACCOUNTS).await, "1,10\n2,20\n3,30\n");
     assert_eq!(world.rows("SELECT * FROM notes").await, "old\n");
 

@@ -193,7 +193,10 @@ async fn table_for_rows(
         (connection.describe(schema, table).await?, context.host.catalog().get(local).cloned());
     if let Some(existing) = &existing {
         context.check_owned(local)?;
-        let is_filled = |it: &Definition| matches!(it, Definition::Source(it) if it.locals().any(|name| name == local));
+        let is_filled = |it: &Definition| match it {
+            Definition::Source(link) => link.locals().any(|name| name == local),
+            _ => false,
+        };
         if let Some(other) = context.host.foreign().values().find(|it| is_filled(&it.definition)) {
             return Err(SqlError::invalid(format!(
                 "\"{local}\" is filled by source \"{}\" already",

@@ -22,6 +22,7 @@ use crate::statements::block;
 use crate::statements::catalog;
 use crate::statements::stream::definition;
 use crate::statements::view::binding::Binder;
+use crate::transaction::KeptCause;
 
 /// The number of times that a change is prepared. Each failed attempt means that another change has
 /// succeeded.
@@ -62,7 +63,7 @@ pub(crate) async fn alter_stream(
         let readers = check_columns(context, &stream, &definition.schema, &binder)?;
         definition::prepare_definition(context, &definition, Some(&stream.definition)).await?;
         if drops_column(&stream.definition.schema, &definition.schema)
-            && Box::pin(block::commit_before_drop(context)).await?
+            && Box::pin(block::commit_early(context, KeptCause::Drop)).await?
         {
             // A committed `DELETE` changes the definition of its stream.
             continue;

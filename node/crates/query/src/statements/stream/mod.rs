@@ -17,6 +17,8 @@ use alluvium_sql::parser::tag::CommandTag;
 
 use crate::context::{Context, QueryResult};
 use crate::statements::access::policies;
+use crate::statements::block;
+use crate::transaction::KeptCause;
 
 pub(crate) async fn run_stream_statement(
     context: &Context,
@@ -36,6 +38,8 @@ pub(crate) async fn run_stream_statement(
             if let Some((stream, _)) = frontier.split_once('=') {
                 context.check_read(stream)?;
             }
+            // The earlier writes may be the results of the events that the consumer passes.
+            Box::pin(block::commit_early(context, KeptCause::Consumer)).await?;
             context.host.advance_consumer(context.rights().caller(), &name, &frontier).await?;
             Ok(QueryResult::done(CommandTag::AdvanceConsumer))
         }
