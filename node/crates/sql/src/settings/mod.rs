@@ -82,8 +82,11 @@ impl SessionSettings {
         let time_zone = values.known("TimeZone").to_owned();
         let read_only = values.is_read_only();
         let spread = values.known("alluvium.spread_queries") == "on";
-        let is_above_read_committed =
-            matches!(values.isolation(), "repeatable read" | "serializable");
+        // postgres_fdw asks for REPEATABLE READ even if its user's transaction is READ COMMITTED.
+        let is_above_read_committed = match values.isolation() {
+            "repeatable read" => values.known("application_name") != "postgres_fdw",
+            level => level == "serializable",
+        };
         let lock_timeout = values.timeout("lock_timeout");
         SessionSettings {
             time_zone,
