@@ -36,6 +36,7 @@ const CHANGE_NODE: &str = "/alluvium.v1.Admin/ChangeNode";
 const LOOKUP: &str = "/alluvium.v1.Query/Lookup";
 const QUERY: &str = "/alluvium.v1.Query/Query";
 const SUBSCRIBE: &str = "/alluvium.v1.Query/Subscribe";
+const TRANSACTION: &str = "/alluvium.v1.Transactions/Run";
 const DO_PUT: &str = "/arrow.flight.protocol.FlightService/DoPut";
 const HANDSHAKE: &str = "/arrow.flight.protocol.FlightService/Handshake";
 
@@ -362,6 +363,7 @@ fn cases() -> Vec<(&'static str, Option<&'static str>, Vec<Message>)> {
     let prepare = [field(1, "CreatePreparedStatement"), field(2, prepare)].concat();
     let producer = [field(1, "p"), field(2, "rides")].concat();
     let empty = || vec![Message::new()];
+    let rolled_back = |sql: &str| vec![field(1, field(1, sql)), field(6, "")];
     vec![
         (APPEND, None, vec![append()]),
         (APPEND_STREAM, None, vec![append()]),
@@ -370,6 +372,8 @@ fn cases() -> Vec<(&'static str, Option<&'static str>, Vec<Message>)> {
         (SUBSCRIBE, None, vec![field(1, "best")]),
         (QUERY, reads, vec![field(1, select)]),
         (QUERY, appends, vec![field(1, insert)]),
+        (TRANSACTION, reads, rolled_back(select)),
+        (TRANSACTION, appends, rolled_back(insert)),
         // The permission is checked even before any row arrives.
         (DO_PUT, appends, vec![schema.clone()]),
         (DO_PUT, appends, vec![schema, batch]),
