@@ -96,3 +96,14 @@ class Schema(Case):
         self.assertEqual(self.node.sql("SELECT name FROM system.sources"), [(self.name,)])
         self.assertEqual(self.tables("copies")["t"], 1)
         until(lambda: self.assertEqual(len(slots(self.postgres)), 1))
+
+    def test_a_local_table_with_rows_is_replaced_only_if_it_is_named(self) -> None:
+        self.remote(table("t"))
+        self.node.sql(f"""CREATE SCHEMA {self.name};
+            CREATE TABLE {self.name}.t (id INT PRIMARY KEY, n INT);
+            INSERT INTO {self.name}.t VALUES (99, 0)""")
+        with self.assertRaisesRegex(Exception, "would replace the rows"):
+            self.copy("SELECT 1")
+        self.assertEqual(self.local("t"), [(99, 0)])
+        self.copy("SELECT 1", "LIMIT TO (t)")
+        self.assert_copied("t")

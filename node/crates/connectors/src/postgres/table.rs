@@ -169,7 +169,7 @@ impl RemoteTable {
         self.columns.iter().find(|column| column.name == name).ok_or_else(|| {
             let hint = suggest::hint(name, self.columns.iter().map(|it| it.name.as_str()));
             ConnectorError::Invalid(format!(
-                "{} has no column \"{name}\"{hint}; drop or rename it here too",
+                "{} has no column \"{name}\", so drop or rename it here{hint}",
                 self.sql
             ))
         })

@@ -8,14 +8,15 @@ use alluvium_connectors::postgres::replication::{
 };
 use alluvium_core::foreign::Definition;
 use alluvium_core::foreign::replication::SourceTable;
-use alluvium_core::meta::check_table_name;
 use alluvium_core::meta::version::SCHEMA_SOURCES;
+use alluvium_core::meta::{check_name, check_table_name};
 use alluvium_core::schema::{Column, StreamSchema};
 use alluvium_formats::sql::ddl;
 use alluvium_sql::error::SqlError;
 
 use super::links::column_list;
 use crate::context::Context;
+use crate::host::Freshness;
 
 /// The most tables of one source.
 const TABLES_MAX: usize = 1_000;
@@ -25,6 +26,8 @@ const TABLES_MAX: usize = 1_000;
 pub(super) struct Plan {
     pub statements: Vec<String>,
     pub notices: Vec<String>,
+    /// The tables that have been written to, and not by a source that has them now.
+    pub replaced: Vec<String>,
 }
 
 /// The tables that a source is to have.
@@ -59,12 +62,14 @@ pub(super) async fn plan(
     for (index, (table, upstream)) in request.tables.iter().zip(inspected).enumerate() {
         if !names.insert(&table.local) || !remotes.insert((&table.schema, &table.table)) {
             problems.push(SqlError::invalid(format!(
-                "the source would have \"{}\" twice",
-                table.local
+                "the source would have \"{}\" twice; leave out {}.{}, or give it a source of its \
+                 own under another name and merge that",
+                table.local, table.schema, table.table
             )));
         } else if request.kept <= index {
             let add = |upstream| plan.add(context, &request, &table.local, upstream);
             problems.extend(upstream.map_err(SqlError::from).and_then(add).err());
+            plan.add_notices(context, table).await?;
         }
     }
     if problems.len() < 2 {
@@ -74,6 +79,27 @@ pub(super) async fn plan(
 }
 
 impl Plan {
+    /// Tells the client if a table gets another name, or loses rows of its own.
+    async fn add_notices(
+        &mut self,
+        context: &Context,
+        table: &SourceTable,
+    ) -> Result<(), SqlError> {
+        let SourceTable { table: remote, local, .. } = table;
+        if check_name(remote).is_err() {
+            self.notices.push(format!("\"{remote}\" is copied under the name \"{local}\""));
+        }
+        let is_copy = context.host.foreign().values().any(|source| source.replicates(local));
+        let existing = context.host.catalog().get(local).cloned();
+        let Some(existing) = existing.filter(|_| !is_copy) else { return Ok(()) };
+        let pins = context.host.pin(&existing, &Freshness::Linearizable).await?;
+        if pins.iter().any(|pin| pin.start < pin.end) {
+            self.notices.push(format!("the rows of \"{local}\" are replaced with the server's"));
+            self.replaced.push(local.clone());
+        }
+        Ok(())
+    }
+
     fn add(
         &mut self,
         context: &Context,

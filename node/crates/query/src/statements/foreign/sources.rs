@@ -42,6 +42,7 @@ pub(super) async fn create(
     let connection = connect(context, &server).await?;
     let mut found = connection.describe_schema(&schema).await?;
     found.retain(|table| table.is_table);
+    let is_listed = only.is_some();
     let mut names = only.unwrap_or_else(|| found.into_iter().map(|table| table.name).collect());
     names.retain(|name| !except.contains(name));
     let tables = Vec::from_iter(names.into_iter().map(|name| source_table(&schema, name, &into)));
@@ -54,6 +55,13 @@ pub(super) async fn create(
     let warning = connection.check_replication(options.publication.is_none()).await?;
     let request = Request { tables: &tables, kept: 0, options, columns: None, merged: &[] };
     let mut plan = source_tables::plan(context, &connection, request).await?;
+    if !is_listed && !plan.replaced.is_empty() {
+        return Err(SqlError::already_exists(format!(
+            "the source would replace the rows of {}; choose another schema, leave those tables \
+             out with EXCEPT, or name them in LIMIT TO",
+            plan.replaced.join(", ")
+        )));
+    }
     let none = ReplicateOptions::of(&Link { options: Options::new(), ..link.clone() })?;
     plan.statements.extend(column_changes(context, &connection, &tables, &none, options).await?);
     plan.statements.push(dead_letters::create(&dead_letters_of(&name, &link)));
