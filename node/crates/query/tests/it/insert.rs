@@ -159,7 +159,7 @@ async fn a_batch_of_wide_rows_is_written_in_pieces() {
     let world = World::new();
     for (name, key) in [("keyed", "PRIMARY KEY"), ("defaulted", "DEFAULT 0")] {
         world.csv(&format!("CREATE TABLE {name} (id BIGINT {key}, body TEXT)")).await;
-        let rows = "SELECT value, lpad(value::text, 4200, 'x') FROM generate_series(1, 8192)";
+        let rows = "SELECT value, value::text || repeat('x', 4200) FROM generate_series(1, 8192)";
         world.csv(&format!("INSERT INTO {name} {rows}")).await;
         assert_eq!(world.rows(&format!("SELECT count(body) FROM {name}")).await, "8192\n");
     }

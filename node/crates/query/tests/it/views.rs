@@ -259,7 +259,8 @@ async fn a_statement_reads_a_stream_and_its_views_at_one_frontier() {
     let writer = Arc::clone(&world);
     let writer = tokio::spawn(async move {
         loop {
-            writer.csv("INSERT INTO t VALUES (1)").await;
+            // A statement that is planned each time does not outrun the reads of the growing tail.
+            writer.csv("INSERT INTO t SELECT 1").await;
             tokio::task::yield_now().await;
         }
     });
