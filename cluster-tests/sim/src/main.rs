@@ -27,7 +27,8 @@ Transaction mutants:
     close-ignores-proposals close-ignores-bids appends-ignore-bids bids-ignored
     commit-at-first-prepare ack-before-release rows-not-checked stale-check-accepted
     keys-not-locked refusal-not-logged settled-alone expired-means-aborted
-    recovery-disabled";
+    recovery-disabled token-not-checked staged-keys-granted proposed-keys-granted
+    piece-not-awaited cut-not-extended cut-inside-release";
 
 /// A range of at least this many seeds fails unless it hits every coverage counter.
 const COVERAGE_SEEDS_MIN: u64 = 100;

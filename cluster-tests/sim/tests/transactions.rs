@@ -13,7 +13,7 @@ const SEEDS: u64 = 150;
 /// The invariants that each mutant may break first.
 const MUTANTS: [(Mutant, &[Invariant]); Mutant::TRANSACTIONS.len()] = [
     (Mutant::OwnClockTrusted, &[TimeFollowsMajority]),
-    (Mutant::ClosedTimeNotSent, &[ClosedTimeIsFinal, TransactionsAtomic]),
+    (Mutant::ClosedTimeNotSent, &[ClosedTimeIsFinal]),
     (Mutant::CeilingForgotten, &[ClosedTimeIsFinal]),
     (Mutant::CloseUnconfirmed, &[ClosedTimeIsFinal]),
     (Mutant::CloseIgnoresProposals, &[ClosedTimeIsFinal]),

@@ -121,7 +121,12 @@ impl World<ClusterScenario> {
         let now = self.cluster_time(id);
         let checked_at =
             if self.has_mutant(Mutant::StaleCheckAccepted) { ALWAYS_CHECKED } else { Offset(end) };
-        let entry = Entry { now, checked_at, horizon: now.before(OUTCOME_LIFETIME), steps };
+        let horizon = now.before(OUTCOME_LIFETIME);
+        // No partition here is of an older release, so none may get a floor for its append times.
+        // An owner that has not heard a majority of the clocks would otherwise set one.
+        let partition = self.replica(id, group).and_then(|replica| replica.machine().partition());
+        let now = partition.map_or(now, |partition| now.max(partition.time()));
+        let entry = Entry { now, checked_at, horizon, steps };
         let request = ClusterRequest::Transaction(TransactionRequest::Entry(callers));
         self.propose(id, group, Command::Transact(entry).encode(), Pending::Scenario(request))
     }
