@@ -74,19 +74,26 @@ async fn compact_owned(
             return Ok(());
         }
     }
+
+    // Begin two reads of the same state: one counts the rows, and the other copies them.
     let rows = context.rows_table(table)?;
     let held = context.hold(&rows, &Freshness::Linearizable).await?;
     let begin = || begin_all(Arc::clone(&rows.plan), Arc::clone(&held.store));
-    let (counted, copied) = (begin().await, begin().await);
+    let counted = begin().await;
+    let copied = begin().await;
+    let progress = held.progress.as_ref();
     let frontier =
-        held.progress.as_ref().map(|it| it.frontiers[&table.id].clone()).unwrap_or_default();
+        progress.map(|progress| progress.frontiers[&table.id].clone()).unwrap_or_default();
     drop(held);
 
+    // Trim each log to its last snapshot that is older than the history. A log with a younger
+    // snapshot waits for that one, so only a log without any can need a new one.
     let mut events = BTreeMap::new();
     let pins =
         context.host.pin(table, &Freshness::AsOf(vec![(table.id, frontier.clone())])).await?;
     for pin in pins.into_iter().filter(|pin| partitions.contains(&pin.partition)) {
-        let (partition, survey) = (pin.partition, self::survey(context, table, pin).await?);
+        let partition = pin.partition;
+        let survey = survey_log(context, table, pin).await?;
         let mut snapshots = survey.snapshots.iter();
         if let Some((start, _)) = snapshots.rfind(|(_, at)| at.after(options.history) <= now) {
             context.host.trim(table, partition, *start).await?;
@@ -94,21 +101,27 @@ async fn compact_owned(
             events.insert(partition, survey.events);
         }
     }
+
+    // A partition with as many rows as events has nothing to remove.
     let due = with_obsolete_events(events, counted).await?;
     if !due.is_empty() {
         locks::check_present(context, table).await?;
-        write_snapshots(context, table, (&due, &frontier), copied).await?;
+        write_snapshots(context, table, &due, &frontier, copied).await?;
     }
     Ok(())
 }
 
-async fn survey(
+/// Counts the events of a partition, and finds its complete snapshots.
+async fn survey_log(
     context: &Context,
     table: &Arc<Stream>,
     pin: PartitionPin,
 ) -> Result<Survey, SqlError> {
-    let (at, start, mut survey) = (event_columns(table), pin.start, Survey::default());
-    let columns = [at.deleted, at.snapshot, at.offset + 1];
+    let start = pin.start;
+    let positions = event_columns(table);
+    // The time of the append follows the offset.
+    let columns = [positions.deleted, positions.snapshot, positions.offset + 1];
+    let mut survey = Survey::default();
     let mut batches = context.log().read(table, &[pin], &columns).await?;
     while let Some(batch) = batches.try_next().await? {
         let snapshots = batch[SNAPSHOT].as_primitive::<Int64Type>();
@@ -116,7 +129,9 @@ async fn survey(
         for ((snapshot, deleted), time) in
             snapshots.iter().zip(batch[DELETED].as_boolean()).zip(times)
         {
-            match snapshot.filter(|_| deleted == Some(true)).map(|it| Offset(it.unsigned_abs())) {
+            // The event that ends a snapshot is a deletion that has the snapshot's offset.
+            let ended = snapshot.filter(|_| deleted == Some(true));
+            match ended.map(|offset| Offset(offset.unsigned_abs())) {
                 Some(offset) if start < offset => {
                     survey.snapshots.insert(offset, Time(*time));
                 }
@@ -132,22 +147,27 @@ async fn survey(
 async fn write_snapshots(
     context: &Context,
     table: &Stream,
-    (partitions, frontier): (&[PartitionNumber], &Frontier),
+    partitions: &[PartitionNumber],
+    frontier: &Frontier,
     mut rows: Batches,
 ) -> Result<(), SqlError> {
     let snapshot = |partition| frontier.0.get(partition).copied().map(to_i64);
+
+    // Append each row to its own partition, with the offset of the event that it repeats.
     while let Some(batch) = rows.try_next().await? {
         for partition in partitions {
             let own = eq(&batch[PARTITION], &Int32Array::new_scalar(to_i32(*partition)))?;
             let own = filter_record_batch(&batch, &own)?;
-            let (replaces, snapshot) = (Some(Arc::clone(&own[OFFSET])), snapshot(partition));
-            let events =
-                marked(table, own.columns(), Marks { deletes: false, replaces, snapshot })?;
+            let replaces = Some(Arc::clone(&own[OFFSET]));
+            let marks = Marks { deletes: false, replaces, snapshot: snapshot(partition) };
+            let events = marked(table, own.columns(), marks)?;
             write::append_pieces(context, table, *partition, events, &mut Vec::new()).await?;
         }
     }
+
+    // End the snapshots only now, so that no log is trimmed to one that was interrupted.
     let nulls = Vec::from_iter(
-        log_schema(table).fields().iter().map(|it| new_null_array(it.data_type(), 1)),
+        log_schema(table).fields().iter().map(|field| new_null_array(field.data_type(), 1)),
     );
     for partition in partitions {
         let end = marked(
