@@ -6,16 +6,22 @@
 //! If another node is elected while entries are in flight, parts with a producer sequence are
 //! forwarded to it immediately, ahead of later parts of the same producers. Resending the other
 //! parts could duplicate events, so they wait until this replica sees their outcome in the log.
+//!
+//! The replica stops tracking an entry as soon as it loses its quorum, or one election timeout
+//! after a new term. Its parts then go on *watching* the entry's position in the log, so that a
+//! stall of a few seconds is a delay for their clients and not an unknown outcome.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::{Context, Handler, Message};
 use alluvium_base::clock::Stopwatch;
 use alluvium_base::trace;
-use alluvium_core::ids::RequestId;
+use alluvium_core::ids::{Index, RequestId, Term};
 use alluvium_core::partition::{self, Appended, Command, Part, PartOutcome};
-use alluvium_core::replica::{Input, Reply};
+use alluvium_core::replica::{Input, LogPosition, Reply};
+use alluvium_core::stream::Survive;
 use alluvium_formats::rows;
 use alluvium_formats::{columns, layout};
 use arrow::record_batch::RecordBatch;
@@ -139,12 +145,16 @@ const JOINED_PARTS_MAX: usize = 512;
 /// grow much beyond the largest batch, and a part with few events can still be large.
 const JOINED_BYTES_MAX: usize = 4 << 20;
 
+/// The longest time for which an entry is watched: several elections, and less than a part may
+/// spend looking for an owner.
+const WATCH_MAX: Duration = Duration::from_secs(10);
+
 /// The appends that have arrived and have no reply yet.
 #[derive(Debug, Default)]
 pub struct Appends {
     pending: VecDeque<Append>,
     in_flight: BTreeMap<RequestId, InFlight>,
-    /// Entries proposed before another node was elected. The log will show their outcome.
+    /// Entries proposed under a leadership that has ended. The log will show their outcome.
     followed: BTreeMap<RequestId, InFlight>,
 }
 
@@ -155,6 +165,28 @@ struct InFlight {
     parts: Vec<Option<Append>>,
     bytes: usize,
     proposed: Stopwatch,
+    /// The position at which the entry was proposed.
+    position: LogPosition,
+    /// The time since the replica stopped tracking the entry, if it has.
+    watched: Option<Stopwatch>,
+}
+
+impl InFlight {
+    /// Removes and returns, in order, the parts that are safe to resend.
+    fn take_sequenced(&mut self) -> Vec<Append> {
+        self.parts.iter_mut().filter_map(|slot| slot.take_if(|part| part.has_sequence())).collect()
+    }
+
+    /// True if a part waits for the outcome.
+    fn is_awaited(&self) -> bool {
+        self.parts.iter().any(Option::is_some)
+    }
+
+    /// True if an entry that was neither applied nor skipped by a checkpoint can no longer commit.
+    /// `applied_term` is the term of any applied entry: terms never decrease along the log.
+    fn is_overwritten(&self, applied: Index, applied_term: Option<Term>) -> bool {
+        self.position.index <= applied || applied_term.is_some_and(|term| self.position.term < term)
+    }
 }
 
 impl Appends {
@@ -190,14 +222,42 @@ impl Appends {
     fn follow(&mut self) -> Vec<Append> {
         let mut stamped = Vec::new();
         for (request, mut entry) in std::mem::take(&mut self.in_flight) {
-            for slot in &mut entry.parts {
-                stamped.extend(slot.take_if(|part| part.has_sequence()));
-            }
-            if entry.parts.iter().any(Option::is_some) {
+            stamped.extend(entry.take_sequenced());
+            if entry.is_awaited() {
                 self.followed.insert(request, entry);
             }
         }
         stamped
+    }
+
+    /// Starts to watch an entry that the replica has reported lost. Returns, in order, the parts
+    /// that are safe to resend instead.
+    fn watch(&mut self, request: RequestId, mut entry: InFlight) -> Vec<Append> {
+        let stamped = entry.take_sequenced();
+        if entry.is_awaited() {
+            entry.watched = Some(Stopwatch::start());
+            self.followed.insert(request, entry);
+        }
+        stamped
+    }
+
+    /// Returns the request of the watched entry at `position`.
+    pub(super) fn watched_at(&self, position: LogPosition) -> Option<RequestId> {
+        let mut watched = self.followed.iter().filter(|(_, entry)| entry.watched.is_some());
+        watched.find(|(_, entry)| entry.position == position).map(|(request, _)| *request)
+    }
+
+    /// Removes the watched entries that `is_done` selects, and returns their parts in order.
+    fn take_watched(&mut self, is_done: impl Fn(&InFlight) -> bool) -> Vec<Append> {
+        let mut parts = Vec::new();
+        for (request, entry) in std::mem::take(&mut self.followed) {
+            if entry.watched.is_some() && is_done(&entry) {
+                parts.extend(entry.parts.into_iter().flatten());
+            } else {
+                self.followed.insert(request, entry);
+            }
+        }
+        parts
     }
 
     fn take_proposed(&mut self, request: RequestId) -> Option<InFlight> {
@@ -315,7 +375,10 @@ impl PartitionActor {
         self.shell.follow(trace::log_sync(taken.iter().map(|append| &append.span)));
         let parts = taken.into_iter().map(Some).collect();
         let proposed = Stopwatch::start();
-        self.appends.in_flight.insert(request, InFlight { rows, parts, bytes, proposed });
+        let status = self.shell.status();
+        let position = LogPosition { index: status.last_index.next(), term: status.term };
+        let entry = InFlight { rows, parts, bytes, proposed, position, watched: None };
+        self.appends.in_flight.insert(request, entry);
         self.step(Input::Propose { request, command: Command::Append(append).encode() }, ctx);
     }
 
@@ -365,6 +428,12 @@ impl PartitionActor {
         let Some(in_flight) = self.appends.take_proposed(request) else {
             return;
         };
+        if matches!(reply, Reply::Lost { .. }) && self.can_watch(in_flight.position) {
+            for part in self.appends.watch(request, in_flight) {
+                self.lose(part);
+            }
+            return;
+        }
         for part in in_flight.parts.into_iter().flatten() {
             match reply {
                 Reply::NotOwner { .. } => self.forward_or_redirect(part),
@@ -381,6 +450,41 @@ impl PartitionActor {
                     self.lose(part);
                 }
             }
+        }
+    }
+
+    /// True if the log has yet to show the outcome of the entry at `position`. If the stream must
+    /// survive the loss of a site, a commit alone does not allow an ack.
+    fn can_watch(&self, position: LogPosition) -> bool {
+        self.stream.definition.survive == Survive::Node
+            && self.shell.status().applied < position.index
+    }
+
+    /// Completes the watched entries that a step has not applied but has decided otherwise. Must be
+    /// called after each step's applied entries, with the term of the last of them and the position
+    /// of the checkpoint that the step has installed.
+    pub(super) fn resolve_watched(
+        &mut self,
+        applied_term: Option<Term>,
+        installed: Option<LogPosition>,
+    ) {
+        if !self.appends.is_followed() {
+            return;
+        }
+
+        // A checkpoint does not tell which entries it covers.
+        let is_unknown = |entry: &InFlight| {
+            installed.is_some_and(|checkpoint| entry.position.index <= checkpoint.index)
+                || entry.watched.is_some_and(|since| WATCH_MAX < since.elapsed())
+        };
+        for part in self.appends.take_watched(is_unknown) {
+            self.lose(part);
+        }
+
+        // An overwritten entry has appended nothing, so its parts can go to the next owner.
+        let applied = self.shell.status().applied;
+        for part in self.appends.take_watched(|entry| entry.is_overwritten(applied, applied_term)) {
+            self.forward_or_redirect(part);
         }
     }
 
@@ -461,7 +565,44 @@ mod tests {
     }
 
     fn in_flight(bytes: usize) -> InFlight {
-        InFlight { rows: None, parts: Vec::new(), bytes, proposed: Stopwatch::start() }
+        InFlight {
+            rows: None,
+            parts: Vec::new(),
+            bytes,
+            proposed: Stopwatch::start(),
+            position: at(10, 2),
+            watched: None,
+        }
+    }
+
+    fn at(index: u64, term: u64) -> LogPosition {
+        LogPosition { index: Index(index), term: Term(term) }
+    }
+
+    #[test]
+    fn a_lost_entry_is_recognized_by_its_index_and_term() {
+        let entry = || InFlight { parts: vec![Some(append(1))], ..in_flight(0) };
+        let mut appends = Appends::default();
+        appends.followed.insert(RequestId(1), entry());
+        assert_eq!(appends.watched_at(at(10, 2)), None, "the replica still tracks it");
+        assert!(appends.take_watched(|_| true).is_empty());
+
+        assert!(appends.watch(RequestId(2), entry()).is_empty());
+        assert_eq!(appends.watched_at(at(10, 2)), Some(RequestId(2)));
+        assert_eq!(appends.watched_at(at(10, 3)), None);
+        assert_eq!(appends.watched_at(at(11, 2)), None);
+        assert_eq!(appends.take_watched(|_| true).len(), 1);
+        assert_eq!(appends.count(), 1);
+    }
+
+    #[test]
+    fn an_entry_is_overwritten_at_its_index_or_by_a_later_term() {
+        for (applied, term, is_overwritten) in
+            [(9, None, false), (9, Some(2), false), (9, Some(3), true), (10, None, true)]
+        {
+            let found = in_flight(0).is_overwritten(Index(applied), term.map(Term));
+            assert_eq!(found, is_overwritten, "applied {applied} in term {term:?}");
+        }
     }
 
     #[test]

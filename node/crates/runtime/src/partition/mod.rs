@@ -29,7 +29,7 @@ use alluvium_base::clock::Stopwatch;
 use alluvium_base::metrics::{Activity, ActorKind, Metrics};
 use alluvium_core::ids::{Epoch, GroupId, Index, Offset, PartitionNumber, ProducerId, RequestId};
 use alluvium_core::partition::{Command, Outcome, Partition, ProducerState};
-use alluvium_core::replica::{Applied, Input, Members, Progress, Reply};
+use alluvium_core::replica::{Applied, Input, LogPosition, Members, Progress, Reply};
 use alluvium_core::stream::Stream;
 use alluvium_core::time::Time;
 use alluvium_core::transaction::Closing;
@@ -235,6 +235,7 @@ impl PartitionActor {
         self.activity.hibernates(false);
         let StepResult { applied, replies, fetch, checkpoint_wanted, installed } =
             self.shell.step(input);
+        let applied_term = applied.last().map(|applied| applied.term);
         for applied in applied {
             self.record_in_timeline(&applied.outcome);
             self.writer.observe(&applied);
@@ -242,6 +243,7 @@ impl PartitionActor {
             self.applied(applied);
         }
         self.follow_timeline();
+        self.resolve_watched(applied_term, installed);
         for reply in replies {
             self.writer_replied(&reply);
             self.replied(reply);
@@ -270,8 +272,12 @@ impl PartitionActor {
     }
 
     fn applied(&mut self, applied: Applied<Outcome>) {
+        let position = LogPosition { index: applied.index, term: applied.term };
         match applied.outcome {
-            Outcome::Appended(appended) => self.appended(applied.request, &appended),
+            Outcome::Appended(appended) => {
+                let request = applied.request.or_else(|| self.appends.watched_at(position));
+                self.appended(request, &appended);
+            }
             Outcome::Retained { start } => self.sealing.retain(&self.log, start),
             Outcome::Released(releases) => {
                 for piece in releases.iter().flat_map(|release| &release.pieces) {

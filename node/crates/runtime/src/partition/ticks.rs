@@ -38,6 +38,7 @@ impl PartitionActor {
     /// True if the actor can hibernate until a message arrives or the cluster changes.
     fn has_nothing_to_do(&self) -> bool {
         self.shell.hibernates()
+            && !self.appends.is_followed()
             && self.is_sealed()
             && self.leaving.is_idle()
             && self.is_in_place()
