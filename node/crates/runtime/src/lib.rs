@@ -57,6 +57,7 @@ pub mod partition;
 pub mod peer;
 pub mod repair;
 pub mod replication;
+pub mod shortage;
 pub mod supervisor;
 pub mod ticker;
 pub mod transaction;

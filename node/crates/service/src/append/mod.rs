@@ -41,6 +41,7 @@ use alluvium_runtime::ingest::{
 };
 use alluvium_runtime::meta::MetaHandle;
 use alluvium_runtime::partition::Permit;
+use alluvium_runtime::shortage::Shortage;
 use arrow::record_batch::RecordBatch;
 
 use self::dead_letters::{Letters, Receipt};
@@ -74,6 +75,8 @@ pub struct AppendService {
     metrics: Arc<Metrics>,
     /// The longest time for which [`Self::append_waiting`] retries.
     wait_max: Duration,
+    /// The refusals of statements for lack of disk space.
+    disk_shortage: Shortage,
     producers: OpenProducers,
     /// The reference is weak because the engine's host holds this service.
     engines: OnceLock<Weak<dyn EngineSource>>,
@@ -134,6 +137,7 @@ impl AppendService {
             meta,
             metrics,
             wait_max,
+            disk_shortage: Shortage::default(),
             producers: OpenProducers::default(),
             engines: OnceLock::new(),
             adding_columns: tokio::sync::Mutex::default(),
@@ -352,10 +356,21 @@ impl AppendService {
         self.ingest.place(table, partition, events).hand_over(permit)?.acknowledged(None).await
     }
 
-    /// Waits for capacity like [`Self::append_waiting`], because a statement that fails midway
-    /// cannot be repeated.
+    /// Waits for capacity like [`Self::append_waiting`], and briefly for disk space, because a
+    /// statement that fails midway cannot be repeated.
     async fn admit_statement(&self, rows: &RecordBatch) -> Result<Permit, AppendError> {
-        self.admit_patiently(&Caller::Unrestricted, rows::own_bytes(rows)).await
+        let byte_count = rows::own_bytes(rows);
+        loop {
+            match self.admit_patiently(&Caller::Unrestricted, byte_count).await {
+                Ok(permit) => {
+                    self.disk_shortage.end();
+                    return Ok(permit);
+                }
+                Err(AppendError::DiskFull) if self.disk_shortage.waits_after_refusal() => {}
+                Err(error) => return Err(error),
+            }
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
     }
 
     pub(crate) async fn admit_patiently(

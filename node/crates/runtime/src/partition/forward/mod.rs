@@ -6,6 +6,9 @@
 //! if it has none, this node adds its own (see `node_producer`). Clients therefore see an ownership
 //! change only as a delay.
 //!
+//! The same holds for a short refusal of a part that has this node's sequence. Other partitions may
+//! have appended the rest of its batch, so its client could not safely send that again.
+//!
 //! Invariant: parts reach an owner in the order they were pushed, and each gets exactly one reply.
 //! Parts that the local replica returns after losing leadership are pushed behind those that
 //! arrived meanwhile. A batch that is rejected as out of sequence for that reason is resent once
@@ -28,6 +31,7 @@ use self::node_producer::{NodeProducer, ProducerSlots};
 use super::{Append, LocalReplica, Origin};
 use crate::error::AppendError;
 use crate::peer::{PartResponses, PartSender, PeerError, PeerResponse, Peers};
+use crate::shortage::Shortage;
 
 /// The time a part spends looking for an owner before it fails: several elections.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -52,6 +56,8 @@ struct Shared {
     /// The number of parts that were pushed and have neither a reply nor been returned to the local
     /// replica.
     waiting: AtomicUsize,
+    /// The owner's refusals for lack of disk space or memory.
+    shortage: Shortage,
 }
 
 /// The task that drains the queue and sends the parts.
@@ -108,7 +114,8 @@ impl Forwarder {
         let (local, waiting) = (OnceLock::new(), AtomicUsize::new(0));
         let slots = before.map(|before| before.slots.clone()).unwrap_or_default();
         let own = NodeProducer::new(peers.cluster().me(), slots.clone());
-        let shared = Arc::new(Shared { group, peers, local, waiting });
+        let shortage = Shortage::default();
+        let shared = Arc::new(Shared { group, peers, local, waiting, shortage });
         let (unsent, turn) = (VecDeque::new(), 0);
         let sender = Sender { shared: shared.clone(), queue: received, unsent, turn, own };
         shared.peers.io().spawn(sender.run());
@@ -152,6 +159,15 @@ impl Shared {
         self.waiting.fetch_sub(1, Ordering::AcqRel);
         // The caller may have gone away.
         let _ = part.reply.send(outcome);
+    }
+
+    /// Returns true if the owner has refused a part for a reason that may soon pass.
+    fn waits_after(&self, answer: &Result<PartOutcome, AppendError>) -> bool {
+        if matches!(answer, Ok(PartOutcome::Appended { .. })) {
+            self.shortage.end();
+        }
+        matches!(answer, Err(AppendError::Busy { .. } | AppendError::DiskFull))
+            && self.shortage.waits_after_refusal()
     }
 
     /// Records that `node` is not the owner, along with its hint about the actual owner.
@@ -437,7 +453,7 @@ impl Session {
             // After a part that was not appended, the sequences of the following parts are too
             // high.
             self.moved |= !matches!(answer, Ok(PartOutcome::Appended { .. }));
-            own.answered(&mut part.part, &mut answer)
+            own.answered(&mut part.part, &mut answer) || shared.waits_after(&answer)
         } else {
             let stamped = part.part.producer.map(|stamp| stamp.producer);
             match &answer {

@@ -278,7 +278,7 @@ mod tests {
         log.begin(&mut own);
         let [mut refused, mut next] = [(); 2].map(|()| stamped(&mut own));
         let mut busy = Err(AppendError::Busy { reason: "it is" });
-        assert!(!own.answered(&mut refused, &mut busy), "the caller gets the error");
+        assert!(!own.answered(&mut refused, &mut busy), "the forwarder decides whether it waits");
         let mut early = log.append(next);
         assert!(own.answered(&mut next, &mut early), "{early:?}");
         own.stamp(&mut next);
