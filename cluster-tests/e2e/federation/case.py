@@ -34,6 +34,15 @@ class Case(unittest.TestCase):
         until_redundant(nodes)
         return nodes
 
+    def limit_disk(self, node, size):
+        disk = node.folder / "data"
+        disk.mkdir()
+        if subprocess.run(["mount", "-t", "tmpfs", f"-osize={size}", "tmpfs", disk]).returncode:
+            self.skipTest("mounting a small disk needs root")
+        self.enterContext(node)
+        self.addCleanup(subprocess.run, ["umount", "--lazy", disk], check=True)
+        return node
+
     def leader(self, nodes):
         """Returns the node that runs the sources and sinks."""
 

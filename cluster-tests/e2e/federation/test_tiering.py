@@ -6,7 +6,7 @@ import shutil
 import signal
 import subprocess
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
 import duckdb
 import psycopg
@@ -26,6 +26,16 @@ def insert(node, first, end):
     line = " || ".join(f"encode(sha256(n::text || '{salt}'), 'base64')" for salt in "abc")
     rows = f"SELECT n, n % 3, {line} FROM generate_series({first}, {end - 1}) AS t(n)"
     node.sql(f"INSERT INTO logs {rows}")
+
+
+@contextmanager
+def logs_on_error(nodes):
+    try:
+        yield
+    except psycopg.Error as error:
+        for node in nodes:
+            error.add_note(f"The log of {node.client} ends with:\n{node.output()[-2000:]}")
+        raise
 
 
 def totals(end):
@@ -80,15 +90,6 @@ class Tiering(Case):
             WHERE stream = 'logs'"""
         until(lambda: self.assertEqual(node.sql(query), [(count, 0)]))
 
-    def limit_disk(self, node, size):
-        disk = node.folder / "data"
-        disk.mkdir()
-        if subprocess.run(["mount", "-t", "tmpfs", f"-osize={size}", "tmpfs", disk]).returncode:
-            self.skipTest("mounting a small disk needs root")
-        self.enterContext(node)
-        self.addCleanup(subprocess.run, ["umount", "--lazy", disk], check=True)
-        return node
-
     def test_several_times_the_disk_is_served_by_three_empty_nodes(self):
         s3, disk, step = self.enterContext(S3()), 96 << 20, 25_000
         flags = [*SEALING, "--memory-bytes=128MB", "--segment-bytes=4MB", "--query-timeout=5m"]
@@ -99,7 +100,8 @@ class Tiering(Case):
         stored, count = "SELECT coalesce(sum(tiered_bytes), 0) FROM system.segments", 0
         disks = 10 if "E2E_FULL" in os.environ else 3
         while old[0].sql(stored)[0][0] < disks * disk:
-            insert(old[0], count, count + step)
+            with logs_on_error(old):
+                insert(old[0], count, count + step)
             count += step
             until(lambda: all(metric(node, "tier_waiting_bytes") < disk / 10 for node in old))
         self.evicted(old[0], count)

@@ -2,8 +2,10 @@
 
 import itertools
 import urllib.request
+from collections import Counter
 from functools import partial
 
+import alluvium_client
 import psycopg
 from federation.servers import until
 from row_security import case as security
@@ -32,6 +34,29 @@ class Behaviour(Case):
         self.a.execute("""BEGIN; SAVEPOINT p; INSERT INTO s VALUES (3, 0); ROLLBACK TO p;
             INSERT INTO s VALUES (4, 0); COMMIT""")
         self.assert_rows(self.b, "SELECT id, _offset FROM s", (2, 0), (4, 1))
+
+    def test_a_subscriber_of_a_stream_gets_whole_transactions(self):
+        self.a.execute("""CREATE STREAM legs (id BIGINT, n BIGINT) PARTITION BY (id)
+            WITH (partitions = 3)""")
+        client = self.enterContext(alluvium_client.Client(self.nodes[1].client))
+        consumer = self.enterContext(client.consume("legs"))
+        committed = {number for number in range(40) if number % 10 != 5}
+
+        def read():
+            counts = Counter()
+            for events in consumer:
+                counts.update(row["n"] for row in events.rows())
+                self.assertLessEqual(set(counts.values()), {30}, counts)
+                if len(counts) >= len(committed):
+                    break
+            return set(counts)
+
+        reader = in_background(read)
+        for number in range(40):
+            rows = f"SELECT i, {number} FROM generate_series(1, 30) AS g (i)"
+            end = "COMMIT" if number in committed else "ROLLBACK"
+            self.a.execute(f"BEGIN; INSERT INTO legs {rows}; {end}")
+        self.assertEqual(reader.result(WAIT_SECONDS), committed)
 
     def test_ddl_is_kept_with_a_warning(self):
         severities = []

@@ -68,6 +68,11 @@ async fn a_fault_leaves_all_writes_or_none() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_short_fault_only_delays_a_plain_append() -> Result<()> {
+    run(&["unittest", "transactions.test_plain_appends"]).await
+}
+
+#[tokio::test]
 async fn a_rolling_upgrade_keeps_each_write_once() -> Result<()> {
     run(&["unittest", "transactions.test_upgrade"]).await
 }
