@@ -94,6 +94,31 @@ class Migrations(Case):
         self.change("UPDATE t SET n = 0")
         self.assertEqual(self.tables("copies")["other"], 1)
 
+    def test_a_table_evades_a_publication_that_does_not_list_it(self) -> None:
+        unlogged = "ALTER TABLE {0} SET UNLOGGED; UPDATE {0} SET n = -n; ALTER TABLE {0} SET LOGGED"
+        self.copy(
+            f"""{table("t")} {table("wide")} ALTER TABLE wide ADD body text;
+            CREATE PUBLICATION whole FOR TABLES IN SCHEMA {self.name}""",
+            options="publication = 'whole'",
+        )
+        self.change("TRUNCATE wide; INSERT INTO wide VALUES (1, 1)", "wide")
+        self.assertEqual(self.tables("copies")["wide"], 1)
+        for name in ["t", "wide"]:
+            self.change(unlogged.format(name), name)
+        self.change(f"""ALTER TABLE t SET SCHEMA public; DELETE FROM public.t WHERE id = 1;
+            ALTER TABLE public.t SET SCHEMA {self.name}""")
+
+    def test_a_partition_evades_the_publication_of_its_parent(self) -> None:
+        definitions = f"{PARTITIONED} CREATE PUBLICATION parent FOR TABLE t"
+        self.copy(definitions, "LIMIT TO (p0)", "publication = 'parent'")
+        for event in [
+            """ALTER TABLE t DETACH PARTITION p0; DELETE FROM p0 WHERE id = 2;
+                ALTER TABLE t ATTACH PARTITION p0 FOR VALUES FROM (0) TO (10)""",
+            """ALTER PUBLICATION parent DROP TABLE t; DELETE FROM p0 WHERE id = 4;
+                ALTER PUBLICATION parent ADD TABLE t""",
+        ]:
+            self.change(event, "p0")
+
     def test_a_dropped_publication(self) -> None:
         self.copy(table("t"))
         self.remote(f"DROP PUBLICATION {self.publication()}; DELETE FROM t WHERE id = 1")
@@ -162,6 +187,24 @@ class Restores(Case):
             restore_snapshot(self.postgres)
             self.remote("DELETE FROM t WHERE id = 2")
             self.remote("INSERT INTO t SELECT generate_series(5000, 10000); SELECT pg_switch_wal()")
+        self.assert_recovers()
+
+    def test_postgres_goes_back_to_an_earlier_slot(self) -> None:
+        self.remote("CREATE PUBLICATION given FOR TABLE t")
+        self.node.sql(f"ALTER SOURCE {self.name} SET (publication = 'given')")
+        until(lambda: self.assertEqual(self.tables("copies"), {"t": 2}))
+        take_snapshot(self.postgres)
+
+        # Only a comparison brings this change, so the new slot has sent no transaction.
+        self.node.sql(f"PAUSE SOURCE {self.name}")
+        drop = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots"
+        until(lambda: self.remote(drop))
+        self.remote("DELETE FROM t WHERE id = 1")
+        self.node.sql(f"RESUME SOURCE {self.name}")
+        wait_after_fault(self.node, self.name)
+        with self.node.frozen():
+            restore_snapshot(self.postgres)
+            self.remote("CREATE TABLE filler (); SELECT pg_switch_wal()")
         self.assert_recovers()
 
     def test_the_node_goes_back(self) -> None:

@@ -64,12 +64,17 @@ SELECT c.oid, json_build_object(
         WHEN p.pubinsert AND p.pubupdate AND p.pubdelete AND p.pubtruncate
             AND (p.pubviaroot OR c.relkind <> 'p')
             AND NOT (p.pubviaroot AND above.is_published)
-        THEN p.xmin || ':' || CASE WHEN p.puballtables THEN 'all' ELSE coalesce(
-            (SELECT min(n.oid)::text FROM $SCHEMAS n
+        THEN p.xmin || ':' || CASE WHEN p.puballtables THEN 'all:' || heap.version ELSE coalesce(
+            (SELECT min(n.oid) || ':' || heap.version || ':' || heap.placed FROM $SCHEMAS n
                 WHERE pnpubid = p.oid AND pnnspid = c.relnamespace),
             (SELECT r.oid::text FROM pg_publication_rel r
                 WHERE prpubid = p.oid AND prrelid = c.oid AND to_jsonb(r) ->> 'prqual' IS NULL),
-            CASE WHEN above.is_published THEN 'above' END) END
+            CASE WHEN above.is_published THEN 'above:' || heap.version || ':' || (
+                SELECT string_agg(concat_ws(':', i.xmin, r.oid, n.oid), ',' ORDER BY own.oid)
+                FROM pg_partition_ancestors(c.oid) a JOIN pg_class own ON own.oid = a.relid
+                LEFT JOIN pg_inherits i ON inhrelid = own.oid
+                LEFT JOIN pg_publication_rel r ON prpubid = p.oid AND prrelid = own.oid
+                LEFT JOIN $SCHEMAS n ON pnpubid = p.oid AND pnnspid = own.relnamespace) END) END
         END,
     'columns', (
         SELECT json_object_agg(a.attname, json_build_object(
@@ -91,6 +96,14 @@ LEFT JOIN LATERAL (
     SELECT translate(to_jsonb(r) ->> 'prattrs', '[]', '{}')::int2[] AS numbers
     FROM pg_publication_rel r WHERE prpubid = p.oid AND prrelid = c.oid OFFSET 0
 ) listed ON true
+CROSS JOIN LATERAL (
+    -- A table that its publication does not list by name can leave it for a while, by being
+    -- unlogged or in another schema. SET LOGGED replaces the TOAST table, which TRUNCATE and
+    -- VACUUM FULL keep. Without one, only the new file tells.
+    SELECT coalesce(nullif(c.reltoastrelid, 0), c.relfilenode)::text AS version, concat((
+        SELECT min(xmin::text) FROM pg_depend WHERE classid = 'pg_class'::regclass
+            AND objid = c.oid AND refclassid = 'pg_namespace'::regclass)) AS placed
+) heap
 CROSS JOIN LATERAL (
     SELECT c.relispartition AND EXISTS (
         SELECT FROM pg_partition_ancestors(c.oid) a JOIN pg_class parent ON parent.oid = a.relid

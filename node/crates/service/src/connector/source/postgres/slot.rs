@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use alluvium_base::clock;
 use alluvium_base::metrics::SourceLabels;
 use alluvium_connectors::postgres::Connection;
 use alluvium_core::foreign::progress::{Overlap, Progress, TableRecord};
@@ -70,7 +71,8 @@ pub(super) async fn create(
     if let Some(warning) = connection.abandoned_slots(prefix, source.object.id).await? {
         tracing::warn!(source = source.object.name, "{warning}");
     }
-    let mut name = format!("{prefix}_all");
+    // A restored server may have an earlier slot of this source, which must not pass for this one.
+    let mut name = format!("{prefix}_all_{:08x}", clock::random_id() >> 32);
     if destination.attempt.is_none() {
         name = source
             .bind_one(connection, &source.object.source_tables()[0])
