@@ -80,9 +80,38 @@ class Safety(Case):
 
     def test_a_server_without_a_free_slot_is_refused(self) -> None:
         self.remote(table("t"))
-        self.remote("""SELECT pg_create_physical_replication_slot('taken' || i)
-            FROM generate_series(1, current_setting('max_replication_slots')::int) i""")
+        self.take_slots(leaving=0)
         self.assert_refused(creation(self.name), "max_replication_slots")
+
+    def take_slots(self, leaving: int) -> None:
+        self.remote(f"""SELECT pg_create_physical_replication_slot('taken' || i)
+            FROM generate_series(1, current_setting('max_replication_slots')::int - {leaving}) i""")
+
+    def test_the_last_slot_is_left_for_backups(self) -> None:
+        self.remote(table("t"))
+        self.take_slots(leaving=1)
+        self.assert_refused(creation(self.name), "pg_basebackup")
+
+    def test_a_source_counts_before_it_has_its_slot(self) -> None:
+        self.copy(table("t") + table("other"), "LIMIT TO (t)")
+        self.node.sql(f"PAUSE SOURCE {self.name}")
+        until(lambda: self.remote(DROP_SLOTS))
+        self.take_slots(leaving=2)
+        second = f"FROM SERVER pg SCHEMA {self.name} LIMIT TO (other) INTO SCHEMA {self.name}"
+        self.assert_refused(f"CREATE SOURCE another {second}", "pg_basebackup")
+
+    def test_a_server_that_would_wait_for_the_source_is_refused(self) -> None:
+        self.remote(table("t"))
+        try:
+            self.set_standbys("*")
+            self.assert_refused(creation(self.name), "synchronous_standby_names")
+        finally:
+            self.set_standbys("")
+
+    def set_standbys(self, names: str) -> None:
+        self.remote(f"ALTER SYSTEM SET synchronous_standby_names = '{names}'")
+        self.remote("SELECT pg_reload_conf()")
+        until(lambda: self.remote("SHOW synchronous_standby_names") == [(names,)])
 
     def test_retained_wal_is_measured_and_limited(self) -> None:
         self.copy(table("t"), options="max_retained_wal = '1GB'")

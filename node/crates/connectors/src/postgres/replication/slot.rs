@@ -11,7 +11,8 @@ use crate::postgres::table::{field, required};
 use crate::postgres::{Connection, Row, identifier, literal};
 use crate::{ConnectorError, Result};
 
-/// The WAL senders that `pg_basebackup` needs, beside one slot.
+/// The slots and the WAL senders that `pg_basebackup` needs.
+const BACKUP_SLOTS: i64 = 1;
 const BACKUP_SENDERS: i64 = 2;
 
 /// The state of a server.
@@ -56,17 +57,28 @@ impl Connection {
         Ok(self.query(sql).await?.pop().unwrap_or_default())
     }
 
-    /// Checks that the server and the role allow one more source. Returns a warning if that takes
-    /// what a backup needs.
-    pub async fn check_replication(&self, creates_publication: bool) -> Result<Option<String>> {
-        let sql = "SELECT current_setting('wal_level') = 'logical', NOT pg_is_in_recovery(), \
-            EXISTS (SELECT FROM pg_roles WHERE rolname = current_user AND (rolsuper OR rolreplication) \
+    /// Checks that the server and the role allow one more source, and that it would harm neither
+    /// commits nor backups. `others` has the ids of the server's sources, which may not have taken
+    /// their slots and WAL senders yet.
+    pub async fn check_replication(&self, creates_publication: bool, others: &[u64]) -> Result<()> {
+        let others = Vec::from_iter(others.iter().map(u64::to_string)).join(",");
+        let lacking = format!(
+            "SELECT count(*) FROM unnest('{{{others}}}'::text[]) id WHERE NOT EXISTS \
+             (SELECT FROM pg_replication_slots WHERE slot_name ~ ('^alluvium_[^_]+_' || id || '_')"
+        );
+        let sql = format!(
+            "SELECT current_setting('wal_level') = 'logical', NOT pg_is_in_recovery(), \
+             EXISTS (SELECT FROM pg_roles WHERE rolname = current_user \
+                AND (rolsuper OR rolreplication) \
                 OR rolname = 'rds_replication' AND pg_has_role(oid, 'MEMBER')), \
-            has_database_privilege(current_database(), 'CREATE'), \
-            current_setting('max_replication_slots')::int - count(*), \
-            current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication) \
-            FROM pg_replication_slots";
-        let row = self.last_row(sql).await?;
+             has_database_privilege(current_database(), 'CREATE'), \
+             current_setting('max_replication_slots')::int - count(*) - ({lacking})), \
+             current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication) \
+                - ({lacking} AND active)), \
+             strpos(current_setting('synchronous_standby_names'), '*') = 0 \
+             FROM pg_replication_slots"
+        );
+        let row = self.last_row(&sql).await?;
         let holds = |index| field(&row, index) == Some('t');
         let free_slots: i64 = required(&row, 4)?;
         let free_senders: i64 = required(&row, 5)?;
@@ -79,23 +91,27 @@ impl Connection {
                 "does not let the role create a publication; grant it CREATE on the database, or \
                  name a publication",
             ),
-            (0 < free_slots, "has no free slot; drop one, or raise max_replication_slots"),
-            (0 < free_senders, "has no free WAL sender; raise max_wal_senders"),
+            (
+                BACKUP_SLOTS < free_slots,
+                "would have no slot left for pg_basebackup; raise max_replication_slots, or copy \
+                 all tables with one CREATE SOURCE … FROM SERVER … SCHEMA …",
+            ),
+            (
+                BACKUP_SENDERS < free_senders,
+                "would have too few WAL senders left for pg_basebackup; raise max_wal_senders, or \
+                 copy all tables with one CREATE SOURCE … FROM SERVER … SCHEMA …",
+            ),
+            (
+                holds(6),
+                "would take the source for a synchronous standby, and make commits wait for it; \
+                 replace the * in synchronous_standby_names with the names of the standbys",
+            ),
         ];
         let server = &self.settings.name;
         let failed = checks.iter().filter(|(is_met, _)| !is_met);
         let problems =
             Vec::from_iter(failed.map(|(_, text)| format!("server \"{server}\" {text}")));
-        if !problems.is_empty() {
-            return Err(ConnectorError::Invalid(problems.join("\n")));
-        }
-        Ok((free_slots == 1 || free_senders <= BACKUP_SENDERS).then(|| {
-            format!(
-                "with this source, server \"{server}\" has too few slots or WAL senders for \
-                 pg_basebackup; raise max_replication_slots and max_wal_senders, or copy all \
-                 tables with one CREATE SOURCE … FROM SERVER {server} SCHEMA …"
-            )
-        }))
+        if problems.is_empty() { Ok(()) } else { Err(ConnectorError::Invalid(problems.join("\n"))) }
     }
 
     /// Returns the state of the server.

@@ -160,23 +160,11 @@ async fn replicated_table(
         return Ok(Plan::default());
     };
     let connection = create::connect(context, &server).await?;
-    let warning = connection.check_replication(options.publication.is_none()).await?;
-    // A further source on the same server has no need of the last slot.
-    let has_other = context
-        .host
-        .foreign()
-        .values()
-        .filter_map(|other| other.replication_link())
-        .any(|other| other.remote.server() == link.remote.server());
-    if let Some(warning) = warning.as_ref().filter(|_| has_other) {
-        return Err(SqlError::invalid(warning));
-    }
+    source_tables::check_server(context, &connection, &server, options).await?;
     let tables = [SourceTable { schema, table, local: link.local.clone() }];
     let request = Request { tables: &tables, kept: 0, options, columns, merged: &[] };
     let planned = source_tables::plan(context, &connection, request).await;
-    let mut plan = planned.map_err(|error| error.with_suffix("; or use mode 'poll'"))?;
-    plan.notices.extend(warning);
-    Ok(plan)
+    planned.map_err(|error| error.with_suffix("; or use mode 'poll'"))
 }
 
 /// Checks a source that polls, and returns the statement that creates its table if needed.

@@ -1,6 +1,6 @@
 //! Checks the tables of a source that replicates, and plans their copies. Nothing is changed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use alluvium_connectors::postgres::Connection;
 use alluvium_connectors::postgres::replication::{
@@ -40,6 +40,28 @@ pub(super) struct Request<'a> {
     pub columns: Option<Vec<Column>>,
     /// The sources that give up their tables.
     pub merged: &'a [String],
+}
+
+/// Checks that a server can take one more source.
+pub(super) async fn check_server(
+    context: &Context,
+    connection: &Connection,
+    server: &str,
+    options: &ReplicateOptions,
+) -> Result<(), SqlError> {
+    let others = Vec::from_iter(sources_of(context, server).into_values());
+    Ok(connection.check_replication(options.publication.is_none(), &others).await?)
+}
+
+/// Returns the ids of the sources that replicate from a server, by their names.
+pub(super) fn sources_of(context: &Context, server: &str) -> BTreeMap<String, u64> {
+    let mut sources = BTreeMap::new();
+    for object in context.host.foreign().values() {
+        if object.replication_link().is_some_and(|link| link.remote.server() == Some(server)) {
+            sources.insert(object.name.clone(), object.id);
+        }
+    }
+    sources
 }
 
 /// Plans the new tables. The error names all that cannot be copied.

@@ -52,7 +52,8 @@ pub(super) async fn create(
         Link { local: into, remote, files_table: None, options, created_at: context.host.now() };
 
     let options = &ReplicateOptions::of(&link)?;
-    let warning = connection.check_replication(options.publication.is_none()).await?;
+    let server = link.remote.server().unwrap_or_default();
+    source_tables::check_server(context, &connection, server, options).await?;
     let request = Request { tables: &tables, kept: 0, options, columns: None, merged: &[] };
     let mut plan = source_tables::plan(context, &connection, request).await?;
     if !is_listed && !plan.replaced.is_empty() {
@@ -65,7 +66,6 @@ pub(super) async fn create(
     let none = ReplicateOptions::of(&Link { options: Options::new(), ..link.clone() })?;
     plan.statements.extend(column_changes(context, &connection, &tables, &none, options).await?);
     plan.statements.push(dead_letters::create(&dead_letters_of(&name, &link)));
-    plan.notices.extend(warning);
     if !has_schema {
         run_sql(context, &format!("CREATE SCHEMA {}", ddl::name(&link.local))).await?;
     }
