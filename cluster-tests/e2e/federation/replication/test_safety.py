@@ -55,6 +55,18 @@ class Safety(Case):
         self.copy(table("t") + child, "LIMIT TO (t)")
         self.assertEqual(len(self.remote("UPDATE t SET n = 0 RETURNING id")), 11)
 
+    def test_a_table_that_loses_its_key_is_freed_while_the_source_is_paused(self) -> None:
+        self.copy(table("t") + table("other"))
+        self.node.sql(f"PAUSE SOURCE {self.name}")
+        until(lambda: self.remote("SELECT active FROM pg_replication_slots") == [(False,)])
+        self.remote("ALTER TABLE t DROP CONSTRAINT t_pkey")
+        until(lambda: self.remote("UPDATE t SET n = 0"))
+        self.remote("ALTER TABLE t ADD PRIMARY KEY (id)")
+        self.node.sql(f"RESUME SOURCE {self.name}")
+        wait_after_fault(self.node, self.name)
+        self.assert_copied()
+        self.assertEqual(self.tables("copies"), {"t": 2, "other": 1})
+
     def test_missing_privileges_are_refused(self) -> None:
         self.remote(f"""{table("ledger")} CREATE ROLE clerk LOGIN PASSWORD 'clerk';
             GRANT USAGE ON SCHEMA {self.name} TO clerk; GRANT CREATE ON DATABASE postgres TO clerk;
@@ -127,6 +139,18 @@ class Safety(Case):
         self.node.sql(f"ALTER SOURCE {self.name} SET (max_retained_wal = '32MB')")
         until(lambda: self.assertEqual(slots(self.postgres), []))
         self.node.sql(f"RESUME SOURCE {self.name}")
+        wait_after_fault(self.node, self.name)
+        self.assert_copied()
+
+    def test_a_slot_is_limited_while_its_creation_waits(self) -> None:
+        self.remote(table("t"))
+        with self.postgres.connect() as session, session.transaction():
+            session.execute("SELECT pg_current_xact_id()")
+            self.node.sql(creation(self.name, options="max_retained_wal = '32MB'"))
+            [first] = until(lambda: slots(self.postgres) or False)
+            for key in range(1, 5):
+                self.remote(f"DELETE FROM t WHERE id = {key}; SELECT pg_switch_wal()")
+            until(lambda: first not in slots(self.postgres))
         wait_after_fault(self.node, self.name)
         self.assert_copied()
 

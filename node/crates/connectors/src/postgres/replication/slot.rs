@@ -33,8 +33,6 @@ pub struct SlotState {
     pub name: String,
     /// The position before which it sends nothing.
     pub confirmed: u64,
-    /// The size of the log that the server keeps for it.
-    pub retained_bytes: u64,
 }
 
 /// Writes a position as PostgreSQL does.
@@ -142,17 +140,22 @@ impl Connection {
     /// Returns the slot of a source.
     pub async fn slot(&self, source: &str) -> Result<Option<SlotState>> {
         let sql = format!(
-            "SELECT slot_name, confirmed_flush_lsn - '0/0', \
-             greatest(pg_current_wal_lsn() - restart_lsn, 0) {} AND wal_status <> 'lost' \
+            "SELECT slot_name, confirmed_flush_lsn - '0/0' {} AND wal_status <> 'lost' \
              AND confirmed_flush_lsn IS NOT NULL AND database = current_database()",
             slots_of(source)
         );
         let Some(row) = self.query(&sql).await?.pop() else { return Ok(None) };
-        Ok(Some(SlotState {
-            name: required(&row, 0)?,
-            confirmed: required(&row, 1)?,
-            retained_bytes: required(&row, 2)?,
-        }))
+        Ok(Some(SlotState { name: required(&row, 0)?, confirmed: required(&row, 1)? }))
+    }
+
+    /// Returns the size of the log that the server keeps for a source. A slot keeps it even while
+    /// its creation waits for open transactions.
+    pub async fn retained_bytes(&self, source: &str) -> Result<u64> {
+        let sql = format!(
+            "SELECT greatest(pg_current_wal_lsn() - min(restart_lsn), 0) {}",
+            slots_of(source)
+        );
+        required(&self.last_row(&sql).await?, 0)
     }
 
     /// Returns a warning about idle slots that other clusters have made for a source with this id,
@@ -225,13 +228,44 @@ impl Connection {
                 added.push((index, self.query(&sql).await.map(drop)));
             }
         }
-        for table in listed.into_values() {
-            // A locked table holds up no other. The next call tries again.
-            if let Err(error) = self.query(&format!("{alter} DROP TABLE ONLY {table}")).await {
+        self.unpublish(source, Vec::from_iter(listed.into_values())).await;
+        Ok(added)
+    }
+
+    /// Returns the tables whose updates fail because a source's own publication lists them. Such a
+    /// table, or a partition of it, has no replica identity or a virtual column in it.
+    pub async fn blocked_tables(&self, source: &str) -> Result<Vec<String>> {
+        let sql = format!(
+            "WITH RECURSIVE members (root, oid) AS ( \
+                SELECT prrelid, prrelid FROM pg_publication_rel r \
+                JOIN pg_publication p ON p.oid = prpubid WHERE pubname = {} \
+                UNION ALL SELECT root, inhrelid FROM members m \
+                JOIN pg_inherits ON inhparent = m.oid \
+                JOIN pg_class c ON c.oid = inhrelid AND relispartition) \
+             SELECT DISTINCT root::regclass FROM members JOIN pg_class c USING (oid) \
+             WHERE relkind = 'r' AND CASE relreplident \
+                WHEN 'f' THEN EXISTS (SELECT FROM pg_attribute \
+                    WHERE attrelid = c.oid AND attgenerated = 'v') \
+                ELSE NOT EXISTS (SELECT FROM pg_index \
+                    WHERE indrelid = c.oid AND indimmediate AND indisvalid AND CASE relreplident \
+                        WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident END) END",
+            literal(source)
+        );
+        self.query(&sql).await?.iter().map(|row| required(row, 0)).collect()
+    }
+
+    /// Removes tables from a source's own publication. A locked table holds up no other, and stays
+    /// until the next call.
+    pub async fn unpublish(&self, source: &str, tables: Vec<String>) {
+        for table in tables {
+            let sql = format!(
+                "SET LOCAL lock_timeout = '2s'; ALTER PUBLICATION {} DROP TABLE ONLY {table}",
+                identifier(source)
+            );
+            if let Err(error) = self.query(&sql).await {
                 tracing::warn!(%error, table, "cannot remove a table from a publication");
             }
         }
-        Ok(added)
     }
 
     /// Drops the slots of a source, and its own publication.

@@ -91,7 +91,8 @@ pub(super) async fn create(
     Ok(())
 }
 
-/// Measures and limits the log that the servers keep, also for paused and failing sources.
+/// Measures and limits the log that the servers keep, and frees tables that have lost their keys.
+/// It does so also for sources that are paused, failing or in the middle of a large transaction.
 pub(in crate::connector) async fn watch(node: Arc<Node>) {
     let sources = || {
         let mut sources = Vec::from_iter(node.cluster.known().foreign.values().cloned());
@@ -101,7 +102,8 @@ pub(in crate::connector) async fn watch(node: Arc<Node>) {
     while node.pause(WATCH_INTERVAL).await {
         let mut checks = Vec::new();
         for source in sources() {
-            checks.push(tokio::time::timeout(4 * WATCH_INTERVAL, Box::pin(limit(&node, source))));
+            let check = Box::pin(protect(&node, source));
+            checks.push(tokio::time::timeout(4 * WATCH_INTERVAL, check));
         }
         // A source reports by itself that its server is unavailable.
         let sizes = join_all(checks).await;
@@ -114,16 +116,25 @@ pub(in crate::connector) async fn watch(node: Arc<Node>) {
     }
 }
 
-async fn limit(node: &Node, object: Arc<ForeignObject>) -> Result<(String, u64)> {
+/// Undoes the harm that a source does to its server. Returns its name, and the log that it retains.
+async fn protect(node: &Node, object: Arc<ForeignObject>) -> Result<(String, u64)> {
     let source = PostgresSource::new(&object, &node.appends, &node.meta, &node.cluster)?;
+    let name = &source.remote_name;
     let pooled = node.connectors.pooled(&source.settings()?).await?;
-    let bytes =
-        pooled.connection.slot(&source.remote_name).await?.map_or(0, |slot| slot.retained_bytes);
-    if source.options.max_retained_wal.is_some_and(|limit| limit < bytes)
+    let bytes = pooled.connection.retained_bytes(name).await?;
+    let is_excessive = source.options.max_retained_wal.is_some_and(|limit| limit < bytes);
+    let blocked = pooled.connection.blocked_tables(name).await?;
+
+    // A copy of a node leaves the server to the original.
+    if (is_excessive || !blocked.is_empty())
         && copy_notice(&node.cluster, &node.meta, &node.store, node.tier.as_deref()).await.is_none()
     {
-        tracing::warn!(source = object.name, bytes, "dropping a slot above max_retained_wal");
-        pooled.connection.drop_slots(&source.remote_name).await?;
+        if is_excessive {
+            tracing::warn!(source = object.name, bytes, "dropping a slot above max_retained_wal");
+            pooled.connection.drop_slots(name).await?;
+        } else {
+            pooled.connection.unpublish(name, blocked).await;
+        }
     }
     pooled.release();
     Ok((object.name.clone(), bytes))
