@@ -10,6 +10,11 @@ from .sources import connected_node, creation, wait_for
 
 #: A text that PostgreSQL stores outside its row, and does not log while it is unchanged.
 LARGE = "(SELECT string_agg(md5(i::text), '') FROM generate_series(1, 1000) i)"
+PARTITIONED = """CREATE TABLE t (id int PRIMARY KEY, n int, body text) PARTITION BY RANGE (id);
+    CREATE TABLE p0 PARTITION OF t FOR VALUES FROM (0) TO (10);
+    CREATE TABLE p1 PARTITION OF t FOR VALUES FROM (10) TO (20);
+    CREATE TABLE p2 PARTITION OF t FOR VALUES FROM (20) TO (30);
+    INSERT INTO t SELECT i, i FROM generate_series(0, 29, 2) i;"""
 _NUMBERS = itertools.count(100)
 
 

@@ -5,15 +5,9 @@ import subprocess
 import time
 
 from ..servers import Process, until
-from .case import LARGE, Case, table
+from .case import LARGE, PARTITIONED, Case, table
 from .reader import Reader
 from .sources import wait_after_fault
-
-PARTITIONED = """CREATE TABLE t (id int PRIMARY KEY, n int, body text) PARTITION BY RANGE (id);
-    CREATE TABLE p0 PARTITION OF t FOR VALUES FROM (0) TO (10);
-    CREATE TABLE p1 PARTITION OF t FOR VALUES FROM (10) TO (20);
-    CREATE TABLE p2 PARTITION OF t FOR VALUES FROM (20) TO (30);
-    INSERT INTO t SELECT i, i FROM generate_series(0, 29, 2) i;"""
 
 
 class Migrations(Case):

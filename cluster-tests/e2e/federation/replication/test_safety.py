@@ -5,7 +5,7 @@ import subprocess
 from typing import Any
 
 from ..servers import Node, allow, until
-from .case import Case, table
+from .case import PARTITIONED, Case, table
 from .sources import creation, slots, wait_after_fault
 
 DROP_SLOTS = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots"
@@ -66,6 +66,33 @@ class Safety(Case):
         wait_after_fault(self.node, self.name)
         self.assert_copied()
         self.assertEqual(self.tables("copies"), {"t": 2, "other": 1})
+
+    def test_a_copy_gives_way_to_a_migration(self) -> None:
+        # The copy locks the partitions in turn, and so keeps the first while it waits for the last.
+        self.copy(f"{PARTITIONED} {table('other')}")
+        reading = "SELECT 1 FROM pg_locks WHERE NOT granted AND relation = 'p2'::regclass"
+        self.node.sql(f"PAUSE SOURCE {self.name}")
+        self.remote("TRUNCATE p1")
+        with self.postgres.connect() as session, session.transaction():
+            session.execute(f"LOCK {self.name}.p2")
+            self.node.sql(f"RESUME SOURCE {self.name}")
+            until(lambda: self.remote(reading) != [])
+            self.remote("SET lock_timeout = '6s'; TRUNCATE p0")
+        wait_after_fault(self.node, self.name)
+        self.assert_copied()
+
+    def test_the_timeouts_of_the_server_do_not_end_the_source(self) -> None:
+        self.copy(table("t"))
+        self.node.sql(f"PAUSE SOURCE {self.name}")
+        sessions = """SELECT now() - backend_start > '3 s' FROM pg_stat_activity
+            JOIN pg_locks USING (pid) WHERE locktype = 'advisory'"""
+        until(lambda: self.remote(sessions) == [])
+        self.remote("ALTER DATABASE postgres SET idle_session_timeout = '800ms'")
+        try:
+            self.node.sql(f"RESUME SOURCE {self.name}")
+            until(lambda: self.remote(sessions) == [(True,)])
+        finally:
+            self.remote("ALTER DATABASE postgres RESET idle_session_timeout")
 
     def test_missing_privileges_are_refused(self) -> None:
         self.remote(f"""{table("ledger")} CREATE ROLE clerk LOGIN PASSWORD 'clerk';

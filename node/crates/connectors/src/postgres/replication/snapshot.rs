@@ -72,6 +72,28 @@ impl Connection {
         )))
     }
 
+    /// Returns the id of the server's process for this connection.
+    pub async fn process(&self) -> Result<u32> {
+        required(&self.last_row("SELECT pg_backend_pid()").await?, 0)
+    }
+
+    /// Returns a process that is waiting to lock a table which `reader` has locked.
+    pub async fn waiting_for(&self, reader: u32) -> Result<Option<u32>> {
+        let sql = format!(
+            "SELECT min(pid) FROM pg_locks WHERE CASE WHEN NOT granted AND locktype = 'relation' \
+             THEN {reader} = ANY (pg_blocking_pids(pid)) END"
+        );
+        Ok(field(&self.last_row(&sql).await?, 0))
+    }
+
+    /// Turns off the timeouts that would end each attempt at a large table or transaction at the
+    /// same point. Older servers lack them.
+    pub async fn lift_timeouts(&self) -> Result<()> {
+        let sql = "SELECT set_config(name, '0', false) FROM pg_settings \
+            WHERE name IN ('idle_session_timeout', 'transaction_timeout')";
+        self.query(sql).await.map(drop)
+    }
+
     /// Begins a transaction in which a table is read. The caller ends it.
     pub async fn begin_snapshot(&self, binding: &Binding) -> Result<Snapshot> {
         // A table that is rewritten after the snapshot looks empty, so the lock comes first. A role

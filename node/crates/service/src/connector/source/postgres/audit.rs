@@ -4,8 +4,11 @@
 //! must be the same on both sides. The others have just been written from the server's log.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use alluvium_connectors::postgres::Connection;
+use alluvium_connectors::postgres::replication::Binding;
 use alluvium_core::foreign::replication::SourceTable;
 use alluvium_core::meta::ForeignChange;
 use alluvium_dataflow::maintainer::ends;
@@ -39,19 +42,29 @@ impl PostgresSource {
     }
 
     async fn compare(&self, table: &SourceTable) -> Result<SourceAudit> {
+        self.wait_for(std::slice::from_ref(table), None).await?;
+        let connection = self.connect().await?;
+        let binding = self.bind_one(&connection, table).await?;
+        let read = Box::pin(self.compare_on(&connection, &binding, table));
+        self.giving_way(&connection, &binding, read).await
+    }
+
+    async fn compare_on(
+        &self,
+        connection: &Connection,
+        binding: &Arc<Binding>,
+        table: &SourceTable,
+    ) -> Result<SourceAudit> {
         let tables = std::slice::from_ref(table);
         let busy =
             || TaskError::Other(format!("\"{}\" is changing too fast; try again", table.local));
-        self.wait_for(tables, None).await?;
         let local = self.local(&table.local)?;
         let columns = &local.columns;
-        let connection = self.connect().await?;
-        let binding = self.bind_one(&connection, table).await?;
 
         // Enclose the snapshot.
         let before = ends(&self.engine.host().pin(&local.stream, &Freshness::Linearizable).await?);
-        connection.wait_for_writers(&binding).await?;
-        connection.begin_snapshot(&binding).await?;
+        connection.wait_for_writers(binding).await?;
+        connection.begin_snapshot(binding).await?;
         let waited = tokio::time::timeout(CATCH_UP_MAX, self.wait_for(tables, None)).await;
         let position = waited.map_err(|_| busy())??;
         let QueryResult { mut batches, mut as_of, .. } = local.scan(&local.all()).await?;
@@ -69,7 +82,7 @@ impl PostgresSource {
         let mut other = Digests::new();
         let mut rows = 0;
         let mut omitted = 0;
-        let mut remote = connection.copy_out(&binding).await?;
+        let mut remote = connection.copy_out(binding).await?;
         while let Some(converted) = remote.try_next().await? {
             rows += converted.events.num_rows();
             omitted += converted.bad.len();

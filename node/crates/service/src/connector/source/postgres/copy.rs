@@ -17,7 +17,7 @@ use futures::future::join;
 use super::destination::Destination;
 use super::digest::{Digests, range_of, row_hashes};
 use super::local::LocalTable;
-use crate::connector::task::Result;
+use crate::connector::task::{Result, TaskError};
 
 /// The number of local rows whose hashes are held at a time.
 const ROUND_ROWS: u64 = 1_500_000;
@@ -52,11 +52,18 @@ pub(super) async fn copy(destination: &Destination, table: &SourceTable) -> Resu
     let binding = source.bind_one(&connection, table).await?;
     let shape = source.shape(&binding, &local)?;
     connection.wait_for_writers(&binding).await?;
-    let snapshot = connection.begin_snapshot(&binding).await?;
     let copier = Copier { destination, connection: &connection, binding: &binding, local: &local };
-    let omitted =
-        if is_empty { Box::pin(copier.fill()).await? } else { Box::pin(copier.compare()).await? };
-    connection.query("COMMIT").await?;
+    let read = Box::pin(async {
+        let snapshot = connection.begin_snapshot(&binding).await?;
+        let omitted = if is_empty {
+            Box::pin(copier.fill()).await?
+        } else {
+            Box::pin(copier.compare()).await?
+        };
+        connection.query("COMMIT").await?;
+        Ok::<_, TaskError>((snapshot, omitted))
+    });
+    let (snapshot, omitted) = source.giving_way(&connection, &binding, read).await?;
     Ok(Copied { binding, snapshot, shape, omitted })
 }
 

@@ -5,6 +5,7 @@
 //! | `slot` | finding, creating, limiting and removing the slot |
 //! | `follower` | applying transactions, and deciding which tables need a copy |
 //! | `copy`, `digest` | making a table equal to a snapshot |
+//! | `migrations` | ending a read that holds up the server |
 //! | `destination`, `ledger` | writing rows, gates and progress |
 //! | `local` | reading the local tables |
 //! | `wait`, `audit` | `WAIT FOR SOURCE` and `AUDIT SOURCE`, on any node |
@@ -16,6 +17,7 @@ mod digest;
 mod follower;
 mod ledger;
 mod local;
+mod migrations;
 pub(in crate::connector) mod slot;
 mod wait;
 
@@ -59,6 +61,7 @@ pub(in crate::connector) async fn run(task: &Task) -> Result<()> {
     let node = &task.node;
     let source = PostgresSource::new(&task.object, &node.appends, &node.meta, &node.cluster)?;
     let connection = task.connect().await?;
+    connection.lift_timeouts().await?;
     connection.take_over(&source.remote_name).await?;
     // `DROP SOURCE` may just have removed the slot under this lock.
     task.check_in_charge().await?;
@@ -127,7 +130,9 @@ impl PostgresSource {
     }
 
     async fn connect(&self) -> Result<Connection> {
-        Ok(Box::pin(self.connectors.connect(&self.settings()?)).await?)
+        let connection = Box::pin(self.connectors.connect(&self.settings()?)).await?;
+        connection.lift_timeouts().await?;
+        Ok(connection)
     }
 
     /// Matches tables with the remote ones, as the connection sees those.
