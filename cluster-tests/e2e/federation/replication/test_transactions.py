@@ -1,5 +1,7 @@
 """Readers see whole transactions, can wait for one, and are told if the copy is stale."""
 
+import os
+import signal
 import time
 
 import psycopg
@@ -101,6 +103,19 @@ class Transactions(Case):
         finally:
             self.postgres.start()
         until(lambda: self.assertEqual(warned(), [False] * 3))
+
+    def test_reads_have_a_notice_while_the_server_sends_nothing(self) -> None:
+        self.copy(table("t"))
+        [(sender,)] = self.remote("SELECT active_pid FROM pg_replication_slots")
+        os.kill(sender, signal.SIGSTOP)
+        try:
+            self.remote("UPDATE t SET n = 0")
+            until(lambda: "behind" in self.notices(f"{self.name}.t"), 120)
+        finally:
+            os.kill(sender, signal.SIGCONT)
+        wait_after_fault(self.node, self.name)
+        self.assert_copied()
+        until(lambda: self.assertEqual(self.notices(f"{self.name}.t"), ""))
 
     def test_a_failing_table_has_a_notice_and_holds_up_no_other(self) -> None:
         self.copy(table("t") + table("other", 1))

@@ -236,6 +236,11 @@ impl Task {
         status.behind_since.get_or_insert_with(clock::now);
     }
 
+    /// Records that the task is behind, unless that is known.
+    pub(super) fn behind(&self, since: Time) {
+        self.status.lock().behind_since.get_or_insert(since);
+    }
+
     /// Records progress, which ends a failure.
     pub(super) fn reached(&self, position: String, behind_since: Option<Time>) {
         self.advanced(position, behind_since, true);

@@ -7,6 +7,7 @@
 //! | `copy`, `digest` | making a table equal to a snapshot |
 //! | `migrations` | ending a read that holds up the server |
 //! | `destination`, `ledger` | writing rows, gates and progress |
+//! | `lag` | noticing that the source is behind |
 //! | `local` | reading the local tables |
 //! | `wait`, `audit` | `WAIT FOR SOURCE` and `AUDIT SOURCE`, on any node |
 
@@ -15,6 +16,7 @@ mod copy;
 mod destination;
 mod digest;
 mod follower;
+mod lag;
 mod ledger;
 mod local;
 mod migrations;
@@ -23,6 +25,7 @@ mod wait;
 
 use std::sync::Arc;
 
+use alluvium_base::clock;
 use alluvium_connectors::postgres::Connection;
 use alluvium_connectors::postgres::replication::{Binding, ReplicateOptions};
 use alluvium_connectors::{ConnectorError, Connectors, Settings};
@@ -34,8 +37,10 @@ use alluvium_core::meta::{ForeignChange, ForeignCommand, MetaCommand, MetaOutcom
 use alluvium_query::{Engine, SqlError};
 use alluvium_runtime::cluster::Cluster;
 use alluvium_runtime::meta::MetaHandle;
+use parking_lot::Mutex;
 
 use self::destination::Destination;
+use self::lag::Lag;
 use self::local::LocalTable;
 use crate::append::{AppendService, sql_error};
 use crate::connector::task::{Result, Task, TaskError, remote_name};
@@ -58,6 +63,14 @@ pub(crate) struct PostgresSource {
 
 /// Runs a source until it fails, or has to start over with a new slot.
 pub(in crate::connector) async fn run(task: &Task) -> Result<()> {
+    let lag = Mutex::new(Lag::new(task.status().behind_since.unwrap_or_else(clock::now)));
+    tokio::select! {
+        outcome = Box::pin(attempt(task, &lag)) => outcome,
+        never = lag::watch(task, &lag) => match never {},
+    }
+}
+
+async fn attempt(task: &Task, lag: &Mutex<Lag>) -> Result<()> {
     let node = &task.node;
     let source = PostgresSource::new(&task.object, &node.appends, &node.meta, &node.cluster)?;
     let connection = task.connect().await?;
@@ -67,7 +80,7 @@ pub(in crate::connector) async fn run(task: &Task) -> Result<()> {
     task.check_in_charge().await?;
     connection.query("SET lock_timeout = '2s'").await?;
     let (destination, progress) = Box::pin(Destination::claim(source, task.caller.clone())).await?;
-    Box::pin(follower::run(task, &connection, Arc::new(destination), progress)).await
+    Box::pin(follower::run(task, lag, &connection, Arc::new(destination), progress)).await
 }
 
 impl PostgresSource {

@@ -15,12 +15,14 @@ use alluvium_base::clock::Stopwatch;
 use alluvium_connectors::postgres::Connection;
 use alluvium_connectors::postgres::replication::{ChangeStream, Message};
 use alluvium_core::foreign::progress::{Commit, Overlap, Progress, SERVER_WENT_BACK};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use self::apply::Group;
 use self::tables::{Phase, Table};
 use super::copy::Copied;
 use super::destination::Destination;
+use super::lag::Lag;
 use super::slot;
 use crate::connector::task::{Result, Task, TaskError};
 
@@ -33,6 +35,7 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 
 struct Follower<'a> {
     task: &'a Task,
+    lag: &'a Mutex<Lag>,
     connection: &'a Connection,
     destination: Arc<Destination>,
     tables: Vec<Table>,
@@ -63,6 +66,7 @@ struct Round {
 
 pub(super) async fn run(
     task: &Task,
+    lag: &Mutex<Lag>,
     connection: &Connection,
     destination: Arc<Destination>,
     mut progress: Progress,
@@ -71,6 +75,7 @@ pub(super) async fn run(
     let stored = progress.clone();
     let mut follower = Follower {
         task,
+        lag,
         connection,
         tables: tables::of(&destination.source, &mut progress)?,
         destination: Arc::clone(&destination),

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use alluvium_base::clock::Stopwatch;
+use alluvium_base::clock::{self, Stopwatch};
 use alluvium_connectors::ConnectorError;
 use alluvium_connectors::postgres::replication::{Binding, Changes, Snapshot, lsn_text};
 use alluvium_core::foreign::progress::{Progress, TableRecord};
@@ -104,6 +104,7 @@ impl Follower<'_> {
         if server.publication != Some(self.progress.publication) {
             return Err(TaskError::Other("the publication was dropped; starting over".into()));
         }
+        self.lag.lock().observe(server.log_end, clock::now());
         self.progress.server_start = server.start;
         let tables = source.object.source_tables();
         let mut bindings = source.bind(self.connection, &tables).await?;
@@ -265,7 +266,11 @@ impl Follower<'_> {
         if changed.is_empty() { Ok(()) } else { self.destination.report(changed).await }
     }
 
-    pub(super) fn report_source(&self, behind_since: Option<Time>) {
+    /// Reports the state of the source. `late` is the time of a transaction that has come late.
+    pub(super) fn report_source(&self, late: Option<Time>) {
+        self.lag.lock().reach(self.stored.position);
+        let overdue = self.lag.lock().behind_since(clock::now());
+        let behind_since = late.into_iter().chain(overdue).min();
         if let Some(table) = self.tables.iter().find(|table| matches!(table.phase, Phase::Failing))
         {
             return self.task.fail(&table.reason);
