@@ -2,7 +2,7 @@
 
 from ..servers import Postgres, until
 from .case import Case, table
-from .sources import slots, wait_for
+from .sources import creation, slots, wait_for
 
 TYPES = """CREATE TYPE size AS ENUM ('small', 'large');
     CREATE DOMAIN price AS numeric(9, 2) CHECK (VALUE >= 0);
@@ -75,6 +75,18 @@ class Schema(Case):
         published = "SELECT 1 FROM pg_publication_tables WHERE tablename = 'early'"
         until(lambda: self.assertEqual(self.remote(published), []))
         self.assertEqual(len(slots(self.postgres)), 1)
+
+    def test_a_copied_table_runs_before_the_slow_ones_are_copied(self) -> None:
+        slow = [f"slow{number}" for number in range(9)]
+        self.remote("".join(table(name) for name in ["early", *slow]))
+        with self.postgres.connect() as session, session.transaction():
+            # The copy of each waits 10 s for this writer.
+            for name in slow:
+                session.execute(f"LOCK {self.name}.{name} IN ROW EXCLUSIVE MODE")
+            self.node.sql(creation(self.name))
+            until(lambda: self.tables("state")["early"] == "running")
+        self.wait()
+        self.assertEqual(set(self.tables("copies").values()), {1})
 
     def test_sources_of_one_table_are_merged(self) -> None:
         self.copy(table("t") + table("a") + table("b"), "EXCEPT (a, b)")

@@ -48,6 +48,8 @@ struct Follower<'a> {
     cursor: u64,
     group: Group,
     round: Option<Round>,
+    /// The index of the table with which the next round begins, so that each gets its turn.
+    turn: usize,
     /// The time since the tables were inspected, and that after which they are again.
     checked: Stopwatch,
     check_interval: Duration,
@@ -86,6 +88,7 @@ pub(super) async fn run(
         cursor: 0,
         group: Group::default(),
         round: None,
+        turn: 0,
         checked: Stopwatch::start(),
         check_interval: Duration::ZERO,
     };

@@ -26,6 +26,10 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// The longest wait after a failed copy.
 const BACKOFF_MAX: Duration = Duration::from_secs(20);
 
+/// The time after which a round takes no further table. The server keeps its log for a whole round,
+/// and a restart loses all its copies.
+const ROUND_TIME_MAX: Duration = Duration::from_secs(10);
+
 const REASON_CHARS_MAX: usize = 500;
 
 pub(super) enum Phase {
@@ -167,14 +171,20 @@ impl Follower<'_> {
         if chosen.is_empty() {
             return Ok(());
         }
+        chosen.sort_by_key(|(index, _)| *index < self.turn);
+
         // From here on, only the job changes the status of its tables.
         self.report(&[]).await?;
         let destination = Arc::clone(&self.destination);
         let mut job = JoinSet::new();
         job.spawn(async move {
+            let started = Stopwatch::start();
             let mut outcomes = Vec::new();
             for (index, table) in chosen {
                 outcomes.push((index, Box::pin(copy(&destination, &table)).await));
+                if ROUND_TIME_MAX <= started.elapsed() {
+                    break;
+                }
             }
             outcomes
         });
@@ -192,6 +202,7 @@ impl Follower<'_> {
         let skipped = std::mem::take(&mut round.skipped);
         let mut has_missed = false;
         for (index, outcome) in outcomes.map_err(|error| TaskError::Other(error.to_string()))? {
+            self.turn = index + 1;
             match outcome {
                 Ok(Copied { binding, snapshot, shape, omitted }) => {
                     has_missed |= skipped.contains(&binding.oid());
@@ -216,6 +227,9 @@ impl Follower<'_> {
                 }
                 Err(error) => return Err(error),
             }
+        }
+        for table in self.tables.iter_mut().filter(|table| matches!(table.phase, Phase::Copying)) {
+            table.phase = Phase::Waiting;
         }
         Ok(has_missed.then_some(start))
     }
