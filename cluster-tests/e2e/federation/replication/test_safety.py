@@ -2,9 +2,11 @@
 
 import re
 import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from ..servers import Node, allow, until
+from ..servers import Node, allow, once_available, until
 from .case import PARTITIONED, Case, table
 from .sources import creation, slots, wait_after_fault
 
@@ -186,6 +188,29 @@ class Safety(Case):
         self.copy(table("t"))
         self.node.sql(f"DROP SOURCE {self.name}")
         self.assertEqual(self.catalogs()[:3], before)
+
+    def test_a_crash_during_a_drop_does_not_hide_the_slot(self) -> None:
+        self.copy(table("t"))
+        running = "SELECT 1 FROM system.sources WHERE state <> 'paused'"
+        with self.postgres.frozen(), ThreadPoolExecutor() as pool:
+            pool.submit(self.node.sql, f"DROP SOURCE {self.name}")
+            until(lambda: self.node.sql(running) == [])
+            # The statement now waits 10 s for a connection to the server.
+            time.sleep(2)
+            self.node.kill()
+        self.node.start()
+        once_available(lambda: self.node.sql(f"DROP SOURCE {self.name}"))
+        self.assertEqual(slots(self.postgres), [])
+
+    def test_a_slot_at_the_former_address_of_a_server_is_named(self) -> None:
+        self.copy(table("t"))
+        self.node.sql(f"PAUSE SOURCE {self.name}")
+        alter = "ALTER SERVER pg OPTIONS (SET dbname '{}')"
+        try:
+            self.assertEqual(self.node.noticed(alter.format("postgres"))[1], "")
+            self.assertIn("replication slot", self.node.noticed(alter.format("other"))[1])
+        finally:
+            self.node.sql(alter.format("postgres"))
 
     def test_a_slot_that_cannot_be_dropped_is_named(self) -> None:
         self.copy(table("t"))

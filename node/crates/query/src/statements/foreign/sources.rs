@@ -6,7 +6,7 @@ use alluvium_connectors::postgres::replication::{
 };
 use alluvium_core::foreign::replication::SourceTable;
 use alluvium_core::foreign::{
-    Definition, ForeignKind, ForeignObject, Link, Options, Remote, Wrapper,
+    Definition, ForeignKind, ForeignObject, Link, Options, Remote, Server, Wrapper,
 };
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::version::SCHEMA_SOURCES;
@@ -163,8 +163,41 @@ pub(super) async fn alter(
     Ok(plan.notices)
 }
 
+/// Prepares the drop of a source that replicates. Returns a notice if something is left behind.
+///
+/// The slot goes before the source does, or a crash between the two would leave no trace of it.
+/// The caller cleans up again afterwards, since another session can resume the source meanwhile.
+pub(super) async fn retire(
+    context: &Context,
+    source: &ForeignObject,
+) -> Result<Option<String>, SqlError> {
+    if link_of(context, source).is_err() {
+        return Ok(None);
+    }
+    settle(context, source).await?;
+    Ok(context.host.clean_up(source).await.err())
+}
+
+/// Returns a notice for each slot that stays at the former address of a server.
+pub(super) fn slots_left(context: &Context, name: &str, old: &Server, new: &Server) -> Vec<String> {
+    let is_kept = |key: &str| {
+        old.options.get(key) == new.options.get(key) && old.secrets.get(key) == new.secrets.get(key)
+    };
+    if is_kept("host") && is_kept("port") && is_kept("dbname") {
+        return Vec::new();
+    }
+    let mut notices = Vec::new();
+    for id in source_tables::sources_of(context, name).into_values() {
+        notices.push(format!(
+            "a source has the replication slot alluvium_…_{id}_… at the former address; if that is \
+             another server, drop the slot and its publication there, or it keeps its log for ever"
+        ));
+    }
+    notices
+}
+
 /// Pauses a source that replicates, and leaves its tables after a whole transaction.
-pub(super) async fn settle(context: &Context, source: &ForeignObject) -> Result<(), SqlError> {
+async fn settle(context: &Context, source: &ForeignObject) -> Result<(), SqlError> {
     if link_of(context, source).is_err() {
         return Ok(());
     }

@@ -39,11 +39,13 @@ pub(crate) async fn run_foreign(
             else {
                 return Err(SqlError::internal("the key of a server is another object's"));
             };
+            let old = server.clone();
             change_options(&mut server, changes);
             create::check_server_definition(context, &name, &server)?;
+            let notices = sources::slots_left(context, &name, &old, &server);
             change_foreign(context, name, ForeignChange::Replace(Definition::Server(server)))
                 .await?;
-            (CommandTag::Alter("SERVER"), Vec::new())
+            (CommandTag::Alter("SERVER"), notices)
         }
         ForeignStatement::AlterSource { name, change } => {
             (CommandTag::Alter("SOURCE"), Box::pin(sources::alter(context, name, change)).await?)
@@ -142,12 +144,14 @@ pub(crate) async fn drop_checked(
     let mut notices = Vec::new();
     for object in objects {
         let kind = object.definition.kind();
-        sources::settle(context, object).await?;
+        let retired = sources::retire(context, object).await?;
         change_foreign(context, object.name.clone(), ForeignChange::Drop(kind)).await?;
         if !named.contains(&object.key()) {
             notices.push(format!("also dropped {} {}", kind.name(), object.name));
         }
-        if kind == ForeignKind::Source {
+        if let Some(notice) = retired {
+            notices.push(notice);
+        } else if kind == ForeignKind::Source {
             notices.extend(context.host.clean_up(object).await.err());
         }
     }
