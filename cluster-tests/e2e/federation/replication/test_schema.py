@@ -1,8 +1,14 @@
 """One source copies many tables through one slot, and its list of tables can change."""
 
-from ..servers import Postgres, until
+import os
+import signal
+import unittest
+
+from transactions.test_upgrade import HOLD, OLD_BINARY
+
+from ..servers import Node, Postgres, allow, until
 from .case import Case, table
-from .sources import creation, slots, wait_for
+from .sources import creation, slots, wait_after_fault, wait_for
 
 TYPES = """CREATE TYPE size AS ENUM ('small', 'large');
     CREATE DOMAIN price AS numeric(9, 2) CHECK (VALUE >= 0);
@@ -119,3 +125,38 @@ class Schema(Case):
         self.assertEqual(self.local("t"), [(99, 0)])
         self.copy("SELECT 1", "LIMIT TO (t)")
         self.assert_copied("t")
+
+
+class Upgrade(unittest.TestCase):
+    def test_a_released_source_keeps_its_slot_and_is_merged(self) -> None:
+        postgres = self.enterContext(Postgres())
+        flag = allow(postgres)
+        node = self.enterContext(Node(flag, binary=OLD_BINARY) if OLD_BINARY else Node(flag, HOLD))
+
+        def assert_copied() -> None:
+            self.assertCountEqual(node.sql("SELECT * FROM t"), postgres.sql("SELECT * FROM t"))
+
+        postgres.sql(table("t") + table("other"))
+        node.sql(postgres.server("pg"))
+        node.sql("CREATE FOREIGN TABLE far SERVER pg OPTIONS (table_name 't')")
+        node.sql("CREATE SOURCE released FROM far INTO t")
+        until(assert_copied)
+        postgres.sql("UPDATE t SET n = 0 WHERE id = 1")
+        until(assert_copied)
+        before = slots(postgres)
+
+        node.kill(signal.SIGTERM)
+        postgres.sql("DELETE FROM t WHERE id = 2")
+        node.binary = os.path.abspath(os.environ["ALLUVIUM_BIN"])
+        node.flags = [flag]
+        node.start()
+        wait_after_fault(node, "released")
+        assert_copied()
+        self.assertEqual(slots(postgres), before)
+
+        node.sql(creation("public", "LIMIT TO (other)"))
+        node.sql("ALTER SOURCE public MERGE SOURCE released")
+        postgres.sql("UPDATE t SET n = -id")
+        wait_after_fault(node, "public")
+        assert_copied()
+        self.assertEqual(len(slots(postgres)), 1)

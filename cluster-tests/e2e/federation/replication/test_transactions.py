@@ -72,10 +72,12 @@ class Transactions(Case):
 
     def test_waiting_for_a_position(self) -> None:
         self.copy(table("t", 1))
+        self.node.sql(f"CREATE MATERIALIZED VIEW latest AS SELECT max(n) AS n FROM {self.name}.t")
         for number in range(5):
             self.remote(f"UPDATE t SET n = {number}")
             [(lsn,)] = self.remote("SELECT pg_current_wal_lsn()")
             wait_for(self.node, self.name, lsn)
+            self.assertEqual(self.node.sql("SELECT n FROM latest"), [(number,)])
             self.assertEqual(self.local("t"), [(1, number)])
         # The position also advances if no copied table changes.
         self.change("CREATE TABLE public.unrelated AS SELECT 1")
