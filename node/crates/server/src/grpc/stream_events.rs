@@ -56,8 +56,10 @@ fn requested(request: proto::SubscribeRequest) -> StreamRequest {
 fn parts(message: Message) -> Vec<Part> {
     match message {
         Message::Events(rows, reached) => {
-            let at = convert::frontier(&reached.stream, &reached.frontier);
-            let frontier = Some(proto::Frontier { view: Some(reached.id.0), ..at });
+            let frontier = reached.map(|reached| {
+                let at = convert::frontier(&reached.stream, &reached.frontier);
+                proto::Frontier { view: Some(reached.id.0), ..at }
+            });
             let mut pieces = match rows.num_rows() {
                 0 => Vec::new(),
                 _ => wire::encode_batch_in_pieces(&rows, PIECE_BYTES),

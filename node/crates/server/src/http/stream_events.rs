@@ -89,9 +89,14 @@ fn event(message: Message) -> Result<Event, Failure> {
         Message::Events(rows, reached) => {
             let text =
                 to_text(Format::NdJson, &rows.schema(), &[rows]).map_err(Failure::internal)?;
-            let (rows, frontier) = (text.trim_end().replace('\n', ","), reached.to_string());
+            let rows = text.trim_end().replace('\n', ",");
+            let frontier = reached.map(|reached| reached.to_string());
             let data = format!("{{\"rows\":[{rows}],\"frontier\":{}}}", json!(frontier));
-            Event::default().event("events").id(frontier).data(data)
+            let event = Event::default().event("events");
+            match frontier {
+                Some(frontier) => event.id(frontier).data(data),
+                None => event.data(data),
+            }
         }
         Message::Missed(missed) => {
             let (partition, offsets) = (missed.partition.0, missed.offsets);

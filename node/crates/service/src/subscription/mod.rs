@@ -1,15 +1,16 @@
 //! Subscriptions to streams: history and live events through one call.
 //!
 //! A subscription's only state is a frontier. It reads each partition from there (`reader`), at the
-//! subscriber's pace, so a slow one costs no memory and an idle one only waits. A named consumer
+//! subscriber's pace, so a slow one builds up no queue and an idle one only waits. A named consumer
 //! keeps its frontier in the cluster ([`consumers`]).
 //!
-//! Once a stream has transactions, a subscription goes from one cut to the next, and sends the
-//! events in between as one message if they fit.
+//! Once a stream has transactions, a subscription goes from one cut to the next, in the order of
+//! append times (`backlog`). It reports a frontier only between transactions.
 //!
 //! Invariant: every event after the starting point is delivered once and in partition order, is
 //! filtered out, or is reported as [`Missed`].
 
+mod backlog;
 pub mod consumers;
 mod position;
 pub mod reader;
@@ -34,6 +35,7 @@ use arrow::datatypes::SchemaRef;
 use futures::future::select_all;
 use tokio::sync::mpsc;
 
+use self::backlog::{Ahead, Horizon};
 use self::consumers::{Commit, Consumer, Consumers};
 use self::reader::{PartitionReader, Read, event_schema};
 use crate::client::ClientContext;
@@ -55,8 +57,11 @@ const FILTERED_PAUSE: Duration = Duration::from_millis(20);
 const OUTAGE_MAX: Duration = Duration::from_secs(15);
 const OUTAGE_PAUSE: Duration = Duration::from_millis(200);
 
-/// The size at which events are sent although they do not reach a cut.
-const GATHERED_BYTES_MAX: usize = 1 << 20;
+/// The size at which events are sent without a frontier, because their transaction goes on.
+const GATHERED_BYTES_MAX: usize = 4 << 20;
+
+/// The size of one read from each partition of a cut, all of which are in memory together.
+const AHEAD_BYTES: usize = 8 << 20;
 
 /// A request to subscribe to a stream.
 #[derive(Clone, Debug)]
@@ -82,8 +87,9 @@ pub struct Subscription {
 /// A message to a subscriber.
 #[derive(Debug)]
 pub enum Message {
-    /// Events, possibly none, and the point from which to resume after them.
-    Events(RecordBatch, Reached),
+    /// Events, possibly none, and the point from which to resume after them. Without one, they may
+    /// end inside a transaction, and more events follow.
+    Events(RecordBatch, Option<Reached>),
     /// Events that retention deleted before they were delivered.
     Missed(Missed),
 }
@@ -118,7 +124,11 @@ struct Follower {
     reached: Reached,
     /// The cut to read up to, by partition number. Empty between two cuts.
     cut: Vec<Offset>,
-    /// The events before `reached` that wait for the rest of the cut.
+    /// The events of the cut that have been read after `reached`, by partition number.
+    ahead: Vec<Option<Ahead>>,
+    /// The horizon up to which the events of the cut have been gathered.
+    horizon: Horizon,
+    /// The events before `reached` that wait for the rest of their transactions.
     gathered: Vec<RecordBatch>,
     /// Measures the time since the frontier was sent, if it has advanced since.
     unsent: Option<Stopwatch>,
@@ -185,6 +195,8 @@ pub async fn subscribe(
         readers: served.stream.partitions().map(reader).collect(),
         reached: Reached { stream, id, frontier },
         cut: Vec::new(),
+        ahead: served.stream.partitions().map(|_| None).collect(),
+        horizon: Horizon::Unknown,
         gathered: Vec::new(),
         unsent: None,
         messages: sender.clone(),
@@ -267,7 +279,11 @@ impl Follower {
         let mut has_news = false;
         let limits = Box::pin(self.limits()).await?;
         for (number, &limit) in (0..).map(PartitionNumber).zip(&limits) {
-            let reader = &mut self.readers[number.0 as usize];
+            let index = number.0 as usize;
+            if self.ahead[index].is_some() {
+                continue;
+            }
+            let reader = &mut self.readers[index];
             match reader.read_until(self.reached.frontier.0[&number], limit).await? {
                 Read::Pending => {
                     // These events arrived after the limit was set, and wake nobody again.
@@ -277,22 +293,24 @@ impl Follower {
                 Read::Deleted { start } => self.skip_to(number, start).await?,
                 Read::Events { rows, next } => {
                     is_behind |= next < reader.peek().end;
-                    let rows = self.matching(rows)?;
-                    self.advance(number, next);
-                    if rows.num_rows() != 0 {
-                        self.gather(rows).await?;
-                        has_sent = true;
+                    if self.cut.is_empty() {
+                        let rows = self.matching(rows)?;
+                        self.advance(number, next);
+                        if rows.num_rows() != 0 {
+                            self.send(rows).await?;
+                            has_sent = true;
+                        }
+                    } else if let Some(ahead) = Ahead::new(rows, next)? {
+                        self.ahead[index] = Some(ahead);
+                    } else {
+                        self.advance(number, next);
                     }
                 }
             }
             has_read = true;
         }
-        if self.reached.frontier.0.values().zip(&self.cut).all(|(next, end)| end <= next) {
-            self.cut.clear();
-            let is_due = self.unsent.as_ref().is_some_and(|it| CHECK_INTERVAL <= it.elapsed());
-            if is_due || !self.gathered.is_empty() {
-                self.flush().await?;
-            }
+        has_sent |= self.deliver().await?;
+        if self.cut.is_empty() {
             is_behind |= has_news;
         }
         if !has_read && !is_behind {
@@ -321,26 +339,77 @@ impl Follower {
         let points = cut::above(&served, &known).await?;
         if points.iter().any(|point| point.boundary.offset != Offset::ZERO) {
             self.cut = cut::ends(&points);
+            let share = AHEAD_BYTES / self.cut.len();
+            self.readers.iter_mut().for_each(|reader| reader.limit_reads(share));
         }
         Ok(cut::ends(&points))
     }
 
-    /// Keeps events for the message that completes the cut, if there is one and they fit.
-    async fn gather(&mut self, rows: RecordBatch) -> Result<(), SqlError> {
-        if self.cut.is_empty() {
-            return self.send(rows).await;
+    /// Sends what has been read of the cut in all partitions, and ends the cut if that is all of
+    /// it. Returns true if a frontier was sent with events.
+    async fn deliver(&mut self) -> Result<bool, SqlError> {
+        let partitions = self.ahead.iter().zip(self.reached.frontier.0.values()).zip(&self.cut);
+        let horizons = partitions.map(|((ahead, at), end)| Horizon::of(ahead.as_ref(), *at, *end));
+        let horizon = horizons.min().unwrap_or(Horizon::End);
+        let time = match horizon {
+            Horizon::Unknown => return Ok(false),
+            Horizon::Time(time) => time,
+            Horizon::End => {
+                self.gather(i64::MAX)?;
+                self.cut.clear();
+                self.horizon = Horizon::Unknown;
+                return self.flush().await;
+            }
+        };
+        let mut has_sent = false;
+        if self.horizon < horizon {
+            self.horizon = horizon;
+            self.gather(time.saturating_sub(1))?;
+            has_sent = self.flush().await?;
         }
-        self.gathered.push(rows);
+        // This leaves a partition without events ahead, so the next round reads on.
+        self.gather(time)?;
         if GATHERED_BYTES_MAX < self.gathered.iter().map(own_bytes).sum::<usize>() {
-            self.flush().await?;
+            // One event stays, because the PostgreSQL protocol needs a row for the frontier.
+            let rows = concat_batches(&self.schema, &self.gathered)?;
+            let count = rows.num_rows() - 1;
+            self.gathered = vec![rows.slice(count, 1)];
+            if count != 0 {
+                let events = Ok(Message::Events(rows.slice(0, count), None));
+                self.messages.send(events).await.map_err(|_| SqlError::cancelled())?;
+            }
+        }
+        Ok(has_sent)
+    }
+
+    /// Gathers the events that have been read, up to and including an append time.
+    fn gather(&mut self, time: i64) -> Result<(), SqlError> {
+        for (number, index) in (0..).map(PartitionNumber).zip(0..self.ahead.len()) {
+            let Some(ahead) = self.ahead[index].take() else { continue };
+            let (rows, next, rest) = ahead.split(time);
+            self.ahead[index] = rest;
+            if rows.num_rows() == 0 {
+                continue;
+            }
+            let rows = self.matching(rows)?;
+            self.advance(number, next);
+            if rows.num_rows() != 0 {
+                self.gathered.push(rows);
+            }
         }
         Ok(())
     }
 
-    async fn flush(&mut self) -> Result<(), SqlError> {
-        let rows = concat_batches(&self.schema, &self.gathered)?;
-        self.gathered.clear();
-        self.send(rows).await
+    /// Sends the gathered events with the frontier, which must be between transactions. Returns
+    /// true if there were any. Without events, the frontier is sent only at an interval.
+    async fn flush(&mut self) -> Result<bool, SqlError> {
+        let has_events = !self.gathered.is_empty();
+        if has_events || self.unsent.as_ref().is_some_and(|it| CHECK_INTERVAL <= it.elapsed()) {
+            let rows = concat_batches(&self.schema, &self.gathered)?;
+            self.gathered.clear();
+            self.send(rows).await?;
+        }
+        Ok(has_events)
     }
 
     fn matching(&self, rows: RecordBatch) -> Result<RecordBatch, SqlError> {
@@ -373,7 +442,7 @@ impl Follower {
 
     async fn send(&mut self, rows: RecordBatch) -> Result<(), SqlError> {
         self.unsent = None;
-        let events = Ok(Message::Events(rows, self.reached.clone()));
+        let events = Ok(Message::Events(rows, Some(self.reached.clone())));
         self.messages.send(events).await.map_err(|_| SqlError::cancelled())
     }
 }

@@ -46,6 +46,7 @@ pub struct PartitionReader {
     /// The lock is never taken; it only makes the reader `Sync`.
     local: Mutex<Option<(Arc<PartitionLog>, EventReader)>>,
     events_max: usize,
+    read_bytes: usize,
 }
 
 enum Ends {
@@ -109,7 +110,13 @@ impl PartitionReader {
             watched: None,
             local: Mutex::default(),
             events_max: FIRST_EVENTS,
+            read_bytes: READ_BYTES,
         }
+    }
+
+    /// Makes later reads aim at no more than this size.
+    pub fn limit_reads(&mut self, bytes: usize) {
+        self.read_bytes = bytes.min(READ_BYTES);
     }
 
     /// Returns the present version of the stream, if it still has the reader's columns.
@@ -202,7 +209,7 @@ impl PartitionReader {
             _ => Box::pin(self.query(&present, first..end)).await?,
         };
         if let Read::Events { rows, .. } = &read {
-            let fitting = READ_BYTES * (rows.num_rows() + 1) / (own_bytes(rows) + 1);
+            let fitting = self.read_bytes * (rows.num_rows() + 1) / (own_bytes(rows) + 1);
             self.events_max = fitting.clamp(1, EVENTS_MAX.min(4 * self.events_max));
         }
         Ok(read)

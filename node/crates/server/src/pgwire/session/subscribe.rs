@@ -66,7 +66,7 @@ async fn of_stream(
                 let batch = match message {
                     Ok(Message::Events(events, _)) if events.num_rows() == 0 => continue,
                     Ok(Message::Events(events, at)) => {
-                        marked(&columns, &events, Some(&at.to_string()))
+                        marked(&columns, &events, at.map(|at| at.to_string()).as_deref())
                     }
                     Ok(Message::Missed(missed)) => {
                         Err(SqlError::out_of_range(format!("{missed}; subscribe again to go on")))
