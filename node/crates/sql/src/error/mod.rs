@@ -167,8 +167,8 @@ impl SqlError {
 
     /// Adapts the error for a statement that had already appended `row_count` rows.
     ///
-    /// Those rows are not rolled back, so a retryable error becomes `ErrorKind::InDoubt`: a retry
-    /// would duplicate them.
+    /// Those rows are not rolled back, so the error becomes `ErrorKind::InDoubt`: any other says
+    /// that nothing has changed, and a retry would duplicate them.
     #[must_use]
     pub fn after_rows(self, row_count: u64) -> SqlError {
         match self.kind {
@@ -181,7 +181,9 @@ impl SqlError {
                      {reason}"
                 ))
             }
-            _ => self.with_suffix(&format!(" ({row_count} earlier rows were already appended)")),
+            _ => SqlError::in_doubt(format!(
+                "{self} ({row_count} earlier rows were already appended)"
+            )),
         }
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::stream::Frontier;
-use alluvium_sql::error::{ErrorKind, SqlError};
+use alluvium_sql::error::SqlError;
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::{concat_batches, filter_record_batch, not};
 use datafusion::execution::memory_pool::MemoryReservation;
@@ -50,13 +50,7 @@ pub(super) async fn write_rows(
         let Some(returning) = returning else { return Ok(None) };
         Box::pin(self::returned(context, change, returning, memory, &progress)).await.map(Some)
     };
-    let returned = outcome.await.map_err(|error| match error.kind() {
-        // These errors would make the engine run the whole statement again.
-        ErrorKind::NotFound | ErrorKind::Denied if progress.count() != 0 => {
-            SqlError::unavailable(error).after_rows(progress.count())
-        }
-        _ => error.after_rows(progress.count()),
-    })?;
+    let returned = outcome.await.map_err(|error| error.after_rows(progress.count()))?;
     Ok(Written { count: progress.count(), returned, frontier: progress.frontier })
 }
 
