@@ -12,13 +12,19 @@ use arrow::compute::concat_batches;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use super::spool::Spool;
 use super::table::guard;
+use super::transaction::commit::present;
 use super::transaction::{atomically, locks};
 use crate::context::staging::{self, HeldEvents};
 use crate::context::{Context, QueryResult};
 use crate::events::log_schema;
+use crate::transaction::buffer::convert;
 
 /// A load that takes effect as a whole, unless it exceeds the size limit of a transaction.
+///
+/// A larger load is written in pieces, by [`Load::write_piece`]. Those of a table wait in a
+/// temporary file for the end of the input, so that bad input or a lost client leaves nothing.
 #[derive(Debug)]
 pub struct Load {
     context: Context,
@@ -26,7 +32,9 @@ pub struct Load {
     stream: Arc<Stream>,
     /// `None` once the load has exceeded the limit.
     held: Option<HeldEvents>,
-    /// The number of events that were written since then.
+    /// The pieces of a load above the limit.
+    spool: Spool,
+    /// The number of events in the pieces that were written.
     written: u64,
     notices: Vec<String>,
 }
@@ -43,6 +51,7 @@ impl Load {
             context: context.clone(),
             stream: Arc::clone(stream),
             held: Some(HeldEvents::default()),
+            spool: Spool::default(),
             written: 0,
             notices: Vec::new(),
         })
@@ -57,22 +66,13 @@ impl Load {
         stream: &'a Arc<Stream>,
         events: RecordBatch,
     ) -> BoxFuture<'a, Result<(), SqlError>> {
-        async move {
-            let outcome = self.hold_or_write(stream, events).await;
-            outcome.map_err(|error| error.after_rows(self.written))
-        }
-        .boxed()
+        self.hold(stream, events).boxed()
     }
 
-    async fn hold_or_write(
-        &mut self,
-        stream: &Arc<Stream>,
-        events: RecordBatch,
-    ) -> Result<(), SqlError> {
+    async fn hold(&mut self, stream: &Arc<Stream>, events: RecordBatch) -> Result<(), SqlError> {
         let context = &self.context;
         if stream.id != self.stream.id {
-            let name = &self.stream.definition.name;
-            return Err(SqlError::not_found(format!("\"{name}\" was dropped during the load")));
+            return Err(dropped(&self.stream));
         }
         self.stream = Arc::clone(stream);
         if !stream.definition.schema.is_table() {
@@ -91,21 +91,56 @@ impl Load {
             }
             self.notices.push(staging::leave_transaction(context, stream)?);
             batches = held.into_batches(stream)?;
-        }
-        staging::record_direct_write(context);
-        for events in batches {
-            let count = events.num_rows() as u64;
-            if stream.definition.schema.is_table() && !context.rights().appends_any(stream) {
-                upsert(&Context { transaction: None, ..context.clone() }, stream, &events).await?;
-            } else {
-                context.host.append(stream, events).await?;
+            if stream.definition.schema.is_table() {
+                self.spool = Spool::on(&context.runtime().disk_manager);
             }
-            self.written += count;
+        }
+        for events in batches {
+            self.spool.push(stream, events).await;
         }
         Ok(())
     }
 
-    /// Adds the events to the session's transaction, or commits them. Returns the warnings.
+    /// Records that all events have been added, which makes all pieces due.
+    pub fn end_input(&mut self) {
+        self.spool.release();
+    }
+
+    /// Returns true if a piece must be written before the load goes on or finishes.
+    pub fn has_due_piece(&self) -> bool {
+        self.spool.has_due()
+    }
+
+    /// Returns the number of events that remain if the load fails now.
+    pub fn written(&self) -> u64 {
+        self.written
+    }
+
+    /// Writes the oldest piece, outside any transaction of the session.
+    ///
+    /// # Errors
+    /// Fails as a statement that writes these rows would.
+    pub fn write_piece(&mut self) -> BoxFuture<'_, Result<(), SqlError>> {
+        async move {
+            let Some((from, events)) = self.spool.pop().await? else { return Ok(()) };
+            let context = &self.context;
+            let stream = present(context, from.id).ok_or_else(|| dropped(&from))?;
+            let events = convert(&events, &from, &stream)?;
+            let count = events.num_rows() as u64;
+            staging::record_direct_write(context);
+            if stream.definition.schema.is_table() && !context.rights().appends_any(&stream) {
+                upsert(&Context { transaction: None, ..context.clone() }, &stream, &events).await?;
+            } else {
+                context.host.append(&stream, events).await?;
+            }
+            self.written += count;
+            Ok(())
+        }
+        .boxed()
+    }
+
+    /// Adds the events to the session's transaction, or commits them. Returns the warnings. Call it
+    /// after [`Load::end_input`], once no piece is due.
     ///
     /// # Errors
     /// Fails as a statement that writes these rows would.
@@ -146,6 +181,10 @@ async fn upsert(
         .boxed()
     };
     atomically(context, &attempt).await.map(drop)
+}
+
+fn dropped(stream: &Stream) -> SqlError {
+    SqlError::not_found(format!("\"{}\" was dropped during the load", stream.definition.name))
 }
 
 fn no_transactions() -> SqlError {

@@ -15,6 +15,7 @@ mod open_transactions;
 pub(crate) mod point;
 pub(crate) mod read_only;
 mod rename;
+mod spool;
 pub(crate) mod stream;
 pub(crate) mod table;
 pub(crate) mod transaction;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use alluvium_base::trace;
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::stream::Stream;
-use alluvium_query::{CopyBatch, CopyRows, ErrorKind, Load, SqlError, WriteProgress, WriteState};
+use alluvium_query::{CopyBatch, CopyRows, ErrorKind, Load, SqlError, WriteProgress};
 use alluvium_service::append::{Input, sql_error};
 use alluvium_service::client::Protocol;
 use alluvium_service::statement::registry::StatementPermit;
@@ -35,9 +35,7 @@ struct RunningCopy {
 impl RunningCopy {
     /// Returns the number of rows that remain if the statement fails now.
     fn appended_count(&self) -> u64 {
-        let is_buffered =
-            self.load.is_some() && matches!(self.progress.state(), WriteState::Unchanged);
-        if is_buffered { 0 } else { self.row_count }
+        self.load.as_ref().map_or(self.row_count, Load::written)
     }
 
     /// Adds to an error which rows remain.
@@ -85,6 +83,11 @@ impl Session {
         let mut copy =
             RunningCopy { stream, permit, load, progress, row_count: 0, warnings: BTreeSet::new() };
         self.receive_copy(sql, rows, &mut copy).await?;
+        if let Some(load) = &mut copy.load {
+            load.end_input();
+        }
+        let written = self.write_due_pieces(&mut copy).await;
+        written.map_err(|error| fault(sql, &copy.failure(error)))?;
         if let Some(load) = copy.load.take() {
             let finished =
                 self.load_step(Box::pin(load.finish()), &copy.permit, &copy.progress).await;
@@ -161,6 +164,26 @@ impl Session {
         };
         copy.row_count += row_count;
         self.warn_once(copy, warnings);
+        self.write_due_pieces(copy).await
+    }
+
+    /// Writes the pieces of a load above the size limit, each with the time of a statement. It goes
+    /// on if the client leaves, because stopping would leave a part.
+    async fn write_due_pieces(&mut self, copy: &mut RunningCopy) -> Result<(), StatementError> {
+        let RunningCopy { load: Some(load), permit, progress, .. } = copy else { return Ok(()) };
+        while load.has_due_piece() {
+            let timeout = permit.timeout(self.settings.current.statement_timeout);
+            let cancelled = async {
+                tokio::select! {
+                    biased;
+                    () = permit.stopped() => {}
+                    _ = self.cancelled.changed() => {}
+                }
+            };
+            let step = load.write_piece();
+            let step = pin!(async move { step.await.map_err(StatementError::from) });
+            interruption::supervise(step, timeout, cancelled, || progress.state()).await?;
+        }
         Ok(())
     }
 
