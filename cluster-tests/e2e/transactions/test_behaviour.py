@@ -58,6 +58,24 @@ class Behaviour(Case):
             self.a.execute(f"BEGIN; INSERT INTO legs {rows}; {end}")
         self.assertEqual(reader.result(WAIT_SECONDS), committed)
 
+    def test_no_frontier_divides_a_transaction_for_a_subscriber_that_is_behind(self):
+        self.a.execute("""CREATE STREAM backlog (id BIGINT, n BIGINT, body TEXT) PARTITION BY (id)
+            WITH (partitions = 3)""")
+        sizes = [500, 500, 500, 12_000, 500, 500]
+        for number, size in enumerate(sizes):
+            self.a.execute(f"""BEGIN; INSERT INTO backlog SELECT i, {number}, repeat('x', 1000)
+                FROM generate_series(1, {size}) AS g (i); COMMIT""")
+        rows = self.b.cursor().stream("SUBSCRIBE TO backlog FROM START")
+        self.addCleanup(rows.close)
+        frontiers = [
+            count
+            for count, row in enumerate(itertools.islice(rows, sum(sizes)), 1)
+            if row[-1] is not None
+        ]
+        self.assertLessEqual(set(frontiers), set(itertools.accumulate(sizes)))
+        self.assertLess(frontiers[0], sum(sizes))
+        self.assertEqual(frontiers[-1], sum(sizes))
+
     def test_ddl_is_kept_with_a_warning(self):
         severities = []
         self.a.add_notice_handler(lambda notice: severities.append(notice.severity))
@@ -224,6 +242,19 @@ class SizeLimit(Case):
         self.a.execute(f"BEGIN; {self.insert('bulk', 30)}")
         self.assert_fails(self.a, "ROLLBACK")
         self.assert_rows(self.a, "SELECT count(*) FROM bulk", (30_000,))
+
+    def test_a_bulk_copy_into_a_table_writes_nothing_before_its_end(self):
+        self.a.execute("CREATE TABLE loaded (id BIGINT PRIMARY KEY, body TEXT)")
+
+        def load(last_id):
+            with self.a.cursor().copy("COPY loaded FROM STDIN") as copy:
+                for key in [*range(1, 30_000), last_id]:
+                    copy.write_row([key, "x" * 1000])
+
+        self.assertRaises(psycopg.DataError, load, "bad")
+        self.assert_rows(self.b, "SELECT count(*) FROM loaded", (0,))
+        load(30_000)
+        self.assert_rows(self.b, "SELECT count(*), max(id) FROM loaded", (30_000, 30_000))
 
 
 class TimeLimit(Case):
