@@ -106,13 +106,17 @@ class Transactions(Case):
             self.postgres.start()
         until(lambda: self.assertEqual(warned(), [False] * 3))
 
-    def test_reads_have_a_notice_while_the_server_sends_nothing(self) -> None:
+    def test_a_server_that_sends_nothing_holds_up_a_wait_and_causes_a_notice(self) -> None:
         self.copy(table("t"))
         [(sender,)] = self.remote("SELECT active_pid FROM pg_replication_slots")
         os.kill(sender, signal.SIGSTOP)
         try:
             self.remote("UPDATE t SET n = 0")
-            until(lambda: "behind" in self.notices(f"{self.name}.t"), 120)
+            with self.assertRaises(psycopg.Error):
+                wait_for(self.node, self.name, seconds=0.5)
+            # The notice comes after a minute.
+            if "E2E_FULL" in os.environ:
+                until(lambda: "behind" in self.notices(f"{self.name}.t"), 120)
         finally:
             os.kill(sender, signal.SIGCONT)
         wait_after_fault(self.node, self.name)
@@ -126,7 +130,8 @@ class Transactions(Case):
         self.assertIn('"n"', self.tables("reason")["t"])
         until(lambda: self.assertIn(self.name, self.notices(f"{self.name}.t")))
         self.remote("UPDATE other SET n = 2")
-        until(lambda: self.assert_copied("other"))
+        self.assertIn(f'"{self.name}.t"', self.node.noticed(f"WAIT FOR SOURCE {self.name}")[1])
+        self.assert_copied("other")
 
         self.remote("ALTER TABLE t RENAME hidden TO n")
         wait_after_fault(self.node, self.name)

@@ -25,6 +25,8 @@ pub struct SourceAudit {
     pub ranges: usize,
     /// The number of those that differed.
     pub differing: usize,
+    /// The number of those that differ in the end, after a repair if there was one.
+    pub remaining: usize,
 }
 
 /// The catalog's foreign objects and the node's connectors. The default methods provide none.
@@ -67,11 +69,12 @@ pub trait ForeignHost: Send + Sync {
     }
 
     /// Waits until a source's tables include a position, by default the server's present one.
+    /// Returns the tables that were left out because they cannot be copied.
     async fn wait_for_source(
         &self,
         source: &ForeignObject,
         lsn: Option<u64>,
-    ) -> Result<(), SqlError> {
+    ) -> Result<Vec<String>, SqlError> {
         let _ = (source, lsn);
         Err(without_connectors().into())
     }

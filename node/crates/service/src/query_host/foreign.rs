@@ -47,7 +47,7 @@ impl ForeignHost for NodeHost {
         &self,
         source: &ForeignObject,
         lsn: Option<u64>,
-    ) -> Result<(), SqlError> {
+    ) -> Result<Vec<String>, SqlError> {
         self.postgres(source)?.wait(lsn).await
     }
 

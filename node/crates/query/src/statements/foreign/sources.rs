@@ -206,12 +206,12 @@ async fn settle(context: &Context, source: &ForeignObject) -> Result<(), SqlErro
     context.host.settle_source(source).await
 }
 
-/// Runs `WAIT FOR SOURCE`, for the owner or a reader of one of its tables.
+/// Runs `WAIT FOR SOURCE`, for the owner or a reader of one of its tables. Returns notices.
 pub(super) async fn wait(
     context: &Context,
     name: &str,
     lsn: Option<String>,
-) -> Result<(), SqlError> {
+) -> Result<Vec<String>, SqlError> {
     let found = context.host.foreign().get(&ForeignKind::Source.key(name)).cloned();
     let source = match found {
         Some(found)
@@ -224,7 +224,12 @@ pub(super) async fn wait(
     link_of(context, &source)?;
     let invalid = || SqlError::invalid("LSN takes a position such as '0/16B3748'");
     let lsn = lsn.map(|text| parse_lsn(&text).ok_or_else(invalid)).transpose()?;
-    context.host.wait_for_source(&source, lsn).await
+    let mut left_out = context.host.wait_for_source(&source, lsn).await?;
+    left_out.retain(|table| context.rights().sees(table));
+    let notices = left_out.iter().map(|table| {
+        format!("did not wait for \"{table}\", which cannot be copied; see system.source_tables")
+    });
+    Ok(notices.collect())
 }
 
 /// Runs `AUDIT SOURCE`.
@@ -254,8 +259,11 @@ pub(super) async fn audit(
         }
         audits.push(audit);
     }
-    let unequal = if repairs { "repaired" } else { "differs" };
-    let verdicts = audits.iter().map(|audit| if audit.differing == 0 { "equal" } else { unequal });
+    let verdicts = audits.iter().map(|audit| match (audit.differing, audit.remaining) {
+        (0, _) => "equal",
+        (_, 0) => "repaired",
+        _ => "differs",
+    });
     let rows = Rows::default()
         .add("table", text(tables.into_iter().map(|table| table.local)))
         .add("position", text(audits.iter().map(|audit| lsn_text(audit.position))))

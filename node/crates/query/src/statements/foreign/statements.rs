@@ -51,8 +51,7 @@ pub(crate) async fn run_foreign(
             (CommandTag::Alter("SOURCE"), Box::pin(sources::alter(context, name, change)).await?)
         }
         ForeignStatement::Wait { name, lsn } => {
-            sources::wait(context, &name, lsn).await?;
-            (CommandTag::WaitForSource, Vec::new())
+            (CommandTag::WaitForSource, sources::wait(context, &name, lsn).await?)
         }
         ForeignStatement::Audit { name, table, repairs } => {
             return sources::audit(context, &name, table, repairs).await;

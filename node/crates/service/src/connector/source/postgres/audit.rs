@@ -27,16 +27,16 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(60);
 const CHANGED_MAX: usize = 3_000_000;
 
 impl PostgresSource {
-    /// Audits a table, and with `repairs` waits until the source has mended what differs.
+    /// Audits a table, and with `repairs` has the source mend what differs and compares again.
     pub(crate) async fn audit(
         &self,
         table: &SourceTable,
         repairs: bool,
     ) -> std::result::Result<SourceAudit, SqlError> {
-        let audit = Box::pin(self.compare(table)).await?;
+        let mut audit = Box::pin(self.compare(table)).await?;
         if repairs && audit.differing != 0 {
             self.change(ForeignChange::Repair(table.local.clone())).await?;
-            self.wait_for(std::slice::from_ref(table), None).await?;
+            audit.remaining = Box::pin(self.compare(table)).await?.differing;
         }
         Ok(audit)
     }
@@ -66,7 +66,7 @@ impl PostgresSource {
         connection.wait_for_writers(binding).await?;
         connection.begin_snapshot(binding).await?;
         let waited = tokio::time::timeout(CATCH_UP_MAX, self.wait_for(tables, None)).await;
-        let position = waited.map_err(|_| busy())??;
+        let position = waited.map_err(|_| busy())??.position;
         let QueryResult { mut batches, mut as_of, .. } = local.scan(&local.all()).await?;
         let (_, after) = as_of.pop().ok_or_else(busy)?;
         let mut changed = HashSet::new();
@@ -93,7 +93,7 @@ impl PostgresSource {
         while let Some(batch) = batches.try_next().await? {
             own.add(row_hashes(columns, &batch)?, &changed);
         }
-        let differing = own.differing(&other, u64::MAX).iter().map(HashSet::len).sum();
-        Ok(SourceAudit { position, rows, omitted, ranges: RANGES, differing })
+        let differing: usize = own.differing(&other, u64::MAX).iter().map(HashSet::len).sum();
+        Ok(SourceAudit { position, rows, omitted, ranges: RANGES, differing, remaining: differing })
     }
 }
