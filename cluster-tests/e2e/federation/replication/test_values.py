@@ -73,6 +73,14 @@ class Values(Case):
         self.assertEqual(self.tables("copies"), {"t": 1})
         self.assert_audit_is_equal()
 
+    def test_changes_among_more_equal_rows_than_are_read_at_once(self) -> None:
+        self.copy("""CREATE TABLE t (n int); ALTER TABLE t REPLICA IDENTITY FULL;
+            INSERT INTO t SELECT 1 FROM generate_series(1, 11000); INSERT INTO t VALUES (2), (3)""")
+        some = "ctid IN (SELECT ctid FROM t WHERE n = 1 LIMIT 3)"
+        self.change(f"DELETE FROM t WHERE {some} OR n = 2", columns="n")
+        self.change(f"UPDATE t SET n = 3 WHERE {some}; DELETE FROM t WHERE n = 3", columns="n")
+        self.assertEqual(self.tables("copies"), {"t": 1})
+
     def test_an_identity_index(self) -> None:
         self.copy(f"""{table("keyed")} ALTER TABLE keyed ALTER n SET NOT NULL, ADD UNIQUE (n);
             CREATE TABLE t (id int, n int NOT NULL UNIQUE); INSERT INTO t TABLE keyed;

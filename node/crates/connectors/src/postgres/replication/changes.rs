@@ -3,7 +3,7 @@
 //! Two kinds of change need the local row. An update omits the large values that it has left alone,
 //! and a change in a table without a key does not say which of several equal rows it means.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use alluvium_base::clock;
@@ -138,14 +138,15 @@ impl Changes {
         Ok(Event { row, is_deleted: false, omitted })
     }
 
-    /// Returns the identities of the local rows that [`Changes::take`] needs.
+    /// Returns the identities of the local rows that [`Changes::take`] needs, each with the most
+    /// rows that it takes.
     #[must_use]
-    pub fn wanted(&self) -> Vec<Row> {
+    pub fn wanted(&self) -> BTreeMap<Row, usize> {
         let columns = &self.binding.columns;
-        let wanted = self.changes.iter().filter_map(|change| change.wanted(columns));
-        let mut wanted = Vec::from_iter(wanted);
-        wanted.sort_unstable();
-        wanted.dedup();
+        let mut wanted: BTreeMap<Row, usize> = BTreeMap::new();
+        for identity in self.changes.iter().filter_map(|change| change.wanted(columns)) {
+            *wanted.entry(identity).or_default() += 1;
+        }
         wanted
     }
 

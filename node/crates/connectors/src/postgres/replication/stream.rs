@@ -20,8 +20,9 @@ const POSTGRES_EPOCH: i64 = 946_684_800_000_000;
 /// The interval at which the server is told the confirmed position.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The most messages that are read ahead.
-const BUFFERED_MAX: usize = 256;
+/// The most messages that are read ahead. The client limits only their number, and each can hold a
+/// whole row. The socket's buffer holds more of the small ones.
+const BUFFERED_MAX: usize = 16;
 
 /// An event in the log.
 #[derive(Debug)]

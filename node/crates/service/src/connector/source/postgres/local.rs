@@ -10,7 +10,7 @@ use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::columns::OFFSET;
 use alluvium_formats::sql::ddl;
 use alluvium_query::host::Freshness;
-use alluvium_query::{BatchStream, Engine, QueryResult, SqlError};
+use alluvium_query::{BatchStream, Engine, ErrorKind, QueryResult, SqlError};
 use alluvium_runtime::error::AppendError;
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
@@ -20,6 +20,16 @@ use super::PostgresSource;
 use super::digest::hashes;
 use crate::connector::task::Result;
 use crate::view::partitions::{self, ViewPartitionError};
+
+/// The most bytes of rows without a key that are held for one set of changes. It fits two of the
+/// largest rows.
+const EQUAL_BYTES_MAX: usize = 64 << 20;
+
+/// The most such rows that are read beyond the needed ones, to save a lookup for each identity.
+const SURPLUS_ROWS_MAX: usize = 10_000;
+
+/// The size that a row in [`Versions`] counts beyond its values.
+const VERSION_BYTES: usize = 64;
 
 #[derive(Clone)]
 pub(super) struct LocalTable {
@@ -80,50 +90,114 @@ impl LocalTable {
         keys: &RecordBatch,
         bytes_max: usize,
     ) -> std::result::Result<RecordBatch, SqlError> {
+        self.lookup_first(keys, (usize::MAX, bytes_max)).await
+    }
+
+    /// Like [`LocalTable::lookup`], with limits in rows and in bytes.
+    async fn lookup_first(
+        &self,
+        keys: &RecordBatch,
+        limits: (usize, usize),
+    ) -> std::result::Result<RecordBatch, SqlError> {
         let stored = self.engine.stored(self.name())?;
         let stored = stored.ok_or_else(|| SqlError::not_found("the table was dropped"))?;
         let mut leading = Vec::new();
         for at in &stored.key {
             leading.extend(keys.column_by_name(stored.schema.field(*at).name()).cloned());
         }
-        let limits = (usize::MAX, bytes_max);
         Ok(self.engine.lookup(&stored, (0, leading), limits, &Freshness::Linearizable).await?.rows)
     }
 
     /// Returns the rows with some identities, after the hidden events and then the staged ones.
+    ///
+    /// Of equal rows it returns at least the wanted number, if there are that many. It returns
+    /// `None` if finding them takes too much memory.
     pub async fn known_rows(
         &self,
-        wanted: Vec<Row>,
+        wanted: BTreeMap<Row, usize>,
         mut hidden: Option<BatchStream>,
         staged: &[RecordBatch],
-    ) -> Result<KnownRows> {
+    ) -> Result<Option<KnownRows>> {
+        let (wanted, counts): (Vec<Row>, Vec<usize>) = wanted.into_iter().unzip();
         let keys = self.columns.identities(&wanted)?;
         let identities = hashes(&self.columns, &keys, &self.columns.identity)?;
         let mut versions: Versions =
             identities.iter().map(|hash| (*hash, BTreeMap::new())).collect();
-        let visible = self.lookup(&keys, usize::MAX).await?;
-        self.overlay(&mut versions, &visible, Some(-1))?;
+        let is_keyless = self.columns.is_keyless();
+        let mut bytes = 0;
         if let Some(hidden) = &mut hidden {
             while let Some(events) = hidden.try_next().await? {
-                self.overlay(&mut versions, &events, None)?;
+                bytes += self.overlay(&mut versions, &events, None)?;
+                if is_keyless && EQUAL_BYTES_MAX < bytes {
+                    return Ok(None);
+                }
             }
         }
         for events in staged {
             self.overlay(&mut versions, events, Some(i64::MAX))?;
         }
+
+        if is_keyless {
+            // Each of those events may have deleted a visible row.
+            let mut needed = Vec::new();
+            for (hash, count) in identities.iter().zip(counts) {
+                needed.push(count + versions[hash].len());
+            }
+            if !Box::pin(self.add_equal_rows(&mut versions, &keys, &needed)).await? {
+                return Ok(None);
+            }
+        } else {
+            let visible = self.lookup(&keys, usize::MAX).await?;
+            self.overlay(&mut versions, &visible, Some(-1))?;
+        }
         let rows = identities
             .iter()
             .map(|hash| Vec::from_iter(versions[hash].values().filter_map(|(_, row)| row.clone())));
-        Ok(wanted.into_iter().zip(rows).collect())
+        Ok(Some(wanted.into_iter().zip(rows).collect()))
     }
 
-    /// Applies the wanted ones of some rows or events. Without `version`, their offsets count.
+    /// Adds the needed number of visible rows for each identity, or returns false if too large.
+    async fn add_equal_rows(
+        &self,
+        versions: &mut Versions,
+        keys: &RecordBatch,
+        needed: &[usize],
+    ) -> Result<bool> {
+        let rows_max = needed.iter().sum::<usize>() + SURPLUS_ROWS_MAX;
+        let all = self.equal_rows(keys, rows_max).await?;
+        if let Some(rows) = all.filter(|rows| rows.num_rows() < rows_max) {
+            self.overlay(versions, &rows, Some(-1))?;
+            return Ok(true);
+        }
+        let mut bytes = 0;
+        for (at, count) in needed.iter().enumerate() {
+            let key = keys.slice(at, 1);
+            let Some(rows) = self.equal_rows(&key, *count).await? else { return Ok(false) };
+            bytes += self.overlay(versions, &rows, Some(-1))?;
+            if EQUAL_BYTES_MAX < bytes {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns the first visible rows with some identities, or `None` if they are too large.
+    async fn equal_rows(&self, keys: &RecordBatch, rows_max: usize) -> Result<Option<RecordBatch>> {
+        match self.lookup_first(keys, (rows_max, EQUAL_BYTES_MAX)).await {
+            Err(error) if error.kind() == ErrorKind::ResourceExhausted => Ok(None),
+            rows => Ok(Some(rows?)),
+        }
+    }
+
+    /// Applies the wanted ones of some rows or events, and returns their size. Without `version`,
+    /// their offsets count.
     fn overlay(
         &self,
         versions: &mut Versions,
         rows: &RecordBatch,
         version: Option<i64>,
-    ) -> Result<()> {
+    ) -> Result<usize> {
+        let mut bytes = 0;
         let columns = &self.columns;
         let keys = hashes(columns, rows, &columns.key)?;
         let values = columns.events(rows, false)?;
@@ -140,8 +214,10 @@ impl LocalTable {
                 row.extend(texts(&array.slice(at, 1))?);
             }
             let is_live = deleted.is_none_or(|flags| flags.slice(at, 1).true_count() == 0);
+            bytes += VERSION_BYTES + size_of_val(&row[..]);
+            bytes += row.iter().flatten().map(String::len).sum::<usize>();
             own.insert(keys[at], (version, is_live.then_some(row)));
         }
-        Ok(())
+        Ok(bytes)
     }
 }

@@ -1,5 +1,6 @@
 //! Writes changes: in one transaction if they are few, and otherwise in parts behind gates.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -106,7 +107,10 @@ impl Follower<'_> {
         for index in 0..self.tables.len() {
             let taken = self.tables[index].changes.take_if(|changes| !changes.is_empty());
             let Some(mut changes) = taken else { continue };
-            let known = Box::pin(self.known_rows(index, changes.wanted())).await?;
+            let Some(known) = Box::pin(self.known_rows(index, changes.wanted())).await? else {
+                self.stop(index, Phase::Waiting, "a transaction has changed very many equal rows");
+                continue;
+            };
             let events = changes.take(known);
             let binding = Arc::clone(&changes.binding);
             self.tables[index].changes = Some(changes);
@@ -127,16 +131,20 @@ impl Follower<'_> {
         Ok(())
     }
 
-    async fn known_rows(&self, index: usize, wanted: Vec<Row>) -> Result<KnownRows> {
+    async fn known_rows(
+        &self,
+        index: usize,
+        wanted: BTreeMap<Row, usize>,
+    ) -> Result<Option<KnownRows>> {
         if wanted.is_empty() {
-            return Ok(KnownRows::new());
+            return Ok(Some(KnownRows::new()));
         }
         let table = &self.tables[index];
         let local = &table.local;
         // Reading the hidden events for each part of a large transaction would take quadratic time.
         let mut may_be_hidden = !matches!(table.phase, Phase::Following);
         if let Some(spilled) = &self.group.spilled {
-            let keys = local.columns.identities(&wanted)?;
+            let keys = local.columns.identities(&Vec::from_iter(wanted.keys().cloned()))?;
             let identities = hashes(&local.columns, &keys, &local.columns.identity)?;
             may_be_hidden |= identities.into_iter().any(|hash| spilled.may_contain(hash));
         }
