@@ -1,6 +1,7 @@
 """A source does not break the application, fill the server's disk or hide a slot."""
 
 import re
+import shutil
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -182,6 +183,43 @@ class Safety(Case):
             until(lambda: first not in slots(self.postgres))
         wait_after_fault(self.node, self.name)
         self.assert_copied()
+
+    def test_a_copy_that_outlasts_the_limit_fails_alone(self) -> None:
+        self.copy(f"{PARTITIONED} {table('other')}", options="max_retained_wal = '128MB'")
+        before = slots(self.postgres)
+        reading = "SELECT 1 FROM pg_locks WHERE NOT granted AND relation = 'p2'::regclass"
+        self.node.sql(f"PAUSE SOURCE {self.name}")
+        self.remote("TRUNCATE p1")
+        with self.postgres.connect() as session, session.transaction():
+            session.execute(f"LOCK {self.name}.p2")
+            self.node.sql(f"RESUME SOURCE {self.name}")
+            until(lambda: self.remote(reading) != [])
+            for key in range(1, 7):
+                self.remote(f"DELETE FROM other WHERE id = {key}; SELECT pg_switch_wal()")
+            until(lambda: "max_retained_wal" in (self.tables("reason")["t"] or ""))
+        self.assertEqual(self.tables("state"), {"t": "failing", "other": "running"})
+        self.node.sql(f"ALTER SOURCE {self.name} SET (max_retained_wal = '1GB')")
+        wait_after_fault(self.node, self.name)
+        self.assert_copied()
+        self.assertEqual(slots(self.postgres), before)
+
+    def test_a_copy_of_the_node_leaves_the_slot_to_the_running_original(self) -> None:
+        self.copy(table("t"))
+        before = slots(self.postgres)
+        copy = Node(allow(self.postgres))
+        self.node.kill()
+        shutil.copytree(self.node.folder / "data", copy.folder / "data")
+        self.node.start()
+        wait_after_fault(self.node, self.name)
+        [(lsn,)] = self.remote("SELECT pg_current_wal_lsn()")
+        self.change("DELETE FROM t WHERE id = 1")
+        passed = f"SELECT confirmed_flush_lsn > '{lsn}' FROM pg_replication_slots"
+        until(lambda: self.remote(passed) == [(True,)])
+        with copy:
+            until(lambda: self.assertIn("another copy", str(copy.status("source", self.name))))
+            self.assertIn("this node is a copy", copy.noticed(f"DROP SOURCE {self.name}")[1])
+        self.change("DELETE FROM t WHERE id = 2")
+        self.assertEqual(slots(self.postgres), before)
 
     def test_a_drop_leaves_nothing_on_the_server(self) -> None:
         before = self.catalogs()[:3]

@@ -144,6 +144,8 @@ class Upgrade(unittest.TestCase):
         postgres.sql("UPDATE t SET n = 0 WHERE id = 1")
         until(assert_copied)
         before = slots(postgres)
+        # This stands for a change that the earlier release has missed.
+        node.sql("INSERT INTO t VALUES (99, 0)")
 
         node.kill(signal.SIGTERM)
         postgres.sql("DELETE FROM t WHERE id = 2")

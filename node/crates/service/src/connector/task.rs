@@ -53,6 +53,11 @@ pub(super) enum TaskError {
     Refused(#[from] Refused),
     #[error(transparent)]
     Arrow(#[from] ArrowError),
+    #[error(
+        "the server wrote over half of max_retained_wal during the copy of a table; raise that \
+         with ALTER SOURCE … SET, or pause and resume the source at a quieter time"
+    )]
+    CopyOutlastsLog,
     #[error("{0}")]
     Other(String),
 }

@@ -33,6 +33,8 @@ pub struct SlotState {
     pub name: String,
     /// The position before which it sends nothing.
     pub confirmed: u64,
+    /// True if a session is reading it.
+    pub is_active: bool,
 }
 
 /// Writes a position as PostgreSQL does.
@@ -140,12 +142,16 @@ impl Connection {
     /// Returns the slot of a source.
     pub async fn slot(&self, source: &str) -> Result<Option<SlotState>> {
         let sql = format!(
-            "SELECT slot_name, confirmed_flush_lsn - '0/0' {} AND wal_status <> 'lost' \
+            "SELECT slot_name, confirmed_flush_lsn - '0/0', active {} AND wal_status <> 'lost' \
              AND confirmed_flush_lsn IS NOT NULL AND database = current_database()",
             slots_of(source)
         );
         let Some(row) = self.query(&sql).await?.pop() else { return Ok(None) };
-        Ok(Some(SlotState { name: required(&row, 0)?, confirmed: required(&row, 1)? }))
+        Ok(Some(SlotState {
+            name: required(&row, 0)?,
+            confirmed: required(&row, 1)?,
+            is_active: field(&row, 2) == Some('t'),
+        }))
     }
 
     /// Returns the size of the log that the server keeps for a source. A slot keeps it even while

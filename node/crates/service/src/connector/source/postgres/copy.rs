@@ -63,7 +63,8 @@ pub(super) async fn copy(destination: &Destination, table: &SourceTable) -> Resu
         connection.query("COMMIT").await?;
         Ok::<_, TaskError>((snapshot, omitted))
     });
-    let (snapshot, omitted) = source.giving_way(&connection, &binding, read).await?;
+    let read = Box::pin(source.giving_way(&connection, &binding, read));
+    let (snapshot, omitted) = source.within_limit(&connection, read).await?;
     Ok(Copied { binding, snapshot, shape, omitted })
 }
 

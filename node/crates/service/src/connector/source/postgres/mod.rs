@@ -75,6 +75,7 @@ async fn attempt(task: &Task, lag: &Mutex<Lag>) -> Result<()> {
     let source = PostgresSource::new(&task.object, &node.appends, &node.meta, &node.cluster)?;
     let connection = task.connect().await?;
     connection.lift_timeouts().await?;
+    Box::pin(slot::check_own(&source, &connection)).await?;
     connection.take_over(&source.remote_name).await?;
     // `DROP SOURCE` may just have removed the slot under this lock.
     task.check_in_charge().await?;

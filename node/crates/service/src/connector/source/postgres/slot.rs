@@ -6,6 +6,7 @@ use std::time::Duration;
 use alluvium_base::clock;
 use alluvium_base::metrics::SourceLabels;
 use alluvium_connectors::postgres::Connection;
+use alluvium_connectors::postgres::replication::SlotState;
 use alluvium_core::foreign::progress::{Overlap, Progress, TableRecord};
 use alluvium_core::foreign::{ForeignObject, Remote};
 use futures::future::join_all;
@@ -19,6 +20,33 @@ use crate::tiering::copy_notice;
 
 /// The interval at which the retained log is measured.
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The interval at which a copy looks at the growth of the log.
+const GROWTH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Fails if another copy of this cluster's data is reading the slot.
+pub(super) async fn check_own(source: &PostgresSource, connection: &Connection) -> Result<()> {
+    let slot = connection.slot(&source.remote_name).await?;
+    let Some(slot) = slot.filter(|slot| slot.is_active) else { return Ok(()) };
+    // In this order, the ledger includes all that a former attempt has confirmed.
+    if is_read_by_other(&slot, &source.read_progress().await?) {
+        return Err(TaskError::Other(format!(
+            "held, because another copy of this cluster's data is reading the replication slot {}; \
+             stop that one, or drop the source here",
+            slot.name
+        )));
+    }
+    Ok(())
+}
+
+/// Returns true if the reader of a slot has progress that this cluster lacks. A source confirms
+/// only what it has committed, and gives up a slot in its ledger before it creates another.
+///
+/// An idle slot shows nothing: this may be the original, restored from a snapshot.
+fn is_read_by_other(slot: &SlotState, progress: &Progress) -> bool {
+    let is_ahead = slot.name != progress.slot || progress.position < slot.confirmed;
+    slot.is_active && !progress.slot.is_empty() && is_ahead
+}
 
 /// Decides whether the slot can be read on. The inner error says why not.
 pub(super) async fn resume(
@@ -40,8 +68,9 @@ pub(super) async fn resume(
         let position = destination.producer_position(name).await?;
         let binding = source.bind_one(connection, &source.object.source_tables()[0]).await?;
         if position != 0 && slot.name == binding.single_slot(&source.remote_name) {
-            // Earlier releases copied the rows of children too.
-            let is_valid = !binding.has_children();
+            // Earlier releases missed migrations, and copied the rows of children too. The table is
+            // compared once there is a ledger, since without one that would follow each start.
+            let is_valid = destination.attempt.is_none() && !binding.has_children();
             let shape = source.shape(&binding, &source.local(name)?)?;
             let record = TableRecord { is_valid, shape, copies: 1, ..TableRecord::default() };
             progress.tables.insert(name.clone(), record);
@@ -141,31 +170,72 @@ async fn protect(node: &Node, object: Arc<ForeignObject>) -> Result<(String, u64
 }
 
 impl PostgresSource {
+    /// Runs the read of a copy, and ends it once the log has grown by half of `max_retained_wal`.
+    ///
+    /// The server keeps that log, and more while it is read again. The loss of the slot would make
+    /// all tables start over, only to meet the same copy again.
+    pub(super) async fn within_limit<T>(
+        &self,
+        connection: &Connection,
+        read: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let Some(limit) = self.options.max_retained_wal else { return read.await };
+        let start = connection.server_state(self.publication()).await?.log_end;
+        tokio::select! {
+            outcome = read => outcome,
+            () = Box::pin(self.log_passes(start.saturating_add(limit / 2))) => {
+                Err(TaskError::CopyOutlastsLog)
+            }
+        }
+    }
+
+    async fn log_passes(&self, position: u64) {
+        loop {
+            tokio::time::sleep(GROWTH_INTERVAL).await;
+            // A look that fails is no reason to give up the read.
+            if self.log_end().await.is_ok_and(|end| position < end) {
+                return;
+            }
+        }
+    }
+
+    async fn log_end(&self) -> Result<u64> {
+        let pooled = self.connectors.pooled(&self.settings()?).await?;
+        let end = pooled.connection.server_state(self.publication()).await?.log_end;
+        pooled.release();
+        Ok(end)
+    }
+
     /// Removes the ledger, the slot and the publication of a dropped source. The error says what
     /// to remove by hand. A copy of a node leaves the server to the original.
     pub(crate) async fn remove(&self, is_copy: bool) -> std::result::Result<(), String> {
+        let progress = self.read_progress().await.unwrap_or_default();
         let dropped = self.drop_ledger().await.map_err(|error| error.to_string());
+        let left = format!(
+            "this node is a copy, so the source's replication slot and publication stay on server \
+             \"{}\"; if the original will never run again, drop them there, or the server keeps \
+             its log for ever",
+            self.link.remote.server().unwrap_or_default()
+        );
         if is_copy {
-            return Err(format!(
-                "this node is a copy, so the source's replication slot and publication stay on \
-                 server \"{}\"; if the original will never run again, drop them there, or the \
-                 server keeps its log for ever",
-                self.link.remote.server().unwrap_or_default()
-            ));
+            return Err(left);
         }
         let name = &self.remote_name;
         let remove = async {
             let connection = self.connect().await?;
+            if connection.slot(name).await?.is_some_and(|slot| is_read_by_other(&slot, &progress)) {
+                return Ok(Some(left));
+            }
             connection.take_over(name).await?;
             connection.drop_slots(name).await?;
             Ok::<_, TaskError>(connection.abandoned_slots(name, self.object.id).await?)
         };
-        let abandoned = remove.await.map_err(|error| {
+        let notice = remove.await.map_err(|error| {
             format!(
                 "{error}; drop the replication slot {name}_… and the publication {name} there, or \
                  the server keeps its log for ever"
             )
         })?;
-        abandoned.map_or(dropped, Err)
+        notice.map_or(dropped, Err)
     }
 }

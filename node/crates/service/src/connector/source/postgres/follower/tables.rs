@@ -26,6 +26,9 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// The longest wait after a failed copy.
 const BACKOFF_MAX: Duration = Duration::from_secs(20);
 
+/// The wait after a copy that has outlasted its log. Each try is a long read of the server.
+const OUTLASTED_BACKOFF: Duration = Duration::from_secs(3_600);
+
 /// The time after which a round takes no further table. The server keeps its log for a whole round,
 /// and a restart loses all its copies.
 const ROUND_TIME_MAX: Duration = Duration::from_secs(10);
@@ -210,6 +213,11 @@ impl Follower<'_> {
                     self.record(index).omitted = omitted;
                     self.tables[index].phase = Phase::CatchingUp(snapshot);
                     self.attach(index, binding);
+                }
+                Err(error @ TaskError::CopyOutlastsLog) => {
+                    self.stop(index, Phase::Failing, &error.to_string());
+                    self.tables[index].failed = Stopwatch::start();
+                    self.tables[index].backoff = OUTLASTED_BACKOFF;
                 }
                 Err(error)
                     if matches!(error, TaskError::Connector(_)) || error.is_due_to_data() =>
