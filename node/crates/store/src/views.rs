@@ -194,6 +194,33 @@ impl ViewStates {
         self.scan_family((view_group::TAG, GROUP), id, start, end, visit)
     }
 
+    /// Like [`ViewStates::scan`], from the last group of the range to the first.
+    ///
+    /// # Errors
+    /// [`StoreError::CorruptView`] with the last key whose value is corrupt.
+    pub fn scan_back(
+        &self,
+        id: ViewPartitionId,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut VisitGroup<'_>,
+    ) -> Result<(), StoreError> {
+        let (first, after) = key_range(view_group::TAG, id, start, end);
+        if after <= first {
+            return Ok(());
+        }
+        let mut rows = self.shared.databases.state_rows(&first, &after);
+        loop {
+            // Corruption that RocksDB reports is somewhere after the start of the range.
+            let row = rows.previous().map_err(|error| error.of_view(id, GROUP, start))?;
+            let Some((key, value)) = row else { return Ok(()) };
+            let state = checked_state(id, GROUP, key, value)?;
+            if visit(&key[keys::VIEW_KEY_BYTES..], state).is_break() {
+                return Ok(());
+            }
+        }
+    }
+
     /// Like [`ViewStates::scan`], for distinct values. Each is a key with an empty value.
     ///
     /// # Errors

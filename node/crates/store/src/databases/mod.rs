@@ -386,6 +386,20 @@ impl Rows<'_> {
             .map_err(|error| self.findings.convert(self.database, "read a range", error))?;
         Ok(self.rows.item())
     }
+
+    /// Returns the previous row, beginning with the last, or `None` at the start of the range.
+    pub(crate) fn previous(&mut self) -> Result<Option<Row<'_>>, StoreError> {
+        if self.started {
+            self.rows.prev();
+        } else {
+            self.rows.seek_to_last();
+            self.started = true;
+        }
+        self.rows
+            .status()
+            .map_err(|error| self.findings.convert(self.database, "read a range", error))?;
+        Ok(self.rows.item())
+    }
 }
 
 fn after_group(group: GroupId) -> Vec<u8> {

@@ -29,7 +29,8 @@ impl ViewStates {
 }
 
 impl GroupCursor<'_> {
-    /// Like [`ViewStates::scan`]. The range must not start before the end of an earlier one.
+    /// Like [`ViewStates::scan`]. The range must not include a group that an earlier one has
+    /// passed. The group at which a visit breaks has not been passed.
     ///
     /// # Errors
     /// [`StoreError::CorruptView`] with the first key whose value is corrupt.

@@ -108,8 +108,28 @@ fn check_reads(views: &ViewStates, model: &Model) {
         let expected: Vec<_> =
             groups.range(start..end).map(|(key, _)| key.clone()).take(2).collect();
         assert_eq!(found, expected);
+        check_backward_scans(views, id, groups);
     }
     assert_eq!(views.partitions().unwrap(), ids);
+}
+
+/// Checks whole, bounded and empty ranges, both to their start and with an early break.
+fn check_backward_scans(views: &ViewStates, id: ViewPartitionId, groups: &Groups) {
+    let ranges: [(&[u8], Option<&[u8]>); 4] =
+        [(&[], None), (&[1], Some(&[3])), (&[], Some(&[0xff])), (&[3], Some(&[1]))];
+    for (start, end) in ranges {
+        for limit in [2, usize::MAX] {
+            let mut found = vec![];
+            let mut visit = |key: &[u8], value: &[u8]| {
+                found.push((key.to_vec(), value.to_vec()));
+                if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            };
+            views.scan_back(id, start, end, &mut visit).unwrap();
+            let is_within = |key: &[u8]| start <= key && end.is_none_or(|end| key < end);
+            let expected = groups.clone().into_iter().rev().filter(|(key, _)| is_within(key));
+            assert_eq!(found, expected.take(limit).collect::<Vec<_>>());
+        }
+    }
 }
 
 proptest! {
