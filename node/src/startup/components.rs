@@ -418,6 +418,7 @@ impl Starting<'_> {
             cluster,
             peers,
             remote_ends: Default::default(),
+            warm_up: Default::default(),
             tls: self.state.tls().clone(),
             insecure: config.insecure.clone(),
             stopping: Default::default(),

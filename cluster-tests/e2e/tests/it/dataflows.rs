@@ -2,7 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use alluvium_proto::v1::SubscribeRequest;
 use anyhow::{Result, ensure};
+use arrow::array::AsArray;
 use cluster_e2e::client::{Client, ConnectOptions, json_request};
 use cluster_e2e::cluster::status::{metric, poll};
 use cluster_e2e::cluster::{Cluster, Side};
@@ -198,35 +200,67 @@ async fn a_stored_dataflow_opens() -> Result<()> {
     crate::stored_state::check_opened(&node, 1, &[])
 }
 
+/// A view whose window function must read all rows at once. One large row does not fit then.
+const WHOLE_WINDOW: &str = "CREATE MATERIALIZED VIEW v AS SELECT body, count(*) OVER () AS n \
+                            FROM (SELECT repeat(body, 4) AS body FROM s) AS repeated";
+
 #[tokio::test]
-async fn a_parked_table_and_view_show_in_metrics_status_and_system_views() -> Result<()> {
+async fn a_large_row_stops_neither_a_table_with_indexes_nor_a_view() -> Result<()> {
     let node = Node::start(NodeOptions::default().set("ALLUVIUM_MEMORY_BYTES", "512MB")).await?;
     let client = node.client().await?;
-    let addresses = node.addresses()?;
     let statements = [
         "CREATE TABLE docs (id BIGINT PRIMARY KEY, a INT, b INT, c INT, d INT, body TEXT)",
         "CREATE INDEX ON docs (a)",
         "CREATE INDEX ON docs (b)",
         "CREATE INDEX ON docs (c)",
         "CREATE INDEX ON docs (d)",
-        "CREATE STREAM s (body TEXT)",
-        "CREATE MATERIALIZED VIEW v AS SELECT unnest(ARRAY[1, 2, 3, 4, 5, 6, 7, 8]) AS n, body FROM s",
-        "INSERT INTO docs (id) VALUES (1)",
-        "TABLE docs",
+        "CREATE MATERIALIZED VIEW v AS SELECT unnest(ARRAY[1, 2, 3, 4, 5, 6]) AS n, body FROM docs",
+        "INSERT INTO docs (id, body) VALUES (1, 'short'), (2, repeat('x', 3000000))",
+        "UPDATE docs SET a = 1, body = repeat('y', 3000001) WHERE id = 2",
     ];
     run(&client, &statements).await?;
-    assert_eq!(number(&client, "SELECT count(*) FROM system.views WHERE view = 'docs'").await?, 0);
+    assert_number(&client, "SELECT length(body)::bigint FROM docs WHERE a = 1", 3_000_001).await?;
+    assert_number(&client, "SELECT sum(length(body))::bigint FROM v", 6 * 3_000_006).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_subscriber_sees_rows_leave_as_time_passes() -> Result<()> {
+    let node = Node::start(NodeOptions::default()).await?;
+    let client = node.client().await?;
+    let statements = [
+        "CREATE STREAM beats (at TIMESTAMPTZ)",
+        "CREATE MATERIALIZED VIEW recent AS SELECT at FROM beats WHERE at > now() - INTERVAL '3 s'",
+        "INSERT INTO beats VALUES (now() + INTERVAL '1 hour'), (now() - INTERVAL '1 hour')",
+    ];
+    run(&client, &statements).await?;
+    let request = SubscribeRequest { view: "recent".into(), ..Default::default() };
+    let mut subscription = client.subscribe(request).await?;
+    assert_number(&client, "SELECT count(*) FROM recent", 1).await?;
+
+    // No statement and no event follows this one.
+    run(&client, &["INSERT INTO beats VALUES (now())"]).await?;
+    let mut changes = Vec::new();
+    while changes.len() < 2 {
+        let (batches, _) = tokio::time::timeout(WAIT_MAX, subscription.next()).await??;
+        let kinds = batches.iter().flat_map(|batch| batch.column(0).as_string::<i32>());
+        changes.extend(kinds.flatten().map(String::from));
+    }
+    assert_eq!(changes, ["upsert", "remove"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_parked_view_shows_in_metrics_status_and_system_views() -> Result<()> {
+    let node = Node::start(NodeOptions::default().set("ALLUVIUM_MEMORY_BYTES", "512MB")).await?;
+    let client = node.client().await?;
+    let addresses = node.addresses()?;
+    run(&client, &["CREATE STREAM s (body TEXT)", WHOLE_WINDOW, "TABLE v"]).await?;
     assert_eq!(metric(&addresses.http, "alluvium_views_parked").await?, 0.0);
 
-    // Neither event fits into a step.
-    let large = [
-        "INSERT INTO docs (id, body) VALUES (2, repeat('x', 3000000))",
-        "INSERT INTO s VALUES (repeat('x', 3000000))",
-    ];
-    run(&client, &large).await?;
+    run(&client, &["INSERT INTO s VALUES (repeat('x', 3000000))"]).await?;
     let parked = "SELECT count(*) FROM system.views WHERE state LIKE 'parked%' AND lag_events = 1";
-    wait_background(&client, parked, 2).await?;
-    assert_eq!(metric(&addresses.http, "alluvium_views_parked").await?, 2.0);
+    wait_background(&client, parked, 1).await?;
+    assert_eq!(metric(&addresses.http, "alluvium_views_parked").await?, 1.0);
     assert_eq!(metric(&addresses.http, "alluvium_view_lag_events").await?, 1.0);
     let is_behind = async || {
         let seconds = metric(&addresses.http, "alluvium_dataflow_lag_seconds").await?;
@@ -234,19 +268,35 @@ async fn a_parked_table_and_view_show_in_metrics_status_and_system_views() -> Re
     };
     poll(WAIT_MAX, is_behind).await?;
     let status = command(&["status"], Some(&addresses.client)).await?;
-    assert!(status.contains("table \"docs\" is parked"), "{status}");
     assert!(status.contains("view \"v\" is parked"), "{status}");
 
-    run(
-        &client,
-        &["DROP MATERIALIZED VIEW v", "DROP INDEX docs_a_idx, docs_b_idx, docs_c_idx, docs_d_idx"],
-    )
-    .await?;
-    assert_eq!(number(&client, "SELECT count(*) FROM docs").await?, 2);
+    run(&client, &["DROP MATERIALIZED VIEW v"]).await?;
     wait_background(&client, "SELECT count(*) FROM system.views", 0).await?;
     for gauge in ["views_parked", "view_lag_events", "dataflow_lag_seconds"] {
         assert_eq!(metric(&addresses.http, &format!("alluvium_{gauge}")).await?, 0.0, "{gauge}");
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_whose_events_cannot_be_read_shows_as_parked() -> Result<()> {
+    let mut cluster = Cluster::start_on_loopback(3, &[]).await?;
+    let client = cluster.client(0).await?;
+    let table = "CREATE TABLE docs (id BIGINT PRIMARY KEY) WITH (partitions = 6, replicas = 1)";
+    run(&client, &[table, "INSERT INTO docs VALUES (1)", "TABLE docs"]).await?;
+    assert_eq!(number(&client, "SELECT count(*) FROM system.views WHERE view = 'docs'").await?, 0);
+
+    cluster.kill(2).await?;
+    let addresses = cluster.addresses(0);
+    let is_parked = async || {
+        let parked = metric(&addresses.http, "alluvium_views_parked").await?;
+        Ok((parked == 1.0).then_some(()))
+    };
+    poll(WAIT_MAX, is_parked).await?;
+    let parked = "SELECT count(*) FROM system.views WHERE view = 'docs' AND state LIKE 'parked%'";
+    wait_background(&client, parked, 1).await?;
+    let status = command(&["status"], Some(&addresses.client)).await?;
+    assert!(status.contains("table \"docs\" is parked"), "{status}");
     Ok(())
 }
 
@@ -256,7 +306,7 @@ async fn lag_includes_the_partitions_of_other_nodes() -> Result<()> {
     // The first event fits into no step, and the others wait behind it.
     let statements = [
         "CREATE STREAM s (body TEXT) WITH (partitions = 1, replicas = 1)",
-        "CREATE MATERIALIZED VIEW v AS SELECT unnest(ARRAY[1, 2, 3, 4, 5, 6, 7, 8]) AS n, body FROM s",
+        WHOLE_WINDOW,
         "TABLE v",
         "INSERT INTO s VALUES (repeat('x', 3000000))",
         "INSERT INTO s VALUES ('a'), ('b')",

@@ -159,8 +159,8 @@ async fn parked_views_keep_no_erased_value() -> Result<()> {
         "CREATE TABLE t (note TEXT PRIMARY KEY, n INT) WITH (partitions = 1, history = '1 second')",
         "CREATE MATERIALIZED VIEW folded WITH (on_error = 'park') AS \
          SELECT note, sum(1 / n) AS ratio FROM s GROUP BY note",
-        "CREATE MATERIALIZED VIEW flowing AS SELECT unnest(ARRAY[1, 2, 3, 4, 5, 6, 7, 8]) AS copy, \
-         note, repeat('x', n) AS body FROM t",
+        "CREATE MATERIALIZED VIEW flowing AS SELECT note, body, count(*) OVER () AS total \
+         FROM (SELECT note, repeat('x', 4 * n) AS body FROM t) AS repeated",
         &format!("INSERT INTO s VALUES ('{of_stream}', 1)"),
         &format!("INSERT INTO t VALUES ('{of_table}', 1)"),
         "SELECT count(*) FROM folded, flowing",

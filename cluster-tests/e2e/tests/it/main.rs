@@ -76,6 +76,7 @@ mod view_replacement;
 mod view_upgrade;
 mod views;
 mod views_without_sql;
+mod warm_up;
 mod workload;
 
 use std::io::Write;

@@ -4,10 +4,12 @@
 //! a whole step behind or none, and whoever locks the state next goes on from there.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use alluvium_core::time::Time;
 use alluvium_formats::rows::own_bytes;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{Operator, Progress, StepError, conform};
+use alluvium_views::dataflow::{Limits, Operator, Progress, StepError, conform};
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use futures::TryStreamExt;
@@ -15,13 +17,25 @@ use tokio::sync::OwnedRwLockWriteGuard;
 
 use super::ranges::{Pins, Ranges, is_overtaken};
 use crate::copies::{Dataflows, State, blocking};
-use crate::feed::Update;
 use crate::host::DataflowHost;
 use crate::permits::StepKind;
 use crate::plan::{DataflowPlan, Scan};
+use crate::step_size::StepSize;
 
 /// The most events in a step of a table that counts as small.
 const SMALL_STEP_EVENTS_MAX: u64 = 1_024;
+
+/// The time by which a copy may be ahead of the clock. Its time never goes back, so it stands still
+/// until the clock has caught up. Beyond this, the clock was wrong, and the copy is built again.
+const AHEAD_TOLERATED: Duration = Duration::from_secs(60);
+
+/// The pause of the work on indexes while forks keep too many old values.
+const FORK_PAUSE: Duration = Duration::from_millis(50);
+
+/// Returns true if a copy has followed a clock that was set back to `time` since.
+pub(crate) fn is_far_ahead(progress: &Progress, time: Option<Time>) -> bool {
+    time.map(|time| time.after(AHEAD_TOLERATED)) < progress.time
+}
 
 /// The exclusive lock on the state of a copy.
 pub type WriteGuard = OwnedRwLockWriteGuard<State>;
@@ -31,12 +45,14 @@ pub struct Stepper<'a> {
     pub(crate) dataflows: Arc<Dataflows>,
     pub(crate) plan: &'a Arc<DataflowPlan>,
     pub(crate) host: &'a dyn DataflowHost,
+    /// The value that `now()` must reach, if the plan reads the time.
+    pub(crate) time: Option<Time>,
 }
 
 impl Stepper<'_> {
     /// Makes the state that of the plan, and returns its progress.
     pub async fn open(&self, mut state: WriteGuard) -> Result<(WriteGuard, Progress), SqlError> {
-        if state.progress_of(self.plan).is_none() {
+        if state.progress_of(self.plan).is_none() && !state.change_indexes(self.plan) {
             state.forks.ended().await;
             let plan = Arc::clone(self.plan);
             state = blocking(move || state.open(&plan).map(|()| state)).await??;
@@ -45,53 +61,42 @@ impl Stepper<'_> {
         Ok((state, progress))
     }
 
-    /// Advances an open state to the ends of `pins`, none of which may lie behind it.
+    /// Advances an open state to the ends of `pins`, none of which may lie behind it, and to the
+    /// stepper's time.
     pub(crate) async fn advance(
         &self,
-        mut state: WriteGuard,
+        state: WriteGuard,
         pins: &Pins,
     ) -> Result<WriteGuard, SqlError> {
-        let mut events_max = self.dataflows.step_events_max;
         let own = self.plan.streams.iter().map(|stream| (stream.id, pins[&stream.id].clone()));
         let pins: Pins = own.collect();
-        if state.progress.as_ref().is_some_and(|progress| is_overtaken(progress, &pins)) {
-            state.forks.ended().await;
-            let discard = move || {
-                state.clear()?;
-                state.status().was_overtaken = true;
-                Ok::<_, SqlError>(state)
-            };
-            state = blocking(discard).await??;
-            (state, _) = self.open(state).await?;
-        }
+        let mut state = self.discard_if_unusable(state, &pins).await?;
         for (id, (_, pins)) in &pins {
             let offsets = pins.iter().map(|pin| ((*id, pin.partition), pin.start..pin.end));
             state.status().pinned.extend(offsets);
         }
-        let mut is_oversized = false;
+
+        let mut size = StepSize::new(self.dataflows.step_events_max);
         loop {
+            // Deferred work comes first. After it, a step takes events and moves to the time.
             let mut progress = state.progress.clone().unwrap_or_default();
-            let ranges = Ranges::next(&mut progress, pins.clone(), events_max)?;
-            let count = ranges.count;
-            if count == 0 && !progress.usage.is_empty() {
-                if !state.is_readable {
-                    state.feed.send(|| Update::Reached(Arc::new(progress.frontiers.clone())));
+            let mut ranges = None;
+            if progress.deferred.is_empty() {
+                let next = Ranges::next(&mut progress, pins.clone(), size.events_max)?;
+                if next.count == 0 && self.time <= progress.time && !progress.usage.is_empty() {
+                    state.reached(progress);
+                    return Ok(state);
                 }
-                (state.progress, state.is_readable) = (Some(progress), true);
-                let mut status = state.status();
-                (status.is_built, status.error) = (true, None);
-                drop(status);
-                return Ok(state);
+                progress.time = progress.time.max(self.time);
+                ranges = Some(next);
             }
-            let kind =
-                if is_oversized { StepKind::Oversized } else { self.kind(count, events_max) };
-            is_oversized = false;
+
+            let count = ranges.as_ref().map_or(0, |ranges| ranges.count);
             let outcome;
-            (state, outcome) = self.step(state, &ranges, progress, kind).await?;
+            (state, outcome) = self.step(state, ranges.as_ref(), progress, size).await?;
             match outcome {
-                Ok(()) => events_max = (2 * events_max).min(self.dataflows.step_events_max),
-                Err(StepError::TooLarge) if 1 < count => events_max = count.div_ceil(4),
-                Err(StepError::TooLarge) if kind != StepKind::Oversized => is_oversized = true,
+                Ok(()) => size.grow(),
+                Err(StepError::TooLarge) if size.shrink(count, !self.plan.is_table) => {}
                 Err(error) => {
                     let reason = self.reason(&error);
                     state.status().error = Some(reason.clone());
@@ -101,52 +106,132 @@ impl Stepper<'_> {
         }
     }
 
-    /// Classifies a step of `count` events. One that reaches `events_max` is part of a backlog.
-    fn kind(&self, count: u64, events_max: u64) -> StepKind {
-        if !self.plan.is_table {
+    /// Does one slice of the work on the indexes of an open state, and unlocks it. Returns true if
+    /// no work remains.
+    pub(crate) async fn work_on_indexes(&self, mut state: WriteGuard) -> Result<bool, SqlError> {
+        if has_no_index_work(&state) {
+            return Ok(true);
+        }
+
+        // Forks keep the old values of a slice too. Writes must not come to wait because of those.
+        if self.dataflows.step_bytes_max / 4 < state.forks.bytes() {
+            drop(state);
+            tokio::time::sleep(FORK_PAUSE).await;
+            return Ok(false);
+        }
+
+        let kind = if self.plan.is_table { StepKind::BulkTable } else { StepKind::View };
+        let permit = self.dataflows.steps.acquire(kind).await?;
+        let plan = Arc::clone(self.plan);
+        let work = move || {
+            let outcome = state.work_on_indexes(&plan, permit.bytes);
+            drop(permit);
+            outcome.map(|()| has_no_index_work(&state))
+        };
+        blocking(work).await?.map_err(SqlError::unavailable)
+    }
+
+    /// Empties a state that cannot reach `pins` or the time, so that it is built again.
+    async fn discard_if_unusable(
+        &self,
+        mut state: WriteGuard,
+        pins: &Pins,
+    ) -> Result<WriteGuard, SqlError> {
+        let Some(progress) = &state.progress else { return Ok(state) };
+        let was_overtaken = is_overtaken(progress, pins);
+        let is_ahead = is_far_ahead(progress, self.time);
+        if !was_overtaken && !is_ahead {
+            return Ok(state);
+        }
+        state.forks.ended().await;
+        let discard = move || {
+            state.clear()?;
+            state.status().has_leftovers |= was_overtaken;
+            Ok::<_, SqlError>(state)
+        };
+        let (state, _) = self.open(blocking(discard).await??).await?;
+        Ok(state)
+    }
+
+    /// Classifies a step of `count` events. One that has all it may take is part of a backlog.
+    fn kind(&self, count: u64, size: StepSize) -> StepKind {
+        if size.is_smallest {
+            StepKind::Oversized
+        } else if !self.plan.is_table {
             StepKind::View
-        } else if count < events_max && count <= SMALL_STEP_EVENTS_MAX {
+        } else if count < size.events_max && count <= SMALL_STEP_EVENTS_MAX {
             StepKind::SmallTable
         } else {
             StepKind::BulkTable
         }
     }
 
+    /// Runs one step over the events of `ranges`, or without them over deferred work.
     async fn step(
         &self,
         mut state: WriteGuard,
-        ranges: &Ranges,
+        ranges: Option<&Ranges>,
         mut progress: Progress,
-        kind: StepKind,
+        size: StepSize,
     ) -> Result<(WriteGuard, Result<(), StepError>), SqlError> {
         // The old values that the forks keep may take as much memory as one step.
         if self.dataflows.step_bytes_max < state.forks.bytes() {
             state.forks.ended().await;
         }
-        let permit = self.dataflows.steps.acquire(kind).await?;
+        let count = ranges.map_or(0, |ranges| ranges.count);
+        let permit = self.dataflows.steps.acquire(self.kind(count, size)).await?;
+
+        // Read the events. The one event of the smallest step may have any size.
         let mut events = Vec::new();
-        let mut bytes_left = permit.bytes;
-        let nodes = self.plan.graph.nodes.iter();
-        let sources = nodes.filter(|node| matches!(node.operator, Operator::Source(_)));
-        for (scan, node) in self.plan.scans.iter().zip(sources) {
-            let Some(batches) = self.read(scan, &ranges.pins, &mut bytes_left).await? else {
+        let mut bytes_left = if size.is_smallest { usize::MAX } else { permit.bytes };
+        if let Some(ranges) = ranges {
+            let Some(found) = self.events(ranges, &mut progress, &mut bytes_left).await? else {
                 return Ok((state, Err(StepError::TooLarge)));
             };
-            let conformed =
-                |it: RecordBatch| conform(&node.schema, it.columns().into(), it.num_rows());
-            let batches = batches.into_iter().map(conformed).collect::<Result<Vec<_>, _>>();
-            let batch = concat_batches(&node.schema, &batches?)?;
-            let is_table = self.plan.streams[scan.stream].definition.schema.is_table();
-            events.push(if is_table { ranges.select(&batch, &mut progress)? } else { batch });
+            events = found;
         }
+
+        let bytes_max = bytes_left.min(permit.bytes);
+        let limits = Limits {
+            bytes_max,
+            slice_bytes: size.slice_bytes(count, bytes_max).min(self.dataflows.slice_bytes_max),
+            is_smallest: size.is_smallest,
+            stop: Arc::clone(&state.stop),
+            mutant: self.dataflows.mutant,
+        };
         let plan = Arc::clone(self.plan);
         let dataflows = Arc::clone(&self.dataflows);
         blocking(move || {
-            let outcome = state.step(&plan, &events, progress, bytes_left, &dataflows);
+            let outcome = state.step(&plan, &events, progress, &limits, &dataflows);
             drop(permit);
             (state, outcome)
         })
         .await
+    }
+
+    /// Returns one batch for each source, or `None` if they take more than `bytes_left`.
+    async fn events(
+        &self,
+        ranges: &Ranges,
+        progress: &mut Progress,
+        bytes_left: &mut usize,
+    ) -> Result<Option<Vec<RecordBatch>>, SqlError> {
+        let mut events = Vec::new();
+        let nodes = self.plan.graph.nodes.iter();
+        let sources = nodes.filter(|node| matches!(node.operator, Operator::Source(_)));
+        for (scan, node) in self.plan.scans.iter().zip(sources) {
+            let Some(batches) = self.read(scan, &ranges.pins, bytes_left).await? else {
+                return Ok(None);
+            };
+            let conformed = |batch: RecordBatch| {
+                conform(&node.schema, batch.columns().into(), batch.num_rows())
+            };
+            let batches = batches.into_iter().map(conformed).collect::<Result<Vec<_>, _>>();
+            let batch = concat_batches(&node.schema, &batches?)?;
+            let is_table = self.plan.streams[scan.stream].definition.schema.is_table();
+            events.push(if is_table { ranges.select(&batch, progress)? } else { batch });
+        }
+        Ok(Some(events))
     }
 
     /// Reads the events of a scan. Returns `None` if they take more than `bytes_left`.
@@ -173,12 +258,16 @@ impl Stepper<'_> {
     fn reason(&self, error: &StepError) -> String {
         match error {
             StepError::TooLarge => format!(
-                "one event changes more rows than fit into the {} MiB of a step; raise \
-                 memory_bytes, or compute the costly part of the query in a plain view (see \
+                "a window function or aggregate must read more rows at once than fit into the {} \
+                 MiB of a step; raise memory_bytes, or compute that function in a plain view (see \
                  EXPLAIN VIEW)",
                 self.dataflows.step_bytes_max >> 20
             ),
             other => other.to_string(),
         }
     }
+}
+
+fn has_no_index_work(state: &State) -> bool {
+    state.progress.as_ref().is_none_or(|progress| progress.index_work.is_empty())
 }

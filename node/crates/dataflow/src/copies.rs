@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::stream::Frontier;
-use alluvium_core::time::Clock;
+use alluvium_core::time::{Clock, Time};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{self, Mutant, Operator, Progress, StorageError};
 use arrow::array::{ArrayRef, RecordBatch};
@@ -50,6 +50,7 @@ pub struct Dataflows {
     /// The changes that wait for subscribers.
     pub backlog: Arc<Backlog>,
     pub(crate) step_events_max: u64,
+    pub(crate) slice_bytes_max: usize,
     pub(crate) mutant: Option<Mutant>,
     clock: Option<Timer>,
 }
@@ -71,6 +72,8 @@ pub struct DataflowCopy {
     pub store: Arc<dyn StateStore>,
     /// Taken in turn by the statements that repeat a write to a table after a conflict.
     pub retries: Arc<tokio::sync::Mutex<()>>,
+    /// Taken in turn by those who wait for an index, so that a read is not behind all their slices.
+    pub(crate) index_turn: tokio::sync::Mutex<()>,
     status: Arc<Mutex<CopyStatus>>,
     /// The start of the first attempt of upkeep since the last one that succeeded.
     behind_since: Mutex<Option<Duration>>,
@@ -107,9 +110,9 @@ pub struct CopyStatus {
     pub is_built: bool,
     /// The reason its last attempt to advance failed.
     pub error: Option<String>,
-    /// True if the compaction of a table has made it discard its state, since the last call of
-    /// [`Dataflows::take_overtaken`].
-    pub was_overtaken: bool,
+    /// True if it has deleted state that may have had rows which are due to be erased, since the
+    /// last call of [`Dataflows::take_leftovers`].
+    pub has_leftovers: bool,
     /// The number of times that its state was discarded.
     pub clear_count: u64,
     /// The changes that its operators pass on.
@@ -130,6 +133,7 @@ impl Dataflows {
             step_bytes_max,
             backlog: Backlog::new(memory_bytes / 5),
             step_events_max: 32_768,
+            slice_bytes_max: usize::MAX,
             leases: Mutex::default(),
             relays: Mutex::default(),
             mutant: None,
@@ -143,7 +147,13 @@ impl Dataflows {
         Dataflows { step_events_max, ..self }
     }
 
-    /// Measures the rates of operators with this clock.
+    /// Limits the slices of operators, so that a test sees them defer the work of a few rows.
+    #[must_use]
+    pub fn with_slice_bytes(self, slice_bytes_max: usize) -> Dataflows {
+        Dataflows { slice_bytes_max, ..self }
+    }
+
+    /// Takes `now()` from this clock, and measures the rates of operators with it.
     #[must_use]
     pub fn with_clock(self, clock: Arc<dyn Clock>) -> Dataflows {
         Dataflows { clock: Some(Timer(clock)), ..self }
@@ -152,6 +162,11 @@ impl Dataflows {
     /// Returns the time of the clock that measures rates and lag.
     pub fn now(&self) -> Duration {
         self.clock.as_ref().map_or(Duration::ZERO, |clock| clock.0.elapsed())
+    }
+
+    /// Returns the time of the wall clock, which views take as `now()`.
+    pub fn wall_time(&self) -> Time {
+        self.clock.as_ref().map_or(Time::default(), |clock| clock.0.now())
     }
 
     /// Makes an operator faulty. Only tests call it.
@@ -169,9 +184,16 @@ impl Dataflows {
             let state = State::new(Arc::clone(&store), Arc::clone(&status), Arc::clone(&stop));
             let scratch =
                 State::new(self.stores.open(view, shard, true), Arc::default(), Arc::clone(&stop));
-            let retries = Arc::default();
-            let behind_since = Mutex::default();
-            Arc::new(DataflowCopy { state, scratch, store, retries, status, behind_since, stop })
+            Arc::new(DataflowCopy {
+                state,
+                scratch,
+                store,
+                retries: Arc::default(),
+                index_turn: tokio::sync::Mutex::default(),
+                status,
+                behind_since: Mutex::default(),
+                stop,
+            })
         };
         Arc::clone(self.copies.lock().entry((view, shard)).or_insert_with(create))
     }
@@ -237,23 +259,25 @@ impl Dataflows {
         Ok(reasons.collect::<Result<Vec<_>, _>>()?.concat())
     }
 
-    /// Returns the views of which a copy has discarded its state since the last call, because the
-    /// compaction of a table overtook it. That state had rows which are due to be erased.
+    /// Returns the views of which a copy has deleted outdated rows since the last call: an index
+    /// that steps no longer kept current, or all of its state because compaction overtook it.
     #[must_use]
-    pub fn take_overtaken(&self) -> BTreeSet<ViewId> {
+    pub fn take_leftovers(&self) -> BTreeSet<ViewId> {
         let mut views = BTreeSet::new();
         for ((view, _), copy) in self.copies.lock().iter() {
-            if std::mem::take(&mut copy.status.lock().was_overtaken) {
+            if std::mem::take(&mut copy.status.lock().has_leftovers) {
                 views.insert(*view);
             }
         }
         views
     }
 
-    /// Returns true if any copy has a subscriber.
+    /// Returns whether a copy has a subscriber, unless it is unused or locked for a step.
     #[must_use]
-    pub fn has_subscribers(&self) -> bool {
-        self.backlog.has_subscribers()
+    pub fn has_subscribers(&self, view: ViewId, shard: u32) -> Option<bool> {
+        let copy = self.copies.lock().get(&(view, shard)).cloned()?;
+        let state = copy.state.try_read().ok()?;
+        Some(state.feed.has_subscribers())
     }
 
     /// Returns the view and the shard of each copy.
@@ -350,7 +374,7 @@ impl State {
         self.feed = Feed::default();
         let mut status = self.status();
         *status = CopyStatus {
-            was_overtaken: status.was_overtaken,
+            has_leftovers: status.has_leftovers,
             clear_count: status.clear_count + 1,
             ..CopyStatus::default()
         };

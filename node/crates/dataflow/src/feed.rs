@@ -89,10 +89,6 @@ impl Backlog {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn has_subscribers(&self) -> bool {
-        self.queues.lock().iter().any(|queue| queue.strong_count() != 0)
-    }
-
     /// Cuts off the subscribers with the longest queues until the rest is within the budget.
     fn shed(&self) {
         while self.bytes_max < self.bytes.load(Ordering::Relaxed) {

@@ -1,9 +1,9 @@
 //! Maintains tables, and the views that run as dataflows ([`alluvium_views::dataflow`]).
 //!
 //! Every node has its own copy of each dataflow. The copy reads events as a query does, from local
-//! or remote replicas. It advances when it is asked to: the node asks continuously, and a statement
-//! asks for whatever it still lacks. A statement can therefore bring several dataflows to exactly
-//! the frontier at which it reads everything else.
+//! or remote replicas. It advances when it is asked to: the node asks when events arrive, and a
+//! statement for whatever it still lacks. A statement can therefore bring several dataflows to
+//! exactly the frontier at which it reads everything else.
 //!
 //! The crate plans nothing and opens no file. Plans and events come from a [`host::DataflowHost`],
 //! and state goes to a [`copies::StateStore`].
@@ -12,7 +12,8 @@
 //!
 //! 1. [`plan`] and [`pins`]: the inputs. [`copies`] holds this node's copies.
 //! 2. [`maintainer`] locks a copy and chooses its frontier. [`advance`] steps it there, over the
-//!    events that [`ranges`] chooses, and `state` writes the steps. [`permits`] admits them.
+//!    events that [`ranges`] chooses, and `state` writes the steps. [`step_size`] keeps them
+//!    within their memory, and [`permits`] admits them.
 //! 3. [`rows`] reads the result, and [`feed`] passes its changes to subscribers. A statement that
 //!    reads a table together with views takes a [`fork`] of it.
 //! 4. A view with shards has a copy for each shard on a few nodes. [`shards`] sends them a
@@ -25,6 +26,7 @@
 //!   another plan is therefore discarded and built again.
 //! - A copy is read only at a frontier at which its streams were pinned, never in between. The
 //!   exception is a single row of a table, whose reader also searches the later events.
+//! - An index is read only while the progress of the locked copy says that it is complete.
 #![forbid(unsafe_code)]
 
 pub mod advance;
@@ -44,4 +46,5 @@ pub mod request;
 pub mod rows;
 pub mod shards;
 mod state;
+pub mod step_size;
 mod store;

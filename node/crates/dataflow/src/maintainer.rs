@@ -1,20 +1,25 @@
 //! Brings this node's copies of dataflows to the frontier at which they are needed.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use alluvium_core::stream::Frontier;
+use alluvium_core::time::Time;
 use alluvium_core::view::View;
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_views::dataflow::Progress;
 use tokio::sync::OwnedRwLockReadGuard;
 
-use crate::advance::{Stepper, WriteGuard};
+use crate::advance::{Stepper, WriteGuard, is_far_ahead};
 use crate::copies::State;
 use crate::host::DataflowHost;
 use crate::pins::{Freshness, PartitionPin};
 use crate::plan::DataflowPlan;
 use crate::ranges::Pins;
 use crate::request::{Frontiers, includes};
+
+/// The longest wait of [`Maintainer::catch_up`] for a cut. It outlasts a failover.
+const CUT_WAIT_MAX: Duration = Duration::from_secs(6);
 
 /// A copy that is readable and does not advance.
 pub type ReadGuard = OwnedRwLockReadGuard<State>;
@@ -23,10 +28,13 @@ pub type ReadGuard = OwnedRwLockReadGuard<State>;
 pub struct Maintainer<'a> {
     /// The source of plans and events.
     pub host: &'a dyn DataflowHost,
+    /// The value that `now()` must reach. Without it, each call reads the clock.
+    pub time: Option<Time>,
 }
 
 impl Maintainer<'_> {
-    /// Advances the copy of a shard over the events that this node can read now.
+    /// Advances the copy of a shard over the events that this node can read now. Then does one
+    /// slice of any work on its indexes.
     pub async fn maintain(&self, view: &View, shard: u32) -> Result<(), SqlError> {
         let plan = self.host.plan_of(view)?.of_shard(shard)?;
         let attempt = async {
@@ -41,15 +49,44 @@ impl Maintainer<'_> {
             if !includes(&frontiers(&plan, &pins), &progress.frontiers) {
                 pins = self.pin_beyond(&plan, &progress, &pins).await?;
             }
-            self.stepper(&plan)?.advance(state, &pins).await.map(drop)
+            let stepper = self.stepper(&plan)?;
+            let state = stepper.advance(state, &pins).await?;
+            stepper.work_on_indexes(state).await.map(drop)
         };
         let dataflows = self.host.copies()?;
         dataflows.keep_up(&dataflows.copy(view.id, shard), Box::pin(attempt)).await
     }
 
+    /// Advances the copy of a shard over all acknowledged events, even if a local replica lags.
+    pub async fn catch_up(&self, view: &View, shard: u32) -> Result<(), SqlError> {
+        let plan = self.host.plan_of(view)?.of_shard(shard)?;
+        let freshness = Freshness::Linearizable;
+        let pinned = tokio::time::timeout(CUT_WAIT_MAX, self.host.pin_inputs(&plan, &freshness));
+        let pins = pinned.await.map_err(SqlError::unavailable)??;
+        self.reach(view, &plan, &pins).await.map(drop)
+    }
+
+    /// Does one slice of the work on the indexes of a copy. Returns true if none remains.
+    pub async fn work_on_indexes(&self, view: &View) -> Result<bool, SqlError> {
+        let copy = self.host.copies()?.copy(view.id, 0);
+        let _turn = copy.index_turn.lock().await;
+        let plan = self.host.plan_of(view)?;
+        let (state, _) = self.lock(view, &plan).await?;
+        self.stepper(&plan)?.work_on_indexes(state).await
+    }
+
     /// Returns the stepper for the copies of a plan.
     pub fn stepper<'a>(&'a self, plan: &'a Arc<DataflowPlan>) -> Result<Stepper<'a>, SqlError> {
-        Ok(Stepper { dataflows: self.host.copies()?, plan, host: self.host })
+        let time = self.time_of(plan)?;
+        Ok(Stepper { dataflows: self.host.copies()?, plan, host: self.host, time })
+    }
+
+    /// Returns the value that `now()` must reach, if the plan reads the time.
+    fn time_of(&self, plan: &DataflowPlan) -> Result<Option<Time>, SqlError> {
+        if !plan.graph.reads_time() {
+            return Ok(None);
+        }
+        Ok(Some(self.time.unwrap_or(self.host.copies()?.wall_time())))
     }
 
     /// Locks a copy and makes its state that of `plan`.
@@ -74,15 +111,18 @@ impl Maintainer<'_> {
         Ok((state, progress))
     }
 
-    /// Returns a copy that includes at least the events of `pins`.
+    /// Returns a copy that includes at least the events of `pins`, at the time of the call.
     pub async fn reach(
         &self,
         view: &View,
         plan: &Arc<DataflowPlan>,
         pins: &Pins,
     ) -> Result<ReadGuard, SqlError> {
+        let time = self.time_of(plan)?;
         let is_enough = |state: &State| {
             let progress = state.progress_of(plan).filter(|_| state.is_readable);
+            let progress =
+                progress.filter(|progress| time <= progress.time && !is_far_ahead(progress, time));
             progress.is_some_and(|progress| {
                 plan.streams.iter().all(|stream| {
                     let mut pins = pins[&stream.id].1.iter();

@@ -45,9 +45,9 @@ impl Note {
 
 impl DataflowPlan {
     /// Returns true if the state with this progress is that of the plan, with just its indexes.
+    /// Those need not be complete.
     pub fn has_written(&self, progress: &Progress) -> bool {
-        let indexes = self.graph.indexes.iter().map(|index| (&index.id, &true));
-        progress.fingerprint == self.fingerprint && indexes.eq(&progress.indexes)
+        progress.fingerprint == self.fingerprint && progress.has_indexes(&self.graph.indexes)
     }
 
     /// Returns true if an older release has kept the state when a table got a wider key. Blocks.

@@ -73,7 +73,7 @@ impl Shards {
     ) -> Result<FragmentOutput, SqlError> {
         match node {
             Some(node) => self.host.ask_shard(node, request.encode()).await,
-            None => Maintainer { host: self.host.as_ref() }.serve(request).await,
+            None => Maintainer { host: self.host.as_ref(), time: None }.serve(request).await,
         }
     }
 

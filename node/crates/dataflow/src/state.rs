@@ -4,14 +4,12 @@
 //! plan can use the state. The stored progress has that of the plan's text, which is all that
 //! releases up to cluster version 10 read and write. In memory, the progress has that of the graph.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{
-    self, Changes, Index, Limits, Progress, StepError, Stepped, StoredFingerprint, Usage, Writes,
-    remove_index,
+    self, IndexWork, Limits, Progress, StepError, Stepped, StoredFingerprint, Writes, index_slice,
 };
 use arrow::array::RecordBatch;
 
@@ -26,8 +24,20 @@ impl State {
         progress.filter(|_| !self.store.is_damaged())
     }
 
-    /// Reads the stored progress, discards state that the plan cannot use, and builds the indexes
-    /// that are missing.
+    /// Makes an open state that of a plan which differs only in its indexes. Returns false if the
+    /// state must be opened instead. Nothing is written, so it does not block, and forks may go on.
+    pub(super) fn change_indexes(&mut self, plan: &DataflowPlan) -> bool {
+        let Some(progress) = &mut self.progress else { return false };
+        if progress.fingerprint != plan.fingerprint || self.store.is_damaged() {
+            return false;
+        }
+        progress.set_indexes(&plan.graph.indexes);
+        let progress = progress.clone();
+        self.status().progress = progress;
+        true
+    }
+
+    /// Reads the stored progress, and discards state that the plan cannot use.
     pub(super) fn open(&mut self, plan: &DataflowPlan) -> Result<(), SqlError> {
         (self.progress, self.is_readable) = (None, false);
         let stored = match self.store.progress() {
@@ -50,10 +60,7 @@ impl State {
         }
         let empty = || Progress { fingerprint: plan.fingerprint, ..Progress::default() };
         let mut progress = progress.unwrap_or_else(empty);
-        if progress.usage.is_empty() {
-            progress.indexes = plan.graph.indexes.iter().map(|index| (index.id, true)).collect();
-        }
-        self.align_indexes(plan, &mut progress).map_err(SqlError::unavailable)?;
+        progress.set_indexes(&plan.graph.indexes);
         self.status().progress.clone_from(&progress);
         self.progress = Some(progress);
         Ok(())
@@ -76,52 +83,25 @@ impl State {
         Ok(true)
     }
 
-    /// Removes the indexes that the plan lacks or that a crash has interrupted, and builds others.
-    fn align_indexes(&self, plan: &DataflowPlan, progress: &mut Progress) -> Result<(), StepError> {
-        for (id, is_complete) in progress.indexes.clone() {
-            if is_complete && plan.graph.indexes.iter().any(|index| index.id == id) {
-                continue;
-            }
-            progress.indexes.insert(id, false);
-            while progress.indexes.contains_key(&id) {
-                let writes = remove_index(id, &*self.store, result_usage(progress))?;
-                if writes.deletes.is_empty() {
-                    progress.indexes.remove(&id);
-                }
-                self.write(plan, &writes, progress)?;
-            }
-        }
-        for index in &plan.graph.indexes {
-            if !progress.indexes.contains_key(&index.id) {
-                self.build_index(plan, index, progress)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn build_index(
-        &self,
+    /// Does one slice of the work on indexes, within `bytes_max` of memory.
+    pub(super) fn work_on_indexes(
+        &mut self,
         plan: &DataflowPlan,
-        index: &Index,
-        progress: &mut Progress,
+        bytes_max: usize,
     ) -> Result<(), StepError> {
-        progress.indexes.insert(index.id, false);
-        let mut add = |rows: RecordBatch| {
-            let weights = vec![1; rows.num_rows()];
-            let mut writes = Writes::default();
-            let changes = Changes { rows, weights };
-            index.apply(&changes, &*self.store, &mut writes, result_usage(progress))?;
-            self.write(plan, &writes, progress)
-        };
-        let result = &plan.graph.output;
-        let mut outcome = Ok(());
-        result.read(&*self.store, &result.all(), &mut |rows| {
-            outcome = add(rows);
-            if outcome.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        })?;
-        outcome?;
-        progress.indexes.insert(index.id, true);
-        self.write(plan, &Writes::default(), progress)
+        let Some(mut progress) = self.progress_of(plan).cloned() else { return Ok(()) };
+        let removals = removal_count(&progress);
+        let writes = index_slice(&plan.graph, &*self.store, &mut progress, bytes_max)?;
+
+        // If the write fails, only the store knows whether it had an effect.
+        let was_readable = std::mem::take(&mut self.is_readable);
+        self.progress = None;
+        self.write(plan, &writes, &progress)?;
+        self.status().has_leftovers |= removal_count(&progress) < removals;
+        self.status().progress.clone_from(&progress);
+        self.progress = Some(progress);
+        self.is_readable = was_readable;
+        Ok(())
     }
 
     fn write(
@@ -144,16 +124,22 @@ impl State {
         plan: &DataflowPlan,
         events: &[RecordBatch],
         mut progress: Progress,
-        bytes_max: usize,
+        limits: &Limits,
         dataflows: &Dataflows,
     ) -> Result<(), StepError> {
-        let limits = Limits { bytes_max, stop: Arc::clone(&self.stop), mutant: dataflows.mutant };
         let is_first = progress.usage.is_empty();
         let Stepped { mut writes, changes, emitted } =
-            dataflow::step(&plan.graph, events, &*self.store, &mut progress, &limits)?;
+            dataflow::step(&plan.graph, events, &*self.store, &mut progress, limits)?;
         if is_first {
             writes.put_fingerprint(plan.fingerprint);
         }
+
+        // A step that has only moved the time leaves subscribers nothing to hear of.
+        let stays_readable = self.is_readable
+            && changes.weights.is_empty()
+            && progress.deferred.is_empty()
+            && self.progress.as_ref().is_some_and(|known| known.frontiers == progress.frontiers);
+
         // If the write fails, only the store knows whether it had an effect.
         (self.progress, self.is_readable) = (None, false);
         let feed = std::mem::take(&mut self.feed);
@@ -165,11 +151,28 @@ impl State {
         }
         self.status().progress.clone_from(&progress);
         self.progress = Some(progress);
+        self.is_readable = stays_readable;
         Ok(())
+    }
+
+    /// Records that the copy stands at the frontiers at which its streams were pinned.
+    pub(super) fn reached(&mut self, progress: Progress) {
+        if !self.is_readable {
+            self.feed.send(|| Update::Reached(Arc::new(progress.frontiers.clone())));
+        }
+        self.progress = Some(progress);
+        self.is_readable = true;
+        let mut status = self.status();
+        status.is_built = true;
+        status.error = None;
     }
 }
 
-/// Returns the size of the result and its indexes.
-fn result_usage(progress: &mut Progress) -> &mut Usage {
-    progress.usage.last_mut().expect("a state without steps has the indexes of its plan")
+/// Returns the number of indexes whose outdated entries are being removed.
+fn removal_count(progress: &Progress) -> usize {
+    let is_removal = |work: &&IndexWork| match work {
+        IndexWork::Removal(_) | IndexWork::Clearing(_) => true,
+        IndexWork::Build(_) => false,
+    };
+    progress.index_work.values().filter(is_removal).count()
 }

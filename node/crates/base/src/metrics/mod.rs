@@ -125,7 +125,7 @@ pub struct Gauges {
     pub segments_cut: Gauge,
     /// Segment merges since the node started.
     pub segments_merged: Gauge,
-    /// 1 while appends and queries are served.
+    /// 1 while `/readyz` succeeds.
     pub ready: Gauge,
     /// Members of the cluster.
     pub nodes: Family<MemberLabels, Gauge>,
@@ -324,7 +324,7 @@ impl Metrics {
         );
         let help = "Connections that the node refused or closed, by listener and reason";
         registry.register("connections_turned_away", help, gauges.connections_rejected.clone());
-        registry.register("ready", "1 while appends and queries are served", gauges.ready.clone());
+        registry.register("ready", "1 while /readyz succeeds", gauges.ready.clone());
         registry.register("nodes", "Members of the cluster", gauges.nodes.clone());
         register_foreign(registry, gauges);
         let at_risk = gauges.partitions_at_risk.clone();

@@ -81,6 +81,9 @@ pub const TRANSACTIONS: u32 = 11;
 /// From this version on, a source can copy many tables of PostgreSQL, and readers obey its gates.
 pub const SCHEMA_SOURCES: u32 = 11;
 
+/// From this version on, a dataflow can compare values with `now()`.
+pub const TIME_IN_VIEWS: u32 = 11;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(

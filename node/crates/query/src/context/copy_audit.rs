@@ -5,6 +5,7 @@ use std::sync::Arc;
 use alluvium_core::ids::PartitionNumber;
 use alluvium_core::view::View;
 use alluvium_dataflow::copies::{State, blocking};
+use alluvium_dataflow::maintainer::Maintainer;
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_dataflow::rows::Batches;
 use alluvium_sql::error::SqlError;
@@ -38,7 +39,8 @@ impl Context {
         let pins = self.pin_sources(plan, &reached).await?;
         scratch = blocking(move || scratch.clear().map(|()| scratch)).await??;
         (scratch, _) = self.maintainer().stepper(plan)?.open(scratch).await?;
-        scratch = self.maintainer().advance(view, plan, scratch, &pins).await?;
+        let maintainer = Maintainer { time: progress.time, ..self.maintainer() };
+        scratch = maintainer.advance(view, plan, scratch, &pins).await?;
         let rebuilt = summarize(all(plan, &scratch).await).await?;
         blocking(move || scratch.clear()).await??;
 

@@ -27,11 +27,17 @@ use crate::views::dataflow::read::table::RowsTable;
 /// The part of the engine's interface that maintains dataflows.
 pub(crate) trait Maintain {
     fn maintain<'a>(&'a self, view: &'a View, shard: u32) -> BoxFuture<'a, Result<(), SqlError>>;
+
+    fn catch_up<'a>(&'a self, view: &'a View, shard: u32) -> BoxFuture<'a, Result<(), SqlError>>;
 }
 
 impl Maintain for Context {
     fn maintain<'a>(&'a self, view: &'a View, shard: u32) -> BoxFuture<'a, Result<(), SqlError>> {
         async move { self.maintainer().maintain(view, shard).await }.boxed()
+    }
+
+    fn catch_up<'a>(&'a self, view: &'a View, shard: u32) -> BoxFuture<'a, Result<(), SqlError>> {
+        async move { self.maintainer().catch_up(view, shard).await }.boxed()
     }
 }
 
@@ -93,7 +99,7 @@ impl ShardHost for Context {
 
 impl Context {
     pub(crate) fn maintainer(&self) -> Maintainer<'_> {
-        Maintainer { host: self }
+        Maintainer { host: self, time: None }
     }
 
     /// Returns the means to reach the shards of a view.

@@ -17,7 +17,7 @@ use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::view::View;
 use alluvium_dataflow::advance::WriteGuard;
 use alluvium_dataflow::copies::blocking;
-use alluvium_dataflow::maintainer::{ReadGuard, ends, frontiers};
+use alluvium_dataflow::maintainer::{Maintainer, ReadGuard, ends, frontiers};
 use alluvium_dataflow::ranges::Pins;
 use alluvium_dataflow::request::Frontiers;
 use alluvium_dataflow::shards::Leases;
@@ -191,14 +191,14 @@ impl Context {
         }
         self.move_to_cut(freshness, scanned, floors, pins).await?;
 
+        // The dataflows that read the time all move to the same one.
+        let time = self.host.dataflows().map(|dataflows| dataflows.wall_time());
+        let maintainer = Maintainer { time, ..self.maintainer() };
         let mut held = Vec::with_capacity(tables.len());
         for (table, (state, _)) in tables.iter().zip(locked) {
             held.push(match state {
                 Stopped::Copy(state) => Stopped::Copy(
-                    self.maintainer()
-                        .advance(&table.view, &table.plan, state, pins)
-                        .await?
-                        .downgrade(),
+                    maintainer.advance(&table.view, &table.plan, state, pins).await?.downgrade(),
                 ),
                 Stopped::Shards(leases, _) => {
                     let totals = leases.advance(frontiers(&table.plan, pins)).await?;
@@ -345,7 +345,13 @@ fn supply<'a>(
 ) -> Option<&'a Progress> {
     match held {
         Stopped::Copy(copy) => copy.progress.as_ref().inspect(|progress| {
-            table.supply(Source { store: Arc::clone(&copy.store), rows: progress.rows, is_reread });
+            if let Some(time) = &table.time {
+                *time.lock() = progress.time;
+            }
+            let store = Arc::clone(&copy.store);
+            let indexes = table.plan.graph.indexes.iter();
+            let complete = indexes.map(|index| progress.is_complete(index)).collect();
+            table.supply(Source { store, rows: progress.rows, complete, is_reread });
         }),
         Stopped::Shards(leases, totals) => {
             table.supply_shards(leases.leased.clone(), is_reread);

@@ -75,6 +75,12 @@ impl StoredRows {
         &self.rows.plan.streams
     }
 
+    /// Returns true if the rows can change without an event.
+    #[must_use]
+    pub fn reads_time(&self) -> bool {
+        self.rows.plan.graph.reads_time()
+    }
+
     /// Returns the columns of each order in which the rows are stored.
     #[must_use]
     pub fn orders(&self) -> Vec<Vec<usize>> {
@@ -181,6 +187,24 @@ impl Context {
         self.maintainer().reach(&rows.view, &rows.plan, &pins).await
     }
 
+    /// Like [`Context::hold`], but also waits until the index with this order is complete.
+    async fn hold_order(
+        &self,
+        rows: &RowsTable,
+        order: usize,
+        freshness: &Freshness,
+    ) -> Result<ReadGuard, SqlError> {
+        loop {
+            let held = self.hold(rows, freshness).await?;
+            let Some(index) = rows.plan.index(order) else { return Ok(held) };
+            if held.progress.as_ref().is_some_and(|progress| progress.is_complete(index)) {
+                return Ok(held);
+            }
+            drop(held);
+            Box::pin(self.maintainer().work_on_indexes(&rows.view)).await?;
+        }
+    }
+
     /// Like [`Engine::lookup`], but returns the rows as they are stored.
     pub(crate) async fn find(
         &self,
@@ -197,7 +221,8 @@ impl Context {
         if rows.plan.shards().is_some() {
             return Box::pin(self.find_in_shards(rows, &ranges, limits, freshness)).await;
         }
-        let (held, plan) = (self.hold(rows, freshness).await?, Arc::clone(&rows.plan));
+        let held = self.hold_order(rows, order, freshness).await?;
+        let plan = Arc::clone(&rows.plan);
         blocking(move || {
             let rows =
                 plan.order(order).collect(&*held.store, &ranges, limits).map_err(|error| {

@@ -29,7 +29,8 @@ impl Engine {
         self.inner.compact(table, partitions, now)
     }
 
-    /// Advances the copy of a shard over the events that this node can read now.
+    /// Advances the copy of a shard over the events that this node can read now. Then does one
+    /// slice of any work on its indexes.
     ///
     /// # Errors
     /// Fails if the view cannot be planned, its events cannot be read or a step fails.
@@ -39,6 +40,18 @@ impl Engine {
         shard: u32,
     ) -> BoxFuture<'a, Result<(), SqlError>> {
         self.inner.maintain(view, shard)
+    }
+
+    /// Advances the copy of a shard over all acknowledged events, as a read would.
+    ///
+    /// # Errors
+    /// Fails as [`Engine::maintain`] does, and if the owner of a partition cannot be reached.
+    pub fn catch_up<'a>(
+        &'a self,
+        view: &'a View,
+        shard: u32,
+    ) -> BoxFuture<'a, Result<(), SqlError>> {
+        self.inner.catch_up(view, shard)
     }
 
     /// Serves another node's request for a shard. Dropping the response cancels the request.

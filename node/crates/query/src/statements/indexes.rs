@@ -1,7 +1,7 @@
 //! Execution of `CREATE INDEX`, `DROP INDEX` and `SHOW INDEXES`.
 //!
 //! An index belongs to the definition of its table or view. Each node builds it from its own copy
-//! of the rows when it next opens that copy.
+//! of the rows, in the background.
 
 use alluvium_core::index::{INDEXES_MAX, IndexChange, IndexColumn, IndexDefinition};
 use alluvium_core::meta::split_table_name;
@@ -18,6 +18,10 @@ use crate::catalog::system::{Rows, text};
 use crate::context::{Context, QueryResult};
 use crate::statements::stream::alter;
 use crate::statements::view;
+
+/// The most rows for whose index `CREATE INDEX` waits. More could take until the statement times
+/// out, and it would then fail although the index exists.
+const AWAITED_ROWS_MAX: i64 = 100_000;
 
 pub(crate) async fn create_index(
     context: &Context,
@@ -61,9 +65,38 @@ pub(crate) async fn create_index(
             let why = "only tables with a primary key and materialized views have indexes";
             done.notices.push(not_built(&table, why));
         }
-        _ => change_index(context, &table, IndexChange::Create(index)).await?,
+        _ => {
+            change_index(context, &table, IndexChange::Create(index)).await?;
+            done.notices.extend(Box::pin(wait_for_indexes(context, &table)).await);
+        }
     }
     Ok(done)
+}
+
+/// Completes the indexes of this node's copy if that is small, and otherwise returns a notice.
+async fn wait_for_indexes(context: &Context, table: &str) -> Option<String> {
+    let (streams, views) = context.host.catalogs();
+    let view = match views.get(table) {
+        Some(entry) => View::clone(&entry.current),
+        None => View::of_table(streams.get(table)?),
+    };
+    let dataflows = context.host.dataflows()?;
+    loop {
+        // A copy that is itself being built stays locked for any time.
+        let (_, status) = dataflows.statuses(view.id).pop()?;
+        if !status.is_built {
+            return None;
+        }
+        if AWAITED_ROWS_MAX < status.progress.rows {
+            break;
+        }
+        // The index exists by now, so a failure is left to the node's upkeep.
+        let Ok(is_done) = context.maintainer().work_on_indexes(&view).await else { break };
+        if is_done {
+            return None;
+        }
+    }
+    Some(format!("the index on \"{table}\" is built in the background; queries scan until then"))
 }
 
 fn check_index_columns(

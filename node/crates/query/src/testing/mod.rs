@@ -192,6 +192,12 @@ impl MemHost {
         *self.dataflows.lock() = Arc::new(dataflows);
     }
 
+    /// Like [`MemHost::restart_dataflows`], with the settings that `configure` adds.
+    pub fn restart_dataflows_with(&self, configure: impl FnOnce(Dataflows) -> Dataflows) {
+        let dataflows = configure(Dataflows::new(self.stores.clone(), 1 << 30));
+        *self.dataflows.lock() = Arc::new(dataflows);
+    }
+
     /// Like [`MemHost::restart_dataflows`], with a faulty operator.
     pub fn restart_with_mutant(&self, mutant: Mutant) {
         let dataflows = Dataflows::new(self.stores.clone(), 1 << 30).with_mutant(mutant);

@@ -1,6 +1,7 @@
 //! In-memory storage for dataflows.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
@@ -27,6 +28,8 @@ pub struct Contents {
     pub is_damaged: bool,
     /// The number of entries that scans have visited.
     pub visited: u64,
+    /// The number of writes after which all others fail, as if the node had crashed.
+    pub writes_left: Option<u64>,
 }
 
 impl MemStores {
@@ -71,6 +74,23 @@ impl Stored for MemStore {
         });
         Ok(())
     }
+
+    fn scan_back(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
+        let entries = Arc::clone(&self.contents().entries);
+        let end = end.map_or(Bound::Unbounded, Bound::Excluded);
+        let range = entries.range::<[u8], _>((Bound::Unbounded, end)).rev();
+        let mut range = range.take_while(|(key, _)| start <= key.as_slice());
+        let _ended_early = range.try_for_each(|(key, value)| {
+            self.contents().visited += 1;
+            visit(key, value)
+        });
+        Ok(())
+    }
 }
 
 impl StateStore for MemStore {
@@ -80,6 +100,10 @@ impl StateStore for MemStore {
 
     fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError> {
         let mut contents = self.contents();
+        if let Some(left) = &mut contents.writes_left {
+            *left =
+                left.checked_sub(1).ok_or_else(|| StorageError("the node has crashed".into()))?;
+        }
         let entries = Arc::make_mut(&mut contents.entries);
         writes.deletes.iter().for_each(|key| drop(entries.remove(key)));
         entries.extend(writes.puts.iter().cloned());

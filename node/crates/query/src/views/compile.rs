@@ -28,6 +28,7 @@ use datafusion::logical_expr::LogicalPlan;
 use futures::FutureExt;
 
 use super::cache::Cache;
+use super::dataflow::clock;
 use super::dataflow::inline::{self, Inlined};
 use super::fold::maintained_part::{self, MaintainedPart};
 use super::fold::row_wise::RowWise;
@@ -267,14 +268,14 @@ impl Base {
         if !task.definition.materialized {
             return Ok(at_read(plan, reads));
         }
-        validation::deterministic(&plan)?;
+        validation::deterministic(&plan, &task.definition.dialect)?;
         let as_dataflow = || self.dataflow(&state, &plan, reads.clone(), task);
         match analysis::shape(&plan)? {
             Shape::NoEvents if reads.is_empty() => Err(SqlError::unsupported(
                 "this query reads no stream and no view, so there is nothing to maintain: use \
                  CREATE VIEW (without MATERIALIZED)",
             )),
-            _ if task.definition.options.dataflow => as_dataflow(),
+            _ if task.definition.options.dataflow || clock::is_read_by(&plan)? => as_dataflow(),
             Shape::General => as_dataflow(),
             Shape::Fold(part) => {
                 match maintained_part::build(&state, &part, &task.definition.options) {
@@ -310,7 +311,7 @@ impl Base {
             let query = compiled.plan.query().clone();
             Ok(Inlined { view, query, is_outdated: compiled.is_outdated })
         })?;
-        validation::deterministic(&whole)?;
+        validation::deterministic(&whole, &task.definition.dialect)?;
         validation::ordered_limits(&whole, false)?;
         validation::ordered_windows(&whole, false)?;
         let dataflow = dataflow::plan(state, whole, &generations, &task.definition.options)

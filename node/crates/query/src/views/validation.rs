@@ -12,15 +12,18 @@ use datafusion::logical_expr::{
     Distinct, Expr, LogicalPlan, Volatility, WindowFrameUnits, WindowFunctionDefinition,
 };
 
+use crate::views::dataflow::clock;
 use crate::views::placeholder::{PlaceholderKind, stands_for};
 
-/// Rejects non-immutable functions anywhere in a plan.
-pub(crate) fn deterministic(plan: &LogicalPlan) -> Result<(), SqlError> {
+/// Rejects non-immutable functions anywhere in a plan. PostgreSQL's dialect may read the time,
+/// which a dataflow maintains.
+pub(crate) fn deterministic(plan: &LogicalPlan, dialect: &Dialect) -> Result<(), SqlError> {
+    let is_maintained = |expr: &Expr| *dialect != Dialect::Original && clock::is_query_clock(expr);
     let mut volatile = None;
     plan.visit_all(|node| {
         node.visit_expressions(|expr| {
             expr.apply(|expr| {
-                volatile = volatile_name(expr);
+                volatile = volatile_name(expr).filter(|_| !is_maintained(expr));
                 Ok(if volatile.is_some() {
                     TreeNodeRecursion::Stop
                 } else {

@@ -1,16 +1,18 @@
-//! Property test with random graphs of views, random changes, step sizes and crashes. After each
-//! round a dataflow must equal its query, whole and in shards, and at the end its state must equal
-//! that of a rebuild byte for byte.
+//! Property test with random graphs of views, random changes, steps of the clock, sizes of steps
+//! and slices, and crashes. After each round a dataflow must equal its query, whole and in shards,
+//! and at the end its state must equal that of a rebuild byte for byte.
 //!
 //! `ALLUVIUM_CASES` sets the number of cases, and `ALLUVIUM_SEED` the seed of the first. That alone
 //! reruns one case.
 
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 
 use alluvium_query::ErrorKind;
 use alluvium_views::dataflow::{Changes, Mutant, Operator};
 use futures::FutureExt;
 
+use crate::dataflow_time::ManualClock;
 use crate::view_properties::Rng;
 use crate::world::World;
 
@@ -19,7 +21,6 @@ const CASES: u64 = 240;
 const MUTANT_CASES: u64 = 1_000;
 /// The number of tests that divide the cases among them.
 const SHARDS: u64 = 4;
-const MEMORY: usize = 1 << 30;
 
 /// Every relation has the columns `k BIGINT, a BIGINT, t TEXT`, so that operators can be combined
 /// freely. The last two sources treat their stream as upserts and deletes.
@@ -43,6 +44,12 @@ const OPERATORS: &[&str] = &[
      {x.k = y.k|x.k = y.a + 1|x.k = y.k AND x.t = y.t|x.k IS NOT DISTINCT FROM y.k}\
      {|| AND x.a < y.a| AND y.a BETWEEN x.a - 1 AND x.a + 1}",
     "SELECT x.k, y.a, x.t FROM #x {JOIN|LEFT JOIN} #y ON x.a > y.a + 3",
+    "SELECT x.k, y.a, x.t FROM #x {JOIN|LEFT JOIN|RIGHT JOIN} #y ON {|x.t = y.t AND }\
+     {x.a BETWEEN y.k AND y.a|x.k <= y.a AND y.k < x.a|x.a >= y.k AND (y.a IS NULL OR x.a < y.a)}",
+    "SELECT k, a, t FROM #x WHERE to_timestamp(a + 2) {<|<=|>|>=|=} now(){| - INTERVAL '2 seconds'}\
+     {|| OR k = 1| AND to_timestamp(k) <= now()}",
+    "SELECT k, (count(*) FILTER (WHERE a {<|>=} extract(epoch FROM now())::bigint % 4))::bigint \
+     AS a, min(t) AS t FROM #x GROUP BY k",
     "SELECT k, a, t FROM #x WHERE {|NOT }EXISTS (SELECT 1 FROM #y WHERE y.k = x.k\
      {| AND y.a <> x.a}){|| OR a = 2}",
     "SELECT k, a, t FROM #x WHERE a {IN|NOT IN} (SELECT k FROM #y)",
@@ -72,11 +79,17 @@ struct Case<'a> {
     /// The statements so far, for the message of a failure.
     log: Vec<String>,
     views: usize,
+    clock: Arc<ManualClock>,
     /// A fault that the view under test has until its first crash.
     mutant: Option<Mutant>,
 }
 
-impl Case<'_> {
+impl<'a> Case<'a> {
+    fn new(world: &'a World, seed: u64, mutant: Option<Mutant>) -> Case<'a> {
+        let log = vec![format!("-- seed {seed}")];
+        Case { world, rng: Rng::new(seed), log, views: 0, clock: Arc::default(), mutant }
+    }
+
     async fn run(&mut self, sql: String) {
         let outcome = self.world.run(&sql).await.map(drop);
         self.log.push(sql);
@@ -111,7 +124,8 @@ impl Case<'_> {
             }
             let below = self.rng.below(depth);
             let mut input = format!("({})", Box::pin(self.relation(below)).await);
-            if self.rng.below(5) == 0 {
+            // The query of the check would read such a view at the real time.
+            if self.rng.below(5) == 0 && !input.contains("now()") {
                 let (kind, view) =
                     (self.rng.pick(&["", "MATERIALIZED"]), format!("v{}", self.views));
                 let sql = format!("CREATE {kind} VIEW {view} AS SELECT * FROM {input} AS z");
@@ -141,6 +155,9 @@ impl Case<'_> {
     }
 
     async fn change(&mut self) {
+        let seconds = self.rng.below(3);
+        self.clock.pass(seconds as i64);
+        self.log.push(format!("-- {seconds} s pass"));
         if self.log.iter().any(|statement| statement.contains("FROM keyed")) {
             self.change_table().await;
         }
@@ -157,11 +174,20 @@ impl Case<'_> {
 
     fn restart(&mut self) {
         let step_events = [1, 2, 5, 100][self.rng.below(4) as usize];
-        self.world.host.restart_dataflows(MEMORY, step_events);
+        let slice_bytes = [1, 600, 3_000, usize::MAX][self.rng.below(4) as usize];
+        self.restart_with(step_events, slice_bytes, None);
+    }
+
+    fn restart_with(&self, step_events: u64, slice_bytes: usize, mutant: Option<Mutant>) {
+        self.world.host.restart_dataflows_with(|dataflows| {
+            let dataflows = dataflows.with_step_events(step_events).with_slice_bytes(slice_bytes);
+            let dataflows = dataflows.with_clock(self.clock.clone());
+            mutant.into_iter().fold(dataflows, |dataflows, mutant| dataflows.with_mutant(mutant))
+        });
     }
 
     async fn sorted(&self, sql: &str) -> Result<Vec<String>, alluvium_query::SqlError> {
-        let text = self.world.try_csv(sql, Default::default()).await?;
+        let text = self.world.try_csv(&self.clock.fix(sql), Default::default()).await?;
         let mut rows: Vec<String> = text.lines().skip(1).map(String::from).collect();
         rows.sort();
         Ok(rows)
@@ -183,8 +209,8 @@ impl Case<'_> {
             return false;
         }
         self.restart();
-        if let Some(mutant) = self.mutant {
-            self.world.host.restart_with_mutant(mutant);
+        if self.mutant.is_some() {
+            self.restart_with(1_000, usize::MAX, self.mutant);
         }
         let sql = format!("CREATE MATERIALIZED VIEW v WITH (dataflow = true) AS {query}");
         if !self.create_view(sql).await {
@@ -193,12 +219,20 @@ impl Case<'_> {
         let sharded = format!("CREATE MATERIALIZED VIEW sharded WITH (shards = 3) AS {query}");
         let has_shards = match self.world.run(&sharded).await {
             Err(error) if error.to_string().contains("shards need a key") => false,
+            Err(error) if error.to_string().contains("shards cannot use now()") => false,
             outcome => outcome.map(|_| true).unwrap_or_else(|error| panic!("{error}\n{sharded}")),
         };
         let store = self.world.host.store_of("v");
         for _ in 0..3 {
             let durable = store.contents().clone();
             self.change().await;
+            // A crash may come between any two steps, also while work is deferred.
+            if self.rng.below(3) == 0 {
+                store.contents().writes_left = Some(self.rng.below(12));
+                let _may_crash = self.sorted("TABLE v").await;
+                store.contents().writes_left = None;
+                self.restart();
+            }
             let (found, expected) = (self.sorted("TABLE v").await, self.sorted(&query).await);
             let script = self.log.join(";\n");
             let expected = expected.unwrap_or_else(|error| panic!("query: {error}\n{script}"));
@@ -214,7 +248,7 @@ impl Case<'_> {
             }
         }
         self.run("TABLE v".into()).await;
-        self.world.host.restart_dataflows(MEMORY, 1_000);
+        self.restart_with(1_000, usize::MAX, None);
         if self.rng.below(10) == 0 {
             let audit = self.world.rows("AUDIT VIEW v").await;
             assert!(audit.ends_with(",equal,0,,,\n"), "{audit}{}", self.log.join(";\n"));
@@ -234,8 +268,7 @@ async fn check_shard(shard: u64) {
     let seeds = first..first + number("ALLUVIUM_CASES").unwrap_or(count);
     let (world, mut counts) = (World::new(), [0, 0]);
     for seed in seeds.filter(|seed| seed % SHARDS == shard) {
-        let log = vec![format!("-- seed {seed}")];
-        let mut case = Case { world: &world, rng: Rng::new(seed), log, views: 0, mutant: None };
+        let mut case = Case::new(&world, seed, None);
         counts[usize::from(case.check().await)] += 1;
         let views = (0..case.views).rev().map(|view| format!("v{view}"));
         for view in ["v".to_owned(), "sharded".to_owned()].into_iter().chain(views) {
@@ -285,7 +318,7 @@ fn never_retract(is_faulty: bool, output: &mut Changes) {
 
 #[tokio::test]
 async fn a_mutant_in_each_operator_is_caught() {
-    let mutants: [(&str, Mutant); 9] = [
+    let mutants: [(&str, Mutant); 11] = [
         ("source", |it, output| lose_one(matches!(it, Operator::Source(_)), output)),
         ("upsert", |it, output| never_retract(matches!(it, Operator::Upsert(_)), output)),
         ("filter", |it, output| lose_one(matches!(it, Operator::Filter(_)), output)),
@@ -295,12 +328,15 @@ async fn a_mutant_in_each_operator_is_caught() {
         ("join", |it, output| never_retract(matches!(it, Operator::Join(_)), output)),
         ("group", |it, output| never_retract(matches!(it, Operator::Group(_)), output)),
         ("window", |it, output| never_retract(matches!(it, Operator::Window(_)), output)),
+        ("timer", |it, output| never_retract(matches!(it, Operator::Timer(_)), output)),
+        ("band join", |it, output| {
+            lose_one(matches!(it, Operator::Join(join) if join.bands.is_some()), output);
+        }),
     ];
     'mutants: for (operator, mutant) in mutants {
         for seed in 0..MUTANT_CASES {
-            let (world, rng) = (World::new(), Rng::new(seed));
-            let mut case =
-                Case { world: &world, rng, log: Vec::new(), views: 0, mutant: Some(mutant) };
+            let world = World::new();
+            let mut case = Case::new(&world, seed, Some(mutant));
             if AssertUnwindSafe(case.check()).catch_unwind().await.is_err() {
                 continue 'mutants;
             }

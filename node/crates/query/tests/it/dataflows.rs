@@ -120,16 +120,47 @@ async fn equal_values_with_different_bits_are_one_key() {
 }
 
 #[tokio::test]
-async fn large_steps_are_divided_and_an_event_that_is_too_large_is_reported() {
+async fn large_steps_are_divided() {
     let world = World::new();
     let script = "CREATE STREAM s (n BIGINT);
         INSERT INTO s SELECT * FROM generate_series(1, 60);
         CREATE MATERIALIZED VIEW pairs AS SELECT a.n, b.n AS m FROM s AS a, s AS b";
     world.script(script).await;
     world.host.restart_dataflows(20_000, 1_000);
-    world.assert_fails("TABLE pairs", Unavailable, "one event changes more rows than fit").await;
-    world.host.restart_dataflows(200_000, 1_000);
     assert_eq!(world.rows("SELECT count(*), sum(n) FROM pairs").await, "3600,109800\n");
+}
+
+#[tokio::test]
+async fn a_partition_that_must_be_read_whole_and_does_not_fit_is_reported() {
+    let world = World::new();
+    let script = "CREATE STREAM s (n BIGINT);
+        INSERT INTO s SELECT * FROM generate_series(1, 200);
+        CREATE MATERIALIZED VIEW v AS SELECT n, count(*) OVER () AS total FROM s";
+    world.script(script).await;
+    world.host.restart_dataflows(20_000, 1_000);
+    world.assert_fails("TABLE v", Unavailable, "must read more rows at once than fit").await;
+    world.host.restart_dataflows(2_000_000, 1_000);
+    assert_eq!(world.rows("SELECT count(*), min(total) FROM v").await, "200,200\n");
+}
+
+#[tokio::test]
+async fn a_materialized_view_over_a_plain_view_is_maintained() {
+    let world = shop().await;
+    let script = "CREATE VIEW large AS SELECT item, amount FROM sales WHERE amount > 4;
+        CREATE VIEW doubled AS SELECT item, 2 * amount AS amount FROM large;
+        CREATE VIEW sampled AS SELECT item FROM sales WHERE random() < 2";
+    world.script(script).await;
+    let total = "CREATE MATERIALIZED VIEW total AS SELECT sum(amount) AS amount FROM doubled";
+    assert_eq!(notices(&world, total).await, [""; 0]);
+    assert_eq!(world.rows("TABLE total").await, "24\n");
+    assert!(!world.rows("EXPLAIN VIEW total").await.contains("at read"));
+    world.csv("CREATE OR REPLACE VIEW large AS SELECT item, amount FROM sales").await;
+    assert_eq!(world.rows("TABLE total").await, "26\n");
+
+    // One that cannot be maintained still works, and says so.
+    let some = "CREATE MATERIALIZED VIEW picked AS SELECT item FROM sampled";
+    assert!(notices(&world, some).await[0].contains("stores nothing"));
+    assert_eq!(world.rows("SELECT count(*) FROM picked").await, "3\n");
 }
 
 #[tokio::test]

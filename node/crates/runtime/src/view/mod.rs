@@ -16,6 +16,7 @@ use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::{View, ViewCatalog, ViewEntry};
 use alluvium_views::plan::ViewPlan;
 use arc_swap::ArcSwap;
+use tokio::sync::watch;
 
 pub use self::memory::{GroupMemory, Headroom};
 pub use self::part::{
@@ -51,6 +52,7 @@ pub struct ServedEntry {
 pub struct Views {
     served: ArcSwap<BTreeMap<String, ServedEntry>>,
     catalogs: ArcSwap<(StreamCatalog, ViewCatalog)>,
+    published: watch::Sender<()>,
 }
 
 impl Views {
@@ -91,12 +93,18 @@ impl Views {
         (**self.catalogs.load()).clone()
     }
 
+    /// Subscribes to changes of the served streams and views, and of their local partitions.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.published.subscribe()
+    }
+
     /// Replaces the served views. Only the supervisor calls this.
     pub fn publish(&self, served: BTreeMap<String, ServedEntry>, streams: StreamCatalog) {
         let catalog =
             served.iter().map(|(name, entry)| (name.clone(), entry.entry.clone())).collect();
         self.served.store(Arc::new(served));
         self.catalogs.store(Arc::new((streams, Arc::new(catalog))));
+        self.published.send_replace(());
     }
 }
 

@@ -101,7 +101,7 @@ async fn livez() -> &'static str {
     "ok\n"
 }
 
-/// Succeeds if the node serves appends and queries.
+/// Succeeds if the node serves appends and queries, and has caught up since its start.
 async fn readyz(State(state): State<Arc<ServerState>>) -> impl IntoResponse {
     match state.readiness() {
         Ok(()) => (StatusCode::OK, "ready\n".to_string()),

@@ -64,7 +64,7 @@ impl Brokers {
     /// Returns the broker that is nearest to a partition: its owner, a replica, or the first. There
     /// is none while this node is cut off from its cluster.
     pub fn leader(&self, brokers: &BTreeMap<NodeId, Address>, group: GroupId) -> Option<NodeId> {
-        self.node.readiness().ok()?;
+        self.node.availability().ok()?;
         let (owner, replicas) = (self.node.cluster.owner(group), self.replicas(group));
         let mut nodes = owner.into_iter().chain(replicas).chain(brokers.keys().copied());
         nodes.find(|node| brokers.contains_key(node))

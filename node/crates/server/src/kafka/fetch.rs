@@ -161,7 +161,7 @@ impl Cursor {
         }
         if bytes.is_empty() {
             let cut_off = |reason| Refusal::new(Code::NotLeaderOrFollower, reason);
-            topics.node().readiness().map_err(cut_off)?;
+            topics.node().availability().map_err(cut_off)?;
         }
         *room = room.saturating_sub(bytes.len());
         let held = self.reader.peek();

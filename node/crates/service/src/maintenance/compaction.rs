@@ -42,8 +42,8 @@ struct Erased {
 
 /// The discarded state of dataflows that the database may still have.
 ///
-/// A parked copy keeps deleted rows until it finds that compaction has overtaken it. The round
-/// that erased those rows elsewhere may be over by then.
+/// A parked copy keeps deleted rows until it finds that compaction has overtaken it, and a dropped
+/// index until it is removed. The round that erased those rows elsewhere may be over by then.
 #[derive(Default)]
 struct Leftovers {
     views: BTreeSet<ViewId>,
@@ -52,7 +52,7 @@ struct Leftovers {
 
 impl Leftovers {
     async fn erase(&mut self, node: &Node, dataflows: &Dataflows) {
-        self.views.extend(dataflows.take_overtaken());
+        self.views.extend(dataflows.take_leftovers());
         let is_paused = self.failed.as_ref().is_some_and(|since| since.elapsed() < RETRY_DELAY);
         if self.views.is_empty() || is_paused {
             return;
@@ -76,7 +76,8 @@ pub async fn run(node: Arc<Node>, dataflows: Arc<Dataflows>) {
     while !node.is_stopping() {
         leftovers.erase(&node, &dataflows).await;
         let streams = node.streams.all();
-        tables.retain(|id, _| streams.values().any(|served| served.stream.id == *id));
+        let ids = BTreeSet::from_iter(streams.values().map(|served| served.stream.id));
+        tables.retain(|id, _| ids.contains(id));
         for served in streams.values() {
             let Some(options) = served.stream.definition.schema.table() else { continue };
             let first = || Rounds {

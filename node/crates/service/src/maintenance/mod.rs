@@ -13,11 +13,12 @@ use std::sync::Arc;
 use alluvium_dataflow::copies::Dataflows;
 use tokio::runtime::Handle;
 
-use crate::node::{Node, dataflows};
+use crate::node::{Node, dataflows, warm_up};
 use crate::{connector, tiering};
 
 /// Starts these loops, and those of the dataflows, the connectors and tiering.
 pub fn start(node: &Arc<Node>, dataflows: Arc<Dataflows>, io: &Handle) {
+    warm_up::start(node, &dataflows);
     node.query_runtime.spawn(erasure::run(node.clone()));
     node.query_runtime.spawn(compaction::run(node.clone(), dataflows.clone()));
     node.query_runtime.spawn(dataflows::run(node.clone(), dataflows));

@@ -8,7 +8,7 @@ use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::view::View;
 
 use super::Node;
-use super::dataflows::wanted;
+use super::dataflows::{holds, wanted};
 use crate::view::dataflow_lag::{DELAY_TOLERATED, Lag};
 
 /// The condition of one table, or of one generation of a dataflow, in its worst shard here.
@@ -38,7 +38,7 @@ impl Node {
             };
             for (shard, status) in dataflows.statuses(view.id) {
                 // A shard that has moved away is kept for a while, but not maintained.
-                if !self.cluster.shard_holders(&view, shard).contains(&self.cluster.me()) {
+                if !holds(self, &view, shard) {
                     continue;
                 }
                 let lag = Lag::of(&self.streams, &status, self.cluster.clock().physical());

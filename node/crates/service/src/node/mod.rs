@@ -3,9 +3,11 @@
 //! [`Node`] holds the services. It also checks privileges for requests that bypass SQL, and reports
 //! the node's readiness and health.
 
+mod copy_upkeep;
 mod dataflow_health;
 pub mod dataflows;
 pub mod gauges;
+pub mod warm_up;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -35,6 +37,7 @@ use alluvium_store::Store;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+use self::warm_up::WarmUp;
 use crate::append::AppendService;
 use crate::auth::Authenticator;
 use crate::client::ClientContext;
@@ -121,6 +124,8 @@ pub struct Node {
     pub peers: Arc<Peers>,
     /// The ends of the remote partitions that subscribers follow.
     pub remote_ends: RemoteEnds,
+    /// The copies of tables and dataflows that must catch up before the node is ready.
+    pub warm_up: WarmUp,
     /// The TLS configuration.
     pub tls: Arc<Tls>,
     /// The configuration keys of unencrypted listeners that other machines can reach.
@@ -221,8 +226,17 @@ impl Node {
         }
     }
 
-    /// Returns `Ok` if the node can serve appends and queries, and otherwise the reason.
+    /// Returns `Ok` if clients should be sent to the node, and otherwise the reason.
     pub fn readiness(&self) -> Result<(), String> {
+        self.availability()?;
+        match self.warm_up.remaining(self) {
+            0 => Ok(()),
+            count => Err(format!("waits for {count} of its tables and views to catch up")),
+        }
+    }
+
+    /// Returns `Ok` if the node can serve appends and queries, and otherwise the reason.
+    pub fn availability(&self) -> Result<(), String> {
         if self.is_stopping() {
             return Err("stopping".into());
         }

@@ -315,7 +315,7 @@ impl Follower {
         }
         if !has_read && !is_behind {
             // A node that is cut off from its cluster would otherwise seem to have no events.
-            self.node.readiness().map_err(SqlError::unavailable)?;
+            self.node.availability().map_err(SqlError::unavailable)?;
             let changes = self.readers.iter_mut().map(|reader| Box::pin(reader.changed()));
             drop(tokio::time::timeout(CHECK_INTERVAL, select_all(changes)).await);
         } else if has_sent || is_behind {

@@ -40,6 +40,11 @@ impl Lag {
                 lag.age = lag.age.max(waiting.unwrap_or_default());
             }
         }
+        // The events whose work is deferred are read but not applied. Their number is not known.
+        if !progress.deferred.is_empty() {
+            lag.events = lag.events.max(1);
+            lag.age = lag.age.max(status.behind_for);
+        }
         lag
     }
 

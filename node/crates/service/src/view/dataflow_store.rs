@@ -61,6 +61,15 @@ impl Stored for DataflowStore {
         self.states.scan(self.place, start, end, visit).map_err(|error| self.failed(&error))
     }
 
+    fn scan_back(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
+        self.states.scan_back(self.place, start, end, visit).map_err(|error| self.failed(&error))
+    }
+
     fn cursor<'a>(&'a self, end: Option<&[u8]>) -> Box<Scan<'a>> {
         let mut cursor = self.states.cursor(self.place, end);
         Box::new(move |start, end, visit| {

@@ -80,7 +80,7 @@ impl Subscription<'_> {
             if generation.is_some_and(|it| it != self.rows.id()) {
                 return Err(End::Failed(ViewAccessError::Replaced { view }));
             }
-            if !frontiers.values().eq([frontier]) {
+            if !frontiers.values().eq([frontier]) || self.rows.reads_time() {
                 return Err(End::Failed(ViewAccessError::Forgotten { view }));
             }
         }

@@ -42,6 +42,9 @@ use crate::aggregate::retractable::Totals;
 use crate::aggregate::{Aggregate, AggregateCall, AggregateMode, Order, States};
 use crate::fingerprint::call_text;
 
+/// The memory of the stored values that are aggregated at a time.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
 /// An aggregate over columns of the input.
 #[derive(Debug)]
 pub struct Call {
@@ -81,6 +84,22 @@ pub(super) struct GroupedRows<'a> {
     pub keys: Vec<&'a [u8]>,
     /// The first row of each slot, from which the group's key columns are taken.
     pub first_rows: Vec<u32>,
+}
+
+/// Stored values that wait to be aggregated, each with the slot of its group.
+#[derive(Default)]
+struct ValueBatch {
+    values: Vec<Vec<u8>>,
+    slots: Vec<u32>,
+    bytes: usize,
+}
+
+impl ValueBatch {
+    fn add(&mut self, slot: u32, value: &[u8]) {
+        self.values.push(value.to_vec());
+        self.slots.push(slot);
+        self.bytes += ENTRY_OVERHEAD + value.len();
+    }
 }
 
 impl<'a> GroupedRows<'a> {
@@ -203,7 +222,7 @@ impl Call {
             states.merge(slot, bytes)?;
         }
         let copies = |weight: i64| self.copies(weight);
-        context.spend(rows.iter().map(|(_, weight)| 8 * copies(*weight)).sum())?;
+        context.spend_on_group(rows.iter().map(|(_, weight)| 8 * copies(*weight)).sum())?;
         let rows = rows.iter().flat_map(|(row, weight)| std::iter::repeat_n(*row, copies(*weight)));
         let (rows, slots): (Vec<u32>, Vec<u32>) = rows.map(|row| (row, slot_of(row))).unzip();
         states.update(&slots, &take_all(arguments, &rows)?, None)?;
@@ -280,17 +299,15 @@ impl Call {
         space: &mut Space<'_>,
         context: &mut Context<'_>,
     ) -> Result<(), StepError> {
-        let mut values = Vec::new();
-        let mut slots = Vec::new();
+        let mut batch = ValueBatch::default();
         for (slot, group) in (0..).zip(groups) {
-            let bytes_left = context.bytes_left();
-            let first = values.len();
-            let mut bytes = 0_usize;
+            let mut is_first = true;
             let mut forgotten = Vec::new();
+            let mut outcome = Ok(());
             space.scan(group, &mut |key, entry| {
                 let copies = match self.method {
                     // One copy of the group's first value decides the result.
-                    Method::First { .. } if first == values.len() => 1,
+                    Method::First { .. } if std::mem::take(&mut is_first) => 1,
                     // The later values stay, because a retraction can make one of them the first.
                     Method::First { forgets: false, .. } => return ControlFlow::Break(()),
                     // Without retractions that cannot happen, so they are removed.
@@ -303,24 +320,40 @@ impl Call {
                     }
                 };
 
-                // Check the memory before making the copies. After this break, `spend` fails.
-                bytes = bytes.saturating_add((ENTRY_OVERHEAD + key.len()).saturating_mul(copies));
-                if bytes_left < bytes {
-                    return ControlFlow::Break(());
-                }
-                values.extend(std::iter::repeat_n(key[group.len()..].to_vec(), copies));
-                ControlFlow::Continue(())
+                // A group can have any number of values, so each full batch is aggregated at once.
+                outcome = (0..copies).try_for_each(|_| {
+                    batch.add(slot, &key[group.len()..]);
+                    if batch.bytes < BATCH_BYTES_MAX {
+                        return Ok(());
+                    }
+                    self.aggregate(std::mem::take(&mut batch), states, context)
+                });
+                if outcome.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })?;
-            context.spend(bytes)?;
-            slots.resize(values.len(), slot);
+            outcome?;
             for key in forgotten {
                 space.replace(key, Copies::default());
             }
         }
+        self.aggregate(batch, states, context)
+    }
 
-        // Decode and aggregate the values of all groups in one batch.
-        let rows = self.values.decode(values.iter().map(Vec::as_slice))?;
-        Ok(states.update(&slots, rows.columns(), None)?)
+    /// Adds values to their states, and accounts for the memory that those gain.
+    fn aggregate(
+        &self,
+        batch: ValueBatch,
+        states: &mut dyn States,
+        context: &mut Context<'_>,
+    ) -> Result<(), StepError> {
+        let before = states.bytes();
+        let rows = self.values.decode(batch.values.iter().map(Vec::as_slice))?;
+        states.update(&batch.slots, rows.columns(), None)?;
+        let gained = states.bytes().saturating_sub(before);
+        // A set of distinct values grows with its group. Any other state has a bounded size.
+        if self.call.keeps_values() {
+            return context.spend_on_group(gained);
+        }
+        context.spend(gained)
     }
 
     /// Returns how often a value that occurs `count` times must be added to a state.

@@ -20,6 +20,11 @@ const REASON_CHARS_MAX: usize = 300;
 pub struct Limits {
     /// The approximate memory for the rows that the step reads, computes and writes.
     pub bytes_max: usize,
+    /// The memory after which an operator [defers](super::deferred) the rest of its work.
+    pub slice_bytes: usize,
+    /// True if the step cannot be made smaller. Its few rows then do not count towards
+    /// `bytes_max`, however large they are. Reads that cannot be divided still do.
+    pub is_smallest: bool,
     /// Ends the step early once it is set.
     pub stop: Arc<AtomicBool>,
     /// Only tests set it, to show that they detect a faulty operator.
@@ -49,7 +54,9 @@ pub enum StepError {
     Arrow(#[from] ArrowError),
 }
 
-/// The memory that a step has spent, and the rows that it has quarantined.
+/// The memory that a step has spent, and the rows that it has quarantined. An operator undoes an
+/// attempt by going back to a clone.
+#[derive(Clone)]
 pub(super) struct Context<'a> {
     limits: &'a Limits,
     spent: usize,
@@ -64,6 +71,12 @@ impl<'a> Context<'a> {
 
     /// Accounts for memory that is about to be used, and checks that the step may go on.
     pub fn spend(&mut self, bytes: usize) -> Result<(), StepError> {
+        self.spend_on_group(if self.limits.is_smallest { 0 } else { bytes })
+    }
+
+    /// Like [`Context::spend`], for a group or partition that must be read as a whole. That can
+    /// have any size, so even the smallest step fails if it does not fit.
+    pub fn spend_on_group(&mut self, bytes: usize) -> Result<(), StepError> {
         self.spent = self.spent.saturating_add(bytes);
         if self.limits.stop.load(Ordering::Relaxed) {
             return Err(StepError::Stopped);
@@ -74,6 +87,11 @@ impl<'a> Context<'a> {
     /// Returns the memory that may still be spent.
     pub fn bytes_left(&self) -> usize {
         self.limits.bytes_max.saturating_sub(self.spent)
+    }
+
+    /// Returns the memory after which an operator defers the rest of its work.
+    pub fn slice_bytes(&self) -> usize {
+        self.limits.slice_bytes
     }
 
     /// Counts a row that could not be computed. Its retraction fails alike, and undoes the count.

@@ -100,6 +100,7 @@ fn operator_text(operator: &Operator) -> String {
         Operator::Join(join) => join.description(),
         Operator::Group(group) => group.description(),
         Operator::Window(window) => window.description(),
+        Operator::Timer(timer) => timer.description(),
     }
 }
 

@@ -9,6 +9,7 @@ use super::group::Group;
 use super::index::Index;
 use super::join::Join;
 use super::output::Output;
+use super::timer::Timer;
 use super::unnest::Unnest;
 use super::upsert::Upsert;
 use super::window::Window;
@@ -62,6 +63,8 @@ pub enum Operator {
     Group(Box<Group>),
     /// Window functions, or the first rows in an order.
     Window(Box<Window>),
+    /// A further column that compares a value with the time.
+    Timer(Box<Timer>),
 }
 
 impl Operator {
@@ -77,7 +80,21 @@ impl Operator {
             | Operator::Unnest(_) => true,
             Operator::Join(join) => join.keeps_append_only(),
             Operator::Group(group) => group.keeps_append_only(),
-            Operator::Upsert(_) | Operator::Window(_) => false,
+            Operator::Upsert(_) | Operator::Window(_) | Operator::Timer(_) => false,
         }
+    }
+
+    /// Returns true if the output changes as time passes.
+    #[must_use]
+    pub fn reads_time(&self) -> bool {
+        matches!(self, Operator::Timer(_))
+    }
+}
+
+impl Graph {
+    /// Returns true if the result changes as time passes.
+    #[must_use]
+    pub fn reads_time(&self) -> bool {
+        self.nodes.iter().any(|node| node.operator.reads_time())
     }
 }

@@ -1,6 +1,6 @@
 //! An index: the result of a dataflow in a further order, with [`counts`] of its rows.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
@@ -12,11 +12,8 @@ use super::context::StepError;
 use super::counts::{self, ROWS_PREFIX};
 use super::output::{INDEX_PART, KeyRange, OUTPUT_NODE, Output};
 use super::progress::Usage;
-use super::state::{Space, StorageError, Stored, Writes, prefix_of};
+use super::state::{Space, Stored, Writes, prefix_of};
 use crate::fold::group_hash;
-
-/// The number of entries that one write removes from a dropped index.
-const REMOVED_ENTRIES_MAX: usize = 50_000;
 
 /// The stored form of an index. The floats in its columns are [`canonical`].
 #[derive(Debug)]
@@ -39,32 +36,8 @@ pub struct Ranking {
     pub peers: Option<usize>,
 }
 
-fn prefix(id: u64) -> Vec<u8> {
+pub(super) fn prefix(id: u64) -> Vec<u8> {
     [prefix_of(OUTPUT_NODE, INDEX_PART), id.to_be_bytes().into()].concat()
-}
-
-/// Returns the writes that remove some entries of an index. They are empty once all are gone.
-///
-/// # Errors
-/// Fails if the state cannot be read.
-pub fn remove_index(
-    id: u64,
-    stored: &dyn Stored,
-    usage: &mut Usage,
-) -> Result<Writes, StorageError> {
-    let mut space = Space::below(stored, prefix(id));
-    let mut found = Vec::new();
-    space.scan(&[], &mut |key, value| {
-        found.push((key.to_vec(), value.len()));
-        let is_full = found.len() == REMOVED_ENTRIES_MAX;
-        if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    })?;
-    for (key, bytes) in found {
-        space.set(key, Some(bytes), None);
-    }
-    let mut writes = Writes::default();
-    space.finish(&mut writes, usage);
-    Ok(writes)
 }
 
 impl Index {

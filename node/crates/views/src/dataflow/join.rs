@@ -24,29 +24,41 @@
 //! The degree is stored with the row, so the changes of the other input suffice to update it. They
 //! affect what the result shows of the unpaired row only when its degree leaves or reaches zero.
 //!
+//! The changes of an input whose pairs exceed a slice are [deferred](super::deferred). The formula
+//! holds for any part of them, and the degrees are sums, so later steps can take the pairs in any
+//! order. Only the other input's degrees change until a part has met all of its candidates.
+//!
 //! ```text
-//! key: join key | other columns      value: copies | degree, or 0 if never shown unpaired
+//! key: join key | span, in a band join | other columns
+//! value: copies | degree, or 0 if never shown unpaired
 //! ```
 
-use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
+use alluvium_core::codec::{Malformed, Reader, Writer};
 use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, new_null_array};
 use arrow::buffer::NullBuffer;
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 
+use super::band::Band;
+use super::candidates::{Candidates, ChangedRows, Extent, PairBatch, StoredRow};
 use super::changes::{Changes, nullable, take_all};
-use super::codec::{KeyCodec, RowCodec, SortedChanges, ascending};
+use super::codec::{KeyCodec, RowCodec, ascending};
 use super::context::{Context, StepError};
+use super::deferred::{Deferred, malformed_position};
 use super::fingerprint::keys_text;
 use super::map;
 use super::state::{Copies, ENTRY_OVERHEAD, Space};
 use crate::fingerprint::list;
 use crate::fold::Evaluate;
 
-/// The number of pairs on which the condition is evaluated at a time.
-const PAIRS_MAX: usize = 8_192;
+/// The size of the pairs on which the condition is evaluated at a time.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// The number of pairs after which a slice ends, even if none has matched. They take tens of
+/// milliseconds, after which other views get their turn.
+const SLICE_PAIRS_MAX: usize = 1 << 20;
 
 /// The rows of an input that the result shows by themselves, and not as half of a pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,38 +95,36 @@ pub struct Join {
     pub nulls_match: bool,
     /// The condition on the shown columns of both inputs.
     pub condition: Option<Arc<dyn Evaluate>>,
+    /// The spans of each input, if the condition is true only where they overlap.
+    pub bands: Option<[Band; 2]>,
 }
 
-/// The stored rows of one input that have the keys of the other's changes. A candidate matches a
-/// changed row with its key if the pair also meets the condition.
+/// The place at which the deferred changes of an input go on.
 #[derive(Default)]
-struct Candidates {
-    rows: Vec<StoredRow>,
-    /// One run for each key of the changes that can match, even if it has no candidates.
-    runs: Vec<KeyRun>,
+struct Position {
+    /// The number of deferred rows that are being matched.
+    rows: usize,
+    /// The key of the first candidate that is not finished.
+    first_key: Vec<u8>,
+    /// The number of candidates from there whose pairs have been begun, or zero.
+    candidates: usize,
+    /// The number of their pairs that are finished.
+    pairs: usize,
 }
 
-/// A row in the state of an input.
-struct StoredRow {
-    encoded: Vec<u8>,
-    count: i64,
-    degree: i64,
-}
-
-/// The indexes of the changed rows and of the candidates that have one join key.
-struct KeyRun {
-    changed: Range<usize>,
-    candidates: Range<usize>,
-}
-
-/// The effect of one input's changes.
+/// The effect of one input's changes on some candidates.
 struct Matches {
+    candidates: Candidates,
+    /// The columns of the candidates.
+    decoded: RecordBatch,
     /// The matching pairs, if the result shows them.
     pairs: Vec<Changes>,
-    /// The degree of each changed row.
+    /// The number of matches of each changed row.
     degrees: Vec<i64>,
     /// The change in the degree of each candidate.
     degree_changes: Vec<i64>,
+    /// The number of pairs that are finished, including those of earlier slices.
+    pairs_done: usize,
 }
 
 /// An insertion or retraction of a row that the result may show unpaired.
@@ -155,7 +165,9 @@ impl Join {
             format!("{} by {} {unpaired}", input.width, keys_text(&input.keys.keys))
         });
         let has_condition = self.condition.is_some();
-        format!("join {} {} {} {has_condition}", list(inputs), self.shows_pairs, self.nulls_match)
+        let bands: String = self.bands.iter().flatten().map(Band::description).collect();
+        let Join { shows_pairs, nulls_match, .. } = self;
+        format!("join {} {shows_pairs} {nulls_match} {has_condition}{bands}", list(inputs))
     }
 
     /// Returns true if insertions cause no retraction. A first match retracts a row that was shown
@@ -173,133 +185,138 @@ impl Join {
         schema: &SchemaRef,
         changes: &[&Changes],
         spaces: &mut [Space<'_>],
+        deferred: &mut Deferred<'_>,
         context: &mut Context<'_>,
     ) -> Result<Changes, StepError> {
         let mut parts = Vec::new();
         // The left side computes ΔA ⋈ B, and the right side (A + ΔA) ⋈ ΔB.
         for side in (0..2).filter(|side| !changes[*side].is_empty()) {
-            let other_side = 1 - side;
-            let input = &self.inputs[side];
-            let other = &self.inputs[other_side];
-
-            // Sort the changes by key, and read the other input's rows with those keys.
-            let changed = input.rows.consolidate(changes[side])?;
-            let weights = &changed.changes.weights;
-            let candidates = self.candidates(side, &changed, &spaces[other_side], context)?;
-            let decoded = other.rows.decode(candidates.rows.iter().map(|row| &row.encoded[..]))?;
-
-            // Emit the pairs that match.
-            let matches = self.matches(side, &changed, &candidates, &decoded, context)?;
-            parts.extend(matches.pairs);
-
-            // Emit the changed rows that are shown unpaired. The degree of a left row does not yet
-            // include ΔB: the right side corrects it below, like that of any stored row.
-            let rows = (0..).zip(weights).zip(&matches.degrees);
-            let unpaired = rows.map(|((row, weight), degree)| UnpairedChange {
-                row,
-                weight: *weight,
-                has_match: *degree != 0,
-            });
-            parts.push(self.show_unpaired(
-                schema,
-                side,
-                &changed.changes.rows,
-                unpaired.collect(),
-            )?);
-
-            // Store the changes. A row whose key cannot match is in no run, and is not stored.
-            let stored = candidates.runs.iter().flat_map(|run| run.changed.clone()).map(|row| {
-                let degree =
-                    if input.unpaired == UnpairedRows::Never { 0 } else { matches.degrees[row] };
-                (changed.bytes(row).to_vec(), Copies { count: weights[row], note: degree })
-            });
-            spaces[side].add(stored.collect())?;
-
-            // Update the other input's degrees, and emit the effect on its unpaired rows.
-            if other.unpaired != UnpairedRows::Never {
-                let space = &mut spaces[other_side];
-                let unpaired = update_degrees(candidates.rows, &matches.degree_changes, space);
-                parts.push(self.show_unpaired(schema, other_side, &decoded, unpaired)?);
-            }
+            let changed = self.changed_rows(side, changes[side])?;
+            let other = &spaces[1 - side];
+            let Some(mut matches) = self.match_all(side, &changed, other, context)? else {
+                deferred.add(side, &changed.sorted);
+                continue;
+            };
+            let degrees = std::mem::take(&mut matches.degrees);
+            parts.extend(self.apply_matches(schema, side, matches, &mut spaces[1 - side])?);
+            parts.push(self.store(schema, side, &changed, &degrees, &mut spaces[side], context)?);
         }
-
-        // The pairs still have the fields of the inputs. Give all parts the result's schema.
-        let renamed = |part: Changes| Changes::of(schema, part.rows.columns().into(), part.weights);
-        let parts = parts.into_iter().map(renamed).collect::<Result<_, _>>()?;
-        Ok(Changes::concat(schema, parts)?)
+        Ok(concat(schema, parts)?)
     }
 
-    /// Reads the rows of the other input that have the key of a changed row of `side`.
-    fn candidates(
+    /// Does one slice of the deferred work, and returns the changes of the result.
+    pub(super) fn resume(
         &self,
-        side: usize,
-        changed: &SortedChanges,
-        other: &Space<'_>,
+        schema: &SchemaRef,
+        spaces: &mut [Space<'_>],
+        deferred: &mut Deferred<'_>,
         context: &mut Context<'_>,
-    ) -> Result<Candidates, StepError> {
-        let codec = &self.inputs[side].keys;
-        let rows = &changed.changes.rows;
-        let keys = codec.encode(rows)?;
+    ) -> Result<Changes, StepError> {
+        // Take the rows of the last slice if they are not finished, and otherwise the next ones.
+        let position = deferred.position()?.map(|bytes| Position::decode(&bytes));
+        let position = position.transpose().map_err(malformed_position)?;
+        let batch = match &position {
+            Some(position) => deferred.first(position.rows, usize::MAX)?,
+            None => deferred.first(usize::MAX, context.slice_bytes() / 4)?,
+        };
+        let position = Position { rows: batch.rows.len(), ..position.unwrap_or_default() };
+        let side = batch.input();
+        let rows = self.inputs[side].rows.decode(batch.encoded())?;
+        let changed = self.changed_rows(side, &Changes { rows, weights: batch.weights() })?;
 
-        // Find the keys that cannot match: unless nulls match, those with a null in any column.
-        let compared = codec.keys.iter().filter(|_| !self.nulls_match);
+        // Match them with the next candidates. The note of a row has its matches so far.
+        let candidates = read(&changed, &spaces[1 - side], &position, context)?;
+        let mut matches = self.matches(side, &changed, candidates, position.pairs, context)?;
+        let earlier = batch.rows.iter().map(|(_, copies)| copies.note);
+        let degrees = Vec::from_iter(earlier.zip(&matches.degrees).map(|(old, new)| old + new));
+        let next = position.after(&mut matches);
+        let mut parts = self.apply_matches(schema, side, matches, &mut spaces[1 - side])?;
+
+        // A row is stored once it has met all of its candidates, because its degree is known then.
+        if next.is_none() {
+            parts.push(self.store(schema, side, &changed, &degrees, &mut spaces[side], context)?);
+            deferred.remove(&batch, batch.rows.len());
+        } else if self.inputs[side].unpaired != UnpairedRows::Never {
+            for (row, degree) in degrees.into_iter().enumerate() {
+                deferred.set_note(&batch, row, degree);
+            }
+        }
+        deferred.set_position(next.map(|position| position.encode()))?;
+        Ok(concat(schema, parts)?)
+    }
+
+    /// Sorts the changes of an input by key, and finds those that can match.
+    fn changed_rows(&self, side: usize, changes: &Changes) -> Result<ChangedRows, ArrowError> {
+        let input = &self.inputs[side];
+        let sorted = input.rows.consolidate(changes)?;
+        let rows = &sorted.changes.rows;
+        let keys = input.keys.encode(rows)?;
+
+        // Unless nulls match, a key with a null in any column matches nothing.
+        let compared = input.keys.keys.iter().filter(|_| !self.nulls_match);
         let nulls = compared.fold(None, |nulls, (column, _)| {
             NullBuffer::union(nulls.as_ref(), rows.column(*column).logical_nulls().as_ref())
         });
+        let mut runs = keys.runs(rows.num_rows());
+        runs.retain(|run| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(run.start)));
 
-        // Read the rows of each other key once. The keys ascend, so one cursor serves them all.
-        let mut candidates = Candidates::default();
-        let Some(last) = rows.num_rows().checked_sub(1) else { return Ok(candidates) };
-        let mut cursor = other.cursor(keys.get(last));
-        for run in keys.runs(rows.num_rows()) {
-            if nulls.as_ref().is_some_and(|nulls| nulls.is_null(run.start)) {
-                continue;
-            }
-            let first = candidates.rows.len();
-            let bytes_left = context.bytes_left();
-            let mut bytes = 0;
-            cursor.scan(keys.get(run.start), &mut |row, value| {
-                let Copies { count, note: degree } = Copies::decode(value);
-                candidates.rows.push(StoredRow { encoded: row.to_vec(), count, degree });
-                // The row will be in memory twice: encoded and decoded.
-                bytes += ENTRY_OVERHEAD + 2 * row.len();
-                if bytes_left < bytes { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            })?;
-            // This fails if the scan ended early, so a partial run is never used.
-            context.spend(bytes)?;
-            candidates.runs.push(KeyRun { changed: run, candidates: first..candidates.rows.len() });
-        }
-        Ok(candidates)
+        let spans = self.bands.as_ref().map(|bands| bands[side].spans(rows));
+        Ok(ChangedRows { sorted, keys, runs, spans })
     }
 
-    /// Finds the matches of each changed row among the candidates, whose columns are in `decoded`.
+    /// Finds all matches of the changed rows, or returns `None` if they exceed one slice.
+    fn match_all(
+        &self,
+        side: usize,
+        changed: &ChangedRows,
+        other: &Space<'_>,
+        context: &mut Context<'_>,
+    ) -> Result<Option<Matches>, StepError> {
+        // An attempt that is given up must leave no rows in the quarantine.
+        let mut attempt = context.clone();
+        let candidates = read(changed, other, &Position::default(), &mut attempt)?;
+        let pair_count = candidates.pair_count();
+        if candidates.next_key.is_some() || SLICE_PAIRS_MAX < pair_count {
+            return Ok(None);
+        }
+        let matches = self.matches(side, changed, candidates, 0, &mut attempt)?;
+        if matches.pairs_done < pair_count {
+            return Ok(None);
+        }
+        *context = attempt;
+        Ok(Some(matches))
+    }
+
+    /// Evaluates the condition on the pairs after the first `skipped`, until the slice is full.
     fn matches(
         &self,
         side: usize,
-        changed: &SortedChanges,
-        candidates: &Candidates,
-        decoded: &RecordBatch,
+        changed: &ChangedRows,
+        candidates: Candidates,
+        skipped: usize,
         context: &mut Context<'_>,
     ) -> Result<Matches, StepError> {
-        let mut matches = Matches {
-            pairs: Vec::new(),
-            degrees: vec![0; changed.changes.len()],
-            degree_changes: vec![0; candidates.rows.len()],
-        };
-        let weight_of = |row: u32| changed.changes.weights[row as usize];
-        let count_of = |other: u32| candidates.rows[other as usize].count;
+        let stored = &candidates.rows;
+        let decoded =
+            self.inputs[1 - side].rows.decode(stored.iter().map(|row| &row.encoded[..]))?;
+        let weight_of = |row: u32| changed.sorted.changes.weights[row as usize];
+        let count_of = |other: u32| stored[other as usize].count;
+        let mut shown = Vec::new();
+        let mut degrees = vec![0; changed.sorted.changes.len()];
+        let mut degree_changes = vec![0; stored.len()];
 
         // A key with m changed rows and n candidates has m · n pairs, so take them in batches.
-        let mut remaining = candidates.runs.iter().flat_map(|run| {
-            run.changed.clone().flat_map(move |row| {
-                run.candidates.clone().map(move |other| (row as u32, other as u32))
-            })
-        });
-        loop {
-            let (rows, others): (Vec<u32>, Vec<u32>) = remaining.by_ref().take(PAIRS_MAX).unzip();
-            if rows.is_empty() {
-                return Ok(matches);
+        let mut remaining = candidates.pairs(skipped);
+        let mut pairs_done = skipped;
+        let mut shown_bytes = 0;
+        let batch_bytes = BATCH_BYTES_MAX.min(context.slice_bytes() / 2);
+        while pairs_done - skipped < SLICE_PAIRS_MAX && shown_bytes <= context.slice_bytes() / 2 {
+            let batch = PairBatch::next(&mut remaining, changed, stored, batch_bytes);
+            let PairBatch { rows, others, taken } = batch;
+            if taken == 0 {
+                break;
             }
+            pairs_done += taken;
 
             // The weight of a pair is that of the changed row times the copies of the candidate.
             let weights = rows.iter().zip(&others);
@@ -307,7 +324,7 @@ impl Join {
             let weights = weights.collect::<Option<_>>().ok_or(StepError::TooLarge)?;
 
             // Build the pairs with the left input's columns first, and evaluate the condition.
-            let mut halves = [(&changed.changes.rows, &rows[..]), (decoded, &others[..])];
+            let mut halves = [(&changed.sorted.changes.rows, &rows[..]), (&decoded, &others[..])];
             halves.rotate_left(side);
             let pairs = self.pairs(halves, weights)?;
             let kept = match &self.condition {
@@ -320,19 +337,73 @@ impl Join {
             for pair in &kept {
                 let row = rows[*pair as usize];
                 let other = others[*pair as usize];
-                matches.degrees[row as usize] += count_of(other);
-                matches.degree_changes[other as usize] += weight_of(row);
-                bytes += changed.bytes(row as usize).len();
-                bytes += candidates.rows[other as usize].encoded.len();
+                degrees[row as usize] += count_of(other);
+                degree_changes[other as usize] += weight_of(row);
+                bytes += changed.sorted.bytes(row as usize).len();
+                bytes += stored[other as usize].encoded.len();
             }
 
             // Only shown pairs stay in memory. Spending nothing still checks for a stop.
             context.spend(if self.shows_pairs { bytes + 8 * kept.len() } else { 0 })?;
             if self.shows_pairs {
-                let matching = if kept.len() == pairs.len() { pairs } else { pairs.take(&kept)? };
-                matches.pairs.push(matching);
+                // The slice also allows for the entry that each pair gets further on.
+                shown_bytes += bytes + ENTRY_OVERHEAD * kept.len();
+                shown.push(if kept.len() == pairs.len() { pairs } else { pairs.take(&kept)? });
             }
         }
+        drop(remaining);
+        Ok(Matches { candidates, decoded, pairs: shown, degrees, degree_changes, pairs_done })
+    }
+
+    /// Stores the new degrees of the candidates. Returns the matching pairs, and the effect on the
+    /// unpaired rows of the other input.
+    fn apply_matches(
+        &self,
+        schema: &SchemaRef,
+        side: usize,
+        matches: Matches,
+        other: &mut Space<'_>,
+    ) -> Result<Vec<Changes>, ArrowError> {
+        let mut parts = matches.pairs;
+        if self.inputs[1 - side].unpaired != UnpairedRows::Never {
+            let unpaired = update_degrees(matches.candidates.rows, &matches.degree_changes, other);
+            parts.push(self.show_unpaired(schema, 1 - side, &matches.decoded, unpaired)?);
+        }
+        Ok(parts)
+    }
+
+    /// Stores changed rows with their degrees, and returns those that are shown unpaired.
+    fn store(
+        &self,
+        schema: &SchemaRef,
+        side: usize,
+        changed: &ChangedRows,
+        degrees: &[i64],
+        space: &mut Space<'_>,
+        context: &mut Context<'_>,
+    ) -> Result<Changes, StepError> {
+        let Changes { rows, weights } = &changed.sorted.changes;
+        for (row, reason) in changed.spans.iter().flat_map(|spans| &spans.failures) {
+            context.quarantine(reason, weights[*row]);
+        }
+
+        // A row that cannot match is not stored. Spans change the order of the others.
+        let keeps_degree = self.inputs[side].unpaired != UnpairedRows::Never;
+        let entries = changed.entry_keys().map(|(row, key)| {
+            (key, Copies { count: weights[row], note: if keeps_degree { degrees[row] } else { 0 } })
+        });
+        let mut entries = Vec::from_iter(entries);
+        if changed.spans.is_some() {
+            entries.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+        }
+        space.add(entries)?;
+
+        // The degree of a left row does not yet include ΔB: the right side corrects it, like that
+        // of any stored row.
+        let unpaired = (0..).zip(weights).zip(degrees).map(|((row, weight), degree)| {
+            UnpairedChange { row, weight: *weight, has_match: *degree != 0 }
+        });
+        Ok(self.show_unpaired(schema, side, rows, unpaired.collect())?)
     }
 
     /// Returns the rows at the indexes of the left and of the right half, side by side.
@@ -387,6 +458,62 @@ impl Join {
     }
 }
 
+impl Position {
+    /// Returns the position after some matches, or `None` if the rows have met all candidates.
+    fn after(self, matches: &mut Matches) -> Option<Position> {
+        let candidates = &mut matches.candidates;
+        if matches.pairs_done < candidates.pair_count() {
+            let pairs = matches.pairs_done;
+            return Some(Position { candidates: candidates.rows.len(), pairs, ..self });
+        }
+        let first_key = candidates.next_key.take()?;
+        Some(Position { rows: self.rows, first_key, candidates: 0, pairs: 0 })
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut writer = Writer::default();
+        for number in [self.rows, self.candidates, self.pairs] {
+            writer.u64(number as u64);
+        }
+        writer.bytes(&self.first_key);
+        writer.finish().into()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Position, Malformed> {
+        let mut reader = Reader::new(bytes);
+        let rows = reader.u64()? as usize;
+        let candidates = reader.u64()? as usize;
+        let pairs = reader.u64()? as usize;
+        let first_key = reader.bytes()?.to_vec();
+        reader.end().map(|()| Position { rows, first_key, candidates, pairs })
+    }
+}
+
+/// Reads the candidates that were begun at a position, or else as many as fit into the slice.
+fn read(
+    changed: &ChangedRows,
+    other: &Space<'_>,
+    position: &Position,
+    context: &mut Context<'_>,
+) -> Result<Candidates, StepError> {
+    let first_key = &position.first_key;
+    let extent = if position.candidates == 0 {
+        let bytes_max = context.bytes_left().min(context.slice_bytes() / 2);
+        Extent { first_key, rows_max: usize::MAX, bytes_max }
+    } else {
+        Extent { first_key, rows_max: position.candidates, bytes_max: usize::MAX }
+    };
+    let candidates = Candidates::read(changed, other, &extent)?;
+    context.spend(candidates.bytes)?;
+    Ok(candidates)
+}
+
+/// Concatenates parts of the result. The pairs still have the fields of the inputs.
+fn concat(schema: &SchemaRef, parts: Vec<Changes>) -> Result<Changes, ArrowError> {
+    let renamed = |part: Changes| Changes::of(schema, part.rows.columns().into(), part.weights);
+    Changes::concat(schema, parts.into_iter().map(renamed).collect::<Result<_, _>>()?)
+}
+
 /// Stores the new degrees of the candidates. Returns a retraction and an insertion for each one
 /// that got its first match or lost its last.
 fn update_degrees(
@@ -408,7 +535,8 @@ fn update_degrees(
             changes.push(UnpairedChange { row, weight: -stored.count, has_match: had_match });
             changes.push(UnpairedChange { row, weight: stored.count, has_match });
         }
-        space.replace(stored.encoded, Copies { count: stored.count, note: degree });
+        let copies = Copies { count: stored.count, note: degree };
+        space.replace(stored.into_entry_key(), copies);
     }
     changes
 }

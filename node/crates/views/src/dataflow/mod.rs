@@ -14,39 +14,53 @@
 //!
 //! and its module shows how it does that without evaluating Q on all of A.
 //!
-//! Invariant: the state, and with it the result, is a function of the events so far. Their order
-//! and their division into steps do not show. Ties are therefore broken by the whole row, and
-//! doubles are added exactly.
+//! Invariant: the state, and with it the result, is a function of the events so far and of the time,
+//! once no work is deferred. Their order and their division into steps do not show. Ties are
+//! therefore broken by the whole row, and doubles are added exactly.
 //!
 //! Reading order:
 //!
 //! 1. `graph` defines the operators, and `step` runs them.
-//! 2. `changes`, `codec` and `state` are what all operators share.
-//! 3. `upsert`, `map`, `unnest`, `join`, `group` (with `calls`) and `window` are the operators.
+//! 2. `changes`, `codec` and `state` are what all operators share. `deferred` holds the work that
+//!    does not fit into one step.
+//! 3. `upsert`, `map`, `unnest`, `join` (with `candidates` and `band`), `group` (with `calls`),
+//!    `window` (with `pass`, `reranking`, `reach` and `neighbourhood`) and `timer` are
+//!    the operators.
 //! 4. `output` stores and reads the result, and `index` (with `counts`) its further orders.
+//!    `index_work` builds and removes those.
 //! 5. `progress` records the position, and `fingerprint` the graph to which the state belongs.
 //! 6. `key_widths` finds state that older releases have falsified.
 
+mod band;
 mod calls;
+mod candidates;
 mod changes;
 mod codec;
 mod context;
 mod counts;
+mod deferred;
 mod fingerprint;
 mod graph;
 mod group;
 mod index;
+mod index_work;
 mod join;
 mod key_widths;
 mod map;
+mod neighbourhood;
 mod output;
+mod pass;
 mod progress;
+mod reach;
+mod reranking;
 mod state;
 pub mod step;
+mod timer;
 mod unnest;
 mod upsert;
 mod window;
 
+pub use self::band::{Band, BandLimit};
 pub use self::calls::Call;
 pub use self::changes::{Changes, canonical, conform, nullable};
 pub use self::codec::SortKey;
@@ -54,12 +68,16 @@ pub use self::context::{Limits, Mutant, StepError};
 pub use self::fingerprint::StoredFingerprint;
 pub use self::graph::{Graph, Node, NodeId, Operator};
 pub use self::group::Group;
-pub use self::index::{Index, Ranking, remove_index};
+pub use self::index::{Index, Ranking};
+pub use self::index_work::{IndexWork, index_slice};
 pub use self::join::{Join, JoinInput, UnpairedRows};
+pub use self::neighbourhood::Frames;
 pub use self::output::{KeyRange, Output, quarantine};
 pub use self::progress::{Progress, Usage};
+pub use self::reach::{Extent, Reach};
 pub use self::state::{Scan, StorageError, Stored, Visit, Writes};
 pub use self::step::{Stepped, step};
+pub use self::timer::{Comparison, Threshold, Timer};
 pub use self::unnest::{EmptyLists, Unnest};
 pub use self::upsert::{EventColumns, Upsert};
 pub use self::window::{Bound, Functions, Rank, Window};

@@ -8,15 +8,22 @@
 //! | usage: list of (entries u64 | bytes u64)
 //! | from version 2: indexes: list of (id u64 | complete flag)
 //!                   | loading: list of (stream u64 | partition u32 | next offset u64)
+//! | from version 3: deferred: list of node u32 | has time flag | time i64
 //! ```
+//!
+//! Version 2 is written whenever it suffices, so that the release which knows no other can go on
+//! with the state. That release builds a copy again if it finds version 3.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use alluvium_core::codec::{Malformed, Reader, Writer};
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::stream::Frontier;
+use alluvium_core::time::Time;
 
-const VERSION: u8 = 2;
+use super::index_work::IndexWork;
+
+const VERSION: u8 = 3;
 
 /// The state of a dataflow besides that of its operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,9 +40,15 @@ pub struct Progress {
     pub usage: Vec<Usage>,
     /// The indexes that may have entries, by id. One that is being built or removed is `false`.
     pub indexes: BTreeMap<u64, bool>,
+    /// The work that remains on each incomplete index. It is not stored.
+    pub index_work: BTreeMap<u64, IndexWork>,
     /// The partitions of tables that have not yet read the whole snapshot at their frontier, each
     /// with the offset at which to go on looking for its events.
     pub loading: BTreeMap<(StreamId, PartitionNumber), Offset>,
+    /// The nodes that have put work off to later steps. The result is incomplete until none has.
+    pub deferred: BTreeSet<u16>,
+    /// The value of `now()`, if the graph reads the time.
+    pub time: Option<Time>,
 }
 
 /// The size of some state.
@@ -71,7 +84,8 @@ impl Progress {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::default();
-        writer.u8(VERSION);
+        let needs_version_3 = !self.deferred.is_empty() || self.time.is_some();
+        writer.u8(if needs_version_3 { 3 } else { 2 });
         writer.u64(self.fingerprint);
         writer.i64(self.rows);
         writer.i64(self.quarantined);
@@ -99,6 +113,14 @@ impl Progress {
             writer.u64(stream.0);
             writer.u32(partition.0);
             writer.u64(next.0);
+        }
+        if needs_version_3 {
+            writer.count(self.deferred.len());
+            for node in &self.deferred {
+                writer.u32(u32::from(*node));
+            }
+            writer.flag(self.time.is_some());
+            writer.i64(self.time.unwrap_or_default().0);
         }
         writer.finish().into()
     }
@@ -132,6 +154,16 @@ impl Progress {
                 progress.loading.insert(partition, Offset(reader.u64()?));
             }
         }
+        if 3 <= version {
+            for _ in 0..reader.count(4)? {
+                let node = u16::try_from(reader.u32()?);
+                progress
+                    .deferred
+                    .insert(node.map_err(|_| Malformed::inconsistent("no such node"))?);
+            }
+            let has_time = reader.flag()?;
+            progress.time = Some(Time(reader.i64()?)).filter(|_| has_time);
+        }
         reader.end().map(|()| progress)
     }
 }
@@ -141,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_versions_are_read_and_no_part_of_them_is() {
+    fn all_versions_are_read_and_no_part_of_them_is() {
         let words = |words: &[u64]| words.iter().flat_map(|word| word.to_le_bytes()).collect();
         let half = |word: u32| word.to_le_bytes().to_vec();
         let parts = [
@@ -167,7 +199,12 @@ mod tests {
         let progress = Progress { indexes, loading, ..progress };
         assert_eq!(Progress::decode(&second).as_ref(), Ok(&progress));
         assert_eq!(progress.encode(), second);
-        for bytes in [bytes, second] {
+        let added = [half(1), half(4), vec![1], words(&[1_000_000])];
+        let third = [&[3], &second[1..], &added.concat()].concat();
+        let progress = Progress { deferred: [4].into(), time: Some(Time(1_000_000)), ..progress };
+        assert_eq!(Progress::decode(&third).as_ref(), Ok(&progress));
+        assert_eq!(progress.encode(), third);
+        for bytes in [bytes, second, third] {
             assert!((0..bytes.len()).all(|end| Progress::decode(&bytes[..end]).is_err()));
         }
     }

@@ -35,8 +35,26 @@ pub trait Stored: Send + Sync + Debug {
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError>;
 
-    /// Returns a scan that visits ranges below `end`. They must ascend and not overlap, which lets
-    /// a store serve them all from one iterator.
+    /// Visits the entries in `[start, end)` from the last to the first. The state must not change
+    /// meanwhile. The default reads the whole range first.
+    fn scan_back(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
+        let mut entries = Vec::new();
+        self.scan(start, end, &mut |key, value| {
+            entries.push((key.to_vec(), value.to_vec()));
+            ControlFlow::Continue(())
+        })?;
+        let _ended_early = entries.iter().rev().try_for_each(|(key, value)| visit(key, value));
+        Ok(())
+    }
+
+    /// Returns a scan that visits ranges below `end`. A range must not include an entry that an
+    /// earlier one has passed, which lets a store serve them all from one iterator. The entry at
+    /// which a visit breaks has not been passed.
     fn cursor<'a>(&'a self, _end: Option<&[u8]>) -> Box<Scan<'a>> {
         Box::new(|start, end, visit| self.scan(start, end, visit))
     }
@@ -218,6 +236,26 @@ impl<'a> Space<'a> {
         )
     }
 
+    /// Visits the stored entries with `prefix` whose keys sort before `end`, from the last to the
+    /// first. It does not see pending writes, so the space must have none.
+    pub fn scan_back(
+        &self,
+        prefix: &[u8],
+        end: &[u8],
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
+        assert!(!self.has_writes(), "a backward scan would miss the writes of its step");
+        let start = [&self.prefix[..], prefix].concat();
+        let end = [&self.prefix[..], end].concat();
+        let mut visit = |key: &[u8], value: &[u8]| visit(&key[self.prefix.len()..], value);
+        self.stored.scan_back(&start, Some(&end), &mut visit)
+    }
+
+    /// Returns true if the step has written to the space.
+    pub fn has_writes(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     /// Returns a cursor for prefixes up to `last`.
     pub fn cursor(&self, last: &[u8]) -> Cursor<'_> {
         let end = after(&[&self.prefix[..], last].concat());
@@ -288,8 +326,13 @@ impl<'a> Space<'a> {
 }
 
 impl Cursor<'_> {
-    /// Like [`Space::scan`]. The prefix must sort after all keys with an earlier one.
-    pub fn scan(&mut self, prefix: &[u8], visit: &mut Visit<'_>) -> Result<(), StorageError> {
-        self.space.merge(&mut self.stored, prefix, prefix, visit)
+    /// Like [`Space::scan_from`]. No entry from `first` on may have been passed.
+    pub fn scan_from(
+        &mut self,
+        prefix: &[u8],
+        first: &[u8],
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
+        self.space.merge(&mut self.stored, prefix, first, visit)
     }
 }

@@ -7,7 +7,9 @@ use arrow::array::RecordBatch;
 
 use super::changes::Changes;
 use super::context::{Context, Limits, StepError};
+use super::deferred::Deferred;
 use super::graph::{Graph, Node, Operator};
+use super::index_work::{IndexWork, before_cursor};
 use super::map;
 use super::output::{OUTPUT_NODE, QUARANTINE_PART, ROWS_PART};
 use super::progress::{Progress, Usage};
@@ -24,8 +26,11 @@ pub struct Stepped {
     pub emitted: Vec<usize>,
 }
 
-/// Applies events, one batch for each source. Updates the totals of `progress` but not its
-/// frontiers.
+/// Applies events, one batch for each source, and moves to the time of `progress`. Updates its
+/// totals but not its frontiers.
+///
+/// While `progress` has [deferred](Progress::deferred) work, a step does a slice of that instead.
+/// It must then get no events, and the same time.
 ///
 /// # Errors
 /// See [`StepError`]. `progress` must then be discarded.
@@ -40,6 +45,7 @@ pub fn step(
     progress.usage.resize(graph.nodes.len() + 1, Usage::default());
     let mut context = Context::new(limits);
     let mut writes = Writes::default();
+    let resumed = progress.deferred.last().copied();
 
     // Run the operators. Each node comes after its inputs, so their changes are ready.
     let mut outputs: Vec<Changes> = Vec::with_capacity(graph.nodes.len());
@@ -47,13 +53,19 @@ pub fn step(
         let inputs: Vec<&Changes> = node.inputs.iter().map(|input| &outputs[*input]).collect();
         // Unchanged inputs give an unchanged output. The first step runs every operator anyway,
         // because an aggregate without keys has a row even for an empty input.
-        let is_idle = !inputs.is_empty() && inputs.iter().all(|input| input.is_empty());
-        if is_idle && !is_first {
+        let is_resumed = resumed == Some(id);
+        let has_input = inputs.iter().any(|input| !input.is_empty());
+        let is_due = match resumed {
+            Some(_) => is_resumed || has_input,
+            None => is_first || has_input || inputs.is_empty() || node.operator.reads_time(),
+        };
+        if !is_due {
             outputs.push(Changes::none(&node.schema));
             continue;
         }
         let mut spaces: Vec<Space<'_>> =
             (0..spaces_of(node)).map(|part| Space::new(stored, id, part)).collect();
+        let mut deferred = Deferred::new(stored, id);
         let mut output = match &node.operator {
             Operator::Source(index) => Changes::inserting(&node.schema, &events[*index])?,
             Operator::Upsert(upsert) => {
@@ -66,10 +78,32 @@ pub fn step(
                 map::project(columns, &node.schema, inputs[0], &mut context)?
             }
             Operator::Union => map::union(&node.schema, &inputs)?,
-            Operator::Unnest(unnest) => unnest.apply(&node.schema, inputs[0], &mut context)?,
-            Operator::Join(join) => join.apply(&node.schema, &inputs, &mut spaces, &mut context)?,
+            Operator::Unnest(unnest) if is_resumed => unnest.resume(
+                &node.schema,
+                inputs[0].rows.schema_ref(),
+                &mut deferred,
+                &mut context,
+            )?,
+            Operator::Unnest(unnest) => {
+                unnest.apply(&node.schema, inputs[0], &mut deferred, &mut context)?
+            }
+            Operator::Join(join) if is_resumed => {
+                join.resume(&node.schema, &mut spaces, &mut deferred, &mut context)?
+            }
+            Operator::Join(join) => {
+                join.apply(&node.schema, &inputs, &mut spaces, &mut deferred, &mut context)?
+            }
+            Operator::Timer(timer) => {
+                let time = progress.time.unwrap_or_default();
+                timer.apply(inputs[0], time, &mut spaces, &mut deferred, &mut context)?
+            }
             Operator::Group(group) => group.apply(inputs[0], &mut spaces, &mut context)?,
-            Operator::Window(window) => window.apply(inputs[0], &mut spaces[0], &mut context)?,
+            Operator::Window(window) if is_resumed => {
+                window.resume(&mut spaces[0], &mut deferred, &mut context)?
+            }
+            Operator::Window(window) => {
+                window.apply(inputs[0], &mut spaces[0], &mut deferred, &mut context)?
+            }
         };
         limits.mutant.inspect(|mutant| mutant(&node.operator, &mut output));
 
@@ -77,6 +111,12 @@ pub fn step(
         for space in spaces {
             context.spend(space.finish(&mut writes, usage))?;
         }
+        match deferred.remains()? {
+            Some(true) => progress.deferred.insert(id),
+            Some(false) => progress.deferred.remove(&id),
+            None => false,
+        };
+        context.spend(deferred.finish(&mut writes, usage))?;
         outputs.push(output);
     }
 
@@ -92,7 +132,15 @@ pub fn step(
     let result = graph.output.apply(result, &mut rows)?;
     context.spend(rows.finish(&mut writes, usage))?;
     for index in &graph.indexes {
-        context.spend(index.apply(&result, stored, &mut writes, usage)?)?;
+        let memory = match progress.index_work.get(&index.id) {
+            None => index.apply(&result, stored, &mut writes, usage)?,
+            Some(IndexWork::Build(cursor)) => {
+                let built = before_cursor(&graph.output, &result, cursor)?;
+                index.apply(&built, stored, &mut writes, usage)?
+            }
+            Some(IndexWork::Clearing(_) | IndexWork::Removal(_)) => 0,
+        };
+        context.spend(memory)?;
     }
     progress.rows += result.weights.iter().sum::<i64>();
 
@@ -139,7 +187,7 @@ fn spaces_of(node: &Node) -> u16 {
         | Operator::Project(_)
         | Operator::Union
         | Operator::Unnest(_) => 0,
-        Operator::Join(_) => 2,
+        Operator::Join(_) | Operator::Timer(_) => 2,
         Operator::Group(group) => group.spaces(),
         Operator::Upsert(_) | Operator::Window(_) => 1,
     }

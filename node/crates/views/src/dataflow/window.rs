@@ -16,16 +16,17 @@
 //! old: (a, 1) (c, 2)      new: (a, 1) (b, 2)      difference: +(b, 2) −(c, 2)
 //! ```
 //!
-//! The input is stored by partition, in sort order, and ties are broken by the whole row. One pass
-//! over the stored rows and the changes, both in order, yields both versions. It stops reading once
-//! both are beyond the bound, so a top-N reads about N rows besides those that are retracted.
+//! The input is stored by partition, in sort order, and ties are broken by the whole row. A `pass`
+//! yields both versions. There are two refinements:
+//!
+//! - If every function has a bounded `reach`, the versions are those of the `neighbourhood` of a
+//!   change, and not of its whole partition.
+//! - A `reranking` that exceeds a slice goes on in later steps.
 //!
 //! ```text
 //! key: partition | sort keys | other columns      value: copies | length of the first two parts
 //! ```
 
-use std::iter::Peekable;
-use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
@@ -33,10 +34,14 @@ use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 
 use super::changes::Changes;
-use super::codec::{KeyCodec, RowCodec, SortKey, ascending};
+use super::codec::{EncodedRows, KeyCodec, RowCodec, SortKey, SortedChanges, ascending};
 use super::context::{Context, StepError};
+use super::deferred::Deferred;
 use super::fingerprint::keys_text;
-use super::state::{Copies, CopiesUpdate, Cursor, ENTRY_OVERHEAD, Space};
+use super::neighbourhood::Frames;
+use super::pass::{Pass, PassEnd, ShownRows};
+use super::reranking;
+use super::state::{Copies, ENTRY_OVERHEAD, Space};
 use crate::fingerprint::list;
 use crate::fold::Evaluate;
 
@@ -79,6 +84,8 @@ pub enum Functions {
     Ranks(Vec<Rank>),
     /// Functions that are evaluated on all rows of a partition, in order.
     Others(Vec<Arc<dyn Evaluate>>),
+    /// Functions that read only the rows near their own. The bound must be [`Bound::ALL`].
+    Frames(Frames),
 }
 
 /// Appends the values of window functions to the rows within a bound.
@@ -87,56 +94,36 @@ pub struct Window {
     partition: KeyCodec,
     /// The partition and the sort keys. Rows that agree in these are peers.
     peers: KeyCodec,
-    rows: RowCodec,
-    functions: Functions,
-    bound: Bound,
+    pub(super) rows: RowCodec,
+    pub(super) functions: Functions,
+    pub(super) bound: Bound,
     /// True if the input is append-only, so that a row beyond the bound never returns.
-    forgets: bool,
-    output: RowCodec,
+    pub(super) forgets: bool,
+    pub(super) output: RowCodec,
 }
 
-/// The copies of a row that the result shows, and the ranks of the first.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct RankedCopies {
-    copies: u64,
-    row_number: u64,
-    rank: u64,
-    dense_rank: u64,
+/// The change of one row of the input.
+pub(super) struct Change<'a> {
+    /// The prefix of `row` that its partition shares.
+    pub partition: &'a [u8],
+    /// The encoded row.
+    pub row: &'a [u8],
+    /// The weight, and the note of the row's entry. That is the length of the prefix that its peers
+    /// share, with which stored rows are ranked without decoding them.
+    pub copies: Copies,
 }
 
-/// The shown rows of one version of a partition, encoded.
-type ShownRows = Vec<(Vec<u8>, RankedCopies)>;
+/// The encoded keys of some rows of the input.
+pub(super) struct Keys {
+    partitions: EncodedRows,
+    peers: EncodedRows,
+}
 
-/// A partition before or after a step.
-struct Version {
-    /// If all functions are ranks, this omits the rows that both versions show alike.
-    rows: ShownRows,
+/// Rows of a partition before or after a step.
+pub(super) struct Version {
+    pub rows: ShownRows,
     /// -1 for the old version, which is retracted, and 1 for the new one.
-    weight: i64,
-}
-
-/// The position of a pass within one version of a partition.
-#[derive(Default)]
-struct Position {
-    /// The number of rows passed, counting each copy.
-    rows: u64,
-    rank: u64,
-    dense_rank: u64,
-    /// The encoded partition and sort keys of the last row, to which the ranks belong.
-    peers: Vec<u8>,
-    /// True once all copies of a row lay after the bound. Every later row does too.
-    is_beyond: bool,
-}
-
-/// A pass over the rows of a partition. Each pair holds the version before and after the changes.
-struct Pass<'a> {
-    window: &'a Window,
-    positions: [Position; 2],
-    shown: [ShownRows; 2],
-    /// The memory that the shown rows will take.
-    bytes: usize,
-    /// The entries that change.
-    updates: &'a mut Vec<CopiesUpdate>,
+    pub weight: i64,
 }
 
 impl Window {
@@ -166,6 +153,12 @@ impl Window {
         })
     }
 
+    /// Returns true if the result can differ from that of evaluating whole partitions.
+    #[must_use]
+    pub fn differs_from_whole_partitions(&self) -> bool {
+        matches!(&self.functions, Functions::Frames(frames) if frames.differs_from_whole_partitions)
+    }
+
     /// See [`super::Graph::description`].
     pub(super) fn description(&self) -> String {
         let bound = match self.bound {
@@ -180,6 +173,7 @@ impl Window {
                 Rank::Dense => "dense rank",
             })),
             Functions::Others(others) => others.len().to_string(),
+            Functions::Frames(frames) => frames.description(),
         };
         let keys = keys_text(&self.peers.keys);
         format!("window {} of {keys} {bound} computes {functions}", self.partition.keys.len())
@@ -190,34 +184,82 @@ impl Window {
         &self,
         input: &Changes,
         space: &mut Space<'_>,
+        deferred: &mut Deferred<'_>,
         context: &mut Context<'_>,
     ) -> Result<Changes, StepError> {
         // Sort the changes like the stored rows.
         let sorted = self.rows.consolidate(input)?;
-        let Changes { rows, weights } = &sorted.changes;
-        let Some(last) = rows.num_rows().checked_sub(1) else {
+        if sorted.changes.is_empty() {
             return Ok(Changes::none(&self.output.schema));
-        };
-        let partitions = self.partition.encode(rows)?;
-        let peers = self.peers.encode(rows)?;
-        // The note of an entry is the length of the prefix that its peers share. With it, a pass
-        // ranks stored rows without decoding them.
-        let change = |row: usize| {
-            (sorted.bytes(row), Copies { count: weights[row], note: peers.get(row).len() as i64 })
+        }
+        let keys = self.keys_of(&sorted.changes.rows)?;
+        let changes = keys.changes(&sorted);
+
+        // Retract the old versions and insert the new ones.
+        let output = match &self.functions {
+            Functions::Frames(frames) => frames.apply(self, &changes, space, context)?,
+            Functions::Others(functions) => {
+                let versions = self.versions(&changes, space, context.bytes_left())?;
+                let versions = versions.ok_or(StepError::TooLarge)?;
+                context.spend_on_group(bytes_of(&versions))?;
+                self.evaluate(functions, &versions, context)?
+            }
+            Functions::Ranks(ranks) => {
+                // A step without slices cannot defer, and is tried again with fewer events.
+                let has_slices = context.slice_bytes() != usize::MAX;
+                let limit = if has_slices { context.slice_bytes() } else { context.bytes_left() };
+                match self.versions(&changes, space, limit)? {
+                    Some(versions) => self.ranked(ranks, &versions, context)?,
+                    None if has_slices => {
+                        reranking::defer(sorted, deferred);
+                        return Ok(Changes::none(&self.output.schema));
+                    }
+                    None => return Err(StepError::TooLarge),
+                }
+            }
         };
 
-        // Find both versions of each changed partition. The partitions ascend, so one cursor serves
-        // them all.
-        let mut updates = Vec::new();
-        let mut unvisited = Vec::new();
+        // The rows that the versions share cancel.
+        Ok(self.output.consolidate(&output)?.changes)
+    }
+
+    /// Does a slice of the deferred work, and returns its changes of the result.
+    pub(super) fn resume(
+        &self,
+        space: &mut Space<'_>,
+        deferred: &mut Deferred<'_>,
+        context: &mut Context<'_>,
+    ) -> Result<Changes, StepError> {
+        let Functions::Ranks(ranks) = &self.functions else {
+            unreachable!("only a ranking defers work")
+        };
+        let version = reranking::resume(self, space, deferred, context)?;
+        let output = self.ranked(ranks, &[version], context)?;
+        Ok(self.output.consolidate(&output)?.changes)
+    }
+
+    /// Encodes the keys of rows of the input.
+    pub(super) fn keys_of(&self, rows: &RecordBatch) -> Result<Keys, ArrowError> {
+        Ok(Keys { partitions: self.partition.encode(rows)?, peers: self.peers.encode(rows)? })
+    }
+
+    /// Stores changes, and returns both versions of each partition that they alter. Returns `None`,
+    /// and stores nothing, if the versions exceed `bytes_max`.
+    fn versions(
+        &self,
+        changes: &[Change<'_>],
+        space: &mut Space<'_>,
+        bytes_max: usize,
+    ) -> Result<Option<Vec<Version>>, StepError> {
+        // The partitions ascend, so one cursor serves them all.
         let mut versions = Vec::new();
-        let mut cursor = space.cursor(partitions.get(last));
-        for run in partitions.runs(rows.num_rows()) {
-            let mut pass = Pass::new(self, &mut updates);
-            let partition = partitions.get(run.start);
-            let rest = pass.run(&mut cursor, partition, run.map(change), context)?;
-            unvisited.extend(rest.map(|(row, copies)| (row.to_vec(), copies)));
-            let [before, after] = pass.shown;
+        let mut pass = Pass::new(self, bytes_max);
+        let mut cursor = space.cursor(changes[changes.len() - 1].partition);
+        for run in by_partition(changes) {
+            if let PassEnd::Full(_) = pass.run(&mut cursor, run[0].partition, run)? {
+                return Ok(None);
+            }
+            let [before, after] = std::mem::take(&mut pass.shown);
             if after != before {
                 versions.push(Version { rows: before, weight: -1 });
                 versions.push(Version { rows: after, weight: 1 });
@@ -226,59 +268,64 @@ impl Window {
         drop(cursor);
 
         // Store the changes. The old counts of the visited rows are known; `add` reads the others.
-        space.update(updates.into_iter());
-        space.add(unvisited)?;
+        space.update(pass.updates.into_iter());
+        space.add(pass.unvisited)?;
+        Ok(Some(versions))
+    }
 
-        // Retract the old versions and insert the new ones. The rows that they share cancel.
-        let changes = self.evaluate(&versions, context)?;
-        Ok(self.output.consolidate(&changes)?.changes)
+    /// Returns each copy of the rows of some versions, with the ranks that the pass has computed
+    /// and the weight of its version.
+    fn ranked(
+        &self,
+        ranks: &[Rank],
+        versions: &[Version],
+        context: &mut Context<'_>,
+    ) -> Result<Changes, StepError> {
+        context.spend(bytes_of(versions))?;
+        let copies = || {
+            versions.iter().flat_map(|version| {
+                version.rows.iter().flat_map(move |(_, ranked)| {
+                    (0..ranked.copies).map(move |copy| (ranked, copy, version.weight))
+                })
+            })
+        };
+        let column = |rank: &Rank| {
+            let values = copies().map(|(ranked, copy, _)| ranked.get(*rank, copy) as i64);
+            Arc::new(Int64Array::from_iter_values(values)) as ArrayRef
+        };
+        let weights = copies().map(|(.., weight)| weight).collect();
+        Ok(self.extended(&self.decode(versions)?, ranks.iter().map(column).collect(), weights)?)
     }
 
     /// Returns each copy of the rows of some versions, with the values of the functions and the
     /// weight of its version.
     fn evaluate(
         &self,
+        functions: &[Arc<dyn Evaluate>],
         versions: &[Version],
         context: &mut Context<'_>,
     ) -> Result<Changes, StepError> {
-        // Each copy becomes a row of its own, because copies can differ in a function's value.
-        let copies = || {
-            versions.iter().flat_map(|version| {
-                version.rows.iter().flat_map(move |(row, ranked)| {
-                    (0..ranked.copies).map(move |copy| (row, ranked, copy, version.weight))
-                })
-            })
-        };
-        let rows = self.rows.decode(copies().map(|(row, ..)| &row[..]))?;
-
-        match &self.functions {
-            // The passes have already computed the ranks.
-            Functions::Ranks(ranks) => {
-                let column = |rank: &Rank| {
-                    let values =
-                        copies().map(|(_, ranked, copy, _)| ranked.get(*rank, copy) as i64);
-                    Arc::new(Int64Array::from_iter_values(values)) as ArrayRef
-                };
-                let weights = copies().map(|(.., weight)| weight).collect();
-                Ok(self.extended(&rows, ranks.iter().map(column).collect(), weights)?)
-            }
-            // Other functions see one version at a time. A failure quarantines all of its rows.
-            Functions::Others(functions) => {
-                let mut parts = Vec::with_capacity(versions.len());
-                let mut start = 0;
-                for version in versions.iter().filter(|version| !version.rows.is_empty()) {
-                    let count: usize =
-                        version.rows.iter().map(|(_, ranked)| ranked.copies as usize).sum();
-                    let partition = rows.slice(start, count);
-                    start += count;
-                    match self.with_functions(functions, &partition, version.weight) {
-                        Ok(part) => parts.push(part),
-                        Err(reason) => context.quarantine(&reason, version.weight * count as i64),
-                    }
-                }
-                Ok(Changes::concat(&self.output.schema, parts)?)
+        // The functions see one version at a time. A failure quarantines all of its rows.
+        let rows = self.decode(versions)?;
+        let mut parts = Vec::with_capacity(versions.len());
+        let mut start = 0;
+        for version in versions.iter().filter(|version| !version.rows.is_empty()) {
+            let count: usize = version.rows.iter().map(|(_, ranked)| ranked.copies as usize).sum();
+            let partition = rows.slice(start, count);
+            start += count;
+            match self.with_functions(functions, &partition, version.weight) {
+                Ok(part) => parts.push(part),
+                Err(reason) => context.quarantine(&reason, version.weight * count as i64),
             }
         }
+        Ok(Changes::concat(&self.output.schema, parts)?)
+    }
+
+    /// Returns a row for each copy, because copies can differ in a function's value.
+    fn decode(&self, versions: &[Version]) -> Result<RecordBatch, ArrowError> {
+        let rows = versions.iter().flat_map(|version| &version.rows);
+        let copies = rows.flat_map(|(row, ranked)| (0..ranked.copies).map(move |_| row.as_slice()));
+        self.rows.decode(copies)
     }
 
     /// Returns the output for one version of a partition, or the reason to quarantine it.
@@ -297,7 +344,7 @@ impl Window {
     }
 
     /// Returns the output for input rows and the values of the functions.
-    fn extended(
+    pub(super) fn extended(
         &self,
         rows: &RecordBatch,
         values: Vec<ArrayRef>,
@@ -308,137 +355,32 @@ impl Window {
     }
 }
 
-impl<'a> Pass<'a> {
-    fn new(window: &'a Window, updates: &'a mut Vec<CopiesUpdate>) -> Pass<'a> {
-        Pass { window, positions: Default::default(), shown: Default::default(), bytes: 0, updates }
+impl Keys {
+    /// Returns the change of the row with this index, whose encoding is `row`.
+    pub fn change<'a>(&'a self, index: usize, row: &'a [u8], weight: i64) -> Change<'a> {
+        let copies = Copies { count: weight, note: self.peers.get(index).len() as i64 };
+        Change { partition: self.partitions.get(index), row, copies }
     }
 
-    /// Merges the stored rows of a partition with its changes until both versions are beyond the
-    /// bound. Returns the changes that lie further on.
-    fn run<'c, I: Iterator<Item = (&'c [u8], Copies)>>(
-        &mut self,
-        stored: &mut Cursor<'_>,
-        partition: &[u8],
-        changes: I,
-        context: &mut Context<'_>,
-    ) -> Result<Peekable<I>, StepError> {
-        let mut changes = changes.peekable();
-        let bytes_left = context.bytes_left();
-        let mut has_ended_early = false;
-        stored.scan(partition, &mut |row, value| {
-            // The changes that sort before this row are of rows that are not stored.
-            while let Some((new, copies)) = changes.next_if(|(new, _)| *new < row) {
-                self.visit(new, 0, copies);
-            }
-
-            // Visit the stored row, with its own change if it has one.
-            let old = Copies::decode(value);
-            let change = changes.next_if(|(changed, _)| *changed == row);
-            let weight = change.map_or(0, |(_, copies)| copies.count);
-            self.visit(row, old.count, Copies { count: old.count + weight, ..old });
-
-            // Stop if no later row can be shown, or if `spend` is going to fail.
-            let is_beyond = self.positions.iter().all(|position| position.is_beyond);
-            has_ended_early = is_beyond || bytes_left < self.bytes;
-            if has_ended_early { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        })?;
-
-        // After a complete scan, the remaining changes sort after every stored row.
-        if !has_ended_early {
-            for (new, copies) in changes.by_ref() {
-                self.visit(new, 0, copies);
-            }
-        }
-        context.spend(self.bytes)?;
-        Ok(changes)
-    }
-
-    /// Passes a row that has `old_count` copies in the old version, and `copies` in the new one.
-    fn visit(&mut self, row: &[u8], old_count: i64, mut copies: Copies) {
-        let Window { bound, functions, forgets, .. } = self.window;
-
-        // Rank the row in both versions.
-        let [old_position, new_position] = &mut self.positions;
-        let peers = &row[..copies.note as usize];
-        let old = old_position.advance(peers, old_count, *bound);
-        let new = new_position.advance(peers, copies.count, *bound);
-
-        // Update its entry. Only a retraction could bring a row back within the bound, so the
-        // state of an append-only input drops the rows beyond it.
-        if *forgets && new_position.is_beyond {
-            copies.count = 0;
-        }
-        if copies.count != old_count {
-            self.updates.push(CopiesUpdate { key: row.to_vec(), old_count, copies });
-        }
-
-        // A row with the same copies and ranks in both versions would cancel, so leave it out.
-        // Other functions need every row, because they may read it for the value of another.
-        if let Functions::Ranks(ranks) = functions
-            && old.copies == new.copies
-            && ranks.iter().all(|rank| old.get(*rank, 0) == new.get(*rank, 0))
-        {
-            return;
-        }
-
-        // Add the row to each version that shows it.
-        for (shown, ranked) in self.shown.iter_mut().zip([old, new]) {
-            if ranked.copies == 0 {
-                continue;
-            }
-            let bytes = (ENTRY_OVERHEAD + 2 * row.len()).saturating_mul(ranked.copies as usize);
-            self.bytes = self.bytes.saturating_add(bytes);
-            shown.push((row.to_vec(), ranked));
-        }
+    fn changes<'a>(&'a self, sorted: &'a SortedChanges) -> Vec<Change<'a>> {
+        let weights = sorted.changes.weights.iter().enumerate();
+        weights.map(|(index, weight)| self.change(index, sorted.bytes(index), *weight)).collect()
     }
 }
 
-impl RankedCopies {
-    /// Returns a rank of the copy with this number, counted from zero.
-    fn get(&self, rank: Rank, copy: u64) -> u64 {
-        match rank {
-            Rank::RowNumber => self.row_number + copy,
-            Rank::Sparse => self.rank,
-            Rank::Dense => self.dense_rank,
-        }
-    }
+/// Splits sorted changes into those of each partition.
+pub(super) fn by_partition<'a, 'b>(
+    changes: &'a [Change<'b>],
+) -> impl Iterator<Item = &'a [Change<'b>]> {
+    changes.chunk_by(|one, other| one.partition == other.partition)
 }
 
-impl Position {
-    /// Passes `count` copies of a row that begins with `peers`, and returns those that are shown.
-    fn advance(&mut self, peers: &[u8], count: i64, bound: Bound) -> RankedCopies {
-        if count == 0 || self.is_beyond {
-            return RankedCopies::default();
-        }
+/// Returns the memory that one copy of a row takes while it is evaluated.
+pub(super) fn copy_bytes(row: &[u8]) -> usize {
+    ENTRY_OVERHEAD + 2 * row.len()
+}
 
-        // The copies take the positions `first..self.rows`.
-        let first = self.rows;
-        self.rows += count.unsigned_abs();
-
-        // Peers share their ranks. The rank is 1 plus the number of rows before the first peer,
-        // and the dense rank counts the groups of peers.
-        if first == 0 || self.peers != peers {
-            self.rank = first + 1;
-            self.dense_rank += 1;
-            peers.clone_into(&mut self.peers);
-        }
-
-        // A bound on rows can divide the copies, while one on a rank shows all or none. Copies
-        // before the start of the bound give an empty range, and those after its end `None`.
-        let shown = match bound {
-            Bound::Rows { start, end } => {
-                (first < end).then(|| first.max(start)..self.rows.min(end))
-            }
-            Bound::Rank(last) => (self.rank <= last).then_some(first..self.rows),
-            Bound::DenseRank(last) => (self.dense_rank <= last).then_some(first..self.rows),
-        };
-        self.is_beyond = shown.is_none();
-        let Range { start, end } = shown.unwrap_or_default();
-        RankedCopies {
-            copies: end.saturating_sub(start),
-            row_number: start + 1,
-            rank: self.rank,
-            dense_rank: self.dense_rank,
-        }
-    }
+fn bytes_of(versions: &[Version]) -> usize {
+    let rows = versions.iter().flat_map(|version| &version.rows);
+    rows.map(|(row, ranked)| copy_bytes(row) * ranked.copies as usize).sum()
 }

@@ -5,6 +5,7 @@ pub(crate) mod binding;
 mod dataflow_audit;
 pub(crate) mod healing;
 pub mod history;
+mod maintenance;
 pub(crate) mod upgrade;
 
 use alluvium_core::index::IndexColumn;
@@ -95,7 +96,8 @@ pub(crate) async fn create_view(
     if !columns.is_empty() {
         name_columns(context, &mut definition, columns)?;
     }
-    let compiled = context.compiler.compile(&definition, &catalog, &views)?;
+    let mut done = QueryResult::done(tag);
+    let compiled = maintenance::compile(context, &definition, &catalog, &views, &mut done.notices)?;
     context.check_view_rows(&compiled.reads)?;
     alluvium_dialect::bytea::check_view(compiled.plan.query())?;
     if definition.materialized {
@@ -105,7 +107,6 @@ pub(crate) async fn create_view(
     definition.options.indexes.retain(|index| index.columns.iter().all(has_column));
     definition.reads = compiled.reads.clone();
     definition.folds = compiled.maintained.as_ref().map(|part| part.stream.id);
-    let mut done = QueryResult::done(tag);
     definition.options.dataflow = compiled.dataflow.is_some();
     done.notices.extend(cost_notice(&definition, &compiled)?);
     if compiled.is_outdated {

@@ -45,12 +45,15 @@ pub(super) struct Builder<'a> {
     /// What the fingerprint needs and the graph cannot tell: the expressions of the operators and
     /// the columns of the sources, in the order in which they were added.
     pub description: String,
+    /// True if the view has shards. Those must have the same plan on every node during an upgrade,
+    /// so they use no operator whose state or results differ from the last release's.
+    pub has_shards: bool,
 }
 
 impl<'a> Builder<'a> {
     pub fn new(state: &'a SessionState) -> Builder<'a> {
         let (nodes, notes, streams, scans, lowered, description) = Default::default();
-        Builder { state, nodes, notes, streams, scans, lowered, description }
+        Builder { state, nodes, notes, streams, scans, lowered, description, has_shards: false }
     }
 
     pub fn add(

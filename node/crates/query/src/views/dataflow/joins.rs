@@ -34,8 +34,13 @@ impl Builder<'_> {
             shows_pairs,
             nulls_match: join.null_equality == NullEquality::NullEqualsNull,
             condition: condition.transpose()?,
+            bands: if self.has_shards { None } else { self.bands(join)? },
         };
-        let note = if join.on.is_empty() {
+        let note = if operator.bands.is_some() {
+            let why =
+                "both inputs are stored by key and range, and a change reads the rows near it";
+            Note::new(plan.display(), why)
+        } else if join.on.is_empty() {
             let why = "it has no equality, so each change reads all rows of the other input";
             Note::costly(plan.display(), why)
         } else {

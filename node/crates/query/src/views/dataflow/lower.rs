@@ -84,8 +84,8 @@ impl Builder<'_> {
         if stream.definition.retention.is_some() {
             return Err(SqlError::unsupported(format!(
                 "stream \"{name}\" has a retention, and a dataflow needs all events of its streams: \
-                 aggregate the stream in a materialized view of its own and join or rank that \
-                 view, or set the stream's retention to 'forever'"
+                 aggregate the stream in a materialized view of its own and join or rank that in a \
+                 plain view, or set the stream's retention to 'forever'"
             )));
         }
         let all = || (0..scan.projected_schema.fields().len()).collect();
@@ -119,6 +119,9 @@ impl Builder<'_> {
     }
 
     pub fn projection(&mut self, projection: &Projection, input: &Edge) -> Result<Edge, SqlError> {
+        if let Some(edge) = self.timer(projection, input)? {
+            return Ok(edge);
+        }
         let Projection { expr, schema, .. } = projection;
         let columns = projection.input.schema();
         let operator = LogicalPlan::Projection(projection.clone()).display().to_string();

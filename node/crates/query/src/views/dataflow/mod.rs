@@ -1,11 +1,14 @@
 //! Plans a view's query as a dataflow.
 //!
 //! `prepare` reduces the query to an optimized plan over streams, and `lower` translates each of
-//! its nodes, with the help of `tables`, `joins`, `aggregates` and `windows`.
+//! its nodes, with the help of `tables`, `joins` (with `bands`), `aggregates`, `windows` and
+//! `timers` (with `clock`).
 
 mod aggregates;
+mod bands;
 mod builder;
 mod canonical;
+pub(crate) mod clock;
 pub(super) mod inline;
 mod joins;
 mod lower;
@@ -15,6 +18,7 @@ pub(crate) mod reference;
 mod shards;
 pub(crate) mod tables;
 mod text_fingerprint;
+mod timers;
 mod windows;
 
 use std::sync::Arc;
@@ -32,6 +36,7 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 
 use self::builder::{Builder, Edge, unstorable};
+use self::clock::SharedTime;
 
 pub(crate) use self::builder::column_of;
 pub(crate) use self::lower::options_of;
@@ -45,8 +50,14 @@ pub(crate) fn plan(
     options: &ViewOptions,
 ) -> Result<DataflowPlan, SqlError> {
     let names = Vec::from_iter(query.schema().fields().iter().map(|field| field.name().clone()));
-    let optimized = prepare::prepare(state, query)?;
-    let lower = |query: &LogicalPlan| lowered(state, query, &names, inlined, &options.indexes);
+    if options.sharding.is_some() && clock::is_read_by(&query)? {
+        return Err(SqlError::unsupported(
+            "a view with shards cannot use now(): remove the option shards",
+        ));
+    }
+    let query = clock::bind(query, &SharedTime::default())?;
+    let optimized = timers::separate(prepare::prepare(state, query)?)?;
+    let lower = |query: &LogicalPlan| lowered(state, query, &names, inlined, options);
     let Some(Sharding { shards, .. }) = options.sharding else { return lower(&optimized) };
     let of = |shard| {
         let plan = lower(&shards::shard_of(&optimized, shard, shards)?)?;
@@ -61,19 +72,20 @@ fn lowered(
     optimized: &LogicalPlan,
     names: &[String],
     inlined: &[ViewId],
-    indexes: &[IndexDefinition],
+    options: &ViewOptions,
 ) -> Result<DataflowPlan, SqlError> {
-    let mut builder = Builder::new(state);
+    let mut builder = Builder { has_shards: options.sharding.is_some(), ..Builder::new(state) };
     let result = builder.lower(optimized)?;
     if builder.streams.is_empty() {
         return Err(SqlError::unsupported(
             "this query reads no events, so there is nothing to maintain",
         ));
     }
-    let indexes =
-        indexes_of(indexes, &result.schema, |name| names.iter().position(|it| it == name))?;
+    let column_named = |name: &str| names.iter().position(|known| known == name);
+    let indexes = indexes_of(&options.indexes, &result.schema, column_named)?;
     builder.description += &format!("views {}", list(inlined.iter().map(|view| view.0)));
-    let text_fingerprint = text_fingerprint::of_view(&builder.streams, inlined, optimized);
+    let text_fingerprint =
+        text_fingerprint::of_view(&builder.streams, inlined, optimized, &builder.nodes);
     builder.finish(result, indexes, text_fingerprint)
 }
 

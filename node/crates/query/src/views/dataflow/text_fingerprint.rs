@@ -9,6 +9,7 @@ use std::sync::Arc;
 use alluvium_core::ids::ViewId;
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::Stream;
+use alluvium_views::dataflow::{Node, Operator};
 use alluvium_views::fingerprint::{hash, list, quoted};
 use datafusion::logical_expr::LogicalPlan;
 
@@ -17,9 +18,21 @@ use datafusion::logical_expr::LogicalPlan;
 const VERSIONS: &str = r#"(1, "59.3.2", "55.2.0")"#;
 
 /// Returns the fingerprint of a view, into which the generations `inlined` were put.
-pub(super) fn of_view(streams: &[Arc<Stream>], inlined: &[ViewId], plan: &LogicalPlan) -> u64 {
+pub(super) fn of_view(
+    streams: &[Arc<Stream>],
+    inlined: &[ViewId],
+    plan: &LogicalPlan,
+    nodes: &[Node],
+) -> u64 {
     let inlined = list(inlined.iter().map(|view| format!("ViewId({})", view.0)));
-    of_text(streams, &format!("{inlined}|{}", plan.display_indent_schema()))
+    // Neither release may take state for its own that the other has stored or computed otherwise.
+    let is_newer = |node: &Node| match &node.operator {
+        Operator::Join(join) => join.bands.is_some(),
+        Operator::Window(window) => window.differs_from_whole_partitions(),
+        _ => false,
+    };
+    let suffix = if nodes.iter().any(is_newer) { "|newer" } else { "" };
+    of_text(streams, &format!("{inlined}|{}{suffix}", plan.display_indent_schema()))
 }
 
 /// Returns the fingerprint of the rows of a table.

@@ -1,4 +1,10 @@
 //! Translates window functions and `LIMIT`, and recognizes top-N queries.
+//!
+//! `reach` finds the functions that read only the rows near their own, and `frames` compiles them.
+
+mod frames;
+mod moving_sum;
+mod reach;
 
 use std::sync::Arc;
 
@@ -18,13 +24,18 @@ use datafusion::logical_expr::{
 use datafusion::physical_plan::WindowExpr;
 use datafusion::physical_planner::create_window_expr;
 
+use self::frames::FramedInput;
 use super::builder::{Builder, Edge, column_of, listed, unstorable};
 use super::lower::{options_of, sorted_columns};
 use crate::views::evaluate_error;
 
-const BOUNDED: &str = "its input is stored in order, and a change reads only the leading rows";
+pub(super) use self::moving_sum::MovingSum;
+pub(super) use self::reach::reach_of;
 
-/// A window function that is evaluated on the rows of one partition, in order.
+const BOUNDED: &str = "its input is stored in order, and a change reads only the leading rows";
+const NEARBY: &str = "its input is stored in order, and a change reads only the rows near it";
+
+/// A window function that is evaluated on consecutive rows of one partition, in order.
 #[derive(Debug)]
 struct OverPartition(Arc<dyn WindowExpr>);
 
@@ -70,22 +81,30 @@ impl Builder<'_> {
             let columns = node.schema.iter().take(width);
             let columns = columns.map(|(table, field)| (table.cloned(), Arc::clone(field)));
             let columns = DFSchema::new_with_metadata(columns.collect(), Default::default())?;
-            let mut functions: Vec<Arc<dyn Evaluate>> = Vec::new();
+            let functions = self.window_functions(exprs, &columns)?;
             for expr in exprs {
-                let (props, context) =
-                    (self.state.execution_props(), PhysicalPlanningContext::default());
-                let function = create_window_expr(expr, &columns, props, &context)?;
                 self.describe(expr, &columns)?;
-                functions.push(Arc::new(OverPartition(function)));
             }
+            let operator = format!("Window: {}", listed(exprs));
+            let output = nullable(&node.schema.fields()[..width + exprs.len()]);
+
+            // Functions with a reach read the rows near a change. A filter bounds only ranks.
+            if let Some(framed) = self.frames(&edge, &columns, exprs)? {
+                let FramedInput { frames, edge: input, columns } = framed;
+                let functions = Functions::Frames(frames);
+                let note = Note::new(operator, NEARBY);
+                let spec = Spec { partition, order, functions, bound: Bound::ALL, output, note };
+                edge = self.add_window((input, &columns), spec)?;
+                continue;
+            }
+
+            // The others read their partition from its start.
             let ranks = exprs.iter().map(rank_of).collect::<Option<_>>();
             let functions = ranks.map_or(Functions::Others(functions), Functions::Ranks);
-            let operator = format!("Window: {}", listed(exprs));
             let note = match bound {
                 Some(_) => Note::new(operator, BOUNDED),
                 None => Note::costly(operator, "each change reads all rows of its partition"),
             };
-            let output = nullable(&node.schema.fields()[..width + exprs.len()]);
             let bound = bound.unwrap_or(Bound::ALL);
             let spec = Spec { partition, order, functions, bound, output, note };
             edge = self.add_window((edge, &columns), spec)?;
@@ -129,6 +148,22 @@ impl Builder<'_> {
         let spec = Spec { partition: &[], order, functions, bound, output, note };
         let edge = self.add_window((edge, input.schema()), spec)?;
         Ok(Edge { order: sorted_columns(order, input.schema()), ..edge })
+    }
+
+    /// Compiles window functions over `columns`.
+    fn window_functions(
+        &self,
+        exprs: &[Expr],
+        columns: &DFSchema,
+    ) -> Result<Vec<Arc<dyn Evaluate>>, SqlError> {
+        let context = PhysicalPlanningContext::default();
+        let mut functions: Vec<Arc<dyn Evaluate>> = Vec::new();
+        for expr in exprs {
+            let props = self.state.execution_props();
+            let function = create_window_expr(expr, columns, props, &context)?;
+            functions.push(Arc::new(OverPartition(function)));
+        }
+        Ok(functions)
     }
 
     fn add_window(&mut self, input: (Edge, &DFSchema), spec: Spec<'_>) -> Result<Edge, SqlError> {

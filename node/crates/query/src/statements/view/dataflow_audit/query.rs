@@ -23,6 +23,7 @@ use crate::context::{Context, Pinned, Planning};
 use crate::host::Freshness;
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable};
+use crate::views::dataflow::clock::SharedTime;
 use crate::views::dataflow::read::table::RowsTable;
 use crate::views::dataflow::reference::{Certainty, Reference, has_floats};
 use crate::views::expand;
@@ -71,7 +72,7 @@ impl<'a> QueryAudit<'a> {
         if !omits_rows {
             let exact = vec![Certainty::Exact; fields.len()];
             let planning = self.planning().await?;
-            match self.compare(planning, &reference.as_written()?, &exact).await {
+            match self.compare(planning, &reference.as_written()?, &reference.time, &exact).await {
                 Ok(None) => return Ok(Outcome::Equal { open_columns: Vec::new() }),
                 Ok(found) => difference = found,
                 // A cause that is not in the query recurs below.
@@ -90,7 +91,7 @@ impl<'a> QueryAudit<'a> {
         let builder = SessionStateBuilder::new_from_existing(planning.state);
         let builder = builder.with_analyzer_rules(Vec::new()).with_optimizer_rules(Vec::new());
         planning.state = builder.build();
-        match self.compare(planning, &settled.plan, &columns).await {
+        match self.compare(planning, &settled.plan, &reference.time, &columns).await {
             Ok(None) => {
                 let names = reference.column_names().zip(columns);
                 let open = names.filter(|(_, certainty)| *certainty == Certainty::Open);
@@ -107,11 +108,13 @@ impl<'a> QueryAudit<'a> {
         self.context.state(&listed, HiddenColumns::Excluded, &[], Tables::new()).await
     }
 
-    /// Compares the stored rows with those of `query`, a plan over placeholders.
+    /// Compares the stored rows with those of `query`, a plan over placeholders. It runs at the time
+    /// of those rows, which it gets through `time`.
     async fn compare(
         &self,
         mut planning: Planning,
         query: &LogicalPlan,
+        time: &SharedTime,
         columns: &[Certainty],
     ) -> Result<Option<Difference>, SqlError> {
         let context = &self.context;
@@ -127,7 +130,9 @@ impl<'a> QueryAudit<'a> {
             }
         }
         let computed = self.bind(query, &pinned, &planning.dataflows)?;
-        let stored = Arc::new(RowsTable::new(Arc::clone(self.view), Arc::clone(self.dataflow)));
+        let mut stored = RowsTable::new(Arc::clone(self.view), Arc::clone(self.dataflow));
+        stored.time = Some(Arc::clone(time));
+        let stored = Arc::new(stored);
         planning.dataflows.push(Arc::clone(&stored));
         let stored =
             LogicalPlanBuilder::scan("stored", provider_as_source(stored), None)?.build()?;

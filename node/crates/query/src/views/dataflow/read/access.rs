@@ -10,6 +10,8 @@ use arrow::datatypes::Field;
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
 
+use super::table::RowsTable;
+
 /// The part of one stored order that has all rows which pass some conditions.
 #[derive(Clone, Debug)]
 pub(super) struct Access {
@@ -27,9 +29,10 @@ pub(super) struct Access {
 
 impl Access {
     /// Returns the narrowest access. `terms` must all be true, and name the result's columns.
-    pub fn best(plan: &DataflowPlan, terms: &[Expr]) -> Result<Access, SqlError> {
+    pub fn best(table: &RowsTable, terms: &[Expr]) -> Result<Access, SqlError> {
+        let plan = &table.plan;
         let mut best = Access::by(plan, 0, terms)?;
-        for order in 1..plan.orders().count() {
+        for (order, _) in table.indexes() {
             let access = Access::by(plan, order, terms)?;
             if best.narrowness() < access.narrowness() {
                 best = access;

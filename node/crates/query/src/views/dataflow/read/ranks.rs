@@ -84,7 +84,8 @@ impl<'a> Ranked<'a> {
             return Ok(None);
         };
         let (plan, width) = (&chain.table.plan, partition.len() + keys.len());
-        for (order, index) in (1..).zip(&plan.graph.indexes).filter(|(_, it)| width <= it.width) {
+        let indexes = chain.table.indexes().into_iter();
+        for (order, index) in indexes.filter(|(_, index)| width <= index.width) {
             let (leading, rest) = index.rows.order().split_at(partition.len());
             let partitions = Access::by(plan, order, &chain.terms)?;
             let is_whole = partitions.is_exact && partitions.restricted <= partition.len();
@@ -113,7 +114,8 @@ impl<'a> Ranked<'a> {
         let own = chain.terms_of(&above.predicate, &above.input);
         let (plan, all) = (&chain.table.plan, [chain.terms.as_slice(), &own].concat());
         // An order that only finds the partition is no help, however well it does that.
-        for order in 0..plan.orders().count() {
+        let indexed = chain.table.indexes().into_iter().map(|(order, _)| order);
+        for order in std::iter::once(0).chain(indexed) {
             let access = Access::by(plan, order, &all)?;
             if Access::by(plan, order, &chain.terms)?.narrowness().0 < access.narrowness().0 {
                 return Ok(Some((order, access.ranges)));

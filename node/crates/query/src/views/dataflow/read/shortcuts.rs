@@ -68,7 +68,7 @@ fn count(chain: &Chain) -> Result<Option<i64>, SqlError> {
     if chain.terms.is_empty() {
         return Ok(Some(source.rows));
     }
-    for (order, index) in (1..).zip(&plan.graph.indexes) {
+    for (order, index) in chain.table.indexes() {
         let access = Access::by(plan, order, &chain.terms)?;
         if access.is_exact {
             let spans = access.ranges.iter().map(|range| index.positions(&*source.store, range));
@@ -101,8 +101,8 @@ fn in_order(sort: &Sort, skipped: usize) -> Result<Option<LogicalPlan>, SqlError
     let otherwise = || (skipped == 0).then(|| LogicalPlan::Sort(sort.clone()));
     let Some(keys) = keys.collect::<Option<Vec<SortKey>>>() else { return Ok(otherwise()) };
     let plan = &chain.table.plan;
-    let narrowest = Access::best(plan, &chain.terms)?.narrowness().0;
-    for (order, index) in (1..).zip(&plan.graph.indexes) {
+    let narrowest = Access::best(&chain.table, &chain.terms)?.narrowness().0;
+    for (order, index) in chain.table.indexes() {
         let access = Access::by(plan, order, &chain.terms)?;
         let is_fit = narrowest <= access.narrowness().0 && (skipped == 0 || access.is_exact);
         let ([range], true) =

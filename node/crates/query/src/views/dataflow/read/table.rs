@@ -13,6 +13,7 @@ use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_dataflow::rows::{Batches, Chosen, begin, begin_ranges};
 use alluvium_dataflow::shards::Leased;
 use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::Index;
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
@@ -33,6 +34,7 @@ use parking_lot::Mutex;
 
 use super::access::Access;
 use crate::scan::table::{HiddenColumns, visible};
+use crate::views::dataflow::clock::SharedTime;
 
 /// The table provider for the result of one dataflow. Clones read the same copy.
 #[derive(Clone, Debug)]
@@ -46,6 +48,8 @@ pub(crate) struct RowsTable {
     source: Arc<OnceLock<Source>>,
     /// Takes the place of `source` in a view with shards, with the value of [`Source::is_reread`].
     shards: Arc<OnceLock<(Leased, bool)>>,
+    /// Receives the time of the copy, for a statement that needs it.
+    pub(crate) time: Option<SharedTime>,
 }
 
 /// The copy that a statement reads.
@@ -54,6 +58,8 @@ pub(crate) struct Source {
     pub(crate) store: Arc<dyn StateStore>,
     /// The number of rows in the result.
     pub(crate) rows: i64,
+    /// For each index of the plan, true if it is complete in this copy.
+    pub(crate) complete: Vec<bool>,
     /// True if the statement may execute a scan more than once, as a recursive query does.
     pub(crate) is_reread: bool,
 }
@@ -74,6 +80,7 @@ impl RowsTable {
             chosen: None,
             source: Arc::default(),
             shards: Arc::default(),
+            time: None,
         }
     }
 
@@ -92,6 +99,13 @@ impl RowsTable {
         self.source.get().ok_or_else(|| SqlError::internal("a view was scanned unlocked"))
     }
 
+    /// Returns the indexes that the statement may read, each with the number of its order.
+    pub(super) fn indexes(&self) -> Vec<(usize, &Index)> {
+        let Some(source) = self.source.get() else { return Vec::new() };
+        let all = (1_usize..).zip(&self.plan.graph.indexes);
+        all.filter(|(order, _)| source.complete[order - 1]).collect()
+    }
+
     /// Begins to read the rows that may pass some filters. Returns the number of their order, and
     /// the rows of each shard.
     async fn begin(&self, filters: &[Expr]) -> Result<(usize, Vec<Batches>), SqlError> {
@@ -101,7 +115,7 @@ impl RowsTable {
             return Ok((chosen.order, vec![begin(plan, store, chosen).await]));
         }
         let terms: Vec<Expr> = filters.iter().flat_map(split_conjunction).cloned().collect();
-        let Access { order, ranges, .. } = Access::best(&plan, &terms)?;
+        let Access { order, ranges, .. } = Access::best(self, &terms)?;
         if let Some((shards, _)) = self.shards.get() {
             return Ok((order, shards.begin(&ranges).await?));
         }

@@ -16,7 +16,7 @@ use datafusion::logical_expr::{
 };
 
 use super::exact_sum::ExactSum;
-use crate::views::dataflow::windows::{function_of, same_window};
+use crate::views::dataflow::windows::{MovingSum, function_of, reach_of, same_window};
 
 /// The window functions that give all rows that tie the same value.
 pub(super) const RANKS: [&str; 4] = ["rank", "dense_rank", "percent_rank", "cume_dist"];
@@ -64,13 +64,17 @@ fn all_columns(schema: &DFSchema) -> Vec<SortExpr> {
 
 /// Gives each function a node of its own, since those of one node must have the same order.
 fn settle_window(window: Window) -> Result<Transformed<LogicalPlan>> {
-    if !window.window_expr.iter().filter_map(function_of).any(counts_rows) {
+    let adds_doubles =
+        |call| MovingSum::replacing(call, &window.schema).is_ok_and(|sum| sum.is_some());
+    let mut calls = window.window_expr.iter().filter_map(function_of);
+    if !calls.any(|call| counts_rows(call) || adds_doubles(call)) {
         return Ok(Transformed::no(LogicalPlan::Window(window)));
     }
     let mut plan = Arc::unwrap_or_clone(window.input);
     // Each run of functions is one operator of the dataflow, and sees the results of earlier runs.
     for run in window.window_expr.chunk_by(same_window) {
         let tie_order = all_columns(plan.schema());
+        let has_reach = reach_of(run, plan.schema()).is_some();
         for expr in run {
             let name = window.schema.field(plan.schema().fields().len()).name();
             let mut call = expr.clone().unalias_nested().data;
@@ -78,6 +82,12 @@ fn settle_window(window: Window) -> Result<Transformed<LogicalPlan>> {
                 && counts_rows(call)
             {
                 call.params.order_by.extend(tie_order.iter().cloned());
+            }
+            if let Expr::WindowFunction(call) = &mut call
+                && has_reach
+                && let Some(exact) = MovingSum::replacing(call, plan.schema())?
+            {
+                call.fun = exact;
             }
             plan = LogicalPlan::Window(Window::try_new(vec![call.alias(name)], Arc::new(plan))?);
         }

@@ -22,6 +22,7 @@ use alluvium_sql::error::SqlError;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 
+use super::clock::{self, SharedTime};
 use super::inline::{Inlined, inline};
 use super::prepare::prepare;
 use crate::views::{ViewCompiler, window_rewrite};
@@ -31,6 +32,8 @@ pub(crate) use self::certainty::{Certainty, has_floats};
 /// The query of a dataflow, over placeholders of streams.
 pub(crate) struct Reference {
     query: LogicalPlan,
+    /// The value of `now()` in the query. It must be set before a plan runs.
+    pub time: SharedTime,
 }
 
 /// A plan that makes the same choices as the dataflow. It is optimized, and must run as it is.
@@ -57,7 +60,8 @@ impl Reference {
             let below = compiler.compiled(&view, streams, views)?;
             Ok(Inlined { view, query: below.plan.query().clone(), is_outdated: below.is_outdated })
         })?;
-        Ok(Reference { query })
+        let time = SharedTime::default();
+        Ok(Reference { query: clock::bind(query, &time)?, time })
     }
 
     pub(crate) fn column_names(&self) -> impl Iterator<Item = String> {

@@ -5,3 +5,4 @@ mod fuzz;
 mod permits;
 mod rates;
 mod request;
+mod step_size;

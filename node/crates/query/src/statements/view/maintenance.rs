@@ -1,0 +1,94 @@
+//! Decides how a new view is maintained, where its own query does not tell.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use alluvium_core::meta::version::{ClusterVersionTooLow, TIME_IN_VIEWS};
+use alluvium_core::stream::StreamCatalog;
+use alluvium_core::view::{ViewCatalog, ViewDefinition};
+use alluvium_sql::error::SqlError;
+
+use crate::context::Context;
+use crate::views::compile::CompiledView;
+use crate::views::dataflow::clock;
+
+/// Compiles the definition of a new view.
+///
+/// A materialized view that reads events only through plain views becomes a dataflow. The compiler
+/// does not decide that, because the views of this kind that exist already have no state.
+pub(super) fn compile(
+    context: &Context,
+    definition: &ViewDefinition,
+    streams: &StreamCatalog,
+    views: &ViewCatalog,
+    notices: &mut Vec<String>,
+) -> Result<Arc<CompiledView>, SqlError> {
+    let compile = |definition: &ViewDefinition| {
+        let compiled = context.compiler.compile(definition, streams, views)?;
+        check_cluster_version(context, definition, &compiled, views)?;
+        Ok::<_, SqlError>(compiled)
+    };
+    let compiled = compile(definition)?;
+    let has_state = compiled.maintained.is_some() || compiled.dataflow.is_some();
+    if !definition.materialized || has_state || !scans_events(&compiled.reads, views) {
+        return Ok(compiled);
+    }
+
+    let mut as_dataflow = definition.clone();
+    as_dataflow.options.dataflow = true;
+    Ok(compile(&as_dataflow).unwrap_or_else(|error| {
+        notices.push(format!(
+            "view \"{}\" stores nothing, and reads the events below its plain views each time, \
+             because it cannot be maintained: {error}",
+            definition.name
+        ));
+        compiled
+    }))
+}
+
+/// Returns true if reading these relations scans a stream or table, and not only stored views.
+fn scans_events(reads: &[String], views: &ViewCatalog) -> bool {
+    below(reads, views, |view| !view.has_state()).iter().any(|name| !views.contains_key(*name))
+}
+
+/// Returns some relations, and all that they read through the views that `passes` accepts.
+fn below<'a>(
+    reads: &'a [String],
+    views: &'a ViewCatalog,
+    passes: impl Fn(&ViewDefinition) -> bool,
+) -> BTreeSet<&'a String> {
+    let mut found = BTreeSet::new();
+    let mut open = Vec::from_iter(reads);
+    while let Some(name) = open.pop() {
+        let view = views.get(name).map(|entry| &entry.current.definition);
+        if found.insert(name) {
+            open.extend(view.filter(|view| passes(view)).into_iter().flat_map(|view| &view.reads));
+        }
+    }
+    found
+}
+
+/// Refuses to put `now()` into a dataflow while some node may be unable to maintain it.
+fn check_cluster_version(
+    context: &Context,
+    definition: &ViewDefinition,
+    compiled: &CompiledView,
+    views: &ViewCatalog,
+) -> Result<(), SqlError> {
+    let spoken = context.host.cluster_version();
+    if TIME_IN_VIEWS <= spoken {
+        return Ok(());
+    }
+    // A dataflow contains the views that it reads, so replacing one of those counts too.
+    let definitions = views.values().map(|entry| &entry.current.definition);
+    let mut dataflows = definitions.filter(|view| view.options.dataflow);
+    let is_inlined =
+        dataflows.any(|view| below(&view.reads, views, |_| true).contains(&definition.name));
+    let reads_time = compiled.dataflow.as_ref().is_some_and(|plan| plan.graph.reads_time());
+    if reads_time || is_inlined && clock::is_read_by(compiled.plan.query())? {
+        let what = "now() in a materialized view";
+        let too_low = ClusterVersionTooLow { what, needed: TIME_IN_VIEWS, spoken };
+        return Err(SqlError::unavailable(too_low));
+    }
+    Ok(())
+}

@@ -1,0 +1,118 @@
+//! Finds the two comparisons that make a join a band join.
+//!
+//! Any two terms `l₁ ≤ r₁` and `r₂ ≤ l₂`, with each `l` from the left input and each `r` from the
+//! right one, say that the span from `l₁` to `l₂` overlaps that from `r₂` to `r₁`. This covers a
+//! value `BETWEEN` two others, two times within an interval, and two periods that overlap.
+
+use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::{Band, BandLimit};
+use arrow::datatypes::DataType;
+use datafusion::common::DFSchema;
+use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::{Between, BinaryExpr, Expr, ExprSchemable, Join, Operator};
+
+use super::builder::Builder;
+
+/// A term that is true only if `lesser ≤ greater`, or if an operand is null that may be.
+#[derive(Clone)]
+struct Inequality<'a> {
+    lesser: Operand<'a>,
+    greater: Operand<'a>,
+}
+
+#[derive(Clone, Copy)]
+struct Operand<'a> {
+    expr: &'a Expr,
+    /// True if the term can be true where this operand is null.
+    may_be_null: bool,
+}
+
+impl Builder<'_> {
+    /// Returns the band of each input, if the condition of a join gives them one.
+    pub fn bands(&mut self, join: &Join) -> Result<Option<[Band; 2]>, SqlError> {
+        let left = join.left.schema();
+        let right = join.right.schema();
+        let terms = join.filter.iter().flat_map(split_conjunction);
+        let all = Vec::from_iter(terms.flat_map(inequalities));
+
+        // Take the first two of opposite directions. Two of different types would be unrelated.
+        let mut pairs = all.iter().flat_map(|up| all.iter().map(move |down| (up, down)));
+        let found = pairs.find(|(up, down)| {
+            let data_type = up.type_between(left, right);
+            data_type.is_some() && data_type == down.type_between(right, left)
+        });
+        let Some((up, down)) = found else { return Ok(None) };
+        let left = self.band(up.lesser, down.greater, left)?;
+        Ok(Some([left, self.band(down.lesser, up.greater, right)?]))
+    }
+
+    fn band(
+        &mut self,
+        low: Operand<'_>,
+        high: Operand<'_>,
+        columns: &DFSchema,
+    ) -> Result<Band, SqlError> {
+        let mut limit = |operand: Operand<'_>| {
+            let value = self.compile(operand.expr, columns)?;
+            Ok::<_, SqlError>(BandLimit { value, null_is_open: operand.may_be_null })
+        };
+        Ok(Band { low: limit(low)?, high: limit(high)? })
+    }
+}
+
+impl<'a> Inequality<'a> {
+    fn new(lesser: &'a Expr, greater: &'a Expr) -> Inequality<'a> {
+        let operand = |expr| Operand { expr, may_be_null: false };
+        Inequality { lesser: operand(lesser), greater: operand(greater) }
+    }
+
+    /// Returns the type of the operands, if each reads its own input and a band supports it.
+    fn type_between(&self, lesser: &DFSchema, greater: &DFSchema) -> Option<DataType> {
+        let type_in = |operand: Operand<'_>, columns: &DFSchema| {
+            let read = operand.expr.column_refs();
+            let is_own = !read.is_empty() && read.iter().all(|column| columns.has_column(column));
+            operand.expr.get_type(columns).ok().filter(|found| is_own && Band::supports(found))
+        };
+        type_in(self.lesser, lesser)
+            .filter(|found| Some(found) == type_in(self.greater, greater).as_ref())
+    }
+}
+
+/// Returns the inequalities that a term implies.
+fn inequalities(term: &Expr) -> Vec<Inequality<'_>> {
+    match term {
+        Expr::Between(Between { expr, negated: false, low, high }) => {
+            vec![Inequality::new(low, expr), Inequality::new(expr, high)]
+        }
+        // A period that has not ended: `until IS NULL OR at < until`.
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) => {
+            Vec::from_iter(or_null(left, right).or_else(|| or_null(right, left)))
+        }
+        // The opposite of a comparison, or a null on either side. `ASOF JOIN` is planned with it.
+        Expr::IsNotTrue(term) => Vec::from_iter(comparison(term).map(|opposite| Inequality {
+            lesser: Operand { may_be_null: true, ..opposite.greater },
+            greater: Operand { may_be_null: true, ..opposite.lesser },
+        })),
+        _ => Vec::from_iter(comparison(term)),
+    }
+}
+
+fn comparison(term: &Expr) -> Option<Inequality<'_>> {
+    let Expr::BinaryExpr(BinaryExpr { left, op, right }) = term else { return None };
+    match op {
+        Operator::Lt | Operator::LtEq => Some(Inequality::new(left, right)),
+        Operator::Gt | Operator::GtEq => Some(Inequality::new(right, left)),
+        _ => None,
+    }
+}
+
+/// Returns the inequality of `test OR term`, if `test` asks whether one of its operands is null.
+/// Where that is so, the other operand may be null too.
+fn or_null<'a>(test: &Expr, term: &'a Expr) -> Option<Inequality<'a>> {
+    let Expr::IsNull(tested) = test else { return None };
+    let Inequality { lesser, greater } = comparison(term)?;
+    [lesser.expr, greater.expr].contains(&tested.as_ref()).then_some(Inequality {
+        lesser: Operand { may_be_null: true, ..lesser },
+        greater: Operand { may_be_null: true, ..greater },
+    })
+}

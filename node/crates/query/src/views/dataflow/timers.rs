@@ -1,0 +1,267 @@
+//! Translates comparisons with `now()`.
+//!
+//! Each comparison moves into a projection of its own below the node that has it. That projection
+//! appends the result as a column, and becomes a [`Timer`]. The node then reads an ordinary column,
+//! so the comparison may stand in any expression:
+//!
+//! ```text
+//! Filter: until IS NULL OR until > now()          Filter: until IS NULL OR _timer_0
+//!   input                                    →      Projection: input.*, until > now() AS _timer_0
+//!                                                     input
+//! ```
+
+use std::sync::Arc;
+
+use alluvium_core::time::Time;
+use alluvium_dataflow::plan::Note;
+use alluvium_functions::time::functions::{
+    DATE_MINUS, DATE_PLUS, DIFFERENCE_INTERVAL, JUSTIFY_INTERVAL,
+};
+use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::{PlanTree, Tree};
+use alluvium_views::dataflow::{Comparison, Operator, Threshold, Timer, nullable};
+use arrow::datatypes::{DataType, Field, IntervalMonthDayNano, Schema, TimeUnit};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::{Column, DFSchema, Result, ScalarValue};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::{
+    self as logical, Between, BinaryExpr, Expr, ExprSchemable, LogicalPlan, Projection,
+    binary_expr, cast, ident, lit,
+};
+
+use super::builder::{Builder, Edge, listed, unstorable};
+use super::clock::{ViewClock, refusal};
+
+/// The name of the column that has the time, in the expression of a threshold.
+const NOW: &str = "now";
+
+/// The days of a month, where intervals are compared.
+const MONTH_DAYS: i32 = 30;
+
+/// Moves each comparison with the time in an optimized plan into a projection of its own.
+pub(super) fn separate(plan: LogicalPlan) -> Result<LogicalPlan> {
+    Ok(plan.transform_up(separate_in_node)?.data)
+}
+
+fn separate_in_node(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    if !node.expressions().iter().any(ViewClock::is_in) {
+        return Ok(Transformed::no(node));
+    }
+    let columns = node.schema().columns();
+
+    // Replace the comparisons by columns.
+    let mut comparisons = Vec::new();
+    let names = NamePreserver::new(&node);
+    let replaced = node.rewrite_expressions(|expr| {
+        let name = names.save(&expr);
+        let expr = expr.transform_down(|part| replace(part, &mut comparisons))?;
+        Ok(expr.update_data(|expr| name.restore(expr)))
+    })?;
+
+    // Compute each on the input that has its columns.
+    let mut unplaced = Vec::from_iter(comparisons.into_iter().enumerate());
+    let extended = replaced.data.map_children(|mut input| {
+        let schema = Arc::clone(input.schema());
+        let is_own = |(_, comparison): &mut (usize, Expr)| {
+            comparison.column_refs().iter().all(|column| schema.has_column(column))
+        };
+        for (number, comparison) in unplaced.extract_if(.., is_own) {
+            let mut exprs = Vec::from_iter(input.schema().columns().into_iter().map(Expr::Column));
+            exprs.push(comparison.alias(column_name(number)));
+            input = LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(input))?);
+        }
+        Ok(Transformed::yes(input))
+    })?;
+    if !unplaced.is_empty() {
+        return Err(refusal().into());
+    }
+
+    // Hide the new columns, if the node passes them on.
+    let node = extended.data.recompute_schema()?;
+    if node.schema().fields().len() == columns.len() {
+        return Ok(Transformed::yes(node));
+    }
+    let shown =
+        Projection::try_new(columns.into_iter().map(Expr::Column).collect(), Arc::new(node));
+    Ok(Transformed::yes(LogicalPlan::Projection(shown?)))
+}
+
+/// Replaces a comparison with the time by columns, and adds what they compute to `comparisons`.
+fn replace(expr: Expr, comparisons: &mut Vec<Expr>) -> Result<Transformed<Expr>> {
+    use logical::Operator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
+    if ViewClock::of(&expr).is_some() {
+        return Err(refusal().into());
+    }
+    let mut column = |left: &Expr, operator, right: &Expr| {
+        let comparison = binary_expr(left.clone(), operator, right.clone());
+        if !ViewClock::is_in(&comparison) {
+            return Some(comparison);
+        }
+        let comparison = oriented(left, operator, right)?;
+        let known = comparisons.iter().position(|known| *known == comparison);
+        let number = known.unwrap_or(comparisons.len());
+        comparisons.extend(known.is_none().then_some(comparison));
+        Some(ident(column_name(number)))
+    };
+    let mut between = |value: &Expr, low: &Expr, high: &Expr, is_negated: bool| {
+        let within = column(value, GtEq, low)?.and(column(value, LtEq, high)?);
+        Some(if is_negated { !within } else { within })
+    };
+    let replaced = match &expr {
+        _ if !ViewClock::is_in(&expr) => None,
+        Expr::Between(Between { expr, negated, low, high }) => between(expr, low, high, *negated),
+        Expr::BinaryExpr(BinaryExpr { left, op: op @ (Eq | NotEq), right }) => {
+            between(left, right, right, *op == NotEq)
+        }
+        Expr::BinaryExpr(BinaryExpr { left, op: op @ (Lt | LtEq | Gt | GtEq), right }) => {
+            column(left, *op, right)
+        }
+        _ => None,
+    };
+    // Otherwise the search goes on below, as for a CASE that is compared.
+    Ok(replaced.map_or(Transformed::no(expr), |replaced| {
+        Transformed::new(replaced, true, TreeNodeRecursion::Jump)
+    }))
+}
+
+/// Returns a comparison with the value of the row on the left, and the threshold on the right.
+fn oriented(left: &Expr, operator: logical::Operator, right: &Expr) -> Option<Expr> {
+    if ViewClock::is_in(left) && ViewClock::is_in(right) {
+        return None;
+    }
+    if ViewClock::is_in(left) {
+        return oriented(right, operator.swap()?, left);
+    }
+    if !right.any_column_refs() {
+        return Some(binary_expr(left.clone(), operator, right.clone()));
+    }
+
+    // The time can be moved out of an age:
+    //   length < now() − at  ⇔  at < now() − length      length < at − now()  ⇔  at > now() + length
+    let length = lit(length_of(left.as_literal()?)?);
+    let BinaryExpr { left: later, op: logical::Operator::Minus, right: earlier } = age(right)?
+    else {
+        return None;
+    };
+    let (value, operator, threshold) = if ViewClock::is_in(later) {
+        (earlier, operator, Expr::clone(later) - length)
+    } else {
+        (later, operator.swap()?, Expr::clone(earlier) + length)
+    };
+    let is_separate = !ViewClock::is_in(value) && !threshold.any_column_refs();
+    // The equivalence fails for times of day, which wrap around, and for unjustified intervals.
+    let is_timestamp =
+        matches!(threshold.get_type(&DFSchema::empty()), Ok(DataType::Timestamp(..)));
+    (is_separate && is_timestamp).then(|| binary_expr(Expr::clone(value), operator, threshold))
+}
+
+/// Returns the operation below the conversions with which a difference is compared as an interval.
+fn age(expr: &Expr) -> Option<&BinaryExpr> {
+    let conversions = [JUSTIFY_INTERVAL.name(), DIFFERENCE_INTERVAL.name()];
+    match expr {
+        Expr::ScalarFunction(call) if conversions.contains(&call.name()) => {
+            age(call.args.first()?)
+        }
+        Expr::Cast(cast) if matches!(cast.field.data_type(), DataType::Interval(_)) => {
+            age(&cast.expr)
+        }
+        Expr::BinaryExpr(operation) => Some(operation),
+        _ => None,
+    }
+}
+
+/// Returns an interval or a difference of timestamps as a value that has no months.
+fn length_of(value: &ScalarValue) -> Option<ScalarValue> {
+    match value {
+        ScalarValue::IntervalMonthDayNano(Some(interval)) => {
+            let days = interval.months.checked_mul(MONTH_DAYS)?.checked_add(interval.days)?;
+            let length = IntervalMonthDayNano::new(0, days, interval.nanoseconds);
+            Some(ScalarValue::IntervalMonthDayNano(Some(length)))
+        }
+        ScalarValue::DurationMicrosecond(Some(_)) => Some(value.clone()),
+        _ => None,
+    }
+}
+
+fn column_name(number: usize) -> String {
+    format!("_timer_{number}")
+}
+
+/// Returns true if an expression of the time is known never to fall. One that uses months or a time
+/// zone can: the day after the 30th of March, less a month, begins the last of February again.
+fn only_rises(expr: &Expr) -> bool {
+    let is_fixed_step = |step: &Expr| match step.as_literal() {
+        Some(ScalarValue::IntervalMonthDayNano(Some(step))) => step.months == 0,
+        other => other.is_some(),
+    };
+    match expr {
+        Expr::Cast(cast) => {
+            let is_time =
+                matches!(cast.field.data_type(), DataType::Timestamp(..) | DataType::Date32);
+            is_time && only_rises(&cast.expr)
+        }
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
+            let is_sum = matches!(op, logical::Operator::Plus | logical::Operator::Minus);
+            is_sum && only_rises(left) && is_fixed_step(right)
+        }
+        Expr::ScalarFunction(call) => match call.args.as_slice() {
+            [] => ViewClock::of(expr)
+                .is_some_and(|clock| !matches!(clock.result, DataType::Time64(_))),
+            [Expr::Literal(..), time] if call.name() == "date_trunc" => only_rises(time),
+            [date, days] if [DATE_PLUS.name(), DATE_MINUS.name()].contains(&call.name()) => {
+                only_rises(date) && is_fixed_step(days)
+            }
+            _ => false,
+        },
+        _ => false,
+    }
+}
+
+impl Builder<'_> {
+    /// Adds the timer of a projection that [`separate`] has made, or returns `None` for any other.
+    pub fn timer(&mut self, node: &Projection, input: &Edge) -> Result<Option<Edge>, SqlError> {
+        let Some(last) = node.expr.last().filter(|last| ViewClock::is_in(last)) else {
+            return Ok(None);
+        };
+        let last = last.clone().unalias();
+        let Expr::BinaryExpr(BinaryExpr { left, op, right }) = &last else { return Err(refusal()) };
+        let comparison = match op {
+            logical::Operator::Lt => Comparison::Less,
+            logical::Operator::LtEq => Comparison::LessOrEqual,
+            logical::Operator::Gt => Comparison::Greater,
+            logical::Operator::GtEq => Comparison::GreaterOrEqual,
+            _ => return Err(refusal()),
+        };
+
+        let threshold = self.threshold(right)?;
+        let why = if threshold.only_rises {
+            "a row is stored until the time passes its value, and then changes once"
+        } else {
+            "the threshold may fall, as with months or a time zone, so all rows are stored by value"
+        };
+        let note = Note::new(format!("Timer: {}", listed(std::slice::from_ref(&last))), why);
+        let value = [Expr::clone(left)];
+        let (input, keys) = self.with_keys((input.clone(), node.input.schema()), &value)?;
+        let output = nullable(node.schema.fields());
+        let timer = Timer::new(&input.schema, keys[0], comparison, threshold, &output);
+        let operator = Operator::Timer(Box::new(timer.map_err(unstorable)?));
+        self.add(operator, &[&input], output, note).map(Some)
+    }
+
+    /// Compiles an expression of the time.
+    fn threshold(&mut self, expr: &Expr) -> Result<Threshold, SqlError> {
+        let field = Field::new(NOW, DataType::Timestamp(TimeUnit::Microsecond, None), false);
+        let columns = DFSchema::try_from(Schema::new(vec![field]))?;
+        let of_column = expr.clone().transform_up(|part| {
+            let Some(clock) = ViewClock::of(&part) else { return Ok(Transformed::no(part)) };
+            let now = Expr::Column(Column::new_unqualified(NOW));
+            Ok(Transformed::yes(cast(now, clock.result.clone())))
+        })?;
+        let value = self.compile(&of_column.data, &columns)?;
+        let threshold = Threshold { value, only_rises: only_rises(expr) };
+
+        // An expression that always fails would stop the view, so it is refused here.
+        threshold.at(Time::default()).map_err(|error| SqlError::invalid(error.to_string()))?;
+        Ok(threshold)
+    }
+}

@@ -1,0 +1,189 @@
+//! Window functions in dataflows: a change reads only the rows near it, and a ranking goes on in
+//! slices.
+
+use crate::view_properties::Rng;
+use crate::world::World;
+
+/// Calls whose values do not depend on the order of rows that tie, or whose order is complete. `w`
+/// orders by all columns.
+const CALLS: [&str; 20] = [
+    "lag(x) OVER w",
+    "lead(x, 3, 0) OVER w",
+    "lag(x, 2) OVER w AS a, lead(t) OVER w",
+    "lag(x, -2) OVER w AS a, lag(x, 0) OVER w",
+    "lag(x * 2 + t) OVER w",
+    "sum(x) OVER (w ROWS 2 PRECEDING)",
+    "avg(x) OVER (w ROWS BETWEEN 1 PRECEDING AND 2 FOLLOWING)",
+    "sum(x / 4.0::float8) OVER (w ROWS BETWEEN 4 PRECEDING AND 2 PRECEDING)",
+    "count(x) FILTER (WHERE x > 1) OVER (w ROWS BETWEEN 1 FOLLOWING AND 3 FOLLOWING)",
+    "min(x) OVER (w ROWS 3 PRECEDING) AS a, max(x) OVER (w ROWS CURRENT ROW)",
+    "first_value(x) OVER (w ROWS 2 PRECEDING) AS a, nth_value(x, 2) OVER (w ROWS 3 PRECEDING)",
+    "last_value(x) OVER (w ROWS BETWEEN CURRENT ROW AND 2 FOLLOWING)",
+    "sum(x) OVER (PARTITION BY k ORDER BY t RANGE 3 PRECEDING)",
+    "count(*) OVER (ORDER BY t DESC RANGE BETWEEN 1 PRECEDING AND 4 FOLLOWING)",
+    "max(x) OVER (ORDER BY t NULLS FIRST RANGE BETWEEN 2 FOLLOWING AND 5 FOLLOWING)",
+    "count(*) OVER (ORDER BY k, t RANGE BETWEEN CURRENT ROW AND CURRENT ROW)",
+    "sum(x) OVER (ORDER BY DATE '2026-01-01' + t::int RANGE INTERVAL '2 days' PRECEDING)",
+    "row_number() OVER w",
+    "rank() OVER (PARTITION BY k ORDER BY t) AS a, dense_rank() OVER (PARTITION BY k ORDER BY t)",
+    "sum(x) OVER (PARTITION BY k ORDER BY t)",
+];
+
+/// Queries whose rows tie only if they are copies.
+const QUERIES: [&str; 4] = [
+    "SELECT k, t FROM r ORDER BY t, k LIMIT 30 OFFSET 9",
+    "SELECT t FROM r ORDER BY t OFFSET 3",
+    "SELECT k, lag(k, 2) OVER (ORDER BY k) AS a, lead(k) OVER (ORDER BY k) AS b FROM r",
+    "SELECT t, lead(t, 2) OVER (ORDER BY t) AS a, \
+     count(*) OVER (ORDER BY t RANGE 2 PRECEDING) AS b FROM r",
+];
+
+/// Returns a statement that inserts, moves or deletes some rows. Many differ only in their key.
+fn random_write(rng: &mut Rng) -> String {
+    if rng.below(4) == 0 {
+        return format!("DELETE FROM r WHERE id % 7 = {}", rng.below(7));
+    }
+    let first = rng.below(90);
+    let mut rows = Vec::new();
+    let mut values = String::new();
+    for id in first..=first + rng.below(25) {
+        if values.is_empty() || rng.below(3) != 0 {
+            let time = if rng.below(12) == 0 { "NULL".into() } else { rng.below(40).to_string() };
+            let value = rng.pick(&["NULL", "-3", "1", "2", "7"]);
+            values = format!("{}, {time}, {value}", rng.below(2));
+        }
+        rows.push(format!("({id}, {values})"));
+    }
+    format!(
+        "INSERT INTO r VALUES {} ON CONFLICT (id) DO UPDATE \
+         SET k = excluded.k, t = excluded.t, x = excluded.x",
+        rows.join(", ")
+    )
+}
+
+async fn sorted_rows(world: &World, query: &str) -> Vec<String> {
+    let mut rows = Vec::from_iter(world.rows(query).await.lines().map(str::to_owned));
+    rows.sort();
+    rows
+}
+
+/// Returns the number of entries that a write makes the view `v` read.
+async fn visited_by(world: &World, write: &str) -> u64 {
+    let read = "SELECT * FROM v WHERE t = -1";
+    world.csv(read).await;
+    let store = world.host.store_of("v");
+    store.contents().visited = 0;
+    world.csv(write).await;
+    world.csv(read).await;
+    store.contents().visited
+}
+
+/// Follows random writes with a view of each query, in steps of this much memory.
+async fn check_random_writes(seed: u64, queries: &[String], memory_bytes: usize) {
+    let mut rng = Rng::new(seed);
+    let world = World::new();
+    world.csv("CREATE TABLE r (id BIGINT PRIMARY KEY, k BIGINT, t BIGINT, x BIGINT)").await;
+    for (number, query) in queries.iter().enumerate() {
+        world.csv(&format!("CREATE MATERIALIZED VIEW v{number} AS {query}")).await;
+    }
+    world.host.restart_dataflows(memory_bytes, 1_000);
+    for round in 0..6 {
+        for _ in 0..=rng.below(3) {
+            world.csv(&random_write(&mut rng)).await;
+        }
+        for (number, query) in queries.iter().enumerate() {
+            let found = sorted_rows(&world, &format!("TABLE v{number}")).await;
+            let expected = sorted_rows(&world, query).await;
+            assert_eq!(found, expected, "seed {seed}, round {round}: {query}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn views_equal_their_queries_after_late_rows_and_retractions() {
+    let queries = CALLS.map(|calls| {
+        let calls = calls.replace("OVER w", "OVER (w )");
+        let calls = calls.replace("(w ", "(PARTITION BY k ORDER BY t, x ");
+        format!("SELECT k, t, x, {calls} AS b FROM r")
+    });
+    let queries = [&queries[..], &QUERIES.map(str::to_owned)[..]].concat();
+    check_random_writes(1, &queries, 1 << 30).await;
+    check_random_writes(2, &queries, 200_000).await;
+}
+
+#[tokio::test]
+async fn a_change_reads_only_the_rows_near_it() {
+    let world = World::new();
+    let script = "CREATE STREAM s (t BIGINT, x DOUBLE PRECISION);
+        INSERT INTO s SELECT 10 * n, n / 10.0 FROM generate_series(1, 3000) AS g (n)";
+    world.script(script).await;
+    for call in [
+        "lag(x) OVER (ORDER BY t)",
+        "lead(x, 3) OVER (ORDER BY t DESC)",
+        "avg(x) OVER (ORDER BY t ROWS 5 PRECEDING)",
+        "stddev(x) OVER (ORDER BY t ROWS BETWEEN 2 PRECEDING AND 2 FOLLOWING)",
+        "sum(t) OVER (ORDER BY t RANGE 50 PRECEDING)",
+    ] {
+        let view = format!("CREATE MATERIALIZED VIEW v AS SELECT t, {call} AS y FROM s");
+        assert_eq!(world.run(&view).await.unwrap().notices, [""; 0], "{call}");
+        let visited =
+            visited_by(&world, "INSERT INTO s VALUES (5, 1), (15005, 2), (99999, 3)").await;
+        assert!(visited < 100, "{call}: {visited} rows were visited");
+        let audit = world.rows("AUDIT VIEW v").await;
+        assert_eq!(audit.split(',').nth(5), Some("equal"), "{call}: {audit}");
+        world.csv("DROP MATERIALIZED VIEW v").await;
+    }
+}
+
+#[tokio::test]
+async fn a_long_partition_and_many_copies_fit_into_small_steps() {
+    let world = World::new();
+    world.host.restart_dataflows(200_000, 1_000);
+    let script = "CREATE STREAM s (t BIGINT);
+        INSERT INTO s SELECT least(n, 3000) FROM generate_series(1, 6000) AS g (n);
+        CREATE MATERIALIZED VIEW v AS SELECT t, t - lag(t) OVER (ORDER BY t) AS gap FROM s";
+    world.script(script).await;
+    let gaps = "SELECT gap, count(*) FROM v GROUP BY gap ORDER BY gap";
+    assert_eq!(world.rows(gaps).await, "0,3000\n1,2999\n,1\n");
+}
+
+#[tokio::test]
+async fn a_change_of_every_rank_goes_on_in_slices() {
+    let world = World::new();
+    let script = "CREATE STREAM s (t BIGINT);
+        INSERT INTO s SELECT least(n, 1500) FROM generate_series(1, 3000) AS g (n);
+        CREATE MATERIALIZED VIEW v AS SELECT t, row_number() OVER (ORDER BY t) AS n FROM s";
+    world.script(script).await;
+    assert_eq!(world.rows("SELECT count(*) FROM v").await, "3000\n");
+    world.host.restart_dataflows(200_000, 1_000);
+    world.csv("INSERT INTO s VALUES (0)").await;
+    let query = "SELECT t, row_number() OVER (ORDER BY t) FROM s";
+    assert_eq!(sorted_rows(&world, "TABLE v").await, sorted_rows(&world, query).await);
+}
+
+#[tokio::test]
+async fn only_the_rows_that_fail_are_quarantined() {
+    let world = World::new();
+    let script = "CREATE TABLE r (t BIGINT PRIMARY KEY, x BIGINT);
+        INSERT INTO r VALUES (1, 0), (2, 9223372036854775807), (3, 1), (4, 2);
+        CREATE MATERIALIZED VIEW sums AS SELECT t, sum(x) OVER (ORDER BY t ROWS 1 PRECEDING) FROM r;
+        CREATE MATERIALIZED VIEW shares AS SELECT t, lag(2 / x) OVER (ORDER BY t) FROM r";
+    world.script(script).await;
+    assert_eq!(world.rows("TABLE sums").await, "1,0\n2,9223372036854775807\n4,3\n");
+    assert_eq!(world.rows("TABLE shares").await, "2,\n3,0\n4,2\n");
+    world.csv("DELETE FROM r WHERE t = 2").await;
+    assert_eq!(world.rows("TABLE sums").await, "1,0\n3,1\n4,3\n");
+    assert_eq!(world.run("TABLE sums").await.unwrap().notices, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_double_that_has_left_a_frame_leaves_no_trace() {
+    let world = World::new();
+    let script = "CREATE STREAM s (t BIGINT, x DOUBLE PRECISION);
+        CREATE MATERIALIZED VIEW v AS SELECT t, sum(x) OVER (ORDER BY t ROWS 1 PRECEDING) FROM s;
+        INSERT INTO s VALUES (1, 'NaN'), (2, 1e30), (4, 0.25), (5, 0.5)";
+    world.script(script).await;
+    assert_eq!(world.rows("SELECT * FROM v WHERE t > 4").await, "5,0.75\n");
+    world.csv("INSERT INTO s VALUES (3, 1)").await;
+    assert_eq!(world.rows("SELECT * FROM v WHERE t > 3 ORDER BY t").await, "4,1.25\n5,0.75\n");
+}

@@ -1,0 +1,194 @@
+//! The task that keeps one copy of a table or dataflow current, so that reads find little left to
+//! do. It sleeps until a local partition has new events or its assignment is renewed.
+//!
+//! The first node whose copy has caught up makes a new generation the current one. A read on
+//! another node then waits for that node's copy.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_base::clock::Stopwatch;
+use alluvium_core::ids::Offset;
+use alluvium_core::meta::MetaCommand;
+use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::view::View;
+use alluvium_dataflow::copies::{CopyStatus, Dataflows};
+use alluvium_query::SqlError;
+use alluvium_runtime::partition::Serving;
+use futures::future::select_all;
+use tokio::sync::watch;
+
+use super::Node;
+use crate::view::dataflow_lag::Lag;
+
+/// The least time between two attempts. The events of one interval share a step.
+const BATCH_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The least time while the copy has work on indexes, or subscribers, which unlike statements
+/// cannot advance it. It keeps the task from spinning on events that no cut includes yet.
+const URGENT_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The interval at which a view with `now()` follows the clock.
+const TIME_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The interval at which partitions that only other nodes hold are polled.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The pause after a failure. A read does not wait for it, but tries at once.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// What the catalog says about a copy.
+#[derive(Clone)]
+pub(super) struct Assignment {
+    pub view: Arc<View>,
+    /// True if the generation is built and current.
+    pub is_switched: bool,
+}
+
+/// The state of the task.
+pub(super) struct CopyUpkeep {
+    node: Arc<Node>,
+    dataflows: Arc<Dataflows>,
+    shard: u32,
+    /// True if the copy had subscribers when it was last found unlocked.
+    has_subscribers: bool,
+}
+
+/// The last attempt to advance the copy.
+struct Attempt {
+    view: Arc<View>,
+    /// Runs since the attempt began, or since it failed.
+    since: Stopwatch,
+    has_failed: bool,
+}
+
+/// The condition for the next attempt. Intervals count from the last one.
+enum Due {
+    /// After an interval, whatever events arrive.
+    After(Duration),
+    /// Once there are new events, or after an interval if there is one.
+    OnEvents(Option<Duration>),
+}
+
+impl CopyUpkeep {
+    pub fn new(node: Arc<Node>, dataflows: Arc<Dataflows>, shard: u32) -> CopyUpkeep {
+        CopyUpkeep { node, dataflows, shard, has_subscribers: false }
+    }
+
+    /// Maintains the copy until the channel closes or the node stops.
+    pub async fn run(mut self, mut assignments: watch::Receiver<Assignment>) {
+        let first = assignments.borrow_and_update().clone();
+        let mut last = self.attempt(first).await;
+        while !self.node.is_stopping() && assignments.has_changed().is_ok() {
+            let assignment = assignments.borrow_and_update().clone();
+            let mut statuses = self.dataflows.statuses(assignment.view.id).into_iter();
+            let (_, status) = statuses.find(|(shard, _)| *shard == self.shard).unwrap_or_default();
+
+            // Subscribe before the lag is measured, so that no event falls between the two.
+            let mut ends = self.local_ends(&status);
+            let interval = match self.due(&assignment, &status, &last) {
+                Due::After(interval) => {
+                    ends.clear();
+                    Some(interval)
+                }
+                Due::OnEvents(interval) => interval,
+            };
+
+            let wait = interval.map(|interval| interval.saturating_sub(last.since.elapsed()));
+            if wait == Some(Duration::ZERO) {
+                last = self.attempt(assignment).await;
+                continue;
+            }
+            tokio::select! {
+                () = self.node.stopping.cancelled() => {}
+                _ = assignments.changed() => {}
+                () = any_changed(&mut ends) => {}
+                () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
+            }
+        }
+    }
+
+    /// Subscribes to the end of each local replica that the copy reads.
+    fn local_ends(&self, status: &CopyStatus) -> Vec<watch::Receiver<Offset>> {
+        let streams = self.node.streams.all();
+        let frontiers = &status.progress.frontiers;
+        let sources = streams.values().filter(|served| frontiers.contains_key(&served.stream.id));
+        let partitions = sources.flat_map(|served| &served.partitions);
+        let ends = partitions.filter_map(|partition| match &partition.serving {
+            Serving::Running { advanced, .. } => Some(advanced.subscribe()),
+            Serving::Damaged { .. } | Serving::Remote => None,
+        });
+        ends.collect()
+    }
+
+    fn due(&mut self, assignment: &Assignment, status: &CopyStatus, last: &Attempt) -> Due {
+        // A change of the definition may have added an index, or removed the cause of a failure.
+        if last.view != assignment.view {
+            return Due::After(Duration::ZERO);
+        }
+        if last.has_failed {
+            return Due::After(RETRY_DELAY);
+        }
+        if !status.is_built || status.error.is_some() || !assignment.is_switched {
+            return Due::After(POLL_INTERVAL);
+        }
+        let progress = &status.progress;
+        if !progress.index_work.is_empty() {
+            return Due::After(URGENT_INTERVAL);
+        }
+
+        // The lag includes the deferred work that a cancelled statement can leave behind.
+        let lag = Lag::of(&self.node.streams, status, self.node.cluster.clock().physical());
+        if lag.events != 0 {
+            let found = self.dataflows.has_subscribers(assignment.view.id, self.shard);
+            self.has_subscribers = found.unwrap_or(self.has_subscribers);
+            return Due::After(if self.has_subscribers { URGENT_INTERVAL } else { BATCH_INTERVAL });
+        }
+        if progress.time.is_some() {
+            return Due::OnEvents(Some(TIME_INTERVAL));
+        }
+        Due::OnEvents(lag.has_remote.then_some(POLL_INTERVAL))
+    }
+
+    async fn attempt(&self, assignment: Assignment) -> Attempt {
+        let since = Stopwatch::start();
+        let outcome = self.advance(&assignment).await;
+        let view = assignment.view;
+        let Err(error) = outcome else { return Attempt { view, since, has_failed: false } };
+
+        // The message may hold a value of a row, even outside its quotes.
+        let kind = error.kind();
+        let name = &view.definition.name;
+        tracing::warn!(view = name, ?kind, "the view cannot advance; system.views shows the cause");
+        Attempt { view, since: Stopwatch::start(), has_failed: true }
+    }
+
+    /// Catches up, and then makes a new generation the current one.
+    async fn advance(&self, assignment: &Assignment) -> Result<(), SqlError> {
+        let view = &assignment.view;
+        let engine = self.node.statements.engine(&Caller::Unrestricted);
+        engine.maintain(view, self.shard).await?;
+        if assignment.is_switched {
+            return Ok(());
+        }
+
+        if view.definition.options.sharding.is_some() {
+            engine.build_shards(view).await?;
+        }
+        let name = &view.definition.name;
+        let switch = MetaCommand::SwitchView { name: name.clone(), id: view.id };
+        if let Err(error) = self.node.meta.change(switch).await {
+            tracing::warn!(view = name, %error, "cannot record that the view has caught up");
+        }
+        Ok(())
+    }
+}
+
+/// Completes when one of the ends moves, or its replica is gone.
+async fn any_changed(ends: &mut [watch::Receiver<Offset>]) {
+    if ends.is_empty() {
+        return std::future::pending().await;
+    }
+    let changes = Vec::from_iter(ends.iter_mut().map(|end| Box::pin(end.changed())));
+    drop(select_all(changes).await);
+}

@@ -1,0 +1,275 @@
+//! Evaluates window functions with a bounded [`Reach`] on the rows near a change only.
+//!
+//! The *neighbourhood* N of some changes has the changed rows, the rows between them, and a margin
+//! on each side. Let `f(N)` be its rows with the values that they would have if N were a whole
+//! partition. Then
+//!
+//! ```text
+//! Δresult = Σ (f(N + ΔN) − f(N))     over the neighbourhoods
+//! ```
+//!
+//! A row that reads a changed row has all that it reads within N, so both of its values are right.
+//! Any other row has the same value in both terms, which cancel. It does no harm that this value is
+//! wrong near the edge. With `lag`, if `c` is inserted into `a, b, d, e`:
+//!
+//! ```text
+//! old: (b, null) (d, b)      new: (b, null) (c, b) (d, c)      difference: +(c, b) −(d, b) +(d, c)
+//! ```
+//!
+//! A change that lies within the margin of an earlier one joins its neighbourhood. No row therefore
+//! reads the changes of two neighbourhoods, and each can be evaluated as if it were the only one.
+
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch};
+
+use super::changes::{Changes, conform, take_all};
+use super::context::{Context, StepError, bisect};
+use super::reach::Reach;
+use super::state::{Copies, CopiesUpdate, Cursor, Space, StorageError};
+use super::window::{Change, Window, by_partition, copy_bytes};
+use crate::fold::Evaluate;
+
+/// Window functions that read only the rows near their own.
+#[derive(Debug)]
+pub struct Frames {
+    /// Each value must be a function of the rows within `reach`, bit for bit, wherever evaluation
+    /// begins. A function must fail for all rows or for none. It may return a wider type than that
+    /// of its column; a row whose value does not fit is quarantined.
+    pub functions: Vec<Arc<dyn Evaluate>>,
+    /// The widest reach of the functions.
+    pub reach: Reach,
+    /// True if the functions as written, evaluated on whole partitions, could give other rows.
+    /// State that was computed in that way must not be continued.
+    pub differs_from_whole_partitions: bool,
+}
+
+/// Consecutive rows of a partition, before and after a step.
+struct Neighbourhood {
+    reach: Reach,
+    entries: Vec<Entry>,
+    /// The memory that both versions will take.
+    bytes: usize,
+    /// Reading ends once `bytes` exceeds this, because the step is going to fail.
+    bytes_max: usize,
+}
+
+/// A row with its copies in both versions.
+struct Entry {
+    row: Vec<u8>,
+    old_count: i64,
+    copies: Copies,
+}
+
+/// One version of a neighbourhood, as the functions see it.
+#[derive(Default)]
+struct Expansion {
+    /// For each copy, the index of its entry.
+    indexes: Vec<u32>,
+    weights: Vec<i64>,
+}
+
+impl Frames {
+    /// See [`super::Graph::description`]. The reach does not show in the state.
+    pub(super) fn description(&self) -> String {
+        let suffix = if self.differs_from_whole_partitions { " by frame" } else { "" };
+        format!("{}{suffix}", self.functions.len())
+    }
+
+    /// Stores sorted changes, and returns both versions of their neighbourhoods.
+    pub(super) fn apply(
+        &self,
+        window: &Window,
+        changes: &[Change<'_>],
+        space: &mut Space<'_>,
+        context: &mut Context<'_>,
+    ) -> Result<Changes, StepError> {
+        // Read the neighbourhoods. They ascend, so one cursor serves all forward scans.
+        let mut neighbourhoods = Vec::new();
+        let mut cursor = space.cursor(changes[changes.len() - 1].partition);
+        for mut rest in by_partition(changes) {
+            while let Some(first) = rest.first() {
+                let mut near = Neighbourhood::new(self.reach, context.bytes_left());
+                near.read_before(space, first)?;
+                let taken = near.read_onwards(&mut cursor, rest)?;
+                context.spend_on_group(near.bytes)?;
+                neighbourhoods.push(near);
+                rest = &rest[taken..];
+            }
+        }
+        drop(cursor);
+
+        // Decode all rows at once, and evaluate each version by itself.
+        let entries = neighbourhoods.iter().flat_map(|near| &near.entries);
+        let decoded = window.rows.decode(entries.map(|entry| entry.row.as_slice()))?;
+        let mut parts = Vec::new();
+        let mut start = 0;
+        for near in &neighbourhoods {
+            for Expansion { indexes, weights } in near.versions(start) {
+                let columns = take_all(decoded.columns(), &indexes)?;
+                let rows = conform(&window.rows.schema, columns, indexes.len())?;
+                parts.extend(self.evaluate(window, &rows, &weights, context));
+            }
+            start += near.entries.len() as u32;
+        }
+
+        // Store the changed rows, whose old counts are known.
+        let entries = neighbourhoods.into_iter().flat_map(|near| near.entries);
+        let changed = entries.filter(|entry| entry.copies.count != entry.old_count);
+        space.update(changed.map(|Entry { row, old_count, copies }| CopiesUpdate {
+            key: row,
+            old_count,
+            copies,
+        }));
+        Ok(Changes::concat(&window.output.schema, parts)?)
+    }
+
+    /// Returns the output for one version of a neighbourhood, and quarantines the rows that fail.
+    fn evaluate(
+        &self,
+        window: &Window,
+        rows: &RecordBatch,
+        weights: &[i64],
+        context: &mut Context<'_>,
+    ) -> Vec<Changes> {
+        if weights.is_empty() {
+            return Vec::new();
+        }
+
+        // A function that fails does so for every row.
+        let values = self.functions.iter().map(|function| function.evaluate(rows));
+        let values = match values.collect::<Result<Vec<ArrayRef>, _>>() {
+            Ok(values) => values,
+            Err(error) => {
+                context.quarantine(&error.reason, weights.iter().sum());
+                return Vec::new();
+            }
+        };
+
+        // Convert the values to the types of their columns, which can fail for single rows.
+        let convert = |range: Range<usize>| {
+            let values = values.iter().map(|column| column.slice(range.start, range.len()));
+            let rows = rows.slice(range.start, range.len());
+            window.extended(&rows, values.collect(), weights[range.clone()].to_vec())
+        };
+        let mut parts = Vec::new();
+        for (range, outcome) in bisect(0..weights.len(), convert) {
+            match outcome {
+                Ok(part) => parts.push(part),
+                Err(error) => context.quarantine(&error.to_string(), weights[range.start]),
+            }
+        }
+        parts
+    }
+}
+
+impl Neighbourhood {
+    fn new(reach: Reach, bytes_max: usize) -> Neighbourhood {
+        Neighbourhood { reach, entries: Vec::new(), bytes: 0, bytes_max }
+    }
+
+    /// Reads the margin before the first change.
+    fn read_before(&mut self, space: &Space<'_>, first: &Change<'_>) -> Result<(), StorageError> {
+        let partition = first.partition;
+        let mut margin = self.reach.margin_before(sort_keys(partition, first.row, first.copies));
+        space.scan_back(partition, first.row, &mut |row, value| {
+            let old = Copies::decode(value);
+            if !margin.takes(sort_keys(partition, row, old), old.count.unsigned_abs()) {
+                return ControlFlow::Break(());
+            }
+            self.push(row, old.count, old)
+        })?;
+        self.entries.reverse();
+        Ok(())
+    }
+
+    /// Merges the stored rows with the changes of a partition, from the first change on, until a
+    /// margin ends without meeting a change. Returns the number of changes that it has taken.
+    fn read_onwards(
+        &mut self,
+        stored: &mut Cursor<'_>,
+        changes: &[Change<'_>],
+    ) -> Result<usize, StorageError> {
+        let partition = changes[0].partition;
+        let mut rest = changes.iter().peekable();
+        let mut margin = None;
+        let mut has_ended = false;
+        let mut merge = |row: &[u8], old: Copies| {
+            // The changes that sort before this row are of rows that are not stored.
+            let mut last_change = None;
+            while let Some(new) = rest.next_if(|change| change.row < row) {
+                self.push(new.row, 0, new.copies)?;
+                last_change = Some(sort_keys(partition, new.row, new.copies));
+            }
+
+            // The margin begins anew after each change.
+            let keys = sort_keys(partition, row, old);
+            if let Some(change) = rest.next_if(|change| change.row == row) {
+                margin = Some(self.reach.margin_after(keys));
+                let count = old.count + change.copies.count;
+                return self.push(row, old.count, Copies { count, ..old });
+            }
+            if let Some(changed_keys) = last_change {
+                margin = Some(self.reach.margin_after(changed_keys));
+            }
+
+            // An unchanged row is needed only within the margin.
+            let margin = margin.as_mut().expect("the scan begins at a change");
+            if !margin.takes(keys, old.count.unsigned_abs()) {
+                return ControlFlow::Break(());
+            }
+            self.push(row, old.count, old)
+        };
+        stored.scan_from(partition, changes[0].row, &mut |row, value| {
+            let flow = merge(row, Copies::decode(value));
+            has_ended = flow.is_break();
+            flow
+        })?;
+
+        // After a complete scan, the remaining changes sort after every stored row.
+        if !has_ended {
+            let _is_full = rest.try_for_each(|new| self.push(new.row, 0, new.copies));
+        }
+        Ok(changes.len() - rest.len())
+    }
+
+    /// Adds a row that has `old_count` copies in the old version, and `copies` in the new one.
+    fn push(&mut self, row: &[u8], old_count: i64, copies: Copies) -> ControlFlow<()> {
+        let expanded = self.expanded(old_count).saturating_add(self.expanded(copies.count));
+        self.bytes = self.bytes.saturating_add(copy_bytes(row).saturating_mul(expanded as usize));
+        self.entries.push(Entry { row: row.to_vec(), old_count, copies });
+        if self.bytes_max < self.bytes { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    /// Returns the old and the new version. The entries are numbered from `start`.
+    ///
+    /// Of many copies of a row, all but the first `before` and the last `after` read only copies,
+    /// and so have the same values. One stands for them all, with their number as its weight.
+    fn versions(&self, start: u32) -> [Expansion; 2] {
+        let mut versions: [Expansion; 2] = Default::default();
+        for (index, entry) in (start..).zip(&self.entries) {
+            let counts = [(entry.old_count, -1), (entry.copies.count, 1)];
+            for (version, (count, sign)) in versions.iter_mut().zip(counts) {
+                let expanded = self.expanded(count);
+                for copy in 0..expanded {
+                    let stands_for_others = copy == self.reach.before.rows;
+                    let others = if stands_for_others { count - expanded as i64 } else { 0 };
+                    version.indexes.push(index);
+                    version.weights.push(sign * (1 + others));
+                }
+            }
+        }
+        versions
+    }
+
+    /// Returns how many of `count` copies the functions must see.
+    fn expanded(&self, count: i64) -> u64 {
+        count.unsigned_abs().min(self.reach.rows().unwrap_or(u64::MAX))
+    }
+}
+
+/// Returns the encoded sort keys of a row, which lie between its partition and its other columns.
+fn sort_keys<'a>(partition: &[u8], row: &'a [u8], copies: Copies) -> &'a [u8] {
+    &row[partition.len()..copies.note as usize]
+}
