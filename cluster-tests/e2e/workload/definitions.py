@@ -167,6 +167,28 @@ def create_ranking(context: Context) -> Iterator[Step]:
     yield from create_view(context, view, query)
 
 
+def create_neighbours(context: Context) -> Iterator[Step]:
+    """Creates a view whose operator reads only the rows near a change, or compares with `now()`."""
+    yield from make_room(context)
+    relation = context.relation(lambda relation: relation.era is None)
+    rows = f"SELECT tenant, {relation.group.name} AS k, {relation.amount.name} AS n"
+    source = f"WITH r AS ({rows} FROM {relation.name})"
+    # No value lies near the present, so the model's clock need not agree with the cluster's.
+    at = "TIMESTAMPTZ '2000-01-01 00:00:00Z' + (n % 2)::int * INTERVAL '500 years'"
+    query = context.random.choice(
+        [
+            f"{source} SELECT a.tenant, a.k, sum(b.n)::{TOTAL} AS n FROM r AS a LEFT JOIN r AS b "
+            "ON a.tenant = b.tenant AND b.n BETWEEN a.k AND a.n GROUP BY 1, 2",
+            f"{source} SELECT tenant, k, (n - lag(n) OVER (PARTITION BY tenant ORDER BY n, k))"
+            f"::{TOTAL} AS n FROM r",
+            f"{source} SELECT tenant, k, sum(n)::{TOTAL} AS n FROM r WHERE {at} > now() "
+            "GROUP BY 1, 2",
+        ]
+    )
+    view = View(context.new_name("v"), True, [relation], [relation.group, relation.amount])
+    yield from create_view(context, view, query)
+
+
 def create_view_of_views(context: Context) -> Iterator[Step]:
     yield from make_room(context)
     sources = [view for view in context.catalog.views if not view.is_star]
@@ -277,6 +299,7 @@ ACTIONS: dict[str, Action] = {
         create_star,
         create_join,
         create_ranking,
+        create_neighbours,
         create_view_of_views,
         rebuild_view,
         index_table,
