@@ -14,8 +14,8 @@
 //!
 //! and its module shows how it does that without evaluating Q on all of A.
 //!
-//! Invariant: the state, and with it the result, is a function of the events so far and of the time,
-//! once no work is deferred. Their order and their division into steps do not show. Ties are
+//! Invariant: the state, and with it the result, is a function of the events so far and of the
+//! time, once no work is deferred. Their order and their division into steps do not show. Ties are
 //! therefore broken by the whole row, and doubles are added exactly.
 //!
 //! Reading order:

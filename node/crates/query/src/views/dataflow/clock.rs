@@ -1,7 +1,8 @@
 //! `now()` and its relatives inside a dataflow.
 //!
 //! A query replaces them by the time of its statement while it is optimized. A dataflow's plan
-//! outlives that, so it has calls that the optimizer leaves alone. [`super::timers`] evaluates them.
+//! outlives that, so it has calls that the optimizer leaves alone. [`super::timers`] evaluates
+//! them.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -35,7 +36,8 @@ pub(super) struct ViewClock {
 
 /// Returns true if an expression is a call of `now()` or a relative, as a query has it.
 pub(crate) fn is_query_clock(expr: &Expr) -> bool {
-    matches!(expr, Expr::ScalarFunction(call) if call.func.inner().downcast_ref::<Clock>().is_some())
+    let Expr::ScalarFunction(call) = expr else { return false };
+    call.func.inner().downcast_ref::<Clock>().is_some()
 }
 
 /// Returns true if a query reads the time anywhere.

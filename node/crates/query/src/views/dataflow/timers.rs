@@ -137,7 +137,8 @@ fn oriented(left: &Expr, operator: logical::Operator, right: &Expr) -> Option<Ex
     }
 
     // The time can be moved out of an age:
-    //   length < now() − at  ⇔  at < now() − length      length < at − now()  ⇔  at > now() + length
+    //   length < now() − at  ⇔  at < now() − length
+    //   length < at − now()  ⇔  at > now() + length
     let length = lit(length_of(left.as_literal()?)?);
     let BinaryExpr { left: later, op: logical::Operator::Minus, right: earlier } = age(right)?
     else {

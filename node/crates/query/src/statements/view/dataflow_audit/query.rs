@@ -108,8 +108,8 @@ impl<'a> QueryAudit<'a> {
         self.context.state(&listed, HiddenColumns::Excluded, &[], Tables::new()).await
     }
 
-    /// Compares the stored rows with those of `query`, a plan over placeholders. It runs at the time
-    /// of those rows, which it gets through `time`.
+    /// Compares the stored rows with those of `query`, a plan over placeholders. It runs at the
+    /// time of those rows, which it gets through `time`.
     async fn compare(
         &self,
         mut planning: Planning,

@@ -1,3 +1,5 @@
+//! The sizes at which a step is tried.
+
 use alluvium_dataflow::step_size::StepSize;
 
 /// Returns the events and the slice of each attempt, if none fits.
