@@ -19,12 +19,13 @@ mod node_producer;
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use alluvium_core::ids::{Epoch, GroupId, NodeId, ProducerId};
 use alluvium_core::partition::{NO_EPOCH, PartOutcome, ProducerState};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use self::node_producer::{NodeProducer, ProducerSlots};
@@ -52,12 +53,20 @@ pub struct Forwarder {
 struct Shared {
     group: GroupId,
     peers: Arc<Peers>,
-    local: OnceLock<LocalReplica>,
+    /// The newest local replica. A forwarder shares this with its predecessors, whose parts would
+    /// otherwise never arrive if the partition moves to this node.
+    local: Arc<Mutex<Option<Arc<Local>>>>,
     /// The number of parts that were pushed and have neither a reply nor been returned to the local
     /// replica.
-    waiting: AtomicUsize,
+    waiting: Arc<AtomicUsize>,
     /// The owner's refusals for lack of disk space or memory.
     shortage: Shortage,
+}
+
+/// A local replica, and the count of the forwarder that it tells of each returned part.
+struct Local {
+    replica: LocalReplica,
+    waiting: Arc<AtomicUsize>,
 }
 
 /// The task that drains the queue and sends the parts.
@@ -111,7 +120,8 @@ impl Forwarder {
     /// running.
     pub fn start(group: GroupId, peers: Arc<Peers>, before: Option<&Forwarder>) -> Forwarder {
         let (queue, received) = mpsc::unbounded_channel();
-        let (local, waiting) = (OnceLock::new(), AtomicUsize::new(0));
+        let local = before.map(|before| Arc::clone(&before.shared.local)).unwrap_or_default();
+        let waiting = Arc::default();
         let slots = before.map(|before| before.slots.clone()).unwrap_or_default();
         let own = NodeProducer::new(peers.cluster().me(), slots.clone());
         let shortage = Shortage::default();
@@ -123,9 +133,9 @@ impl Forwarder {
     }
 
     /// Connects the local replica, once there is one.
-    pub fn meet(&self, local: LocalReplica) {
-        // A forwarder has at most one local replica.
-        let _ = self.shared.local.set(local);
+    pub fn meet(&self, replica: LocalReplica) {
+        let waiting = Arc::clone(&self.shared.waiting);
+        *self.shared.local.lock() = Some(Arc::new(Local { replica, waiting }));
     }
 
     /// Queues a part. The result arrives on its reply channel. The append budget bounds the queue.
@@ -186,8 +196,8 @@ impl Shared {
         epoch: Epoch,
     ) -> Result<ProducerState, EpochError> {
         if owner == self.peers.cluster().me() {
-            let local = self.local.get().ok_or(EpochError::Remote)?;
-            return local.fence(producer, epoch).await.ok_or(EpochError::Remote);
+            let local = self.local.lock().clone().ok_or(EpochError::Remote)?;
+            return local.replica.fence(producer, epoch).await.ok_or(EpochError::Remote);
         }
         match self.peers.fence(owner, self.group, producer, epoch).await {
             Ok(PeerResponse::Here(known)) => Ok(known),
@@ -270,13 +280,17 @@ impl Sender {
     }
 
     fn give_back(&mut self) -> bool {
-        let Some(local) = self.shared.local.get() else { return false };
+        let Some(local) = self.shared.local.lock().clone() else { return false };
         while let Some(mut part) = self.unsent.pop_front() {
             part.origin = Origin::Forwarder;
-            if let Err(part) = local.append(part) {
+            // Until it arrives, the part counts for the replica's own forwarder.
+            local.waiting.fetch_add(1, Ordering::AcqRel);
+            if let Err(part) = local.replica.append(part) {
+                local.waiting.fetch_sub(1, Ordering::AcqRel);
                 self.unsent.push_front(part);
                 return false;
             }
+            self.shared.waiting.fetch_sub(1, Ordering::AcqRel);
         }
         true
     }
