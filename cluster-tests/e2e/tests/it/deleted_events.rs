@@ -160,7 +160,7 @@ async fn parked_views_keep_no_erased_value() -> Result<()> {
         "CREATE MATERIALIZED VIEW folded WITH (on_error = 'park') AS \
          SELECT note, sum(1 / n) AS ratio FROM s GROUP BY note",
         "CREATE MATERIALIZED VIEW flowing AS SELECT note, body, count(*) OVER () AS total \
-         FROM (SELECT note, repeat('x', 4 * n) AS body FROM t) AS repeated",
+         FROM (SELECT note, repeat(repeat('x', n), 4) AS body FROM t) AS repeated",
         &format!("INSERT INTO s VALUES ('{of_stream}', 1)"),
         &format!("INSERT INTO t VALUES ('{of_table}', 1)"),
         "SELECT count(*) FROM folded, flowing",
