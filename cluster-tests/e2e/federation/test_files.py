@@ -8,6 +8,7 @@ import http.server
 import re
 import ssl
 import threading
+import time
 import uuid
 from pathlib import Path
 
@@ -293,6 +294,21 @@ class Files(Case):
         self.node.sql("CREATE TABLE taken_files (path TEXT PRIMARY KEY)")
         error = self.node.error("CREATE SOURCE taken FROM 'again' INTO again")
         self.assertIn("not a table of loaded files", error)
+
+    def test_a_source_writes_nothing_after_it_is_paused_or_dropped(self):
+        for number in range(2000):
+            self.write_text(f"halted/{number}.csv", f"n\n{number}\n")
+        create = "CREATE SOURCE halted FROM 'halted' INTO halted WITH (interval = '100ms')"
+        written = "SELECT (SELECT count(*) FROM halted), count(*), sum(rows) FROM halted_files"
+        steps = [(create, "PAUSE SOURCE halted"), ("RESUME SOURCE halted", "DROP SOURCE halted")]
+        stopped = [(0, 0, 0)]
+        for start, stop in steps:
+            self.node.sql(start)
+            until(lambda before=stopped[0][0]: self.node.sql(written)[0][0] > before)
+            self.node.sql(stop)
+            stopped = self.node.sql(written)
+            time.sleep(1)
+            self.assertEqual(self.node.sql(written), stopped, stop)
 
     def test_a_web_server_needs_neither_head_nor_a_length(self):
         self.write("plain.parquet", {"n": [1, 2]})

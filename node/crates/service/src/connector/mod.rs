@@ -33,7 +33,7 @@ use self::task::Task;
 use crate::node::Node;
 
 pub(crate) use self::source::postgres::PostgresSource;
-pub(crate) use self::source::writer::is_producer_of;
+pub(crate) use self::source::writer::{is_producer_of, stream_of_producer};
 
 /// The interval at which the running tasks are compared with the catalog.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

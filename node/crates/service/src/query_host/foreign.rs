@@ -5,15 +5,16 @@ use std::sync::Arc;
 use alluvium_base::clock;
 use alluvium_connectors::Connectors;
 use alluvium_core::foreign::replication::SourceTable;
-use alluvium_core::foreign::{ForeignCatalog, ForeignObject};
-use alluvium_core::meta::{ForeignCommand, MetaCommand};
+use alluvium_core::foreign::{ForeignCatalog, ForeignKind, ForeignObject};
+use alluvium_core::meta::{ForeignChange, ForeignCommand, MetaCommand};
 use alluvium_core::time::Time;
 use alluvium_query::SqlError;
 use alluvium_query::host::{CatalogHost, ForeignHost, HostError, SourceAudit};
 use async_trait::async_trait;
+use futures::future::join_all;
 
 use super::{NodeHost, owned};
-use crate::connector::{PostgresSource, is_producer_of};
+use crate::connector::{PostgresSource, is_producer_of, stream_of_producer};
 use crate::tiering::copy_notice;
 
 #[async_trait]
@@ -36,7 +37,17 @@ impl ForeignHost for NodeHost {
         command: ForeignCommand,
         owner: Option<String>,
     ) -> Result<(), HostError> {
-        self.change(owned(owner, MetaCommand::Foreign(command))).await.map(drop)
+        let stops_source = matches!(
+            command.change,
+            ForeignChange::Drop(ForeignKind::Source)
+                | ForeignChange::Pause(ForeignKind::Source, Some(_))
+        );
+        let source = self.foreign().get(&ForeignKind::Source.key(&command.name)).cloned();
+        self.change(owned(owner, MetaCommand::Foreign(command))).await?;
+        if let Some(source) = source.filter(|_| stops_source) {
+            self.fence_source(&source).await;
+        }
+        Ok(())
     }
 
     async fn settle_source(&self, source: &ForeignObject) -> Result<(), SqlError> {
@@ -69,9 +80,7 @@ impl ForeignHost for NodeHost {
             }
             None => Ok(()),
         };
-        let producers = Vec::from_iter(self.cluster.known().named_producers.iter().copied());
-        let names = self.meta.producer_names(producers).await.into_values();
-        for name in Vec::from_iter(names.filter(|name| is_producer_of(source.id, name))) {
+        for name in self.producers_of(source).await {
             if let Err(error) = self.drop_producer(&name, true).await {
                 return removed.and(Err(format!("{error}; drop the producer \"{name}\" later")));
             }
@@ -81,6 +90,32 @@ impl ForeignHost for NodeHost {
 }
 
 impl NodeHost {
+    /// Returns the names of the producers that a source has opened.
+    async fn producers_of(&self, source: &ForeignObject) -> Vec<String> {
+        let producers = Vec::from_iter(self.cluster.known().named_producers.iter().copied());
+        let names = self.meta.producer_names(producers).await.into_values();
+        names.filter(|name| is_producer_of(source.id, name)).collect()
+    }
+
+    /// Keeps a paused or dropped source from writing until its node has cancelled the task.
+    ///
+    /// A source that replicates is left alone, because it must finish the transaction that it has
+    /// begun to apply.
+    async fn fence_source(&self, source: &ForeignObject) {
+        let Some(link) = source.definition.link() else { return };
+        if source.replication_link().is_some() {
+            return;
+        }
+        let producers = self.producers_of(source).await;
+        let fences = producers.iter().map(|producer| {
+            self.appends.open_producer(producer, stream_of_producer(source.id, link, producer))
+        });
+        // A fence fails when its partition takes no writes, from the source either.
+        for error in join_all(fences).await.into_iter().filter_map(Result::err) {
+            tracing::warn!(source = source.name, %error, "cannot fence a source that has stopped");
+        }
+    }
+
     fn postgres(&self, source: &ForeignObject) -> Result<PostgresSource, SqlError> {
         PostgresSource::new(source, &self.appends, &self.meta, &self.cluster)
     }

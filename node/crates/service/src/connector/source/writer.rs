@@ -45,6 +45,13 @@ pub(crate) fn is_producer_of(source: u64, name: &str) -> bool {
     format!("{name}:").starts_with(&format!("source:{source}:"))
 }
 
+/// Returns the stream or table to which a producer of a source writes, unless the source
+/// replicates.
+pub(crate) fn stream_of_producer<'a>(source: u64, link: &'a Link, producer: &str) -> &'a str {
+    let [_, of_files] = producer_names(source);
+    link.files_table.as_deref().filter(|_| producer == of_files).unwrap_or(&link.local)
+}
+
 impl Writer {
     /// Fences the source's earlier attempts.
     pub(super) async fn open(task: &Task, stream: &str) -> Result<Writer> {
@@ -54,7 +61,10 @@ impl Writer {
 
     /// Like [`Writer::open`], with the producer that has this name.
     pub(super) async fn open_as(task: &Task, stream: &str, name: &str) -> Result<Writer> {
-        Writer::new(&task.node.appends, &task.caller, stream, name).await
+        let writer = Writer::new(&task.node.appends, &task.caller, stream, name).await?;
+        // `PAUSE` and `DROP` fence only the epochs that were opened before them.
+        task.check_in_charge().await?;
+        Ok(writer)
     }
 
     /// Like [`Writer::open_as`], outside a task.
