@@ -21,6 +21,7 @@ pub mod any_or_null;
 pub mod count_distinct;
 pub mod date_bin;
 pub mod declaration;
+pub mod hop_starts;
 pub mod null_safe_key;
 pub mod numbers;
 pub mod predict;

@@ -6,13 +6,12 @@
 
 use std::sync::Arc;
 
+use alluvium_functions::hop_starts::hop_starts;
 use alluvium_functions::window;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::tree::PlanTree;
 use alluvium_views::fold::WindowKind;
-use arrow::array::{Array, ArrayRef, AsArray, ListArray, TimestampMicrosecondBuilder};
-use arrow::buffer::OffsetBuffer;
-use arrow::datatypes::{DataType, Field, TimestampMicrosecondType};
+use arrow::datatypes::DataType;
 use datafusion::common::Column;
 use datafusion::common::tree_node::Transformed;
 use datafusion::error::Result;
@@ -21,8 +20,7 @@ use datafusion::functions_aggregate::sum::sum_udaf;
 use datafusion::functions_window::expr_fn::lag;
 use datafusion::logical_expr::expr::{ScalarFunction, WindowFunction};
 use datafusion::logical_expr::{
-    Aggregate, AggregateUDF, ColumnarValue, Expr, ExprFunctionExt, LogicalPlan, LogicalPlanBuilder,
-    ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, WindowFrame,
+    Aggregate, AggregateUDF, Expr, ExprFunctionExt, LogicalPlan, LogicalPlanBuilder, WindowFrame,
     WindowFunctionDefinition, cast, lit, when,
 };
 
@@ -99,9 +97,7 @@ fn column(name: &str) -> Expr {
 }
 
 fn hops(input: LogicalPlan, time: Expr, kind: WindowKind) -> Result<(LogicalPlan, Expr), SqlError> {
-    let signature = Signature::any(1, Volatility::Immutable);
-    let starts = ScalarUDF::new_from_impl(HopStarts { kind: WindowSize::of(kind), signature });
-    let columns = with(&input, vec![starts.call(vec![time]).alias(START)]);
+    let columns = with(&input, vec![hop_starts(time, kind).alias(START)]);
     let plan = LogicalPlanBuilder::from(input).project(columns)?.unnest_column(START)?.build()?;
     Ok((plan, column(START)))
 }
@@ -145,71 +141,4 @@ fn sessions(
     let start = over(min_udaf(), column(TIME)).partition_by(within).build()?.alias(START);
     let plan = LogicalPlanBuilder::from(plan).window(vec![start])?.build()?;
     Ok((plan, column(START)))
-}
-
-/// The slide and size of a window, in microseconds.
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct WindowSize {
-    slide: i64,
-    size: i64,
-}
-
-impl WindowSize {
-    fn of(kind: WindowKind) -> WindowSize {
-        match kind {
-            WindowKind::Tumble { size } | WindowKind::Zoned { size } => {
-                WindowSize { slide: size, size }
-            }
-            WindowKind::Hop { slide, size } => WindowSize { slide, size },
-            WindowKind::Session { gap } => WindowSize { slide: gap, size: gap },
-        }
-    }
-}
-
-/// A function that returns the start times of all windows that contain a timestamp.
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct HopStarts {
-    kind: WindowSize,
-    signature: Signature,
-}
-
-impl ScalarUDFImpl for HopStarts {
-    fn name(&self) -> &str {
-        "hop_starts"
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        Ok(DataType::List(Arc::new(Field::new_list_field(types[0].clone(), true))))
-    }
-
-    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let times = args.args[0].to_array(args.number_rows)?;
-        let Some(micros) = times.as_primitive_opt::<TimestampMicrosecondType>() else {
-            return Err(SqlError::invalid("hop takes a TIMESTAMP or TIMESTAMPTZ").into());
-        };
-        let WindowSize { slide, size } = self.kind;
-        let mut starts = TimestampMicrosecondBuilder::new();
-        let mut lengths = Vec::with_capacity(times.len());
-        for time in micros {
-            let before = starts.values_slice().len();
-            if let Some(time) = time {
-                let mut start = time.div_euclid(slide) * slide;
-                while time - size < start {
-                    starts.append_value(start);
-                    start -= slide;
-                }
-            }
-            lengths.push(starts.values_slice().len() - before);
-        }
-        let values: ArrayRef = arrow::compute::cast(&starts.finish(), times.data_type())?;
-        let item = Arc::new(Field::new_list_field(times.data_type().clone(), true));
-        let offsets = OffsetBuffer::from_lengths(lengths);
-        let nulls = micros.nulls().cloned();
-        let list = ListArray::try_new(item, offsets, values, nulls)?;
-        Ok(ColumnarValue::Array(Arc::new(list)))
-    }
 }
