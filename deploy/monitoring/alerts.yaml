@@ -81,7 +81,8 @@ groups:
           description: "Every append waits for a sync. The disk is too slow or is shared with other
             heavy workloads."
       - alert: AlluviumSourceOrSinkFailing
-        expr: alluvium_link_lag_seconds{state="failing"} > 120
+        expr: alluvium_link_lag_seconds{state="failing"}
+        for: 2m
         labels: { severity: warning }
         annotations:
           summary: "The {{ $labels.kind }} {{ $labels.name }} is failing"

@@ -140,7 +140,7 @@ tests:
   - name: a failing source raises an alert, and a paused one does not
     interval: 1m
     input_series:
-      - { series: 'alluvium_link_lag_seconds{kind="source",name="a",state="failing"}', values: "0+60x4" }
+      - { series: 'alluvium_link_lag_seconds{kind="source",name="a",state="failing"}', values: "0x4" }
       - { series: 'alluvium_link_lag_seconds{kind="source",name="b",state="paused"}', values: "0+60x4" }
     alert_rule_test:
       - eval_time: 4m

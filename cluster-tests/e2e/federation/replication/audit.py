@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from ..servers import Node, Postgres, until
 from .copy_rate import fill
-from .sources import LONG_SECONDS, LONG_STATEMENTS, connected_node, creation, wait_for
+from .sources import LONG_SECONDS, LONG_STATEMENTS, connected_node, wait_for
 
 
 @contextmanager
@@ -42,7 +42,10 @@ def run(rows: int) -> str:
     repair = "TABLE orders WITH (repair = true)"
     with Postgres() as postgres, connected_node(postgres, LONG_STATEMENTS) as node:
         fill(postgres, rows)
-        node.sql(creation("shop"))
+        # Only a source of one table lets clients write to its copy.
+        node.sql("""CREATE SCHEMA shop;
+            CREATE FOREIGN TABLE far SERVER pg OPTIONS (schema_name 'shop', table_name 'orders');
+            CREATE SOURCE shop FROM far INTO shop.orders""")
         wait_for(node, "shop", seconds=LONG_SECONDS)
         with _updating(postgres, rows):
             node.sql(f"UPDATE shop.orders SET price = price + 0.01 WHERE id = {key}")

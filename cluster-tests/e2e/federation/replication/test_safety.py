@@ -30,6 +30,9 @@ class Safety(Case):
             self.node.sql("SELECT name FROM system.sources ORDER BY 1"),
         ]
 
+    def publications(self) -> list[Any]:
+        return self.remote("SELECT pubname FROM pg_publication ORDER BY 1")
+
     def assert_refused(self, statement: str, *phrases: str) -> None:
         before = self.catalogs()
         message = self.node.error(statement)
@@ -259,9 +262,14 @@ class Safety(Case):
         finally:
             self.postgres.start()
         self.assert_named(slot, notices)
+        self.remote(notices.partition("run there: ")[2])
+        self.assertEqual(slots(self.postgres), [])
+        self.assertFalse([name for [name] in self.publications() if slot.startswith(name)])
 
-    def test_the_slot_from_before_a_restore_is_dropped_or_named(self) -> None:
+    def test_the_slot_and_the_publication_from_before_a_restore_are_named(self) -> None:
+        before = self.publications()
         self.copy(table("t"))
+        [slot] = slots(self.postgres)
         backups = str(self.node.folder / "backups")
         self.node.run("backup", "create", backups)
         self.change("DELETE FROM t WHERE id = 1")
@@ -270,16 +278,21 @@ class Safety(Case):
         report = subprocess.check_output(
             command, stderr=subprocess.STDOUT, text=True, **restored.options
         )
+        self.assert_named(slot, report)
         self.node.kill()
         try:
             with restored:
-                report += restored.noticed(f"RESUME SOURCE {self.name}")[1]
+                restored.sql(f"RESUME SOURCE {self.name}")
                 wait_after_fault(restored, self.name)
                 query = f"SELECT * FROM {self.name}.t"
                 self.assertCountEqual(restored.sql(query), self.remote(query))
-                report += restored.noticed(f"DROP SOURCE {self.name}")[1]
-            for slot in slots(self.postgres):
-                self.assert_named(slot, report)
+                self.remote(f"SELECT pg_drop_replication_slot('{slot}')")
+                notice = restored.noticed(f"DROP SOURCE {self.name}")[1]
+            [removal] = re.findall("run there: (.*)", notice)
+            self.assertIn(removal, report)
+            self.assertNotEqual(self.publications(), before)
+            self.remote(removal)
+            self.assertEqual(self.publications(), before)
         finally:
             self.node.start()
 

@@ -4,6 +4,7 @@ import os
 import signal
 import unittest
 
+import psycopg
 from transactions.test_upgrade import HOLD, OLD_BINARY
 
 from ..servers import Node, Postgres, allow, until
@@ -125,6 +126,38 @@ class Schema(Case):
         self.assertEqual(self.local("t"), [(99, 0)])
         self.copy("SELECT 1", "LIMIT TO (t)")
         self.assert_copied("t")
+
+    def test_only_the_source_writes_to_its_tables(self) -> None:
+        name = f"{self.name}.t"
+        self.node.sql(f"""CREATE SCHEMA {self.name};
+            CREATE TABLE {name} (id INT PRIMARY KEY, n INT)""")
+        writes = [
+            f"INSERT INTO {name} VALUES (99, 0)",
+            f"UPDATE {name} SET n = 0 WHERE id = 1",
+            f"DELETE FROM {name} WHERE id = 2",
+            f"DELETE FROM {name}",
+        ]
+        # The node keeps the plans of these statements.
+        for write in writes:
+            self.node.sql(write)
+        self.copy(table("t") + table("other"), "LIMIT TO (t, other)")
+        refusal = f'only source "{self.name}" writes'
+        for write in writes:
+            self.assertIn(refusal, self.node.error(write))
+        with (
+            self.assertRaisesRegex(psycopg.Error, refusal),
+            self.node.connect() as session,
+            session.cursor().copy(f"COPY {name} FROM STDIN") as rows,
+        ):
+            rows.write_row((99, 0))
+        (self.node.folder / "rows.csv").write_text("id,n\n99,0\n")
+        with self.assertRaisesRegex(AssertionError, refusal):
+            self.node.run("ingest", name, "rows.csv")
+        self.assert_copied()
+
+        self.node.sql(f"ALTER SOURCE {self.name} DROP TABLE t")
+        self.node.run("ingest", name, "rows.csv")
+        self.assertEqual(self.local("t", "count(*)"), [(11,)])
 
 
 class Upgrade(unittest.TestCase):

@@ -133,6 +133,24 @@ class Transactions(Case):
         self.assertIn(f'"{self.name}.t"', self.node.noticed(f"WAIT FOR SOURCE {self.name}")[1])
         self.assert_copied("other")
 
+        # The source keeps the position and the lag of its running tables.
+        [(lsn,)] = self.remote("SELECT pg_current_wal_lsn()")
+        status = "SELECT position FROM system.sources WHERE state = 'failing' AND lag_seconds = 0"
+        passed = f"SELECT '{lsn}'::pg_lsn <= '{{}}'"
+        until(lambda: any(self.remote(passed.format(at))[0][0] for [at] in self.node.sql(status)))
+        self.assertEqual(self.notices(f"{self.name}.other"), "")
+        rows, notices = self.node.noticed(f"AUDIT SOURCE {self.name}")
+        self.assertEqual([(row[2], row[-1]) for row in rows], [(1, "equal"), (None, "failing")])
+        self.assertIn('no column "n"', notices)
+        self.assertIn('no column "n"', self.node.error(f"AUDIT SOURCE {self.name} TABLE t"))
+
+        # A failure of the whole source still shows.
+        self.postgres.kill()
+        try:
+            until(lambda: self.assertIn("is failing", self.notices(f"{self.name}.other")))
+        finally:
+            self.postgres.start()
+
         self.remote("ALTER TABLE t RENAME hidden TO n")
         wait_after_fault(self.node, self.name)
         self.assert_copied()

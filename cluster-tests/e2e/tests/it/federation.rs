@@ -67,6 +67,11 @@ async fn replication_follows_ddl_and_restores() -> Result<()> {
 }
 
 #[tokio::test]
+async fn replication_follows_columns() -> Result<()> {
+    run("replication.test_columns").await
+}
+
+#[tokio::test]
 async fn replication_keeps_transactions_whole() -> Result<()> {
     run("replication.test_transactions").await
 }

@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use alluvium_base::config::size::{format_bytes, parse_duration};
+use alluvium_connectors::postgres::replication::{LEFTOVER_HARM, remote_name, removal};
 use clap::{Args, Subcommand};
 use comfy_table::{CellAlignment, Table, presets};
 use serde_json::json;
@@ -130,12 +131,7 @@ pub fn run(runtime: &Runtime, args: &BackupArgs, restore: Restore) -> Result<(),
             if let Some(name) = &request.stream {
                 return print(&stream::report(&manifest, name, request, args.output.format));
             }
-            if manifest.catalog()?.foreign().values().any(|own| own.replication_link().is_some()) {
-                crate::error::say(
-                    "warning: PostgreSQL keeps its log for the original cluster's replication \
-                     slots; if that cluster is gone, drop them there",
-                );
-            }
+            warn_of_leftovers(&manifest)?;
             history::warn(&manifest)?;
             let dir = request.data_dir.display();
             match args.output.format {
@@ -150,6 +146,21 @@ pub fn run(runtime: &Runtime, args: &BackupArgs, restore: Restore) -> Result<(),
         }
     };
     print(&text)
+}
+
+/// Names what the sources of the original cluster have on their PostgreSQL servers.
+fn warn_of_leftovers(manifest: &Manifest) -> Result<(), CliError> {
+    for source in manifest.catalog()?.foreign().values() {
+        let Some(link) = source.replication_link() else { continue };
+        crate::error::say(&format!(
+            "warning: server \"{}\" keeps the original cluster's replication slot and publication \
+             for source \"{}\"; {LEFTOVER_HARM}; if that cluster is gone, run there: {}",
+            link.remote.server().unwrap_or_default(),
+            source.name,
+            removal(&remote_name(&manifest.cluster_id, source.id))
+        ));
+    }
+    Ok(())
 }
 
 fn summary(manifest: &Manifest) -> String {

@@ -6,6 +6,7 @@
 
 mod comparison;
 mod connection;
+mod digits;
 mod pool;
 pub mod replication;
 mod rows;

@@ -4,6 +4,7 @@ use alluvium_core::schema::{Column, ColumnType};
 use alluvium_formats::postgres::types::column_type_of;
 use alluvium_formats::suggest;
 
+use super::digits::Digits;
 use super::{Comparison, Connection, Row, identifier, literal, type_name};
 use crate::{ConnectorError, Result};
 
@@ -11,6 +12,8 @@ const CIDR: u32 = 650;
 const MONEY: u32 = 790;
 const INET: u32 = 869;
 const BPCHAR: u32 = 1042;
+const NUMERIC_ARRAY: u32 = 1231;
+const NUMERIC: u32 = 1700;
 
 /// The text of an amount on a server whose `lc_monetary` is one that [`Comparison::Money`] reads.
 const PLAIN_MONEY: &str = "-$1,234.50";
@@ -67,6 +70,8 @@ pub struct RemoteColumn {
     comparison: Option<Comparison>,
     /// The equivalent here, if there is one.
     equivalent: Option<ColumnType>,
+    /// The declared digits of a `numeric`, or of the items of an array of them.
+    pub(super) digits: Option<Digits>,
     /// True if values compare like those of the equivalent, and all of them fit it.
     is_exact: bool,
     is_deterministic: bool,
@@ -153,11 +158,13 @@ impl RemoteTable {
     pub fn matching(&self, columns: &[Column]) -> Result<Vec<&RemoteColumn>> {
         let matching = columns.iter().map(|Column { name, column_type, .. }| {
             let remote = self.column(name)?;
-            if !is_readable(remote.equivalent.as_ref(), column_type) {
+            if !remote.is_readable_as(column_type) {
                 return Err(ConnectorError::Invalid(format!(
-                    "column \"{name}\" of {} is {}, which cannot be read as {column_type}; change \
-                     its type here",
-                    self.sql, remote.shown_type
+                    "column \"{name}\" of {} is {}, which cannot be read as {column_type}; drop \
+                     the column or its table here, and create it again with the type {}",
+                    self.sql,
+                    remote.shown_type,
+                    remote.local_type()
                 )));
             }
             Ok(remote)
@@ -193,10 +200,7 @@ impl RemoteTable {
     /// Returns the columns with their local types. A type without an equivalent becomes text.
     #[must_use]
     pub fn local_columns(&self) -> Vec<Column> {
-        let local = |it: &RemoteColumn| {
-            Column::new(&it.name, it.equivalent.clone().unwrap_or(ColumnType::Text), true)
-        };
-        self.columns.iter().map(local).collect()
+        self.columns.iter().map(|it| Column::new(&it.name, it.local_type(), true)).collect()
     }
 }
 
@@ -226,6 +230,8 @@ impl RemoteColumn {
             base_name: field(row, 15)?,
             comparison,
             equivalent,
+            digits: Digits::of_modifier(modifier)
+                .filter(|_| matches!(base, NUMERIC | NUMERIC_ARRAY)),
             is_exact: has_scale && !INEXACT.contains(&base),
             shown_type: field(row, 7)?,
             cast_type: field(row, 8)?,
@@ -235,6 +241,20 @@ impl RemoteColumn {
             is_generated: field(row, 13) == Some('t'),
             number: field(row, 14)?,
         })
+    }
+
+    /// Returns the type of a new local column. A declared scale is kept, if need be as text.
+    pub(super) fn local_type(&self) -> ColumnType {
+        let local = match self.digits.map(Digits::numeric) {
+            Some(item) if self.base == NUMERIC_ARRAY => item.map(Box::new).map(ColumnType::List),
+            Some(number) => number,
+            None => self.equivalent.clone(),
+        };
+        local.unwrap_or(ColumnType::Text)
+    }
+
+    pub(super) fn is_readable_as(&self, local: &ColumnType) -> bool {
+        is_readable(self.equivalent.as_ref(), local)
     }
 
     /// Returns an expression whose values are those that are read as `local`, and compare like

@@ -161,18 +161,26 @@ impl ForeignObject {
         if self.replication.attempt == 0 && self.status.is_following {
             status.state = TableState::Running;
         }
-        let is_due_to_table = || tables.values().any(|other| other.state == TableState::Failing);
-        if self.is_paused || (self.status.is_failing && !is_due_to_table()) {
+        if self.is_halted() {
             status.state = TableState::Stale;
             status.reason = format!("the source is {}", self.state());
         }
         status
     }
 
+    /// Returns true if no table gets changes. A source whose error is that of one table goes on
+    /// with the others.
+    fn is_halted(&self) -> bool {
+        let error = self.status.last_error.as_ref().map(|(_, error)| error);
+        let is_cause = |table: &TableStatus| Some(&table.reason) == error;
+        self.is_paused
+            || (self.status.is_failing && !self.replication.tables.values().any(is_cause))
+    }
+
     fn notice(&self, table: &str, now: Time) -> Option<String> {
         let lag = self.status.lag(now);
         let problem = match self.table_status(table).state {
-            _ if self.is_paused || self.status.is_failing => format!("is {}", self.state()),
+            _ if self.is_halted() => format!("is {}", self.state()),
             TableState::Running if lag < LAG_NOTICED => return None,
             TableState::Running => format!("is {} s behind", lag.as_secs()),
             TableState::Copying | TableState::Stale => format!("is copying \"{table}\""),

@@ -190,6 +190,11 @@ impl Context {
 }
 
 impl Context {
+    /// Fails if only a source may write to a table.
+    pub(crate) fn check_not_copy(&self, table: &str) -> Result<(), SqlError> {
+        self.host.copy_refusal(table).map_or(Ok(()), |reason| Err(SqlError::denied(reason)))
+    }
+
     /// Returns the stream into which the caller may insert.
     pub(crate) fn target(&self, insert: &ast::Insert) -> Result<Arc<Stream>, SqlError> {
         let ast::TableObject::TableName(name) = &insert.table else {
@@ -221,6 +226,7 @@ impl Context {
                 "\"{table}\" is a foreign table: write to it with CREATE SINK"
             )));
         }
+        self.check_not_copy(&table)?;
         let known = self.host.catalog();
         let unknown = || SqlError::unknown_stream(&table, known.keys().map(String::as_str));
         known.get(&table).cloned().ok_or_else(unknown)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use alluvium_connectors::Connectors;
 use alluvium_core::foreign::replication::{SourceTable, notices};
-use alluvium_core::foreign::{ForeignCatalog, ForeignObject};
+use alluvium_core::foreign::{ForeignCatalog, ForeignObject, Remote};
 use alluvium_core::meta::ForeignCommand;
 use alluvium_core::time::Time;
 use alluvium_sql::error::SqlError;
@@ -60,6 +60,22 @@ pub trait ForeignHost: Send + Sync {
     /// Returns the warnings for a read of tables whose sources may be behind.
     fn source_notices(&self, read: &[&str]) -> Vec<String> {
         notices(&self.foreign(), read, self.now())
+    }
+
+    /// Returns the reason why clients may not write to a table, if a source of a schema copies it.
+    fn copy_refusal(&self, table: &str) -> Option<String> {
+        let catalog = self.foreign();
+        let source = catalog.values().find(|source| {
+            source
+                .replication_link()
+                .is_some_and(|link| matches!(link.remote, Remote::Schema { .. }))
+                && source.replicates(table)
+        })?;
+        Some(format!(
+            "\"{table}\" is a copy that only source \"{}\" writes; write to PostgreSQL, or free the \
+             table with ALTER SOURCE … DROP TABLE",
+            source.name
+        ))
     }
 
     /// Fences a paused source that replicates, and undoes its unfinished changes.

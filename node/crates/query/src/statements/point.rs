@@ -125,6 +125,8 @@ impl Bound<'_> {
 
     /// Locks and computes the rows, and adds them to the transaction.
     async fn write(&self, context: &Context) -> Result<Option<QueryResult>, SqlError> {
+        // The template may be older than the table's source.
+        context.check_not_copy(&self.table.definition.name)?;
         let Some(open) = staging::open(context)? else { return Ok(None) };
         let open = open.as_ref();
         let (verb, rows) = match &self.template.action {

@@ -42,12 +42,22 @@ pub struct Input {
     pub positions: Vec<u64>,
     /// True for rows that the node keeps about a client. Only the client's quota applies to them.
     pub is_internal: bool,
+    /// True for rows of the source that replicates into the table.
+    pub is_replicated: bool,
 }
 
 impl From<ClientRows> for Input {
     fn from(rows: ClientRows) -> Input {
         let (bad, source, positions) = Default::default();
-        Input { rows, bad, source, dead_letters: None, positions, is_internal: false }
+        Input {
+            rows,
+            bad,
+            source,
+            dead_letters: None,
+            positions,
+            is_internal: false,
+            is_replicated: false,
+        }
     }
 }
 
@@ -58,6 +68,11 @@ impl From<RecordBatch> for Input {
 }
 
 impl Input {
+    /// Returns the input for events of a source that replicates.
+    pub(crate) fn replicated(events: RecordBatch) -> Input {
+        Input { is_replicated: true, ..Input::from(events) }
+    }
+
     pub(super) fn byte_count(&self) -> usize {
         self.rows.byte_count() + self.bad.iter().map(|bad| bad.row.len()).sum::<usize>()
     }
@@ -95,6 +110,7 @@ impl AppendService {
     ) -> Result<Sifted, AppendError> {
         let (input, served) = (input.into(), self.stream(stream).await?);
         let served = self.caught_up(&served).await.unwrap_or(served);
+        self.check_not_copy(&served.stream).await?;
         let mut schema = served.stream.definition.schema.clone();
         if let UnknownFields::Add { .. } = schema.input().unknown_fields {
             schema = ignoring_unknown_fields(schema);
@@ -113,6 +129,9 @@ impl AppendService {
         mut served: Arc<ServedStream>,
         input: &Input,
     ) -> Result<(Arc<ServedStream>, Sifted), AppendError> {
+        if !input.is_replicated {
+            self.check_not_copy(&served.stream).await?;
+        }
         let mut outcome = self.read(by, &served, input).await;
         for attempt in 0..REREADS_MAX {
             if !is_due_to_columns(&outcome) {

@@ -14,6 +14,7 @@
 //! The caller checks first that the client may add rows, because each protocol reports that refusal
 //! in its own way. What depends on the rows is checked here (`guard`).
 
+mod copies;
 mod dead_letters;
 mod guard;
 mod intake;
@@ -61,6 +62,9 @@ pub trait EngineSource: std::fmt::Debug + Send + Sync {
 
     /// Returns the current privileges of a caller.
     fn rights(&self, caller: &Caller) -> Rights;
+
+    /// Returns the reason why clients may not write to a table, if a source keeps it as a copy.
+    fn copy_refusal(&self, table: &str) -> Option<String>;
 
     /// Records in the audit log that a batch was denied.
     fn record_denial(&self, by: &ClientContext, stream: &str, reason: &str);
@@ -187,6 +191,7 @@ impl AppendService {
         let may_share = stamp.is_none()
             && routing == Routing::Forward
             && rows::is_direct(&served.stream.definition.schema)
+            && self.copy_refusal(&served.stream).is_none()
             && !self.is_restricted(by, &served.stream)?;
         if let Some(small) = rows.small().filter(|_| may_share) {
             let permit = self.ingest.admit(&by.user(), rows.byte_count())?;

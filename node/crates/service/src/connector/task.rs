@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use alluvium_base::clock::{self, Stopwatch};
 use alluvium_connectors::files::Store;
+use alluvium_connectors::postgres::replication::remote_name;
 use alluvium_connectors::postgres::{Connection, RemoteTable};
 use alluvium_connectors::{ConnectorError, Method, Settings};
 use alluvium_core::foreign::{ForeignCatalog, ForeignKind, ForeignObject, Link, Remote, Status};
@@ -263,9 +264,27 @@ impl Task {
         *status = Status { is_following, position, behind_since, is_failing: false, last_error };
     }
 
+    /// Records the progress of a task of which a part is failing.
+    pub(super) fn advanced_despite(
+        &self,
+        error: &str,
+        position: String,
+        behind_since: Option<Time>,
+    ) {
+        let mut status = self.status.lock();
+        self.record_error(&mut status, error);
+        status.position = position;
+        status.behind_since = behind_since;
+    }
+
     pub(super) fn fail(&self, error: &str) {
-        let (error, mut status) =
-            (error.chars().take(ERROR_CHARS_MAX).collect(), self.status.lock());
+        let mut status = self.status.lock();
+        self.record_error(&mut status, error);
+        status.behind_since.get_or_insert_with(clock::now);
+    }
+
+    fn record_error(&self, status: &mut Status, error: &str) {
+        let error: String = error.chars().take(ERROR_CHARS_MAX).collect();
         if !status.is_failing || status.last_error.as_ref().is_none_or(|(_, last)| *last != error) {
             let (kind, name) = (self.object.definition.kind().name(), &self.object.name);
             // The error may quote a row, which `DELETE` could not erase from the log.
@@ -273,11 +292,5 @@ impl Task {
             status.last_error = Some((clock::now(), error));
         }
         status.is_failing = true;
-        status.behind_since.get_or_insert_with(clock::now);
     }
-}
-
-/// Returns the name by which other systems know a source or sink of a cluster.
-pub(super) fn remote_name(cluster: &str, id: u64) -> String {
-    format!("alluvium_{cluster:.16}_{id}")
 }

@@ -174,6 +174,10 @@ impl EngineSource for StatementService {
         self.guard.rights(caller)
     }
 
+    fn copy_refusal(&self, table: &str) -> Option<String> {
+        self.engine.host().copy_refusal(table)
+    }
+
     fn record_denial(&self, by: &ClientContext, stream: &str, reason: &str) {
         self.guard.audit().table_refused(by, "INSERT", stream, reason.to_owned());
     }

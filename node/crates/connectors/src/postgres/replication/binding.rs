@@ -6,6 +6,7 @@ use serde_json::Value;
 use tokio::sync::OnceCell;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::types::is_rounded;
 use super::upstream::items;
 use super::{CopyColumns, Upstream};
 use crate::Result;
@@ -29,11 +30,13 @@ pub struct Binding {
 
 impl Binding {
     /// Checks the match. The error names the table and the remedy.
-    pub fn new(upstream: Upstream, columns: CopyColumns) -> Result<Binding> {
+    pub fn new(upstream: Upstream, mut columns: CopyColumns) -> Result<Binding> {
         upstream.check()?;
         let remote =
             Vec::from_iter(upstream.table.matching(columns.copied())?.into_iter().cloned());
         let key_index = key_index(&upstream, &columns)?;
+        let rounds = |at: &usize| is_rounded(&remote[*at], &columns.all[*at].column_type);
+        columns.rounded = (0..remote.len()).filter(rounds).collect();
         let mut inputs = Vec::new();
         for RemoteColumn { name, .. } in &remote {
             if !upstream.column_flag(name, "is_readable") {
@@ -115,6 +118,7 @@ impl Binding {
             let stored = schema.position(name).and_then(|at| schema.stored_columns().get(at));
             definition.push(stored.map_or(name, |column| &column.name).clone());
             definition.push(facts["columns"][name]["spelling"].to_string());
+            definition.push(self.upstream.place(name).to_string());
             versions.push(facts["columns"][name]["version"].to_string());
         }
         Shape {

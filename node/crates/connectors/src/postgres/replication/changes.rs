@@ -100,12 +100,19 @@ impl Changes {
         let Binding { columns, remote, upstream, .. } = &*self.binding;
         // The identity of a partitioned table says nothing about those of its partitions.
         let has_identity = !upstream.flag("is_partitioned");
+        // The stream has no numbers of columns, and a name may have been another column's for a
+        // while. But a place changes only with a drop, which the shape shows.
+        let is_generated = |name: &str| {
+            upstream.table.columns.iter().any(|column| column.is_generated && column.name == name)
+        };
+        let places = Vec::from_iter((0..sent.len()).filter(|at| !is_generated(&sent[*at].name)));
         let positions = remote.iter().zip(&columns.all).map(|(column, own)| {
             if column.is_generated {
                 return Some(None);
             }
-            let at = sent.iter().position(|other| *other.name == *column.name)?;
-            let is_same = (sent[at].type_id, sent[at].type_modifier) == column.declared;
+            let at = *places.get(upstream.place(&column.name))?;
+            let is_same = *sent[at].name == *column.name
+                && (sent[at].type_id, sent[at].type_modifier) == column.declared;
             let is_needed = has_identity && (own.options.is_key || columns.is_keyless());
             (is_same && (sent[at].is_key() || !is_needed)).then_some(Some(at))
         });

@@ -45,6 +45,8 @@ pub struct CopyColumns {
     pub key: Vec<usize>,
     /// The indices of the columns by which a change names its row.
     pub identity: Vec<usize>,
+    /// The indices of the columns whose numbers are rounded to fit.
+    pub(super) rounded: Vec<usize>,
     schema: SchemaRef,
 }
 
@@ -68,7 +70,13 @@ impl CopyColumns {
         let identity = key[..key.len() - usize::from(is_keyless)].to_vec();
         let fields = all.iter().map(|column| field(&column.name, &column.column_type, true));
         let fields = Vec::from_iter(fields.chain([field(DELETED, &ColumnType::Boolean, true)]));
-        CopyColumns { all, key, identity, schema: Arc::new(Schema::new(fields)) }
+        CopyColumns {
+            all,
+            key,
+            identity,
+            rounded: Vec::new(),
+            schema: Arc::new(Schema::new(fields)),
+        }
     }
 
     /// Returns true if the table has no key in PostgreSQL.
@@ -113,7 +121,7 @@ impl CopyColumns {
     pub fn identities(&self, texts: &[Row]) -> Result<RecordBatch> {
         let arrays = self.identity.iter().enumerate().map(|(place, at)| {
             let texts = Vec::from_iter(texts.iter().map(|row| row[place].as_deref()));
-            values::parse(&texts, &self.all[*at]).0
+            values::parse(&texts, &self.all[*at], false).0
         });
         Ok(RecordBatch::try_new(Arc::new(self.schema.project(&self.identity)?), arrays.collect())?)
     }
@@ -148,7 +156,7 @@ impl CopyColumns {
             if !column.options.is_key {
                 faults.keys().for_each(|number| texts[*number] = None);
             }
-            let (array, bad) = values::parse(&texts, column);
+            let (array, bad) = values::parse(&texts, column, self.rounded.contains(&at));
             for value in bad {
                 faults.entry(value.row).or_insert((Some(value.column), value.reason));
             }

@@ -164,23 +164,6 @@ impl Connection {
         required(&self.last_row(&sql).await?, 0)
     }
 
-    /// Returns a warning about idle slots that other clusters have made for a source with this id,
-    /// as the original of a restored cluster has.
-    pub async fn abandoned_slots(&self, source: &str, id: u64) -> Result<Option<String>> {
-        let sql = format!(
-            "SELECT string_agg(slot_name, ', ') FROM pg_replication_slots WHERE NOT active \
-             AND slot_name ~ '^alluvium_[^_]+_{id}_' AND NOT starts_with(slot_name, {})",
-            literal(source)
-        );
-        Ok(field::<String>(&self.last_row(&sql).await?, 0).map(|names| {
-            format!(
-                "server \"{}\" keeps its log for the idle replication slot {names}; if its cluster \
-                 is gone, as after a restore, drop it and its publication there",
-                self.settings.name
-            )
-        }))
-    }
-
     /// Creates a slot once the server's open transactions have ended, and returns its position.
     pub async fn create_slot(&self, name: &str) -> Result<u64> {
         let sql = format!(

@@ -88,6 +88,12 @@ impl Upstream {
         format!("{only}{}", self.table.sql)
     }
 
+    /// Returns the number of columns that precede one in the stream, apart from generated ones.
+    pub(super) fn place(&self, name: &str) -> usize {
+        let before = self.table.columns.iter().take_while(|column| column.name != name);
+        before.filter(|it| !it.is_generated && !self.column_flag(&it.name, "is_withheld")).count()
+    }
+
     /// Returns the OIDs of the table and of its partitions.
     pub(super) fn members(&self) -> impl Iterator<Item = u64> {
         items(&self.facts["members"]).filter_map(Value::as_u64)

@@ -6,8 +6,13 @@ use alluvium_core::schema::{Column, ColumnType};
 use alluvium_formats::rows::{BadValue, ValueStyle, array_items, parse_texts, parse_texts_or_null};
 use arrow::array::ArrayRef;
 
-/// Parses the texts of a column. A value that has no mapping is null, and is reported.
-pub(super) fn parse(texts: &[Option<&str>], column: &Column) -> (ArrayRef, Vec<BadValue>) {
+/// Parses the texts of a column. A value that has no mapping is null, and is reported. A
+/// number with too many digits after its point has one only if `rounds` is set.
+pub(super) fn parse(
+    texts: &[Option<&str>],
+    column: &Column,
+    rounds: bool,
+) -> (ArrayRef, Vec<BadValue>) {
     let style = &ValueStyle::STANDARD;
     if let Ok(values) = parse_texts(texts.iter().copied(), column, style) {
         return (values, Vec::new());
@@ -16,16 +21,17 @@ pub(super) fn parse(texts: &[Option<&str>], column: &Column) -> (ArrayRef, Vec<B
     if column.options.is_key {
         return parse_texts_or_null(texts.iter().copied(), column, style);
     }
-    let cells = Vec::from_iter(texts.iter().map(|text| mapped((*text)?, &column.column_type)));
+    let cells =
+        Vec::from_iter(texts.iter().map(|text| mapped((*text)?, &column.column_type, rounds)));
     parse_texts_or_null(cells.iter().map(Option::as_deref), column, style)
 }
 
 /// Returns the text that stands for a value here, or `None` for a null.
-fn mapped<'a>(text: &'a str, column_type: &ColumnType) -> Option<Cow<'a, str>> {
+fn mapped<'a>(text: &'a str, column_type: &ColumnType, rounds: bool) -> Option<Cow<'a, str>> {
     use ColumnType::{Date, List, Numeric, Time, Timestamp, TimestampTz};
     Some(match (column_type, text) {
         (Numeric { .. }, "NaN" | "Infinity" | "-Infinity") => return None,
-        (Numeric { scale, .. }, _) => {
+        (Numeric { scale, .. }, _) if rounds => {
             rounded(text, usize::from(*scale)).map_or(Cow::Borrowed(text), Cow::Owned)
         }
         (Date, "infinity") => "9999-12-31".into(),
@@ -35,7 +41,7 @@ fn mapped<'a>(text: &'a str, column_type: &ColumnType) -> Option<Cow<'a, str>> {
         (TimestampTz, "infinity") => "9999-12-31 23:59:59.999999+00".into(),
         (TimestampTz, "-infinity") => "0001-01-01 00:00:00+00".into(),
         (Time, "24:00:00") => "23:59:59.999999".into(),
-        (List(item), _) => mapped_array(text, item).map_or(Cow::Borrowed(text), Cow::Owned),
+        (List(item), _) => mapped_array(text, item, rounds).map_or(Cow::Borrowed(text), Cow::Owned),
         _ => text.into(),
     })
 }
@@ -53,11 +59,11 @@ fn rounded(text: &str, scale: usize) -> Option<String> {
 }
 
 /// Drops the bounds of an array of one dimension, and maps its items.
-fn mapped_array(text: &str, item_type: &ColumnType) -> Option<String> {
+fn mapped_array(text: &str, item_type: &ColumnType, rounds: bool) -> Option<String> {
     let text = if text.starts_with('[') { text.split_once('=')?.1 } else { text };
     let mut items = Vec::new();
     for item in array_items(text).ok()? {
-        items.push(match item.as_deref().and_then(|item| mapped(item, item_type)) {
+        items.push(match item.as_deref().and_then(|item| mapped(item, item_type, rounds)) {
             Some(item) => format!("\"{}\"", item.replace('\\', "\\\\").replace('"', "\\\"")),
             None => "NULL".to_owned(),
         });
@@ -85,10 +91,10 @@ mod tests {
         ] {
             let mut column = Column::new("c", column_type.clone(), true);
             let expected = parse_texts([expected], &column, &ValueStyle::STANDARD).unwrap();
-            let (values, bad) = parse(&[Some(text)], &column);
+            let (values, bad) = parse(&[Some(text)], &column, true);
             assert_eq!((values.as_ref(), bad.len()), (expected.as_ref(), 0), "{text}");
             column.options.is_key = true;
-            assert_eq!(parse(&[Some(text)], &column).1.len(), 1, "{text}");
+            assert_eq!(parse(&[Some(text)], &column, true).1.len(), 1, "{text}");
         }
     }
 }
@@ -106,7 +112,7 @@ mod fuzz {
         let target = Target::new("source_value", env!("CARGO_MANIFEST_DIR")).heap(256, 256 << 10);
         target.run(seeds, |input| {
             let text = String::from_utf8_lossy(input);
-            assert!(mapped(&text, &list).is_some());
+            assert!(mapped(&text, &list, true).is_some());
             assert_eq!(rounded(&text, 2).and_then(|once| rounded(&once, 2)), None);
         });
     }

@@ -160,6 +160,7 @@ impl Plan {
             self.statements.push(format!("CREATE TABLE {name} ({list}, PRIMARY KEY ({key}))"));
             columns
         };
+        self.notices.extend(upstream.numeric_notices(&columns));
         let binding = Binding::new(upstream, CopyColumns::new(columns))?;
         if binding.columns.is_keyless() && context.host.cluster_version() < SCHEMA_SOURCES {
             return Err(invalid("it needs a PRIMARY KEY until all nodes are upgraded".into()));

@@ -1,10 +1,12 @@
 //! Creates, alters, awaits and audits the sources that replicate from PostgreSQL.
 
+use std::sync::Arc;
+
 use alluvium_connectors::Method;
 use alluvium_connectors::postgres::replication::{
-    ReplicateOptions, dead_letters_of, lsn_text, parse_lsn,
+    LEFTOVER_HARM, ReplicateOptions, dead_letters_of, lsn_text, parse_lsn,
 };
-use alluvium_core::foreign::replication::SourceTable;
+use alluvium_core::foreign::replication::{SourceTable, TableState};
 use alluvium_core::foreign::{
     Definition, ForeignKind, ForeignObject, Link, Options, Remote, Server, Wrapper,
 };
@@ -14,16 +16,18 @@ use alluvium_core::meta::{ForeignChange, PUBLIC, check_name, split_table_name, t
 use alluvium_formats::names::column_name;
 use alluvium_formats::rows::dead_letters;
 use alluvium_formats::sql::ddl;
-use alluvium_sql::error::SqlError;
+use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_sql::parser::foreign::{Import, SourceChange};
 use alluvium_sql::parser::tag::CommandTag;
+use arrow::array::{ArrayRef, Int64Array};
 
 use super::create::connect;
 use super::links::run_sql;
 use super::source_tables::{self, Plan, Request, column_changes};
 use super::statements::{change_foreign, drop_foreign, owned_object};
-use crate::catalog::system::{Rows, big, text};
+use crate::catalog::system::{Rows, maybe_text, text};
 use crate::context::{Context, QueryResult};
+use crate::host::SourceAudit;
 
 /// Creates a source of a schema, and returns notices.
 pub(super) async fn create(
@@ -178,7 +182,7 @@ pub(super) async fn retire(
     Ok(context.host.clean_up(source).await.err())
 }
 
-/// Returns a notice for each slot that stays at the former address of a server.
+/// Returns a notice for each slot and publication that stay at the former address of a server.
 pub(super) fn slots_left(context: &Context, name: &str, old: &Server, new: &Server) -> Vec<String> {
     let is_kept = |key: &str| {
         old.options.get(key) == new.options.get(key) && old.secrets.get(key) == new.secrets.get(key)
@@ -189,8 +193,9 @@ pub(super) fn slots_left(context: &Context, name: &str, old: &Server, new: &Serv
     let mut notices = Vec::new();
     for id in source_tables::sources_of(context, name).into_values() {
         notices.push(format!(
-            "a source has the replication slot alluvium_…_{id}_… at the former address; if that is \
-             another server, drop the slot and its publication there, or it keeps its log for ever"
+            "a source has the replication slot alluvium_…_{id}_… and the publication alluvium_…_{id} \
+             at the former address; {LEFTOVER_HARM}; if that is another server, remove them there \
+             with pg_drop_replication_slot and DROP PUBLICATION"
         ));
     }
     notices
@@ -248,30 +253,58 @@ pub(super) async fn audit(
     }
     let mut audits = Vec::new();
     let mut notices = Vec::new();
+    let mut first_error = None;
     for table in &tables {
-        context.check_read(&table.local)?;
-        let audit = context.host.audit_source(&source, table, repairs).await?;
-        if audit.omitted != 0 {
-            notices.push(format!(
-                "\"{}\" lacks {} rows that it cannot store",
-                table.local, audit.omitted
-            ));
+        let name = &table.local;
+        context.check_read(name)?;
+        match context.host.audit_source(&source, table, repairs).await {
+            Ok(audit) => {
+                if audit.omitted != 0 {
+                    let count = audit.omitted;
+                    notices.push(format!("\"{name}\" lacks {count} rows that it cannot store"));
+                }
+                audits.push(Some(audit));
+            }
+            Err(error) if is_due_to_table(context, &source, name, &error) => {
+                notices.push(format!("did not audit \"{name}\": {error}"));
+                first_error.get_or_insert(error);
+                audits.push(None);
+            }
+            Err(error) => return Err(error),
         }
-        audits.push(audit);
     }
-    let verdicts = audits.iter().map(|audit| match (audit.differing, audit.remaining) {
-        (0, _) => "equal",
-        (_, 0) => "repaired",
-        _ => "differs",
+    if let Some(error) = first_error.filter(|_| audits.iter().all(Option::is_none)) {
+        return Err(error);
+    }
+    let counts = |count: fn(SourceAudit) -> usize| -> ArrayRef {
+        Arc::new(Int64Array::from_iter(audits.iter().map(|it| it.map(|it| count(it) as i64))))
+    };
+    let verdicts = audits.iter().map(|it| match it.map(|it| (it.differing, it.remaining)) {
+        None => "failing",
+        Some((0, _)) => "equal",
+        Some((_, 0)) => "repaired",
+        Some(_) => "differs",
     });
     let rows = Rows::default()
         .add("table", text(tables.into_iter().map(|table| table.local)))
-        .add("position", text(audits.iter().map(|audit| lsn_text(audit.position))))
-        .add("rows", big(audits.iter().map(|audit| audit.rows as i64)))
-        .add("ranges", big(audits.iter().map(|audit| audit.ranges as i64)))
-        .add("differing", big(audits.iter().map(|audit| audit.differing as i64)))
+        .add("position", maybe_text(audits.iter().map(|it| it.map(|it| lsn_text(it.position)))))
+        .add("rows", counts(|audit| audit.rows))
+        .add("ranges", counts(|audit| audit.ranges))
+        .add("differing", counts(|audit| audit.differing))
         .add("verdict", text(verdicts.map(str::to_owned)));
     Ok(QueryResult { notices, ..QueryResult::of(rows.build()?, CommandTag::AuditSource) })
+}
+
+/// Returns true if an audit has failed because its table cannot be copied.
+fn is_due_to_table(
+    context: &Context,
+    source: &ForeignObject,
+    table: &str,
+    error: &SqlError,
+) -> bool {
+    let present = context.host.foreign().get(&source.key()).cloned();
+    matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::NotFound)
+        || present.is_some_and(|it| it.table_status(table).state == TableState::Failing)
 }
 
 /// Finds a table by its local name, or else by its remote one.

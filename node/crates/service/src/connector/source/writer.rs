@@ -121,7 +121,7 @@ impl Writer {
         let schema = &served.stream.definition.schema;
         let columns = schema.input_columns().filter_map(|it| schema.position(&it.name));
         let none = RecordBatch::new_empty(log_schema(schema)).project(&Vec::from_iter(columns))?;
-        self.append(none, position).await
+        self.append(Input::replicated(none), position).await
     }
 
     /// Appends rows, and with them the position from which the source resumes.

@@ -5,6 +5,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use alluvium_connectors::ConnectorError;
 use alluvium_connectors::postgres::Connection;
 use alluvium_connectors::postgres::replication::{Binding, Converted, Snapshot};
 use alluvium_core::foreign::progress::Shape;
@@ -48,13 +49,20 @@ pub(super) async fn copy(destination: &Destination, table: &SourceTable) -> Resu
         destination.close_gate(local.name()).await?;
     }
 
-    // The shape is that from before the wait. If it changes meanwhile, the next check copies again.
     let binding = source.bind_one(&connection, table).await?;
     let shape = source.shape(&binding, &local)?;
     connection.wait_for_writers(&binding).await?;
     let copier = Copier { destination, connection: &connection, binding: &binding, local: &local };
     let read = Box::pin(async {
         let snapshot = connection.begin_snapshot(&binding).await?;
+        // Columns are read by their names, which only the lock keeps from changing.
+        let locked = source.bind_one(&connection, table).await?;
+        if shape.is_altered(&source.shape(&locked, &local)?)
+            || locked.columns.all != local.columns.all
+        {
+            let reason = format!("{} has changed at the start of its copy", binding.remote_name());
+            return Err(ConnectorError::Unavailable(reason).into());
+        }
         let omitted = if is_empty {
             Box::pin(copier.fill()).await?
         } else {

@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 
 use super::local::LocalTable;
 use super::{PostgresSource, replaced};
+use crate::append::Input;
 use crate::client::ClientContext;
 use crate::connector::source::writer::{Writer, table_producer};
 use crate::connector::task::Result;
@@ -155,7 +156,7 @@ impl Destination {
     pub async fn append(&self, table: &str, events: RecordBatch) -> Result<()> {
         if events.num_rows() != 0 {
             let mut writer = self.writer(table).await?;
-            writer.append(events, writer.position()).await?;
+            writer.append(Input::replicated(events), writer.position()).await?;
             self.writers.lock().insert(table.to_owned(), writer);
         }
         Ok(())
@@ -166,7 +167,9 @@ impl Destination {
         let table = &self.source.link.local;
         let mut writer = self.writer(table).await?;
         if let Some(first) = events.first() {
-            writer.append(concat_batches(first.schema_ref(), events)?, position).await?;
+            writer
+                .append(Input::replicated(concat_batches(first.schema_ref(), events)?), position)
+                .await?;
         } else if (position == 0) != (writer.position() == 0) {
             writer.mark(position).await?;
         }
@@ -194,8 +197,12 @@ impl Destination {
         for (table, batches) in writes {
             let mut load = as_owner.begin_load(&table.stream).ok_or_else(replaced)?;
             for events in batches {
-                let adding =
-                    source.appends.add_to_load(&owner, table.name(), events.into(), &mut load);
+                let adding = source.appends.add_to_load(
+                    &owner,
+                    table.name(),
+                    Input::replicated(events),
+                    &mut load,
+                );
                 Box::pin(adding).await?;
             }
             load.finish().await?;

@@ -5,6 +5,7 @@
 //! | `slot` | finding, creating, limiting and removing the slot |
 //! | `follower` | applying transactions, and deciding which tables need a copy |
 //! | `copy`, `digest` | making a table equal to a snapshot |
+//! | `widening` | following a change of a column's type |
 //! | `migrations` | ending a read that holds up the server |
 //! | `destination`, `ledger` | writing rows, gates and progress |
 //! | `lag` | noticing that the source is behind |
@@ -22,12 +23,13 @@ mod local;
 mod migrations;
 pub(in crate::connector) mod slot;
 mod wait;
+mod widening;
 
 use std::sync::Arc;
 
 use alluvium_base::clock;
 use alluvium_connectors::postgres::Connection;
-use alluvium_connectors::postgres::replication::{Binding, ReplicateOptions};
+use alluvium_connectors::postgres::replication::{Binding, ReplicateOptions, remote_name};
 use alluvium_connectors::{ConnectorError, Connectors, Settings};
 use alluvium_core::foreign::progress::Shape;
 use alluvium_core::foreign::replication::SourceTable;
@@ -43,7 +45,7 @@ use self::destination::Destination;
 use self::lag::Lag;
 use self::local::LocalTable;
 use crate::append::{AppendService, sql_error};
-use crate::connector::task::{Result, Task, TaskError, remote_name};
+use crate::connector::task::{Result, Task, TaskError};
 
 /// A source that replicates, with the node's components that it needs.
 #[derive(Clone)]
@@ -149,7 +151,7 @@ impl PostgresSource {
         Ok(connection)
     }
 
-    /// Matches tables with the remote ones, as the connection sees those.
+    /// Matches tables with the remote ones, as the connection sees those. It may widen columns.
     async fn bind(
         &self,
         connection: &Connection,
@@ -158,8 +160,10 @@ impl PostgresSource {
         let inspected = connection.inspect(tables, self.publication()).await?;
         let mut bindings = Vec::new();
         for (table, upstream) in tables.iter().zip(inspected) {
-            let columns = self.local(&table.local)?.columns;
-            bindings.push(upstream.and_then(|upstream| Binding::new(upstream, columns)));
+            bindings.push(match upstream {
+                Ok(upstream) => self.widen_and_bind(table, upstream).await?,
+                Err(error) => Err(error),
+            });
         }
         Ok(bindings)
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use alluvium_base::clock;
 use alluvium_base::metrics::SourceLabels;
 use alluvium_connectors::postgres::Connection;
-use alluvium_connectors::postgres::replication::SlotState;
+use alluvium_connectors::postgres::replication::{LEFTOVER_HARM, SlotState, removal};
 use alluvium_core::foreign::progress::{Overlap, Progress, TableRecord};
 use alluvium_core::foreign::{ForeignObject, Remote};
 use futures::future::join_all;
@@ -97,7 +97,7 @@ pub(super) async fn create(
     let source = &destination.source;
     let prefix = &source.remote_name;
     connection.drop_slots(prefix).await?;
-    if let Some(warning) = connection.abandoned_slots(prefix, source.object.id).await? {
+    if let Some(warning) = connection.leftovers(prefix, source.object.id).await? {
         tracing::warn!(source = source.object.name, "{warning}");
     }
     // A restored server may have an earlier slot of this source, which must not pass for this one.
@@ -211,16 +211,16 @@ impl PostgresSource {
     pub(crate) async fn remove(&self, is_copy: bool) -> std::result::Result<(), String> {
         let progress = self.read_progress().await.unwrap_or_default();
         let dropped = self.drop_ledger().await.map_err(|error| error.to_string());
+        let name = &self.remote_name;
         let left = format!(
             "this node is a copy, so the source's replication slot and publication stay on server \
-             \"{}\"; if the original will never run again, drop them there, or the server keeps \
-             its log for ever",
-            self.link.remote.server().unwrap_or_default()
+             \"{}\"; {LEFTOVER_HARM}; if the original will never run again, run there: {}",
+            self.link.remote.server().unwrap_or_default(),
+            removal(name)
         );
         if is_copy {
             return Err(left);
         }
-        let name = &self.remote_name;
         let remove = async {
             let connection = self.connect().await?;
             if connection.slot(name).await?.is_some_and(|slot| is_read_by_other(&slot, &progress)) {
@@ -228,12 +228,13 @@ impl PostgresSource {
             }
             connection.take_over(name).await?;
             connection.drop_slots(name).await?;
-            Ok::<_, TaskError>(connection.abandoned_slots(name, self.object.id).await?)
+            Ok::<_, TaskError>(connection.leftovers(name, self.object.id).await?)
         };
         let notice = remove.await.map_err(|error| {
             format!(
-                "{error}; drop the replication slot {name}_… and the publication {name} there, or \
-                 the server keeps its log for ever"
+                "{error}; the source's replication slot and publication stay; {LEFTOVER_HARM}; run \
+                 there: {}",
+                removal(name)
             )
         })?;
         notice.map_or(dropped, Err)

@@ -209,6 +209,9 @@ impl Follower<'_> {
             match outcome {
                 Ok(Copied { binding, snapshot, shape, omitted }) => {
                     has_missed |= skipped.contains(&binding.oid());
+                    // A column may have been widened.
+                    let table = &mut self.tables[index];
+                    table.local = self.destination.source.local(&table.source.local)?;
                     self.record(index).shape = shape;
                     self.record(index).omitted = omitted;
                     self.tables[index].phase = Phase::CatchingUp(snapshot);
@@ -293,11 +296,16 @@ impl Follower<'_> {
         self.lag.lock().reach(self.stored.position);
         let overdue = self.lag.lock().behind_since(clock::now());
         let behind_since = late.into_iter().chain(overdue).min();
+        let position = lsn_text(self.stored.position);
         if let Some(table) = self.tables.iter().find(|table| matches!(table.phase, Phase::Failing))
         {
+            // Readers of the other tables are warned by the lag, which must therefore be theirs.
+            if self.tables.iter().any(|table| matches!(table.phase, Phase::Following)) {
+                return self.task.advanced_despite(&table.reason, position, behind_since);
+            }
             return self.task.fail(&table.reason);
         }
         let is_following = self.tables.iter().all(|table| matches!(table.phase, Phase::Following));
-        self.task.advanced(lsn_text(self.stored.position), behind_since, is_following);
+        self.task.advanced(position, behind_since, is_following);
     }
 }
