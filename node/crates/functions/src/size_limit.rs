@@ -39,8 +39,10 @@ const DAYS_PER_MONTH: i128 = 28;
 enum Growth {
     /// Text whose length in characters is the second argument.
     Pad,
-    /// The first argument, repeated as often as the second specifies.
+    /// The text of the first argument, repeated as often as the second specifies.
     Repeat,
+    /// A list of as many copies of the first argument as the second specifies.
+    Copies,
     /// A list whose length is the second argument.
     Resize,
     /// A series from the first argument to the second, in steps of the third.
@@ -53,7 +55,7 @@ const BOUNDED: [(&str, Growth); 8] = [
     ("lpad", Growth::Pad),
     ("rpad", Growth::Pad),
     ("repeat", Growth::Repeat),
-    ("array_repeat", Growth::Repeat),
+    ("array_repeat", Growth::Copies),
     ("array_resize", Growth::Resize),
     ("range", Growth::Series),
     ("generate_series", Growth::Series),
@@ -157,7 +159,8 @@ fn output_bytes(growth: Growth, args: &[ColumnarValue], row_count: usize) -> Res
 fn row_bytes(growth: Growth, args: &[Argument], row: usize) -> Result<u128> {
     let bytes = match (growth, args) {
         (Growth::Pad, [_, length, ..]) => length.count(row).saturating_mul(CHARACTER_BYTES),
-        (Growth::Repeat, [value, times]) => {
+        (Growth::Repeat, [text, times]) => times.count(row).saturating_mul(text.size(row)),
+        (Growth::Copies, [value, times]) => {
             times.count(row).saturating_mul(value.size(row) + ELEMENT_BYTES)
         }
         (Growth::Resize, [_, length, rest @ ..]) => {
@@ -174,7 +177,7 @@ fn row_bytes(growth: Growth, args: &[Argument], row: usize) -> Result<u128> {
                 replaced_bytes(text.text(row), from.text(row), to.text(row))
             }
         }
-        (Growth::Pad | Growth::Repeat | Growth::Resize | Growth::Replace, _) => 0,
+        (Growth::Pad | Growth::Repeat | Growth::Copies | Growth::Resize | Growth::Replace, _) => 0,
     };
     Ok(bytes)
 }

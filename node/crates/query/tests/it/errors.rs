@@ -257,6 +257,8 @@ async fn oversized_function_results_are_rejected() {
         "SELECT lpad('x', ride_id * 0 + 1000000000000000) FROM rides",
         "SELECT repeat(rider, 1000000000) FROM rides",
         "SELECT repeat('x', 1000000000)",
+        "SELECT repeat('xy', 33554433)",
+        "SELECT array_repeat('x', 4000000)",
         "SELECT array_repeat(1, 100000000000)",
         "SELECT list_repeat(rider, 100000000000) FROM rides",
         "SELECT array_resize(make_array(1), 100000000000)",
@@ -273,6 +275,7 @@ async fn oversized_function_results_are_rejected() {
     let little = "SELECT length(repeat('x', 1000000)) + length(lpad('x', 1000)) \
                   + cardinality(range(5)) + length(replace('xx', 'x', 'yyy'))";
     assert_eq!(world.rows(little).await, "1001011\n");
+    assert_eq!(world.rows("SELECT length(repeat('x', 4000000))").await, "4000000\n");
 }
 
 #[tokio::test]
