@@ -29,6 +29,15 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of different notices that an appender keeps.
 const NOTICES_MAX: usize = 16;
 
+/// The size from which a batch may not fit a node's default `message_bytes`.
+const PARTED_FROM_BYTES: usize = (4 << 20) - (64 << 10) + 1;
+
+/// The size of the parts of a batch that is too large for one message.
+const PART_BYTES: usize = 1 << 20;
+
+/// Maximum number of parts. A larger batch is sent whole, for the node to reject.
+const PARTS_MAX: usize = 256;
+
 /// A producer session: the producer's id, its new epoch, and the point from which it resumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerLife {
@@ -94,6 +103,7 @@ pub struct Appender {
     /// The error of the last attempt, if it failed.
     trouble: watch::Sender<Option<ClientError>>,
     notices: Vec<String>,
+    sends_parts: bool,
 }
 
 /// An open `AppendStream` call. Its channel holds a full window, so sending never blocks.
@@ -138,7 +148,37 @@ impl Appender {
             attempts: 0,
             trouble: watch::Sender::new(None),
             notices: Vec::new(),
+            sends_parts: false,
         }
+    }
+
+    /// Sends an Arrow batch above 4 MiB in several messages, so that a row can be as
+    /// large as SQL allows.
+    #[must_use]
+    pub fn sending_parts(self) -> Appender {
+        Appender { sends_parts: true, ..self }
+    }
+
+    /// Returns the messages of a batch.
+    fn messages(&self, batch: &Batch, rows: &Rows) -> Vec<v1::AppendRequest> {
+        use v1::append_request::Rows::{ArrowIpc, ArrowIpcPart};
+        let mut last = self.request(batch, rows);
+        let mut messages = Vec::new();
+        if let Some(ArrowIpc(bytes)) = &mut last.rows
+            && self.sends_parts
+            && (PARTED_FROM_BYTES..=PARTS_MAX * PART_BYTES).contains(&bytes.len())
+        {
+            while PART_BYTES < bytes.len() {
+                let rows = Some(ArrowIpcPart(bytes.split_to(PART_BYTES)));
+                messages.push(v1::AppendRequest {
+                    stream: self.stream.clone(),
+                    producer: None,
+                    rows,
+                });
+            }
+        }
+        messages.push(last);
+        messages
     }
 
     /// Returns a watch on the error that is being retried, such as an unreachable or overloaded
@@ -167,12 +207,14 @@ impl Appender {
     /// Fails if a batch is rejected permanently, or if none is acknowledged for about a minute.
     pub async fn append(&mut self, batch: Batch, rows: Rows) -> Result<Option<Ack>, AppendFailed> {
         let ack = if WINDOW_BATCHES <= self.waiting.len() { self.next_ack().await? } else { None };
-        let request = self.request(&batch, &rows);
+        let messages = self.messages(&batch, &rows);
         self.waiting.push_back((batch, rows));
         if let Some(call) = &self.call {
             // If the call has ended, its response stream has the error, and the next call resends
             // this batch.
-            let _ = call.requests.try_send(request);
+            for message in messages {
+                let _ = call.requests.try_send(message);
+            }
         } else if let Err(reason) = self.open().await {
             self.wait_or_fail(reason).await?;
         }
@@ -224,10 +266,11 @@ impl Appender {
 
     /// Opens a call and sends all unacknowledged batches.
     async fn open(&mut self) -> Result<(), ClientError> {
-        let (requests, queued) = mpsc::channel(WINDOW_BATCHES + 1);
+        let (requests, queued) = mpsc::channel((WINDOW_BATCHES + 1) * PARTS_MAX);
         for (batch, rows) in &self.waiting {
-            let request = self.request(batch, rows);
-            requests.try_send(request).expect("the channel holds a whole window");
+            for message in self.messages(batch, rows) {
+                requests.try_send(message).expect("the channel holds a whole window");
+            }
         }
         let response = self.client.ingest().append_stream(ReceiverStream::new(queued)).await;
         let response = response.map_err(|status| self.client.node.unanswered(&status))?;

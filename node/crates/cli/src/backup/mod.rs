@@ -129,7 +129,7 @@ pub fn run(runtime: &Runtime, args: &BackupArgs, restore: Restore) -> Result<(),
         BackupCommand::Restore(request) => {
             let manifest = restore(runtime, request)?;
             if let Some(name) = &request.stream {
-                return print(&stream::report(&manifest, name, request, args.output.format));
+                return print(&stream::report(&manifest, name, request, args.output.format)?);
             }
             warn_of_leftovers(&manifest)?;
             history::warn(&manifest)?;

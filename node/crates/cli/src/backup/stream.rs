@@ -69,7 +69,7 @@ pub async fn restore(args: &RestoreArgs, name: &str, decode: Decode) -> Result<M
     let source = if name.len() <= NAME_BYTES_MAX { name.to_owned() } else { hash(name) };
     let producer = format!("restore:{}:{source}:{}", manifest.id, hash(target));
     let session = open(&client, &definition, &producer).await?;
-    let appender = Appender::new(&client, target, session);
+    let appender = Appender::new(&client, target, session).sending_parts();
     let (schema, layout) =
         (log_schema(&definition.schema), Arc::new(Layout::new(&definition.schema)));
     let mut run = Run { folder: &folder, schema, layout, decode, appender, session };
@@ -83,11 +83,17 @@ pub(super) fn report(
     name: &str,
     args: &RestoreArgs,
     output: Output,
-) -> String {
+) -> Result<String, CliError> {
     let (id, target) = (&manifest.id, args.new_name.as_deref().unwrap_or(name));
     let entry = manifest.streams.iter().find(|stream| stream.name == name);
-    let events = entry.map_or(0, StreamEntry::event_count);
-    match output {
+    let mut events = 0;
+    if let Some((entry, stream)) = entry.zip(manifest.catalog()?.streams().get(name)) {
+        for (number, partition) in (0..).zip(&entry.partitions) {
+            let deleted = stream.definition.schema.deleted().of(PartitionNumber(number));
+            events += kept(&deleted, partition.start, partition.end);
+        }
+    }
+    Ok(match output {
         Output::Json => format!(
             "{}\n",
             json!({ "backup": id, "stream": name, "restored_as": target, "event_count": events })
@@ -97,7 +103,7 @@ pub(super) fn report(
              are new; its views, grants, policies and producers were not restored\n",
             format_count(events)
         ),
-    }
+    })
 }
 
 /// Creates the stream and opens the producer. An existing stream is accepted if the producer has

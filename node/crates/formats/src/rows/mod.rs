@@ -54,7 +54,7 @@ pub use self::intake::{
     Compute, Intake, Omitted, Sifted, is_direct, new_columns_of_batch, new_columns_of_json,
 };
 pub use self::interval::interval;
-pub use self::ipc::{MessageValidator, decode_ipc, decode_ipc_joined, read_ipc};
+pub use self::ipc::{MessageValidator, decode_ipc, decode_ipc_joined, read_ipc, read_parted_ipc};
 pub(crate) use self::json::parts as json_parts;
 pub use self::json::{decode_json, decode_json_joined, is_json};
 pub use self::names::{Match, Names};

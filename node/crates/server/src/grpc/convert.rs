@@ -41,6 +41,9 @@ pub fn append_call(request: proto::AppendRequest) -> Result<AppendCall, Status> 
             let byte_count = bytes.len();
             (ClientRows::Json(bytes), byte_count)
         }
+        Some(proto::append_request::Rows::ArrowIpcPart(_)) => {
+            return Err(Status::invalid_argument("only AppendStream takes a batch in parts"));
+        }
         None => return Err(Status::invalid_argument("rows are missing; set arrow_ipc or json")),
     };
     let stamp = request.producer.map(|producer| ProducerSequence {

@@ -15,13 +15,13 @@ use alluvium_runtime::ingest::AppendAck;
 use alluvium_service::append::{AppendRequest, Routing, Submitted};
 use alluvium_service::client::ClientContext;
 use alluvium_service::node::Node;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{Instrument, Span};
 
 use super::convert::{self, AppendCall};
-use super::{is_only_here, requester, status, traceparent};
+use super::{batch_parts, is_only_here, requester, status, traceparent};
 
 /// The maximum unacknowledged batches per `AppendStream` call. A partition remembers this many
 /// batches per producer, so a retry of any of them is acknowledged with its original offsets.
@@ -35,12 +35,14 @@ const UNREAD_TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(Clone, Debug)]
 pub struct IngestService {
     node: Arc<Node>,
+    /// The places for batches that arrive in parts.
+    joining: Arc<Semaphore>,
 }
 
 impl IngestService {
     /// Creates the service for `node`.
     pub fn new(node: Arc<Node>) -> IngestService {
-        IngestService { node }
+        IngestService { node, joining: Arc::new(Semaphore::new(batch_parts::JOINED_AT_ONCE)) }
     }
 }
 
@@ -94,6 +96,7 @@ impl Ingest for IngestService {
             requester: requester(&request),
             routing: routing(&request),
             traceparent: traceparent(&request).map(str::to_owned),
+            joining: Arc::clone(&self.joining),
         };
         let node = self.node.clone();
         tokio::spawn(read_batches(node.clone(), context, request.into_inner(), responses, started));
@@ -144,6 +147,7 @@ struct CallContext {
     requester: ClientContext,
     routing: Routing,
     traceparent: Option<String>,
+    joining: Arc<Semaphore>,
 }
 
 async fn read_batches(
@@ -169,9 +173,10 @@ async fn read_batches(
         };
         let span =
             trace::call("alluvium.v1.Ingest/AppendStream", || context.traceparent.as_deref());
+        let submitted = submit(&node, &context, request, &mut requests).instrument(span.clone());
         let batch = tokio::select! {
             biased;
-            batch = submit(&node, &context, request).instrument(span.clone()) => batch,
+            batch = submitted => batch,
             // A batch that waits for capacity or quota is dropped when its client disconnects.
             () = responses.closed() => return,
         };
@@ -187,8 +192,17 @@ async fn submit(
     node: &Node,
     context: &CallContext,
     request: proto::AppendRequest,
+    requests: &mut Streaming<proto::AppendRequest>,
 ) -> Result<(String, Submitted), Status> {
-    let AppendCall { stream, stamp, rows, byte_count } = convert::append_call(request)?;
+    let (call, _place) = if batch_parts::is_part(&request) {
+        // Only a caller that may append can take a place.
+        writable(node, &context.requester, request.stream.clone()).await?;
+        let place = batch_parts::admit(&context.joining)?;
+        (Box::pin(batch_parts::join(node, request, requests)).await?, Some(place))
+    } else {
+        (convert::append_call(request)?, None)
+    };
+    let AppendCall { stream, stamp, rows, byte_count } = call;
     let stream = writable(node, &context.requester, stream).await?;
     let routing = context.routing;
     let request = AppendRequest { by: &context.requester, stream: &stream, stamp, rows, routing };

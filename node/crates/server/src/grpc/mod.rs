@@ -5,6 +5,7 @@
 
 pub mod admin;
 mod backup;
+mod batch_parts;
 pub mod convert;
 pub mod ingest;
 pub mod query;

@@ -46,7 +46,16 @@ pub fn decode_ipc(
 
 /// Like [`decode_ipc`], but returns the columns as they were sent.
 pub fn read_ipc(bytes: Bytes) -> Result<RecordBatch, InvalidRows> {
-    match read_batches(bytes)?.as_slice() {
+    joined(&read_batches(bytes)?)
+}
+
+/// Like [`read_ipc`], for a body that was sent in parts. The caller limits its size.
+pub fn read_parted_ipc(bytes: Bytes) -> Result<RecordBatch, InvalidRows> {
+    joined(&read_any_size(bytes)?)
+}
+
+fn joined(batches: &[RecordBatch]) -> Result<RecordBatch, InvalidRows> {
+    match batches {
         [batch] => Ok(batch.clone()),
         batches => concat_batches(batches[0].schema_ref(), batches)
             .map_err(|error| InvalidRows::malformed(error.to_string())),
@@ -58,6 +67,10 @@ fn read_batches(bytes: Bytes) -> Result<Vec<RecordBatch>, InvalidRows> {
     if BATCH_BYTES_MAX < bytes.len() {
         return Err(InvalidRows::TooManyBytes { bytes: bytes.len() });
     }
+    read_any_size(bytes)
+}
+
+fn read_any_size(bytes: Bytes) -> Result<Vec<RecordBatch>, InvalidRows> {
     check_messages(&bytes)?;
     let mut buffer = Buffer::from(bytes);
     let mut decoder = StreamDecoder::new();
