@@ -18,13 +18,14 @@ WAIT_SECONDS = 60
 
 
 class Case(case.Case):
+    flags: tuple[str, ...] = ()
     node: Node
 
     @classmethod
     def setUpClass(cls) -> None:
         secret = Path(cls.enterClassContext(tempfile.TemporaryDirectory())) / "password"
         secret.write_text(PASSWORD)
-        flags = ["--auth=required", f"--admin-password-file={secret}"]
+        flags = ["--auth=required", f"--admin-password-file={secret}", *cls.flags]
         cls.node = cls.enterClassContext(Node(*flags, user="admin", password=PASSWORD))
 
     def client(self, user: str) -> alluvium_client.Client:

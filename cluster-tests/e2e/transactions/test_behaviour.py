@@ -269,6 +269,25 @@ class TimeLimit(Case):
 
 
 class Policies(security.Case):
+    flags = SizeLimit.flags
+
+    def test_a_bulk_copy_with_a_refused_row_writes_nothing(self):
+        self.node.sql(f"""CREATE USER bob PASSWORD '{security.PASSWORD}';
+            CREATE TABLE loaded (id BIGINT PRIMARY KEY, body TEXT);
+            GRANT SELECT, INSERT ON loaded TO bob;
+            CREATE POLICY low ON loaded USING (id < 30000)""")
+        bob = self.enterContext(self.node.connect(user="bob"))
+
+        def load(count):
+            with bob.cursor().copy("COPY loaded FROM STDIN") as copy:
+                for key in range(count):
+                    copy.write_row([key, "x" * 1000])
+
+        self.assertRaises(psycopg.errors.InsufficientPrivilege, load, 30_001)
+        self.assertEqual(self.node.sql("SELECT count(*) FROM loaded"), [(0,)])
+        load(30_000)
+        self.assertEqual(self.node.sql("SELECT count(*) FROM loaded"), [(30_000,)])
+
     def test_policies_apply_to_own_writes_and_to_locks(self):
         self.node.sql(f"""CREATE USER ann PASSWORD '{security.PASSWORD}';
             CREATE TABLE t (id BIGINT PRIMARY KEY, tenant TEXT);

@@ -13,7 +13,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::spool::Spool;
-use super::table::guard;
+use super::table::guard::{self, GuardAppends};
 use super::transaction::commit::present;
 use super::transaction::{atomically, locks};
 use crate::context::staging::{self, HeldEvents};
@@ -24,7 +24,8 @@ use crate::transaction::buffer::convert;
 /// A load that takes effect as a whole, unless it exceeds the size limit of a transaction.
 ///
 /// A larger load is written in pieces, by [`Load::write_piece`]. Those of a table wait in a
-/// temporary file for the end of the input, so that bad input or a lost client leaves nothing.
+/// temporary file for the end of the input, so that bad input, a row that privileges or policies
+/// refuse, or a lost client leaves nothing.
 #[derive(Debug)]
 pub struct Load {
     context: Context,
@@ -96,6 +97,11 @@ impl Load {
             }
         }
         for events in batches {
+            // A row that the caller may not write must fail the load before its first piece.
+            if stream.definition.schema.is_table() && !context.rights().appends_any(stream) {
+                let alone = Context { transaction: None, ..context.clone() };
+                alone.check_events(stream, events.clone(), &[]).await?;
+            }
             self.spool.push(stream, events).await;
         }
         Ok(())
