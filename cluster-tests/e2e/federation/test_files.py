@@ -84,6 +84,14 @@ class Files(Case):
         (self.files / ".draft").write_text(text)
         (self.files / ".draft").rename(self.files / path)
 
+    def test_a_rollback_warns_that_it_keeps_a_file(self):
+        notices = []
+        with self.node.connect() as session:
+            session.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+            session.execute("BEGIN; COPY (SELECT 1) TO 'kept.csv'; ROLLBACK")
+        self.assertEqual(notices, ["files that COPY has written are not rolled back"])
+        self.assertTrue((self.files / "kept.csv").exists())
+
     def plan(self, query):
         return "\n".join(plan for _, plan in self.node.sql(f"EXPLAIN {query}"))
 

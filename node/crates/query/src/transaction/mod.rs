@@ -59,6 +59,7 @@ struct Irrevocable {
     rows: u64,
     last_cause: Option<KeptCause>,
     catalog: u64,
+    files: u64,
 }
 
 /// A point to which a transaction can be rolled back.
@@ -77,6 +78,8 @@ pub struct Kept {
     pub rows: Option<KeptCause>,
     /// A statement has changed the catalog.
     pub catalog: bool,
+    /// A `COPY … TO` has written a file.
+    pub files: bool,
 }
 
 /// Why rows have taken effect before the end of their transaction.
@@ -278,6 +281,11 @@ impl Transaction {
         self.state.lock().irrevocable.catalog += 1;
     }
 
+    /// Records a statement that has written a file.
+    pub(crate) fn record_file(&self) {
+        self.state.lock().irrevocable.files += 1;
+    }
+
     /// Returns what a rollback to a savepoint would not undo.
     pub(crate) fn kept_since(&self, savepoint: &Savepoint) -> Kept {
         self.state.lock().irrevocable.since(savepoint.irrevocable)
@@ -317,7 +325,7 @@ impl Writes {
 impl Irrevocable {
     fn since(self, earlier: Irrevocable) -> Kept {
         let rows = self.last_cause.filter(|_| earlier.rows < self.rows);
-        Kept { rows, catalog: earlier.catalog < self.catalog }
+        Kept { rows, catalog: earlier.catalog < self.catalog, files: earlier.files < self.files }
     }
 }
 

@@ -83,7 +83,7 @@ async fn a_savepoint_survives_merged_batches_and_a_wider_key() {
     session.rows("ALTER TABLE accounts ALTER COLUMN id TYPE BIGINT").await;
     session.rows("ALTER TABLE accounts ADD COLUMN tier INT DEFAULT 7").await;
     let kept = session.transaction.roll_back_to(&savepoints[1]);
-    assert_eq!(kept, Kept { rows: None, catalog: true });
+    assert_eq!(kept, Kept { rows: None, catalog: true, files: false });
     let duplicate = session.try_rows("INSERT INTO accounts VALUES (101, 2, 2)").await;
     assert_eq!(duplicate.unwrap_err().state(), SqlState::UniqueViolation);
     session.rows("INSERT INTO accounts VALUES (102, 2, 2)").await;
@@ -123,7 +123,7 @@ async fn dropping_a_column_commits_the_copy_of_its_values() {
     session.rows("DELETE FROM accounts").await;
     assert_eq!(
         session.transaction.roll_back(),
-        Kept { rows: Some(KeptCause::Drop), catalog: true }
+        Kept { rows: Some(KeptCause::Drop), catalog: true, files: false }
     );
     assert_eq!(world.rows(ACCOUNTS).await, "1,100\n2,200\n3,300\n");
 }

@@ -238,7 +238,8 @@ mod tests {
 
     #[test]
     fn kept_rows_change_only_a_code_that_invites_a_retry() {
-        let kept = Kept { rows: Some(alluvium_query::KeptCause::Drop), catalog: true };
+        let kept =
+            Kept { rows: Some(alluvium_query::KeptCause::Drop), catalog: true, files: false };
         for (error, code) in
             [(SqlError::denied("no"), "42501"), (SqlError::conflict("no"), "40003")]
         {

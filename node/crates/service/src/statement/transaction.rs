@@ -13,6 +13,9 @@ use crate::client::ClientContext;
 pub const SAVEPOINTS_MAX: usize = 1_000;
 
 const CATALOG_KEPT: &str = "changes of the catalog took effect at once and are not rolled back";
+const FILES_KEPT: &str = "files that COPY has written are not rolled back";
+const BOTH_KEPT: &str =
+    "changes of the catalog and files that COPY has written are not rolled back";
 
 /// A client's hold on its transaction. Dropping it rolls back, even if a statement that is still
 /// stopping refers to the transaction.
@@ -61,19 +64,28 @@ impl Drop for TransactionGuard {
 }
 
 /// Returns the outcome of a rollback that a client has requested: an error if rows were kept, or a
-/// warning if changes of the catalog were.
+/// warning if changes of the catalog or files were.
 pub fn rollback_outcome(kept: Kept) -> Result<Option<&'static str>, SqlError> {
     if let Some(cause) = kept.rows {
         return Err(SqlError::unsupported(rows_kept(cause)));
     }
-    Ok(kept.catalog.then_some(CATALOG_KEPT))
+    Ok(warning(kept))
 }
 
 /// Returns what to add to the message of an error that has rolled a transaction back.
 #[must_use]
 pub fn kept_suffix(kept: Kept) -> String {
     let rows = kept.rows.map(|cause| format!("; {}", rows_kept(cause))).unwrap_or_default();
-    if kept.catalog { format!("{rows}; {CATALOG_KEPT}") } else { rows }
+    rows + &warning(kept).map(|warning| format!("; {warning}")).unwrap_or_default()
+}
+
+fn warning(kept: Kept) -> Option<&'static str> {
+    match (kept.catalog, kept.files) {
+        (true, true) => Some(BOTH_KEPT),
+        (true, false) => Some(CATALOG_KEPT),
+        (false, true) => Some(FILES_KEPT),
+        (false, false) => None,
+    }
 }
 
 fn rows_kept(cause: KeptCause) -> String {

@@ -39,5 +39,8 @@ async fn copy_to(
         count += rows.num_rows();
     }
     file.finish(&store.path(None), Existing::Replace).await?;
+    if let Some(transaction) = &context.transaction {
+        transaction.record_file();
+    }
     Ok(QueryResult { as_of, notices, ..QueryResult::done(CommandTag::Copy(count as u64)) })
 }
