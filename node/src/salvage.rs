@@ -1,27 +1,44 @@
 //! Ends the unfinished transactions in the stored logs of a node that is being recovered.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use alluvium_cli::output::moment;
-use alluvium_core::ids::Offset;
+use alluvium_core::ids::{GroupId, Offset};
 use alluvium_core::meta::Meta;
 use alluvium_core::partition::{Command, Partition};
 use alluvium_core::replica::{EntryKind, LogEntry, Members};
 use alluvium_core::time::Time;
-use alluvium_core::transaction::{Entry, Salvage};
+use alluvium_core::transaction::{Entry, Participant, Salvage};
 use alluvium_store::Store;
 
 use crate::recovery::replay;
 
-/// Decides the transactions of all readable partitions, including those of dropped streams.
-pub fn plan(store: &Store, catalog: &Meta) -> Salvage {
+/// Returns the transactions of all readable partitions, including those of dropped streams.
+pub fn participants(store: &Store, catalog: &Meta) -> BTreeMap<GroupId, Participant> {
     let mut partitions = BTreeMap::new();
     for group in catalog.stored_streams().flat_map(|stream| stream.groups.iter().copied()) {
         if let Ok((_, partition)) = replay::<Partition>(store, group) {
             partitions.insert(group, partition.transactions().clone());
         }
     }
-    let mut salvage = Salvage::plan(&partitions);
+    partitions
+}
+
+/// Ends the catalog's pending deletions as [`plan`] ends their transactions.
+pub fn end_deletions(partitions: &BTreeMap<GroupId, Participant>, catalog: &mut Meta) {
+    let mut committed = BTreeSet::new();
+    for (id, deletion) in &catalog.deletions().pending {
+        if Salvage::commits(partitions, *id, &deletion.participants) {
+            committed.insert(*id);
+        }
+    }
+    catalog.end_deletions(&committed);
+    catalog.skip_deletions(partitions.values().map(Participant::heard_deletion).max().unwrap_or(0));
+}
+
+/// Decides the transactions.
+pub fn plan(partitions: &BTreeMap<GroupId, Participant>) -> Salvage {
+    let mut salvage = Salvage::plan(partitions);
     salvage.decisions.retain(|group, _| partitions.contains_key(group));
     salvage
 }

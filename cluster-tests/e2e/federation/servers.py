@@ -311,12 +311,13 @@ class Node(Database):
         words += [f"--peer-listen={self.peer}", f"--http-listen={self.http}"]
         return [*words, f"--pg-listen=127.0.0.1:{self.port}", *self.flags]
 
-    def run(self, *words: str, online: bool = True) -> None:
-        """Runs a command of the CLI."""
+    def run(self, *words: str, online: bool = True) -> str:
+        """Runs a command of the CLI, and returns its output."""
         environment = {"ALLUVIUM_ADDR": self.client} if online else {}
         command = [self.binary, *words]
         done = subprocess.run(command, cwd=self.folder, env=environment, capture_output=True)
         assert done.returncode == 0, done.stderr.decode()
+        return done.stdout.decode()
 
     def get(self, route: str) -> str:
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))

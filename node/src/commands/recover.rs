@@ -46,7 +46,8 @@ fn run(args: &RecoverArgs) -> anyhow::Result<String> {
     for state in &ahead {
         writeln!(report, "{state}")?;
     }
-    let transactions = salvage::plan(&store, &catalog);
+    let participants = salvage::participants(&store, &catalog);
+    let transactions = salvage::plan(&participants);
     report += &salvage::describe(&transactions, &catalog);
     if args.dry_run {
         return Ok(report + "nothing was changed\n");
@@ -57,6 +58,7 @@ fn run(args: &RecoverArgs) -> anyhow::Result<String> {
     let members = Members::of_voters([FIRST_NODE]);
     let groups: Vec<GroupId> = catalog.placements().keys().copied().collect();
     let mut recovered = catalog.for_restored_cluster();
+    salvage::end_deletions(&participants, &mut recovered);
     for group in groups.iter().filter(|group| **group != GroupId::META) {
         let end = replay::<Partition>(&store, *group).map(|(_, partition)| partition.end());
         let end = end.unwrap_or_default();

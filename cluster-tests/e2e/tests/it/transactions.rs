@@ -68,6 +68,11 @@ async fn a_fault_leaves_all_writes_or_none() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_deletion_from_a_stream_commits_with_the_rows() -> Result<()> {
+    run(&["unittest", "transactions.test_deletions"]).await
+}
+
+#[tokio::test]
 async fn a_short_fault_only_delays_a_plain_append() -> Result<()> {
     run(&["unittest", "transactions.test_plain_appends"]).await
 }

@@ -13,20 +13,23 @@ use crate::foreign::replication::{SourceTable, TableStatus};
 use crate::foreign::{
     Definition, ForeignKind, ForeignTable, Link, Options, Remote, Server, Status, Wrapper,
 };
-use crate::ids::{Epoch, GroupId, Index, NodeId, Offset, ProducerId, Sequence, StreamId, ViewId};
+use crate::ids::{
+    Epoch, GroupId, Index, NodeId, Offset, PartitionNumber, ProducerId, Sequence, StreamId, ViewId,
+};
 use crate::index::{IndexChange, IndexColumn, IndexDefinition};
 use crate::meta::access::{
     AccessCommand, Granted, Object, Policy, PolicyClauses, Privilege, Quota, QuotaChanges,
     Verifiers,
 };
-use crate::meta::{Addresses, AlterStream, MemberState, Meta, MetaCommand};
+use crate::meta::{Addresses, AlterStream, Deletion, DeletionStep, MemberState, Meta, MetaCommand};
 use crate::meta::{ForeignChange, ForeignCommand, TierChange, TieredFile};
 use crate::partition::retention::Exempt;
 use crate::partition::{Append, Command, Part, Partition, ProducerSequence};
 use crate::replica::Machine;
 use crate::schema::table::{HISTORY_DEFAULT, TableOptions};
 use crate::schema::{
-    Column, ColumnType, Computed, EpochUnit, InputPolicy, SchemaChange, StreamSchema, UnknownFields,
+    Column, ColumnType, Computed, DeletedEvents, EpochUnit, InputPolicy, SchemaChange,
+    StreamSchema, UnknownFields,
 };
 use crate::stream::{StreamDefinition, Survive};
 use crate::time::Time;
@@ -101,6 +104,7 @@ fn meta_commands() -> Vec<MetaCommand> {
             created_at: at,
         },
         alter(),
+        deletion(),
         MetaCommand::CreateStream { definition: table(), if_not_exists: false, created_at: at },
         MetaCommand::IndexView { name: "totals".into(), change: IndexChange::Create(index()) },
         MetaCommand::RebuildView { name: "totals".into(), created_at: at },
@@ -173,6 +177,16 @@ fn foreign() -> Vec<MetaCommand> {
         .into_iter()
         .chain(tier)
         .collect()
+}
+
+/// Returns a pending deletion from the first stream.
+fn deletion() -> MetaCommand {
+    let mut events = DeletedEvents::default();
+    events.add(PartitionNumber(0), vec![Offset(1)..Offset(3), Offset(5)..Offset(200)]);
+    let events = [(StreamId(1), events)].into();
+    let deletion = Deletion { participants: vec![GroupId(1)], has_rows: true, events };
+    let id = TransactionId { started: Time(1), nonce: 2 };
+    MetaCommand::Deletion { id, step: DeletionStep::Prepare(deletion.into()) }
 }
 
 /// Returns a change to the first stream, with every part of a schema's encoding.
@@ -263,6 +277,7 @@ fn transaction_entry() -> Entry {
         (3, Step::Settle),
         (4, Step::Stage(0, Piece { event_count: 1, payload: "row".into() })),
         (4, prepare(vec![7])),
+        (4, Step::Announce(1)),
         (4, Step::Freeze(2)),
         (4, Step::Resolve(1, None)),
     ];

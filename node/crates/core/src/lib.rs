@@ -43,4 +43,5 @@ pub mod syncs;
 pub mod time;
 pub mod timeline;
 pub mod transaction;
+mod transaction_id;
 pub mod view;

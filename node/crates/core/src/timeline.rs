@@ -37,6 +37,8 @@ pub struct Boundary {
     pub shared: Time,
     /// Every release after it that has other participants is later than this time.
     pub complete: Time,
+    /// The [`Participant::heard_deletion`] of the replica, at this point or later.
+    pub heard_deletion: u64,
 }
 
 /// Returns the time up to which a cut that includes these boundaries must have all releases.
@@ -65,6 +67,7 @@ pub struct Timeline {
     end: Offset,
     /// Every future release that has other participants is later than this time.
     complete: Time,
+    heard_deletion: u64,
     holds: BTreeMap<u64, Hold>,
     /// The result of [`Timeline::preview`], until the replica has reached its end.
     preview: Option<Box<Timeline>>,
@@ -98,6 +101,7 @@ impl Timeline {
         if *transactions == Participant::default() {
             return;
         }
+        self.hear_deletion(transactions.heard_deletion());
         if is_restored {
             self.forget();
             self.base.shared = transactions.last_shared().unwrap_or_default();
@@ -137,6 +141,11 @@ impl Timeline {
             Outcome::Retained { .. } | Outcome::Clock | Outcome::Fenced { .. } => {}
         }
         self.follow(partition);
+    }
+
+    /// Records the number of a deletion. This must precede the releases that follow it in the log.
+    pub fn hear_deletion(&mut self, serial: u64) {
+        self.heard_deletion = self.heard_deletion.max(serial);
     }
 
     /// Records a plain append.
@@ -181,8 +190,13 @@ impl Timeline {
         let last = self.last_of(count);
         let next = self.marks.get(count);
         let complete = next.map_or(self.complete, |next| Time(next.committed_at.0 - 1));
-        let boundary =
-            Boundary { offset: last.end, latest: last.committed_at, shared: last.shared, complete };
+        let boundary = Boundary {
+            offset: last.end,
+            latest: last.committed_at,
+            shared: last.shared,
+            complete,
+            heard_deletion: self.heard_deletion,
+        };
         (offset <= self.end).then_some(boundary)
     }
 

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::access::{Access, AccessCommand, InvalidAccess, SCHEMA_KEY_PREFIX, schema_key};
 use super::checkpoint;
 use super::command::{self, MetaCommand};
+use super::deletions::Deletions;
 use super::dropped::DroppedStream;
 use super::members::{Member, Members, Registration};
 use super::names::is_anonymous_producer;
@@ -59,6 +60,7 @@ pub struct Meta {
     pub(super) schemas: SchemaCatalog,
     pub(super) streams: BTreeMap<String, Arc<Stream>>,
     pub(super) dropped: BTreeMap<StreamId, DroppedStream>,
+    pub(super) deletions: Deletions,
     pub(super) producers: BTreeMap<String, Producer>,
     /// The reverse index of `producers`.
     pub(super) producer_names: BTreeMap<ProducerId, String>,
@@ -92,6 +94,7 @@ impl Default for Meta {
             schemas: SchemaCatalog::default(),
             streams: BTreeMap::new(),
             dropped: BTreeMap::new(),
+            deletions: Deletions::default(),
             producers: BTreeMap::new(),
             producer_names: BTreeMap::new(),
             views: Views::default(),
@@ -401,6 +404,7 @@ impl Meta {
             MetaCommand::DropSchema { name, if_exists } => self.drop_schema(name, if_exists),
             MetaCommand::RenameView(rename) => self.rename_view(&rename),
             MetaCommand::AlterStream(alter) => self.alter_stream(&alter),
+            MetaCommand::Deletion { id, step } => self.step_deletion(id, step),
             MetaCommand::Tier { group, change } => self.change_tier(index, group, change),
             MetaCommand::Foreign(command) => self.change_foreign(command),
             MetaCommand::Access(command) => self.change_access(command),

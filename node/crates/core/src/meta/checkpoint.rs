@@ -18,7 +18,8 @@
 //! version 8: count u32 | each stream with a locality: id u64 | locality
 //! version 9: count u32 | each dropped stream: id u64 | dropped_at i64 | purge_at i64
 //! version 12: optional last exempt stream u64 | policy clauses, as in `super::access`
-//! version 13: optional last unbound view u64 | revision, as in `super::revision`
+//! version 13: deletions, as in `super::deletions`
+//!             | optional last unbound view u64 | revision, as in `super::revision`
 //! ```
 //!
 //! The dropped streams follow the named ones in the list of streams.
@@ -48,6 +49,7 @@ use super::access::{
 };
 use super::catalog::{Meta, Producer};
 use super::definition::{decode_definition, decode_survive, encode_definition, encode_survive};
+use super::deletions::Deletions;
 use super::dropped::DroppedStream;
 use super::foreign_codec::{decode_objects, encode_objects};
 use super::member_codec::{decode_locality, decode_members, encode_locality, encode_members};
@@ -136,6 +138,7 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
         encode_policy_clauses(&mut writer, &meta.access);
     }
     if VERSION_WITHOUT_REVISION < version {
+        meta.deletions.encode(&mut writer);
         encode_revision(&mut writer, meta);
     }
     writer.finish()
@@ -149,7 +152,10 @@ fn encode_revision(writer: &mut Writer, meta: &Meta) {
 
 /// Returns the oldest version that can hold the state.
 fn oldest_version(meta: &Meta) -> u8 {
-    if meta.last_unbound_view.is_some() || meta.revision != Revision::default() {
+    if meta.last_unbound_view.is_some()
+        || meta.revision != Revision::default()
+        || meta.deletions.serial != 0
+    {
         VERSION
     } else if meta.last_exempt_stream.is_some() || meta.access.uses_row_security() {
         VERSION_WITHOUT_REVISION
@@ -236,6 +242,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
         decode_policy_clauses(&mut reader, Arc::make_mut(&mut meta.access))?;
     }
     if VERSION_WITHOUT_REVISION < version {
+        meta.deletions = Deletions::decode(&mut reader)?;
         meta.last_unbound_view = reader.flag()?.then(|| reader.u64().map(ViewId)).transpose()?;
         meta.revision = Revision::decode(&mut reader)?;
     }

@@ -41,6 +41,7 @@
 //! kind 37, alter stream, with the former queries of views: as in `alter`
 //! kind 38, rename view, with the former queries of views:  as in `rename`
 //! kind 39, guarded: revision, as in `revision` | a command of another kind, as bytes
+//! kind 40, deletion of a transaction: as in `deletions`
 //! ```
 //!
 //! `member_codec` defines registration, state and nodes.
@@ -53,6 +54,7 @@ use super::definition::{
     decode_definition, decode_placement_options, decode_survive, encode_definition,
     encode_placement_options,
 };
+use super::deletions::DeletionStep;
 use super::foreign::{ForeignChange, ForeignCommand};
 use super::member_codec::{
     decode_nodes, decode_registration, decode_state, encode_nodes, encode_registration,
@@ -71,6 +73,7 @@ use crate::index::IndexChange;
 use crate::replica::CorruptCommand;
 use crate::stream::{StreamDefinition, Survive};
 use crate::time::Time;
+use crate::transaction_id::{TransactionId, decode_id};
 use crate::view::ViewDefinition;
 
 /// A command in the meta group's Raft log.
@@ -291,6 +294,13 @@ pub enum MetaCommand {
     RenameView(RenameView),
     /// Changes a stream's definition.
     AlterStream(AlterStream),
+    /// Prepares or ends the deletion of events in a transaction.
+    Deletion {
+        /// The attempt to commit.
+        id: TransactionId,
+        /// The step.
+        step: DeletionStep,
+    },
     /// Changes the indexes of a view's generations that are dataflows.
     IndexView {
         /// The view's name.
@@ -361,6 +371,7 @@ const KIND_TIER: u8 = 34;
 const KIND_ALTER_WITH_FORMER: u8 = 37;
 const KIND_RENAME_WITH_FORMER: u8 = 38;
 const KIND_GUARDED: u8 = 39;
+const KIND_DELETION: u8 = 40;
 
 impl MetaCommand {
     /// Returns the kind of a command that needs a [`MetaCommand::Guarded`] around it.
@@ -451,6 +462,7 @@ impl MetaCommand {
             MetaCommand::RenameView(_) => KIND_RENAME_WITH_FORMER,
             MetaCommand::AlterStream(alter) if alter.former_queries.is_empty() => KIND_ALTER_STREAM,
             MetaCommand::AlterStream(_) => KIND_ALTER_WITH_FORMER,
+            MetaCommand::Deletion { .. } => KIND_DELETION,
             MetaCommand::IndexView { .. } => KIND_INDEX_VIEW,
             MetaCommand::Foreign(_) => KIND_FOREIGN,
             MetaCommand::Tier { .. } => KIND_TIER,
@@ -493,6 +505,7 @@ impl MetaCommand {
             | MetaCommand::UpgradeView { .. } => self.encode_view_body(writer),
             MetaCommand::RenameView(rename) => rename.encode(writer),
             MetaCommand::AlterStream(alter) => alter.encode(writer),
+            MetaCommand::Deletion { id, step } => step.encode(*id, writer),
             MetaCommand::Foreign(command) => command.encode(writer),
             MetaCommand::Access(command) => encode_access_command(writer, command),
             MetaCommand::Guarded { seen, change } => encode_guarded(writer, *seen, change),
@@ -623,6 +636,10 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
         }
         KIND_ALTER_WITH_FORMER => {
             MetaCommand::AlterStream(AlterStream::decode_with_former(&mut reader)?)
+        }
+        KIND_DELETION => {
+            let id = decode_id(&mut reader)?;
+            MetaCommand::Deletion { id, step: DeletionStep::decode(&mut reader)? }
         }
         KIND_TIER => {
             let group = GroupId(reader.u64()?);

@@ -29,7 +29,7 @@
 //! | modules | subject |
 //! |---|---|
 //! | [`command`], `alter`, `rename`, `revision`, `admission`, [`outcome`] | log entries, their validation and their results |
-//! | [`catalog`], `schemas`, `dropped`, `views`, `foreign`, `tier`, [`members`], [`access`] | the state and its transitions |
+//! | [`catalog`], `schemas`, `deletions`, `dropped`, `views`, `foreign`, `tier`, [`members`], [`access`] | the state and its transitions |
 //! | [`placement`], [`locality`], `learners`, [`plan`](mod@plan) | replica placement |
 //! | [`version`] | feature gates for rolling upgrades |
 //! | [`names`] | name validation |
@@ -42,6 +42,7 @@ pub mod catalog;
 mod checkpoint;
 pub mod command;
 pub mod definition;
+mod deletions;
 mod dropped;
 mod exemption;
 mod foreign;
@@ -67,6 +68,7 @@ pub use admission::NotAdmitted;
 pub use alter::AlterStream;
 pub use catalog::{ANONYMOUS_PRODUCERS_MAX, Meta, SchemaCatalog};
 pub use command::MetaCommand;
+pub use deletions::{Deletion, DeletionStep, Deletions};
 pub use dropped::DroppedStream;
 pub use foreign::{FOREIGN_OBJECTS_MAX, ForeignChange, ForeignCommand, ForeignRefusal};
 pub use member_codec::{InvalidMember, check_locality, check_member};

@@ -191,6 +191,7 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         }) if it.uses_kafka() => ("use Kafka", KAFKA),
         MetaCommand::Foreign(_) => ("use foreign data", FEDERATION),
         MetaCommand::AlterStream(_) => ("alter stream", SCHEMA_CHANGES),
+        MetaCommand::Deletion { .. } => ("delete from a stream in a transaction", TRANSACTIONS),
         MetaCommand::IndexView { .. } => ("change the indexes of a view", TABLES),
         MetaCommand::CreateStream { definition, .. } if !definition.schema.is_plain() => {
             ("create stream with column options or an input policy", SCHEMA_CHANGES)

@@ -103,6 +103,16 @@ impl DeletedEvents {
         }
     }
 
+    /// Returns the events that are in either set.
+    #[must_use]
+    pub fn union(&self, other: &DeletedEvents) -> DeletedEvents {
+        let mut all = self.clone();
+        for (partition, set) in &other.0 {
+            all.add(*partition, set.0.to_vec());
+        }
+        all
+    }
+
     /// Forgets the deleted offsets of a partition from `end` on.
     pub(crate) fn cut(&mut self, partition: PartitionNumber, end: Offset) {
         let all = self.0.remove(&partition).unwrap_or_default();

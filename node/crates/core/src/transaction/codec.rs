@@ -5,12 +5,13 @@
 //! ```text
 //! entry:       now i64 | checked_at u64 | horizon i64 | list of (id | kind u8 | fields)
 //!              kind 1, prepare: write; 2, refuse; 3, commit: time i64; 4, abort; 5, settle;
-//!              6, stage: number u32 | piece; 7, freeze: u32; 8, resolve: u32 | commit
+//!              6, stage: number u32 | piece; 7, freeze: u32; 8, resolve: u32 | commit;
+//!              9, announce: u64
 //! participant: horizon i64 | last shared commit
 //!              | list of staged (id | bid i64 | commit | frozen u32 | write)
 //!              | list of unsettled (id | time i64 | list of group u64)
 //!              | list of outcomes (id | commit) | list of (id | list of piece)
-//!              | time floor, like a commit
+//!              | time floor, like a commit | heard deletion u64
 //! id:          started i64 | nonce u64
 //! commit:      has committed flag | if so, time i64
 //! write:       list of group u64 | list of key u64 | piece
@@ -20,10 +21,11 @@
 use bytes::Bytes;
 
 use super::participant::{Staged, Unsettled};
-use super::{Entry, Participant, Piece, Step, TransactionId, Write};
+use super::{Entry, Participant, Piece, Step, Write};
 use crate::codec::{Malformed, Reader, Writer};
-use crate::ids::{GroupId, Offset};
+use crate::ids::Offset;
 use crate::time::Time;
+use crate::transaction_id::{decode_groups, decode_id, encode_groups, encode_id};
 
 const KIND_PREPARE: u8 = 1;
 const KIND_REFUSE: u8 = 2;
@@ -33,6 +35,7 @@ const KIND_SETTLE: u8 = 5;
 const KIND_STAGE: u8 = 6;
 const KIND_FREEZE: u8 = 7;
 const KIND_RESOLVE: u8 = 8;
+const KIND_ANNOUNCE: u8 = 9;
 
 const ID_BYTES: usize = 16;
 
@@ -65,6 +68,10 @@ impl Entry {
                     writer.u8(KIND_FREEZE);
                     writer.u32(*purged);
                 }
+                Step::Announce(serial) => {
+                    writer.u8(KIND_ANNOUNCE);
+                    writer.u64(*serial);
+                }
                 Step::Resolve(purged, committed_at) => {
                     writer.u8(KIND_RESOLVE);
                     writer.u32(*purged);
@@ -91,6 +98,7 @@ impl Entry {
                 KIND_STAGE => Step::Stage(reader.u32()?, decode_piece(reader)?),
                 KIND_FREEZE => Step::Freeze(reader.u32()?),
                 KIND_RESOLVE => Step::Resolve(reader.u32()?, decode_commit(reader)?),
+                KIND_ANNOUNCE => Step::Announce(reader.u64()?),
                 found => {
                     let what = "step of a transaction";
                     return Err(Malformed::Unknown { what, found: u64::from(found), at });
@@ -132,6 +140,7 @@ impl Participant {
             pieces.iter().for_each(|piece| encode_piece(writer, piece));
         }
         encode_commit(writer, self.time_floor);
+        writer.u64(self.heard_deletion);
     }
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Participant, Malformed> {
@@ -159,17 +168,9 @@ impl Participant {
             state.pieces.insert(id, pieces.collect::<Result<_, _>>()?);
         }
         state.time_floor = decode_commit(reader)?;
+        state.heard_deletion = reader.u64()?;
         Ok(state)
     }
-}
-
-fn encode_id(writer: &mut Writer, id: TransactionId) {
-    writer.i64(id.started.0);
-    writer.u64(id.nonce);
-}
-
-fn decode_id(reader: &mut Reader<'_>) -> Result<TransactionId, Malformed> {
-    Ok(TransactionId { started: Time(reader.i64()?), nonce: reader.u64()? })
 }
 
 fn encode_commit(writer: &mut Writer, committed_at: Option<Time>) {
@@ -181,15 +182,6 @@ fn encode_commit(writer: &mut Writer, committed_at: Option<Time>) {
 
 fn decode_commit(reader: &mut Reader<'_>) -> Result<Option<Time>, Malformed> {
     reader.flag()?.then(|| reader.i64().map(Time)).transpose()
-}
-
-fn encode_groups(writer: &mut Writer, groups: &[GroupId]) {
-    writer.count(groups.len());
-    groups.iter().for_each(|group| writer.u64(group.0));
-}
-
-fn decode_groups(reader: &mut Reader<'_>) -> Result<Vec<GroupId>, Malformed> {
-    (0..reader.count(8)?).map(|_| reader.u64().map(GroupId)).collect()
 }
 
 fn encode_write(writer: &mut Writer, write: &Write) {

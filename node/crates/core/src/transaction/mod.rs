@@ -42,15 +42,7 @@ pub use salvage::Salvage;
 
 use crate::ids::{GroupId, Offset};
 use crate::time::Time;
-
-/// Identifies one attempt to commit. An older transaction has a lower id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TransactionId {
-    /// The cluster's time when the attempt began.
-    pub started: Time,
-    /// A random number.
-    pub nonce: u64,
-}
+pub use crate::transaction_id::TransactionId;
 
 /// The share of a transaction that goes to one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,6 +87,9 @@ pub enum Step {
     Freeze(u32),
     /// Commits a frozen transaction at this time, or aborts it.
     Resolve(u32, Option<Time>),
+    /// Reports that the catalog has the deletions up to this number. A
+    /// transaction that deletes events sends it before it prepares.
+    Announce(u64),
 }
 
 impl Step {

@@ -32,6 +32,7 @@ pub struct Participant {
     pub(super) pieces: BTreeMap<TransactionId, Vec<Piece>>,
     /// See [`crate::partition::Partition::time_floor`].
     pub(crate) time_floor: Option<Time>,
+    pub(super) heard_deletion: u64,
 }
 
 /// A write that has no offsets yet.
@@ -76,6 +77,7 @@ impl Participant {
             (Status::Unknown, Step::Prepare(_) | Step::Refuse | Step::Abort | Step::Freeze(_))
             | (Status::Released(_), Step::Settle) => true,
             (Status::Unknown, Step::Stage(number, _)) => self.piece_count(id) <= *number as usize,
+            (Status::Unknown, Step::Announce(serial)) => self.heard_deletion < *serial,
             (Status::Prepared(_), Step::Commit(_) | Step::Abort) => frozen() == 0,
             (Status::Prepared(_), Step::Freeze(purged)) => frozen() < *purged,
             (Status::Prepared(_), Step::Resolve(purged, _)) => frozen() == *purged,
@@ -131,6 +133,12 @@ impl Participant {
         self.last_shared
     }
 
+    /// Returns the highest number of a [`Step::Announce`], or 0.
+    #[must_use]
+    pub fn heard_deletion(&self) -> u64 {
+        self.heard_deletion
+    }
+
     /// Returns the transactions that still need a coordinator, with their participants.
     pub fn unfinished(&self) -> impl Iterator<Item = (TransactionId, &[GroupId])> {
         let staged = self.staged.iter().map(|(id, staged)| (*id, &staged.write.participants[..]));
@@ -166,6 +174,7 @@ impl Participant {
                 None => self.abort(id),
             },
             Step::Refuse | Step::Abort | Step::Resolve(_, None) => self.abort(id),
+            Step::Announce(serial) => self.heard_deletion = serial,
             Step::Settle => {
                 let released = self.unsettled.remove(&id)?;
                 self.outcomes.insert(id, Some(released.committed_at));

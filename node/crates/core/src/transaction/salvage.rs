@@ -54,6 +54,18 @@ impl Salvage {
         }
         salvage
     }
+
+    /// Returns true if a transaction has committed, or the plan commits it.
+    #[must_use]
+    pub fn commits(
+        partitions: &BTreeMap<GroupId, Participant>,
+        id: TransactionId,
+        participants: &[GroupId],
+    ) -> bool {
+        let status =
+            |group: &GroupId| partitions.get(group).map_or(Status::Unknown, |it| it.status(id));
+        commit_time(&participants.iter().map(|group| (*group, status(group))).collect()).is_some()
+    }
 }
 
 /// Returns the commit time that a participant knows, or else the first time after the bids of all.

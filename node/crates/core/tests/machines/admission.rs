@@ -145,6 +145,7 @@ fn strain(command: &mut MetaCommand, edge: Edge) {
         | MetaCommand::CancelView { name } => *name = edge.name(),
         MetaCommand::RenameView(rename) => rename.new_name = edge.name(),
         MetaCommand::Tier { group, .. } => group.0 = edge.pick(&[0, u64::MAX]),
+        MetaCommand::Deletion { id, .. } => id.started = edge.time(),
         MetaCommand::Foreign(command) => command.name = edge.name(),
         MetaCommand::AlterStream(alter) => strain_stream(&mut alter.definition, edge),
         MetaCommand::PurgeStream { id } => id.0 = edge.pick(&[0, u64::MAX]),
@@ -214,11 +215,14 @@ fn every_admitted_command_applies_and_its_state_is_restored() {
         check_names_of(&meta);
         check_cluster_of(&meta);
     }
-    // These three kinds need a later version, and a view that reads two tables.
+    // These kinds need a later version, and two of them a view that reads two tables.
     let mut meta = with_stream(VIEW_BINDINGS);
     let change = Box::new(MetaCommand::DropView { name: "absent".into(), if_exists: true });
     let guarded = MetaCommand::Guarded { seen: meta.revision(), change };
-    for command in changes_of_one_view(&mut meta).into_iter().chain([guarded]) {
+    for command in changes_of_one_view(&mut meta)
+        .into_iter()
+        .chain([guarded, super::deletions::prepare(1, true)])
+    {
         let entry = meta.admit(&command).unwrap();
         kinds.insert(entry[1]);
         meta.apply(Index(1), &entry).unwrap();

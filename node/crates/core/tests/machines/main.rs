@@ -7,6 +7,7 @@ mod alter;
 mod backup;
 mod catalog;
 mod cluster_clock;
+mod deletions;
 mod dialects;
 mod dropped;
 mod exemption;

@@ -173,7 +173,13 @@ fn a_fold_that_is_ahead_of_a_restarted_replica_has_a_boundary() {
 
     assert_eq!(timeline.fold_boundary(Offset(2)), Some(Boundary::default()));
     let time = Time(15);
-    let released = Boundary { offset: Offset(4), latest: time, shared: time, complete: time };
+    let released = Boundary {
+        offset: Offset(4),
+        latest: time,
+        shared: time,
+        complete: time,
+        heard_deletion: 0,
+    };
     assert_eq!(timeline.fold_boundary(Offset(3)), Some(released));
     assert_eq!(timeline.fold_boundary(Offset(4)), Some(released));
     assert_eq!(timeline.fold_boundary(Offset(5)), None);

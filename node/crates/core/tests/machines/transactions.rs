@@ -175,21 +175,22 @@ fn entries_and_checkpoint_version_4_have_fixed_bytes() {
         stage(4, 0, 6),
         (id(2), Step::Freeze(2)),
         (id(2), Step::Resolve(1, None)),
+        (id(5), Step::Announce(3)),
     ];
     let command =
         Command::Transact(Entry { now: Time(8), checked_at: Offset(0), horizon: Time(1), steps });
     let write = "02w 01l 02l 01w 07l 01w 01w 02";
     let first = "01l 00l 01 02w 01l 02l 00w 01w 01w 01  01l 00l 03 09l";
     let third = "03l 00l 02  03l 00l 04  03l 00l 05";
-    let rest = "04l 00l 06 00w 01w 01w 06  02l 00l 07 02w  02l 00l 08 01w 00";
-    let entry = format!("01 07 08l 00l 01l 09w {first} 02l 00l 01 {write} {third} {rest}");
+    let rest = "04l 00l 06 00w 01w 01w 06  02l 00l 07 02w  02l 00l 08 01w 00  05l 00l 09 03l";
+    let entry = format!("01 07 08l 00l 01l 0aw {first} 02l 00l 01 {write} {third} {rest}");
     assert_eq!(hex(&command.encode()), bytes(&entry));
 
     let partition = &mut Partition::default();
     assert_eq!(apply(partition, &command), [(1, 9)]);
     let finished = "01w 01l 00l 09l 02w 01l 02l  01w 03l 00l 00";
     let pieces = "01w 04l 00l 01w 01w 01w 06";
-    let state = format!("01l 01 09l 01w 02l 00l 09l 00 02w {write} {finished} {pieces} 00");
+    let state = format!("01l 01 09l 01w 02l 00l 09l 00 02w {write} {finished} {pieces} 00 03l");
     assert_eq!(hex(&partition.checkpoint()), bytes(&format!("04 00l 01l 09l 00w 00 00 {state}")));
     apply(partition, &Command::Exempt(Exempt { end: Offset(2), newest_event: Time(7) }));
     assert_eq!(

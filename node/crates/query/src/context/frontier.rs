@@ -86,6 +86,23 @@ impl Context {
         planning: &Planning,
         plan: &LogicalPlan,
     ) -> Result<Physical, SqlError> {
+        let physical = self.physical_at_cut(pinned, planning, plan).await;
+        // Views and tables move the cut beyond the pins. A deletion also ends the views, which may
+        // be the cause of an error.
+        if !(planning.groups.is_empty() && planning.dataflows.is_empty())
+            && let Some(error) = self.outdated(&pinned.catalog, &pinned.deletable).await?
+        {
+            return Err(error);
+        }
+        physical
+    }
+
+    async fn physical_at_cut(
+        &self,
+        pinned: &Pinned,
+        planning: &Planning,
+        plan: &LogicalPlan,
+    ) -> Result<Physical, SqlError> {
         let Planning { state, groups, dataflows, .. } = planning;
         let distributed = Box::pin(self.distributed(pinned, state, plan)).await?.map(Box::new);
         let state = distributed.as_deref().unwrap_or(state);

@@ -29,6 +29,7 @@ impl Context {
     /// Returns the current catalog without pinning anything.
     pub(crate) fn listed(&self) -> Pinned {
         Pinned {
+            deletable: Vec::new(),
             catalog: self.host.catalog(),
             views: self.host.views(),
             freshness: Freshness::default(),

@@ -5,6 +5,7 @@ pub(crate) mod authorize;
 mod caller;
 pub(crate) mod copy_audit;
 pub(crate) mod dataflows;
+pub(crate) mod deletions;
 mod distribution;
 pub(super) mod foreign_tables;
 pub(crate) mod fragment;
@@ -29,6 +30,7 @@ pub(crate) mod views;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use alluvium_core::ids::StreamId;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::access::{Privilege, RowCommand};
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog};
@@ -115,6 +117,8 @@ pub(crate) struct Pinned {
     /// The streams and views that the statement references directly, all readable by the caller.
     pub(crate) direct: BTreeSet<String>,
     pub(crate) pins: Vec<(Arc<Stream>, Vec<PartitionPin>)>,
+    /// The streams that are read, also through folds, and are not tables.
+    pub(crate) deletable: Vec<StreamId>,
     /// The referenced views in dependency order, sources first.
     pub(crate) named: Vec<ReferencedView>,
     /// The referenced foreign tables and calls that read files.
@@ -181,6 +185,19 @@ impl Context {
         references: &[TableReference],
         freshness: &Freshness,
     ) -> Result<Pinned, SqlError> {
+        loop {
+            let pinned = self.pin_once(references, freshness).await?;
+            if self.outdated(&pinned.catalog, &pinned.deletable).await?.is_none() {
+                return Ok(pinned);
+            }
+        }
+    }
+
+    async fn pin_once(
+        &self,
+        references: &[TableReference],
+        freshness: &Freshness,
+    ) -> Result<Pinned, SqlError> {
         let (catalog, views) = self.host.catalogs();
         let rights = self.rights();
         let mut references = references.to_vec();
@@ -211,10 +228,25 @@ impl Context {
             }
         }
         let streams = Vec::from_iter(names.iter().filter_map(|name| catalog.get(name)).cloned());
+        let mut deletable = deletions::deletable(streams.iter().map(Arc::as_ref));
+        let folds = named.iter().filter_map(|it| it.compiled.maintained.as_ref());
+        deletable.extend(deletions::deletable(folds.map(|fold| fold.stream.as_ref())));
+        let freshness = deletions::freshness(self.host.as_ref(), &deletable, freshness);
         let pins = self.host.pin_together(&streams, freshness).await?;
         let pins = streams.into_iter().zip(pins).collect();
         let freshness = freshness.clone();
-        Ok(Pinned { catalog, views, freshness, rights, direct, pins, named, foreign, policies })
+        Ok(Pinned {
+            catalog,
+            views,
+            freshness,
+            rights,
+            direct,
+            pins,
+            deletable,
+            named,
+            foreign,
+            policies,
+        })
     }
 
     /// Builds the context in which one statement is planned and executed.

@@ -248,10 +248,17 @@ impl Context {
         query: &CacheableQuery,
         freshness: &Freshness,
     ) -> Result<Option<QueryResult>, SqlError> {
+        let (catalog, _) = self.host.catalogs();
         let Some(CacheHit { cached, selection, wanted }) = self.cached(query) else {
             return Ok(None);
         };
-        let read = self.host.read_view(&cached.view, freshness, &selection).await?;
+        let streams = cached.view.definition.folds.as_slice();
+        let freshness = super::deletions::freshness(self.host.as_ref(), streams, freshness);
+        let read = self.host.read_view(&cached.view, freshness, &selection).await;
+        if self.outdated(&catalog, streams).await?.is_some() {
+            return Ok(None);
+        }
+        let read = read?;
         let (schema, batches) = match few_rows(&cached.plan, &read.groups, wanted.as_ref()) {
             Some(rows) => {
                 let schema = output::plain_schema(&cached.plan.schema());

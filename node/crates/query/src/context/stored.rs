@@ -26,7 +26,9 @@ use futures::TryStreamExt;
 use futures::future::BoxFuture;
 
 use super::Context;
+use super::deletions;
 use crate::host::Freshness;
+use crate::host::Host;
 use crate::output::{self, BatchStream};
 use crate::scan::table::visible;
 use crate::views::dataflow::read::table::RowsTable;
@@ -73,6 +75,26 @@ impl StoredRows {
     #[must_use]
     pub fn streams(&self) -> &[Arc<Stream>] {
         &self.rows.plan.streams
+    }
+
+    /// Returns false if the generation has ended. Call it after a read: if the rows lack the
+    /// deletion of a transaction that they include, that deletion ends the generation.
+    ///
+    /// # Errors
+    /// Fails if such a transaction stays undecided.
+    pub async fn is_current(&self, host: &dyn Host) -> Result<bool, SqlError> {
+        let streams = self.deletable();
+        if streams.is_empty() {
+            return Ok(true);
+        }
+        host.await_deletions(&streams).await?;
+        let views = host.views();
+        let named = views.get(&self.rows.view.definition.name);
+        Ok(named.into_iter().chain(views.values()).any(|entry| entry.current.id == self.id()))
+    }
+
+    fn deletable(&self) -> Vec<StreamId> {
+        deletions::deletable(self.streams().iter().map(Arc::as_ref))
     }
 
     /// Returns true if the rows can change without an event.
@@ -145,6 +167,8 @@ impl ReadStored for Context {
         freshness: &'a Freshness,
     ) -> BoxFuture<'a, Result<Found, SqlError>> {
         async move {
+            let freshness =
+                deletions::freshness(self.host.as_ref(), &stored.deletable(), freshness);
             let found = self.find(&stored.rows, keys, limits, freshness).await?;
             Ok(Found { rows: stored.shown(&found.rows)?, ..found })
         }

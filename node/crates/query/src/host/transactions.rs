@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::schema::DeletedEvents;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_sql::error::SqlError;
 use arrow::array::{ArrayRef, RecordBatch};
@@ -48,11 +49,16 @@ pub trait OpenTransaction: Debug + Send + Sync {
     fn unlock_since(&self, mark: u64);
 
     /// Commits events, which have the log schema of the definition that they come with. All keys
-    /// in the events of a table must be locked. The commit goes on if the future is dropped.
+    /// in the events of a table must be locked. The deletions take effect with them. The commit
+    /// goes on if the future is dropped.
     ///
     /// After an error of the kind `InDoubt` the outcome is unknown. After any other, nothing has
     /// changed.
-    async fn commit(&self, writes: Vec<PendingWrite>) -> Result<Commit, SqlError>;
+    async fn commit(
+        &self,
+        writes: Vec<PendingWrite>,
+        deletions: &[StreamDeletion],
+    ) -> Result<Commit, SqlError>;
 }
 
 /// How a lock is taken.
@@ -81,6 +87,15 @@ pub struct PendingWrite {
     pub stream: Arc<Stream>,
     /// The events in order. A batch can have any size.
     pub events: Vec<RecordBatch>,
+}
+
+/// The committed events that a transaction deletes from one stream.
+#[derive(Clone, Debug)]
+pub struct StreamDeletion {
+    /// The stream.
+    pub stream: Arc<Stream>,
+    /// At least one event.
+    pub events: DeletedEvents,
 }
 
 /// The result of an attempt to commit.

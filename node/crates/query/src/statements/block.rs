@@ -1,7 +1,7 @@
 //! `COMMIT`, and changes of the catalog inside a transaction.
 //!
-//! The catalog is not transactional. A statement that changes it takes effect at once, except that
-//! `DELETE` on a stream is put off until the rows have committed.
+//! The catalog is not transactional. A statement that changes it takes effect at once, except for
+//! `DELETE` on a stream, which commits with the rows.
 
 use alluvium_core::stream::Frontier;
 use alluvium_sql::error::SqlError;
@@ -9,7 +9,6 @@ use alluvium_sql::parser::Statement;
 use alluvium_sql::parser::foreign::ForeignStatement;
 
 use super::catalog::needs_current_catalog;
-use super::stream::delete;
 use super::transaction::commit::commit_events;
 use crate::context::Context;
 use crate::transaction::{KeptCause, Transaction, WriteState};
@@ -66,27 +65,5 @@ async fn commit_so_far(
     context: &Context,
     transaction: &Transaction,
 ) -> Result<Vec<(String, Frontier)>, SqlError> {
-    let mut writes = transaction.take()?;
-    let written = commit_events(context, &mut writes).await?;
-    let mut has_changed = !written.is_empty();
-    for buffer in writes.buffers.values() {
-        let positions = buffer.deleted();
-        if positions.is_empty() {
-            continue;
-        }
-        context.progress.set(WriteState::Committing);
-        match Box::pin(delete::commit(context, buffer.stream(), &positions)).await {
-            Err(error) if has_changed => {
-                return Err(SqlError::in_doubt(format!(
-                    "the transaction has committed, but its DELETE on stream \"{}\" may not have \
-                     taken effect: {error}",
-                    buffer.stream().definition.name
-                )));
-            }
-            outcome => outcome?,
-        }
-        context.progress.set(WriteState::Committed);
-        has_changed = true;
-    }
-    Ok(written)
+    commit_events(context, &mut transaction.take()?).await
 }

@@ -31,10 +31,10 @@ use futures::future::BoxFuture;
 use self::block::Scope;
 use self::catalog::needs_current_catalog;
 use crate::catalog::system;
-use crate::context::Context;
 use crate::context::plan_cache::CacheableQuery;
 use crate::context::result::QueryResult;
 use crate::context::row_policy::writes::is_violation;
+use crate::context::{Context, deletions};
 use crate::host::{Freshness, guard};
 use crate::statements::foreign::statements;
 use crate::statements::stream::create;
@@ -59,21 +59,31 @@ pub(crate) fn run<'a>(
 }
 
 /// Runs a statement. If a name is unknown, outdated or denied, retries once after the catalog
-/// has caught up. This is safe because a statement has no effect until all of its names are
-/// resolved.
+/// has caught up, and again whenever a deletion has overtaken it. This is safe because a statement
+/// has no effect until all of its names are resolved.
 async fn run_with_catch_up(
     context: &Context,
     sql: &str,
     parameters: &[Parameter],
     freshness: Freshness,
 ) -> Result<QueryResult, SqlError> {
-    match run_one(context, sql, parameters, freshness.clone()).await {
-        Err(error) if is_violation(&error) => Err(error),
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Denied) => {
-            context.host.catch_up().await?;
-            run_one(context, sql, parameters, freshness).await
+    let mut has_caught_up = false;
+    loop {
+        let (before, _) = context.host.catalogs();
+        let error = match run_one(context, sql, parameters, freshness.clone()).await {
+            Err(error) if is_violation(&error) => return Err(error),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Denied) => error,
+            answer => return answer,
+        };
+        let (after, _) = context.host.catalogs();
+        if deletions::changed(&before, &after).next().is_some() {
+            continue;
         }
-        answer => answer,
+        if has_caught_up {
+            return Err(error);
+        }
+        context.host.catch_up().await?;
+        has_caught_up = true;
     }
 }
 

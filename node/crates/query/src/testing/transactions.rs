@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::ids::{PartitionNumber, StreamId};
+use alluvium_core::meta::AlterStream;
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::schema::SchemaChange;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_formats::layout::Layout;
@@ -19,7 +21,7 @@ use parking_lot::Mutex;
 use super::{MemHost, MemStream, Streams, index};
 use crate::host::HostError;
 use crate::host::transactions::{
-    Commit, LockOptions, Locked, OpenTransaction, PendingWrite, TransactionHost,
+    Commit, LockOptions, Locked, OpenTransaction, PendingWrite, StreamDeletion, TransactionHost,
 };
 
 /// A table, and the values of a primary key as text.
@@ -132,7 +134,11 @@ impl OpenTransaction for MemTransaction {
         holders.retain(|_, (holder, grant)| *holder != self.number || *grant < mark);
     }
 
-    async fn commit(&self, writes: Vec<PendingWrite>) -> Result<Commit, SqlError> {
+    async fn commit(
+        &self,
+        writes: Vec<PendingWrite>,
+        deletions: &[StreamDeletion],
+    ) -> Result<Commit, SqlError> {
         tokio::task::yield_now().await;
         let mut streams = self.streams.lock();
         if streams.locks.losers.contains(&self.number) {
@@ -140,6 +146,22 @@ impl OpenTransaction for MemTransaction {
             return Ok(Commit::Retry);
         }
         writes.iter().try_for_each(|write| by_id(&mut streams, &write.stream).map(drop))?;
+        for StreamDeletion { stream, events } in deletions {
+            let mut definition = by_id(&mut streams, stream)?.stream.definition.clone();
+            let based_on = definition.schema.version();
+            let all = definition.schema.deleted().union(events);
+            definition.schema = definition.schema.altered(SchemaChange::Delete(all))?;
+            let readers = BTreeMap::new();
+            let former_queries = BTreeMap::new();
+            let id = stream.id;
+            streams.alter_stream(&AlterStream {
+                id,
+                based_on,
+                definition,
+                readers,
+                former_queries,
+            });
+        }
         streams.now += 1_000_000;
         let now = Time(streams.now);
         let mut frontiers = Vec::new();

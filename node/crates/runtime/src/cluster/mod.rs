@@ -13,13 +13,14 @@ pub mod survival;
 mod syncs;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use alluvium_base::metrics::ReplicationMetrics;
 use alluvium_core::foreign::ForeignCatalog;
 use alluvium_core::ids::{GroupId, NodeId, ProducerId, StreamId, ViewId};
 use alluvium_core::meta::access::Access;
+use alluvium_core::meta::{Deletions, Revision, TierCatalog};
 use alluvium_core::meta::{DroppedStream, Member, MemberState, Meta, Placement, SchemaCatalog};
-use alluvium_core::meta::{Revision, TierCatalog};
 use alluvium_core::replica::Sites;
 use alluvium_core::stream::Survive;
 use alluvium_core::view::View;
@@ -54,6 +55,10 @@ pub struct ClusterSnapshot {
     pub named_producers: BTreeSet<ProducerId>,
     /// The dropped streams that can be brought back.
     pub dropped: Vec<DroppedStream>,
+    /// The deletions of transactions.
+    pub deletions: Deletions,
+    /// The schema version of each stream that has deleted events.
+    pub versions_with_deletions: BTreeMap<StreamId, u32>,
     /// The created schemas.
     pub schemas: SchemaCatalog,
     /// The secrets, servers, foreign tables, sources and sinks.
@@ -78,6 +83,7 @@ pub struct Cluster {
     damaged: RwLock<BTreeMap<NodeId, BTreeSet<GroupId>>>,
     /// Nodes to which the link is broken.
     unlinked: RwLock<BTreeSet<NodeId>>,
+    heard_deletion: AtomicU64,
     changed: watch::Sender<u64>,
     metrics: ReplicationMetrics,
     clock: NodeClock,
@@ -104,6 +110,8 @@ impl ClusterSnapshot {
             let all = placed.map(|(group, it)| (*group, it.learners(&stream.definition, &members)));
             learners.extend(all.filter(|(_, nodes)| !nodes.is_empty()));
         }
+        let schemas = meta.streams().values().map(|it| (it.id, &it.definition.schema));
+        let with_deletions = schemas.filter(|(_, schema)| !schema.deleted().is_empty());
         ClusterSnapshot {
             members,
             placements,
@@ -115,6 +123,8 @@ impl ClusterSnapshot {
             revision: meta.revision(),
             named_producers: meta.named_producers().collect(),
             dropped: meta.dropped_streams().values().cloned().collect(),
+            deletions: meta.deletions().clone(),
+            versions_with_deletions: with_deletions.map(|(id, it)| (id, it.version())).collect(),
             schemas: meta.schemas().clone(),
             foreign: meta.foreign().clone(),
             tier: meta.tier().clone(),
@@ -135,6 +145,7 @@ impl Cluster {
             damaged: RwLock::default(),
             known: ArcSwap::default(),
             owners: RwLock::default(),
+            heard_deletion: AtomicU64::new(0),
             changed: watch::Sender::new(0),
             metrics: ReplicationMetrics::default(),
             clock: NodeClock::new(me),
@@ -177,6 +188,18 @@ impl Cluster {
         self.clock.configure(members.map(|member| member.node).collect(), known.version);
         self.known.store(std::sync::Arc::new(known));
         self.changed.send_modify(|count| *count += 1);
+    }
+
+    /// Records that this node can read rows which follow the deletion with this number.
+    pub fn hear_deletion(&self, serial: u64) {
+        if self.heard_deletion() < serial {
+            self.heard_deletion.fetch_max(serial, Ordering::SeqCst);
+        }
+    }
+
+    /// Returns the highest number that [`Cluster::hear_deletion`] has recorded.
+    pub fn heard_deletion(&self) -> u64 {
+        self.heard_deletion.load(Ordering::SeqCst)
     }
 
     /// Records a group's leader, or its absence, as reported by the local replica.

@@ -19,6 +19,15 @@ pub(super) struct Close(pub Time, pub Closer);
 pub(super) type Closer = oneshot::Sender<Result<(), ReadError>>;
 
 impl PartitionActor {
+    /// Tells readers which deletions their catalog needs, before they can see the rows of a step.
+    pub(super) fn hear_deletion(&self) {
+        let serial = self.shell.machine().transactions().heard_deletion();
+        if serial != 0 {
+            self.log.timeline().hear_deletion(serial);
+            self.peers.cluster().hear_deletion(serial);
+        }
+    }
+
     /// Records an outcome in the timeline. This precedes its publication, so that a reader who
     /// finds some pieces of a release also finds where it ends.
     pub(super) fn record_in_timeline(&self, outcome: &Outcome) {

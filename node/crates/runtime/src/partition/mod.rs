@@ -236,6 +236,7 @@ impl PartitionActor {
         let StepResult { applied, replies, fetch, checkpoint_wanted, installed } =
             self.shell.step(input);
         let applied_term = applied.last().map(|applied| applied.term);
+        self.hear_deletion();
         for applied in applied {
             self.record_in_timeline(&applied.outcome);
             self.writer.observe(&applied);

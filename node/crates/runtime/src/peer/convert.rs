@@ -233,19 +233,27 @@ pub fn frontier_answer(
 
 /// Decodes a boundary. A node that sends none has no transactions.
 pub fn boundary(sent: Option<proto::Boundary>) -> Boundary {
-    let proto::Boundary { offset, latest, shared, complete } = sent.unwrap_or_default();
+    let proto::Boundary { offset, latest, shared, complete, heard_deletion } =
+        sent.unwrap_or_default();
     Boundary {
         offset: Offset(offset),
         latest: Time(latest),
         shared: Time(shared),
         complete: Time(complete),
+        heard_deletion,
     }
 }
 
 /// Encodes a boundary.
 pub fn boundary_to_wire(boundary: Boundary) -> proto::Boundary {
-    let Boundary { offset, latest, shared, complete } = boundary;
-    proto::Boundary { offset: offset.0, latest: latest.0, shared: shared.0, complete: complete.0 }
+    let Boundary { offset, latest, shared, complete, heard_deletion } = boundary;
+    proto::Boundary {
+        offset: offset.0,
+        latest: latest.0,
+        shared: shared.0,
+        complete: complete.0,
+        heard_deletion,
+    }
 }
 
 /// Decodes a node's heartbeat.

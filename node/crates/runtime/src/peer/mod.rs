@@ -252,7 +252,11 @@ impl Peers {
             close: close.unwrap_or_default().0,
         };
         let answer = with_deadline(owner, client.frontier(request)).await?;
-        Ok(convert::frontier_answer(answer, &self.fragment_format))
+        let answer = convert::frontier_answer(answer, &self.fragment_format);
+        if let PeerResponse::Here(ends) = &answer {
+            self.cluster().hear_deletion(ends.boundary.heard_deletion);
+        }
+        Ok(answer)
     }
 
     /// Fetches every event of a partition from its owner.

@@ -134,7 +134,11 @@ impl Peers {
         let to = Some(self.addressed(node));
         let request = proto::ReadViewRequest { to, further: further.collect(), ..request(read) };
         let parts = with_deadline(node, client.read_view(request)).await?;
-        receive(node, parts).await
+        let views = receive(node, parts).await?;
+        for view in &views {
+            self.cluster().hear_deletion(view.boundary.heard_deletion);
+        }
+        Ok(views)
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::{GroupId, Offset};
+use alluvium_core::meta::Deletion;
 use alluvium_core::transaction::{
     Coordinator, Holder, Piece, Status, Step, Token, TransactionId, Verdict, Write,
 };
@@ -36,6 +37,8 @@ pub(super) struct Attempt {
     id: TransactionId,
     participants: Vec<GroupId>,
     coordinator: Coordinator,
+    /// The catalog's share, until the attempt has tried to record its outcome.
+    pub(super) deletion: Option<Arc<Deletion>>,
     locks: BTreeMap<GroupId, (Holder, Token)>,
     statuses: BTreeMap<GroupId, Status>,
     ends: Ends,
@@ -67,7 +70,8 @@ impl Transaction {
         self.node.peers.io().spawn(async move {
             // Nothing prepares before all pieces are staged, because a bid holds up readers.
             if let Err(cause) = attempt.stage(pieces).await {
-                return attempt.abort_unprepared(cause);
+                attempt.abort_unprepared(cause);
+                return attempt.resolve_deletion(Verdict::Aborted).await;
             }
             attempt.drive().await;
         });
@@ -96,6 +100,13 @@ impl Transaction {
         let id = TransactionId { started, nonce: self.holder.number };
         let participants = pieces.by_group.keys().copied().collect();
         let mut attempt = Attempt::new(Arc::clone(&self.node), id, participants);
+        if !pieces.deleted.is_empty() {
+            attempt.deletion = Some(Arc::new(Deletion {
+                participants: attempt.participants.clone(),
+                has_rows: pieces.by_group.values().any(|pieces| !pieces.is_empty()),
+                events: std::mem::take(&mut pieces.deleted),
+            }));
+        }
         let mut writes = BTreeMap::new();
         for (&group, pieces) in &mut pieces.by_group {
             let mut keys = Vec::new();
@@ -125,6 +136,7 @@ impl Attempt {
             id,
             coordinator: Coordinator::recover(&participants),
             participants,
+            deletion: None,
             locks: BTreeMap::new(),
             statuses: BTreeMap::new(),
             ends: Ends::new(),
@@ -148,6 +160,10 @@ impl Attempt {
             for staged in join_all(calls).await {
                 staged?;
             }
+        }
+        // This comes last, because a pending deletion holds up readers too.
+        if let Some(deletion) = &self.deletion {
+            Box::pin(self.node.prepare_deletion(self.id, Arc::clone(deletion))).await?;
         }
         Ok(())
     }
@@ -175,6 +191,7 @@ impl Attempt {
         self.stalled = Stopwatch::start();
         while self.stalled.elapsed() < ABANDON_AFTER {
             if let Some(verdict) = self.coordinator.verdict() {
+                self.resolve_deletion(verdict).await;
                 self.conclude(verdict);
             }
 
@@ -196,6 +213,7 @@ impl Attempt {
             let resolved = Box::pin(resolve).await;
             if let Some(verdict) = resolved {
                 self.cause = Some(TransactionError::Dropped);
+                self.resolve_deletion(verdict).await;
                 return self.conclude(verdict);
             }
             let is_in_doubt = DOUBT_AFTER < self.stalled.elapsed();
@@ -256,10 +274,22 @@ impl Attempt {
         has_advanced
     }
 
+    /// Returns true if a participant has aborted. After a purge, that can overrule a commit that
+    /// none of them had seen.
+    fn is_aborted(&self) -> bool {
+        self.statuses.values().any(|status| *status == Status::Aborted)
+    }
+
+    async fn resolve_deletion(&mut self, verdict: Verdict) {
+        if self.deletion.take().is_some() {
+            // No partition forgets a commit while its deletion is pending.
+            let has_committed = matches!(verdict, Verdict::Committed(_)) && !self.is_aborted();
+            Box::pin(self.node.resolve_deletion(self.id, has_committed)).await;
+        }
+    }
+
     fn conclude(&mut self, verdict: Verdict) {
-        // After a purge, the participants may have overruled a commit that none of them had seen.
-        let is_aborted = self.statuses.values().any(|status| *status == Status::Aborted);
-        let status = if is_aborted || verdict == Verdict::Aborted {
+        let status = if self.is_aborted() || verdict == Verdict::Aborted {
             self.answer(Err(self.cause.clone().unwrap_or(TransactionError::Refused)));
             CommitStatus::Aborted
         } else if verdict == Verdict::Forgotten {

@@ -6,11 +6,13 @@
 //! | `locking` | waits for row locks and detects deadlocks |
 //! | `pieces` | routes and encodes the events of a commit |
 //! | `commit` | drives [`alluvium_core::transaction::Coordinator`] |
+//! | `deletions` | takes the catalog through a commit that deletes events of streams |
 //! | `recovery` | cleans up after lost nodes and purged partitions |
 //! | `lookup` | finds the outcome of a commit that was in doubt |
 //! | `owners` | sends requests to the writers of partitions |
 
 mod commit;
+mod deletions;
 mod error;
 mod locking;
 mod lookup;

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use alluvium_core::ids::{GroupId, PartitionNumber};
+use alluvium_core::ids::{GroupId, PartitionNumber, StreamId};
+use alluvium_core::schema::DeletedEvents;
 use alluvium_core::stream::Stream;
 use alluvium_core::transaction::Piece;
 use alluvium_formats::layout::Layout;
@@ -27,6 +28,18 @@ pub struct Pieces {
     pub(super) by_group: BTreeMap<GroupId, Vec<Piece>>,
     /// The groups that belong to tables.
     pub(super) keyed: BTreeSet<GroupId>,
+    pub(super) deleted: BTreeMap<StreamId, DeletedEvents>,
+}
+
+impl Pieces {
+    /// Adds the deletion of some events of a stream. Call it after all rows have been added.
+    pub fn delete(&mut self, stream: &Stream, events: DeletedEvents) {
+        self.deleted.insert(stream.id, events);
+        // Only partitions decide a transaction, so one without rows gets an empty write.
+        if self.by_group.is_empty() {
+            self.by_group.insert(stream.groups[0], Vec::new());
+        }
+    }
 }
 
 impl Transaction {

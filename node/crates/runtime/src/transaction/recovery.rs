@@ -23,6 +23,7 @@ const UPKEEP_INTERVAL: Duration = Duration::from_millis(250);
 impl Transactions {
     /// Enforces the time limit and handles the reports of this node's partitions, until they stop.
     pub async fn run(self: Arc<Self>, mut reports: mpsc::Receiver<Stall>) {
+        let mut deletions = BTreeMap::new();
         while !reports.is_closed() {
             tokio::time::sleep(UPKEEP_INTERVAL).await;
             for transaction in self.all() {
@@ -34,6 +35,7 @@ impl Transactions {
             if !stalls.is_empty() {
                 self.handle_stalls(stalls).await;
             }
+            self.recover_deletions(&mut deletions).await;
         }
     }
 
@@ -58,14 +60,16 @@ impl Transactions {
         }
     }
 
-    fn recover(self: &Arc<Self>, id: TransactionId, participants: Vec<GroupId>) {
+    pub(super) fn recover(self: &Arc<Self>, id: TransactionId, participants: Vec<GroupId>) {
         if !self.recovering.lock().insert(id) {
             return;
         }
         self.peers.cluster().metrics().transactions.recovered.inc();
         let node = Arc::clone(self);
         self.peers.io().spawn(async move {
-            Attempt::new(Arc::clone(&node), id, participants).drive().await;
+            let mut attempt = Attempt::new(Arc::clone(&node), id, participants);
+            attempt.deletion = node.peers.cluster().known().deletions.pending.get(&id).cloned();
+            attempt.drive().await;
             node.recovering.lock().remove(&id);
         });
     }

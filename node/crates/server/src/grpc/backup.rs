@@ -37,7 +37,8 @@ use self::view_state::ViewSpool;
 use super::status;
 
 /// The maximum attempts to seal all partitions. An attempt is repeated if a stream is created or
-/// dropped during it, if its cut fails, or if the view state does not fit the sealed events.
+/// dropped during it, if it may divide a transaction, or if the view state does not fit the sealed
+/// events.
 const TRIES_MAX: usize = 5;
 
 /// The delay between attempts, in which owners and checkpoints can settle.
@@ -162,7 +163,7 @@ async fn snapshot_cluster(
 ) -> Result<Backup, Status> {
     let mut obstacle = String::new();
     for _ in 0..TRIES_MAX {
-        let known = catalog(node).await?;
+        let known = settled_catalog(node).await?;
         let views = if with_views { Some(ViewSpool::take(node, &known).await?) } else { None };
         let before = groups(&known);
         let sealed = join_all(before.iter().map(|group| seal(node, *group, remote))).await;
@@ -170,9 +171,16 @@ async fn snapshot_cluster(
             Ok(sealed) => Ok(Box::pin(cut::align(node, remote, sealed)).await),
             Err(status) => Err(status),
         };
-        let catalog = catalog(node).await?;
+        let mut catalog = catalog(node).await?;
+        let may_divide = known.deletions().may_divide(catalog.deletions());
+        // Unless the attempt is repeated, these have no rows, and so can come after the backup.
+        catalog.end_deletions(&BTreeSet::new());
         // A failed seal ends the backup, unless the cause may be that its stream was dropped.
-        if groups(&catalog) == before {
+        if may_divide {
+            obstacle = "transactions that delete from a stream and write rows kept committing \
+                        during the backup; try again between them"
+                .into();
+        } else if groups(&catalog) == before {
             match aligned?.and_then(|partitions| Backup::checked(catalog, partitions, views)) {
                 Ok(backup) => return Ok(backup),
                 Err(reason) => obstacle = reason,
@@ -184,6 +192,16 @@ async fn snapshot_cluster(
         tokio::time::sleep(RETRY_WAIT).await;
     }
     Err(Status::unavailable(obstacle))
+}
+
+/// Returns the catalog, after a short wait for the transactions that delete events and write rows.
+async fn settled_catalog(node: &Node) -> Result<Box<Meta>, Status> {
+    let cluster = node.peers.cluster();
+    let mut changes = cluster.changes();
+    let settled = changes.wait_for(|_| !cluster.known().deletions.has_pending_rows());
+    // After a timeout, the attempt finds that they are still pending.
+    let _ = tokio::time::timeout(RETRY_WAIT, settled).await.is_ok();
+    catalog(node).await
 }
 
 /// Returns the catalog without the dropped streams, whose events a backup does not hold.

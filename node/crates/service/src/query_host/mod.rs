@@ -5,6 +5,7 @@
 pub mod cluster;
 mod consumers;
 mod cut;
+mod deletions;
 mod foreign;
 mod gates;
 pub mod queries;
@@ -304,6 +305,14 @@ impl CatalogHost for NodeHost {
         let unknown = "cannot determine whether it exists, because the catalog is unavailable";
         let caught_up = self.meta.catch_up().await;
         caught_up.map_err(|error| HostError::Unavailable { reason: format!("{unknown}: {error}") })
+    }
+
+    async fn await_deletions(&self, streams: &[StreamId]) -> Result<(), HostError> {
+        self.settle_deletions(streams).await
+    }
+
+    fn needs_fresh_read(&self, streams: &[StreamId]) -> bool {
+        streams.iter().any(|id| self.cluster.known().deletions.with_rows.contains_key(id))
     }
 
     async fn create_stream(

@@ -6,7 +6,7 @@ use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::rows;
 use alluvium_query::host::transactions::{
-    Commit, LockOptions, Locked, OpenTransaction, PendingWrite, TransactionHost,
+    Commit, LockOptions, Locked, OpenTransaction, PendingWrite, StreamDeletion, TransactionHost,
 };
 use alluvium_query::{ErrorKind, SqlError, SqlState};
 use alluvium_runtime::transaction::{
@@ -65,7 +65,11 @@ impl OpenTransaction for NodeTransaction {
         self.transaction.unlock_since(mark);
     }
 
-    async fn commit(&self, writes: Vec<PendingWrite>) -> Result<Commit, SqlError> {
+    async fn commit(
+        &self,
+        writes: Vec<PendingWrite>,
+        deletions: &[StreamDeletion],
+    ) -> Result<Commit, SqlError> {
         // The engine has charged the quota. A large commit must leave budget for plain appends.
         let bytes: usize = writes.iter().flat_map(|write| &write.events).map(rows::own_bytes).sum();
         let admitted =
@@ -77,6 +81,9 @@ impl OpenTransaction for NodeTransaction {
         for PendingWrite { stream, events } in writes {
             self.transaction.encode(&mut pieces, &stream, events).map_err(sql_error)?;
             streams.push(stream);
+        }
+        for StreamDeletion { stream, events } in deletions {
+            pieces.delete(stream, events.clone());
         }
 
         let ends = match self.transaction.commit(pieces).await {

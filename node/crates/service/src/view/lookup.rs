@@ -20,6 +20,9 @@ use super::stored_keys;
 /// The maximum size of a lookup result: four times gRPC's default message limit.
 pub const RESULT_BYTES_MAX: usize = 16 << 20;
 
+/// The most generations of a view that a lookup tries. Each `DELETE` on its streams begins one.
+const GENERATIONS_MAX: usize = 64;
+
 /// A lookup request.
 #[derive(Clone, Debug)]
 pub struct Lookup {
@@ -58,10 +61,27 @@ pub async fn lookup(
     reader: &dyn ViewReader,
     request: &Lookup,
 ) -> Result<LookupResult, ViewAccessError> {
+    let mut generations = 1;
+    loop {
+        match lookup_once(reader, request).await {
+            Err(ViewAccessError::Ended { .. }) if generations < GENERATIONS_MAX => generations += 1,
+            outcome => return outcome,
+        }
+    }
+}
+
+async fn lookup_once(
+    reader: &dyn ViewReader,
+    request: &Lookup,
+) -> Result<LookupResult, ViewAccessError> {
     let mut notices = Vec::new();
     let (rows, frontier, notice) = match reader.stored(&request.view)? {
         Some((engine, stored)) => {
-            let Found { rows, mut frontiers, quarantined } = find(engine, &stored, request).await?;
+            let found = find(engine, &stored, request).await;
+            if !stored.is_current(engine.host().as_ref()).await? {
+                return Err(ViewAccessError::Ended { view: request.view.clone() });
+            }
+            let Found { rows, mut frontiers, quarantined } = found?;
             let read = stored.streams().iter().map(|stream| stream.definition.name.as_str());
             notices = engine.host().source_notices(&Vec::from_iter(read));
             let stream = &stored.streams()[0];

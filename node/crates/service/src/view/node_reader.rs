@@ -136,8 +136,11 @@ impl NodeViewReader {
         Ok(Running { served, stream, locations })
     }
 
-    /// Fails if the requested generation of the view is no longer served.
-    fn check_generation(&self, view: &ViewGroups) -> Result<(), ViewAccessError> {
+    /// Fails if the requested generation of the view is no longer served. Call it after a read: if
+    /// the groups lack the deletion of a transaction that they include, that ends the generation.
+    async fn check_generation(&self, view: &ViewGroups) -> Result<(), ViewAccessError> {
+        let settled = self.engine.host().await_deletions(&[view.stream.id]).await;
+        settled.map_err(|error| unavailable(&view.name, &error.to_string()))?;
         match self.views.generation(view.id) {
             Some(_) => Ok(()),
             None => Err(ViewAccessError::Ended { view: view.name.clone() }),
@@ -146,6 +149,10 @@ impl NodeViewReader {
 
     /// Returns the frontier that the result must reach.
     async fn ends(&self, view: &ViewGroups, wait: &Wait) -> Result<Frontier, ViewAccessError> {
+        let may_be_stale = !matches!(wait, Wait::For(Freshness::Linearizable | Freshness::AsOf(_)));
+        if may_be_stale && self.engine.host().needs_fresh_read(&[view.stream.id]) {
+            return self.present_ends(view, &Freshness::Linearizable).await;
+        }
         match wait {
             Wait::Not => Ok(Frontier::default()),
             Wait::For(fresh @ (Freshness::Linearizable | Freshness::MaxStaleness(_))) => {
@@ -318,7 +325,7 @@ impl ViewReader for NodeViewReader {
         let mut tries = Retries::default();
         loop {
             let read = self.try_read(view, &ends, &keys, &tries).await;
-            self.check_generation(view)?;
+            self.check_generation(view).await?;
             match read {
                 Ok(read) => return Ok(read),
                 Err(error) => tries.after(error).await?,
@@ -335,7 +342,7 @@ impl ViewReader for NodeViewReader {
         let mut tries = Retries::default();
         let (found, read) = loop {
             let found = self.poll_changes(view, since, groups_max, &tries).await;
-            self.check_generation(view)?;
+            self.check_generation(view).await?;
             match found {
                 Ok(found) => break found,
                 Err(error) => tries.after(error).await?,

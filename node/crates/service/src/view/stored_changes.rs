@@ -75,6 +75,7 @@ pub(super) async fn follow(
 impl Subscription<'_> {
     async fn run(&mut self, engine: &Engine, from: &Begin) -> Result<Infallible, End> {
         let Followed { mut snapshot, frontiers, mut updates } = engine.follow(self.rows).await?;
+        self.check_current(engine).await?;
         let view = self.name.to_owned();
         if let Begin::Frontier { frontier, view: generation, .. } = from {
             if generation.is_some_and(|it| it != self.rows.id()) {
@@ -94,8 +95,14 @@ impl Subscription<'_> {
         drop(snapshot);
         loop {
             match updates.next().await {
-                Some(Update::Rows(changes)) => self.add_changes(&changes).await?,
-                Some(Update::Reached(frontiers)) => self.finish(&frontiers).await?,
+                Some(Update::Rows(changes)) => {
+                    self.check_current(engine).await?;
+                    self.add_changes(&changes).await?;
+                }
+                Some(Update::Reached(frontiers)) => {
+                    self.check_current(engine).await?;
+                    self.finish(&frontiers).await?;
+                }
                 Some(Update::Overflow) => {
                     return Err(End::Failed(ViewAccessError::Forgotten { view }));
                 }
@@ -107,6 +114,13 @@ impl Subscription<'_> {
                 None => return Err(End::Failed(ViewAccessError::Ended { view })),
             }
         }
+    }
+
+    async fn check_current(&mut self, engine: &Engine) -> Result<(), End> {
+        if self.rows.is_current(engine.host().as_ref()).await? {
+            return Ok(());
+        }
+        Err(End::Failed(ViewAccessError::Ended { view: self.name.to_owned() }))
     }
 
     async fn add_changes(&mut self, changes: &Changes) -> Result<(), End> {

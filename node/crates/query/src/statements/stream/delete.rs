@@ -3,7 +3,7 @@
 //! A query finds the offsets of the events, and a change of the stream's definition records them
 //! ([`alluvium_core::schema::DeletedEvents`]). The same change replaces the views that include the
 //! stream with empty generations, so no statement sees a deleted event in a view either. In a
-//! transaction, the offsets are buffered until the commit.
+//! transaction, the offsets are buffered, and the commit takes them to the catalog.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,6 +26,7 @@ use futures::TryStreamExt;
 
 use super::alter::check_not_audit;
 use crate::context::{Context, QueryResult, staging};
+use crate::host::transactions::StreamDeletion;
 use crate::host::{Freshness, HostError};
 use crate::statements::stream::alter;
 use crate::statements::transaction::commit::present;
@@ -99,29 +100,37 @@ pub(crate) async fn delete_events(
         }
         notices.push(staging::leave_transaction(context, &stream)?);
     }
-    let count =
-        record(context, &stream, &committed, &|| staging::record_direct_write(context)).await?;
+    let count = record(context, &stream, &committed).await?;
     Ok(QueryResult { notices, ..QueryResult::done(CommandTag::Delete(count)) })
 }
 
-/// Deletes the events whose `_partition` and `_offset` a transaction has buffered.
-pub(crate) async fn commit(
+/// Checks that the events whose `_partition` and `_offset` a transaction has buffered can still be
+/// deleted. Returns `None` if none of them is left.
+pub(crate) async fn checked(
     context: &Context,
-    stream: &Stream,
+    found_in: &Stream,
     positions: &[RecordBatch],
-) -> Result<(), SqlError> {
-    let mut found = DeletedEvents::default();
-    add(positions, &mut found);
-    record(context, stream, &found, &|| ()).await.map(drop)
+) -> Result<Option<StreamDeletion>, SqlError> {
+    let mut events = DeletedEvents::default();
+    add(positions, &mut events);
+    if events.is_empty() {
+        return Ok(None);
+    }
+    context.host.catch_up().await?;
+    let dropped = || HostError::UnknownStream { name: found_in.definition.name.clone() };
+    let stream = present(context, found_in.id).ok_or_else(dropped)?;
+    if with_earlier(&stream, &events)? == *stream.definition.schema.deleted() {
+        return Ok(None);
+    }
+    check_views_can_start_over(context, &stream).await?;
+    Ok(Some(StreamDeletion { stream, events }))
 }
 
-/// Adds deleted events to a stream's definition, and returns the number of new ones. Calls
-/// `on_proposal` before anything can change.
+/// Adds deleted events to a stream's definition at once, and returns the number of new ones.
 async fn record(
     context: &Context,
     found_in: &Stream,
     found: &DeletedEvents,
-    on_proposal: &(dyn Fn() + Sync),
 ) -> Result<u64, SqlError> {
     let dropped = || HostError::UnknownStream { name: found_in.definition.name.clone() };
     let mut attempt = 0;
@@ -142,7 +151,7 @@ async fn record(
         let readers =
             binder.readers(&stream.definition.name).map(|it| (it.id, it.definition.query.clone()));
         let definition = StreamDefinition { schema, ..stream.definition.clone() };
-        on_proposal();
+        staging::record_direct_write(context);
         if alter::propose(context, &stream, &binder, definition, readers.collect(), attempt).await?
         {
             return Ok(count);

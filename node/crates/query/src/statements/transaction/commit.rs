@@ -10,13 +10,14 @@ use alluvium_sql::error::{ErrorKind, SqlError, SqlState};
 use super::{UPSERT_DELAYS, locks};
 use crate::context::Context;
 use crate::host::transactions::{Commit, LockOptions, OpenTransaction, PendingWrite};
+use crate::statements::stream::delete;
 use crate::transaction::buffer::Buffer;
 use crate::transaction::{WriteState, Writes};
 
 /// The longest wait for a lost lock. Its new holder is likely to change the row anyway.
 const RELOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Commits the events among some writes, and returns a frontier after them for each stream.
+/// Commits some writes, and returns a frontier for each stream that got events.
 /// `context` must not show the writes.
 pub(crate) async fn commit_events(
     context: &Context,
@@ -32,13 +33,21 @@ pub(crate) async fn commit_events(
             pending.push(PendingWrite { stream, events: vec![events] });
         }
     }
-    if pending.is_empty() {
+    let mut deletions = Vec::new();
+    for buffer in writes.buffers.values() {
+        let positions = buffer.deleted();
+        if !positions.is_empty() {
+            deletions
+                .extend(Box::pin(delete::checked(context, buffer.stream(), &positions)).await?);
+        }
+    }
+    if pending.is_empty() && deletions.is_empty() {
         return Ok(Vec::new());
     }
 
     for seconds in UPSERT_DELAYS {
         context.progress.set(WriteState::Committing);
-        let outcome = open.commit(pending.clone()).await;
+        let outcome = open.commit(pending.clone(), &deletions).await;
         if let Ok(Commit::Done(frontiers)) = outcome {
             context.progress.set(WriteState::Committed);
             let names = pending.iter().map(|write| write.stream.definition.name.clone());

@@ -169,6 +169,8 @@ impl PartitionActor {
         let now = self.peers.cluster().clock().now();
         let partition = self.shell.machine();
         let horizon = partition.transactions().next_horizon(now);
+        let heard = partition.transactions().heard_deletion();
+        let horizon = self.peers.cluster().known().deletions.limit_horizon(horizon, heard);
         let entry = Entry { now, checked_at: partition.end(), horizon, steps };
         self.step(Input::Propose { request, command: Command::Transact(entry).encode() }, ctx);
     }
