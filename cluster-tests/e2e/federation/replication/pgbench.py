@@ -73,7 +73,7 @@ def _load_and_kill(
     until_redundant(nodes)
 
 
-def run(reads: int, kills: int, scale: int, clients: int, seconds: float) -> str:
+def run(reads: int, kills: int, scale: int, clients: int, seconds: float, sessions: int = 1) -> str:
     with ExitStack() as stack:
         postgres = stack.enter_context(Postgres())
         postgres.pgbench("--initialize", f"--scale={scale}").communicate()
@@ -85,11 +85,11 @@ def run(reads: int, kills: int, scale: int, clients: int, seconds: float) -> str
         wait_for(nodes[0], SOURCE, seconds=CATCH_UP_SECONDS)
         nodes[0].sql(f"CREATE MATERIALIZED VIEW sums AS {SUMS}")
 
-        readers = [stack.enter_context(Reader(node, LOOKUP, kills=True)) for node in nodes]
+        readers = [stack.enter_context(Reader(it, LOOKUP, kills=True)) for it in nodes * sessions]
         rounds = 0
         loaded_reads = 0
         while rounds < kills or loaded_reads < reads:
-            _load_and_kill(postgres, readers, rounds, clients, seconds)
+            _load_and_kill(postgres, readers[: len(nodes)], rounds, clients, seconds)
             _require_agreement(readers)
             rounds += 1
             loaded_reads = sum(reader.reads for reader in readers)
@@ -120,6 +120,7 @@ def main() -> None:
     parser.add_argument("--kills", type=int, default=6, help="at least")
     parser.add_argument("--scale", type=int, default=1)
     parser.add_argument("--clients", type=int, default=4)
+    parser.add_argument("--sessions", type=int, default=12, help="that read from each node")
     parser.add_argument("--seconds", type=float, default=10, help="between kills, on average")
     print(run(**vars(parser.parse_args())))
 
