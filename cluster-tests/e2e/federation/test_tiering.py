@@ -331,6 +331,59 @@ class Tiering(Case):
         self.evicted(copy, 160)
         self.assertEqual(copy.sql(f"{TOTALS} ORDER BY 1"), totals(160))
 
+    def test_a_node_that_joins_a_copy_of_a_snapshot_changes_nothing_in_the_store(self):
+        store = self.directory()
+        flags = [f"--tier-url=file://{store}", "--query-timeout=2s", *SEALING]
+        original, copy = self.enterContext(Node(*flags)), Node(*flags)
+        original.sql(STREAM.replace("partitions = 2", "partitions = 2, replicas = 1"))
+        insert(original, 0, 100)
+        self.evicted(original, 100)
+        original.kill()
+        shutil.copytree(original.folder / "data", copy.folder / "data")
+        # A link has the birth time of its file, as a snapshot does.
+        lease = copy.folder / "data/tier-lease"
+        lease.unlink()
+        lease.hardlink_to(original.folder / "data/tier-lease")
+        before = uploads(store)
+        self.enterContext(copy)
+        until(lambda: "from which this was copied" in copy.output(), 20)
+
+        joined = self.enterContext(Node(*flags, seed=copy))
+        self.decommission(copy, joined)
+        self.assertEqual(joined.sql(f"{TOTALS} ORDER BY 1"), totals(100))
+        joined.sql("DROP STREAM logs")
+        time.sleep(5)
+        self.assertEqual(uploads(store), before)
+        self.assertEqual(metric(joined, "tier_failing"), 1)
+        self.assertIn("node 1 may", joined.output())
+
+        joined.run(*claim_in(joined.output(), store), online=False)
+        until(lambda: uploads(store) == {})
+        until(lambda: metric(joined, "tier_failing") == 0)
+
+    def test_a_node_on_another_volume_uploads_but_deletes_nothing(self):
+        store = self.directory()
+        node = self.enterContext(Node(f"--tier-url=file://{store}", "--query-timeout=2s", *SEALING))
+        node.sql(STREAM)
+        insert(node, 0, 100)
+        self.evicted(node, 100)
+        node.kill()
+        # The id of the volume ends the record, after the path.
+        lease = node.folder / "data/tier-lease"
+        record = lease.read_bytes()
+        end = 21 + int.from_bytes(record[17:21], "little")
+        lease.write_bytes(record[:end] + b"\x05\0\0\0other")
+        node.start()
+        insert(node, 100, 200)
+        self.evicted(node, 200)
+        before = uploads(store)
+        node.sql("DROP STREAM logs")
+        time.sleep(5)
+        self.assertEqual(uploads(store), before)
+        self.assertEqual(metric(node, "tier_failing"), 1)
+        node.run(*claim_in(node.output(), store), online=False)
+        until(lambda: uploads(store) == {})
+
     def test_a_copy_holds_its_sinks_until_it_is_given_the_directory(self) -> None:
         store = self.directory()
         target = self.directory()

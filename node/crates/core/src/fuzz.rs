@@ -170,7 +170,7 @@ fn foreign() -> Vec<MetaCommand> {
         ForeignChange::Repair("orders".into()),
     ];
     let file = TieredFile { id: 1, first: Offset(0), end: Offset(2), deleted: 0 };
-    let tier = [TierChange::Begin(1), TierChange::Commit(file)]
+    let tier = [TierChange::Begin(1), TierChange::Commit(file), TierChange::Suspect(NodeId(1))]
         .map(|change| MetaCommand::Tier { group: GroupId(1), change });
     changes
         .map(|change| MetaCommand::Foreign(ForeignCommand { name: "s".into(), change }))

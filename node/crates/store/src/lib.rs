@@ -77,6 +77,7 @@ mod tombstone;
 mod view_check;
 mod view_partition;
 mod views;
+mod volume;
 
 // Linked for the RocksDB archive that it carries.
 

@@ -8,13 +8,15 @@
 //! Invariant: the files of a partition are contiguous and in offset order.
 //!
 //! ```text
-//! command:    group u64 | 0, begin: token u64; 1, commit: file; 2, expire: start u64
+//! command:    group u64 | 0, begin: token u64; 1, commit: file; 2, expire: start u64;
+//!             3, suspect: node u64; 4, clear: node u64
 //! checkpoint: token u64 | removals u64 | kept: list of u64
 //!             | list of (group u64 | pending u64 | list of file)
 //! file:       id u64 | first u64 | end u64 | deleted u64
 //! ```
 //!
-//! The kept uploads of an inherited directory include [`INHERITED`].
+//! The kept uploads of an inherited directory include [`INHERITED`], and those of a cluster that
+//! may be a copy include a [`SUSPECT`] mark for each node that has seen a sign of that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,11 +25,14 @@ use super::catalog::Meta;
 use super::outcome::MetaOutcome;
 use super::schema_codec::tag;
 use crate::codec::{Malformed, Reader, Writer};
-use crate::ids::{GroupId, Index, Offset};
+use crate::ids::{GroupId, Index, NodeId, Offset};
 
 /// The id that marks a directory as inherited. No upload has it, so a release that does not know
 /// the mark preserves it like any other kept upload.
 const INHERITED: u64 = 0;
+
+/// The id that marks a node as suspect, once the node's id is added. No upload reaches it.
+const SUSPECT: u64 = 1 << 63;
 
 /// The files of all partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,7 +67,7 @@ pub struct TieredFile {
     pub deleted: u64,
 }
 
-/// A change to the files of a partition.
+/// A change to the files of a partition, or with the meta group to the suspects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TierChange {
     /// Starts an upload, and gives up the pending one. The token applies if there is none yet.
@@ -71,6 +76,10 @@ pub enum TierChange {
     Commit(TieredFile),
     /// Forgets the files that end at or before an offset, and gives up the pending upload.
     Expire(Offset),
+    /// Records that a node's data directory may be a copy of one that holds a lease.
+    Suspect(NodeId),
+    /// Forgets that, because the lease has ended.
+    Clear(NodeId),
 }
 
 impl TierCatalog {
@@ -106,6 +115,11 @@ impl TierCatalog {
         self.kept.contains(&INHERITED)
     }
 
+    /// Returns the nodes whose data directories may be copies. Some may no longer be members.
+    pub fn suspects(&self) -> impl Iterator<Item = NodeId> {
+        self.kept.range(SUSPECT..).map(|mark| NodeId(mark - SUSPECT))
+    }
+
     /// Returns true if an upload may start the directory in a store that does not have it. At most
     /// one upload may at a time, so nodes that disagree on the store do not both use theirs.
     #[must_use]
@@ -119,6 +133,14 @@ impl TierCatalog {
         let listed = self.partitions.values().flat_map(|it| &it.files).map(|file| file.id);
         let pending = self.partitions.values().map(|it| it.pending).filter(|id| *id != 0);
         listed.chain(pending).chain(self.kept.iter().copied()).collect()
+    }
+
+    fn upload_count(&self, group: GroupId) -> usize {
+        self.partitions.get(&group).map_or(0, |partition| partition.upload_count())
+    }
+
+    fn partition_mut(&mut self, group: GroupId) -> &mut TieredPartition {
+        Arc::make_mut(self.partitions.entry(group).or_default())
     }
 
     pub(super) fn encode(&self, writer: &mut Writer) {
@@ -206,14 +228,24 @@ impl TierChange {
                 writer.u8(2);
                 writer.u64(start.0);
             }
+            TierChange::Suspect(node) => {
+                writer.u8(3);
+                writer.u64(node.0);
+            }
+            TierChange::Clear(node) => {
+                writer.u8(4);
+                writer.u64(node.0);
+            }
         }
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<TierChange, Malformed> {
-        Ok(match tag(reader, 2, "change to tiered files")? {
+        Ok(match tag(reader, 4, "change to tiered files")? {
             0 => TierChange::Begin(reader.u64()?),
             1 => TierChange::Commit(TieredFile::decode(reader)?),
-            _ => TierChange::Expire(Offset(reader.u64()?)),
+            2 => TierChange::Expire(Offset(reader.u64()?)),
+            3 => TierChange::Suspect(NodeId(reader.u64()?)),
+            _ => TierChange::Clear(NodeId(reader.u64()?)),
         })
     }
 }
@@ -261,22 +293,31 @@ impl Meta {
             return MetaOutcome::NothingToDo;
         }
         let tier = Arc::make_mut(&mut self.tier);
-        let partition = Arc::make_mut(tier.partitions.entry(group).or_default());
         let expected =
-            partition.upload_count() + usize::from(matches!(change, TierChange::Begin(_)));
+            tier.upload_count(group) + usize::from(matches!(change, TierChange::Begin(_)));
         match change {
             TierChange::Begin(token) => {
-                partition.pending = index.0;
+                tier.partition_mut(group).pending = index.0;
                 tier.token = if tier.token == 0 { token } else { tier.token };
             }
-            TierChange::Commit(file) if partition.commit(file) => {}
-            TierChange::Commit(_) => return MetaOutcome::NothingToDo,
+            TierChange::Commit(file) => {
+                if !tier.partition_mut(group).commit(file) {
+                    return MetaOutcome::NothingToDo;
+                }
+            }
             TierChange::Expire(start) => {
+                let partition = tier.partition_mut(group);
                 partition.pending = 0;
                 partition.files.retain(|file| start < file.end);
             }
+            TierChange::Suspect(node) => {
+                tier.kept.insert(SUSPECT | node.0);
+            }
+            TierChange::Clear(node) => {
+                tier.kept.remove(&(SUSPECT | node.0));
+            }
         }
-        tier.removals = tier.removals.wrapping_add(u64::from(partition.upload_count() < expected));
+        tier.removals = tier.removals.wrapping_add(u64::from(tier.upload_count(group) < expected));
         MetaOutcome::TierChanged { token: tier.token, upload: index.0 }
     }
 

@@ -16,6 +16,7 @@ use super::command::MetaCommand;
 use super::foreign::{ForeignChange, ForeignCommand};
 use super::names::{PUBLIC, split_table_name};
 use super::rename::RenameView;
+use super::tier::TierChange;
 use crate::view::Dialect;
 
 /// The version of a new cluster.
@@ -70,6 +71,9 @@ pub const GRAPH_FINGERPRINTS: u32 = 11;
 /// From this version on, every node binds views to the ids of columns, and the commands that edit
 /// the queries of views check that no other command has edited them first.
 pub const VIEW_BINDINGS: u32 = 11;
+
+/// From this version on, the catalog records the nodes that may run on a copy of a data directory.
+pub const TIER_SUSPECTS: u32 = 11;
 
 /// The version from which all nodes know the file option `exact_paths`.
 pub const EXACT_PATH_VALUES: u32 = 11;
@@ -176,6 +180,9 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
     let uses_schema =
         command.new_table_name().is_some_and(|name| split_table_name(name).0 != PUBLIC);
     match command {
+        MetaCommand::Tier { change: TierChange::Suspect(_) | TierChange::Clear(_), .. } => {
+            ("report a copied data directory", TIER_SUSPECTS)
+        }
         MetaCommand::Tier { .. } => ("use tiered storage", FEDERATION),
         MetaCommand::Foreign(ForeignCommand {
             change: ForeignChange::Create(definition) | ForeignChange::Replace(definition),

@@ -4,9 +4,9 @@ use alluvium_core::foreign::replication::{Gate, SourceTable, TableState, TableSt
 use alluvium_core::foreign::{
     Definition, ForeignKind, ForeignTable, Link, Options, Remote, Server, Status, Wrapper,
 };
-use alluvium_core::ids::{GroupId, Index, Offset, PartitionNumber};
+use alluvium_core::ids::{GroupId, Index, NodeId, Offset, PartitionNumber};
 use alluvium_core::meta::access::{Object, Privilege};
-use alluvium_core::meta::version::SCHEMA_SOURCES;
+use alluvium_core::meta::version::{SCHEMA_SOURCES, TIER_SUSPECTS};
 use alluvium_core::meta::{
     FEDERATION, ForeignChange, ForeignCommand, KAFKA, Meta, MetaCommand, MetaOutcome, NotAdmitted,
     TABLES, TierChange, TieredFile,
@@ -240,6 +240,28 @@ fn a_recovered_cluster_never_starts_the_directory_that_it_inherits() {
     assert_eq!(meta.checkpoint()[0], format, "the mark needs no newer checkpoint");
     let meta = Meta::restore(&meta.checkpoint()).unwrap();
     assert!(meta.tier().is_inherited() && !meta.tier().may_start_directory(10));
+}
+
+#[test]
+fn a_suspect_stays_until_it_is_cleared_and_keeps_the_directory_in_use() {
+    let of_meta = |change| MetaCommand::Tier { group: GroupId::META, change };
+    let suspect = of_meta(TierChange::Suspect(NodeId(2)));
+    let clear = of_meta(TierChange::Clear(NodeId(2)));
+    assert!(suspect.encode().ends_with(b"\x03\x02\0\0\0\0\0\0\0"));
+    assert!(clear.encode().ends_with(b"\x04\x02\0\0\0\0\0\0\0"));
+    assert!(matches!(with_objects().admit(&suspect), Err(NotAdmitted::ClusterVersionTooLow(_))));
+
+    let mut meta = at_version(TIER_SUSPECTS);
+    run(&mut meta, &create("b"));
+    assert_eq!(run(&mut meta, &suspect), MetaOutcome::NothingToDo, "there is no directory yet");
+    tier(&mut meta, 10, TierChange::Begin(7));
+    tier(&mut meta, 11, TierChange::Expire(Offset(0)));
+    run(&mut meta, &suspect);
+    let mut meta = Meta::restore(&meta.checkpoint()).unwrap();
+    assert_eq!(Vec::from_iter(meta.tier().suspects()), [NodeId(2)]);
+    assert!(!meta.tier().is_unused() && !meta.tier().is_inherited());
+    run(&mut meta, &clear);
+    assert!(meta.tier().suspects().next().is_none() && meta.tier().is_unused());
 }
 
 /// The fixture is a checkpoint of version 11. Later releases must restore it to the same state.

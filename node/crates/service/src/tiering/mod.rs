@@ -55,6 +55,9 @@ enum TierError {
     /// The directory is not this node's to change. The text has the reason and the remedy.
     #[error("{0}")]
     NotOwner(String),
+    /// The cluster may be a copy, and deletes nothing. The text has the reason and the remedy.
+    #[error("{0}")]
+    Suspected(String),
     #[error(transparent)]
     Remote(#[from] ConnectorError),
     #[error(transparent)]
@@ -122,12 +125,16 @@ async fn move_segments(tiering: Tiering<'_>) {
             }
             waiting_bytes += upload::waiting_bytes(node, &replica.log);
         }
+        let failure = failure.or_else(|| tiering.ownership.check_no_suspect().err());
         gauges.tier_waiting_bytes.set(waiting_bytes.cast_signed());
         gauges.tier_failing.set(i64::from(failure.is_some()));
         let kind = failure.as_ref().map(std::mem::discriminant);
         match failure.as_ref().filter(|_| kind != last_failure) {
             Some(error @ TierError::NotOwner(_)) => {
                 tracing::error!(%error, "this node only reads from tiered storage");
+            }
+            Some(error @ TierError::Suspected(_)) => {
+                tracing::error!(%error, "this cluster deletes nothing in tiered storage");
             }
             Some(error) => {
                 tracing::warn!(%error, "cannot move segments to tiered storage; will retry");

@@ -8,6 +8,10 @@
 //!   started as it is has the same ids, but its count has fallen behind. While the original is
 //!   stopped the counts are equal, and only that file shows that it has been copied.
 //!
+//! A node that has seen a sign of being a copy enters itself in the catalog as a *suspect*. While
+//! the lease of a suspect lasts, its cluster deletes nothing, and no member gets its first lease.
+//! That restrains the nodes that join a copy, also after the copied ones have been removed.
+//!
 //! A store without the directory is the wrong store, unless the cluster has no files yet.
 
 use std::sync::Arc;
@@ -15,11 +19,13 @@ use std::time::Duration;
 
 use alluvium_base::clock::{self, Stopwatch};
 use alluvium_connectors::{TierClient, TierDirectory, TierLease};
-use alluvium_core::meta::TierCatalog;
+use alluvium_core::ids::{GroupId, NodeId};
+use alluvium_core::meta::version::TIER_SUSPECTS;
+use alluvium_core::meta::{MetaCommand, TierCatalog, TierChange};
 use alluvium_core::time::Time;
 use alluvium_runtime::cluster::Cluster;
 use alluvium_runtime::meta::MetaHandle;
-use alluvium_store::Store;
+use alluvium_store::{LocalLease, Store};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
@@ -41,6 +47,8 @@ pub(super) struct Ownership<'a> {
     store: &'a Arc<Store>,
     client: &'a TierClient,
     tenure: Mutex<Option<Tenure>>,
+    /// The time since a node that needs no lease has looked for that of an original.
+    looked: Mutex<Option<Stopwatch>>,
 }
 
 /// The time for which this process has held its lease.
@@ -65,7 +73,14 @@ impl<'a> Ownership<'a> {
         store: &'a Arc<Store>,
         client: &'a TierClient,
     ) -> Ownership<'a> {
-        Ownership { cluster, meta, store, client, tenure: Mutex::default() }
+        Ownership {
+            cluster,
+            meta,
+            store,
+            client,
+            tenure: Mutex::default(),
+            looked: Mutex::default(),
+        }
     }
 
     /// Renews the lease if the cluster has files and a renewal is due.
@@ -77,11 +92,29 @@ impl<'a> Ownership<'a> {
             *tenure = None;
         }
         let is_fresh = |tenure: &Tenure| tenure.renewed.elapsed() < RENEWAL_INTERVAL;
-        if !tier.has_files() || tenure.as_ref().is_some_and(is_fresh) {
+        if tier.token == 0 || tenure.as_ref().is_some_and(is_fresh) {
             return Ok(());
         }
+        let is_held = tenure.is_some();
         drop(tenure);
-        self.renew().await.map(drop)
+        if tier.has_files() || tier.suspects().next().is_some() {
+            self.renew().await?;
+        } else if !is_held && let Err(error) = self.look_for_original(&tier).await {
+            tracing::debug!(%error, "cannot read the lease in tiered storage; will retry");
+        }
+        Ok(())
+    }
+
+    /// Fails if the catalog has a suspect. The cluster must not delete anything then.
+    pub(super) fn check_no_suspect(&self) -> Result<(), TierError> {
+        let tier = self.catalog();
+        let Some(suspect) = tier.suspects().next() else { return Ok(()) };
+        Err(TierError::Suspected(format!(
+            "node {} may run on a copy or a snapshot of a data directory; if no other copy of this \
+             cluster will run again, take the objects over with: {}",
+            suspect.0,
+            self.directory(&tier).claim_command(&self.client.url)
+        )))
     }
 
     /// Confirms with the store that this node may change the directory. Precedes every change.
@@ -156,16 +189,28 @@ impl<'a> Ownership<'a> {
     ) -> Result<(), TierError> {
         let me = self.cluster.me();
         let found = self.client.lease(directory, me).await?;
-        let store = Arc::clone(self.store);
-        let own = spawn_blocking(move || store.local_lease()).await??;
+        let own = self.local_lease().await?;
         let held_since = tenure.as_ref().map(|tenure| tenure.since);
         // A claim ends all leases, and so admits a copy.
-        if own.is_copy && held_since.is_none() && found.is_some() {
-            return Err(self.refusal(directory, COPIED_FROM));
+        let may_be_of_original = held_since.is_none() && found.is_some();
+        if may_be_of_original && own.is_copy {
+            return self.refuse_copy(directory, COPIED_FROM).await;
         }
         let Some(renewals) = next_renewal(own.renewals, held_since, found) else {
-            return Err(self.refusal(directory, "a newer copy of this node's data directory"));
+            return self.refuse_copy(directory, "a newer copy of this node's data directory").await;
         };
+        // Another volume is no proof of a copy, so the node goes on, but as a suspect.
+        if may_be_of_original && own.is_on_other_volume {
+            self.enter_as_suspect().await?;
+        }
+        // A node without a lease has no evidence of its own, and relies on that of the others.
+        if found.is_none() {
+            self.meta.catch_up().await?;
+        }
+        let suspect = self.review_suspects(directory).await?;
+        if let Some(suspect) = suspect.filter(|_| found.is_none()) {
+            return Err(self.refusal(directory, &original_of(suspect)));
+        }
         // The disk goes first, so that a crash never leaves it behind the store.
         let store = Arc::clone(self.store);
         spawn_blocking(move || store.set_lease_renewals(renewals)).await??;
@@ -186,11 +231,70 @@ impl<'a> Ownership<'a> {
             Some(_) | None => {}
         }
         // A renewal writes the disk first, so in this order a node is never behind its own lease.
-        let found = self.client.lease(directory, self.cluster.me()).await?;
+        if let Some(found) = self.client.lease(directory, self.cluster.me()).await? {
+            let own = self.local_lease().await?;
+            let is_copy = own.is_copy || own.renewals < found.renewals;
+            return Ok(is_copy.then(|| COPIED_FROM.to_owned()));
+        }
+        for suspect in tier.suspects() {
+            if self.client.lease(directory, suspect).await?.is_some() {
+                return Ok(Some(original_of(suspect)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Enters this node as a suspect if another holds its lease. A cluster without files renews no
+    /// lease, but would delete what its original uploads later.
+    async fn look_for_original(&self, tier: &TierCatalog) -> Result<(), TierError> {
+        let mut looked = self.looked.lock().await;
+        if looked.as_ref().is_some_and(|looked| looked.elapsed() < RENEWAL_INTERVAL) {
+            return Ok(());
+        }
+        *looked = Some(Stopwatch::start());
+        if self.other_holder(tier).await?.as_deref() == Some(COPIED_FROM) {
+            self.enter_as_suspect().await?;
+        }
+        Ok(())
+    }
+
+    /// Refuses this node, whose data directory is a copy, and tells the rest of its cluster.
+    async fn refuse_copy(&self, directory: TierDirectory, holder: &str) -> Result<(), TierError> {
+        if let Err(error) = self.enter_as_suspect().await {
+            tracing::debug!(%error, "cannot record that this node is a copy; will retry");
+        }
+        Err(self.refusal(directory, holder))
+    }
+
+    async fn enter_as_suspect(&self) -> Result<(), TierError> {
+        let me = self.cluster.me();
+        let is_entered = self.catalog().suspects().any(|suspect| suspect == me);
+        if is_entered || self.cluster.known().version < TIER_SUSPECTS {
+            return Ok(());
+        }
+        self.change(TierChange::Suspect(me)).await
+    }
+
+    /// Clears the suspects whose leases have ended, and returns one of the others.
+    async fn review_suspects(&self, directory: TierDirectory) -> Result<Option<NodeId>, TierError> {
+        let mut remaining = None;
+        for suspect in Vec::from_iter(self.catalog().suspects()) {
+            match self.client.lease(directory, suspect).await? {
+                Some(_) => remaining = Some(suspect),
+                None => self.change(TierChange::Clear(suspect)).await?,
+            }
+        }
+        Ok(remaining)
+    }
+
+    async fn change(&self, change: TierChange) -> Result<(), TierError> {
+        self.meta.change(MetaCommand::Tier { group: GroupId::META, change }).await?;
+        Ok(())
+    }
+
+    async fn local_lease(&self) -> Result<LocalLease, TierError> {
         let store = Arc::clone(self.store);
-        let own = spawn_blocking(move || store.local_lease()).await??;
-        let is_copy = found.is_some_and(|found| own.is_copy || own.renewals < found.renewals);
-        Ok(is_copy.then(|| COPIED_FROM.to_owned()))
+        Ok(spawn_blocking(move || store.local_lease()).await??)
     }
 
     async fn has_uploads(&self, directory: TierDirectory) -> Result<bool, TierError> {
@@ -237,11 +341,14 @@ pub(crate) async fn copy_notice(
         holder?
     } else {
         // Without the store, only the disk can show a copy.
-        let store = Arc::clone(store);
-        let own = spawn_blocking(move || store.local_lease()).await.ok()?.ok()?;
+        let own = ownership.local_lease().await.ok()?;
         (own.is_copy && tier.has_files()).then(|| COPIED_FROM.to_owned())?
     };
     Some(ownership.refusal(ownership.directory(&tier), &holder).to_string())
+}
+
+fn original_of(suspect: NodeId) -> String {
+    format!("the data directory of which node {} may be a copy", suspect.0)
 }
 
 /// Returns the count for the next renewal of a lease, or `None` if another copy of the node has it.

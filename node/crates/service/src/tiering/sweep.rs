@@ -98,6 +98,7 @@ impl Sweep {
         let standing = tiering.ownership.renew().await?;
         // An object of a former owner can have an id that this cluster has since given out.
         tiering.node.meta.catch_up().await?;
+        tiering.ownership.check_no_suspect()?;
         let live = tiering.node.cluster.known().tier.live_uploads();
         for key in due {
             let is_unneeded = keys::upload_of(&key).is_some_and(|upload| !live.contains(&upload));
