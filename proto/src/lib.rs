@@ -68,5 +68,8 @@ pub mod opentelemetry {
     }
 }
 
+/// The metadata key with which an `AppendStream` call announces batches in parts.
+pub const BATCH_PARTS_HEADER: &str = "alluvium-batch-parts";
+
 /// The compiled descriptors of every service, for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/alluvium.bin"));

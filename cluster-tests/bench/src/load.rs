@@ -156,11 +156,9 @@ pub fn request(
 
 fn row_bytes(request: &v1::AppendRequest) -> u64 {
     match &request.rows {
-        Some(
-            v1::append_request::Rows::ArrowIpc(bytes)
-            | v1::append_request::Rows::ArrowIpcPart(bytes)
-            | v1::append_request::Rows::Json(bytes),
-        ) => bytes.len() as u64,
+        Some(v1::append_request::Rows::ArrowIpc(bytes) | v1::append_request::Rows::Json(bytes)) => {
+            bytes.len() as u64
+        }
         None => 0,
     }
 }

@@ -5,6 +5,9 @@ from concurrent.futures import wait
 from contextlib import contextmanager
 from functools import partial
 
+import grpc
+import pyarrow
+from alluvium_client import protocol
 from federation.case import Case
 from federation.servers import Node, once_available, until, until_redundant
 
@@ -73,3 +76,26 @@ class PlainAppends(Case):
             ballast.unlink()
 
         self.insert_during(full_disk(), first, small)
+
+
+class BatchInParts(Case):
+    def test_a_call_that_has_not_announced_parts_reads_none(self):
+        node = self.enterContext(Node())
+        node.sql("CREATE STREAM s (n BIGINT)")
+        rows = pyarrow.table({"n": [1, 2, 3]})
+        sink = pyarrow.BufferOutputStream()
+        with pyarrow.ipc.new_stream(sink, rows.schema) as writer:
+            writer.write_table(rows)
+        whole = sink.getvalue().to_pybytes()
+        channel = self.enterContext(grpc.insecure_channel(node.client))
+
+        def send(parts, *metadata):
+            messages = [{"stream": "s", "arrow_ipc": part} for part in parts]
+            enclosed = iter([{"stream": "s"}, *messages, {}])
+            responses = protocol.start(channel, "Ingest.AppendStream", enclosed, metadata=metadata)
+            return [response.ack.event_count for response in responses]
+
+        # An older node does the same, also with the metadata.
+        self.assertRaisesRegex(grpc.RpcError, "rows are missing", send, [whole])
+        self.assertEqual(send([whole[:20], whole[20:]], ("alluvium-batch-parts", "true")), [3])
+        self.assertEqual(node.sql("SELECT count(*) FROM s"), [(3,)])

@@ -11,6 +11,7 @@ use alluvium_proto::v1;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
+use tonic::metadata::MetadataValue;
 
 use crate::error::refused;
 use crate::{Client, ClientError, Frontier, Retry, Rows};
@@ -161,23 +162,23 @@ impl Appender {
 
     /// Returns the messages of a batch.
     fn messages(&self, batch: &Batch, rows: &Rows) -> Vec<v1::AppendRequest> {
-        use v1::append_request::Rows::{ArrowIpc, ArrowIpcPart};
-        let mut last = self.request(batch, rows);
-        let mut messages = Vec::new();
-        if let Some(ArrowIpc(bytes)) = &mut last.rows
-            && self.sends_parts
-            && (PARTED_FROM_BYTES..=PARTS_MAX * PART_BYTES).contains(&bytes.len())
-        {
-            while PART_BYTES < bytes.len() {
-                let rows = Some(ArrowIpcPart(bytes.split_to(PART_BYTES)));
-                messages.push(v1::AppendRequest {
-                    stream: self.stream.clone(),
-                    producer: None,
-                    rows,
-                });
+        use v1::append_request::Rows::ArrowIpc;
+        let whole = self.request(batch, rows);
+        let parted_sizes = PARTED_FROM_BYTES..=PARTS_MAX * PART_BYTES;
+        let bytes = match rows {
+            Rows::ArrowIpc(bytes) if self.sends_parts && parted_sizes.contains(&bytes.len()) => {
+                bytes
             }
+            Rows::ArrowIpc(_) | Rows::Json(_) => return vec![whole],
+        };
+
+        // Two messages without rows enclose the parts.
+        let mut messages = vec![v1::AppendRequest { rows: None, ..whole }];
+        for part in bytes.chunks(PART_BYTES) {
+            let rows = Some(ArrowIpc(bytes.slice_ref(part)));
+            messages.push(v1::AppendRequest { rows, ..v1::AppendRequest::default() });
         }
-        messages.push(last);
+        messages.push(v1::AppendRequest::default());
         messages
     }
 
@@ -266,13 +267,18 @@ impl Appender {
 
     /// Opens a call and sends all unacknowledged batches.
     async fn open(&mut self) -> Result<(), ClientError> {
-        let (requests, queued) = mpsc::channel((WINDOW_BATCHES + 1) * PARTS_MAX);
+        let (requests, queued) = mpsc::channel((WINDOW_BATCHES + 1) * (PARTS_MAX + 2));
         for (batch, rows) in &self.waiting {
             for message in self.messages(batch, rows) {
                 requests.try_send(message).expect("the channel holds a whole window");
             }
         }
-        let response = self.client.ingest().append_stream(ReceiverStream::new(queued)).await;
+        let mut request = tonic::Request::new(ReceiverStream::new(queued));
+        if self.sends_parts {
+            let value = MetadataValue::from_static("true");
+            request.metadata_mut().insert(alluvium_proto::BATCH_PARTS_HEADER, value);
+        }
+        let response = self.client.ingest().append_stream(request).await;
         let response = response.map_err(|status| self.client.node.unanswered(&status))?;
         self.call = Some(Call { requests, responses: response.into_inner() });
         Ok(())

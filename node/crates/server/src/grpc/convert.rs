@@ -41,12 +41,14 @@ pub fn append_call(request: proto::AppendRequest) -> Result<AppendCall, Status> 
             let byte_count = bytes.len();
             (ClientRows::Json(bytes), byte_count)
         }
-        Some(proto::append_request::Rows::ArrowIpcPart(_)) => {
-            return Err(Status::invalid_argument("only AppendStream takes a batch in parts"));
-        }
         None => return Err(Status::invalid_argument("rows are missing; set arrow_ipc or json")),
     };
-    let stamp = request.producer.map(|producer| ProducerSequence {
+    Ok(AppendCall { stream: request.stream, stamp: stamp(request.producer)?, rows, byte_count })
+}
+
+/// Validates and converts the producer of an append request.
+pub fn stamp(producer: Option<proto::ProducerStamp>) -> Result<Option<ProducerSequence>, Status> {
+    let stamp = producer.map(|producer| ProducerSequence {
         producer: ProducerId(producer.producer_id),
         epoch: Epoch(producer.epoch),
         sequence: Sequence(producer.sequence),
@@ -55,7 +57,7 @@ pub fn append_call(request: proto::AppendRequest) -> Result<AppendCall, Status> 
     if stamp.is_some_and(|stamp| stamp.producer.is_node()) {
         return Err(Status::invalid_argument("producer_id was not issued by OpenProducer"));
     }
-    Ok(AppendCall { stream: request.stream, stamp, rows, byte_count })
+    Ok(stamp)
 }
 
 /// Converts an append's ack to its protobuf form.

@@ -96,6 +96,7 @@ impl Ingest for IngestService {
             requester: requester(&request),
             routing: routing(&request),
             traceparent: traceparent(&request).map(str::to_owned),
+            has_parts: batch_parts::are_announced(&request),
             joining: Arc::clone(&self.joining),
         };
         let node = self.node.clone();
@@ -147,6 +148,8 @@ struct CallContext {
     requester: ClientContext,
     routing: Routing,
     traceparent: Option<String>,
+    /// True if a message without rows begins a batch in parts.
+    has_parts: bool,
     joining: Arc<Semaphore>,
 }
 
@@ -194,7 +197,7 @@ async fn submit(
     request: proto::AppendRequest,
     requests: &mut Streaming<proto::AppendRequest>,
 ) -> Result<(String, Submitted), Status> {
-    let (call, _place) = if batch_parts::is_part(&request) {
+    let (call, _place) = if context.has_parts && request.rows.is_none() {
         // Only a caller that may append can take a place.
         writable(node, &context.requester, request.stream.clone()).await?;
         let place = batch_parts::admit(&context.joining)?;
