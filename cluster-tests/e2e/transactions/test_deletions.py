@@ -90,6 +90,22 @@ class Readers(Reloads):
                 if not has_failed.is_set():
                     self.reload(self.a)
 
+    def test_no_reader_of_shards_on_other_nodes_sees_a_part(self):
+        self.a.execute("""CREATE MATERIALIZED VIEW divided WITH (shards = 3, replicas = 1) AS
+            SELECT s.id, count(*) AS count FROM s JOIN u USING (id) GROUP BY s.id""")
+        client = self.enterContext(alluvium_client.Client(self.nodes[1].client))
+        self.b.execute("TABLE divided")
+
+        def look_up():
+            found = client.lookup("divided", {"id": 1}, limit=9)
+            self.assertEqual(list(found.rows()), [{"id": 1, "count": 1}])
+
+        read = partial(self.assert_rows, self.b, "SELECT sum(count) FROM divided", (10,))
+        with repeating(partial(once_available, read), look_up) as has_failed:
+            for _ in range(5):
+                if not has_failed.is_set():
+                    self.reload(self.a)
+
     def test_a_node_that_was_paused_sees_no_part(self):
         with repeating(partial(self.assert_rows, self.b, ROUNDS, (20, True))):
             with self.nodes[2].frozen():

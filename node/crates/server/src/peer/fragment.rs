@@ -14,6 +14,7 @@ use alluvium_proto::peer::v1::carry_out_response::Part;
 use alluvium_query::distributed::FragmentInput;
 use alluvium_query::host::FragmentOutput;
 use alluvium_query::{Engine, SqlError};
+use alluvium_runtime::cluster::Cluster;
 use alluvium_service::statement::throttle::Throttle;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -97,12 +98,28 @@ pub(super) fn send(
 /// holder needs further requests to be served.
 pub(super) fn serve_shard(
     worker: Option<&FragmentWorker>,
+    cluster: Arc<Cluster>,
     request: Bytes,
 ) -> Result<Pieces, Status> {
     let worker = worker.ok_or_else(|| Status::unavailable("queries are not served here yet"))?;
     let (engine, (pieces, received)) = (worker.engine.clone(), mpsc::channel(PIECES_IN_FLIGHT));
-    worker.runtime.spawn(async move { relay(engine.serve_shard(&request), pieces).await });
+    let work = async move {
+        let response = engine.serve_shard(&request);
+        relay(response, pieces, |part| shard_message(&cluster, part)).await;
+    };
+    worker.runtime.spawn(work);
     Ok(received)
+}
+
+/// Returns a message of a shard, which may be beyond every offset that its reader has pinned.
+fn shard_message(cluster: &Cluster, part: Part) -> proto::CarryOutResponse {
+    // After a restart, a stored shard can have rows whose deletions only the catalog knows of.
+    let heard_deletion = cluster.heard_deletion().max(cluster.known().deletions.serial);
+    proto::CarryOutResponse { heard_deletion, ..message(part) }
+}
+
+fn message(part: Part) -> proto::CarryOutResponse {
+    proto::CarryOutResponse { part: Some(part), heard_deletion: 0 }
 }
 
 /// Starts to serve a request for a task. It takes no permit, because a task waits for other tasks.
@@ -113,7 +130,7 @@ pub(super) fn serve_task(
 ) -> Result<Pieces, Status> {
     let worker = worker.ok_or_else(|| Status::unavailable("queries are not served here yet"))?;
     let (engine, (pieces, received)) = (worker.engine.clone(), mpsc::channel(PIECES_IN_FLIGHT));
-    let work = async move { relay(engine.serve_task(&request), pieces).await };
+    let work = async move { relay(engine.serve_task(&request), pieces, message).await };
     worker.runtime.spawn(worker.throttle.run(work).instrument(span));
     Ok(received)
 }
@@ -122,8 +139,9 @@ pub(super) fn serve_task(
 async fn relay(
     response: impl Future<Output = Result<FragmentOutput, SqlError>>,
     pieces: mpsc::Sender<Result<proto::CarryOutResponse, Status>>,
+    to_message: impl Fn(Part) -> proto::CarryOutResponse,
 ) {
-    let send = |part| pieces.send(Ok(proto::CarryOutResponse { part: Some(part) }));
+    let send = |part| pieces.send(Ok(to_message(part)));
     let serve = async {
         let mut response = response.await?;
         while let Some(piece) = response.next().await {
@@ -154,7 +172,7 @@ async fn execute_fragment(
         Err(error) => Part::Failed(failed(&error)),
     };
     // The requesting node may have disconnected.
-    let _ = sink.pieces.send(Ok(proto::CarryOutResponse { part: Some(last) })).await;
+    let _ = sink.pieces.send(Ok(message(last))).await;
 }
 
 async fn send_rows(
@@ -195,7 +213,7 @@ impl<'a> FragmentSink<'a> {
         part: Part,
         permit: SemaphorePermit<'a>,
     ) -> Result<SemaphorePermit<'a>, SqlError> {
-        match self.pieces.try_send(Ok(proto::CarryOutResponse { part: Some(part) })) {
+        match self.pieces.try_send(Ok(message(part))) {
             Ok(()) => Ok(permit),
             Err(TrySendError::Full(part)) => {
                 drop(permit);
@@ -290,6 +308,23 @@ mod tests {
             let sent: proto::ErrandFailure = prost::Message::decode(bytes).unwrap();
             assert_eq!(SqlError::from(failure("n2".into(), sent)).state().code(), code);
         }
+    }
+
+    #[tokio::test]
+    async fn each_message_of_a_shard_has_the_deletions_up_to_its_rows() {
+        let cluster = Arc::new(Cluster::new(NodeId(1), 1, String::new()));
+        let advancing = Arc::clone(&cluster);
+        let rows = futures::stream::iter([4, 7]).map(move |serial| {
+            advancing.hear_deletion(serial);
+            Ok::<_, SqlError>(Bytes::new())
+        });
+        let response: FragmentOutput = Box::pin(rows);
+        let (pieces, mut received) = mpsc::channel(PIECES_IN_FLIGHT);
+        relay(async { Ok(response) }, pieces, |part| shard_message(&cluster, part)).await;
+
+        let messages = std::iter::from_fn(|| received.try_recv().ok());
+        let heard = Vec::from_iter(messages.map(|message| message.unwrap().heard_deletion));
+        assert_eq!(heard, [4, 7, 7]);
     }
 
     #[tokio::test]

@@ -335,8 +335,9 @@ impl Peer for PeerService {
         let to = request.get_ref().to.as_ref();
         let context = self.authorize_request(to, caller(&request).as_ref())?;
         sender::check_other(&context.cluster, sender_of(to))?;
-        let response =
-            fragment::serve_shard(self.membership.worker.get(), request.into_inner().request)?;
+        let cluster = context.cluster.clone();
+        let request = request.into_inner().request;
+        let response = fragment::serve_shard(self.membership.worker.get(), cluster, request)?;
         Ok(Response::new(Box::pin(ReceiverStream::new(response))))
     }
 

@@ -1,5 +1,6 @@
 //! Sends a part of a query to another node and receives its rows.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_base::trace::{self, TRACEPARENT};
@@ -8,6 +9,7 @@ use alluvium_proto::peer::v1 as proto;
 use alluvium_proto::peer::v1::carry_out_response::Part;
 use alluvium_query::host::FragmentOutput;
 use alluvium_query::{ErrorKind, Location, SqlError, SqlState};
+use alluvium_runtime::cluster::Cluster;
 use alluvium_runtime::peer::{PeerError, Peers, Route, convert, with_deadline};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -70,7 +72,8 @@ pub async fn execute_fragment(
     let mut client = peers.client(node, Route::Fragments)?;
     let (to, group) = (Some(peers.addressed(node)), group.0);
     let request = proto::CarryOutRequest { to, group, start: start.0, end: end.0, errand };
-    output(node, with_deadline(node, client.carry_out(traced(request, &span))).await?, span).await
+    let parts = with_deadline(node, client.carry_out(traced(request, &span))).await?;
+    output(peers, node, parts, span).await
 }
 
 /// Sends a request for a task of a distributed query to `node`, and returns once the response has
@@ -86,7 +89,8 @@ pub async fn ask_worker(
 ) -> Result<FragmentOutput, FragmentError> {
     let mut client = peers.client(node, Route::Fragments)?;
     let request = proto::AskWorkerRequest { to: Some(peers.addressed(node)), request };
-    output(node, with_deadline(node, client.ask_worker(traced(request, &span))).await?, span).await
+    let parts = with_deadline(node, client.ask_worker(traced(request, &span))).await?;
+    output(peers, node, parts, span).await
 }
 
 fn traced<T>(message: T, span: &Span) -> Request<T> {
@@ -108,26 +112,31 @@ pub async fn ask_shard(
 ) -> Result<FragmentOutput, FragmentError> {
     let mut client = peers.client(node, Route::Fragments)?;
     let request = proto::AskShardRequest { to: Some(peers.addressed(node)), request };
-    output(node, with_deadline(node, client.ask_shard(request)).await?, Span::none()).await
+    let parts = with_deadline(node, client.ask_shard(request)).await?;
+    output(peers, node, parts, Span::none()).await
 }
 
 async fn output(
+    peers: &Peers,
     node: NodeId,
     mut parts: Streaming<proto::CarryOutResponse>,
     span: Span,
 ) -> Result<FragmentOutput, FragmentError> {
-    let Some(first) = next(node, &mut parts).await? else {
+    let cluster = Arc::clone(peers.cluster());
+    let Some(first) = next(&cluster, node, &mut parts).await? else {
         return Ok(Box::pin(futures::stream::empty()));
     };
-    let rest = futures::stream::try_unfold((parts, span), move |(mut parts, span)| async move {
-        let rows = next(node, &mut parts).await?;
-        Ok::<_, SqlError>(rows.map(|rows| (rows, (parts, span))))
+    let state = (cluster, parts, span);
+    let rest = futures::stream::try_unfold(state, move |(cluster, mut parts, span)| async move {
+        let rows = next(&cluster, node, &mut parts).await?;
+        Ok::<_, SqlError>(rows.map(|rows| (rows, (cluster, parts, span))))
     });
     Ok(Box::pin(futures::stream::iter([Ok(first)]).chain(rest)))
 }
 
 /// Receives the next batch and reassembles its chunks. Returns `None` after a complete result.
 async fn next(
+    cluster: &Cluster,
     node: NodeId,
     parts: &mut Streaming<proto::CarryOutResponse>,
 ) -> Result<Option<Bytes>, FragmentError> {
@@ -135,6 +144,9 @@ async fn next(
     let mut begun: Vec<u8> = Vec::new();
     loop {
         let part = parts.message().await.map_err(|status| convert::peer_error(peer(), &status))?;
+        if let Some(part) = &part {
+            cluster.hear_deletion(part.heard_deletion);
+        }
         match part.and_then(|part| part.part) {
             Some(Part::Begun(more)) if begun.len() + more.len() <= ROW_BYTES_MAX => {
                 begun.extend_from_slice(&more);
