@@ -112,6 +112,23 @@ class Readers(Reloads):
                 once_available(lambda: self.reload(self.session(0)))
         self.assert_whole(2)
 
+    def test_stale_reads_need_no_majority_afterwards(self):
+        self.a.execute("CREATE MATERIALIZED VIEW fold AS SELECT id, max(n) AS n FROM u GROUP BY id")
+        self.reload(self.a)
+        client = self.enterContext(alluvium_client.Client(self.nodes[0].client, retry_seconds=1))
+
+        def read(**freshness):
+            events = client.query("SELECT count(*) AS count, min(n) AS n FROM u", **freshness)
+            self.assertEqual(list(events.rows()), [{"count": 10, "n": 2}])
+            group = client.lookup("fold", {"id": 1}, **freshness)
+            self.assertEqual(list(group.rows()), [{"id": 1, "n": 2}])
+
+        self.assert_rows(self.a, "SELECT count(*), min(n) FROM fold", (10, 2))
+        read()
+        self.addCleanup(until_redundant, self.nodes)
+        with self.nodes[1].frozen(), self.nodes[2].frozen():
+            read(max_staleness=600)
+
     def test_others_end_the_commit_of_a_killed_node(self):
         for part in (0.3, 0.7):
             self.kill_in_commit(0, part)

@@ -3,12 +3,16 @@
 //! A deletion is *pending* from just before its transaction prepares until the outcome is recorded
 //! here. The partitions alone decide that outcome, so a commit is never refused.
 //!
+//! The commit also records where the transaction's rows end. These *floors* let a stale read take
+//! its deleted events from the catalog, and still have all rows that were written with them.
+//!
 //! Layout, in the notation of [`crate::codec`]:
 //!
 //! ```text
-//! command:  id | kind u8 | in kind 1, prepare: deletion; 2, commit; 3, abort
-//! state:    serial u64 | list of (id | deletion) | list of (stream u64 | serial u64)
+//! command:  id | kind u8 | in kind 1, prepare: deletion; 2, commit: offsets; 3, abort
+//! state:    serial u64 | list of (id | deletion) | serial with rows u64 | floors: offsets
 //! deletion: list of group u64 | has rows flag | list of (stream u64 | deleted events)
+//! offsets:  list of (group u64 | offset u64)
 //! ```
 //!
 //! `transaction::codec` defines the id.
@@ -18,7 +22,7 @@ use std::sync::Arc;
 
 use super::{Meta, MetaOutcome};
 use crate::codec::{Malformed, Reader, Writer};
-use crate::ids::{GroupId, StreamId};
+use crate::ids::{GroupId, Offset, StreamId};
 use crate::schema::{DELETED_RANGES_MAX, DeletedEvents};
 use crate::time::Time;
 use crate::transaction_id::{TransactionId, decode_groups, decode_id, encode_groups, encode_id};
@@ -43,8 +47,9 @@ pub struct Deletion {
 pub enum DeletionStep {
     /// Makes a deletion pending.
     Prepare(Arc<Deletion>),
-    /// Applies it to all of its streams, and replaces their views with empty generations.
-    Commit,
+    /// Applies it to all of its streams, and replaces their views with empty generations. Each
+    /// participant has released the transaction's rows before its offset.
+    Commit(BTreeMap<GroupId, Offset>),
     /// Discards it.
     Abort,
 }
@@ -56,11 +61,19 @@ pub struct Deletions {
     pub serial: u64,
     /// The deletions whose outcome is not recorded yet.
     pub pending: BTreeMap<TransactionId, Arc<Deletion>>,
-    /// For each stream, the number of its newest deletion whose transaction also had rows.
-    pub with_rows: BTreeMap<StreamId, u64>,
+    /// The number of the newest deletion whose transaction also had rows.
+    serial_with_rows: u64,
+    floors: BTreeMap<GroupId, Offset>,
 }
 
 impl Deletions {
+    /// Returns the offset that a read of a partition must reach to have the rows of all
+    /// transactions whose deletions have committed here.
+    #[must_use]
+    pub fn floor(&self, group: GroupId) -> Offset {
+        self.floors.get(&group).copied().unwrap_or_default()
+    }
+
     /// Returns the transactions whose pending deletions concern any of these streams.
     #[must_use]
     pub fn pending_in(&self, streams: &[StreamId]) -> Vec<TransactionId> {
@@ -82,7 +95,7 @@ impl Deletions {
     /// rows of a transaction whose deletion the later one lacks, or the reverse.
     #[must_use]
     pub fn may_divide(&self, later: &Deletions) -> bool {
-        self.has_pending_rows() || later.with_rows.values().any(|serial| self.serial < *serial)
+        self.has_pending_rows() || self.serial < later.serial_with_rows
     }
 
     /// Returns true if the transaction of a pending deletion also has rows.
@@ -98,11 +111,8 @@ impl Deletions {
             encode_id(writer, *id);
             deletion.encode(writer);
         }
-        writer.count(self.with_rows.len());
-        for (stream, serial) in &self.with_rows {
-            writer.u64(stream.0);
-            writer.u64(*serial);
-        }
+        writer.u64(self.serial_with_rows);
+        encode_offsets(writer, &self.floors);
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Deletions, Malformed> {
@@ -110,9 +120,8 @@ impl Deletions {
         for _ in 0..reader.count(16)? {
             state.pending.insert(decode_id(reader)?, Arc::new(Deletion::decode(reader)?));
         }
-        for _ in 0..reader.count(16)? {
-            state.with_rows.insert(StreamId(reader.u64()?), reader.u64()?);
-        }
+        state.serial_with_rows = reader.u64()?;
+        state.floors = decode_offsets(reader)?;
         Ok(state)
     }
 }
@@ -154,7 +163,10 @@ impl DeletionStep {
                 writer.u8(KIND_PREPARE);
                 deletion.encode(writer);
             }
-            DeletionStep::Commit => writer.u8(KIND_COMMIT),
+            DeletionStep::Commit(ends) => {
+                writer.u8(KIND_COMMIT);
+                encode_offsets(writer, ends);
+            }
             DeletionStep::Abort => writer.u8(KIND_ABORT),
         }
     }
@@ -163,13 +175,33 @@ impl DeletionStep {
         let at = reader.position();
         match reader.u8()? {
             KIND_PREPARE => Ok(DeletionStep::Prepare(Arc::new(Deletion::decode(reader)?))),
-            KIND_COMMIT => Ok(DeletionStep::Commit),
+            KIND_COMMIT => Ok(DeletionStep::Commit(decode_offsets(reader)?)),
             KIND_ABORT => Ok(DeletionStep::Abort),
             found => {
                 Err(Malformed::Unknown { what: "step of a deletion", found: u64::from(found), at })
             }
         }
     }
+}
+
+fn encode_offsets(writer: &mut Writer, offsets: &BTreeMap<GroupId, Offset>) {
+    writer.count(offsets.len());
+    for (group, offset) in offsets {
+        writer.u64(group.0);
+        writer.u64(offset.0);
+    }
+}
+
+fn decode_offsets(reader: &mut Reader<'_>) -> Result<BTreeMap<GroupId, Offset>, Malformed> {
+    let mut offsets = BTreeMap::new();
+    for _ in 0..reader.count(16)? {
+        let group = GroupId(reader.u64()?);
+        if offsets.last_key_value().is_some_and(|(last, _)| group <= *last) {
+            return Err(Malformed::inconsistent("the partitions of a deletion are out of order"));
+        }
+        offsets.insert(group, Offset(reader.u64()?));
+    }
+    Ok(offsets)
 }
 
 impl Meta {
@@ -181,6 +213,8 @@ impl Meta {
 
     /// Ends all pending deletions, for a backup or a recovery. Those of `committed` take effect.
     pub fn end_deletions(&mut self, committed: &BTreeSet<TransactionId>) {
+        // The new cluster begins with all the rows that it has, and its logs may end earlier.
+        self.deletions.floors.clear();
         for (id, deletion) in std::mem::take(&mut self.deletions.pending) {
             if committed.contains(&id) {
                 self.commit_deletion(&deletion);
@@ -200,10 +234,24 @@ impl Meta {
         let Some(deletion) = self.deletions.pending.remove(&id) else {
             return MetaOutcome::NothingToDo;
         };
-        if step == DeletionStep::Commit {
+        if let DeletionStep::Commit(ends) = step {
             self.commit_deletion(&deletion);
+            if deletion.has_rows {
+                self.raise_floors(ends);
+            }
         }
         MetaOutcome::StreamAltered
+    }
+
+    /// Raises the floors of some partitions, and forgets those of the purged ones.
+    fn raise_floors(&mut self, ends: BTreeMap<GroupId, Offset>) {
+        let mut floors = std::mem::take(&mut self.deletions.floors);
+        for (group, end) in ends {
+            let floor = floors.entry(group).or_default();
+            *floor = end.max(*floor);
+        }
+        floors.retain(|group, _| self.placement(*group).is_some());
+        self.deletions.floors = floors;
     }
 
     fn prepare_deletion(&mut self, id: TransactionId, deletion: Arc<Deletion>) -> MetaOutcome {
@@ -221,15 +269,12 @@ impl Meta {
             }
         }
 
-        // Record the deletion, and forget the streams that were purged.
-        let stored = BTreeSet::from_iter(self.stored_streams().map(|stream| stream.id));
-        let Deletions { serial, pending, with_rows } = &mut self.deletions;
-        *serial = serial.saturating_add(1);
+        let state = &mut self.deletions;
+        state.serial = state.serial.saturating_add(1);
         if deletion.has_rows {
-            with_rows.extend(deletion.events.keys().map(|stream| (*stream, *serial)));
+            state.serial_with_rows = state.serial;
         }
-        with_rows.retain(|stream, _| stored.contains(stream));
-        pending.insert(id, deletion);
+        state.pending.insert(id, deletion);
         MetaOutcome::StreamAltered
     }
 

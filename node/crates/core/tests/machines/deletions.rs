@@ -1,5 +1,6 @@
 //! The catalog's share of transactions that delete events.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId};
@@ -28,6 +29,12 @@ pub fn prepare(number: u32, has_rows: bool) -> MetaCommand {
     MetaCommand::Deletion { id: id(number), step: DeletionStep::Prepare(Arc::new(deletion)) }
 }
 
+/// Returns the command that commits a deletion whose rows end at `end`.
+fn commit(number: u32, end: u64) -> MetaCommand {
+    let ends = [(GroupId(1), Offset(end))].into();
+    MetaCommand::Deletion { id: id(number), step: DeletionStep::Commit(ends) }
+}
+
 fn deleted(meta: &Meta) -> u64 {
     meta.streams()["s"].definition.schema.deleted().events()
 }
@@ -44,11 +51,29 @@ fn only_a_commit_applies_a_pending_deletion() {
 
     run(&mut meta, &MetaCommand::Deletion { id: id(1), step: DeletionStep::Abort });
     for number in [1, 3, 3] {
-        run(&mut meta, &MetaCommand::Deletion { id: id(number), step: DeletionStep::Commit });
+        run(&mut meta, &commit(number, 9));
     }
     assert_eq!(deleted(&meta), 1);
     meta.end_deletions(&[id(5)].into());
     assert_eq!((deleted(&meta), meta.deletions().pending.len()), (2, 0));
+}
+
+#[test]
+fn only_a_commit_with_rows_raises_the_floors() {
+    let mut meta = with_stream(TRANSACTIONS);
+    let floor = |meta: &Meta| meta.deletions().floor(GroupId(1)).0;
+    for (number, has_rows) in [(1, true), (2, true), (3, false)] {
+        run(&mut meta, &prepare(number, has_rows));
+    }
+    assert_eq!(floor(&meta), 0);
+    for (number, end) in [(2, 8), (1, 5), (3, 20), (4, 30)] {
+        run(&mut meta, &commit(number, end));
+        assert_eq!(floor(&meta), 8);
+    }
+    assert_eq!(Meta::restore(&meta.checkpoint()).as_ref(), Ok(&meta));
+
+    meta.end_deletions(&BTreeSet::new());
+    assert_eq!(floor(&meta), 0, "a restored log may end earlier");
 }
 
 #[test]
@@ -80,11 +105,12 @@ fn the_command_and_the_state_have_fixed_bytes() {
     let bytes = |text: &str| text.replace('l', "00000000w").replace('w', "000000").replace(' ', "");
     let pending = "01w 01l 01 01w 01l 01w 00w 01w 02 01";
     assert_eq!(hex(&prepare(2, true).encode()), bytes(&format!("01 28 02l 07l 01 {pending}")));
-    let commit = MetaCommand::Deletion { id: id(2), step: DeletionStep::Commit };
-    assert_eq!(hex(&commit.encode()), bytes("01 28 02l 07l 02"));
+    assert_eq!(hex(&commit(2, 9).encode()), bytes("01 28 02l 07l 02 01w 01l 09l"));
 
     let mut meta = with_stream(TRANSACTIONS);
+    run(&mut meta, &prepare(4, true));
+    run(&mut meta, &commit(4, 9));
     run(&mut meta, &prepare(2, true));
-    let state = bytes(&format!("01l 01w 02l 07l {pending} 01w 01l 01l"));
+    let state = bytes(&format!("02l 01w 02l 07l {pending} 02l 01w 01l 09l"));
     assert!(hex(&meta.checkpoint()).contains(&state));
 }

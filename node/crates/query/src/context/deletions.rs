@@ -1,28 +1,19 @@
 //! Keeps a read from dividing a transaction that deletes events of a stream (ADR 0016).
 //!
 //! The deleted events come from the catalog with which a statement began, and its rows from a later
-//! cut. The two fit unless the stream has had a deletion in between.
+//! cut. The two fit unless the stream has had a deletion in between, because even a stale cut has
+//! the rows that were written with the catalog's deletions.
 
 use alluvium_core::ids::StreamId;
 use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_sql::error::SqlError;
 
 use super::Context;
-use crate::host::{Freshness, Host, HostError};
+use crate::host::HostError;
 
 /// Returns the ids of those that are not tables.
 pub(crate) fn deletable<'a>(streams: impl Iterator<Item = &'a Stream>) -> Vec<StreamId> {
     streams.filter(|it| !it.definition.schema.is_table()).map(|it| it.id).collect()
-}
-
-/// Returns the freshness at which streams can be read.
-pub(crate) fn freshness<'a>(
-    host: &dyn Host,
-    streams: &[StreamId],
-    wanted: &'a Freshness,
-) -> &'a Freshness {
-    let may_be_stale = matches!(wanted, Freshness::MaxStaleness(_) | Freshness::AtLeast(_));
-    if may_be_stale && host.needs_fresh_read(streams) { &Freshness::Linearizable } else { wanted }
 }
 
 /// Returns the streams whose deleted events differ between two catalogs.

@@ -231,7 +231,6 @@ impl Context {
         let mut deletable = deletions::deletable(streams.iter().map(Arc::as_ref));
         let folds = named.iter().filter_map(|it| it.compiled.maintained.as_ref());
         deletable.extend(deletions::deletable(folds.map(|fold| fold.stream.as_ref())));
-        let freshness = deletions::freshness(self.host.as_ref(), &deletable, freshness);
         let pins = self.host.pin_together(&streams, freshness).await?;
         let pins = streams.into_iter().zip(pins).collect();
         let freshness = freshness.clone();

@@ -253,7 +253,6 @@ impl Context {
             return Ok(None);
         };
         let streams = cached.view.definition.folds.as_slice();
-        let freshness = super::deletions::freshness(self.host.as_ref(), streams, freshness);
         let read = self.host.read_view(&cached.view, freshness, &selection).await;
         if self.outdated(&catalog, streams).await?.is_some() {
             return Ok(None);

@@ -83,7 +83,7 @@ impl StoredRows {
     /// # Errors
     /// Fails if such a transaction stays undecided.
     pub async fn is_current(&self, host: &dyn Host) -> Result<bool, SqlError> {
-        let streams = self.deletable();
+        let streams = deletions::deletable(self.streams().iter().map(Arc::as_ref));
         if streams.is_empty() {
             return Ok(true);
         }
@@ -91,10 +91,6 @@ impl StoredRows {
         let views = host.views();
         let named = views.get(&self.rows.view.definition.name);
         Ok(named.into_iter().chain(views.values()).any(|entry| entry.current.id == self.id()))
-    }
-
-    fn deletable(&self) -> Vec<StreamId> {
-        deletions::deletable(self.streams().iter().map(Arc::as_ref))
     }
 
     /// Returns true if the rows can change without an event.
@@ -167,8 +163,6 @@ impl ReadStored for Context {
         freshness: &'a Freshness,
     ) -> BoxFuture<'a, Result<Found, SqlError>> {
         async move {
-            let freshness =
-                deletions::freshness(self.host.as_ref(), &stored.deletable(), freshness);
             let found = self.find(&stored.rows, keys, limits, freshness).await?;
             Ok(Found { rows: stored.shown(&found.rows)?, ..found })
         }

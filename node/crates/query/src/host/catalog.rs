@@ -33,13 +33,6 @@ pub trait CatalogHost: Send + Sync {
         Ok(())
     }
 
-    /// Returns true if a read of these streams must be linearizable, because a stale one could lack
-    /// the rows of a transaction whose deletion the catalog has. Call it after taking the catalog.
-    fn needs_fresh_read(&self, streams: &[StreamId]) -> bool {
-        let _ = streams;
-        false
-    }
-
     /// Creates a stream owned by `owner`. With `if_not_exists`, an existing stream is not an error.
     async fn create_stream(
         &self,

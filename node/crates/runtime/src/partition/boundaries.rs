@@ -20,6 +20,12 @@ use crate::error::ReadError;
 const UNDECIDED_MAX: Duration = Duration::from_secs(4);
 
 impl PartitionHandle {
+    /// Returns the offset that even a stale read must reach: the rows before it were written with
+    /// deletions that the catalog has. Call it after taking the catalog for the read.
+    pub fn deletion_floor(&self) -> Offset {
+        self.peers.cluster().known().deletions.floor(self.group)
+    }
+
     /// Returns the boundary at or after an offset that the local replica has reached.
     pub fn boundary_here(&self, offset: Offset) -> Option<Boundary> {
         self.log()?.timeline().boundary(offset)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::{GroupId, Offset};
-use alluvium_core::meta::Deletion;
+use alluvium_core::meta::{Deletion, DeletionStep};
 use alluvium_core::transaction::{
     Coordinator, Holder, Piece, Status, Step, Token, TransactionId, Verdict, Write,
 };
@@ -284,7 +284,12 @@ impl Attempt {
         if self.deletion.take().is_some() {
             // No partition forgets a commit while its deletion is pending.
             let has_committed = matches!(verdict, Verdict::Committed(_)) && !self.is_aborted();
-            Box::pin(self.node.resolve_deletion(self.id, has_committed)).await;
+            let step = if has_committed {
+                DeletionStep::Commit(self.ends.clone())
+            } else {
+                DeletionStep::Abort
+            };
+            Box::pin(self.node.resolve_deletion(self.id, step)).await;
         }
     }
 

@@ -48,8 +48,7 @@ impl Transactions {
     }
 
     /// Records the outcome of a deletion. If that fails, readers wait until the meta leader has.
-    pub(super) async fn resolve_deletion(&self, id: TransactionId, has_committed: bool) {
-        let step = if has_committed { DeletionStep::Commit } else { DeletionStep::Abort };
+    pub(super) async fn resolve_deletion(&self, id: TransactionId, step: DeletionStep) {
         if let Err(error) = self.meta.change(MetaCommand::Deletion { id, step }).await {
             tracing::warn!(%error, "the outcome of a DELETE is left to the meta leader");
         }

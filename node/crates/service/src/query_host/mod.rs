@@ -311,10 +311,6 @@ impl CatalogHost for NodeHost {
         self.settle_deletions(streams).await
     }
 
-    fn needs_fresh_read(&self, streams: &[StreamId]) -> bool {
-        streams.iter().any(|id| self.cluster.known().deletions.with_rows.contains_key(id))
-    }
-
     async fn create_stream(
         &self,
         definition: StreamDefinition,

@@ -108,7 +108,8 @@ async fn pin_remote(
             if served.stream.definition.retention.is_none()
                 && !served.stream.definition.schema.is_table() =>
         {
-            handle.recency.remote_within(Moment::now(), *staleness)
+            let known = handle.recency.remote_within(Moment::now(), *staleness);
+            known.filter(|ends| handle.deletion_floor() <= ends.end)
         }
         Freshness::MaxStaleness(_)
         | Freshness::Linearizable
@@ -221,18 +222,18 @@ pub(crate) fn required_offset(
     let frontiers = match freshness {
         Freshness::Linearizable => return None,
         Freshness::MaxStaleness(staleness) => {
-            return partition.recency.end_within(Moment::now(), *staleness);
+            let end = partition.recency.end_within(Moment::now(), *staleness)?;
+            return Some(end.max(partition.deletion_floor()));
         }
         Freshness::AtLeast(frontiers) | Freshness::AsOf(frontiers) => frontiers,
     };
     let named = frontiers.iter().find(|(id, _)| *id == stream.id);
-    match (named, freshness) {
-        (Some((_, frontier)), _) => {
-            Some(frontier.0.get(&partition.number).copied().unwrap_or(Offset::ZERO))
-        }
-        (None, Freshness::AtLeast(_)) => Some(Offset::ZERO),
-        (None, Freshness::AsOf(_) | Freshness::Linearizable | Freshness::MaxStaleness(_)) => None,
+    let offset = named
+        .map(|(_, frontier)| frontier.0.get(&partition.number).copied().unwrap_or(Offset::ZERO));
+    if matches!(freshness, Freshness::AsOf(_)) {
+        return offset;
     }
+    Some(offset.unwrap_or(Offset::ZERO).max(partition.deletion_floor()))
 }
 
 /// Returns the end offset of a partition's snapshot for the requested freshness.

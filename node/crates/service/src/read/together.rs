@@ -83,7 +83,8 @@ impl Source {
         let stream = &self.served.stream;
         if let Freshness::AtLeast(frontiers) = freshness {
             let (_, frontier) = frontiers.iter().find(|(id, _)| *id == stream.id)?;
-            return frontier.0.get(&handle.number).copied();
+            let named = frontier.0.get(&handle.number).copied()?;
+            return Some(named.max(handle.deletion_floor()));
         }
         pin::required_offset(stream, handle, freshness)
     }

@@ -149,10 +149,6 @@ impl NodeViewReader {
 
     /// Returns the frontier that the result must reach.
     async fn ends(&self, view: &ViewGroups, wait: &Wait) -> Result<Frontier, ViewAccessError> {
-        let may_be_stale = !matches!(wait, Wait::For(Freshness::Linearizable | Freshness::AsOf(_)));
-        if may_be_stale && self.engine.host().needs_fresh_read(&[view.stream.id]) {
-            return self.present_ends(view, &Freshness::Linearizable).await;
-        }
         match wait {
             Wait::Not => Ok(Frontier::default()),
             Wait::For(fresh @ (Freshness::Linearizable | Freshness::MaxStaleness(_))) => {
@@ -203,6 +199,12 @@ impl NodeViewReader {
     ) -> Result<GroupsRead, ViewPartitionError> {
         let running = self.running(view)?;
         let mut ends = running.offsets(ends);
+        // A fold reads one stream, so it can show only the deletions of that one too early.
+        if !view.stream.definition.schema.deleted().is_empty() {
+            for (end, partition) in ends.iter_mut().zip(&running.stream.partitions) {
+                *end = partition.deletion_floor().max(*end);
+            }
+        }
         let holds = Holds::if_torn(tries, &running.stream, &mut ends).await?;
         let gathered = self.gather(view, &running, &ends, keys).await?;
         check_cut(&running.stream, &gathered).await?;
