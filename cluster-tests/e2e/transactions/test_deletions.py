@@ -8,7 +8,7 @@ from functools import partial
 
 import alluvium_client
 import psycopg
-from federation.servers import once_available, until, until_redundant
+from federation.servers import Node, once_available, until, until_redundant
 
 from .case import Case
 from .cluster import killed
@@ -156,6 +156,24 @@ class OneNode(Reloads):
             with killed(self.nodes[0]):
                 self.nodes[0].run("recover", "--data-dir=data", online=False)
             self.assert_whole(0)
+
+    def test_a_backup_ends_beside_one_reload_after_another(self):
+        node = self.nodes[0]
+        self.a.execute("""CREATE STREAM busy (id BIGINT, n BIGINT) WITH (partitions = 1);
+            INSERT INTO busy VALUES (0, 0)""")
+        self.addCleanup(self.b.execute, "DROP STREAM busy PURGE")
+
+        def replace_event():
+            self.b.execute("DELETE FROM busy; INSERT INTO busy VALUES (0, 0)")
+
+        with repeating(partial(self.reload, self.a), replace_event):
+            node.run("backup", "create", "reloads")
+        restored = Node()
+        source = str(node.folder / "reloads")
+        restored.run("backup", "restore", source, "--data-dir=data", online=False)
+        with restored:
+            self.assertEqual(restored.sql(ROUNDS), [(20, True)])
+            self.assertEqual(restored.sql("SELECT count(*) FROM busy"), [(1,)])
 
     def test_a_commit_that_retention_forbids_changes_nothing(self):
         self.a.execute("""CREATE STREAM ev (k INT, at TIMESTAMPTZ)

@@ -48,6 +48,14 @@ pub trait OpenTransaction: Debug + Send + Sync {
     /// Frees the rows that were first locked after a mark.
     fn unlock_since(&self, mark: u64);
 
+    /// Waits for a backup that a deletion from a stream, together with rows, would make start
+    /// again. Call it before the commit, for the streams in the order of their ids.
+    async fn await_backup(
+        &self,
+        stream: &Stream,
+        timeout: Option<Duration>,
+    ) -> Result<(), SqlError>;
+
     /// Commits events, which have the log schema of the definition that they come with. All keys
     /// in the events of a table must be locked. The deletions take effect with them. The commit
     /// goes on if the future is dropped.

@@ -134,6 +134,10 @@ impl OpenTransaction for MemTransaction {
         holders.retain(|_, (holder, grant)| *holder != self.number || *grant < mark);
     }
 
+    async fn await_backup(&self, _: &Stream, _: Option<Duration>) -> Result<(), SqlError> {
+        Ok(())
+    }
+
     async fn commit(
         &self,
         writes: Vec<PendingWrite>,

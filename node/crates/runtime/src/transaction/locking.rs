@@ -7,7 +7,7 @@ use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::{GroupId, PartitionNumber};
 use alluvium_core::routing::partition_of_hash;
 use alluvium_core::stream::{Frontier, Stream};
-use alluvium_core::transaction::{ALL_KEYS, KEYS_MAX, LockRequest, is_deadlock_victim};
+use alluvium_core::transaction::{ALL_KEYS, KEYS_MAX, LockRequest, Token, is_deadlock_victim};
 use alluvium_formats::rows;
 use arrow::array::ArrayRef;
 
@@ -69,6 +69,30 @@ impl Transaction {
             state.wanted = state.wanted.saturating_sub(count);
         }
         Ok((frontier, schema_version))
+    }
+
+    /// Locks one key of a partition, which does not thereby take part in the commit.
+    pub(super) async fn lock_apart(
+        &self,
+        stream: &Stream,
+        group: GroupId,
+        key: u64,
+        timeout: Option<Duration>,
+    ) -> Result<Token, TransactionError> {
+        self.check()?;
+        let delays_upserts = Duration::ZERO;
+        let wait = Wait {
+            transaction: self,
+            table: &stream.definition.name,
+            since: Stopwatch::start(),
+            timeout: timeout.unwrap_or(Duration::MAX),
+            delays_upserts,
+        };
+        let sequence = self.take_sequence();
+        let request =
+            LockRequest { holder: self.holder, sequence, keys: vec![key], delays_upserts };
+        let grant = wait.poll(group, &request).await?;
+        Ok(grant.token)
     }
 
     /// Returns a mark between the locks so far and later ones.

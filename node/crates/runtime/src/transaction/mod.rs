@@ -7,10 +7,12 @@
 //! | `pieces` | routes and encodes the events of a commit |
 //! | `commit` | drives [`alluvium_core::transaction::Coordinator`] |
 //! | `deletions` | takes the catalog through a commit that deletes events of streams |
+//! | `backups` | lets a backup take turns with such commits |
 //! | `recovery` | cleans up after lost nodes and purged partitions |
 //! | `lookup` | finds the outcome of a commit that was in doubt |
 //! | `owners` | sends requests to the writers of partitions |
 
+mod backups;
 mod commit;
 mod deletions;
 mod error;

@@ -162,7 +162,11 @@ async fn snapshot_cluster(
     with_views: bool,
 ) -> Result<Backup, Status> {
     let mut obstacle = String::new();
+    let mut holds_deletions = false;
     for _ in 0..TRIES_MAX {
+        // Transactions wait for a backup only after one of them has made it start again.
+        let held =
+            if holds_deletions { Box::pin(node.transactions.hold_deletions()).await } else { None };
         let known = settled_catalog(node).await?;
         let views = if with_views { Some(ViewSpool::take(node, &known).await?) } else { None };
         let before = groups(&known);
@@ -172,13 +176,15 @@ async fn snapshot_cluster(
             Err(status) => Err(status),
         };
         let mut catalog = catalog(node).await?;
+        drop(held);
         let may_divide = known.deletions().may_divide(catalog.deletions());
         // Unless the attempt is repeated, these have no rows, and so can come after the backup.
         catalog.end_deletions(&BTreeSet::new());
         // A failed seal ends the backup, unless the cause may be that its stream was dropped.
         if may_divide {
-            obstacle = "transactions that delete from a stream and write rows kept committing \
-                        during the backup; try again between them"
+            holds_deletions = true;
+            obstacle = "a transaction that deletes from a stream and writes rows was committing \
+                        during the backup; try again"
                 .into();
         } else if groups(&catalog) == before {
             match aligned?.and_then(|partitions| Backup::checked(catalog, partitions, views)) {

@@ -1,6 +1,7 @@
 //! Locks rows and commits transactions for the SQL engine.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::stream::{Frontier, Stream};
@@ -63,6 +64,14 @@ impl OpenTransaction for NodeTransaction {
 
     fn unlock_since(&self, mark: u64) {
         self.transaction.unlock_since(mark);
+    }
+
+    async fn await_backup(
+        &self,
+        stream: &Stream,
+        timeout: Option<Duration>,
+    ) -> Result<(), SqlError> {
+        self.transaction.await_backup(stream, timeout).await.map_err(sql_error)
     }
 
     async fn commit(

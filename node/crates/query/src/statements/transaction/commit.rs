@@ -36,10 +36,13 @@ pub(crate) async fn commit_events(
     let mut deletions = Vec::new();
     for buffer in writes.buffers.values() {
         let positions = buffer.deleted();
-        if !positions.is_empty() {
-            deletions
-                .extend(Box::pin(delete::checked(context, buffer.stream(), &positions)).await?);
+        if positions.is_empty() {
+            continue;
         }
+        if !pending.is_empty() {
+            open.await_backup(buffer.stream(), context.settings.lock_timeout).await?;
+        }
+        deletions.extend(Box::pin(delete::checked(context, buffer.stream(), &positions)).await?);
     }
     if pending.is_empty() && deletions.is_empty() {
         return Ok(Vec::new());
