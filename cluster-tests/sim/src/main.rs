@@ -13,6 +13,7 @@ sim [--cluster] --seeds A..B [--mutant NAME]         run a range; prints failure
 
 Simulates one Raft group that moves between nodes or, with --cluster, a whole cluster.
 In place of that option, --transactions simulates a cluster with transactions and clocks that jump.
+--loads and --deletions add transactions that load tables, or that delete events of streams.
 
 Group mutants:
     ack-before-sync vote-not-synced duplicate-not-recognised truncate-too-early
@@ -28,7 +29,12 @@ Transaction mutants:
     commit-at-first-prepare ack-before-release rows-not-checked stale-check-accepted
     keys-not-locked refusal-not-logged settled-alone expired-means-aborted
     recovery-disabled token-not-checked staged-keys-granted proposed-keys-granted
-    piece-not-awaited cut-not-extended cut-inside-release";
+    piece-not-awaited cut-not-extended cut-inside-release
+Load mutants:
+    load-not-locked load-not-begun loaded-keys-granted aborted-load-kept lost-load-kept
+Deletion mutants:
+    deletion-not-awaited deletion-not-announced heard-deletion-ignored pending-deletion-ignored
+    overtaken-read-kept floors-ignored pending-outcome-expires lost-deletion-kept";
 
 /// A range of at least this many seeds fails unless it hits every coverage counter.
 const COVERAGE_SEEDS_MIN: u64 = 100;
@@ -70,7 +76,7 @@ fn parse(args: &[String]) -> Result<Options, String> {
                 seeds = Some(parse_number(start)?..parse_number(end)?);
             }
             "--mutant" => mutant = Some(value()?.clone()),
-            "--cluster" | "--transactions" => scenario = arg,
+            "--cluster" | "--transactions" | "--loads" | "--deletions" => scenario = arg,
             "--trace" => trace = true,
             _ => return Err(format!("unknown argument: {arg}")),
         }
@@ -88,6 +94,8 @@ fn parse_simulation(scenario: &str, name: Option<&str>) -> Result<Simulation, St
     match scenario {
         "--cluster" => find(&Mutant::CLUSTER).map(Simulation::Cluster),
         "--transactions" => find(&Mutant::TRANSACTIONS).map(Simulation::Transactions),
+        "--loads" => find(&Mutant::LOADS).map(Simulation::Loads),
+        "--deletions" => find(&Mutant::DELETIONS).map(Simulation::Deletions),
         _ => find(&Mutant::GROUP).map(Simulation::Group),
     }
 }

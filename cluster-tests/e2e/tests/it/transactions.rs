@@ -73,6 +73,11 @@ async fn a_deletion_from_a_stream_commits_with_the_rows() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_copy_above_the_size_limit_is_atomic() -> Result<()> {
+    run(&["unittest", "transactions.test_loads"]).await
+}
+
+#[tokio::test]
 async fn a_short_fault_only_delays_a_plain_append() -> Result<()> {
     run(&["unittest", "transactions.test_plain_appends"]).await
 }

@@ -177,9 +177,35 @@ pub enum Counter {
     AppendPassedTransaction,
     /// A read of all partitions at one time was checked.
     CutRead,
+    /// The pieces of a load got their offsets.
+    LoadReleased,
+    /// A load was aborted after it had begun.
+    LoadDiscarded,
+    /// A plain append was refused because of a load.
+    AppendLocked,
+    /// A coordinator reported the commit of a deletion to the catalog.
+    DeletionCommitted,
+    /// The meta leader started a coordinator for a pending deletion.
+    DeletionRecovered,
+    /// A read was checked against the deletions of its catalog.
+    DeletionRead,
+    /// A read could not end yet, because of a deletion.
+    DeletionAwaited,
 }
 
 impl Counter {
+    /// The counters that runs with loads must hit as well.
+    pub const LOADS: [Counter; 3] =
+        [Counter::LoadReleased, Counter::LoadDiscarded, Counter::AppendLocked];
+
+    /// The counters that runs with deletions must hit as well.
+    pub const DELETIONS: [Counter; 4] = [
+        Counter::DeletionCommitted,
+        Counter::DeletionRecovered,
+        Counter::DeletionRead,
+        Counter::DeletionAwaited,
+    ];
+
     /// The counters that runs with transactions must hit as well.
     pub const TRANSACTIONS: [Counter; 12] = [
         Counter::ClockJumped,

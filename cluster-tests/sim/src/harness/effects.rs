@@ -6,7 +6,7 @@
 
 use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::invariant::Invariant;
-use alluvium_core::partition;
+use alluvium_core::partition::{self, Appended, LoadChange, Release};
 use alluvium_core::replica::{
     Applied, Effects, Held, Input, LogPosition, Role, RoleChange, Writes,
 };
@@ -139,9 +139,11 @@ impl<S: Scenario> World<S> {
                     Outcome::Partition(partition::Outcome::Appended(appended)) => {
                         self.check_events(id, group, appended)?;
                     }
-                    Outcome::Partition(partition::Outcome::Released(writes)) => {
-                        let mut pieces = writes.iter().flat_map(|write| &write.pieces);
-                        pieces.try_for_each(|piece| self.check_events(id, group, piece))?;
+                    Outcome::Partition(partition::Outcome::Transacted { load, releases }) => {
+                        load.iter().for_each(|change| self.change_load(group, change));
+                        for release in releases {
+                            self.check_release(id, group, release)?;
+                        }
                     }
                     Outcome::Partition(_) => {}
                     Outcome::Catalog(outcome) => S::on_catalog_commit(self, id, outcome)?,
@@ -155,7 +157,30 @@ impl<S: Scenario> World<S> {
         Ok(())
     }
 
-    fn check_events(&mut self, id: NodeId, group: GroupId, events: &partition::Appended) -> Result {
+    fn change_load(&mut self, group: GroupId, change: &LoadChange) {
+        match change {
+            LoadChange::Staged(piece) => self.group_mut(group).loaded.push(piece.clone()),
+            LoadChange::Discarded if self.has_mutant(Mutant::AbortedLoadKept) => {}
+            LoadChange::Discarded => {
+                self.coverage.count(Counter::LoadDiscarded);
+                self.group_mut(group).loaded.clear();
+            }
+        }
+    }
+
+    fn check_release(&mut self, id: NodeId, group: GroupId, release: &Release) -> Result {
+        if !release.loaded.is_empty() {
+            self.coverage.count(Counter::LoadReleased);
+            for piece in std::mem::take(&mut self.group_mut(group).loaded) {
+                // The rows of a table show no append time, so readers go by that of the commit.
+                let piece = Appended { appended_at: release.committed_at, ..piece };
+                self.check_events(id, group, &piece)?;
+            }
+        }
+        release.pieces.iter().try_for_each(|piece| self.check_events(id, group, piece))
+    }
+
+    fn check_events(&mut self, id: NodeId, group: GroupId, events: &Appended) -> Result {
         self.group_mut(group).oracle.on_append(events)?;
         S::on_events(self, id, group, events)
     }

@@ -5,6 +5,7 @@
 
 use alluvium_core::ids::{GroupId, Index, NodeId};
 use alluvium_core::invariant::Invariant;
+use alluvium_core::partition::Appended;
 use alluvium_core::replica::{LogPosition, Members};
 use alluvium_core::stream::Survive;
 
@@ -60,6 +61,8 @@ pub struct Group {
     pub last_zone_ack: Option<ZoneAck>,
     /// The target of a leadership transfer requested since the last election.
     pub transfer_target: Option<NodeId>,
+    /// The pieces of the partition's load. They stand in for those that each node stores.
+    pub loaded: Vec<Appended>,
 }
 
 impl Group {
@@ -84,6 +87,7 @@ impl<S: Scenario> World<S> {
             survive,
             last_zone_ack: None,
             transfer_target: None,
+            loaded: Vec::new(),
         });
     }
 

@@ -98,6 +98,32 @@ pub enum Mutant {
     CutNotExtended,
     /// A reader keeps an offset between two pieces of a write.
     CutInsideRelease,
+    /// A load begins without the lock of all keys.
+    LoadNotLocked,
+    /// A load stages its pieces without beginning in the log, so nothing keeps other writes out.
+    LoadNotBegun,
+    /// An owner grants locks while a load is open.
+    LoadedKeysGranted,
+    /// A node keeps the pieces of a load that has aborted.
+    AbortedLoadKept,
+    /// An owner does not abort the load of a lost client.
+    LostLoadKept,
+    /// A client prepares its rows before its deletion is pending.
+    DeletionNotAwaited,
+    /// The participants do not log a deletion's number.
+    DeletionNotAnnounced,
+    /// A reader does not wait for its catalog to reach the number that came with its rows.
+    HeardDeletionIgnored,
+    /// A reader does not wait for pending deletions.
+    PendingDeletionIgnored,
+    /// A reader does not start again when its catalog has got a deletion meanwhile.
+    OvertakenReadKept,
+    /// A stale read ends before the rows of its catalog's deletions.
+    FloorsIgnored,
+    /// A partition forgets an outcome whose deletion is still pending.
+    PendingOutcomeExpires,
+    /// The meta leader does not take over a pending deletion.
+    LostDeletionKept,
 }
 
 impl Mutant {
@@ -160,6 +186,27 @@ impl Mutant {
         Mutant::CutInsideRelease,
     ];
 
+    /// The mutants of loads.
+    pub const LOADS: [Mutant; 5] = [
+        Mutant::LoadNotLocked,
+        Mutant::LoadNotBegun,
+        Mutant::LoadedKeysGranted,
+        Mutant::AbortedLoadKept,
+        Mutant::LostLoadKept,
+    ];
+
+    /// The mutants of transactions that delete events.
+    pub const DELETIONS: [Mutant; 8] = [
+        Mutant::DeletionNotAwaited,
+        Mutant::DeletionNotAnnounced,
+        Mutant::HeardDeletionIgnored,
+        Mutant::PendingDeletionIgnored,
+        Mutant::OvertakenReadKept,
+        Mutant::FloorsIgnored,
+        Mutant::PendingOutcomeExpires,
+        Mutant::LostDeletionKept,
+    ];
+
     /// Returns the name used on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -209,6 +256,19 @@ impl Mutant {
             Mutant::PieceNotAwaited => "piece-not-awaited",
             Mutant::CutNotExtended => "cut-not-extended",
             Mutant::CutInsideRelease => "cut-inside-release",
+            Mutant::LoadNotLocked => "load-not-locked",
+            Mutant::LoadNotBegun => "load-not-begun",
+            Mutant::LoadedKeysGranted => "loaded-keys-granted",
+            Mutant::AbortedLoadKept => "aborted-load-kept",
+            Mutant::LostLoadKept => "lost-load-kept",
+            Mutant::DeletionNotAwaited => "deletion-not-awaited",
+            Mutant::DeletionNotAnnounced => "deletion-not-announced",
+            Mutant::HeardDeletionIgnored => "heard-deletion-ignored",
+            Mutant::PendingDeletionIgnored => "pending-deletion-ignored",
+            Mutant::OvertakenReadKept => "overtaken-read-kept",
+            Mutant::FloorsIgnored => "floors-ignored",
+            Mutant::PendingOutcomeExpires => "pending-outcome-expires",
+            Mutant::LostDeletionKept => "lost-deletion-kept",
         }
     }
 }

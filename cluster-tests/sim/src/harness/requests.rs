@@ -247,6 +247,10 @@ impl<S: Scenario> World<S> {
                     self.respond(id, caller, response);
                 }
             }
+            (pending @ Pending::Append(_), partition::Outcome::Locked) => {
+                self.coverage.count(Counter::AppendLocked);
+                self.reject(id, pending, Response::Retry);
+            }
             (Pending::Fence(caller), partition::Outcome::Fenced { known }) => {
                 let superseded = caller.attempt.epoch < known.epoch.0;
                 let opened = Response::Opened { next: known.next.0 };

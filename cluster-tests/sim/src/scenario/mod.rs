@@ -21,6 +21,10 @@ pub enum Simulation {
     Cluster(Option<Mutant>),
     /// A whole cluster with transactions. It takes the mutants in [`Mutant::TRANSACTIONS`].
     Transactions(Option<Mutant>),
+    /// The same, with loads among the transactions. It takes the mutants in [`Mutant::LOADS`].
+    Loads(Option<Mutant>),
+    /// The same, with deletions of events instead. It takes the mutants in [`Mutant::DELETIONS`].
+    Deletions(Option<Mutant>),
 }
 
 impl Simulation {
@@ -31,6 +35,8 @@ impl Simulation {
             Simulation::Group(mutant) => ("", mutant),
             Simulation::Cluster(mutant) => (" --cluster", mutant),
             Simulation::Transactions(mutant) => (" --transactions", mutant),
+            Simulation::Loads(mutant) => (" --loads", mutant),
+            Simulation::Deletions(mutant) => (" --deletions", mutant),
         };
         match mutant {
             Some(mutant) => format!("{flag} --mutant {}", mutant.name()),
@@ -49,6 +55,10 @@ pub fn run(seed: u64, simulation: Simulation, keep: Keep) -> Report {
         }
         Simulation::Transactions(mutant) => {
             harness::run::run(seed, mutant, World::add_transactions, keep)
+        }
+        Simulation::Loads(mutant) => harness::run::run(seed, mutant, World::add_loads, keep),
+        Simulation::Deletions(mutant) => {
+            harness::run::run(seed, mutant, World::add_deletions, keep)
         }
     }
 }
@@ -71,6 +81,12 @@ pub fn run_many(
         }
         Simulation::Transactions(mutant) => {
             harness::summary::run_many(seeds, mutant, World::add_transactions, on_failure)
+        }
+        Simulation::Loads(mutant) => {
+            harness::summary::run_many(seeds, mutant, World::add_loads, on_failure)
+        }
+        Simulation::Deletions(mutant) => {
+            harness::summary::run_many(seeds, mutant, World::add_deletions, on_failure)
         }
     }
 }

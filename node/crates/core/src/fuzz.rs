@@ -269,6 +269,9 @@ fn transaction_entry() -> Entry {
         Step::Prepare(Write { participants, keys, event_count: 1, payload: "row".into() })
     };
     let steps = [
+        (5, Step::BeginLoad),
+        (5, Step::Stage(0, Piece { event_count: 1, payload: "row".into() })),
+        (5, Step::Refuse),
         (1, prepare(vec![])),
         (1, Step::Commit(Time(99))),
         (2, Step::Refuse),

@@ -137,8 +137,11 @@ impl Timeline {
     pub fn record(&mut self, outcome: &Outcome, partition: &Partition) {
         match outcome {
             Outcome::Appended(appended) => self.append(appended.end),
-            Outcome::Released(releases) => self.release(releases),
-            Outcome::Retained { .. } | Outcome::Clock | Outcome::Fenced { .. } => {}
+            Outcome::Transacted { releases, .. } => self.release(releases),
+            Outcome::Locked
+            | Outcome::Retained { .. }
+            | Outcome::Clock
+            | Outcome::Fenced { .. } => {}
         }
         self.follow(partition);
     }

@@ -8,6 +8,8 @@
 //! exactly once in a [`PartitionView`]; `sealed_end` never decreases; retention does not delete
 //! events that a materialized view holds.
 
+mod load;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -25,11 +27,14 @@ use arrow::datatypes::TimestampMicrosecondType;
 
 use parking_lot::{Mutex, MutexGuard};
 
+use self::load::Load;
 use crate::error::StoreError;
 use crate::segment::Segment;
 use crate::shared::Shared;
 use crate::staged::Staged;
 use crate::tail::{Tail, TailBatch, TailBuilder};
+
+pub(crate) use self::load::LoadView;
 
 /// An immutable snapshot of one partition's events.
 #[derive(Clone, Debug)]
@@ -48,6 +53,10 @@ pub struct PartitionView {
     pub tail_bytes: u64,
     /// The append time of the oldest event in the tail.
     pub tail_oldest: Option<Time>,
+    /// Memory used by the unsealed events of a load, which are not in the view.
+    pub load_bytes: u64,
+    /// True if the segments of a load that has ended wait for a seal, to be merged or deleted.
+    pub has_ended_load: bool,
 }
 
 /// The committed events of one partition, published to readers as [`PartitionView`]s.
@@ -71,6 +80,7 @@ struct State {
     sealed_end: Offset,
     segments: Arc<[Arc<Segment>]>,
     tail: TailBuilder,
+    load: Load,
     phase: Phase,
     /// The start offset that retention requested, ignoring holds.
     retained: Offset,
@@ -98,10 +108,13 @@ impl PartitionLog {
         group: GroupId,
         stream: Arc<Stream>,
         number: PartitionNumber,
-
-        segments: Vec<Arc<Segment>>,
+        mut segments: Vec<Arc<Segment>>,
     ) -> Result<PartitionLog, StoreError> {
         let sealed_end = shared.replica_row(group)?.sealed_end;
+        let sealed_count = segments.partition_point(|segment| segment.end <= sealed_end);
+        let mut load = Load::default();
+        load.restore(segments.split_off(sealed_count));
+
         let start = segments.first().map_or(sealed_end, |segment| segment.first);
         shared.metrics.segments.raise(segments.len() as u64);
         let bytes = segments.iter().map(|segment| segment.file_bytes).sum();
@@ -114,6 +127,7 @@ impl PartitionLog {
             sealed_end,
             segments: segments.into(),
             tail: TailBuilder::default(),
+            load,
             phase: Phase::Open,
             retained: start,
             holds: BTreeMap::new(),
@@ -202,10 +216,7 @@ impl PartitionLog {
         if rows.num_rows() == 0 {
             return Ok(());
         }
-        let (layout, schema) = (self.layout.load(), rows.schema_ref());
-        if version_of(schema) == layout.version() && schema.fields() != layout.segment().fields() {
-            return Err(self.rows_error(format!("their schema is {:?}", rows.schema())));
-        }
+        self.check_schema(&rows)?;
         let mut batch = TailBatch::new(first, appended_at, rows);
         let mut state = self.state.lock();
         if batch.end() <= state.sealed_end {
@@ -221,6 +232,15 @@ impl PartitionLog {
         }
         state.end = batch.end();
         self.change(state, |state| state.tail.push(batch));
+        Ok(())
+    }
+
+    fn check_schema(&self, rows: &RecordBatch) -> Result<(), StoreError> {
+        let layout = self.layout.load();
+        let schema = rows.schema_ref();
+        if version_of(schema) == layout.version() && schema.fields() != layout.segment().fields() {
+            return Err(self.rows_error(format!("their schema is {schema:?}")));
+        }
         Ok(())
     }
 
@@ -289,8 +309,10 @@ impl PartitionLog {
         let ids = |of: &[Arc<Segment>]| of.iter().map(|segment| segment.id).collect();
         let (before, after): (BTreeSet<_>, BTreeSet<_>) =
             (ids(&state.segments), ids(staged.segments()));
+        let sealed_count = staged.segments().partition_point(|new| new.end <= staged.sealed_end());
+        let (sealed, loaded) = staged.segments().split_at(sealed_count);
         let metrics = &self.shared.metrics;
-        for segment in staged.segments().iter().filter(|new| !before.contains(&new.id)) {
+        for segment in sealed.iter().filter(|new| !before.contains(&new.id)) {
             metrics.segments.raise(1);
             metrics.segment_bytes.raise(segment.file_bytes);
         }
@@ -302,9 +324,14 @@ impl PartitionLog {
                 segment.condemn();
             }
         }
-        staged.segments().iter().for_each(|segment| segment.health.report_to(&self.suspect));
+        sealed.iter().for_each(|segment| segment.health.report_to(&self.suspect));
         self.change(state, |state| {
-            state.segments = Arc::clone(staged.segments());
+            for old in state.load.restore(loaded.to_vec()) {
+                if is_latest && !after.contains(&old.id) {
+                    old.condemn();
+                }
+            }
+            state.segments = sealed.into();
             state.sealed_end = staged.sealed_end();
             state.end = staged.sealed_end();
             state.start = state.start.max(staged.start());
@@ -335,6 +362,7 @@ impl PartitionLog {
             self.forget(segment);
         }
         self.change(state, |state| {
+            state.load.restore(Vec::new()).iter().for_each(|segment| segment.condemn());
             state.segments = Arc::new([]);
             state.tail = TailBuilder::default();
             state.start = state.end;
@@ -345,9 +373,7 @@ impl PartitionLog {
     /// Replaces `[sealed_end, segment.end)` of the tail with `segment`, if there is one.
     pub(crate) fn publish_seal(&self, segment: Option<Arc<Segment>>) {
         let Some(segment) = segment else { return };
-        segment.health.report_to(&self.suspect);
-        self.shared.metrics.segments.raise(1);
-        self.shared.metrics.segment_bytes.raise(segment.file_bytes);
+        self.adopt(&segment);
         let state = self.state.lock();
         self.change(state, |state| {
             state.tail = state.tail.after(segment.end);
@@ -359,11 +385,7 @@ impl PartitionLog {
 
     /// Replaces adjacent segments with others that have the same events.
     pub(crate) fn publish_merge(&self, inputs: &[Arc<Segment>], outputs: &[Arc<Segment>]) {
-        for output in outputs {
-            self.shared.metrics.segments.raise(1);
-            self.shared.metrics.segment_bytes.raise(output.file_bytes);
-            output.health.report_to(&self.suspect);
-        }
+        outputs.iter().for_each(|output| self.adopt(output));
         let state = self.state.lock();
         self.change(state, |state| {
             let mut segments = Vec::with_capacity(state.segments.len());
@@ -413,9 +435,9 @@ impl PartitionLog {
     }
 
     fn change(&self, mut state: MutexGuard<'_, State>, change: impl FnOnce(&mut State)) {
-        let before = state.tail.bytes();
+        let before = state.unsealed_bytes();
         change(&mut state);
-        let after = state.tail.bytes();
+        let after = state.unsealed_bytes();
         self.shared.metrics.tail_bytes.raise(after.saturating_sub(before));
         self.shared.metrics.tail_bytes.lower(before.saturating_sub(after));
         self.shared.metrics.tails.raise(u64::from(before == 0 && after != 0));
@@ -425,6 +447,13 @@ impl PartitionLog {
         // segment thread may be descheduled while doing so. The appender must not wait for that.
         drop(state);
         drop(previous);
+    }
+
+    /// Accounts for a segment that readers are about to see.
+    fn adopt(&self, segment: &Segment) {
+        segment.health.report_to(&self.suspect);
+        self.shared.metrics.segments.raise(1);
+        self.shared.metrics.segment_bytes.raise(segment.file_bytes);
     }
 
     /// Schedules the deletion of a segment that is no longer in the manifest.
@@ -439,14 +468,18 @@ impl Drop for PartitionLog {
     fn drop(&mut self) {
         let state = self.state.get_mut();
         let metrics = &self.shared.metrics;
-        metrics.tail_bytes.lower(state.tail.bytes());
-        metrics.tails.lower(u64::from(state.tail.bytes() != 0));
+        metrics.tail_bytes.lower(state.unsealed_bytes());
+        metrics.tails.lower(u64::from(state.unsealed_bytes() != 0));
         metrics.segments.lower(state.segments.len() as u64);
         metrics.segment_bytes.lower(state.segments.iter().map(|segment| segment.file_bytes).sum());
     }
 }
 
 impl State {
+    fn unsealed_bytes(&self) -> u64 {
+        self.tail.bytes() + self.load.tail_bytes()
+    }
+
     fn held(&self) -> Option<Offset> {
         self.holds.values().min().copied()
     }
@@ -467,6 +500,8 @@ impl State {
             tail_bytes: self.tail.bytes(),
             tail_oldest,
             tail,
+            load_bytes: self.load.tail_bytes(),
+            has_ended_load: self.load.has_ended(),
         }
     }
 }

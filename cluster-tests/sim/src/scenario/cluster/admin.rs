@@ -272,6 +272,7 @@ impl World<ClusterScenario> {
     }
 }
 
-fn stream_name(index: usize) -> String {
+/// Returns the name of the stream with this index.
+pub(super) fn stream_name(index: usize) -> String {
     format!("s{index}")
 }

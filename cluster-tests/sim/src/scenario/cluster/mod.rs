@@ -344,6 +344,7 @@ impl Scenario for ClusterScenario {
     }
 
     fn on_catalog_commit(world: &mut World<Self>, id: NodeId, outcome: &MetaOutcome) -> Result {
+        world.check_catalog_deletions(id)?;
         world.check_catalog_commit(id, outcome)
     }
 

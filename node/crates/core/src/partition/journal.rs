@@ -63,9 +63,9 @@ impl Journal {
             (&Command::Fence { producer, epoch, now }, _) => {
                 self.changes.push(Change::Fence { producer, epoch, time: now });
             }
-            (_, Outcome::Released(releases)) => {
+            (_, Outcome::Transacted { releases, .. }) => {
                 for release in releases.iter().filter(|release| release.is_shared) {
-                    let first = release.pieces[0].first;
+                    let first = release.loaded.start;
                     self.changes.push(Change::Shared { committed_at: release.committed_at, first });
                 }
             }

@@ -41,4 +41,4 @@ pub use producers::{
     is_partially_expired, resume_range,
 };
 pub use seal::SealPolicy;
-pub use state::{Appended, Outcome, PartOutcome, Partition, Release};
+pub use state::{Appended, LoadChange, Outcome, PartOutcome, Partition, Release};

@@ -26,7 +26,7 @@ use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{Epoch, Index, Offset, ProducerId, Sequence};
 use crate::replica::{CorruptCheckpoint, CorruptCommand, Machine};
 use crate::time::Time;
-use crate::transaction::{Entry, Participant, Piece};
+use crate::transaction::{Entry, Participant, Piece, Step, TransactionId};
 
 const CHECKPOINT_VERSION: u8 = 4;
 const VERSION_WITHOUT_TRANSACTIONS: u8 = 3;
@@ -54,8 +54,15 @@ pub struct Partition {
 pub enum Outcome {
     /// Each sub-batch was appended, deduplicated or rejected.
     Appended(Appended),
-    /// Steps of transactions were applied, which released these writes.
-    Released(Vec<Release>),
+    /// An append had no effect, because a [load](crate::transaction::Load) has the next offsets.
+    Locked,
+    /// Steps of transactions were applied.
+    Transacted {
+        /// What happened to the events of a load, in order and before the releases.
+        load: Vec<LoadChange>,
+        /// The writes that were released.
+        releases: Vec<Release>,
+    },
     /// The events before `start` were discarded.
     Retained {
         /// The new log start offset.
@@ -71,6 +78,15 @@ pub enum Outcome {
     },
 }
 
+/// A change to the events that the shell keeps for a load, out of every reader's sight.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LoadChange {
+    /// A piece was added. It gets these offsets if the load is released.
+    Staged(Appended),
+    /// The load has aborted.
+    Discarded,
+}
+
 /// The rows of one transaction, which have got consecutive offsets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Release {
@@ -78,7 +94,10 @@ pub struct Release {
     pub committed_at: Time,
     /// True if the transaction has other participants.
     pub is_shared: bool,
-    /// The events, in at least one piece. The pieces have no sub-batches.
+    /// The offsets of the events that the shell has kept for a load. Without any, this is the empty
+    /// range at which the release begins.
+    pub loaded: Range<Offset>,
+    /// The other events, in at least one piece. The pieces have no sub-batches.
     pub pieces: Vec<Appended>,
 }
 
@@ -187,7 +206,7 @@ impl Partition {
         self.time_floor().map_or(time, |floor| floor.max(time))
     }
 
-    fn transact(&mut self, entry: Entry) -> Vec<Release> {
+    fn transact(&mut self, entry: Entry) -> Outcome {
         // An older release trusted each owner's clock. Bids must not spread its errors.
         if entry.now.after(AHEAD_MAX) < self.time && self.transactions == Participant::default() {
             self.transactions.time_floor = Some(self.time);
@@ -195,38 +214,71 @@ impl Partition {
         }
         self.time = self.time.max(entry.now);
         // Expire first, so that the owner can still report the outcomes of this entry.
+        let had_load = self.transactions.load().is_some();
         self.transactions.expire(entry.horizon);
+        let mut load = Vec::new();
+        if had_load && self.transactions.load().is_none() {
+            load.push(LoadChange::Discarded);
+        }
+
         let is_check_stale = entry.checked_at != self.end;
         for (id, step) in entry.steps {
-            if is_check_stale && !step.keys().is_empty() {
-                continue;
-            }
-            if let Some(committed_at) = self.transactions.apply(id, step, self.time) {
-                self.time = self.time.max(committed_at);
+            if !is_check_stale || step.keys().is_empty() {
+                load.extend(self.apply_step(id, step));
             }
         }
 
         // Release last. The owner's check has not seen these rows, so their keys had to stay locked
         // for all steps of the entry.
+        Outcome::Transacted { load, releases: self.release() }
+    }
+
+    /// Applies a step, and returns what it has done to the events of a load.
+    fn apply_step(&mut self, id: TransactionId, step: Step) -> Option<LoadChange> {
+        let before = self.transactions.load();
+        let piece = if let Step::Stage(_, piece) = &step { Some(piece.clone()) } else { None };
+        if let Some(committed_at) = self.transactions.apply(id, step, self.time) {
+            self.time = self.time.max(committed_at);
+        }
+
+        let before = before?;
+        let Some(after) = self.transactions.load() else { return Some(LoadChange::Discarded) };
+        let piece = piece.filter(|_| before != after)?;
+        let first = self.end.advance(before.event_count);
+        Some(LoadChange::Staged(self.numbered(piece, first, self.time)))
+    }
+
+    /// Gives offsets to the committed writes that are due.
+    fn release(&mut self) -> Vec<Release> {
+        // Beside a load, no other write is staged.
+        let loaded_count = self.transactions.load().map_or(0, |load| load.event_count);
         let mut released = Vec::new();
         for (committed_at, earlier, write) in self.transactions.release() {
+            let loaded = self.end..self.end.advance(loaded_count);
+            self.end = loaded.end;
             let last = Piece { event_count: write.event_count, payload: write.payload };
             let pieces = earlier.into_iter().chain([last]);
             let pieces = pieces.map(|piece| self.append_piece(piece, committed_at)).collect();
             let is_shared = 1 < write.participants.len();
-            released.push(Release { committed_at, is_shared, pieces });
+            released.push(Release { committed_at, is_shared, loaded, pieces });
         }
         released
     }
 
     fn append_piece(&mut self, piece: Piece, committed_at: Time) -> Appended {
+        let appended = self.numbered(piece, self.end, committed_at);
+        self.end = appended.end;
+        appended
+    }
+
+    /// Returns the events of a piece with the offsets from `first` on.
+    fn numbered(&self, piece: Piece, first: Offset, time: Time) -> Appended {
         let Piece { event_count, payload } = piece;
-        let first = self.end;
-        self.end = first.advance(u64::from(event_count));
+        let end = first.advance(u64::from(event_count));
         let mut kept = Vec::new();
         keep(&mut kept, 0..event_count);
-        let appended_at = self.append_time(committed_at);
-        Appended { first, end: self.end, appended_at, parts: Vec::new(), kept, payload }
+        let appended_at = self.append_time(time);
+        Appended { first, end, appended_at, parts: Vec::new(), kept, payload }
     }
 
     fn checkpoint_version(&self) -> u8 {
@@ -308,8 +360,9 @@ impl Machine for Partition {
 
     fn apply(&mut self, _index: Index, command: &Bytes) -> Result<Outcome, CorruptCommand> {
         match Command::decode(command)? {
+            Command::Append(_) if self.transactions.load().is_some() => Ok(Outcome::Locked),
             Command::Append(append) => Ok(Outcome::Appended(self.append(append))),
-            Command::Transact(entry) => Ok(Outcome::Released(self.transact(entry))),
+            Command::Transact(entry) => Ok(self.transact(entry)),
             Command::Retain { start } => Ok(Outcome::Retained { start: self.retain(start) }),
             Command::Clock { now } => {
                 self.clock(now);

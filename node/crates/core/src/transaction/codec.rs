@@ -6,12 +6,13 @@
 //! entry:       now i64 | checked_at u64 | horizon i64 | list of (id | kind u8 | fields)
 //!              kind 1, prepare: write; 2, refuse; 3, commit: time i64; 4, abort; 5, settle;
 //!              6, stage: number u32 | piece; 7, freeze: u32; 8, resolve: u32 | commit;
-//!              9, announce: u64
+//!              9, announce: u64; 10, begin a load
 //! participant: horizon i64 | last shared commit
 //!              | list of staged (id | bid i64 | commit | frozen u32 | write)
 //!              | list of unsettled (id | time i64 | list of group u64)
 //!              | list of outcomes (id | commit) | list of (id | list of piece)
 //!              | time floor, like a commit | heard deletion u64
+//!              | has a load flag | if so, id | piece count u32 | event count u64
 //! id:          started i64 | nonce u64
 //! commit:      has committed flag | if so, time i64
 //! write:       list of group u64 | list of key u64 | piece
@@ -21,7 +22,7 @@
 use bytes::Bytes;
 
 use super::participant::{Staged, Unsettled};
-use super::{Entry, Participant, Piece, Step, Write};
+use super::{Entry, Load, Participant, Piece, Step, Write};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::Offset;
 use crate::time::Time;
@@ -36,6 +37,7 @@ const KIND_STAGE: u8 = 6;
 const KIND_FREEZE: u8 = 7;
 const KIND_RESOLVE: u8 = 8;
 const KIND_ANNOUNCE: u8 = 9;
+const KIND_BEGIN_LOAD: u8 = 10;
 
 const ID_BYTES: usize = 16;
 
@@ -72,6 +74,7 @@ impl Entry {
                     writer.u8(KIND_ANNOUNCE);
                     writer.u64(*serial);
                 }
+                Step::BeginLoad => writer.u8(KIND_BEGIN_LOAD),
                 Step::Resolve(purged, committed_at) => {
                     writer.u8(KIND_RESOLVE);
                     writer.u32(*purged);
@@ -99,6 +102,7 @@ impl Entry {
                 KIND_FREEZE => Step::Freeze(reader.u32()?),
                 KIND_RESOLVE => Step::Resolve(reader.u32()?, decode_commit(reader)?),
                 KIND_ANNOUNCE => Step::Announce(reader.u64()?),
+                KIND_BEGIN_LOAD => Step::BeginLoad,
                 found => {
                     let what = "step of a transaction";
                     return Err(Malformed::Unknown { what, found: u64::from(found), at });
@@ -141,6 +145,12 @@ impl Participant {
         }
         encode_commit(writer, self.time_floor);
         writer.u64(self.heard_deletion);
+        writer.flag(self.load.is_some());
+        if let Some(load) = self.load {
+            encode_id(writer, load.id);
+            writer.u32(load.piece_count);
+            writer.u64(load.event_count);
+        }
     }
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Participant, Malformed> {
@@ -169,6 +179,11 @@ impl Participant {
         }
         state.time_floor = decode_commit(reader)?;
         state.heard_deletion = reader.u64()?;
+        if reader.flag()? {
+            let id = decode_id(reader)?;
+            let piece_count = reader.u32()?;
+            state.load = Some(Load { id, piece_count, event_count: reader.u64()? });
+        }
         Ok(state)
     }
 }

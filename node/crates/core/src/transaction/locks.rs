@@ -8,7 +8,7 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::keys::{holders, overlap};
+use super::keys::{ALL_KEYS, holders, overlap};
 use crate::ids::{NodeId, Term};
 
 /// Identifies an open transaction.
@@ -190,6 +190,12 @@ impl Locks {
     #[must_use]
     pub fn token(&self, holder: Holder) -> Option<Token> {
         self.held.get(&holder).map(|held| Token { term: self.term, serial: held.serial })
+    }
+
+    /// Returns true if a transaction has locked [`ALL_KEYS`], so that no other has a lock.
+    #[must_use]
+    pub fn holds_all(&self, holder: Holder) -> bool {
+        self.keys.get(&ALL_KEYS) == Some(&holder)
     }
 
     /// Replaces the tokens of those who hold one of `keys`. They keep their locks.

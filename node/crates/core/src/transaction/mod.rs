@@ -14,6 +14,9 @@
 //! the coordinators that may have seen that vote. The transaction commits if one of them knows that
 //! it has, and otherwise aborts.
 //!
+//! Staged rows are in memory, except those of a [`Load`]. It has its partitions to itself from
+//! [`Step::BeginLoad`] on, so the shell can write its pieces to disk with their future offsets.
+//!
 //! | type | role |
 //! |---|---|
 //! | [`Entry`] | a batch of steps in a partition's log |
@@ -37,7 +40,7 @@ pub use closing::Closing;
 pub use coordinator::{Coordinator, Verdict};
 pub use keys::{ALL_KEYS, KEYS_MAX, overlap};
 pub use locks::{Holder, LockRequest, Locks, Token};
-pub use participant::{OUTCOME_AGE_MAX, Participant};
+pub use participant::{Load, OUTCOME_AGE_MAX, Participant};
 pub use salvage::Salvage;
 
 use crate::ids::{GroupId, Offset};
@@ -90,6 +93,9 @@ pub enum Step {
     /// Reports that the catalog has the deletions up to this number. A
     /// transaction that deletes events sends it before it prepares.
     Announce(u64),
+    /// Makes the transaction the partition's [`Load`], before its first piece. Aborts it if another
+    /// has staged a write or begun a load.
+    BeginLoad,
 }
 
 impl Step {

@@ -33,6 +33,19 @@ pub struct Participant {
     /// See [`crate::partition::Partition::time_floor`].
     pub(crate) time_floor: Option<Time>,
     pub(super) heard_deletion: u64,
+    pub(super) load: Option<Load>,
+}
+
+/// A transaction whose pieces the shell keeps, so that they can exceed the memory. No other events
+/// get offsets until it is released or aborted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Load {
+    /// The transaction.
+    pub id: TransactionId,
+    /// The number of its pieces so far.
+    pub piece_count: u32,
+    /// The number of their events.
+    pub event_count: u64,
 }
 
 /// A write that has no offsets yet.
@@ -78,6 +91,7 @@ impl Participant {
             | (Status::Released(_), Step::Settle) => true,
             (Status::Unknown, Step::Stage(number, _)) => self.piece_count(id) <= *number as usize,
             (Status::Unknown, Step::Announce(serial)) => self.heard_deletion < *serial,
+            (Status::Unknown, Step::BeginLoad) => self.load.is_none_or(|load| load.id != id),
             (Status::Prepared(_), Step::Commit(_) | Step::Abort) => frozen() == 0,
             (Status::Prepared(_), Step::Freeze(purged)) => frozen() < *purged,
             (Status::Prepared(_), Step::Resolve(purged, _)) => frozen() == *purged,
@@ -86,16 +100,25 @@ impl Participant {
     }
 
     fn piece_count(&self, id: TransactionId) -> usize {
-        self.pieces.get(&id).map_or(0, Vec::len)
+        match self.load {
+            Some(load) if load.id == id => load.piece_count as usize,
+            Some(_) | None => self.pieces.get(&id).map_or(0, Vec::len),
+        }
     }
 
-    /// Returns true if a staged write has one of these keys.
+    /// Returns the load that has begun, and is neither released nor aborted.
+    #[must_use]
+    pub fn load(&self) -> Option<Load> {
+        self.load
+    }
+
+    /// Returns true if a staged write has one of these keys. A load has all keys.
     #[must_use]
     pub fn has_staged(&self, keys: &[u64]) -> bool {
-        holders(&self.locks, keys).next().is_some()
+        (self.load.is_some() && !keys.is_empty()) || holders(&self.locks, keys).next().is_some()
     }
 
-    /// Returns the size of the staged events.
+    /// Returns the size of the staged events, without those of a load.
     #[must_use]
     pub fn staged_bytes(&self) -> u64 {
         let pieces = self.pieces.values().flatten().map(|piece| &piece.payload);
@@ -103,9 +126,10 @@ impl Participant {
         pieces.chain(writes).map(|payload| payload.len() as u64).sum()
     }
 
-    /// Returns the transactions that have staged pieces and have not prepared, oldest first.
+    /// Returns the transactions that have staged pieces or begun a load, and have not prepared.
     pub fn unprepared(&self) -> impl Iterator<Item = TransactionId> {
-        self.pieces.keys().copied().filter(move |id| !self.staged.contains_key(id))
+        let begun = self.pieces.keys().copied().chain(self.load.map(|load| load.id));
+        begun.filter(move |id| !self.staged.contains_key(id))
     }
 
     /// Returns the horizon for an entry that is proposed at `now`.
@@ -116,7 +140,7 @@ impl Participant {
         let due = oldest.take_while(|time| *time <= now.before(OUTCOME_AGE_MIN));
         let horizon = due.fold(now.before(OUTCOME_AGE_MAX), Time::max);
         // A large write may take longer than outcomes are kept.
-        self.unprepared().next().map_or(horizon, |id| horizon.min(id.started))
+        self.unprepared().min().map_or(horizon, |id| horizon.min(id.started))
     }
 
     /// Returns the lowest bid of an undecided transaction. No event may have a later time yet,
@@ -152,6 +176,7 @@ impl Participant {
             && self.unsettled.is_empty()
             && self.outcomes.is_empty()
             && self.pieces.is_empty()
+            && self.load.is_none()
     }
 
     /// Applies a step at the partition's time. Returns the commit time if the step commits.
@@ -163,8 +188,11 @@ impl Participant {
             Step::Prepare(write) => self.prepare(id, write, now),
             Step::Stage(number, piece) => {
                 if self.piece_count(id) == number as usize {
-                    self.pieces.entry(id).or_default().push(piece);
+                    self.add_piece(id, piece);
                 }
+            }
+            Step::BeginLoad if self.load.is_none() && self.staged.is_empty() => {
+                self.load = Some(Load { id, piece_count: 0, event_count: 0 });
             }
             Step::Commit(time) | Step::Resolve(_, Some(time)) => {
                 self.staged.get_mut(&id)?.committed_at = Some(time);
@@ -173,7 +201,7 @@ impl Participant {
                 Some(staged) => staged.frozen = purged,
                 None => self.abort(id),
             },
-            Step::Refuse | Step::Abort | Step::Resolve(_, None) => self.abort(id),
+            Step::Refuse | Step::Abort | Step::Resolve(_, None) | Step::BeginLoad => self.abort(id),
             Step::Announce(serial) => self.heard_deletion = serial,
             Step::Settle => {
                 let released = self.unsettled.remove(&id)?;
@@ -183,9 +211,20 @@ impl Participant {
         self.staged.get(&id)?.committed_at
     }
 
+    fn add_piece(&mut self, id: TransactionId, piece: Piece) {
+        if let Some(load) = self.load.as_mut().filter(|load| load.id == id) {
+            load.piece_count = load.piece_count.saturating_add(1);
+            load.event_count = load.event_count.saturating_add(u64::from(piece.event_count));
+        } else {
+            self.pieces.entry(id).or_default().push(piece);
+        }
+    }
+
     fn prepare(&mut self, id: TransactionId, write: Write, bid: Time) {
         let is_alone = write.participants.len() == 1;
-        let oldest = holders(&self.locks, &write.keys).min();
+        // Even a write without keys would take the offsets of a load.
+        let other_load = self.load.map(|load| load.id).filter(|loading| *loading != id);
+        let oldest = holders(&self.locks, &write.keys).chain(other_load).min();
         match oldest {
             None => {
                 let committed_at = is_alone.then_some(bid);
@@ -202,6 +241,7 @@ impl Participant {
     fn abort(&mut self, id: TransactionId) {
         self.unstage(id);
         self.pieces.remove(&id);
+        self.load.take_if(|load| load.id == id);
         self.outcomes.insert(id, None);
     }
 
@@ -231,6 +271,7 @@ impl Participant {
         let mut released = Vec::with_capacity(due.len());
         for (committed_at, id) in due {
             let write = self.unstage(id).expect("the write is staged");
+            self.load.take_if(|load| load.id == id);
             if write.participants.len() == 1 {
                 self.outcomes.insert(id, Some(committed_at));
             } else {
@@ -249,6 +290,9 @@ impl Participant {
         while self.outcomes.first_key_value().is_some_and(|(id, _)| id.started < self.horizon) {
             self.outcomes.pop_first();
         }
-        self.pieces.retain(|id, _| self.horizon <= id.started || self.staged.contains_key(id));
+        let is_kept =
+            |id: &TransactionId| self.horizon <= id.started || self.staged.contains_key(id);
+        self.pieces.retain(|id, _| is_kept(id));
+        self.load.take_if(|load| !is_kept(&load.id));
     }
 }

@@ -86,7 +86,8 @@ impl PartitionRunner {
         let command = Command::Append(Append { appended_at, parts: parts.clone(), payload });
         match self.driven.apply(&command.encode())? {
             Outcome::Appended(appended) => Ok(show_appended(&parts, &appended)),
-            other @ (Outcome::Released(_)
+            other @ (Outcome::Locked
+            | Outcome::Transacted { .. }
             | Outcome::Retained { .. }
             | Outcome::Clock
             | Outcome::Fenced { .. }) => Err(format!("an append gave {other:?}").into()),
@@ -95,7 +96,10 @@ impl PartitionRunner {
 
     fn apply(&mut self, bytes: &Bytes) -> Result<String, Box<dyn Error>> {
         match self.driven.apply(bytes)? {
-            Outcome::Released(writes) => Ok(format!("released {} writes\n", writes.len())),
+            Outcome::Transacted { releases, .. } => {
+                Ok(format!("released {} writes\n", releases.len()))
+            }
+            Outcome::Locked => Ok("locked\n".into()),
             Outcome::Appended(appended) => Ok(format!("{appended:?}\n")),
             Outcome::Retained { start } => Ok(format!("starts at {start}\n")),
             Outcome::Clock => Ok(format!("time is {}\n", self.driven.machine.time())),

@@ -140,7 +140,8 @@ fn append_to(partition: &mut Partition, append: &Append) -> Appended {
     let bytes = Command::Append(append.clone()).encode();
     match partition.apply(Index(1), &bytes).expect("a well-formed command") {
         Outcome::Appended(appended) => appended,
-        other @ (Outcome::Released(_)
+        other @ (Outcome::Locked
+        | Outcome::Transacted { .. }
         | Outcome::Retained { .. }
         | Outcome::Clock
         | Outcome::Fenced { .. }) => {

@@ -55,6 +55,7 @@ impl History {
 
 /// Returns a release with one piece for each event.
 fn release(time: i64, is_shared: bool, offsets: Range<u64>) -> Release {
+    let loaded = Offset(offsets.start)..Offset(offsets.start);
     let pieces = offsets.map(|offset| Appended {
         first: Offset(offset),
         end: Offset(offset + 1),
@@ -63,7 +64,7 @@ fn release(time: i64, is_shared: bool, offsets: Range<u64>) -> Release {
         kept: Vec::new(),
         payload: Bytes::new(),
     });
-    Release { committed_at: Time(time), is_shared, pieces: pieces.collect() }
+    Release { committed_at: Time(time), is_shared, loaded, pieces: pieces.collect() }
 }
 
 fn commits() -> impl Strategy<Value = Vec<Commit>> {

@@ -21,7 +21,7 @@ pub fn prepare(number: u8, participants: u64, keys: &[u64]) -> (TransactionId, S
     (id(number), Step::Prepare(write))
 }
 
-fn stage(number: u8, place: u32, event: u8) -> (TransactionId, Step) {
+pub fn stage(number: u8, place: u32, event: u8) -> (TransactionId, Step) {
     (id(number), Step::Stage(place, Piece { event_count: 1, payload: vec![event].into() }))
 }
 
@@ -35,7 +35,9 @@ fn apply(partition: &mut Partition, command: &Command) -> Vec<(u8, i64)> {
     assert_eq!(Partition::restore(&partition.checkpoint()).unwrap(), *partition);
     let events = match outcome {
         Outcome::Appended(appended) => vec![appended],
-        Outcome::Released(writes) => writes.into_iter().flat_map(|write| write.pieces).collect(),
+        Outcome::Transacted { releases, .. } => {
+            releases.into_iter().flat_map(|release| release.pieces).collect()
+        }
         _ => Vec::new(),
     };
     events.iter().map(|events| (events.payload[0], events.appended_at.0)).collect()
@@ -52,7 +54,7 @@ pub fn log(partition: &mut Partition, now: i64, steps: &[(TransactionId, Step)])
     apply(partition, &Command::Transact(entry))
 }
 
-fn append(partition: &mut Partition, now: i64) -> Vec<(u8, i64)> {
+pub fn append(partition: &mut Partition, now: i64) -> Vec<(u8, i64)> {
     let parts = vec![Part { producer: None, event_count: 1 }];
     apply(
         partition,
@@ -60,7 +62,7 @@ fn append(partition: &mut Partition, now: i64) -> Vec<(u8, i64)> {
     )
 }
 
-fn statuses<const N: usize>(partition: &Partition, numbers: [u8; N]) -> [Status; N] {
+pub fn statuses<const N: usize>(partition: &Partition, numbers: [u8; N]) -> [Status; N] {
     numbers.map(|number| partition.transactions().status(id(number)))
 }
 
@@ -190,7 +192,7 @@ fn entries_and_checkpoint_version_4_have_fixed_bytes() {
     assert_eq!(apply(partition, &command), [(1, 9)]);
     let finished = "01w 01l 00l 09l 02w 01l 02l  01w 03l 00l 00";
     let pieces = "01w 04l 00l 01w 01w 01w 06";
-    let state = format!("01l 01 09l 01w 02l 00l 09l 00 02w {write} {finished} {pieces} 00 03l");
+    let state = format!("01l 01 09l 01w 02l 00l 09l 00 02w {write} {finished} {pieces} 00 03l 00");
     assert_eq!(hex(&partition.checkpoint()), bytes(&format!("04 00l 01l 09l 00w 00 00 {state}")));
     apply(partition, &Command::Exempt(Exempt { end: Offset(2), newest_event: Time(7) }));
     assert_eq!(

@@ -67,6 +67,27 @@ pub trait OpenTransaction: Debug + Send + Sync {
         writes: Vec<PendingWrite>,
         deletions: &[StreamDeletion],
     ) -> Result<Commit, SqlError>;
+
+    /// Locks a whole table, for a load that commits apart from the transaction's other writes.
+    /// `row_count` is its weight in a deadlock.
+    async fn begin_load(
+        &self,
+        table: &Arc<Stream>,
+        row_count: u64,
+        timeout: Option<Duration>,
+    ) -> Result<Box<dyn OpenLoad>, SqlError>;
+}
+
+/// Any number of events for one table, which the cluster keeps unseen until they commit together.
+/// Dropping it discards them.
+#[async_trait]
+pub trait OpenLoad: Debug + Send + Sync {
+    /// Adds events. After an error, the load must be dropped.
+    async fn stage(&mut self, write: PendingWrite) -> Result<(), SqlError>;
+
+    /// Commits all events. After an error of the kind `InDoubt` the outcome is unknown. After any
+    /// other, nothing has changed.
+    async fn commit(self: Box<Self>) -> Result<(), SqlError>;
 }
 
 /// How a lock is taken.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use alluvium_core::meta::access::RowCommand;
 use alluvium_core::stream::Stream;
 use alluvium_formats::rows::own_bytes;
-use alluvium_sql::error::SqlError;
+use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_sql::parser::tag::CommandTag;
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
@@ -13,19 +13,21 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::spool::Spool;
-use super::table::guard::{self, GuardAppends};
+use super::table::guard;
 use super::transaction::commit::present;
 use super::transaction::{atomically, locks};
 use crate::context::staging::{self, HeldEvents};
 use crate::context::{Context, QueryResult};
 use crate::events::log_schema;
-use crate::transaction::buffer::convert;
+use crate::host::transactions::{OpenLoad, PendingWrite};
+use crate::transaction::WriteState;
+use crate::transaction::buffer::{convert, unconditional};
 
-/// A load that takes effect as a whole, unless it exceeds the size limit of a transaction.
+/// The rows of a `COPY`. Up to the size limit of a transaction, they are a write like any other.
 ///
-/// A larger load is written in pieces, by [`Load::write_piece`]. Those of a table wait in a
-/// temporary file for the end of the input, so that bad input, a row that privileges or policies
-/// refuse, or a lost client leaves nothing.
+/// A larger load leaves the session's transaction, and goes out in pieces by [`Load::write_piece`].
+/// Those of a stream are plain appends. Those of a table are staged in its partitions, and commit
+/// together. That locks the table, so they first wait in a temporary file for the end of the input.
 #[derive(Debug)]
 pub struct Load {
     context: Context,
@@ -35,7 +37,11 @@ pub struct Load {
     held: Option<HeldEvents>,
     /// The pieces of a load above the limit.
     spool: Spool,
-    /// The number of events in the pieces that were written.
+    /// The number of events that were added.
+    row_count: u64,
+    /// The pieces that a table's partitions have, from the first one on.
+    staged: Option<Box<dyn OpenLoad>>,
+    /// The number of events that were appended to a stream.
     written: u64,
     notices: Vec<String>,
 }
@@ -53,6 +59,8 @@ impl Load {
             stream: Arc::clone(stream),
             held: Some(HeldEvents::default()),
             spool: Spool::default(),
+            row_count: 0,
+            staged: None,
             written: 0,
             notices: Vec::new(),
         })
@@ -83,6 +91,7 @@ impl Load {
             self.notices.extend(context.host.append_notice(stream, &events));
         }
         context.host.pace(&context.user(), own_bytes(&events)).await;
+        self.row_count += events.num_rows() as u64;
 
         let mut batches = vec![events.clone()];
         if let Some(mut held) = self.held.take() {
@@ -90,18 +99,15 @@ impl Load {
                 self.held = Some(held);
                 return Ok(());
             }
-            self.notices.push(staging::leave_transaction(context, stream)?);
+            if context.transaction.is_some() {
+                self.notices.push(staging::leave_transaction(context, stream)?);
+            }
             batches = held.into_batches(stream)?;
             if stream.definition.schema.is_table() {
                 self.spool = Spool::on(&context.runtime().disk_manager);
             }
         }
         for events in batches {
-            // A row that the caller may not write must fail the load before its first piece.
-            if stream.definition.schema.is_table() && !context.rights().appends_any(stream) {
-                let alone = Context { transaction: None, ..context.clone() };
-                alone.check_events(stream, events.clone(), &[]).await?;
-            }
             self.spool.push(stream, events).await;
         }
         Ok(())
@@ -132,17 +138,39 @@ impl Load {
             let context = &self.context;
             let stream = present(context, from.id).ok_or_else(|| dropped(&from))?;
             let events = convert(&events, &from, &stream)?;
+            if stream.definition.schema.is_table() {
+                return self.stage(stream, events).await;
+            }
             let count = events.num_rows() as u64;
             staging::record_direct_write(context);
-            if stream.definition.schema.is_table() && !context.rights().appends_any(&stream) {
-                upsert(&Context { transaction: None, ..context.clone() }, &stream, &events).await?;
-            } else {
-                context.host.append(&stream, events).await?;
-            }
+            context.host.append(&stream, events).await?;
             self.written += count;
             Ok(())
         }
         .boxed()
+    }
+
+    /// Stages a piece in the partitions of a table. The first one locks the table.
+    async fn stage(&mut self, table: Arc<Stream>, events: RecordBatch) -> Result<(), SqlError> {
+        let context = &self.context;
+        let staged = match self.staged.take() {
+            Some(staged) => staged,
+            None => {
+                let open = staging::open(context)?;
+                let open = open.or_else(|| context.host.open_transaction(&context.user()));
+                let open = open.ok_or_else(no_transactions)?;
+                open.begin_load(&table, self.row_count, context.settings.lock_timeout).await?
+            }
+        };
+        let staged = self.staged.insert(staged);
+
+        // No row changes before the load ends, so a check holds until the commit.
+        let mut events = concat_batches(&log_schema(&table), [&events])?;
+        if events.num_rows() != 0 && !context.rights().appends_any(&table) {
+            events = guard::check_locked_events(context, &table, &events).await?;
+        }
+        let events = vec![unconditional(&table, &events)?];
+        staged.stage(PendingWrite { stream: table, events }).await
     }
 
     /// Adds the events to the session's transaction, or commits them. Returns the warnings. Call it
@@ -152,7 +180,10 @@ impl Load {
     /// Fails as a statement that writes these rows would.
     pub fn finish(self) -> BoxFuture<'static, Result<Vec<String>, SqlError>> {
         async move {
-            let Load { context, stream, held, notices, .. } = self;
+            let Load { context, stream, held, staged, notices, .. } = self;
+            if let Some(staged) = staged {
+                commit_staged(&context, staged).await?;
+            }
             let Some(held) = held else { return Ok(notices) };
             let events = concat_batches(&log_schema(&stream), &held.into_batches(&stream)?)?;
             if stream.definition.schema.is_table() {
@@ -165,6 +196,18 @@ impl Load {
         }
         .boxed()
     }
+}
+
+/// Commits the pieces of a table, which a rollback of the session's transaction then cannot undo.
+async fn commit_staged(context: &Context, staged: Box<dyn OpenLoad>) -> Result<(), SqlError> {
+    context.progress.set(WriteState::Committing);
+    let outcome = staged.commit().await;
+    if outcome.as_ref().is_err_and(|error| error.kind() != ErrorKind::InDoubt) {
+        context.progress.set(WriteState::Unchanged);
+    } else {
+        staging::record_direct_write(context);
+    }
+    outcome
 }
 
 /// Writes events that replace or delete the rows with their keys.

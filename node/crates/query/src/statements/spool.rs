@@ -54,7 +54,7 @@ impl Spool {
             match blocking(move || file.write(&events)).await {
                 Ok(stored) => piece = stored,
                 Err(error) => {
-                    tracing::warn!(%error, "a large COPY is written before all of it has arrived");
+                    tracing::warn!(%error, "a large COPY locks its table before its input ends");
                     self.release();
                 }
             }

@@ -21,7 +21,8 @@ use parking_lot::Mutex;
 use super::{MemHost, MemStream, Streams, index};
 use crate::host::HostError;
 use crate::host::transactions::{
-    Commit, LockOptions, Locked, OpenTransaction, PendingWrite, StreamDeletion, TransactionHost,
+    Commit, LockOptions, Locked, OpenLoad, OpenTransaction, PendingWrite, StreamDeletion,
+    TransactionHost,
 };
 
 /// A table, and the values of a primary key as text.
@@ -43,6 +44,13 @@ pub(super) struct Locks {
 struct MemTransaction {
     streams: Arc<Mutex<Streams>>,
     number: u64,
+}
+
+/// A load that takes no locks.
+#[derive(Debug)]
+struct MemLoad {
+    transaction: MemTransaction,
+    writes: Vec<PendingWrite>,
 }
 
 impl MemHost {
@@ -181,6 +189,31 @@ impl OpenTransaction for MemTransaction {
             frontiers.push(frontier);
         }
         Ok(Commit::Done(frontiers))
+    }
+
+    async fn begin_load(
+        &self,
+        _: &Arc<Stream>,
+        _: u64,
+        _: Option<Duration>,
+    ) -> Result<Box<dyn OpenLoad>, SqlError> {
+        // No other transaction has this number.
+        let transaction = MemTransaction { streams: Arc::clone(&self.streams), number: 0 };
+        Ok(Box::new(MemLoad { transaction, writes: Vec::new() }))
+    }
+}
+
+#[async_trait]
+impl OpenLoad for MemLoad {
+    async fn stage(&mut self, write: PendingWrite) -> Result<(), SqlError> {
+        self.writes.push(write);
+        Ok(())
+    }
+
+    async fn commit(self: Box<Self>) -> Result<(), SqlError> {
+        let MemLoad { transaction, writes } = *self;
+        transaction.commit(writes, &[]).await?;
+        Ok(())
     }
 }
 

@@ -226,11 +226,7 @@ impl Buffer {
             _ => self.current_events()?,
         };
         if self.is_table() {
-            // The locks guard the rows, so the events have no condition.
-            let mut columns = events.columns().to_vec();
-            let replaces = event_columns(&self.stream).replaces;
-            columns[replaces] = new_null_array(&DataType::Int64, events.num_rows());
-            return Ok(RecordBatch::try_new(events.schema(), columns)?);
+            return unconditional(&self.stream, &events);
         }
         let deleted = self.deleted.iter().flat_map(positions);
         let deleted = deleted.filter(|(partition, _)| *partition == UNCOMMITTED);
@@ -288,6 +284,13 @@ impl Batches {
         let batch = self.batches.partition_point(|(first_row, _)| *first_row <= row) - 1;
         (batch, row - self.batches[batch].0)
     }
+}
+
+/// Returns the events of a table without the versions that they replace. Locks guard the rows.
+pub(crate) fn unconditional(table: &Stream, events: &RecordBatch) -> Result<RecordBatch, SqlError> {
+    let mut columns = events.columns().to_vec();
+    columns[event_columns(table).replaces] = new_null_array(&DataType::Int64, events.num_rows());
+    Ok(RecordBatch::try_new(events.schema(), columns)?)
 }
 
 /// Returns the values of a batch of `_partition` and `_offset`.

@@ -415,7 +415,7 @@ impl PartitionActor {
         }
     }
 
-    fn decode(&self, appended: &Appended) -> RecordBatch {
+    pub(super) fn decode(&self, appended: &Appended) -> RecordBatch {
         self.log
             .layout()
             .payloads()

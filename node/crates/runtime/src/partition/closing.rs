@@ -34,7 +34,7 @@ impl PartitionActor {
         let mut timeline = self.log.timeline();
         match outcome {
             Outcome::Appended(appended) => timeline.append(appended.end),
-            Outcome::Released(releases) => {
+            Outcome::Transacted { releases, .. } => {
                 timeline.expire_holds(Moment::now().steady);
                 timeline.release(releases);
             }
@@ -42,7 +42,10 @@ impl PartitionActor {
             Outcome::Retained { .. } if self.stream.definition.schema.is_table() => {
                 timeline.forget();
             }
-            Outcome::Retained { .. } | Outcome::Clock | Outcome::Fenced { .. } => {}
+            Outcome::Locked
+            | Outcome::Retained { .. }
+            | Outcome::Clock
+            | Outcome::Fenced { .. } => {}
         }
     }
 

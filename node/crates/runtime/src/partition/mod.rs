@@ -9,6 +9,7 @@ mod boundaries;
 mod closing;
 pub mod forward;
 mod handle;
+mod load;
 mod local;
 mod owner_request;
 mod placement;
@@ -280,11 +281,14 @@ impl PartitionActor {
                 self.appended(request, &appended);
             }
             Outcome::Retained { start } => self.sealing.retain(&self.log, start),
-            Outcome::Released(releases) => {
-                for piece in releases.iter().flat_map(|release| &release.pieces) {
-                    self.appended(None, piece);
+            // The append was proposed just behind the beginning of a load.
+            Outcome::Locked => {
+                let request = applied.request.or_else(|| self.appends.watched_at(position));
+                if let Some(request) = request {
+                    self.append_refused(request, &Reply::Busy { request });
                 }
             }
+            Outcome::Transacted { load, releases } => self.transacted(&load, &releases),
             Outcome::Clock => {}
             Outcome::Fenced { known } => {
                 if let Some(caller) = applied.request.and_then(|id| self.fences.remove(&id)) {

@@ -150,14 +150,20 @@ impl PartitionActor {
 
     /// True if the tail is empty and no seal or checkpoint is requested.
     pub(super) fn is_sealed(&self) -> bool {
-        !self.place.wanted && self.sealing.asked.is_empty() && self.log.view().tail_bytes == 0
+        let view = self.log.view();
+        let is_empty = view.tail_bytes == 0 && view.load_bytes == 0 && !view.has_ended_load;
+        is_empty && !self.place.wanted && self.sealing.asked.is_empty()
+    }
+
+    /// True if the unsealed events of all partitions take too much memory.
+    pub(super) fn is_pressed(&self) -> bool {
+        self.sealing.limits.pressure_bytes < self.sealing.store.tail_bytes.get()
     }
 
     fn seal_waits_for_release(&self, is_asked: bool) -> bool {
         let staged = self.shell.machine().transactions().staged_bytes();
         let tail = self.log.view().tail_bytes;
-        let is_pressed = self.sealing.limits.pressure_bytes < self.sealing.store.tail_bytes.get();
-        let is_urgent = is_asked || is_pressed && tail != 0;
+        let is_urgent = is_asked || self.is_pressed() && tail != 0;
         let limit = if is_urgent {
             STAGED_BYTES_MAX
         } else {
@@ -169,16 +175,23 @@ impl PartitionActor {
     fn seal_is_due(&self, now: Time) -> bool {
         let view = self.log.view();
         let limits = &self.sealing.limits;
-        if view.tail_bytes == 0 {
-            // The rows of aborted transactions leave the log as soon as events would.
-            let age = self.writer.unsealed_since.map(|since| since.elapsed());
-            return Some(limits.policy.age_max) <= age
-                || EVENTLESS_LOG_BYTES_MAX < self.shell.status().log_bytes;
+        // The rows of transactions leave the log as soon as events would, even if they abort.
+        let has_old_steps = || {
+            self.writer.unsealed_since.is_some_and(|since| limits.policy.age_max <= since.elapsed())
+        };
+        if view.has_ended_load {
+            return true;
         }
-        let pressed = limits.pressure_bytes < self.sealing.store.tail_bytes.get();
+        if view.load_bytes != 0 {
+            let is_large = limits.policy.bytes_max <= view.tail_bytes + view.load_bytes;
+            return is_large || has_old_steps() || self.is_pressed();
+        }
+        if view.tail_bytes == 0 {
+            return has_old_steps() || EVENTLESS_LOG_BYTES_MAX < self.shell.status().log_bytes;
+        }
         let share = limits.pressure_bytes / self.sealing.store.tails.get().max(1);
         limits.policy.due(view.tail_bytes, view.tail_oldest, now)
-            || pressed && PRESSURE_TAIL_BYTES_MIN.min(share) < view.tail_bytes
+            || self.is_pressed() && PRESSURE_TAIL_BYTES_MIN.min(share) < view.tail_bytes
     }
 }
 

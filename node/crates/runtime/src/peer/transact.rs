@@ -30,7 +30,7 @@ pub enum Request {
     Unlock(Holder),
     /// Undoes the requests for locks that have these sequence numbers.
     UnlockRequests(Holder, Range<u64>),
-    /// Logs a step. A write with keys needs the token of its locks.
+    /// Logs a step. A write with keys needs the token of its locks, and a new load their holder.
     Step(TransactionId, Step, Option<(Holder, Token)>),
 }
 
@@ -50,7 +50,8 @@ pub struct Grant {
 pub enum Response {
     /// The rows are locked.
     Granted(Grant),
-    /// The rows are not locked, because of these transactions or of a commit in progress.
+    /// The rows are not locked, because of these transactions or of a commit in progress. The piece
+    /// of a load is not staged, because the earlier ones are still in memory.
     Blocked(Vec<Holder>),
     /// The transaction's status after the step, and the partition's end offset.
     Status(Status, Offset),

@@ -10,6 +10,7 @@ use alluvium_core::meta::{Deletion, DeletionStep};
 use alluvium_core::transaction::{
     Coordinator, Holder, Piece, Status, Step, Token, TransactionId, Verdict, Write,
 };
+use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::owners::{Called, RETRY_INTERVAL, join_all};
@@ -62,9 +63,35 @@ impl Transaction {
     /// the future is dropped. After [`TransactionError::Refused`], all rows must be locked again.
     pub async fn commit(self: &Arc<Self>, mut pieces: Pieces) -> Result<Ends, TransactionError> {
         self.check()?;
-        let Some(&group) = pieces.by_group.keys().next() else { return Ok(Ends::new()) };
-        let mut attempt = self.begin_attempt(&mut pieces)?;
-        let id = CommitId { attempt: attempt.id, group };
+        if pieces.by_group.is_empty() {
+            return Ok(Ends::new());
+        }
+        let attempt = self.begin_attempt(&mut pieces)?;
+        self.run_attempt(attempt, pieces).await
+    }
+
+    /// Commits the load `id`, which has all keys and all of its events in the participants already.
+    pub(super) async fn commit_load(
+        self: &Arc<Self>,
+        id: TransactionId,
+        participants: Vec<GroupId>,
+    ) -> Result<Ends, TransactionError> {
+        self.check()?;
+        self.state.lock().begin_commit()?;
+        let mut attempt = Attempt::new(Arc::clone(&self.node), id, participants.clone());
+        attempt.unprepared.extend(&participants);
+        let write = Write { participants, keys: Vec::new(), event_count: 0, payload: Bytes::new() };
+        let writes = write.participants.iter().map(|group| (*group, write.clone()));
+        attempt.coordinator = Coordinator::commit(writes.collect());
+        self.run_attempt(attempt, Pieces::default()).await
+    }
+
+    async fn run_attempt(
+        self: &Arc<Self>,
+        mut attempt: Attempt,
+        pieces: Pieces,
+    ) -> Result<Ends, TransactionError> {
+        let id = CommitId { attempt: attempt.id, group: attempt.participants[0] };
         let (reply, outcome) = oneshot::channel();
         attempt.client = Some(Client { transaction: Arc::clone(self), reply });
         self.node.peers.io().spawn(async move {
@@ -81,23 +108,19 @@ impl Transaction {
     /// Builds the write of each participant from its locks and its last piece.
     fn begin_attempt(&self, pieces: &mut Pieces) -> Result<Attempt, TransactionError> {
         let mut state = self.state.lock();
-        if let Some(cause) = &state.ended {
-            return Err(cause.clone());
-        }
+        state.begin_commit()?;
         let mut held = std::mem::take(&mut state.held);
         if pieces.keyed.iter().any(|group| !held.contains_key(group)) {
+            state.is_committing = false;
             return Err(TransactionError::Refused);
         }
-        state.is_committing = true;
-        let started = self.node.peers.cluster().clock().now().max(state.attempted_at.next());
-        state.attempted_at = started;
+        let id = self.next_attempt(&mut state);
         drop(state);
 
         // A partition in which rows were only locked takes part with an empty write.
         for &group in held.keys().filter(|group| self.node.streams.partition(**group).is_some()) {
             pieces.by_group.entry(group).or_default();
         }
-        let id = TransactionId { started, nonce: self.holder.number };
         let participants = pieces.by_group.keys().copied().collect();
         let mut attempt = Attempt::new(Arc::clone(&self.node), id, participants);
         if !pieces.deleted.is_empty() {

@@ -6,6 +6,7 @@
 //! | `locking` | waits for row locks and detects deadlocks |
 //! | `pieces` | routes and encodes the events of a commit |
 //! | `commit` | drives [`alluvium_core::transaction::Coordinator`] |
+//! | `load` | stages more events than fit into memory, and commits them |
 //! | `deletions` | takes the catalog through a commit that deletes events of streams |
 //! | `backups` | lets a backup take turns with such commits |
 //! | `recovery` | cleans up after lost nodes and purged partitions |
@@ -16,6 +17,7 @@ mod backups;
 mod commit;
 mod deletions;
 mod error;
+mod load;
 mod locking;
 mod lookup;
 mod open;
@@ -40,6 +42,7 @@ use crate::meta::MetaHandle;
 use crate::peer::{PeerError, Peers};
 
 pub use self::error::TransactionError;
+pub use self::load::TableLoad;
 pub use self::lookup::{CommitId, CommitStatus};
 pub use self::open::Transaction;
 pub use self::pieces::{PIECE_BYTES, Pieces};

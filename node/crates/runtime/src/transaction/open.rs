@@ -8,7 +8,7 @@ use alluvium_base::clock::{self, Stopwatch};
 use alluvium_core::ids::GroupId;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::time::Time;
-use alluvium_core::transaction::{Activity, Holder};
+use alluvium_core::transaction::{Activity, Holder, TransactionId};
 use parking_lot::Mutex;
 
 use super::{TransactionError, Transactions};
@@ -44,6 +44,10 @@ pub(super) struct State {
     on_end: Option<Box<dyn FnOnce() + Send>>,
     rows: u64,
     bytes: u64,
+    /// The number of events that the transaction's load has staged.
+    pub loaded_rows: u64,
+    /// Their encoded size.
+    pub loaded_bytes: u64,
 }
 
 /// A transaction's locks in one partition.
@@ -54,6 +58,17 @@ pub(super) struct Held {
     pub keys: BTreeMap<u64, u64>,
     /// For each request, the number of rows for which its keys stand.
     pub rows: BTreeMap<u64, u64>,
+}
+
+impl State {
+    /// Shields the transaction from operators and the time limit, unless they have ended it.
+    pub(super) fn begin_commit(&mut self) -> Result<(), TransactionError> {
+        if let Some(cause) = &self.ended {
+            return Err(cause.clone());
+        }
+        self.is_committing = true;
+        Ok(())
+    }
 }
 
 impl Transaction {
@@ -84,6 +99,13 @@ impl Transaction {
         (limit < self.age.elapsed()).then_some(TransactionError::TimedOut(limit))
     }
 
+    /// Returns the id of a new attempt to commit, which is later than those before it.
+    pub(super) fn next_attempt(&self, state: &mut State) -> TransactionId {
+        let now = self.node.peers.cluster().clock().now();
+        state.attempted_at = now.max(state.attempted_at.next());
+        TransactionId { started: state.attempted_at, nonce: self.holder.number }
+    }
+
     /// Sets what to do when an operator or the time limit ends the transaction.
     pub fn on_end(&self, free: Box<dyn FnOnce() + Send>) {
         self.state.lock().on_end = Some(free);
@@ -103,8 +125,8 @@ impl Transaction {
             user: self.user.clone(),
             started_at: self.started_at,
             is_committing: state.is_committing,
-            rows: state.rows,
-            bytes: state.bytes,
+            rows: state.rows + state.loaded_rows,
+            bytes: state.bytes + state.loaded_bytes,
             locks: state.wanted
                 + state.held.values().flat_map(|held| held.rows.values()).sum::<u64>(),
             waits_for: state.waits_for.clone(),

@@ -48,6 +48,9 @@ impl Transactions {
                 Stall::Locks(group, holder) if !open.contains_key(&holder.number) => {
                     self.tell(group, Request::Unlock(holder));
                 }
+                Stall::Load(group, id) if !open.contains_key(&id.nonce) => {
+                    self.tell(group, Request::Step(id, Step::Refuse, None));
+                }
                 Stall::Pieces(group, id) if !is_driven(id) => {
                     self.tell(group, Request::Step(id, Step::Refuse, None));
                 }
@@ -55,7 +58,7 @@ impl Transactions {
                 Stall::Commit(id, participants, age) if !is_driven(id) || OWNER_WAIT_MAX < age => {
                     self.recover(id, participants);
                 }
-                Stall::Locks(..) | Stall::Pieces(..) | Stall::Commit(..) => {}
+                Stall::Locks(..) | Stall::Load(..) | Stall::Pieces(..) | Stall::Commit(..) => {}
             }
         }
     }

@@ -7,11 +7,12 @@ use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::rows;
 use alluvium_query::host::transactions::{
-    Commit, LockOptions, Locked, OpenTransaction, PendingWrite, StreamDeletion, TransactionHost,
+    Commit, LockOptions, Locked, OpenLoad, OpenTransaction, PendingWrite, StreamDeletion,
+    TransactionHost,
 };
 use alluvium_query::{ErrorKind, SqlError, SqlState};
 use alluvium_runtime::transaction::{
-    PIECE_BYTES, Pieces, Transaction, TransactionError, Transactions,
+    PIECE_BYTES, Pieces, TableLoad, Transaction, TransactionError, Transactions,
 };
 use arrow::array::ArrayRef;
 use async_trait::async_trait;
@@ -25,6 +26,9 @@ struct NodeTransaction {
     transaction: Arc<Transaction>,
     appends: Arc<AppendService>,
 }
+
+#[derive(Debug)]
+struct NodeLoad(TableLoad);
 
 impl TransactionHost for NodeHost {
     fn open_transaction(&self, user: &Caller) -> Option<Arc<dyn OpenTransaction>> {
@@ -104,6 +108,29 @@ impl OpenTransaction for NodeTransaction {
             Frontier(partitions.filter_map(|(at, group)| Some((at, *ends.get(&group)?))).collect())
         };
         Ok(Commit::Done(streams.iter().map(frontier).collect()))
+    }
+
+    async fn begin_load(
+        &self,
+        table: &Arc<Stream>,
+        row_count: u64,
+        timeout: Option<Duration>,
+    ) -> Result<Box<dyn OpenLoad>, SqlError> {
+        let load = self.transaction.begin_load(table, row_count, timeout).await;
+        Ok(Box::new(NodeLoad(load.map_err(sql_error)?)))
+    }
+}
+
+#[async_trait]
+impl OpenLoad for NodeLoad {
+    async fn stage(&mut self, write: PendingWrite) -> Result<(), SqlError> {
+        // A load takes no append budget, because the upserts that wait for it may have all of that.
+        self.0.stage(&write.stream, write.events).await.map_err(sql_error)
+    }
+
+    async fn commit(self: Box<Self>) -> Result<(), SqlError> {
+        let NodeLoad(load) = *self;
+        load.commit().await.map_err(sql_error)
     }
 }
 

@@ -31,7 +31,8 @@ pub(crate) struct ReplicaRow {
     pub(crate) truncated: LogPosition,
     /// The checkpoint at `truncated`, or `None` if the log was never truncated.
     pub(crate) checkpoint: Option<CheckpointDigest>,
-    /// Events before this offset are in segments or were deleted by retention.
+    /// Events before this offset are in segments or were deleted by retention. Segments after it
+    /// belong to the checkpoint's load.
     pub(crate) sealed_end: Offset,
 }
 

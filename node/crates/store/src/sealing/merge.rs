@@ -97,9 +97,10 @@ pub(crate) fn merge_once(
 ) -> Result<bool, StoreError> {
     let shared = log.shared();
     let view = log.view();
-    let candidates: Vec<Candidate> = view.segments.iter().map(Candidate::from).collect();
+    let segments = log.checkpointed(&view.segments);
+    let candidates: Vec<Candidate> = segments.iter().map(Candidate::from).collect();
     let Some(range) = choose(&candidates) else { return Ok(false) };
-    let inputs = &view.segments[range];
+    let inputs = &segments[range];
     let bytes = inputs.iter().map(|input| input.file_bytes).sum();
     if !shared.has_space_for(bytes) {
         return Err(StoreError::NoSpace);
@@ -131,8 +132,9 @@ pub(crate) fn expire(log: &Arc<PartitionLog>) -> Result<bool, StoreError> {
             return Ok(false);
         }
         let view = log.view();
-        let count = view.segments.iter().take_while(|segment| segment.end <= view.start).count();
-        let expired = &view.segments[..count];
+        let segments = log.checkpointed(&view.segments);
+        let count = segments.iter().take_while(|segment| segment.end <= view.start).count();
+        let expired = &segments[..count];
         if expired.is_empty() {
             return Ok(false);
         }
@@ -149,7 +151,7 @@ pub(crate) fn expire(log: &Arc<PartitionLog>) -> Result<bool, StoreError> {
 }
 
 /// Replaces the inputs with the outputs in the manifest and for readers, and keeps the files of the
-/// outputs. Returns false if an input has been removed in the meantime.
+/// outputs. Returns false if an input has been removed in the meantime, or waits for a checkpoint.
 pub(crate) fn swap(
     log: &Arc<PartitionLog>,
     inputs: Vec<Arc<Segment>>,
@@ -162,7 +164,8 @@ pub(crate) fn swap(
             return Ok(false);
         }
         let view = log.view();
-        let there = |input: &Arc<Segment>| view.segments.iter().any(|other| other.id == input.id);
+        let segments = log.checkpointed(&view.segments);
+        let there = |input: &Arc<Segment>| segments.iter().any(|other| other.id == input.id);
         if !inputs.iter().all(there) {
             return Ok(false);
         }

@@ -8,7 +8,10 @@
 //!
 //! A crash before step 3 leaves only an unreferenced file and checkpoint. After it, the seal is
 //! complete.
+//!
+//! The unsealed events of a load become a second segment, in the same steps.
 
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -17,7 +20,7 @@ use alluvium_core::ids::{GroupId, Index, Offset, SegmentId};
 use alluvium_core::replica::Checkpoint;
 use alluvium_core::schema::HIDDEN_COLUMNS;
 use alluvium_core::time::Time;
-use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::{DataType, Date32Type, TimeUnit, TimestampMicrosecondType};
 use rocksdb::WriteBatch;
 
@@ -25,11 +28,12 @@ use super::pacing::Pacer;
 use crate::error::StoreError;
 use crate::keys::replica::{CheckpointDigest, ReplicaRow};
 use crate::options::SealStep;
-use crate::partition_log::PartitionLog;
+use crate::partition_log::{LoadView, PartitionLog};
 use crate::segment::encode::{Content, Encoder};
 use crate::segment::health::Health;
 use crate::segment::{ColumnStatistics, Segment, file_name, manifest};
 use crate::shared::Shared;
+use crate::tail::Tail;
 use crate::{checkpoints, files, keys};
 
 /// Receives the index through which the log was truncated. On error nothing has changed, and the
@@ -48,11 +52,21 @@ pub struct SealTask {
     pub done: SealDone,
 }
 
-/// Seals the tail up to `end` and truncates the log through the checkpoint.
+/// The segments that go with a partition's new checkpoint.
+struct Sealed {
+    log: Arc<PartitionLog>,
+    /// The events of its tail.
+    segment: Option<Arc<Segment>>,
+    /// All events of its load.
+    load: LoadView,
+}
+
+/// Seals the tail up to `end` and the load, and truncates the log through the checkpoint.
 pub(crate) fn seal(
     log: &Arc<PartitionLog>,
     checkpoint: &Checkpoint,
     end: Offset,
+    mut load: LoadView,
 ) -> Result<Index, StoreError> {
     let shared = log.shared();
     log.check_open()?;
@@ -60,17 +74,23 @@ pub(crate) fn seal(
         return Ok(index);
     }
     let segment = write_tail(log, end)?;
-    let truncated = truncate(shared, log.group(), checkpoint, segment.as_ref(), Some(log));
-    let sealed = truncated.inspect_err(|_| {
+    let loaded = write_load(log, &std::mem::take(&mut load.tail)).inspect_err(|_| {
         segment.iter().for_each(|segment| segment.condemn());
     })?;
-    if let Some(segment) = &segment {
+    load.segments.extend(loaded.clone());
+    let written = Vec::from_iter(segment.iter().chain(&loaded).cloned());
+
+    let sealed = Sealed { log: Arc::clone(log), segment, load };
+    let through = truncate(shared, log.group(), checkpoint, Some(sealed)).inspect_err(|_| {
+        written.iter().for_each(|segment| segment.condemn());
+    })?;
+    for segment in &written {
         shared.metrics.segments_sealed.increment();
         shared.metrics.events_sealed.add(segment.event_count());
     }
     shared.reach(SealStep::Published);
     checkpoints::clear_unreferenced(shared, log.group())?;
-    Ok(sealed)
+    Ok(through)
 }
 
 /// Checkpoints and truncates the log of a group that has no events.
@@ -82,7 +102,7 @@ pub(crate) fn checkpoint_only(
     if let Some(index) = truncated_already(shared, group, checkpoint)? {
         return Ok(index);
     }
-    let index = truncate(shared, group, checkpoint, None, None)?;
+    let index = truncate(shared, group, checkpoint, None)?;
     checkpoints::clear_unreferenced(shared, group)?;
     Ok(index)
 }
@@ -102,70 +122,124 @@ fn truncate(
     shared: &Shared,
     group: GroupId,
     checkpoint: &Checkpoint,
-    segment: Option<&Arc<Segment>>,
-    log: Option<&Arc<PartitionLog>>,
+    sealed: Option<Sealed>,
 ) -> Result<Index, StoreError> {
     let digest = checkpoints::write(shared, group, checkpoint)?;
     shared.reach(SealStep::CheckpointWritten);
-    let (checkpoint, segment, log) = (checkpoint.clone(), segment.cloned(), log.cloned());
+    let checkpoint = checkpoint.clone();
     shared.with_manifest(move |shared| {
-        log.as_deref().map_or(Ok(()), PartitionLog::check_open)?;
-        let row = shared.replica_row(group)?;
+        sealed.as_ref().map_or(Ok(()), |sealed| sealed.log.check_open())?;
+        let mut row = shared.replica_row(group)?;
         if checkpoint.position.index <= row.truncated.index {
             return Err(StoreError::Replaced { group });
         }
-        let batch = truncation(shared, group, row, &checkpoint, digest, segment.as_deref())?;
+
+        // One batch moves the events from the log to the segments.
+        let mut batch = WriteBatch::default();
+        let mut unlisted = Vec::new();
+        if let Some(sealed) = &sealed {
+            unlisted = list_segments(sealed, &mut row, &mut batch)?;
+        }
+        add_truncation(shared, group, row, &checkpoint, digest, &mut batch);
         shared.write_manifest(batch)?;
         shared.reach(SealStep::ManifestWritten);
+
         // Publish under the lock, so that any lock holder sees a view that matches the manifest.
-        if let Some(log) = log {
+        if let Some(Sealed { log, segment, load }) = sealed {
             log.publish_seal(segment);
+            log.publish_load(load);
         }
+        unlisted.iter().for_each(|segment| segment.condemn());
         Ok(checkpoint.position.index)
     })
 }
 
-/// Builds the batch that atomically moves the events from the log to the segment.
-fn truncation(
-    shared: &Shared,
-    group: GroupId,
-    mut row: ReplicaRow,
-    checkpoint: &Checkpoint,
-    digest: CheckpointDigest,
-    segment: Option<&Segment>,
-) -> Result<WriteBatch, StoreError> {
-    let (log, meta) = (shared.databases.log(), shared.databases.meta());
-    let mut batch = WriteBatch::default();
-    // Use a range deletion: deleting thousands of entries individually would stall the log writer
-    // for milliseconds.
-    let after = |index: Index| keys::log::encode(group, index.next());
-    batch.delete_range_cf(log, after(row.truncated.index), after(checkpoint.position.index));
-    if let Some(segment) = segment {
+/// Gives the manifest the segments of a new checkpoint. Returns those that it no longer lists.
+fn list_segments(
+    sealed: &Sealed,
+    row: &mut ReplicaRow,
+    batch: &mut WriteBatch,
+) -> Result<Vec<Arc<Segment>>, StoreError> {
+    let group = sealed.log.group();
+    let meta = sealed.log.shared().databases.meta();
+    let view = sealed.log.view();
+    let listed = sealed.log.listed_load();
+    let has = |all: &[Arc<Segment>], id: SegmentId| all.iter().any(|segment| segment.id == id);
+
+    // By this checkpoint, the load of the previous one is still open, or released, or discarded.
+    let mut unlisted = Vec::new();
+    for old in listed.iter().filter(|old| !has(&sealed.load.segments, old.id)) {
+        if has(&view.segments, old.id) {
+            row.sealed_end = old.end;
+        } else {
+            batch.delete_cf(meta, keys::segment::encode(group, old.id));
+            unlisted.push(Arc::clone(old));
+        }
+    }
+
+    // Add the segments that were just written.
+    if let Some(segment) = &sealed.segment {
         if segment.first != row.sealed_end {
             let reason = format!("it starts at {}, not at {}", segment.first, row.sealed_end);
             return Err(StoreError::Rows { group, action: "add a segment", reason });
         }
         row.sealed_end = segment.end;
-        let key = keys::segment::encode(group, segment.id);
-        batch.put_cf(meta, key, manifest::encode(segment));
     }
+    let loaded = sealed.load.segments.last().filter(|last| !has(&listed, last.id));
+    for segment in sealed.segment.iter().chain(loaded) {
+        batch.put_cf(meta, keys::segment::encode(group, segment.id), manifest::encode(segment));
+    }
+    Ok(unlisted)
+}
+
+/// Adds the checkpoint to a batch, and the deletion of the entries that it covers.
+fn add_truncation(
+    shared: &Shared,
+    group: GroupId,
+    mut row: ReplicaRow,
+    checkpoint: &Checkpoint,
+    digest: CheckpointDigest,
+    batch: &mut WriteBatch,
+) {
+    let (log, meta) = (shared.databases.log(), shared.databases.meta());
+    // Use a range deletion: deleting thousands of entries individually would stall the log writer
+    // for milliseconds.
+    let after = |index: Index| keys::log::encode(group, index.next());
+    batch.delete_range_cf(log, after(row.truncated.index), after(checkpoint.position.index));
     row.members.clone_from(&checkpoint.members);
     row.truncated = checkpoint.position;
     row.checkpoint = Some(digest);
     batch.put_cf(meta, keys::replica::key(group), keys::replica::encode(&row));
-    Ok(batch)
 }
 
 fn write_tail(log: &PartitionLog, end: Offset) -> Result<Option<Arc<Segment>>, StoreError> {
     let view = log.view();
-    let (first, shared) = (view.sealed_end, log.shared());
     if view.end < end {
         return Err(log.rows_error(format!("seal at {end}, but the log ends at {}", view.end)));
     }
+    write_events(log, &view.tail, view.sealed_end..end)
+}
+
+fn write_load(log: &PartitionLog, tail: &Tail) -> Result<Option<Arc<Segment>>, StoreError> {
+    let Some((first, last)) = tail.iter().next().zip(tail.iter().next_back()) else {
+        return Ok(None);
+    };
+    write_events(log, tail, first.first..last.end())
+}
+
+/// Writes the leading events of a tail as a segment, unless there are none.
+fn write_events(
+    log: &PartitionLog,
+    tail: &Tail,
+    offsets: Range<Offset>,
+) -> Result<Option<Arc<Segment>>, StoreError> {
+    let Range { start: first, end } = offsets;
+    let shared = log.shared();
     let layout = log.layout();
-    let batches = view.tail_rows(first, end).into_iter().map(|rows| layout.to_segment(&rows));
-    let batches: Vec<_> =
-        batches.collect::<Result<_, _>>().map_err(|error| log.rows_error(error.to_string()))?;
+    let slices = tail.iter().filter_map(|batch| batch.slice(first, end));
+    let batches: Result<Vec<RecordBatch>, _> =
+        slices.map(|rows| layout.to_segment(&rows)).collect();
+    let batches = batches.map_err(|error| log.rows_error(error.to_string()))?;
     if batches.is_empty() {
         return Ok(None);
     }
@@ -173,12 +247,14 @@ fn write_tail(log: &PartitionLog, end: Offset) -> Result<Option<Arc<Segment>>, S
     if rows as u64 != end.since(first) {
         return Err(log.rows_error(format!("{rows} rows in {first}..{end}")));
     }
-    if !shared.has_space_to_seal(view.tail_bytes) {
+    let tail_bytes = tail.iter().map(|batch| batch.bytes).sum();
+    let tail_rows = tail.iter().map(|batch| batch.rows.num_rows() as u64).sum();
+    if !shared.has_space_to_seal(tail_bytes) {
         return Err(StoreError::NoSpace);
     }
     let before = shared.options.clock.elapsed();
     let id = shared.take_segment_id();
-    let mut pacer = Pacer::for_seal(shared, view.tail_bytes, view.end.since(first));
+    let mut pacer = Pacer::for_seal(shared, tail_bytes, tail_rows);
     let content = write_file(shared, log.group(), id, |temporary| {
         let store = Arc::clone(shared);
         let has_space = Box::new(move |bytes| store.has_space_to_seal(bytes));

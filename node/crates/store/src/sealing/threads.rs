@@ -18,7 +18,7 @@ use super::merge;
 use super::seal::{self, SealDone, SealTask};
 use crate::error::StoreError;
 use crate::nice;
-use crate::partition_log::PartitionLog;
+use crate::partition_log::{LoadView, PartitionLog};
 use crate::shared::{ManifestWork, Shared};
 
 /// Maximum queued seals: one per partition of a busy node. A partition retries if the queue is
@@ -49,7 +49,7 @@ pub(crate) struct SegmentThreads {
 }
 
 enum SealWork {
-    Tail(SealTask),
+    Tail(SealTask, LoadView),
     Checkpoint {
         group: GroupId,
         checkpoint: Checkpoint,
@@ -75,13 +75,16 @@ enum Maintenance {
 }
 
 impl SegmentWriter {
-    /// Queues a task that seals a partition's tail and truncates its log.
+    /// Queues a task that seals a partition's tail and truncates its log. The partition's load must
+    /// still be as it was at the checkpoint.
     ///
     /// # Errors
     /// [`SegmentBusy`] with the task if the queue is full.
     pub fn seal(&self, task: SealTask) -> Result<(), SegmentBusy<SealTask>> {
-        self.seals.try_send(SealWork::Tail(task)).map_err(|rejected| match into_inner(rejected) {
-            SealWork::Tail(task) => SegmentBusy(task),
+        let load = task.log.load_view();
+        let seal = SealWork::Tail(task, load);
+        self.seals.try_send(seal).map_err(|rejected| match into_inner(rejected) {
+            SealWork::Tail(task, _) => SegmentBusy(task),
             SealWork::Checkpoint { .. } | SealWork::Barrier { .. } | SealWork::Stop => {
                 unreachable!("the channel returns the rejected message")
             }
@@ -101,7 +104,7 @@ impl SegmentWriter {
         let seal = SealWork::Checkpoint { group, checkpoint, done };
         self.seals.try_send(seal).map_err(|rejected| match into_inner(rejected) {
             SealWork::Checkpoint { checkpoint, .. } => SegmentBusy(checkpoint),
-            SealWork::Tail(_) | SealWork::Barrier { .. } | SealWork::Stop => {
+            SealWork::Tail(..) | SealWork::Barrier { .. } | SealWork::Stop => {
                 unreachable!("the channel returns the rejected message")
             }
         })
@@ -231,13 +234,13 @@ fn run_seals(
     while let Ok(seal) = seals.recv() {
         let closing = stopping.load(Ordering::Relaxed);
         match seal {
-            SealWork::Tail(SealTask { done, .. }) | SealWork::Checkpoint { done, .. }
+            SealWork::Tail(SealTask { done, .. }, _) | SealWork::Checkpoint { done, .. }
                 if closing =>
             {
                 done(Err(StoreError::Closing));
             }
-            SealWork::Tail(SealTask { log, checkpoint, end, done }) => {
-                let result = seal::seal(&log, &checkpoint, end);
+            SealWork::Tail(SealTask { log, checkpoint, end, done }, load) => {
+                let result = seal::seal(&log, &checkpoint, end, load);
                 report_seal(shared, &log.group(), &result);
                 if result.is_ok() {
                     // If the queue is full, the next seal requests maintenance again.

@@ -48,9 +48,9 @@ pub struct SnapshotOffer {
     pub position: LogPosition,
     /// The first retained offset.
     pub start: Offset,
-    /// The end offset of both the segments and the checkpoint's state machine.
+    /// The end offset of the checkpoint's state machine.
     pub sealed_end: Offset,
-    /// The segments, contiguous and in offset order.
+    /// The segments, contiguous and in offset order. Any after `sealed_end` belong to a load.
     pub segments: Vec<SegmentOffer>,
 }
 
@@ -127,7 +127,8 @@ impl SnapshotOffer {
             if !offer.matches(&segment) {
                 return Err(invalid(format!("{} does not match its manifest row", offer.id)));
             }
-            if segment.first != next || self.sealed_end < segment.end {
+            let spans_end = segment.first < self.sealed_end && self.sealed_end < segment.end;
+            if segment.first != next || spans_end {
                 let (first, end) = (segment.first, segment.end);
                 return Err(invalid(format!("{first}..{end} does not follow {next}")));
             }
@@ -137,7 +138,7 @@ impl SnapshotOffer {
             next = segment.end;
             described.push(segment);
         }
-        if next != self.sealed_end {
+        if next < self.sealed_end {
             return Err(invalid(format!("the segments end at {next}, not at {}", self.sealed_end)));
         }
         Ok(described)

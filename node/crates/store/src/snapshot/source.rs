@@ -43,15 +43,19 @@ pub(crate) fn take_snapshot(
     let row = shared.replica_row(group)?;
     let Some(digest) = row.checkpoint else { return Err(StoreError::NoCheckpoint { group }) };
     let state = checkpoints::read(shared, group, row.truncated, digest)?;
-    let (segments, start) = match log.map(|log| log.view()) {
-        Some(view) => (Arc::clone(&view.segments), view.start.min(row.sealed_end)),
-        None => (Arc::default(), row.sealed_end),
+    let (mut segments, start) = match &log {
+        Some(log) => {
+            let view = log.view();
+            (log.checkpointed(&view.segments).to_vec(), view.start.min(row.sealed_end))
+        }
+        None => (Vec::new(), row.sealed_end),
     };
     let end = segments.last().map_or(row.sealed_end, |segment| segment.end);
     if end != row.sealed_end {
         let reason = format!("the segments end at {end}, not at {}", row.sealed_end);
         return Err(StoreError::Rows { group, action: "take a snapshot", reason });
     }
+    segments.extend(log.iter().flat_map(|log| log.listed_load()));
     let checkpoint = Checkpoint { position: row.truncated, members: row.members, state };
     Ok(GroupSnapshot::new(group, checkpoint, start..end, &segments))
 }
@@ -75,9 +79,11 @@ impl GroupSnapshot {
         GroupSnapshot { checkpoint, offer, group, pinned, is_whole: false }
     }
 
-    /// Returns the snapshot with the events of tiered segments, which a backup needs.
+    /// Returns the snapshot for a backup: with the events of tiered segments, and without a load.
     #[must_use]
     pub fn whole(mut self) -> GroupSnapshot {
+        let sealed_end = self.offer.sealed_end;
+        self.offer.segments.retain(|offer| offer.end <= sealed_end);
         for offer in &mut self.offer.segments {
             *offer = SegmentOffer::new(&self.pinned[&offer.id].as_local());
         }

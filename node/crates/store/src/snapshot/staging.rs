@@ -345,6 +345,7 @@ fn local_segments(shared: &Shared, logs: &OpenLogs, group: GroupId) -> Vec<Arc<S
     let mut local = Vec::new();
     if let Some(log) = log {
         local.extend(log.view().segments.iter().cloned());
+        local.extend(log.listed_load());
     }
     for staged in shared.staged.of(group) {
         local.extend(staged.segments().iter().cloned());

@@ -62,7 +62,7 @@ pub struct StoredGroup {
     /// The state machine at `restored.truncated`, or `None` for the initial state.
     pub checkpoint: Option<Bytes>,
     /// The segments in offset order. One that is missing, or has a wrong length or footer, is
-    /// marked as damaged.
+    /// marked as damaged. Those of a load come last, after the end of the checkpoint.
     pub segments: Vec<Arc<Segment>>,
 }
 
@@ -452,8 +452,10 @@ fn load_segments(
             return Err(StoreError::corrupt(group, "the manifest", detail));
         }
     }
+    // Only the segments of a load follow the sealed events.
+    let borders = |segment: &Arc<Segment>| [segment.first, segment.end].contains(&row.sealed_end);
     if let Some(last) = segments.last()
-        && last.end != row.sealed_end
+        && !segments.iter().any(borders)
     {
         let detail = format!("{} ends at {}, not at {}", last.id, last.end, row.sealed_end);
         return Err(StoreError::corrupt(group, "the manifest", detail));

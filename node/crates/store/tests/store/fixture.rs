@@ -85,6 +85,8 @@ pub struct Fixture {
     pub replica: Replica<CountingMachine>,
     /// The layout in which events are appended, if not the original one.
     pub layout: Option<Arc<Layout>>,
+    /// True while applied events are not added to `log`.
+    skips: bool,
     next_request: u64,
 }
 
@@ -102,7 +104,8 @@ impl Fixture {
         assert_eq!(log.view().end, machine.end, "checkpoint and segments end together");
         let config = ReplicaConfig::new(GROUP, NODE, 1);
         let replica = Replica::new(config, machine, stored.restored).unwrap();
-        let mut fixture = Fixture { store, log, replica, layout: None, next_request: 0 };
+        let mut fixture =
+            Fixture { store, log, replica, layout: None, skips: false, next_request: 0 };
         fixture.step(Input::Campaign);
         Ok(fixture)
     }
@@ -115,6 +118,9 @@ impl Fixture {
             assert_eq!(stopped, None);
             for applied in applied {
                 let (first, count) = applied.outcome;
+                if count == 0 || self.skips {
+                    continue;
+                }
                 let mut rows = rows(first.0..first.0 + count);
                 if let Some(layout) = &self.layout {
                     rows = layout.to_segment(&rows).unwrap();
@@ -137,6 +143,13 @@ impl Fixture {
         let before = self.replica.machine().end;
         self.step(Input::Propose { request, command: command.into() });
         assert_eq!(self.replica.machine().end, before.advance(count), "applied");
+    }
+
+    /// Advances the state machine over events that a load has put into the log.
+    pub fn skip_to(&mut self, end: u64) {
+        self.skips = true;
+        self.append(end - self.replica.machine().end.0);
+        self.skips = false;
     }
 
     /// Seals all applied events.

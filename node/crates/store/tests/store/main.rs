@@ -7,6 +7,7 @@ mod crash;
 mod erasure;
 mod events;
 mod fixture;
+mod loads;
 mod merge;
 mod model;
 mod restart;

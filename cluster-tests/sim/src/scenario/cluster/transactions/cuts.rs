@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use alluvium_core::ids::{GroupId, Index, NodeId, Offset};
 use alluvium_core::invariant::Invariant;
+use alluvium_core::schema::OffsetSet;
 use alluvium_core::time::Time;
 use alluvium_core::timeline::{Boundary, cut_time};
 use alluvium_core::transaction::{Closing, Participant};
@@ -21,6 +22,10 @@ pub struct Cut {
     newest: BTreeMap<GroupId, (u64, Boundary)>,
     /// The replies of the second round.
     ends: BTreeMap<GroupId, u64>,
+    /// The deleted events in the reader's catalog when the read began.
+    deleted: OffsetSet,
+    /// The highest number of a deletion that came with a reply.
+    heard_deletion: u64,
 }
 
 /// A read that waits until a replica has all events up to its time.
@@ -38,7 +43,7 @@ impl World<ClusterScenario> {
         let read = self.next_id();
         // Some reads name a time, as a timer of a view would. They skip the first round.
         let named_time = self.rng.coin().then(|| self.cluster_time(id));
-        let mut cut = Cut::default();
+        let mut cut = Cut { deleted: self.deleted_events(id), ..Cut::default() };
         for group in self.partitions() {
             let (floor, message) = match named_time {
                 Some(time) => (0, Message::Close { read, time }),
@@ -55,11 +60,14 @@ impl World<ClusterScenario> {
     fn start_stale_cut(&mut self, id: NodeId) -> Result {
         let read = self.next_id();
         let floors = self.partitions().into_iter().map(|group| (group, 0)).collect();
-        self.transaction_state(id).cuts.insert(read, Cut { floors, ..Cut::default() });
+        let cut = Cut { floors, deleted: self.deleted_events(id), ..Cut::default() };
+        self.transaction_state(id).cuts.insert(read, cut);
         for group in self.partitions() {
             let lag = self.rng.between(0, 4);
             let nodes = self.live_nodes().into_iter();
-            let points = Vec::from_iter(nodes.filter_map(|node| self.point(node, group, lag)));
+            let mut points = Vec::from_iter(nodes.filter_map(|node| self.point(node, group, lag)));
+            let floor = self.deletion_floor(id, group);
+            points.retain(|(end, _)| floor <= *end);
             if !points.is_empty() {
                 let (end, boundary) = *self.rng.pick(&points);
                 self.on_newest(id, group, read, end, boundary)?;
@@ -89,6 +97,13 @@ impl World<ClusterScenario> {
         self.call(id, reader, Rpc::Transaction(group, Message::Newest { read, end, boundary }));
     }
 
+    /// Records that the rows of a read may follow the deletion with this number.
+    pub(super) fn hear_deletion(&mut self, id: NodeId, read: u64, serial: u64) {
+        if let Some(cut) = self.transaction_state(id).cuts.get_mut(&read) {
+            cut.heard_deletion = cut.heard_deletion.max(serial);
+        }
+    }
+
     /// Once all partitions have reported, extends those that may lack a release of the cut.
     pub(super) fn on_newest(
         &mut self,
@@ -103,6 +118,7 @@ impl World<ClusterScenario> {
         } else {
             end.max(boundary.offset.0)
         };
+        self.hear_deletion(id, read, boundary.heard_deletion);
         let Some(cut) = self.transaction_state(id).cuts.get_mut(&read) else { return Ok(()) };
         cut.newest.entry(group).or_insert((end, boundary));
         if cut.newest.len() < cut.floors.len() {
@@ -171,7 +187,8 @@ impl World<ClusterScenario> {
             timeline.close(time);
             // A replica that was restored from a checkpoint may have forgotten the time.
             let Some(Offset(end)) = timeline.end_at(time) else { continue };
-            let closed = Message::Closed { read: waiter.read, end };
+            let heard_deletion = self.participant(id, group).map_or(0, Participant::heard_deletion);
+            let closed = Message::Closed { read: waiter.read, end, heard_deletion };
             self.call(id, waiter.reader, Rpc::Transaction(group, closed));
         }
         Ok(())
@@ -207,6 +224,11 @@ impl World<ClusterScenario> {
             return Ok(());
         }
         self.coverage.count(Counter::CutRead);
-        self.scenario.transactions.ledger.check_sum(&cut.ends)
+        self.scenario.transactions.ledger.check_sum(&cut.ends)?;
+        // A deletion has no time, so a read at a named time gets the catalog as it is.
+        if cut.newest.is_empty() {
+            return Ok(());
+        }
+        self.check_read_deletions(id, &cut.deleted, cut.heard_deletion, &cut.ends)
     }
 }

@@ -4,12 +4,14 @@
 //! up to the replica's end offset.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-use alluvium_core::ids::GroupId;
+use alluvium_core::ids::{GroupId, Offset};
 use alluvium_core::invariant::Invariant;
 use alluvium_core::partition::Appended;
+use alluvium_core::schema::OffsetSet;
 use alluvium_core::time::Time;
-use alluvium_core::transaction::Verdict;
+use alluvium_core::transaction::{ALL_KEYS, Verdict};
 use bytes::Bytes;
 
 use crate::harness::producer::Value;
@@ -25,6 +27,18 @@ pub struct Account {
     pub group: GroupId,
     /// Its key.
     pub key: u64,
+}
+
+/// The way in which a transfer commits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Kind {
+    /// It only writes its rows.
+    #[default]
+    Plain,
+    /// It is a load in each of its partitions.
+    Load,
+    /// It also deletes an event of a stream.
+    Deletion,
 }
 
 /// A version of an account.
@@ -43,11 +57,13 @@ struct Change {
     amount: i64,
     /// The number of the transfer's events that have got offsets in the partition.
     released_pieces: u32,
-    is_released: bool,
+    /// The offset after its last event in the partition, once that is released.
+    end: Option<u64>,
 }
 
 #[derive(Debug)]
 struct Transfer {
+    kind: Kind,
     changes: Vec<Change>,
     /// The number of pieces that precede the write in each partition.
     piece_count: u32,
@@ -58,7 +74,7 @@ struct Transfer {
 
 impl Transfer {
     fn is_released(&self) -> bool {
-        self.changes.iter().all(|change| change.is_released)
+        self.changes.iter().all(|change| change.end.is_some())
     }
 }
 
@@ -79,16 +95,28 @@ pub fn payload_of(transfer: u64, piece: u32) -> Bytes {
     Bytes::copy_from_slice(&Value::new(FIRST_PRODUCER + transfer, piece.into(), 0).0.to_le_bytes())
 }
 
+/// Returns the offset of the event that a transfer deletes. No two of them touch.
+pub fn deleted_by(transfer: u64) -> Range<Offset> {
+    Offset(2 * transfer)..Offset(2 * transfer + 1)
+}
+
 impl Ledger {
     /// Records a transfer in which the first account pays each other one. Returns its number.
-    pub fn begin(&mut self, accounts: &BTreeSet<Account>, amount: i64, piece_count: u32) -> u64 {
+    pub fn begin(
+        &mut self,
+        accounts: &BTreeSet<Account>,
+        amount: i64,
+        piece_count: u32,
+        kind: Kind,
+    ) -> u64 {
         let mut changes = Vec::new();
         for &account in accounts {
             let read = self.version(account, u64::MAX);
-            changes.push(Change { account, read, amount, released_pieces: 0, is_released: false });
+            changes.push(Change { account, read, amount, released_pieces: 0, end: None });
             changes[0].amount -= amount;
         }
         self.transfers.push(Transfer {
+            kind,
             changes,
             piece_count,
             time: None,
@@ -102,8 +130,16 @@ impl Ledger {
         self.transfers[to_index(transfer)].piece_count
     }
 
-    /// Returns the keys of a transfer in a partition.
+    /// Returns the kind of a transfer.
+    pub fn kind(&self, transfer: u64) -> Kind {
+        self.transfers[to_index(transfer)].kind
+    }
+
+    /// Returns the keys that a transfer locks in a partition.
     pub fn keys(&self, transfer: u64, group: GroupId) -> Vec<u64> {
+        if self.kind(transfer) == Kind::Load {
+            return vec![ALL_KEYS];
+        }
         let accounts = self.transfers[to_index(transfer)].changes.iter().map(|it| it.account);
         accounts.filter(|account| account.group == group).map(|account| account.key).collect()
     }
@@ -186,7 +222,7 @@ impl Ledger {
             || format!("{group} releases transfer {number} at {time}: {transfer:?}"),
         )?;
         for change in transfer.changes.iter_mut().filter(|change| change.account.group == group) {
-            change.is_released = true;
+            change.end = Some(appended.end.0);
             let version =
                 Version { end: appended.end.0, balance: change.read.balance + change.amount };
             self.versions.entry(change.account).or_default().push(version);
@@ -226,6 +262,40 @@ impl Ledger {
         let balance = |account: &Account| self.version(*account, ends[&account.group]).balance;
         let sum: i64 = self.versions.keys().map(balance).sum();
         ensure(Invariant::TransactionsAtomic, sum == 0, || format!("the sum at {ends:?} is {sum}"))
+    }
+
+    /// Checks that a read has the rows of exactly those transfers whose events it leaves out.
+    pub fn check_read(&self, deleted: &OffsetSet, ends: &BTreeMap<GroupId, u64>) -> Result {
+        for (number, transfer) in self.deletions() {
+            let is_deleted = deleted.count(deleted_by(number)) != 0;
+            let is_read =
+                |change: &Change| change.end.is_some_and(|end| end <= ends[&change.account.group]);
+            let is_whole = transfer.changes.iter().all(|change| is_read(change) == is_deleted);
+            ensure(Invariant::TransactionsAtomic, is_whole, || {
+                format!("{ends:?} with {deleted:?} divides transfer {number}: {transfer:?}")
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the newest catalog has the deletion of each transfer that has released rows, at
+    /// least among the `pending` ones, and has applied no other.
+    pub fn check_catalog(&self, deleted: &OffsetSet, pending: &BTreeSet<u64>) -> Result {
+        for (number, transfer) in self.deletions() {
+            let is_consistent = if deleted.count(deleted_by(number)) == 0 {
+                transfer.time.is_none() || pending.contains(&number)
+            } else {
+                transfer.is_released()
+            };
+            ensure(Invariant::TransactionsAtomic, is_consistent, || {
+                format!("the catalog has {deleted:?}, but transfer {number} is {transfer:?}")
+            })?;
+        }
+        Ok(())
+    }
+
+    fn deletions(&self) -> impl Iterator<Item = (u64, &Transfer)> {
+        (0..).zip(&self.transfers).filter(|(_, transfer)| transfer.kind == Kind::Deletion)
     }
 
     /// Describes a transfer that only some of its partitions have released.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use alluvium_core::ids::{GroupId, Index, NodeId};
-use alluvium_core::transaction::{Holder, LockRequest, Locks, TransactionId, overlap};
+use alluvium_core::transaction::{ALL_KEYS, Holder, LockRequest, Locks, TransactionId, overlap};
 
 use super::{ClusterScenario, Message, Rpc};
 use crate::harness::{Counter, Mutant, World};
@@ -41,7 +41,10 @@ impl World<ClusterScenario> {
         let keys = self.scenario.transactions.ledger.keys(transaction.nonce, group);
 
         // A write that has passed its check keeps its keys, even if it has lost its locks.
+        let passes_load =
+            partition.transactions().load().is_some() && self.has_mutant(Mutant::LoadedKeysGranted);
         let is_staged = partition.transactions().has_staged(&keys)
+            && !passes_load
             && !self.has_mutant(Mutant::StagedKeysGranted);
         let heeds_proposals = !self.has_mutant(Mutant::ProposedKeysGranted);
         let Some(OwnerLocks { locks, proposed }) = self.owner_locks(id, group) else { return };
@@ -59,6 +62,23 @@ impl World<ClusterScenario> {
             let granted = Message::Granted { transaction, token, end };
             self.call(id, client, Rpc::Transaction(group, granted));
         }
+    }
+
+    /// Returns true if a load has the lock of all keys. It must then begin in the next entry.
+    pub(super) fn admit_load(&mut self, id: NodeId, group: GroupId, holder: Holder) -> bool {
+        let Some(replica) = self.replica(id, group) else { return false };
+        let index = Index(replica.status().last_index.0 + 1);
+        let is_checked = !self.has_mutant(Mutant::LoadNotLocked);
+        let breaks_lock = self.rng.coin();
+        let Some(owner) = self.owner_locks(id, group) else { return false };
+        if is_checked && !owner.locks.holds_all(holder) {
+            return false;
+        }
+        owner.proposed.push((index, vec![ALL_KEYS]));
+        if breaks_lock {
+            owner.locks.unlock(holder);
+        }
+        true
     }
 
     /// Returns true if the token of a write is valid. The write must then be in the next entry.

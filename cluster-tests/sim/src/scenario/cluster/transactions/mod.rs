@@ -9,11 +9,14 @@
 //! | clients and their coordinators | [`transfers`], [`sessions`] |
 //! | the owner of a partition | [`writer`], [`locking`] |
 //! | reads of all partitions | [`cuts`] |
+//! | transfers that are loads, or delete events | [`loads`], [`deletions`] |
 //! | checking | [`ledger`] |
 
 mod clocks;
 mod cuts;
+mod deletions;
 mod ledger;
+mod loads;
 mod locking;
 mod sessions;
 mod transfers;
@@ -22,11 +25,13 @@ mod writer;
 use std::collections::BTreeMap;
 
 use alluvium_core::cluster_clock::ClusterClock;
-use alluvium_core::ids::{GroupId, NodeId, Term};
+use alluvium_core::ids::{GroupId, NodeId, Offset, Term};
+use alluvium_core::meta::DeletionStep;
 use alluvium_core::time::Time;
 use alluvium_core::timeline::Boundary;
 use alluvium_core::transaction::{Coordinator, Participant, Status, Step, Token, TransactionId};
 
+use self::ledger::Kind;
 use super::rpc::Rpc;
 use super::{ClusterEvent, ClusterScenario};
 use crate::harness::requests::Completion;
@@ -40,6 +45,8 @@ pub struct Transactions {
     /// True if owners check writes by their locks. Otherwise they compare versions, so that only
     /// the state machine's guards keep concurrent writes apart.
     has_locks: bool,
+    /// The kind of some of the transfers. The others are plain.
+    special: Kind,
     /// The token that each transfer sends with its write to a partition.
     tokens: BTreeMap<(u64, GroupId), Token>,
     transfer_every: u64,
@@ -59,6 +66,8 @@ pub struct TransactionState {
     sessions: BTreeMap<TransactionId, sessions::Session>,
     locks: BTreeMap<(GroupId, Term), locking::OwnerLocks>,
     coordinators: BTreeMap<TransactionId, Coordinator>,
+    /// The end offsets that the coordinators of deletions have heard.
+    ends: BTreeMap<TransactionId, BTreeMap<GroupId, Offset>>,
     /// The steps that wait for the next entry of each partition.
     queues: BTreeMap<GroupId, Vec<writer::QueuedStep>>,
     /// The reads that this node serves, by id.
@@ -87,7 +96,7 @@ impl From<TransactionEvent> for Event<ClusterEvent> {
     }
 }
 
-/// A request to the owner of a partition, or its response.
+/// A request to the owner of a partition or to the meta leader, or its response.
 pub enum Message {
     /// Requests the locks of a transaction's rows.
     Lock(TransactionId),
@@ -95,18 +104,26 @@ pub enum Message {
     Granted { transaction: TransactionId, token: Token, end: u64 },
     /// The number of pieces of a transaction that has not prepared.
     Staged(TransactionId, u32),
+    /// The partition has begun a load, at this end offset.
+    Loading(TransactionId, u64),
+    /// Requests a step of a deletion from the meta leader.
+    Deletion(TransactionId, DeletionStep),
+    /// The deletion is pending in a catalog with this number.
+    Pending(TransactionId, u64),
+    /// The number of the newest deletion that the partition has logged.
+    Announced(TransactionId, u64),
     /// Requests a step of a transaction.
     Step(TransactionId, Step),
-    /// The status after a step.
-    Status(TransactionId, Status),
+    /// The status and the end offset after a step.
+    Status(TransactionId, Status, Offset),
     /// Requests the end offset for a read.
     GetNewest { read: u64 },
     /// The end offset, and its boundary.
     Newest { read: u64, end: u64, boundary: Boundary },
     /// Requests that a time be closed for a read.
     Close { read: u64, time: Time },
-    /// The offset after the last release up to the closed time.
-    Closed { read: u64, end: u64 },
+    /// The offset after the last release up to the closed time, and the newest logged deletion.
+    Closed { read: u64, end: u64, heard_deletion: u64 },
 }
 
 /// A request that a replica has yet to complete.
@@ -116,6 +133,10 @@ pub enum TransactionRequest {
     Lock { client: NodeId, transaction: TransactionId },
     /// An entry, with the coordinator and the transaction of each step.
     Entry(Vec<(NodeId, TransactionId)>),
+    /// The command that makes a deletion pending.
+    Deletion { client: NodeId, transaction: TransactionId },
+    /// The command with the outcome of a deletion.
+    Resolution,
     /// The read index for [`Message::GetNewest`].
     Newest { reader: NodeId, read: u64 },
     /// The read index for [`Message::Close`].
@@ -125,12 +146,27 @@ pub enum TransactionRequest {
 impl World<ClusterScenario> {
     /// Adds the load to a run that has not started.
     pub fn add_transactions(&mut self) {
+        self.add_transfers(Kind::Plain, &Counter::TRANSACTIONS);
+    }
+
+    /// Like [`World::add_transactions`], but some transfers are loads.
+    pub fn add_loads(&mut self) {
+        self.add_transfers(Kind::Load, &Counter::LOADS);
+    }
+
+    /// Like [`World::add_transactions`], but some transfers also delete an event.
+    pub fn add_deletions(&mut self) {
+        self.add_transfers(Kind::Deletion, &Counter::DELETIONS);
+    }
+
+    fn add_transfers(&mut self, special: Kind, counters: &[Counter]) {
         let transfer_every = self.rng.between(30 * MILLI, 300 * MILLI);
         let jump_every = self.rng.between(SECOND / 5, 3 * SECOND);
         self.scenario.transactions =
             Transactions { is_enabled: true, transfer_every, jump_every, ..Default::default() };
         self.scenario.transactions.has_locks = self.rng.coin();
-        self.coverage.require(&Counter::TRANSACTIONS);
+        self.scenario.transactions.special = special;
+        self.coverage.require(counters);
         for event in [TransactionEvent::Transfer, TransactionEvent::Read, TransactionEvent::Jump] {
             self.schedule(SECOND, event.into());
         }
@@ -157,6 +193,7 @@ impl World<ClusterScenario> {
         self.sample_clocks(id);
         self.retry_sessions(id);
         self.retry_transactions(id);
+        self.recover_deletions(id);
         self.node(id).groups().into_iter().try_for_each(|group| self.tick_writer(id, group))
     }
 
@@ -175,11 +212,20 @@ impl World<ClusterScenario> {
                 self.on_granted(id, group, transaction, token, end);
             }
             Message::Staged(transaction, count) => self.on_staged(id, group, transaction, count),
+            Message::Loading(transaction, end) => self.on_loading(id, group, transaction, end),
+            Message::Deletion(transaction, step) => {
+                self.propose_deletion(id, from, transaction, step)?;
+            }
+            Message::Pending(transaction, serial) => self.on_pending(id, transaction, serial),
+            Message::Announced(transaction, serial) => {
+                self.on_deletion_announced(id, group, transaction, serial);
+            }
             Message::Step(transaction, step) => {
                 self.on_step(id, group, writer::QueuedStep { from, transaction, step })?;
             }
-            Message::Status(transaction, status) => {
-                self.on_status(id, group, transaction, status)?
+            Message::Status(transaction, status, end) => {
+                self.record_end(id, group, transaction, end);
+                self.on_status(id, group, transaction, status)?;
             }
             Message::GetNewest { read } => {
                 self.confirm(id, group, TransactionRequest::Newest { reader: from, read })?;
@@ -188,7 +234,10 @@ impl World<ClusterScenario> {
                 self.on_newest(id, group, read, end, boundary)?;
             }
             Message::Close { read, time } => self.on_close(id, group, from, read, time)?,
-            Message::Closed { read, end } => self.on_closed(id, group, read, end)?,
+            Message::Closed { read, end, heard_deletion } => {
+                self.hear_deletion(id, read, heard_deletion);
+                self.on_closed(id, group, read, end)?;
+            }
         }
         Ok(())
     }
@@ -213,6 +262,10 @@ impl World<ClusterScenario> {
                     self.send_status(id, group, coordinator, transaction);
                 }
             }
+            TransactionRequest::Deletion { client, transaction } => {
+                self.send_pending(id, client, transaction);
+            }
+            TransactionRequest::Resolution => {}
             TransactionRequest::Newest { reader, read } => {
                 self.send_newest(id, group, reader, read)
             }
@@ -228,6 +281,9 @@ impl World<ClusterScenario> {
         for node in self.nodes.values() {
             if let Some(coordinator) = node.state.transactions.coordinators.values().next() {
                 return Some(format!("{} still has {coordinator:?}", node.id));
+            }
+            if node.catalog().is_some_and(|meta| !meta.deletions().pending.is_empty()) {
+                return Some(format!("{} still has a pending deletion", node.id));
             }
             for group in node.groups() {
                 if let Some(left) = self.participant(node.id, group).filter(|left| !left.is_empty())
@@ -259,6 +315,10 @@ impl World<ClusterScenario> {
 
     fn participant(&self, id: NodeId, group: GroupId) -> Option<&Participant> {
         Some(self.replica(id, group)?.machine().partition()?.transactions())
+    }
+
+    fn kind_of(&self, transaction: TransactionId) -> Kind {
+        self.scenario.transactions.ledger.kind(transaction.nonce)
     }
 
     fn transaction_state(&mut self, id: NodeId) -> &mut TransactionState {

@@ -1,20 +1,27 @@
 //! What a client does before it commits: it locks and reads its rows, and stages its pieces.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::transaction::{Coordinator, Piece, Step, Token, TransactionId, Write};
 
-use super::ledger::payload_of;
+use super::ledger::{Kind, payload_of};
 use super::{ClusterScenario, Message};
 use crate::harness::{Counter, Mutant, World};
 
 /// A transfer that has no coordinator yet.
+#[derive(Default)]
 pub struct Session {
     /// The write of each partition.
     pub writes: BTreeMap<GroupId, Write>,
     /// The number of pieces that each partition has staged.
     pub staged: BTreeMap<GroupId, u32>,
+    /// The partitions in which its load has begun.
+    pub loading: BTreeSet<GroupId>,
+    /// The number of its deletion, once that is pending.
+    pub serial: Option<u64>,
+    /// The partitions that have logged that number.
+    pub announced: BTreeSet<GroupId>,
 }
 
 impl World<ClusterScenario> {
@@ -30,13 +37,20 @@ impl World<ClusterScenario> {
             return;
         };
         let nonce = transaction.nonce;
+        let is_load = self.kind_of(transaction) == Kind::Load;
+        let skips_locks = is_load && self.has_mutant(Mutant::LoadNotLocked);
+        let begins_load = is_load && !self.has_mutant(Mutant::LoadNotBegun);
         let mut is_ready = true;
         for &group in session.writes.keys() {
             let load = &self.scenario.transactions;
             let staged = session.staged.get(&group).copied().unwrap_or(0);
-            let request = if load.has_locks && !load.tokens.contains_key(&(nonce, group)) {
+            let needs_lock = load.has_locks && !load.tokens.contains_key(&(nonce, group));
+            let request = if needs_lock && !skips_locks {
                 is_ready = false;
                 Message::Lock(transaction)
+            } else if begins_load && !session.loading.contains(&group) {
+                is_ready = false;
+                Message::Step(transaction, Step::BeginLoad)
             } else if staged < load.ledger.piece_count(nonce) {
                 let is_last = staged + 1 == load.ledger.piece_count(nonce);
                 is_ready &= is_last && self.has_mutant(Mutant::PieceNotAwaited);
@@ -48,6 +62,9 @@ impl World<ClusterScenario> {
             if responder.is_none_or(|responder| responder == group) {
                 self.call_owner(id, group, request);
             }
+        }
+        if is_ready && self.kind_of(transaction) == Kind::Deletion {
+            is_ready = self.advance_deletion(id, transaction, &session, responder);
         }
         if is_ready {
             let coordinator = Coordinator::commit(session.writes);

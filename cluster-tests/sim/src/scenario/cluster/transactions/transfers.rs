@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::transaction::{Status, Step, TransactionId, Verdict, Write};
 
-use super::ledger::{Account, payload_of};
+use super::ledger::{Account, Kind, payload_of};
 use super::sessions::Session;
 use super::{ClusterScenario, Message, TransactionEvent};
 use crate::harness::{Counter, Mutant, Result, World};
@@ -26,8 +26,14 @@ impl World<ClusterScenario> {
             accounts.insert(Account { group, key: self.rng.between(0, ACCOUNTS) });
         }
         let amount = self.rng.between(1, 1_000).cast_signed();
-        let piece_count = *self.rng.pick(&[0, 0, 0, 0, 1, 2]);
-        let nonce = self.scenario.transactions.ledger.begin(&accounts, amount, piece_count);
+        let mut piece_count = *self.rng.pick(&[0, 0, 0, 0, 1, 2]);
+        let special = self.scenario.transactions.special;
+        let kind =
+            if special != Kind::Plain && self.rng.once_in(5) { special } else { Kind::Plain };
+        if kind == Kind::Load {
+            piece_count += 1;
+        }
+        let nonce = self.scenario.transactions.ledger.begin(&accounts, amount, piece_count, kind);
         let transaction = TransactionId { started: self.cluster_time(id), nonce };
         self.log(format_args!("{id} commits {transaction:?} to {accounts:?}"));
 
@@ -40,6 +46,10 @@ impl World<ClusterScenario> {
             if self.has_mutant(Mutant::KeysNotLocked) {
                 keys = vec![nonce];
             }
+            // A load has all keys from its beginning.
+            if kind == Kind::Load {
+                keys.clear();
+            }
             let participants = participants.clone();
             let write = Write {
                 participants,
@@ -49,7 +59,7 @@ impl World<ClusterScenario> {
             };
             writes.insert(group, write);
         }
-        let session = Session { writes, staged: BTreeMap::new() };
+        let session = Session { writes, ..Session::default() };
         self.transaction_state(id).sessions.insert(transaction, session);
         self.advance_session(id, transaction, None);
     }
@@ -120,6 +130,7 @@ impl World<ClusterScenario> {
             Verdict::Aborted => Counter::TransactionAborted,
             Verdict::Forgotten => Counter::TransactionForgotten,
         });
+        self.resolve_deletion(id, transaction, verdict);
         self.scenario.transactions.ledger.on_verdict(transaction.nonce, verdict)
     }
 }

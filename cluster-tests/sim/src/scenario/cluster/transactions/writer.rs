@@ -8,6 +8,7 @@ use alluvium_core::ids::{GroupId, NodeId, Offset};
 use alluvium_core::partition::{Appended, Command};
 use alluvium_core::transaction::{Coordinator, Entry, Holder, Piece, Status, Step, TransactionId};
 
+use super::ledger::Kind;
 use super::{ClusterScenario, Message, Rpc, TransactionRequest};
 use crate::harness::machine::ALWAYS_CHECKED;
 use crate::harness::requests::Pending;
@@ -35,7 +36,7 @@ impl World<ClusterScenario> {
             return Ok(());
         }
         if queued.step == Step::Refuse && self.has_mutant(Mutant::RefusalNotLogged) {
-            let refusal = Message::Status(queued.transaction, Status::Aborted);
+            let refusal = Message::Status(queued.transaction, Status::Aborted, Offset::ZERO);
             self.call(id, queued.from, Rpc::Transaction(group, refusal));
             return Ok(());
         }
@@ -52,15 +53,26 @@ impl World<ClusterScenario> {
         transaction: TransactionId,
     ) {
         let Some(participant) = self.participant(id, group) else { return };
+        let end = self.node(id).end_offset(group).unwrap_or(0);
         let is_needed =
             |number: &u32| participant.needs(transaction, &Step::Stage(*number, Piece::default()));
         let message = match participant.status(transaction) {
             Status::Unknown => {
                 Message::Staged(transaction, (0..u32::MAX).find(is_needed).unwrap_or(0))
             }
-            status => Message::Status(transaction, status),
+            status => Message::Status(transaction, status, Offset(end)),
         };
-        self.call(id, to, Rpc::Transaction(group, message));
+
+        // Loads and deletions have a further step before they prepare.
+        let has_begun = participant.load().is_some_and(|load| load.id == transaction);
+        let progress = match self.kind_of(transaction) {
+            Kind::Plain => None,
+            Kind::Load => has_begun.then_some(Message::Loading(transaction, end)),
+            Kind::Deletion => Some(Message::Announced(transaction, participant.heard_deletion())),
+        };
+        for message in std::iter::once(message).chain(progress) {
+            self.call(id, to, Rpc::Transaction(group, message));
+        }
     }
 
     /// Proposes the queued steps. About once a second it also recovers and expires transactions.
@@ -69,6 +81,7 @@ impl World<ClusterScenario> {
         let is_due = !participant.is_empty() && self.node(id).leads(group) && self.rng.once_in(10);
         if is_due && !self.has_mutant(Mutant::RecoveryDisabled) {
             self.recover_transactions(id, group);
+            self.refuse_load(id, group);
         }
         if is_due || self.transaction_state(id).queues.contains_key(&group) {
             self.propose_steps(id, group)?;
@@ -95,10 +108,15 @@ impl World<ClusterScenario> {
         let mut callers = Vec::new();
         for QueuedStep { from, transaction, mut step } in queue {
             // Refuse a write if one of its rows may have changed since the client read it.
-            let is_checked =
-                matches!(step, Step::Prepare(_)) && !self.has_mutant(Mutant::RowsNotChecked);
-            if is_checked && self.scenario.transactions.has_locks {
-                let holder = Holder { node: from, number: transaction.nonce };
+            let is_checked = matches!(step, Step::Prepare(_))
+                && self.kind_of(transaction) != Kind::Load
+                && !self.has_mutant(Mutant::RowsNotChecked);
+            let holder = Holder { node: from, number: transaction.nonce };
+            if step == Step::BeginLoad && self.scenario.transactions.has_locks {
+                if !self.admit_load(id, group, holder) {
+                    step = Step::Refuse;
+                }
+            } else if is_checked && self.scenario.transactions.has_locks {
                 if !self.admit_by_token(id, group, holder) {
                     step = Step::Refuse;
                 }
@@ -121,7 +139,11 @@ impl World<ClusterScenario> {
         let now = self.cluster_time(id);
         let checked_at =
             if self.has_mutant(Mutant::StaleCheckAccepted) { ALWAYS_CHECKED } else { Offset(end) };
-        let horizon = now.before(OUTCOME_LIFETIME);
+        let horizon = match self.scenario.transactions.special {
+            Kind::Plain => now.before(OUTCOME_LIFETIME),
+            Kind::Load => self.limit_to_load(id, group, now.before(OUTCOME_LIFETIME)),
+            Kind::Deletion => self.limit_to_deletions(id, group, now.before(OUTCOME_LIFETIME)),
+        };
         // No partition here is of an older release, so none may get a floor for its append times.
         // An owner that has not heard a majority of the clocks would otherwise set one.
         let partition = self.replica(id, group).and_then(|replica| replica.machine().partition());

@@ -1,13 +1,14 @@
 //! The owner's side of transactions: one writer for each partition.
 //!
 //! `locking` grants row locks, `steps` logs the steps of all commits in shared entries, and
-//! `upserts` orders the plain appends of a table with both.
+//! `upserts` orders the plain appends of a table with both. `loads` watches over a large `COPY`.
 //!
 //! No row changes between its lock and the release of its holder's write:
 //!
 //! - Until the write is proposed, an upsert invalidates the holder's token.
 //! - From then on its keys count as staged, and are neither granted nor upserted.
 
+mod loads;
 mod locking;
 mod steps;
 mod upserts;
@@ -20,7 +21,7 @@ use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::{GroupId, Index, Term};
 use alluvium_core::partition::Outcome;
 use alluvium_core::replica::{Applied, Reply, Role};
-use alluvium_core::transaction::{Holder, Locks, TransactionId};
+use alluvium_core::transaction::{Holder, Load, Locks, TransactionId};
 use alluvium_store::Plug;
 use tokio::sync::{mpsc, oneshot};
 
@@ -42,6 +43,8 @@ pub enum Stall {
     Locks(GroupId, Holder),
     /// It has staged pieces in this partition, and has not prepared.
     Pieces(GroupId, TransactionId),
+    /// It is the load of this partition, and has not prepared.
+    Load(GroupId, TransactionId),
     /// It has prepared with these participants, and has been unfinished for this time.
     Commit(TransactionId, Vec<GroupId>, Duration),
 }
@@ -80,6 +83,8 @@ pub(super) struct Writer {
     searched_at: Duration,
     /// The time at which a search first found each unfinished transaction.
     found_at: BTreeMap<TransactionId, Duration>,
+    /// The last load that a search has found, and the time at which it first had that size.
+    seen_load: Option<(Load, Duration)>,
 }
 
 impl Writer {
@@ -96,12 +101,13 @@ impl Writer {
             stalls,
             searched_at: Duration::ZERO,
             found_at: BTreeMap::new(),
+            seen_load: None,
         }
     }
 
     /// Notes an applied entry. Its callers get their responses once its events are readable.
     pub(super) fn observe(&mut self, applied: &Applied<Outcome>) {
-        if matches!(applied.outcome, Outcome::Released(_)) {
+        if matches!(applied.outcome, Outcome::Transacted { .. }) {
             self.unsealed_since.get_or_insert_with(Stopwatch::start);
             self.steps.applied(applied.request);
             self.waiters.may_advance = true;
@@ -193,6 +199,7 @@ impl PartitionActor {
         }
         self.writer.waiters.may_advance = true;
         self.writer.steps.tick();
+        self.refuse_late_upserts();
         let now = self.writer.clock.elapsed();
         if self.writer.searched_at + STALL_INTERVAL <= now {
             self.writer.searched_at = now;
@@ -201,9 +208,10 @@ impl PartitionActor {
     }
 
     fn report_stalls(&mut self, now: Duration) {
+        let mut stalls = Vec::from_iter(self.stalled_load(now));
         let writer = &mut self.writer;
         let holders = writer.locks.held_before(now.saturating_sub(STALL_AGE));
-        let mut stalls = Vec::from_iter(holders.map(|holder| Stall::Locks(self.group, holder)));
+        stalls.extend(holders.map(|holder| Stall::Locks(self.group, holder)));
 
         let before = std::mem::take(&mut writer.found_at);
         let mut age_of = |id: TransactionId| {
@@ -212,7 +220,9 @@ impl PartitionActor {
             now - found_at
         };
         let participant = self.shell.machine().transactions();
-        for id in participant.unprepared().filter(|id| STALL_AGE <= age_of(*id)) {
+        let loading = participant.load().map(|load| load.id);
+        let with_pieces = participant.unprepared().filter(|id| Some(*id) != loading);
+        for id in with_pieces.filter(|id| STALL_AGE <= age_of(*id)) {
             stalls.push(Stall::Pieces(self.group, id));
         }
         for (id, participants) in participant.unfinished() {

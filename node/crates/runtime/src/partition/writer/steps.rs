@@ -7,8 +7,9 @@ use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::RequestId;
 use alluvium_core::partition::Command;
 use alluvium_core::replica::Input;
+use alluvium_core::time::Time;
 use alluvium_core::transaction::{
-    Entry, Holder, Participant, Status, Step, Token, TransactionId, overlap,
+    ALL_KEYS, Entry, Holder, Participant, Status, Step, Token, TransactionId, overlap,
 };
 
 use super::Responder;
@@ -134,6 +135,7 @@ impl PartitionActor {
         if self.shell.is_suspended() {
             return reply.send(Response::NotServed(self.missing_sites()));
         }
+        let awaits_seal = self.awaits_seal(&step);
         let steps = &mut self.writer.steps;
         let caller = Caller { id, reply, deadline: steps.ticks + RELEASE_TICKS };
         if !self.shell.machine().transactions().needs(id, &step) {
@@ -144,6 +146,8 @@ impl PartitionActor {
             caller.reply.send(Response::Accepted);
         } else if step.events().is_some() && !self.place.has_room() {
             caller.reply.send(Response::DiskFull);
+        } else if awaits_seal {
+            caller.reply.send(Response::Blocked(Vec::new()));
         } else {
             steps.queue.push_back(Queued { caller, step, locks });
         }
@@ -171,6 +175,8 @@ impl PartitionActor {
         let horizon = partition.transactions().next_horizon(now);
         let heard = partition.transactions().heard_deletion();
         let horizon = self.peers.cluster().known().deletions.limit_horizon(horizon, heard);
+        // Entries that are not applied yet may have announced a deletion or begun a load.
+        let horizon = if self.knows_staged_keys() { horizon } else { Time::default() };
         let entry = Entry { now, checked_at: partition.end(), horizon, steps };
         self.step(Input::Propose { request, command: Command::Transact(entry).encode() }, ctx);
     }
@@ -184,6 +190,14 @@ impl PartitionActor {
         let length = steps.entry_length();
         for Queued { caller, mut step, locks } in steps.queue.drain(..length) {
             match locks {
+                // A load has read nothing, so it needs only the lock, and no token.
+                Some((holder, _))
+                    if step == Step::BeginLoad && self.writer.locks.holds_all(holder) =>
+                {
+                    keys.push(ALL_KEYS);
+                    steps.holders.insert(caller.id, holder);
+                }
+                _ if step == Step::BeginLoad => step = Step::Refuse,
                 _ if step.keys().is_empty() => {}
                 Some((holder, token)) if self.writer.locks.token(holder) == Some(token) => {
                     keys.extend_from_slice(step.keys());

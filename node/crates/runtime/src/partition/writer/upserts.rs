@@ -15,10 +15,10 @@ impl PartitionActor {
             return parts.len();
         }
         let steps = &self.writer.steps;
-        if steps.awaits_check() || !self.knows_staged_keys() {
+        let participant = self.shell.machine().transactions();
+        if steps.awaits_check() || !self.knows_staged_keys() || participant.load().is_some() {
             return 0;
         }
-        let participant = self.shell.machine().transactions();
         if self.writer.locks.is_empty() && !steps.has_staged(participant, &[ALL_KEYS]) {
             return parts.len();
         }

@@ -167,22 +167,11 @@ impl Session {
         self.write_due_pieces(copy).await
     }
 
-    /// Writes the pieces of a load above the size limit, each with the time of a statement. It goes
-    /// on if the client leaves, because stopping would leave a part.
+    /// Writes the pieces of a load above the size limit, each with the time of a statement.
     async fn write_due_pieces(&mut self, copy: &mut RunningCopy) -> Result<(), StatementError> {
         let RunningCopy { load: Some(load), permit, progress, .. } = copy else { return Ok(()) };
         while load.has_due_piece() {
-            let timeout = permit.timeout(self.settings.current.statement_timeout);
-            let cancelled = async {
-                tokio::select! {
-                    biased;
-                    () = permit.stopped() => {}
-                    _ = self.cancelled.changed() => {}
-                }
-            };
-            let step = load.write_piece();
-            let step = pin!(async move { step.await.map_err(StatementError::from) });
-            interruption::supervise(step, timeout, cancelled, || progress.state()).await?;
+            self.load_step(load.write_piece(), permit, progress).await?;
         }
         Ok(())
     }
