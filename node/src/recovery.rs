@@ -1,6 +1,6 @@
 //! Replays stored logs offline, to find what a data directory still holds after a loss.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId, ViewId};
@@ -10,10 +10,10 @@ use alluvium_core::replica::{EntryKind, LogEntry, Machine, Restored};
 use alluvium_core::view::View;
 use alluvium_runtime::view::StoredPart;
 use alluvium_service::view::dataflow_store::stored_progress;
-use alluvium_store::{Store, StoreError, StoredGroup, ViewPartitionId};
+use alluvium_store::{Store, StoreError, StoredGroup, ViewCheckpoint, ViewPartitionId};
 
 /// Stored state that includes events which the log no longer has. New events would take the
-/// offsets of the lost ones, so it must be discarded.
+/// offsets of the lost ones, so it cannot go on as it is.
 #[derive(Debug)]
 pub enum StateAhead {
     /// One partition of a fold.
@@ -29,6 +29,13 @@ pub enum StateAhead {
         label: String,
         /// The id under which its state is stored.
         id: ViewId,
+    },
+    /// A dataflow that cannot be built again, because retention has deleted its events.
+    History {
+        /// What the report calls it.
+        label: String,
+        /// Its copies that are ahead, each with a progress that ends where the logs do.
+        copies: Vec<(ViewPartitionId, Vec<u8>)>,
     },
 }
 
@@ -50,11 +57,18 @@ pub fn state_ahead(store: &Store, catalog: &Meta) -> anyhow::Result<Vec<StateAhe
 }
 
 impl StateAhead {
-    /// Durably discards the state. It is built again from the logs.
-    pub fn discard(&self, store: &Store) -> Result<(), StoreError> {
+    /// Durably discards the state, so that it is built again from the logs. The state of a history
+    /// stays, and goes on at their ends.
+    pub fn repair(&self, store: &Store) -> Result<(), StoreError> {
         match self {
             StateAhead::Fold { place, .. } => store.views().mark_lost(*place),
             StateAhead::Dataflow { id, .. } => store.views().remove(*id),
+            StateAhead::History { copies, .. } => {
+                for (place, row) in copies {
+                    store.views().write(*place, ViewCheckpoint { row, ..Default::default() })?;
+                }
+                store.views().flush()
+            }
         }
     }
 }
@@ -66,6 +80,13 @@ impl fmt::Display for StateAhead {
                 write!(f, "view \"{name}\", partition {}: folded again", place.partition)?;
             }
             StateAhead::Dataflow { label, .. } => write!(f, "{label}: built again")?,
+            StateAhead::History { label, .. } => {
+                return write!(
+                    f,
+                    "{label}: keeps its state, because retention has deleted its events; it may \
+                     include missing events, and those of a recovered transaction twice"
+                );
+            }
         }
         f.write_str(", without the missing events")
     }
@@ -101,7 +122,7 @@ fn dataflows_ahead(store: &Store, catalog: &Meta) -> anyhow::Result<Vec<StateAhe
         labels.insert(view.id, format!("view \"{}\"", view.definition.name));
     }
     let mut ends = AgreedEnds { store, catalog, held: store.groups()?, known: BTreeMap::new() };
-    let mut ahead = BTreeSet::new();
+    let mut ahead: BTreeMap<ViewId, Vec<ViewPartitionId>> = BTreeMap::new();
     for place in store.views().partitions()? {
         if !labels.contains_key(&place.view) {
             continue;
@@ -114,11 +135,35 @@ fn dataflows_ahead(store: &Store, catalog: &Meta) -> anyhow::Result<Vec<StateAhe
             positions.extend(frontier.0.into_iter().map(|(number, next)| ((stream, number), next)));
         }
         if positions.into_iter().any(|((stream, number), next)| ends.of(stream, number) < next) {
-            ahead.insert(place.view);
+            ahead.entry(place.view).or_default().push(place);
         }
     }
-    labels.retain(|id, _| ahead.contains(id));
-    Ok(labels.into_iter().map(|(id, label)| StateAhead::Dataflow { label, id }).collect())
+
+    let mut states = Vec::new();
+    for (id, label) in labels {
+        let Some(places) = ahead.get(&id) else { continue };
+        if catalog.holds().lost(id).is_none() {
+            states.push(StateAhead::Dataflow { label, id });
+            continue;
+        }
+        let cut = |place: &ViewPartitionId| Some((*place, cut_progress(store, catalog, *place)?));
+        states.push(StateAhead::History { label, copies: places.iter().filter_map(cut).collect() });
+    }
+    Ok(states)
+}
+
+/// Returns the stored progress of a copy, with no offset beyond the end of a log.
+fn cut_progress(store: &Store, catalog: &Meta, place: ViewPartitionId) -> Option<Vec<u8>> {
+    let mut progress = stored_progress(store, place)?;
+    for stream in catalog.stored_streams() {
+        let Some(frontier) = progress.frontiers.get_mut(&stream.id) else { continue };
+        for (partition, group) in stream.partitions() {
+            let replayed = replay::<Partition>(store, group);
+            let end = replayed.map_or(Offset::ZERO, |(_, partition)| partition.end());
+            frontier.0.entry(partition).and_modify(|next| *next = end.min(*next));
+        }
+    }
+    Some(progress.encode())
 }
 
 /// For each partition, the offset before which this log has the same events as any other had.

@@ -54,16 +54,18 @@ fn run(args: &RecoverArgs) -> anyhow::Result<String> {
     }
 
     store.begin_recovery()?;
-    ahead.iter().try_for_each(|state| state.discard(&store))?;
+    ahead.iter().try_for_each(|state| state.repair(&store))?;
     let members = Members::of_voters([FIRST_NODE]);
     let groups: Vec<GroupId> = catalog.placements().keys().copied().collect();
     let mut recovered = catalog.for_restored_cluster();
     salvage::end_deletions(&participants, &mut recovered);
     for group in groups.iter().filter(|group| **group != GroupId::META) {
-        let end = replay::<Partition>(&store, *group).map(|(_, partition)| partition.end());
-        let end = end.unwrap_or_default();
+        let partition = replay::<Partition>(&store, *group).map(|(_, partition)| partition);
+        let partition = partition.unwrap_or_default();
+        let end = partition.end();
         recovered.cut_tier(*group, end);
         recovered.cut_deleted(*group, end);
+        recovered.restore_holds(*group, partition.start()..end, partition.logged_hold());
         // The report names the partitions that do not load.
         if let Ok(stored) = store.load(*group) {
             store.force_members(*group, &stored.restored, &members)?;

@@ -5,7 +5,7 @@
 //! their state in the backup, or else are rebuilt from the events. With `--stream`, the command
 //! only lends the store's decoder to [`stream::restore`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use alluvium_base::clock::{self, Stopwatch};
@@ -18,9 +18,10 @@ use alluvium_cli::error::CliError;
 use alluvium_core::ids::{GroupId, Index, Offset, PartitionNumber, SegmentId, Term, ViewId};
 use alluvium_core::meta::FIRST_NODE;
 use alluvium_core::replica::{Checkpoint, LogPosition, Machine, Members};
+use alluvium_service::view::dataflow_store::place_of;
 use alluvium_store::{
     Identity, Restoring, SegmentOffer, SnapshotOffer, Staging, StoreError, StoreOptions, ViewChunk,
-    ViewPartitionId,
+    ViewImport, ViewPartitionId,
 };
 
 /// The initial position of the meta group's log, which is unrelated to the original cluster's.
@@ -44,7 +45,12 @@ pub async fn restore(args: &RestoreArgs) -> Result<Manifest, CliError> {
     // The catalog is newer than the events, and may have deleted some that the backup lacks.
     for (group, partition) in &partitions {
         catalog.cut_deleted(*group, Offset(partition.end));
+        // It is also newer than any hold that the partition has logged.
+        catalog.restore_holds(*group, Offset(partition.start)..Offset(partition.end), 0);
     }
+    let states = Vec::from_iter(manifest.views.iter().flat_map(|view| &view.state));
+    let with_state = BTreeSet::from_iter(states.iter().map(|state| ViewId(state.generation)));
+    catalog.forget_histories_except(&with_state);
     let options = StoreOptions::new(Arc::new(Stopwatch::start()));
     let restoring = Restoring::begin(&args.data_dir, options).map_err(failed)?;
     let members = Members::of_voters([FIRST_NODE]);
@@ -60,7 +66,7 @@ pub async fn restore(args: &RestoreArgs) -> Result<Manifest, CliError> {
         staging.finish().map_err(failed)?;
         restoring.install(*group, &checkpoint).map_err(failed)?;
     }
-    for state in manifest.views.iter().flat_map(|view| &view.state) {
+    for state in states {
         import(&folder, state, &restoring).await?;
     }
     let checkpoint = Checkpoint { position: BEGINNING, members, state: catalog.checkpoint() };
@@ -94,26 +100,47 @@ fn failed(error: StoreError) -> CliError {
     CliError::Failed(error.to_string())
 }
 
-/// Imports the state of one view partition.
+/// Imports the state of one view partition, or of all shards of a dataflow.
 async fn import(
     folder: &Folder,
     state: &ViewStateEntry,
     restoring: &Restoring,
 ) -> Result<(), CliError> {
-    let id = ViewPartitionId {
-        view: ViewId(state.generation),
-        partition: PartitionNumber(state.partition),
-    };
+    let view = ViewId(state.generation);
     let failed = |error: StoreError| CliError::Failed(format!("{}: {error}", state.file.file));
-    let mut import = restoring.import_view(id).map_err(failed)?;
-    let (mut reading, mut pending, mut rows) = (folder.read(&state.file)?, Vec::new(), 0);
+    let mut id = ViewPartitionId { view, partition: PartitionNumber(state.partition) };
+    let mut reading = folder.read(&state.file)?;
+    let mut pending = Vec::new();
+    let mut unfinished = None;
+    let mut rows = 0;
+    let mut shard = 0;
     while let Some(piece) = reading.next().await? {
         pending.extend_from_slice(&piece);
-        let chunk = ViewChunk::take_from_file(&mut pending, rows);
-        rows += chunk.rows.len() as u64;
-        import.write(chunk).map_err(failed)?;
+        loop {
+            let chunk = ViewChunk::take_from_file(&mut pending, rows);
+            if chunk.rows.is_empty() {
+                break;
+            }
+            let is_last = chunk.progress_row().is_some();
+            rows += chunk.rows.len() as u64;
+            let mut import = match unfinished.take() {
+                Some(import) => import,
+                None => restoring.import_view(id).map_err(failed)?,
+            };
+            import.write(chunk).map_err(failed)?;
+            if !is_last {
+                unfinished = Some(import);
+                continue;
+            }
+
+            // Any further rows are those of the next shard.
+            import.finish().map_err(failed)?;
+            rows = 0;
+            shard += 1;
+            id = place_of(view, shard, false);
+        }
     }
-    import.finish().map_err(failed)
+    unfinished.map_or(Ok(()), ViewImport::finish).map_err(failed)
 }
 
 /// Describes a partition's files as a snapshot offer, as used between replicas.

@@ -86,7 +86,7 @@ fn open(config: &Config, options: StoreOptions, io: &Runtime) -> anyhow::Result<
     Ok(Store::open(&config.data_dir, options)?)
 }
 
-/// Reports writes that the log has lost, and discards the view state that includes them.
+/// Reports writes that the log has lost, and repairs the view state that includes them.
 fn accept_loss(store: &Store) -> anyhow::Result<()> {
     let writes = store.lost_writes();
     if writes == 0 {
@@ -98,7 +98,7 @@ fn accept_loss(store: &Store) -> anyhow::Result<()> {
     );
     let (_, catalog) = replay::<Meta>(store, GroupId::META)?;
     for state in state_ahead(store, &catalog)? {
-        state.discard(store)?;
+        state.repair(store)?;
     }
     Ok(store.accept_lost_writes()?)
 }

@@ -55,6 +55,7 @@ mod recovery;
 mod released;
 mod repair;
 mod resources;
+mod retention;
 mod row_security;
 mod schemas;
 mod sealing;

@@ -17,7 +17,7 @@ use crate::{extent, skip};
 /// Timeout for one module.
 const RUN_MAX: Duration = Duration::from_secs(900);
 
-async fn run(arguments: &[&str]) -> Result<()> {
+pub async fn run(arguments: &[&str]) -> Result<()> {
     let Some(python) = python() else {
         skip(NO_PYTHON);
         return Ok(());

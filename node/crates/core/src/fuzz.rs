@@ -21,6 +21,7 @@ use crate::meta::access::{
     AccessCommand, Granted, Object, Policy, PolicyClauses, Privilege, Quota, QuotaChanges,
     Verifiers,
 };
+use crate::meta::holds::{CopyId, FlushedCopy, HoldChange, InputVersion};
 use crate::meta::{Addresses, AlterStream, Deletion, DeletionStep, MemberState, Meta, MetaCommand};
 use crate::meta::{ForeignChange, ForeignCommand, TierChange, TieredFile};
 use crate::partition::retention::Exempt;
@@ -31,7 +32,7 @@ use crate::schema::{
     Column, ColumnType, Computed, DeletedEvents, EpochUnit, InputPolicy, SchemaChange,
     StreamSchema, UnknownFields,
 };
-use crate::stream::{StreamDefinition, Survive};
+use crate::stream::{Frontier, StreamDefinition, Survive};
 use crate::time::Time;
 use crate::transaction::{Entry, Piece, Step, TransactionId, Write};
 use crate::view::{Dialect, ViewDefinition, ViewOptions};
@@ -49,6 +50,22 @@ fn stream() -> StreamDefinition {
         survive: Survive::Node,
         locality: Vec::new(),
     }
+}
+
+/// Returns a command for each change of holds.
+fn holds() -> [MetaCommand; 3] {
+    let stream = StreamId(1);
+    let partition = PartitionNumber(0);
+    let start = Offset(5);
+    let copy = FlushedCopy {
+        view: ViewId(1),
+        id: CopyId { node: NodeId(1), shard: 0 },
+        version: InputVersion::default(),
+        positions: [(stream, Frontier([(partition, start)].into()))].into(),
+    };
+    let confirm = HoldChange::Confirm { stream, partition, serial: 1, start };
+    let release = HoldChange::Release { stream, partition, start };
+    [confirm, release, HoldChange::Flushed(vec![copy])].map(MetaCommand::Holds)
 }
 
 fn index() -> IndexDefinition {
@@ -131,6 +148,7 @@ fn meta_commands() -> Vec<MetaCommand> {
     ]
     .into_iter()
     .chain(foreign())
+    .chain(holds())
     .collect()
 }
 
@@ -243,6 +261,7 @@ fn commands() -> Vec<Command> {
         append(vec![part(None, 2), part(Some(stamp(0)), 1)], b"abc"),
         append(vec![part(Some(stamp(1)), 0)], b""),
         Command::Retain { start: Offset(1) },
+        Command::Hold { serial: 3 },
         Command::Clock { now: Time(9) },
         Command::Exempt(Exempt { end: Offset(2), newest_event: Time(7) }),
         Command::Transact(transaction_entry()),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::time::Time;
+use alluvium_core::view::View;
 use alluvium_formats::rows::own_bytes;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Limits, Operator, Progress, StepError, conform};
@@ -43,6 +44,7 @@ pub type WriteGuard = OwnedRwLockWriteGuard<State>;
 /// Advances the copies of one plan.
 pub struct Stepper<'a> {
     pub(crate) dataflows: Arc<Dataflows>,
+    pub(crate) view: &'a View,
     pub(crate) plan: &'a Arc<DataflowPlan>,
     pub(crate) host: &'a dyn DataflowHost,
     /// The value that `now()` must reach, if the plan reads the time.
@@ -65,12 +67,16 @@ impl Stepper<'_> {
     /// stepper's time.
     pub(crate) async fn advance(
         &self,
-        state: WriteGuard,
+        mut state: WriteGuard,
         pins: &Pins,
     ) -> Result<WriteGuard, SqlError> {
         let own = self.plan.streams.iter().map(|stream| (stream.id, pins[&stream.id].clone()));
         let pins: Pins = own.collect();
-        let mut state = self.discard_if_unusable(state, &pins).await?;
+        state = if self.has_history(state.progress.as_ref(), &pins).await? {
+            self.continue_history(state, &pins).await?
+        } else {
+            self.discard_if_unusable(state, &pins).await?
+        };
         for (id, (_, pins)) in &pins {
             let offsets = pins.iter().map(|pin| ((*id, pin.partition), pin.start..pin.end));
             state.status().pinned.extend(offsets);

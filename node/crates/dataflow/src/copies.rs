@@ -204,6 +204,12 @@ impl Dataflows {
         self.copies.lock().get(&(view, 0)).cloned()
     }
 
+    /// Returns the stored state of a shard, without creating a copy of it.
+    pub(crate) fn store(&self, view: ViewId, shard: u32) -> Arc<dyn StateStore> {
+        let copy = self.copies.lock().get(&(view, shard)).cloned();
+        copy.map_or_else(|| self.stores.open(view, shard, false), |copy| Arc::clone(&copy.store))
+    }
+
     fn copies_of(&self, view: ViewId) -> Vec<(u32, Arc<DataflowCopy>)> {
         let copies = self.copies.lock();
         let of_view = copies.range((view, 0)..=(view, u32::MAX));

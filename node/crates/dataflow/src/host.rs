@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use alluvium_core::ids::NodeId;
+use alluvium_core::meta::holds::Holds;
 use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::view::{View, ViewCatalog};
 use alluvium_sql::error::SqlError;
@@ -24,6 +25,18 @@ pub trait DataflowHost: Send + Sync {
 
     /// Returns the present streams and views.
     fn catalogs(&self) -> (StreamCatalog, ViewCatalog);
+
+    /// Returns the histories of views, no older than the catalogs. `None` if no events expire.
+    fn holds(&self) -> Option<Arc<Holds>>;
+
+    /// Waits until this node's catalog has every change that was made before the call.
+    async fn refresh_catalog(&self) -> Result<(), SqlError>;
+
+    /// Returns the other nodes that are alive.
+    fn live_peers(&self) -> Vec<NodeId>;
+
+    /// Sends an encoded request to another node. Returns once the response has begun.
+    async fn ask_peer(&self, node: NodeId, request: Bytes) -> Result<FragmentOutput, SqlError>;
 
     /// Returns the plan of a generation according to the present catalog.
     fn plan_of(&self, view: &View) -> Result<Arc<DataflowPlan>, SqlError>;
@@ -56,9 +69,6 @@ pub trait DataflowHost: Send + Sync {
 pub trait ShardHost: DataflowHost {
     /// Returns the nodes that maintain a shard of a view, best first. `None` is this node.
     fn shard_holders(&self, view: &View, shard: u32) -> Vec<Option<NodeId>>;
-
-    /// Sends an encoded request to another node. Returns once the response has begun.
-    async fn ask_shard(&self, node: NodeId, request: Bytes) -> Result<FragmentOutput, SqlError>;
 
     /// Returns the cluster version that this node knows of.
     fn cluster_version(&self) -> u32;

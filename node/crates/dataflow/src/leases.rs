@@ -47,6 +47,11 @@ impl Maintainer<'_> {
             ShardRequest::Advance(lease, frontiers) => self.advance_shard(lease, frontiers).boxed(),
             ShardRequest::Scan(lease, ranges) => self.scan_shard(lease, ranges).boxed(),
             ShardRequest::Follow(lease) => self.follow_shard(lease).boxed(),
+            ShardRequest::Export(id) => async move {
+                let (view, plan) = self.planned(id)?;
+                self.export(&view, &plan).await
+            }
+            .boxed(),
             ShardRequest::Audit(id) => async move {
                 let (view, plan) = self.planned(id)?;
                 let rows = self.host.audit_shard(&view, &plan).await?;

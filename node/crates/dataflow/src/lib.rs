@@ -18,12 +18,13 @@
 //!    reads a table together with views takes a [`fork`] of it.
 //! 4. A view with shards has a copy for each shard on a few nodes. [`shards`] sends them a
 //!    [`request`], `leases` serves it, and [`relay`] merges their changes.
+//! 5. A view over a stream with a retention has a `history`, and its copies `transfer` their
+//!   state.
 //!
 //! # Invariants
 //!
-//! - The state of a copy can be recomputed from its streams, which have no retention or, as
-//!   tables, start at a snapshot. A copy that is lost, damaged, overtaken by compaction or of
-//!   another plan is therefore discarded and built again.
+//! - A copy that is lost, damaged, overtaken or of another plan is discarded and built again only
+//!   if its streams still have all events that the view includes. A table starts at a snapshot.
 //! - A copy is read only at a frontier at which its streams were pinned, never in between. The
 //!   exception is a single row of a table, whose reader also searches the later events.
 //! - An index is read only while the progress of the locked copy says that it is complete.
@@ -33,6 +34,7 @@ pub mod advance;
 pub mod copies;
 pub mod feed;
 pub mod fork;
+mod history;
 pub mod host;
 mod leases;
 pub mod maintainer;
@@ -48,3 +50,4 @@ pub mod shards;
 mod state;
 pub mod step_size;
 mod store;
+mod transfer;

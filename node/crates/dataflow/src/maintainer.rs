@@ -8,6 +8,7 @@ use alluvium_core::time::Time;
 use alluvium_core::view::View;
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_views::dataflow::Progress;
+use futures::FutureExt;
 use tokio::sync::OwnedRwLockReadGuard;
 
 use crate::advance::{Stepper, WriteGuard, is_far_ahead};
@@ -49,7 +50,7 @@ impl Maintainer<'_> {
             if !includes(&frontiers(&plan, &pins), &progress.frontiers) {
                 pins = self.pin_beyond(&plan, &progress, &pins).await?;
             }
-            let stepper = self.stepper(&plan)?;
+            let stepper = self.stepper(view, &plan)?;
             let state = stepper.advance(state, &pins).await?;
             stepper.work_on_indexes(state).await.map(drop)
         };
@@ -72,13 +73,17 @@ impl Maintainer<'_> {
         let _turn = copy.index_turn.lock().await;
         let plan = self.host.plan_of(view)?;
         let (state, _) = self.lock(view, &plan).await?;
-        self.stepper(&plan)?.work_on_indexes(state).await
+        self.stepper(view, &plan)?.work_on_indexes(state).await
     }
 
     /// Returns the stepper for the copies of a plan.
-    pub fn stepper<'a>(&'a self, plan: &'a Arc<DataflowPlan>) -> Result<Stepper<'a>, SqlError> {
+    pub fn stepper<'a>(
+        &'a self,
+        view: &'a View,
+        plan: &'a Arc<DataflowPlan>,
+    ) -> Result<Stepper<'a>, SqlError> {
         let time = self.time_of(plan)?;
-        Ok(Stepper { dataflows: self.host.copies()?, plan, host: self.host, time })
+        Ok(Stepper { dataflows: self.host.copies()?, view, plan, host: self.host, time })
     }
 
     /// Returns the value that `now()` must reach, if the plan reads the time.
@@ -102,7 +107,11 @@ impl Maintainer<'_> {
         if !is_open && !self.host.plan_of(view)?.of_shard(plan.shard)?.is_like(plan) {
             return Err(changed(view));
         }
-        let (state, progress) = self.stepper(plan)?.open(state).await?;
+        let stepper = self.stepper(view, plan)?;
+        let (state, progress) = match stepper.history()? {
+            Some(_) => stepper.open_with_history(state).boxed().await?,
+            None => stepper.open(state).await?,
+        };
         if !is_open {
             let view = view.definition.name.as_str();
             let stored = !progress.usage.is_empty();
@@ -153,7 +162,7 @@ impl Maintainer<'_> {
         state: WriteGuard,
         pins: &Pins,
     ) -> Result<WriteGuard, SqlError> {
-        self.stepper(plan)?.advance(state, pins).await.map_err(|error| match error.kind() {
+        self.stepper(view, plan)?.advance(state, pins).await.map_err(|error| match error.kind() {
             ErrorKind::Unavailable => {
                 SqlError::unavailable(format!("view \"{}\": {error}", view.definition.name))
             }

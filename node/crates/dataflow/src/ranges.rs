@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
+use alluvium_core::meta::holds::{Positions, offset_in};
 use alluvium_core::schema::table::{DELETED, SNAPSHOT};
 use alluvium_core::stream::Stream;
 use alluvium_sql::error::SqlError;
@@ -27,6 +28,18 @@ pub(super) struct Ranges {
     pub count: u64,
     /// The partition that loads a snapshot, and the snapshot's offset. No other one has events.
     loading: Option<((StreamId, PartitionNumber), Offset)>,
+}
+
+/// Returns true if the streams still have every event from `positions` on. Tables do not count.
+#[must_use]
+pub fn has_events_from(pins: &Pins, positions: &Positions) -> bool {
+    starts(pins).all(|(stream, partition, start)| start <= offset_in(positions, stream, partition))
+}
+
+/// Returns the first offset in each partition of the streams that are no tables.
+pub fn starts(pins: &Pins) -> impl Iterator<Item = (StreamId, PartitionNumber, Offset)> {
+    let streams = pins.iter().filter(|(_, (stream, _))| !stream.definition.schema.is_table());
+    streams.flat_map(|(id, (_, pins))| pins.iter().map(move |pin| (*id, pin.partition, pin.start)))
 }
 
 /// Returns true if compaction has deleted events of a table that the copy has yet to read.

@@ -3,12 +3,13 @@
 //! Layout, in the notation of [`alluvium_core::codec`]:
 //!
 //! ```text
-//! version u8 = 1 | kind u8 | then, for the kinds 1 to 6:
+//! version u8 = 1 | kind u8 | then, for the kinds 1 to 7:
 //! reach, hold: view u64 | shard u32 | fingerprint u64 | frontiers
 //! advance:     lease u64 | frontiers
 //! scan:        lease u64 | list of (start bytes | end bytes)
 //! audit:       view u64 | shard u32 | fingerprint u64
 //! follow:      lease u64
+//! export:      view u64 | shard u32 | fingerprint u64
 //! frontiers:   list of (stream u64 | list of (partition u32 | next offset u64))
 //! ```
 //!
@@ -26,7 +27,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_core::codec::{Malformed, Reader, Writer};
-use alluvium_core::ids::{Offset, PartitionNumber, StreamId, ViewId};
+use alluvium_core::ids::{StreamId, ViewId};
+use alluvium_core::meta::holds_codec::{decode_positions, encode_positions};
 use alluvium_core::stream::Frontier;
 use alluvium_formats::rows::decode_any_payload;
 use alluvium_formats::wire;
@@ -71,6 +73,8 @@ pub enum ShardRequest {
     /// Subscribes to a held shard. The response has its frontiers and then its further updates, and
     /// outlasts the lease.
     Follow(u64),
+    /// Sends the stored state of a copy. The response is its progress, and then its chunks.
+    Export(ShardId),
 }
 
 impl ShardRequest {
@@ -82,12 +86,12 @@ impl ShardRequest {
             ShardRequest::Reach(id, frontiers) | ShardRequest::Hold(id, frontiers) => {
                 writer.u8(if matches!(self, ShardRequest::Reach(..)) { 1 } else { 2 });
                 id.encode(&mut writer);
-                encode_frontiers(&mut writer, frontiers);
+                encode_positions(&mut writer, frontiers);
             }
             ShardRequest::Advance(lease, frontiers) => {
                 writer.u8(3);
                 writer.u64(*lease);
-                encode_frontiers(&mut writer, frontiers);
+                encode_positions(&mut writer, frontiers);
             }
             ShardRequest::Scan(lease, ranges) => {
                 writer.u8(4);
@@ -103,6 +107,10 @@ impl ShardRequest {
                 writer.u8(6);
                 writer.u64(*lease);
             }
+            ShardRequest::Export(id) => {
+                writer.u8(7);
+                id.encode(&mut writer);
+            }
         }
         writer.finish()
     }
@@ -112,9 +120,9 @@ impl ShardRequest {
         let reader = &mut Reader::new(bytes);
         reader.version(VERSION)?;
         let request = match reader.u8()? {
-            1 => ShardRequest::Reach(ShardId::decode(reader)?, decode_frontiers(reader)?),
-            2 => ShardRequest::Hold(ShardId::decode(reader)?, decode_frontiers(reader)?),
-            3 => ShardRequest::Advance(reader.u64()?, decode_frontiers(reader)?),
+            1 => ShardRequest::Reach(ShardId::decode(reader)?, decode_positions(reader)?),
+            2 => ShardRequest::Hold(ShardId::decode(reader)?, decode_positions(reader)?),
+            3 => ShardRequest::Advance(reader.u64()?, decode_positions(reader)?),
             4 => {
                 let lease = reader.u64()?;
                 let ranges = (0..reader.count(8)?).map(|_| {
@@ -126,6 +134,7 @@ impl ShardRequest {
             }
             5 => ShardRequest::Audit(ShardId::decode(reader)?),
             6 => ShardRequest::Follow(reader.u64()?),
+            7 => ShardRequest::Export(ShardId::decode(reader)?),
             found => {
                 return Err(Malformed::Unknown { what: "request", found: found.into(), at: 1 });
             }
@@ -162,7 +171,7 @@ pub fn encode_update(update: &Update) -> Bytes {
         }
         Update::Reached(frontiers) => {
             writer.u8(2);
-            encode_frontiers(&mut writer, frontiers);
+            encode_positions(&mut writer, frontiers);
         }
         Update::Overflow => writer.u8(3),
         Update::Interrupted(reason) => {
@@ -187,7 +196,7 @@ pub fn decode_update(bytes: &Bytes, schema: &SchemaRef) -> Result<Update, Malfor
             }
             Update::Rows(Arc::new(Changes { rows, weights }))
         }
-        2 => Update::Reached(Arc::new(decode_frontiers(reader)?)),
+        2 => Update::Reached(Arc::new(decode_positions(reader)?)),
         3 => Update::Overflow,
         4 => Update::Interrupted(reader.text()?.into()),
         found => return Err(Malformed::Unknown { what: "update", found: found.into(), at: 0 }),
@@ -214,27 +223,4 @@ pub(crate) fn merge(frontiers: &mut Frontiers, other: &Frontiers) {
     for (stream, reached) in other {
         frontiers.entry(*stream).or_default().merge(reached);
     }
-}
-
-fn encode_frontiers(writer: &mut Writer, frontiers: &Frontiers) {
-    writer.count(frontiers.len());
-    for (stream, frontier) in frontiers {
-        writer.u64(stream.0);
-        writer.count(frontier.0.len());
-        for (partition, next) in &frontier.0 {
-            writer.u32(partition.0);
-            writer.u64(next.0);
-        }
-    }
-}
-
-fn decode_frontiers(reader: &mut Reader<'_>) -> Result<Frontiers, Malformed> {
-    let mut frontiers = Frontiers::new();
-    for _ in 0..reader.count(12)? {
-        let frontier = frontiers.entry(StreamId(reader.u64()?)).or_default();
-        for _ in 0..reader.count(12)? {
-            frontier.0.insert(PartitionNumber(reader.u32()?), Offset(reader.u64()?));
-        }
-    }
-    Ok(frontiers)
 }

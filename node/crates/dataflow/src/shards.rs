@@ -72,7 +72,7 @@ impl Shards {
         request: ShardRequest,
     ) -> Result<FragmentOutput, SqlError> {
         match node {
-            Some(node) => self.host.ask_shard(node, request.encode()).await,
+            Some(node) => self.host.ask_peer(node, request.encode()).await,
             None => Maintainer { host: self.host.as_ref(), time: None }.serve(request).await,
         }
     }
@@ -90,16 +90,32 @@ impl Shards {
             && self.plan.streams.iter().all(is_unaltered)
     }
 
+    fn id(&self, shard: u32) -> Result<ShardId, SqlError> {
+        let plan = self.plan.of_shard(shard)?;
+        let knows_graphs = GRAPH_FINGERPRINTS <= self.host.cluster_version();
+        let fingerprint = if knows_graphs { plan.fingerprint } else { plan.text_fingerprint };
+        Ok(ShardId { view: self.view.id, shard, fingerprint })
+    }
+
+    /// Returns the nodes that maintain a shard, and then all others, which may still have it.
+    fn possible_holders(&self, shard: u32) -> Vec<Option<NodeId>> {
+        let mut nodes = self.host.shard_holders(&self.view, shard);
+        let peers = self.host.live_peers().into_iter().map(Some);
+        for node in [None].into_iter().chain(peers) {
+            if !nodes.contains(&node) {
+                nodes.push(node);
+            }
+        }
+        nodes
+    }
+
     /// Returns the first of a shard's nodes that answers, and its response.
     async fn ask_any(
         &self,
         shard: u32,
         request: impl Fn(ShardId) -> ShardRequest,
     ) -> Result<(Option<NodeId>, FragmentOutput), SqlError> {
-        let plan = self.plan.of_shard(shard)?;
-        let knows_graphs = GRAPH_FINGERPRINTS <= self.host.cluster_version();
-        let fingerprint = if knows_graphs { plan.fingerprint } else { plan.text_fingerprint };
-        let request = request(ShardId { view: self.view.id, shard, fingerprint });
+        let request = request(self.id(shard)?);
         let mut reason = "no node is alive".to_owned();
         for _ in 0..ATTEMPTS_MAX {
             for node in self.host.shard_holders(&self.view, shard) {
@@ -169,6 +185,18 @@ impl Shards {
             first(&mut self.ask_any(shard, ShardRequest::Audit).await?.1).await
         });
         try_join_all(audits).await
+    }
+
+    /// Returns the chunks of a shard's state from the first node that has it, or `None`.
+    pub async fn export(&self, shard: u32) -> Result<Option<FragmentOutput>, SqlError> {
+        let id = self.id(shard)?;
+        for node in self.possible_holders(shard) {
+            let Ok(mut response) = self.ask(node, ShardRequest::Export(id)).await else { continue };
+            // The last chunk has the progress too.
+            first(&mut response).await?;
+            return Ok(Some(response));
+        }
+        Ok(None)
     }
 }
 

@@ -12,6 +12,7 @@ use alluvium_views::dataflow::{
     self, IndexWork, Limits, Progress, StepError, Stepped, StoredFingerprint, Writes, index_slice,
 };
 use arrow::array::RecordBatch;
+use bytes::Bytes;
 
 use crate::copies::{Dataflows, State};
 use crate::feed::Update;
@@ -37,22 +38,49 @@ impl State {
         true
     }
 
-    /// Reads the stored progress, and discards state that the plan cannot use.
-    pub(super) fn open(&mut self, plan: &DataflowPlan) -> Result<(), SqlError> {
+    /// Makes the next user open the state again.
+    pub(super) fn close(&mut self) {
         (self.progress, self.is_readable) = (None, false);
+    }
+
+    /// Deletes any state, which may have rows that are due to be erased.
+    pub(super) fn discard(&mut self) -> Result<(), SqlError> {
+        let had_state = self.store.progress() != Ok(None);
+        self.clear()?;
+        self.status().has_leftovers |= had_state;
+        Ok(())
+    }
+
+    /// Replaces the state with the chunks of another node's. It must be opened afterwards.
+    pub(super) fn import(
+        &mut self,
+        chunks: &mut dyn Iterator<Item = Bytes>,
+    ) -> Result<(), SqlError> {
+        self.discard()?;
+        let mut chunks = chunks.take_while(|_| !self.stop.load(Ordering::Relaxed));
+        self.store.import(&mut chunks).map_err(SqlError::unavailable)
+    }
+
+    /// Reads the stored progress if the plan can use the state, and discards nothing.
+    pub(super) fn open_if_usable(&mut self, plan: &DataflowPlan) -> Result<(), SqlError> {
+        self.close();
         let stored = match self.store.progress() {
             _ if self.store.is_damaged() => None,
             stored => stored.map_err(SqlError::unavailable)?,
         };
-        let is_empty = stored.is_none() && !self.store.is_damaged();
-        let progress = stored.and_then(|bytes| Progress::decode(&bytes).ok());
-        let progress = match progress {
-            Some(progress) if self.adopt(plan, &progress).map_err(SqlError::unavailable)? => {
-                Some(Progress { fingerprint: plan.fingerprint, ..progress })
-            }
-            Some(_) | None => None,
-        };
-        if progress.is_none() && !is_empty {
+        if let Some(progress) = stored.and_then(|bytes| Progress::decode(&bytes).ok())
+            && self.adopt(plan, &progress).map_err(SqlError::unavailable)?
+        {
+            self.progress = Some(Progress { fingerprint: plan.fingerprint, ..progress });
+        }
+        Ok(())
+    }
+
+    /// Reads the stored progress, and discards state that the plan cannot use.
+    pub(super) fn open(&mut self, plan: &DataflowPlan) -> Result<(), SqlError> {
+        self.open_if_usable(plan)?;
+        let progress = self.progress.take();
+        if progress.is_none() && (self.store.is_damaged() || self.store.progress() != Ok(None)) {
             let streams = plan.streams.iter().map(|stream| stream.definition.name.as_str());
             let streams = streams.collect::<Vec<_>>().join(", ");
             tracing::info!(streams, "discarding the stored state of a dataflow");

@@ -1,6 +1,9 @@
 //! The interface to the stored state of a copy.
 
+use std::ops::ControlFlow;
+
 use alluvium_views::dataflow::{StorageError, Stored, Writes};
+use bytes::Bytes;
 
 /// The stored state of one copy. Calls may block.
 pub trait StateStore: Stored {
@@ -15,4 +18,18 @@ pub trait StateStore: Stored {
 
     /// Returns true if a read has found corruption since the last [`StateStore::clear`].
     fn is_damaged(&self) -> bool;
+
+    /// Passes all state as of one write to `send`, in chunks of bounded size, until that breaks.
+    fn export(
+        &self,
+        _send: &mut dyn FnMut(Vec<u8>) -> ControlFlow<()>,
+    ) -> Result<(), StorageError> {
+        Err(StorageError("this state cannot be exported".into()))
+    }
+
+    /// Fills an empty store with the chunks of an export, durably. After a crash, or if the chunks
+    /// are damaged or incomplete, the store is empty.
+    fn import(&self, _chunks: &mut dyn Iterator<Item = Bytes>) -> Result<(), StorageError> {
+        Err(StorageError("this state cannot be imported".into()))
+    }
 }

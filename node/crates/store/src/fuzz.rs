@@ -89,6 +89,18 @@ fn log_entry() {
 }
 
 #[test]
+fn view_message() {
+    let chunk = crate::ViewChunk { preceding: 2, rows: vec![(b"key".to_vec(), b"value".to_vec())] };
+    Target::new("view_message", env!("CARGO_MANIFEST_DIR")).run(
+        vec![chunk.to_message()],
+        |input| {
+            let Some(read) = crate::ViewChunk::from_message(input) else { return };
+            assert_eq!(read.to_message(), input, "the encoding is canonical");
+        },
+    );
+}
+
+#[test]
 fn snapshot_offer() {
     fn repair(row: &mut Vec<u8>) {
         row.truncate(row.len().saturating_sub(4));

@@ -103,7 +103,13 @@ async fn create_in(folder: &Folder, args: &CreateArgs) -> Result<Created, CliErr
     }
     let event_bytes = copier.copied_bytes;
     for entry in catalog.views().values() {
-        manifest.views.push(copier.view(&entry.current, &catalog).await?);
+        let view = &entry.current;
+        let mut state = copier.view(view, &catalog).await?;
+        if let Some(next) = entry.next.as_ref().filter(|next| next.definition.options.dataflow) {
+            state.extend(copier.view(next, &catalog).await?);
+        }
+        let statement = ddl::create_view(&view.definition);
+        manifest.views.push(ViewEntry { name: view.definition.name.clone(), statement, state });
     }
     manifest.catalogue = to_base64(&offered.catalogue);
     folder.finish(&manifest).await?;
@@ -187,13 +193,18 @@ impl Copier<'_> {
     }
 
     /// Copies the state of a view, unless the folder holds it unchanged.
-    async fn view(&mut self, view: &View, catalog: &Meta) -> Result<ViewEntry, CliError> {
+    async fn view(&mut self, view: &View, catalog: &Meta) -> Result<Vec<ViewStateEntry>, CliError> {
         let (name, generation) = (view.definition.name.clone(), view.id.0);
         let offered = self.files.view_states().iter().filter(|state| state.view == generation);
         let offered: BTreeMap<u64, OfferedViewState> =
             offered.map(|state| (state.group, *state)).collect();
         let mut state = Vec::with_capacity(offered.len());
         let partitions = history::source(catalog, view).into_iter().flat_map(Stream::partitions);
+        let mut partitions = Vec::from_iter(partitions);
+        if view.definition.options.dataflow {
+            // All state of a dataflow is in one file, like that of one partition of a fold.
+            partitions.extend(offered.keys().map(|group| (PartitionNumber(0), GroupId(*group))));
+        }
         for (number, group) in partitions {
             let Some(offered) = offered.get(&group.0) else { continue };
             let (end, bytes, crc32) = (offered.next, offered.file_bytes, offered.file_crc);
@@ -205,7 +216,7 @@ impl Copier<'_> {
             }
             state.push(ViewStateEntry { generation, partition: number.0, file });
         }
-        Ok(ViewEntry { name, statement: ddl::create_view(&view.definition), state })
+        Ok(state)
     }
 
     /// Copies the file that was just requested. It appears under its name only when it is complete.

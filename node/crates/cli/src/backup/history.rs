@@ -5,7 +5,9 @@
 
 use std::sync::Arc;
 
+use alluvium_core::ids::PartitionNumber;
 use alluvium_core::meta::Meta;
+use alluvium_core::meta::holds::offset_in;
 use alluvium_core::stream::Stream;
 use alluvium_core::view::View;
 
@@ -23,14 +25,12 @@ pub(super) fn source<'a>(catalog: &'a Meta, view: &View) -> Option<&'a Stream> {
 pub(super) fn warn(manifest: &Manifest) -> Result<(), CliError> {
     let catalog = manifest.catalog()?;
     for view in &manifest.views {
-        let entry = catalog.views().get(&view.name);
-        let Some(source) = entry.and_then(|entry| source(&catalog, &entry.current)) else {
-            continue;
-        };
-        let name = &source.definition.name;
-        let stream = manifest.streams.iter().find(|stream| stream.name == *name);
-        let lost = stream.map_or(0, |stream| events_lost(view, stream));
-        if lost != 0 {
+        for stream in &manifest.streams {
+            let name = &stream.name;
+            let lost = events_lost(&catalog, view, stream);
+            if lost == 0 {
+                continue;
+            }
             say(&format!(
                 "warning: the backup lacks state of view \"{}\", so the restored view does not \
                  reflect {} events that retention had removed from stream \"{name}\"",
@@ -43,8 +43,28 @@ pub(super) fn warn(manifest: &Manifest) -> Result<(), CliError> {
 }
 
 /// Counts the events that are neither in the backup nor covered by the view's state.
-fn events_lost(view: &ViewEntry, stream: &StreamEntry) -> u64 {
-    let has_state = |number| view.state.iter().any(|state| state.partition == number);
-    let bare = stream.partitions.iter().filter(|partition| !has_state(partition.partition));
-    bare.map(|partition| partition.start).sum()
+fn events_lost(catalog: &Meta, view: &ViewEntry, stream: &StreamEntry) -> u64 {
+    let (Some(entry), Some(source)) = (catalog.view(&view.name), catalog.stream(&stream.name))
+    else {
+        return 0;
+    };
+    let id = entry.current.id;
+    let has_state = |number| {
+        view.state.iter().any(|state| state.generation == id.0 && state.partition == number)
+    };
+    if entry.current.definition.folds == Some(source.id) {
+        let bare = stream.partitions.iter().filter(|partition| !has_state(partition.partition));
+        return bare.map(|partition| partition.start).sum();
+    }
+
+    // A dataflow has one state, and includes the events from its origins on.
+    let origins = catalog.holds().history(id).map(|history| &history.origins);
+    let Some(origins) = origins.filter(|it| it.contains_key(&source.id) && !has_state(0)) else {
+        return 0;
+    };
+    let lost = stream.partitions.iter().map(|partition| {
+        let origin = offset_in(origins, source.id, PartitionNumber(partition.partition));
+        partition.start.saturating_sub(origin.0)
+    });
+    lost.sum()
 }

@@ -131,6 +131,11 @@ impl Meta {
         if !is_current || !readers.iter().eq(alter.readers.keys()) {
             return Some(MetaOutcome::AlterOutdated { name: old.name.clone() });
         }
+        if old.schema.deleted() != new.schema.deleted()
+            && let Some(refusal) = self.refuse_deletion(alter.id)
+        {
+            return Some(refusal);
+        }
         if self.view(&new.name).is_some() {
             return Some(MetaOutcome::NameTaken { name: new.name.clone(), what: TableKind::View });
         }

@@ -13,6 +13,7 @@ use super::checkpoint;
 use super::command::{self, MetaCommand};
 use super::deletions::Deletions;
 use super::dropped::DroppedStream;
+use super::holds::Holds;
 use super::members::{Member, Members, Registration};
 use super::names::is_anonymous_producer;
 use super::outcome::{MetaOutcome, TableKind};
@@ -67,6 +68,7 @@ pub struct Meta {
     pub(super) views: Views,
     pub(super) foreign: ForeignCatalog,
     pub(super) tier: Arc<TierCatalog>,
+    pub(super) holds: Arc<Holds>,
     pub(super) members: Members,
     pub(super) placements: Placements,
     /// The stored value of [`Meta::last_exempt_stream`].
@@ -100,6 +102,7 @@ impl Default for Meta {
             views: Views::default(),
             foreign: ForeignCatalog::default(),
             tier: Arc::default(),
+            holds: Arc::default(),
             members: Members::default(),
             placements: Placements::default(),
             last_exempt_stream: None,
@@ -236,7 +239,8 @@ impl Meta {
             producer.epoch = Epoch(producer.epoch.0.saturating_add(EPOCHS_SKIPPED));
         }
         let foreign = self.paused_foreign();
-        Meta { next_producer, producers, foreign, members, placements, ..self.clone() }
+        let holds = self.holds_without_reports();
+        Meta { next_producer, producers, foreign, holds, members, placements, ..self.clone() }
     }
 
     fn create_stream(
@@ -363,7 +367,7 @@ impl Meta {
                 let create = CreateView { definition, if_not_exists, or_replace, created_at };
                 self.views.create(create, &self.streams)
             }
-            MetaCommand::SwitchView { name, id } => self.views.switch(name, id),
+            MetaCommand::SwitchView { name, id } => self.switch_view(name, id),
             MetaCommand::PartCaughtUp { name, id, partition } => {
                 self.views.part_caught_up(name, id, partition, &self.streams)
             }
@@ -406,6 +410,7 @@ impl Meta {
             MetaCommand::AlterStream(alter) => self.alter_stream(&alter),
             MetaCommand::Deletion { id, step } => self.step_deletion(id, step),
             MetaCommand::Tier { group, change } => self.change_tier(index, group, change),
+            MetaCommand::Holds(change) => self.change_holds(change),
             MetaCommand::Foreign(command) => self.change_foreign(command),
             MetaCommand::Access(command) => self.change_access(command),
             MetaCommand::Owned { owner, create } => self.create_owned(index, &owner, *create),
@@ -419,16 +424,30 @@ impl Meta {
         seen: Revision,
         change: MetaCommand,
     ) -> MetaOutcome {
+        if change.can_discard_state() && self.revision.has_loss_since(seen) {
+            return MetaOutcome::GuardOutdated;
+        }
         if change.guarded_kind().is_some_and(|kind| !self.revision.advance(kind, seen)) {
             return MetaOutcome::GuardOutdated;
         }
         self.execute(index, change)
     }
 
+    fn switch_view(&mut self, name: String, id: ViewId) -> MetaOutcome {
+        let outcome = self.views.switch(name, id);
+        // A statement may just have found that the former generation can be built again.
+        if matches!(outcome, MetaOutcome::ViewSwitched { .. }) && self.holds.lost(id).is_some() {
+            self.revision.count_loss();
+        }
+        outcome
+    }
+
     fn rename_view(&mut self, rename: &RenameView) -> MetaOutcome {
         let outcome = self.views.rename(rename, &self.streams);
         if outcome == MetaOutcome::ViewRenamed {
             Arc::make_mut(&mut self.access).rename_table(&rename.name, &rename.new_name);
+            // The edited queries may have other plans, so the nodes must report again.
+            self.holds = self.holds_without_reports();
         }
         outcome
     }
@@ -509,7 +528,19 @@ impl Machine for Meta {
                 return Err(CorruptCommand::new(format!("meta command: {malformed}")));
             }
         };
+        let is_frequent = matches!(
+            command,
+            MetaCommand::Holds(_)
+                | MetaCommand::Moved { .. }
+                | MetaCommand::Place { .. }
+                | MetaCommand::OpenProducer { .. }
+                | MetaCommand::Tier { .. }
+        );
         let outcome = self.execute(index, command);
+        // The frequent commands change no stream, view or member.
+        if !is_frequent {
+            self.update_holds();
+        }
         self.views.forget_ended();
         self.forget_tier_of_removed();
         self.drop_access_of_dropped(&outcome);

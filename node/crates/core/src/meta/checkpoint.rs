@@ -20,6 +20,7 @@
 //! version 12: optional last exempt stream u64 | policy clauses, as in `super::access`
 //! version 13: deletions, as in `super::deletions`
 //!             | optional last unbound view u64 | revision, as in `super::revision`
+//!             | holds, as in `super::holds_codec`
 //! ```
 //!
 //! The dropped streams follow the named ones in the list of streams.
@@ -52,6 +53,7 @@ use super::definition::{decode_definition, decode_survive, encode_definition, en
 use super::deletions::Deletions;
 use super::dropped::DroppedStream;
 use super::foreign_codec::{decode_objects, encode_objects};
+use super::holds::Holds;
 use super::member_codec::{decode_locality, decode_members, encode_locality, encode_members};
 use super::placement::{Placements, WithAsOf};
 use super::revision::Revision;
@@ -140,6 +142,7 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
     if VERSION_WITHOUT_REVISION < version {
         meta.deletions.encode(&mut writer);
         encode_revision(&mut writer, meta);
+        meta.holds.encode(&mut writer);
     }
     writer.finish()
 }
@@ -155,6 +158,7 @@ fn oldest_version(meta: &Meta) -> u8 {
     if meta.last_unbound_view.is_some()
         || meta.revision != Revision::default()
         || meta.deletions.serial != 0
+        || meta.holds.serial != 0
     {
         VERSION
     } else if meta.last_exempt_stream.is_some() || meta.access.uses_row_security() {
@@ -245,6 +249,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
         meta.deletions = Deletions::decode(&mut reader)?;
         meta.last_unbound_view = reader.flag()?.then(|| reader.u64().map(ViewId)).transpose()?;
         meta.revision = Revision::decode(&mut reader)?;
+        meta.holds = Arc::new(Holds::decode(&mut reader)?);
     }
     reader.end()?;
     for stream in streams.into_values() {

@@ -42,6 +42,7 @@
 //! kind 38, rename view, with the former queries of views:  as in `rename`
 //! kind 39, guarded: revision, as in `revision` | a command of another kind, as bytes
 //! kind 40, deletion of a transaction: as in `deletions`
+//! kind 45, holds:   a change, as in `holds_codec`
 //! ```
 //!
 //! `member_codec` defines registration, state and nodes.
@@ -56,6 +57,7 @@ use super::definition::{
 };
 use super::deletions::DeletionStep;
 use super::foreign::{ForeignChange, ForeignCommand};
+use super::holds::HoldChange;
 use super::member_codec::{
     decode_nodes, decode_registration, decode_state, encode_nodes, encode_registration,
     encode_state,
@@ -310,6 +312,8 @@ pub enum MetaCommand {
     },
     /// Changes a secret, server, foreign table, source or sink.
     Foreign(ForeignCommand),
+    /// Confirms a hold, releases events, or reports the flushed copies of dataflows.
+    Holds(HoldChange),
     /// Changes the tiered files of a partition.
     Tier {
         /// The partition's group.
@@ -328,7 +332,7 @@ pub enum MetaCommand {
     Guarded {
         /// The revision from before the check.
         seen: Revision,
-        /// A command that has a [`GuardedKind`].
+        /// A command that [needs a guard](MetaCommand::needs_guard).
         change: Box<MetaCommand>,
     },
 }
@@ -372,9 +376,30 @@ const KIND_ALTER_WITH_FORMER: u8 = 37;
 const KIND_RENAME_WITH_FORMER: u8 = 38;
 const KIND_GUARDED: u8 = 39;
 const KIND_DELETION: u8 = 40;
+const KIND_HOLDS: u8 = 45;
 
 impl MetaCommand {
-    /// Returns the kind of a command that needs a [`MetaCommand::Guarded`] around it.
+    /// Returns true if the command needs a [`MetaCommand::Guarded`] around it.
+    #[must_use]
+    pub fn needs_guard(&self) -> bool {
+        self.guarded_kind().is_some() || self.can_discard_state()
+    }
+
+    /// Returns true if the command can make a dataflow be built again.
+    pub(super) fn can_discard_state(&self) -> bool {
+        if let MetaCommand::Owned { create, .. } = self {
+            return create.can_discard_state();
+        }
+        matches!(
+            self,
+            MetaCommand::AlterStream(_)
+                | MetaCommand::CreateView { or_replace: true, .. }
+                | MetaCommand::RebuildView { .. }
+                | MetaCommand::RenameView(_)
+        )
+    }
+
+    /// Returns the kind of a command that can conflict with a policy or a change of a table.
     #[must_use]
     pub fn guarded_kind(&self) -> Option<GuardedKind> {
         #[allow(clippy::wildcard_enum_match_arm, reason = "few commands concern policies")]
@@ -464,6 +489,7 @@ impl MetaCommand {
             MetaCommand::AlterStream(_) => KIND_ALTER_WITH_FORMER,
             MetaCommand::Deletion { .. } => KIND_DELETION,
             MetaCommand::IndexView { .. } => KIND_INDEX_VIEW,
+            MetaCommand::Holds(_) => KIND_HOLDS,
             MetaCommand::Foreign(_) => KIND_FOREIGN,
             MetaCommand::Tier { .. } => KIND_TIER,
         }
@@ -507,6 +533,7 @@ impl MetaCommand {
             MetaCommand::AlterStream(alter) => alter.encode(writer),
             MetaCommand::Deletion { id, step } => step.encode(*id, writer),
             MetaCommand::Foreign(command) => command.encode(writer),
+            MetaCommand::Holds(change) => change.encode(writer),
             MetaCommand::Access(command) => encode_access_command(writer, command),
             MetaCommand::Guarded { seen, change } => encode_guarded(writer, *seen, change),
             MetaCommand::Owned { owner, create } => {
@@ -646,6 +673,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
             MetaCommand::Tier { group, change: TierChange::decode(&mut reader)? }
         }
         KIND_FOREIGN => MetaCommand::Foreign(ForeignCommand::decode(&mut reader)?),
+        KIND_HOLDS => MetaCommand::Holds(HoldChange::decode(&mut reader)?),
         KIND_INDEX_VIEW => {
             let name = reader.text()?.to_owned();
             MetaCommand::IndexView { name, change: IndexChange::decode(&mut reader)? }

@@ -220,6 +220,7 @@ impl Meta {
                 self.commit_deletion(&deletion);
             }
         }
+        self.update_holds();
     }
 
     /// Skips the numbers up to one that a recovered partition has heard of.
@@ -257,6 +258,11 @@ impl Meta {
     fn prepare_deletion(&mut self, id: TransactionId, deletion: Arc<Deletion>) -> MetaOutcome {
         if self.deletions.pending.contains_key(&id) {
             return MetaOutcome::NothingToDo;
+        }
+
+        // The commit builds the views of these streams again. Until then, they lose no event.
+        if let Some(refusal) = deletion.events.keys().find_map(|id| self.refuse_deletion(*id)) {
+            return refusal;
         }
 
         // Each stream must have room for the case that all pending deletions commit.

@@ -9,7 +9,8 @@
 //! - the actual and desired replicas, and the preferred leader, of each group;
 //! - roles, grants and row policies;
 //! - secrets, servers, foreign tables, sources and sinks;
-//! - the files in tiered storage.
+//! - the files in tiered storage;
+//! - the dataflows that hold the events of streams with a retention.
 //!
 //! Every change is a [`MetaCommand`] in the group's log. Applying it is deterministic and yields a
 //! [`MetaOutcome`]; a rejected command is an outcome too. Ids come from counters in the state and
@@ -29,11 +30,11 @@
 //! | modules | subject |
 //! |---|---|
 //! | [`command`], `alter`, `rename`, `revision`, `admission`, [`outcome`] | log entries, their validation and their results |
-//! | [`catalog`], `schemas`, `deletions`, `dropped`, `views`, `foreign`, `tier`, [`members`], [`access`] | the state and its transitions |
+//! | [`catalog`], `schemas`, `deletions`, `dropped`, `views`, `foreign`, `tier`, [`holds`], `histories`, [`members`], [`access`] | the state and its transitions |
 //! | [`placement`], [`locality`], `learners`, [`plan`](mod@plan) | replica placement |
 //! | [`version`] | feature gates for rolling upgrades |
 //! | [`names`] | name validation |
-//! | [`definition`], `schema_codec`, [`view_codec`], [`member_codec`], `foreign_codec`, `checkpoint` | encodings |
+//! | [`definition`], `schema_codec`, [`view_codec`], [`member_codec`], `foreign_codec`, [`holds_codec`], `checkpoint` | encodings |
 
 pub mod access;
 mod admission;
@@ -47,6 +48,9 @@ mod dropped;
 mod exemption;
 mod foreign;
 mod foreign_codec;
+mod histories;
+pub mod holds;
+pub mod holds_codec;
 mod learners;
 pub mod locality;
 pub mod member_codec;

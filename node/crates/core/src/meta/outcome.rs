@@ -228,6 +228,13 @@ pub enum MetaOutcome {
     ForeignRefused(ForeignRefusal),
     /// The indexes of a view were changed.
     ViewIndexed,
+    /// A hold was confirmed, events were released, or flushed copies were recorded.
+    HoldsChanged,
+    /// A deletion would build a view again that includes released events; nothing changed.
+    WouldLoseHistory {
+        /// The view.
+        view: String,
+    },
     /// A conflicting change was made after a guarded command was checked; nothing changed.
     GuardOutdated,
     /// The view or its readers changed after the rename was prepared; nothing changed.

@@ -1,10 +1,13 @@
-//! Optimistic concurrency control between new policies and changes of the tables that they read.
+//! Optimistic concurrency control for the checks that only the SQL engine can make.
 //!
-//! Only the SQL engine can tell whether the two fit, and it does so before it proposes either. Each
-//! is therefore refused if a command of the other kind was applied after that check began. Commands
-//! of the same kind do not conflict.
+//! The engine checks that a new policy and the tables that it reads fit, before it proposes a
+//! change of either. Each is therefore refused if a command of the other kind was applied after
+//! that check began. Commands of the same kind do not conflict.
 //!
-//! Layout, in the notation of [`crate::codec`]: `policies u64 | tables u64`.
+//! A command that can build a dataflow again is likewise refused if, since its check, some dataflow
+//! has had its first events released.
+//!
+//! Layout, in the notation of [`crate::codec`]: `policies u64 | tables u64 | losses u64`.
 
 use crate::codec::{Malformed, Reader, Writer};
 
@@ -17,11 +20,13 @@ pub enum GuardedKind {
     Table,
 }
 
-/// The number of guarded commands of each kind that have passed their guard.
+/// The number of guarded commands of each kind that have passed their guard, and of the changes
+/// after which a view could no longer be built again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Revision {
     policies: u64,
     tables: u64,
+    losses: u64,
 }
 
 impl Revision {
@@ -36,12 +41,21 @@ impl Revision {
         true
     }
 
+    pub(super) fn count_loss(&mut self) {
+        self.losses = self.losses.wrapping_add(1);
+    }
+
+    pub(super) fn has_loss_since(self, seen: Revision) -> bool {
+        self.losses != seen.losses
+    }
+
     pub(super) fn encode(self, writer: &mut Writer) {
         writer.u64(self.policies);
         writer.u64(self.tables);
+        writer.u64(self.losses);
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Revision, Malformed> {
-        Ok(Revision { policies: reader.u64()?, tables: reader.u64()? })
+        Ok(Revision { policies: reader.u64()?, tables: reader.u64()?, losses: reader.u64()? })
     }
 }

@@ -88,6 +88,9 @@ pub const SCHEMA_SOURCES: u32 = 11;
 /// From this version on, a dataflow can compare values with `now()`.
 pub const TIME_IN_VIEWS: u32 = 11;
 
+/// From this version on, a dataflow can read a stream with a retention, whose events it holds.
+pub const DATAFLOW_HISTORY: u32 = 11;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -183,6 +186,7 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         MetaCommand::Tier { change: TierChange::Suspect(_) | TierChange::Clear(_), .. } => {
             ("report a copied data directory", TIER_SUSPECTS)
         }
+        MetaCommand::Holds(_) => ("hold or release events", DATAFLOW_HISTORY),
         MetaCommand::Tier { .. } => ("use tiered storage", FEDERATION),
         MetaCommand::Foreign(ForeignCommand {
             change: ForeignChange::Create(definition) | ForeignChange::Replace(definition),

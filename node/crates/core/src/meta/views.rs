@@ -79,6 +79,10 @@ impl Views {
         &self.entries
     }
 
+    pub fn generations(&self) -> impl Iterator<Item = &View> {
+        self.entries.values().flat_map(generations).map(Arc::as_ref)
+    }
+
     /// Returns the sorted names of the views that read `name` in any of their generations.
     pub fn dependants(&self, name: &str) -> Vec<String> {
         let reading =
@@ -318,6 +322,11 @@ impl Views {
         };
         let all = self.entries.values().flat_map(generations);
         let outdated: BTreeSet<ViewId> = all.filter(includes).map(|view| view.id).collect();
+        self.renew(&outdated);
+    }
+
+    /// Gives some generations new ids, and so empty state.
+    pub fn renew(&mut self, outdated: &BTreeSet<ViewId>) {
         for entry in self.entries.values_mut() {
             entry.built &= !outdated.contains(&entry.current.id);
             let all = std::iter::once(&mut entry.current).chain(&mut entry.next);

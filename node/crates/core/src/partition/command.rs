@@ -14,6 +14,7 @@
 //! kind 5, expire: list of producer u64
 //! kind 6, exempt: end u64 | newest event i64
 //! kind 7, transact: an entry, as in `transaction/codec.rs`
+//! kind 8, hold:   serial u64
 //! ```
 //!
 //! The payload starts at a multiple of 64 bytes, so an Arrow reader can use the columns in place if
@@ -37,6 +38,12 @@ pub enum Command {
     Retain {
         /// The first offset to keep.
         start: Offset,
+    },
+    /// Records that a dataflow holds the events, so that an owner whose catalog lacks the hold
+    /// deletes none. It requires cluster version [`crate::meta::version::DATAFLOW_HISTORY`].
+    Hold {
+        /// The number that the catalog has given the hold.
+        serial: u64,
     },
     /// Advances the partition's time without an append, and expires idle producers.
     Clock {
@@ -118,6 +125,7 @@ const KIND_FENCE: u8 = 4;
 const KIND_EXPIRE: u8 = 5;
 const KIND_EXEMPT: u8 = 6;
 const KIND_TRANSACT: u8 = 7;
+const KIND_HOLD: u8 = 8;
 
 const HEADER_BYTES: usize = 16;
 const PART_BYTES_MIN: usize = 5;
@@ -132,6 +140,11 @@ impl Command {
             Command::Retain { start } => {
                 let mut writer = begin(KIND_RETAIN, HEADER_BYTES);
                 writer.u64(start.0);
+                writer.finish()
+            }
+            Command::Hold { serial } => {
+                let mut writer = begin(KIND_HOLD, HEADER_BYTES);
+                writer.u64(*serial);
                 writer.finish()
             }
             Command::Clock { now } => {
@@ -218,6 +231,7 @@ fn decode(bytes: &Bytes) -> Result<Command, Malformed> {
     let command = match reader.u8()? {
         KIND_APPEND => Command::Append(decode_append(&mut reader, bytes)?),
         KIND_RETAIN => Command::Retain { start: Offset(reader.u64()?) },
+        KIND_HOLD => Command::Hold { serial: reader.u64()? },
         KIND_CLOCK => Command::Clock { now: Time(reader.i64()?) },
         KIND_EXPIRE => {
             let producers = (0..reader.count(8)?).map(|_| reader.u64().map(ProducerId));

@@ -8,11 +8,11 @@
 //! each batch:    sequence u64 | first u64 | end u64 | position u64
 //! version 3:     has applied an expire command flag | exempt end u64 | newest event i64
 //! version 4:     the same flag | has exempt events flag | if so, the same two fields
-//!                | a participant, as in `transaction/codec.rs`
+//!                | a participant, as in `transaction/codec.rs` | logged hold u64
 //! ```
 //!
 //! Version 2 has the layout of version 1, and marks a partition that has applied an expire command.
-//! Version 3 is written only after an exempt command, and version 4 only after a transaction.
+//! Version 3 is written only after an exempt command, and version 4 after a transaction or a hold.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -47,6 +47,7 @@ pub struct Partition {
     pub(super) producers: Producers,
     pub(super) exempt: Option<Exempt>,
     pub(super) transactions: Participant,
+    pub(super) logged_hold: u64,
 }
 
 /// The result of applying a command.
@@ -68,7 +69,7 @@ pub enum Outcome {
         /// The new log start offset.
         start: Offset,
     },
-    /// The partition's time advanced, producers expired, or exempt events were recorded.
+    /// The partition's time advanced, producers expired, or exempt events or a hold were recorded.
     Clock,
     /// A fence was applied.
     Fenced {
@@ -183,6 +184,12 @@ impl Partition {
         self.exempt
     }
 
+    /// Returns the highest number in any [`Command::Hold`], or 0.
+    #[must_use]
+    pub fn logged_hold(&self) -> u64 {
+        self.logged_hold
+    }
+
     /// Returns a producer's state.
     #[must_use]
     pub fn producer(&self, producer: ProducerId) -> Option<&ProducerState> {
@@ -282,7 +289,7 @@ impl Partition {
     }
 
     fn checkpoint_version(&self) -> u8 {
-        if self.transactions != Participant::default() {
+        if self.transactions != Participant::default() || self.logged_hold != 0 {
             CHECKPOINT_VERSION
         } else if self.exempt.is_some() {
             VERSION_WITHOUT_TRANSACTIONS
@@ -364,6 +371,10 @@ impl Machine for Partition {
             Command::Append(append) => Ok(Outcome::Appended(self.append(append))),
             Command::Transact(entry) => Ok(self.transact(entry)),
             Command::Retain { start } => Ok(Outcome::Retained { start: self.retain(start) }),
+            Command::Hold { serial } => {
+                self.logged_hold = self.logged_hold.max(serial);
+                Ok(Outcome::Clock)
+            }
             Command::Clock { now } => {
                 self.clock(now);
                 Ok(Outcome::Clock)
@@ -403,6 +414,7 @@ impl Machine for Partition {
         }
         if version == CHECKPOINT_VERSION {
             self.transactions.encode(&mut writer);
+            writer.u64(self.logged_hold);
         }
         writer.finish()
     }
@@ -429,12 +441,14 @@ fn restore(bytes: &[u8]) -> Result<Partition, Malformed> {
         }
     }
     let mut transactions = Participant::default();
+    let mut logged_hold = 0;
     if version == CHECKPOINT_VERSION {
         transactions = Participant::decode(&mut reader)?;
+        logged_hold = reader.u64()?;
     }
     reader.end()?;
     if end < start {
         return Err(Malformed::inconsistent(format!("start {start} is after end {end}")));
     }
-    Ok(Partition { start, end, time, producers, exempt, transactions })
+    Ok(Partition { start, end, time, producers, exempt, transactions, logged_hold })
 }

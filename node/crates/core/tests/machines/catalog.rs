@@ -281,6 +281,8 @@ fn began_and_ended(outcome: &MetaOutcome) -> (Vec<ViewId>, Vec<ViewId>) {
         | MetaOutcome::SchemaRefused(_)
         | MetaOutcome::ViewRenamed
         | MetaOutcome::ViewIndexed
+        | MetaOutcome::HoldsChanged
+        | MetaOutcome::WouldLoseHistory { .. }
         | MetaOutcome::ForeignChanged { .. }
         | MetaOutcome::ForeignRefused(_)
         | MetaOutcome::TierChanged { .. }

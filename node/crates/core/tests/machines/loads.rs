@@ -112,5 +112,5 @@ fn the_step_and_the_state_have_fixed_bytes() {
     let command = entry(partition, 101, &[begin(2)]);
     assert_eq!(hex(&command.encode()), bytes("01 07 65l 00l 01l 01w 02l 00l 0a"));
     log(partition, 101, &[begin(2), stage(2, 0, 8), stage(2, 1, 9), stage(2, 2, 7)]);
-    assert!(hex(&partition.checkpoint()).ends_with(&bytes("01 02l 00l 03w 03l")));
+    assert!(hex(&partition.checkpoint()).ends_with(&bytes("01 02l 00l 03w 03l 00l")));
 }

@@ -13,6 +13,7 @@ mod dropped;
 mod exemption;
 mod expiry;
 mod foreign;
+mod holds;
 mod loads;
 mod locks;
 mod members;

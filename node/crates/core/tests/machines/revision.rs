@@ -37,9 +37,11 @@ fn a_policy_and_a_change_of_a_table_conflict_in_either_order() {
     assert_eq!(run(&mut meta, &create_policy("r", seen)), MetaOutcome::GuardOutdated);
 
     // The stored forms.
-    let entry = "012702000000000000000000000000000000080000000106000100000061";
+    let entry = "0127020000000000000000000000000000000000000000000000080000000106000100000061";
     assert_eq!(hex(&drop_view(seen).encode()), entry);
-    assert!(hex(&meta.checkpoint()).ends_with("0002000000000000000100000000000000"));
+    let revision = "020000000000000001000000000000000000000000000000";
+    let no_holds = "00".repeat(16);
+    assert!(hex(&meta.checkpoint()).ends_with(&format!("00{revision}{no_holds}")));
 }
 
 #[test]

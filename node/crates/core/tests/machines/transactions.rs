@@ -192,7 +192,8 @@ fn entries_and_checkpoint_version_4_have_fixed_bytes() {
     assert_eq!(apply(partition, &command), [(1, 9)]);
     let finished = "01w 01l 00l 09l 02w 01l 02l  01w 03l 00l 00";
     let pieces = "01w 04l 00l 01w 01w 01w 06";
-    let state = format!("01l 01 09l 01w 02l 00l 09l 00 02w {write} {finished} {pieces} 00 03l 00");
+    let state =
+        format!("01l 01 09l 01w 02l 00l 09l 00 02w {write} {finished} {pieces} 00 03l 00 00l");
     assert_eq!(hex(&partition.checkpoint()), bytes(&format!("04 00l 01l 09l 00w 00 00 {state}")));
     apply(partition, &Command::Exempt(Exempt { end: Offset(2), newest_event: Time(7) }));
     assert_eq!(

@@ -7,6 +7,7 @@ use alluvium_core::view::View;
 use alluvium_dataflow::copies::{State, blocking};
 use alluvium_dataflow::maintainer::Maintainer;
 use alluvium_dataflow::plan::DataflowPlan;
+use alluvium_dataflow::ranges::has_events_from;
 use alluvium_dataflow::rows::Batches;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::tag::CommandTag;
@@ -37,30 +38,39 @@ impl Context {
 
         let reached = Freshness::AsOf(progress.frontiers.clone().into_iter().collect());
         let pins = self.pin_sources(plan, &reached).await?;
-        scratch = blocking(move || scratch.clear().map(|()| scratch)).await??;
-        (scratch, _) = self.maintainer().stepper(plan)?.open(scratch).await?;
-        let maintainer = Maintainer { time: progress.time, ..self.maintainer() };
-        scratch = maintainer.advance(view, plan, scratch, &pins).await?;
-        let rebuilt = summarize(all(plan, &scratch).await).await?;
-        blocking(move || scratch.clear()).await??;
+        let history = self.host.view_holds().and_then(|holds| holds.history(view.id).cloned());
+        let mut rebuilt = None;
+        if history.as_ref().is_none_or(|history| has_events_from(&pins, &history.origins)) {
+            scratch = blocking(move || scratch.clear().map(|()| scratch)).await??;
+            (scratch, _) = self.maintainer().stepper(view, plan)?.open(scratch).await?;
+            let maintainer = Maintainer { time: progress.time, ..self.maintainer() };
+            scratch = maintainer.advance(view, plan, scratch, &pins).await?;
+            rebuilt = Some(summarize(all(plan, &scratch).await).await?);
+            blocking(move || scratch.clear()).await??;
+        }
 
-        let (verdict, detail) = match progress.quarantined {
-            _ if stored != rebuilt => {
-                let Summary { rows, digest } = rebuilt;
+        let (verdict, detail) = match (rebuilt, progress.quarantined) {
+            (None, _) => (NOT_COMPARABLE, Some(EVENTS_ARE_GONE.to_owned())),
+            (Some(other), _) if other != stored => {
+                let Summary { rows, digest } = other;
                 (DIFFERS, Some(format!("rebuilt, it has {rows} rows and the digest {digest:032x}")))
             }
-            0 => ("equal", None),
-            count => (EQUAL_EXCEPT_QUARANTINED, Some(format!("{count} rows were left out"))),
+            (Some(_), 0) => ("equal", None),
+            (Some(_), count) => {
+                (EQUAL_EXCEPT_QUARANTINED, Some(format!("{count} rows were left out")))
+            }
         };
+        let origins = history.iter().flat_map(|history| history.origins.values());
+        let omitted: i64 = origins.flat_map(|it| it.0.values()).map(|it| it.0 as i64).sum();
         let events = progress.frontiers.values().flat_map(|it| it.0.values()).map(|it| it.0 as i64);
         let rows = Rows::default()
             .add("partition", partition([PartitionNumber(plan.shard)].into_iter()))
-            .add("from_offset", big([0].into_iter()))
+            .add("from_offset", big([omitted].into_iter()))
             .add("to_offset", big([events.sum()].into_iter()))
             .add("groups", big([stored.rows].into_iter()))
             .add("digest", text([format!("{:032x}", stored.digest)].into_iter()))
             .add("verdict", text([verdict.to_owned()].into_iter()))
-            .add("differing", big([i64::from(stored != rebuilt)].into_iter()))
+            .add("differing", big([i64::from(verdict == DIFFERS)].into_iter()))
             .add("first", maybe_text([None].into_iter()))
             .add("last", maybe_text([None].into_iter()))
             .add("detail", maybe_text([detail].into_iter()));
@@ -75,6 +85,11 @@ impl Context {
 }
 
 pub(crate) const DIFFERS: &str = "differs";
+
+pub(crate) const NOT_COMPARABLE: &str = "not comparable";
+
+const EVENTS_ARE_GONE: &str = "retention has deleted events that the view includes; its rows are \
+    stored as they were written, and every node must give the same digest at the same offset";
 
 pub(crate) const EQUAL_EXCEPT_QUARANTINED: &str = "equal except quarantined";
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use alluvium_core::ids::{NodeId, ViewId};
+use alluvium_core::meta::holds::{Holds, Positions};
 use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::view::{View, ViewCatalog};
 use alluvium_dataflow::copies::Dataflows;
@@ -29,6 +30,12 @@ pub(crate) trait Maintain {
     fn maintain<'a>(&'a self, view: &'a View, shard: u32) -> BoxFuture<'a, Result<(), SqlError>>;
 
     fn catch_up<'a>(&'a self, view: &'a View, shard: u32) -> BoxFuture<'a, Result<(), SqlError>>;
+
+    fn stored_positions<'a>(
+        &'a self,
+        view: &'a View,
+        shard: u32,
+    ) -> BoxFuture<'a, Result<Positions, SqlError>>;
 }
 
 impl Maintain for Context {
@@ -38,6 +45,19 @@ impl Maintain for Context {
 
     fn catch_up<'a>(&'a self, view: &'a View, shard: u32) -> BoxFuture<'a, Result<(), SqlError>> {
         async move { self.maintainer().catch_up(view, shard).await }.boxed()
+    }
+
+    fn stored_positions<'a>(
+        &'a self,
+        view: &'a View,
+        shard: u32,
+    ) -> BoxFuture<'a, Result<Positions, SqlError>> {
+        async move {
+            let plan = self.dataflow_of(view)?.of_shard(shard)?;
+            let progress = self.maintainer().stored_progress(view, &plan).await?;
+            Ok(progress.unwrap_or_default().frontiers)
+        }
+        .boxed()
     }
 }
 
@@ -49,6 +69,22 @@ impl DataflowHost for Context {
 
     fn catalogs(&self) -> (StreamCatalog, ViewCatalog) {
         self.host.catalogs()
+    }
+
+    fn holds(&self) -> Option<Arc<Holds>> {
+        self.host.view_holds()
+    }
+
+    async fn refresh_catalog(&self) -> Result<(), SqlError> {
+        Ok(self.host.catch_up().await?)
+    }
+
+    fn live_peers(&self) -> Vec<NodeId> {
+        self.host.live_peers()
+    }
+
+    async fn ask_peer(&self, node: NodeId, request: Bytes) -> Result<FragmentOutput, SqlError> {
+        self.host.ask_shard(node, request).await
     }
 
     fn plan_of(&self, view: &View) -> Result<Arc<DataflowPlan>, SqlError> {
@@ -86,10 +122,6 @@ impl DataflowHost for Context {
 impl ShardHost for Context {
     fn shard_holders(&self, view: &View, shard: u32) -> Vec<Option<NodeId>> {
         self.host.shard_holders(view, shard)
-    }
-
-    async fn ask_shard(&self, node: NodeId, request: Bytes) -> Result<FragmentOutput, SqlError> {
-        self.host.ask_shard(node, request).await
     }
 
     fn cluster_version(&self) -> u32 {

@@ -17,6 +17,12 @@ pub(crate) trait ServeShards {
     -> BoxFuture<'_, Result<FragmentOutput, SqlError>>;
 
     fn build_shards<'a>(&'a self, view: &'a Arc<View>) -> BoxFuture<'a, Result<(), SqlError>>;
+
+    fn export_shard<'a>(
+        &'a self,
+        view: &'a Arc<View>,
+        shard: u32,
+    ) -> BoxFuture<'a, Result<Option<FragmentOutput>, SqlError>>;
 }
 
 impl ServeShards for Context {
@@ -34,6 +40,19 @@ impl ServeShards for Context {
             self.shards(view, &plan)
                 .reach(&alluvium_dataflow::maintainer::frontiers(&plan, &pins))
                 .await
+        }
+        .boxed()
+    }
+
+    fn export_shard<'a>(
+        &'a self,
+        view: &'a Arc<View>,
+        shard: u32,
+    ) -> BoxFuture<'a, Result<Option<FragmentOutput>, SqlError>> {
+        async move {
+            let plan = self.dataflow_of(view)?;
+            let shards = self.shards(view, &plan);
+            shards.export(shard).await
         }
         .boxed()
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::PartitionNumber;
 use alluvium_core::ids::ViewId;
+use alluvium_core::meta::holds::Positions;
 use alluvium_core::stream::Stream;
 use alluvium_core::time::Time;
 use alluvium_core::view::View;
@@ -52,6 +53,31 @@ impl Engine {
         shard: u32,
     ) -> BoxFuture<'a, Result<(), SqlError>> {
         self.inner.catch_up(view, shard)
+    }
+
+    /// Returns the offsets that this node's stored state of a shard includes. They are durable once
+    /// the store is flushed, and empty if there is no usable state.
+    ///
+    /// # Errors
+    /// Fails if the view cannot be planned.
+    pub fn stored_positions<'a>(
+        &'a self,
+        view: &'a View,
+        shard: u32,
+    ) -> BoxFuture<'a, Result<Positions, SqlError>> {
+        self.inner.stored_positions(view, shard)
+    }
+
+    /// Returns the chunks of a shard's state from some node, or `None` if none has usable state.
+    ///
+    /// # Errors
+    /// Fails if the view cannot be planned, or the response breaks off.
+    pub fn export_shard<'a>(
+        &'a self,
+        view: &'a Arc<View>,
+        shard: u32,
+    ) -> BoxFuture<'a, Result<Option<FragmentOutput>, SqlError>> {
+        self.inner.export_shard(view, shard)
     }
 
     /// Serves another node's request for a shard. Dropping the response cancels the request.

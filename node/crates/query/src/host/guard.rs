@@ -1,5 +1,6 @@
 //! Carries the catalog's [`Revision`] from the start of a statement to the commands that the host
-//! proposes for it, so that no check of policies is outdated when its change takes effect.
+//! proposes for it, so that no check of policies or histories is outdated when its change takes
+//! effect.
 
 use std::cell::Cell;
 
@@ -46,7 +47,7 @@ pub(crate) async fn run<'a, T>(
 #[must_use]
 pub fn wrap(command: MetaCommand) -> MetaCommand {
     let seen = ATTEMPT.try_with(|attempt| attempt.seen).ok().flatten();
-    match seen.filter(|_| command.guarded_kind().is_some()) {
+    match seen.filter(|_| command.needs_guard()) {
         Some(seen) => MetaCommand::Guarded { seen, change: Box::new(command) },
         None => command,
     }

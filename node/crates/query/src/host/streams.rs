@@ -86,7 +86,8 @@ pub trait StreamHost: Send + Sync {
         events: RecordBatch,
     ) -> Result<Offset, HostError>;
 
-    /// Proposes to delete the events of a partition before `start`. This node must own it.
+    /// Proposes to delete the events of a partition before `start`, unless a dataflow holds some.
+    /// This node must own it.
     async fn trim(
         &self,
         table: &Stream,

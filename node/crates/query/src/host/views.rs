@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::NodeId;
 use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_core::meta::holds::Holds;
 use alluvium_core::meta::version::NEWEST_VERSION;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
@@ -35,6 +36,16 @@ pub trait ViewHost: Send + Sync {
     /// Returns this node's copies of the dataflows.
     fn dataflows(&self) -> Option<Arc<Dataflows>> {
         None
+    }
+
+    /// Returns the histories of dataflows, no older than the catalogs. `None` if no events expire.
+    fn view_holds(&self) -> Option<Arc<Holds>> {
+        None
+    }
+
+    /// Returns the other nodes that are alive.
+    fn live_peers(&self) -> Vec<NodeId> {
+        Vec::new()
     }
 
     /// Returns the nodes that maintain a shard of a view, best first. `None` is this node.

@@ -8,6 +8,7 @@ use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::catalog::{NewName, ObjectKind, Rename};
 
 use super::view::binding::Binder;
+use super::view::dataflow_history;
 use crate::context::Context;
 use crate::host::HostError;
 use crate::statements::access::policies;
@@ -42,7 +43,9 @@ pub(crate) async fn rename_table(context: &Context, rename: &Rename) -> Result<(
     if found == ObjectKind::Stream {
         return alter::rename_stream(context, name, &new_name).await;
     }
-    Ok(context.host.rename_view(prepare_rename(context, name, new_name)?).await?)
+    let rename = prepare_rename(context, name, new_name)?;
+    dataflow_history::check_rename(context, &rename)?;
+    Ok(context.host.rename_view(rename).await?)
 }
 
 fn prepare_rename(

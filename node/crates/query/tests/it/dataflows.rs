@@ -195,7 +195,8 @@ async fn a_dataflow_follows_the_views_and_streams_below_it() {
     assert_eq!(world.rows("TABLE named").await, "jam,7\ntea,8\n");
     world.assert_fails("ALTER STREAM items DROP title", InvalidArgument, "view \"best\"").await;
     let expiring = "ALTER STREAM sold SET (retention = '1 day')";
-    world.assert_fails(expiring, InvalidArgument, "is a dataflow and needs all its events").await;
+    world.csv(expiring).await;
+    assert_eq!(world.rows("TABLE named").await, "jam,7\ntea,8\n");
 }
 
 #[tokio::test]
@@ -222,11 +223,9 @@ async fn what_is_costly_is_announced_and_what_is_impossible_is_refused() {
     let world = shop().await;
     let ranks = "CREATE MATERIALIZED VIEW ranks AS SELECT rank() OVER (ORDER BY amount) FROM sales";
     assert!(notices(&world, ranks).await[0].contains("gets slower to maintain as it grows"));
-    world.csv("CREATE STREAM recent (item BIGINT) WITH (retention = '1 day')").await;
     let recursive = "AS WITH RECURSIVE r (n) AS (SELECT item FROM sales UNION SELECT n / 2 FROM r) \
                      SELECT n FROM r";
     for (rest, kind, reason) in [
-        ("AS SELECT item FROM recent", Unsupported, "stream \"recent\" has a retention"),
         (recursive, Unsupported, "a recursive query is not maintained"),
         ("WITH (on_error = 'park') AS TABLE sales", InvalidArgument, "takes none of the options"),
         ("WITH (dataflow = 2) AS TABLE sales", InvalidArgument, "must be true or false"),

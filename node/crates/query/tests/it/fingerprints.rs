@@ -1,8 +1,8 @@
 //! Pins the fingerprints with which folds, dataflows and tables store their state.
 //!
-//! `fingerprints.txt` has the cases. A fold whose fingerprint changes cannot read its groups, and
+//! `fingerprints.txt` has the cases. A view whose fingerprint changes cannot read its state, and
 //! may have history that no log has. Never edit a value to make a test pass: keep the old text in
-//! `alluvium_views::fingerprint`.
+//! `alluvium_views::fingerprint`, and the old operators of a dataflow.
 
 use std::sync::Arc;
 

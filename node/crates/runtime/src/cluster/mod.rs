@@ -19,6 +19,7 @@ use alluvium_base::metrics::ReplicationMetrics;
 use alluvium_core::foreign::ForeignCatalog;
 use alluvium_core::ids::{GroupId, NodeId, ProducerId, StreamId, ViewId};
 use alluvium_core::meta::access::Access;
+use alluvium_core::meta::holds::Holds;
 use alluvium_core::meta::{Deletions, Revision, TierCatalog};
 use alluvium_core::meta::{DroppedStream, Member, MemberState, Meta, Placement, SchemaCatalog};
 use alluvium_core::replica::Sites;
@@ -65,6 +66,8 @@ pub struct ClusterSnapshot {
     pub foreign: ForeignCatalog,
     /// The files in tiered storage.
     pub tier: std::sync::Arc<TierCatalog>,
+    /// The histories of dataflows, and the streams that they hold.
+    pub holds: std::sync::Arc<Holds>,
 }
 
 /// Shared cluster state. Changes are announced through [`Cluster::changes`].
@@ -128,6 +131,7 @@ impl ClusterSnapshot {
             schemas: meta.schemas().clone(),
             foreign: meta.foreign().clone(),
             tier: meta.tier().clone(),
+            holds: meta.holds().clone(),
         }
     }
 }

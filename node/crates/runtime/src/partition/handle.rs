@@ -406,8 +406,8 @@ impl PartitionHandle {
         self.ask(Seal(reply), answer).await
     }
 
-    /// Proposes that the log start at `start`, without waiting for the outcome. Fails unless this
-    /// node is the owner.
+    /// Proposes that the log start at `start`, without waiting for the outcome. A dataflow may hold
+    /// the events. Fails unless this node is the owner.
     pub async fn trim_here(&self, start: Offset) -> Result<(), ReadError> {
         self.read_here().await?;
         let (reply, answer) = oneshot::channel();

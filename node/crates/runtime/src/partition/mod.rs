@@ -9,6 +9,7 @@ mod boundaries;
 mod closing;
 pub mod forward;
 mod handle;
+mod holds;
 mod load;
 mod local;
 mod owner_request;
@@ -29,6 +30,7 @@ use actix::{Actor, ActorContext, Context, Handler, Message, Recipient};
 use alluvium_base::clock::Stopwatch;
 use alluvium_base::metrics::{Activity, ActorKind, Metrics};
 use alluvium_core::ids::{Epoch, GroupId, Index, Offset, PartitionNumber, ProducerId, RequestId};
+use alluvium_core::meta::holds::OwnerStep;
 use alluvium_core::partition::{Command, Outcome, Partition, ProducerState};
 use alluvium_core::replica::{Applied, Input, LogPosition, Members, Progress, Reply};
 use alluvium_core::stream::Stream;
@@ -174,6 +176,8 @@ pub struct PartitionActor {
     clocked_at: Time,
     /// The time since this replica last proposed an exempt command.
     exempt_proposed: Option<Stopwatch>,
+    /// The step for a hold that has yet to take effect, and the time since it was last taken.
+    owner_step: Option<(OwnerStep, Stopwatch)>,
     activity: Arc<Activity>,
     metrics: Arc<Metrics>,
 }
@@ -220,6 +224,7 @@ impl PartitionActor {
             requests: 0,
             clocked_at,
             exempt_proposed: None,
+            owner_step: None,
             activity,
             metrics: parts.metrics,
         }

@@ -34,7 +34,7 @@ pub(super) struct Fetched {
 /// A replica's state for reconfiguration and checkpoint transfer.
 #[derive(Debug)]
 pub struct PlacementState {
-    meta: MetaLink,
+    pub(super) meta: MetaLink,
     files: Arc<Store>,
     /// True if a follower needs a checkpoint.
     pub(super) wanted: bool,

@@ -24,8 +24,9 @@ impl PartitionActor {
         }
         let Some(now) = self.peers.cluster().clock().for_expiry() else { return };
         let view = self.log.view();
-        // Retain events that a view has not durably folded, regardless of age.
-        let held = self.log.held().unwrap_or(view.end);
+        // Retain events that a fold or a dataflow has not made durable, regardless of age.
+        let by_dataflows = self.peers.cluster().known().holds.first_held(stream.id, self.number);
+        let held = self.log.held().into_iter().chain(by_dataflows).min().unwrap_or(view.end);
         let aged = view
             .segments
             .iter()
@@ -33,9 +34,7 @@ impl PartitionActor {
             .map(|segment| segment.for_retention(stream.definition.stored_event_time()));
         let deleted = stream.definition.schema.deleted().of(self.number);
         let start = retention::start_after(self.start(), aged, keep, self.exempt(), &deleted, now);
-        if self.start() < start {
-            self.propose_own(&Command::Retain { start }, ctx);
-        }
+        self.delete_before(start, ctx);
     }
 
     /// Records that the events up to here are exempt and later ones are not, if the stream is from

@@ -6,7 +6,6 @@ use std::time::Duration;
 use actix::{AsyncContext, Context, Handler, Message};
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::{Index, Offset};
-use alluvium_core::partition::Command;
 use alluvium_core::partition::seal::SealPolicy;
 use alluvium_core::replica::{Checkpoint, Input};
 use alluvium_core::time::Time;
@@ -244,9 +243,7 @@ impl Handler<Trim> for PartitionActor {
     type Result = ();
 
     fn handle(&mut self, Trim(start, caller): Trim, ctx: &mut Self::Context) {
-        if self.shell.leads() && self.start() < start {
-            self.propose_own(&Command::Retain { start }, ctx);
-        }
+        self.delete_before(start, ctx);
         reply_all(vec![caller], &Ok(()));
     }
 }

@@ -27,6 +27,7 @@ impl PartitionActor {
             self.step(Input::Tick, ctx);
             self.reconcile_placement(ctx);
             self.record_exempt_if_due(ctx);
+            self.follow_holds(ctx);
             if self.shell.machine().producers().any(|(id, _)| !id.is_node()) {
                 self.keep_named_producers(ctx);
             }
@@ -43,6 +44,7 @@ impl PartitionActor {
             && self.leaving.is_idle()
             && self.is_in_place()
             && self.is_writer_idle()
+            && self.owner_step.is_none()
     }
 }
 

@@ -32,6 +32,12 @@ impl Transactions {
                 "other transactions delete too many runs of events from \"{name}\""
             )));
         }
+        if let MetaOutcome::WouldLoseHistory { view } = outcome {
+            return Err(TransactionError::Unavailable(format!(
+                "retention has just deleted events of view \"{view}\", which the DELETE would \
+                 build again"
+            )));
+        }
 
         // Whoever reads the rows thereby learns that the catalog has this deletion.
         let serial = self.peers.cluster().known().deletions.serial;

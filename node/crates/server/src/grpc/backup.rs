@@ -9,6 +9,7 @@
 //! lacks.
 
 mod cut;
+mod dataflow_state;
 mod view_state;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -275,7 +276,8 @@ async fn serve(
 
 async fn send_offer(node: &Node, backup: &Backup, parts: &Parts) -> Result<(), Status> {
     use proto::back_up_response::Part;
-    let has_views = view_state::view_partitions(&backup.catalog).next().is_some();
+    let has_views = view_state::view_partitions(&backup.catalog).next().is_some()
+        || !dataflow_state::with_history(&backup.catalog).is_empty();
     let head = proto::BackUpHead {
         cluster_id: node.identity.cluster_id.clone(),
         catalogue: backup.catalog.checkpoint(),

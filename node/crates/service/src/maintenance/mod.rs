@@ -13,7 +13,7 @@ use std::sync::Arc;
 use alluvium_dataflow::copies::Dataflows;
 use tokio::runtime::Handle;
 
-use crate::node::{Node, dataflows, warm_up};
+use crate::node::{Node, dataflows, flush_reports, warm_up};
 use crate::{connector, tiering};
 
 /// Starts these loops, and those of the dataflows, the connectors and tiering.
@@ -22,6 +22,7 @@ pub fn start(node: &Arc<Node>, dataflows: Arc<Dataflows>, io: &Handle) {
     node.query_runtime.spawn(erasure::run(node.clone()));
     node.query_runtime.spawn(compaction::run(node.clone(), dataflows.clone()));
     node.query_runtime.spawn(dataflows::run(node.clone(), dataflows));
+    node.query_runtime.spawn(flush_reports::run(node.clone()));
     node.query_runtime.spawn(view_healing::run(node.clone()));
     node.query_runtime.spawn(view_upgrade::run(node.clone()));
     node.query_runtime.spawn(connector::run(node.clone()));

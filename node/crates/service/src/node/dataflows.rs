@@ -105,8 +105,13 @@ impl Supervisor {
         self.tasks.retain(|(view, _), _| views.contains_key(view));
         self.left.retain(|(view, _), _| views.contains_key(view));
 
-        // A former process may have left the state of a shard that has no copy in this one.
-        let expired = self.left.extract_if(.., |_, since| LEFT_SHARD_KEPT <= since.elapsed());
+        // A former process may have left the state of a shard that has no copy in this one. A shard
+        // that cannot be built again stays until its holders have imported it.
+        let histories = Arc::clone(&self.node.cluster.known().holds);
+        let me = self.node.cluster.me();
+        let expired = self.left.extract_if(.., |(view, _), since| {
+            LEFT_SHARD_KEPT <= since.elapsed() && histories.can_spare(*view, me)
+        });
         let mut gone = Vec::from_iter(expired.map(|(id, _)| id));
         let is_dropped = |(view, _): &CopyId| !views.contains_key(view) && !tables.contains(view);
         gone.extend(copies.into_iter().filter(is_dropped));

@@ -6,6 +6,7 @@
 mod copy_upkeep;
 mod dataflow_health;
 pub mod dataflows;
+pub mod flush_reports;
 pub mod gauges;
 pub mod warm_up;
 

@@ -23,6 +23,7 @@ use alluvium_core::ids::{Offset, StreamId};
 use alluvium_core::index::IndexChange;
 use alluvium_core::meta::access::caller::{Caller, Secret};
 use alluvium_core::meta::access::{Access, AccessCommand, Verifiers};
+use alluvium_core::meta::holds::Holds;
 use alluvium_core::meta::version::{ROW_SECURITY, VIEW_BINDINGS};
 use alluvium_core::meta::{
     AlterStream, DroppedStream, KEEPS_HISTORY, MetaCommand, MetaOutcome, POSTGRES_DIALECT,
@@ -247,6 +248,7 @@ fn accepted(outcome: MetaOutcome) -> Result<MetaOutcome, HostError> {
         | MetaOutcome::SchemaDropped
         | MetaOutcome::ViewRenamed
         | MetaOutcome::ViewIndexed
+        | MetaOutcome::HoldsChanged
         | MetaOutcome::ForeignChanged { .. }
         | MetaOutcome::TierChanged { .. }
         | MetaOutcome::StreamAltered
@@ -255,8 +257,15 @@ fn accepted(outcome: MetaOutcome) -> Result<MetaOutcome, HostError> {
         MetaOutcome::SchemaRefused(refusal) => Err(refusal.into()),
         MetaOutcome::ForeignRefused(refusal) => Err(refusal.into()),
         MetaOutcome::GuardOutdated => Err(HostError::Unavailable {
-            reason: "a policy was created while a table was being changed; try again".into(),
+            reason: "a policy was created, or retention deleted the first events of a view, while \
+                     the change was being checked; try again"
+                .into(),
         }),
+        MetaOutcome::WouldLoseHistory { view } => invalid(format!(
+            "DELETE builds view \"{view}\" again, which would lose the events that retention has \
+             just deleted; to accept that, first run REBUILD VIEW {view} WITH \
+             (accept_history_loss = true)"
+        )),
         MetaOutcome::AlterOutdated { name } => Err(HostError::StreamChanged { name }),
         MetaOutcome::RenameOutdated { name } => {
             invalid(format!("view \"{name}\" or a view that reads it has just changed; try again"))
@@ -413,6 +422,16 @@ impl CatalogHost for NodeHost {
 impl ViewHost for NodeHost {
     fn dataflows(&self) -> Option<Arc<Dataflows>> {
         self.dataflows.clone()
+    }
+
+    fn view_holds(&self) -> Option<Arc<Holds>> {
+        Some(Arc::clone(&self.cluster.known().holds))
+    }
+
+    fn live_peers(&self) -> Vec<NodeId> {
+        let known = self.cluster.known();
+        let live = known.members.values().filter(|member| member.is_member() && member.alive);
+        live.map(|member| member.node).filter(|node| *node != self.cluster.me()).collect()
     }
 
     fn shard_holders(&self, view: &View, shard: u32) -> Vec<Option<NodeId>> {

@@ -3,13 +3,15 @@
 //! The copy of shard n is stored like partition 2n of a fold, with its entries as groups, and that
 //! of its audit like the next. Checksums, salvage and the removal of orphans therefore apply too.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use alluvium_core::ids::{PartitionNumber, ViewId};
 use alluvium_dataflow::copies::{StateStore, StateStores};
-use alluvium_store::{Store, StoreError, ViewCheckpoint, ViewPartitionId, ViewStates};
+use alluvium_store::{Store, StoreError, ViewCheckpoint, ViewChunk, ViewPartitionId, ViewStates};
 use alluvium_views::dataflow::{Progress, Scan, StorageError, Stored, Visit, Writes};
+use bytes::Bytes;
 
 /// The stores of a node's dataflows.
 #[derive(Debug)]
@@ -22,6 +24,12 @@ struct DataflowStore {
     is_damaged: AtomicBool,
 }
 
+/// Returns where the copy of a shard is stored, or with `scratch` that of its audits.
+#[must_use]
+pub fn place_of(view: ViewId, shard: u32, scratch: bool) -> ViewPartitionId {
+    ViewPartitionId { view, partition: PartitionNumber(2 * shard + u32::from(scratch)) }
+}
+
 /// Returns the progress of the copy that is stored at `place`, or `None` if it has none that can be
 /// read. A copy without one starts empty when it is opened.
 #[must_use]
@@ -31,8 +39,7 @@ pub fn stored_progress(store: &Store, place: ViewPartitionId) -> Option<Progress
 
 impl StateStores for DataflowStores {
     fn open(&self, view: ViewId, shard: u32, scratch: bool) -> Arc<dyn StateStore> {
-        let place =
-            ViewPartitionId { view, partition: PartitionNumber(2 * shard + u32::from(scratch)) };
+        let place = place_of(view, shard, scratch);
         Arc::new(DataflowStore { states: self.0.views(), place, is_damaged: false.into() })
     }
 }
@@ -43,7 +50,7 @@ impl DataflowStore {
             return StorageError(error.to_string());
         }
         self.is_damaged.store(true, Ordering::Relaxed);
-        StorageError(format!("{error}; the view is built again, so try again"))
+        StorageError(format!("{error}; the view is being repaired, so try again"))
     }
 }
 
@@ -100,5 +107,22 @@ impl StateStore for DataflowStore {
 
     fn is_damaged(&self) -> bool {
         self.is_damaged.load(Ordering::Relaxed)
+    }
+
+    fn export(&self, send: &mut dyn FnMut(Vec<u8>) -> ControlFlow<()>) -> Result<(), StorageError> {
+        let exported = self.states.export(self.place, &mut |chunk| send(chunk.to_message()));
+        exported.map(drop).map_err(|error| self.failed(&error))
+    }
+
+    fn import(&self, chunks: &mut dyn Iterator<Item = Bytes>) -> Result<(), StorageError> {
+        let failed = |error: StoreError| StorageError(error.to_string());
+        let mut import = self.states.import(self.place).map_err(failed)?;
+        for message in chunks {
+            let chunk = ViewChunk::from_message(&message);
+            let chunk =
+                chunk.ok_or_else(|| StorageError("a chunk of state is malformed".into()))?;
+            import.write(chunk).map_err(failed)?;
+        }
+        import.finish().map_err(failed)
     }
 }

@@ -7,7 +7,7 @@
 //!            time_zone = 'Europe/Berlin', dialect = 'postgres' | 'original')]
 //!     AS SELECT … [EMIT FINAL AFTER '5 minutes'] [WITH DATA]
 //! CREATE [OR REPLACE] VIEW [IF NOT EXISTS] name [(column, …)]
-//!     [WITH (time_zone = …, dialect = …)] AS SELECT …
+//!     [WITH (time_zone = …, dialect = …, accept_history_loss = true)] AS SELECT …
 //! SHOW VIEWS
 //! EXPLAIN | AUDIT | RESUME | CANCEL VIEW name
 //! REBUILD VIEW name [WITH (accept_history_loss = true)]

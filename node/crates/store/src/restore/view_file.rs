@@ -5,12 +5,33 @@
 //! Row:  key length u32 LE | key | value length u32 LE | value
 //! ```
 //!
-//! The backup's manifest holds the file's length and checksum.
+//! The backup's manifest holds the file's length and checksum. The file of a dataflow has its
+//! shards one after the other. Between nodes, the state of a dataflow travels in messages, whose
+//! rows have their own checksums:
+//!
+//! ```text
+//! Message: version u8 = 1 | number of rows in earlier messages u64 LE | rows
+//! ```
 
 use crate::keys::view_row;
 use crate::views::ViewChunk;
 
+const MESSAGE_VERSION: u8 = 1;
+
 impl ViewChunk {
+    /// Encodes the chunk as a message.
+    pub fn to_message(&self) -> Vec<u8> {
+        [&[MESSAGE_VERSION][..], &self.preceding.to_le_bytes(), &self.to_file_bytes()].concat()
+    }
+
+    /// Decodes a message. Returns `None` if it has another version or ends within a row.
+    pub fn from_message(message: &[u8]) -> Option<ViewChunk> {
+        let (preceding, rows) = message.strip_prefix(&[MESSAGE_VERSION])?.split_first_chunk()?;
+        let mut rows = rows.to_vec();
+        let chunk = ViewChunk::take_from_file(&mut rows, u64::from_le_bytes(*preceding));
+        rows.is_empty().then_some(chunk)
+    }
+
     /// Encodes the rows. The encodings of all chunks of an export, concatenated, are its file.
     pub fn to_file_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -23,7 +44,7 @@ impl ViewChunk {
     }
 
     /// Removes the complete rows from the front of `bytes`, a part of a file that begins after
-    /// `preceding` rows.
+    /// `preceding` rows. Stops after a progress row, because another shard may follow it.
     pub fn take_from_file(bytes: &mut Vec<u8>, preceding: u64) -> ViewChunk {
         let (mut rows, mut rest) = (Vec::new(), &bytes[..]);
         while let Some((key, after_key)) = field(rest)
@@ -31,6 +52,9 @@ impl ViewChunk {
         {
             rows.push((key.to_vec(), value.to_vec()));
             rest = after;
+            if view_row::decode_key(key).is_some() {
+                break;
+            }
         }
         let taken = bytes.len() - rest.len();
         bytes.drain(..taken);
@@ -54,6 +78,16 @@ fn field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_message_keeps_its_bytes() {
+        let chunk = ViewChunk { preceding: 2, rows: vec![(b"a".to_vec(), b"bc".to_vec())] };
+        let message = b"\x01\x02\0\0\0\0\0\0\0\x01\0\0\0a\x02\0\0\0bc";
+        assert_eq!(chunk.to_message(), message);
+        assert_eq!(ViewChunk::from_message(message), Some(chunk));
+        assert_eq!(ViewChunk::from_message(&message[..message.len() - 1]), None);
+        assert_eq!(ViewChunk::from_message(&[&[2], &message[1..]].concat()), None);
+    }
 
     #[test]
     fn rows_round_trip_wherever_the_file_is_cut() {

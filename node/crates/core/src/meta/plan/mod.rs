@@ -168,7 +168,10 @@ fn removals(meta: &Meta, now: Time) -> Vec<MetaCommand> {
     let mut removals = Vec::new();
     for (&node, member) in meta.members() {
         let is_leaving = member.state == MemberState::Leaving;
-        if is_leaving && !meta.placements().values().any(|placement| placement.hosts(node)) {
+        if is_leaving
+            && !meta.placements().values().any(|placement| placement.hosts(node))
+            && !meta.needs_state_of(node)
+        {
             let state = MemberState::Removed;
             removals.push(MetaCommand::SetMemberState { node, state, at: now });
         }

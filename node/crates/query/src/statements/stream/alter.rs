@@ -22,6 +22,7 @@ use crate::statements::block;
 use crate::statements::catalog;
 use crate::statements::stream::definition;
 use crate::statements::view::binding::Binder;
+use crate::statements::view::dataflow_history;
 use crate::transaction::KeptCause;
 
 /// The number of times that a change is prepared. Each failed attempt means that another change has
@@ -58,7 +59,7 @@ pub(crate) async fn alter_stream(
             break;
         }
         if definition.retention.is_some() {
-            binder.check_no_dataflow(&stream)?;
+            binder.check_allows_retention(&stream, context.host.cluster_version())?;
         }
         let readers = check_columns(context, &stream, &definition.schema, &binder)?;
         definition::prepare_definition(context, &definition, Some(&stream.definition)).await?;
@@ -120,6 +121,7 @@ pub(crate) async fn propose(
     let version = context.host.cluster_version();
     let former_queries = binder.former_queries(&stream.definition.name, version);
     let alter = AlterStream { id, based_on, definition, readers, former_queries };
+    dataflow_history::check_alter(context, stream, &alter)?;
     match context.host.alter_stream(alter).await {
         Ok(()) => Ok(true),
         Err(HostError::StreamChanged { .. }) if attempt < ATTEMPTS_MAX => Ok(false),

@@ -30,7 +30,7 @@ use crate::host::transactions::StreamDeletion;
 use crate::host::{Freshness, HostError};
 use crate::statements::stream::alter;
 use crate::statements::transaction::commit::present;
-use crate::statements::view::history;
+use crate::statements::view::{dataflow_history, history};
 use crate::transaction::buffer::{KEY_BYTES, UNCOMMITTED, positions};
 
 /// The number of found events that are added to the ranges at once.
@@ -211,6 +211,7 @@ fn to_batch(positions: BTreeSet<(i32, i64)>) -> Result<RecordBatch, SqlError> {
 }
 
 async fn check_views_can_start_over(context: &Context, stream: &Stream) -> Result<(), SqlError> {
+    dataflow_history::check_delete(context, stream.id)?;
     let (streams, views) = context.host.catalogs();
     // A rebuild has given up the history before its start. It may be waiting for the events that
     // are to be deleted, if tiered storage has lost them.

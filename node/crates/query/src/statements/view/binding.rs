@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
-use alluvium_core::meta::version::VIEW_BINDINGS;
+use alluvium_core::meta::version::{DATAFLOW_HISTORY, VIEW_BINDINGS};
 use alluvium_core::schema::{HIDDEN_COLUMNS, SchemaChange, StreamSchema};
 use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
@@ -86,16 +86,25 @@ impl Binder {
         like_before(&before, &binding, with_query(view, query), &compile, &views)
     }
 
-    /// Checks that no dataflow needs all events of a stream.
-    pub(crate) fn check_no_dataflow(&self, stream: &Stream) -> Result<(), SqlError> {
+    /// Checks that no dataflow needs all events of a stream, as all do before the cluster `version`
+    /// allows a history.
+    pub(crate) fn check_allows_retention(
+        &self,
+        stream: &Stream,
+        version: u32,
+    ) -> Result<(), SqlError> {
+        if DATAFLOW_HISTORY <= version {
+            return Ok(());
+        }
         let all = self.views.values().flat_map(|entry| entry.next.iter().chain([&entry.current]));
         for view in all.filter(|view| view.definition.options.dataflow) {
             let compiled = self.compiler.compiled(view, &self.streams, &self.views).ok();
             let dataflow = compiled.and_then(|compiled| compiled.dataflow.clone());
             if dataflow.is_some_and(|it| it.streams.iter().any(|source| source.id == stream.id)) {
                 return Err(SqlError::invalid(format!(
-                    "stream \"{}\" cannot have a retention, because view \"{}\" is a dataflow and needs \
-                     all its events; drop or replace the view first",
+                    "stream \"{}\" cannot have a retention, because view \"{}\" is a dataflow, \
+                     which needs all its events before cluster version {DATAFLOW_HISTORY}; finish \
+                     the upgrade, or drop the view first",
                     stream.definition.name, view.definition.name
                 )));
             }
@@ -293,7 +302,7 @@ fn names(view: &CompiledView) -> Vec<String> {
     view.schema.fields().iter().map(|field| field.name().clone()).collect()
 }
 
-/// Returns the fingerprint of a fold. A dataflow can always be built again, so its may change.
+/// Returns the fingerprint of a fold. That of a dataflow may change while it has its events.
 fn layout(view: &CompiledView) -> Option<u64> {
     view.maintained.as_ref().map(|part| part.definition.fingerprint)
 }

@@ -39,7 +39,7 @@ use super::audit::WRONG_DIGEST;
 use super::binding::Binder;
 use crate::catalog::table_names::ident;
 use crate::context::Context;
-use crate::host::{Freshness, ViewChange};
+use crate::host::{Freshness, ViewChange, guard};
 use crate::statements::view::audit;
 use crate::statements::view::dataflow_audit;
 use crate::statements::view::history;
@@ -135,7 +135,8 @@ async fn heal_all(
 
     // Healing a view rebuilds the dataflows above it, so it waits until all are audited.
     for (view, misread) in wrong.into_iter().rev() {
-        if let Err(error) = heal(context, &binder, &streams, view, &misread).await {
+        let attempt = || heal(context, &binder, &streams, view, &misread).boxed();
+        if let Err(error) = guard::run(context.host.as_ref(), attempt).await {
             outcome = outcome.and(report(view, error));
         }
         to_review.insert(view.id);

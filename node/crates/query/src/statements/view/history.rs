@@ -11,6 +11,7 @@ use alluvium_sql::parser::view::HistoryLoss;
 use alluvium_views::fold::WindowKind;
 use alluvium_views::plan::Maintained;
 
+use super::dataflow_history;
 use crate::context::Context;
 use crate::host::Freshness;
 use crate::views::CompiledView;
@@ -51,14 +52,18 @@ pub enum Likeness {
     Different,
 }
 
-/// Checks that a view may be rebuilt, and returns the notice of an accepted loss.
+/// Checks that a view may be rebuilt, and returns the notices of an accepted loss.
 pub(crate) async fn check_rebuild(
     context: &Context,
     view: &View,
     known: &CompiledView,
     loss: HistoryLoss,
-) -> Result<Option<String>, SqlError> {
-    self::deleted(context, view, known).await?.map(|deleted| deleted.lose(loss)).transpose()
+) -> Result<Vec<String>, SqlError> {
+    let lost = self::deleted(context, view, known).await?;
+    let notice = lost.map(|lost| lost.of(view).lose(loss)).transpose()?;
+    let mut notices = Vec::from_iter(notice);
+    notices.extend(dataflow_history::check_readers(context, &view.definition.name, loss)?);
+    Ok(notices)
 }
 
 /// Returns true if the stream still has every event that the view includes.
@@ -79,7 +84,15 @@ pub(crate) async fn check_replacement(
     compiled: &CompiledView,
     loss: HistoryLoss,
 ) -> Result<Succession, SqlError> {
-    let Some(deleted) = self::deleted(context, view, known).await? else {
+    let Some(lost) = self::deleted(context, view, known).await? else {
+        // Dataflows that contain the view may have a history, which a script must not fail on.
+        let name = &view.definition.name;
+        if view.definition == *definition
+            && loss == HistoryLoss::Refused
+            && !dataflow_history::readers_with_history(context, name).is_empty()
+        {
+            return Ok(Succession::Keep);
+        }
         return Ok(Succession::Build { notice: None });
     };
     let likeness = if view.definition == *definition {
@@ -92,15 +105,38 @@ pub(crate) async fn check_replacement(
     } else {
         Likeness::Different
     };
-    deleted.replace(likeness, loss)
+    lost.of(view).replace(likeness, loss)
+}
+
+/// The parts of [`Deleted`] that the view does not have.
+struct Lost {
+    stream: String,
+    events: u64,
+    carries_over: bool,
+}
+
+impl Lost {
+    fn of<'a>(&'a self, view: &'a View) -> Deleted<'a> {
+        let Lost { stream, events, carries_over } = self;
+        Deleted {
+            view: &view.definition.name,
+            stream,
+            events: *events,
+            carries_over: *carries_over,
+        }
+    }
 }
 
 /// Returns the history that only the view's state holds, if there is any.
-async fn deleted<'a>(
+async fn deleted(
     context: &Context,
-    view: &'a View,
-    known: &'a CompiledView,
-) -> Result<Option<Deleted<'a>>, SqlError> {
+    view: &View,
+    known: &CompiledView,
+) -> Result<Option<Lost>, SqlError> {
+    if view.definition.options.dataflow {
+        let deleted = dataflow_history::deleted(context, view);
+        return Ok(deleted.map(|(stream, events)| Lost { stream, events, carries_over: false }));
+    }
     let Some(part) = known.maintained.as_ref().filter(|part| outlives_events(part)) else {
         return Ok(None);
     };
@@ -110,9 +146,8 @@ async fn deleted<'a>(
         let start = history.starts.0.get(&pin.partition).copied().unwrap_or_default();
         pin.start.0.saturating_sub(start.0)
     });
-    let deleted = Deleted {
-        view: &view.definition.name,
-        stream: &part.stream.definition.name,
+    let deleted = Lost {
+        stream: part.stream.definition.name.clone(),
         events: events.sum(),
         carries_over: history.carries_over,
     };

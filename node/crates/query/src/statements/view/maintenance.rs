@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use alluvium_core::meta::version::{ClusterVersionTooLow, TIME_IN_VIEWS};
+use alluvium_core::meta::holds::Inputs;
+use alluvium_core::meta::version::{ClusterVersionTooLow, DATAFLOW_HISTORY, TIME_IN_VIEWS};
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::{ViewCatalog, ViewDefinition};
 use alluvium_sql::error::SqlError;
@@ -68,7 +69,8 @@ fn below<'a>(
     found
 }
 
-/// Refuses to put `now()` into a dataflow while some node may be unable to maintain it.
+/// Refuses to put `now()` or a retention into a dataflow while some node may be unable to maintain
+/// it.
 fn check_cluster_version(
     context: &Context,
     definition: &ViewDefinition,
@@ -76,7 +78,7 @@ fn check_cluster_version(
     views: &ViewCatalog,
 ) -> Result<(), SqlError> {
     let spoken = context.host.cluster_version();
-    if TIME_IN_VIEWS <= spoken {
+    if TIME_IN_VIEWS.max(DATAFLOW_HISTORY) <= spoken {
         return Ok(());
     }
     // A dataflow contains the views that it reads, so replacing one of those counts too.
@@ -84,6 +86,14 @@ fn check_cluster_version(
     let mut dataflows = definitions.filter(|view| view.options.dataflow);
     let is_inlined =
         dataflows.any(|view| below(&view.reads, views, |_| true).contains(&definition.name));
+    let streams = context.host.catalog();
+    let inputs = Inputs::of(&compiled.reads, &streams, views);
+    let expires = inputs.streams.iter().any(|stream| stream.definition.retention.is_some());
+    if expires && (is_inlined || compiled.dataflow.is_some()) {
+        let what = "a dataflow over a stream with a retention";
+        let too_low = ClusterVersionTooLow { what, needed: DATAFLOW_HISTORY, spoken };
+        return Err(SqlError::unsupported(too_low.to_string()));
+    }
     let reads_time = compiled.dataflow.as_ref().is_some_and(|plan| plan.graph.reads_time());
     if reads_time || is_inlined && clock::is_read_by(compiled.plan.query())? {
         let what = "now() in a materialized view";

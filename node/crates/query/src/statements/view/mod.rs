@@ -3,6 +3,7 @@
 pub(crate) mod audit;
 pub(crate) mod binding;
 mod dataflow_audit;
+pub(crate) mod dataflow_history;
 pub(crate) mod healing;
 pub mod history;
 mod maintenance;
@@ -141,7 +142,10 @@ pub(crate) async fn create_view(
         )
         .await?
         {
-            Succession::Build { notice } => done.notices.extend(notice),
+            Succession::Build { notice } => {
+                done.notices.extend(notice);
+                done.notices.extend(dataflow_history::check_readers(context, &name, loss)?);
+            }
             Succession::Keep => {
                 // A build in progress would replace the definition that was just asked for.
                 if entry.next.is_some() {
@@ -151,6 +155,8 @@ pub(crate) async fn create_view(
             }
         }
     }
+    let notices = dataflow_history::start_notices(context, &name, &compiled).await;
+    done.notices.extend(notices);
     let owner = context.caller.owner();
     context.host.create_view(definition, if_not_exists, or_replace, owner).await?;
     Ok(done)
@@ -202,7 +208,7 @@ async fn change(
             "\"{name}\" has no state of its own: it is computed at read time"
         )));
     }
-    let (tag, notice) = match change {
+    let (tag, notices) = match change {
         ViewChange::Rebuild => {
             let known = context.compiled_view(name)?;
             (
@@ -210,17 +216,17 @@ async fn change(
                 history::check_rebuild(context, &entry.current, &known, loss).await?,
             )
         }
-        ViewChange::Resume => (CommandTag::Resume("VIEW"), None),
+        ViewChange::Resume => (CommandTag::Resume("VIEW"), Vec::new()),
         ViewChange::Cancel => {
             // Cancelling its first build drops a view.
             if !entry.built && entry.next.is_none() {
                 policies::check_policies_allow_drop(context, &[name], false, &[])?;
             }
-            (CommandTag::CancelView, None)
+            (CommandTag::CancelView, Vec::new())
         }
     };
     context.host.change_view(name, change).await?;
-    Ok(QueryResult { notices: Vec::from_iter(notice), ..QueryResult::done(tag) })
+    Ok(QueryResult { notices, ..QueryResult::done(tag) })
 }
 
 /// Appends the size of its state to each operator of a dataflow that has some.

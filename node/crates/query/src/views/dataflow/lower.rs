@@ -80,14 +80,6 @@ impl Builder<'_> {
                 "a table function in FROM is not maintained: list its rows with VALUES",
             ));
         };
-        let name = &stream.definition.name;
-        if stream.definition.retention.is_some() {
-            return Err(SqlError::unsupported(format!(
-                "stream \"{name}\" has a retention, and a dataflow needs all events of its streams: \
-                 aggregate the stream in a materialized view of its own and join or rank that in a \
-                 plain view, or set the stream's retention to 'forever'"
-            )));
-        }
         let all = || (0..scan.projected_schema.fields().len()).collect();
         let columns = scan.projection.clone().unwrap_or_else(all);
         if stream.definition.schema.is_table() {

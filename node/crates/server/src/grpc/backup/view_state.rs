@@ -1,7 +1,8 @@
 //! Collects the state of all views for a backup.
 //!
 //! The last checkpoint of each view partition is copied from a replica into one temporary file. A
-//! restored view continues from its checkpoint, so the backup must hold every later event.
+//! restored view continues from its checkpoint, so the backup must hold every later event. The
+//! shards of a dataflow follow each other, and are offered as one state.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -12,16 +13,21 @@ use std::path::Path;
 use std::sync::Arc;
 
 use alluvium_base::clock;
+use alluvium_core::codec::Malformed;
 use alluvium_core::ids::{GroupId, NodeId, Offset, ViewId};
 use alluvium_core::meta::Meta;
+use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::view::View;
 use alluvium_proto::v1 as proto;
 use alluvium_service::node::Node;
 use alluvium_store::{ViewChunk, ViewPartitionId};
+use alluvium_views::dataflow::Progress;
 use alluvium_views::fold::StoredProgress;
-
+use futures::TryStreamExt;
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
+use super::dataflow_state::{self, Dataflow};
 use super::{CHUNK_BYTES, Parts, put};
 
 /// The subdirectory of the data directory for temporary files.
@@ -34,6 +40,8 @@ pub(super) struct ViewSpool {
     end: u64,
     /// For each view partition its state, `None` if it has no checkpoint, or why it is unreadable.
     states: BTreeMap<(GroupId, ViewId), Result<Option<Spooled>, String>>,
+    /// The progress of the shards of each dataflow that has state in the file.
+    dataflows: BTreeMap<ViewId, Vec<Progress>>,
 }
 
 /// The state of one view partition in the file.
@@ -51,7 +59,8 @@ struct Writer {
     at: u64,
     bytes: u64,
     crc: crc32fast::Hasher,
-    next: Option<Offset>,
+    /// The progress row, once it is written.
+    row: Option<Vec<u8>>,
 }
 
 /// Returns the name, id and partition group of each current view partition.
@@ -73,7 +82,12 @@ impl ViewSpool {
     pub(super) async fn take(node: &Node, catalog: &Meta) -> Result<ViewSpool, Status> {
         let dir = node.store.dir().join(TEMPORARY_DIR);
         let file = blocking(move || unnamed_file(&dir)).await?;
-        let mut spool = ViewSpool { file: Arc::new(file), end: 0, states: BTreeMap::new() };
+        let mut spool = ViewSpool {
+            file: Arc::new(file),
+            end: 0,
+            states: BTreeMap::new(),
+            dataflows: BTreeMap::new(),
+        };
         let wanted: Vec<_> = view_partitions(catalog).collect();
         for (_, id, group) in wanted {
             let state = spool.copy(node, id, group).await;
@@ -82,7 +96,49 @@ impl ViewSpool {
             }
             spool.states.insert((group, id.view), state);
         }
+        for dataflow in dataflow_state::with_history(catalog) {
+            let state = spool.copy_dataflow(node, &dataflow).await;
+            if let Ok(Some(state)) = &state {
+                spool.end += state.bytes;
+            }
+            let state = state.map_err(|error| format!("{error:#}"));
+            spool.states.insert((dataflow.group, dataflow.view.id), state);
+        }
         Ok(spool)
+    }
+
+    fn writer(&self) -> Writer {
+        let crc = crc32fast::Hasher::new();
+        Writer { file: self.file.clone(), at: self.end, bytes: 0, crc, row: None }
+    }
+
+    /// Copies the state of all shards of a dataflow. Returns `None` if no node has one of them.
+    async fn copy_dataflow(
+        &mut self,
+        node: &Node,
+        dataflow: &Dataflow,
+    ) -> Result<Option<Spooled>, CopyError> {
+        let view = &dataflow.view;
+        let engine = node.statements.engine(&Caller::Unrestricted);
+        let mut writer = self.writer();
+        let mut shards = Vec::new();
+        for shard in 0..view.definition.options.sharding.map_or(1, |sharding| sharding.shards) {
+            let Some(mut messages) = engine.export_shard(view, shard).await? else {
+                return Ok(None);
+            };
+            while let Some(message) = messages.try_next().await? {
+                let chunk = ViewChunk::from_message(&message).ok_or(CopyError::Incomplete)?;
+                writer = spawn_blocking(move || writer.add(&chunk).map(|()| writer)).await??;
+            }
+            let row = writer.row.take().ok_or(CopyError::Incomplete)?;
+            shards.push(Progress::decode(&row)?);
+        }
+
+        // The offset only names the file.
+        let frontiers = shards.iter().take(1).flat_map(|progress| progress.frontiers.values());
+        let next = frontiers.flat_map(|frontier| frontier.0.values()).map(|offset| offset.0).sum();
+        self.dataflows.insert(view.id, shards);
+        Ok(Some(writer.finish(Offset(next))))
     }
 
     /// Copies from the first replica that has a checkpoint. The owner is asked first, because the
@@ -101,14 +157,13 @@ impl ViewSpool {
             owner.into_iter().chain(others.filter(|other| Some(*other) != owner)).collect();
         let mut outcome = Ok(None);
         for source in sources {
-            let (file, crc) = (self.file.clone(), crc32fast::Hasher::new());
-            let writer = Writer { file, at: self.end, bytes: 0, crc, next: None };
+            let writer = self.writer();
             let copied = if source == me {
                 writer.copy_local(node, id).await
             } else {
                 writer.copy_remote(node, source, group, id.view).await
             };
-            match copied {
+            match copied.and_then(Writer::finish_fold) {
                 Ok(Some(state)) => return Ok(Some(state)),
                 Ok(None) => {}
                 Err(error) => outcome = outcome.and(Err(format!("{source}: {error:#}"))),
@@ -132,6 +187,23 @@ impl ViewSpool {
                     id.partition
                 ));
             }
+        }
+        for dataflow in dataflow_state::with_history(catalog) {
+            let View { id, definition, .. } = &*dataflow.view;
+            let shards = self.dataflows.get(id).map_or(&[][..], Vec::as_slice);
+            if dataflow.fits(shards, &offsets) {
+                continue;
+            }
+            let reason = match self.states.get(&(dataflow.group, *id)) {
+                Some(Ok(Some(_))) => "its state does not fit the events of the backup".into(),
+                Some(Ok(None)) => "no node has its state".into(),
+                Some(Err(reason)) => format!("its state cannot be read: {reason}"),
+                None => "it was created or replaced during the backup".into(),
+            };
+            return Err(format!(
+                "back up view \"{}\": {reason}; try again, or back up with --without-view-state",
+                definition.name
+            ));
         }
         Ok(())
     }
@@ -202,6 +274,10 @@ enum CopyError {
     Peer(#[from] alluvium_runtime::peer::PeerError),
     #[error(transparent)]
     State(#[from] alluvium_views::fold::CorruptState),
+    #[error(transparent)]
+    Progress(#[from] Malformed),
+    #[error(transparent)]
+    Export(#[from] alluvium_query::SqlError),
     #[error("write a temporary file: {0}")]
     Io(#[from] io::Error),
     #[error("the state is incomplete")]
@@ -211,11 +287,7 @@ enum CopyError {
 }
 
 impl Writer {
-    async fn copy_local(
-        mut self,
-        node: &Node,
-        id: ViewPartitionId,
-    ) -> Result<Option<Spooled>, CopyError> {
+    async fn copy_local(mut self, node: &Node, id: ViewPartitionId) -> Result<Writer, CopyError> {
         let states = node.store.views();
         let copied = spawn_blocking(move || {
             let mut written = Ok(());
@@ -223,8 +295,7 @@ impl Writer {
                 written = self.add(&chunk);
                 if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })?;
-            written?;
-            self.finish()
+            written.map(|()| self)
         });
         copied.await?
     }
@@ -235,12 +306,12 @@ impl Writer {
         source: NodeId,
         group: GroupId,
         view: ViewId,
-    ) -> Result<Option<Spooled>, CopyError> {
+    ) -> Result<Writer, CopyError> {
         let mut chunks = node.peers.export_view(source, group, view).await?;
         while let Some(chunk) = chunks.next().await? {
             self = spawn_blocking(move || self.add(&chunk).map(|()| self)).await??;
         }
-        self.finish()
+        Ok(self)
     }
 
     fn add(&mut self, chunk: &ViewChunk) -> Result<(), CopyError> {
@@ -249,17 +320,22 @@ impl Writer {
         self.bytes += bytes.len() as u64;
         self.crc.update(&bytes);
         if let Some(row) = chunk.progress_row() {
-            self.next = Some(StoredProgress::of(row)?.next);
+            self.row = Some(row.to_vec());
         }
         Ok(())
     }
 
-    fn finish(self) -> Result<Option<Spooled>, CopyError> {
+    fn finish_fold(self) -> Result<Option<Spooled>, CopyError> {
         if self.bytes == 0 {
             return Ok(None);
         }
-        let next = self.next.ok_or(CopyError::Incomplete)?;
-        Ok(Some(Spooled { at: self.at, bytes: self.bytes, crc: self.crc.finalize(), next }))
+        let row = self.row.as_deref().ok_or(CopyError::Incomplete)?;
+        let next = StoredProgress::of(row)?.next;
+        Ok(Some(self.finish(next)))
+    }
+
+    fn finish(self, next: Offset) -> Spooled {
+        Spooled { at: self.at, bytes: self.bytes, crc: self.crc.finalize(), next }
     }
 }
 

@@ -11,8 +11,10 @@ mod query;
 use std::iter::repeat_n;
 use std::sync::Arc;
 
+use alluvium_core::meta::holds::offset_in;
 use alluvium_core::view::View;
 use alluvium_dataflow::plan::DataflowPlan;
+use alluvium_dataflow::ranges::starts;
 use alluvium_formats::wire;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::tag::CommandTag;
@@ -23,8 +25,9 @@ use futures::TryStreamExt;
 use self::matcher::Difference;
 use self::query::{Outcome, QueryAudit};
 use crate::catalog::system::{big, maybe_text, text};
-use crate::context::copy_audit::{DIFFERS, EQUAL_EXCEPT_QUARANTINED};
+use crate::context::copy_audit::{DIFFERS, EQUAL_EXCEPT_QUARANTINED, NOT_COMPARABLE};
 use crate::context::{Context, QueryResult};
+use crate::host::Freshness;
 use crate::output;
 
 pub(crate) async fn audit_dataflow(
@@ -40,13 +43,32 @@ pub(crate) async fn audit_dataflow(
     let mut copies = concat_batches(&result.schema, &copies)?;
     let verdicts = copies["verdict"].as_string::<i32>();
     let has = |verdict: &str| verdicts.iter().any(|found| found == Some(verdict));
-    if !has(DIFFERS) {
+    if !has(DIFFERS) && !has(NOT_COMPARABLE) {
+        let had_same_events = has_same_events(context, view, plan).await?;
         let audit = QueryAudit::new(context, view, plan);
-        let outcome = Box::pin(audit.run(has(EQUAL_EXCEPT_QUARANTINED))).await?;
+        let mut outcome = Box::pin(audit.run(has(EQUAL_EXCEPT_QUARANTINED))).await?;
+        if !had_same_events || !has_same_events(context, view, plan).await? {
+            outcome = Outcome::NotCompared("retention is deleting events of its streams".into());
+        }
         copies = with_outcome(&copies, outcome)?;
     }
     result.batches = output::ready(vec![copies]);
     Ok(result)
+}
+
+/// Returns true if the streams begin with the first events of the view, and none of those is due to
+/// be deleted.
+async fn has_same_events(
+    context: &Context,
+    view: &View,
+    plan: &DataflowPlan,
+) -> Result<bool, SqlError> {
+    let Some(holds) = context.host.view_holds() else { return Ok(true) };
+    let Some(history) = holds.history(view.id) else { return Ok(true) };
+    let pins = context.pin_sources(plan, &Freshness::Linearizable).await?;
+    let is_origin =
+        |(stream, partition, start)| start == offset_in(&history.origins, stream, partition);
+    Ok(holds.lost(view.id).is_none() && starts(&pins).all(is_origin))
 }
 
 pub(crate) async fn audit_shards(

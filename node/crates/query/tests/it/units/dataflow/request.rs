@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
+use alluvium_core::ids::{Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::stream::Frontier;
-use alluvium_dataflow::request::{ShardRequest, decode_rows, decode_update, encode_update};
+use alluvium_dataflow::request::{
+    ShardId, ShardRequest, decode_rows, decode_update, encode_update,
+};
 use alluvium_formats::wire;
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 
@@ -19,6 +21,10 @@ fn the_first_version_is_read() {
     assert_eq!(ShardRequest::decode(&bytes), Ok(request));
     let follow = [vec![1, 6], word(7)].concat();
     assert_eq!(ShardRequest::decode(&follow), Ok(ShardRequest::Follow(7)));
+    let export = [vec![1, 7], word(3), half(0), word(77)].concat();
+    let id = ShardId { view: ViewId(3), shard: 0, fingerprint: 77 };
+    assert_eq!(ShardRequest::Export(id).encode(), export);
+    assert_eq!(ShardRequest::decode(&export), Ok(ShardRequest::Export(id)));
 
     let values: ArrayRef = Arc::new(Int64Array::from(vec![5]));
     let rows = RecordBatch::try_from_iter([("n", values)]).unwrap();

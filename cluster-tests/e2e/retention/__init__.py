@@ -1,0 +1,1 @@
+"""Dataflows over streams with a retention."""

@@ -1,0 +1,22 @@
+//! Dataflows over streams with a retention.
+//!
+//! The tests are in the Python package `retention/`, which starts the servers.
+
+use anyhow::Result;
+
+use crate::transactions::run;
+
+#[tokio::test]
+async fn state_outlives_its_events_and_its_nodes() -> Result<()> {
+    run(&["unittest", "retention.test_nodes"]).await
+}
+
+#[tokio::test]
+async fn backups_and_recoveries_keep_the_state() -> Result<()> {
+    run(&["unittest", "retention.test_backups"]).await
+}
+
+#[tokio::test]
+async fn no_statement_discards_history_silently() -> Result<()> {
+    run(&["unittest", "retention.test_statements"]).await
+}

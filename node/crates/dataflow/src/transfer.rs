@@ -1,0 +1,162 @@
+//! Copies the state of a dataflow to another node or into a backup.
+//!
+//! The response to [`ShardRequest::Export`] is a [`Progress`], by which the receiver decides
+//! whether it can use the state, and then the chunks of [`StateStore::export`]. The sender takes no
+//! lock, so two nodes can ask each other. Its chunks are of one step, no earlier than that
+//! progress.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use alluvium_core::ids::NodeId;
+use alluvium_core::view::View;
+use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::{Progress, StoredFingerprint};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use tokio::sync::mpsc;
+
+use crate::advance::{Stepper, WriteGuard};
+use crate::copies::{StateStore, blocking};
+use crate::maintainer::Maintainer;
+use crate::pins::FragmentOutput;
+use crate::plan::DataflowPlan;
+use crate::ranges::Pins;
+use crate::request::{ShardId, ShardRequest};
+
+/// The number of chunks that wait between the network and the store.
+const CHUNKS_IN_FLIGHT: usize = 2;
+
+/// The longest wait for one message of the sender.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// The outcome of an attempt to import state.
+pub(crate) enum Import {
+    Done,
+    /// No node has supplied it. The text has the reason of each, in parentheses.
+    Refused(String),
+}
+
+impl Maintainer<'_> {
+    /// Returns the progress of this node's stored state, if that is intact and `plan` has written
+    /// it. Takes no lock.
+    pub async fn stored_progress(
+        &self,
+        view: &View,
+        plan: &DataflowPlan,
+    ) -> Result<Option<Progress>, SqlError> {
+        let store = self.host.copies()?.store(view.id, plan.shard);
+        let fingerprint = plan.fingerprint;
+        blocking(move || progress_in(&*store, fingerprint)).await
+    }
+
+    /// Begins to send this node's state, if the view can go on from it.
+    pub(crate) async fn export(
+        &self,
+        view: &View,
+        plan: &DataflowPlan,
+    ) -> Result<FragmentOutput, SqlError> {
+        let progress = self.stored_progress(view, plan).await?;
+        let progress = progress.ok_or_else(|| SqlError::unavailable("it has no usable state"))?;
+        if self.host.holds().is_some_and(|holds| holds.has_overtaken(&progress.frontiers)) {
+            return Err(SqlError::unavailable("its state needs events that have been deleted"));
+        }
+
+        let store = self.host.copies()?.store(view.id, plan.shard);
+        let (sender, receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
+        tokio::task::spawn_blocking(move || {
+            let exported = store.export(&mut |chunk| {
+                let sent = sender.blocking_send(Ok(Bytes::from(chunk)));
+                if sent.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            });
+            if let Err(error) = exported {
+                // The receiver may have gone away.
+                let _ = sender.blocking_send(Err(SqlError::unavailable(error)));
+            }
+        });
+        let chunks = stream::unfold(receiver, |mut receiver| async move {
+            let chunk = receiver.recv().await?;
+            Some((chunk, receiver))
+        });
+        Ok(Box::pin(stream::iter([Ok(Bytes::from(progress.encode()))]).chain(chunks)))
+    }
+}
+
+impl Stepper<'_> {
+    /// Replaces the state with that of the first node whose copy can advance to `pins`.
+    pub(crate) async fn import(
+        &self,
+        mut state: WriteGuard,
+        pins: &Pins,
+    ) -> Result<(WriteGuard, Import), SqlError> {
+        let mut refusals = String::new();
+        for node in self.host.live_peers() {
+            let outcome;
+            (state, outcome) = match self.offer(node, pins).await {
+                Ok(chunks) => receive(state, chunks).await?,
+                Err(error) => (state, Err(error)),
+            };
+            let Err(error) = outcome else {
+                let view = self.view.definition.name.as_str();
+                let shard = self.plan.shard;
+                tracing::info!(view, shard, %node, "imported the state of a dataflow");
+                return Ok((state, Import::Done));
+            };
+            refusals += &format!(" ({node}: {error})");
+        }
+        Ok((state, Import::Refused(refusals)))
+    }
+
+    /// Returns the chunks of a node's state, unless this node could not go on with it.
+    async fn offer(&self, node: NodeId, pins: &Pins) -> Result<FragmentOutput, SqlError> {
+        let plan = self.plan;
+        let id = ShardId { view: self.view.id, shard: plan.shard, fingerprint: plan.fingerprint };
+        let asked = self.host.ask_peer(node, ShardRequest::Export(id).encode());
+        let mut response = in_time(asked).await?;
+        let first = in_time(response.try_next()).await?.unwrap_or_default();
+        let progress = Progress::decode(&first).map_err(SqlError::unavailable)?;
+        match self.obstacle(&progress, pins) {
+            Some(obstacle) => Err(SqlError::unavailable(format!("its state {obstacle}"))),
+            None => Ok(response),
+        }
+    }
+}
+
+/// Returns the progress in a store, if the state is intact and has this fingerprint. Blocks.
+fn progress_in(store: &dyn StateStore, fingerprint: u64) -> Option<Progress> {
+    // The fingerprint comes first, so that the progress is not that of state from before it.
+    let stored = StoredFingerprint::compare(store, fingerprint).ok()?;
+    let progress = Progress::decode(&store.progress().ok()??).ok()?;
+    (stored == StoredFingerprint::Equal && !store.is_damaged()).then_some(progress)
+}
+
+/// Writes the chunks in the place of the state. The lock moves into the thread that writes, so a
+/// caller that is cancelled leaves all of the state behind or none.
+async fn receive(
+    mut state: WriteGuard,
+    mut chunks: FragmentOutput,
+) -> Result<(WriteGuard, Result<(), SqlError>), SqlError> {
+    let (sender, mut receiver) = mpsc::channel::<Bytes>(CHUNKS_IN_FLIGHT);
+    let write = blocking(move || {
+        let mut chunks = std::iter::from_fn(|| receiver.blocking_recv());
+        let outcome = state.import(&mut chunks);
+        (state, outcome)
+    });
+    let forward = async move {
+        while let Some(chunk) = in_time(chunks.try_next()).await? {
+            if sender.send(chunk).await.is_err() {
+                break;
+            }
+        }
+        Ok::<_, SqlError>(())
+    };
+    let (written, forwarded) = futures::future::join(write, forward).await;
+    let (state, outcome) = written?;
+
+    // A broken connection is the better explanation of an incomplete import.
+    Ok((state, outcome.map_err(|error| forwarded.err().unwrap_or(error))))
+}
+
+async fn in_time<T>(answer: impl Future<Output = Result<T, SqlError>>) -> Result<T, SqlError> {
+    tokio::time::timeout(SILENCE_MAX, answer).await.map_err(SqlError::unavailable)?
+}

@@ -1,0 +1,204 @@
+//! Keeps statements from discarding the state of dataflows whose events retention has deleted.
+//!
+//! A dataflow contains the views that it reads, and its state belongs to one plan. A change below
+//! it can therefore discard that state, as a change of the view itself does ([`super::history`]).
+//!
+//! These checks concern only the dataflows that have lost events. If another one loses its first
+//! meanwhile, the catalog refuses the change, and the statement runs again
+//! ([`crate::host::guard`]).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use alluvium_core::ids::StreamId;
+use alluvium_core::meta::holds::Inputs;
+use alluvium_core::meta::{AlterStream, RenameView};
+use alluvium_core::stream::{Stream, StreamCatalog};
+use alluvium_core::view::{View, ViewCatalog, ViewEntry};
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::view::HistoryLoss;
+
+use crate::context::Context;
+use crate::host::Freshness;
+use crate::views::CompiledView;
+
+/// Returns the name of a stream of which a dataflow includes deleted events, and their number.
+pub(super) fn deleted(context: &Context, view: &View) -> Option<(String, u64)> {
+    let (id, events) = context.host.view_holds()?.lost(view.id)?;
+    let streams = context.host.catalog();
+    let stream = streams.values().find(|stream| stream.id == id)?;
+    Some((stream.definition.name.clone(), events))
+}
+
+/// Returns a notice for each stream of a new dataflow that has lost events.
+pub(super) async fn start_notices(
+    context: &Context,
+    name: &str,
+    compiled: &CompiledView,
+) -> Vec<String> {
+    let mut notices = Vec::new();
+    let Some(plan) = &compiled.dataflow else { return notices };
+    let Some(holds) = context.host.view_holds() else { return notices };
+    let freshness = Freshness::AtLeast(Vec::new());
+    for stream in &plan.streams {
+        let expires = stream.definition.retention.is_some() || holds.has_released(stream.id);
+        if !expires || stream.definition.schema.is_table() {
+            continue;
+        }
+        // A stream that cannot be read at present does not keep the view from being created.
+        let Ok(pins) = context.host.pin(stream, &freshness).await else { continue };
+        let events: u64 = pins.iter().map(|pin| pin.start.0).sum();
+        if events != 0 {
+            notices.push(format!(
+                "retention has deleted {events} of the events of \"{}\"; view \"{name}\" starts at \
+                 those that remain",
+                stream.definition.name
+            ));
+        }
+    }
+    notices
+}
+
+/// Returns the names of the dataflows with deleted events that contain the view `name`.
+pub(super) fn readers_with_history(context: &Context, name: &str) -> Vec<String> {
+    let (streams, views) = context.host.catalogs();
+    let readers = irreplaceable_readers(context, name, &streams, &views);
+    let mut names = Vec::from_iter(readers.iter().map(|view| view.definition.name.clone()));
+    names.dedup();
+    names
+}
+
+/// Checks that the view `name` may get a new generation, with which the dataflows that contain it
+/// start over. Returns a notice for each that loses events.
+pub(super) fn check_readers(
+    context: &Context,
+    name: &str,
+    loss: HistoryLoss,
+) -> Result<Vec<String>, SqlError> {
+    let mut notices = Vec::new();
+    for reader in readers_with_history(context, name) {
+        if loss == HistoryLoss::Refused {
+            return Err(SqlError::invalid(format!(
+                "a new generation of \"{name}\" builds view \"{reader}\" again, which would lose \
+                 the events that retention has deleted; keep this view and create another, or add \
+                 WITH (accept_history_loss = true)"
+            )));
+        }
+        context.check_owned(&reader)?;
+        notices.push(format!(
+            "view \"{reader}\" is built again, and omits the events that retention has deleted"
+        ));
+    }
+    Ok(notices)
+}
+
+/// Checks that every dataflow over a stream can be built again, as `DELETE` requires.
+pub(crate) fn check_delete(context: &Context, stream: StreamId) -> Result<(), SqlError> {
+    let (_, views) = context.host.catalogs();
+    let Some(holds) = context.host.view_holds() else { return Ok(()) };
+    let Some(view) = holds.irreplaceable_over(stream, &views).pop() else { return Ok(()) };
+    Err(refusal("DELETE", view))
+}
+
+/// Checks that the dataflows with deleted events keep their plans through a change of a stream.
+pub(crate) fn check_alter(
+    context: &Context,
+    stream: &Stream,
+    alter: &AlterStream,
+) -> Result<(), SqlError> {
+    let name = &stream.definition.name;
+    let edit_streams = |streams: &mut BTreeMap<String, Arc<Stream>>| {
+        let altered = Stream { definition: alter.definition.clone(), ..stream.clone() };
+        streams.remove(name);
+        streams.insert(altered.definition.name.clone(), Arc::new(altered));
+    };
+    let edit_view = |view: &mut View| {
+        if alter.readers.contains_key(&view.id) {
+            alter.apply_to(view, name);
+        }
+    };
+    check_plans(context, name, &edit_streams, &edit_view)
+}
+
+/// Checks that the dataflows with deleted events keep their plans when a view gets another name.
+pub(crate) fn check_rename(context: &Context, rename: &RenameView) -> Result<(), SqlError> {
+    let edit_view = |view: &mut View| {
+        if rename.concerns(view) {
+            rename.apply_to(view);
+        }
+    };
+    check_plans(context, &rename.name, &|_| {}, &edit_view)
+}
+
+type Streams = BTreeMap<String, Arc<Stream>>;
+
+/// Applies a change of the stream or view `name` to a copy of the catalog, and compares the plans
+/// of the dataflows with deleted events that read it.
+fn check_plans(
+    context: &Context,
+    name: &str,
+    edit_streams: &dyn Fn(&mut Streams),
+    edit_view: &dyn Fn(&mut View),
+) -> Result<(), SqlError> {
+    let (streams, views) = context.host.catalogs();
+    let readers = irreplaceable_readers(context, name, &streams, &views);
+    if readers.is_empty() {
+        return Ok(());
+    }
+
+    // Apply the change.
+    let mut new_streams = Arc::clone(&streams);
+    edit_streams(Arc::make_mut(&mut new_streams));
+    let edited = |view: &View| {
+        let mut view = view.clone();
+        edit_view(&mut view);
+        view
+    };
+    let mut new_views = BTreeMap::new();
+    for entry in views.values() {
+        let current = Arc::new(edited(&entry.current));
+        new_views.insert(current.definition.name.clone(), ViewEntry { current, ..entry.clone() });
+    }
+    let new_views = Arc::new(new_views);
+
+    // Compare the plans.
+    let compiler = context.compiler.for_trial();
+    for view in readers {
+        let old = fingerprint(context.compiler.compiled(view, &streams, &views));
+        let new = fingerprint(compiler.compiled(&edited(view), &new_streams, &new_views));
+        if old != new {
+            return Err(refusal(&format!("this change of \"{name}\""), view));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the dataflows with deleted events that read a stream or view, directly or not.
+fn irreplaceable_readers<'a>(
+    context: &Context,
+    name: &str,
+    streams: &StreamCatalog,
+    views: &'a ViewCatalog,
+) -> Vec<&'a View> {
+    let Some(holds) = context.host.view_holds() else { return Vec::new() };
+    let mut readers = holds.irreplaceable(views);
+    readers.retain(|view| {
+        let inputs = Inputs::of(&view.definition.reads, streams, views);
+        inputs.streams.iter().any(|stream| stream.definition.name == name)
+            || inputs.views.iter().any(|entry| entry.current.definition.name == name)
+    });
+    readers
+}
+
+fn fingerprint(compiled: Result<Arc<CompiledView>, SqlError>) -> Option<u64> {
+    let compiled = compiled.ok()?;
+    compiled.dataflow.as_ref().map(|plan| plan.fingerprint)
+}
+
+fn refusal(cause: &str, view: &View) -> SqlError {
+    SqlError::invalid(format!(
+        "{cause} builds view \"{0}\" again, which would lose the events that retention has \
+         deleted; to accept that, first run REBUILD VIEW {0} WITH (accept_history_loss = true)",
+        view.definition.name
+    ))
+}
