@@ -1,1 +1,1 @@
-"""Dataflows over streams with a retention."""
+"""Dataflows over streams with a retention, and the copies of new nodes."""

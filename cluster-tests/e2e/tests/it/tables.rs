@@ -180,3 +180,8 @@ async fn a_stored_table_opens() -> Result<()> {
     check_stock(&node.client().await?).await?;
     crate::stored_state::check_opened(&node, 2, &[])
 }
+
+#[tokio::test]
+async fn a_new_node_does_not_hold_up_reads() -> Result<()> {
+    crate::transactions::run(&["unittest", "retention.test_forwarding"]).await
+}

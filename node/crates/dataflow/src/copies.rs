@@ -77,6 +77,11 @@ pub struct DataflowCopy {
     status: Arc<Mutex<CopyStatus>>,
     /// The start of the first attempt of upkeep since the last one that succeeded.
     behind_since: Mutex<Option<Duration>>,
+    /// The time at which a statement last chose it because it is built.
+    read_at: Mutex<Option<Duration>>,
+    /// Has a further reference while the copy catches up with the owners of its partitions. On a
+    /// new node it has caught up with the empty local replicas long before that ends.
+    pub(crate) catching_up: Arc<()>,
     stop: Arc<AtomicBool>,
 }
 
@@ -192,6 +197,8 @@ impl Dataflows {
                 index_turn: tokio::sync::Mutex::default(),
                 status,
                 behind_since: Mutex::default(),
+                read_at: Mutex::default(),
+                catching_up: Arc::default(),
                 stop,
             })
         };
@@ -201,13 +208,39 @@ impl Dataflows {
     /// Returns the copy of a table or of a view without shards, if it has been used.
     #[must_use]
     pub fn existing_copy(&self, view: ViewId) -> Option<Arc<DataflowCopy>> {
-        self.copies.lock().get(&(view, 0)).cloned()
+        self.existing_shard(view, 0)
+    }
+
+    /// Returns true if this node has a copy of a shard that has caught up since it was opened.
+    #[must_use]
+    pub fn is_built(&self, view: ViewId, shard: u32) -> bool {
+        let copy = self.existing_shard(view, shard);
+        copy.is_some_and(|copy| {
+            copy.status.lock().is_built && Arc::strong_count(&copy.catching_up) == 1
+        })
+    }
+
+    /// Returns true if a statement has chosen the copy of a shard within the last `period`.
+    #[must_use]
+    pub fn was_read_within(&self, view: ViewId, shard: u32, period: Duration) -> bool {
+        let read_at = self.existing_shard(view, shard).and_then(|copy| *copy.read_at.lock());
+        read_at.is_some_and(|read_at| self.now() < read_at + period)
+    }
+
+    pub(crate) fn record_read(&self, view: ViewId, shard: u32) {
+        if let Some(copy) = self.existing_shard(view, shard) {
+            *copy.read_at.lock() = Some(self.now());
+        }
     }
 
     /// Returns the stored state of a shard, without creating a copy of it.
     pub(crate) fn store(&self, view: ViewId, shard: u32) -> Arc<dyn StateStore> {
-        let copy = self.copies.lock().get(&(view, shard)).cloned();
+        let copy = self.existing_shard(view, shard);
         copy.map_or_else(|| self.stores.open(view, shard, false), |copy| Arc::clone(&copy.store))
+    }
+
+    fn existing_shard(&self, view: ViewId, shard: u32) -> Option<Arc<DataflowCopy>> {
+        self.copies.lock().get(&(view, shard)).cloned()
     }
 
     fn copies_of(&self, view: ViewId) -> Vec<(u32, Arc<DataflowCopy>)> {
@@ -281,7 +314,7 @@ impl Dataflows {
     /// Returns whether a copy has a subscriber, unless it is unused or locked for a step.
     #[must_use]
     pub fn has_subscribers(&self, view: ViewId, shard: u32) -> Option<bool> {
-        let copy = self.copies.lock().get(&(view, shard)).cloned()?;
+        let copy = self.existing_shard(view, shard)?;
         let state = copy.state.try_read().ok()?;
         Some(state.feed.has_subscribers())
     }

@@ -1,4 +1,5 @@
-//! Serves the requests of statements for the shards that this node maintains.
+//! Serves the requests of statements for this node's shards, and for its whole copies while their
+//! own nodes lack one.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -43,6 +44,7 @@ impl Maintainer<'_> {
     pub fn serve(&self, request: ShardRequest) -> BoxFuture<'_, Result<FragmentOutput, SqlError>> {
         match request {
             ShardRequest::Reach(id, floor) => self.reach_shard(id, floor).boxed(),
+            ShardRequest::ReachBuilt(id, floor) => self.reach_built_shard(id, floor).boxed(),
             ShardRequest::Hold(id, floor) => self.hold_shard(id, floor).boxed(),
             ShardRequest::Advance(lease, frontiers) => self.advance_shard(lease, frontiers).boxed(),
             ShardRequest::Scan(lease, ranges) => self.scan_shard(lease, ranges).boxed(),
@@ -66,12 +68,17 @@ impl Maintainer<'_> {
         id: ViewId,
         shard: u32,
     ) -> Result<(Arc<View>, Arc<DataflowPlan>), SqlError> {
-        let (_, views) = self.host.catalogs();
+        let (streams, views) = self.host.catalogs();
+        let table = streams.values().find(|stream| ViewId::of_table(stream.id) == id);
         let mut generations = views.values().flat_map(|it| it.next.iter().chain([&it.current]));
-        let view = generations.find(|view| view.id == id);
+        let view = match table {
+            Some(table) => Some(Arc::new(View::of_table(table))),
+            None => generations.find(|view| view.id == id).cloned(),
+        };
         let view =
             view.ok_or_else(|| SqlError::unavailable("the view is not known on its node"))?;
-        Ok((Arc::clone(view), self.host.plan_of(view)?.of_shard(shard)?))
+        let plan = self.host.plan_of(&view)?.of_shard(shard)?;
+        Ok((view, plan))
     }
 
     /// Returns the plan of a held shard, unless `ALTER` has changed it since the shard was opened.
@@ -107,6 +114,19 @@ impl Maintainer<'_> {
         Ok(Box::pin(stream::empty()))
     }
 
+    async fn reach_built_shard(
+        &self,
+        id: ShardId,
+        floor: Frontiers,
+    ) -> Result<FragmentOutput, SqlError> {
+        let dataflows = self.host.copies()?;
+        if !dataflows.is_built(id.view, id.shard) {
+            return Err(SqlError::unavailable("its node has no copy that is built"));
+        }
+        dataflows.record_read(id.view, id.shard);
+        self.reach_shard(id, floor).await
+    }
+
     async fn hold_shard(&self, id: ShardId, floor: Frontiers) -> Result<FragmentOutput, SqlError> {
         let (view, plan) = self.planned(id)?;
         let (mut state, progress) = self.lock(&view, &plan).await?;
@@ -120,6 +140,10 @@ impl Maintainer<'_> {
                 .await?;
             let pins = self.pin_beyond(&plan, &progress, &known).await?;
             state = self.advance(&view, &plan, state, &pins).await?;
+        }
+        // Writes need the copy of their table, and must not wait for a statement of another node.
+        if plan.is_table {
+            state = state.fork().await;
         }
         let dataflows = self.host.copies()?;
         let progress = state.progress.clone().unwrap_or_default();

@@ -17,7 +17,8 @@
 //! 3. [`rows`] reads the result, and [`feed`] passes its changes to subscribers. A statement that
 //!    reads a table together with views takes a [`fork`] of it.
 //! 4. A view with shards has a copy for each shard on a few nodes. [`shards`] sends them a
-//!    [`request`], `leases` serves it, and [`relay`] merges their changes.
+//!    [`request`], `leases` serves it, and [`relay`] merges their changes. A node that is still
+//!    building a whole copy reads another node's in the same way.
 //! 5. A view over a stream with a retention has a `history`, and its copies `transfer` their
 //!   state.
 //!

@@ -61,6 +61,7 @@ impl Maintainer<'_> {
     /// Advances the copy of a shard over all acknowledged events, even if a local replica lags.
     pub async fn catch_up(&self, view: &View, shard: u32) -> Result<(), SqlError> {
         let plan = self.host.plan_of(view)?.of_shard(shard)?;
+        let _catching_up = Arc::clone(&self.host.copies()?.copy(view.id, shard).catching_up);
         let freshness = Freshness::Linearizable;
         let pinned = tokio::time::timeout(CUT_WAIT_MAX, self.host.pin_inputs(&plan, &freshness));
         let pins = pinned.await.map_err(SqlError::unavailable)??;

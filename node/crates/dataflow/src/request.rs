@@ -3,13 +3,14 @@
 //! Layout, in the notation of [`alluvium_core::codec`]:
 //!
 //! ```text
-//! version u8 = 1 | kind u8 | then, for the kinds 1 to 7:
+//! version u8 = 1 | kind u8 | then, for the kinds 1 to 8:
 //! reach, hold: view u64 | shard u32 | fingerprint u64 | frontiers
 //! advance:     lease u64 | frontiers
 //! scan:        lease u64 | list of (start bytes | end bytes)
 //! audit:       view u64 | shard u32 | fingerprint u64
 //! follow:      lease u64
 //! export:      view u64 | shard u32 | fingerprint u64
+//! reach built: as reach
 //! frontiers:   list of (stream u64 | list of (partition u32 | next offset u64))
 //! ```
 //!
@@ -75,6 +76,8 @@ pub enum ShardRequest {
     Follow(u64),
     /// Sends the stored state of a copy. The response is its progress, and then its chunks.
     Export(ShardId),
+    /// Like [`ShardRequest::Reach`], but fails at once unless the node has a copy that is built.
+    ReachBuilt(ShardId, Frontiers),
 }
 
 impl ShardRequest {
@@ -111,6 +114,11 @@ impl ShardRequest {
                 writer.u8(7);
                 id.encode(&mut writer);
             }
+            ShardRequest::ReachBuilt(id, frontiers) => {
+                writer.u8(8);
+                id.encode(&mut writer);
+                encode_positions(&mut writer, frontiers);
+            }
         }
         writer.finish()
     }
@@ -135,6 +143,7 @@ impl ShardRequest {
             5 => ShardRequest::Audit(ShardId::decode(reader)?),
             6 => ShardRequest::Follow(reader.u64()?),
             7 => ShardRequest::Export(ShardId::decode(reader)?),
+            8 => ShardRequest::ReachBuilt(ShardId::decode(reader)?, decode_positions(reader)?),
             found => {
                 return Err(Malformed::Unknown { what: "request", found: found.into(), at: 1 });
             }

@@ -2,18 +2,21 @@
 //!
 //! A lease is the remote form of the lock on a copy. Every statement takes its locks and leases in
 //! the order of view and shard, so none waits for another in a cycle.
+//!
+//! A table or a view without shards counts as one shard, which every node maintains.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::ids::NodeId;
-use alluvium_core::meta::version::GRAPH_FINGERPRINTS;
+use alluvium_core::meta::version::{FORWARDED_READS, GRAPH_FINGERPRINTS};
 use alluvium_core::stream::Stream;
 use alluvium_core::view::View;
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_views::dataflow::{KeyRange, Progress};
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
@@ -42,6 +45,8 @@ pub struct Shards {
     pub view: Arc<View>,
     /// The plan of the whole view.
     pub plan: Arc<DataflowPlan>,
+    /// The node on which each shard was found built. It is asked before the holders.
+    built: BTreeMap<u32, Option<NodeId>>,
 }
 
 /// The shards of a view while they are held.
@@ -62,6 +67,12 @@ pub struct Leases {
 }
 
 impl Shards {
+    /// Returns the means to reach the shards of a view on their holders.
+    #[must_use]
+    pub fn new(host: Arc<dyn ShardHost>, view: Arc<View>, plan: Arc<DataflowPlan>) -> Shards {
+        Shards { host, view, plan, built: BTreeMap::new() }
+    }
+
     fn numbers(&self) -> std::ops::Range<u32> {
         0..self.plan.shards().unwrap_or(1)
     }
@@ -86,7 +97,7 @@ impl Shards {
         };
         let entry = views.get(&self.view.definition.name);
         let mut generations = entry.iter().flat_map(|it| it.next.iter().chain([&it.current]));
-        generations.any(|view| view.id == self.view.id)
+        (self.plan.is_table || generations.any(|view| view.id == self.view.id))
             && self.plan.streams.iter().all(is_unaltered)
     }
 
@@ -118,7 +129,9 @@ impl Shards {
         let request = request(self.id(shard)?);
         let mut reason = "no node is alive".to_owned();
         for _ in 0..ATTEMPTS_MAX {
-            for node in self.host.shard_holders(&self.view, shard) {
+            let mut nodes = Vec::from_iter(self.built.get(&shard).copied());
+            nodes.extend(self.host.shard_holders(&self.view, shard));
+            for node in nodes {
                 match self.ask(node, request.clone()).await {
                     // The other node's catalog may lag.
                     Err(error) if error.kind() == ErrorKind::NotFound && node.is_some() => {
@@ -148,6 +161,28 @@ impl Shards {
         try_join_all(self.numbers().map(|shard| self.ask_any(shard, request))).await.map(drop)
     }
 
+    /// Advances one built copy of each shard beyond `floor`, and prefers those from now on. Returns
+    /// false if some shard has none.
+    pub async fn reach_built(&mut self, floor: &Frontiers) -> bool {
+        if self.host.cluster_version() < FORWARDED_READS {
+            return false;
+        }
+        let found = join_all(self.numbers().map(|shard| self.find_built(shard, floor))).await;
+        self.built = found.into_iter().flatten().collect();
+        self.built.len() == self.numbers().len()
+    }
+
+    /// Returns a shard with the first node whose copy is built, and has passed `floor`.
+    async fn find_built(&self, shard: u32, floor: &Frontiers) -> Option<(u32, Option<NodeId>)> {
+        let id = self.id(shard).ok()?;
+        for node in self.possible_holders(shard) {
+            if self.ask(node, ShardRequest::ReachBuilt(id, floor.clone())).await.is_ok() {
+                return Some((shard, node));
+            }
+        }
+        None
+    }
+
     /// Stops every shard somewhere at or beyond `floor`.
     pub async fn hold(&self, floor: &Frontiers) -> Result<Leases, SqlError> {
         let mut leases = Vec::new();
@@ -171,8 +206,16 @@ impl Shards {
     }
 
     /// Stops all shards at one frontier at or beyond `floor`, and returns their totals.
-    pub async fn settle(&self, mut floor: Frontiers) -> Result<(Leases, Progress), SqlError> {
+    pub async fn settle(&self, floor: Frontiers) -> Result<(Leases, Progress), SqlError> {
         self.reach(&floor).await?;
+        self.hold_together(floor).await
+    }
+
+    /// Like [`Shards::settle`], for shards that have reached `floor`.
+    pub async fn hold_together(
+        &self,
+        mut floor: Frontiers,
+    ) -> Result<(Leases, Progress), SqlError> {
         let leases = self.hold(&floor).await?;
         leases.progress.iter().for_each(|shard| merge(&mut floor, &shard.frontiers));
         let totals = leases.advance(floor).await?;
@@ -214,7 +257,8 @@ impl Leases {
         let each = try_join_all(each).await?;
         let rows = each.iter().map(|shard| shard.rows).sum();
         let quarantined = each.iter().map(|shard| shard.quarantined).sum();
-        Ok(Progress { rows, quarantined, frontiers, ..Progress::default() })
+        let time = each.first().and_then(|shard| shard.time);
+        Ok(Progress { rows, quarantined, frontiers, time, ..Progress::default() })
     }
 }
 

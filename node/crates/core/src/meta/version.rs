@@ -91,6 +91,10 @@ pub const TIME_IN_VIEWS: u32 = 11;
 /// From this version on, a dataflow can read a stream with a retention, whose events it holds.
 pub const DATAFLOW_HISTORY: u32 = 11;
 
+/// From this version on, a node reads another's copy of a table or dataflow while it builds its
+/// own.
+pub const FORWARDED_READS: u32 = 11;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(

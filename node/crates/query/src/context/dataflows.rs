@@ -136,7 +136,7 @@ impl Context {
 
     /// Returns the means to reach the shards of a view.
     pub(crate) fn shards(&self, view: &Arc<View>, plan: &Arc<DataflowPlan>) -> Shards {
-        Shards { host: Arc::new(self.clone()), view: Arc::clone(view), plan: Arc::clone(plan) }
+        Shards::new(Arc::new(self.clone()), Arc::clone(view), Arc::clone(plan))
     }
 
     pub(crate) async fn pin_sources(

@@ -20,7 +20,7 @@ use alluvium_dataflow::copies::blocking;
 use alluvium_dataflow::maintainer::{Maintainer, ReadGuard, ends, frontiers};
 use alluvium_dataflow::ranges::Pins;
 use alluvium_dataflow::request::Frontiers;
-use alluvium_dataflow::shards::Leases;
+use alluvium_dataflow::shards::{Leases, Shards};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::tree::PlanTree;
 use alluvium_views::dataflow::Progress;
@@ -51,7 +51,8 @@ pub(crate) struct Physical {
     pub(crate) notices: Vec<String>,
 }
 
-/// A dataflow that does not advance: this node's copy, or its shards.
+/// A dataflow that does not advance: this node's copy, or its shards. A copy on another node counts
+/// as one shard.
 enum Stopped<C> {
     Copy(C),
     /// With the totals of the shards, once they have advanced.
@@ -168,13 +169,16 @@ impl Context {
         let is_exact = tables
             .iter()
             .any(|table| table.plan.streams.iter().any(|it| freshness.is_exact(it.id)));
+        let mut elsewhere = BTreeMap::new();
         if !is_exact {
             for table in tables {
                 // A long backfill runs here, while no other dataflow is locked.
-                if table.plan.shards().is_some() {
-                    self.shards(&table.view, &table.plan)
-                        .reach(&frontiers(&table.plan, pins))
-                        .await?;
+                // Another node cannot move its copy to the time of this statement's other views.
+                if self.may_forward(table)?
+                    && (is_alone || !table.plan.graph.reads_time())
+                    && let Some(shards) = Box::pin(self.reach_elsewhere(table, pins)).await?
+                {
+                    elsewhere.insert(table.view.id, shards);
                     continue;
                 }
                 let held = self.maintainer().reach(&table.view, &table.plan, pins).await?;
@@ -185,7 +189,8 @@ impl Context {
         }
         let mut locked = Vec::with_capacity(tables.len());
         for table in tables {
-            let (mut stopped, progress) = self.stop(table, pins, freshness).await?;
+            let reached = elsewhere.remove(&table.view.id);
+            let (mut stopped, progress) = self.stop(table, reached, pins, freshness).await?;
             if table.plan.is_table
                 && scanned.has_views()
                 && let Stopped::Copy(state) = &mut stopped
@@ -226,22 +231,25 @@ impl Context {
         Ok(held)
     }
 
-    /// Locks a dataflow, and returns the position of its copy or of each shard.
+    /// Locks a dataflow, and returns the position of its copy or of each shard. `reached` has the
+    /// shards, if the statement has found them already.
     async fn stop(
         &self,
         table: &RowsTable,
+        reached: Option<Shards>,
         pins: &Pins,
         freshness: &Freshness,
     ) -> Result<(Stopped<WriteGuard>, Vec<Progress>), SqlError> {
         let RowsTable { view, plan, .. } = table;
-        if plan.shards().is_none() {
+        if reached.is_none() && plan.shards().is_none() {
             let (state, progress) = self.maintainer().lock(view, plan).await?;
             return Ok((Stopped::Copy(state), vec![progress]));
         }
         let mut floor = frontiers(plan, pins);
         // A shard may go beyond its floor, and so past a frontier that the client has chosen.
         floor.retain(|_, _| !matches!(freshness, Freshness::AsOf(_)));
-        let leases = self.shards(view, plan).hold(&floor).await?;
+        let shards = reached.unwrap_or_else(|| self.shards(view, plan));
+        let leases = shards.hold(&floor).await?;
         let progress = leases.progress.clone();
         Ok((Stopped::Shards(Box::new(leases), None), progress))
     }
@@ -360,11 +368,8 @@ fn supply<'a>(
     held: &'a Stopped<ReadGuard>,
     is_reread: bool,
 ) -> Option<&'a Progress> {
-    match held {
+    let progress = match held {
         Stopped::Copy(copy) => copy.progress.as_ref().inspect(|progress| {
-            if let Some(time) = &table.time {
-                *time.lock() = progress.time;
-            }
             let store = Arc::clone(&copy.store);
             let indexes = table.plan.graph.indexes.iter();
             let complete = indexes.map(|index| progress.is_complete(index)).collect();
@@ -374,7 +379,11 @@ fn supply<'a>(
             table.supply_shards(leases.leased.clone(), is_reread);
             totals.as_ref()
         }
+    }?;
+    if let Some(time) = &table.time {
+        *time.lock() = progress.time;
     }
+    Some(progress)
 }
 
 /// Returns the scans of an optimized plan, and records in each group table how often it is scanned.

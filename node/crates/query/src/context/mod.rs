@@ -8,6 +8,7 @@ pub(crate) mod dataflows;
 pub(crate) mod deletions;
 mod distribution;
 pub(super) mod foreign_tables;
+mod forwarding;
 pub(crate) mod fragment;
 mod frontier;
 pub(crate) mod insert_columns;

@@ -12,10 +12,10 @@ use alluvium_dataflow::feed::Updates;
 use alluvium_dataflow::maintainer::ReadGuard;
 use alluvium_dataflow::maintainer::frontiers;
 use alluvium_dataflow::relay;
-use alluvium_dataflow::rows::begin_all;
+use alluvium_dataflow::rows::{Batches, begin_all};
 use alluvium_formats::rows::own_bytes;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{KeyRange, Progress};
+use alluvium_views::dataflow::{Index, KeyRange, Output};
 use alluvium_views::dataflow::{StepError, canonical, conform, nullable};
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::cast;
@@ -32,6 +32,9 @@ use crate::host::Host;
 use crate::output::{self, BatchStream};
 use crate::scan::table::visible;
 use crate::views::dataflow::read::table::RowsTable;
+
+/// The most ranges in a request to another node. A lookup of more keys reads all rows.
+const SENT_RANGES_MAX: usize = 10_000;
 
 /// The rows of a table, or of the current generation of a dataflow.
 #[derive(Clone, Debug)]
@@ -236,8 +239,11 @@ impl Context {
             cast(values, output.schema().field(*column).data_type()).map(|it| canonical(&it))
         });
         let ranges = output.ranges_of(&keys.collect::<Result<Vec<_>, _>>()?)?;
-        if rows.plan.shards().is_some() {
-            return Box::pin(self.find_in_shards(rows, &ranges, limits, freshness)).await;
+        if self.may_forward(rows)?
+            && let Some(found) =
+                Box::pin(self.find_elsewhere(rows, order, &ranges, limits, freshness)).await?
+        {
+            return Ok(found);
         }
         let held = self.hold_order(rows, order, freshness).await?;
         let plan = Arc::clone(&rows.plan);
@@ -255,35 +261,78 @@ impl Context {
         .await?
     }
 
-    async fn find_in_shards(
+    /// Looks rows up in shards or in another node's copy. Returns `None` if this node's must do.
+    async fn find_elsewhere(
         &self,
-        RowsTable { view, plan, .. }: &RowsTable,
+        table: &RowsTable,
+        order: usize,
         ranges: &[KeyRange],
-        (limit, bytes_max): (usize, usize),
+        limits: (usize, usize),
         freshness: &Freshness,
-    ) -> Result<Found, SqlError> {
-        let floor = frontiers(plan, &self.pin_sources(plan, freshness).await?);
-        let (leases, Progress { frontiers, quarantined, .. }) =
-            self.shards(view, plan).settle(floor).await?;
-        let each = leases.leased.begin(ranges).await?;
+    ) -> Result<Option<Found>, SqlError> {
+        let plan = &table.plan;
+        let pins = self.pin_sources(plan, freshness).await?;
+        let Some(shards) = self.reach_elsewhere(table, &pins).await? else { return Ok(None) };
+        let (leases, totals) = shards.hold_together(frontiers(plan, &pins)).await?;
+
+        // A lease has no access to indexes, so a lookup by one reads all rows.
+        let all = [plan.graph.output.all()];
+        let scanned =
+            if order == 0 && ranges.len() <= SENT_RANGES_MAX { ranges } else { all.as_slice() };
+        let each = leases.leased.begin(scanned).await?;
         drop(leases);
-        let (output, mut found) = (&plan.graph.output, Vec::new());
-        for mut batches in each {
-            let (mut rows, mut bytes) = (0, 0);
-            while rows < limit
-                && let Some(batch) = batches.try_next().await?
-            {
-                let batch = output.within(&batch, ranges, limit - rows)?;
-                (rows, bytes) = (rows + batch.num_rows(), bytes + own_bytes(&batch));
-                if bytes_max < bytes {
-                    return Err(too_large());
-                }
-                found.push(batch);
+        let rows = match plan.index(order) {
+            None => first_in_order(&plan.graph.output, each, ranges, limits).await?,
+            Some(index) => first_by_index(index, each, ranges, limits).await?,
+        };
+        Ok(Some(Found { rows, frontiers: totals.frontiers, quarantined: totals.quarantined }))
+    }
+}
+
+/// Returns the first rows within `ranges` of some shards, each of which is in the order of
+/// `output`.
+async fn first_in_order(
+    output: &Output,
+    shards: Vec<Batches>,
+    ranges: &[KeyRange],
+    (limit, bytes_max): (usize, usize),
+) -> Result<RecordBatch, SqlError> {
+    let mut found = Vec::new();
+    for mut batches in shards {
+        let (mut rows, mut bytes) = (0, 0);
+        while rows < limit
+            && let Some(batch) = batches.try_next().await?
+        {
+            let batch = output.within(&batch, ranges, limit - rows)?;
+            (rows, bytes) = (rows + batch.num_rows(), bytes + own_bytes(&batch));
+            if bytes_max < bytes {
+                return Err(too_large());
+            }
+            found.push(batch);
+        }
+    }
+    Ok(output.within(&concat_batches(output.schema(), &found)?, ranges, limit)?)
+}
+
+/// Returns the first rows within `ranges` of an index, from rows in any order.
+async fn first_by_index(
+    index: &Index,
+    shards: Vec<Batches>,
+    ranges: &[KeyRange],
+    (limit, bytes_max): (usize, usize),
+) -> Result<RecordBatch, SqlError> {
+    let schema = index.rows.schema();
+    let mut found = RecordBatch::new_empty(Arc::clone(schema));
+    for mut batches in shards {
+        while let Some(batch) = batches.try_next().await? {
+            let both = [found, index.canonical(&batch)?];
+            found = index.rows.within(&concat_batches(schema, &both)?, ranges, limit)?;
+            if bytes_max < own_bytes(&found) {
+                return Err(too_large());
             }
         }
-        let rows = output.within(&concat_batches(output.schema(), &found)?, ranges, limit)?;
-        Ok(Found { rows, frontiers, quarantined })
     }
+    Ok(found)
 }
 
 fn too_large() -> SqlError {

@@ -1,8 +1,8 @@
 //! The task that keeps one copy of a table or dataflow current, so that reads find little left to
 //! do. It sleeps until a local partition has new events or its assignment is renewed.
 //!
-//! The first node whose copy has caught up makes a new generation the current one. A read on
-//! another node then waits for that node's copy.
+//! The first node whose copy has caught up makes a new generation the current one. Other
+//! nodes then read that copy until their own has caught up.
 
 use std::sync::Arc;
 use std::time::Duration;

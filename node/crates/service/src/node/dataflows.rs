@@ -106,11 +106,13 @@ impl Supervisor {
         self.left.retain(|(view, _), _| views.contains_key(view));
 
         // A former process may have left the state of a shard that has no copy in this one. A shard
-        // that cannot be built again stays until its holders have imported it.
+        // stays while reads need it, and if it cannot be built again until its holders have it.
         let histories = Arc::clone(&self.node.cluster.known().holds);
         let me = self.node.cluster.me();
-        let expired = self.left.extract_if(.., |(view, _), since| {
-            LEFT_SHARD_KEPT <= since.elapsed() && histories.can_spare(*view, me)
+        let expired = self.left.extract_if(.., |&(view, shard), since| {
+            LEFT_SHARD_KEPT <= since.elapsed()
+                && !self.dataflows.was_read_within(view, shard, LEFT_SHARD_KEPT)
+                && histories.can_spare(view, me)
         });
         let mut gone = Vec::from_iter(expired.map(|(id, _)| id));
         let is_dropped = |(view, _): &CopyId| !views.contains_key(view) && !tables.contains(view);

@@ -60,7 +60,10 @@ impl Index {
     }
 
     /// Returns rows of the result as the index holds them.
-    fn canonical(&self, rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+    ///
+    /// # Errors
+    /// Fails if the rows have other columns than the result.
+    pub fn canonical(&self, rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
         let mut columns = rows.columns().to_vec();
         for (column, _) in &self.rows.order()[..self.width] {
             columns[*column] = canonical(&columns[*column]);

@@ -46,7 +46,7 @@ pub(crate) struct RowsTable {
     /// The rows to read. Without it, the filters of a scan decide.
     pub(super) chosen: Option<Chosen>,
     source: Arc<OnceLock<Source>>,
-    /// Takes the place of `source` in a view with shards, with the value of [`Source::is_reread`].
+    /// Takes the place of `source` for leased rows, with the value of [`Source::is_reread`].
     shards: Arc<OnceLock<(Leased, bool)>>,
     /// Receives the time of the copy, for a statement that needs it.
     pub(crate) time: Option<SharedTime>,

@@ -25,6 +25,10 @@ fn the_first_version_is_read() {
     let id = ShardId { view: ViewId(3), shard: 0, fingerprint: 77 };
     assert_eq!(ShardRequest::Export(id).encode(), export);
     assert_eq!(ShardRequest::decode(&export), Ok(ShardRequest::Export(id)));
+    let reach_built = [vec![1, 8], word(3), half(0), word(77), half(0)].concat();
+    let request = ShardRequest::ReachBuilt(id, Default::default());
+    assert_eq!(request.encode(), reach_built);
+    assert_eq!(ShardRequest::decode(&reach_built), Ok(request));
 
     let values: ArrayRef = Arc::new(Int64Array::from(vec![5]));
     let rows = RecordBatch::try_from_iter([("n", values)]).unwrap();
