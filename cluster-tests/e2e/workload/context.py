@@ -26,10 +26,11 @@ class Deck(Generic[Item]):
 
 
 class Context:
-    def __init__(self, seed: int, has_policies: bool) -> None:
+    def __init__(self, seed: int, has_policies: bool, has_history: bool) -> None:
         self.random = random.Random(seed)
         self.catalog = Catalog()
         self.has_policies = has_policies
+        self.has_history = has_history
         # The counter is not part of the catalog, so that no number repeats after a restore.
         self.counter = 1000
 

@@ -3,6 +3,7 @@
 import copy
 from collections.abc import Callable, Iterator
 
+from . import history
 from .context import Context
 from .definitions import aggregate_of, create_relation
 from .steps import ADMIN, Fault, Statement, Step
@@ -85,6 +86,9 @@ def expire_events(context: Context, work: Work) -> Iterator[Step]:
     if not context.catalog.readers(stream):
         yield from aggregate_of(context, stream)
     yield Fault("expire", {"stream": EXPIRING})
+    if context.has_history:
+        # No earlier fault may have left the dataflows holding their events for ever.
+        yield Fault("expire", {"stream": history.STREAM})
     assert stream.era is not None
     stream.era += 1
     ours = f"ALTER STREAM {EXPIRING} SET (retention = '365 days')"

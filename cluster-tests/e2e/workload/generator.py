@@ -4,7 +4,7 @@ import random
 from collections.abc import Collection, Iterator, Mapping
 from typing import TypeVar
 
-from . import alterations, definitions, faults, upstream, writes
+from . import alterations, definitions, faults, history, upstream, writes
 from .catalog import Relation
 from .context import Context, Deck
 from .deployment import PASSWORD
@@ -29,7 +29,7 @@ WRITES_EACH = 3
 _DEFINITIONS = {**definitions.ACTIONS, **alterations.ACTIONS}
 #: The names that `--without` accepts.
 FEATURES = ["policies", "subscriptions", *writes.ACTIONS, *_DEFINITIONS, *faults.ACTIONS]
-FEATURES += ["source", *upstream.ACTIONS]
+FEATURES += ["history", "source", *upstream.ACTIONS]
 #: After this many rounds, every action has had its turn.
 ROUNDS_FOR_ALL = max(len(faults.ACTIONS), -(-len(_DEFINITIONS) // DEFINITIONS_EACH_ROUND))
 
@@ -38,13 +38,14 @@ AnyAction = TypeVar("AnyAction")
 
 class Generator:
     def __init__(self, seed: int, without: Collection[str] = ()) -> None:
-        self.context = Context(seed, has_policies="policies" not in without)
+        self.context = Context(seed, "policies" not in without, "history" not in without)
         self.has_subscriptions = "subscriptions" not in without
         self.writes = self._deck(writes.ACTIONS, without)
         self.definitions = self._deck(_DEFINITIONS, without)
         self.faults = self._deck(faults.ACTIONS, without)
         self.has_source = "source" not in without
-        # The source has its own random numbers, so that leaving it out changes no other step.
+        # These have their own random numbers, so that leaving them out changes no other step.
+        self.history_random = random.Random(seed)
         self.upstream_random = random.Random(seed)
         migrations = [action for name, action in upstream.ACTIONS.items() if name not in without]
         self.migrations = Deck(self.upstream_random, migrations)
@@ -78,6 +79,8 @@ class Generator:
             yield from definitions.protect(context, context.catalog.named(name), condition)
         yield from definitions.create_join(context)
         yield from definitions.create_view_of_views(context)
+        if context.has_history:
+            yield from history.set_up()
         if self.has_source:
             yield Fault("create_source")
 
@@ -99,6 +102,8 @@ class Generator:
                 if number % 2 == 0:
                     yield from map(Upstream, self.migrations.deal()(self.upstream_random))
                 yield from self._upstream_writes()
+            if self.context.has_history:
+                yield from history.writes(self.history_random)
             yield from self.definitions.deal()(self.context)
             for _ in range(WRITES_EACH):
                 yield from self.writes.deal()(self.context)
@@ -135,6 +140,8 @@ class Generator:
         catalog = self.context.catalog
         logs = "SELECT body FROM otel_logs"
         readings = [Reading(ADMIN, logs, logs)]
+        if self.context.has_history:
+            readings += history.readings()
         lookups = []
         for user in [ADMIN, *TENANTS]:
             for relation in catalog.relations:
