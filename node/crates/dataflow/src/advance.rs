@@ -55,9 +55,12 @@ impl Stepper<'_> {
     /// Makes the state that of the plan, and returns its progress.
     pub async fn open(&self, mut state: WriteGuard) -> Result<(WriteGuard, Progress), SqlError> {
         if state.progress_of(self.plan).is_none() && !state.change_indexes(self.plan) {
-            state.forks.ended().await;
-            let plan = Arc::clone(self.plan);
-            state = blocking(move || state.open(&plan).map(|()| state)).await??;
+            state = Box::pin(self.add_columns(state)).await?;
+            if !state.change_indexes(self.plan) {
+                state.forks.ended().await;
+                let plan = Arc::clone(self.plan);
+                state = blocking(move || state.open(&plan).map(|()| state)).await??;
+            }
         }
         let progress = state.progress.clone().unwrap_or_default();
         Ok((state, progress))
@@ -72,6 +75,9 @@ impl Stepper<'_> {
     ) -> Result<WriteGuard, SqlError> {
         let own = self.plan.streams.iter().map(|stream| (stream.id, pins[&stream.id].clone()));
         let pins: Pins = own.collect();
+        if !state.is_fork() {
+            self.check_columns()?;
+        }
         state = if self.has_history(state.progress.as_ref(), &pins).await? {
             self.continue_history(state, &pins).await?
         } else {

@@ -99,7 +99,7 @@ pub struct State {
     /// They must have ended before the state is opened again or cleared.
     pub(crate) forks: Forks,
     /// The fork whose state this is, which ends with it.
-    _fork: Option<Arc<Fork>>,
+    fork: Option<Arc<Fork>>,
     pub(crate) stop: Arc<AtomicBool>,
     status: Arc<Mutex<CopyStatus>>,
 }
@@ -241,6 +241,13 @@ impl Dataflows {
 
     fn existing_shard(&self, view: ViewId, shard: u32) -> Option<Arc<DataflowCopy>> {
         self.copies.lock().get(&(view, shard)).cloned()
+    }
+
+    /// Returns the fingerprint in the stored progress of a table, if that can be read. Blocks.
+    #[must_use]
+    pub fn stored_fingerprint(&self, table: ViewId) -> Option<u64> {
+        let stored = self.stores.open(table, 0, false).progress().ok()??;
+        Some(Progress::decode(&stored).ok()?.fingerprint)
     }
 
     fn copies_of(&self, view: ViewId) -> Vec<(u32, Arc<DataflowCopy>)> {
@@ -387,7 +394,7 @@ impl State {
             is_readable: false,
             feed,
             forks: Forks::default(),
-            _fork: None,
+            fork: None,
             stop,
             status,
         }))
@@ -399,8 +406,12 @@ impl State {
         let state = State::new(fork.store(), Arc::default(), Arc::clone(&self.stop));
         let mut state = state.write_owned().await;
         state.progress.clone_from(&self.progress);
-        state._fork = Some(fork);
+        state.fork = Some(fork);
         state
+    }
+
+    pub(crate) fn is_fork(&self) -> bool {
+        self.fork.is_some()
     }
 
     pub(crate) fn status(&self) -> MutexGuard<'_, CopyStatus> {

@@ -13,7 +13,8 @@
 //! 1. [`plan`] and [`pins`]: the inputs. [`copies`] holds this node's copies.
 //! 2. [`maintainer`] locks a copy and chooses its frontier. [`advance`] steps it there, over the
 //!    events that [`ranges`] chooses, and `state` writes the steps. [`step_size`] keeps them
-//!    within their memory, and [`permits`] admits them.
+//!    within their memory, and [`permits`] admits them. `added_columns` keeps the state of a table
+//!    through `ADD COLUMN`.
 //! 3. [`rows`] reads the result, and [`feed`] passes its changes to subscribers. A statement that
 //!    reads a table together with views takes a [`fork`] of it.
 //! 4. A view with shards has a copy for each shard on a few nodes. [`shards`] sends them a
@@ -31,6 +32,7 @@
 //! - An index is read only while the progress of the locked copy says that it is complete.
 #![forbid(unsafe_code)]
 
+mod added_columns;
 pub mod advance;
 pub mod copies;
 pub mod feed;

@@ -1,5 +1,6 @@
 //! The plan of a dataflow: its operators, their inputs and the fingerprints of its state.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
@@ -23,6 +24,9 @@ pub struct DataflowPlan {
     pub fingerprint: u64,
     /// The fingerprint that releases up to cluster version 10 give the plan.
     pub text_fingerprint: u64,
+    /// The text fingerprints of the states that lack only the last columns of this table, each with
+    /// its number of columns. The plan can go on with those.
+    pub narrower: BTreeMap<u64, usize>,
     /// True if the result is a table's own rows.
     pub is_table: bool,
     /// The shard that the graph computes. A view without shards has only shard 0.

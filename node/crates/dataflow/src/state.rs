@@ -15,7 +15,7 @@ use arrow::array::RecordBatch;
 use bytes::Bytes;
 
 use crate::copies::{Dataflows, State};
-use crate::feed::Update;
+use crate::feed::{Feed, Update};
 use crate::plan::DataflowPlan;
 
 impl State {
@@ -36,6 +36,23 @@ impl State {
         let progress = progress.clone();
         self.status().progress = progress;
         true
+    }
+
+    /// Makes a [narrower](DataflowPlan::narrower) state with this stored progress that of the plan.
+    /// Its subscriptions end, because they have the former columns.
+    pub(super) fn add_columns(
+        &mut self,
+        plan: &DataflowPlan,
+        stored: &Progress,
+    ) -> Result<(), StepError> {
+        let progress = self.progress.take();
+        self.close();
+        self.feed = Feed::default();
+        let mut writes = Writes::default();
+        writes.put_fingerprint(plan.fingerprint);
+        self.write(plan, &writes, stored)?;
+        self.progress = progress.map(|it| Progress { fingerprint: plan.fingerprint, ..it });
+        Ok(())
     }
 
     /// Makes the next user open the state again.

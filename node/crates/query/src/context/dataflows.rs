@@ -165,7 +165,8 @@ impl Context {
     }
 
     pub(crate) fn table_plan(&self, table: &Arc<Stream>) -> Result<Arc<DataflowPlan>, SqlError> {
-        self.table_plans.get(&self.base, &self.host.catalog(), table)
+        let dataflows = self.host.dataflows();
+        self.table_plans.get(&self.base, &self.host.catalog(), dataflows.as_deref(), table)
     }
 
     /// Returns the plan of a generation according to the present catalog.

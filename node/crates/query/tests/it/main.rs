@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod access;
+mod added_columns;
 mod aggregates;
 mod alter_stream;
 mod conditional_arguments;

@@ -12,6 +12,7 @@ use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, Rows, SortField};
 
+use super::added_columns::{AddedColumn, Tail};
 use super::changes::{Changes, conform};
 
 /// The index of a column, and its order.
@@ -28,6 +29,8 @@ pub(super) fn ascending(columns: impl IntoIterator<Item = usize>) -> Vec<SortKey
 pub(super) struct KeyCodec {
     pub keys: Vec<SortKey>,
     converter: RowConverter,
+    /// The last of the keys, if those are the added columns of a table.
+    pub tail: Tail,
 }
 
 /// Encodes and decodes whole rows.
@@ -37,8 +40,14 @@ pub(super) struct RowCodec {
     pub all: KeyCodec,
 }
 
-/// Encoded rows. Arrow cannot represent rows without columns.
-pub(super) struct EncodedRows(Option<Rows>);
+/// Encoded rows.
+pub(super) enum EncodedRows {
+    /// Arrow cannot represent rows without columns.
+    Empty,
+    Whole(Rows),
+    /// See [`Tail::shorten`].
+    Shortened(Vec<Vec<u8>>),
+}
 
 /// Changes in which each row occurs once and has a weight, in the order of a codec.
 pub(super) struct SortedChanges {
@@ -53,7 +62,8 @@ impl KeyCodec {
         let field = |(column, options): &SortKey| {
             SortField::new_with_options(schema.field(*column).data_type().clone(), *options)
         };
-        Ok(KeyCodec { converter: RowConverter::new(keys.iter().map(field).collect())?, keys })
+        let converter = RowConverter::new(keys.iter().map(field).collect())?;
+        Ok(KeyCodec { keys, converter, tail: Tail::default() })
     }
 
     pub fn encode(&self, rows: &RecordBatch) -> Result<EncodedRows, ArrowError> {
@@ -63,8 +73,14 @@ impl KeyCodec {
 
     /// Encodes one array for each key.
     pub fn encode_columns(&self, columns: &[ArrayRef]) -> Result<EncodedRows, ArrowError> {
-        let rows = (!columns.is_empty()).then(|| self.converter.convert_columns(columns));
-        Ok(EncodedRows(rows.transpose()?))
+        if columns.is_empty() {
+            return Ok(EncodedRows::Empty);
+        }
+        let rows = self.converter.convert_columns(columns)?;
+        if self.tail.width() == 0 {
+            return Ok(EncodedRows::Whole(rows));
+        }
+        self.tail.shorten(&rows, columns).map(EncodedRows::Shortened)
     }
 }
 
@@ -77,6 +93,21 @@ impl RowCodec {
         Ok(RowCodec { schema: Arc::clone(schema), all })
     }
 
+    /// Moves added columns to the tail, unless they are among the `leading` first keys.
+    pub fn store_as_added(
+        &mut self,
+        leading: usize,
+        added: &[AddedColumn],
+    ) -> Result<(), ArrowError> {
+        let is_leading = |column| self.all.keys[..leading].iter().any(|(key, _)| *key == column);
+        let moved = Vec::from_iter(added.iter().filter(|it| !is_leading(it.column)));
+        let mut keys = self.all.keys.clone();
+        keys.retain(|(key, _)| moved.iter().all(|it| it.column != *key));
+        keys.extend(ascending(moved.iter().map(|it| it.column)));
+        self.all = KeyCodec { tail: Tail::new(&moved)?, ..KeyCodec::new(&self.schema, keys)? };
+        Ok(())
+    }
+
     pub fn decode<'a>(
         &self,
         rows: impl IntoIterator<Item = &'a [u8]>,
@@ -85,8 +116,14 @@ impl RowCodec {
         if rows.is_empty() {
             return Ok(RecordBatch::new_empty(Arc::clone(&self.schema)));
         }
-        let parser = self.all.converter.parser();
-        let decoded = self.all.converter.convert_rows(rows.iter().map(|row| parser.parse(row)))?;
+        let KeyCodec { converter, tail, .. } = &self.all;
+        let parser = converter.parser();
+        let decoded = if tail.width() == 0 {
+            converter.convert_rows(rows.iter().map(|row| parser.parse(row)))?
+        } else {
+            let whole = rows.iter().map(|row| tail.complete(row)).collect::<Result<Vec<_>, _>>()?;
+            converter.convert_rows(whole.iter().map(|row| parser.parse(row)))?
+        };
 
         // The columns were encoded in sort order. Put them back in that of the schema.
         let mut columns = vec![None; self.schema.fields().len()];
@@ -121,7 +158,11 @@ impl RowCodec {
 
 impl EncodedRows {
     pub fn get(&self, row: usize) -> &[u8] {
-        self.0.as_ref().map_or(&[], |rows| rows.row(row).data())
+        match self {
+            EncodedRows::Empty => &[],
+            EncodedRows::Whole(rows) => rows.row(row).data(),
+            EncodedRows::Shortened(rows) => &rows[row],
+        }
     }
 
     /// Splits the first `count` rows into runs of equal ones.

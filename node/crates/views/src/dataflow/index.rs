@@ -148,7 +148,7 @@ impl Index {
         let last = self.skip(stored, partition, (ranks.end - 1).max(0))?.start;
         if last < partition.end {
             let row = self.rows.codec.decode([&last[self.rows.prefix.len()..]])?;
-            let peers = self.leading(&row, ranking.peers.unwrap_or(row.num_columns()))?;
+            let peers = self.leading(&row, ranking.peers.unwrap_or(self.rows.order().len()))?;
             range.end = self.rows.starting_with(peers.get(0)).end;
         }
         Ok(range)
@@ -169,7 +169,7 @@ impl Index {
         let rows = self.canonical(rows)?;
         let space = self.space(stored);
         let partitions = self.leading(&rows, ranking.partition)?;
-        let peers = self.leading(&rows, ranking.peers.unwrap_or(rows.num_columns()))?;
+        let peers = self.leading(&rows, ranking.peers.unwrap_or(self.rows.order().len()))?;
         let mut ranks = Vec::with_capacity(rows.num_rows());
         for run in peers.runs(rows.num_rows()) {
             let partition = partitions.get(run.start);

@@ -27,10 +27,11 @@
 //!    `window` (with `pass`, `reranking`, `reach` and `neighbourhood`) and `timer` are
 //!    the operators.
 //! 4. `output` stores and reads the result, and `index` (with `counts`) its further orders.
-//!    `index_work` builds and removes those.
+//!    `index_work` builds and removes those. `added_columns` lets a table gain columns.
 //! 5. `progress` records the position, and `fingerprint` the graph to which the state belongs.
 //! 6. `key_widths` finds state that older releases have falsified.
 
+mod added_columns;
 mod band;
 mod calls;
 mod candidates;
@@ -60,6 +61,7 @@ mod unnest;
 mod upsert;
 mod window;
 
+pub use self::added_columns::AddedColumn;
 pub use self::band::{Band, BandLimit};
 pub use self::calls::Call;
 pub use self::changes::{Changes, canonical, conform, nullable};

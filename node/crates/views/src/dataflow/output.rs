@@ -64,10 +64,11 @@ impl Output {
         &self.codec.schema
     }
 
-    /// Returns all columns, in the order by which the rows are sorted.
+    /// Returns the columns by which the rows are sorted: all but the added ones of a table.
     #[must_use]
     pub fn order(&self) -> &[SortKey] {
-        &self.codec.all.keys
+        let KeyCodec { keys, tail, .. } = &self.codec.all;
+        &keys[..keys.len() - tail.width()]
     }
 
     /// Returns the codec of the first `width` columns of the order.
@@ -173,6 +174,7 @@ impl Output {
         let mut rows = Vec::new();
         let mut rows_max = FIRST_BATCH_ROWS;
         let mut bytes = 0;
+        let omitted_bytes = self.codec.all.tail.omitted_bytes_max();
         let mut flush = |rows: Vec<Vec<u8>>| match self.codec.decode(rows.iter().map(Vec::as_slice))
         {
             Ok(batch) => emit(batch).map_break(Ok),
@@ -180,7 +182,7 @@ impl Output {
         };
         let mut flow = self.visit(stored, range, |row| {
             rows.push(row.to_vec());
-            bytes += row.len();
+            bytes += row.len() + omitted_bytes;
             if rows.len() < rows_max && bytes < BATCH_BYTES_MAX {
                 return ControlFlow::Continue(());
             }

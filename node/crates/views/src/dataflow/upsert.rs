@@ -45,7 +45,7 @@ pub struct Upsert {
     key: KeyCodec,
     /// The input column of each output column, unless that is always null.
     columns: Vec<Option<usize>>,
-    output: RowCodec,
+    pub(super) output: RowCodec,
 }
 
 /// The row of a key, and the last event of the step that has changed it.

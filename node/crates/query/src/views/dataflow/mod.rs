@@ -4,6 +4,7 @@
 //! its nodes, with the help of `tables`, `joins` (with `bands`), `aggregates`, `windows` and
 //! `timers` (with `clock`).
 
+mod added_columns;
 mod aggregates;
 mod bands;
 mod builder;
@@ -21,6 +22,7 @@ mod text_fingerprint;
 mod timers;
 mod windows;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
@@ -134,6 +136,7 @@ impl Builder<'_> {
             order: result.order,
             fingerprint,
             text_fingerprint,
+            narrower: BTreeMap::new(),
             is_table,
             shard: 0,
             others: None,

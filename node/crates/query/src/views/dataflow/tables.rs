@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use alluvium_core::ids::ViewId;
 use alluvium_core::schema::table::CHANGE_COLUMNS;
 use alluvium_core::stream::{Stream, StreamCatalog};
+use alluvium_dataflow::copies::Dataflows;
 use alluvium_dataflow::plan::{DataflowPlan, Note};
 use alluvium_formats::columns::{APPENDED_AT, query_schema};
 use alluvium_sql::error::SqlError;
@@ -14,18 +16,20 @@ use datafusion::execution::SessionState;
 use parking_lot::Mutex;
 
 use super::builder::{Builder, Edge, unstorable};
-use super::{indexes_of, text_fingerprint};
+use super::{added_columns, indexes_of, text_fingerprint};
 
 /// The latest [`plan`] of each table, by its name.
 #[derive(Debug, Default)]
 pub(crate) struct TablePlans(Mutex<BTreeMap<String, Arc<DataflowPlan>>>);
 
 impl TablePlans {
-    /// Returns the plan for this definition. A miss evicts the tables that `catalog` lacks.
+    /// Returns the plan for this definition and the state in `dataflows`. A miss evicts the tables
+    /// that `catalog` lacks.
     pub fn get(
         &self,
         state: &SessionState,
         catalog: &StreamCatalog,
+        dataflows: Option<&Dataflows>,
         table: &Arc<Stream>,
     ) -> Result<Arc<DataflowPlan>, SqlError> {
         let name = &table.definition.name;
@@ -33,9 +37,25 @@ impl TablePlans {
         if let Some(known) = known.filter(|known| known.streams[0] == *table) {
             return Ok(known);
         }
-        let planned = Arc::new(plan(state, table)?);
+        let mut planned = plan(state, table)?;
+        if let Some(stored) =
+            dataflows.and_then(|it| it.stored_fingerprint(ViewId::of_table(table.id)))
+        {
+            planned = added_columns::adapt(planned, table, stored)?;
+        }
+        let planned = Arc::new(planned);
+
+        // The state may change, but all statements must use one plan for the latest definition.
         let mut plans = self.0.lock();
         plans.retain(|name, _| catalog.contains_key(name));
+        if let Some(known) = plans.get(name).filter(|known| known.streams[0].id == table.id) {
+            if known.streams[0] == *table {
+                return Ok(Arc::clone(known));
+            }
+            if table.definition.schema.version() < known.streams[0].definition.schema.version() {
+                return Ok(planned);
+            }
+        }
         plans.insert(name.clone(), Arc::clone(&planned));
         Ok(planned)
     }

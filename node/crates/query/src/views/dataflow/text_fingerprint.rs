@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use alluvium_core::ids::ViewId;
+use alluvium_core::ids::{StreamId, ViewId};
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::Stream;
 use alluvium_views::dataflow::{Node, Operator};
@@ -32,23 +32,37 @@ pub(super) fn of_view(
         _ => false,
     };
     let suffix = if nodes.iter().any(is_newer) { "|newer" } else { "" };
-    of_text(streams, &format!("{inlined}|{}{suffix}", plan.display_indent_schema()))
+    let ids = streams.iter().map(|stream| stream.id);
+    of_text(ids, &format!("{inlined}|{}{suffix}", plan.display_indent_schema()))
 }
 
 /// Returns the fingerprint of the rows of a table.
 pub(super) fn of_table(table: &Arc<Stream>) -> u64 {
-    of_text(std::slice::from_ref(table), &columns_text(&table.definition.schema))
+    of_text([table.id], &list(column_texts(&table.definition.schema)))
 }
 
-fn of_text(streams: &[Arc<Stream>], text: &str) -> u64 {
-    let ids = list(streams.iter().map(|stream| format!("StreamId({})", stream.id.0)));
+/// Returns the fingerprints of rows that were built with the first `built` columns of a table: the
+/// one that they had then, and the one after each further column was added.
+pub(super) fn of_growing_table(table: &Stream, built: usize) -> Vec<u64> {
+    let columns = column_texts(&table.definition.schema);
+    let mut fingerprint = of_text([table.id], &list(&columns[..built]));
+    let mut fingerprints = vec![fingerprint];
+    for column in &columns[built..] {
+        fingerprint = hash(&format!("{fingerprint}|added {column}"));
+        fingerprints.push(fingerprint);
+    }
+    fingerprints
+}
+
+fn of_text(streams: impl IntoIterator<Item = StreamId>, text: &str) -> u64 {
+    let ids = list(streams.into_iter().map(|stream| format!("StreamId({})", stream.0)));
     hash(&format!("{VERSIONS}|{ids}|{text}"))
 }
 
 /// Returns the stored name and the type of each column of a table.
-fn columns_text(schema: &StreamSchema) -> String {
+fn column_texts(schema: &StreamSchema) -> Vec<String> {
     let columns = schema.stored_columns().iter().zip(schema.own_columns());
-    list(columns.map(|(stored, column)| {
+    Vec::from_iter(columns.map(|(stored, column)| {
         format!("({}, {})", quoted(&stored.name), type_text(&column.column_type))
     }))
 }
