@@ -11,8 +11,8 @@ use cluster_e2e::cluster::{Cluster, Side};
 use cluster_e2e::node::{Node, NodeOptions};
 
 use crate::steps::{
-    WAIT_MAX, assert_number, assert_once_available, command, fixture_node, number, run,
-    sealing_node, wait_background, wait_switched,
+    WAIT_MAX, assert_number, assert_once_available, assert_refused, command, fixture_node, number,
+    run, sealing_node, wait_background, wait_switched,
 };
 use crate::{clients, skip};
 
@@ -221,6 +221,49 @@ async fn a_large_row_stops_neither_a_table_with_indexes_nor_a_view() -> Result<(
     run(&client, &statements).await?;
     assert_number(&client, "SELECT length(body)::bigint FROM docs WHERE a = 1", 3_000_001).await?;
     assert_number(&client, "SELECT sum(length(body))::bigint FROM v", 6 * 3_000_006).await
+}
+
+#[tokio::test]
+async fn a_table_holds_a_row_of_the_largest_size_and_refuses_a_larger_one() -> Result<()> {
+    let mut node = Node::start(NodeOptions::default().set("ALLUVIUM_MEMORY_BYTES", "1GB")).await?;
+    let client = node.client().await?;
+    // The limit is 33,554,432 bytes.
+    let statements = [
+        "CREATE TABLE docs (id TEXT PRIMARY KEY, body TEXT)",
+        "CREATE INDEX ON docs (body)",
+        "INSERT INTO docs VALUES (repeat('k', 1000000), repeat('x', 32550000))",
+    ];
+    run(&client, &statements).await?;
+    assert_refused(&client, "INSERT INTO docs VALUES ('b', repeat('x', 33560000))", "limit").await;
+    assert_number(&client, "SELECT count(*) FROM docs WHERE body > 'w'", 1).await?;
+
+    node.kill().await?;
+    node.restart().await?;
+    let client = node.client().await?;
+    run(&client, &["INSERT INTO docs VALUES ('a', 'short')"]).await?;
+    assert_number(&client, "SELECT sum(length(body))::bigint FROM docs", 32_550_005).await?;
+    run(&client, &["DELETE FROM docs WHERE id > 'b'"]).await?;
+    assert_number(&client, "SELECT count(*) FROM docs", 1).await
+}
+
+#[tokio::test]
+async fn a_table_holds_a_row_with_the_most_items_and_refuses_more() -> Result<()> {
+    let node = Node::start(NodeOptions::default().set("ALLUVIUM_MEMORY_BYTES", "1GB")).await?;
+    let client = node.client().await?;
+    let flags = |count: u32| format!("(SELECT array_agg(true) FROM generate_series(1, {count}))");
+    let create = "CREATE TABLE t (id INT PRIMARY KEY, flags BOOLEAN[], \
+                  marks STRUCT<a BOOLEAN, b BOOLEAN, c BOOLEAN, d BOOLEAN>[])";
+    let largest = format!("INSERT INTO t (id, flags) SELECT 1, {}", flags(4_194_304));
+    run(&client, &[create, &largest, "INSERT INTO t (id) VALUES (2)"]).await?;
+
+    let cause = "may have 4194304";
+    let more = flags(4_194_305);
+    assert_refused(&client, &format!("INSERT INTO t (id, flags) SELECT 3, {more}"), cause).await;
+    assert_refused(&client, &format!("UPDATE t SET flags = {more} WHERE id = 2"), cause).await;
+    let row = format!(r#"{{"id": 3, "marks": [{}]}}"#, vec!["{}"; 900_000].join(","));
+    let status = client.append(json_request("t", None, row)).await.expect_err("it has too many");
+    ensure!(status.message().contains(cause), "{status:?}");
+    assert_number(&client, "SELECT sum(cardinality(flags))::bigint FROM t", 4_194_304).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

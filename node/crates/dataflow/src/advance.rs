@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use alluvium_core::time::Time;
 use alluvium_core::view::View;
-use alluvium_formats::rows::own_bytes;
+use alluvium_formats::rows::{item_count, own_bytes};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Limits, Operator, Progress, StepError, conform};
 use arrow::array::RecordBatch;
@@ -25,6 +25,9 @@ use crate::step_size::StepSize;
 
 /// The most events in a step of a table that counts as small.
 const SMALL_STEP_EVENTS_MAX: u64 = 1_024;
+
+/// The memory that the item of an array takes while its row is encoded, besides its value.
+const ITEM_BYTES: usize = 16;
 
 /// The time by which a copy may be ahead of the clock. Its time never goes back, so it stands still
 /// until the clock has caught up. Beyond this, the clock was wrong, and the copy is built again.
@@ -260,7 +263,9 @@ impl Stepper<'_> {
         }
         let mut rows = self.host.read_events(stream, pins, &scan.columns).await?;
         while let Some(batch) = rows.try_next().await? {
-            let Some(left) = bytes_left.checked_sub(2 * own_bytes(&batch)) else { return Ok(None) };
+            let bytes =
+                2 * own_bytes(&batch) + ITEM_BYTES * item_count(&batch, 0..batch.num_rows());
+            let Some(left) = bytes_left.checked_sub(bytes) else { return Ok(None) };
             *bytes_left = left;
             batches.push(batch);
         }

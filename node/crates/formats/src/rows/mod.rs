@@ -26,6 +26,7 @@ mod error;
 mod intake;
 pub mod interval;
 mod ipc;
+mod items;
 mod json;
 mod key;
 mod names;
@@ -55,6 +56,7 @@ pub use self::intake::{
 };
 pub use self::interval::interval;
 pub use self::ipc::{MessageValidator, decode_ipc, decode_ipc_joined, read_ipc, read_parted_ipc};
+pub use self::items::{ROW_ITEMS_MAX, item_count};
 pub(crate) use self::json::parts as json_parts;
 pub use self::json::{decode_json, decode_json_joined, is_json};
 pub use self::names::{Match, Names};

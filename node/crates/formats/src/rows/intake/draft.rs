@@ -15,7 +15,7 @@ use super::{Compute, Intake, Omitted, Sifted, has_default, is_generated};
 use crate::columns::{field, log_schema};
 use crate::rows::cast::cast_column;
 use crate::rows::value_error::{ValueError, ValueErrorKind};
-use crate::rows::{InvalidRows, UNPACKED_BYTES_MAX, own_bytes};
+use crate::rows::{InvalidRows, ROW_ITEMS_MAX, UNPACKED_BYTES_MAX, item_count, own_bytes};
 
 /// The rows that are retried together after a step has failed for the whole batch. Only the rows of
 /// a failing block are tried one by one.
@@ -118,6 +118,7 @@ impl Draft<'_> {
             |column: &Column| intake.compute.is_some() || column.options.computed.is_none();
         self.check_change_columns(intake.schema)?;
         self.check_nulls(intake.schema, is_final)?;
+        self.check_items(intake.schema)?;
         let bytes = own_bytes(&self.batch);
         if UNPACKED_BYTES_MAX <= bytes {
             return Err(InvalidRows::TooManyUnpackedBytes { bytes: bytes as u64 });
@@ -171,6 +172,26 @@ impl Draft<'_> {
             })?;
         }
         Ok(())
+    }
+
+    /// Rejects the rows that a table could not store, because their arrays have too many items.
+    fn check_items(&mut self, schema: &StreamSchema) -> Result<(), InvalidRows> {
+        if !schema.is_table() || item_count(&self.batch, 0..self.batch.num_rows()) <= ROW_ITEMS_MAX
+        {
+            return Ok(());
+        }
+        let batch = self.batch.clone();
+        self.retain(|row| {
+            let count = item_count(&batch, row..row + 1);
+            if count <= ROW_ITEMS_MAX {
+                return Ok(());
+            }
+            let reason = format!(
+                "its arrays have {count} items, and those of a table's row may have \
+                 {ROW_ITEMS_MAX}; divide them among several rows, or store them as BYTEA"
+            );
+            Err(InvalidRows::Row { row: row as u64, reason })
+        })
     }
 
     /// Enforces NOT NULL. An event that deletes a row of a table needs only its key.
