@@ -18,6 +18,7 @@ use tokio::sync::{OwnedRwLockWriteGuard, RwLock, mpsc};
 
 use super::feed::{Backlog, Feed, Joining};
 use super::fork::{Fork, Forks};
+use super::hot::{Caches, Ticket};
 use super::permits::{SHARED_PERMITS, StepPermits};
 use super::plan::DataflowPlan;
 use super::rates::{Rates, Timer};
@@ -46,6 +47,7 @@ pub struct Dataflows {
     /// The tasks that merge the changes of shards for subscribers.
     pub(crate) relays: Mutex<BTreeMap<RelayId, mpsc::UnboundedSender<Joining>>>,
     pub(crate) steps: StepPermits,
+    pub(crate) caches: Caches,
     pub(crate) step_bytes_max: usize,
     /// The changes that wait for subscribers.
     pub backlog: Arc<Backlog>,
@@ -94,6 +96,8 @@ pub struct State {
     pub progress: Option<Progress>,
     /// True if the streams were pinned at the frontiers of `progress`.
     pub(crate) is_readable: bool,
+    /// The cache that agrees with the store.
+    pub(crate) cache: Option<Ticket>,
     /// The subscribers.
     pub feed: Feed,
     /// They must have ended before the state is opened again or cleared.
@@ -135,6 +139,7 @@ impl Dataflows {
             stores,
             copies: Mutex::default(),
             steps: StepPermits::new(step_bytes_max),
+            caches: Caches::new(0),
             step_bytes_max,
             backlog: Backlog::new(memory_bytes / 5),
             step_events_max: 32_768,
@@ -144,6 +149,12 @@ impl Dataflows {
             mutant: None,
             clock: None,
         }
+    }
+
+    /// Keeps hot state in this much further memory between steps.
+    #[must_use]
+    pub fn with_hot_bytes(self, bytes_max: usize) -> Dataflows {
+        Dataflows { caches: Caches::new(bytes_max), ..self }
     }
 
     /// Limits the number of events in one step.
@@ -392,6 +403,7 @@ impl State {
             store,
             progress,
             is_readable: false,
+            cache: None,
             feed,
             forks: Forks::default(),
             fork: None,
@@ -420,7 +432,7 @@ impl State {
 
     /// Deletes the state, and ends its subscriptions. Blocks.
     pub fn clear(&mut self) -> Result<(), SqlError> {
-        (self.progress, self.is_readable) = (None, false);
+        self.close();
         self.feed = Feed::default();
         let mut status = self.status();
         *status = CopyStatus {

@@ -14,7 +14,7 @@
 //! 2. [`maintainer`] locks a copy and chooses its frontier. [`advance`] steps it there, over the
 //!    events that [`ranges`] chooses, and `state` writes the steps. [`step_size`] keeps them
 //!    within their memory, and [`permits`] admits them. `added_columns` keeps the state of a table
-//!    through `ADD COLUMN`.
+//!    through `ADD COLUMN`, and `hot` keeps what steps use in memory.
 //! 3. [`rows`] reads the result, and [`feed`] passes its changes to subscribers. A statement that
 //!    reads a table together with views takes a [`fork`] of it.
 //! 4. A view with shards has a copy for each shard on a few nodes. [`shards`] sends them a
@@ -39,6 +39,7 @@ pub mod feed;
 pub mod fork;
 mod history;
 pub mod host;
+mod hot;
 mod leases;
 pub mod maintainer;
 pub mod permits;

@@ -11,6 +11,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// The number of permits that any step may take.
 pub(crate) const SHARED_PERMITS: usize = 2;
 
+/// The number of steps that can run at once.
+pub(crate) const PERMITS: usize = SHARED_PERMITS + 2;
+
 /// Decides which permits a step may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepKind {

@@ -58,6 +58,7 @@ impl State {
     /// Makes the next user open the state again.
     pub(super) fn close(&mut self) {
         (self.progress, self.is_readable) = (None, false);
+        self.cache = None;
     }
 
     /// Deletes any state, which may have rows that are due to be erased.
@@ -139,8 +140,8 @@ impl State {
         let writes = index_slice(&plan.graph, &*self.store, &mut progress, bytes_max)?;
 
         // If the write fails, only the store knows whether it had an effect.
-        let was_readable = std::mem::take(&mut self.is_readable);
-        self.progress = None;
+        let was_readable = self.is_readable;
+        self.close();
         self.write(plan, &writes, &progress)?;
         self.status().has_leftovers |= removal_count(&progress) < removals;
         self.status().progress.clone_from(&progress);
@@ -173,8 +174,14 @@ impl State {
         dataflows: &Dataflows,
     ) -> Result<(), StepError> {
         let is_first = progress.usage.is_empty();
-        let Stepped { mut writes, changes, emitted } =
-            dataflow::step(&plan.graph, events, &*self.store, &mut progress, limits)?;
+        let mut loan = if self.is_fork() { None } else { dataflows.caches.lend(&mut self.cache) };
+        let Stepped { mut writes, changes, emitted } = match &mut loan {
+            Some(loan) => {
+                let cached = loan.cache.over(&*self.store, &progress)?;
+                dataflow::step(&plan.graph, events, &cached, &mut progress, limits)?
+            }
+            None => dataflow::step(&plan.graph, events, &*self.store, &mut progress, limits)?,
+        };
         if is_first {
             writes.put_fingerprint(plan.fingerprint);
         }
@@ -186,9 +193,14 @@ impl State {
             && self.progress.as_ref().is_some_and(|known| known.frontiers == progress.frontiers);
 
         // If the write fails, only the store knows whether it had an effect.
-        (self.progress, self.is_readable) = (None, false);
+        let cache = self.cache;
+        self.close();
         let feed = std::mem::take(&mut self.feed);
         self.write(plan, &writes, &progress)?;
+        if let Some(loan) = &mut loan {
+            loan.cache.write(&writes);
+        }
+        self.cache = cache;
         self.feed = feed;
         self.status().rates.add(&emitted, dataflows.now());
         if !changes.weights.is_empty() {

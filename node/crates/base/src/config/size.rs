@@ -19,6 +19,8 @@ pub struct Memory {
     pub group_bytes: usize,
     /// The share for the steps of dataflows, and the changes that wait for their subscribers.
     pub dataflow_bytes: usize,
+    /// The share for the state that dataflows keep in memory between their steps.
+    pub hot_state_bytes: usize,
     /// The share for the block cache of the databases.
     pub cache_bytes: usize,
     /// The share for blocks from tiered storage.
@@ -52,7 +54,8 @@ impl Memory {
             append_bytes: part(3, 8),
             group_bytes: size(part(8, 16)),
             dataflow_bytes: size(part(5, 32)),
-            cache_bytes: size(part(4, 32)),
+            hot_state_bytes: size(part(1, 8)),
+            cache_bytes: size(part(3, 24)),
             tier_cache_bytes: 0,
             footer_bytes: size(part(1, 8).min(256 << 20)),
             log_memtable_bytes: size(part(2, 16).min(256 << 20)),
@@ -275,7 +278,7 @@ mod tests {
         for total in [Memory::DIVISIBLE_BYTES_MIN, 1_000_000_007, 1 << 40] {
             let it = Memory::share(total);
             let memtables = 3 * it.log_memtable_bytes + 2 * it.state_memtable_bytes;
-            let caches = it.group_bytes + it.cache_bytes + it.footer_bytes;
+            let caches = it.group_bytes + it.hot_state_bytes + it.cache_bytes + it.footer_bytes;
             let work = it.query_bytes + it.tail_bytes + it.append_bytes + it.dataflow_bytes as u64;
             let used = work + (memtables + caches) as u64;
             assert!(total / 8 * 6 < used && used <= total, "{it:?}");

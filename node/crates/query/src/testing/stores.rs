@@ -28,6 +28,8 @@ pub struct Contents {
     pub is_damaged: bool,
     /// The number of entries that scans have visited.
     pub visited: u64,
+    /// The number of keys that were looked up, and of forward scans.
+    pub reads: u64,
     /// The number of writes after which all others fail, as if the node had crashed.
     pub writes_left: Option<u64>,
 }
@@ -55,7 +57,8 @@ impl MemStore {
 
 impl Stored for MemStore {
     fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StorageError> {
-        let contents = self.contents();
+        let mut contents = self.contents();
+        contents.reads += keys.len() as u64;
         Ok(keys.iter().map(|key| contents.entries.get(*key).cloned()).collect())
     }
 
@@ -65,6 +68,7 @@ impl Stored for MemStore {
         end: Option<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError> {
+        self.contents().reads += 1;
         let entries = Arc::clone(&self.contents().entries);
         let range = entries.range(start.to_vec()..);
         let mut range = range.take_while(|(key, _)| end.is_none_or(|end| key.as_slice() < end));

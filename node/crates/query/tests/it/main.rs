@@ -11,6 +11,7 @@ mod corrections;
 mod create_stream;
 mod dataflow_audit;
 mod dataflow_bands;
+mod dataflow_cache;
 mod dataflow_properties;
 mod dataflow_slices;
 mod dataflow_time;

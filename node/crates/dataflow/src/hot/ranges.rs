@@ -1,0 +1,112 @@
+//! Ranges of keys of which all stored entries are in memory.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+/// The memory that an entry or a range takes beyond its two byte strings.
+const OVERHEAD: usize = 128;
+
+/// Returns the memory of an entry, or of the bounds of a range.
+pub(super) fn memory(first: &[u8], second: &[u8]) -> usize {
+    OVERHEAD + first.len() + second.len()
+}
+
+/// Returns the smallest key after `key`.
+pub(super) fn successor(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+/// All entries in `[start, end)`.
+#[derive(Debug)]
+pub(super) struct Range {
+    pub start: Vec<u8>,
+    pub end: Vec<u8>,
+    pub entries: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+/// A part of a store.
+#[derive(Debug, Default)]
+pub(super) struct Ranges {
+    /// The end of each range, by its start. No two overlap or touch.
+    ends: BTreeMap<Vec<u8>, Vec<u8>>,
+    entries: BTreeMap<Vec<u8>, Vec<u8>>,
+    bytes: usize,
+}
+
+impl Range {
+    /// Returns the range of one key.
+    pub fn of_key(key: &[u8], value: Option<&[u8]>) -> Range {
+        let entries = Vec::from_iter(value.map(|value| (key.to_vec(), value.to_vec())));
+        Range { start: key.to_vec(), end: successor(key), entries }
+    }
+
+    /// Returns the memory of [`Range::of_key`].
+    pub fn bytes_of_key(key: &[u8], value: Option<&[u8]>) -> usize {
+        memory(key, key) + 1 + value.map_or(0, |value| memory(key, value))
+    }
+}
+
+impl Ranges {
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the number of ranges and entries.
+    pub fn count(&self) -> usize {
+        self.ends.len() + self.entries.len()
+    }
+
+    /// Returns the end of the range that has a key, if there is one.
+    pub fn end_of(&self, key: &[u8]) -> Option<&[u8]> {
+        let (_, end) = self.last_from(key)?;
+        (key < end).then_some(end)
+    }
+
+    /// Returns the value of a key that lies in a range.
+    pub fn get(&self, key: &[u8]) -> Option<&Vec<u8>> {
+        self.entries.get(key)
+    }
+
+    /// Returns the entries in `[start, end)`, which must not be empty.
+    pub fn entries(&self, start: &[u8], end: &[u8]) -> impl Iterator<Item = (&Vec<u8>, &Vec<u8>)> {
+        self.entries.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end)))
+    }
+
+    /// Adds a range, and merges it with those that it overlaps or touches.
+    pub fn add(&mut self, range: Range) {
+        let Range { mut start, mut end, entries } = range;
+        while let Some((other, _)) =
+            self.last_from(&end).filter(|(_, last)| start.as_slice() <= *last)
+        {
+            let other_start = other.to_vec();
+            let Some(other_end) = self.ends.remove(&other_start) else { break };
+            self.bytes -= memory(&other_start, &other_end);
+            start = start.min(other_start);
+            end = end.max(other_end);
+        }
+        self.bytes += memory(&start, &end);
+        self.ends.insert(start, end);
+        for (key, value) in entries {
+            self.put(key, value);
+        }
+    }
+
+    /// Sets the value of a key that lies in a range.
+    pub fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        self.delete(&key);
+        self.bytes += memory(&key, &value);
+        self.entries.insert(key, value);
+    }
+
+    pub fn delete(&mut self, key: &[u8]) {
+        if let Some(value) = self.entries.remove(key) {
+            self.bytes -= memory(key, &value);
+        }
+    }
+
+    /// Returns the bounds of the last range that does not start after a key.
+    fn last_from(&self, key: &[u8]) -> Option<(&[u8], &[u8])> {
+        let mut earlier = self.ends.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
+        earlier.next_back().map(|(start, end)| (start.as_slice(), end.as_slice()))
+    }
+}
