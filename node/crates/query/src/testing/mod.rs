@@ -185,6 +185,11 @@ impl MemHost {
         self.stores.get(view.unwrap_or_else(|| ViewId::of_table(self.catalog()[name].id)), 0, false)
     }
 
+    /// Returns the stored state of all dataflows.
+    pub fn stores(&self) -> Arc<MemStores> {
+        Arc::clone(&self.stores)
+    }
+
     /// Opens the dataflows again from their stored state, with these limits for their steps.
     pub fn restart_dataflows(&self, memory_bytes: usize, step_events: u64) {
         let dataflows =

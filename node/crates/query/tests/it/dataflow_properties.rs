@@ -2,21 +2,32 @@
 //! and slices, and crashes. After each round a dataflow must equal its query, whole and in shards,
 //! and at the end its state must equal that of a rebuild byte for byte.
 //!
+//! The cases on RocksDB also have a column of any type, a small budget, and a clock that goes back.
+//!
 //! `ALLUVIUM_CASES` sets the number of cases, and `ALLUVIUM_SEED` the seed of the first. That alone
 //! reruns one case.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
+use alluvium_dataflow::copies::{Dataflows, StateStores};
 use alluvium_query::ErrorKind;
+use alluvium_store::{Store, StoreOptions};
 use alluvium_views::dataflow::{Changes, Mutant, Operator};
 use futures::FutureExt;
 
 use crate::dataflow_time::ManualClock;
+use crate::dataflow_types::{CARRYING, COMPARING, ColumnType, OTHER_TYPES, TEXT};
+use crate::disk_stores::DiskStores;
 use crate::view_properties::Rng;
 use crate::world::World;
 
 const CASES: u64 = 240;
+const DISK_CASES: u64 = 72;
+/// Of this many cases on disk, one has each of [`OTHER_TYPES`], and the rest have text.
+const TYPE_CYCLE: u64 = 24;
+/// Gives a step about 12 kB.
+const SMALL_MEMORY: usize = 40_000;
 /// The number of cases within which a mutant must be caught.
 const MUTANT_CASES: u64 = 1_000;
 /// The number of tests that divide the cases among them.
@@ -82,12 +93,32 @@ struct Case<'a> {
     clock: Arc<ManualClock>,
     /// A fault that the view under test has until its first crash.
     mutant: Option<Mutant>,
+    /// The database of the state, unless that is in memory.
+    disk: Option<Arc<Store>>,
+    /// The type of the column `t`.
+    column: ColumnType,
 }
 
 impl<'a> Case<'a> {
     fn new(world: &'a World, seed: u64, mutant: Option<Mutant>) -> Case<'a> {
         let log = vec![format!("-- seed {seed}")];
-        Case { world, rng: Rng::new(seed), log, views: 0, clock: Arc::default(), mutant }
+        let rng = Rng::new(seed);
+        Case { world, rng, log, views: 0, clock: Arc::default(), mutant, disk: None, column: TEXT }
+    }
+
+    fn on_disk(world: &'a World, seed: u64, disk: &Arc<Store>) -> Case<'a> {
+        let column = OTHER_TYPES.get((seed % TYPE_CYCLE) as usize).copied().unwrap_or(TEXT);
+        Case { disk: Some(Arc::clone(disk)), column, ..Case::new(world, seed, None) }
+    }
+
+    fn operators(&self) -> Vec<&'static str> {
+        if self.column.name == TEXT.name {
+            OPERATORS.to_vec()
+        } else if self.column.is_ordered {
+            [CARRYING, COMPARING].concat()
+        } else {
+            CARRYING.to_vec()
+        }
     }
 
     async fn run(&mut self, sql: String) {
@@ -111,9 +142,12 @@ impl<'a> Case<'a> {
     /// Returns a query. Some of its parts are created as plain or materialized views.
     async fn relation(&mut self, depth: u64) -> String {
         if depth == 0 {
-            return self.rng.pick(SOURCES).into();
+            // The last source compares `t`.
+            let count = SOURCES.len() - usize::from(!self.column.is_ordered);
+            return self.rng.pick(&SOURCES[..count]).into();
         }
-        let mut text = self.rng.pick(OPERATORS).to_owned();
+        let operators = self.operators();
+        let mut text = self.rng.pick(&operators).to_owned();
         while let Some((start, end)) = text.find('{').zip(text.find('}')) {
             let choice = self.rng.pick(&Vec::from_iter(text[start + 1..end].split('|'))).to_owned();
             text.replace_range(start..=end, &choice);
@@ -141,7 +175,7 @@ impl<'a> Case<'a> {
     fn row(&mut self) -> String {
         let k = self.rng.pick(&["0", "1", "1", "2", "3", "NULL"]);
         let a = self.rng.pick(&["-2", "0", "1", "2", "2", "3", "5", "NULL"]);
-        format!("{k}, {a}, {}", self.rng.pick(&["'a'", "'b'", "'c'", "NULL"]))
+        format!("{k}, {a}, {}", self.rng.pick(&self.column.values))
     }
 
     async fn change_table(&mut self) {
@@ -179,11 +213,56 @@ impl<'a> Case<'a> {
     }
 
     fn restart_with(&self, step_events: u64, slice_bytes: usize, mutant: Option<Mutant>) {
-        self.world.host.restart_dataflows_with(|dataflows| {
+        // The cache is absent, always full, or large enough.
+        let hot_bytes = match step_events {
+            1 => 0,
+            2 => 24_000,
+            _ => 1 << 24,
+        };
+        self.world.host.restart_dataflows_with(|_| {
+            let dataflows = self.dataflows(1 << 30).with_hot_bytes(hot_bytes);
             let dataflows = dataflows.with_step_events(step_events).with_slice_bytes(slice_bytes);
-            let dataflows = dataflows.with_clock(self.clock.clone());
             mutant.into_iter().fold(dataflows, |dataflows, mutant| dataflows.with_mutant(mutant))
         });
+    }
+
+    fn dataflows(&self, memory_bytes: usize) -> Dataflows {
+        let in_memory = self.world.host.stores();
+        let stores: Arc<dyn StateStores> = match &self.disk {
+            Some(disk) => Arc::new(DiskStores::new(Arc::clone(disk), in_memory)),
+            None => in_memory,
+        };
+        Dataflows::new(stores, memory_bytes).with_clock(self.clock.clone())
+    }
+
+    /// Advances the view with a small budget, or with a clock that is then set back.
+    async fn disturb(&mut self) {
+        match self.rng.below(4) {
+            0 | 1 => {
+                self.log.push("-- the view advances with a small budget".into());
+                let small = self.dataflows(SMALL_MEMORY).with_hot_bytes(SMALL_MEMORY);
+                self.world.host.restart_dataflows_with(|_| small);
+                if let Err(error) = self.sorted("TABLE v").await {
+                    let is_limit = error.to_string().contains("must read more rows at once");
+                    assert!(is_limit, "{error}\n{}", self.log.join(";\n"));
+                }
+                self.restart();
+            }
+            2 => {
+                self.log.push("-- the clock is far ahead for one read".into());
+                self.clock.pass(1_000);
+                self.run("TABLE v".into()).await;
+                self.clock.pass(-1_000);
+            }
+            _ => {
+                self.log.push("-- the clock is a little behind for one read".into());
+                let before = self.sorted("TABLE v").await.unwrap();
+                self.clock.pass(-5);
+                let after = self.sorted("TABLE v").await.unwrap();
+                assert_eq!(after, before, "{}", self.log.join(";\n"));
+                self.clock.pass(5);
+            }
+        }
     }
 
     async fn sorted(&self, sql: &str) -> Result<Vec<String>, alluvium_query::SqlError> {
@@ -193,14 +272,19 @@ impl<'a> Case<'a> {
         Ok(rows)
     }
 
+    async fn create_sources(&mut self) {
+        let columns = format!("k BIGINT, a BIGINT, t {}", self.column.name);
+        let options = "WITH (partitions = 2)";
+        for stream in ["s1", "s2"] {
+            self.run(format!("CREATE STREAM {stream} ({columns}) PARTITION BY (k) {options}"))
+                .await;
+        }
+        self.run(format!("CREATE TABLE keyed ({columns}, id BIGINT PRIMARY KEY) {options}")).await;
+    }
+
     /// Returns false if the query itself is not supported, or is constant.
     async fn check(&mut self) -> bool {
-        for stream in ["s1", "s2"] {
-            let columns = "(k BIGINT, a BIGINT, t TEXT) PARTITION BY (k) WITH (partitions = 2)";
-            self.run(format!("CREATE STREAM {stream} {columns}")).await;
-        }
-        let columns = "(k BIGINT, a BIGINT, t TEXT, id BIGINT PRIMARY KEY) WITH (partitions = 2)";
-        self.run(format!("CREATE TABLE keyed {columns}")).await;
+        self.create_sources().await;
         self.change_table().await;
         self.change().await;
         let depth = 1 + self.rng.below(3);
@@ -226,6 +310,9 @@ impl<'a> Case<'a> {
         for _ in 0..3 {
             let durable = store.contents().clone();
             self.change().await;
+            if self.disk.is_some() {
+                Box::pin(self.disturb()).await;
+            }
             // A crash may come between any two steps, also while work is deferred.
             if self.rng.below(3) == 0 {
                 store.contents().writes_left = Some(self.rng.below(12));
@@ -262,13 +349,24 @@ impl<'a> Case<'a> {
     }
 }
 
-async fn check_shard(shard: u64) {
+/// Returns the seeds of `cases` cases, unless the environment names others.
+fn seeds(cases: u64) -> std::ops::Range<u64> {
     let number = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
-    let (first, count) = number("ALLUVIUM_SEED").map_or((0, CASES), |seed| (seed, 1));
-    let seeds = first..first + number("ALLUVIUM_CASES").unwrap_or(count);
+    let (first, count) = number("ALLUVIUM_SEED").map_or((0, cases), |seed| (seed, 1));
+    first..first + number("ALLUVIUM_CASES").unwrap_or(count)
+}
+
+async fn check_shard(shard: u64) {
+    check_seeds(seeds(CASES).filter(|seed| seed % SHARDS == shard).collect(), None).await;
+}
+
+async fn check_seeds(seeds: Vec<u64>, disk: Option<Arc<Store>>) {
     let (world, mut counts) = (World::new(), [0, 0]);
-    for seed in seeds.filter(|seed| seed % SHARDS == shard) {
-        let mut case = Case::new(&world, seed, None);
+    for seed in seeds {
+        let mut case = match &disk {
+            Some(disk) => Case::on_disk(&world, seed, disk),
+            None => Case::new(&world, seed, None),
+        };
         counts[usize::from(case.check().await)] += 1;
         let views = (0..case.views).rev().map(|view| format!("v{view}"));
         for view in ["v".to_owned(), "sharded".to_owned()].into_iter().chain(views) {
@@ -300,6 +398,13 @@ async fn dataflows_equal_their_queries_2() {
 #[tokio::test]
 async fn dataflows_equal_their_queries_3() {
     check_shard(3).await;
+}
+
+#[tokio::test]
+async fn dataflows_equal_their_queries_on_rocksdb() {
+    let dir = tempfile::TempDir::new().unwrap();
+    let store = Store::open(dir.path(), StoreOptions::new(Arc::new(ManualClock::default())));
+    check_seeds(seeds(DISK_CASES).collect(), Some(Arc::new(store.unwrap()))).await;
 }
 
 /// Makes an operator lose the last change of a step that has several.

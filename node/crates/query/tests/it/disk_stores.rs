@@ -1,0 +1,117 @@
+//! Stores of dataflows that are read from RocksDB, as on a node.
+//!
+//! Each is mirrored by a [`MemStore`], through which a test inspects the state and injects crashes.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use alluvium_core::ids::ViewId;
+use alluvium_dataflow::copies::{StateStore, StateStores};
+use alluvium_query::testing::{MemStore, MemStores};
+use alluvium_service::view::dataflow_store::DataflowStores;
+use alluvium_store::Store;
+use alluvium_views::dataflow::{Scan, StorageError, Stored, Visit, Writes};
+use parking_lot::Mutex;
+
+/// The stores between two restarts.
+#[derive(Debug)]
+pub struct DiskStores {
+    disk: DataflowStores,
+    mirrors: Arc<MemStores>,
+    open: Mutex<BTreeMap<(ViewId, u32, bool), Arc<DiskStore>>>,
+}
+
+#[derive(Debug)]
+struct DiskStore {
+    disk: Arc<dyn StateStore>,
+    mirror: Arc<MemStore>,
+}
+
+impl DiskStores {
+    pub fn new(store: Arc<Store>, mirrors: Arc<MemStores>) -> DiskStores {
+        DiskStores { disk: DataflowStores(store), mirrors, open: Mutex::default() }
+    }
+}
+
+impl StateStores for DiskStores {
+    fn open(&self, view: ViewId, shard: u32, scratch: bool) -> Arc<dyn StateStore> {
+        let create = || {
+            let disk = self.disk.open(view, shard, scratch);
+            let store = DiskStore { disk, mirror: self.mirrors.get(view, shard, scratch) };
+            store.follow_mirror();
+            Arc::new(store)
+        };
+        let mut open = self.open.lock();
+        Arc::<DiskStore>::clone(open.entry((view, shard, scratch)).or_insert_with(create))
+    }
+}
+
+impl DiskStore {
+    /// Undoes the writes that the mirror has lost in a crash.
+    fn follow_mirror(&self) {
+        let contents = self.mirror.contents().clone();
+        if self.disk.progress().unwrap() == contents.progress {
+            return;
+        }
+        let Some(progress) = &contents.progress else { return self.disk.clear().unwrap() };
+        let puts = (*contents.entries).clone().into_iter().collect();
+        let mut writes = Writes { puts, ..Writes::default() };
+        let scanned = self.disk.scan(&[], None, &mut |key, _| {
+            if !contents.entries.contains_key(key) {
+                writes.deletes.push(key.to_vec());
+            }
+            ControlFlow::Continue(())
+        });
+        scanned.unwrap();
+        self.disk.write(&writes, progress).unwrap();
+    }
+}
+
+impl Stored for DiskStore {
+    fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StorageError> {
+        self.disk.get(keys)
+    }
+
+    fn scan(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
+        self.disk.scan(start, end, visit)
+    }
+
+    fn scan_back(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
+        self.disk.scan_back(start, end, visit)
+    }
+
+    fn cursor<'a>(&'a self, end: Option<&[u8]>) -> Box<Scan<'a>> {
+        self.disk.cursor(end)
+    }
+}
+
+impl StateStore for DiskStore {
+    fn progress(&self) -> Result<Option<Vec<u8>>, StorageError> {
+        self.disk.progress()
+    }
+
+    fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError> {
+        self.mirror.write(writes, progress)?;
+        self.disk.write(writes, progress)
+    }
+
+    fn clear(&self) -> Result<(), StorageError> {
+        self.mirror.clear()?;
+        self.disk.clear()
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.disk.is_damaged()
+    }
+}
