@@ -20,3 +20,8 @@ async fn backups_and_recoveries_keep_the_state() -> Result<()> {
 async fn no_statement_discards_history_silently() -> Result<()> {
     run(&["unittest", "retention.test_statements"]).await
 }
+
+#[tokio::test]
+async fn watermarks_free_state_and_close_windows() -> Result<()> {
+    run(&["unittest", "retention.test_watermarks"]).await
+}

@@ -41,6 +41,19 @@ pub struct ViewOptions {
     pub indexes: Vec<IndexDefinition>,
     /// The division of a dataflow among the nodes. Without it, every node has a whole copy.
     pub sharding: Option<Sharding>,
+    /// The time by which the horizon of a dataflow trails its watermark. Older events expire.
+    pub final_after: Option<Duration>,
+    /// The silence after which the watermark of a partition follows the clock.
+    pub idle_after: Option<Duration>,
+}
+
+impl ViewOptions {
+    /// Returns the time by which the horizon trails the watermark, if a dataflow with these options
+    /// has one. A row that is sent as final or dropped must not change, so those options imply it.
+    #[must_use]
+    pub fn horizon_delay(&self) -> Option<Duration> {
+        self.final_after.or(self.emit_final_after).or(self.retention)
+    }
 }
 
 /// The division of a dataflow's state into shards.

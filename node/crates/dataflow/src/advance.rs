@@ -10,7 +10,7 @@ use alluvium_core::time::Time;
 use alluvium_core::view::View;
 use alluvium_formats::rows::{item_count, own_bytes};
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{Limits, Operator, Progress, StepError, conform};
+use alluvium_views::dataflow::{Closed, Limits, Operator, Progress, StepError, conform};
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use futures::TryStreamExt;
@@ -52,6 +52,8 @@ pub struct Stepper<'a> {
     pub(crate) host: &'a dyn DataflowHost,
     /// The value that `now()` must reach, if the plan reads the time.
     pub(crate) time: Option<Time>,
+    /// The closed time to reach. The pins must have all events before it.
+    pub(crate) closed: Option<Closed>,
 }
 
 impl Stepper<'_> {
@@ -98,7 +100,9 @@ impl Stepper<'_> {
             let mut ranges = None;
             if progress.deferred.is_empty() {
                 let next = Ranges::next(&mut progress, pins.clone(), size.events_max)?;
-                if next.count == 0 && self.time <= progress.time && !progress.usage.is_empty() {
+                let has_closed = self.move_closed_time(&mut progress, next.count);
+                let has_news = next.count != 0 || has_closed || progress.time < self.time;
+                if !has_news && !progress.usage.is_empty() {
                     state.reached(progress);
                     return Ok(state);
                 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use alluvium_core::ids::NodeId;
 use alluvium_core::meta::holds::Holds;
 use alluvium_core::stream::{Stream, StreamCatalog};
+use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog};
 use alluvium_sql::error::SqlError;
 use arrow::array::RecordBatch;
@@ -47,6 +48,9 @@ pub trait DataflowHost: Send + Sync {
         plan: &DataflowPlan,
         freshness: &Freshness,
     ) -> Result<Pins, SqlError>;
+
+    /// Returns a recent time before which the streams of a plan get no further event.
+    async fn close_time(&self, plan: &DataflowPlan) -> Result<Time, SqlError>;
 
     /// Returns some columns of the scan schema for the events of `pins`, in any order.
     async fn read_events(

@@ -21,7 +21,9 @@
 //!    [`request`], `leases` serves it, and [`relay`] merges their changes. A node that is still
 //!    building a whole copy reads another node's in the same way.
 //! 5. A view over a stream with a retention has a `history`, and its copies `transfer` their
-//!   state.
+//!    state.
+//! 6. [`bound`] says what limits the state of each operator. `closing` lets the time pass for
+//!    silent partitions.
 //!
 //! # Invariants
 //!
@@ -34,6 +36,8 @@
 
 mod added_columns;
 pub mod advance;
+pub mod bound;
+mod closing;
 pub mod copies;
 pub mod feed;
 pub mod fork;

@@ -7,7 +7,7 @@ use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use alluvium_core::view::View;
 use alluvium_sql::error::{ErrorKind, SqlError};
-use alluvium_views::dataflow::Progress;
+use alluvium_views::dataflow::{Closed, Progress};
 use futures::FutureExt;
 use tokio::sync::OwnedRwLockReadGuard;
 
@@ -31,6 +31,8 @@ pub struct Maintainer<'a> {
     pub host: &'a dyn DataflowHost,
     /// The value that `now()` must reach. Without it, each call reads the clock.
     pub time: Option<Time>,
+    /// The closed time that a view with `idle_after` must reach. Only an audit sets it.
+    pub closed: Option<Closed>,
 }
 
 impl Maintainer<'_> {
@@ -40,17 +42,17 @@ impl Maintainer<'_> {
         let plan = self.host.plan_of(view)?.of_shard(shard)?;
         let attempt = async {
             // A cut may wait for an undecided transaction, so it is taken before the lock.
-            let newest = self.host.pin_inputs(&plan, &Freshness::AtLeast(Vec::new())).await;
+            let newest = self.pin_newest(view, &plan).await;
             let (state, progress) = self.lock(view, &plan).await?;
             // The lag is measured in the streams that the status names, even before a step.
             for stream in &plan.streams {
                 state.status().progress.frontiers.entry(stream.id).or_default();
             }
-            let mut pins = newest?;
+            let (mut pins, closed) = newest?;
             if !includes(&frontiers(&plan, &pins), &progress.frontiers) {
                 pins = self.pin_beyond(&plan, &progress, &pins).await?;
             }
-            let stepper = self.stepper(view, &plan)?;
+            let stepper = Stepper { closed, ..self.stepper(view, &plan)? };
             let state = stepper.advance(state, &pins).await?;
             stepper.work_on_indexes(state).await.map(drop)
         };
@@ -84,7 +86,8 @@ impl Maintainer<'_> {
         plan: &'a Arc<DataflowPlan>,
     ) -> Result<Stepper<'a>, SqlError> {
         let time = self.time_of(plan)?;
-        Ok(Stepper { dataflows: self.host.copies()?, view, plan, host: self.host, time })
+        let dataflows = self.host.copies()?;
+        Ok(Stepper { dataflows, view, plan, host: self.host, time, closed: self.closed })
     }
 
     /// Returns the value that `now()` must reach, if the plan reads the time.

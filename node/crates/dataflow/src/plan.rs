@@ -7,6 +7,8 @@ use alluvium_core::stream::Stream;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Graph, Index, Output, Progress, SortKey, StorageError, Stored};
 
+use crate::bound::StateBound;
+
 /// A graph and its connection to SQL.
 #[derive(Debug)]
 pub struct DataflowPlan {
@@ -18,6 +20,8 @@ pub struct DataflowPlan {
     pub scans: Vec<Scan>,
     /// The description of each node.
     pub notes: Vec<Note>,
+    /// What bounds the state of each node that has some, followed by what bounds the result.
+    pub bounds: Vec<Option<StateBound>>,
     /// The part of the query's `ORDER BY` that consists of result columns.
     pub order: Vec<SortKey>,
     /// Equal for two plans only if they can use each other's state.
@@ -48,6 +52,23 @@ impl Note {
 }
 
 impl DataflowPlan {
+    /// Returns the warning for a view with an operator whose state can grow for ever.
+    pub fn growth_notice(&self, view: &str) -> Option<String> {
+        let first = |wanted: StateBound| {
+            let mut operators = self.notes.iter().zip(&self.bounds);
+            operators.find(|(_, bound)| **bound == Some(wanted)).map(|(note, _)| &note.operator)
+        };
+        let (operator, remedy) = match first(StateBound::Nothing) {
+            Some(operator) => (
+                operator,
+                "it keeps entries for all keys or rows that it has seen. To free them, group, \
+                 partition or join by event time too, and set final_after",
+            ),
+            None => (first(StateBound::NeedsHorizon)?, "set final_after to free it"),
+        };
+        Some(format!("nothing bounds the state of view \"{view}\", at {operator}: {remedy}"))
+    }
+
     /// Returns true if the state with this progress is that of the plan, with just its indexes.
     /// Those need not be complete.
     pub fn has_written(&self, progress: &Progress) -> bool {

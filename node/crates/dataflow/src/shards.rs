@@ -84,7 +84,11 @@ impl Shards {
     ) -> Result<FragmentOutput, SqlError> {
         match node {
             Some(node) => self.host.ask_peer(node, request.encode()).await,
-            None => Maintainer { host: self.host.as_ref(), time: None }.serve(request).await,
+            None => {
+                Maintainer { host: self.host.as_ref(), time: None, closed: None }
+                    .serve(request)
+                    .await
+            }
         }
     }
 

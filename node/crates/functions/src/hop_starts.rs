@@ -8,6 +8,7 @@ use arrow::array::{Array, ArrayRef, AsArray, ListArray, TimestampMicrosecondBuil
 use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, Field, TimestampMicrosecondType};
 use datafusion::error::Result;
+use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
@@ -18,6 +19,13 @@ pub fn hop_starts(time: Expr, kind: WindowKind) -> Expr {
     let signature = Signature::any(1, Volatility::Immutable);
     let function = HopStarts { kind: WindowSize::of(kind), signature };
     ScalarUDF::new_from_impl(function).call(vec![time])
+}
+
+/// If a call is one of [`hop_starts`], returns its time and the size of its windows.
+#[must_use]
+pub fn hop_of(call: &ScalarFunction) -> Option<(&Expr, i64)> {
+    let function: &HopStarts = call.func.inner().downcast_ref()?;
+    Some((call.args.first()?, function.kind.size))
 }
 
 /// The slide and size of a window, in microseconds.

@@ -214,6 +214,22 @@ pub fn find(
     Ok(Some(WindowKey { kind, expr }))
 }
 
+/// If a call gives the start of the consecutive window that holds a time, returns that time and
+/// how long the window can last, in microseconds.
+#[must_use]
+pub fn tumble_of(call: &ScalarFunction) -> Option<(&Expr, i64)> {
+    let (time, size, zone) = match (call.name(), call.args.as_slice()) {
+        ("date_bin", [_, _, origin, ..]) if origin.any_column_refs() => return None,
+        ("tumble", [time, size, zone @ ..]) | ("date_bin", [size, time, _, zone @ ..]) => {
+            (time, length(size)?, zone.first())
+        }
+        ("date_bin", [size, time]) => (time, length(size)?, None),
+        ("date_trunc", [unit, time, zone @ ..]) => (time, unit_length(unit)?, zone.first()),
+        _ => return None,
+    };
+    Some((time, zone.map_or(Some(size), |zone| longest(size, zone))?))
+}
+
 /// Returns how long a window of `size` can last in a constant zone: it grows when the clocks are
 /// set back within it.
 fn longest(size: i64, zone: &Expr) -> Option<i64> {

@@ -95,6 +95,9 @@ pub const DATAFLOW_HISTORY: u32 = 11;
 /// own.
 pub const FORWARDED_READS: u32 = 11;
 
+/// From this version on, a dataflow can have a watermark, and any view `idle_after`.
+const WATERMARKS: u32 = 11;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -150,6 +153,14 @@ fn has_local_retention(command: &MetaCommand) -> bool {
     )
 }
 
+/// Returns true for a command with a view that needs [`WATERMARKS`].
+fn needs_watermarks(command: &MetaCommand) -> bool {
+    let MetaCommand::CreateView { definition, .. } = command else { return false };
+    let options = &definition.options;
+    let has_outlet = options.retention.is_some() || options.emit_final_after.is_some();
+    options.final_after.is_some() || options.idle_after.is_some() || options.dataflow && has_outlet
+}
+
 /// Returns the name of a command with a definition that needs [`TABLES`].
 fn needs_tables(command: &MetaCommand) -> Option<&'static str> {
     match command {
@@ -177,6 +188,9 @@ fn needs_tables(command: &MetaCommand) -> Option<&'static str> {
 fn required_version(command: &MetaCommand) -> (&'static str, u32) {
     if has_former_queries(command) {
         return ("check the queries of views", VIEW_BINDINGS);
+    }
+    if needs_watermarks(command) {
+        return ("create view with a horizon or idle_after", WATERMARKS);
     }
     if has_local_retention(command) {
         return ("set local_retention", FEDERATION);

@@ -5,10 +5,11 @@
 //! ```text
 //! definition: name text | query text | materialized flag | reads: list of text
 //!             | folds: optional u64 | retention: optional u64 | lateness u64
-//!             | emit_final_after: optional u64 | dataflow | dialect
+//!             | emit_final_after: optional u64 | dataflow | delays | dialect
 //!             | on_error u8, 1 quarantine, 2 park
 //! dataflow:   nothing, or: 4 u8, or: 5 u8 | indexes: list of index,
 //!             or: 6 u8 | shards u32 | replicas u32
+//! delays:     nothing, or: 7 u8 | final_after: optional u64 | idle_after: optional u64
 //! dialect:    nothing for the original one, or: 3 u8 | time_zone text
 //! view:       id u64 | created_at i64 | definition
 //! ```
@@ -40,6 +41,7 @@ const POSTGRES: u8 = 3;
 const DATAFLOW: u8 = 4;
 const INDEXED_DATAFLOW: u8 = 5;
 const SHARDED_DATAFLOW: u8 = 6;
+const DELAYS: u8 = 7;
 
 /// A view validation error. It is permanent: the definition must be changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -152,6 +154,8 @@ pub fn check_view(definition: &ViewDefinition) -> Result<(), InvalidView> {
         ("retention", options.retention),
         ("lateness", Some(options.lateness)),
         ("emit_final_after", options.emit_final_after),
+        ("final_after", options.final_after),
+        ("idle_after", options.idle_after),
     ];
     let too_long = |&(_, duration): &(_, Option<Duration>)| {
         duration.is_some_and(|duration| OPTION_DURATION_MAX < duration)
@@ -186,6 +190,11 @@ pub fn encode_view_definition(writer: &mut Writer, definition: &ViewDefinition) 
     } else if options.dataflow {
         writer.u8(DATAFLOW);
     }
+    if options.final_after.is_some() || options.idle_after.is_some() {
+        writer.u8(DELAYS);
+        encode_optional(writer, options.final_after.map(micros));
+        encode_optional(writer, options.idle_after.map(micros));
+    }
     if let Dialect::Postgres { time_zone } = &definition.dialect {
         writer.u8(POSTGRES);
         writer.text(time_zone);
@@ -219,6 +228,16 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
     if dataflow {
         (at, tag) = (reader.position(), reader.u8()?);
     }
+    let mut final_after = None;
+    let mut idle_after = None;
+    if tag == DELAYS {
+        final_after = decode_optional(reader)?.map(Duration::from_micros);
+        idle_after = decode_optional(reader)?.map(Duration::from_micros);
+        if final_after.is_none() && idle_after.is_none() {
+            return Err(Malformed::inconsistent("the delays of a view are empty"));
+        }
+        (at, tag) = (reader.position(), reader.u8()?);
+    }
     let mut dialect = Dialect::Original;
     if tag == POSTGRES {
         dialect = Dialect::Postgres { time_zone: reader.text()?.to_owned() };
@@ -240,6 +259,8 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
         dataflow,
         indexes,
         sharding,
+        final_after,
+        idle_after,
     };
     let definition = ViewDefinition { name, query, materialized, reads, folds, options, dialect };
     check_view(&definition).map_err(|invalid| Malformed::inconsistent(invalid.to_string()))?;
@@ -277,4 +298,32 @@ fn decode_optional(reader: &mut Reader<'_>) -> Result<Option<u64>, Malformed> {
 /// Saturates, so that an overlong duration is encoded and then refused by [`check_view`].
 fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_delays_of_a_view_keep_their_stored_form() {
+        let options = ViewOptions {
+            dataflow: true,
+            final_after: Some(Duration::from_micros(9)),
+            ..ViewOptions::default()
+        };
+        let definition = ViewDefinition {
+            name: "v".into(),
+            query: "q".into(),
+            materialized: true,
+            reads: Vec::new(),
+            folds: None,
+            options,
+            dialect: Dialect::Original,
+        };
+        let mut writer = Writer::new();
+        encode_view_definition(&mut writer, &definition);
+        let bytes = writer.finish();
+        assert!(bytes.ends_with(&[4, 7, 1, 9, 0, 0, 0, 0, 0, 0, 0, 0, 1]));
+        assert_eq!(decode_view_definition(&mut Reader::new(&bytes)), Ok(definition));
+    }
 }

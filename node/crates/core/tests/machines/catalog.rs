@@ -102,6 +102,8 @@ fn options() -> impl Strategy<Value = ViewOptions> {
             on_error,
             dataflow: false,
             sharding: None,
+            final_after: None,
+            idle_after: None,
             indexes: Vec::new(),
         },
     )

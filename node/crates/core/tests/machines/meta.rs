@@ -372,6 +372,8 @@ fn view(args: &mut ArgumentConsumer<'_>) -> Result<ViewDefinition, Box<dyn Error
     let options = ViewOptions {
         dataflow: false,
         sharding: None,
+        final_after: None,
+        idle_after: None,
         indexes: Vec::new(),
         retention: duration(args.take_key("retention"))?,
         lateness: duration(args.take_key("lateness"))?.unwrap_or_default(),

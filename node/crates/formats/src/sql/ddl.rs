@@ -131,6 +131,8 @@ pub fn create_view(definition: &ViewDefinition) -> String {
         ("retention", options.retention.map(length)),
         ("lateness", lateness.map(length)),
         ("emit_final_after", options.emit_final_after.map(length)),
+        ("final_after", options.final_after.map(length)),
+        ("idle_after", options.idle_after.map(length)),
         ("on_error", on_error),
         ("dataflow", options.dataflow.then(|| "true".into())),
         ("shards", options.sharding.map(|it| it.shards.to_string())),

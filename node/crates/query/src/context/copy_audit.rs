@@ -43,7 +43,8 @@ impl Context {
         if history.as_ref().is_none_or(|history| has_events_from(&pins, &history.origins)) {
             scratch = blocking(move || scratch.clear().map(|()| scratch)).await??;
             (scratch, _) = self.maintainer().stepper(view, plan)?.open(scratch).await?;
-            let maintainer = Maintainer { time: progress.time, ..self.maintainer() };
+            let closed = Some(progress.marks.closed);
+            let maintainer = Maintainer { time: progress.time, closed, ..self.maintainer() };
             scratch = maintainer.advance(view, plan, scratch, &pins).await?;
             rebuilt = Some(summarize(all(plan, &scratch).await).await?);
             blocking(move || scratch.clear()).await??;

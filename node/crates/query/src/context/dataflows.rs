@@ -5,6 +5,7 @@ use std::sync::Arc;
 use alluvium_core::ids::{NodeId, ViewId};
 use alluvium_core::meta::holds::{Holds, Positions};
 use alluvium_core::stream::{Stream, StreamCatalog};
+use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog};
 use alluvium_dataflow::copies::Dataflows;
 use alluvium_dataflow::host::{DataflowHost, ShardHost};
@@ -99,6 +100,10 @@ impl DataflowHost for Context {
         self.pin_sources(plan, freshness).await
     }
 
+    async fn close_time(&self, plan: &DataflowPlan) -> Result<Time, SqlError> {
+        Ok(self.host.close_time(&plan.streams).await?)
+    }
+
     async fn read_events(
         &self,
         stream: &Arc<Stream>,
@@ -131,7 +136,7 @@ impl ShardHost for Context {
 
 impl Context {
     pub(crate) fn maintainer(&self) -> Maintainer<'_> {
-        Maintainer { host: self, time: None }
+        Maintainer { host: self, time: None, closed: None }
     }
 
     /// Returns the means to reach the shards of a view.

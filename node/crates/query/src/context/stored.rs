@@ -99,7 +99,7 @@ impl StoredRows {
     /// Returns true if the rows can change without an event.
     #[must_use]
     pub fn reads_time(&self) -> bool {
-        self.rows.plan.graph.reads_time()
+        self.rows.plan.graph.reads_time() || self.rows.plan.graph.has_idle_after()
     }
 
     /// Returns the columns of each order in which the rows are stored.

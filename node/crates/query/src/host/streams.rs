@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::{NodeId, Offset, PartitionNumber};
 use alluvium_core::stream::{Frontier, Stream};
+use alluvium_core::time::Time;
 use alluvium_dataflow::pins::{PartitionPin, TailPin};
 use alluvium_formats::rows::BadRow;
 use arrow::record_batch::RecordBatch;
@@ -36,6 +37,10 @@ pub trait StreamHost: Send + Sync {
         }
         Ok(pins)
     }
+
+    /// Closes the present time in all partitions of some streams, and returns it. A linearizable
+    /// read then has every event that will ever have an earlier append time.
+    async fn close_time(&self, streams: &[Arc<Stream>]) -> Result<Time, HostError>;
 
     /// Pins the events in `[start, end)` of a local partition, waiting until the replica has them.
     /// This serves fragments, whose coordinator has already chosen the range.

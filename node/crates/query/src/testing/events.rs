@@ -17,6 +17,10 @@ use crate::host::{
 
 #[async_trait]
 impl StreamHost for MemHost {
+    async fn close_time(&self, _: &[Arc<Stream>]) -> Result<Time, HostError> {
+        Ok(Time(self.streams.lock().now))
+    }
+
     async fn pin(
         &self,
         stream: &Stream,

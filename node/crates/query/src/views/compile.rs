@@ -16,7 +16,7 @@ use alluvium_sql::parser::parameters::Placeholders;
 use alluvium_sql::parser::tag::CommandTag;
 use alluvium_sql::parser::{self, Read, Statement};
 use alluvium_sql::settings::SessionSettings;
-use alluvium_views::fold::EvaluateError;
+use alluvium_views::fold::{EvaluateError, WindowKind};
 use alluvium_views::plan::{Maintained, ViewPlan, ViewPlanner};
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
@@ -276,9 +276,11 @@ impl Base {
                  CREATE VIEW (without MATERIALIZED)",
             )),
             _ if task.definition.options.dataflow || clock::is_read_by(&plan)? => as_dataflow(),
+            _ if task.definition.options.final_after.is_some() => as_dataflow(),
             Shape::General => as_dataflow(),
             Shape::Fold(part) => {
                 match maintained_part::build(&state, &part, &task.definition.options) {
+                    Ok(built) if has_final_sessions(&built, task.definition) => as_dataflow(),
                     Ok(built) => Self::finishing(&state, plan, &part, built, reads),
                     // A dataflow may do what a fold cannot, such as a subquery below the aggregate.
                     Err(error)
@@ -468,6 +470,15 @@ impl Base {
             plan: Arc::new(ReadPlan { plan, rows, part: Some(part.clone()), query }),
         })
     }
+}
+
+/// Returns true for a new view that sends sessions once they are final. The groups of a fold do not
+/// show when that is.
+fn has_final_sessions(built: &MaintainedPart, definition: &ViewDefinition) -> bool {
+    let kind = built.definition.window.map(|window| window.kind);
+    matches!(kind, Some(WindowKind::Session { .. }))
+        && definition.options.emit_final_after.is_some()
+        && definition.folds.is_none()
 }
 
 /// Completes the planning of a view. All of its tables are in memory, so planning never waits.

@@ -104,7 +104,14 @@ pub(crate) fn dataflow(plan: &DataflowPlan) -> Vec<ExplainRow> {
         });
     let rows = operators.chain([result]).chain(indexes);
     let how = Evaluation::Incremental;
-    rows.map(|(operator, why)| ExplainRow { operator, how, why: why.into() }).collect()
+    let rows = rows.enumerate().map(|(number, (operator, why))| {
+        let why = match plan.bounds.get(number).copied().flatten() {
+            Some(bound) => format!("{why}; {}", bound.text()),
+            None => why.into(),
+        };
+        ExplainRow { operator, how, why }
+    });
+    rows.collect()
 }
 
 fn window_text(kind: WindowKind, stream: &Stream) -> String {

@@ -1,10 +1,9 @@
 //! Validation that a materialized view is a deterministic function of its events.
 
-use alluvium_core::view::{Dialect, ViewDefinition, ViewOptions};
+use alluvium_core::view::{Dialect, OnError, ViewDefinition};
 use alluvium_dialect::original::scalar_subquery::has_subquery;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::tree::{PlanTree, Tree};
-use alluvium_views::fold::{Definition, WindowKind};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::Result;
 use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison, WindowFunction};
@@ -214,20 +213,6 @@ fn has_one_row(mut plan: &LogicalPlan, one_group: bool) -> bool {
     }
 }
 
-/// Rejects `EMIT FINAL AFTER` for session windows, whose rows do not show when they become final.
-pub(crate) fn final_windows(definition: &Definition) -> Result<(), SqlError> {
-    let kind = definition.window.map(|window| window.kind);
-    if definition.options.emit_final_after.is_some()
-        && matches!(kind, Some(WindowKind::Session { .. }))
-    {
-        return Err(SqlError::unsupported(
-            "EMIT FINAL AFTER does not support session windows, because a session's row does not \
-             show when it is final: remove the clause, or group by tumble or hop",
-        ));
-    }
-    Ok(())
-}
-
 /// Rejects subqueries, so that each expression depends on a single row.
 pub(crate) fn no_subqueries<'a>(exprs: impl IntoIterator<Item = &'a Expr>) -> Result<(), SqlError> {
     for expr in exprs {
@@ -264,18 +249,40 @@ pub(crate) fn without_options(definition: &ViewDefinition) -> Result<(), SqlErro
              that it reads",
         ));
     }
+    if options.idle_after.is_some() {
+        return Err(SqlError::invalid(
+            "this view has no state of its own: set idle_after on the views that it reads",
+        ));
+    }
     Ok(())
 }
 
-/// Rejects the options that only a fold has.
+/// Rejects the options that a dataflow cannot have, or not together.
 pub(crate) fn dataflow_options(definition: &ViewDefinition) -> Result<(), SqlError> {
-    let ViewOptions { dataflow, indexes, sharding, .. } = definition.options.clone();
-    let plain = ViewOptions { dataflow, indexes, sharding, ..ViewOptions::default() };
-    if definition.options != plain {
+    let options = &definition.options;
+    if options.on_error != OnError::Quarantine {
         return Err(SqlError::invalid(
-            "this query needs a dataflow, which takes none of the options retention, lateness, \
-             EMIT FINAL AFTER and on_error: remove them, or reduce the query to one aggregate over \
-             one stream",
+            "this query needs a dataflow, which does not take on_error: remove the option, or \
+             reduce the query to one aggregate over one stream",
+        ));
+    }
+    let has_horizon = options.horizon_delay().is_some();
+    if !has_horizon && (!options.lateness.is_zero() || options.idle_after.is_some()) {
+        return Err(SqlError::invalid(
+            "lateness and idle_after have no effect on a dataflow in which nothing becomes final: \
+             add final_after, retention or EMIT FINAL",
+        ));
+    }
+    if options.emit_final_after.is_some_and(|after| Some(after) != options.horizon_delay()) {
+        return Err(SqlError::invalid(
+            "a dataflow sends a row as final when it can no longer change, so EMIT FINAL AFTER \
+             must equal final_after: write just EMIT FINAL",
+        ));
+    }
+    if has_horizon && options.sharding.is_some() {
+        return Err(SqlError::unsupported(
+            "a view with shards cannot have final_after, retention or EMIT FINAL: remove the \
+             option shards",
         ));
     }
     if definition.dialect == Dialect::Original {

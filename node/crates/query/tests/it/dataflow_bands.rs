@@ -8,7 +8,8 @@ const ROWS: u64 = 5_000;
 /// Checks a view over `a` and `b` before and after each change, and the cost of the change.
 async fn check(world: &World, query: &str, changes: &[&str]) {
     let create = format!("CREATE OR REPLACE MATERIALIZED VIEW v AS {query}");
-    assert_eq!(world.run(&create).await.unwrap().notices, [""; 0], "{query}");
+    let notices = world.run(&create).await.unwrap().notices;
+    assert!(notices.iter().all(|notice| notice.starts_with("nothing bounds")), "{query}");
     world.csv("SELECT count(*) FROM v").await;
     let store = world.host.store_of("v");
     for change in changes {

@@ -125,7 +125,8 @@ async fn a_change_reads_only_the_rows_near_it() {
         "sum(t) OVER (ORDER BY t RANGE 50 PRECEDING)",
     ] {
         let view = format!("CREATE MATERIALIZED VIEW v AS SELECT t, {call} AS y FROM s");
-        assert_eq!(world.run(&view).await.unwrap().notices, [""; 0], "{call}");
+        let notices = world.run(&view).await.unwrap().notices;
+        assert!(notices.iter().all(|notice| notice.starts_with("nothing bounds")), "{call}");
         let visited =
             visited_by(&world, "INSERT INTO s VALUES (5, 1), (15005, 2), (99999, 3)").await;
         assert!(visited < 100, "{call}: {visited} rows were visited");

@@ -227,7 +227,7 @@ async fn what_is_costly_is_announced_and_what_is_impossible_is_refused() {
                      SELECT n FROM r";
     for (rest, kind, reason) in [
         (recursive, Unsupported, "a recursive query is not maintained"),
-        ("WITH (on_error = 'park') AS TABLE sales", InvalidArgument, "takes none of the options"),
+        ("WITH (on_error = 'park') AS TABLE sales", InvalidArgument, "does not take on_error"),
         ("WITH (dataflow = 2) AS TABLE sales", InvalidArgument, "must be true or false"),
     ] {
         world.assert_fails(&format!("CREATE MATERIALIZED VIEW v {rest}"), kind, reason).await;

@@ -16,6 +16,7 @@ mod dataflow_properties;
 mod dataflow_slices;
 mod dataflow_time;
 mod dataflow_types;
+mod dataflow_watermarks;
 mod dataflow_windows;
 mod dataflows;
 mod describe;

@@ -87,8 +87,8 @@ const REFUSED: &[(&str, &str)] = &[
         "CREATE MATERIALIZED VIEW w WITH (retension = '1 day') AS SELECT count(*) AS n FROM \
         rides",
         "\"retension\" is not an option of a view; did you mean \"retention\"?; options are \
-         retention, lateness, emit_final_after, on_error, dataflow, shards, replicas, time_zone, \
-         dialect, accept_history_loss",
+         retention, lateness, emit_final_after, final_after, idle_after, on_error, dataflow, \
+         shards, replicas, time_zone, dialect, accept_history_loss",
     ),
     (
         "CREATE MATERIALIZED VIEW w AS SELECT rider, count(*) AS c FROM rides GROUP BY rider \
@@ -118,10 +118,9 @@ const REFUSED: &[(&str, &str)] = &[
         "sum() OVER depends on the order",
     ),
     (
-        "CREATE MATERIALIZED VIEW w AS SELECT session(started_at, INTERVAL '1 minute') AS s, \
-         count(*) AS c FROM rides GROUP BY 1 EMIT FINAL AFTER '1 minute'",
-        "EMIT FINAL AFTER does not support session windows, because a session's row does not show \
-         when it is final: remove the clause, or group by tumble or hop",
+        "CREATE MATERIALIZED VIEW w WITH (idle_after = '1 minute') AS SELECT count(*) AS c \
+         FROM rides",
+        "idle_after decides when windows are final: add EMIT FINAL or final_after",
     ),
     (
         "SUBSCRIBE TO n",

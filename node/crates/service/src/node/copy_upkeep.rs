@@ -144,7 +144,7 @@ impl CopyUpkeep {
             self.has_subscribers = found.unwrap_or(self.has_subscribers);
             return Due::After(if self.has_subscribers { URGENT_INTERVAL } else { BATCH_INTERVAL });
         }
-        if progress.time.is_some() {
+        if progress.time.is_some() || assignment.view.definition.options.idle_after.is_some() {
             return Due::OnEvents(Some(TIME_INTERVAL));
         }
         Due::OnEvents(lag.has_remote.then_some(POLL_INTERVAL))

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::{NodeId, Offset, PartitionNumber};
 use alluvium_core::stream::{Frontier, Stream};
+use alluvium_core::time::Time;
 use alluvium_formats::rows::BadRow;
 use alluvium_query::host::{
     Freshness, HostError, PartitionPin, RemotePartition, StreamHost, TailPin, Workers,
@@ -12,6 +13,7 @@ use alluvium_runtime::error::{AppendError, RETRY_AFTER, ReadError};
 use alluvium_runtime::partition::PartitionHandle;
 use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
+use futures::future::try_join_all;
 
 use super::NodeHost;
 use crate::read::pin;
@@ -36,6 +38,17 @@ impl StreamHost for NodeHost {
     ) -> Result<Vec<Vec<PartitionPin>>, HostError> {
         let streams: Vec<&Stream> = streams.iter().map(Arc::as_ref).collect();
         self.pin_within_gates(&streams, freshness).await
+    }
+
+    async fn close_time(&self, streams: &[Arc<Stream>]) -> Result<Time, HostError> {
+        let time = self.cluster.clock().physical();
+        for stream in streams {
+            let served = self.served(stream)?;
+            let partitions = served.partitions.iter();
+            let closings = Vec::from_iter(partitions.map(|it| it.end_at(time, Offset::ZERO)));
+            try_join_all(closings).await.map_err(|error| read_error(&served, &error))?;
+        }
+        Ok(time)
     }
 
     async fn pin_range(

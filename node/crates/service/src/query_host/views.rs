@@ -282,7 +282,7 @@ impl NodeHost {
             None => if is_built { "serving" } else { "building" }.into(),
         };
         let offsets = progress.frontiers.values().flat_map(|frontier| frontier.0.values());
-        let events = offsets.map(|offset| offset.0).sum();
+        let events: u64 = offsets.map(|offset| offset.0).sum();
         ViewRow {
             partition: PartitionNumber(shard),
             state,
@@ -291,7 +291,9 @@ impl NodeHost {
             lag: lag.age,
             groups: progress.rows.unsigned_abs(),
             state_bytes: progress.usage.iter().map(|usage| usage.bytes).sum(),
-            folded: events,
+            folded: events - progress.marks.expired,
+            expired: progress.marks.expired,
+            watermark: progress.marks.watermark,
             quarantined: progress.quarantined.unsigned_abs(),
             last_error,
             ..row

@@ -6,7 +6,9 @@
 //! never lost.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use alluvium_base::clock;
 use alluvium_core::ids::PartitionNumber;
 use alluvium_core::stream::Frontier;
 use alluvium_views::fold::{Definition, EvaluateError, WindowKind};
@@ -14,6 +16,11 @@ use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::datatypes::{DataType, TimeUnit, TimestampMicrosecondType};
 
 use super::groups::{ViewGroups, cast, keep};
+use super::idleness::Idleness;
+use super::reader::GroupsChanged;
+
+/// The pause between two looks at the clock, while no event arrives.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The groups that one subscription is holding back.
 #[derive(Debug)]
@@ -23,6 +30,7 @@ pub struct Finality {
     /// The event time from a window's start until it is final, in microseconds.
     after: i64,
     held: BTreeMap<Vec<u8>, Held>,
+    idleness: Option<Idleness>,
 }
 
 #[derive(Debug)]
@@ -53,7 +61,30 @@ impl Finality {
             }
         };
         let after = i64::try_from(after.as_micros()).unwrap_or(i64::MAX).saturating_add(size);
-        Ok(Some(Finality { window: window.group, after, held: BTreeMap::new() }))
+        let idleness = Idleness::of(&definition.options);
+        Ok(Some(Finality { window: window.group, after, held: BTreeMap::new(), idleness }))
+    }
+
+    /// Returns the watermark after some changes, which silent partitions may no longer hold back.
+    pub fn watermark(&mut self, changed: &GroupsChanged) -> Option<i64> {
+        let Some(idleness) = &mut self.idleness else { return changed.watermark };
+        let now = clock::now();
+        idleness.observe(changed, now);
+        idleness.watermark(now)
+    }
+
+    /// Completes once a held group has become final without an event.
+    pub async fn until_idle(finality: Option<&Finality>) {
+        let Some(Finality { held, idleness: Some(idleness), .. }) = finality else {
+            return std::future::pending().await;
+        };
+        loop {
+            tokio::time::sleep(IDLE_INTERVAL).await;
+            let watermark = idleness.watermark(clock::now());
+            if held.values().any(|held| Some(held.final_at) <= watermark) {
+                return;
+            }
+        }
     }
 
     /// Returns the groups that are final and holds back the rest. `before` is the frontier that

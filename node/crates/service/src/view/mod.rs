@@ -12,6 +12,7 @@ pub mod dataflow_store;
 mod finality;
 pub mod groups;
 pub(crate) mod holds;
+mod idleness;
 mod lookup;
 pub mod node_reader;
 pub mod partitions;

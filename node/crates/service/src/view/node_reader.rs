@@ -352,7 +352,7 @@ impl ViewReader for NodeViewReader {
         };
         let mut frontier = Frontier::default();
         let mut removed = Vec::new();
-        let mut watermark = None;
+        let mut watermarks = BTreeMap::new();
         for Changed { partition, changes, watermark: time, .. } in found {
             let start = offset(since, partition);
             if start < changes.removed_from {
@@ -361,7 +361,7 @@ impl ViewReader for NodeViewReader {
             // The frontier never moves back, even if a partition is behind the subscriber.
             frontier.0.insert(partition, changes.next.max(start));
             removed.extend(changes.removed);
-            watermark = [watermark, time].into_iter().flatten().min();
+            watermarks.extend(time.map(|time| (partition, time)));
         }
         let groups = match read {
             Some(read) => read.part(0).await?,
@@ -371,7 +371,8 @@ impl ViewReader for NodeViewReader {
             let found = keys_of(view, groups)?;
             removed.retain(|key| !found.contains(key));
         }
-        Ok(GroupsChanged { groups, removed, frontier, watermark })
+        let watermark = watermarks.values().min().copied();
+        Ok(GroupsChanged { groups, removed, frontier, watermark, watermarks })
     }
 
     fn condition(&self, columns: &SchemaRef, sql: &str) -> Result<Arc<dyn Evaluate>, SqlError> {

@@ -1,9 +1,11 @@
 //! The interface through which lookups and subscriptions read views. It is narrow so that both can
 //! be tested without a node.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use alluvium_core::ids::PartitionNumber;
 use alluvium_core::stream::Frontier;
 use alluvium_query::host::{Freshness, HostError};
 use alluvium_query::{Engine, SqlError, StoredRows};
@@ -94,6 +96,7 @@ impl GroupsRead {
             removed: Vec::new(),
             frontier: self.frontier.clone(),
             watermark: self.watermark,
+            watermarks: BTreeMap::new(),
         })
     }
 }
@@ -109,6 +112,8 @@ pub struct GroupsChanged {
     pub frontier: Frontier,
     /// The view's watermark in microseconds. No earlier event time is expected.
     pub watermark: Option<i64>,
+    /// The watermarks of the partitions, as far as they are known.
+    pub watermarks: BTreeMap<PartitionNumber, i64>,
 }
 
 /// The failure of a lookup or subscription.

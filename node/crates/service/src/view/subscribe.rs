@@ -7,6 +7,7 @@
 //! Invariant: a client that applies all changes up to a frontier by key holds the view's groups as
 //! of that frontier or later.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -155,6 +156,13 @@ impl Subscription {
                 biased;
                 () = self.sender.parts.closed() => return Ok(Err(Disconnected)),
                 changed = reader.changed(&self.view, &since, GROUPS_MAX) => changed?,
+                () = Finality::until_idle(finality.as_ref()) => GroupsChanged {
+                    groups: Vec::new(),
+                    removed: Vec::new(),
+                    frontier: since.clone(),
+                    watermark: None,
+                    watermarks: BTreeMap::new(),
+                },
             };
             let sent = self.publish(reader, changed, &since, finality.as_mut(), Published::Changes);
             since = match sent.await? {
@@ -177,7 +185,7 @@ impl Subscription {
     ) -> Result<Result<Frontier, Disconnected>, ViewAccessError> {
         let mut sent = changed.frontier.clone();
         if let Some(finality) = finality {
-            let watermark = changed.watermark;
+            let watermark = finality.watermark(&changed);
             finality.forget(&changed.removed);
             for groups in &mut changed.groups {
                 let ready = finality.take(&self.view, groups, before, watermark);

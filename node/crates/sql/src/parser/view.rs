@@ -3,9 +3,10 @@
 //! ```text
 //! CREATE [OR REPLACE] MATERIALIZED VIEW [IF NOT EXISTS] name [(column, …)]
 //!     [WITH (retention = '90 days', lateness = '1 minute', emit_final_after = '5 minutes',
+//!            final_after = '5 minutes', idle_after = '1 minute',
 //!            on_error = 'quarantine' | 'park', accept_history_loss = true,
 //!            time_zone = 'Europe/Berlin', dialect = 'postgres' | 'original')]
-//!     AS SELECT … [EMIT FINAL AFTER '5 minutes'] [WITH DATA]
+//!     AS SELECT … [EMIT FINAL [AFTER '5 minutes']] [WITH DATA]
 //! CREATE [OR REPLACE] VIEW [IF NOT EXISTS] name [(column, …)]
 //!     [WITH (time_zone = …, dialect = …, accept_history_loss = true)] AS SELECT …
 //! SHOW VIEWS
@@ -34,10 +35,12 @@ use crate::settings::UTC;
 /// An option of the statement rather than of the view, so it is not stored.
 const ACCEPT_LOSS: &str = "accept_history_loss";
 
-const OPTIONS: [&str; 10] = [
+const OPTIONS: [&str; 12] = [
     "retention",
     "lateness",
     "emit_final_after",
+    "final_after",
+    "idle_after",
     "on_error",
     "dataflow",
     "shards",
@@ -182,6 +185,7 @@ fn parse_create(sql: &str, mut tokens: Vec<TokenWithSpan>) -> Result<ViewStateme
     let dialect = take_dialect(&mut given)?;
     let mut options = options(given)?;
     if let Some((_, length)) = clause {
+        let length = length.or(options.final_after).unwrap_or_default();
         set_once(&mut options.emit_final_after, length, "EMIT FINAL AFTER")?;
     }
     if !words(&mut parser, &["AS"]) {
@@ -239,8 +243,21 @@ fn take_with_data(tokens: &mut Vec<TokenWithSpan>) -> Result<Option<Location>, S
     Ok(tokens.pop().map(|with| with.span.start))
 }
 
-/// Removes a trailing `EMIT FINAL AFTER '…'` clause and returns its location and duration.
-fn take_emit(tokens: &mut Vec<TokenWithSpan>) -> Result<Option<(Location, Duration)>, SqlError> {
+/// The location of an `EMIT FINAL` clause, and its duration if it has one.
+type EmitClause = (Location, Option<Duration>);
+
+/// Removes a trailing `EMIT FINAL [AFTER '…']` clause and returns it.
+fn take_emit(tokens: &mut Vec<TokenWithSpan>) -> Result<Option<EmitClause>, SqlError> {
+    // After FROM or JOIN, the two words are a table and its alias.
+    if let [.., before, emit, last] = tokens.as_slice()
+        && is_word(&emit.token, "EMIT")
+        && is_word(&last.token, "FINAL")
+        && !["FROM", "JOIN"].iter().any(|word| is_word(&before.token, word))
+    {
+        let start = emit.span.start;
+        tokens.truncate(tokens.len() - 2);
+        return Ok(Some((start, None)));
+    }
     let Some(at) = tokens.len().checked_sub(4) else {
         return Ok(None);
     };
@@ -257,7 +274,7 @@ fn take_emit(tokens: &mut Vec<TokenWithSpan>) -> Result<Option<(Location, Durati
     let length = length("EMIT FINAL AFTER", text)?;
     let start = tokens[at].span.start;
     tokens.truncate(at);
-    Ok(Some((start, length)))
+    Ok(Some((start, Some(length))))
 }
 
 /// Returns the original query text from `start` to `end`, or to the end of the statement.
@@ -328,6 +345,8 @@ fn options(given: Vec<(String, String)>) -> Result<ViewOptions, SqlError> {
             "retention" => options.retention = parse_length(&key, &value)?,
             "lateness" => options.lateness = length(&key, &value)?,
             "emit_final_after" => options.emit_final_after = Some(length(&key, &value)?),
+            "final_after" => options.final_after = Some(length(&key, &value)?),
+            "idle_after" => options.idle_after = Some(length(&key, &value)?),
             "dataflow" => {
                 options.dataflow = value.to_lowercase().parse().map_err(|_| {
                     SqlError::invalid(format!("dataflow must be true or false, not '{value}'"))

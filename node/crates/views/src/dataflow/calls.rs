@@ -173,6 +173,17 @@ impl Call {
         self.method == Method::Recomputed
     }
 
+    /// Returns true if the state of a group grows with its distinct values.
+    #[must_use]
+    pub fn grows_with_values(&self) -> bool {
+        match self.method {
+            Method::Totals => self.call.distinct,
+            Method::Folded => false,
+            Method::First { forgets, .. } => !forgets,
+            Method::Recomputed => true,
+        }
+    }
+
     /// Applies the changes, and returns the state of each slot.
     ///
     /// A method that keeps its state in the group's entry consumes it from the front of the slot's

@@ -76,13 +76,14 @@ impl Graph {
                 text += &format!(" of {} gives {}", list(&node.inputs), list(types));
             }
         }
-        text + "|" + &keys_text(self.output.order())
+        text + "|" + &keys_text(self.output.order()) + &self.expiry.description()
     }
 }
 
 fn operator_text(operator: &Operator) -> String {
     match operator {
         Operator::Source(input) => format!("source {input}"),
+        Operator::Gate(gate) => gate.description(),
         Operator::Upsert(upsert) => upsert.description(),
         Operator::Constant(_) => "constant".into(),
         Operator::Filter(_) => "filter".into(),

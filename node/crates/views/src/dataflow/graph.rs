@@ -5,13 +5,16 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 
+use super::expiry::Expiry;
 use super::group::Group;
 use super::index::Index;
 use super::join::Join;
 use super::output::Output;
+use super::step::spaces_of;
 use super::timer::Timer;
 use super::unnest::Unnest;
 use super::upsert::Upsert;
+use super::watermark::Gate;
 use super::window::Window;
 use crate::fold::Evaluate;
 
@@ -27,6 +30,8 @@ pub struct Graph {
     pub output: Output,
     /// The indexes of the result, in the order of their ids.
     pub indexes: Vec<Index>,
+    /// What the horizon does, if there is one.
+    pub expiry: Expiry,
 }
 
 /// An operator and its inputs.
@@ -45,6 +50,8 @@ pub struct Node {
 pub enum Operator {
     /// The events of the step's input with this index.
     Source(usize),
+    /// The events that have not expired.
+    Gate(Gate),
     /// The current rows of a table whose events are the input.
     Upsert(Box<Upsert>),
     /// Rows that the first step inserts.
@@ -67,12 +74,21 @@ pub enum Operator {
     Timer(Box<Timer>),
 }
 
+impl Node {
+    /// Returns true if the operator keeps rows or groups between changes.
+    #[must_use]
+    pub fn has_state(&self) -> bool {
+        spaces_of(self) != 0
+    }
+}
+
 impl Operator {
     /// Returns true if the operator never retracts a row, provided that its inputs do not.
     #[must_use]
     pub fn keeps_append_only(&self) -> bool {
         match self {
             Operator::Source(_)
+            | Operator::Gate(_)
             | Operator::Constant(_)
             | Operator::Filter(_)
             | Operator::Project(_)

@@ -150,6 +150,12 @@ impl JoinInput {
         let rows = RowCodec::new(schema, &keys)?;
         Ok(JoinInput { width, unpaired, keys: KeyCodec::new(schema, keys)?, rows })
     }
+
+    /// Returns the columns of the join key.
+    #[must_use]
+    pub fn key_columns(&self) -> Vec<usize> {
+        self.keys.keys.iter().map(|(column, _)| *column).collect()
+    }
 }
 
 impl Join {

@@ -30,6 +30,8 @@
 //!    `index_work` builds and removes those. `added_columns` lets a table gain columns.
 //! 5. `progress` records the position, and `fingerprint` the graph to which the state belongs.
 //! 6. `key_widths` finds state that older releases have falsified.
+//! 7. `watermark` lets late events expire, and `expiry` (with `lifetime` and `schedule`) acts on
+//!    what no other event can change.
 
 mod added_columns;
 mod band;
@@ -40,6 +42,7 @@ mod codec;
 mod context;
 mod counts;
 mod deferred;
+mod expiry;
 mod fingerprint;
 mod graph;
 mod group;
@@ -47,6 +50,7 @@ mod index;
 mod index_work;
 mod join;
 mod key_widths;
+mod lifetime;
 mod map;
 mod neighbourhood;
 mod output;
@@ -54,11 +58,13 @@ mod pass;
 mod progress;
 mod reach;
 mod reranking;
+mod schedule;
 mod state;
 pub mod step;
 mod timer;
 mod unnest;
 mod upsert;
+mod watermark;
 mod window;
 
 pub use self::added_columns::AddedColumn;
@@ -67,12 +73,14 @@ pub use self::calls::Call;
 pub use self::changes::{Changes, canonical, conform, nullable};
 pub use self::codec::SortKey;
 pub use self::context::{Limits, Mutant, StepError};
+pub use self::expiry::{Expiry, Outlet};
 pub use self::fingerprint::StoredFingerprint;
 pub use self::graph::{Graph, Node, NodeId, Operator};
 pub use self::group::Group;
 pub use self::index::{Index, Ranking};
 pub use self::index_work::{IndexWork, index_slice};
 pub use self::join::{Join, JoinInput, UnpairedRows};
+pub use self::lifetime::{End, Lifetime};
 pub use self::neighbourhood::Frames;
 pub use self::output::{KeyRange, Output, quarantine};
 pub use self::progress::{Progress, Usage};
@@ -82,4 +90,5 @@ pub use self::step::{Stepped, step};
 pub use self::timer::{Comparison, Threshold, Timer};
 pub use self::unnest::{EmptyLists, Unnest};
 pub use self::upsert::{EventColumns, Upsert};
+pub use self::watermark::{Closed, Delays, Gate, Marks};
 pub use self::window::{Bound, Functions, Rank, Window};

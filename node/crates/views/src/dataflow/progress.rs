@@ -9,6 +9,7 @@
 //! | from version 2: indexes: list of (id u64 | complete flag)
 //!                   | loading: list of (stream u64 | partition u32 | next offset u64)
 //! | from version 3: deferred: list of node u32 | has time flag | time i64
+//! | from version 4: marks, which only a view with a horizon has
 //! ```
 //!
 //! Version 2 is written whenever it suffices, so that the release which knows no other can go on
@@ -22,8 +23,9 @@ use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 
 use super::index_work::IndexWork;
+use super::watermark::Marks;
 
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
 
 /// The state of a dataflow besides that of its operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,6 +51,8 @@ pub struct Progress {
     pub deferred: BTreeSet<u16>,
     /// The value of `now()`, if the graph reads the time.
     pub time: Option<Time>,
+    /// The watermarks, if the graph has a horizon.
+    pub marks: Marks,
 }
 
 /// The size of some state.
@@ -84,8 +88,9 @@ impl Progress {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::default();
-        let needs_version_3 = !self.deferred.is_empty() || self.time.is_some();
-        writer.u8(if needs_version_3 { 3 } else { 2 });
+        let has_marks = self.marks != Marks::default();
+        let needs_version_3 = has_marks || !self.deferred.is_empty() || self.time.is_some();
+        writer.u8(2 + u8::from(needs_version_3) + u8::from(has_marks));
         writer.u64(self.fingerprint);
         writer.i64(self.rows);
         writer.i64(self.quarantined);
@@ -121,6 +126,9 @@ impl Progress {
             }
             writer.flag(self.time.is_some());
             writer.i64(self.time.unwrap_or_default().0);
+        }
+        if has_marks {
+            self.marks.encode(&mut writer);
         }
         writer.finish().into()
     }
@@ -163,6 +171,9 @@ impl Progress {
             }
             let has_time = reader.flag()?;
             progress.time = Some(Time(reader.i64()?)).filter(|_| has_time);
+        }
+        if 4 <= version {
+            progress.marks = Marks::decode(&mut reader)?;
         }
         reader.end().map(|()| progress)
     }

@@ -8,6 +8,7 @@ use arrow::array::RecordBatch;
 use super::changes::Changes;
 use super::context::{Context, Limits, StepError};
 use super::deferred::Deferred;
+use super::expiry::{Expiring, SWEEP};
 use super::graph::{Graph, Node, Operator};
 use super::index_work::{IndexWork, before_cursor};
 use super::map;
@@ -20,7 +21,7 @@ use super::state::{Copies, Space, StorageError, Stored, Writes};
 pub struct Stepped {
     /// The writes, which must be stored together with the progress.
     pub writes: Writes,
-    /// The changes of the result.
+    /// The changes of the result, without the rows that its retention drops.
     pub changes: Changes,
     /// The number of changes that each node has passed on, followed by that of the result.
     pub emitted: Vec<usize>,
@@ -46,6 +47,7 @@ pub fn step(
     let mut context = Context::new(limits);
     let mut writes = Writes::default();
     let resumed = progress.deferred.last().copied();
+    let mut expiring = Expiring::begin(graph, stored, progress, &mut writes, &mut context)?;
 
     // Run the operators. Each node comes after its inputs, so their changes are ready.
     let mut outputs: Vec<Changes> = Vec::with_capacity(graph.nodes.len());
@@ -53,14 +55,14 @@ pub fn step(
         let inputs: Vec<&Changes> = node.inputs.iter().map(|input| &outputs[*input]).collect();
         // Unchanged inputs give an unchanged output. The first step runs every operator anyway,
         // because an aggregate without keys has a row even for an empty input.
-        let is_resumed = resumed == Some(id);
+        let is_resumed = resumed == Some(id) && id != SWEEP;
         let has_input = inputs.iter().any(|input| !input.is_empty());
         let is_due = match resumed {
             Some(_) => is_resumed || has_input,
             None => is_first || has_input || inputs.is_empty() || node.operator.reads_time(),
         };
         if !is_due {
-            outputs.push(Changes::none(&node.schema));
+            outputs.push(expiring.released(id, &node.schema));
             continue;
         }
         let mut spaces: Vec<Space<'_>> =
@@ -68,6 +70,7 @@ pub fn step(
         let mut deferred = Deferred::new(stored, id);
         let mut output = match &node.operator {
             Operator::Source(index) => Changes::inserting(&node.schema, &events[*index])?,
+            Operator::Gate(gate) => gate.apply(id, inputs[0], &mut progress.marks)?,
             Operator::Upsert(upsert) => {
                 upsert.apply(&inputs[0].rows, &mut spaces[0], &mut context)?
             }
@@ -117,8 +120,9 @@ pub fn step(
             None => false,
         };
         context.spend(deferred.finish(&mut writes, usage))?;
-        outputs.push(output);
+        outputs.push(expiring.hold(id, output)?);
     }
+    let is_dropping = expiring.finish(&outputs, progress, &mut writes, &mut context)?;
 
     // Apply the changes of the last node to the stored result and to its indexes.
     let (Some(result), Some(usage)) = (outputs.last(), progress.usage.last_mut()) else {
@@ -131,17 +135,15 @@ pub fn step(
     let mut rows = Space::new(stored, OUTPUT_NODE, ROWS_PART);
     let result = graph.output.apply(result, &mut rows)?;
     context.spend(rows.finish(&mut writes, usage))?;
-    for index in &graph.indexes {
-        let memory = match progress.index_work.get(&index.id) {
-            None => index.apply(&result, stored, &mut writes, usage)?,
-            Some(IndexWork::Build(cursor)) => {
-                let built = before_cursor(&graph.output, &result, cursor)?;
-                index.apply(&built, stored, &mut writes, usage)?
-            }
-            Some(IndexWork::Clearing(_) | IndexWork::Removal(_)) => 0,
-        };
-        context.spend(memory)?;
-    }
+    apply_to_indexes(
+        graph,
+        &result,
+        stored,
+        &progress.index_work,
+        &mut writes,
+        usage,
+        &mut context,
+    )?;
     progress.rows += result.weights.iter().sum::<i64>();
 
     // Count the rows that have entered or left the quarantine.
@@ -149,7 +151,32 @@ pub fn step(
     let reasons = count_reasons(stored, context.quarantined, progress.quarantined)?;
     reasons.finish(&mut writes, usage);
     let emitted = outputs.iter().chain([&result]).map(Changes::len).collect();
-    Ok(Stepped { writes, changes: result, emitted })
+    let changes = if is_dropping { Changes::none(graph.output.schema()) } else { result };
+    Ok(Stepped { writes, changes, emitted })
+}
+
+/// Applies changes of the result to its indexes, as far as those are built.
+fn apply_to_indexes(
+    graph: &Graph,
+    result: &Changes,
+    stored: &dyn Stored,
+    work: &BTreeMap<u64, IndexWork>,
+    writes: &mut Writes,
+    usage: &mut Usage,
+    context: &mut Context<'_>,
+) -> Result<(), StepError> {
+    for index in &graph.indexes {
+        let memory = match work.get(&index.id) {
+            None => index.apply(result, stored, writes, usage)?,
+            Some(IndexWork::Build(cursor)) => {
+                let built = before_cursor(&graph.output, result, cursor)?;
+                index.apply(&built, stored, writes, usage)?
+            }
+            Some(IndexWork::Clearing(_) | IndexWork::Removal(_)) => 0,
+        };
+        context.spend(memory)?;
+    }
+    Ok(())
 }
 
 /// Applies changes to the number of quarantined rows of each reason. `total` is that of all rows
@@ -179,9 +206,10 @@ fn count_reasons(
 }
 
 /// Returns the number of maps in which a node keeps its state.
-fn spaces_of(node: &Node) -> u16 {
+pub(super) fn spaces_of(node: &Node) -> u16 {
     match &node.operator {
         Operator::Source(_)
+        | Operator::Gate(_)
         | Operator::Constant(_)
         | Operator::Filter(_)
         | Operator::Project(_)

@@ -126,6 +126,18 @@ pub(super) struct Version {
     pub weight: i64,
 }
 
+impl Functions {
+    /// Returns the number of functions, each of which adds a column.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        match self {
+            Functions::Ranks(ranks) => ranks.len(),
+            Functions::Others(others) => others.len(),
+            Functions::Frames(frames) => frames.functions.len(),
+        }
+    }
+}
+
 impl Window {
     /// Creates the operator. `output` has leading columns of `input`, and one for each function.
     ///

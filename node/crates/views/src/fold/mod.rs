@@ -33,7 +33,7 @@ mod session;
 mod spill;
 mod state;
 mod stored;
-mod watermark;
+pub(crate) mod watermark;
 
 #[cfg(test)]
 mod tests;

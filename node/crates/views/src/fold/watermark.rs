@@ -19,6 +19,17 @@ const AHEAD_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// clock cannot expire the current window.
 const ALLOWANCE_MAX: Duration = Duration::from_secs(60);
 
+/// Returns the allowance in microseconds, for a view that keeps windows open for `retention`.
+pub(crate) fn allowance(retention: Duration) -> i64 {
+    micros(ALLOWANCE_MAX.min(retention / 2))
+}
+
+/// Returns the time with which an event counts, if it does.
+pub(crate) fn mark(time: i64, appended_at: i64, allowance: i64) -> Option<i64> {
+    let counts = time <= appended_at.saturating_add(micros(AHEAD_MAX));
+    counts.then(|| time.min(appended_at.saturating_add(allowance)))
+}
+
 /// The time to which each row of a batch moves the watermark, before lateness is subtracted.
 #[derive(Clone, Debug)]
 pub(super) struct Marks(pub Option<TimestampMicrosecondArray>);
@@ -32,14 +43,12 @@ impl Marks {
             return Marks(times.cloned());
         };
         let retention = definition.options.retention.unwrap_or(Duration::MAX);
-        let allowance = micros(ALLOWANCE_MAX.min(retention / 2));
+        let allowance = allowance(retention);
         if max(times) <= min(appended).map(|first| first.saturating_add(allowance)) {
             return Marks(Some(times.clone()));
         }
-        let marks = times.iter().zip(appended.values()).map(|(time, appended)| {
-            let time = time.filter(|&time| time <= appended.saturating_add(micros(AHEAD_MAX)))?;
-            Some(time.min(appended.saturating_add(allowance)))
-        });
+        let marks = times.iter().zip(appended.values());
+        let marks = marks.map(|(time, appended)| mark(time?, *appended, allowance));
         Marks(Some(marks.collect()))
     }
 

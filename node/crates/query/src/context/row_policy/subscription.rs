@@ -131,6 +131,7 @@ impl SubquerySnapshot {
         // Streams and folds can lose rows to retention while their frontiers stand still.
         let depends_on_time = subqueries::is_volatile(&plan)?
             || planning.dataflows.iter().any(|rows| rows.plan.graph.reads_time())
+            || planning.dataflows.iter().any(|rows| rows.plan.graph.has_idle_after())
             || !planning.groups.is_empty()
             || pinned.pins.iter().any(|(stream, _)| stream.definition.retention.is_some());
         let version = Mutex::new((!depends_on_time).then_some(version));

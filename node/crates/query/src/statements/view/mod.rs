@@ -110,6 +110,7 @@ pub(crate) async fn create_view(
     definition.folds = compiled.maintained.as_ref().map(|part| part.stream.id);
     definition.options.dataflow = compiled.dataflow.is_some();
     done.notices.extend(cost_notice(&definition, &compiled)?);
+    done.notices.extend(compiled.dataflow.as_ref().and_then(|plan| plan.growth_notice(&name)));
     if compiled.is_outdated {
         done.notices.push(outdated_notice(&name));
     }
@@ -303,8 +304,7 @@ pub(crate) fn check_new(compiled: &CompiledView) -> Result<(), SqlError> {
     let part = compiled.maintained.as_ref();
     let one_group = part.is_some_and(|part| part.definition.groups.is_empty());
     validation::ordered_limits(compiled.plan.logical(), one_group)?;
-    validation::ordered_windows(compiled.plan.logical(), one_group)?;
-    part.map_or(Ok(()), |part| validation::final_windows(&part.definition))
+    validation::ordered_windows(compiled.plan.logical(), one_group)
 }
 
 /// Rejects a replacement that changes the kind of view, creates a cycle or changes columns that
@@ -375,7 +375,9 @@ fn show(views: &ViewCatalog, rights: &Rights) -> Result<RecordBatch, SqlError> {
         .add(
             "retention",
             maybe(&|definition| {
-                definition.folds.map(|_| retention_text(definition.options.retention))
+                let retention = definition.options.retention;
+                let applies = definition.folds.is_some() || retention.is_some();
+                applies.then(|| retention_text(retention))
             }),
         )
         .add(

@@ -58,8 +58,11 @@ impl Builder<'_> {
         } else {
             Note::new(plan.display(), "each changed row updates one group")
         };
+        let keeps_values = calls.iter().any(Call::grows_with_values);
         let group = Group::new(&input.schema, keys, calls, &output).map_err(unstorable)?;
-        self.add(Operator::Group(Box::new(group)), &[&input], output, note)
+        let edge = self.add(Operator::Group(Box::new(group)), &[&input], output, note)?;
+        self.bounds.group(&edge, &input, keys, keeps_values)?;
+        Ok(edge)
     }
 }
 

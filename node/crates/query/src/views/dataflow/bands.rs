@@ -32,16 +32,7 @@ impl Builder<'_> {
     pub fn bands(&mut self, join: &Join) -> Result<Option<[Band; 2]>, SqlError> {
         let left = join.left.schema();
         let right = join.right.schema();
-        let terms = join.filter.iter().flat_map(split_conjunction);
-        let all = Vec::from_iter(terms.flat_map(inequalities));
-
-        // Take the first two of opposite directions. Two of different types would be unrelated.
-        let mut pairs = all.iter().flat_map(|up| all.iter().map(move |down| (up, down)));
-        let found = pairs.find(|(up, down)| {
-            let data_type = up.type_between(left, right);
-            data_type.is_some() && data_type == down.type_between(right, left)
-        });
-        let Some((up, down)) = found else { return Ok(None) };
+        let Some((up, down)) = overlap(join) else { return Ok(None) };
         let left = self.band(up.lesser, down.greater, left)?;
         Ok(Some([left, self.band(down.lesser, up.greater, right)?]))
     }
@@ -58,6 +49,30 @@ impl Builder<'_> {
         };
         Ok(Band { low: limit(low)?, high: limit(high)? })
     }
+}
+
+/// Returns the term that leads from the left input up to the right one, and that which leads back.
+fn overlap(join: &Join) -> Option<(Inequality<'_>, Inequality<'_>)> {
+    let left = join.left.schema();
+    let right = join.right.schema();
+    let terms = join.filter.iter().flat_map(split_conjunction);
+    let all = Vec::from_iter(terms.flat_map(inequalities));
+
+    // Take the first two of opposite directions. Two of different types would be unrelated.
+    let mut pairs = all.iter().flat_map(|up| all.iter().map(move |down| (up, down)));
+    let (up, down) = pairs.find(|(up, down)| {
+        let data_type = up.type_between(left, right);
+        data_type.is_some() && data_type == down.type_between(right, left)
+    })?;
+    Some((up.clone(), down.clone()))
+}
+
+/// Returns the low and the high end of each input's span, if no null can leave one open.
+pub(super) fn closed_spans(join: &Join) -> Option<[[&Expr; 2]; 2]> {
+    let (up, down) = overlap(join)?;
+    let spans = [[up.lesser, down.greater], [down.lesser, up.greater]];
+    let is_closed = spans.iter().flatten().all(|end| !end.may_be_null);
+    is_closed.then(|| spans.map(|span| span.map(|end| end.expr)))
 }
 
 impl<'a> Inequality<'a> {

@@ -15,6 +15,7 @@ use datafusion::common::DFSchema;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
 
+use super::bounds::Bounds;
 use super::canonical::Canonical;
 use crate::views::expression_text::{Reference, expression_text};
 use crate::views::fold::maintained_part::{Physical, text};
@@ -48,12 +49,15 @@ pub(super) struct Builder<'a> {
     /// True if the view has shards. Those must have the same plan on every node during an upgrade,
     /// so they use no operator whose state or results differ from the last release's.
     pub has_shards: bool,
+    pub bounds: Bounds,
 }
 
 impl<'a> Builder<'a> {
     pub fn new(state: &'a SessionState) -> Builder<'a> {
         let (nodes, notes, streams, scans, lowered, description) = Default::default();
-        Builder { state, nodes, notes, streams, scans, lowered, description, has_shards: false }
+        let has_shards = false;
+        let bounds = Bounds::default();
+        Builder { state, nodes, notes, streams, scans, lowered, description, has_shards, bounds }
     }
 
     pub fn add(
@@ -71,7 +75,9 @@ impl<'a> Builder<'a> {
         let is_append_only =
             operator.keeps_append_only() && inputs.iter().all(|input| input.is_append_only);
         let inputs = inputs.iter().map(|input| input.node).collect();
-        self.nodes.push(Node { operator, inputs, schema: Arc::clone(&schema) });
+        let node = Node { operator, inputs, schema: Arc::clone(&schema) };
+        self.bounds.add(&node);
+        self.nodes.push(node);
         self.notes.push(note);
         Ok(Edge { node: self.nodes.len() - 1, schema, is_append_only, order: Vec::new() })
     }
@@ -118,7 +124,9 @@ impl<'a> Builder<'a> {
             compiled[*key] = Arc::new(Canonical(Arc::clone(&compiled[*key])));
         }
         let project = Operator::Project(compiled);
-        self.add(project, &[input], nullable(fields), Note::new(operator, EACH_ROW))
+        let edge = self.add(project, &[input], nullable(fields), Note::new(operator, EACH_ROW))?;
+        self.bounds.project(&edge, input, exprs, columns);
+        Ok(edge)
     }
 
     /// Returns the input with a column for each key, and the indexes of those. Computed keys

@@ -44,6 +44,14 @@ pub(crate) fn inline(
             ))
             .into());
         }
+        let options = &view.definition.options;
+        if options.dataflow && options.horizon_delay().is_some() {
+            return Err(SqlError::unsupported(format!(
+                "view \"{name}\" lets late events expire, so a dataflow cannot compute it again: \
+                 read its streams"
+            ))
+            .into());
+        }
         generations.push(view.id);
         if INLINED_MAX < generations.len() {
             let reason = format!("the query reads views more than {INLINED_MAX} times");

@@ -6,6 +6,7 @@ use alluvium_views::dataflow::{Join, JoinInput, Operator, UnpairedRows, nullable
 use datafusion::common::{DFSchema, NullEquality};
 use datafusion::logical_expr::{self as logical, Expr, ExprSchemable, JoinType, LogicalPlan};
 
+use super::bounds::JoinSide;
 use super::builder::{Builder, Edge, unstorable};
 
 impl Builder<'_> {
@@ -23,6 +24,22 @@ impl Builder<'_> {
         }
         let (left, left_input) = self.join_input(&join.left, &left_keys, left_unpaired)?;
         let (right, right_input) = self.join_input(&join.right, &right_keys, right_unpaired)?;
+        let sides = [
+            JoinSide {
+                edge: &left,
+                columns: left_columns,
+                key_exprs: &left_keys,
+                key_columns: left_input.key_columns(),
+                unpaired: left_unpaired,
+            },
+            JoinSide {
+                edge: &right,
+                columns: right_columns,
+                key_exprs: &right_keys,
+                key_columns: right_input.key_columns(),
+                unpaired: right_unpaired,
+            },
+        ];
         let both = left_columns.iter().chain(right_columns.iter());
         let both = both.map(|(qualifier, field)| {
             (qualifier.cloned(), field.as_ref().clone().with_nullable(true).into())
@@ -36,7 +53,8 @@ impl Builder<'_> {
             condition: condition.transpose()?,
             bands: if self.has_shards { None } else { self.bands(join)? },
         };
-        let note = if operator.bands.is_some() {
+        let has_bands = operator.bands.is_some();
+        let note = if has_bands {
             let why =
                 "both inputs are stored by key and range, and a change reads the rows near it";
             Note::new(plan.display(), why)
@@ -48,7 +66,9 @@ impl Builder<'_> {
             Note::new(plan.display(), why)
         };
         let schema = nullable(join.schema.fields());
-        self.add(Operator::Join(Box::new(operator)), &[&left, &right], schema, note)
+        let edge = self.add(Operator::Join(Box::new(operator)), &[&left, &right], schema, note)?;
+        self.bounds.join(&edge, join, &sides, shows_pairs, has_bands)?;
+        Ok(edge)
     }
 
     fn join_input(

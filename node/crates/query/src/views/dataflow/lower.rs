@@ -85,7 +85,7 @@ impl Builder<'_> {
         if stream.definition.schema.is_table() {
             return self.table(stream, &columns);
         }
-        self.source(stream, columns)
+        self.events(stream, columns)
     }
 
     /// Adds the events of a stream, with these columns of its scan schema.

@@ -2,20 +2,25 @@
 //!
 //! `prepare` reduces the query to an optimized plan over streams, and `lower` translates each of
 //! its nodes, with the help of `tables`, `joins` (with `bands`), `aggregates`, `windows` and
-//! `timers` (with `clock`).
+//! `timers` (with `clock`). `bounds` (with `lags`) derives what the horizon frees, and `horizon`
+//! and `sessions` plan what only a view with one has.
 
 mod added_columns;
 mod aggregates;
 mod bands;
+mod bounds;
 mod builder;
 mod canonical;
 pub(crate) mod clock;
+mod horizon;
 pub(super) mod inline;
 mod joins;
+mod lags;
 mod lower;
 mod prepare;
 pub(crate) mod read;
 pub(crate) mod reference;
+mod sessions;
 mod shards;
 pub(crate) mod tables;
 mod text_fingerprint;
@@ -57,7 +62,10 @@ pub(crate) fn plan(
             "a view with shards cannot use now(): remove the option shards",
         ));
     }
-    let query = clock::bind(query, &SharedTime::default())?;
+    let mut query = clock::bind(query, &SharedTime::default())?;
+    if options.horizon_delay().is_some() {
+        query = sessions::rewrite(query)?;
+    }
     let optimized = timers::separate(prepare::prepare(state, query)?)?;
     let lower = |query: &LogicalPlan| lowered(state, query, &names, inlined, options);
     let Some(Sharding { shards, .. }) = options.sharding else { return lower(&optimized) };
@@ -77,6 +85,7 @@ fn lowered(
     options: &ViewOptions,
 ) -> Result<DataflowPlan, SqlError> {
     let mut builder = Builder { has_shards: options.sharding.is_some(), ..Builder::new(state) };
+    builder.bounds.delays = horizon::delays_of(options);
     let result = builder.lower(optimized)?;
     if builder.streams.is_empty() {
         return Err(SqlError::unsupported(
@@ -88,7 +97,7 @@ fn lowered(
     builder.description += &format!("views {}", list(inlined.iter().map(|view| view.0)));
     let text_fingerprint =
         text_fingerprint::of_view(&builder.streams, inlined, optimized, &builder.nodes);
-    builder.finish(result, indexes, text_fingerprint)
+    builder.finish(result, indexes, options, text_fingerprint)
 }
 
 /// Returns the indexes whose columns `find` knows. A replaced view may have lost some.
@@ -114,14 +123,16 @@ fn indexes_of(
 impl Builder<'_> {
     /// Returns the plan with this result.
     fn finish(
-        self,
+        mut self,
         result: Edge,
         indexes: Vec<Index>,
+        options: &ViewOptions,
         text_fingerprint: u64,
     ) -> Result<DataflowPlan, SqlError> {
         let output = Output::new(&result.schema, &result.order).map_err(unstorable)?;
+        let (expiry, bounds) = self.expiry(&result, options)?;
         let Builder { nodes, notes, streams, scans, description, .. } = self;
-        let graph = Graph { nodes, output, indexes };
+        let graph = Graph { nodes, output, indexes, expiry };
         let ids = list(scans.iter().map(|scan| streams[scan.stream].id.0));
         let fingerprint = hash(&format!("{}|{ids}|{description}", graph.description()));
         let is_table = streams.iter().any(|stream| {
@@ -133,6 +144,7 @@ impl Builder<'_> {
             streams,
             scans,
             notes,
+            bounds,
             order: result.order,
             fingerprint,
             text_fingerprint,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use alluvium_core::ids::ViewId;
 use alluvium_core::schema::table::CHANGE_COLUMNS;
 use alluvium_core::stream::{Stream, StreamCatalog};
+use alluvium_core::view::ViewOptions;
 use alluvium_dataflow::copies::Dataflows;
 use alluvium_dataflow::plan::{DataflowPlan, Note};
 use alluvium_formats::columns::{APPENDED_AT, query_schema};
@@ -70,7 +71,8 @@ pub(crate) fn plan(state: &SessionState, table: &Arc<Stream>) -> Result<Dataflow
     let order = table.definition.partition_by.iter().map(|key| (*key, ascending)).collect();
     let indexes = schema.table().map_or(&[][..], |options| &options.indexes);
     let indexes = indexes_of(indexes, &rows.schema, |name| schema.position(name))?;
-    builder.finish(Edge { order, ..rows }, indexes, text_fingerprint::of_table(table))
+    let text_fingerprint = text_fingerprint::of_table(table);
+    builder.finish(Edge { order, ..rows }, indexes, &ViewOptions::default(), text_fingerprint)
 }
 
 /// Returns the positions of a table's event columns in its scan schema.

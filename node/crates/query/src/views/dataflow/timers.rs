@@ -244,9 +244,12 @@ impl Builder<'_> {
         let value = [Expr::clone(left)];
         let (input, keys) = self.with_keys((input.clone(), node.input.schema()), &value)?;
         let output = nullable(node.schema.fields());
+        let only_rises = threshold.only_rises;
         let timer = Timer::new(&input.schema, keys[0], comparison, threshold, &output);
         let operator = Operator::Timer(Box::new(timer.map_err(unstorable)?));
-        self.add(operator, &[&input], output, note).map(Some)
+        let edge = self.add(operator, &[&input], output, note)?;
+        self.bounds.timer(&edge, comparison, only_rises);
+        Ok(Some(edge))
     }
 
     /// Compiles an expression of the time.

@@ -107,7 +107,9 @@ impl Builder<'_> {
             };
             let bound = bound.unwrap_or(Bound::ALL);
             let spec = Spec { partition, order, functions, bound, output, note };
-            edge = self.add_window((edge, &columns), spec)?;
+            let input = edge;
+            edge = self.add_window((input.clone(), &columns), spec)?;
+            self.bound_sessions(&edge, &input, exprs, &columns)?;
         }
         Ok(edge)
     }
@@ -168,6 +170,7 @@ impl Builder<'_> {
 
     fn add_window(&mut self, input: (Edge, &DFSchema), spec: Spec<'_>) -> Result<Edge, SqlError> {
         let Spec { partition, order, functions, bound, output, note } = spec;
+        let shown = output.fields().len() - functions.count();
         let keys = partition.iter().chain(order.iter().map(|key| &key.expr));
         let (input, mut indexes) = self.with_keys(input, &keys.cloned().collect::<Vec<_>>())?;
         let sorted = indexes.split_off(partition.len()).into_iter();
@@ -175,13 +178,16 @@ impl Builder<'_> {
         let window = Window::new(
             &input.schema,
             input.is_append_only,
-            indexes,
+            indexes.clone(),
             &order,
             functions,
             bound,
             &output,
         );
-        self.add(Operator::Window(Box::new(window.map_err(unstorable)?)), &[&input], output, note)
+        let operator = Operator::Window(Box::new(window.map_err(unstorable)?));
+        let edge = self.add(operator, &[&input], output, note)?;
+        self.bounds.window(&edge, &input, indexes, bound, shown)?;
+        Ok(edge)
     }
 }
 

@@ -333,6 +333,11 @@ fn check_options(options: &ViewOptions, has_window: bool) -> Result<(), SqlError
     if options.emit_final_after.is_some() && !has_window {
         return Err(without("EMIT FINAL AFTER"));
     }
+    if options.idle_after.is_some() && options.emit_final_after.is_none() {
+        return Err(SqlError::invalid(
+            "idle_after decides when windows are final: add EMIT FINAL or final_after",
+        ));
+    }
     Ok(())
 }
 

@@ -308,6 +308,7 @@ impl ViewReader for FakeReader {
             removed: Vec::new(),
             frontier,
             watermark,
+            watermarks: Default::default(),
         })
     }
 

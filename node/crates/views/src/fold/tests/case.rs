@@ -176,6 +176,8 @@ impl Shape {
                 on_error: self.on_error,
                 dataflow: false,
                 sharding: None,
+                final_after: None,
+                idle_after: None,
                 indexes: Vec::new(),
             },
             fingerprint: 7,

@@ -50,10 +50,27 @@ pub(crate) async fn audit_dataflow(
         if !had_same_events || !has_same_events(context, view, plan).await? {
             outcome = Outcome::NotCompared("retention is deleting events of its streams".into());
         }
+        if let Some(reason) = omission(context, view, plan)? {
+            outcome = Outcome::NotCompared(reason.into());
+        }
         copies = with_outcome(&copies, outcome)?;
     }
     result.batches = output::ready(vec![copies]);
     Ok(result)
+}
+
+/// Returns why a view with a horizon leaves out rows of its query, if it does.
+fn omission(
+    context: &Context,
+    view: &View,
+    plan: &DataflowPlan,
+) -> Result<Option<&'static str>, SqlError> {
+    if plan.graph.expiry.outlet.is_some() {
+        return Ok(Some("it shows rows only once they are final, or until its retention is over"));
+    }
+    let copies = context.dataflows()?.statuses(view.id);
+    let has_expired = copies.iter().any(|(_, copy)| copy.progress.marks.expired != 0);
+    Ok(has_expired.then_some("late events have expired"))
 }
 
 /// Returns true if the streams begin with the first events of the view, and none of those is due to

@@ -1,0 +1,36 @@
+//! What keeps the state of an operator from growing for ever.
+
+/// What bounds the state of an operator, or the result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StateBound {
+    /// The query fixes the number of its entries.
+    Query,
+    /// It has the rows of a table, or follows from a bounded number of rows.
+    Input,
+    /// Rows leave it as `now()` passes them.
+    Time,
+    /// Entries are freed as the horizon passes them.
+    Horizon,
+    /// Rows are dropped after the view's `retention`.
+    Retention,
+    /// Nothing does, but a horizon would.
+    NeedsHorizon,
+    /// Nothing does.
+    Nothing,
+}
+
+impl StateBound {
+    /// Returns what `EXPLAIN VIEW` says about the state.
+    #[must_use]
+    pub fn text(self) -> &'static str {
+        match self {
+            StateBound::Query => "the query bounds its state",
+            StateBound::Input => "the current rows of its input bound its state",
+            StateBound::Time => "the time bounds its state",
+            StateBound::Horizon => "the watermark bounds its state",
+            StateBound::Retention => "the view's retention bounds its state",
+            StateBound::NeedsHorizon => "nothing bounds its state, but final_after would",
+            StateBound::Nothing => "nothing bounds its state",
+        }
+    }
+}

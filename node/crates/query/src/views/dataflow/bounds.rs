@@ -1,0 +1,282 @@
+//! Derives what bounds the state of each operator, and when the horizon frees it.
+//!
+//! | operator | an entry is freed once no later change can have | columns that keep their lag |
+//! |---|---|---|
+//! | group | its key | the keys |
+//! | window | its partition | those of the partition |
+//! | sessions | a time within the gap of its session | the session's last time |
+//! | join | its key or an overlapping span, in the other input | those of the key or span |
+//!
+//! [`super::lags`] defines the lag of a column.
+
+use alluvium_dataflow::bound::StateBound;
+use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::{
+    Bound, Comparison, Delays, End, Lifetime, Node, NodeId, Operator, UnpairedRows,
+};
+use datafusion::common::DFSchema;
+use datafusion::logical_expr::{Expr, Join};
+
+use super::bands::closed_spans;
+use super::builder::{Edge, unstorable};
+use super::lags::{Lags, is_time, lag_of, shift_of};
+
+/// What is known of the nodes so far.
+#[derive(Default)]
+pub(super) struct Bounds {
+    /// The options of the horizon, if the view has one. Without it nothing is freed.
+    pub delays: Option<Delays>,
+    pub nodes: Vec<NodeBounds>,
+    pub lifetimes: Vec<Lifetime>,
+}
+
+pub(super) struct NodeBounds {
+    pub lags: Lags,
+    /// True if the number of its rows does not grow with the number of events.
+    pub is_finite: bool,
+    /// `None` if the operator has no state.
+    pub state: Option<StateBound>,
+}
+
+/// One input of a join, and its key.
+pub(super) struct JoinSide<'a> {
+    pub edge: &'a Edge,
+    pub columns: &'a DFSchema,
+    pub key_exprs: &'a [Expr],
+    pub key_columns: Vec<usize>,
+    pub unpaired: UnpairedRows,
+}
+
+/// A value that the rows of one side of a join must reach in order to match a later change of the
+/// other: `horizon − lag ≤ value`.
+struct Reach<'a> {
+    value: &'a Expr,
+    end: End,
+    lag: i64,
+}
+
+impl Bounds {
+    /// Adds a node with what its kind and its inputs tell. The other methods refine that.
+    pub fn add(&mut self, node: &Node) {
+        let inputs = Vec::from_iter(node.inputs.iter().map(|input| &self.nodes[*input]));
+        let columns = 0..node.schema.fields().len();
+        let lags = match &node.operator {
+            Operator::Filter(_) | Operator::Gate(_) | Operator::Union => {
+                let widest = |column: usize| {
+                    let lags = inputs.iter().map(|input| input.lags.get(column).copied().flatten());
+                    lags.collect::<Option<Vec<i64>>>()?.into_iter().max()
+                };
+                columns.map(widest).collect()
+            }
+            Operator::Unnest(unnest) => {
+                unnest.columns.iter().map(|(column, _)| inputs[0].lags[*column]).collect()
+            }
+            _ => vec![None; columns.len()],
+        };
+        let is_finite = match &node.operator {
+            Operator::Source(_) => false,
+            Operator::Upsert(_) => true,
+            _ => inputs.iter().all(|input| input.is_finite),
+        };
+        let bound = if is_finite { StateBound::Input } else { StateBound::Nothing };
+        self.nodes.push(NodeBounds { lags, is_finite, state: node.has_state().then_some(bound) });
+    }
+
+    pub fn project(&mut self, output: &Edge, input: &Edge, exprs: &[Expr], columns: &DFSchema) {
+        let known = &self.nodes[input.node].lags;
+        let lags: Lags = exprs.iter().map(|expr| lag_of(expr, columns, known)).collect();
+        self.nodes[output.node].lags = lags;
+    }
+
+    /// `keeps_values` says whether the state of a group grows with its rows.
+    pub fn group(
+        &mut self,
+        output: &Edge,
+        input: &Edge,
+        keys: usize,
+        keeps_values: bool,
+    ) -> Result<(), SqlError> {
+        if keys == 0 {
+            self.limit(output.node, !keeps_values);
+        }
+        self.partition(output, input, Vec::from_iter(0..keys), keys)
+    }
+
+    /// `output` begins with the first `shown` columns of `input`.
+    pub fn window(
+        &mut self,
+        output: &Edge,
+        input: &Edge,
+        partition: Vec<usize>,
+        bound: Bound,
+        shown: usize,
+    ) -> Result<(), SqlError> {
+        if partition.is_empty() && !matches!(bound, Bound::Rows { end: u64::MAX, .. }) {
+            self.limit(output.node, input.is_append_only);
+        }
+        self.partition(output, input, partition, shown)
+    }
+
+    /// Refines a window that appends the first and the last time of each row's session. `keys` are
+    /// the columns of its partition, and then that of the time.
+    pub fn sessions(
+        &mut self,
+        output: &Edge,
+        input: &Edge,
+        keys: Vec<usize>,
+        last: usize,
+        gap: i64,
+    ) -> Result<(), SqlError> {
+        let time_lag = keys.last().and_then(|time| self.nodes[input.node].lags[*time]);
+        let Some(lag) = time_lag.and_then(|lag| lag.checked_add(gap - 1)) else { return Ok(()) };
+        let node = output.node;
+        self.nodes[node].lags[last] = Some(lag);
+        self.lifetimes.retain(|lifetime| lifetime.node != node);
+        self.free(node, output, keys, End::Column(last), lag)?;
+        self.mark_freed(node);
+        Ok(())
+    }
+
+    /// A value that must stay above a threshold which passes it limits the rows that count.
+    pub fn timer(&mut self, output: &Edge, comparison: Comparison, only_rises: bool) {
+        let node = &mut self.nodes[output.node];
+        node.is_finite |= matches!(comparison, Comparison::Greater | Comparison::GreaterOrEqual);
+        if only_rises {
+            node.state = Some(StateBound::Time);
+        }
+    }
+
+    pub fn join(
+        &mut self,
+        output: &Edge,
+        join: &Join,
+        sides: &[JoinSide<'_>; 2],
+        shows_pairs: bool,
+        has_bands: bool,
+    ) -> Result<(), SqlError> {
+        let spans = closed_spans(join).filter(|_| has_bands);
+        let mut lags = Vec::new();
+        let mut is_bounded = true;
+        for (side, own) in sides.iter().enumerate() {
+            // Free the rows that no later change of the other input can match.
+            let reaches = self.reaches(sides, side, spans);
+            match reaches.iter().min_by_key(|reach| reach.lag) {
+                Some(Reach { end, lag, .. }) => {
+                    self.free(output.node, own.edge, own.key_columns.clone(), *end, *lag)?;
+                }
+                None => is_bounded &= self.nodes[own.edge.node].is_finite,
+            }
+
+            // An unmatched row of the other input has nulls here, which would never be final.
+            let width = own.columns.fields().len();
+            if shows_pairs && sides[1 - side].unpaired == UnpairedRows::Unmatched {
+                lags.extend(vec![None; width]);
+            } else if shows_pairs || own.unpaired != UnpairedRows::Never {
+                lags.extend((0..width).map(|column| self.joined_lag(own, column, &reaches)));
+            }
+        }
+        lags.resize(output.schema.fields().len(), None);
+        self.nodes[output.node].lags = lags;
+        if is_bounded {
+            self.mark_freed(output.node);
+        }
+        Ok(())
+    }
+
+    /// Returns what a row of one side must reach, by each key and by its span.
+    fn reaches<'a>(
+        &self,
+        sides: &[JoinSide<'a>; 2],
+        side: usize,
+        spans: Option<[[&'a Expr; 2]; 2]>,
+    ) -> Vec<Reach<'a>> {
+        let own = &sides[side];
+        let other = &sides[1 - side];
+        let other_lag =
+            |expr: &Expr| lag_of(expr, other.columns, &self.nodes[other.edge.node].lags);
+        let mut reaches = Vec::new();
+        for (key, &column) in own.key_columns.iter().enumerate() {
+            if let Some(lag) = other_lag(&other.key_exprs[key])
+                && is_time(own.edge.schema.field(column).data_type())
+            {
+                let end = End::JoinKey { side, column };
+                reaches.push(Reach { value: &own.key_exprs[key], end, lag });
+            }
+        }
+        // Spans overlap only if the high end of this one reaches the low end of the other.
+        if let Some(spans) = spans
+            && let Some(lag) = other_lag(spans[1 - side][0])
+        {
+            reaches.push(Reach { value: spans[side][1], end: End::Span { side }, lag });
+        }
+        reaches
+    }
+
+    /// Returns the lag of a column after a join. A row of the result changes with its own input, or
+    /// because it matches a change of the other.
+    fn joined_lag(&self, own: &JoinSide<'_>, column: usize, reaches: &[Reach<'_>]) -> Option<i64> {
+        let by_match = reaches.iter().filter_map(|reach| {
+            let shift = shift_of(reach.value, own.columns).filter(|it| it.column == column)?;
+            reach.lag.checked_add(shift.most)
+        });
+        let by_own = self.nodes[own.edge.node].lags[column]?;
+        Some(by_own.max(by_match.min()?))
+    }
+
+    /// Refines an operator whose state and output are divided by the columns `keys` of its input.
+    /// Its output begins with the first `shown` columns of the input.
+    fn partition(
+        &mut self,
+        output: &Edge,
+        input: &Edge,
+        keys: Vec<usize>,
+        shown: usize,
+    ) -> Result<(), SqlError> {
+        for &key in keys.iter().filter(|key| **key < shown) {
+            self.nodes[output.node].lags[key] = self.nodes[input.node].lags[key];
+        }
+        let Some((lag, column)) = self.least_lag(input, &keys) else { return Ok(()) };
+        self.free(output.node, input, keys, End::Column(column), lag)?;
+        self.mark_freed(output.node);
+        Ok(())
+    }
+
+    /// Returns the least lag of a time among some columns, and its column.
+    pub fn least_lag(&self, edge: &Edge, columns: &[usize]) -> Option<(i64, usize)> {
+        let times = columns.iter().filter(|it| is_time(edge.schema.field(**it).data_type()));
+        times.filter_map(|column| Some((self.nodes[edge.node].lags[*column]?, *column))).min()
+    }
+
+    /// Records that the query limits the rows of a node, and perhaps its state too.
+    fn limit(&mut self, node: NodeId, limits_state: bool) {
+        self.nodes[node].is_finite = true;
+        if limits_state {
+            self.nodes[node].state = Some(StateBound::Query);
+        }
+    }
+
+    /// Adds a lifetime, if the view has a horizon.
+    fn free(
+        &mut self,
+        node: NodeId,
+        rows: &Edge,
+        keys: Vec<usize>,
+        end: End,
+        lag: i64,
+    ) -> Result<(), SqlError> {
+        if self.delays.is_some() {
+            let lifetime = Lifetime::new(node, rows.node, &rows.schema, keys, end, lag);
+            self.lifetimes.push(lifetime.map_err(unstorable)?);
+        }
+        Ok(())
+    }
+
+    /// Records that a horizon frees all state of a node that nothing else bounds.
+    fn mark_freed(&mut self, node: NodeId) {
+        let bound = self.delays.map_or(StateBound::NeedsHorizon, |_| StateBound::Horizon);
+        let state = &mut self.nodes[node].state;
+        if *state == Some(StateBound::Nothing) {
+            *state = Some(bound);
+        }
+    }
+}

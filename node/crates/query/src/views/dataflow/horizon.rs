@@ -1,0 +1,135 @@
+//! Plans the two ends of a view with a horizon: the gates at which events expire, and the outlet at
+//! which rows become final and are dropped.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_core::stream::Stream;
+use alluvium_core::view::ViewOptions;
+use alluvium_dataflow::bound::StateBound;
+use alluvium_dataflow::plan::Note;
+use alluvium_formats::columns::scan_schema;
+use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::{Delays, Expiry, Gate, Operator, Outlet};
+use datafusion::common::DFSchema;
+use datafusion::logical_expr::Expr;
+
+use super::builder::{Builder, Edge, unstorable};
+use super::lags::is_time;
+
+/// Returns the options of the horizon, if a view has one.
+pub(super) fn delays_of(options: &ViewOptions) -> Option<Delays> {
+    let final_after = options.horizon_delay()?;
+    Some(Delays { lateness: options.lateness, final_after, idle_after: options.idle_after })
+}
+
+impl Builder<'_> {
+    /// Adds the events of a stream that have not expired, with these columns of its scan schema.
+    pub fn events(&mut self, stream: Arc<Stream>, columns: Vec<usize>) -> Result<Edge, SqlError> {
+        let all = scan_schema(&stream.definition.schema);
+        let time = stream.definition.event_time.filter(|it| is_time(all.field(*it).data_type()));
+        let Some((time, delays)) = time.zip(self.bounds.delays) else {
+            // The lag tells which state a horizon would free.
+            let place = columns.iter().position(|column| Some(*column) == time);
+            let events = self.source(stream, columns)?;
+            if let Some(place) = place {
+                self.bounds.nodes[events.node].lags[place] = Some(0);
+            }
+            return Ok(events);
+        };
+
+        // The gate also reads the last three columns: the partition, offset and append time.
+        let width = all.fields().len();
+        let needed = [time, width - 3, width - 2, width - 1];
+        let read = BTreeSet::from_iter(columns.iter().copied().chain(needed));
+        let place = |column: usize| read.range(..column).count();
+        let gate = Gate {
+            delays,
+            partitions: stream.definition.partitions,
+            columns: needed.map(place),
+            counts: self.streams.iter().all(|known| known.id != stream.id),
+        };
+        let source = self.source(stream, read.iter().copied().collect())?;
+        self.bounds.nodes[source.node].lags[place(time)] = Some(0);
+        let why = "an event that is older than the horizon of its partition is counted as expired";
+        let note = Note::new(format!("Watermark: {}", all.field(time).name()), why);
+        let events =
+            self.add(Operator::Gate(gate), &[&source], Arc::clone(&source.schema), note)?;
+
+        // Leave out the columns that only the gate needs.
+        let schema = DFSchema::try_from(events.schema.as_ref().clone())?;
+        let names = schema.columns();
+        let places = Vec::from_iter(columns.into_iter().map(place));
+        let exprs = Vec::from_iter(places.iter().map(|it| Expr::Column(names[*it].clone())));
+        let fields = Vec::from_iter(places.iter().map(|it| Arc::clone(&schema.fields()[*it])));
+        self.project((&events, &schema), &exprs, (&fields, &[]), "Columns of the query")
+    }
+
+    /// Plans what the horizon does once all operators are added. Returns that, and what bounds the
+    /// state of each node and of the result.
+    pub fn expiry(
+        &mut self,
+        result: &Edge,
+        options: &ViewOptions,
+    ) -> Result<(Expiry, Vec<Option<StateBound>>), SqlError> {
+        let has_gate = self.nodes.iter().any(|node| matches!(node.operator, Operator::Gate(_)));
+        if self.bounds.delays.is_some() && !has_gate {
+            return Err(SqlError::invalid(
+                "final_after, retention and EMIT FINAL are measured in event time, but no stream \
+                 of this view has one: CREATE STREAM … WITH (event_time = 'column')",
+            ));
+        }
+        let outlet = self.outlet(result, options)?;
+        let lifetimes = std::mem::take(&mut self.bounds.lifetimes);
+
+        let mut bounds = Vec::from_iter(self.bounds.nodes.iter().map(|node| node.state));
+        bounds.push(Some(match options.retention {
+            Some(_) => StateBound::Retention,
+            None if self.bounds.nodes[result.node].is_finite => StateBound::Input,
+            None => StateBound::Nothing,
+        }));
+        Ok((Expiry { lifetimes, outlet }, bounds))
+    }
+
+    fn outlet(&self, result: &Edge, options: &ViewOptions) -> Result<Option<Outlet>, SqlError> {
+        let Some(delays) = self.bounds.delays else { return Ok(None) };
+        if options.retention.is_none() && options.emit_final_after.is_none() {
+            return Ok(None);
+        }
+
+        // Go back from the result to the last node that has a time with a lag.
+        let mut edge = result.clone();
+        let (lag, column) = loop {
+            let columns = Vec::from_iter(0..edge.schema.fields().len());
+            if let Some(found) = self.bounds.least_lag(&edge, &columns) {
+                break found;
+            }
+            let node = &self.nodes[edge.node];
+            if !matches!(node.operator, Operator::Filter(_) | Operator::Project(_)) {
+                return Err(never_final(&self.notes[edge.node].operator));
+            }
+            edge.node = node.inputs[0];
+            edge.schema = Arc::clone(&self.nodes[edge.node].schema);
+        };
+
+        // Retention counts from the watermark, but drops no row that can still change.
+        let final_lag = options.emit_final_after.map(|_| lag);
+        let longer = options.retention.map(|it| it.saturating_sub(delays.final_after));
+        let retention_lag = longer.map(|longer| lag.saturating_add(micros(longer)));
+        let outlet = Outlet::new(edge.node, &edge.schema, column, final_lag, retention_lag);
+        outlet.map(Some).map_err(unstorable)
+    }
+}
+
+fn micros(duration: Duration) -> i64 {
+    i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
+}
+
+fn never_final(operator: &str) -> SqlError {
+    SqlError::invalid(format!(
+        "retention and EMIT FINAL need rows that the watermark makes final, but no column of \
+         {operator} tells when that is: group, partition or join by a window or range of the event \
+         time and select that time, or remove the option"
+    ))
+}

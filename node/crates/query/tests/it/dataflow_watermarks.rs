@@ -1,0 +1,252 @@
+//! Views with a horizon. The property test has late events, silent partitions, and random sizes of
+//! steps and slices. A view must equal its query over the events that a model lets pass, and its
+//! state must equal that of a rebuild byte for byte.
+
+use std::collections::BTreeMap;
+
+use alluvium_dataflow::feed::Update;
+use alluvium_query::ErrorKind::{InvalidArgument, Unsupported};
+use alluvium_query::host::CatalogHost;
+
+use crate::view_properties::Rng;
+use crate::world::World;
+
+const SECOND: i64 = 1_000_000;
+const ROUNDS: u64 = 10;
+
+/// `lateness` and `final_after` together.
+const DELAY: i64 = 3 * SECOND;
+const IDLE_AFTER: i64 = 4 * SECOND;
+
+/// Queries over the streams `$a` and `$b`, all of whose state a horizon frees.
+const QUERIES: [&str; 11] = [
+    "SELECT k, tumble(at, INTERVAL '3 seconds') AS w, count(DISTINCT id % 3) AS n, max(id) AS m \
+     FROM $a x GROUP BY 1, 2",
+    "SELECT count(*) AS n FROM $a x GROUP BY tumble(at, INTERVAL '2 seconds')",
+    "SELECT k, session(at, INTERVAL '2 seconds') AS w, count(*) AS n, max(at) AS m \
+     FROM $a x GROUP BY 1, 2",
+    "SELECT DISTINCT ON (k, at) k, at, id FROM $a x ORDER BY k, at, id",
+    "SELECT k, w, id FROM (SELECT *, rank() OVER (PARTITION BY w ORDER BY k) AS place \
+     FROM (SELECT *, tumble(at, INTERVAL '4 seconds') AS w FROM $a x) y) z WHERE place <= 2",
+    "SELECT x.id, y.id AS other, x.at FROM $a x JOIN $b y \
+     ON x.k = y.k AND y.at BETWEEN x.at - INTERVAL '1 second' AND x.at + INTERVAL '3 seconds'",
+    "SELECT x.id, y.id AS other, x.at FROM $a x LEFT JOIN $b y \
+     ON x.k = y.k AND y.at BETWEEN x.at AND x.at + INTERVAL '2 seconds'",
+    // The left input changes after its rows are freed, because its windows are longer.
+    "SELECT n, w, id FROM (SELECT tumble(at, INTERVAL '6 seconds') AS w, count(*) AS n \
+     FROM $a x GROUP BY 1) z JOIN $b y ON w = y.at",
+    // Nexmark's q5, q7 and q8.
+    "WITH counts AS (SELECT k, hop(at, INTERVAL '2 seconds', INTERVAL '4 seconds') AS w, \
+     count(*) AS n FROM $a x GROUP BY 1, 2) SELECT k, n, w FROM counts \
+     JOIN (SELECT w AS s, max(n) AS most FROM counts GROUP BY w) tops ON w = s AND n >= most",
+    "SELECT x.id, x.at FROM $a x JOIN (SELECT max(k) AS k, tumble(at, INTERVAL '3 seconds') AS w \
+     FROM $a y GROUP BY 2) tops ON x.k = tops.k WHERE x.at BETWEEN w AND w + INTERVAL '3 seconds'",
+    "SELECT p.k, p.w FROM (SELECT DISTINCT k, tumble(at, INTERVAL '3 seconds') AS w FROM $a x) p \
+     JOIN (SELECT DISTINCT k, tumble(at, INTERVAL '3 seconds') AS w FROM $b y) q \
+     ON p.k = q.k AND p.w = q.w",
+];
+
+/// Returns two streams with an event time. The host's clock starts at zero, and each append moves
+/// it by a second.
+async fn streams(partitions: u32) -> World {
+    let world = World::new();
+    for name in ["a", "b"] {
+        let create = format!(
+            "CREATE STREAM {name} (k BIGINT, id BIGINT, at TIMESTAMPTZ NOT NULL) PARTITION BY (k) \
+             WITH (partitions = {partitions}, event_time = at)"
+        );
+        world.csv(&create).await;
+    }
+    world.csv("CREATE STREAM ticks (n BIGINT)").await;
+    world
+}
+
+async fn pass(world: &World, seconds: u64) {
+    for _ in 0..seconds {
+        world.csv("INSERT INTO ticks VALUES (0)").await;
+    }
+}
+
+/// Advances the view `v` as its upkeep does, and returns its rows.
+async fn maintained(world: &World) -> Vec<String> {
+    let view = world.host.views()["v"].current.clone();
+    world.engine.maintain(&view, 0).await.unwrap();
+    sorted(world, "TABLE v").await
+}
+
+async fn sorted(world: &World, query: &str) -> Vec<String> {
+    let mut rows = Vec::from_iter(world.rows(query).await.lines().map(String::from));
+    rows.sort();
+    rows
+}
+
+/// Returns a subquery for the events of a stream that do not expire.
+async fn passing(world: &World, stream: &str, has_idle_after: bool) -> String {
+    let created_at = world.host.views()["v"].current.created_at.0;
+    let events = format!(
+        "SELECT _partition, id, at::bigint AS micros, _appended_at::bigint AS appended \
+         FROM {stream} ORDER BY _partition, _offset"
+    );
+    let mut partitions = BTreeMap::new();
+    let mut expired = vec!["-1".to_owned()];
+    for line in world.rows(&events).await.lines() {
+        let values = Vec::from_iter(line.split(',').map(|value| value.parse::<i64>().unwrap()));
+        let [partition, id, at, appended] = values[..] else { panic!("{line}") };
+        let (newest, last) = partitions.entry(partition).or_insert((i64::MIN / 2, created_at));
+        if has_idle_after && IDLE_AFTER <= appended - *last {
+            *newest = (*newest).max(appended - IDLE_AFTER);
+        }
+        if at < *newest - DELAY {
+            expired.push(id.to_string());
+        }
+        *newest = (*newest).max(at.min(appended + DELAY / 2));
+        *last = appended;
+    }
+    format!("(SELECT k, id, at FROM {stream} WHERE id NOT IN ({}))", expired.join(", "))
+}
+
+/// Appends a few events to each stream. They are up to 7 seconds late or 2 seconds early.
+async fn append(world: &World, rng: &mut Rng, round: u64) {
+    for stream in ["a", "b"] {
+        let rows = (0..=rng.below(6)).map(|row| {
+            let at = (2 * round + 3) as i64 - rng.below(10) as i64;
+            format!("({}, {}, to_timestamp({at}))", rng.below(4), 10 * round + row)
+        });
+        let rows = Vec::from_iter(rows).join(", ");
+        world.csv(&format!("INSERT INTO {stream} VALUES {rows}")).await;
+    }
+}
+
+async fn check(query: &str, seed: u64) {
+    let mut rng = Rng::new(seed);
+    let has_idle_after = seed & 1 == 1;
+    let is_final = seed & 2 == 2;
+    let world = streams(2).await;
+    let create = format!(
+        "CREATE MATERIALIZED VIEW v WITH (lateness = '1 second', final_after = '2 seconds'{}) \
+         AS {} {}",
+        if has_idle_after { ", idle_after = '4 seconds'" } else { "" },
+        query.replace('$', ""),
+        if is_final { "EMIT FINAL" } else { "" },
+    );
+    let case = format!("seed {seed}: {create}");
+    let notices = world.run(&create).await.expect(&case).notices;
+    assert!(!notices.concat().contains("nothing bounds"), "{case}: {notices:?}");
+
+    let mut shown = Vec::new();
+    let mut expected = Vec::new();
+    for round in 0..ROUNDS {
+        append(&world, &mut rng, round).await;
+        if round + 1 < ROUNDS && rng.below(3) == 0 {
+            continue;
+        }
+        let events = 1 + rng.below(12);
+        let slice_bytes = [1, 600, usize::MAX][rng.below(3) as usize];
+        world.host.restart_dataflows_with(|all| {
+            all.with_step_events(events).with_slice_bytes(slice_bytes)
+        });
+        let before = std::mem::replace(&mut shown, maintained(&world).await);
+        let a = passing(&world, "a", has_idle_after).await;
+        let b = passing(&world, "b", has_idle_after).await;
+        expected = sorted(&world, &query.replace("$a", &a).replace("$b", &b)).await;
+        if is_final {
+            assert!(before.iter().all(|row| shown.contains(row)), "{case}: a final row has left");
+            assert!(shown.iter().all(|row| expected.contains(row)), "{case}: {shown:?}");
+        } else {
+            assert_eq!(shown, expected, "{case}");
+        }
+    }
+    let audit = world.rows("AUDIT VIEW v").await;
+    assert_eq!(audit.split(',').nth(5), Some("equal"), "{case}: {audit}");
+
+    // One large step gives the same state.
+    let store = world.host.store_of("v");
+    let stepped = std::mem::take(&mut *store.contents());
+    world.host.restart_dataflows_with(|all| all);
+    maintained(&world).await;
+    let rebuilt = store.contents().clone();
+    assert_eq!(stepped.entries, rebuilt.entries, "{case}");
+    assert_eq!(stepped.progress, rebuilt.progress, "{case}");
+
+    // In silence every row becomes final. Only the result and the fingerprint stay.
+    if has_idle_after {
+        pass(&world, 25).await;
+        assert_eq!(maintained(&world).await, expected, "{case}");
+        expected.dedup();
+        assert_eq!(store.contents().entries.len(), expected.len() + 1, "{case}");
+    }
+}
+
+#[tokio::test]
+async fn freeing_changes_no_result_and_steps_do_not_show() {
+    for (number, query) in (0..).zip(QUERIES) {
+        for variant in 0..4 {
+            check(query, 4 * number + variant).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_window_is_sent_once_and_dropped_in_silence() {
+    let world = streams(1).await;
+    let view = "CREATE MATERIALIZED VIEW v WITH (final_after = '1 second', retention = '5 seconds')
+        AS SELECT count(*) AS n FROM a GROUP BY tumble(at, INTERVAL '10 seconds') EMIT FINAL";
+    world.csv(view).await;
+    pass(&world, 20).await;
+    let stored = world.engine.stored("v").unwrap().unwrap();
+    let mut updates = world.engine.follow(&stored).await.unwrap().updates;
+
+    // The first window is final at 11, and is dropped at 15. The event at 9 comes too late.
+    for (at, rows) in [(3, ""), (10, ""), (9, ""), (11, "2"), (9, "2"), (14, "2"), (15, "")] {
+        world.csv(&format!("INSERT INTO a VALUES (0, 0, to_timestamp({at}))")).await;
+        assert_eq!(maintained(&world).await.concat(), rows, "{at}");
+    }
+    world.csv("INSERT INTO a VALUES (0, 0, to_timestamp(21))").await;
+    assert_eq!(maintained(&world).await, ["4"]);
+    let mut weights = Vec::new();
+    while weights.len() < 2 {
+        if let Update::Rows(changes) = updates.next().await.unwrap() {
+            weights.extend(changes.weights.iter().copied());
+        }
+    }
+    assert_eq!(weights, [1, 1]);
+}
+
+#[tokio::test]
+async fn explain_and_create_say_what_bounds_the_state() {
+    let world = streams(1).await;
+    let windows = "SELECT count(*) AS n FROM a GROUP BY tumble(at, INTERVAL '1 minute')";
+    let keys = "SELECT k, count(*) AS n FROM a GROUP BY k";
+    let first = "SELECT id FROM a ORDER BY id LIMIT 3";
+    for (option, query, explained, warning) in [
+        ("final_after = '1 minute'", windows, "the watermark bounds its state", None),
+        ("dataflow = true", windows, "but final_after would", Some("set final_after to free it")),
+        ("final_after = '1 minute'", keys, "group; nothing bounds", Some("all keys or rows")),
+        ("dataflow = true", first, "the query bounds its state", None),
+    ] {
+        let create = format!("CREATE MATERIALIZED VIEW v WITH ({option}) AS {query}");
+        let notices = world.run(&create).await.unwrap().notices.concat();
+        assert!(warning.map_or(notices.is_empty(), |it| notices.contains(it)), "{notices}");
+        let rows = world.rows("EXPLAIN VIEW v").await;
+        assert!(rows.contains(explained), "{rows}");
+        world.csv("DROP MATERIALIZED VIEW v").await;
+    }
+}
+
+#[tokio::test]
+async fn options_that_cannot_work_are_refused() {
+    let world = streams(1).await;
+    world.csv("CREATE MATERIALIZED VIEW late WITH (final_after = '1 hour') AS TABLE a").await;
+    let join = "SELECT a.id FROM a JOIN b USING (k)";
+    for (options, query, kind, reason) in [
+        ("final_after = '1 hour'", "TABLE ticks", InvalidArgument, "event_time = 'column'"),
+        ("retention = '1 hour'", join, InvalidArgument, "tells when that is"),
+        ("idle_after = '1 hour'", join, InvalidArgument, "nothing becomes final"),
+        ("final_after = '1 hour', emit_final_after = '0'", join, InvalidArgument, "must equal"),
+        ("final_after = '1 hour', shards = 2", join, Unsupported, "remove the option shards"),
+        ("dataflow = true", "TABLE late", Unsupported, "lets late events expire"),
+    ] {
+        let create = format!("CREATE MATERIALIZED VIEW v WITH ({options}) AS {query}");
+        world.assert_fails(&create, kind, reason).await;
+    }
+}

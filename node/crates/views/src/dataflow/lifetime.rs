@@ -1,0 +1,171 @@
+//! The time until which an operator needs an entry of its state.
+//!
+//! An operator stores a row under a key that begins with its group, partition or join key. A
+//! [`Lifetime`] puts that prefix into a [`Schedule`], and removes all entries with the prefix once
+//! it is due. The operator itself knows nothing of this.
+
+use std::ops::{ControlFlow, Range};
+
+use alluvium_core::time::Time;
+use arrow::array::{AsArray, RecordBatch};
+use arrow::datatypes::{SchemaRef, TimestampMicrosecondType};
+use arrow::error::ArrowError;
+
+use super::band::Span;
+use super::changes::{Changes, canonical};
+use super::codec::{KeyCodec, ascending};
+use super::fingerprint::keys_text;
+use super::graph::{Graph, NodeId, Operator};
+use super::schedule::{Schedule, SchedulePart};
+use super::state::{ENTRY_OVERHEAD, Space, StorageError};
+use super::step::spaces_of;
+
+/// The rule by which the state of an operator, or of one input of a join, is freed.
+#[derive(Debug)]
+pub struct Lifetime {
+    /// The operator.
+    pub node: NodeId,
+    /// The node whose changes have the keys. That is an input, or for sessions the operator.
+    pub(super) rows_of: NodeId,
+    keys: KeyCodec,
+    end: End,
+    /// An entry is due this many microseconds after its end.
+    lag: i64,
+}
+
+/// The place at which a row has the time that ends its entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum End {
+    /// A column, for all state of an operator with one input.
+    Column(usize),
+    /// A column of the join key, for one side of a join.
+    JoinKey {
+        /// 0 for the left input, and 1 for the right one.
+        side: usize,
+        /// The column in that input.
+        column: usize,
+    },
+    /// The high end of the span, for one side of a band join.
+    Span {
+        /// 0 for the left input, and 1 for the right one.
+        side: usize,
+    },
+}
+
+impl Lifetime {
+    /// Creates the rule for entries that begin with the columns `keys` of the node `rows_of`, whose
+    /// schema is `schema`.
+    ///
+    /// # Errors
+    /// Fails if a key has a type that cannot be stored.
+    pub fn new(
+        node: NodeId,
+        rows_of: NodeId,
+        schema: &SchemaRef,
+        keys: Vec<usize>,
+        end: End,
+        lag: i64,
+    ) -> Result<Lifetime, ArrowError> {
+        Ok(Lifetime { node, rows_of, keys: KeyCodec::new(schema, ascending(keys))?, end, lag })
+    }
+
+    /// See [`super::Graph::description`].
+    pub(super) fn description(&self) -> String {
+        let end = match self.end {
+            End::Column(column) => format!("column {column}"),
+            End::JoinKey { side, column } => format!("key {column} of side {side}"),
+            End::Span { side } => format!("span of side {side}"),
+        };
+        let keys = keys_text(&self.keys.keys);
+        format!("|free {} by {keys} of {} at {end} {}", self.node, self.rows_of, self.lag)
+    }
+
+    fn side(&self) -> Option<usize> {
+        match self.end {
+            End::Column(_) => None,
+            End::JoinKey { side, .. } | End::Span { side } => Some(side),
+        }
+    }
+
+    pub(super) fn schedule_part(&self) -> SchedulePart {
+        if self.side() == Some(1) { SchedulePart::RightKeys } else { SchedulePart::Keys }
+    }
+
+    /// Returns the maps of the operator that have the entries.
+    pub(super) fn parts(&self, graph: &Graph) -> Range<u16> {
+        match self.side() {
+            Some(side) => side as u16..side as u16 + 1,
+            None => 0..spaces_of(&graph.nodes[self.node]),
+        }
+    }
+
+    /// Adds the prefix of each changed row to the schedule. A row without an end is never freed.
+    pub(super) fn schedule(
+        &self,
+        graph: &Graph,
+        changes: &Changes,
+        horizon: Option<Time>,
+        schedule: &mut Schedule<'_>,
+    ) -> Result<(), ArrowError> {
+        let columns =
+            self.keys.keys.iter().map(|(column, _)| canonical(changes.rows.column(*column)));
+        let keys = self.keys.encode_columns(&Vec::from_iter(columns))?;
+        for (row, end) in self.ends(graph, &changes.rows).into_iter().enumerate() {
+            let Some((end, span)) = end else { continue };
+            let time = Time(end.saturating_add(self.lag));
+
+            // One side of a join can change after its entries were freed, because the other side
+            // decides that. It then stores a retraction as a negative count, which nothing matches.
+            // Such a change must be freed too, so it must not cancel another with its prefix.
+            let is_over = self.side().is_some() && Some(time) < horizon;
+            let weight = if is_over { 1 } else { changes.weights[row] };
+            match span {
+                Some(span) => schedule.add(time, &[keys.get(row), &span.encode()].concat(), weight),
+                None => schedule.add(time, keys.get(row), weight),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the end of each row, and the span that follows its key in a band join.
+    fn ends(&self, graph: &Graph, rows: &RecordBatch) -> Vec<Option<(i64, Option<Span>)>> {
+        match self.end {
+            End::Column(column) | End::JoinKey { column, .. } => {
+                let times = rows.column(column).as_primitive::<TimestampMicrosecondType>();
+                times.iter().map(|time| Some((time?, None))).collect()
+            }
+            End::Span { side } => {
+                let Operator::Join(join) = &graph.nodes[self.node].operator else {
+                    unreachable!("only a join has spans")
+                };
+                let bands = join.bands.as_ref().expect("the planner has found the bands");
+                let end = |span: Span| (span.high.cast_signed() ^ i64::MIN, Some(span));
+                bands[side].spans(rows).of_rows.into_iter().map(|span| span.map(end)).collect()
+            }
+        }
+    }
+}
+
+/// Removes the entries with a prefix, and subtracts their memory from `bytes_left`. Returns false
+/// if that has run out before the last.
+pub(super) fn free(
+    space: &mut Space<'_>,
+    prefix: &[u8],
+    bytes_left: &mut usize,
+) -> Result<bool, StorageError> {
+    let mut entries = Vec::new();
+    let mut is_complete = true;
+    space.scan(prefix, &mut |key, value| {
+        if *bytes_left == 0 {
+            is_complete = false;
+            return ControlFlow::Break(());
+        }
+        *bytes_left = bytes_left.saturating_sub(ENTRY_OVERHEAD + key.len());
+        entries.push((key.to_vec(), value.len()));
+        ControlFlow::Continue(())
+    })?;
+    for (key, value_bytes) in entries {
+        space.set(key, Some(value_bytes), None);
+    }
+    Ok(is_complete)
+}

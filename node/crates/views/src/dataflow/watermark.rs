@@ -1,0 +1,278 @@
+//! Watermarks, and the gate at which late events expire.
+//!
+//! Each partition has its own watermark, as in a fold, and its own *horizon* behind that:
+//!
+//! ```text
+//! watermark = newest event time − lateness          horizon = watermark − final_after
+//! ```
+//!
+//! An event that is older than the horizon of its partition *expires*: it is counted, and has no
+//! other effect. That depends only on the earlier events of the same log, so neither the order of
+//! the partitions nor the division into steps shows. The horizon of the view is the lowest of all.
+//! No later event passes a gate with a time before it, which is what [`super::expiry`] relies on.
+//!
+//! A partition that has been silent for `idle_after` follows the clock: at a time `t`, it counts as
+//! having an event of `t − idle_after`. For an event, `t` is its append time. For the view, it is a
+//! [closed](Closed) time. No later event has an earlier append time, so the two agree.
+//!
+//! Layout of [`Marks`], in the notation of [`alluvium_core::codec`]:
+//!
+//! ```text
+//! expired u64 | watermark | horizon | swept | since i64 | until i64
+//! | list of (node u16 | partition u32 | newest | appended at i64)
+//! watermark, horizon, swept, newest: has time flag | time i64
+//! ```
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use alluvium_core::codec::{Malformed, Reader, Writer};
+use alluvium_core::time::Time;
+use arrow::array::{Array, AsArray};
+use arrow::datatypes::{Int32Type, Int64Type, TimestampMicrosecondType};
+use arrow::error::ArrowError;
+
+use super::changes::Changes;
+use super::graph::{Graph, Operator};
+use crate::fold::watermark::{allowance, mark};
+
+/// The options of a view that decide its watermarks and horizons.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Delays {
+    /// The distance from the newest event time to the watermark.
+    pub lateness: Duration,
+    /// The distance from the watermark to the horizon.
+    pub final_after: Duration,
+    /// The silence after which a partition follows the clock.
+    pub idle_after: Option<Duration>,
+}
+
+/// Passes on the events of a stream that have not expired.
+#[derive(Debug)]
+pub struct Gate {
+    /// The options of the view.
+    pub delays: Delays,
+    /// The number of partitions of the stream.
+    pub partitions: u32,
+    /// The columns of the event time, the partition, the offset and the append time.
+    pub columns: [usize; 4],
+    /// False if an earlier gate counts the expired events of the same stream.
+    pub counts: bool,
+}
+
+/// The period in which the silence of partitions counts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Closed {
+    /// The creation of the view. A partition without events has been silent since then.
+    pub since: Time,
+    /// A time before which the copy has all events that its streams will ever have.
+    pub until: Time,
+}
+
+/// The position of a dataflow in event time.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Marks {
+    /// The number of events that have expired.
+    pub expired: u64,
+    /// The lowest watermark, once every partition has one.
+    pub watermark: Option<Time>,
+    /// The lowest horizon.
+    pub(super) horizon: Option<Time>,
+    /// No schedule has an entry that is due before this.
+    pub(super) swept: Option<Time>,
+    /// It stays at its default unless the view has `idle_after`.
+    pub closed: Closed,
+    /// The partitions that have had events, by the node of their gate and their number.
+    partitions: BTreeMap<(u16, u32), PartitionMark>,
+}
+
+/// What a gate remembers of the events of one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct PartitionMark {
+    /// The newest event time that counts.
+    newest: Option<Time>,
+    /// The append time of the last event.
+    appended_at: Time,
+}
+
+impl Gate {
+    /// See [`super::Graph::description`].
+    pub(super) fn description(&self) -> String {
+        let Delays { lateness, final_after, idle_after } = self.delays;
+        let idle_after = idle_after.map_or("none".to_owned(), |it| it.as_micros().to_string());
+        let delays = format!("{} {} {idle_after}", lateness.as_micros(), final_after.as_micros());
+        format!("gate {} of {} after {delays}", self.columns[0], self.partitions)
+    }
+
+    /// Moves the marks of the partitions past some events, and returns those that have not expired.
+    pub(super) fn apply(
+        &self,
+        node: u16,
+        events: &Changes,
+        marks: &mut Marks,
+    ) -> Result<Changes, ArrowError> {
+        let [times, partitions, offsets, appended] = self.columns.map(|it| events.rows.column(it));
+        let times = times.as_primitive::<TimestampMicrosecondType>();
+        let partitions = partitions.as_primitive::<Int32Type>();
+        let offsets = offsets.as_primitive::<Int64Type>();
+        let appended = appended.as_primitive::<TimestampMicrosecondType>();
+
+        // A step gets its events in any order, but each is judged by those before it in its log.
+        let mut order = Vec::from_iter(0..events.len());
+        order.sort_unstable_by_key(|row| (partitions.value(*row), offsets.value(*row)));
+
+        let delay = self.delays.lateness.saturating_add(self.delays.final_after);
+        let allowance = allowance(delay);
+        let mut kept = Vec::with_capacity(order.len());
+        for log in order.chunk_by(|one, other| partitions.value(*one) == partitions.value(*other)) {
+            let key = (node, partitions.value(log[0]).cast_unsigned());
+            let mut known = marks.partition(key);
+            for &row in log {
+                let appended_at = Time(appended.value(row));
+                let newest = self.newest_at(known, appended_at);
+                let time = times.is_valid(row).then(|| times.value(row));
+
+                // The view's horizon is the higher one only if a log has broken the promise of a
+                // closed time. The state that such an event needs may be gone.
+                let horizon = newest.map(|newest| newest.before(delay)).max(marks.horizon);
+                if time.is_none() || horizon <= time.map(Time) {
+                    kept.push(row as u32);
+                }
+                let own = time.and_then(|time| mark(time, appended_at.0, allowance));
+                known = PartitionMark { newest: newest.max(own.map(Time)), appended_at };
+            }
+            marks.partitions.insert(key, known);
+        }
+
+        if self.counts {
+            marks.expired += (events.len() - kept.len()) as u64;
+        }
+        if kept.len() == events.len() { Ok(events.clone()) } else { events.take(&kept) }
+    }
+
+    /// Returns the newest event time of a partition that has had no further event until `time`.
+    fn newest_at(&self, known: PartitionMark, time: Time) -> Option<Time> {
+        let idle_after = self.delays.idle_after;
+        let elapsed = idle_after.filter(|idle_after| known.appended_at.after(*idle_after) <= time);
+        known.newest.max(elapsed.map(|idle_after| time.before(idle_after)))
+    }
+}
+
+impl Graph {
+    /// Returns true if the graph has a horizon, before which events expire.
+    #[must_use]
+    pub fn has_horizon(&self) -> bool {
+        self.gates().next().is_some()
+    }
+
+    /// Returns true if the horizon can move without an event.
+    #[must_use]
+    pub fn has_idle_after(&self) -> bool {
+        self.gates().any(|(_, gate)| gate.delays.idle_after.is_some())
+    }
+
+    fn gates(&self) -> impl Iterator<Item = (u16, &Gate)> {
+        (0..).zip(&self.nodes).filter_map(|(id, node)| match &node.operator {
+            Operator::Gate(gate) => Some((id, gate)),
+            _ => None,
+        })
+    }
+}
+
+impl Marks {
+    fn partition(&self, key: (u16, u32)) -> PartitionMark {
+        let empty = PartitionMark { newest: None, appended_at: self.closed.since };
+        self.partitions.get(&key).copied().unwrap_or(empty)
+    }
+
+    /// Moves the watermark and the horizon of the view to the lowest of its partitions.
+    pub(super) fn advance(&mut self, graph: &Graph) {
+        let Some((_, Gate { delays, .. })) = graph.gates().next() else { return };
+        let mut newest = Vec::new();
+        for (node, gate) in graph.gates() {
+            for partition in 0..gate.partitions {
+                newest.push(gate.newest_at(self.partition((node, partition)), self.closed.until));
+            }
+        }
+
+        // A partition without a watermark sorts first, and leaves the view without one.
+        let lowest = newest.into_iter().min().flatten();
+        self.watermark = self.watermark.max(lowest.map(|time| time.before(delays.lateness)));
+        self.horizon = self.watermark.map(|time| time.before(delays.final_after));
+    }
+
+    pub(super) fn encode(&self, writer: &mut Writer) {
+        writer.u64(self.expired);
+        for time in [self.watermark, self.horizon, self.swept] {
+            encode_time(writer, time);
+        }
+        writer.i64(self.closed.since.0);
+        writer.i64(self.closed.until.0);
+        writer.count(self.partitions.len());
+        for ((node, partition), known) in &self.partitions {
+            writer.u16(*node);
+            writer.u32(*partition);
+            encode_time(writer, known.newest);
+            writer.i64(known.appended_at.0);
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Marks, Malformed> {
+        let mut marks = Marks {
+            expired: reader.u64()?,
+            watermark: decode_time(reader)?,
+            horizon: decode_time(reader)?,
+            swept: decode_time(reader)?,
+            closed: Closed { since: Time(reader.i64()?), until: Time(reader.i64()?) },
+            partitions: BTreeMap::new(),
+        };
+        for _ in 0..reader.count(23)? {
+            let key = (reader.u16()?, reader.u32()?);
+            let newest = decode_time(reader)?;
+            let appended_at = Time(reader.i64()?);
+            marks.partitions.insert(key, PartitionMark { newest, appended_at });
+        }
+        Ok(marks)
+    }
+}
+
+fn encode_time(writer: &mut Writer, time: Option<Time>) {
+    writer.flag(time.is_some());
+    writer.i64(time.unwrap_or_default().0);
+}
+
+fn decode_time(reader: &mut Reader<'_>) -> Result<Option<Time>, Malformed> {
+    let has_time = reader.flag()?;
+    let time = Time(reader.i64()?);
+    Ok(has_time.then_some(time))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::dataflow::Progress;
+
+    #[test]
+    fn marks_keep_their_stored_form() {
+        let marks = Marks {
+            expired: 2,
+            watermark: Some(Time(30)),
+            horizon: Some(Time(20)),
+            swept: None,
+            closed: Closed { since: Time(5), until: Time(50) },
+            partitions: [((1, 3), PartitionMark { newest: Some(Time(40)), appended_at: Time(41) })]
+                .into(),
+        };
+        let word = |word: u64| word.to_le_bytes().to_vec();
+        let time = |flag: u8, time: u64| [vec![flag], word(time)].concat();
+        let head = [vec![4], vec![0; 24 + 5 * 4], time(0, 0)];
+        let view = [word(2), time(1, 30), time(1, 20), time(0, 0), word(5), word(50)];
+        let partitions = [vec![1, 0, 0, 0], vec![1, 0], vec![3, 0, 0, 0], time(1, 40), word(41)];
+        let bytes = [head.concat(), view.concat(), partitions.concat()].concat();
+
+        let progress = Progress { marks, ..Progress::default() };
+        assert_eq!(progress.encode(), bytes);
+        assert_eq!(Progress::decode(&bytes), Ok(progress));
+        assert!((0..bytes.len()).all(|end| Progress::decode(&bytes[..end]).is_err()));
+    }
+}
