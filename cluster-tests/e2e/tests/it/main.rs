@@ -67,6 +67,7 @@ mod stored_state;
 mod survival_goals;
 mod tables;
 mod telemetry;
+mod temporal;
 mod tools;
 mod traces;
 mod transactions;

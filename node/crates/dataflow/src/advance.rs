@@ -22,6 +22,7 @@ use crate::host::DataflowHost;
 use crate::permits::StepKind;
 use crate::plan::{DataflowPlan, Scan};
 use crate::step_size::StepSize;
+use crate::temporal::TemporalSteps;
 
 /// The most events in a step of a table that counts as small.
 const SMALL_STEP_EVENTS_MAX: u64 = 1_024;
@@ -93,16 +94,22 @@ impl Stepper<'_> {
             state.status().pinned.extend(offsets);
         }
 
+        let temporal = TemporalSteps::prepare(self.host, self.plan, state.progress.as_ref(), &pins);
+        let temporal = Box::pin(temporal).await?;
         let mut size = StepSize::new(self.dataflows.step_events_max);
         loop {
             // Deferred work comes first. After it, a step takes events and moves to the time.
             let mut progress = state.progress.clone().unwrap_or_default();
             let mut ranges = None;
             if progress.deferred.is_empty() {
-                let next = Ranges::next(&mut progress, pins.clone(), size.events_max)?;
+                let settled = progress.settled;
+                let next = match &temporal {
+                    Some(steps) => steps.next(&mut progress, size.events_max)?,
+                    None => Ranges::next(&mut progress, pins.clone(), size.events_max)?,
+                };
                 let has_closed = self.move_closed_time(&mut progress, next.count);
-                let has_news = next.count != 0 || has_closed || progress.time < self.time;
-                if !has_news && !progress.usage.is_empty() {
+                let is_idle = next.count == 0 && !has_closed && settled == progress.settled;
+                if is_idle && self.time <= progress.time && !progress.usage.is_empty() {
                     state.reached(progress);
                     return Ok(state);
                 }
@@ -157,7 +164,8 @@ impl Stepper<'_> {
         pins: &Pins,
     ) -> Result<WriteGuard, SqlError> {
         let Some(progress) = &state.progress else { return Ok(state) };
-        let was_overtaken = is_overtaken(progress, pins);
+        let was_overtaken =
+            is_overtaken(progress, pins) || self.plan.has_lost_versions(progress, pins);
         let is_ahead = is_far_ahead(progress, self.time);
         if !was_overtaken && !is_ahead {
             return Ok(state);
@@ -238,7 +246,11 @@ impl Stepper<'_> {
         let mut events = Vec::new();
         let nodes = self.plan.graph.nodes.iter();
         let sources = nodes.filter(|node| matches!(node.operator, Operator::Source(_)));
-        for (scan, node) in self.plan.scans.iter().zip(sources) {
+        for (index, (scan, node)) in self.plan.scans.iter().zip(sources).enumerate() {
+            if ranges.scans.as_ref().is_some_and(|scans| !scans.contains(&index)) {
+                events.push(RecordBatch::new_empty(Arc::clone(&node.schema)));
+                continue;
+            }
             let Some(batches) = self.read(scan, &ranges.pins, bytes_left).await? else {
                 return Ok(None);
             };

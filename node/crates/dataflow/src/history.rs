@@ -125,6 +125,7 @@ impl Stepper<'_> {
             return Some("is ahead of the clock, which was set back");
         }
         let is_behind = is_overtaken(progress, pins) || !has_events_from(pins, &progress.frontiers);
+        let is_behind = is_behind || self.plan.has_lost_versions(progress, pins);
         is_behind.then_some("needs events that have been deleted")
     }
 

@@ -52,6 +52,9 @@ pub trait DataflowHost: Send + Sync {
     /// Returns a recent time before which the streams of a plan get no further event.
     async fn close_time(&self, plan: &DataflowPlan) -> Result<Time, SqlError>;
 
+    /// Pins streams with all events up to `time`. No event beyond the pins will be that early.
+    async fn pin_closed(&self, streams: &[Arc<Stream>], time: Time) -> Result<Pins, SqlError>;
+
     /// Returns some columns of the scan schema for the events of `pins`, in any order.
     async fn read_events(
         &self,

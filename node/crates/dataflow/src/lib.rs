@@ -14,7 +14,8 @@
 //! 2. [`maintainer`] locks a copy and chooses its frontier. [`advance`] steps it there, over the
 //!    events that [`ranges`] chooses, and `state` writes the steps. [`step_size`] keeps them
 //!    within their memory, and [`permits`] admits them. `added_columns` keeps the state of a table
-//!    through `ADD COLUMN`, and `hot` keeps what steps use in memory.
+//!    through `ADD COLUMN`, and `hot` keeps what steps use in memory. [`temporal`] orders the steps
+//!    of a temporal join.
 //! 3. [`rows`] reads the result, and [`feed`] passes its changes to subscribers. A statement that
 //!    reads a table together with views takes a [`fork`] of it.
 //! 4. A view with shards has a copy for each shard on a few nodes. [`shards`] sends them a
@@ -58,4 +59,5 @@ pub mod shards;
 mod state;
 pub mod step_size;
 mod store;
+pub mod temporal;
 mod transfer;

@@ -26,6 +26,8 @@ pub type Pins = BTreeMap<StreamId, (Arc<Stream>, Vec<PartitionPin>)>;
 pub(super) struct Ranges {
     pub pins: Pins,
     pub count: u64,
+    /// The scans that get the events, unless all do.
+    pub scans: Option<Vec<usize>>,
     /// The partition that loads a snapshot, and the snapshot's offset. No other one has events.
     loading: Option<((StreamId, PartitionNumber), Offset)>,
 }
@@ -96,7 +98,7 @@ impl Ranges {
                 progress.frontiers.entry(stream.id).or_default().0.insert(pin.partition, pin.end);
             }
         }
-        Ok(Ranges { pins, count: events_max - left, loading: None })
+        Ok(Ranges { pins, count: events_max - left, scans: None, loading: None })
     }
 
     fn of_snapshot(
@@ -118,7 +120,7 @@ impl Ranges {
         progress.loading.insert(partition, pin.end);
         let count = backlog(pin);
         let snapshot = progress.next(partition.0, partition.1);
-        Ok(Ranges { pins, count, loading: Some((partition, snapshot)) })
+        Ok(Ranges { pins, count, scans: None, loading: Some((partition, snapshot)) })
     }
 
     /// Returns the events of a table that the step applies, and records the end of a snapshot.

@@ -19,5 +19,6 @@ pub const DECLARATIONS: &[Declaration] = &[
     Declaration::internal("each_row"),
     Declaration::internal("match_condition"),
     Declaration::internal("only_row"),
+    Declaration::internal("system_time_as_of"),
     Declaration::internal("untyped_element"),
 ];

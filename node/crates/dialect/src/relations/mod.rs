@@ -15,6 +15,7 @@ mod rows;
 mod set_returning;
 mod subqueries;
 mod syntax;
+pub mod system_time;
 mod using;
 
 use std::sync::Arc;
@@ -48,6 +49,7 @@ fn register(state: &mut SessionState) -> Result<()> {
         state.register_udf(function)?;
     }
     state.register_udf(as_of::marker())?;
+    state.register_udf(system_time::marker())?;
     state.register_relation_planner(Arc::new(inserted_values::NestedValues))?;
     let options = state.config_mut().options_mut();
     // `ordering` removes the sorts of subqueries, after it has seen what depends on them.
@@ -70,7 +72,7 @@ fn syntax(statement: &mut Statement, state: &SessionState) -> Result<()> {
 }
 
 fn before_coercion(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
-    let plan = as_of::rewrite(plan, state)?;
+    let plan = as_of::rewrite(system_time::rewrite(plan)?, state)?;
     let plan = subqueries::rewrite(ordering::rewrite(plan)?, state)?;
     rows::rewrite(quantified::unwrap_conditions(plan)?)
 }

@@ -104,6 +104,11 @@ impl DataflowHost for Context {
         Ok(self.host.close_time(&plan.streams).await?)
     }
 
+    async fn pin_closed(&self, streams: &[Arc<Stream>], time: Time) -> Result<Pins, SqlError> {
+        let pinned = streams.iter().zip(self.host.pin_closed(streams, time).await?);
+        Ok(pinned.map(|(stream, pins)| (stream.id, (Arc::clone(stream), pins))).collect())
+    }
+
     async fn read_events(
         &self,
         stream: &Arc<Stream>,

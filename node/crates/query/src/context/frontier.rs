@@ -56,7 +56,7 @@ pub(crate) struct Physical {
 enum Stopped<C> {
     Copy(C),
     /// With the totals of the shards, once they have advanced.
-    Shards(Box<Leases>, Option<Progress>),
+    Shards(Box<Leases>, Option<Box<Progress>>),
 }
 
 /// The tables that a plan scans.
@@ -224,7 +224,7 @@ impl Context {
                 ),
                 Stopped::Shards(leases, _) => {
                     let totals = leases.advance(frontiers(&table.plan, pins)).await?;
-                    Stopped::Shards(leases, Some(totals))
+                    Stopped::Shards(leases, Some(Box::new(totals)))
                 }
             });
         }
@@ -377,7 +377,7 @@ fn supply<'a>(
         }),
         Stopped::Shards(leases, totals) => {
             table.supply_shards(leases.leased.clone(), is_reread);
-            totals.as_ref()
+            totals.as_deref()
         }
     }?;
     if let Some(time) = &table.time {

@@ -42,6 +42,13 @@ pub trait StreamHost: Send + Sync {
     /// read then has every event that will ever have an earlier append time.
     async fn close_time(&self, streams: &[Arc<Stream>]) -> Result<Time, HostError>;
 
+    /// Pins streams with all events up to `time`. No event beyond the pins will be that early.
+    async fn pin_closed(
+        &self,
+        streams: &[Arc<Stream>],
+        time: Time,
+    ) -> Result<Vec<Vec<PartitionPin>>, HostError>;
+
     /// Pins the events in `[start, end)` of a local partition, waiting until the replica has them.
     /// This serves fragments, whose coordinator has already chosen the range.
     async fn pin_range(

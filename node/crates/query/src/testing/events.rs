@@ -29,6 +29,15 @@ impl StreamHost for MemHost {
         self.pin_all(stream, freshness)
     }
 
+    /// Each append has a later time than all before it, so every time of an event is closed.
+    async fn pin_closed(
+        &self,
+        streams: &[Arc<Stream>],
+        _time: Time,
+    ) -> Result<Vec<Vec<PartitionPin>>, HostError> {
+        self.pin_together(streams, &Freshness::Linearizable).await
+    }
+
     async fn pin_range(
         &self,
         stream: &Stream,

@@ -107,6 +107,8 @@ struct MemStream {
 struct Partition {
     start: Offset,
     end: Offset,
+    /// The end that a read gets if it accepts any, as from a replica that lags.
+    lagging_end: Option<Offset>,
     segments: Vec<SegmentPin>,
     /// Batches as first offset, append time and rows in their stored layout.
     tail: Vec<(Offset, Time, RecordBatch)>,

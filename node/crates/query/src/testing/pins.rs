@@ -75,6 +75,17 @@ impl MemHost {
         self.nodes.get_or_init(|| Nodes { coordinator, other });
     }
 
+    /// Lets the reads of a stream that accept any frontier end at this one, as on a node that lags.
+    /// A partition that it omits does not lag.
+    pub fn lag_at(&self, name: &str, frontier: &Frontier) -> Result<(), HostError> {
+        let mut streams = self.lock();
+        let kept = of(&mut streams, name)?;
+        for (number, partition) in (0..).map(PartitionNumber).zip(&mut kept.partitions) {
+            partition.lagging_end = frontier.0.get(&number).copied();
+        }
+        Ok(())
+    }
+
     pub(super) fn remote_node(
         &self,
         stream: &Stream,
@@ -96,7 +107,8 @@ impl MemHost {
         let layout = Layout::new(&stream.definition.schema);
         let mut pins = Vec::new();
         for (number, partition) in (0..).map(PartitionNumber).zip(&kept.partitions) {
-            let mut end = partition.end;
+            let accepts_any = matches!(freshness, Freshness::AtLeast(list) if list.is_empty());
+            let mut end = partition.lagging_end.filter(|_| accepts_any).unwrap_or(partition.end);
             if let Some(&wanted) = requested.as_ref().and_then(|frontier| frontier.0.get(&number)) {
                 if partition.end < wanted || wanted < partition.start {
                     return Err(HostError::OutOfRange {

@@ -9,6 +9,7 @@ use alluvium_core::view::{Dialect, View, ViewCatalog, ViewDefinition};
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_dialect::original::duplicate_aggregates::DuplicateAggregates;
 use alluvium_dialect::original::hidden_columns;
+use alluvium_dialect::relations::system_time;
 use alluvium_formats::columns;
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_sql::names::table_of;
@@ -28,8 +29,8 @@ use datafusion::logical_expr::LogicalPlan;
 use futures::FutureExt;
 
 use super::cache::Cache;
-use super::dataflow::clock;
 use super::dataflow::inline::{self, Inlined};
+use super::dataflow::{clock, temporal};
 use super::fold::maintained_part::{self, MaintainedPart};
 use super::fold::row_wise::RowWise;
 use crate::catalog::{Catalog, OneCatalog, Tables};
@@ -265,6 +266,10 @@ impl Base {
         }
         let Planned { plan, reads, state } = self.plan(read, task)?;
         validation::unique_columns(&plan)?;
+        let is_temporal = temporal::is_in(&plan)?;
+        if is_temporal && !task.definition.materialized {
+            return Err(system_time::outside_materialized_view());
+        }
         if !task.definition.materialized {
             return Ok(at_read(plan, reads));
         }
@@ -277,6 +282,7 @@ impl Base {
             )),
             _ if task.definition.options.dataflow || clock::is_read_by(&plan)? => as_dataflow(),
             _ if task.definition.options.final_after.is_some() => as_dataflow(),
+            _ if is_temporal => as_dataflow(),
             Shape::General => as_dataflow(),
             Shape::Fold(part) => {
                 match maintained_part::build(&state, &part, &task.definition.options) {

@@ -14,6 +14,7 @@ mod dataflow_bands;
 mod dataflow_cache;
 mod dataflow_properties;
 mod dataflow_slices;
+mod dataflow_temporal;
 mod dataflow_time;
 mod dataflow_types;
 mod dataflow_watermarks;

@@ -72,6 +72,15 @@ impl PartitionHandle {
         Ok(end.max(floor))
     }
 
+    /// Waits until a time is closed. A linearizable read then has all events before that time.
+    pub async fn close(&self, time: Time) -> Result<(), ReadError> {
+        let is_complete = self.log().is_some_and(|log| log.timeline().is_complete(time));
+        if !is_complete {
+            Box::pin(self.call_owner(OwnerRequest::Close(time))).await?;
+        }
+        Ok(())
+    }
+
     /// Like [`PartitionHandle::read_here`], but the snapshot has all releases up to a time, and the
     /// whole release in which the read would have ended.
     pub async fn close_here(&self, time: Time) -> Result<Arc<PartitionView>, ReadError> {

@@ -2,6 +2,7 @@
 //!
 //! The engine reaches the catalog, streams, views and system tables only through these traits.
 
+mod closing;
 pub mod cluster;
 mod consumers;
 mod cut;

@@ -51,6 +51,17 @@ impl StreamHost for NodeHost {
         Ok(time)
     }
 
+    async fn pin_closed(
+        &self,
+        streams: &[Arc<Stream>],
+        time: Time,
+    ) -> Result<Vec<Vec<PartitionPin>>, HostError> {
+        let streams: Vec<&Stream> = streams.iter().map(Arc::as_ref).collect();
+        self.close_through(&streams, time).await?;
+        // A source's gate is not in the log, so it must not decide which rows an event meets.
+        self.pin_at_cut(&streams, &Freshness::Linearizable).await
+    }
+
     async fn pin_range(
         &self,
         stream: &Stream,

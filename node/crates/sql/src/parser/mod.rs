@@ -24,6 +24,7 @@ pub mod pg_calls;
 pub(crate) mod pg_empty_tables;
 pub mod pg_syntax;
 pub mod stream;
+pub mod system_time;
 pub mod tag;
 pub mod view;
 mod window_tables;
@@ -251,6 +252,10 @@ fn leading_words(tokens: &[TokenWithSpan]) -> Vec<String> {
 }
 
 fn names_hidden(tokens: &[TokenWithSpan]) -> bool {
+    // A temporal join needs the append time even if it does not name it.
+    if system_time::has_clause(tokens) {
+        return true;
+    }
     tokens.iter().any(|token| match &token.token {
         Token::Word(word) => {
             HIDDEN_COLUMNS.iter().any(|hidden| hidden.eq_ignore_ascii_case(&word.value))
@@ -260,7 +265,7 @@ fn names_hidden(tokens: &[TokenWithSpan]) -> bool {
 }
 
 fn parse_tokens(tokens: Vec<TokenWithSpan>) -> Result<Parsed, SqlError> {
-    let tokens = locking::normalize(tokens);
+    let tokens = locking::normalize(system_time::mark(tokens)?);
     let tokens = window_tables::without_keyword(between::mark_symmetric(tokens));
     let mut statements = parsing::metered(Sql, tokens.len(), |dialect| {
         let parser = DFParserBuilder::new(tokens).with_dialect(dialect);

@@ -99,6 +99,7 @@ fn operator_text(operator: &Operator) -> String {
             format!("unnest {} {empty}", list(columns))
         }
         Operator::Join(join) => join.description(),
+        Operator::TemporalJoin(join) => join.description(),
         Operator::Group(group) => group.description(),
         Operator::Window(window) => window.description(),
         Operator::Timer(timer) => timer.description(),

@@ -11,6 +11,7 @@ use super::index::Index;
 use super::join::Join;
 use super::output::Output;
 use super::step::spaces_of;
+use super::temporal::TemporalJoin;
 use super::timer::Timer;
 use super::unnest::Unnest;
 use super::upsert::Upsert;
@@ -66,6 +67,8 @@ pub enum Operator {
     Unnest(Unnest),
     /// A join of two inputs.
     Join(Box<Join>),
+    /// A join of events with the rows that a table had at their times.
+    TemporalJoin(Box<TemporalJoin>),
     /// Aggregates by group.
     Group(Box<Group>),
     /// Window functions, or the first rows in an order.
@@ -93,11 +96,18 @@ impl Operator {
             | Operator::Filter(_)
             | Operator::Project(_)
             | Operator::Union
+            | Operator::TemporalJoin(_)
             | Operator::Unnest(_) => true,
             Operator::Join(join) => join.keeps_append_only(),
             Operator::Group(group) => group.keeps_append_only(),
             Operator::Upsert(_) | Operator::Window(_) | Operator::Timer(_) => false,
         }
+    }
+
+    /// Returns true for [`Operator::TemporalJoin`].
+    #[must_use]
+    pub fn is_temporal_join(&self) -> bool {
+        matches!(self, Operator::TemporalJoin(_))
     }
 
     /// Returns true if the output changes as time passes.

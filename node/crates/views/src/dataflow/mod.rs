@@ -25,7 +25,7 @@
 //!    does not fit into one step.
 //! 3. `upsert`, `map`, `unnest`, `join` (with `candidates` and `band`), `group` (with `calls`),
 //!    `window` (with `pass`, `reranking`, `reach` and `neighbourhood`) and `timer` are
-//!    the operators.
+//!    the operators. `temporal` (with `versions`) joins events with the earlier rows of a table.
 //! 4. `output` stores and reads the result, and `index` (with `counts`) its further orders.
 //!    `index_work` builds and removes those. `added_columns` lets a table gain columns.
 //! 5. `progress` records the position, and `fingerprint` the graph to which the state belongs.
@@ -61,9 +61,11 @@ mod reranking;
 mod schedule;
 mod state;
 pub mod step;
+mod temporal;
 mod timer;
 mod unnest;
 mod upsert;
+mod versions;
 mod watermark;
 mod window;
 
@@ -87,6 +89,7 @@ pub use self::progress::{Progress, Usage};
 pub use self::reach::{Extent, Reach};
 pub use self::state::{Scan, StorageError, Stored, Visit, Writes};
 pub use self::step::{Stepped, step};
+pub use self::temporal::TemporalJoin;
 pub use self::timer::{Comparison, Threshold, Timer};
 pub use self::unnest::{EmptyLists, Unnest};
 pub use self::upsert::{EventColumns, Upsert};

@@ -47,6 +47,10 @@ pub struct Progress {
     /// The partitions of tables that have not yet read the whole snapshot at their frontier, each
     /// with the offset at which to go on looking for its events.
     pub loading: BTreeMap<(StreamId, PartitionNumber), Offset>,
+    /// The frontiers up to which temporal joins have read their tables ahead. It is not stored.
+    pub read_ahead: BTreeMap<StreamId, Frontier>,
+    /// No event that a temporal join has yet to get is earlier than this. It is not stored.
+    pub settled: Option<Time>,
     /// The nodes that have put work off to later steps. The result is incomplete until none has.
     pub deferred: BTreeSet<u16>,
     /// The value of `now()`, if the graph reads the time.

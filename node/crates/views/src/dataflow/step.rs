@@ -59,6 +59,7 @@ pub fn step(
         let has_input = inputs.iter().any(|input| !input.is_empty());
         let is_due = match resumed {
             Some(_) => is_resumed || has_input,
+            None if node.operator.is_temporal_join() => true,
             None => is_first || has_input || inputs.is_empty() || node.operator.reads_time(),
         };
         if !is_due {
@@ -96,6 +97,14 @@ pub fn step(
             Operator::Join(join) => {
                 join.apply(&node.schema, &inputs, &mut spaces, &mut deferred, &mut context)?
             }
+            Operator::TemporalJoin(join) => join.apply(
+                &node.schema,
+                &inputs,
+                progress.settled,
+                &mut spaces,
+                &mut deferred,
+                &mut context,
+            )?,
             Operator::Timer(timer) => {
                 let time = progress.time.unwrap_or_default();
                 timer.apply(inputs[0], time, &mut spaces, &mut deferred, &mut context)?
@@ -216,6 +225,7 @@ pub(super) fn spaces_of(node: &Node) -> u16 {
         | Operator::Union
         | Operator::Unnest(_) => 0,
         Operator::Join(_) | Operator::Timer(_) => 2,
+        Operator::TemporalJoin(_) => 3,
         Operator::Group(group) => group.spaces(),
         Operator::Upsert(_) | Operator::Window(_) => 1,
     }

@@ -41,8 +41,8 @@ pub struct EventColumns {
 /// Keeps some columns of the current rows of a table.
 #[derive(Debug)]
 pub struct Upsert {
-    events: EventColumns,
-    key: KeyCodec,
+    pub(super) events: EventColumns,
+    pub(super) key: KeyCodec,
     /// The input column of each output column, unless that is always null.
     columns: Vec<Option<usize>>,
     pub(super) output: RowCodec,
@@ -166,7 +166,11 @@ impl Upsert {
     }
 
     /// Returns the row that each event would write.
-    fn rows(&self, events: &RecordBatch, versions: &ArrayRef) -> Result<RecordBatch, ArrowError> {
+    pub(super) fn rows(
+        &self,
+        events: &RecordBatch,
+        versions: &ArrayRef,
+    ) -> Result<RecordBatch, ArrowError> {
         let fields = self.output.schema.fields();
         let columns = self.columns.iter().zip(fields).map(|(column, field)| match *column {
             Some(column) if column == self.events.offset => versions.clone(),

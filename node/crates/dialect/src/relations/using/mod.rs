@@ -24,6 +24,7 @@ use futures::FutureExt;
 
 use self::scope::{Names, Scope, Table, first_of};
 use super::syntax::{self, Flow, binary, flow, last_name, quoted, refuse, walk};
+use super::system_time;
 
 /// Rewrites the `USING` and `NATURAL` joins of a statement.
 pub(super) fn rewrite(statement: &mut Statement, state: &SessionState) -> Result<()> {
@@ -227,12 +228,13 @@ impl Resolver<'_> {
         let is_full = matches!(operator, FullOuter(_));
         let mut joined = Scope::default();
         if let Some(constraint) = syntax::constraint(operator) {
+            let marker = system_time::take_marker(constraint);
             if let JoinConstraint::On(condition) = constraint {
                 let mut both = left.clone();
                 both.append(right.clone());
                 self.within(&mut both, |this| this.exprs(condition))?;
             } else if let Some(keys) = keys(constraint, &left, &right)? {
-                let mut terms = Vec::new();
+                let mut terms = Vec::from_iter(marker);
                 for key in keys {
                     let (lefts, rights) = (left.take(&key, "left")?, right.take(&key, "right")?);
                     terms.push(binary(

@@ -27,7 +27,7 @@ use crate::context::Context;
 use crate::events::{Marks, log_schema, marked};
 use crate::host::{Freshness, PartitionPin};
 use crate::integers::{to_i32, to_i64};
-use crate::statements::table::write;
+use crate::statements::table::{temporal_readers, write};
 use crate::statements::transaction::locks;
 use crate::views::dataflow::tables::event_columns;
 
@@ -95,8 +95,10 @@ async fn compact_owned(
         let partition = pin.partition;
         let survey = survey_log(context, table, pin).await?;
         let mut snapshots = survey.snapshots.iter();
-        if let Some((start, _)) = snapshots.rfind(|(_, at)| at.after(options.history) <= now) {
-            context.host.trim(table, partition, *start).await?;
+        if let Some((start, at)) = snapshots.rfind(|(_, at)| at.after(options.history) <= now) {
+            if !temporal_readers::need_rows_before(context, table, *at).await? {
+                context.host.trim(table, partition, *start).await?;
+            }
         } else if survey.snapshots.is_empty() && survey.events != 0 {
             events.insert(partition, survey.events);
         }

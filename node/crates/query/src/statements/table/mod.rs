@@ -16,6 +16,7 @@ pub(crate) mod log;
 pub(crate) mod returning;
 mod row_by_row;
 pub(crate) mod statements;
+pub(crate) mod temporal_readers;
 mod write;
 
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use alluvium_sql::error::SqlError;
 
 use crate::context::Context;
 use crate::views::compile::CompiledView;
-use crate::views::dataflow::clock;
+use crate::views::dataflow::{clock, temporal};
 
 /// Compiles the definition of a new view.
 ///
@@ -80,6 +80,11 @@ fn check_cluster_version(
     let spoken = context.host.cluster_version();
     if TIME_IN_VIEWS.max(DATAFLOW_HISTORY) <= spoken {
         return Ok(());
+    }
+    if temporal::is_in(compiled.plan.query())? {
+        let what = "FOR SYSTEM_TIME AS OF";
+        let too_low = ClusterVersionTooLow { what, needed: TIME_IN_VIEWS, spoken };
+        return Err(SqlError::unavailable(too_low));
     }
     // A dataflow contains the views that it reads, so replacing one of those counts too.
     let definitions = views.values().map(|entry| &entry.current.definition);

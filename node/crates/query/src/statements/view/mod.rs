@@ -29,6 +29,7 @@ use crate::context::{Context, QueryResult};
 use crate::host::{HostError, ViewChange, outdated_notice};
 use crate::rights::Rights;
 use crate::statements::access::policies;
+use crate::statements::table::temporal_readers;
 use crate::views::compile::CompiledView;
 use crate::views::{ExplainRow, query_text, validation};
 
@@ -111,6 +112,7 @@ pub(crate) async fn create_view(
     definition.options.dataflow = compiled.dataflow.is_some();
     done.notices.extend(cost_notice(&definition, &compiled)?);
     done.notices.extend(compiled.dataflow.as_ref().and_then(|plan| plan.growth_notice(&name)));
+    done.notices.extend(compiled.dataflow.iter().flat_map(|plan| temporal_readers::notices(plan)));
     if compiled.is_outdated {
         done.notices.push(outdated_notice(&name));
     }

@@ -146,6 +146,14 @@ impl Bounds {
         }
     }
 
+    /// Each row of `output` begins with the first `shown` columns of an event, and never changes.
+    pub fn temporal_join(&mut self, output: &Edge, events: &Edge, shown: usize) {
+        let lags = self.nodes[events.node].lags[..shown].to_vec();
+        let node = &mut self.nodes[output.node];
+        node.lags[..shown].copy_from_slice(&lags);
+        node.state = Some(StateBound::Input);
+    }
+
     pub fn join(
         &mut self,
         output: &Edge,

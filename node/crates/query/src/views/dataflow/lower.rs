@@ -16,6 +16,7 @@ use datafusion::logical_expr::{
 };
 
 use super::builder::{Builder, EACH_ROW, Edge, column_of};
+use super::temporal::TemporalNode;
 use crate::views::evaluate_error;
 use crate::views::placeholder::stream_of;
 
@@ -30,6 +31,9 @@ impl Builder<'_> {
     }
 
     fn lower_node(&mut self, plan: &LogicalPlan) -> Result<Edge, SqlError> {
+        if let Some(join) = TemporalNode::of(plan) {
+            return self.temporal_join(plan, join);
+        }
         let schema = nullable(plan.schema().fields());
         match plan {
             LogicalPlan::TableScan(scan) => self.scan(scan),

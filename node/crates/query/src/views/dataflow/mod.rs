@@ -3,7 +3,8 @@
 //! `prepare` reduces the query to an optimized plan over streams, and `lower` translates each of
 //! its nodes, with the help of `tables`, `joins` (with `bands`), `aggregates`, `windows` and
 //! `timers` (with `clock`). `bounds` (with `lags`) derives what the horizon frees, and `horizon`
-//! and `sessions` plan what only a view with one has.
+//! and `sessions` plan what only a view with one has. `temporal` has the joins with
+//! `FOR SYSTEM_TIME AS OF`.
 
 mod added_columns;
 mod aggregates;
@@ -23,6 +24,7 @@ pub(crate) mod reference;
 mod sessions;
 mod shards;
 pub(crate) mod tables;
+pub(crate) mod temporal;
 mod text_fingerprint;
 mod timers;
 mod windows;
@@ -60,6 +62,11 @@ pub(crate) fn plan(
     if options.sharding.is_some() && clock::is_read_by(&query)? {
         return Err(SqlError::unsupported(
             "a view with shards cannot use now(): remove the option shards",
+        ));
+    }
+    if options.sharding.is_some() && temporal::is_in(&query)? {
+        return Err(SqlError::invalid(
+            "a view with shards cannot use FOR SYSTEM_TIME AS OF: remove the option shards",
         ));
     }
     let mut query = clock::bind(query, &SharedTime::default())?;

@@ -15,6 +15,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::{Optimizer, OptimizerContext};
 
+use super::temporal;
 use crate::views::window_rewrite;
 
 /// The rules that do not help a dataflow. It has its own state for `DISTINCT` aggregates, and needs
@@ -25,6 +26,8 @@ const SKIPPED_RULES: [&str; 3] =
 const PLACE: &str = "_place";
 
 pub(super) fn prepare(state: &SessionState, query: LogicalPlan) -> Result<LogicalPlan, SqlError> {
+    let is_temporal = temporal::is_in(&query)?;
+    let query = if is_temporal { temporal::isolate(query)? } else { query };
     let query = set_operations::rewrite(window_rewrite::rewrite(query)?)?;
     let query = query.rewrite_all_up(|node| {
         let node = node.rewrite_expressions(|expr| expr.transform_up(single_row))?;
@@ -39,6 +42,8 @@ pub(super) fn prepare(state: &SessionState, query: LogicalPlan) -> Result<Logica
     let mut options = state.config_options().as_ref().clone();
     // The optimizer then turns every subquery into a join.
     options.optimizer.enable_physical_uncorrelated_scalar_subquery = false;
+    // This would put expressions between a temporal join and its table.
+    options.optimizer.enable_leaf_expression_pushdown &= !is_temporal;
     // The session numbers its aliases across statements, which would change the fingerprint.
     let context = OptimizerContext::new_with_config_options(options.into());
     let rules = state.optimizers().iter().filter(|rule| !SKIPPED_RULES.contains(&rule.name()));

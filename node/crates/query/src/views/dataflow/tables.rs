@@ -13,6 +13,7 @@ use alluvium_formats::columns::{APPENDED_AT, query_schema};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{EventColumns, Operator, Upsert, nullable};
 use arrow::compute::SortOptions;
+use arrow::datatypes::SchemaRef;
 use datafusion::execution::SessionState;
 use parking_lot::Mutex;
 
@@ -85,6 +86,20 @@ pub(crate) fn event_columns(table: &Stream) -> EventColumns {
 impl Builder<'_> {
     /// Adds the rows of a table, with these columns of its query schema.
     pub fn table(&mut self, table: Arc<Stream>, columns: &[usize]) -> Result<Edge, SqlError> {
+        let why = "the row of each key is stored, so that a change can retract it";
+        let note = Note::new(format!("rows of {}", table.definition.name), why);
+        let (input, upsert, schema) = self.table_events(table, columns, &[])?;
+        self.add(Operator::Upsert(Box::new(upsert)), &[&input], schema, note)
+    }
+
+    /// Adds the events of a table, which include the `further` columns of its scan schema. Returns
+    /// them with the operator that makes rows of them, and with the schema of those rows.
+    pub fn table_events(
+        &mut self,
+        table: Arc<Stream>,
+        columns: &[usize],
+        further: &[usize],
+    ) -> Result<(Edge, Upsert, SchemaRef), SqlError> {
         let (shown, events) = (query_schema(&table.definition.schema), event_columns(&table));
         // A snapshot does not keep the time at which a row was written.
         let source_of = |&column: &usize| match column {
@@ -96,7 +111,7 @@ impl Builder<'_> {
             (Vec::from_iter(columns.iter().map(source_of)), &table.definition.partition_by);
         let mut read =
             BTreeSet::from([events.deleted, events.replaces, events.snapshot, events.offset]);
-        read.extend(kept.iter().flatten().chain(key));
+        read.extend(kept.iter().flatten().chain(key).chain(further));
         let place = |column: usize| read.range(..column).count();
         let events = EventColumns {
             offset: place(events.offset),
@@ -106,11 +121,9 @@ impl Builder<'_> {
         };
         let key = key.iter().copied().map(place).collect();
         let kept = kept.into_iter().map(|column| column.map(place)).collect();
-        let why = "the row of each key is stored, so that a change can retract it";
-        let note = Note::new(format!("rows of {}", table.definition.name), why);
         let input = self.source(table, read.into_iter().collect())?;
         let schema = nullable(columns.iter().map(|column| &shown.fields()[*column]));
         let upsert = Upsert::new(&input.schema, events, key, &schema, kept).map_err(unstorable)?;
-        self.add(Operator::Upsert(Box::new(upsert)), &[&input], schema, note)
+        Ok((input, upsert, schema))
     }
 }

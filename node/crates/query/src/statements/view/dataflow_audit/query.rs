@@ -63,6 +63,9 @@ impl<'a> QueryAudit<'a> {
 
     /// Compares with the query as it is written, and if that proves nothing with the settled one.
     pub(super) async fn run(&self, omits_rows: bool) -> Result<Outcome, SqlError> {
+        if !self.dataflow.temporal_joins().is_empty() {
+            return Ok(Outcome::NotCompared("a query cannot read earlier rows of a table".into()));
+        }
         let (streams, views) = self.context.host.catalogs();
         let reference = Reference::of(self.view, &self.context.compiler, &streams, &views)?;
         let fields = self.dataflow.graph.output.schema().fields();

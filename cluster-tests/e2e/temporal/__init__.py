@@ -1,0 +1,1 @@
+"""Views whose rows depend on a time."""

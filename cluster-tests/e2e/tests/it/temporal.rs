@@ -1,0 +1,12 @@
+//! Views whose rows depend on a time.
+//!
+//! The tests are in the Python package `temporal/`, which starts the servers.
+
+use anyhow::Result;
+
+use crate::transactions::run;
+
+#[tokio::test]
+async fn events_meet_the_rows_of_their_time() -> Result<()> {
+    run(&["unittest", "temporal.test_joins"]).await
+}
