@@ -10,3 +10,8 @@ use crate::transactions::run;
 async fn events_meet_the_rows_of_their_time() -> Result<()> {
     run(&["unittest", "temporal.test_joins"]).await
 }
+
+#[tokio::test]
+async fn views_compare_with_the_present_time() -> Result<()> {
+    run(&["unittest", "temporal.test_now"]).await
+}
