@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use alluvium_core::meta::version::GRAPH_FINGERPRINTS;
 use alluvium_core::time::Time;
 use alluvium_core::view::View;
 use alluvium_formats::rows::{item_count, own_bytes};
@@ -223,6 +224,8 @@ impl Stepper<'_> {
             bytes_max,
             slice_bytes: size.slice_bytes(count, bytes_max).min(self.dataflows.slice_bytes_max),
             is_smallest: size.is_smallest,
+            // From this version on, no release that knows state by its text can open it.
+            writes_subtotals: GRAPH_FINGERPRINTS <= self.host.cluster_version(),
             stop: Arc::clone(&state.stop),
             mutant: self.dataflows.mutant,
         };

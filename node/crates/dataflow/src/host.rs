@@ -24,6 +24,9 @@ pub trait DataflowHost: Send + Sync {
     /// Returns this node's copies.
     fn copies(&self) -> Result<Arc<Dataflows>, SqlError>;
 
+    /// Returns the cluster version that this node knows of.
+    fn cluster_version(&self) -> u32;
+
     /// Returns the present streams and views.
     fn catalogs(&self) -> (StreamCatalog, ViewCatalog);
 
@@ -76,7 +79,4 @@ pub trait DataflowHost: Send + Sync {
 pub trait ShardHost: DataflowHost {
     /// Returns the nodes that maintain a shard of a view, best first. `None` is this node.
     fn shard_holders(&self, view: &View, shard: u32) -> Vec<Option<NodeId>>;
-
-    /// Returns the cluster version that this node knows of.
-    fn cluster_version(&self) -> u32;
 }

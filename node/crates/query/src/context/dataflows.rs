@@ -68,6 +68,10 @@ impl DataflowHost for Context {
         self.dataflows()
     }
 
+    fn cluster_version(&self) -> u32 {
+        self.host.cluster_version()
+    }
+
     fn catalogs(&self) -> (StreamCatalog, ViewCatalog) {
         self.host.catalogs()
     }
@@ -132,10 +136,6 @@ impl DataflowHost for Context {
 impl ShardHost for Context {
     fn shard_holders(&self, view: &View, shard: u32) -> Vec<Option<NodeId>> {
         self.host.shard_holders(view, shard)
-    }
-
-    fn cluster_version(&self) -> u32 {
-        self.host.cluster_version()
     }
 }
 

@@ -13,6 +13,7 @@ mod dataflow_audit;
 mod dataflow_bands;
 mod dataflow_cache;
 mod dataflow_properties;
+mod dataflow_running;
 mod dataflow_slices;
 mod dataflow_temporal;
 mod dataflow_time;

@@ -25,6 +25,9 @@ pub struct Limits {
     /// True if the step cannot be made smaller. Its few rows then do not count towards
     /// `bytes_max`, however large they are. Reads that cannot be divided still do.
     pub is_smallest: bool,
+    /// False while an older release may take over the state. It would not keep the subtotals of
+    /// running totals up to date.
+    pub writes_subtotals: bool,
     /// Ends the step early once it is set.
     pub stop: Arc<AtomicBool>,
     /// Only tests set it, to show that they detect a faulty operator.
@@ -92,6 +95,11 @@ impl<'a> Context<'a> {
     /// Returns the memory after which an operator defers the rest of its work.
     pub fn slice_bytes(&self) -> usize {
         self.limits.slice_bytes
+    }
+
+    /// See [`Limits::writes_subtotals`].
+    pub fn writes_subtotals(&self) -> bool {
+        self.limits.writes_subtotals
     }
 
     /// Counts a row that could not be computed. Its retraction fails alike, and undoes the count.

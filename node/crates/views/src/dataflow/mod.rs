@@ -24,7 +24,7 @@
 //! 2. `changes`, `codec` and `state` are what all operators share. `deferred` holds the work that
 //!    does not fit into one step.
 //! 3. `upsert`, `map`, `unnest`, `join` (with `candidates` and `band`), `group` (with `calls`),
-//!    `window` (with `pass`, `reranking`, `reach` and `neighbourhood`) and `timer` are
+//!    `window` (with `pass`, `reranking`, `reach`, `neighbourhood` and `running`) and `timer` are
 //!    the operators. `temporal` (with `versions`) joins events with the earlier rows of a table.
 //! 4. `output` stores and reads the result, and `index` (with `counts`) its further orders.
 //!    `index_work` builds and removes those. `added_columns` lets a table gain columns.
@@ -58,6 +58,7 @@ mod pass;
 mod progress;
 mod reach;
 mod reranking;
+mod running;
 mod schedule;
 mod state;
 pub mod step;
@@ -87,6 +88,7 @@ pub use self::neighbourhood::Frames;
 pub use self::output::{KeyRange, Output, quarantine};
 pub use self::progress::{Progress, Usage};
 pub use self::reach::{Extent, Reach};
+pub use self::running::{RunningTotal, RunningTotals};
 pub use self::state::{Scan, StorageError, Stored, Visit, Writes};
 pub use self::step::{Stepped, step};
 pub use self::temporal::TemporalJoin;

@@ -114,7 +114,7 @@ pub fn step(
                 window.resume(&mut spaces[0], &mut deferred, &mut context)?
             }
             Operator::Window(window) => {
-                window.apply(inputs[0], &mut spaces[0], &mut deferred, &mut context)?
+                window.apply(inputs[0], &mut spaces, &mut deferred, &mut context)?
             }
         };
         limits.mutant.inspect(|mutant| mutant(&node.operator, &mut output));
@@ -224,9 +224,9 @@ pub(super) fn spaces_of(node: &Node) -> u16 {
         | Operator::Project(_)
         | Operator::Union
         | Operator::Unnest(_) => 0,
-        Operator::Join(_) | Operator::Timer(_) => 2,
+        Operator::Join(_) | Operator::Timer(_) | Operator::Window(_) => 2,
         Operator::TemporalJoin(_) => 3,
         Operator::Group(group) => group.spaces(),
-        Operator::Upsert(_) | Operator::Window(_) => 1,
+        Operator::Upsert(_) => 1,
     }
 }

@@ -17,10 +17,11 @@
 //! ```
 //!
 //! The input is stored by partition, in sort order, and ties are broken by the whole row. A `pass`
-//! yields both versions. There are two refinements:
+//! yields both versions. There are three refinements:
 //!
 //! - If every function has a bounded `reach`, the versions are those of the `neighbourhood` of a
 //!   change, and not of its whole partition.
+//! - If all are `running` totals, the versions begin at the last subtotal before a change.
 //! - A `reranking` that exceeds a slice goes on in later steps.
 //!
 //! ```text
@@ -41,6 +42,7 @@ use super::fingerprint::keys_text;
 use super::neighbourhood::Frames;
 use super::pass::{Pass, PassEnd, ShownRows};
 use super::reranking;
+use super::running::RunningTotals;
 use super::state::{Copies, ENTRY_OVERHEAD, Space};
 use crate::fingerprint::list;
 use crate::fold::Evaluate;
@@ -86,6 +88,8 @@ pub enum Functions {
     Others(Vec<Arc<dyn Evaluate>>),
     /// Functions that read only the rows near their own. The bound must be [`Bound::ALL`].
     Frames(Frames),
+    /// Aggregates of all rows up to their own. The bound must be [`Bound::ALL`].
+    Running(RunningTotals),
 }
 
 /// Appends the values of window functions to the rows within a bound.
@@ -93,7 +97,7 @@ pub enum Functions {
 pub struct Window {
     partition: KeyCodec,
     /// The partition and the sort keys. Rows that agree in these are peers.
-    peers: KeyCodec,
+    pub(super) peers: KeyCodec,
     pub(super) rows: RowCodec,
     pub(super) functions: Functions,
     pub(super) bound: Bound,
@@ -134,6 +138,7 @@ impl Functions {
             Functions::Ranks(ranks) => ranks.len(),
             Functions::Others(others) => others.len(),
             Functions::Frames(frames) => frames.functions.len(),
+            Functions::Running(running) => running.functions.len(),
         }
     }
 }
@@ -186,6 +191,7 @@ impl Window {
             })),
             Functions::Others(others) => others.len().to_string(),
             Functions::Frames(frames) => frames.description(),
+            Functions::Running(running) => running.functions.len().to_string(),
         };
         let keys = keys_text(&self.peers.keys);
         format!("window {} of {keys} {bound} computes {functions}", self.partition.keys.len())
@@ -195,7 +201,7 @@ impl Window {
     pub(super) fn apply(
         &self,
         input: &Changes,
-        space: &mut Space<'_>,
+        spaces: &mut [Space<'_>],
         deferred: &mut Deferred<'_>,
         context: &mut Context<'_>,
     ) -> Result<Changes, StepError> {
@@ -209,9 +215,10 @@ impl Window {
 
         // Retract the old versions and insert the new ones.
         let output = match &self.functions {
-            Functions::Frames(frames) => frames.apply(self, &changes, space, context)?,
+            Functions::Frames(frames) => frames.apply(self, &changes, &mut spaces[0], context)?,
+            Functions::Running(running) => running.apply(self, &changes, spaces, context)?,
             Functions::Others(functions) => {
-                let versions = self.versions(&changes, space, context.bytes_left())?;
+                let versions = self.versions(&changes, &mut spaces[0], context.bytes_left())?;
                 let versions = versions.ok_or(StepError::TooLarge)?;
                 context.spend_on_group(bytes_of(&versions))?;
                 self.evaluate(functions, &versions, context)?
@@ -220,7 +227,7 @@ impl Window {
                 // A step without slices cannot defer, and is tried again with fewer events.
                 let has_slices = context.slice_bytes() != usize::MAX;
                 let limit = if has_slices { context.slice_bytes() } else { context.bytes_left() };
-                match self.versions(&changes, space, limit)? {
+                match self.versions(&changes, &mut spaces[0], limit)? {
                     Some(versions) => self.ranked(ranks, &versions, context)?,
                     None if has_slices => {
                         reranking::defer(sorted, deferred);
@@ -334,7 +341,7 @@ impl Window {
     }
 
     /// Returns a row for each copy, because copies can differ in a function's value.
-    fn decode(&self, versions: &[Version]) -> Result<RecordBatch, ArrowError> {
+    pub(super) fn decode(&self, versions: &[Version]) -> Result<RecordBatch, ArrowError> {
         let rows = versions.iter().flat_map(|version| &version.rows);
         let copies = rows.flat_map(|(row, ranked)| (0..ranked.copies).map(move |_| row.as_slice()));
         self.rows.decode(copies)

@@ -1,10 +1,12 @@
 //! Translates window functions and `LIMIT`, and recognizes top-N queries.
 //!
 //! `reach` finds the functions that read only the rows near their own, and `frames` compiles them.
+//! `running` compiles those that can go on from a subtotal.
 
 mod frames;
 mod moving_sum;
 mod reach;
+mod running;
 
 use std::sync::Arc;
 
@@ -34,6 +36,7 @@ pub(super) use self::reach::reach_of;
 
 const BOUNDED: &str = "its input is stored in order, and a change reads only the leading rows";
 const NEARBY: &str = "its input is stored in order, and a change reads only the rows near it";
+const ONWARDS: &str = "its input is stored in order, and a change reads the rows from near it on";
 
 /// A window function that is evaluated on consecutive rows of one partition, in order.
 #[derive(Debug)]
@@ -95,6 +98,15 @@ impl Builder<'_> {
                 let note = Note::new(operator, NEARBY);
                 let spec = Spec { partition, order, functions, bound: Bound::ALL, output, note };
                 edge = self.add_window((input, &columns), spec)?;
+                continue;
+            }
+
+            // Running totals go on from a subtotal.
+            if let Some(running) = self.running_totals(exprs, &columns)? {
+                let functions = Functions::Running(running);
+                let note = Note::new(operator, ONWARDS);
+                let spec = Spec { partition, order, functions, bound: Bound::ALL, output, note };
+                edge = self.add_window((edge, &columns), spec)?;
                 continue;
             }
 

@@ -138,7 +138,7 @@ fn extent_of(
 }
 
 /// Returns the types of the sort keys, if the rows that are peers in a frame are stored as peers.
-fn range_keys(call: &WindowFunction, columns: &DFSchema) -> Option<Vec<DataType>> {
+pub(super) fn range_keys(call: &WindowFunction, columns: &DFSchema) -> Option<Vec<DataType>> {
     let keys = call.params.order_by.iter().map(|key| {
         let key_type = key.expr.get_type(columns).ok()?;
         let is_constant = key.expr.as_literal().is_some();

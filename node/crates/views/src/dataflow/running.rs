@@ -1,0 +1,252 @@
+//! Evaluates running totals from the last *subtotal* before a change.
+//!
+//! A running total aggregates the rows from the start of its partition, so a change alters its own
+//! peers and all later rows. A subtotal is the state of the aggregates after some group of peers.
+//! Evaluation goes on from it as if it had read all rows up to there, bit for bit. A row at the end
+//! of its partition therefore reads about [`SPACING`] rows.
+//!
+//! Invariants:
+//!
+//! - A subtotal covers the present rows. A change removes those from its own peers on.
+//! - A partition on which a function fails has none, because all its rows are quarantined.
+//! - Subtotals are optional. State without them gets them when a partition is next changed.
+//!
+//! ```text
+//! key: partition | sort keys of the last row      value: version u8 = 1 | state, as a row
+//! ```
+
+use std::fmt::Debug;
+use std::ops::ControlFlow;
+use std::slice;
+
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::datatypes::FieldRef;
+use arrow::error::ArrowError;
+
+use super::changes::{Changes, conform, nullable};
+use super::codec::RowCodec;
+use super::context::{Context, StepError};
+use super::pass::{Pass, PassEnd};
+use super::state::{CopiesUpdate, Space, StorageError, after};
+use super::window::{Change, Version, Window, by_partition};
+use crate::fold::EvaluateError;
+
+/// The fewest rows from one subtotal to the next.
+const SPACING: usize = 32;
+
+const VERSION: u8 = 1;
+
+/// An aggregate whose frame reaches from the start of the partition to the current row.
+pub trait RunningTotal: Send + Sync + Debug {
+    /// Returns the columns of its state.
+    fn state_fields(&self) -> &[FieldRef];
+
+    /// Goes on from a state over the next rows, whose groups of peers have these lengths. Returns
+    /// the value of each row, and the state after the last. A state has one row.
+    ///
+    /// # Errors
+    /// Fails if an argument or a value cannot be computed.
+    fn resume(
+        &self,
+        state: Option<&[ArrayRef]>,
+        rows: &RecordBatch,
+        peers: &[usize],
+    ) -> Result<(ArrayRef, Vec<ArrayRef>), EvaluateError>;
+}
+
+/// The functions of a window that has only running totals.
+#[derive(Debug)]
+pub struct RunningTotals {
+    pub(super) functions: Vec<Box<dyn RunningTotal>>,
+    /// The columns of their states, one function after the other.
+    states: RowCodec,
+}
+
+/// The state of all functions after the rows whose keys begin with `key`.
+struct Subtotal {
+    key: Vec<u8>,
+    state: Vec<ArrayRef>,
+}
+
+/// The output for one version of a partition from some subtotal on, and the subtotals within it.
+#[derive(Default)]
+struct Evaluated {
+    parts: Vec<Changes>,
+    subtotals: Vec<Subtotal>,
+}
+
+/// The changes of the state and of the result. The former wait until all partitions are read.
+#[derive(Default)]
+struct Effects {
+    parts: Vec<Changes>,
+    rows: Vec<CopiesUpdate>,
+    /// The keys of the outdated subtotals, with the lengths of their values.
+    outdated: Vec<(Vec<u8>, usize)>,
+    subtotals: Vec<Subtotal>,
+}
+
+impl RunningTotals {
+    /// Combines functions.
+    ///
+    /// # Errors
+    /// Fails if a state has a type that cannot be stored.
+    pub fn new(functions: Vec<Box<dyn RunningTotal>>) -> Result<RunningTotals, ArrowError> {
+        let schema = nullable(functions.iter().flat_map(|function| function.state_fields()));
+        Ok(RunningTotals { states: RowCodec::new(&schema, &[])?, functions })
+    }
+
+    /// Stores sorted changes, and returns both versions of the rows that they may alter.
+    pub(super) fn apply(
+        &self,
+        window: &Window,
+        changes: &[Change<'_>],
+        spaces: &mut [Space<'_>],
+        context: &mut Context<'_>,
+    ) -> Result<Changes, StepError> {
+        let mut effects = Effects::default();
+        for run in by_partition(changes) {
+            // A failure quarantines the rows before the subtotal too, so it needs them all.
+            let start = self.subtotal_before(&spaces[1], &run[0])?;
+            if !self.change(window, run, start.as_ref(), spaces, &mut effects, context)? {
+                self.change(window, run, None, spaces, &mut effects, context)?;
+            }
+        }
+
+        spaces[0].update(effects.rows.into_iter());
+        for (key, bytes) in effects.outdated {
+            spaces[1].set(key, Some(bytes), None);
+        }
+        if context.writes_subtotals() {
+            for Subtotal { key, state } in effects.subtotals {
+                let state = self.states.all.encode(&conform(&self.states.schema, state, 1)?)?;
+                spaces[1].set(key, None, Some([&[VERSION][..], state.get(0)].concat()));
+            }
+        }
+        Ok(Changes::concat(&window.output.schema, effects.parts)?)
+    }
+
+    /// Returns the last subtotal before the peers of a change.
+    fn subtotal_before(
+        &self,
+        subtotals: &Space<'_>,
+        change: &Change<'_>,
+    ) -> Result<Option<Subtotal>, StepError> {
+        let peers = &change.row[..change.copies.note as usize];
+        let mut found: Option<(Vec<u8>, Vec<u8>)> = None;
+        subtotals.scan_back(change.partition, peers, &mut |key, value| {
+            found = Some((key.to_vec(), value.to_vec()));
+            ControlFlow::Break(())
+        })?;
+        let Some((key, value)) = found else { return Ok(None) };
+        let Some(state) = value.strip_prefix(&[VERSION]) else {
+            return Err(StorageError("a subtotal has an unknown version".into()).into());
+        };
+        let state = self.states.decode([state])?.columns().to_vec();
+        Ok(Some(Subtotal { key, state }))
+    }
+
+    /// Evaluates both versions of one partition after `start`, or from its first row on. Returns
+    /// false, and has no effects, if a function fails after `start`.
+    fn change(
+        &self,
+        window: &Window,
+        changes: &[Change<'_>],
+        start: Option<&Subtotal>,
+        spaces: &[Space<'_>],
+        effects: &mut Effects,
+        context: &mut Context<'_>,
+    ) -> Result<bool, StepError> {
+        // Read the rows. The key after the subtotal is in the partition, because a change follows.
+        let partition = changes[0].partition;
+        let first = start.and_then(|start| after(&start.key));
+        let first = first.as_deref().unwrap_or(partition);
+        let mut pass = Pass::new(window, context.bytes_left());
+        if let PassEnd::Full(_) = pass.run(&mut spaces[0].cursor(partition), first, changes)? {
+            return Err(StepError::TooLarge);
+        }
+        context.spend_on_group(pass.bytes)?;
+
+        // Evaluate the versions.
+        let mut outcomes = Vec::new();
+        for (rows, weight) in std::mem::take(&mut pass.shown).into_iter().zip([-1, 1]) {
+            let rows = window.decode(slice::from_ref(&Version { rows, weight }))?;
+            let outcome = self.evaluate(window, &rows, weight, start);
+            if outcome.is_err() && start.is_some() {
+                return Ok(false);
+            }
+            outcomes.push((outcome, weight, rows.num_rows() as i64));
+        }
+
+        // The subtotals of the new version take the place of all after the start.
+        for (outcome, weight, count) in outcomes {
+            match outcome {
+                Ok(Evaluated { parts, subtotals }) => {
+                    effects.parts.extend(parts);
+                    effects.subtotals.extend(subtotals.into_iter().filter(|_| 0 < weight));
+                }
+                Err(reason) => context.quarantine(&reason, weight * count),
+            }
+        }
+        spaces[1].scan_from(partition, first, &mut |key, value| {
+            effects.outdated.push((key.to_vec(), value.len()));
+            ControlFlow::Continue(())
+        })?;
+        effects.rows.extend(pass.updates);
+        Ok(true)
+    }
+
+    /// Evaluates the rows that follow `start`, or returns the reason to quarantine them.
+    fn evaluate(
+        &self,
+        window: &Window,
+        rows: &RecordBatch,
+        weight: i64,
+        start: Option<&Subtotal>,
+    ) -> Result<Evaluated, String> {
+        let keys = window.peers.encode(rows).map_err(|error| error.to_string())?;
+        let mut evaluated = Evaluated::default();
+        let mut state = start.map(|start| start.state.clone());
+        let mut first = 0;
+        let mut peers = Vec::new();
+        for group in keys.runs(rows.num_rows()) {
+            // Collect groups of peers up to the next subtotal, or to the end.
+            peers.push(group.len());
+            let count = group.end - first;
+            if count < SPACING && group.end < rows.num_rows() {
+                continue;
+            }
+
+            let chunk = rows.slice(first, count);
+            let (values, reached) =
+                self.resume(state.as_deref(), &chunk, &peers).map_err(|error| error.reason)?;
+            let part = window.extended(&chunk, values, vec![weight; count]);
+            evaluated.parts.push(part.map_err(|error| error.to_string())?);
+            if SPACING <= count {
+                let key = keys.get(group.start).to_vec();
+                evaluated.subtotals.push(Subtotal { key, state: reached.clone() });
+            }
+            state = Some(reached);
+            first = group.end;
+            peers.clear();
+        }
+        Ok(evaluated)
+    }
+
+    /// Like [`RunningTotal::resume`], for all functions. Returns their values and their states.
+    fn resume(
+        &self,
+        state: Option<&[ArrayRef]>,
+        rows: &RecordBatch,
+        peers: &[usize],
+    ) -> Result<(Vec<ArrayRef>, Vec<ArrayRef>), EvaluateError> {
+        let mut values = Vec::with_capacity(self.functions.len());
+        let mut reached: Vec<ArrayRef> = Vec::new();
+        for function in &self.functions {
+            let own = reached.len()..reached.len() + function.state_fields().len();
+            let (column, own) = function.resume(state.map(|state| &state[own]), rows, peers)?;
+            values.push(column);
+            reached.extend(own);
+        }
+        Ok((values, reached))
+    }
+}
