@@ -46,6 +46,12 @@ class Loads(Case):
     def assert_totals(self, node, *totals):
         self.assertEqual(once_available(lambda: node.sql(TOTALS)), [totals])
 
+    def test_an_error_counts_the_rows_of_earlier_batches(self):
+        self.a.execute("CREATE TABLE narrow (id INT PRIMARY KEY)")
+        refusal = self.assertRaisesRegex(psycopg.errors.NotNullViolation, "row 25000, column")
+        with refusal, self.a.cursor().copy("COPY narrow FROM STDIN") as copy:
+            copy.write("".join(f"{key}\n" for key in range(25_000)) + "\\N\n")
+
     def test_readers_see_none_of_it_and_writers_wait_until_it_commits(self):
         url = f"http://{self.nodes[1].http}/v1/streams/wide/events"
         request = urllib.request.Request(url, b'{"id": 0, "n": 100}')

@@ -123,6 +123,11 @@ impl Load {
         self.spool.has_due()
     }
 
+    /// Returns the number of events that were added.
+    pub fn row_count(&self) -> u64 {
+        self.row_count
+    }
+
     /// Returns the number of events that remain if the load fails now.
     pub fn written(&self) -> u64 {
         self.written

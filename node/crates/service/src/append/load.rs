@@ -4,7 +4,7 @@ use alluvium_formats::rows::Sifted;
 use alluvium_query::{ErrorKind, Load, SqlError};
 
 use super::dead_letters::Letters;
-use super::{AppendService, Input, sql_error};
+use super::{AppendError, AppendService, Input, sql_error};
 use crate::client::ClientContext;
 
 impl AppendService {
@@ -17,9 +17,11 @@ impl AppendService {
         input: Input,
         load: &mut Load,
     ) -> Result<(u64, Vec<String>), SqlError> {
-        let served = self.known_stream(stream).map_err(sql_error)?;
+        let preceding = load.row_count();
+        let refusal = |error| copy_error(error, preceding);
+        let served = self.known_stream(stream).map_err(refusal)?;
         let (served, Sifted { batch, bad, source }) =
-            self.fit(by, served, &input).await.map_err(sql_error)?;
+            self.fit(by, served, &input).await.map_err(refusal)?;
         let row_count = batch.num_rows() as u64;
 
         // A batch that is denied must leave no dead letters, so the good rows go first.
@@ -39,5 +41,17 @@ impl AppendService {
         let letters = Letters { stream: &served, table, source: &source, stamp: None, rows: &bad };
         let receipt = Box::pin(self.write_dead_letters(letters, &permit)).await;
         Ok((row_count, vec![receipt.map_err(sql_error)?.notice()]))
+    }
+}
+
+/// Returns the error of a `COPY` whose batch is refused. `preceding` rows came before that batch.
+#[must_use]
+pub fn copy_error(error: AppendError, preceding: u64) -> SqlError {
+    if let AppendError::UnknownStream { name } = &error {
+        return SqlError::not_found(format!("\"{name}\" was dropped or renamed during the load"));
+    }
+    match error {
+        AppendError::Invalid(rows) => sql_error(rows.with_row_offset(preceding).into()),
+        other => sql_error(other),
     }
 }

@@ -53,6 +53,7 @@ use self::producers::OpenProducers;
 use crate::client::ClientContext;
 
 pub use self::intake::Input;
+pub use self::load::copy_error;
 pub use self::records::{RecordRows, bad_record};
 
 /// Supplies the SQL engine that computes and adds columns, and the privileges of clients.

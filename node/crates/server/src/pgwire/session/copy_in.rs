@@ -11,7 +11,7 @@ use alluvium_base::trace;
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::stream::Stream;
 use alluvium_query::{CopyBatch, CopyRows, ErrorKind, Load, SqlError, WriteProgress};
-use alluvium_service::append::{Input, sql_error};
+use alluvium_service::append::{Input, copy_error};
 use alluvium_service::client::Protocol;
 use alluvium_service::statement::registry::StatementPermit;
 use alluvium_service::statement::{StatementError, interruption};
@@ -159,7 +159,7 @@ impl Session {
             self.load_step(added, &copy.permit, &copy.progress).await?
         } else {
             let appended = node.appends.append_waiting(&requester, name, None, input).await;
-            let ack = appended.map_err(sql_error)?;
+            let ack = appended.map_err(|error| copy_error(error, copy.row_count))?;
             (ack.event_count, ack.notices)
         };
         copy.row_count += row_count;
