@@ -438,6 +438,16 @@ async fn with_history(options: &str) -> (World, String) {
 }
 
 #[tokio::test]
+async fn history_is_guarded_after_the_retention_is_removed() {
+    let (world, _) = with_history("").await;
+    world.csv("ALTER STREAM t SET (retention = 'forever')").await;
+    for statement in ["REBUILD VIEW v", "DELETE FROM t"] {
+        let refusal = world.run(statement).await.map(drop).unwrap_err().to_string();
+        assert!(refusal.contains("accept_history_loss"), "{refusal}");
+    }
+}
+
+#[tokio::test]
 async fn history_is_lost_only_with_consent() {
     for replaces in [false, true] {
         let (world, query) = with_history("").await;

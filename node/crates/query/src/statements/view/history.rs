@@ -140,7 +140,15 @@ async fn deleted(
     let Some(part) = known.maintained.as_ref().filter(|part| outlives_events(part)) else {
         return Ok(None);
     };
-    let pins = context.host.pin(&part.stream, &Freshness::Linearizable).await?;
+    // Without a retention no event expires now, so any replica knows which ones have.
+    let freshness = match part.stream.definition.retention {
+        Some(_) => Freshness::Linearizable,
+        None => Freshness::AtLeast(Vec::new()),
+    };
+    let pins = context.host.pin(&part.stream, &freshness).await?;
+    if pins.iter().all(|pin| pin.start.0 == 0) {
+        return Ok(None);
+    }
     let history = context.host.view_history(view).await?;
     let events = pins.iter().map(|pin| {
         let start = history.starts.0.get(&pin.partition).copied().unwrap_or_default();
@@ -185,7 +193,8 @@ impl Deleted<'_> {
 
 /// Returns true if the view's groups can include events that the stream's retention has deleted.
 fn outlives_events(part: &Maintained) -> bool {
-    let Some(kept) = part.stream.definition.retention else { return false };
+    // The stream may have had a retention.
+    let Some(kept) = part.stream.definition.retention else { return true };
     let options = &part.definition.options;
     let (Some(window), Some(retention)) = (part.definition.window, options.retention) else {
         return true;
