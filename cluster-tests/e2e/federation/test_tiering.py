@@ -526,7 +526,6 @@ class Tiering(Case):
         node.start()
         until(lambda: metric(node, "tier_lost_files") == 1)
         give_up = "DELETE FROM logs WHERE _partition = 0 AND _offset >= 10 AND _offset < 110"
-        self.assertIn("first run REBUILD VIEW", node.error(give_up))
         node.sql("REBUILD VIEW folded WITH (accept_history_loss = true)")
         once_available(lambda: node.sql(give_up), 10)
         insert(node, 0, 50)

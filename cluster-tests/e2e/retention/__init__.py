@@ -1,1 +1,1 @@
-"""Dataflows over streams with a retention, and the copies of new nodes."""
+"""Views over streams with a retention."""

@@ -1,4 +1,4 @@
-//! Dataflows over streams with a retention.
+//! Views over streams with a retention.
 //!
 //! The tests are in the Python package `retention/`, which starts the servers.
 
@@ -24,4 +24,14 @@ async fn no_statement_discards_history_silently() -> Result<()> {
 #[tokio::test]
 async fn watermarks_free_state_and_close_windows() -> Result<()> {
     run(&["unittest", "retention.test_watermarks"]).await
+}
+
+#[tokio::test]
+async fn one_customer_is_erased_from_folds() -> Result<()> {
+    run(&["unittest", "retention.test_erasure"]).await
+}
+
+#[tokio::test]
+async fn a_fold_gains_a_measure() -> Result<()> {
+    run(&["unittest", "retention.test_measures"]).await
 }

@@ -72,7 +72,7 @@ async fn history_beyond_retention_is_carried_over_or_its_loss_must_be_accepted()
 
     let wider = "count(*) AS n, max(at) AS newest";
     assert_refused(&client, "REBUILD VIEW v", "accept_history_loss").await;
-    assert_refused(&client, &replace("", wider), "accept_history_loss").await;
+    assert_refused(&client, &replace("", "max(k) AS n"), "accept_history_loss").await;
     assert_eq!(number(&client, total).await?, 1_000);
     run(&client, &[&replace("", "2 * count(*) AS n")]).await?;
     wait_switched(&client, total, 1_000, 2_000).await?;

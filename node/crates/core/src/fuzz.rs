@@ -17,13 +17,14 @@ use crate::ids::{
     Epoch, GroupId, Index, NodeId, Offset, PartitionNumber, ProducerId, Sequence, StreamId, ViewId,
 };
 use crate::index::{IndexChange, IndexColumn, IndexDefinition};
+use crate::lineage::{Edit, ErasedKeys, Lineage};
 use crate::meta::access::{
     AccessCommand, Granted, Object, Policy, PolicyClauses, Privilege, Quota, QuotaChanges,
     Verifiers,
 };
 use crate::meta::holds::{CopyId, FlushedCopy, HoldChange, InputVersion};
 use crate::meta::{Addresses, AlterStream, Deletion, DeletionStep, MemberState, Meta, MetaCommand};
-use crate::meta::{ForeignChange, ForeignCommand, TierChange, TieredFile};
+use crate::meta::{ForeignChange, ForeignCommand, Inheritance, TierChange, TieredFile};
 use crate::partition::retention::Exempt;
 use crate::partition::{Append, Command, Part, Partition, ProducerSequence};
 use crate::replica::Machine;
@@ -122,6 +123,7 @@ fn meta_commands() -> Vec<MetaCommand> {
         },
         alter(),
         deletion(),
+        erasure(),
         MetaCommand::CreateStream { definition: table(), if_not_exists: false, created_at: at },
         MetaCommand::IndexView { name: "totals".into(), change: IndexChange::Create(index()) },
         MetaCommand::RebuildView { name: "totals".into(), created_at: at },
@@ -205,6 +207,20 @@ fn deletion() -> MetaCommand {
     let deletion = Deletion { participants: vec![GroupId(1)], has_rows: true, events };
     let id = TransactionId { started: Time(1), nonce: 2 };
     MetaCommand::Deletion { id, step: DeletionStep::Prepare(deletion.into()) }
+}
+
+/// Returns a command with both edits of a view's state.
+fn erasure() -> MetaCommand {
+    let cut = Frontier([(PartitionNumber(0), Offset(7))].into());
+    let erased = ErasedKeys { columns: [0].into(), hashes: [[9; 32]].into() };
+    let edits = [Edit::Delete { cut, erased }, Edit::Measures(vec![Some(0), None])];
+    let heirs = edits.map(|edit| Lineage {
+        predecessor: ViewId(1),
+        edit,
+        counts_deleted: true,
+        late_measures: [(1, Time(2))].into(),
+    });
+    MetaCommand::Inherit(Box::new(Inheritance::Delete { heirs: heirs.into(), alter: None }))
 }
 
 /// Returns a change to the first stream, with every part of a schema's encoding.

@@ -33,6 +33,7 @@ mod fuzz;
 pub mod ids;
 pub mod index;
 pub mod invariant;
+pub mod lineage;
 pub mod meta;
 pub mod partition;
 pub mod replica;

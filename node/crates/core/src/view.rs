@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::ids::{NodeId, StreamId, ViewId};
 use crate::index::IndexDefinition;
+use crate::lineage::Lineage;
 use crate::stream::Stream;
 use crate::time::Time;
 
@@ -150,6 +151,8 @@ pub struct View {
     pub definition: ViewDefinition,
     /// The creation time of this generation.
     pub created_at: Time,
+    /// The origin of a fold's state, unless that was built from the events alone.
+    pub lineage: Option<Arc<Lineage>>,
 }
 
 impl View {
@@ -168,7 +171,12 @@ impl View {
             options: ViewOptions { dataflow: true, indexes, ..ViewOptions::default() },
             dialect: Dialect::default(),
         };
-        View { id: ViewId::of_table(table.id), definition, created_at: table.created_at }
+        View {
+            id: ViewId::of_table(table.id),
+            definition,
+            created_at: table.created_at,
+            lineage: None,
+        }
     }
 }
 
@@ -188,10 +196,18 @@ pub struct ViewEntry {
     /// A generation that is being backfilled and becomes current once it has caught up.
     pub next: Option<Arc<View>>,
     /// True once `current` has finished its initial backfill. Until then there is no earlier
-    /// generation to fall back to, so cancelling the build drops the view.
+    /// generation to fall back to, so cancelling the build drops the view, unless it is an heir.
     pub built: bool,
     /// The number of times the view was resumed.
     pub resumed: u32,
+}
+
+impl ViewEntry {
+    /// Returns true if the current generation is an heir that may not have its state yet.
+    #[must_use]
+    pub fn is_inheriting(&self) -> bool {
+        !self.built && self.current.lineage.is_some()
+    }
 }
 
 /// A snapshot of the views in the catalog, by name.

@@ -103,5 +103,6 @@ pub use tail::{Tail, TailBatch};
 pub use tier_lease::LocalLease;
 pub use view_partition::{QuarantinedEvent, ViewPartitionId};
 pub use views::{
-    GroupCursor, QuarantineRow, ViewCheckpoint, ViewChunk, ViewImport, ViewStates, VisitGroup,
+    GroupCursor, QuarantineRow, ViewCheckpoint, ViewChunk, ViewContents, ViewImport, ViewStates,
+    VisitGroup,
 };

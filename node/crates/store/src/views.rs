@@ -11,6 +11,7 @@
 //! checkpoints; a value is returned only unchanged and under the key that it was written with.
 
 mod cursor;
+mod rows;
 mod sorted_keys;
 mod transfer;
 
@@ -30,6 +31,7 @@ use crate::shared::Shared;
 use crate::view_partition::{QuarantinedEvent, ViewPartitionId};
 
 pub use cursor::GroupCursor;
+pub use rows::ViewContents;
 pub(crate) use transfer::clear_imports;
 pub use transfer::{ViewChunk, ViewImport};
 
@@ -115,6 +117,16 @@ impl ViewStates {
         id: ViewPartitionId,
         checkpoint: ViewCheckpoint<'_>,
     ) -> Result<(), StoreError> {
+        self.write_with_row(id, checkpoint, &view_row::encode(checkpoint.row))
+    }
+
+    /// Writes the changes of a checkpoint, with an encoded row or a marker in place of its own row.
+    fn write_with_row(
+        &self,
+        id: ViewPartitionId,
+        checkpoint: ViewCheckpoint<'_>,
+        row: &[u8],
+    ) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
         let deleted = [
             (view_group::TAG, checkpoint.delete_ranges),
@@ -146,7 +158,7 @@ impl ViewStates {
             batch.put(key, &value);
         }
         let kept = self.add_quarantined(id, checkpoint.quarantined, &mut batch)?;
-        batch.put(view_row::key(id), view_row::encode(checkpoint.row));
+        batch.put(view_row::key(id), row);
         self.shared.databases.write_state(batch)?;
         if let Some(kept) = kept {
             self.shared.views.quarantined.lock().insert(id, kept);

@@ -58,4 +58,9 @@ pub struct Maintained {
     pub columns: SchemaRef,
     /// True if the grouping keys include the partition key, so that no group spans two partitions.
     pub disjoint: bool,
+    /// Like [`Definition::identity`], without the aggregates. It is equal for folds with the same
+    /// groups.
+    pub grouping: u64,
+    /// A hash of each aggregate. In folds with the same groups, equal ones have the same state.
+    pub measures: Vec<u64>,
 }

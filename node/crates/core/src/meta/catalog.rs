@@ -411,6 +411,7 @@ impl Meta {
             MetaCommand::Deletion { id, step } => self.step_deletion(id, step),
             MetaCommand::Tier { group, change } => self.change_tier(index, group, change),
             MetaCommand::Holds(change) => self.change_holds(change),
+            MetaCommand::Inherit(change) => self.inherit(*change),
             MetaCommand::Foreign(command) => self.change_foreign(command),
             MetaCommand::Access(command) => self.change_access(command),
             MetaCommand::Owned { owner, create } => self.create_owned(index, &owner, *create),

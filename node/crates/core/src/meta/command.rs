@@ -43,6 +43,7 @@
 //! kind 39, guarded: revision, as in `revision` | a command of another kind, as bytes
 //! kind 40, deletion of a transaction: as in `deletions`
 //! kind 45, holds:   a change, as in `holds_codec`
+//! kind 52, inherit: as in `inheritance`
 //! ```
 //!
 //! `member_codec` defines registration, state and nodes.
@@ -58,6 +59,7 @@ use super::definition::{
 use super::deletions::DeletionStep;
 use super::foreign::{ForeignChange, ForeignCommand};
 use super::holds::HoldChange;
+use super::inheritance::Inheritance;
 use super::member_codec::{
     decode_nodes, decode_registration, decode_state, encode_nodes, encode_registration,
     encode_state,
@@ -314,6 +316,8 @@ pub enum MetaCommand {
     Foreign(ForeignCommand),
     /// Confirms a hold, releases events, or reports the flushed copies of dataflows.
     Holds(HoldChange),
+    /// Deletes events or replaces a fold, and lets folds keep their history.
+    Inherit(Box<Inheritance>),
     /// Changes the tiered files of a partition.
     Tier {
         /// The partition's group.
@@ -377,6 +381,7 @@ const KIND_RENAME_WITH_FORMER: u8 = 38;
 const KIND_GUARDED: u8 = 39;
 const KIND_DELETION: u8 = 40;
 const KIND_HOLDS: u8 = 45;
+const KIND_INHERIT: u8 = 52;
 
 impl MetaCommand {
     /// Returns true if the command needs a [`MetaCommand::Guarded`] around it.
@@ -396,6 +401,7 @@ impl MetaCommand {
                 | MetaCommand::CreateView { or_replace: true, .. }
                 | MetaCommand::RebuildView { .. }
                 | MetaCommand::RenameView(_)
+                | MetaCommand::Inherit(_)
         )
     }
 
@@ -411,6 +417,7 @@ impl MetaCommand {
             | MetaCommand::DropStreamKeeping { .. }
             | MetaCommand::UndropStream { .. }
             | MetaCommand::CreateView { or_replace: true, .. }
+            | MetaCommand::Inherit(_)
             | MetaCommand::RenameView(_)
             | MetaCommand::CancelView { .. }
             | MetaCommand::DropView { .. } => Some(GuardedKind::Table),
@@ -490,6 +497,7 @@ impl MetaCommand {
             MetaCommand::Deletion { .. } => KIND_DELETION,
             MetaCommand::IndexView { .. } => KIND_INDEX_VIEW,
             MetaCommand::Holds(_) => KIND_HOLDS,
+            MetaCommand::Inherit(_) => KIND_INHERIT,
             MetaCommand::Foreign(_) => KIND_FOREIGN,
             MetaCommand::Tier { .. } => KIND_TIER,
         }
@@ -534,6 +542,7 @@ impl MetaCommand {
             MetaCommand::Deletion { id, step } => step.encode(*id, writer),
             MetaCommand::Foreign(command) => command.encode(writer),
             MetaCommand::Holds(change) => change.encode(writer),
+            MetaCommand::Inherit(change) => change.encode(writer),
             MetaCommand::Access(command) => encode_access_command(writer, command),
             MetaCommand::Guarded { seen, change } => encode_guarded(writer, *seen, change),
             MetaCommand::Owned { owner, create } => {
@@ -674,6 +683,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
         }
         KIND_FOREIGN => MetaCommand::Foreign(ForeignCommand::decode(&mut reader)?),
         KIND_HOLDS => MetaCommand::Holds(HoldChange::decode(&mut reader)?),
+        KIND_INHERIT => MetaCommand::Inherit(Box::new(Inheritance::decode(&mut reader)?)),
         KIND_INDEX_VIEW => {
             let name = reader.text()?.to_owned();
             MetaCommand::IndexView { name, change: IndexChange::decode(&mut reader)? }

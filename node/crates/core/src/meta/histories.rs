@@ -46,6 +46,7 @@ impl Meta {
 
     /// Lets the generations of which a backup has no state begin at the events that it has.
     pub fn forget_histories_except(&mut self, with_state: &BTreeSet<ViewId>) {
+        self.views.forget_lineages_except(with_state);
         let Holds { streams, views, .. } = Arc::make_mut(&mut self.holds);
         for (_, history) in views.iter_mut().filter(|(view, _)| !with_state.contains(*view)) {
             for (stream, origins) in &mut Arc::make_mut(history).origins {

@@ -51,6 +51,7 @@ mod foreign_codec;
 mod histories;
 pub mod holds;
 pub mod holds_codec;
+mod inheritance;
 mod learners;
 pub mod locality;
 pub mod member_codec;
@@ -75,6 +76,7 @@ pub use command::MetaCommand;
 pub use deletions::{Deletion, DeletionStep, Deletions};
 pub use dropped::DroppedStream;
 pub use foreign::{FOREIGN_OBJECTS_MAX, ForeignChange, ForeignCommand, ForeignRefusal};
+pub use inheritance::Inheritance;
 pub use member_codec::{InvalidMember, check_locality, check_member};
 pub use members::{Addresses, FIRST_NODE, Locality, Member, MemberState};
 pub use names::{

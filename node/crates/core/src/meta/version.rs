@@ -98,6 +98,9 @@ pub const FORWARDED_READS: u32 = 11;
 /// From this version on, a dataflow can have a watermark, and any view `idle_after`.
 const WATERMARKS: u32 = 11;
 
+/// From this version on, a fold keeps its history through a `DELETE` and when it gains a measure.
+pub const INHERITED_STATE: u32 = 11;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -205,6 +208,7 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
             ("report a copied data directory", TIER_SUSPECTS)
         }
         MetaCommand::Holds(_) => ("hold or release events", DATAFLOW_HISTORY),
+        MetaCommand::Inherit(_) => ("keep the history of a changed view", INHERITED_STATE),
         MetaCommand::Tier { .. } => ("use tiered storage", FEDERATION),
         MetaCommand::Foreign(ForeignCommand {
             change: ForeignChange::Create(definition) | ForeignChange::Replace(definition),

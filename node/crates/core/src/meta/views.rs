@@ -229,13 +229,20 @@ impl Views {
     }
 
     /// Cancels a build. Discards the next generation, or drops the view if its first one is
-    /// unbuilt.
+    /// unbuilt. An heir has no generation to go back to, and its view has a history, so it stays.
     pub fn cancel(&mut self, name: String) -> MetaOutcome {
         let Some(entry) = self.entries.get_mut(&name) else {
             return MetaOutcome::ViewUnknown { name };
         };
         if let Some(next) = entry.next.take() {
             return MetaOutcome::ViewCancelled(next);
+        }
+        if entry.is_inheriting() {
+            let reason = format!(
+                "view \"{name}\" is following a DELETE, which cannot be cancelled; wait for it, \
+                 or give up the view and its history with DROP VIEW"
+            );
+            return MetaOutcome::Invalid { reason };
         }
         match entry.built {
             true => MetaOutcome::NothingToDo,
@@ -331,7 +338,9 @@ impl Views {
             entry.built &= !outdated.contains(&entry.current.id);
             let all = std::iter::once(&mut entry.current).chain(&mut entry.next);
             for view in all.filter(|view| outdated.contains(&view.id)) {
-                Arc::make_mut(view).id = ViewId(allocate_id(&mut self.next_id));
+                let view = Arc::make_mut(view);
+                view.id = ViewId(allocate_id(&mut self.next_id));
+                view.lineage = None;
             }
         }
         self.forget_ended();
@@ -349,7 +358,8 @@ impl Views {
     }
 
     fn begin(&mut self, definition: ViewDefinition, created_at: Time) -> Arc<View> {
-        Arc::new(View { id: ViewId(allocate_id(&mut self.next_id)), definition, created_at })
+        let id = ViewId(allocate_id(&mut self.next_id));
+        Arc::new(View { id, definition, created_at, lineage: None })
     }
 
     /// Returns an input of the definition that does not exist. The folded stream is matched by id,

@@ -14,6 +14,7 @@ mod exemption;
 mod expiry;
 mod foreign;
 mod holds;
+mod inheritance;
 mod loads;
 mod locks;
 mod members;

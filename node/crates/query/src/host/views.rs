@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use alluvium_core::ids::NodeId;
 use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_core::lineage::Lineage;
+use alluvium_core::meta::AlterStream;
 use alluvium_core::meta::holds::Holds;
 use alluvium_core::meta::version::NEWEST_VERSION;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
-use alluvium_core::view::View;
+use alluvium_core::view::{View, ViewDefinition};
 use alluvium_dataflow::copies::Dataflows;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::view::ViewChange;
@@ -41,6 +43,24 @@ pub trait ViewHost: Send + Sync {
     /// Returns the histories of dataflows, no older than the catalogs. `None` if no events expire.
     fn view_holds(&self) -> Option<Arc<Holds>> {
         None
+    }
+
+    /// Records the events that `alter` deletes, if any, and replaces folds with their heirs.
+    async fn delete_with_heirs(
+        &self,
+        _heirs: Vec<Lineage>,
+        _alter: Option<AlterStream>,
+    ) -> Result<(), HostError> {
+        Err(without_views())
+    }
+
+    /// Begins to replace a fold with a generation that inherits its state.
+    async fn replace_with_heir(
+        &self,
+        _heir: Lineage,
+        _definition: ViewDefinition,
+    ) -> Result<(), HostError> {
+        Err(without_views())
     }
 
     /// Returns the other nodes that are alive.

@@ -25,6 +25,7 @@ use std::sync::{Arc, OnceLock};
 
 use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::index::IndexChange;
+use alluvium_core::lineage::Lineage;
 use alluvium_core::meta::access::Access;
 use alluvium_core::meta::{AlterStream, DroppedStream, RenameView, SchemaCatalog};
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
@@ -65,6 +66,8 @@ const UNDROP_WINDOW_MICROS: i64 = 24 * 3_600 * 1_000_000;
 #[derive(Debug)]
 pub struct MemHost {
     dir: PathBuf,
+    /// The heirs that the last `DELETE` has proposed.
+    heirs: Mutex<Vec<Lineage>>,
     streams: Arc<Mutex<Streams>>,
     compiler: OnceLock<ViewCompiler>,
     /// The engines that simulate other nodes.
@@ -157,6 +160,7 @@ impl MemHost {
             dataflows: Mutex::new(Arc::new(Dataflows::new(stores.clone(), 1 << 30))),
             stores,
             dir: dir.into(),
+            heirs: Mutex::default(),
             streams: Arc::default(),
             compiler: OnceLock::new(),
             nodes: OnceLock::new(),
@@ -176,6 +180,12 @@ impl MemHost {
     /// Makes the next read of a fold wait twice at a barrier for two: to pause, and to go on.
     pub fn pause_next_fold_read(&self) -> Arc<Barrier> {
         Arc::clone(self.fold_pause.lock().insert(Arc::new(Barrier::new(2))))
+    }
+
+    /// Returns the heirs that the last `DELETE` has proposed. The host refuses them, because it
+    /// cannot derive state.
+    pub fn proposed_heirs(&self) -> Vec<Lineage> {
+        self.heirs.lock().clone()
     }
 
     /// Returns the stored state of a dataflow.
@@ -536,6 +546,15 @@ impl CatalogHost for MemHost {
 impl ViewHost for MemHost {
     fn dataflows(&self) -> Option<Arc<Dataflows>> {
         Some(Arc::clone(&self.dataflows.lock()))
+    }
+
+    async fn delete_with_heirs(
+        &self,
+        heirs: Vec<Lineage>,
+        _alter: Option<AlterStream>,
+    ) -> Result<(), HostError> {
+        *self.heirs.lock() = heirs;
+        Err(HostError::Invalid { reason: "this host cannot derive state".into() })
     }
 
     async fn change_view(&self, name: &str, change: ViewChange) -> Result<(), HostError> {

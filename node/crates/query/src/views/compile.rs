@@ -465,6 +465,8 @@ impl Base {
             columns: Arc::clone(&definition.input),
             definition,
             disjoint: built.disjoint,
+            grouping: built.grouping,
+            measures: built.measures,
         };
         Ok(CompiledView {
             maintained: Some(maintained),

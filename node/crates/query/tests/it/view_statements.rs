@@ -1,6 +1,7 @@
 //! Tests of view statements and of the example applications' views.
 
 use alluvium_core::ids::Offset;
+use alluvium_core::lineage::Edit;
 use alluvium_query::ErrorKind;
 use alluvium_query::host::Freshness;
 
@@ -445,6 +446,25 @@ async fn history_is_guarded_after_the_retention_is_removed() {
         let refusal = world.run(statement).await.map(drop).unwrap_err().to_string();
         assert!(refusal.contains("accept_history_loss"), "{refusal}");
     }
+}
+
+#[tokio::test]
+async fn an_erasure_knows_the_end_of_a_stream_whose_retention_is_removed() {
+    let world = World::new();
+    world
+        .script(
+            "CREATE STREAM t (who TEXT) WITH (partitions = 1, retention = '1 day'); \
+             CREATE MATERIALIZED VIEW v AS SELECT who, count(*) AS n FROM t GROUP BY who; \
+             INSERT INTO t VALUES ('ann'), ('bob'), ('ann'); \
+             SELECT * FROM v",
+        )
+        .await;
+    world.host.retain("t", Offset(2)).unwrap();
+    world.csv("ALTER STREAM t SET (retention = 'forever')").await;
+    assert!(world.run("DELETE FROM t WHERE who = 'ann'").await.is_err());
+    let heirs = world.host.proposed_heirs();
+    let Edit::Delete { cut, .. } = &heirs[0].edit else { panic!("{heirs:?}") };
+    assert_eq!(*cut, world.host.frontier("t").unwrap());
 }
 
 #[tokio::test]

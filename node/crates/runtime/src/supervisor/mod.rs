@@ -1,5 +1,7 @@
 //! Starts and stops partitions and views so that the running actors match the catalog.
 
+mod lineage;
+mod majority;
 mod new_groups;
 mod removal;
 mod threads;
@@ -126,12 +128,13 @@ impl Handler<Reconcile> for Supervisor {
         let gone_views = self.views.take_gone(&reconcile.views);
         let left_parts = self.take_parts_of(&gone);
         gone.iter().for_each(|partition| partition.leave());
-        let removal = Removal {
+        let mut removal = Removal {
             store: self.store.clone(),
             views: gone_views.iter().map(|(view, _)| *view).collect(),
             parts: left_parts.iter().map(|(place, _)| *place).collect(),
             groups: gone.iter().map(|partition| partition.group).collect(),
         };
+        self.provide_for_heirs(&reconcile.views, &mut removal);
         let (store, new) = (self.store.clone(), self.beginning(&reconcile.streams));
         let stop = async move {
             views::stop(gone_views.iter().flat_map(|(_, actors)| actors.values())).await;
@@ -158,7 +161,7 @@ impl Handler<Released> for Supervisor {
 
     fn handle(&mut self, Released { group, removes }: Released, ctx: &mut Self::Context) {
         // The replica may have been placed here again. The current catalog decides.
-        if self.cluster.hosts(group) || removes.send(()).is_err() {
+        if self.cluster.hosts(group) || self.has_unbuilt_heir(group) || removes.send(()).is_err() {
             return;
         }
         self.held.released.insert(group);

@@ -4,15 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use actix::{Actor, Addr, ArbiterHandle, Context, Handler, Message, ResponseFuture};
-use alluvium_core::ids::{PartitionNumber, ViewId};
+use alluvium_core::ids::{GroupId, PartitionNumber, ViewId};
 use alluvium_core::meta::MetaCommand;
 use alluvium_core::stream::Stream;
 use alluvium_core::view::{View, ViewCatalog, ViewEntry};
 use alluvium_store::ViewPartitionId;
 use alluvium_views::plan::{Maintained, ViewPlan, ViewPlanner};
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
-use super::Supervisor;
+use super::lineage::{ended_predecessor, ended_predecessors};
+use super::{Supervisor, majority};
 use crate::ingest::streams::Streams;
 use crate::partition::{PartitionHandle, Serving};
 use crate::ticker::{Follow, Ticker};
@@ -54,6 +56,8 @@ pub struct RunningViews {
     /// The view into which a panic is injected, for tests.
     panics: Option<String>,
     running: BTreeMap<ViewId, Actors>,
+    /// The tasks that report a view partition once most of its replicas have its state.
+    reports: BTreeMap<(ViewId, GroupId), JoinHandle<()>>,
 }
 
 impl RunningViews {
@@ -65,7 +69,15 @@ impl RunningViews {
         memory: Arc<GroupMemory>,
         panics: Option<String>,
     ) -> RunningViews {
-        RunningViews { planner, served, threads, memory, panics, running: BTreeMap::new() }
+        RunningViews {
+            planner,
+            served,
+            threads,
+            memory,
+            panics,
+            running: BTreeMap::new(),
+            reports: BTreeMap::new(),
+        }
     }
 
     /// Removes and returns the actors of generations that are no longer in the catalog.
@@ -258,10 +270,16 @@ impl Supervisor {
         let memory = self.views.memory.join();
         let part = ViewPart::open(name, definition, stored, log.view().start, memory)?;
         let part = Arc::new(part.omitting(stream.definition.schema.deleted().of(number)));
+        if view.lineage.is_some() && part.stored().is_empty().unwrap_or(false) {
+            // No reader may take the empty state for the view's before the actor has started.
+            part.begin_import();
+        }
         let is_built = |entry: &ViewEntry| entry.built && entry.current.id == view.id;
         let parts = ViewActorArgs {
             view: view.id,
-            predecessor: self.predecessor(view, maintained),
+            predecessor: self.predecessor(view, maintained).filter(|_| view.lineage.is_none()),
+            lineage: view.lineage.clone(),
+            views: Arc::clone(&self.views.served),
             is_built: self.held.views.iter().any(is_built),
             panics: self.views.panics.as_ref() == Some(name),
             part: part.clone(),
@@ -312,6 +330,7 @@ impl Supervisor {
             }
         };
         let mut wanted = generations(entries);
+        wanted.extend(ended_predecessors(entries));
         wanted.extend(self.streams.catalog().values().map(|it| ViewId::of_table(it.id)));
         let stored: BTreeSet<ViewId> = places.into_iter().map(|place| place.view).collect();
         for view in stored.difference(&wanted) {
@@ -325,29 +344,57 @@ impl Supervisor {
     /// Reports to the catalog the caught-up view partitions whose stream partitions this node owns.
     /// Readers see a generation once all its partitions are reported. Never call this in response
     /// to a catalog change, because each report is itself a change.
-    pub(super) fn report_caught_up(&self, is_selected: impl Fn(ViewId) -> bool) {
-        for entry in self.views.served.all().values() {
+    pub(super) fn report_caught_up(&mut self, is_selected: impl Fn(ViewId) -> bool) {
+        self.views.reports.retain(|_, task| !task.is_finished());
+        let entries = self.views.served.all();
+        for entry in entries.values() {
             for view in unbuilt(&entry.entry).filter(|view| is_selected(view.id)) {
-                let Some(served) = self.views.served.generation(view.id) else { continue };
-                for part in served.running() {
-                    let serving = part.status().condition == Condition::Serving;
-                    if serving && self.owns(&served, part.partition()) {
-                        let (name, id) = (view.definition.name.clone(), view.id);
-                        let partition = part.partition();
-                        self.meta.tell(MetaCommand::PartCaughtUp { name, id, partition });
-                    }
+                if let Some(served) = self.views.served.generation(view.id) {
+                    self.report_parts(&served);
                 }
             }
         }
     }
 
-    fn owns(&self, served: &ServedView, number: PartitionNumber) -> bool {
+    fn report_parts(&mut self, served: &ServedView) {
         let compiled = served.compiled.as_ref().ok();
-        let maintained = compiled.and_then(|compiled| compiled.maintained());
-        let group = maintained.and_then(|m| m.stream.groups.get(number.0 as usize));
-        let cluster = &self.cluster;
-        group.is_some_and(|group| cluster.owner(*group) == Some(cluster.me()))
+        let Some(maintained) = compiled.and_then(|compiled| compiled.maintained()) else { return };
+        let view = &served.view;
+        let inherits = view.lineage.is_some() || self.predecessor(view, maintained).is_some();
+        for part in served.running() {
+            let partition = part.partition();
+            let group = maintained.stream.groups[partition.0 as usize];
+            let is_owner = self.cluster.owner(group) == Some(self.cluster.me());
+            if !is_owner || !is_ready(view, part) {
+                continue;
+            }
+            let id = view.id;
+            let report =
+                MetaCommand::PartCaughtUp { name: view.definition.name.clone(), id, partition };
+            if !inherits {
+                self.meta.tell(report);
+                continue;
+            }
+            let peers = Arc::clone(&self.peers);
+            let meta = self.meta.clone();
+            let report = async move {
+                if majority::has_state(&peers, group, id).await {
+                    meta.tell(report);
+                }
+            };
+            let io = self.peers.io();
+            self.views.reports.entry((id, group)).or_insert_with(|| io.spawn(report));
+        }
     }
+}
+
+/// Returns true if a view partition may be reported as built. The heir of a `DELETE` parks where
+/// its predecessor did, and must not hold up the next `DELETE`, which may remove the cause.
+fn is_ready(view: &View, part: &ViewPart) -> bool {
+    let condition = part.status().condition;
+    let is_parked_heir =
+        matches!(condition, Condition::Parked { .. }) && ended_predecessor(view).is_some();
+    condition == Condition::Serving || is_parked_heir && !part.stored().is_empty().unwrap_or(true)
 }
 
 /// Returns the generations of a view that the catalog has not recorded as caught up.

@@ -27,6 +27,10 @@ struct Erasure {
     groups: BTreeSet<GroupId>,
     /// The groups of purged streams that the databases may still have traces of.
     purged: BTreeSet<GroupId>,
+    /// The generations that a `DELETE` has replaced with heirs, as of the last round.
+    predecessors: BTreeSet<ViewId>,
+    /// True if the databases may still have traces of such a generation.
+    has_erased_groups: bool,
 }
 
 /// What has been erased of one partition.
@@ -97,8 +101,16 @@ impl Erasure {
             due.extend(removed.into_iter().filter(|group| !held.contains(group)));
         }
 
-        if !due.is_empty() && !has_ended_generations(node)? {
+        // A `DELETE` can erase groups of views although the stream had none of their events left.
+        let views = node.views.generations();
+        let lineages = views.iter().filter_map(|served| served.view.lineage.as_ref());
+        let predecessors = BTreeSet::from_iter(lineages.filter_map(|it| it.ended_predecessor()));
+        self.has_erased_groups |= !predecessors.is_subset(&self.predecessors);
+        self.predecessors = predecessors;
+
+        if (!due.is_empty() || self.has_erased_groups) && !has_ended_generations(node)? {
             node.store.erase_deleted(&[])?;
+            self.has_erased_groups = false;
             for group in due {
                 self.purged.remove(&group);
                 self.partitions.entry(group).or_default().has_left_databases = true;

@@ -22,13 +22,14 @@ use alluvium_connectors::{Connectors, TierClient};
 use alluvium_core::ids::NodeId;
 use alluvium_core::ids::{Offset, StreamId};
 use alluvium_core::index::IndexChange;
+use alluvium_core::lineage::Lineage;
 use alluvium_core::meta::access::caller::{Caller, Secret};
 use alluvium_core::meta::access::{Access, AccessCommand, Verifiers};
 use alluvium_core::meta::holds::Holds;
 use alluvium_core::meta::version::{ROW_SECURITY, VIEW_BINDINGS};
 use alluvium_core::meta::{
-    AlterStream, DroppedStream, KEEPS_HISTORY, MetaCommand, MetaOutcome, POSTGRES_DIALECT,
-    RenameView, Revision, SchemaCatalog, TableKind,
+    AlterStream, DroppedStream, Inheritance, KEEPS_HISTORY, MetaCommand, MetaOutcome,
+    POSTGRES_DIALECT, RenameView, Revision, SchemaCatalog, TableKind,
 };
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::transaction::{Activity, Holder};
@@ -427,6 +428,25 @@ impl ViewHost for NodeHost {
 
     fn view_holds(&self) -> Option<Arc<Holds>> {
         Some(Arc::clone(&self.cluster.known().holds))
+    }
+
+    async fn delete_with_heirs(
+        &self,
+        heirs: Vec<Lineage>,
+        alter: Option<AlterStream>,
+    ) -> Result<(), HostError> {
+        let change = Inheritance::Delete { heirs, alter };
+        self.change_views(MetaCommand::Inherit(Box::new(change))).await
+    }
+
+    async fn replace_with_heir(
+        &self,
+        heir: Lineage,
+        definition: ViewDefinition,
+    ) -> Result<(), HostError> {
+        let created_at = self.cluster.clock().physical();
+        let change = Inheritance::Replace { heir, definition, created_at };
+        self.change_views(MetaCommand::Inherit(Box::new(change))).await
     }
 
     fn live_peers(&self) -> Vec<NodeId> {

@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 
 use rocksdb::WriteBatch;
 
-use super::{GROUP, QUARANTINE, ROW, VALUE, ViewStates, checked_state, delete_all};
+use super::{GROUP, QUARANTINE, ROW, VALUE, ViewCheckpoint, ViewStates, checked_state, delete_all};
 use crate::error::StoreError;
 use crate::keys::{self, view_group, view_quarantine, view_row, view_value};
 use crate::shared::Shared;
@@ -99,18 +99,23 @@ impl ViewStates {
     pub fn import(&self, id: ViewPartitionId) -> Result<ViewImport, StoreError> {
         // An unreadable row must not prevent the import that repairs it.
         let was_lost = self.is_lost(id).unwrap_or(false);
-        let marker = if was_lost { view_row::encode_lost() } else { view_row::encode_importing() };
-        self.replace_with_marker(id, &marker)?;
+        self.replace_with_marker(id, &marker(was_lost))?;
         let (states, last_key) = (self.clone(), Vec::new());
         Ok(ViewImport { states, id, row_count: 0, last_key, row: None, was_lost, finished: false })
     }
 
     /// Durably replaces the state of `to` with the last checkpoint of `from`. Returns false, and
-    /// changes nothing, if there is none. `to` must have no other writer. Blocks.
+    /// changes nothing, if there is none. `to` must have no other writer. Blocks until the copy is
+    /// complete or `is_stopped`, in which case it keeps no part of it and returns false.
     ///
     /// # Errors
     /// [`StoreError::CorruptView`] if a row is corrupt. No part of the copy is then kept.
-    pub fn copy(&self, from: ViewPartitionId, to: ViewPartitionId) -> Result<bool, StoreError> {
+    pub fn copy(
+        &self,
+        from: ViewPartitionId,
+        to: ViewPartitionId,
+        is_stopped: &dyn Fn() -> bool,
+    ) -> Result<bool, StoreError> {
         let mut started = None;
         let mut write = |mut chunk: ViewChunk| {
             let import = match &mut started {
@@ -123,12 +128,15 @@ impl ViewStates {
             import.write(chunk)
         };
         let mut written = Ok(());
-        self.export(from, &mut |chunk| {
+        let is_complete = self.export(from, &mut |chunk| {
+            if is_stopped() {
+                return ControlFlow::Break(());
+            }
             written = write(chunk);
             if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         written?;
-        started.map_or(Ok(false), |import| import.finish().map(|()| true))
+        started.filter(|_| is_complete).map_or(Ok(false), |import| import.finish().map(|()| true))
     }
 }
 
@@ -159,6 +167,23 @@ impl ViewImport {
             self.row_count += 1;
         }
         self.states.shared.databases.write_state(batch)
+    }
+
+    /// Writes changes that were computed on this node, without their progress row.
+    ///
+    /// # Errors
+    /// If the database cannot be written.
+    pub fn apply(&mut self, changes: ViewCheckpoint<'_>) -> Result<(), StoreError> {
+        self.states.write_with_row(self.id, changes, &marker(self.was_lost))
+    }
+
+    /// Makes the state that [`ViewImport::apply`] has written visible and durable.
+    ///
+    /// # Errors
+    /// If the database cannot be written.
+    pub fn finish_with(mut self, row: &[u8]) -> Result<(), StoreError> {
+        self.row = Some(view_row::encode(row));
+        self.finish()
     }
 
     /// Makes the imported state visible and durable.
@@ -218,6 +243,11 @@ pub(crate) fn clear_imports(shared: &Shared) -> Result<(), StoreError> {
         }
     }
     if batch.is_empty() { Ok(()) } else { shared.databases.write_state(batch) }
+}
+
+/// Returns what stands in place of the progress row during an import.
+fn marker(was_lost: bool) -> Vec<u8> {
+    if was_lost { view_row::encode_lost() } else { view_row::encode_importing() }
 }
 
 /// Deletes the rows of an unfinished import.

@@ -273,14 +273,15 @@ fn a_copy_has_all_rows_and_outlives_its_source() {
     let store = Store::open(dir.path(), options()).unwrap();
     let (views, to) = (store.views(), ViewPartitionId { view: ViewId(9), ..ID });
     fill(&views, to, b"old", &numbered(400, 1));
-    assert!(!views.copy(ID, to).unwrap());
+    assert!(!views.copy(ID, to, &|| false).unwrap());
     assert_eq!(views.row(to).unwrap().unwrap(), b"old");
 
     fill_all(&views, ID);
     let mut expected = stored_state(&views, ID);
     assert_eq!(expected.values, [b"a1", b"a2", b"c1"]);
     expected.quarantined.iter_mut().for_each(|row| row.place = to);
-    assert!(views.copy(ID, to).unwrap());
+    assert!(!views.copy(ID, to, &|| true).unwrap(), "a copy that is stopped");
+    assert!(views.copy(ID, to, &|| false).unwrap());
     views.remove(ID.view).unwrap();
     assert_eq!(stored_state(&views, ID), StoredState::default());
     assert!(stored_state(&views, to) == expected);

@@ -22,6 +22,7 @@ mod definition;
 mod error;
 mod evaluate;
 mod fingerprint;
+mod inherit;
 mod layout;
 mod merge;
 mod overflow;
@@ -42,6 +43,7 @@ pub use definition::{
     AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, Window, WindowKind,
 };
 pub use error::{CorruptState, DefinitionError, FoldError, StoredError};
+pub use inherit::{Conversion, HashKey, KeyHasher, Replay};
 pub use merge::{Collected, Merge};
 pub use overflow::{Groups, Overflow};
 pub use read::{Changes, Keys};

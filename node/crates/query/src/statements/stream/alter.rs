@@ -117,12 +117,29 @@ pub(crate) async fn propose(
     readers: BTreeMap<ViewId, String>,
     attempt: usize,
 ) -> Result<bool, SqlError> {
+    let alter = command(context, stream, binder, definition, readers)?;
+    is_applied(context.host.alter_stream(alter).await, attempt)
+}
+
+/// Returns the checked command that gives a stream a definition.
+pub(crate) fn command(
+    context: &Context,
+    stream: &Stream,
+    binder: &Binder,
+    definition: StreamDefinition,
+    readers: BTreeMap<ViewId, String>,
+) -> Result<AlterStream, SqlError> {
     let (id, based_on) = (stream.id, stream.definition.schema.version());
     let version = context.host.cluster_version();
     let former_queries = binder.former_queries(&stream.definition.name, version);
     let alter = AlterStream { id, based_on, definition, readers, former_queries };
     dataflow_history::check_alter(context, stream, &alter)?;
-    match context.host.alter_stream(alter).await {
+    Ok(alter)
+}
+
+/// Interprets the outcome of a [`command`]. Returns false if it must be prepared again.
+pub(crate) fn is_applied(outcome: Result<(), HostError>, attempt: usize) -> Result<bool, SqlError> {
+    match outcome {
         Ok(()) => Ok(true),
         Err(HostError::StreamChanged { .. }) if attempt < ATTEMPTS_MAX => Ok(false),
         Err(error) => Err(error.into()),

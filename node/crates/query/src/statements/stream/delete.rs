@@ -2,8 +2,9 @@
 //!
 //! A query finds the offsets of the events, and a change of the stream's definition records them
 //! ([`alluvium_core::schema::DeletedEvents`]). The same change replaces the views that include the
-//! stream with empty generations, so no statement sees a deleted event in a view either. In a
-//! transaction, the offsets are buffered, and the commit takes them to the catalog.
+//! stream with empty generations, so no statement sees a deleted event in a view either. Folds that
+//! cannot be built again get [heirs](erasure) instead. In a transaction, the offsets are buffered,
+//! and the commit takes them to the catalog.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,7 +31,8 @@ use crate::host::transactions::StreamDeletion;
 use crate::host::{Freshness, HostError};
 use crate::statements::stream::alter;
 use crate::statements::transaction::commit::present;
-use crate::statements::view::{dataflow_history, history};
+use crate::statements::view::dataflow_history;
+use crate::statements::view::erasure::{self, Erasure, Plan, Predicate};
 use crate::transaction::buffer::{KEY_BYTES, UNCOMMITTED, positions};
 
 /// The number of found events that are added to the ranges at once.
@@ -86,21 +88,24 @@ pub(crate) async fn delete_events(
     let stream = Arc::new(alter::present(context, name)?.0);
     let in_transaction = staging::open(context)?.is_some();
     let rows_max = if in_transaction { staging::bytes_max(context) / KEY_BYTES } else { 0 };
+    let erasure = Erasure::begin(context, &stream, Predicate::of(&query)).await?;
     let Found { committed, positions } = find_events(context, &stream, query, rows_max).await?;
     let mut notices = Vec::new();
     if in_transaction {
         if let Some(positions) = positions {
-            if !committed.is_empty() {
+            if committed.is_empty() {
+                notices = Box::pin(check_no_heirs(context, &stream, &erasure)).await?;
+            } else {
                 check_views_can_start_over(context, &stream).await?;
             }
             let count = positions.len() as u64;
             let positions = to_batch(positions)?;
             staging::stage(context, &stream, &|buffer| buffer.add_deleted(&positions))?;
-            return Ok(QueryResult::done(CommandTag::Delete(count)));
+            return Ok(QueryResult { notices, ..QueryResult::done(CommandTag::Delete(count)) });
         }
         notices.push(staging::leave_transaction(context, &stream)?);
     }
-    let count = record(context, &stream, &committed).await?;
+    let count = Box::pin(record(context, &stream, &committed, &erasure, &mut notices)).await?;
     Ok(QueryResult { notices, ..QueryResult::done(CommandTag::Delete(count)) })
 }
 
@@ -131,11 +136,20 @@ async fn record(
     context: &Context,
     found_in: &Stream,
     found: &DeletedEvents,
+    erasure: &Erasure,
+    notices: &mut Vec<String>,
 ) -> Result<u64, SqlError> {
     let dropped = || HostError::UnknownStream { name: found_in.definition.name.clone() };
+    let changed = || HostError::StreamChanged { name: found_in.definition.name.clone() };
     let mut attempt = 0;
     loop {
         attempt += 1;
+        let generations = erasure::generations(context, found_in);
+        if !erasure::await_heirs(context, found_in).await {
+            return Err(SqlError::unavailable(
+                "a view of the stream is still following an earlier DELETE; try again",
+            ));
+        }
         let renamed = present(context, found_in.id).ok_or_else(dropped)?;
         let (stream, binder) = alter::present(context, &renamed.definition.name)?;
         if stream.id != found_in.id {
@@ -143,17 +157,40 @@ async fn record(
         }
         let all = with_earlier(&stream, found)?;
         let count = all.events() - stream.definition.schema.deleted().events();
-        if count == 0 {
+        let planned = erasure.plan(context, &stream, count != 0).await;
+        if planned.is_err() {
+            // Another `DELETE` may have ended a generation while the plan was reading it.
+            context.host.catch_up().await?;
+            if generations != erasure::generations(context, found_in) {
+                alter::is_applied(Err(changed()), attempt)?;
+                continue;
+            }
+        }
+        let Plan { heirs, notices: effects } = planned?;
+        if count == 0 && heirs.is_empty() {
+            notices.extend(effects);
             return Ok(0);
         }
-        check_views_can_start_over(context, &stream).await?;
+        dataflow_history::check_delete(context, stream.id)?;
         let schema = stream.definition.schema.altered(SchemaChange::Delete(all))?;
         let readers =
             binder.readers(&stream.definition.name).map(|it| (it.id, it.definition.query.clone()));
         let definition = StreamDefinition { schema, ..stream.definition.clone() };
         staging::record_direct_write(context);
-        if alter::propose(context, &stream, &binder, definition, readers.collect(), attempt).await?
-        {
+        let alter = alter::command(context, &stream, &binder, definition, readers.collect())?;
+        let outcome = if heirs.is_empty() {
+            context.host.alter_stream(alter).await
+        } else {
+            context.host.delete_with_heirs(heirs, (count != 0).then_some(alter)).await
+        };
+        let outcome = outcome.map_err(|error| match error {
+            HostError::StreamChanged { .. } => changed(),
+            other => other,
+        });
+        if alter::is_applied(outcome, attempt)? {
+            notices.extend(effects);
+            // The statement has taken effect, however long the views need.
+            erasure::await_heirs(context, &stream).await;
             return Ok(count);
         }
     }
@@ -212,26 +249,34 @@ fn to_batch(positions: BTreeSet<(i32, i64)>) -> Result<RecordBatch, SqlError> {
 
 async fn check_views_can_start_over(context: &Context, stream: &Stream) -> Result<(), SqlError> {
     dataflow_history::check_delete(context, stream.id)?;
-    let (streams, views) = context.host.catalogs();
-    // A rebuild has given up the history before its start. It may be waiting for the events that
-    // are to be deleted, if tiered storage has lost them.
-    let folds = views.values().map(|entry| {
-        let rebuild =
-            entry.next.as_ref().filter(|next| next.definition == entry.current.definition);
-        rebuild.unwrap_or(&entry.current)
-    });
-    for view in folds.filter(|view| view.definition.folds == Some(stream.id)) {
-        let compiled = context.compiler.compiled(view, &streams, &views)?;
-        if !history::has_all_events(context, view, &compiled).await? {
-            return Err(SqlError::invalid(format!(
-                "DELETE builds view \"{0}\" again, which would lose the events that retention \
-                 has removed from the stream; to accept that, first run REBUILD VIEW {0} WITH \
-                 (accept_history_loss = true)",
-                view.definition.name
-            )));
-        }
-    }
-    Ok(())
+    let folds = erasure::folds_with_history(context, stream, true).await?;
+    let Some((view, _)) = folds.first() else { return Ok(()) };
+    Err(erasure::refusal(&view.definition.name, &unreached(&view.definition.name)))
+}
+
+/// Checks that a `DELETE` in a transaction, which has found no committed event, has nothing to
+/// erase from the history of a view either. Returns its notices.
+async fn check_no_heirs(
+    context: &Context,
+    stream: &Stream,
+    erasure: &Erasure,
+) -> Result<Vec<String>, SqlError> {
+    let Plan { heirs, notices } = erasure.plan(context, stream, false).await?;
+    let Some(heir) = heirs.first() else { return Ok(notices) };
+    let views = context.host.views();
+    let view = views.iter().find(|(_, entry)| entry.current.id == heir.predecessor);
+    let Some((name, _)) = view else {
+        return Err(SqlError::unavailable("a view of the stream has just changed; try again"));
+    };
+    Err(erasure::refusal(name, &unreached(name)))
+}
+
+/// Says that a `DELETE` in a transaction cannot change the history of a view.
+fn unreached(view: &str) -> String {
+    format!(
+        "view \"{view}\" includes events that retention has deleted, and only a DELETE outside a \
+         transaction can erase from it"
+    )
 }
 
 /// Adds the committed events among rows of a partition and an offset.

@@ -12,6 +12,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use alluvium_core::ids::Offset;
+use alluvium_core::lineage::Lineage;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::view::View;
 use alluvium_formats::columns;
@@ -123,7 +124,8 @@ pub(crate) async fn audit(context: &Context, name: &str) -> Result<QueryResult, 
     for part in parts {
         let pin = pins.iter().find(|pin| pin.partition == part.partition);
         let pin = pin.ok_or_else(|| SqlError::internal("a partition was not pinned"))?;
-        findings.push(audit_part(context, &compiled, maintained, part, pin).await?);
+        let lineage = view.lineage.as_deref();
+        findings.push(audit_part(context, &compiled, maintained, lineage, part, pin).await?);
     }
     let mut answer = QueryResult::of(table(&findings)?, CommandTag::AuditView);
     answer.as_of = vec![(maintained.stream.definition.name.clone(), as_of)];
@@ -135,6 +137,7 @@ async fn audit_part(
     context: &Context,
     compiled: &CompiledView,
     maintained: &Maintained,
+    lineage: Option<&Lineage>,
     part: ViewPartition,
     pin: &PartitionPin,
 ) -> Result<Finding, SqlError> {
@@ -145,14 +148,16 @@ async fn audit_part(
     }
     let damage = (part.digest != part.digest_read)
         .then(|| format!("{WRONG_DIGEST} {:032x}", part.digest_read));
-    let missing = missing(definition, &part, pin);
+    let counts_deleted = lineage.filter(|lineage| lineage.counts_deleted);
+    let counts_deleted = counts_deleted.map(|_| "the view still counts deleted events".to_owned());
+    let missing = missing(definition, &part, pin).or(counts_deleted);
     let schema = definition.group_schema();
     let state = concat_batches(&schema, &part.batches).map_err(broken)?;
     let plan = part_plan(context, compiled, &maintained.stream, &snapshot_of(&part, pin))?;
     let recomputed = compute(context, plan, &schema).await?;
     let recomputed = retained(definition, &recomputed, &part)?;
     let events = if missing.is_some() { Events::Remaining } else { Events::All };
-    let compared = compare(definition, &state, &recomputed, events)?;
+    let compared = compare(definition, lineage, &state, &recomputed, events)?;
     let verdict = match &missing {
         _ if !compared.differing.is_empty() || damage.is_some() => Verdict::Differs,
         None if part.quarantined.is_empty() => Verdict::Equal,
@@ -308,6 +313,7 @@ fn retained(
 /// Compares the stored groups with the recomputed ones.
 fn compare(
     definition: &Definition,
+    lineage: Option<&Lineage>,
     state: &RecordBatch,
     recomputed: &RecordBatch,
     events: Events,
@@ -337,7 +343,7 @@ fn compare(
         }
     }
     if events == Events::Remaining {
-        keep_whole(definition, state, recomputed, &mut pairs);
+        keep_whole(definition, lineage, state, recomputed, &mut pairs);
     }
     let mut is_equal = vec![true; pairs.len()];
     for column in count..state.num_columns() {
@@ -354,6 +360,7 @@ fn compare(
 /// Retains the pairs whose events all still exist. For the others, the view has a higher count.
 fn keep_whole(
     definition: &Definition,
+    lineage: Option<&Lineage>,
     state: &RecordBatch,
     recomputed: &RecordBatch,
     pairs: &mut Vec<(usize, usize)>,
@@ -362,7 +369,11 @@ fn keep_whole(
         let is_count = matches!(column.call.aggregate, Aggregate::Count) && !column.call.distinct;
         is_count && column.call.arguments.is_empty() && column.filter.is_none()
     };
-    let Some(index) = definition.aggregates.iter().position(counts_all) else {
+    // A count that was added later does not know of the events that were gone by then.
+    let is_late = |index: u16| lineage.is_some_and(|it| it.late_measures.contains_key(&index));
+    let mut columns = definition.aggregates.iter().zip(0..=u16::MAX);
+    let Some(index) = columns.position(|(column, index)| counts_all(column) && !is_late(index))
+    else {
         pairs.clear();
         return;
     };

@@ -75,6 +75,13 @@ pub(crate) async fn has_all_events(
     Ok(self::deleted(context, view, known).await?.is_none())
 }
 
+/// Returns true if the view has read an event that retention has deleted.
+pub(super) async fn has_expired_events(context: &Context, view: &View) -> Result<bool, SqlError> {
+    let (streams, views) = context.host.catalogs();
+    let known = context.compiler.compiled(view, &streams, &views)?;
+    Ok(expired(context, view, &known).await?.is_some())
+}
+
 /// Checks that `view`, which compiles to `known`, may be replaced by `definition`.
 pub(crate) async fn check_replacement(
     context: &Context,

@@ -4,9 +4,11 @@ pub(crate) mod audit;
 pub(crate) mod binding;
 mod dataflow_audit;
 pub(crate) mod dataflow_history;
+pub(crate) mod erasure;
 pub(crate) mod healing;
 pub mod history;
 mod maintenance;
+mod measures;
 pub(crate) mod upgrade;
 
 use alluvium_core::index::IndexColumn;
@@ -58,6 +60,9 @@ pub(crate) async fn run_view_statement(
             context.check_read(&name)?;
             let mut rows = context.compiled_view(&name)?.explanation.clone();
             add_state_sizes(context, &name, &mut rows);
+            if let Some(entry) = context.host.views().get(&name) {
+                measures::explain(&entry.current, &mut rows);
+            }
             Ok(QueryResult::of(explain(&rows)?, CommandTag::ExplainView))
         }
         ViewStatement::Audit { name } => {
@@ -134,6 +139,13 @@ pub(crate) async fn create_view(
                 View { definition, ..View::clone(&entry.current) },
                 &views,
             )?;
+        }
+        let heir = measures::inherit(context, &entry.current, &known, &definition, &compiled, loss);
+        if let Some((heir, notices)) = Box::pin(heir).await? {
+            done.notices.extend(notices);
+            done.notices.extend(dataflow_history::check_readers(context, &name, loss)?);
+            context.host.replace_with_heir(heir, definition).await?;
+            return Ok(done);
         }
         match history::check_replacement(
             context,
@@ -222,7 +234,7 @@ async fn change(
         ViewChange::Resume => (CommandTag::Resume("VIEW"), Vec::new()),
         ViewChange::Cancel => {
             // Cancelling its first build drops a view.
-            if !entry.built && entry.next.is_none() {
+            if !entry.built && !entry.is_inheriting() && entry.next.is_none() {
                 policies::check_policies_allow_drop(context, &[name], false, &[])?;
             }
             (CommandTag::CancelView, Vec::new())

@@ -39,6 +39,10 @@ pub(crate) struct MaintainedPart {
     pub(crate) stream: Arc<Stream>,
     pub(crate) definition: Definition,
     pub(crate) disjoint: bool,
+    /// See [`alluvium_views::plan::Maintained::grouping`].
+    pub(crate) grouping: u64,
+    /// See [`alluvium_views::plan::Maintained::measures`].
+    pub(crate) measures: Vec<u64>,
     /// The schema of the part in the original plan.
     pub(crate) schema: DFSchemaRef,
     /// The group expressions, filter and aggregates as text, for `EXPLAIN VIEW`.
@@ -142,6 +146,8 @@ pub(crate) fn build(
 
     let used = groups.iter().chain(&rest).chain(&filters);
     let input = input(&Layout::new(&stream.definition.schema), used, event_time.as_deref());
+    let grouping = meaning(&stream, [&groups, &[], &filters], &[])?;
+    let measures = measures(&stream, &rest, &shape.calls)?;
     let meaning = meaning(&stream, [&groups, &rest, &filters], &shape.calls)?;
     let schema = DFSchema::try_from(Arc::clone(&input))?;
     let physical = |expr: Expr| -> Result<Arc<dyn Evaluate>, SqlError> {
@@ -188,8 +194,18 @@ pub(crate) fn build(
         fingerprint: 0,
         identity: 0,
     };
+    let grouping =
+        identified(Definition { aggregates: Vec::new(), ..definition.clone() }, &grouping).identity;
     let definition = identified(definition, &meaning);
-    Ok(MaintainedPart { stream, definition, disjoint, schema: shape.schema, texts })
+    Ok(MaintainedPart {
+        stream,
+        definition,
+        disjoint,
+        grouping,
+        measures,
+        schema: shape.schema,
+        texts,
+    })
 }
 
 fn texts(groups: &[Expr], filters: &[Expr], calls: &[(Call, Option<Expr>, String)]) -> Texts {
@@ -229,6 +245,23 @@ fn meaning(
         }
     }
     Ok(form)
+}
+
+/// Hashes each aggregate. `exprs` has the arguments and then the filter of one call after another.
+fn measures(
+    stream: &Stream,
+    mut exprs: &[Expr],
+    calls: &[(Call, Option<Expr>, String)],
+) -> Result<Vec<u64>, SqlError> {
+    let mut measures = Vec::with_capacity(calls.len());
+    for (call, filter, _) in calls {
+        let (arguments, rest) = exprs.split_at(call.arguments.len());
+        let (filter, rest) = rest.split_at(usize::from(filter.is_some()));
+        let meaning = meaning(stream, [&[], arguments, filter], &[])?;
+        measures.push(hash(&format!("{:?}|{meaning}", call.call)));
+        exprs = rest;
+    }
+    Ok(measures)
 }
 
 fn shape(part: &LogicalPlan) -> Result<Shape<'_>, SqlError> {

@@ -4,14 +4,14 @@
 //! nodes that folded them: the owner and other sufficiently old replicas. The view partition
 //! therefore imports the last checkpoint of one of those nodes and continues folding from there.
 //! Until then, queries go to other nodes. A generation that replaces one with the same state copies
-//! that state locally instead.
+//! that state locally instead, and one with a [lineage](super::lineage) may derive it.
 
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use alluvium_core::ids::{GroupId, Offset};
+use alluvium_core::ids::{GroupId, NodeId, Offset};
 use alluvium_store::{StoreError, ViewChunk, ViewImport};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::ViewActor;
 use crate::peer::view_export::ExportedView;
@@ -30,8 +30,8 @@ const TRIES_MAX: u32 = 5;
 pub(super) struct History {
     /// Attempts since events were last folded.
     tries: u32,
-    /// Dropping this cancels the running import.
-    taking: Option<oneshot::Sender<()>>,
+    /// Dropping this cancels the running import, copy or derivation.
+    taking: Option<watch::Sender<()>>,
     /// True if another attempt is scheduled.
     waits: bool,
     /// A stop request to complete once the import has ended.
@@ -71,14 +71,16 @@ enum ImportError {
     Peer(#[from] PeerError),
     #[error(transparent)]
     Store(#[from] StoreError),
+    #[error("it cannot be derived from the previous generation: {0}")]
+    Derivation(String),
     #[error("the node is stopping")]
     Stopped,
 }
 
 impl ViewActor {
-    /// True if this view partition is new and events before `next` have expired.
+    /// True if this view partition is new, and has a lineage or lacks the events before `next`.
     pub(super) fn begins_late(&self, next: Offset) -> bool {
-        Offset::ZERO < next && self.is_new()
+        (Offset::ZERO < next || self.parts.lineage.is_some()) && self.is_new()
     }
 
     fn is_new(&self) -> bool {
@@ -104,19 +106,30 @@ impl ViewActor {
         // The state of another node says nothing about the entries that are stored here.
         self.parts.log.timeline().set_preview(None);
         self.history.tries += 1;
-        let (stop, stopped) = oneshot::channel();
+        let (stop, stopped) = watch::channel(());
         self.history.taking = Some(stop);
         let (peers, group) = (self.parts.peers.clone(), self.parts.log.group());
         let stored = self.parts.part.stored().clone();
         let predecessor = self.parts.predecessor.filter(|_| self.is_new());
+        let heritage = self.heritage(TRIES_MAX <= self.history.tries).filter(|_| self.is_new());
+        let former = self.former_replicas();
         let taken = async move {
             let copy = stored.clone();
-            if let Some(view) = predecessor
-                && blocking(move || copy.copy_from(view)).await??
-            {
-                return Ok(());
+            let signal = stopped.clone();
+            let is_stopped = move || signal.has_changed().is_err();
+            if let Some(view) = predecessor {
+                let is_stopped = is_stopped.clone();
+                if blocking(move || copy.copy_from(view, &is_stopped)).await?? {
+                    return Ok(());
+                }
             }
-            take(&peers, group, &stored, stopped).await
+            match (take(&peers, group, &former, &stored, stopped).await, heritage) {
+                (Err(ImportError::NoSource | ImportError::Peer(_)), Some(heritage)) => {
+                    let derived = blocking(move || heritage.derive(&is_stopped)).await?;
+                    derived.map_err(ImportError::Derivation)
+                }
+                (taken, _) => taken,
+            }
         };
         let taken = self.parts.peers.io().spawn(taken).into_actor(self);
         ctx.spawn(taken.map(|taken, actor, ctx| {
@@ -126,6 +139,7 @@ impl ViewActor {
             }
             match taken.unwrap_or(Err(ImportError::Stopped)) {
                 Ok(()) => {
+                    actor.remove_predecessor();
                     actor.resume(ctx);
                     actor.hold();
                 }
@@ -141,9 +155,20 @@ impl ViewActor {
         let is_nowhere = matches!(error, ImportError::NoSource) && self.parts.predecessor.is_none();
         // Starting from the retained events would silently drop the history of lost state.
         let is_lost = self.parts.part.stored().is_lost().unwrap_or(true);
-        if (asked_enough || is_nowhere) && self.is_new() && !is_lost {
+        let may_start = match &self.parts.lineage {
+            Some(lineage) => {
+                self.has_nothing_to_inherit(lineage, is_nowhere && TRIES_MAX <= self.history.tries)
+            }
+            None => (asked_enough || is_nowhere) && !self.copies_unfinished_heir(),
+        };
+        if may_start && self.is_new() && !is_lost {
             tracing::info!(view, %partition, %error, "the view starts from the retained events");
-            return self.resume(ctx);
+            self.resume(ctx);
+            // Other replicas, and an heir after a crash, need a checkpoint even if no event comes.
+            if !self.parked {
+                self.take_checkpoint(ctx);
+            }
+            return;
         }
         if self.history.tries == TRIES_MAX {
             let remedy = "if no node has it, restore a backup or run REBUILD VIEW";
@@ -157,19 +182,21 @@ impl ViewActor {
     }
 }
 
-/// Imports from the first node that has any state, trying the owner first.
+/// Imports from the first node that has any state, trying the owner first and the `former`
+/// replicas last.
 async fn take(
     peers: &Peers,
     group: GroupId,
+    former: &[NodeId],
     stored: &StoredPart,
-    mut stopped: oneshot::Receiver<()>,
+    mut stopped: watch::Receiver<()>,
 ) -> Result<(), ImportError> {
     let cluster = peers.cluster();
     let owner = cluster.owner(group);
     let others = cluster.candidates(group).into_iter().filter(|node| Some(*node) != owner);
     let nodes = owner.into_iter().chain(others).filter(|node| *node != cluster.me());
     let mut failed = ImportError::NoSource;
-    for node in nodes {
+    for node in nodes.chain(former.iter().copied()) {
         let asked = async {
             let mut sent = peers.export_view(node, group, stored.view()).await?;
             let first = sent.next().await?;
@@ -177,7 +204,7 @@ async fn take(
         };
         let asked = tokio::select! {
             biased;
-            _ = &mut stopped => return Err(ImportError::Stopped),
+            _ = stopped.changed() => return Err(ImportError::Stopped),
             asked = asked => asked,
         };
         match asked {
@@ -187,6 +214,8 @@ async fn take(
                 return import_chunks(import, first, sent, stopped).await;
             }
             Ok((_, None)) => {}
+            // Such a node may never have had the partition.
+            Err(_) if former.contains(&node) => {}
             Err(error) => failed = error.into(),
         }
     }
@@ -198,7 +227,7 @@ async fn import_chunks(
     mut import: ViewImport,
     first: ViewChunk,
     mut sent: ExportedView,
-    mut stopped: oneshot::Receiver<()>,
+    mut stopped: watch::Receiver<()>,
 ) -> Result<(), ImportError> {
     let mut next = Some(first);
     while let Some(chunk) = next {
@@ -211,7 +240,7 @@ async fn import_chunks(
         written?;
         next = tokio::select! {
             biased;
-            _ = &mut stopped => return Err(ImportError::Stopped),
+            _ = stopped.changed() => return Err(ImportError::Stopped),
             next = sent.next() => next?,
         };
     }

@@ -12,6 +12,7 @@
 //! its last checkpoint, folds one event at a time up to the one that panics, and parks there.
 
 mod history;
+mod lineage;
 mod pacing;
 mod slice;
 
@@ -26,6 +27,7 @@ use alluvium_base::clock::{Moment, Stopwatch};
 use alluvium_base::metrics::{Activity, ActorKind, Metrics};
 use alluvium_base::panic::contain;
 use alluvium_core::ids::{Offset, ViewId};
+use alluvium_core::lineage::Lineage;
 use alluvium_store::{EventBatch, EventReader, PartitionLog, StoreError};
 use alluvium_views::fold::FoldError;
 use arrow::datatypes::SchemaRef;
@@ -34,7 +36,7 @@ use tokio_stream::wrappers::WatchStream;
 
 use self::pacing::{CHECKPOINT_TICKS, Pacer, is_checkpoint_due};
 use self::slice::{Slice, Sliced};
-use super::{Condition, Headroom, PendingCheckpoint, ViewPart, reason_of};
+use super::{Condition, Headroom, PendingCheckpoint, ViewPart, Views, reason_of};
 use crate::peer::Peers;
 use crate::ticker::Tick;
 
@@ -62,6 +64,10 @@ pub struct ViewActorArgs {
     pub view: ViewId,
     /// The generation that this one replaces, if its state is the same and can be copied.
     pub predecessor: Option<ViewId>,
+    /// The origin of the generation's state, unless that is built from the events alone.
+    pub lineage: Option<Arc<Lineage>>,
+    /// The views of this node, among which a predecessor may be.
+    pub views: Arc<Views>,
     /// True if the view has caught up with the log at least once in every partition.
     pub is_built: bool,
     /// True if a panic is injected until the view is resumed.
@@ -104,6 +110,8 @@ pub struct ViewActor {
     careful_until: Option<Offset>,
     ticks: u32,
     checkpoint: CheckpointState,
+    /// A stop request that waits for the running checkpoint.
+    stopping: Option<oneshot::Sender<()>>,
     history: history::History,
     /// The node's applied event count at the last tick, and whether it had grown.
     applied: (u64, bool),
@@ -139,6 +147,7 @@ impl ViewActor {
             careful_until: None,
             ticks,
             checkpoint: CheckpointState::Idle { next },
+            stopping: None,
             history: history::History::default(),
             applied: (0, false),
             activity,
@@ -356,6 +365,10 @@ impl ViewActor {
         {
             return;
         }
+        self.take_checkpoint(ctx);
+    }
+
+    fn take_checkpoint(&mut self, ctx: &mut Context<Self>) {
         self.checkpoint = CheckpointState::InProgress;
         let take = |part: &ViewPart| match contain(|| part.checkpoint()) {
             Ok(taken) => taken.map_err(|error| reason_of(&error)),
@@ -387,6 +400,9 @@ impl ViewActor {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => actor.not_written(&error.to_string(), ctx),
                 Err(error) => actor.not_written(&error.to_string(), ctx),
+            }
+            if let Some(done) = actor.stopping.take() {
+                return actor.stop_soon(done, ctx);
             }
             if std::mem::take(&mut actor.full) {
                 actor.schedule(ctx);
@@ -435,6 +451,13 @@ impl ViewActor {
         self.schedule(ctx);
     }
 
+    /// Stops the actor, as soon as no import is running.
+    fn stop_soon(&mut self, done: oneshot::Sender<()>, ctx: &mut Context<Self>) {
+        if let Some(done) = self.history.give_up(done) {
+            self.end(done, ctx);
+        }
+    }
+
     fn end(&self, done: oneshot::Sender<()>, ctx: &mut Context<Self>) {
         if !self.parked && self.checkpoint != CheckpointState::InProgress {
             let part = &self.parts.part;
@@ -473,6 +496,7 @@ impl Actor for ViewActor {
         if self.begins_late(next) {
             self.import_history(ctx);
         } else {
+            self.remove_predecessor();
             self.read_from(next);
         }
         ctx.add_stream(WatchStream::new(self.parts.advanced.clone()));
@@ -529,9 +553,11 @@ impl Handler<StopView> for ViewActor {
     type Result = ();
 
     fn handle(&mut self, StopView(done): StopView, ctx: &mut Self::Context) {
-        // With an import running, the actor stops once that has ended.
-        if let Some(done) = self.history.give_up(done) {
-            self.end(done, ctx);
+        // The final checkpoint follows the running one. The next generation may inherit it.
+        if !self.parked && self.checkpoint == CheckpointState::InProgress {
+            self.stopping = Some(done);
+        } else {
+            self.stop_soon(done, ctx);
         }
     }
 }

@@ -5,6 +5,7 @@
 //! it is still the one in memory. After that, the database is either the base of a newer state or
 //! deleted.
 
+mod inherit;
 mod stored;
 #[cfg(test)]
 mod tests;

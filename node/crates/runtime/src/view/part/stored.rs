@@ -83,19 +83,7 @@ impl StoredPart {
         checkpoint: &Checkpoint,
         quarantined: &[QuarantinedEvent],
     ) -> Result<(), StoreError> {
-        let bounds = |ranges: &[KeyRange]| -> Vec<_> {
-            ranges.iter().map(|range| (range.start.clone(), range.end.clone())).collect()
-        };
-        let changes = ViewCheckpoint {
-            row: &checkpoint.row,
-            delete_ranges: &bounds(&checkpoint.delete_ranges),
-            deletes: &checkpoint.deletes,
-            puts: &checkpoint.puts,
-            delete_value_ranges: &bounds(&checkpoint.delete_value_ranges),
-            values: &checkpoint.values,
-            quarantined,
-        };
-        self.states.write(self.place, changes)
+        with_changes(checkpoint, quarantined, |changes| self.states.write(self.place, changes))
     }
 
     /// True if the state was lost; see [`ViewStates::is_lost`].
@@ -115,12 +103,16 @@ impl StoredPart {
     }
 
     /// Replaces the state with the last checkpoint of another generation in the same partition.
-    /// Returns false if that has none.
+    /// Returns false if that has none, or once `is_stopped`.
     ///
     /// # Errors
     /// Fails if the other state is damaged or the database cannot be written.
-    pub fn copy_from(&self, view: ViewId) -> Result<bool, StoreError> {
-        self.states.copy(ViewPartitionId { view, ..self.place }, self.place)
+    pub fn copy_from(
+        &self,
+        view: ViewId,
+        is_stopped: &dyn Fn() -> bool,
+    ) -> Result<bool, StoreError> {
+        self.states.copy(ViewPartitionId { view, ..self.place }, self.place, is_stopped)
     }
 }
 
@@ -138,6 +130,27 @@ impl StoredGroups for StoredPart {
         let end = range.end.as_deref();
         self.states.scan_values(self.place, &range.start, end, visit).map_err(stored_error)
     }
+}
+
+/// Passes a checkpoint to `write` in the form that the store takes.
+pub(super) fn with_changes(
+    checkpoint: &Checkpoint,
+    quarantined: &[QuarantinedEvent],
+    write: impl FnOnce(ViewCheckpoint<'_>) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    let bounds = |ranges: &[KeyRange]| -> Vec<_> {
+        ranges.iter().map(|range| (range.start.clone(), range.end.clone())).collect()
+    };
+    let changes = ViewCheckpoint {
+        row: &checkpoint.row,
+        delete_ranges: &bounds(&checkpoint.delete_ranges),
+        deletes: &checkpoint.deletes,
+        puts: &checkpoint.puts,
+        delete_value_ranges: &bounds(&checkpoint.delete_value_ranges),
+        values: &checkpoint.values,
+        quarantined,
+    };
+    write(changes)
 }
 
 fn stored_error(error: StoreError) -> StoredError {

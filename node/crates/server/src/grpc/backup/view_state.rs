@@ -17,7 +17,7 @@ use alluvium_core::codec::Malformed;
 use alluvium_core::ids::{GroupId, NodeId, Offset, ViewId};
 use alluvium_core::meta::Meta;
 use alluvium_core::meta::access::caller::Caller;
-use alluvium_core::view::View;
+use alluvium_core::view::{View, ViewEntry};
 use alluvium_proto::v1 as proto;
 use alluvium_service::node::Node;
 use alluvium_store::{ViewChunk, ViewPartitionId};
@@ -89,8 +89,13 @@ impl ViewSpool {
             dataflows: BTreeMap::new(),
         };
         let wanted: Vec<_> = view_partitions(catalog).collect();
-        for (_, id, group) in wanted {
-            let state = spool.copy(node, id, group).await;
+        for (name, id, group) in wanted {
+            let mut state = spool.copy(node, id, group).await;
+            // An heir without a checkpoint is not empty: its history is still the predecessor's.
+            let is_inheriting = catalog.view(name).is_some_and(ViewEntry::is_inheriting);
+            if is_inheriting && matches!(state, Ok(None)) {
+                state = Err("the view is still following a DELETE".into());
+            }
             if let Ok(Some(state)) = &state {
                 spool.end += state.bytes;
             }

@@ -1,0 +1,478 @@
+//! Plans how the folds that have a [history](super::history) follow a `DELETE` (ADR 0022).
+//!
+//! Such a fold cannot be built again, so its next generation inherits its state:
+//!
+//! - If the fold groups by all columns of the condition, each group has only events that satisfy
+//!   it, or only others. The former groups go, with their history.
+//! - Otherwise the groups stay as they are, provided that they keep no deleted value. The events
+//!   may be gone, so this is judged by the definition alone.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_base::crypto::sha256;
+use alluvium_core::ids::ViewId;
+use alluvium_core::lineage::{ERASED_KEYS_MAX, Edit, ErasedKeys, Lineage};
+use alluvium_core::meta::version::INHERITED_STATE;
+use alluvium_core::stream::{Frontier, Stream};
+use alluvium_core::view::{View, ViewDefinition, ViewEntry, ViewOptions};
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::Read;
+use alluvium_views::aggregate::Aggregate;
+use alluvium_views::fold::{AggregateColumn, Definition, Evaluate, Groups, KeyHasher, Selection};
+use arrow::array::{AsArray, RecordBatch, new_null_array};
+use arrow::compute::cast;
+use arrow::datatypes::DataType;
+use datafusion::sql::parser::Statement as Parsed;
+use datafusion::sql::sqlparser::ast::{self, SetExpr};
+
+use super::{default_dialect, history};
+use crate::context::Context;
+use crate::host::Freshness;
+
+/// The longest time for which a statement waits until new generations have their state.
+const BUILD_WAIT_MAX: Duration = Duration::from_secs(30);
+const BUILD_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// What the folds need to know of a `DELETE`.
+pub(crate) struct Erasure {
+    /// The end of the stream before the statement looks for events.
+    cut: Frontier,
+    /// The statement's condition, if it has one.
+    predicate: Option<Predicate>,
+}
+
+/// The text of the condition of a `DELETE`.
+pub(crate) struct Predicate {
+    /// The tables that it refers to.
+    from: String,
+    text: String,
+}
+
+/// The effect of a `DELETE` on the folds with a history.
+#[derive(Default)]
+pub(crate) struct Plan {
+    /// The lineages of their next generations.
+    pub heirs: Vec<Lineage>,
+    /// What becomes of each.
+    pub notices: Vec<String>,
+}
+
+/// A condition that can be evaluated on the columns of one event.
+#[derive(Clone)]
+struct Condition {
+    /// A fold whose filter is the condition.
+    fold: Arc<Definition>,
+    filter: Arc<dyn Evaluate>,
+    columns: BTreeSet<String>,
+}
+
+impl Erasure {
+    /// Begins a `DELETE` that is about to find its events.
+    pub(crate) async fn begin(
+        context: &Context,
+        stream: &Arc<Stream>,
+        predicate: Option<Predicate>,
+    ) -> Result<Erasure, SqlError> {
+        // A stream without a retention may have had one.
+        let pins = context.host.pin(stream, &Freshness::Linearizable).await?;
+        let cut = Frontier(pins.iter().map(|pin| (pin.partition, pin.end)).collect());
+        Ok(Erasure { cut, predicate })
+    }
+
+    /// Plans the statement, or refuses it. `has_events` is true if it has found some to delete.
+    pub(crate) async fn plan(
+        &self,
+        context: &Context,
+        stream: &Stream,
+        has_events: bool,
+    ) -> Result<Plan, SqlError> {
+        let mut plan = Plan::default();
+        if !has_events {
+            await_rebuilds(context, stream).await?;
+        }
+        let folds = folds_with_history(context, stream, has_events).await?;
+        if !has_events {
+            plan.heirs = self.quarantine_heirs(context, stream, &folds).await?;
+        }
+        let Some((first, _)) = folds.first() else { return Ok(plan) };
+        let predicate = self.checked_predicate(context, &first.definition.name)?;
+        let condition = predicate.compile(context, stream);
+        let mut keys_left = ERASED_KEYS_MAX;
+        for (view, fold) in folds {
+            let name = &view.definition.name;
+            let keyed = condition.as_ref().filter(|it| it.key_columns(&fold).is_some());
+            let Some(keyed) = keyed else {
+                // The groups stay. Even so, an expired event may be in quarantine.
+                if let Some(obstacle) = obstacle(name, &fold, condition.as_ref()) {
+                    return Err(refusal(name, &obstacle));
+                }
+                plan.notices.push(counting_notice(name, &fold));
+                if has_events || has_quarantine(context, &view).await? {
+                    plan.heirs.push(self.heir(&view, ErasedKeys::default(), has_events));
+                }
+                continue;
+            };
+
+            // The groups that satisfy the condition go.
+            let (erased, has_quarantine) =
+                find_keys(context, &view, &fold, keyed, keys_left).await?;
+            keys_left -= erased.hashes.len();
+            if !erased.hashes.is_empty() {
+                plan.notices.push(format!(
+                    "view \"{name}\" loses the groups that satisfy the condition, with their \
+                     history; its other groups keep theirs"
+                ));
+            }
+            if has_events || has_quarantine || !erased.hashes.is_empty() {
+                plan.heirs.push(self.heir(&view, erased, false));
+            }
+        }
+        Ok(plan)
+    }
+
+    /// Returns heirs for the folds that have no history, but may have expired events in quarantine.
+    /// Those have dropped their old windows, and start over only if the statement finds an event.
+    async fn quarantine_heirs(
+        &self,
+        context: &Context,
+        stream: &Stream,
+        with_history: &[(Arc<View>, Arc<Definition>)],
+    ) -> Result<Vec<Lineage>, SqlError> {
+        let mut heirs = Vec::new();
+        if context.host.cluster_version() < INHERITED_STATE {
+            return Ok(heirs);
+        }
+        let views = context.host.views();
+        for view in views.values().map(|entry| &entry.current) {
+            if view.definition.folds == Some(stream.id)
+                && with_history.iter().all(|(known, _)| known.id != view.id)
+                && history::has_expired_events(context, view).await?
+                && has_quarantine(context, view).await?
+            {
+                heirs.push(self.heir(view, ErasedKeys::default(), false));
+            }
+        }
+        Ok(heirs)
+    }
+
+    /// Returns the condition, unless no fold can follow the statement. `view` has a history.
+    fn checked_predicate(&self, context: &Context, view: &str) -> Result<&Predicate, SqlError> {
+        let cause = format!("view \"{view}\" includes events that retention has deleted");
+        let Some(predicate) = &self.predicate else { return Err(refusal(view, &cause)) };
+        if context.host.cluster_version() < INHERITED_STATE {
+            let obstacle = format!(
+                "{cause}, and can keep them through a DELETE only from cluster version \
+                 {INHERITED_STATE} on: upgrade every node and unset hold_cluster_version"
+            );
+            return Err(refusal(view, &obstacle));
+        }
+        Ok(predicate)
+    }
+
+    /// Returns the lineage of the generation that follows `view`.
+    fn heir(&self, view: &View, erased: ErasedKeys, counts_deleted: bool) -> Lineage {
+        let known = view.lineage.as_deref();
+        Lineage {
+            predecessor: view.id,
+            edit: Edit::Delete { cut: self.cut.clone(), erased },
+            counts_deleted: counts_deleted || known.is_some_and(|it| it.counts_deleted),
+            late_measures: known.map(|it| it.late_measures.clone()).unwrap_or_default(),
+        }
+    }
+}
+
+impl Predicate {
+    /// Returns the condition of the query that finds the events to delete, if it has one.
+    pub(crate) fn of(query: &Read) -> Option<Predicate> {
+        let Parsed::Statement(statement) = &query.statement else { return None };
+        let ast::Statement::Query(query) = statement.as_ref() else { return None };
+        let SetExpr::Select(select) = query.body.as_ref() else { return None };
+        let from = Vec::from_iter(select.from.iter().map(ToString::to_string)).join(", ");
+        Some(Predicate { from, text: select.selection.as_ref()?.to_string() })
+    }
+
+    /// Compiles the condition as the filter of a fold. There is none if it needs more than the
+    /// event, such as a subquery or the time, or if it needs no column.
+    fn compile(&self, context: &Context, stream: &Stream) -> Option<Condition> {
+        let definition = ViewDefinition {
+            name: "erasure".into(),
+            query: format!("SELECT count(*) FROM {} WHERE {}", self.from, self.text),
+            materialized: true,
+            reads: Vec::new(),
+            folds: None,
+            options: ViewOptions::default(),
+            dialect: default_dialect(context),
+        };
+        let (streams, views) = context.host.catalogs();
+        let compiled = context.compiler.compile(&definition, &streams, &views).ok()?;
+        let part = compiled.maintained.as_ref().filter(|part| part.stream.id == stream.id)?;
+        let fold = Arc::clone(&part.definition);
+        let filter = fold.filter.clone()?;
+        let columns = columns_read(&fold, &*filter);
+        (!columns.is_empty()).then_some(Condition { fold, filter, columns })
+    }
+}
+
+/// Returns why a fold cannot keep its groups as they are. A condition that could not be compiled
+/// may read any column.
+fn obstacle(name: &str, fold: &Definition, condition: Option<&Condition>) -> Option<String> {
+    let may_read = |expression: &dyn Evaluate| {
+        condition.is_none_or(|it| !it.columns.is_disjoint(&columns_read(fold, expression)))
+    };
+    if fold.groups.iter().any(|group| may_read(&*group.expression)) {
+        return Some(format!(
+            "view \"{name}\" may have deleted values in its keys, and can find their groups only \
+             by a condition on plain columns of its GROUP BY alone, without subqueries or now()"
+        ));
+    }
+    let may_keep = |column: &&AggregateColumn| {
+        !has_only_measurements(column) || column.arguments.iter().any(|it| may_read(&**it))
+    };
+    let column = fold.aggregates.iter().filter(|it| keeps_arguments(it)).find(may_keep)?;
+    Some(format!(
+        "view \"{name}\" may have deleted values in the state of {}, which it can give up alone \
+         if it is replaced without that aggregate",
+        column.name
+    ))
+}
+
+/// Returns true if the arguments of an aggregate are amounts or times. An integer that is kept for
+/// its identity, as by `top_k` or `DISTINCT`, may be the number of a customer.
+fn has_only_measurements(column: &AggregateColumn) -> bool {
+    let takes_amounts = !column.call.keeps_values()
+        && matches!(column.call.aggregate, Aggregate::Min | Aggregate::Max | Aggregate::Model(_));
+    column.call.arguments.iter().all(|it| {
+        let is_amount = it.is_numeric() && (takes_amounts || !it.is_integer());
+        is_amount || it.is_temporal() || *it == DataType::Boolean
+    })
+}
+
+impl Condition {
+    /// Returns the grouping keys that are the columns of the condition, if all of those are keys.
+    fn key_columns(&self, fold: &Definition) -> Option<BTreeSet<u16>> {
+        let is_window = |index: usize| fold.window.is_some_and(|window| window.group == index);
+        let key_of = |column: &String| {
+            let index = (0..fold.groups.len()).find(|index| {
+                let key = &*fold.groups[*index].expression;
+                !is_window(*index) && key.is_trivial() && columns_read(fold, key).contains(column)
+            })?;
+            u16::try_from(index).ok()
+        };
+        self.columns.iter().map(key_of).collect()
+    }
+
+    /// Adds the groups that satisfy the condition to `erased`, whose columns they have. Stops once
+    /// there are more than `keys_max`. Blocks.
+    fn select(
+        &self,
+        fold: &Arc<Definition>,
+        groups: &Groups,
+        erased: &mut ErasedKeys,
+        keys_max: usize,
+    ) -> Result<(), SqlError> {
+        let hasher = KeyHasher::new(Arc::clone(fold), erased, sha256).map_err(broken)?;
+        let keys = erased.columns.iter().map(|index| &*fold.groups[usize::from(*index)].expression);
+        let names = Vec::from_iter(keys.map(|key| columns_read(fold, key)));
+        for part in 0..groups.parts() {
+            for batch in groups.part(part).map_err(broken)? {
+                // Make an event of each group. The condition reads none of the null columns.
+                let mut columns = Vec::new();
+                for field in self.fold.input.fields() {
+                    columns.push(match names.iter().position(|it| it.contains(field.name())) {
+                        Some(index) => cast(batch.column(index), field.data_type())?,
+                        None => new_null_array(field.data_type(), batch.num_rows()),
+                    });
+                }
+                let events = RecordBatch::try_new(Arc::clone(&self.fold.input), columns)?;
+
+                let verdicts = self.filter.evaluate(&events).map_err(|error| {
+                    SqlError::invalid(format!("the condition fails on a group of a view: {error}"))
+                })?;
+                let verdicts = cast(&verdicts, &DataType::Boolean)?;
+                for (row, verdict) in verdicts.as_boolean().iter().enumerate() {
+                    if verdict == Some(true) {
+                        erased.hashes.insert(hasher.of_row(batch.columns(), row).map_err(broken)?);
+                    }
+                }
+                if keys_max < erased.hashes.len() {
+                    return Err(SqlError::invalid(format!(
+                        "one DELETE can erase {ERASED_KEYS_MAX} keys from the views of its stream; \
+                         divide it into several"
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the folds of a stream that cannot be built again. `has_events` is true for a statement
+/// that deletes events, and so ends every generation.
+pub(crate) async fn folds_with_history(
+    context: &Context,
+    stream: &Stream,
+    has_events: bool,
+) -> Result<Vec<(Arc<View>, Arc<Definition>)>, SqlError> {
+    let (streams, views) = context.host.catalogs();
+    let mut found = Vec::new();
+    for entry in views.values() {
+        // A rebuild has given up the history before its start. It may be waiting for the events
+        // that are to be deleted, if tiered storage has lost them.
+        let view = rebuild_of(entry).filter(|_| has_events).unwrap_or(&entry.current);
+        if view.definition.folds != Some(stream.id) {
+            continue;
+        }
+        let compiled = context.compiler.compiled(view, &streams, &views)?;
+        if let Some(part) = &compiled.maintained
+            && !history::has_all_events(context, view, &compiled).await?
+        {
+            found.push((Arc::clone(view), Arc::clone(&part.definition)));
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the generation that `REBUILD VIEW` has begun, if there is one.
+fn rebuild_of(entry: &ViewEntry) -> Option<&Arc<View>> {
+    entry.next.as_ref().filter(|next| next.definition == entry.current.definition)
+}
+
+/// Waits for the rebuilds of the folds that have read expired events. `CANCEL VIEW` would bring
+/// back what those have of them.
+async fn await_rebuilds(context: &Context, stream: &Stream) -> Result<(), SqlError> {
+    let views = context.host.views();
+    for (name, entry) in views.iter() {
+        let is_rebuilt =
+            entry.current.definition.folds == Some(stream.id) && rebuild_of(entry).is_some();
+        if !is_rebuilt || !history::has_expired_events(context, &entry.current).await? {
+            continue;
+        }
+        let wait = async {
+            while context.host.views().get(name).and_then(rebuild_of).is_some() {
+                tokio::time::sleep(BUILD_POLL_INTERVAL).await;
+            }
+        };
+        if tokio::time::timeout(BUILD_WAIT_MAX, wait).await.is_err() {
+            return Err(SqlError::unavailable(format!(
+                "view \"{name}\" keeps its history until it is rebuilt; try again then, or after \
+                 CANCEL VIEW {name}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the folds of a stream have inherited their state, or are being replaced. Returns
+/// false if that takes long.
+pub(crate) async fn await_heirs(context: &Context, stream: &Stream) -> bool {
+    let is_waiting = |entry: &ViewEntry| {
+        let folds = entry.current.definition.folds;
+        entry.is_inheriting() && entry.next.is_none() && folds == Some(stream.id)
+    };
+    let wait = async {
+        while context.host.views().values().any(is_waiting) {
+            tokio::time::sleep(BUILD_POLL_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(BUILD_WAIT_MAX, wait).await.is_ok()
+}
+
+/// Returns the ids of the current generations of the folds of a stream.
+pub(crate) fn generations(context: &Context, stream: &Stream) -> Vec<ViewId> {
+    let views = context.host.views();
+    let folds = views.values().filter(|entry| entry.current.definition.folds == Some(stream.id));
+    folds.map(|entry| entry.current.id).collect()
+}
+
+async fn has_quarantine(context: &Context, view: &View) -> Result<bool, SqlError> {
+    let all = Selection::all();
+    Ok(context.host.read_view(view, &Freshness::Linearizable, &all).await?.quarantined != 0)
+}
+
+/// Returns the groups of a view that satisfy a condition on its keys, and whether the view has
+/// quarantined events.
+async fn find_keys(
+    context: &Context,
+    view: &View,
+    fold: &Arc<Definition>,
+    condition: &Condition,
+    keys_max: usize,
+) -> Result<(ErasedKeys, bool), SqlError> {
+    let columns = condition.key_columns(fold).ok_or_else(|| broken("a column is no key"))?;
+    let selection =
+        Selection::all().with_columns(columns.iter().copied().map(usize::from).collect());
+    let read = context.host.read_view(view, &Freshness::Linearizable, &selection).await?;
+    let has_quarantine = read.quarantined != 0;
+    let fold = Arc::clone(fold);
+    let condition = condition.clone();
+    let select = move || {
+        let mut erased = ErasedKeys { columns, hashes: BTreeSet::new() };
+        condition.select(&fold, &read.groups, &mut erased, keys_max).map(|()| erased)
+    };
+    let erased = tokio::task::spawn_blocking(select).await.map_err(broken)??;
+    Ok((erased, has_quarantine))
+}
+
+/// Returns the names of the columns that an expression of a fold reads.
+fn columns_read(fold: &Definition, expression: &dyn Evaluate) -> BTreeSet<String> {
+    let fields = fold.input.fields().iter().enumerate();
+    let read = fields.filter(|(index, _)| expression.reads(*index));
+    read.map(|(_, field)| field.name().clone()).collect()
+}
+
+/// Returns true if the state of an aggregate has some of its arguments as they are.
+fn keeps_arguments(column: &AggregateColumn) -> bool {
+    column.call.keeps_values()
+        || matches!(
+            column.call.aggregate,
+            Aggregate::Min
+                | Aggregate::Max
+                | Aggregate::First { .. }
+                | Aggregate::Last { .. }
+                | Aggregate::ArgMin
+                | Aggregate::ArgMax
+                | Aggregate::FrequentItems { .. }
+                | Aggregate::Model(_)
+        )
+}
+
+/// Returns the notice for a fold whose groups stay as they are.
+fn counting_notice(name: &str, fold: &Definition) -> String {
+    let effect = format!(
+        "view \"{name}\" does not group by the columns of the condition, so it keeps its history \
+         and goes on counting the events that satisfy it; REBUILD VIEW {name} WITH \
+         (accept_history_loss = true) gives up both"
+    );
+    let keys = fold.groups.iter().flat_map(|key| columns_read(fold, &*key.expression));
+    let keys = Vec::from_iter(BTreeSet::from_iter(keys)).join(", ");
+    if keys.is_empty() {
+        return effect;
+    }
+
+    // A condition finds groups only by the keys that are plain columns.
+    let plain = fold.groups.iter().enumerate().filter(|(index, key)| {
+        key.expression.is_trivial() && fold.window.is_none_or(|window| window.group != *index)
+    });
+    let plain = plain.flat_map(|(_, key)| columns_read(fold, &*key.expression));
+    let plain = Vec::from_iter(plain).join(" or ");
+    let remedy = if plain.is_empty() {
+        "only such a rebuild erases them".to_owned()
+    } else {
+        format!("erase their groups by a DELETE whose condition names only {plain}")
+    };
+    format!("{effect}. Its keys ({keys}) stay; if they identify a person, {remedy}")
+}
+
+/// Returns the error for a `DELETE` that a view can follow only by being built again.
+pub(crate) fn refusal(name: &str, obstacle: &str) -> SqlError {
+    SqlError::invalid(format!(
+        "{obstacle}; to give up the view's history, first run REBUILD VIEW {name} WITH \
+         (accept_history_loss = true)"
+    ))
+}
+
+fn broken(error: impl std::fmt::Display) -> SqlError {
+    SqlError::internal(format!("find the groups to erase: {error}"))
+}

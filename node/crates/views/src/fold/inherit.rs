@@ -1,0 +1,318 @@
+//! Derives the state of a generation from that of its predecessor (ADR 0022).
+//!
+//! There are two passes. The first converts the stored groups one by one: it leaves out those that
+//! are erased, or rearranges their aggregates. The second, the *replay*, folds events that the
+//! predecessor has already folded, but only into what the first pass has left empty: the erased
+//! groups, or the new aggregates. The result stands at the predecessor's offset.
+
+use std::sync::Arc;
+
+use alluvium_core::ids::Offset;
+use alluvium_core::lineage::{Edit, ErasedKeys, KeyHash};
+use alluvium_core::view::OnError;
+use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
+use arrow::compute::{and, cast};
+
+use super::definition::{Definition, Evaluate, EvaluateError};
+use super::error::{CorruptState, DefinitionError, FoldError};
+use super::layout::Layout;
+use super::resident::{GroupHeader, merge_each};
+use super::row::{Counts, MetadataRow};
+use super::state::{Limits, ViewState};
+use super::stored::group_hash;
+use crate::aggregate::States;
+
+/// The function that turns encoded values into a [`KeyHash`].
+pub type HashKey = fn(&[u8]) -> KeyHash;
+
+/// Hashes some of the grouping keys of a fold.
+#[derive(Clone, Debug)]
+pub struct KeyHasher {
+    layout: Arc<Layout>,
+    /// The positions of those keys in the encoding, in ascending order.
+    places: Vec<usize>,
+    hash: HashKey,
+}
+
+impl KeyHasher {
+    /// Creates a hasher for the columns of `erased`, none of which may be the window.
+    ///
+    /// # Errors
+    /// Fails if the definition is invalid.
+    pub fn new(
+        definition: Arc<Definition>,
+        erased: &ErasedKeys,
+        hash: HashKey,
+    ) -> Result<KeyHasher, DefinitionError> {
+        let layout = Arc::new(Layout::new(definition)?);
+        let is_hashed = |group: usize| erased.columns.iter().any(|it| usize::from(*it) == group);
+        let places = (0..layout.order.len()).filter(|place| is_hashed(layout.order[*place]));
+        let places = places.collect();
+        Ok(KeyHasher { layout, places, hash })
+    }
+
+    /// Hashes one row of `values`, which has an array for each column, in ascending order.
+    ///
+    /// # Errors
+    /// Fails if a value does not have the type of its column.
+    pub fn of_row(&self, values: &[ArrayRef], row: usize) -> Result<KeyHash, EvaluateError> {
+        let codec = &self.layout.codec;
+        let mut encoded = Vec::new();
+        for (place, column) in self.places.iter().zip(values) {
+            let data_type = &codec.columns()[*place].data_type;
+            let value = cast(&column.slice(row, 1), data_type).map_err(failed)?;
+            encoded.extend(codec.encode_value(*place, &value).map_err(failed)?);
+        }
+        Ok((self.hash)(&encoded))
+    }
+
+    /// Hashes the encoded key at the start of `key`.
+    fn of_key(&self, mut key: &[u8]) -> Result<KeyHash, FoldError> {
+        let mut encoded = Vec::new();
+        for place in 0..self.layout.order.len() {
+            let value = self.layout.codec.part(place, &mut key)?;
+            if self.places.contains(&place) {
+                encoded.extend_from_slice(value);
+            }
+        }
+        Ok((self.hash)(&encoded))
+    }
+}
+
+/// The conversion of one partition's state.
+#[derive(Debug)]
+pub struct Conversion {
+    layout: Layout,
+    former_fingerprint: u64,
+    /// The predecessor's aggregates, which tell where each of their states ends.
+    former_states: Vec<Box<dyn States>>,
+    /// The index of each aggregate in the predecessor, unless it is new.
+    sources: Vec<Option<usize>>,
+    /// The encoding of each aggregate without any event.
+    empty_states: Vec<Vec<u8>>,
+    erased: Option<Arc<ErasedGroups>>,
+    /// The number and the digest of the groups that have been converted.
+    groups: u64,
+    digest: u128,
+}
+
+impl Conversion {
+    /// Prepares to convert the state of `former` into one of `definition`.
+    ///
+    /// # Errors
+    /// Fails if a definition is invalid, or the edit does not fit them.
+    pub fn new(
+        former: Arc<Definition>,
+        definition: Arc<Definition>,
+        edit: &Edit,
+        hash: HashKey,
+    ) -> Result<Conversion, CorruptState> {
+        let mut erased_groups = None;
+        let sources: Vec<Option<usize>> = match edit {
+            Edit::Delete { erased, .. } => {
+                if !erased.hashes.is_empty() {
+                    let hasher = KeyHasher::new(Arc::clone(&definition), erased, hash)?;
+                    erased_groups = Some(Arc::new(ErasedGroups { hasher, keys: erased.clone() }));
+                }
+                (0..definition.aggregates.len()).map(Some).collect()
+            }
+            Edit::Measures(sources) => sources.iter().map(|it| it.map(usize::from)).collect(),
+        };
+
+        // An aggregate can take over only the state of the same call.
+        let fits = sources.iter().zip(&definition.aggregates).all(|(source, column)| {
+            let Some(source) = source else { return true };
+            former.aggregates.get(*source).is_some_and(|known| known.call == column.call)
+        });
+        if !fits || sources.len() != definition.aggregates.len() {
+            return Err(CorruptState::OTHER_DEFINITION);
+        }
+
+        let layout = Layout::new(definition)?;
+        let mut empty_states = Vec::new();
+        for mut states in layout.states()? {
+            let mut encoded = Vec::new();
+            states.resize(1);
+            states.encode(0, &mut encoded);
+            empty_states.push(encoded);
+        }
+        Ok(Conversion {
+            layout,
+            former_fingerprint: former.fingerprint,
+            former_states: Layout::new(former)?.states()?,
+            sources,
+            empty_states,
+            erased: erased_groups,
+            groups: 0,
+            digest: 0,
+        })
+    }
+
+    /// Returns the new value of a stored group, unless it is erased.
+    ///
+    /// # Errors
+    /// Fails if the group is damaged.
+    pub fn group(&mut self, key: &[u8], value: &[u8]) -> Result<Option<Vec<u8>>, FoldError> {
+        if self.is_erased(key)? {
+            return Ok(None);
+        }
+
+        // Split the value into its header and the state of each aggregate.
+        let mut rest = value;
+        GroupHeader::take(self.layout.session_gap().is_some(), &mut rest)?;
+        let mut bounds = vec![value.len() - rest.len()];
+        merge_each(&mut rest, self.former_states.iter(), |states, bytes| {
+            states.skip(bytes)?;
+            bounds.push(value.len() - bytes.len());
+            Ok(())
+        })?;
+
+        let mut converted = value[..bounds[0]].to_vec();
+        for (source, empty) in self.sources.iter().zip(&self.empty_states) {
+            match *source {
+                Some(index) => {
+                    converted.extend_from_slice(&value[bounds[index]..bounds[index + 1]])
+                }
+                None => converted.extend_from_slice(empty),
+            }
+        }
+        self.groups += 1;
+        self.digest = self.digest.wrapping_add(group_hash(key, &converted));
+        Ok(Some(converted))
+    }
+
+    /// Returns the rows that take the place of a spilled distinct value.
+    ///
+    /// # Errors
+    /// Fails if the row is damaged.
+    pub fn distinct_value(&self, row: &[u8]) -> Result<Vec<Vec<u8>>, FoldError> {
+        if self.is_erased(row)? {
+            return Ok(Vec::new());
+        }
+        let (key, rest) = row.split_at(self.layout.codec.prefix_len(row, self.layout.order.len())?);
+        let Some((aggregate, value)) = rest.split_first_chunk::<2>() else {
+            return Err(FoldError::Damaged { reason: "a distinct value is too short".into() });
+        };
+        let aggregate = usize::from(u16::from_be_bytes(*aggregate));
+        let mut rows = Vec::new();
+        for (source, index) in self.sources.iter().zip(0..=u16::MAX) {
+            if *source == Some(aggregate) {
+                rows.push([key, index.to_be_bytes().as_slice(), value].concat());
+            }
+        }
+        Ok(rows)
+    }
+
+    fn is_erased(&self, key: &[u8]) -> Result<bool, FoldError> {
+        let Some(erased) = &self.erased else { return Ok(false) };
+        Ok(erased.keys.hashes.contains(&erased.hasher.of_key(key)?))
+    }
+
+    /// Begins the replay at `from`, once all groups are converted and stored. `former_row` is the
+    /// predecessor's metadata row.
+    ///
+    /// # Errors
+    /// Fails if that row is not of the predecessor's definition.
+    pub fn replay(
+        self,
+        former_row: &[u8],
+        from: Offset,
+        limits: Limits,
+    ) -> Result<Replay, CorruptState> {
+        let former = MetadataRow::decode(former_row, self.former_fingerprint)?;
+
+        // Keep the events away from everything that was inherited.
+        let mut definition = Definition::clone(&self.layout.definition);
+        if let Some(erased) = self.erased {
+            definition.filter = Some(erased);
+        } else {
+            for (column, source) in definition.aggregates.iter_mut().zip(&self.sources) {
+                if source.is_some() {
+                    column.filter = Some(Arc::new(Never));
+                }
+            }
+        }
+        // The view has passed these events, so it cannot park before one of them.
+        definition.options.on_error = OnError::Quarantine;
+
+        let row = MetadataRow {
+            fingerprint: definition.fingerprint,
+            next: from.min(former.next),
+            counts: Counts::default(),
+            groups: self.groups,
+            digest: self.digest,
+            ..former.clone()
+        };
+        let layout = Arc::new(Layout::new(Arc::new(definition))?);
+        Ok(Replay { state: ViewState::at(layout, row, limits)?, former })
+    }
+}
+
+/// The second pass of a [`Conversion`].
+#[derive(Debug)]
+pub struct Replay {
+    /// The state into which the caller folds the events up to [`Replay::end`]. The rows of its
+    /// checkpoints must not be stored.
+    pub state: ViewState,
+    former: MetadataRow,
+}
+
+impl Replay {
+    /// Returns the predecessor's offset.
+    #[must_use]
+    pub fn end(&self) -> Offset {
+        self.former.next
+    }
+
+    /// Returns the metadata row of the result, after the last checkpoint.
+    #[must_use]
+    pub fn finish(self) -> Vec<u8> {
+        // The predecessor has counted every event, but a new aggregate may have failed on some.
+        let mut counts = self.former.counts;
+        let failed = self.state.row.counts.quarantined.min(counts.folded);
+        counts.folded -= failed;
+        counts.quarantined += failed;
+        MetadataRow { counts, newest: self.former.newest, ..self.state.row.clone() }.encode()
+    }
+}
+
+/// The erased groups. As a filter, it passes those of their events that the view's filter passes.
+#[derive(Debug)]
+struct ErasedGroups {
+    hasher: KeyHasher,
+    keys: ErasedKeys,
+}
+
+impl Evaluate for ErasedGroups {
+    fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
+        let layout = &self.hasher.layout;
+        let mut values = Vec::new();
+        for place in &self.hasher.places {
+            values.push(layout.definition.groups[layout.order[*place]].expression.evaluate(rows)?);
+        }
+        let mut is_erased = Vec::with_capacity(rows.num_rows());
+        for row in 0..rows.num_rows() {
+            is_erased.push(self.keys.hashes.contains(&self.hasher.of_row(&values, row)?));
+        }
+        let is_erased = BooleanArray::from(is_erased);
+
+        let Some(filter) = &layout.definition.filter else { return Ok(Arc::new(is_erased)) };
+        let passes = filter.evaluate(rows)?;
+        let passes = passes.as_boolean_opt().ok_or_else(|| failed("a filter is not Boolean"))?;
+        Ok(Arc::new(and(&is_erased, passes).map_err(failed)?))
+    }
+}
+
+/// The filter that passes no event.
+#[derive(Debug)]
+struct Never;
+
+impl Evaluate for Never {
+    fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
+        Ok(Arc::new(BooleanArray::from(vec![false; rows.num_rows()])))
+    }
+}
+
+fn failed(error: impl std::fmt::Display) -> EvaluateError {
+    EvaluateError::new(error.to_string())
+}
