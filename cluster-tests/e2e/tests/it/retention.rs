@@ -35,3 +35,8 @@ async fn one_customer_is_erased_from_folds() -> Result<()> {
 async fn a_fold_gains_a_measure() -> Result<()> {
     run(&["unittest", "retention.test_measures"]).await
 }
+
+#[tokio::test]
+async fn windows_whose_events_are_gone_are_history() -> Result<()> {
+    run(&["unittest", "retention.test_windows"]).await
+}
