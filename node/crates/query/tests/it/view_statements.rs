@@ -422,7 +422,8 @@ async fn more_statements_of_the_examples() {
     }
 }
 
-/// Returns a world with a view `v` of three events, of which retention has deleted two.
+/// Returns a world with a view `v` of three events, of which retention has deleted two. They are
+/// older than the host's clock, which starts in 1970, so they move the watermark.
 async fn with_history(options: &str) -> (World, String) {
     let world = World::new();
     let query = "AS SELECT tumble(at, INTERVAL '1 hour') AS hour, count(*) AS n FROM t GROUP BY 1";
@@ -430,7 +431,7 @@ async fn with_history(options: &str) -> (World, String) {
         .script(&format!(
             "CREATE STREAM t (at TIMESTAMP) WITH (event_time = at, retention = '1 day'); \
          CREATE MATERIALIZED VIEW v {options} {query}; \
-         INSERT INTO t SELECT TIMESTAMP '2020-01-01 00:00:00' FROM generate_series(1, 3); \
+         INSERT INTO t SELECT TIMESTAMP '1969-01-01 00:00:00' FROM generate_series(1, 3); \
          SELECT * FROM v"
         ))
         .await;
@@ -492,10 +493,13 @@ async fn history_is_lost_only_with_consent() {
 }
 
 #[tokio::test]
-async fn a_view_that_forgets_before_its_stream_has_no_history() {
+async fn a_window_is_history_until_its_view_has_dropped_it() {
+    // The stream's events have expired while the watermark stood still.
     let (world, _) = with_history("WITH (retention = '22 hours', lateness = '1 hour')").await;
-    assert!(world.run("REBUILD VIEW v").await.unwrap().notices.is_empty());
-    let (world, _) = with_history("WITH (retention = '23 hours', lateness = '1 hour')").await;
     let error = world.run("REBUILD VIEW v").await.unwrap_err().to_string();
     assert!(error.contains("has deleted 2 of"), "{error}");
+
+    world.csv("INSERT INTO t VALUES (TIMESTAMP '1969-01-03 00:00:00')").await;
+    assert!(world.run("REBUILD VIEW v").await.unwrap().notices.is_empty());
+    assert_eq!(world.rows("SELECT n FROM v").await, "1\n");
 }

@@ -151,11 +151,8 @@ async fn audit_part(
     let counts_deleted = lineage.filter(|lineage| lineage.counts_deleted);
     let counts_deleted = counts_deleted.map(|_| "the view still counts deleted events".to_owned());
     let missing = missing(definition, &part, pin).or(counts_deleted);
-    let schema = definition.group_schema();
-    let state = concat_batches(&schema, &part.batches).map_err(broken)?;
-    let plan = part_plan(context, compiled, &maintained.stream, &snapshot_of(&part, pin))?;
-    let recomputed = compute(context, plan, &schema).await?;
-    let recomputed = retained(definition, &recomputed, &part)?;
+    let state = concat_batches(&definition.group_schema(), &part.batches).map_err(broken)?;
+    let recomputed = recompute(context, compiled, maintained, &part, pin).await?;
     let events = if missing.is_some() { Events::Remaining } else { Events::All };
     let compared = compare(definition, lineage, &state, &recomputed, events)?;
     let verdict = match &missing {
@@ -182,6 +179,57 @@ async fn audit_part(
     let detail = damage.or(missing).into_iter().chain(omitted).reduce(|a, b| format!("{a}; {b}"));
     let digest = digest_of(&state)?;
     Ok(Finding { part, groups, digest, differing: compared.differing, verdict, detail })
+}
+
+/// Returns true if the remaining events yield every group that a fold shows, with its values.
+pub(super) async fn is_reproducible(
+    context: &Context,
+    view: &View,
+    compiled: &CompiledView,
+    maintained: &Maintained,
+) -> Result<bool, SqlError> {
+    let definition = &maintained.definition;
+    let parts = context.host.audit_view(view).await?;
+    let ends = Frontier(parts.iter().map(|part| (part.partition, part.next)).collect());
+    let freshness = Freshness::AsOf(vec![(maintained.stream.id, ends)]);
+    let pins = context.host.pin(&maintained.stream, &freshness).await?;
+
+    // A read omits a window as soon as any partition has dropped it.
+    let watermark = parts.iter().filter_map(|part| part.watermark).max();
+    for part in parts {
+        let part = ViewPartition { watermark, ..part };
+        let pin = pins.iter().find(|pin| pin.partition == part.partition);
+        let pin = pin.ok_or_else(|| SqlError::internal("a partition was not pinned"))?;
+        if pin.start <= part.start {
+            continue;
+        }
+        if part.damage.is_some() {
+            return Ok(false);
+        }
+        let state = concat_batches(&definition.group_schema(), &part.batches).map_err(broken)?;
+        let shown = retained(definition, &state, &part)?;
+        if shown.num_rows() == 0 {
+            continue;
+        }
+        let recomputed = recompute(context, compiled, maintained, &part, pin).await?;
+        if !compare(definition, None, &shown, &recomputed, Events::All)?.differing.is_empty() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Computes the groups of a partition from those of its folded events that still exist.
+async fn recompute(
+    context: &Context,
+    compiled: &CompiledView,
+    maintained: &Maintained,
+    part: &ViewPartition,
+    pin: &PartitionPin,
+) -> Result<RecordBatch, SqlError> {
+    let plan = part_plan(context, compiled, &maintained.stream, &snapshot_of(part, pin))?;
+    let groups = compute(context, plan, &maintained.definition.group_schema()).await?;
+    retained(&maintained.definition, &groups, part)
 }
 
 /// Plans the maintained part of a view over the events of a snapshot.

@@ -41,7 +41,7 @@ pub(super) async fn start_notices(
     let Some(holds) = context.host.view_holds() else { return notices };
     let freshness = Freshness::AtLeast(Vec::new());
     for stream in &plan.streams {
-        let expires = stream.definition.retention.is_some() || holds.has_released(stream.id);
+        let expires = super::history::may_have_expired(stream) || holds.has_released(stream.id);
         if !expires || stream.definition.schema.is_table() {
             continue;
         }

@@ -2,16 +2,18 @@
 //!
 //! A new generation folds the events that the stream still retains. The effect of older events
 //! exists only in the current state, and is lost unless the new generation inherits that state.
+//!
+//! The settings do not tell whether a window still has its events: a retention may have been
+//! shorter, and a quiet stream expires while its views' windows stay. So those are compared.
 
-use std::time::Duration;
-
+use alluvium_core::stream::Stream;
 use alluvium_core::view::{View, ViewDefinition};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::view::HistoryLoss;
 use alluvium_views::fold::WindowKind;
 use alluvium_views::plan::Maintained;
 
-use super::dataflow_history;
+use super::{audit, dataflow_history};
 use crate::context::Context;
 use crate::host::Freshness;
 use crate::views::CompiledView;
@@ -59,7 +61,11 @@ pub(crate) async fn check_rebuild(
     known: &CompiledView,
     loss: HistoryLoss,
 ) -> Result<Vec<String>, SqlError> {
-    let lost = self::deleted(context, view, known).await?;
+    let lost = match loss {
+        HistoryLoss::Refused => self::deleted(context, view, known).await?,
+        // With consent, a rebuild does not wait for the view or its events to be read.
+        HistoryLoss::Accepted => expired(context, view, known).await?,
+    };
     let notice = lost.map(|lost| lost.of(view).lose(loss)).transpose()?;
     let mut notices = Vec::from_iter(notice);
     notices.extend(dataflow_history::check_readers(context, &view.definition.name, loss)?);
@@ -140,17 +146,31 @@ async fn deleted(
     view: &View,
     known: &CompiledView,
 ) -> Result<Option<Lost>, SqlError> {
+    let Some(lost) = expired(context, view, known).await? else { return Ok(None) };
+    let Some(part) = known.maintained.as_ref().filter(|part| drops_windows(part)) else {
+        return Ok(Some(lost));
+    };
+    // A view that cannot be compared must remain replaceable, with consent.
+    let is_covered = Box::pin(audit::is_reproducible(context, view, known, part)).await;
+    Ok((!is_covered.unwrap_or(false)).then_some(lost))
+}
+
+/// Returns the events that the view has read and retention has deleted, if there are any.
+async fn expired(
+    context: &Context,
+    view: &View,
+    known: &CompiledView,
+) -> Result<Option<Lost>, SqlError> {
     if view.definition.options.dataflow {
         let deleted = dataflow_history::deleted(context, view);
         return Ok(deleted.map(|(stream, events)| Lost { stream, events, carries_over: false }));
     }
-    let Some(part) = known.maintained.as_ref().filter(|part| outlives_events(part)) else {
-        return Ok(None);
-    };
-    // Without a retention no event expires now, so any replica knows which ones have.
-    let freshness = match part.stream.definition.retention {
-        Some(_) => Freshness::Linearizable,
-        None => Freshness::AtLeast(Vec::new()),
+    let Some(part) = &known.maintained else { return Ok(None) };
+    // A replica that lags may not know yet which events have expired.
+    let freshness = if may_have_expired(&part.stream) {
+        Freshness::Linearizable
+    } else {
+        Freshness::AtLeast(Vec::new())
     };
     let pins = context.host.pin(&part.stream, &freshness).await?;
     if pins.iter().all(|pin| pin.start.0 == 0) {
@@ -198,20 +218,15 @@ impl Deleted<'_> {
     }
 }
 
-/// Returns true if the view's groups can include events that the stream's retention has deleted.
-fn outlives_events(part: &Maintained) -> bool {
-    // The stream may have had a retention.
-    let Some(kept) = part.stream.definition.retention else { return true };
-    let options = &part.definition.options;
-    let (Some(window), Some(retention)) = (part.definition.window, options.retention) else {
-        return true;
-    };
-    let length = match window.kind {
-        WindowKind::Tumble { size } | WindowKind::Zoned { size } | WindowKind::Hop { size, .. } => {
-            size.unsigned_abs()
-        }
-        // A session has no maximum length.
-        WindowKind::Session { .. } => return true,
-    };
-    kept < retention.saturating_add(options.lateness).saturating_add(Duration::from_micros(length))
+/// Returns true if events of the stream may have expired. Any `ALTER` may have removed a retention.
+pub(super) fn may_have_expired(stream: &Stream) -> bool {
+    stream.definition.retention.is_some() || stream.definition.schema.version() != 0
+}
+
+/// Returns true if a fold drops its old windows, and so may have dropped all with deleted events.
+fn drops_windows(part: &Maintained) -> bool {
+    let kind = part.definition.window.map(|window| window.kind);
+    // The events do not tell which sessions have been dropped.
+    let has_length = kind.is_some_and(|kind| !matches!(kind, WindowKind::Session { .. }));
+    has_length && part.definition.options.retention.is_some()
 }
