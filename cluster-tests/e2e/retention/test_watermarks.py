@@ -121,3 +121,47 @@ class Watermarks(unittest.TestCase):
         self.addCleanup(rows.close)
         sites = (row[1] for row in rows if row[0] == "upsert")
         self.assertCountEqual(itertools.islice(sites, 12), range(12))
+
+    def test_a_fold_leaves_out_a_silent_partition_and_loses_no_event(self) -> None:
+        node = self.enterContext(Node())
+        node.sql(BEATS)
+        node.sql(f"CREATE MATERIALIZED VIEW sent AS {PER_MINUTE} EMIT FINAL AFTER '1 second'")
+        node.sql(OLD_BEATS)
+        node.sql(f"INSERT INTO beats VALUES (0, to_timestamp({START + 3600}))")
+        session = self.enterContext(node.connect())
+        rows = session.cursor().stream("SUBSCRIBE TO sent FROM SNAPSHOT")
+        self.addCleanup(rows.close)
+        counts = ((row[1], row[3]) for row in rows if row[0] == "upsert")
+        self.assertCountEqual(itertools.islice(counts, 12), [(site, 1) for site in range(12)])
+
+        # The partition that was left out gets an event for a window that was sent.
+        [(site, partition)] = node.sql(
+            "SELECT site, _partition FROM beats WHERE _partition NOT IN "
+            "(SELECT _partition FROM beats WHERE site = 0) ORDER BY 2, 1 LIMIT 1"
+        )
+        held_by = node.sql("SELECT DISTINCT held_by FROM system.views WHERE view = 'sent'")
+        self.assertEqual(held_by, [(f"partition {partition} of beats",)])
+        node.sql(f"INSERT INTO beats VALUES ({site}, to_timestamp({START}))")
+        self.assertEqual(next(counts), (site, 2))
+
+    def test_a_dataflow_names_the_partition_that_it_waits_for(self) -> None:
+        node = self.enterContext(Node())
+        node.sql(BEATS)
+        for view, more, warns in [("v", "", True), ("w", ", idle_after = 'forever'", False)]:
+            options = f"final_after = '1 second'{more}"
+            create = f"CREATE MATERIALIZED VIEW {view} WITH ({options}) AS {PER_MINUTE} EMIT FINAL"
+            self.assertEqual("set idle_after" in node.noticed(create)[1], warns)
+
+        # All partitions but the last move on.
+        beats = "INSERT INTO beats SELECT n, to_timestamp({}) FROM generate_series(0, 99) g (n)"
+        node.sql(beats.format(START))
+        node.sql(
+            f"INSERT INTO beats SELECT site, to_timestamp({START + 3600}) FROM beats "
+            "WHERE _partition < 3"
+        )
+        for view in "vw":
+            self.assertEqual(status(node, view, "held_by"), "partition 3 of beats")
+            self.assertEqual(node.sql(f"TABLE {view}"), [])
+        node.sql(beats.format(START + 3600))
+        for view in "vw":
+            self.assertEqual(node.sql(f"SELECT count(*) FROM {view}"), [(100,)])

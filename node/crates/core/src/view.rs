@@ -10,6 +10,10 @@ use crate::lineage::Lineage;
 use crate::stream::Stream;
 use crate::time::Time;
 
+/// Maximum duration of an option, about a thousand years. Adding it to a present-day [`Time`]
+/// cannot overflow.
+pub const OPTION_DURATION_MAX: Duration = Duration::from_secs(365_250 * 24 * 3_600);
+
 /// Maximum length of a view's query text.
 pub const QUERY_BYTES_MAX: usize = 64 << 10;
 
@@ -44,11 +48,15 @@ pub struct ViewOptions {
     pub sharding: Option<Sharding>,
     /// The time by which the horizon of a dataflow trails its watermark. Older events expire.
     pub final_after: Option<Duration>,
-    /// The silence after which the watermark of a partition follows the clock.
+    /// The silence after which the watermark of a partition follows the clock. It may be
+    /// [`ViewOptions::FOREVER`].
     pub idle_after: Option<Duration>,
 }
 
 impl ViewOptions {
+    /// The value of `idle_after = 'forever'`, with which a view waits for every partition.
+    pub const FOREVER: Duration = OPTION_DURATION_MAX;
+
     /// Returns the time by which the horizon trails the watermark, if a dataflow with these options
     /// has one. A row that is sent as final or dropped must not change, so those options imply it.
     #[must_use]

@@ -111,6 +111,7 @@ impl Stepper<'_> {
                 let has_closed = self.move_closed_time(&mut progress, next.count);
                 let is_idle = next.count == 0 && !has_closed && settled == progress.settled;
                 if is_idle && self.time <= progress.time && !progress.usage.is_empty() {
+                    state.status().held_by = self.plan.slowest_partition(&progress);
                     state.reached(progress);
                     return Ok(state);
                 }

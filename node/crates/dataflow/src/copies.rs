@@ -124,6 +124,8 @@ pub struct CopyStatus {
     pub has_leftovers: bool,
     /// The number of times that its state was discarded.
     pub clear_count: u64,
+    /// The stream and the partition that held back its watermark when it last caught up.
+    pub held_by: Option<(String, PartitionNumber)>,
     /// The changes that its operators pass on.
     pub rates: Rates,
     /// The time for which upkeep has been trying to catch up. [`Dataflows::statuses`] sets it.

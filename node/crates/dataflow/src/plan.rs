@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use alluvium_core::ids::PartitionNumber;
 use alluvium_core::stream::Stream;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{Graph, Index, Output, Progress, SortKey, StorageError, Stored};
+use alluvium_views::dataflow::{
+    Graph, Index, Operator, Output, Progress, SortKey, StorageError, Stored,
+};
 
 use crate::bound::StateBound;
 
@@ -67,6 +70,28 @@ impl DataflowPlan {
             None => (first(StateBound::NeedsHorizon)?, "set final_after to free it"),
         };
         Some(format!("nothing bounds the state of view \"{view}\", at {operator}: {remedy}"))
+    }
+
+    /// Returns the warning for a view without `idle_after` whose watermark one of several
+    /// partitions can stop.
+    pub fn silence_notice(&self, view: &str) -> Option<String> {
+        let partitions = self.graph.nodes.iter().map(|node| match &node.operator {
+            Operator::Gate(gate) if gate.delays.idle_after.is_none() => gate.partitions,
+            _ => 0,
+        });
+        (1 < partitions.max()?).then(|| {
+            format!(
+                "one silent or empty partition stops the watermark of view \"{view}\", and \
+                 held_by in system.views names it: for live events, set idle_after"
+            )
+        })
+    }
+
+    /// Returns the stream and the partition that hold back the watermark, if the view has one.
+    pub fn slowest_partition(&self, progress: &Progress) -> Option<(String, PartitionNumber)> {
+        let (source, partition) = progress.marks.slowest_partition(&self.graph)?;
+        let stream = &self.streams[self.scans[source].stream];
+        Some((stream.definition.name.clone(), PartitionNumber(partition)))
     }
 
     /// Returns true if the state with this progress is that of the plan, with just its indexes.

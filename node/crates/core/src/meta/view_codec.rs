@@ -24,15 +24,13 @@ use crate::ids::{StreamId, ViewId};
 use crate::index::{decode_indexes, encode_indexes};
 use crate::time::Time;
 use crate::view::Sharding;
-use crate::view::{Dialect, OnError, QUERY_BYTES_MAX, View, ViewDefinition, ViewOptions};
+use crate::view::{
+    Dialect, OPTION_DURATION_MAX, OnError, QUERY_BYTES_MAX, View, ViewDefinition, ViewOptions,
+};
 
 /// Maximum number of streams and views that one view reads: more than any practical join, yet cheap
 /// to scan on every catalog change.
 pub const READS_MAX: usize = 64;
-
-/// Maximum duration of an option, about a thousand years. Adding it to a present-day [`Time`]
-/// cannot overflow.
-pub const OPTION_DURATION_MAX: Duration = Duration::from_secs(365_250 * 24 * 3_600);
 
 const READ_BYTES_MIN: usize = 5;
 const QUARANTINE: u8 = 1;

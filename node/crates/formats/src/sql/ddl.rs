@@ -7,7 +7,7 @@ use alluvium_core::meta::split_table_name;
 use alluvium_core::schema::table::HISTORY_DEFAULT;
 use alluvium_core::schema::{Column, ColumnType, Computed, InputPolicy, UnknownFields};
 use alluvium_core::stream::{StreamDefinition, Survive};
-use alluvium_core::view::{Dialect, OnError, ViewDefinition};
+use alluvium_core::view::{Dialect, OnError, ViewDefinition, ViewOptions};
 
 use crate::names::is_reserved;
 
@@ -122,7 +122,7 @@ pub fn create_view(definition: &ViewDefinition) -> String {
     let ViewDefinition { name, query, materialized, options, dialect, .. } = definition;
     let kind = if *materialized { "MATERIALIZED VIEW" } else { "VIEW" };
     let length = |length| {
-        let text = retention_text(Some(length));
+        let text = retention_text(Some(length).filter(|length| *length != ViewOptions::FOREVER));
         text_of(if text.is_empty() { "0 seconds" } else { &text })
     };
     let lateness = Some(options.lateness).filter(|lateness| !lateness.is_zero());

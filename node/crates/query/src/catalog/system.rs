@@ -348,6 +348,11 @@ fn view_notice(row: &ViewRow) -> Option<String> {
     outdated.into_iter().chain(suspect).reduce(|first, second| format!("{first}; {second}"))
 }
 
+fn held_by(row: &ViewRow) -> Option<String> {
+    let (stream, partition) = row.held_by.as_ref()?;
+    Some(format!("partition {} of {stream}", partition.0))
+}
+
 fn views(rows: &[ViewRow]) -> Result<RecordBatch, SqlError> {
     let count = |field: fn(&ViewRow) -> u64| big(rows.iter().map(|row| signed(field(row))));
     Rows::default()
@@ -369,6 +374,7 @@ fn views(rows: &[ViewRow]) -> Result<RecordBatch, SqlError> {
         .add("id", count(|row| row.id))
         .add("time_zone", text(rows.iter().map(|row| row.time_zone.clone())))
         .add("notice", maybe_text(rows.iter().map(view_notice)))
+        .add("held_by", maybe_text(rows.iter().map(held_by)))
         .build()
 }
 

@@ -262,6 +262,8 @@ pub struct ViewRow {
     pub quarantined: u64,
     /// The event time before which no more events are expected.
     pub watermark: Option<Time>,
+    /// The stream and the partition with the lowest watermark of the view.
+    pub held_by: Option<(String, PartitionNumber)>,
     /// The most recent error.
     pub last_error: Option<String>,
     /// The id of this generation of the view.

@@ -41,6 +41,7 @@ impl Streams {
                     expired: progress.counts.expired,
                     quarantined: progress.counts.quarantined,
                     watermark: progress.watermark.map(Time),
+                    held_by: None,
                     last_error: folding.parked.clone(),
                     id: kept.entry.current.id.0,
                     time_zone: kept.entry.current.definition.dialect.time_zone().into(),

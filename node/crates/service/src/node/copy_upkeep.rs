@@ -15,6 +15,7 @@ use alluvium_core::view::View;
 use alluvium_dataflow::copies::{CopyStatus, Dataflows};
 use alluvium_query::SqlError;
 use alluvium_runtime::partition::Serving;
+use alluvium_views::dataflow::Closed;
 use futures::future::select_all;
 use tokio::sync::watch;
 
@@ -144,7 +145,7 @@ impl CopyUpkeep {
             self.has_subscribers = found.unwrap_or(self.has_subscribers);
             return Due::After(if self.has_subscribers { URGENT_INTERVAL } else { BATCH_INTERVAL });
         }
-        if progress.time.is_some() || assignment.view.definition.options.idle_after.is_some() {
+        if progress.time.is_some() || progress.marks.closed != Closed::default() {
             return Due::OnEvents(Some(TIME_INTERVAL));
         }
         Due::OnEvents(lag.has_remote.then_some(POLL_INTERVAL))

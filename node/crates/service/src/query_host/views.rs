@@ -275,7 +275,7 @@ impl NodeHost {
     /// Completes a row with the status of a copy.
     fn dataflow_row(&self, row: ViewRow, shard: u32, copy: CopyStatus) -> ViewRow {
         let lag = Lag::of(&self.streams, &copy, self.cluster.clock().physical());
-        let CopyStatus { progress, is_built, error, .. } = copy;
+        let CopyStatus { progress, is_built, error, held_by, .. } = copy;
         let last_error = row.last_error.clone().or(error);
         let state = match &last_error {
             Some(reason) => format!("parked: {reason}"),
@@ -294,6 +294,7 @@ impl NodeHost {
             folded: events - progress.marks.expired,
             expired: progress.marks.expired,
             watermark: progress.marks.watermark,
+            held_by,
             quarantined: progress.quarantined.unsigned_abs(),
             last_error,
             ..row
@@ -327,7 +328,12 @@ impl NodeHost {
                 ..unfolded_row(served)
             },
         });
-        rows.collect()
+        let rows = Vec::from_iter(rows);
+
+        // A partition without events does not hold back the watermark of a fold.
+        let watermarks = rows.iter().filter_map(|row| Some((row.watermark?, row.partition)));
+        let held_by = watermarks.min().map(|(_, partition)| (name.clone(), partition));
+        rows.into_iter().map(|row| ViewRow { held_by: held_by.clone(), ..row }).collect()
     }
 
     pub(super) fn rows_of_quarantine(&self) -> Result<Vec<QuarantineRow>, HostError> {
@@ -499,6 +505,7 @@ fn blank_row(view: &View) -> ViewRow {
         expired: 0,
         quarantined: 0,
         watermark: None,
+        held_by: None,
         last_error: None,
         id: view.id.0,
         time_zone: view.definition.dialect.time_zone().into(),

@@ -381,10 +381,10 @@ impl ViewReader for NodeViewReader {
 }
 
 fn finish(gathered: Gathered) -> Result<GroupsRead, HostError> {
-    let Gathered { groups, frontier, watermark, quarantined, .. } = gathered;
+    let Gathered { groups, frontier, watermark, watermarks, quarantined, .. } = gathered;
     let groups = groups.finish_in_parts();
     let groups = groups.map_err(|error| HostError::Invalid { reason: error.to_string() })?;
-    Ok(GroupsRead { groups, frontier, watermark, quarantined })
+    Ok(GroupsRead { groups, frontier, watermark, watermarks, quarantined })
 }
 
 fn offset(frontier: &Frontier, partition: PartitionNumber) -> Offset {

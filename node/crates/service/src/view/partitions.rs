@@ -316,6 +316,8 @@ pub(crate) struct Gathered {
     /// The lowest watermark among the partitions that have one, so that an empty partition does not
     /// hold it back.
     pub watermark: Option<i64>,
+    /// The watermarks of those partitions.
+    pub watermarks: BTreeMap<PartitionNumber, i64>,
     /// The number of events before the frontier that the view has quarantined.
     pub quarantined: u64,
 }
@@ -328,6 +330,7 @@ impl Gathered {
             frontier: Frontier::default(),
             remote_boundaries: BTreeMap::new(),
             watermark: None,
+            watermarks: BTreeMap::new(),
             quarantined: 0,
         }
     }
@@ -342,6 +345,7 @@ impl Gathered {
     ) {
         self.frontier.0.insert(partition, next);
         self.watermark = [self.watermark, watermark].into_iter().flatten().min();
+        self.watermarks.extend(watermark.map(|time| (partition, time)));
         self.quarantined += quarantined;
     }
 

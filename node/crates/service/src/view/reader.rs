@@ -70,6 +70,8 @@ pub struct GroupsRead {
     pub frontier: Frontier,
     /// The view's watermark in microseconds. No earlier event time is expected.
     pub watermark: Option<i64>,
+    /// The watermarks of the partitions that have one.
+    pub watermarks: BTreeMap<PartitionNumber, i64>,
     /// The number of events before the frontier that the view has quarantined.
     pub quarantined: u64,
 }
@@ -96,7 +98,7 @@ impl GroupsRead {
             removed: Vec::new(),
             frontier: self.frontier.clone(),
             watermark: self.watermark,
-            watermarks: BTreeMap::new(),
+            watermarks: self.watermarks.clone(),
         })
     }
 }

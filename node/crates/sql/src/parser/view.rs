@@ -3,7 +3,7 @@
 //! ```text
 //! CREATE [OR REPLACE] MATERIALIZED VIEW [IF NOT EXISTS] name [(column, …)]
 //!     [WITH (retention = '90 days', lateness = '1 minute', emit_final_after = '5 minutes',
-//!            final_after = '5 minutes', idle_after = '1 minute',
+//!            final_after = '5 minutes', idle_after = '1 minute' | 'forever',
 //!            on_error = 'quarantine' | 'park', accept_history_loss = true,
 //!            time_zone = 'Europe/Berlin', dialect = 'postgres' | 'original')]
 //!     AS SELECT … [EMIT FINAL [AFTER '5 minutes']] [WITH DATA]
@@ -346,6 +346,9 @@ fn options(given: Vec<(String, String)>) -> Result<ViewOptions, SqlError> {
             "lateness" => options.lateness = length(&key, &value)?,
             "emit_final_after" => options.emit_final_after = Some(length(&key, &value)?),
             "final_after" => options.final_after = Some(length(&key, &value)?),
+            "idle_after" if value.eq_ignore_ascii_case("forever") => {
+                options.idle_after = Some(ViewOptions::FOREVER);
+            }
             "idle_after" => options.idle_after = Some(length(&key, &value)?),
             "dataflow" => {
                 options.dataflow = value.to_lowercase().parse().map_err(|_| {

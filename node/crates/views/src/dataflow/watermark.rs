@@ -33,7 +33,7 @@ use arrow::datatypes::{Int32Type, Int64Type, TimestampMicrosecondType};
 use arrow::error::ArrowError;
 
 use super::changes::Changes;
-use super::graph::{Graph, Operator};
+use super::graph::{Graph, NodeId, Operator};
 use crate::fold::watermark::{allowance, mark};
 
 /// The options of a view that decide its watermarks and horizons.
@@ -93,6 +93,14 @@ struct PartitionMark {
     newest: Option<Time>,
     /// The append time of the last event.
     appended_at: Time,
+}
+
+/// The watermark and the horizon of one partition at one gate.
+struct Position {
+    gate: NodeId,
+    partition: u32,
+    watermark: Option<Time>,
+    horizon: Option<Time>,
 }
 
 impl Gate {
@@ -185,20 +193,39 @@ impl Marks {
         self.partitions.get(&key).copied().unwrap_or(empty)
     }
 
-    /// Moves the watermark and the horizon of the view to the lowest of its partitions.
-    pub(super) fn advance(&mut self, graph: &Graph) {
-        let Some((_, Gate { delays, .. })) = graph.gates().next() else { return };
-        let mut newest = Vec::new();
+    /// Returns the marks of each partition of each gate.
+    fn positions(&self, graph: &Graph) -> Vec<Position> {
+        let mut positions = Vec::new();
         for (node, gate) in graph.gates() {
             for partition in 0..gate.partitions {
-                newest.push(gate.newest_at(self.partition((node, partition)), self.closed.until));
+                let newest = gate.newest_at(self.partition((node, partition)), self.closed.until);
+                let watermark = newest.map(|time| time.before(gate.delays.lateness));
+                let horizon = watermark.map(|time| time.before(gate.delays.final_after));
+                positions.push(Position { gate: usize::from(node), partition, watermark, horizon });
             }
         }
+        positions
+    }
 
+    /// Moves the watermark and the horizon of the view to the lowest of its partitions.
+    pub(super) fn advance(&mut self, graph: &Graph) {
         // A partition without a watermark sorts first, and leaves the view without one.
-        let lowest = newest.into_iter().min().flatten();
-        self.watermark = self.watermark.max(lowest.map(|time| time.before(delays.lateness)));
-        self.horizon = self.watermark.map(|time| time.before(delays.final_after));
+        let positions = self.positions(graph);
+        let watermark = positions.iter().map(|it| it.watermark).min().flatten();
+        let horizon = positions.iter().map(|it| it.horizon).min().flatten();
+        self.watermark = self.watermark.max(watermark);
+        self.horizon = self.horizon.max(horizon);
+    }
+
+    /// Returns the partition with the lowest watermark: the index of its source, and its number.
+    #[must_use]
+    pub fn slowest_partition(&self, graph: &Graph) -> Option<(usize, u32)> {
+        let slowest = self.positions(graph).into_iter().min_by_key(|it| it.watermark)?;
+        let input = graph.nodes[slowest.gate].inputs[0];
+        let Operator::Source(source) = graph.nodes[input].operator else {
+            unreachable!("a gate follows a source")
+        };
+        Some((source, slowest.partition))
     }
 
     pub(super) fn encode(&self, writer: &mut Writer) {

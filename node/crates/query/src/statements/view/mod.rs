@@ -117,6 +117,9 @@ pub(crate) async fn create_view(
     definition.options.dataflow = compiled.dataflow.is_some();
     done.notices.extend(cost_notice(&definition, &compiled)?);
     done.notices.extend(compiled.dataflow.as_ref().and_then(|plan| plan.growth_notice(&name)));
+    if definition.options.idle_after.is_none() {
+        done.notices.extend(compiled.dataflow.as_ref().and_then(|plan| plan.silence_notice(&name)));
+    }
     done.notices.extend(compiled.dataflow.iter().flat_map(|plan| temporal_readers::notices(plan)));
     if compiled.is_outdated {
         done.notices.push(outdated_notice(&name));

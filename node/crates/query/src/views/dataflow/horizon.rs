@@ -21,7 +21,8 @@ use super::lags::is_time;
 /// Returns the options of the horizon, if a view has one.
 pub(super) fn delays_of(options: &ViewOptions) -> Option<Delays> {
     let final_after = options.horizon_delay()?;
-    Some(Delays { lateness: options.lateness, final_after, idle_after: options.idle_after })
+    let idle_after = options.idle_after.filter(|idle_after| *idle_after != ViewOptions::FOREVER);
+    Some(Delays { lateness: options.lateness, final_after, idle_after })
 }
 
 impl Builder<'_> {

@@ -268,6 +268,7 @@ impl ViewReader for FakeReader {
             groups: merge.finish_in_parts().unwrap(),
             frontier,
             watermark: self.watermark(),
+            watermarks: Default::default(),
             quarantined: 0,
         })
     }
