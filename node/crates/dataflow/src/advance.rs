@@ -229,6 +229,7 @@ impl Stepper<'_> {
             writes_subtotals: GRAPH_FINGERPRINTS <= self.host.cluster_version(),
             stop: Arc::clone(&state.stop),
             mutant: self.dataflows.mutant,
+            sweep_mutant: self.dataflows.sweep_mutant,
         };
         let plan = Arc::clone(self.plan);
         let dataflows = Arc::clone(&self.dataflows);

@@ -11,7 +11,7 @@ use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::{Clock, Time};
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{self, Mutant, Operator, Progress, StorageError};
+use alluvium_views::dataflow::{self, Mutant, Operator, Progress, StorageError, SweepMutant};
 use arrow::array::{ArrayRef, RecordBatch};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, mpsc};
@@ -54,6 +54,7 @@ pub struct Dataflows {
     pub(crate) step_events_max: u64,
     pub(crate) slice_bytes_max: usize,
     pub(crate) mutant: Option<Mutant>,
+    pub(crate) sweep_mutant: Option<SweepMutant>,
     clock: Option<Timer>,
 }
 
@@ -149,6 +150,7 @@ impl Dataflows {
             leases: Mutex::default(),
             relays: Mutex::default(),
             mutant: None,
+            sweep_mutant: None,
             clock: None,
         }
     }
@@ -191,6 +193,12 @@ impl Dataflows {
     #[must_use]
     pub fn with_mutant(self, mutant: Mutant) -> Dataflows {
         Dataflows { mutant: Some(mutant), ..self }
+    }
+
+    /// Makes the sweeps of views with a horizon faulty. Only tests call it.
+    #[must_use]
+    pub fn with_sweep_mutant(self, mutant: SweepMutant) -> Dataflows {
+        Dataflows { sweep_mutant: Some(mutant), ..self }
     }
 
     /// Returns the copy of a shard, which is created on first use.

@@ -3,10 +3,16 @@
 //! state must equal that of a rebuild byte for byte.
 
 use std::collections::BTreeMap;
+use std::convert::identity;
+use std::panic::AssertUnwindSafe;
 
+use alluvium_core::time::Time;
+use alluvium_dataflow::copies::Dataflows;
 use alluvium_dataflow::feed::Update;
 use alluvium_query::ErrorKind::{InvalidArgument, Unsupported};
 use alluvium_query::host::CatalogHost;
+use alluvium_views::dataflow::Operator;
+use futures::FutureExt;
 
 use crate::view_properties::Rng;
 use crate::world::World;
@@ -117,7 +123,10 @@ async fn append(world: &World, rng: &mut Rng, round: u64) {
     }
 }
 
-async fn check(query: &str, seed: u64) {
+/// Puts a mutant into the dataflows of a host, or leaves them as they are.
+type Fault = fn(Dataflows) -> Dataflows;
+
+async fn check(query: &str, seed: u64, fault: Fault) {
     let mut rng = Rng::new(seed);
     let has_idle_after = seed & 1 == 1;
     let is_final = seed & 2 == 2;
@@ -143,7 +152,7 @@ async fn check(query: &str, seed: u64) {
         let events = 1 + rng.below(12);
         let slice_bytes = [1, 600, usize::MAX][rng.below(3) as usize];
         world.host.restart_dataflows_with(|all| {
-            all.with_step_events(events).with_slice_bytes(slice_bytes)
+            fault(all).with_step_events(events).with_slice_bytes(slice_bytes)
         });
         let before = std::mem::replace(&mut shown, maintained(&world).await);
         let a = passing(&world, "a", has_idle_after).await;
@@ -162,7 +171,7 @@ async fn check(query: &str, seed: u64) {
     // One large step gives the same state.
     let store = world.host.store_of("v");
     let stepped = std::mem::take(&mut *store.contents());
-    world.host.restart_dataflows_with(|all| all);
+    world.host.restart_dataflows_with(fault);
     maintained(&world).await;
     let rebuilt = store.contents().clone();
     assert_eq!(stepped.entries, rebuilt.entries, "{case}");
@@ -181,9 +190,40 @@ async fn check(query: &str, seed: u64) {
 async fn freeing_changes_no_result_and_steps_do_not_show() {
     for (number, query) in (0..).zip(QUERIES) {
         for variant in 0..4 {
-            check(query, 4 * number + variant).await;
+            check(query, 4 * number + variant, identity).await;
         }
     }
+}
+
+/// Returns true if one of the cases that pass without the fault fails with it.
+async fn is_caught(fault: Fault) -> bool {
+    for (number, query) in (0..).zip(QUERIES) {
+        for variant in 0..4 {
+            let case = AssertUnwindSafe(check(query, 4 * number + variant, fault));
+            if case.catch_unwind().await.is_err() {
+                return true;
+            }
+        }
+    }
+    false
+}
+
+#[tokio::test]
+async fn a_mutant_of_the_gate_is_caught() {
+    let expires_one_more: Fault = |all| {
+        all.with_mutant(|operator, output| {
+            if matches!(operator, Operator::Gate(_)) && output.weights.pop().is_some() {
+                output.rows = output.rows.slice(0, output.weights.len());
+            }
+        })
+    };
+    assert!(is_caught(expires_one_more).await);
+}
+
+#[tokio::test]
+async fn a_mutant_of_the_schedules_is_caught() {
+    let sweeps_early: Fault = |all| all.with_sweep_mutant(|horizon| Time(horizon.0 + 2 * SECOND));
+    assert!(is_caught(sweeps_early).await);
 }
 
 #[tokio::test]

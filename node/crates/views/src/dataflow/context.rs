@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use alluvium_core::time::Time;
 use arrow::error::ArrowError;
 
 use super::changes::Changes;
@@ -32,10 +33,15 @@ pub struct Limits {
     pub stop: Arc<AtomicBool>,
     /// Only tests set it, to show that they detect a faulty operator.
     pub mutant: Option<Mutant>,
+    /// The same for the schedules of a view with a horizon.
+    pub sweep_mutant: Option<SweepMutant>,
 }
 
 /// Alters the output of an operator.
 pub type Mutant = fn(&Operator, &mut Changes);
+
+/// Alters the horizon up to which a sweep takes the entries of schedules.
+pub type SweepMutant = fn(Time) -> Time;
 
 /// The reason a step had no effect.
 #[derive(Debug, thiserror::Error)]
@@ -70,6 +76,11 @@ pub(super) struct Context<'a> {
 impl<'a> Context<'a> {
     pub fn new(limits: &'a Limits) -> Context<'a> {
         Context { limits, spent: 0, quarantined: BTreeMap::new() }
+    }
+
+    /// Returns the time up to which a sweep goes. Only a mutant makes it differ from `horizon`.
+    pub fn sweep_end(&self, horizon: Time) -> Time {
+        self.limits.sweep_mutant.map_or(horizon, |mutant| mutant(horizon))
     }
 
     /// Accounts for memory that is about to be used, and checks that the step may go on.

@@ -146,6 +146,7 @@ impl<'a> Expiring<'a> {
         if progress.deferred.last() == Some(&SWEEP)
             && let Some(horizon) = progress.marks.horizon
         {
+            let horizon = context.sweep_end(horizon);
             let bytes_max = context.slice_bytes().min(context.bytes_left() / SWEPT_SHARE).max(1);
             let mut bytes_left = bytes_max;
             expiring.free(stored, horizon, &mut bytes_left, progress, writes)?;

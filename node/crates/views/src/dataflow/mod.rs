@@ -75,7 +75,7 @@ pub use self::band::{Band, BandLimit};
 pub use self::calls::Call;
 pub use self::changes::{Changes, canonical, conform, nullable};
 pub use self::codec::SortKey;
-pub use self::context::{Limits, Mutant, StepError};
+pub use self::context::{Limits, Mutant, StepError, SweepMutant};
 pub use self::expiry::{Expiry, Outlet};
 pub use self::fingerprint::StoredFingerprint;
 pub use self::graph::{Graph, Node, NodeId, Operator};
