@@ -23,7 +23,7 @@ async fn no_statement_discards_history_silently() -> Result<()> {
 
 #[tokio::test]
 async fn watermarks_free_state_and_close_windows() -> Result<()> {
-    run(&["unittest", "retention.test_watermarks"]).await
+    run(&["unittest", "retention.test_watermarks", "retention.test_final_windows"]).await
 }
 
 #[tokio::test]

@@ -275,6 +275,7 @@ impl Base {
         }
         validation::deterministic(&plan, &task.definition.dialect)?;
         let as_dataflow = || self.dataflow(&state, &plan, reads.clone(), task);
+        let emits_final = task.definition.options.emit_final_after.is_some();
         match analysis::shape(&plan)? {
             Shape::NoEvents if reads.is_empty() => Err(SqlError::unsupported(
                 "this query reads no stream and no view, so there is nothing to maintain: use \
@@ -289,8 +290,9 @@ impl Base {
                     Ok(built) if has_final_sessions(&built, task.definition) => as_dataflow(),
                     Ok(built) => Self::finishing(&state, plan, &part, built, reads),
                     // A dataflow may do what a fold cannot, such as a subquery below the aggregate.
+                    // It also knows more kinds of windows.
                     Err(error)
-                        if error.kind() == ErrorKind::Unsupported
+                        if (error.kind() == ErrorKind::Unsupported || emits_final)
                             && task.definition.folds.is_none() =>
                     {
                         as_dataflow().or(Err(error))
@@ -298,6 +300,7 @@ impl Base {
                     Err(error) => Err(error),
                 }
             }
+            Shape::NoEvents if emits_final => as_dataflow(),
             Shape::NoEvents => {
                 validation::without_options(task.definition)?;
                 Ok(at_read(plan, reads))

@@ -243,10 +243,9 @@ pub(crate) fn unique_columns(plan: &LogicalPlan) -> Result<(), SqlError> {
 /// Rejects the options of a fold for a view that is computed at read time.
 pub(crate) fn without_options(definition: &ViewDefinition) -> Result<(), SqlError> {
     let options = &definition.options;
-    if options.retention.is_some() || options.emit_final_after.is_some() {
+    if options.retention.is_some() {
         return Err(SqlError::invalid(
-            "this view has no state of its own: set retention and EMIT FINAL AFTER on the views \
-             that it reads",
+            "this view has no state of its own: set retention on the views that it reads",
         ));
     }
     if options.idle_after.is_some() {

@@ -25,7 +25,7 @@ const DELAY: i64 = 3 * SECOND;
 const IDLE_AFTER: i64 = 4 * SECOND;
 
 /// Queries over the streams `$a` and `$b`, all of whose state a horizon frees.
-const QUERIES: [&str; 11] = [
+const QUERIES: [&str; 18] = [
     "SELECT k, tumble(at, INTERVAL '3 seconds') AS w, count(DISTINCT id % 3) AS n, max(id) AS m \
      FROM $a x GROUP BY 1, 2",
     "SELECT count(*) AS n FROM $a x GROUP BY tumble(at, INTERVAL '2 seconds')",
@@ -50,6 +50,25 @@ const QUERIES: [&str; 11] = [
     "SELECT p.k, p.w FROM (SELECT DISTINCT k, tumble(at, INTERVAL '3 seconds') AS w FROM $a x) p \
      JOIN (SELECT DISTINCT k, tumble(at, INTERVAL '3 seconds') AS w FROM $b y) q \
      ON p.k = q.k AND p.w = q.w",
+    // Full joins: on a range, on windows, and below a longer window.
+    "SELECT x.id, y.id AS other FROM $a x FULL JOIN $b y \
+     ON x.k = y.k AND y.at BETWEEN x.at AND x.at + INTERVAL '2 seconds'",
+    "SELECT k, w, n, m FROM (SELECT k, tumble(at, INTERVAL '3 seconds') AS w, count(*) AS n \
+     FROM $a x GROUP BY 1, 2) p FULL JOIN (SELECT k, tumble(at, INTERVAL '3 seconds') AS w, \
+     count(*) AS m FROM $b y GROUP BY 1, 2) q USING (k, w)",
+    "SELECT tumble(coalesce(x.at, y.at), INTERVAL '4 seconds') AS w, count(*) AS n \
+     FROM $a x FULL JOIN $b y ON x.k = y.k AND x.at = y.at GROUP BY 1",
+    // A union that leaves out its windows, and a rank in a window that is no column.
+    "SELECT count(*) AS n FROM $a x GROUP BY tumble(at, INTERVAL '2 seconds') UNION ALL \
+     SELECT count(*) AS n FROM $b y GROUP BY tumble(at, INTERVAL '5 seconds')",
+    "SELECT id, rank() OVER (PARTITION BY tumble(at, INTERVAL '4 seconds') ORDER BY k) AS place \
+     FROM $a x",
+    // A window over a window with a condition, and a right join on a window.
+    "SELECT tumble(w, INTERVAL '6 seconds') AS longer, max(n) AS most FROM (SELECT k, \
+     tumble(at, INTERVAL '2 seconds') AS w, count(*) AS n FROM $a x GROUP BY 1, 2 \
+     HAVING count(*) < 3) p GROUP BY 1",
+    "SELECT x.id, y.id AS other FROM $a x RIGHT JOIN $b y \
+     ON x.k = y.k AND tumble(x.at, INTERVAL '3 seconds') = tumble(y.at, INTERVAL '3 seconds')",
 ];
 
 /// Returns two streams with an event time. The host's clock starts at zero, and each append moves

@@ -8,25 +8,26 @@
 //! A step after which something is due defers a *sweep*. That runs once no operator has deferred
 //! work, so every change from before the horizon has arrived. Each step of a sweep does one slice:
 //!
-//! 1. It frees the entries of each [`Lifetime`]. That emits nothing.
-//! 2. It releases the rows that the [`Outlet`] has held until they are final.
+//! 1. It releases the rows that an [`Outlet`] has held until they are final, the first outlet first.
+//!    The operators after it may need their state for those rows.
+//! 2. It frees the entries of each [`Lifetime`]. That emits nothing.
 //! 3. It retracts the rows whose retention is over.
 //!
 //! After a sweep nothing is due, so the state does not show at which horizons the steps ended.
 
 use alluvium_core::time::Time;
-use arrow::array::{Array, AsArray};
-use arrow::datatypes::{SchemaRef, TimestampMicrosecondType};
+use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 
 use super::changes::Changes;
-use super::codec::RowCodec;
 use super::context::{Context, StepError};
 use super::graph::{Graph, NodeId};
 use super::lifetime::{Lifetime, free};
+use super::outlet::Outlet;
 use super::progress::Progress;
 use super::schedule::{Due, Schedule, SchedulePart};
 use super::state::{Space, Stored, Writes};
+use super::watermark::Marks;
 
 /// The node under which a sweep is deferred. The first node has no input, so it defers nothing of
 /// its own, and all other deferred work goes before it.
@@ -40,21 +41,8 @@ const SWEPT_SHARE: usize = 8;
 pub struct Expiry {
     /// The state that it frees.
     pub lifetimes: Vec<Lifetime>,
-    /// The rows that it holds back or drops.
-    pub outlet: Option<Outlet>,
-}
-
-/// The node at which rows are held until they are final, or retracted after their retention. Only
-/// filters and projections follow it, and they may leave out the column with the time.
-#[derive(Debug)]
-pub struct Outlet {
-    node: NodeId,
-    column: usize,
-    rows: RowCodec,
-    /// If rows are held, the microseconds after their time at which they are due.
-    final_lag: Option<i64>,
-    /// If rows are dropped, the microseconds after their time at which they are due.
-    retention_lag: Option<i64>,
+    /// The rows that it holds back or drops, in the order of their nodes. At most one drops rows.
+    pub outlets: Vec<Outlet>,
 }
 
 /// The schedules of a graph, during a step.
@@ -62,10 +50,10 @@ pub(super) struct Expiring<'a> {
     graph: &'a Graph,
     /// One for each lifetime.
     keys: Vec<Schedule<'a>>,
-    held: Option<Schedule<'a>>,
-    retained: Option<Schedule<'a>>,
-    /// The changes that the sweep gives the node of the outlet.
-    swept: Option<Changes>,
+    held: Vec<(&'a Outlet, Schedule<'a>)>,
+    retained: Option<(&'a Outlet, Schedule<'a>)>,
+    /// The changes that the sweep gives the node of an outlet.
+    swept: Option<(NodeId, Changes)>,
     /// True if those are the retractions of retention.
     is_dropping: bool,
 }
@@ -73,54 +61,8 @@ pub(super) struct Expiring<'a> {
 impl Expiry {
     /// See [`super::Graph::description`]. It is empty for a graph without a horizon.
     pub(super) fn description(&self) -> String {
-        let mut text: String = self.lifetimes.iter().map(Lifetime::description).collect();
-        if let Some(Outlet { node, column, final_lag, retention_lag, .. }) = &self.outlet {
-            let lag = |lag: &Option<i64>| lag.map_or("none".to_owned(), |lag| lag.to_string());
-            text += &format!("|outlet {node} {column} {} {}", lag(final_lag), lag(retention_lag));
-        }
-        text
-    }
-}
-
-impl Outlet {
-    /// Creates the outlet for a node with this schema, whose rows have their time in `column`.
-    ///
-    /// # Errors
-    /// Fails if a column has a type that cannot be stored.
-    pub fn new(
-        node: NodeId,
-        schema: &SchemaRef,
-        column: usize,
-        final_lag: Option<i64>,
-        retention_lag: Option<i64>,
-    ) -> Result<Outlet, ArrowError> {
-        Ok(Outlet { node, column, rows: RowCodec::new(schema, &[])?, final_lag, retention_lag })
-    }
-
-    /// Adds the rows that have a time to a schedule, and returns the indexes of the others.
-    fn schedule(
-        &self,
-        changes: &Changes,
-        lag: i64,
-        schedule: &mut Schedule<'_>,
-    ) -> Result<Vec<u32>, ArrowError> {
-        let times = changes.rows.column(self.column).as_primitive::<TimestampMicrosecondType>();
-        let rows = self.rows.all.encode(&changes.rows)?;
-        let mut others = Vec::new();
-        for (row, weight) in changes.weights.iter().enumerate() {
-            if times.is_valid(row) {
-                schedule.add(Time(times.value(row).saturating_add(lag)), rows.get(row), *weight);
-            } else {
-                others.push(row as u32);
-            }
-        }
-        Ok(others)
-    }
-
-    /// Returns the rows of some entries, with their counts times `sign`.
-    fn changes(&self, due: &[Due], sign: i64) -> Result<Changes, ArrowError> {
-        let rows = self.rows.decode(due.iter().map(Due::item))?;
-        Ok(Changes { rows, weights: due.iter().map(|due| sign * due.count).collect() })
+        let lifetimes = self.lifetimes.iter().map(Lifetime::description);
+        lifetimes.chain(self.outlets.iter().map(Outlet::description)).collect()
     }
 }
 
@@ -133,29 +75,53 @@ impl<'a> Expiring<'a> {
         writes: &mut Writes,
         context: &mut Context<'_>,
     ) -> Result<Expiring<'a>, StepError> {
-        let Expiry { lifetimes, outlet } = &graph.expiry;
+        let Expiry { lifetimes, outlets } = &graph.expiry;
         let open = |node, part| Schedule::new(stored, node, part, progress.marks.swept);
         let keys = lifetimes.iter().map(|it| open(it.node, it.schedule_part())).collect();
-        let holding = outlet.as_ref().filter(|outlet| outlet.final_lag.is_some());
-        let held = holding.map(|outlet| open(outlet.node, SchedulePart::Held));
-        let dropping = outlet.as_ref().filter(|outlet| outlet.retention_lag.is_some());
-        let retained = dropping.map(|outlet| open(outlet.node, SchedulePart::Retained));
+        let holding = outlets.iter().filter(|outlet| outlet.rule.holds);
+        let held = holding.map(|outlet| (outlet, open(outlet.node, SchedulePart::Held))).collect();
+        let dropping = outlets.iter().find(|outlet| outlet.rule.retention.is_some());
+        let retained = dropping.map(|outlet| (outlet, open(outlet.node, SchedulePart::Retained)));
         let mut expiring =
             Expiring { graph, keys, held, retained, swept: None, is_dropping: false };
+        if progress.deferred.last() != Some(&SWEEP) {
+            return Ok(expiring);
+        }
 
-        if progress.deferred.last() == Some(&SWEEP)
+        let bytes_max = context.slice_bytes().min(context.bytes_left() / SWEPT_SHARE).max(1);
+        expiring.release(&progress.marks, bytes_max, context)?;
+        if expiring.swept.is_none()
             && let Some(horizon) = progress.marks.horizon
         {
             let horizon = context.sweep_end(horizon);
-            let bytes_max = context.slice_bytes().min(context.bytes_left() / SWEPT_SHARE).max(1);
             let mut bytes_left = bytes_max;
             expiring.free(stored, horizon, &mut bytes_left, progress, writes)?;
             context.spend(bytes_max - bytes_left)?;
             if bytes_left != 0 {
-                expiring.sweep_outlet(horizon, bytes_left, context)?;
+                expiring.drop_rows(horizon, bytes_left, context)?;
             }
         }
         Ok(expiring)
+    }
+
+    /// Releases some final rows of the first outlet that has any.
+    fn release(
+        &mut self,
+        marks: &Marks,
+        bytes_max: usize,
+        context: &mut Context<'_>,
+    ) -> Result<(), StepError> {
+        for (outlet, held) in &mut self.held {
+            let Some(horizon) = marks.horizon_at(self.graph, outlet.node) else { continue };
+            let due = held.due(context.sweep_end(horizon), bytes_max)?;
+            if !due.is_empty() {
+                context.spend(due.iter().map(Due::bytes).sum())?;
+                self.swept = Some((outlet.node, outlet.changes(&due, 1)?));
+                due.into_iter().for_each(|due| held.remove(due));
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Removes the entries that are due, until `bytes_left` has run out.
@@ -189,53 +155,35 @@ impl<'a> Expiring<'a> {
         Ok(())
     }
 
-    /// Releases some rows that are final. If there are none, it retracts some that retention drops.
-    fn sweep_outlet(
+    /// Retracts some rows whose retention is over. They leave their schedule as any retraction
+    /// does, at the end of the step.
+    fn drop_rows(
         &mut self,
         horizon: Time,
         bytes_max: usize,
         context: &mut Context<'_>,
     ) -> Result<(), StepError> {
-        let Some(outlet) = &self.graph.expiry.outlet else { return Ok(()) };
-        if let Some(held) = &mut self.held {
-            let due = held.due(horizon, bytes_max)?;
-            if !due.is_empty() {
-                context.spend(due.iter().map(Due::bytes).sum())?;
-                self.swept = Some(outlet.changes(&due, 1)?);
-                due.into_iter().for_each(|due| held.remove(due));
-                return Ok(());
-            }
-        }
-        // These leave their schedule as any retraction does, at the end of the step.
-        if let Some(retained) = &self.retained {
-            let due = retained.due(horizon, bytes_max)?;
-            context.spend(due.iter().map(Due::bytes).sum())?;
-            self.swept = Some(outlet.changes(&due, -1)?);
-            self.is_dropping = true;
-        }
+        let Some((outlet, retained)) = &self.retained else { return Ok(()) };
+        let due = retained.due(horizon, bytes_max)?;
+        context.spend(due.iter().map(Due::bytes).sum())?;
+        self.swept = Some((outlet.node, outlet.changes(&due, -1)?));
+        self.is_dropping = true;
         Ok(())
-    }
-
-    fn outlet_at(&self, node: u16) -> Option<&'a Outlet> {
-        self.graph.expiry.outlet.as_ref().filter(|outlet| outlet.node == usize::from(node))
     }
 
     /// Returns the changes of a node whose operator does not run in this step.
     pub fn released(&mut self, node: u16, schema: &SchemaRef) -> Changes {
-        let swept = self.outlet_at(node).and_then(|_| self.swept.take());
-        swept.unwrap_or_else(|| Changes::none(schema))
+        let swept = self.swept.take_if(|(at, _)| *at == usize::from(node));
+        swept.map_or_else(|| Changes::none(schema), |(_, changes)| changes)
     }
 
     /// Returns the changes of an operator that need not wait until they are final. A row without a
     /// time belongs to no window, and passes at once.
     pub fn hold(&mut self, node: u16, changes: Changes) -> Result<Changes, ArrowError> {
-        if let Some(outlet) = self.outlet_at(node)
-            && let Some(lag) = outlet.final_lag
-            && let Some(held) = &mut self.held
-        {
-            return changes.take(&outlet.schedule(&changes, lag, held)?);
+        match self.held.iter_mut().find(|(outlet, _)| outlet.node == usize::from(node)) {
+            Some((outlet, held)) => changes.take(&outlet.schedule(&changes, 0, held)?),
+            None => Ok(changes),
         }
-        Ok(changes)
     }
 
     /// Moves the horizon, schedules what the step has stored, and defers a sweep if anything is
@@ -251,24 +199,29 @@ impl<'a> Expiring<'a> {
         let horizon = progress.marks.horizon;
 
         // Schedule the changes.
-        let Expiry { lifetimes, outlet } = &self.graph.expiry;
-        for (lifetime, schedule) in lifetimes.iter().zip(&mut self.keys) {
+        for (lifetime, schedule) in self.graph.expiry.lifetimes.iter().zip(&mut self.keys) {
             let changes = &outputs[lifetime.rows_of];
             if !changes.is_empty() {
                 lifetime.schedule(self.graph, changes, horizon, schedule)?;
             }
         }
-        if let Some(outlet) = outlet
-            && let Some(lag) = outlet.retention_lag
-            && let Some(retained) = &mut self.retained
+        if let Some((outlet, retained)) = &mut self.retained
+            && let Some(retention) = outlet.rule.retention
         {
-            outlet.schedule(&outputs[outlet.node], lag, retained)?;
+            outlet.schedule(&outputs[outlet.node], retention, retained)?;
         }
+
+        // Held rows wait only for the streams from which they come.
+        let mut schedules = Vec::from_iter(self.keys.into_iter().map(|keys| (keys, horizon)));
+        for (outlet, held) in self.held {
+            schedules.push((held, progress.marks.horizon_at(self.graph, outlet.node)));
+        }
+        schedules.extend(self.retained.map(|(_, retained)| (retained, horizon)));
 
         // Store the schedules, and look for an entry that is due.
         let mut swept = horizon;
         let mut has_due = false;
-        for mut schedule in self.keys.into_iter().chain(self.held).chain(self.retained) {
+        for (mut schedule, horizon) in schedules {
             let earliest = schedule.store()?;
             if let Some(horizon) = horizon
                 && earliest < Some(horizon)

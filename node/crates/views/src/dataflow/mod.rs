@@ -30,8 +30,8 @@
 //!    `index_work` builds and removes those. `added_columns` lets a table gain columns.
 //! 5. `progress` records the position, and `fingerprint` the graph to which the state belongs.
 //! 6. `key_widths` finds state that older releases have falsified.
-//! 7. `watermark` lets late events expire, and `expiry` (with `lifetime` and `schedule`) acts on
-//!    what no other event can change.
+//! 7. `watermark` lets late events expire, and `expiry` (with `lifetime`, `outlet` and `schedule`)
+//!    acts on what no other event can change.
 
 mod added_columns;
 mod band;
@@ -53,6 +53,7 @@ mod key_widths;
 mod lifetime;
 mod map;
 mod neighbourhood;
+mod outlet;
 mod output;
 mod pass;
 mod progress;
@@ -76,7 +77,7 @@ pub use self::calls::Call;
 pub use self::changes::{Changes, canonical, conform, nullable};
 pub use self::codec::SortKey;
 pub use self::context::{Limits, Mutant, StepError, SweepMutant};
-pub use self::expiry::{Expiry, Outlet};
+pub use self::expiry::Expiry;
 pub use self::fingerprint::StoredFingerprint;
 pub use self::graph::{Graph, Node, NodeId, Operator};
 pub use self::group::Group;
@@ -85,6 +86,7 @@ pub use self::index_work::{IndexWork, index_slice};
 pub use self::join::{Join, JoinInput, UnpairedRows};
 pub use self::lifetime::{End, Lifetime};
 pub use self::neighbourhood::Frames;
+pub use self::outlet::{Outlet, OutletRule, RowTime};
 pub use self::output::{KeyRange, Output, quarantine};
 pub use self::progress::{Progress, Usage};
 pub use self::reach::{Extent, Reach};

@@ -217,6 +217,20 @@ impl Marks {
         self.horizon = self.horizon.max(horizon);
     }
 
+    /// Returns the lowest horizon of the partitions whose events reach a node.
+    pub(super) fn horizon_at(&self, graph: &Graph, node: NodeId) -> Option<Time> {
+        // Each node comes after its inputs, so one pass backwards finds all that lead to it.
+        let mut leads_there = vec![false; graph.nodes.len()];
+        leads_there[node] = true;
+        for id in (0..=node).rev() {
+            if leads_there[id] {
+                graph.nodes[id].inputs.iter().for_each(|input| leads_there[*input] = true);
+            }
+        }
+        let positions = self.positions(graph).into_iter().filter(|it| leads_there[it.gate]);
+        positions.map(|it| it.horizon).min().flatten().max(self.horizon)
+    }
+
     /// Returns the partition with the lowest watermark: the index of its source, and its number.
     #[must_use]
     pub fn slowest_partition(&self, graph: &Graph) -> Option<(usize, u32)> {

@@ -116,6 +116,7 @@ pub(crate) async fn create_view(
     definition.folds = compiled.maintained.as_ref().map(|part| part.stream.id);
     definition.options.dataflow = compiled.dataflow.is_some();
     done.notices.extend(cost_notice(&definition, &compiled)?);
+    done.notices.extend(finality_notice(&definition, &compiled));
     done.notices.extend(compiled.dataflow.as_ref().and_then(|plan| plan.growth_notice(&name)));
     if definition.options.idle_after.is_none() {
         done.notices.extend(compiled.dataflow.as_ref().and_then(|plan| plan.silence_notice(&name)));
@@ -313,6 +314,19 @@ fn cost_notice(view: &ViewDefinition, compiled: &CompiledView) -> Result<Option<
             view.name
         )
     }))
+}
+
+/// Returns the warning for a fold with `EMIT FINAL` that has no subscriptions to which it applies.
+/// It stays a fold, because a backup restores its groups under the same statement.
+fn finality_notice(view: &ViewDefinition, compiled: &CompiledView) -> Option<String> {
+    let is_read_with_sql = compiled.maintained.is_some() && compiled.plan.rows().is_none();
+    (is_read_with_sql && view.options.emit_final_after.is_some()).then(|| {
+        format!(
+            "EMIT FINAL has no effect on view \"{}\", whose rows are computed at each read: add \
+             WITH (dataflow = true)",
+            view.name
+        )
+    })
 }
 
 /// Runs the checks that apply only to new materialized views. The compiler omits them so that

@@ -12,7 +12,7 @@
 use alluvium_dataflow::bound::StateBound;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{
-    Bound, Comparison, Delays, End, Lifetime, Node, NodeId, Operator, UnpairedRows,
+    Bound, Comparison, Delays, End, Lifetime, Node, NodeId, Operator, RowTime, UnpairedRows,
 };
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::{Expr, Join};
@@ -20,6 +20,7 @@ use datafusion::logical_expr::{Expr, Join};
 use super::bands::closed_spans;
 use super::builder::{Edge, unstorable};
 use super::lags::{Lags, is_time, lag_of, shift_of};
+use super::row_times::coalesced_after_join;
 
 /// What is known of the nodes so far.
 #[derive(Default)]
@@ -32,6 +33,10 @@ pub(super) struct Bounds {
 
 pub(super) struct NodeBounds {
     pub lags: Lags,
+    /// The times that consist of several columns.
+    pub coalesced: Vec<RowTime>,
+    /// True if its rows never change after the first step.
+    pub is_constant: bool,
     /// True if the number of its rows does not grow with the number of events.
     pub is_finite: bool,
     /// `None` if the operator has no state.
@@ -49,10 +54,10 @@ pub(super) struct JoinSide<'a> {
 
 /// A value that the rows of one side of a join must reach in order to match a later change of the
 /// other: `horizon − lag ≤ value`.
-struct Reach<'a> {
-    value: &'a Expr,
+pub(super) struct Reach<'a> {
+    pub value: &'a Expr,
     end: End,
-    lag: i64,
+    pub lag: i64,
 }
 
 impl Bounds {
@@ -79,13 +84,21 @@ impl Bounds {
             _ => inputs.iter().all(|input| input.is_finite),
         };
         let bound = if is_finite { StateBound::Input } else { StateBound::Nothing };
-        self.nodes.push(NodeBounds { lags, is_finite, state: node.has_state().then_some(bound) });
+        let state = node.has_state().then_some(bound);
+        let coalesced = match &node.operator {
+            Operator::Filter(_) => inputs[0].coalesced.clone(),
+            _ => Vec::new(),
+        };
+        let is_constant = !matches!(node.operator, Operator::Source(_) | Operator::Timer(_))
+            && inputs.iter().all(|input| input.is_constant);
+        self.nodes.push(NodeBounds { lags, coalesced, is_constant, is_finite, state });
     }
 
     pub fn project(&mut self, output: &Edge, input: &Edge, exprs: &[Expr], columns: &DFSchema) {
         let known = &self.nodes[input.node].lags;
         let lags: Lags = exprs.iter().map(|expr| lag_of(expr, columns, known)).collect();
         self.nodes[output.node].lags = lags;
+        self.project_coalesced(output, input, exprs, columns);
     }
 
     /// `keeps_values` says whether the state of a group grows with its rows.
@@ -164,6 +177,7 @@ impl Bounds {
     ) -> Result<(), SqlError> {
         let spans = closed_spans(join).filter(|_| has_bands);
         let mut lags = Vec::new();
+        let mut times = [Vec::new(), Vec::new()];
         let mut is_bounded = true;
         for (side, own) in sides.iter().enumerate() {
             // Free the rows that no later change of the other input can match.
@@ -175,16 +189,23 @@ impl Bounds {
                 None => is_bounded &= self.nodes[own.edge.node].is_finite,
             }
 
+            times[side] = self.joined_times(own, &reaches);
+
             // An unmatched row of the other input has nulls here, which would never be final.
             let width = own.columns.fields().len();
             if shows_pairs && sides[1 - side].unpaired == UnpairedRows::Unmatched {
                 lags.extend(vec![None; width]);
             } else if shows_pairs || own.unpaired != UnpairedRows::Never {
-                lags.extend((0..width).map(|column| self.joined_lag(own, column, &reaches)));
+                if self.nodes[sides[1 - side].edge.node].is_constant {
+                    lags.extend_from_slice(&self.nodes[own.edge.node].lags[..width]);
+                } else {
+                    lags.extend((0..width).map(|column| self.joined_lag(own, column, &reaches)));
+                }
             }
         }
         lags.resize(output.schema.fields().len(), None);
         self.nodes[output.node].lags = lags;
+        self.nodes[output.node].coalesced = coalesced_after_join(sides, shows_pairs, times);
         if is_bounded {
             self.mark_freed(output.node);
         }
@@ -204,7 +225,7 @@ impl Bounds {
             |expr: &Expr| lag_of(expr, other.columns, &self.nodes[other.edge.node].lags);
         let mut reaches = Vec::new();
         for (key, &column) in own.key_columns.iter().enumerate() {
-            if let Some(lag) = other_lag(&other.key_exprs[key])
+            if let Some(lag) = self.nodes[other.edge.node].lags[other.key_columns[key]]
                 && is_time(own.edge.schema.field(column).data_type())
             {
                 let end = End::JoinKey { side, column };
@@ -222,7 +243,12 @@ impl Bounds {
 
     /// Returns the lag of a column after a join. A row of the result changes with its own input, or
     /// because it matches a change of the other.
-    fn joined_lag(&self, own: &JoinSide<'_>, column: usize, reaches: &[Reach<'_>]) -> Option<i64> {
+    pub fn joined_lag(
+        &self,
+        own: &JoinSide<'_>,
+        column: usize,
+        reaches: &[Reach<'_>],
+    ) -> Option<i64> {
         let by_match = reaches.iter().filter_map(|reach| {
             let shift = shift_of(reach.value, own.columns).filter(|it| it.column == column)?;
             reach.lag.checked_add(shift.most)
@@ -250,7 +276,7 @@ impl Bounds {
     }
 
     /// Returns the least lag of a time among some columns, and its column.
-    pub fn least_lag(&self, edge: &Edge, columns: &[usize]) -> Option<(i64, usize)> {
+    fn least_lag(&self, edge: &Edge, columns: &[usize]) -> Option<(i64, usize)> {
         let times = columns.iter().filter(|it| is_time(edge.schema.field(**it).data_type()));
         times.filter_map(|column| Some((self.nodes[edge.node].lags[*column]?, *column))).min()
     }

@@ -17,6 +17,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
 
 use super::bounds::Bounds;
 use super::canonical::Canonical;
+use super::horizon::Horizons;
 use crate::views::expression_text::{Reference, expression_text};
 use crate::views::fold::maintained_part::{Physical, text};
 
@@ -50,6 +51,7 @@ pub(super) struct Builder<'a> {
     /// so they use no operator whose state or results differ from the last release's.
     pub has_shards: bool,
     pub bounds: Bounds,
+    pub horizons: Horizons,
 }
 
 impl<'a> Builder<'a> {
@@ -57,7 +59,19 @@ impl<'a> Builder<'a> {
         let (nodes, notes, streams, scans, lowered, description) = Default::default();
         let has_shards = false;
         let bounds = Bounds::default();
-        Builder { state, nodes, notes, streams, scans, lowered, description, has_shards, bounds }
+        let horizons = Horizons::default();
+        Builder {
+            state,
+            nodes,
+            notes,
+            streams,
+            scans,
+            lowered,
+            description,
+            has_shards,
+            bounds,
+            horizons,
+        }
     }
 
     pub fn add(

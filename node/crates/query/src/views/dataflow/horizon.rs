@@ -1,7 +1,7 @@
-//! Plans the two ends of a view with a horizon: the gates at which events expire, and the outlet at
+//! Plans the two ends of a view with a horizon: the gates at which events expire, and the outlets at
 //! which rows become final and are dropped.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,12 +11,18 @@ use alluvium_dataflow::bound::StateBound;
 use alluvium_dataflow::plan::Note;
 use alluvium_formats::columns::scan_schema;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{Delays, Expiry, Gate, Operator, Outlet};
+use alluvium_views::dataflow::{Delays, Expiry, Gate, NodeId, Operator, Outlet, OutletRule};
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::Expr;
 
 use super::builder::{Builder, Edge, unstorable};
 use super::lags::is_time;
+
+/// What has been planned of the horizons in a graph.
+#[derive(Default)]
+pub(super) struct Horizons {
+    outlets: BTreeMap<NodeId, OutletRule>,
+}
 
 /// Returns the options of the horizon, if a view has one.
 pub(super) fn delays_of(options: &ViewOptions) -> Option<Delays> {
@@ -81,7 +87,13 @@ impl Builder<'_> {
                  of this view has one: CREATE STREAM … WITH (event_time = 'column')",
             ));
         }
-        let outlet = self.outlet(result, options)?;
+        self.add_outlets(result, options)?;
+        let mut outlets = Vec::new();
+        for (&node, &rule) in &self.horizons.outlets {
+            let schema = &self.nodes[node].schema;
+            let times = self.bounds.row_times(node, schema);
+            outlets.push(Outlet::new(node, schema, times, rule).map_err(unstorable)?);
+        }
         let lifetimes = std::mem::take(&mut self.bounds.lifetimes);
 
         let mut bounds = Vec::from_iter(self.bounds.nodes.iter().map(|node| node.state));
@@ -90,36 +102,43 @@ impl Builder<'_> {
             None if self.bounds.nodes[result.node].is_finite => StateBound::Input,
             None => StateBound::Nothing,
         }));
-        Ok((Expiry { lifetimes, outlet }, bounds))
+        Ok((Expiry { lifetimes, outlets }, bounds))
     }
 
-    fn outlet(&self, result: &Edge, options: &ViewOptions) -> Result<Option<Outlet>, SqlError> {
-        let Some(delays) = self.bounds.delays else { return Ok(None) };
+    /// Plans `EMIT FINAL` and `retention` for the view with this result.
+    fn add_outlets(&mut self, result: &Edge, options: &ViewOptions) -> Result<(), SqlError> {
+        let Some(delays) = self.bounds.delays else { return Ok(()) };
         if options.retention.is_none() && options.emit_final_after.is_none() {
-            return Ok(None);
+            return Ok(());
         }
 
-        // Go back from the result to the last node that has a time with a lag.
-        let mut edge = result.clone();
-        let (lag, column) = loop {
-            let columns = Vec::from_iter(0..edge.schema.fields().len());
-            if let Some(found) = self.bounds.least_lag(&edge, &columns) {
-                break found;
-            }
-            let node = &self.nodes[edge.node];
-            if !matches!(node.operator, Operator::Filter(_) | Operator::Project(_)) {
-                return Err(never_final(&self.notes[edge.node].operator));
-            }
-            edge.node = node.inputs[0];
-            edge.schema = Arc::clone(&self.nodes[edge.node].schema);
-        };
-
         // Retention counts from the watermark, but drops no row that can still change.
-        let final_lag = options.emit_final_after.map(|_| lag);
         let longer = options.retention.map(|it| it.saturating_sub(delays.final_after));
-        let retention_lag = longer.map(|longer| lag.saturating_add(micros(longer)));
-        let outlet = Outlet::new(edge.node, &edge.schema, column, final_lag, retention_lag);
-        outlet.map(Some).map_err(unstorable)
+        let retention = longer.map(micros);
+
+        // The inputs of a union may lead to other operators too. Those must not lose rows to
+        // retention, and a temporal join must get its events without delay.
+        let is_temporal = self.nodes.iter().any(|node| node.operator.is_temporal_join());
+        let may_branch = retention.is_none() && !is_temporal;
+
+        // Go back from the result to the last nodes that have a time with a lag.
+        let mut open = vec![result.node];
+        while let Some(id) = open.pop() {
+            let node = &self.nodes[id];
+            if !self.bounds.row_times(id, &node.schema).is_empty() {
+                let rule = self.horizons.outlets.entry(id).or_default();
+                rule.holds |= options.emit_final_after.is_some();
+                rule.retention = retention;
+                continue;
+            }
+            match node.operator {
+                Operator::Filter(_) | Operator::Project(_) => {}
+                Operator::Union | Operator::Constant(_) if may_branch => {}
+                _ => return Err(never_final(&self.notes[id].operator)),
+            }
+            open.extend(&node.inputs);
+        }
+        Ok(())
     }
 }
 
@@ -131,6 +150,7 @@ fn never_final(operator: &str) -> SqlError {
     SqlError::invalid(format!(
         "retention and EMIT FINAL need rows that the watermark makes final, but no column of \
          {operator} tells when that is: group, partition or join by a window or range of the event \
-         time and select that time, or remove the option"
+         time and select that time, join a table FOR SYSTEM_TIME AS OF before you group, or \
+         remove the option"
     ))
 }

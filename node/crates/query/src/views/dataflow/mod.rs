@@ -2,8 +2,8 @@
 //!
 //! `prepare` reduces the query to an optimized plan over streams, and `lower` translates each of
 //! its nodes, with the help of `tables`, `joins` (with `bands`), `aggregates`, `windows` and
-//! `timers` (with `clock`). `bounds` (with `lags`) derives what the horizon frees, and `horizon`
-//! and `sessions` plan what only a view with one has. `temporal` has the joins with
+//! `timers` (with `clock`). `bounds` (with `lags` and `row_times`) derives what the horizon frees,
+//! and `horizon` and `sessions` plan what only a view with one has. `temporal` has the joins with
 //! `FOR SYSTEM_TIME AS OF`.
 
 mod added_columns;
@@ -21,6 +21,7 @@ mod lower;
 mod prepare;
 pub(crate) mod read;
 pub(crate) mod reference;
+mod row_times;
 mod sessions;
 mod shards;
 pub(crate) mod tables;

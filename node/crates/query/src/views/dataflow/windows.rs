@@ -184,6 +184,7 @@ impl Builder<'_> {
         let Spec { partition, order, functions, bound, output, note } = spec;
         let shown = output.fields().len() - functions.count();
         let keys = partition.iter().chain(order.iter().map(|key| &key.expr));
+        let columns = input.1;
         let (input, mut indexes) = self.with_keys(input, &keys.cloned().collect::<Vec<_>>())?;
         let sorted = indexes.split_off(partition.len()).into_iter();
         let order: Vec<SortKey> = sorted.zip(order.iter().map(options_of)).collect();
@@ -198,7 +199,8 @@ impl Builder<'_> {
         );
         let operator = Operator::Window(Box::new(window.map_err(unstorable)?));
         let edge = self.add(operator, &[&input], output, note)?;
-        self.bounds.window(&edge, &input, indexes, bound, shown)?;
+        self.bounds.window(&edge, &input, indexes.clone(), bound, shown)?;
+        self.bounds.window_by_exprs(&edge, &input, &indexes, partition, columns, shown);
         Ok(edge)
     }
 }

@@ -65,7 +65,7 @@ fn omission(
     view: &View,
     plan: &DataflowPlan,
 ) -> Result<Option<&'static str>, SqlError> {
-    if plan.graph.expiry.outlet.is_some() {
+    if !plan.graph.expiry.outlets.is_empty() {
         return Ok(Some("it shows rows only once they are final, or until its retention is over"));
     }
     let copies = context.dataflows()?.statuses(view.id);
