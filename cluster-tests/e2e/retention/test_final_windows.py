@@ -1,5 +1,6 @@
-"""`EMIT FINAL` over the shapes of windowed views."""
+"""`EMIT FINAL` over the shapes of windowed views, through other views and with shards."""
 
+import itertools
 import unittest
 
 from federation.servers import Node
@@ -71,3 +72,78 @@ class FinalWindows(unittest.TestCase):
         ranked = f"SELECT *, rank() OVER (PARTITION BY w ORDER BY n) FROM ({counts('a')}) x"
         _, notices = node.noticed(f"CREATE MATERIALIZED VIEW v AS {ranked} EMIT FINAL")
         self.assertIn("EMIT FINAL has no effect", notices)
+
+    def test_a_view_reads_the_final_rows_of_another(self) -> None:
+        node = self.enterContext(Node())
+        create_streams(node)
+        node.sql("CREATE TABLE sites (site INT PRIMARY KEY, name TEXT)")
+        node.sql("INSERT INTO sites VALUES (1, 'one')")
+        node.sql(
+            "CREATE MATERIALIZED VIEW minutes WITH (final_after = '5 seconds') "
+            f"AS {counts('a')} EMIT FINAL"
+        )
+        node.sql(
+            "CREATE MATERIALIZED VIEW named AS SELECT name, n FROM minutes JOIN sites USING (site)"
+        )
+        node.sql(
+            "CREATE MATERIALIZED VIEW hours AS SELECT sum(n)::int AS n FROM minutes "
+            "GROUP BY tumble(w, INTERVAL '1 hour') EMIT FINAL"
+        )
+
+        # The event at 10 expires.
+        for second, named, hours in [
+            (0, [], []),
+            (64, [], []),
+            (65, [1], []),
+            (10, [1], []),
+            (3 * 3600, [1, 2], [(3,)]),
+        ]:
+            append(node, "a", second, 1)
+            self.assertCountEqual(node.sql("TABLE named"), [("one", n) for n in named], second)
+            self.assertEqual(node.sql("TABLE hours"), hours, second)
+        for view in ["named", "hours"]:
+            self.assertEqual(node.sql(f"AUDIT VIEW {view}")[0][5], "equal", view)
+
+    def test_shards_give_the_rows_of_a_whole_copy(self) -> None:
+        node = self.enterContext(Node())
+        create_streams(node)
+        queries = {
+            "windows": f"{counts('a')} EMIT FINAL",
+            "sessions": "SELECT site, session(at, INTERVAL '30 seconds') AS s, count(*) AS n "
+            "FROM a GROUP BY 1, 2 EMIT FINAL",
+            "pairs": "SELECT a.site, a.at, b.at AS later FROM a LEFT JOIN b ON a.site = b.site "
+            "AND b.at BETWEEN a.at AND a.at + INTERVAL '10 seconds' EMIT FINAL",
+        }
+        for view, query in queries.items():
+            for name, more in [(view, ""), (f"divided_{view}", ", shards = 3")]:
+                options = f"final_after = '5 seconds'{more}"
+                _, notices = node.noticed(
+                    f"CREATE MATERIALIZED VIEW {name} WITH ({options}) AS {query}"
+                )
+                self.assertNotIn("nothing bounds", notices)
+
+        for second in [0, 20, 70, 3, 200]:
+            append(node, "a", second, *range(8))
+            append(node, "b", second + 1, *range(0, 8, 2))
+            for view in queries:
+                expected = node.sql(f"TABLE {view}")
+                self.assertCountEqual(node.sql(f"TABLE divided_{view}"), expected, view)
+        for view in queries:
+            self.assertTrue(node.sql(f"TABLE {view}"), view)
+            verdicts = [row[5] for row in node.sql(f"AUDIT VIEW divided_{view}")]
+            self.assertEqual(verdicts, ["equal"] * 3, view)
+
+    def test_shards_send_the_windows_that_silence_closes(self) -> None:
+        node = self.enterContext(Node())
+        create_streams(node)
+        node.sql(
+            "CREATE MATERIALIZED VIEW v WITH (final_after = '1 second', idle_after = '1 second', "
+            "shards = 2) AS SELECT site, at, count(*) FROM a GROUP BY 1, 2 EMIT FINAL"
+        )
+        soon = "now() + INTERVAL '2 seconds'"
+        node.sql(f"INSERT INTO a SELECT n, {soon} FROM generate_series(0, 7) g (n)")
+        session = self.enterContext(node.connect())
+        rows = session.cursor().stream("SUBSCRIBE TO v FROM SNAPSHOT")
+        self.addCleanup(rows.close)
+        sites = (row[1] for row in rows if row[0] == "upsert")
+        self.assertCountEqual(itertools.islice(sites, 8), range(8))

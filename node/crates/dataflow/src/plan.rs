@@ -76,7 +76,7 @@ impl DataflowPlan {
     /// partitions can stop.
     pub fn silence_notice(&self, view: &str) -> Option<String> {
         let partitions = self.graph.nodes.iter().map(|node| match &node.operator {
-            Operator::Gate(gate) if gate.delays.idle_after.is_none() => gate.partitions,
+            Operator::Gate(gate) if gate.view_created_at.is_none() => gate.partitions,
             _ => 0,
         });
         (1 < partitions.max()?).then(|| {

@@ -6,6 +6,9 @@
 //!
 //! Invariant: the relay publishes every frontier at which all shards have stopped. A subscriber can
 //! therefore take its snapshot under leases, and join the feed at exactly that frontier.
+//!
+//! With `idle_after`, rows change while the frontier stands still, so it does not tell which
+//! changes a snapshot has. Each subscriber of such a view gets a relay of its own.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -82,6 +85,7 @@ pub async fn subscribe(
     let key = (of.view.id, nodes.clone());
     let (reply, joined) = oneshot::channel();
     let running = dataflows.relays.lock().get(&key).cloned();
+    let running = running.filter(|_| !of.plan.graph.has_idle_after());
     // Without a running relay, the reply is dropped.
     let _ = running.map(|it| it.send(Joining { frontiers: frontiers.clone(), reply }));
     let updates = if let Ok(updates) = joined.await {
@@ -134,7 +138,7 @@ impl Relay {
                 () = tokio::time::sleep(CHECK_INTERVAL) => self.check_holders()?,
             }
             self.align().await?;
-            if published != self.gathered.target {
+            if published != self.gathered.target || !self.gathered.changes.is_empty() {
                 published.clone_from(&self.gathered.target);
                 self.publish().await?;
             }

@@ -317,7 +317,7 @@ impl Base {
         task: &Task<'_>,
     ) -> Result<CompiledView, SqlError> {
         validation::dataflow_options(task.definition)?;
-        let (whole, generations) = inline::inline(query, &|name| {
+        let (whole, views) = inline::inline(query, &|name| {
             let (view, compiled) = self.below(name, task)?;
             let query = compiled.plan.query().clone();
             Ok(Inlined { view, query, is_outdated: compiled.is_outdated })
@@ -325,8 +325,8 @@ impl Base {
         validation::deterministic(&whole, &task.definition.dialect)?;
         validation::ordered_limits(&whole, false)?;
         validation::ordered_windows(&whole, false)?;
-        let dataflow = dataflow::plan(state, whole, &generations, &task.definition.options)
-            .map_err(or_plain_view)?;
+        let dataflow =
+            dataflow::plan(state, whole, views, &task.definition.options).map_err(or_plain_view)?;
         let plan = stored_scan(query.schema(), dataflow.graph.output.schema(), &dataflow.order)?;
         let (part, query) = (Some(query.clone()), query.clone());
         Ok(CompiledView {

@@ -278,12 +278,6 @@ pub(crate) fn dataflow_options(definition: &ViewDefinition) -> Result<(), SqlErr
              must equal final_after: write just EMIT FINAL",
         ));
     }
-    if has_horizon && options.sharding.is_some() {
-        return Err(SqlError::unsupported(
-            "a view with shards cannot have final_after, retention or EMIT FINAL: remove the \
-             option shards",
-        ));
-    }
     if definition.dialect == Dialect::Original {
         return Err(SqlError::unsupported("a dataflow needs PostgreSQL's dialect"));
     }

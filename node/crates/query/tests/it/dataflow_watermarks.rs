@@ -246,6 +246,43 @@ async fn a_mutant_of_the_schedules_is_caught() {
 }
 
 #[tokio::test]
+async fn a_dataflow_sees_the_rows_that_views_with_a_horizon_have() {
+    let windows = |stream: &str| {
+        format!(
+            "SELECT k, tumble(at, INTERVAL '2 seconds') AS w, count(*) AS n FROM {stream} \
+             GROUP BY 1, 2"
+        )
+    };
+    let queries = [
+        ("dataflow = true", "SELECT w, n FROM fast UNION ALL SELECT w, n FROM slow"),
+        ("dataflow = true", "SELECT id, n FROM a JOIN fast USING (k)"),
+        ("final_after = '0'", "SELECT w, sum(n) AS total FROM fast GROUP BY w"),
+        ("final_after = '0'", "SELECT k, w, x.n, y.n AS m FROM fast x JOIN slow y USING (k, w)"),
+    ];
+    for (seed, (options, query)) in (0..).zip(queries) {
+        let mut rng = Rng::new(seed);
+        let world = streams(1).await;
+        for (view, stream, delay) in [("fast", "a", "1 second"), ("slow", "b", "5 seconds")] {
+            let query = format!("{} EMIT FINAL", windows(stream));
+            let options = format!("final_after = '{delay}'");
+            world
+                .csv(&format!("CREATE MATERIALIZED VIEW {view} WITH ({options}) AS {query}"))
+                .await;
+        }
+        world.csv(&format!("CREATE MATERIALIZED VIEW v WITH ({options}) AS {query}")).await;
+        for round in 0..2 * ROUNDS {
+            append(&world, &mut rng, round).await;
+            let slice_bytes = [1, usize::MAX][rng.below(2) as usize];
+            world.host.restart_dataflows_with(|all| all.with_slice_bytes(slice_bytes));
+            assert_eq!(maintained(&world).await, sorted(&world, query).await, "{query}");
+        }
+        assert!(!maintained(&world).await.is_empty(), "{query}");
+        let audit = world.rows("AUDIT VIEW v").await;
+        assert_eq!(audit.split(',').nth(5), Some("equal"), "{query}: {audit}");
+    }
+}
+
+#[tokio::test]
 async fn a_window_is_sent_once_and_dropped_in_silence() {
     let world = streams(1).await;
     let view = "CREATE MATERIALIZED VIEW v WITH (final_after = '1 second', retention = '5 seconds')
@@ -295,15 +332,14 @@ async fn explain_and_create_say_what_bounds_the_state() {
 #[tokio::test]
 async fn options_that_cannot_work_are_refused() {
     let world = streams(1).await;
-    world.csv("CREATE MATERIALIZED VIEW late WITH (final_after = '1 hour') AS TABLE a").await;
+    world.csv("CREATE MATERIALIZED VIEW late WITH (retention = '1 hour') AS TABLE a").await;
     let join = "SELECT a.id FROM a JOIN b USING (k)";
     for (options, query, kind, reason) in [
         ("final_after = '1 hour'", "TABLE ticks", InvalidArgument, "event_time = 'column'"),
         ("retention = '1 hour'", join, InvalidArgument, "tells when that is"),
         ("idle_after = '1 hour'", join, InvalidArgument, "nothing becomes final"),
         ("final_after = '1 hour', emit_final_after = '0'", join, InvalidArgument, "must equal"),
-        ("final_after = '1 hour', shards = 2", join, Unsupported, "remove the option shards"),
-        ("dataflow = true", "TABLE late", Unsupported, "lets late events expire"),
+        ("dataflow = true", "TABLE late", Unsupported, "has a retention"),
     ] {
         let create = format!("CREATE MATERIALIZED VIEW v WITH ({options}) AS {query}");
         world.assert_fails(&create, kind, reason).await;

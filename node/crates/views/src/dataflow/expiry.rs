@@ -8,8 +8,8 @@
 //! A step after which something is due defers a *sweep*. That runs once no operator has deferred
 //! work, so every change from before the horizon has arrived. Each step of a sweep does one slice:
 //!
-//! 1. It releases the rows that an [`Outlet`] has held until they are final, the first outlet first.
-//!    The operators after it may need their state for those rows.
+//! 1. It releases the rows that an [`Outlet`] has held until they are final, in the order of the
+//!    nodes. The operators after it may need their state for those rows.
 //! 2. It frees the entries of each [`Lifetime`]. That emits nothing.
 //! 3. It retracts the rows whose retention is over.
 //!

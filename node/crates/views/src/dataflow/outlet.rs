@@ -1,8 +1,8 @@
 //! The nodes at which rows wait until they are final, and leave after their retention.
 //!
 //! A row may have several times with a lag. No later change has an earlier value in any of them, so
-//! the row is final as soon as the horizon has passed one. A row that is still held has passed none,
-//! so the lags also hold for the operators after an outlet.
+//! the row is final as soon as the horizon has passed one. A row that is still held has passed
+//! none, so the lags also hold for the operators after an outlet.
 
 use alluvium_core::time::Time;
 use arrow::array::{Array, AsArray, RecordBatch};

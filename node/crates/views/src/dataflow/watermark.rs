@@ -58,6 +58,9 @@ pub struct Gate {
     pub columns: [usize; 4],
     /// False if an earlier gate counts the expired events of the same stream.
     pub counts: bool,
+    /// If the gate is that of a view which the dataflow reads, the creation of that view. It takes
+    /// the place of [`Closed::since`].
+    pub view_created_at: Option<Time>,
 }
 
 /// The period in which the silence of partitions counts.
@@ -134,7 +137,7 @@ impl Gate {
         let mut kept = Vec::with_capacity(order.len());
         for log in order.chunk_by(|one, other| partitions.value(*one) == partitions.value(*other)) {
             let key = (node, partitions.value(log[0]).cast_unsigned());
-            let mut known = marks.partition(key);
+            let mut known = marks.partition(self, key);
             for &row in log {
                 let appended_at = Time(appended.value(row));
                 let newest = self.newest_at(known, appended_at);
@@ -173,6 +176,12 @@ impl Graph {
         self.gates().next().is_some()
     }
 
+    /// Returns true if the graph contains another view that has a horizon.
+    #[must_use]
+    pub fn reads_view_with_horizon(&self) -> bool {
+        self.gates().any(|(_, gate)| gate.view_created_at.is_some())
+    }
+
     /// Returns true if the horizon can move without an event.
     #[must_use]
     pub fn has_idle_after(&self) -> bool {
@@ -188,8 +197,9 @@ impl Graph {
 }
 
 impl Marks {
-    fn partition(&self, key: (u16, u32)) -> PartitionMark {
-        let empty = PartitionMark { newest: None, appended_at: self.closed.since };
+    fn partition(&self, gate: &Gate, key: (u16, u32)) -> PartitionMark {
+        let since = gate.view_created_at.unwrap_or(self.closed.since);
+        let empty = PartitionMark { newest: None, appended_at: since };
         self.partitions.get(&key).copied().unwrap_or(empty)
     }
 
@@ -198,7 +208,8 @@ impl Marks {
         let mut positions = Vec::new();
         for (node, gate) in graph.gates() {
             for partition in 0..gate.partitions {
-                let newest = gate.newest_at(self.partition((node, partition)), self.closed.until);
+                let newest =
+                    gate.newest_at(self.partition(gate, (node, partition)), self.closed.until);
                 let watermark = newest.map(|time| time.before(gate.delays.lateness));
                 let horizon = watermark.map(|time| time.before(gate.delays.final_after));
                 positions.push(Position { gate: usize::from(node), partition, watermark, horizon });

@@ -116,11 +116,8 @@ pub(crate) async fn create_view(
     definition.folds = compiled.maintained.as_ref().map(|part| part.stream.id);
     definition.options.dataflow = compiled.dataflow.is_some();
     done.notices.extend(cost_notice(&definition, &compiled)?);
-    done.notices.extend(finality_notice(&definition, &compiled));
     done.notices.extend(compiled.dataflow.as_ref().and_then(|plan| plan.growth_notice(&name)));
-    if definition.options.idle_after.is_none() {
-        done.notices.extend(compiled.dataflow.as_ref().and_then(|plan| plan.silence_notice(&name)));
-    }
+    done.notices.extend(finality_notice(&definition, &compiled));
     done.notices.extend(compiled.dataflow.iter().flat_map(|plan| temporal_readers::notices(plan)));
     if compiled.is_outdated {
         done.notices.push(outdated_notice(&name));
@@ -316,9 +313,13 @@ fn cost_notice(view: &ViewDefinition, compiled: &CompiledView) -> Result<Option<
     }))
 }
 
-/// Returns the warning for a fold with `EMIT FINAL` that has no subscriptions to which it applies.
-/// It stays a fold, because a backup restores its groups under the same statement.
+/// Returns the warning for a view whose rows may never be sent as final.
 fn finality_notice(view: &ViewDefinition, compiled: &CompiledView) -> Option<String> {
+    if let Some(dataflow) = &compiled.dataflow {
+        return dataflow.silence_notice(&view.name).filter(|_| view.options.idle_after.is_none());
+    }
+
+    // Such a view stays a fold, because a backup restores its groups under the same statement.
     let is_read_with_sql = compiled.maintained.is_some() && compiled.plan.rows().is_none();
     (is_read_with_sql && view.options.emit_final_after.is_some()).then(|| {
         format!(

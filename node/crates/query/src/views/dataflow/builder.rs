@@ -47,8 +47,9 @@ pub(super) struct Builder<'a> {
     /// What the fingerprint needs and the graph cannot tell: the expressions of the operators and
     /// the columns of the sources, in the order in which they were added.
     pub description: String,
-    /// True if the view has shards. Those must have the same plan on every node during an upgrade,
-    /// so they use no operator whose state or results differ from the last release's.
+    /// True if the view has shards and no horizon. Those must have the same plan on every node
+    /// during an upgrade, so they use no operator whose state or results differ from the last
+    /// release's.
     pub has_shards: bool,
     pub bounds: Bounds,
     pub horizons: Horizons,

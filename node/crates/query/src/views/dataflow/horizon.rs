@@ -1,26 +1,37 @@
-//! Plans the two ends of a view with a horizon: the gates at which events expire, and the outlets at
-//! which rows become final and are dropped.
+//! Plans the two ends of a view with a horizon: the gates at which events expire, and the outlets
+//! at which rows become final and are dropped. A dataflow that reads such a view gets its gates and
+//! outlets too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use alluvium_core::ids::StreamId;
 use alluvium_core::stream::Stream;
+use alluvium_core::time::Time;
 use alluvium_core::view::ViewOptions;
 use alluvium_dataflow::bound::StateBound;
 use alluvium_dataflow::plan::Note;
 use alluvium_formats::columns::scan_schema;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Delays, Expiry, Gate, NodeId, Operator, Outlet, OutletRule};
+use arrow::datatypes::FieldRef;
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::Expr;
 
 use super::builder::{Builder, Edge, unstorable};
+use super::inline::HorizonView;
 use super::lags::is_time;
 
 /// What has been planned of the horizons in a graph.
 #[derive(Default)]
 pub(super) struct Horizons {
+    /// The views with a horizon that the graph reads, by name. Their queries are optimized.
+    pub views: BTreeMap<String, HorizonView>,
+    /// The creation of the one whose operators are being added.
+    view_created_at: Option<Time>,
+    /// The streams that have a gate.
+    gated: BTreeSet<StreamId>,
     outlets: BTreeMap<NodeId, OutletRule>,
 }
 
@@ -55,7 +66,8 @@ impl Builder<'_> {
             delays,
             partitions: stream.definition.partitions,
             columns: needed.map(place),
-            counts: self.streams.iter().all(|known| known.id != stream.id),
+            counts: self.horizons.gated.insert(stream.id),
+            view_created_at: self.horizons.view_created_at,
         };
         let source = self.source(stream, read.iter().copied().collect())?;
         self.bounds.nodes[source.node].lags[place(time)] = Some(0);
@@ -73,6 +85,40 @@ impl Builder<'_> {
         self.project((&events, &schema), &exprs, (&fields, &[]), "Columns of the query")
     }
 
+    /// Adds the operators of a view with a horizon, and takes these columns of its rows.
+    pub fn view_rows(
+        &mut self,
+        name: &str,
+        columns: &[usize],
+        fields: &[FieldRef],
+    ) -> Result<Edge, SqlError> {
+        let Some(HorizonView { view, query }) = self.horizons.views.get(name).cloned() else {
+            return Err(SqlError::internal(format!("view \"{name}\" was not inlined")));
+        };
+
+        // The view has its own options, so it shares no operator with its reader.
+        let options = &view.definition.options;
+        let delays = std::mem::replace(&mut self.bounds.delays, delays_of(options));
+        let created_at = self.horizons.view_created_at.replace(view.created_at);
+        let lowered = std::mem::take(&mut self.lowered);
+        let first = self.nodes.len();
+        let rows = self.lower(&query)?;
+        self.add_outlets(first, &rows, options)?;
+        self.bounds.delays = delays;
+        self.horizons.view_created_at = created_at;
+        self.lowered = lowered;
+
+        let names = query.schema().columns();
+        let exprs = Vec::from_iter(columns.iter().map(|it| Expr::Column(names[*it].clone())));
+        let operator = format!("Rows of {name}");
+        let edge = self.project((&rows, query.schema()), &exprs, (fields, &[]), operator)?;
+
+        // An outlet does not look at lists of times, and may hold a row beyond their lag.
+        let lags = self.bounds.nodes[edge.node].lags.iter_mut().zip(fields);
+        lags.filter(|(_, field)| !is_time(field.data_type())).for_each(|(lag, _)| *lag = None);
+        Ok(edge)
+    }
+
     /// Plans what the horizon does once all operators are added. Returns that, and what bounds the
     /// state of each node and of the result.
     pub fn expiry(
@@ -87,7 +133,7 @@ impl Builder<'_> {
                  of this view has one: CREATE STREAM … WITH (event_time = 'column')",
             ));
         }
-        self.add_outlets(result, options)?;
+        self.add_outlets(0, result, options)?;
         let mut outlets = Vec::new();
         for (&node, &rule) in &self.horizons.outlets {
             let schema = &self.nodes[node].schema;
@@ -105,20 +151,30 @@ impl Builder<'_> {
         Ok((Expiry { lifetimes, outlets }, bounds))
     }
 
-    /// Plans `EMIT FINAL` and `retention` for the view with this result.
-    fn add_outlets(&mut self, result: &Edge, options: &ViewOptions) -> Result<(), SqlError> {
-        let Some(delays) = self.bounds.delays else { return Ok(()) };
+    /// Plans `EMIT FINAL` and `retention` for the view whose nodes go from `first` to `result`.
+    fn add_outlets(
+        &mut self,
+        first: NodeId,
+        result: &Edge,
+        options: &ViewOptions,
+    ) -> Result<(), SqlError> {
         if options.retention.is_none() && options.emit_final_after.is_none() {
             return Ok(());
         }
 
-        // Retention counts from the watermark, but drops no row that can still change.
-        let longer = options.retention.map(|it| it.saturating_sub(delays.final_after));
+        // Retention counts from the watermark, but drops no row that can still change. The horizon
+        // trails the watermark by at least the least delay of the gates.
+        let delays = self.nodes.iter().filter_map(|node| match &node.operator {
+            Operator::Gate(gate) => Some(gate.delays.final_after),
+            _ => None,
+        });
+        let final_after = delays.min().unwrap_or_default();
+        let longer = options.retention.map(|it| it.saturating_sub(final_after));
         let retention = longer.map(micros);
 
         // The inputs of a union may lead to other operators too. Those must not lose rows to
         // retention, and a temporal join must get its events without delay.
-        let is_temporal = self.nodes.iter().any(|node| node.operator.is_temporal_join());
+        let is_temporal = self.nodes[first..].iter().any(|node| node.operator.is_temporal_join());
         let may_branch = retention.is_none() && !is_temporal;
 
         // Go back from the result to the last nodes that have a time with a lag.

@@ -2,7 +2,11 @@
 //!
 //! All operators of the dataflow then advance in the same steps, and two views of one stream can be
 //! joined without ever disagreeing.
+//!
+//! A view with a horizon stays in the query as a scan, and is planned apart. Its events must expire
+//! and its rows become final by its own options, so the optimizer must not mix it with its reader.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
@@ -25,12 +29,38 @@ pub(crate) struct Inlined {
     pub(crate) is_outdated: bool,
 }
 
-/// Returns the query over streams, and the generations that were put into it.
+/// The views that a query reads, directly or through others.
+#[derive(Default)]
+pub(crate) struct ViewsRead {
+    /// The generation of each reference.
+    pub(crate) generations: Vec<ViewId>,
+    /// The views whose scans remain, by name.
+    pub(crate) with_horizon: BTreeMap<String, HorizonView>,
+}
+
+/// A view with a horizon that a dataflow reads.
+#[derive(Clone)]
+pub(crate) struct HorizonView {
+    pub(crate) view: Arc<View>,
+    /// Its query, over streams and other views with a horizon.
+    pub(crate) query: LogicalPlan,
+}
+
+/// Returns the query over streams and views with a horizon, and the views that it reads.
 pub(crate) fn inline(
     query: &LogicalPlan,
     find: &dyn Fn(&str) -> Result<Inlined, SqlError>,
-) -> Result<(LogicalPlan, Vec<ViewId>), SqlError> {
-    let mut generations = Vec::new();
+) -> Result<(LogicalPlan, ViewsRead), SqlError> {
+    let mut read = ViewsRead::default();
+    let inlined = inline_into(query, find, &mut read)?;
+    Ok((inlined, read))
+}
+
+fn inline_into(
+    query: &LogicalPlan,
+    find: &dyn Fn(&str) -> Result<Inlined, SqlError>,
+    read: &mut ViewsRead,
+) -> Result<LogicalPlan, SqlError> {
     let inlined = query.clone().rewrite_all_down(|node| {
         let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
         let Some((PlaceholderKind::View(name), _)) = stands_for(scan) else {
@@ -44,22 +74,20 @@ pub(crate) fn inline(
             ))
             .into());
         }
-        let options = &view.definition.options;
-        if options.dataflow && options.horizon_delay().is_some() {
-            return Err(SqlError::unsupported(format!(
-                "view \"{name}\" lets late events expire, so a dataflow cannot compute it again: \
-                 read its streams"
-            ))
-            .into());
-        }
-        generations.push(view.id);
-        if INLINED_MAX < generations.len() {
+        read.generations.push(view.id);
+        if INLINED_MAX < read.generations.len() {
             let reason = format!("the query reads views more than {INLINED_MAX} times");
             return Err(SqlError::unsupported(reason).into());
+        }
+        let options = &view.definition.options;
+        if options.dataflow && options.horizon_delay().is_some() {
+            let query = inline_into(&query, find, read)?;
+            read.with_horizon.insert(name, HorizonView { view, query });
+            return Ok(Transformed::no(node));
         }
         let named = LogicalPlanBuilder::from(query).alias(scan.table_name.clone())?;
         Ok(Transformed::yes(named.build()?))
     })?;
     alluvium_sql::limits::check_plan(&inlined.data)?;
-    Ok((inlined.data, generations))
+    Ok(inlined.data)
 }

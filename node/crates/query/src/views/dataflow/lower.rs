@@ -18,7 +18,7 @@ use datafusion::logical_expr::{
 use super::builder::{Builder, EACH_ROW, Edge, column_of};
 use super::temporal::TemporalNode;
 use crate::views::evaluate_error;
-use crate::views::placeholder::stream_of;
+use crate::views::placeholder::{PlaceholderKind, stands_for, stream_of};
 
 impl Builder<'_> {
     pub fn lower(&mut self, plan: &LogicalPlan) -> Result<Edge, SqlError> {
@@ -79,13 +79,16 @@ impl Builder<'_> {
     }
 
     fn scan(&mut self, scan: &TableScan) -> Result<Edge, SqlError> {
+        let all = || (0..scan.projected_schema.fields().len()).collect();
+        let columns: Vec<usize> = scan.projection.clone().unwrap_or_else(all);
+        if let Some((PlaceholderKind::View(name), _)) = stands_for(scan) {
+            return self.view_rows(&name, &columns, scan.projected_schema.fields());
+        }
         let Some(stream) = stream_of(scan) else {
             return Err(SqlError::unsupported(
                 "a table function in FROM is not maintained: list its rows with VALUES",
             ));
         };
-        let all = || (0..scan.projected_schema.fields().len()).collect();
-        let columns = scan.projection.clone().unwrap_or_else(all);
         if stream.definition.schema.is_table() {
             return self.table(stream, &columns);
         }

@@ -33,7 +33,6 @@ mod windows;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use alluvium_core::ids::ViewId;
 use alluvium_core::index::IndexDefinition;
 use alluvium_core::view::{Sharding, ViewOptions};
 use alluvium_dataflow::plan::DataflowPlan;
@@ -47,35 +46,29 @@ use datafusion::logical_expr::LogicalPlan;
 
 use self::builder::{Builder, Edge, unstorable};
 use self::clock::SharedTime;
+use self::inline::ViewsRead;
 
 pub(crate) use self::builder::column_of;
 pub(crate) use self::lower::options_of;
 pub(crate) use self::windows::function_of;
 
-/// Plans a query that reads nothing but streams. `inlined` has the views that were put into it.
+/// Plans a query that reads nothing but streams and the views with a horizon among `views`.
 pub(crate) fn plan(
     state: &SessionState,
     query: LogicalPlan,
-    inlined: &[ViewId],
+    mut views: ViewsRead,
     options: &ViewOptions,
 ) -> Result<DataflowPlan, SqlError> {
     let names = Vec::from_iter(query.schema().fields().iter().map(|field| field.name().clone()));
-    if options.sharding.is_some() && clock::is_read_by(&query)? {
-        return Err(SqlError::unsupported(
-            "a view with shards cannot use now(): remove the option shards",
-        ));
+    if options.sharding.is_some() {
+        check_shardable(&query)?;
+        views.with_horizon.values().try_for_each(|below| check_shardable(&below.query))?;
     }
-    if options.sharding.is_some() && temporal::is_in(&query)? {
-        return Err(SqlError::invalid(
-            "a view with shards cannot use FOR SYSTEM_TIME AS OF: remove the option shards",
-        ));
+    for below in views.with_horizon.values_mut() {
+        below.query = optimize(state, below.query.clone(), &below.view.definition.options)?;
     }
-    let mut query = clock::bind(query, &SharedTime::default())?;
-    if options.horizon_delay().is_some() {
-        query = sessions::rewrite(query)?;
-    }
-    let optimized = timers::separate(prepare::prepare(state, query)?)?;
-    let lower = |query: &LogicalPlan| lowered(state, query, &names, inlined, options);
+    let optimized = optimize(state, query, options)?;
+    let lower = |query: &LogicalPlan| lowered(state, query, &names, &views, options);
     let Some(Sharding { shards, .. }) = options.sharding else { return lower(&optimized) };
     let of = |shard| {
         let plan = lower(&shards::shard_of(&optimized, shard, shards)?)?;
@@ -85,14 +78,45 @@ pub(crate) fn plan(
     Ok(DataflowPlan { others: Some(others), ..of(0)? })
 }
 
+fn check_shardable(query: &LogicalPlan) -> Result<(), SqlError> {
+    if clock::is_read_by(query)? {
+        return Err(SqlError::unsupported(
+            "a view with shards cannot use now(): remove the option shards",
+        ));
+    }
+    if temporal::is_in(query)? {
+        return Err(SqlError::invalid(
+            "a view with shards cannot use FOR SYSTEM_TIME AS OF: remove the option shards",
+        ));
+    }
+    Ok(())
+}
+
+fn optimize(
+    state: &SessionState,
+    query: LogicalPlan,
+    options: &ViewOptions,
+) -> Result<LogicalPlan, SqlError> {
+    let mut query = clock::bind(query, &SharedTime::default())?;
+    if options.horizon_delay().is_some() {
+        query = sessions::rewrite(query)?;
+    }
+    Ok(timers::separate(prepare::prepare(state, query)?)?)
+}
+
 fn lowered(
     state: &SessionState,
     optimized: &LogicalPlan,
     names: &[String],
-    inlined: &[ViewId],
+    views: &ViewsRead,
     options: &ViewOptions,
 ) -> Result<DataflowPlan, SqlError> {
-    let mut builder = Builder { has_shards: options.sharding.is_some(), ..Builder::new(state) };
+    // No earlier release has views with a horizon, so their shards may use every operator.
+    let has_horizon = options.horizon_delay().is_some() || !views.with_horizon.is_empty();
+    let has_shards = options.sharding.is_some() && !has_horizon;
+    let inlined = &views.generations;
+    let mut builder = Builder { has_shards, ..Builder::new(state) };
+    builder.horizons.views.clone_from(&views.with_horizon);
     builder.bounds.delays = horizon::delays_of(options);
     let result = builder.lower(optimized)?;
     if builder.streams.is_empty() {

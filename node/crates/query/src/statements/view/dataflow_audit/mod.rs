@@ -45,8 +45,12 @@ pub(crate) async fn audit_dataflow(
     let has = |verdict: &str| verdicts.iter().any(|found| found == Some(verdict));
     if !has(DIFFERS) && !has(NOT_COMPARABLE) {
         let had_same_events = has_same_events(context, view, plan).await?;
-        let audit = QueryAudit::new(context, view, plan);
-        let mut outcome = Box::pin(audit.run(has(EQUAL_EXCEPT_QUARANTINED))).await?;
+        let mut outcome = if plan.graph.reads_view_with_horizon() {
+            Outcome::NotCompared("it reads a view in which late events expire".into())
+        } else {
+            let audit = QueryAudit::new(context, view, plan);
+            Box::pin(audit.run(has(EQUAL_EXCEPT_QUARANTINED))).await?
+        };
         if !had_same_events || !has_same_events(context, view, plan).await? {
             outcome = Outcome::NotCompared("retention is deleting events of its streams".into());
         }
@@ -67,6 +71,10 @@ fn omission(
 ) -> Result<Option<&'static str>, SqlError> {
     if !plan.graph.expiry.outlets.is_empty() {
         return Ok(Some("it shows rows only once they are final, or until its retention is over"));
+    }
+    // This node may have none of the shards, which count the expired events.
+    if plan.graph.has_horizon() && plan.shards().is_some() {
+        return Ok(Some("late events may have expired"));
     }
     let copies = context.dataflows()?.statuses(view.id);
     let has_expired = copies.iter().any(|(_, copy)| copy.progress.marks.expired != 0);
